@@ -88,8 +88,8 @@ pub struct Disk {
     pub logs: Vec<Log>,
     /// Which store it is, as the driver tells core; 0: the next process draws a number. A copy is another store.
     pub store: u64,
-    /// Power was lost since the last process began: unsynced writes may be missing.
-    lost_power: bool,
+    /// Power was lost, and no process has resynced since: unsynced writes may be missing.
+    pub lost_power: bool,
     /// Writes of the running process that the logs do not have yet, by shard.
     given: Vec<VecDeque<Write>>,
 }
@@ -108,7 +108,6 @@ impl Disk {
     /// Gives the records to a process that starts, whichever shard they belong to now; how many it skipped.
     pub fn restore(&mut self, process: &mut Process, partitions: u16, now: Now) -> usize {
         let shards = process.shards.len();
-        self.lost_power = false;
         self.given = vec![VecDeque::new(); shards];
         self.logs.resize_with(shards, Log::default);
         let mut skipped = 0;

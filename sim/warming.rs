@@ -29,6 +29,10 @@ impl Cluster<'_> {
             let mut sum = ShardStats::default();
             running.shards.iter().for_each(|shard| sum.add(&shard.stats()));
             self.node_input(process, NodeInput::Stats(sum));
+            let running = &self.processes[process as usize];
+            if running.node.has_resynced() {
+                self.machines[usize::from(running.machine)].disk.lost_power = false;
+            }
         }
         self.node_call(process, |node, now, out| node.handle_timeout(now, out));
     }

@@ -161,6 +161,9 @@ impl ControlPlane {
     pub(crate) fn tick(&mut self, now: Now, shared: &Shared) {
         self.node.handle(now, NodeInput::Stats(shared.stats()), &mut self.effects);
         self.news = true;
+        if let Some(store) = shared.store.as_ref().filter(|_| self.node.has_resynced()) {
+            store.on_resynced();
+        }
         let config = shared.config.borrow().clone();
         if !Arc::ptr_eq(&config, &self.config) {
             let added = config.namespaces.iter().filter(|namespace| !self.config.namespaces.contains(namespace));

@@ -390,6 +390,12 @@ impl Node {
         }
     }
 
+    /// Whether all copies vote, and the disk has all that they took from other owners. Writes that the disk lost before this process began are
+    /// back then.
+    pub fn has_resynced(&self) -> bool {
+        self.standing.state() == ReplicaState::Ready && self.is_whole
+    }
+
     /// The layout by which all copies of this node have every write that they acknowledged, as far as a disk can keep them.
     fn whole(&self) -> Option<LayoutName> {
         let layouts = self.replicated.layouts();

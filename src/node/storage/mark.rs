@@ -1,7 +1,8 @@
 //! Numbers of batches in files of their own beside the store, and which store it is.
 //!
 //! `store.synced`: the last synced batch. Written after the sync it tells of and never synced itself, so it may be too low and never too high.
-//! `store.closed`: the last batch of a process that ended with all of it synced. The next process removes it before it writes anything.
+//! `store.closed`: the last batch of a process that ended with all of it synced, and with no write missing from an earlier crash. The next
+//! process removes it before it writes anything.
 
 use std::{
     fs::File,

@@ -94,6 +94,8 @@ pub(crate) struct Store {
     pub(crate) ending: Ending,
     /// Whether that thread has synced the last writes, or logged why it could not. It ends later, once fjall's merges have.
     pub(crate) synced: AtomicBool,
+    /// Whether the node has resynced since it started: the store then has every write that an earlier process may have lost.
+    resynced: AtomicBool,
     /// Writes wait while it is set.
     #[cfg(test)]
     pub(crate) stalled: AtomicBool,
@@ -107,9 +109,20 @@ impl Store {
             shards: AtomicUsize::new(shards.into()),
             ending: Ending::default(),
             synced: AtomicBool::new(false),
+            resynced: AtomicBool::new(false),
             #[cfg(test)]
             stalled: AtomicBool::new(false),
         }
+    }
+
+    /// Notes that the node has resynced with the other owners.
+    pub(crate) fn on_resynced(&self) {
+        self.resynced.store(true, Ordering::Release);
+    }
+
+    /// Whether `on_resynced` was called.
+    pub(crate) fn has_resynced(&self) -> bool {
+        self.resynced.load(Ordering::Acquire)
     }
 
     /// Leaves a shard's writes for the disk; never waits.

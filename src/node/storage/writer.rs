@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{config::bytes_for_people, identity::NodeIdentity, letter::Letter, shared::Shared};
 use fjall::Slice;
-use meshwork_core::durable::Room;
+use meshwork_core::{durable::Room, namespace::Ack};
 use std::{
     collections::HashMap,
     sync::{Arc, atomic::Ordering},
@@ -156,10 +156,13 @@ impl Writer {
                 break;
             }
         }
+        // A clean stop does not bring back the writes that an earlier loss of power took. Only a resync does.
+        let is_complete = self.recovery.kept() == Some(Ack::Log) || self.store.has_resynced();
         if let Some(log) = &mut self.recovery.log {
             match log.sync() {
                 // Without the note the next process compares more with its peers, and nothing else.
-                Ok(()) => drop(mark::note_closed(&self.recovery.place.store(), log.number())),
+                Ok(()) if is_complete => drop(mark::note_closed(&self.recovery.place.store(), log.number())),
+                Ok(()) => {}
                 Err(error) => tracing::warn!(%error, "the store could not be synced at the end"),
             }
         }

@@ -98,6 +98,32 @@ async fn what_one_shard_stored_is_found_by_three() {
     within("stop", node.stop()).await.unwrap();
 }
 
+#[tokio::test]
+async fn after_a_crash_a_stop_is_clean_only_once_the_node_has_resynced() {
+    let mint = Mint::new();
+    let note = mint.path().join("a/store.closed");
+    let start = async |name: &str, seeds: &[SocketAddr]| {
+        mint.start(name, 2, seeds, &[&format!("node.data_dir={}", mint.path().join(name).display())]).await
+    };
+    let run_together = async || {
+        let a = start("a", &[]).await;
+        let b = start("b", &[a.addresses().listen]).await;
+        until("a to resync", || a.shared.store.as_ref().unwrap().has_resynced()).await;
+        within("stop", async { a.stop().await.and(b.stop().await) }).await.unwrap();
+    };
+    let run_alone = async || within("stop", start("a", &[]).await.stop()).await.unwrap();
+
+    run_together().await;
+    run_alone().await;
+    assert!(note.exists(), "a store that was complete stays so");
+    // A crash leaves no note.
+    std::fs::remove_file(&note).unwrap();
+    run_alone().await;
+    assert!(!note.exists(), "the next process would vote without the writes that the crash lost");
+    run_together().await;
+    assert!(note.exists());
+}
+
 /// A node that was stopped with "old" in its store, which somebody else has now: as good as a disk that refuses.
 async fn written_and_held() -> (Mint, fjall::Database) {
     let mint = Mint::new();
