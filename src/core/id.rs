@@ -72,6 +72,7 @@ pub struct KeyHash(pub u64);
 
 impl KeyHash {
     /// The partition this hash lies in, of `partitions` (a power of two, at most 32,768).
+    #[inline]
     pub fn partition(self, partitions: u16) -> PartitionId {
         debug_assert!(partitions.is_power_of_two());
         let bits = partitions.trailing_zeros();

@@ -8,6 +8,7 @@ use crate::{
     traffic::{self, Begin, SLOW, Seen},
     worker::Worker,
 };
+use foldhash::fast::RandomState;
 use meshwork_core::{
     id::{KeyHash, NamespaceId},
     input::{Caller, ShardInput},
@@ -112,6 +113,7 @@ pub(crate) struct Durations {
 }
 
 impl Durations {
+    #[inline]
     fn add(&mut self, took: Duration) {
         // Most are answered within the batch that brought them.
         let class = if took.is_zero() {
@@ -181,8 +183,6 @@ struct Open {
     since: Mono,
     space: usize,
     op: usize,
-    /// Of a request that is not answered at once.
-    key: Begin,
 }
 
 /// The figures of one thread.
@@ -193,9 +193,10 @@ pub(crate) struct Meter {
     places: HashMap<NamespaceId, usize>,
     /// The namespace of the last request, and its place: most requests have the one before.
     last: (Option<NamespaceId>, usize),
-    /// The request that the shard is handling: most are answered before it is done, and need no place in `open`.
-    at_hand: Option<(Caller, Open)>,
-    open: HashMap<Caller, Open>,
+    /// The request that the shard is handling: most are answered before it is done, and need no place in `open`. Without an
+    /// `Open` it is not timed.
+    at_hand: Option<(Caller, Option<Open>)>,
+    open: HashMap<Caller, (Open, Begin), RandomState>,
     seen: Seen,
 }
 
@@ -206,7 +207,7 @@ impl Default for Meter {
             places: HashMap::new(),
             last: (None, 0),
             at_hand: None,
-            open: HashMap::new(),
+            open: HashMap::default(),
             seen: Seen::default(),
         }
     }
@@ -238,12 +239,14 @@ impl Meter {
 
     #[inline]
     pub(crate) fn begin(&mut self, now: Mono, caller: Caller, request: &Request<'_>) {
-        let Some(op) = op_of(&request.op) else { return };
-        let space = self.space_of(request.namespace);
-        if op == 0 {
-            self.seen.read(space, request.key);
-        }
-        self.at_hand = Some((caller, Open { since: now, space, op, key: Begin::of(&[]) }));
+        let open = op_of(&request.op).map(|op| {
+            let space = self.space_of(request.namespace);
+            if op == 0 {
+                self.seen.read(space, request.key);
+            }
+            Open { since: now, space, op }
+        });
+        self.at_hand = Some((caller, open));
     }
 
     /// The place of a namespace's figures.
@@ -266,16 +269,25 @@ impl Meter {
     /// The shard is done with the request at hand, whether it has answered or not.
     #[inline]
     fn settle(&mut self, key: &[u8]) {
-        if let Some((caller, open)) = self.at_hand.take() {
-            self.open.insert(caller, Open { key: Begin::of(key), ..open });
+        if let Some((caller, Some(open))) = self.at_hand.take() {
+            self.open.insert(caller, (open, Begin::of(key)));
         }
     }
 
     /// A caller is told `status`.
     #[inline]
     pub(crate) fn answered(&mut self, now: Mono, caller: Caller, status: Status) {
-        let at_hand = self.at_hand.take_if(|(of, _)| *of == caller).map(|(_, open)| open);
-        let Some(Open { since, space, op, key }) = at_hand.or_else(|| self.open.remove(&caller)) else { return };
+        match self.at_hand.take_if(|(of, _)| *of == caller) {
+            Some((_, Some(Open { space, op, .. }))) if !is_asked_again(op, status) => {
+                self.spaces[space].count(op, Duration::ZERO, status);
+            }
+            Some(_) => {}
+            None => self.answered_later(now, caller, status),
+        }
+    }
+
+    fn answered_later(&mut self, now: Mono, caller: Caller, status: Status) {
+        let Some((Open { since, space, op }, key)) = self.open.remove(&caller) else { return };
         if is_asked_again(op, status) {
             return;
         }

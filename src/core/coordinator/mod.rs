@@ -107,6 +107,7 @@ struct Terms {
 }
 
 impl Terms {
+    #[inline]
     fn new(rules: &Rules, consistency: Consistency, owners: usize) -> Result<Self, Refused> {
         let read = votes_wanted(consistency.read, rules.r, rules.n)?;
         let write = votes_wanted(consistency.write, rules.w, rules.n)?;

@@ -29,7 +29,12 @@ impl Placement {
     pub(super) fn local(self, hash: u64) -> usize {
         let partition = KeyHash(hash).partition(self.partitions);
         debug_assert!(partition.0 % self.shards == self.shard, "{partition:?} is another shard's");
-        usize::from(partition.0 / self.shards)
+        // A division takes as long as a look-up.
+        usize::from(if self.shards.is_power_of_two() {
+            partition.0 >> self.shards.trailing_zeros()
+        } else {
+            partition.0 / self.shards
+        })
     }
 
     pub(super) fn local_partition(self, partition: PartitionId) -> usize {

@@ -246,6 +246,7 @@ impl<'a> Request<'a> {
     ///
     /// # Errors
     /// A field is missing, cut off or out of range; an operation or one of its options is not known.
+    #[inline(always)] // As `Decoder::start`.
     pub fn decode(id: u64, decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
         let unknown = DecodeError::Unknown { frame_type: FrameType::Request as u8, id };
         let op = decoder.uint()?;
@@ -315,12 +316,14 @@ pub struct Worth {
 }
 
 impl Worth {
+    #[inline]
     fn pack(self) -> u64 {
         let flags = [self.sloppy, self.degraded, self.warming, self.stale, self.superseded];
         let bits = flags.iter().enumerate().map(|(bit, set)| u64::from(*set) << bit).sum::<u64>();
         u64::from(self.acks) << 16 | u64::from(self.fallbacks) << 8 | bits
     }
 
+    #[inline]
     fn unpack(packed: u64, epoch: u64) -> Self {
         let byte = |shift: u32| u8::try_from(packed >> shift & 0xff).expect("masked to a byte");
         let flag = |bit: u32| packed >> bit & 1 == 1;
@@ -388,6 +391,7 @@ pub enum Status {
 }
 
 impl Status {
+    #[inline]
     fn pack(self) -> (u64, u64) {
         match self {
             Self::Ok => (0, 0),
@@ -411,6 +415,7 @@ impl Status {
         }
     }
 
+    #[inline]
     fn unpack(code: u64, detail: u64) -> Self {
         let byte = |shift: u32| u8::try_from(detail >> shift & 0xff).expect("masked to a byte");
         match code {
@@ -516,6 +521,7 @@ impl<'a> Reply<'a> {
     ///
     /// # Errors
     /// A field is missing, cut off or out of range.
+    #[inline(always)] // As `Decoder::start`.
     pub fn decode(id: u64, decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
         let code = decoder.uint()?;
         let detail = decoder.uint()?;

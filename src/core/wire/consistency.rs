@@ -17,6 +17,7 @@ pub enum Quorum {
 }
 
 impl Quorum {
+    #[inline]
     fn byte(self) -> u8 {
         match self {
             Self::Default => 0,
@@ -26,6 +27,7 @@ impl Quorum {
         }
     }
 
+    #[inline]
     fn of(byte: u8) -> Self {
         match byte {
             0 => Self::Default,
@@ -60,6 +62,7 @@ impl Consistency {
         Self { read: quorum, write: quorum, mode: Some(Mode::Strict) }
     }
 
+    #[inline]
     pub(super) fn pack(self) -> u64 {
         let mode = match self.mode {
             None => 0,
@@ -70,6 +73,7 @@ impl Consistency {
     }
 
     /// `None`: a mode that only a newer version knows.
+    #[inline]
     pub(super) fn unpack(packed: u64) -> Option<Self> {
         let byte = |shift: u32| u8::try_from(packed >> shift & 0xff).expect("masked to a byte");
         let mode = match byte(0) {

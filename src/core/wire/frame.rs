@@ -10,7 +10,7 @@ use crate::{
     value::{Body, Entry, Hlc, Version},
 };
 use bytes::{BufMut, BytesMut};
-use rmp::{Marker, decode, encode};
+use rmp::{decode, encode};
 
 /// The first element of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +47,7 @@ pub enum FrameType {
 }
 
 impl FrameType {
+    #[inline]
     fn of(byte: u8) -> Option<Self> {
         const ALL: [FrameType; 14] = [
             FrameType::Request,
@@ -94,6 +95,9 @@ impl DecodeError {
     }
 }
 
+/// MessagePack's "nothing".
+const NIL: u8 = 0xc0;
+
 const MALFORMED: DecodeError = DecodeError::Malformed("a field is missing, cut off or of another type");
 
 /// Writes the parts of a frame to the end of a send buffer.
@@ -123,29 +127,40 @@ const GROWS: &str = "a BytesMut grows and never refuses a write";
 
 impl<'a> Encoder<'a> {
     /// Starts a frame of `fields` elements after type and id.
+    #[inline(always)] // As `uint`.
     pub fn start(out: &'a mut BytesMut, frame_type: FrameType, id: u64, fields: u32) -> Self {
         let mut encoder = Self { out };
-        encode::write_array_len(&mut encoder, fields + 2).expect(GROWS);
-        encoder.uint(u64::from(frame_type as u8)).uint(id);
+        match u8::try_from(fields + 2) {
+            Ok(short @ 0..=0xf) => encoder.put([0x90 | short, frame_type as u8]),
+            _ => encoder.start_long(frame_type, fields + 2),
+        }
+        encoder.uint(id);
         encoder
     }
 
+    #[cold]
+    fn start_long(&mut self, frame_type: FrameType, elements: u32) {
+        encode::write_array_len(self, elements).expect(GROWS);
+        self.put([frame_type as u8]);
+    }
+
+    /// Appends a number of bytes that the compiler knows: that takes a store or two, and no call to copy memory.
+    #[inline(always)] // As `uint`.
+    fn put<const LENGTH: usize>(&mut self, bytes: [u8; LENGTH]) {
+        self.out.extend_from_slice(&bytes);
+    }
+
     /// An unsigned integer, in as few bytes as it needs.
-    #[inline]
+    #[inline(always)] // A field is nearly always of one size. In a shared function the processor would mispredict it.
     pub fn uint(&mut self, value: u64) -> &mut Self {
-        let bytes = value.to_be_bytes();
-        let (marker, from) = match value {
-            0..=0x7f => {
-                self.out.put_u8(bytes[7]);
-                return self;
-            }
-            0x80..=0xff => (0xcc, 7),
-            0x100..=0xffff => (0xcd, 6),
-            0x1_0000..=0xffff_ffff => (0xce, 4),
+        let [.., fourth, third, second, last] = value.to_be_bytes();
+        match value {
+            0..=0x7f => self.put([last]),
+            0x80..=0xff => self.put([0xcc, last]),
+            0x100..=0xffff => self.put([0xcd, second, last]),
+            0x1_0000..=0xffff_ffff => self.put([0xce, fourth, third, second, last]),
             _ => return self.fixed(value),
-        };
-        self.out.put_u8(marker);
-        self.out.put_slice(&bytes[from..]);
+        }
         self
     }
 
@@ -157,11 +172,11 @@ impl<'a> Encoder<'a> {
     }
 
     /// Eight bytes, whatever the value: for hashes, which do not shrink.
-    #[inline]
+    #[inline(always)] // As `uint`.
     pub fn fixed(&mut self, value: u64) -> &mut Self {
         let mut bytes = [0xcf; 9];
         bytes[1..].copy_from_slice(&value.to_be_bytes());
-        self.out.put_slice(&bytes);
+        self.put(bytes);
         self
     }
 
@@ -169,12 +184,12 @@ impl<'a> Encoder<'a> {
     #[inline]
     pub fn bytes(&mut self, value: &[u8]) -> &mut Self {
         match u8::try_from(value.len()) {
-            Ok(short) => self.out.put_slice(&[0xc4, short]),
+            Ok(short) => self.put([0xc4, short]),
             Err(_) => drop(
                 encode::write_bin_len(self, u32::try_from(value.len()).expect("a frame is below 4 GiB")).expect(GROWS),
             ),
         }
-        self.out.put_slice(value);
+        self.out.extend_from_slice(value);
         self
     }
 
@@ -187,13 +202,14 @@ impl<'a> Encoder<'a> {
     }
 
     /// Nothing.
+    #[inline]
     pub fn nil(&mut self) -> &mut Self {
-        encode::write_nil(self).expect(GROWS);
+        self.put([NIL]);
         self
     }
 
     /// A version, as two elements.
-    #[inline]
+    #[inline(always)] // As `uint`.
     pub fn version(&mut self, version: Version) -> &mut Self {
         self.fixed(version.hlc.0).fixed(version.actor.0)
     }
@@ -264,46 +280,39 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
+    /// Takes the next element if it is nothing; whether it is.
     #[inline]
-    fn peek(&self) -> Result<Marker, DecodeError> {
-        self.rest.first().map(|byte| Marker::from_u8(*byte)).ok_or(MALFORMED)
+    fn takes_nil(&mut self) -> Result<bool, DecodeError> {
+        let [NIL, rest @ ..] = self.rest else { return Ok(false) };
+        self.next_field()?;
+        self.rest = rest;
+        Ok(true)
     }
 
     /// An unsigned integer.
-    #[inline]
+    #[inline(always)] // As `Encoder::uint`. It also keeps the decoder in registers.
     pub fn uint(&mut self) -> Result<u64, DecodeError> {
         self.next_field()?;
-        match self.rest {
-            [small @ 0..=0x7f, rest @ ..] => {
-                self.rest = rest;
-                Ok(u64::from(*small))
-            }
-            [0xcf, rest @ ..] => {
-                let (bytes, rest) = rest.split_first_chunk().ok_or(MALFORMED)?;
-                self.rest = rest;
-                Ok(u64::from_be_bytes(*bytes))
-            }
-            [0xce, rest @ ..] => {
-                let (bytes, rest) = rest.split_first_chunk().ok_or(MALFORMED)?;
-                self.rest = rest;
-                Ok(u64::from(u32::from_be_bytes(*bytes)))
-            }
-            _ => self.other_uint(),
-        }
+        let (value, rest) = match *self.rest {
+            [small @ 0..=0x7f, ref rest @ ..] => (u64::from(small), rest),
+            [0xcf, a, b, c, d, e, f, g, h, ref rest @ ..] => (u64::from_be_bytes([a, b, c, d, e, f, g, h]), rest),
+            [0xce, a, b, c, d, ref rest @ ..] => (u64::from(u32::from_be_bytes([a, b, c, d])), rest),
+            [0xcd, a, b, ref rest @ ..] => (u64::from(u16::from_be_bytes([a, b])), rest),
+            [0xcc, byte, ref rest @ ..] => (u64::from(byte), rest),
+            _ => Self::other_uint(self.rest).ok_or(MALFORMED)?,
+        };
+        self.rest = rest;
+        Ok(value)
     }
 
-    #[inline(never)] // `uint` stays small, and is inlined in many places.
-    fn other_uint(&mut self) -> Result<u64, DecodeError> {
-        if let [0xcd, high, low, rest @ ..] = self.rest {
-            self.rest = rest;
-            return Ok(u64::from(u16::from_be_bytes([*high, *low])));
-        }
-        // Rare in hot messages; and other encoders may write a number as one with a sign.
-        decode::read_int(&mut self.rest).map_err(|_| MALFORMED)
+    /// A number that another encoder wrote as one with a sign, and what follows.
+    #[cold]
+    fn other_uint(mut rest: &'a [u8]) -> Option<(u64, &'a [u8])> {
+        Some((decode::read_int(&mut rest).ok()?, rest))
     }
 
     /// An unsigned integer that fits the type asked for.
-    #[inline]
+    #[inline(always)] // As `uint`.
     pub fn small<T: TryFrom<u64>>(&mut self) -> Result<T, DecodeError> {
         T::try_from(self.uint()?).map_err(|_| DecodeError::Malformed("an integer is out of range"))
     }
@@ -312,11 +321,14 @@ impl<'a> Decoder<'a> {
     #[inline]
     pub fn int(&mut self) -> Result<i64, DecodeError> {
         self.next_field()?;
-        decode::read_int(&mut self.rest).map_err(|_| MALFORMED)
+        let mut rest = self.rest;
+        let value = decode::read_int(&mut rest).map_err(|_| MALFORMED)?;
+        self.rest = rest;
+        Ok(value)
     }
 
     /// A byte string.
-    #[inline]
+    #[inline(always)] // As `uint`.
     pub fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
         self.next_field()?;
         let (length, rest) = match self.rest {
@@ -346,12 +358,7 @@ impl<'a> Decoder<'a> {
     /// A byte string or nothing.
     #[inline]
     pub fn bytes_or_nil(&mut self) -> Result<Option<&'a [u8]>, DecodeError> {
-        if self.peek()? == Marker::Null { self.skip_nil().map(|()| None) } else { self.bytes().map(Some) }
-    }
-
-    fn skip_nil(&mut self) -> Result<(), DecodeError> {
-        self.next_field()?;
-        decode::read_nil(&mut self.rest).map_err(|_| MALFORMED)
+        if self.takes_nil()? { Ok(None) } else { self.bytes().map(Some) }
     }
 
     /// A node id or nothing.
@@ -362,7 +369,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// A version.
-    #[inline]
+    #[inline(always)] // As `uint`.
     pub fn version(&mut self) -> Result<Version, DecodeError> {
         Ok(Version { hlc: Hlc(self.uint()?), actor: ActorId(self.uint()?) })
     }
@@ -370,7 +377,7 @@ impl<'a> Decoder<'a> {
     /// A time or none.
     #[inline]
     pub fn time(&mut self) -> Result<Option<Wall>, DecodeError> {
-        if self.peek()? == Marker::Null { self.skip_nil().map(|()| None) } else { Ok(Some(Wall(self.uint()?))) }
+        if self.takes_nil()? { Ok(None) } else { Ok(Some(Wall(self.uint()?))) }
     }
 
     /// An entry.
