@@ -7,10 +7,12 @@
 //! which are last-writer-wins); dropping the future gives its slot back, and a late answer finds nobody.
 
 mod here;
+mod payload;
 mod retries;
 
 pub use here::own_writes;
 
+pub(crate) use payload::Payload;
 pub(crate) use retries::Retry;
 
 use crate::{
@@ -31,10 +33,7 @@ use bytes::BytesMut;
 use meshwork_core::{
     id::{KeyHash, NamespaceId},
     limits::{DEADLINE_MAX, EXPIRES_MS_MAX, KEY_BYTES_MAX},
-    wire::{
-        CarriedVote, Condition, Consistency, Op, Request, Ttl,
-        control::{self, ClientControl},
-    },
+    wire::{CarriedVote, Consistency, Request, Ttl, control},
 };
 use std::{
     future::Future,
@@ -55,73 +54,6 @@ const QUEUE_EVERY: Duration = Duration::from_millis(10);
 const PRECISE_BELOW: Duration = Duration::from_millis(100);
 /// No deadline.
 const FOREVER: u64 = u64::MAX;
-
-/// What a call asks.
-pub(crate) enum Payload<V> {
-    Get,
-    Put { value: V, ttl: Ttl, condition: Condition },
-    Delete { condition: Condition },
-    Touch { ttl: Ttl },
-    Inspect,
-    List { from: KeyHash, most: u32 },
-    Control(ClientControl),
-}
-
-impl<V> Payload<V> {
-    pub(crate) fn is_write(&self) -> bool {
-        match self {
-            Self::Get | Self::Inspect | Self::List { .. } => false,
-            Self::Put { .. } | Self::Delete { .. } | Self::Touch { .. } => true,
-            Self::Control(message) => matches!(
-                message,
-                ClientControl::NamespaceCreate(_)
-                    | ClientControl::NamespaceChange { .. }
-                    | ClientControl::NamespaceFlush(_)
-                    | ClientControl::NamespaceDelete(_)
-                    | ClientControl::Change(_)
-            ),
-        }
-    }
-
-    /// Whether doing it twice is doing it once.
-    pub(crate) fn is_idempotent(&self) -> bool {
-        match self {
-            Self::Get | Self::Touch { .. } | Self::Inspect | Self::List { .. } | Self::Control(_) => true,
-            Self::Put { condition, .. } | Self::Delete { condition } => match condition {
-                Condition::Always => true,
-                Condition::IfAbsent | Condition::IfVersion(_) => false,
-            },
-        }
-    }
-}
-
-impl<V: AsRef<[u8]>> Payload<V> {
-    /// The operation on a key; `None`: it is a control message.
-    #[inline]
-    fn op(&self) -> Option<Op<'_>> {
-        Some(match self {
-            Self::Get => Op::Get,
-            Self::Put { value, ttl, condition } => Op::Put { value: value.as_ref(), ttl: *ttl, condition: *condition },
-            Self::Delete { condition } => Op::Delete { condition: *condition },
-            Self::Touch { ttl } => Op::Touch { ttl: *ttl },
-            Self::Inspect => Op::Inspect,
-            Self::List { from, most } => Op::List { from: *from, most: *most },
-            Self::Control(_) => return None,
-        })
-    }
-}
-
-impl<V> Payload<V> {
-    /// Whether what it does depends on the current value: one node decides on that.
-    pub(crate) fn is_guarded(&self) -> bool {
-        match self {
-            Self::Put { ttl, condition, .. } => *ttl == Ttl::Keep || *condition != Condition::Always,
-            Self::Delete { condition } => *condition != Condition::Always,
-            Self::Touch { .. } => true,
-            Self::Get | Self::Inspect | Self::List { .. } | Self::Control(_) => false,
-        }
-    }
-}
 
 enum Stage {
     /// Not polled yet.
@@ -241,12 +173,13 @@ impl<'a, K, V> Call<'a, K, V> {
 }
 
 impl<K, V> Drop for Call<'_, K, V> {
+    #[inline]
     fn drop(&mut self) {
-        match std::mem::replace(&mut self.stage, Stage::Over) {
+        match &self.stage {
             Stage::New | Stage::Here { .. } | Stage::Queued(_) | Stage::Over => {}
             Stage::Next | Stage::Answered(_) | Stage::Voting(_) | Stage::Pausing(_) => self.mesh.leave(),
             Stage::Waiting { link, ticket } => {
-                link.abandon(ticket);
+                link.abandon(*ticket);
                 self.mesh.leave();
             }
         }
@@ -342,9 +275,17 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
                         return Poll::Ready(end);
                     }
                 }
-                Stage::Voting(_) => match ready!(call.poll_votes(context)) {
-                    Some(answer) => return Poll::Ready(Ok(answer)),
-                    None => call.stage = Stage::Next,
+                Stage::Voting(votes) => match ready!(call.mesh.count_votes(call.namespace, votes, context)) {
+                    Ok(answer) => {
+                        call.mesh.heard_of(answer.worth.epoch);
+                        let link = votes.link();
+                        call.done();
+                        return Poll::Ready(Ok((answer, link)));
+                    }
+                    Err(missing) => {
+                        missing.into_iter().for_each(|member| call.tried.add(member));
+                        call.stage = Stage::Next;
+                    }
                 },
                 Stage::Waiting { link, ticket } => {
                     let outcome = ready!(link.poll(*ticket, context));
@@ -368,24 +309,8 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         }
     }
 
-    /// Waits for the votes of two owners.
-    fn poll_votes(&mut self, context: &mut Context<'_>) -> Poll<Option<(Answer, Arc<Connection>)>> {
-        let Stage::Voting(mut votes) = std::mem::replace(&mut self.stage, Stage::Next) else {
-            unreachable!("only called while it votes")
-        };
-        let decided = self.count_votes(&mut votes, context);
-        match &decided {
-            Poll::Pending => self.stage = Stage::Voting(votes),
-            Poll::Ready(None) => {}
-            Poll::Ready(Some((answer, _))) => {
-                self.mesh.heard_of(answer.worth.epoch);
-                self.done();
-            }
-        }
-        decided
-    }
-
     /// Ends the call with an answer.
+    #[inline]
     fn done(&mut self) {
         self.stage = Stage::Over;
         self.trace.end();

@@ -54,6 +54,7 @@ fn kernel(clock: ClockId) -> u64 {
 }
 
 /// Whole milliseconds, at least one unless the duration is zero.
+#[inline]
 pub(crate) fn millis(duration: Duration) -> u64 {
     let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX / 4);
     if millis == 0 && !duration.is_zero() { 1 } else { millis }

@@ -121,6 +121,8 @@ struct State {
     slots: Slots,
     /// Counts flushes: what was encoded since the last has not left.
     batch: u32,
+    /// Requests that were encoded into the buffer of a QUIC link since the last flush.
+    unsent: usize,
     /// The flusher has been told.
     dirty: bool,
     /// When a frame last arrived, or somebody began to wait after nobody did.
@@ -175,6 +177,7 @@ impl Connection {
             phase: Phase::Idle,
             slots: Slots::default(),
             batch: 0,
+            unsent: 0,
             dirty: false,
             heard: 0,
             probed: 0,
@@ -201,6 +204,7 @@ impl Connection {
         }
     }
 
+    #[inline]
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -242,6 +246,7 @@ impl Connection {
                     // The link is over and its task is about to learn it: wait for the next one.
                     return Ok(state.slots.park(waker.clone(), due));
                 }
+                state.unsent += 1;
                 ticket
             }
             Phase::Up(Wire::Local { sender, buffer }) => {
@@ -278,6 +283,7 @@ impl Connection {
     }
 
     /// The outcome of a request, when it is there. The ticket is used up then.
+    #[inline(always)] // As `Slots::poll`.
     pub(crate) fn poll(&self, ticket: Ticket, context: &mut Context<'_>) -> Poll<Outcome> {
         self.lock().slots.poll(ticket, context)
     }
@@ -296,11 +302,18 @@ impl Connection {
         }
     }
 
+    /// The number of requests that wait for a flush, if more are likely to join them. That is so while callers have answers to take, because most
+    /// of them ask again. `None` from half of the link's requests on: the node works on one half while the callers prepare the other.
+    pub(crate) fn growing_batch(&self) -> Option<usize> {
+        let state = self.lock();
+        (state.slots.has_outcomes() && 2 * state.unsent < state.slots.occupied()).then_some(state.unsent)
+    }
+
     /// Sends what was encoded since the last time. For the link's task.
     pub(crate) fn flush_now(&self) -> bool {
         let mut guard = self.lock();
         let state = &mut *guard;
-        state.dirty = false;
+        (state.dirty, state.unsent) = (false, 0);
         state.batch = state.batch.wrapping_add(1);
         self.batches.fetch_add(1, Ordering::Relaxed);
         match &mut state.phase {
@@ -352,6 +365,7 @@ impl Connection {
         state.phase = Phase::Up(wire);
         self.unanswered.store(0, Ordering::Relaxed);
         (state.node, state.heard, state.trouble, state.dirty) = (Some(node), now, None, false);
+        state.unsent = 0;
         state.slots.release_parked(&mut wakers);
         drop(state);
         self.heard.store(now, Ordering::Relaxed);
@@ -436,6 +450,7 @@ impl Connection {
     }
 
     /// Whether others should be asked first.
+    #[inline]
     pub(crate) fn avoided(&self) -> bool {
         self.avoided.load(Ordering::Relaxed) || self.refuses_until.load(Ordering::Relaxed) > 0
     }
@@ -510,10 +525,10 @@ impl State {
         let outcome = match frame_type {
             FrameType::Reply => {
                 let reply = Reply::decode(id, &mut decoder)?;
-                if !self.slots.awaits(ticket) {
-                    return Ok(());
+                if self.slots.awaits(ticket) {
+                    self.slots.complete(ticket, Ok(answer(&reply)), wakers);
                 }
-                Ok(answer(&reply))
+                return Ok(());
             }
             FrameType::Control if id == NUDGE => {
                 (self.nudged, self.answers) = (true, self.answers - 1);
@@ -555,6 +570,7 @@ impl State {
 }
 
 /// Copies a reply out of the buffer that it came in.
+#[inline(always)] // As `Slots::poll`.
 pub(crate) fn answer(reply: &Reply<'_>) -> Answer {
     let body = match reply.body {
         ReplyBody::Empty => Body::Empty,

@@ -33,6 +33,8 @@ use tokio::sync::Notify;
 
 const REDIAL_MIN: Duration = Duration::from_millis(50);
 const REDIAL_MAX: Duration = Duration::from_secs(5);
+/// Turns of the runtime for which a batch may grow. tokio runs some 60 tasks in a turn.
+const BATCH_TURNS: usize = 8;
 
 /// What dialing needs; shared by all connections of a mesh.
 pub(crate) struct Dialer {
@@ -204,9 +206,21 @@ async fn flush(connection: &Connection) -> Error {
             // Woken ahead of the others that have something to say: let them say it first, or every request leaves alone.
             tokio::task::yield_now().await;
         }
+        let_batch_grow(connection).await;
         if !connection.flush_now() {
             return Error::new(ErrorKind::Connect, "the node in this process has stopped");
         }
+    }
+}
+
+/// Lets callers that are ready to run add their requests. Each batch costs system calls and wakes a thread of the node, whatever its size.
+/// This waits for no timer and no answer: the first turn of the runtime that adds no request ends it.
+async fn let_batch_grow(connection: &Connection) {
+    let mut before = 0;
+    for _ in 0..BATCH_TURNS {
+        let Some(unsent) = connection.growing_batch().filter(|unsent| *unsent > before) else { return };
+        before = unsent;
+        tokio::task::yield_now().await;
     }
 }
 

@@ -18,6 +18,11 @@ use tokio::runtime::{Builder, Handle, Id, RuntimeFlavor};
 /// The runtime of the thread that always runs.
 static APART: Mutex<Option<Handle>> = Mutex::new(None);
 
+thread_local! {
+    /// Kept, because `thread::current` counts references with two atomic operations.
+    static THREAD: ThreadId = std::thread::current().id();
+}
+
 /// The runtime of the thread that always runs, started when it is first needed. It ends with the process: callers may hold
 /// timers of it for as long as they like.
 pub(crate) fn apart() -> io::Result<Handle> {
@@ -62,7 +67,7 @@ impl Home {
     #[inline]
     pub(crate) fn is_away_from_caller(&self) -> bool {
         !self.left.load(Ordering::Acquire)
-            && (self.thread.is_some_and(|home| home != std::thread::current().id())
+            && (self.thread.is_some_and(|home| THREAD.try_with(|here| *here != home).unwrap_or(true))
                 || Handle::try_current().map_or(true, |here| here.id() != self.runtime))
     }
 

@@ -435,6 +435,7 @@ impl Inner {
     }
 
     /// An answer came from a layout of this epoch: a newer one than the table's is asked for.
+    #[inline]
     pub(crate) fn heard_of(&self, epoch: u64) {
         if epoch > self.epoch.load(Ordering::Relaxed) {
             self.dialer.news.stale();
@@ -442,6 +443,7 @@ impl Inner {
     }
 
     /// A call is over.
+    #[inline]
     pub(crate) fn leave(&self) {
         self.in_flight.fetch_sub(1, Ordering::SeqCst);
     }
@@ -453,6 +455,7 @@ impl Inner {
         link
     }
 
+    #[inline]
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Relaxed)
     }

@@ -35,6 +35,8 @@ pub(crate) struct Table {
     members: Box<[Member]>,
     /// Which of them is in this process.
     here: Option<u16>,
+    /// The least `Member::distance` of all.
+    nearest: u8,
 }
 
 struct Member {
@@ -106,9 +108,10 @@ impl Table {
                 links: (0..shards).map(|_| OnceLock::new()).collect(),
             }
         };
-        let members = ring.members().iter().map(member).collect();
+        let members: Box<[Member]> = ring.members().iter().map(member).collect();
+        let nearest = members.iter().map(Member::distance).min().unwrap_or(0);
         let here = local.and_then(|(node, _)| ring.index_of(node));
-        Self { hasher: KeyHasher::new(routing.cluster), ring, members, here, routing }
+        Self { hasher: KeyHasher::new(routing.cluster), ring, members, here, nearest, routing }
     }
 
     /// The layout it follows.
@@ -189,20 +192,29 @@ impl Table {
     pub(crate) fn voters(&self, hash: KeyHash, turn: usize, links: &dyn Links) -> Option<[(u16, Arc<Connection>); 2]> {
         let partition = hash.partition(self.ring.partitions());
         let owners = self.ring.owners(partition);
-        let begin = turn % owners.len().max(1);
-        let of = |local: bool, near: bool| {
-            let in_turn = owners[begin..].iter().chain(&owners[..begin]);
-            in_turn.filter_map(move |index| {
-                let member = &self.members[usize::from(*index)];
-                let is_wanted = member.local == local && (local || member.near == near) && member.is_up();
-                let link = is_wanted.then(|| member.link(partition, links))?.filter(|link| !link.avoided())?;
-                Some((*index, link.clone()))
-            })
-        };
-        let mut chosen = of(true, true).chain(of(false, true)).chain(of(false, false));
-        Some([chosen.next()?, chosen.next()?])
+        let begin = if turn == 0 { 0 } else { turn % owners.len().max(1) };
+        // The two nearest so far, each with its distance; of equally near ones the earlier.
+        let mut chosen: [Option<(u8, u16, &Arc<Connection>)>; 2] = [None; 2];
+        for index in owners[begin..].iter().chain(&owners[..begin]) {
+            let member = &self.members[usize::from(*index)];
+            let distance = member.distance();
+            let is_nearer = |place: &Option<(u8, _, _)>| place.is_none_or(|(other, ..)| distance < other);
+            if is_nearer(&chosen[1])
+                && member.is_up()
+                && let Some(link) = member.link(partition, links).filter(|link| !link.avoided())
+            {
+                let found = Some((distance, *index, link));
+                chosen = if is_nearer(&chosen[0]) { [found, chosen[0]] } else { [chosen[0], found] };
+                if chosen[1].is_some_and(|(distance, ..)| distance == self.nearest) {
+                    break;
+                }
+            }
+        }
+        let [(_, first, one), (_, second, other)] = [chosen[0]?, chosen[1]?];
+        Some([(first, one.clone()), (second, other.clone())])
     }
 
+    #[inline]
     fn best(
         &self,
         candidates: impl Iterator<Item = u16>,
@@ -218,18 +230,12 @@ impl Table {
             let score = if tried.contains(index) { UNFIT * 2 } else { 0 }
                 + if link.avoided() { UNFIT } else { 0 }
                 + if member.is_up() { 0 } else { 4 }
-                + if member.local || in_order {
-                    0
-                } else if member.near {
-                    1
-                } else {
-                    2
-                };
+                + if in_order { 0 } else { member.distance() };
             if best.is_none_or(|(least, ..)| score < least) {
                 best = Some((score, index, link));
             }
-            // Nobody is better than a fit owner here or, where zones and local nodes do not matter, the first fit one.
-            if score == 0 {
+            // No later candidate can have a lower score.
+            if score == if in_order { 0 } else { self.nearest } {
                 break;
             }
         }
@@ -277,16 +283,26 @@ const UNFIT: u8 = 16;
 
 impl Member {
     /// Whether it is not known to be down.
+    #[inline]
     fn is_up(&self) -> bool {
         self.local || self.place.as_ref().is_none_or(|place| place.up)
     }
 
+    /// 0 in this process, 1 in the client's zone, 2 elsewhere.
+    #[inline]
+    fn distance(&self) -> u8 {
+        if self.local { 0 } else { 2 - u8::from(self.near) }
+    }
+
+    #[inline]
     fn link(&self, partition: PartitionId, links: &dyn Links) -> Option<&Arc<Connection>> {
-        let shard = partition.0 % self.shards;
+        let shard = if self.shards == 1 { 0 } else { partition.0 % self.shards };
+        self.links[usize::from(shard)].get().or_else(|| self.first_link(shard, links))
+    }
+
+    #[cold]
+    fn first_link(&self, shard: u16, links: &dyn Links) -> Option<&Arc<Connection>> {
         let slot = &self.links[usize::from(shard)];
-        if let Some(link) = slot.get() {
-            return Some(link);
-        }
         if self.local {
             return Some(slot.get_or_init(|| links.local(shard)));
         }
@@ -366,6 +382,11 @@ mod tests {
             let owners = table.ring.owners(hash.partition(table.ring.partitions()));
             assert_eq!((chosen(hash, Order::Nearest), chosen(hash, Order::First)), (1, owners[0]));
             assert_eq!(chosen(hash, Order::Turn(usize::from(key))), 1);
+            let voters = |turn| table.voters(hash, turn, &Unlinked).unwrap().map(|(member, _)| member);
+            for turn in 0..3 {
+                let far = owners.iter().cycle().skip(turn).find(|owner| **owner != 1).unwrap();
+                assert_eq!(voters(turn), [1, *far], "the near owner sends the value");
+            }
         }
     }
 }

@@ -43,6 +43,14 @@ pub(crate) struct Answer {
     pub(crate) body: Body,
 }
 
+impl Answer {
+    /// Whether the node did what it was asked, or found that there is nothing to do.
+    #[inline]
+    pub(crate) fn is_success(&self) -> bool {
+        matches!(self.status, Status::Ok | Status::NotFound | Status::Conflict)
+    }
+}
+
 /// What came with it.
 #[derive(Debug)]
 pub(crate) enum Body {
@@ -104,14 +112,23 @@ pub(crate) struct Slots {
     /// Parallel to `slots`, apart because the sweep reads nothing else: milliseconds, `NEVER` when nothing is awaited.
     due: Vec<u64>,
     free: Vec<u32>,
+    /// Outcomes that their callers have not taken yet.
+    done: usize,
 }
 
 impl Slots {
     /// Slots that are not free.
+    #[inline]
     pub(crate) fn occupied(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
+    /// Whether some callers were woken, and have not taken their outcomes yet.
+    pub(crate) fn has_outcomes(&self) -> bool {
+        self.done > 0
+    }
+
+    #[inline]
     fn insert(&mut self, state: State, batch: u32, due: u64) -> Ticket {
         let index = match self.free.pop() {
             Some(index) => index as usize,
@@ -133,11 +150,13 @@ impl Slots {
     }
 
     /// A request that is about to be encoded under the returned ticket.
+    #[inline]
     pub(crate) fn wait(&mut self, waker: Waker, batch: u32, due: u64) -> Ticket {
         self.insert(State::Waiting(waker), batch, due)
     }
 
     /// The request's outcome; frees the slot when it is there. The ticket must not have been used up.
+    #[inline(always)] // An outcome is large: each function that it passes copies it.
     pub(crate) fn poll(&mut self, ticket: Ticket, context: &mut Context<'_>) -> Poll<Outcome> {
         let index = ticket.index();
         let slot = &mut self.slots[index];
@@ -152,6 +171,7 @@ impl Slots {
                     unreachable!("matched above")
                 };
                 slot.generation = slot.generation.wrapping_add(1);
+                self.done -= 1;
                 self.free.push(index as u32);
                 Poll::Ready(outcome)
             }
@@ -165,12 +185,14 @@ impl Slots {
         let slot = &mut self.slots[index];
         assert_eq!(slot.generation, ticket.generation(), "a ticket is good until its outcome is taken");
         slot.generation = slot.generation.wrapping_add(1);
+        self.done -= usize::from(matches!(slot.state, State::Done(_)));
         slot.state = State::Free;
         self.due[index] = NEVER;
         self.free.push(index as u32);
     }
 
     /// Whether somebody still waits for this answer.
+    #[inline]
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
         self.slots
             .get(ticket.index())
@@ -178,6 +200,7 @@ impl Slots {
     }
 
     /// The answer came. Nothing happens when nobody waits for it.
+    #[inline(always)] // As `poll`.
     pub(crate) fn complete(&mut self, ticket: Ticket, outcome: Outcome, wakers: &mut Vec<Waker>) {
         if !self.awaits(ticket) {
             return;
@@ -185,7 +208,9 @@ impl Slots {
         self.finish(ticket.index(), outcome, wakers);
     }
 
+    #[inline(always)] // As `poll`.
     fn finish(&mut self, index: usize, outcome: Outcome, wakers: &mut Vec<Waker>) {
+        self.done += 1;
         self.due[index] = NEVER;
         match std::mem::replace(&mut self.slots[index].state, State::Done(outcome)) {
             State::Parked(waker) | State::Waiting(waker) => wakers.push(waker),
@@ -256,6 +281,19 @@ mod tests {
         let Poll::Ready(Ok(answer)) = poll(&mut slots, second) else { panic!("it was answered") };
         assert_eq!(answer.status, Status::NotFound);
         assert_eq!(slots.occupied(), 0);
+    }
+
+    #[test]
+    fn outcomes_count_until_they_are_taken_or_abandoned() {
+        let (mut slots, mut wakers) = (Slots::default(), Vec::new());
+        let [taken, dropped, unanswered] = [(); 3].map(|()| slots.wait(Waker::noop().clone(), 0, 100));
+        slots.abandon(unanswered);
+        assert!(!slots.has_outcomes());
+        slots.complete(taken, answer(Status::Ok), &mut wakers);
+        slots.sweep(100, &mut wakers);
+        assert!(poll(&mut slots, taken).is_ready() && slots.has_outcomes());
+        slots.abandon(dropped);
+        assert!(!slots.has_outcomes());
     }
 
     #[test]

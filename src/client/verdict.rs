@@ -13,13 +13,13 @@ use meshwork_core::wire::Status;
 use std::time::Duration;
 
 impl<K, V> Call<'_, K, V> {
-    /// What a node's answer means.
-    pub(crate) fn judge(&mut self, answer: Answer, link: &Connection) -> Result<Answer, Verdict> {
+    /// The meaning of an answer that is no success.
+    pub(crate) fn judge(&mut self, answer: &Answer, link: &Connection) -> Verdict {
         self.mesh.heard_of(answer.worth.epoch);
         let maybe = answer.maybe_applied && self.payload.is_write();
         let safe = !maybe || self.payload.is_idempotent();
         let (kind, retry, words) = match answer.status {
-            Status::Ok | Status::NotFound | Status::Conflict => return Ok(answer),
+            Status::Ok | Status::NotFound | Status::Conflict => unreachable!("a success is not judged"),
             Status::Unknown => {
                 (ErrorKind::Unknown, self.payload.is_idempotent(), "too few replicas acknowledged in time")
             }
@@ -69,7 +69,7 @@ impl<K, V> Call<'_, K, V> {
             pause = Duration::from_millis(u64::from(retry_after_ms));
             error = error.with_retry_after(pause);
         }
-        Err((error, retry, pause))
+        (error, retry, pause)
     }
 
     fn words(&self, kind: &ErrorKind, words: &str) -> String {

@@ -124,6 +124,7 @@ enum Undecided {
 }
 
 impl Drop for Votes {
+    #[inline]
     fn drop(&mut self) {
         for (link, ticket) in self.links.iter().zip(self.tickets) {
             if let Some(ticket) = ticket {
@@ -139,6 +140,13 @@ impl Votes {
         usize::from(self.full.is_some())
     }
 
+    /// The link to the owner that sent the value.
+    #[inline]
+    pub(crate) fn link(&self) -> Arc<Connection> {
+        self.links[0].clone()
+    }
+
+    #[inline(always)] // As `Slots::poll`.
     fn take(&mut self, at: usize, context: &mut Context<'_>) -> Poll<Result<Answer, Undecided>> {
         let Some(ticket) = self.tickets[at] else { return Poll::Ready(Err(Undecided::Missing(at))) };
         let outcome: Outcome = ready!(self.links[at].poll(ticket, context));
@@ -152,6 +160,7 @@ impl Votes {
         })
     }
 
+    #[inline(always)] // As `Slots::poll`.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Answer, Undecided>> {
         if self.full.is_none() {
             self.full = Some(ready!(self.take(0, context))?);
@@ -174,10 +183,12 @@ impl Votes {
     }
 }
 
+#[inline]
 fn is_vote(answer: &Answer) -> bool {
     matches!(answer.status, Status::Ok | Status::NotFound)
 }
 
+#[inline]
 fn version(answer: &Answer) -> Option<Version> {
     match answer.body {
         Body::Value { version, .. } | Body::Written { version } => Some(version).filter(|it| *it != Version::ZERO),
@@ -240,16 +251,6 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let (held, needed) = held(&**node, (shard, layout), place, self.consistency)?;
         (needed == TWO).then(|| CarriedVote::write(layout, member, held))
     }
-
-    /// The answer that two votes give; `None`: a coordinator is asked.
-    pub(crate) fn count_votes(
-        &mut self,
-        votes: &mut Votes,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<(Answer, Arc<Connection>)>> {
-        let counted = ready!(self.mesh.count_votes(self.namespace, votes, context));
-        Poll::Ready(counted.map_err(|missing| missing.into_iter().for_each(|member| self.tried.add(member))).ok())
-    }
 }
 
 /// The version that this node's copy holds, also that of a tombstone or an expired value, and how many votes a read needs. `None`: the copy has no vote,
@@ -303,7 +304,7 @@ impl Namespace {
 
 /// The answer that two votes give. After an error the call asks a coordinator. If a vote is missing, the error names its member, and the call does not
 /// ask that member again.
-type Counted = Result<(Answer, Arc<Connection>), Option<u16>>;
+type Counted = Result<Answer, Option<u16>>;
 
 /// A read with the namespace's own quorum.
 struct Read<'a> {
@@ -368,11 +369,19 @@ impl Inner {
     }
 
     /// The answer that two votes give, if they do.
-    fn count_votes(&self, namespace: NamespaceId, votes: &mut Votes, context: &mut Context<'_>) -> Poll<Counted> {
-        let undecided = match ready!(votes.poll(context)) {
-            Ok(answer) => return Poll::Ready(Ok((answer, votes.links[0].clone()))),
-            Err(undecided) => undecided,
-        };
+    #[inline(always)] // As `Slots::poll`.
+    pub(crate) fn count_votes(
+        &self,
+        namespace: NamespaceId,
+        votes: &mut Votes,
+        context: &mut Context<'_>,
+    ) -> Poll<Counted> {
+        votes.poll(context).map_err(|undecided| self.on_undecided(namespace, votes, undecided))
+    }
+
+    /// Learns from votes that gave no answer; returns the member whose vote is missing.
+    #[cold]
+    fn on_undecided(&self, namespace: NamespaceId, votes: &Votes, undecided: Undecided) -> Option<u16> {
         let place = self.ballots.place(namespace);
         let pause = |pause| place.paused_until.store(self.dialer.clock.now() + pause, Ordering::Relaxed);
         let mut missing = None;
@@ -385,6 +394,6 @@ impl Inner {
             }
             Undecided::Unknown => pause(UNKNOWN_MS),
         }
-        Poll::Ready(Err(missing))
+        missing
     }
 }

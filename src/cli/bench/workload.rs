@@ -6,7 +6,7 @@
 
 use super::zipf::{Zipf, unit};
 use meshwork_core::rng::Rng;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// An operation of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,8 +30,8 @@ const OPS: [Op; 6] = [Op::Get, Op::Set, Op::Add, Op::Cas, Op::Delete, Op::Increm
 /// Shares of operations.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Mix {
-    /// Upper ends of each operation's part of [0, 1), rising; the last is 1.
-    ends: Vec<(f64, Op)>,
+    /// Upper ends of each operation's part of [0, 1), rising; the last is 1. All slots share them, so that they stay in the cache.
+    ends: Arc<[(f64, Op)]>,
 }
 
 impl Mix {
@@ -52,7 +52,7 @@ impl Mix {
             Some((end, _)) => *end = 1.0,
             None => ends.push((1.0, Op::Get)),
         }
-        Self { ends }
+        Self { ends: ends.into() }
     }
 
     /// Reads, and `percent` writes among them.
@@ -72,7 +72,7 @@ impl Mix {
     /// The part of `op`.
     pub(crate) fn share(&self, op: Op) -> f64 {
         let mut begin = 0.0;
-        for (end, other) in &self.ends {
+        for (end, other) in &*self.ends {
             if *other == op {
                 return end - begin;
             }

@@ -32,20 +32,28 @@ impl Retry {
 
 impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// What follows from the end of an attempt: the end of the call, or `None` and another attempt, perhaps after a pause.
+    #[inline(always)] // The answer is large: each function that it passes copies it.
     pub(super) fn end_attempt(
         &mut self,
         outcome: Outcome,
         link: Arc<Connection>,
     ) -> Option<Result<(Answer, Arc<Connection>), Error>> {
+        match outcome {
+            Ok(answer) if answer.is_success() => {
+                self.mesh.heard_of(answer.worth.epoch);
+                self.learn_quorum(answer.worth);
+                self.done();
+                Some(Ok((answer, link)))
+            }
+            failed => self.after_failure(failed, &link).map(Err),
+        }
+    }
+
+    /// The error that ends the call; `None`: another attempt follows.
+    #[cold]
+    fn after_failure(&mut self, outcome: Outcome, link: &Connection) -> Option<Error> {
         let (error, retry, pause) = match outcome {
-            Ok(answer) => match self.judge(answer, &link) {
-                Ok(answer) => {
-                    self.learn_quorum(answer.worth);
-                    self.done();
-                    return Some(Ok((answer, link)));
-                }
-                Err(verdict) => verdict,
-            },
+            Ok(answer) => self.judge(&answer, link),
             Err(Failure::LinkUp) => {
                 self.attempts -= 1;
                 self.tried.take_back();
@@ -53,7 +61,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             }
             Err(failure) => {
                 let unsent = failure.is_unsent();
-                let (error, retry, pause) = self.failed(failure, &link);
+                let (error, retry, pause) = self.failed(failure, link);
                 let waits = unsent && error.is_retryable() && self.waits_for_mesh(retry);
                 (error, if waits { Retry::Waits } else { retry }, pause)
             }
@@ -65,7 +73,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let at_once = retry == Retry::Free && self.retries == 0;
         let pause = if at_once { Duration::ZERO } else { jitter.max(pause) };
         if !self.may_retry(retry, pause) {
-            return Some(Err(self.over(error)));
+            return Some(self.over(error));
         }
         self.retries += u32::from(retry != Retry::Waits);
         if !at_once {

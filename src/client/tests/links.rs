@@ -5,7 +5,7 @@ use crate::{
     ErrorKind, MeshState, Profile,
     fake::{FakeMesh, Fault, until},
 };
-use std::{collections::BTreeSet, net::UdpSocket};
+use std::{collections::BTreeSet, net::UdpSocket, sync::atomic::Ordering};
 
 /// The ports that a client uses, over all nodes.
 fn ports(fake: &FakeMesh) -> BTreeSet<u16> {
@@ -99,4 +99,38 @@ async fn a_mesh_whose_nodes_all_moved_is_found_again_through_the_seeds() {
         mesh.inner.connections().iter().all(|link| places.contains(&link.address))
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_batch_grows_while_callers_have_answers_to_take_and_leaves_when_none_asks() {
+    let fake = FakeMesh::start(1).await;
+    let mesh = fake.connect(patient()).await;
+    mesh.get("warm").await.unwrap();
+    let begin = async || {
+        let mut call = mesh.get("k").into_future();
+        std::future::poll_fn(|context| {
+            assert!(std::pin::Pin::new(&mut call).poll(context).is_pending());
+            std::task::Poll::Ready(())
+        })
+        .await;
+        call
+    };
+    let mut calls = Vec::new();
+    for _ in 0..100 {
+        calls.push(begin().await);
+    }
+    // The first call returns behind the hundred. Their answers are not taken, and the second call leaves all the same.
+    mesh.get("k").await.unwrap();
+    mesh.get("k").await.unwrap();
+
+    let flushes = || mesh.inner.connections().iter().map(|link| link.batches.load(Ordering::Relaxed)).sum::<u64>();
+    let before = flushes();
+    for _ in 0..6 {
+        calls.push(begin().await);
+        tokio::task::yield_now().await;
+    }
+    for call in calls {
+        call.await.unwrap();
+    }
+    assert!(flushes() - before <= 3, "six requests of six turns left in {} batches", flushes() - before);
 }

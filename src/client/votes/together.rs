@@ -48,9 +48,9 @@ impl Namespace {
             open.retain_mut(|(place, votes)| match mesh.count_votes(self.id, votes, context) {
                 Poll::Pending => true,
                 Poll::Ready(counted) => {
-                    if let Ok((answer, link)) = counted {
+                    if let Ok(answer) = counted {
                         mesh.heard_of(answer.worth.epoch);
-                        values[*place] = Some(operations::value(answer, link));
+                        values[*place] = Some(operations::value(answer, votes.link()));
                     }
                     false
                 }

@@ -1,0 +1,73 @@
+//! The operations that a call can ask for, and which of them write, can be repeated, or depend on the current value.
+
+use meshwork_core::{
+    id::KeyHash,
+    wire::{Condition, Op, Ttl, control::ClientControl},
+};
+
+/// What a call asks.
+pub(crate) enum Payload<V> {
+    Get,
+    Put { value: V, ttl: Ttl, condition: Condition },
+    Delete { condition: Condition },
+    Touch { ttl: Ttl },
+    Inspect,
+    List { from: KeyHash, most: u32 },
+    Control(ClientControl),
+}
+
+impl<V> Payload<V> {
+    pub(crate) fn is_write(&self) -> bool {
+        match self {
+            Self::Get | Self::Inspect | Self::List { .. } => false,
+            Self::Put { .. } | Self::Delete { .. } | Self::Touch { .. } => true,
+            Self::Control(message) => matches!(
+                message,
+                ClientControl::NamespaceCreate(_)
+                    | ClientControl::NamespaceChange { .. }
+                    | ClientControl::NamespaceFlush(_)
+                    | ClientControl::NamespaceDelete(_)
+                    | ClientControl::Change(_)
+            ),
+        }
+    }
+
+    /// Whether doing it twice is doing it once.
+    pub(crate) fn is_idempotent(&self) -> bool {
+        match self {
+            Self::Get | Self::Touch { .. } | Self::Inspect | Self::List { .. } | Self::Control(_) => true,
+            Self::Put { condition, .. } | Self::Delete { condition } => match condition {
+                Condition::Always => true,
+                Condition::IfAbsent | Condition::IfVersion(_) => false,
+            },
+        }
+    }
+}
+
+impl<V: AsRef<[u8]>> Payload<V> {
+    /// The operation on a key; `None`: it is a control message.
+    #[inline]
+    pub(super) fn op(&self) -> Option<Op<'_>> {
+        Some(match self {
+            Self::Get => Op::Get,
+            Self::Put { value, ttl, condition } => Op::Put { value: value.as_ref(), ttl: *ttl, condition: *condition },
+            Self::Delete { condition } => Op::Delete { condition: *condition },
+            Self::Touch { ttl } => Op::Touch { ttl: *ttl },
+            Self::Inspect => Op::Inspect,
+            Self::List { from, most } => Op::List { from: *from, most: *most },
+            Self::Control(_) => return None,
+        })
+    }
+}
+
+impl<V> Payload<V> {
+    /// Whether what it does depends on the current value: one node decides on that.
+    pub(crate) fn is_guarded(&self) -> bool {
+        match self {
+            Self::Put { ttl, condition, .. } => *ttl == Ttl::Keep || *condition != Condition::Always,
+            Self::Delete { condition } => *condition != Condition::Always,
+            Self::Touch { .. } => true,
+            Self::Get | Self::Inspect | Self::List { .. } | Self::Control(_) => false,
+        }
+    }
+}
