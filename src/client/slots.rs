@@ -44,7 +44,7 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// Whether the node did what it was asked, or found that there is nothing to do.
+    /// Whether the status is no error. A miss and an unmet condition are none.
     #[inline]
     pub(crate) fn is_success(&self) -> bool {
         matches!(self.status, Status::Ok | Status::NotFound | Status::Conflict)

@@ -379,7 +379,7 @@ impl Inner {
         votes.poll(context).map_err(|undecided| self.on_undecided(namespace, votes, undecided))
     }
 
-    /// Learns from votes that gave no answer; returns the member whose vote is missing.
+    /// Notes why the votes gave no answer. If a vote is missing, it returns that member.
     #[cold]
     fn on_undecided(&self, namespace: NamespaceId, votes: &Votes, undecided: Undecided) -> Option<u16> {
         let place = self.ballots.place(namespace);

@@ -5,7 +5,7 @@ use meshwork_core::{
     wire::{Condition, Op, Ttl, control::ClientControl},
 };
 
-/// What a call asks.
+/// The operation of a call.
 pub(crate) enum Payload<V> {
     Get,
     Put { value: V, ttl: Ttl, condition: Condition },
@@ -61,7 +61,7 @@ impl<V: AsRef<[u8]>> Payload<V> {
 }
 
 impl<V> Payload<V> {
-    /// Whether what it does depends on the current value: one node decides on that.
+    /// Whether its effect depends on the current value. The first live owner decides such operations.
     pub(crate) fn is_guarded(&self) -> bool {
         match self {
             Self::Put { ttl, condition, .. } => *ttl == Ttl::Keep || *condition != Condition::Always,

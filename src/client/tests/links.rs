@@ -5,7 +5,13 @@ use crate::{
     ErrorKind, MeshState, Profile,
     fake::{FakeMesh, Fault, until},
 };
-use std::{collections::BTreeSet, net::UdpSocket, sync::atomic::Ordering};
+use std::{
+    collections::BTreeSet,
+    net::UdpSocket,
+    pin::Pin,
+    sync::atomic::Ordering,
+    task::{Context, Waker},
+};
 
 /// The ports that a client uses, over all nodes.
 fn ports(fake: &FakeMesh) -> BTreeSet<u16> {
@@ -106,19 +112,12 @@ async fn a_batch_grows_while_callers_have_answers_to_take_and_leaves_when_none_a
     let fake = FakeMesh::start(1).await;
     let mesh = fake.connect(patient()).await;
     mesh.get("warm").await.unwrap();
-    let begin = async || {
+    let begin = || {
         let mut call = mesh.get("k").into_future();
-        std::future::poll_fn(|context| {
-            assert!(std::pin::Pin::new(&mut call).poll(context).is_pending());
-            std::task::Poll::Ready(())
-        })
-        .await;
+        assert!(Pin::new(&mut call).poll(&mut Context::from_waker(Waker::noop())).is_pending());
         call
     };
-    let mut calls = Vec::new();
-    for _ in 0..100 {
-        calls.push(begin().await);
-    }
+    let mut calls: Vec<_> = (0..100).map(|_| begin()).collect();
     // The first call returns behind the hundred. Their answers are not taken, and the second call leaves all the same.
     mesh.get("k").await.unwrap();
     mesh.get("k").await.unwrap();
@@ -126,7 +125,7 @@ async fn a_batch_grows_while_callers_have_answers_to_take_and_leaves_when_none_a
     let flushes = || mesh.inner.connections().iter().map(|link| link.batches.load(Ordering::Relaxed)).sum::<u64>();
     let before = flushes();
     for _ in 0..6 {
-        calls.push(begin().await);
+        calls.push(begin());
         tokio::task::yield_now().await;
     }
     for call in calls {
