@@ -278,16 +278,18 @@ impl Meter {
     #[inline]
     pub(crate) fn answered(&mut self, now: Mono, caller: Caller, status: Status) {
         match self.at_hand.take_if(|(of, _)| *of == caller) {
-            Some((_, Some(Open { space, op, .. }))) if !is_asked_again(op, status) => {
-                self.spaces[space].count(op, Duration::ZERO, status);
+            Some((_, Some(open))) => self.count(now, open, &[], status),
+            Some((_, None)) => {}
+            None => {
+                if let Some((open, key)) = self.open.remove(&caller) {
+                    self.count(now, open, key.bytes(), status);
+                }
             }
-            Some(_) => {}
-            None => self.answered_later(now, caller, status),
         }
     }
 
-    fn answered_later(&mut self, now: Mono, caller: Caller, status: Status) {
-        let Some((Open { since, space, op }, key)) = self.open.remove(&caller) else { return };
+    #[inline]
+    fn count(&mut self, now: Mono, Open { since, space, op }: Open, key: &[u8], status: Status) {
         if is_asked_again(op, status) {
             return;
         }
@@ -296,7 +298,7 @@ impl Meter {
             self.seen.slow(SlowCall {
                 at: traffic::wall(SystemTime::now()),
                 namespace: space.name(),
-                key: key.bytes().to_vec(),
+                key: key.to_vec(),
                 op: OPS[op].to_owned(),
                 took_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
                 why: why(status).to_owned(),

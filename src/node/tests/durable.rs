@@ -103,11 +103,19 @@ async fn after_a_crash_a_stop_is_clean_only_once_the_node_has_resynced() {
     let mint = Mint::new();
     let note = mint.path().join("a/store.closed");
     let start = async |name: &str, seeds: &[SocketAddr]| {
-        mint.start(name, 2, seeds, &[&format!("node.data_dir={}", mint.path().join(name).display())]).await
+        let mut config = mint.config(name, 2, seeds, &[&format!("node.data_dir={}", mint.path().join(name).display())]);
+        let mut namespace = Namespace::new("log");
+        (namespace.n, namespace.r, namespace.w, namespace.ack) = (2, 1, 2, Ack::Log);
+        config.namespaces.push(namespace);
+        Node::start(config).await.unwrap()
     };
     let run_together = async || {
         let a = start("a", &[]).await;
         let b = start("b", &[a.addresses().listen]).await;
+        within("ready", async { a.ready().await.and(b.ready().await) }).await.unwrap();
+        let mut caller = Caller::open(&a, 0);
+        caller.namespace = NamespaceId::of("log");
+        takes_writes(&mut caller).await;
         until("a to resync", || a.shared.store.as_ref().unwrap().has_resynced()).await;
         within("stop", async { a.stop().await.and(b.stop().await) }).await.unwrap();
     };
