@@ -119,8 +119,6 @@ enum Phase {
 struct State {
     phase: Phase,
     slots: Slots,
-    /// Counts flushes: what was encoded since the last has not left.
-    batch: u32,
     /// Requests that were encoded into the buffer of a QUIC link since the last flush.
     unsent: usize,
     /// The flusher has been told.
@@ -176,7 +174,6 @@ impl Connection {
         let state = State {
             phase: Phase::Idle,
             slots: Slots::default(),
-            batch: 0,
             unsent: 0,
             dirty: false,
             heard: 0,
@@ -237,7 +234,7 @@ impl Connection {
                 if bytes > COUNTED_BYTES_MIN && link.queued_bytes() > QUEUED_BYTES_MAX {
                     return Err(Refused::Full);
                 }
-                let ticket = state.slots.wait(waker.clone(), state.batch, due);
+                let ticket = state.slots.wait(waker.clone(), due);
                 if let Err(error) = link.frame(|out| encode(out, ticket.0)) {
                     state.slots.abandon(ticket);
                     if let meshwork_transport::FrameError::TooLarge { .. } = error {
@@ -253,7 +250,7 @@ impl Connection {
                 if bytes > COUNTED_BYTES_MIN && buffer.len() > QUEUED_BYTES_MAX {
                     return Err(Refused::Full);
                 }
-                let ticket = state.slots.wait(waker.clone(), state.batch, due);
+                let ticket = state.slots.wait(waker.clone(), due);
                 self.unanswered.fetch_add(1, Ordering::Relaxed);
                 local::append_request(buffer, hash, |out| encode(out, ticket.0));
                 if buffer.len() >= LOCAL_BATCH_BYTES {
@@ -314,7 +311,6 @@ impl Connection {
         let mut guard = self.lock();
         let state = &mut *guard;
         (state.dirty, state.unsent) = (false, 0);
-        state.batch = state.batch.wrapping_add(1);
         self.batches.fetch_add(1, Ordering::Relaxed);
         match &mut state.phase {
             Phase::Up(Wire::Quic(link)) => {
@@ -382,11 +378,9 @@ impl Connection {
         if !closed {
             state.phase = Phase::Dialing;
         }
-        let (why, batch) = (Arc::new(why), state.batch);
+        let why = Arc::new(why);
         self.unanswered.store(1, Ordering::Relaxed);
-        state.slots.lose(batch, &why, &mut wakers);
-        // What is encoded next must not be taken for what was encoded into the lost buffer.
-        state.batch = batch.wrapping_add(1);
+        state.slots.lose(&why, &mut wakers);
         state.trouble = Some(why);
         self.avoided.store(true, Ordering::Relaxed);
         drop(state);

@@ -97,8 +97,6 @@ enum State {
 #[derive(Debug)]
 struct Slot {
     generation: u32,
-    /// The batch of the send buffer that it was encoded into.
-    batch: u32,
     state: State,
 }
 
@@ -129,30 +127,30 @@ impl Slots {
     }
 
     #[inline]
-    fn insert(&mut self, state: State, batch: u32, due: u64) -> Ticket {
+    fn insert(&mut self, state: State, due: u64) -> Ticket {
         let index = match self.free.pop() {
             Some(index) => index as usize,
             None => {
-                self.slots.push(Slot { generation: 0, batch: 0, state: State::Free });
+                self.slots.push(Slot { generation: 0, state: State::Free });
                 self.due.push(NEVER);
                 self.slots.len() - 1
             }
         };
         let slot = &mut self.slots[index];
-        (slot.state, slot.batch) = (state, batch);
+        slot.state = state;
         self.due[index] = due;
         Ticket::new(slot.generation, index)
     }
 
     /// A request that waits for the link.
     pub(crate) fn park(&mut self, waker: Waker, due: u64) -> Ticket {
-        self.insert(State::Parked(waker), 0, due)
+        self.insert(State::Parked(waker), due)
     }
 
     /// A request that is about to be encoded under the returned ticket.
     #[inline]
-    pub(crate) fn wait(&mut self, waker: Waker, batch: u32, due: u64) -> Ticket {
-        self.insert(State::Waiting(waker), batch, due)
+    pub(crate) fn wait(&mut self, waker: Waker, due: u64) -> Ticket {
+        self.insert(State::Waiting(waker), due)
     }
 
     /// The request's outcome; frees the slot when it is there. The ticket must not have been used up.
@@ -235,10 +233,11 @@ impl Slots {
         self.finish_where(wakers, |slot, _| matches!(slot.state, State::Parked(_)).then_some(Err(Failure::LinkUp)));
     }
 
-    /// The link is gone. What was encoded into `batch` or later never left.
-    pub(crate) fn lose(&mut self, batch: u32, why: &Arc<crate::Error>, wakers: &mut Vec<Waker>) {
+    /// The link is gone. Each encoded request counts as sent, because it can leave before its flush. A QUIC link sends it with an earlier batch
+    /// that still waits, and a node in this process gets a full buffer at once.
+    pub(crate) fn lose(&mut self, why: &Arc<crate::Error>, wakers: &mut Vec<Waker>) {
         self.finish_where(wakers, |slot, _| {
-            let sent = matches!(slot.state, State::Waiting(_)) && slot.batch != batch;
+            let sent = matches!(slot.state, State::Waiting(_));
             Some(Err(Failure::Lost { sent, why: why.clone() }))
         });
     }
@@ -270,9 +269,9 @@ mod tests {
     #[test]
     fn an_answer_that_comes_late_does_not_reach_the_next_tenant_of_the_slot() {
         let (mut slots, mut wakers) = (Slots::default(), Vec::new());
-        let first = slots.wait(Waker::noop().clone(), 0, 100);
+        let first = slots.wait(Waker::noop().clone(), 100);
         slots.abandon(first);
-        let second = slots.wait(Waker::noop().clone(), 0, 100);
+        let second = slots.wait(Waker::noop().clone(), 100);
         assert_eq!(second.index(), first.index(), "the slot is used again");
         slots.complete(first, answer(Status::Ok), &mut wakers);
         assert!(poll(&mut slots, second).is_pending());
@@ -286,7 +285,7 @@ mod tests {
     #[test]
     fn outcomes_count_until_they_are_taken_or_abandoned() {
         let (mut slots, mut wakers) = (Slots::default(), Vec::new());
-        let [taken, dropped, unanswered] = [(); 3].map(|()| slots.wait(Waker::noop().clone(), 0, 100));
+        let [taken, dropped, unanswered] = [(); 3].map(|()| slots.wait(Waker::noop().clone(), 100));
         slots.abandon(unanswered);
         assert!(!slots.has_outcomes());
         slots.complete(taken, answer(Status::Ok), &mut wakers);
@@ -306,13 +305,12 @@ mod tests {
     }
 
     #[test]
-    fn only_what_left_the_buffer_counts_as_sent_when_a_link_is_lost() {
+    fn only_encoded_requests_count_as_sent_when_a_link_is_lost() {
         let (mut slots, mut wakers) = (Slots::default(), Vec::new());
         let parked = slots.park(Waker::noop().clone(), 100);
-        let written = slots.wait(Waker::noop().clone(), 0, 100);
-        let buffered = slots.wait(Waker::noop().clone(), 1, 100);
-        slots.lose(1, &Arc::new(crate::Error::new(crate::ErrorKind::Connect, "gone")), &mut wakers);
-        for (ticket, expected) in [(parked, false), (written, true), (buffered, false)] {
+        let written = slots.wait(Waker::noop().clone(), 100);
+        slots.lose(&Arc::new(crate::Error::new(crate::ErrorKind::Connect, "gone")), &mut wakers);
+        for (ticket, expected) in [(parked, false), (written, true)] {
             let Poll::Ready(Err(Failure::Lost { sent, .. })) = poll(&mut slots, ticket) else { panic!("it was lost") };
             assert_eq!(sent, expected);
         }
@@ -321,8 +319,8 @@ mod tests {
     #[test]
     fn attempts_end_when_they_are_due_and_not_before() {
         let (mut slots, mut wakers) = (Slots::default(), Vec::new());
-        let soon = slots.wait(Waker::noop().clone(), 0, 10);
-        let later = slots.wait(Waker::noop().clone(), 0, 20);
+        let soon = slots.wait(Waker::noop().clone(), 10);
+        let later = slots.wait(Waker::noop().clone(), 20);
         assert!(!slots.sweep(9, &mut wakers));
         assert!(slots.sweep(10, &mut wakers));
         assert!(matches!(poll(&mut slots, soon), Poll::Ready(Err(Failure::Late { sent: true }))));

@@ -2,8 +2,8 @@
 
 use super::{kind, ms, patient};
 use crate::{
-    ErrorKind, MeshState, Profile,
-    fake::{FakeMesh, Fault, until},
+    Error, ErrorKind, Mesh, MeshState, Profile,
+    fake::{FakeLocal, FakeMesh, Fault, until},
 };
 use std::{
     collections::BTreeSet,
@@ -132,4 +132,19 @@ async fn a_batch_grows_while_callers_have_answers_to_take_and_leaves_when_none_a
         call.await.unwrap();
     }
     assert!(flushes() - before <= 3, "six requests of six turns left in {} batches", flushes() - before);
+}
+
+#[tokio::test]
+async fn a_write_that_left_before_its_flush_may_be_applied_when_the_link_is_lost() {
+    let here = FakeLocal::new(false);
+    let mesh = Mesh::builder().local(here.clone()).profile(patient()).connect().await.unwrap();
+    mesh.get("warm").await.unwrap();
+    // A node in this process gets a long request at once.
+    let before = here.batches();
+    let mut write = mesh.set("k", vec![b'v'; 4096]).if_absent().into_future();
+    assert!(Pin::new(&mut write).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    assert_eq!(here.batches(), before + 1);
+    mesh.inner.connections().iter().for_each(|link| link.lose(Error::new(ErrorKind::Connect, "the test says so")));
+    let error = write.await.unwrap_err();
+    assert!(error.maybe_applied() && error.attempts() == 1, "{error:?}");
 }
