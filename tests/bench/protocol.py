@@ -12,7 +12,7 @@ import time
 
 import replicated
 from processes import Mesh
-from sides import CIPHER, KEYS, REDIS_SERVER, VALUE_BYTES, Failed, Redis, end, free_ports, run
+from sides import CIPHER, KEYS, VALUE_BYTES, Failed, Redis, end, free_ports, run
 
 CONNECTIONS = 50
 # Seconds. In the first five after a start a node does not yet decide writes alone.
@@ -24,6 +24,7 @@ LOADS = [(command, way, pipeline) for way in ("plain", "TLS") for pipeline in (1
 SOME = [(command, "plain", pipeline) for pipeline in (1, 16) for command in ("set", "get")]
 # Name: nodes, shards of each, and what is measured.
 SHAPES = {"": (1, 1, LOADS), ", 2 shards": (1, 2, SOME), ", 3 nodes with R=W=2": (3, 1, SOME)}
+BESIDE_VALKEY = {", 2 shards, Valkey": (1, 2, SOME)}
 
 
 def name(shape, command, way, pipeline):
@@ -31,7 +32,12 @@ def name(shape, command, way, pipeline):
 
 
 # As the other targets: what, unit, first bar, goal, whether less is better.
-TARGETS = {name(shape, *load): ("redis-benchmark vs Redis", "ops/s", 0.8, 1.5, False) for shape, (_, _, loads) in SHAPES.items() for load in loads}
+TARGETS = {
+    name(shape, *load): (f"redis-benchmark vs {store}", "ops/s", 1.0, 1.5, False)
+    for store, shapes in (("Redis", SHAPES), ("Valkey", BESIDE_VALKEY))
+    for shape, (_, _, loads) in shapes.items()
+    for load in loads
+}
 TARGETS["T5R"] = ("Redis client, 3 nodes with R=W=2, vs Redis with 2 replicas, WAIT 1 after writes", "ops/s", 0.8, 1.5, False)
 
 
@@ -57,7 +63,7 @@ class Server(Redis):
         at = self.folder
         # fmt: off
         command = [
-            REDIS_SERVER, "--port", str(ports[0]), "--tls-port", str(ports[1]), "--bind", "127.0.0.1", "--dir", str(at),
+            self.program, "--port", str(ports[0]), "--tls-port", str(ports[1]), "--bind", "127.0.0.1", "--dir", str(at),
             "--tls-cert-file", f"{at}/node.crt", "--tls-key-file", f"{at}/node.key", "--tls-ca-cert-file", f"{at}/ca.crt",
             "--tls-auth-clients", "no", "--requirepass", password, "--save", "", "--appendonly", "no", "--loglevel", "warning",
         ]
@@ -86,15 +92,15 @@ def answers(port, password):
     return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=20, check=False).stdout.strip() == "PONG"
 
 
-def measure(results, binary, folder, seconds, writes):
+def measure(results, binary, folder, seconds, writes, program, shapes):
     """All loads, one side after the other for each, and this side of T5R."""
     folder = folder / "protocol"
-    redis, password = Server(folder), "bench"
+    redis, password = Server(folder, program), "bench"
     open_port, sealed_port = free_ports(2)
     try:
         redis.start_open((open_port, sealed_port), password)
         theirs = ({"plain": open_port, "TLS": sealed_port}, password, f"{redis.folder}/ca.crt")
-        for number, (shape, (nodes, shards, loads)) in enumerate(SHAPES.items()):
+        for number, (shape, (nodes, shards, loads)) in enumerate(shapes.items()):
             [port] = free_ports(1)
             node = Node(binary, folder / f"mesh-{number}", port, nodes, shards)
             try:

@@ -5,11 +5,15 @@ What is compared, always at equal in-flight, equal encryption, 100-byte values, 
 T1  `meshwork bench --in-flight 50`, one node, R=W=1, 5 % writes    redis-benchmark --tls -c 50 -P 1   operations a second
 T2  the same with --in-flight 800                                   redis-benchmark --tls -c 50 -P 16  operations a second
 T3  three nodes, N=3 R=W=2, 480 in flight, 5 % writes               floor tool, same load              operations a second
+    the same with reads alone: strict ones, and misses            sloppy reads that hit              operations a second
 T4  one node, 1 in flight, reads only                               floor tool, same load              p50 latency
 T5  redis-benchmark, one node and three: GET, SET, INCR, HSET       the same against redis-server      operations a second
 T5R a Redis client and three nodes, 480 in flight, 5 % writes       the same, Redis with two replicas   operations a second
 T6  RSS of a node's process before and after loading items with a TTL, less keys and values; Redis beside it
 T7  `meshwork bench --embedded`: node and caller in one process, local hits, 256 in flight             operations a second
+T13 one node with two shards, or with 10 million entries            one shard, or 1,000 entries        with `--only T13`
+
+T1, T2, T6 and T5 with two shards are also measured beside Valkey.
 
 Redis runs GET and SET one after the other; the rate is the one a 95:5 mix would have (harmonic mean). Its server and
 its client have one thread each, like ours. Redis is TLS 1.3 with mutual certificates and AES-128-GCM (proved at start).
@@ -21,10 +25,10 @@ medians, with the range over the runs in brackets. Ratios are judged against the
 slower beyond the ranges of the runs: `tests/bench/run --against $(tests/support/old-release --release) --runs 10`.
 
 Environment: MESHWORK_FLOOR, the floor tool's `run` (else ../shared/tools/floor/run beside the repository);
-MESHWORK_BIN, a binary to measure instead of building one; REDIS_SERVER, another server that takes the flags of redis-server, such as
-valkey-server.
+MESHWORK_BIN, a binary to measure instead of building one; REDIS_SERVER and VALKEY_SERVER, other programs than redis-server and valkey-server.
 """
 import argparse
+import functools
 import json
 import os
 import pathlib
@@ -32,26 +36,35 @@ import signal
 import sys
 import tempfile
 
+import growth
 import protocol
 import replicated
 from replicated import Replicated
 from results import Results, attempt, build, builds_table, busy, compared, machine, on_the_machine, table
-from sides import ROOT, Failed, Floor, Meshwork, Missing, Redis
+from sides import ROOT, VALKEY_SERVER, Failed, Floor, Meshwork, Missing, Redis
 
 WRITES = 5
 EMBEDDED_IN_FLIGHT = 256
 # Target: what, unit, first bar, goal, whether less is better.
 TARGETS = {
-    "T1": ("1 node, 50 in flight, vs Redis TLS -c 50 -P 1", "ops/s", 4.0, 8.0, False),
-    "T2": ("1 node, 800 in flight, vs Redis TLS -c 50 -P 16", "ops/s", 1.5, 3.0, False),
-    "T3": ("3 nodes R=W=2, 480 in flight, vs floor", "ops/s", 0.45, 0.80, False),
+    "T1": ("1 node, 50 in flight, vs Redis TLS -c 50 -P 1", "ops/s", 7.0, 10.0, False),
+    "T1 Valkey": ("the same vs Valkey", "ops/s", 7.0, 10.0, False),
+    "T2": ("1 node, 800 in flight, vs Redis TLS -c 50 -P 16", "ops/s", 3.0, 4.0, False),
+    "T2 Valkey": ("the same vs Valkey", "ops/s", 3.0, 4.0, False),
+    "T3": ("3 nodes R=W=2, 480 in flight, vs floor", "ops/s", 0.65, 0.85, False),
+    "T3 strict": ("strict reads vs sloppy ones", "ops/s", 0.8, 0.95, False),
+    "T3 misses": ("misses vs hits", "ops/s", 0.8, 0.95, False),
     "T4": ("1 node, 1 in flight, p50, vs floor", "µs", 1.5, 1.15, True),
     **protocol.TARGETS,
-    "T6": ("bytes an item beyond key and value, {items} items", "B", 80.0, 44.0, True),
-    "T7": ("embedded node, 256 in flight, local hits", "ops/s", 3e6, 8e6, False),
+    "T6": ("bytes an item beyond key and value, {items} items", "B", 46.0, 40.0, True),
+    "T6 Valkey": ("the same beside Valkey", "B", 46.0, 40.0, True),
+    "T7": ("embedded node, 256 in flight, local hits", "ops/s", 4e6, 8e6, False),
+    **growth.TARGETS,
 }
 # These are judged by their own value; the other side stands beside it for comparison.
-ABSOLUTE = ("T6", "T7")
+ABSOLUTE = ("T6", "T6 Valkey", "T7")
+# The end of a target's name says which store it is compared with.
+REDIS, VALKEY = "", " Valkey"
 
 
 def present(results, what, make):
@@ -62,13 +75,13 @@ def present(results, what, make):
         return None
 
 
-def redis_run(results, redis, seconds):
+def redis_run(results, store, redis, seconds):
     redis.start()
     try:
         redis.fill()
         for target, pipeline in (("T1", 1), ("T2", 16)):
             reply = redis.measure(50, pipeline, seconds, WRITES)
-            results.add(target, "theirs", reply["ops_per_s"], reply)
+            results.add(target + store, "theirs", reply["ops_per_s"], reply)
     finally:
         redis.close()
 
@@ -94,8 +107,17 @@ def meshwork_run(results, mesh, seconds):
     picked = (("T4", one[1, 0], "p50_us"), ("T1", one[50, WRITES], "ops_per_s"), ("T2", one[800, WRITES], "ops_per_s"), ("T3", three[480, WRITES], "ops_per_s"))
     for target, reply, key in picked:
         results.add(target, "ours", reply[key], reply)
+        if target + VALKEY in TARGETS:
+            results.add(target + VALKEY, "ours", reply[key])
         if "remark" in reply:
             results.remark(f"NOTE: {target}: {reply['remark']}")
+
+
+def other_reads_run(results, mesh, seconds):
+    reads = mesh.other_reads(480, seconds)
+    for target, namespace in (("T3 strict", "strict"), ("T3 misses", "empty")):
+        for side, reply in (("ours", reads[namespace]), ("theirs", reads["default"])):
+            results.add(target, side, reply["ops_per_s"], reply)
 
 
 def embedded_run(results, mesh, seconds):
@@ -105,12 +127,13 @@ def embedded_run(results, mesh, seconds):
         results.remark(f"NOTE: T7: {reply['errors']} errors, hit ratio {reply['hit_ratio']:.4f}")
 
 
-def memory_run(results, mesh, redis, items):
+def memory_run(results, mesh, stores, items):
     if mesh:
         reply = attempt(results, f"memory of {items:,} items, meshwork", lambda: mesh.item_bytes(items))
         if reply:
-            results.add("T6", "ours", reply["rss"], reply)
-    if redis:
+            for store in (REDIS, VALKEY):
+                results.add("T6" + store, "ours", reply["rss"], reply)
+    for store, redis in stores.items():
         def work():
             redis.start()
             try:
@@ -118,10 +141,18 @@ def memory_run(results, mesh, redis, items):
             finally:
                 redis.close()
 
-        reply = attempt(results, f"memory of {items:,} items, Redis", work)
+        reply = attempt(results, f"memory of {items:,} items, {redis.version}", work)
         if reply:
-            results.add("T6", "theirs", reply["rss"], reply)
-            results.remark(f"NOTE: T6: Redis's own count (used_memory) says {reply['own_count']:.1f} B an item")
+            results.add("T6" + store, "theirs", reply["rss"], reply)
+            results.remark(f"NOTE: T6: the own count of {redis.version} (used_memory) says {reply['own_count']:.1f} B an item")
+
+
+def proved(results, name, make):
+    """A store that starts and speaks TLS; `None`: a remark says why there is none."""
+    store = present(results, f"{name} rows", make)
+    if store:
+        attempt(results, f"{name} starts, TLS proved", lambda: (store.start(), store.close()))
+    return store if hasattr(store, "tls") else None
 
 
 def arguments():
@@ -129,14 +160,14 @@ def arguments():
     parser.add_argument("--runs", type=int, default=3, help="repetitions of each side (default 3)")
     parser.add_argument("--seconds", type=int, default=5, help="length of each load (default 5)")
     parser.add_argument("--full", action="store_true", help="T6 with 10,000,000 items instead of 1,000,000")
-    parser.add_argument("--sides", default="redis,floor,meshwork", help="which sides to measure, with commas")
+    parser.add_argument("--sides", default="redis,valkey,floor,meshwork", help="which sides to measure, with commas")
     parser.add_argument("--json", action="store_true", help="print JSON, all samples included, instead of the table")
-    parser.add_argument("--only", choices=["T5"], help="measure clients of the Redis protocol alone")
+    parser.add_argument("--only", choices=["T5", "T13"], help="measure this alone: clients of the Redis protocol, or growth")
     parser.add_argument("--against", metavar="BINARY", help="compare with another build of meshwork, and with nothing else")
     given = parser.parse_args()
-    unknown = set(given.sides.split(",")) - {"redis", "floor", "meshwork"}
+    unknown = set(given.sides.split(",")) - {"redis", "valkey", "floor", "meshwork"}
     if given.runs < 1 or given.seconds < 1 or unknown:
-        parser.error("--runs and --seconds are at least 1, --sides are redis, floor, meshwork")
+        parser.error("--runs and --seconds are at least 1, --sides are redis, valkey, floor, meshwork")
     return given
 
 
@@ -155,7 +186,7 @@ def two_builds(given):
             attempt(results, f"{what}, embedded", lambda: embedded_run(results, mesh, given.seconds))
     facts["load_after"] = os.getloadavg()[0]
     (ours, _), (theirs, _) = sides.values()
-    rows = list(compared(TARGETS, ours.samples, theirs.samples))
+    rows = [row for row in compared(TARGETS, ours.samples, theirs.samples) if not row["target"].endswith(VALKEY)]
     remarks = [f"{name}: {remark}" for name, (results, _) in sides.items() for remark in results.remarks]
     if given.json:
         samples = {name: results.raw for name, (results, _) in sides.items()}
@@ -182,41 +213,43 @@ def main():
     items = 10_000_000 if given.full else 1_000_000
     (ROOT / "target/bench").mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=ROOT / "target/bench") as folder:
-        redis = present(results, "Redis rows", lambda: Redis(folder)) if "redis" in sides else None
+        redis = proved(results, "Redis", lambda: Redis(folder)) if "redis" in sides else None
+        valkey = proved(results, "Valkey", lambda: Redis(f"{folder}/valkey", VALKEY_SERVER)) if "valkey" in sides else None
+        stores = {store: server for store, server in ((REDIS, redis), (VALKEY, valkey)) if server}
         floor = present(results, "floor rows", lambda: Floor(folder)) if "floor" in sides and not given.only else None
         mesh = None
         if "meshwork" in sides:
             mesh = present(results, "meshwork rows", lambda: Meshwork(os.environ.get("MESHWORK_BIN") or build()))
-        if redis:
-            attempt(results, "Redis starts, TLS proved", lambda: (redis.start(), redis.close()))
-            if not hasattr(redis, "tls"):
-                redis = None
         facts = machine()
-        facts["redis"] = f"{redis.version}, {redis.tls}" if redis else "Redis absent"
+        facts["redis"] = ", ".join(f"{server.version}, {server.tls}" for server in stores.values()) or "Redis absent"
         busy(results, facts)
-        for index in range(given.runs):
-            if redis and mesh:
-                work = lambda: protocol.measure(results, mesh.binary, pathlib.Path(folder) / str(index), given.seconds, WRITES)
-                attempt(results, f"run {index + 1} of {given.runs}, Redis protocol", work)
+        if given.only == "T13" and mesh:
+            attempt(results, "growth", lambda: growth.measure(results, mesh.binary, pathlib.Path(folder), given.runs, given.seconds, WRITES))
+        for index in range(0 if given.only == "T13" else given.runs):
+            for store, server in stores.items() if mesh else ():
+                shapes, place = protocol.SHAPES if store == REDIS else protocol.BESIDE_VALKEY, pathlib.Path(folder) / f"{index}{store.strip()}"
+                work = lambda: protocol.measure(results, mesh.binary, place, given.seconds, WRITES, server.program, shapes)
+                attempt(results, f"run {index + 1} of {given.runs}, Redis protocol beside {server.version}", work)
             if redis:
                 work = lambda: replicated_run(results, folder, given.seconds)
                 attempt(results, f"run {index + 1} of {given.runs}, Redis with replicas", work)
             if given.only:
                 continue
-            work = []
-            if redis:
-                work.append(("Redis", lambda: redis_run(results, redis, given.seconds)))
+            work = [(server.version, functools.partial(redis_run, results, store, server, given.seconds)) for store, server in stores.items()]
             if mesh:
                 work.append(("meshwork", lambda: meshwork_run(results, mesh, given.seconds)))
-                work.append(("embedded", lambda: embedded_run(results, mesh, given.seconds)))
             if floor:
                 work.append(("floor", lambda: floor_run(results, floor)))
+            if mesh:
+                work.append(("strict reads and misses", lambda: other_reads_run(results, mesh, given.seconds)))
+                work.append(("embedded", lambda: embedded_run(results, mesh, given.seconds)))
             for name, measure in work if index % 2 == 0 else reversed(work):
                 attempt(results, f"run {index + 1} of {given.runs}, {name}", measure)
         if not given.only:
-            memory_run(results, mesh, redis, items)
+            memory_run(results, mesh, stores, items)
         facts["load_after"] = os.getloadavg()[0]
-    rows = [row for row in results.rows(items=f"{items:,}") if not given.only or row["target"].startswith(given.only)]
+    is_shown = lambda target: target.startswith(given.only) if given.only else target not in growth.TARGETS
+    rows = [row for row in results.rows(items=f"{items:,}") if is_shown(row["target"])]
     if given.json:
         print(json.dumps({"schema_version": 1, "machine": facts, "rows": rows, "remarks": results.remarks, "samples": results.raw}, indent=1))
     else:

@@ -89,6 +89,7 @@ def settled_rss_bytes(pid, limit=30):
 
 # Another server that speaks Redis's protocol and takes its flags may stand in for it.
 REDIS_SERVER = os.environ.get("REDIS_SERVER", "redis-server")
+VALKEY_SERVER = os.environ.get("VALKEY_SERVER", "valkey-server")
 
 
 class Redis:
@@ -97,15 +98,16 @@ class Redis:
     name = "redis"
     cipher = CIPHER
 
-    def __init__(self, folder):
-        for tool in (REDIS_SERVER, "redis-benchmark", "redis-cli", "openssl"):
+    def __init__(self, folder, program=REDIS_SERVER):
+        for tool in (program, "redis-benchmark", "redis-cli", "openssl"):
             if shutil.which(tool) is None:
-                raise Missing(f"no {tool} (apt-get install redis-server redis-tools openssl)")
+                raise Missing(f"no {tool} (apt-get install {pathlib.Path(program).name} redis-tools openssl)")
+        self.program = program
         self.folder = pathlib.Path(folder) / "redis"
         self.folder.mkdir(parents=True, exist_ok=True)
         self.process = None
         self._certificates()
-        words = run([REDIS_SERVER, "--version"], 10)
+        words = run([program, "--version"], 10)
         self.version = f"{words.split()[0]} {words.split('v=')[1].split()[0]}"
 
     def _certificates(self):
@@ -131,7 +133,7 @@ class Redis:
         at = self.folder
         # fmt: off
         command = [
-            REDIS_SERVER, "--port", "0", "--tls-port", str(port), "--bind", "127.0.0.1", "--dir", str(at),
+            self.program, "--port", "0", "--tls-port", str(port), "--bind", "127.0.0.1", "--dir", str(at),
             "--tls-cert-file", f"{at}/node.crt", "--tls-key-file", f"{at}/node.key", "--tls-ca-cert-file", f"{at}/ca.crt",
             "--tls-auth-clients", "yes", "--tls-protocols", "TLSv1.3", "--tls-ciphersuites", self.cipher,
             "--save", "", "--appendonly", "no", "--daemonize", "no", "--loglevel", "warning", *more,
@@ -295,6 +297,21 @@ class Meshwork:
         for (flight, _), reply in measured.items():
             if reply["errors"] or reply["hit_ratio"] < 0.999:
                 reply["remark"] = f"{reply['errors']} errors, hit ratio {reply['hit_ratio']:.4f} at {flight} in flight"
+        return measured
+
+    def other_reads(self, flight, seconds):
+        """Three nodes and reads alone: of keys that are there, of keys that are not, and in a strict namespace."""
+        shape = ["--keys", KEYS, "--key-size", KEY_BYTES, "--value-size", VALUE_BYTES]
+        reads = ["--no-load", "--in-flight", flight, "--writes", 0, "--seconds", seconds]
+        commands = [[str(self.binary), "namespace", "create", name, *mode, "-o", "json"] for name, mode in (("strict", ["--mode", "strict"]), ("empty", []))]
+        commands += [self._bench("--load-only", "--namespace", name, *shape) for name in ("default", "strict")]
+        hit_ratios = {"strict": 1, "default": 1, "empty": 0}
+        commands += [self._bench("--namespace", name, *reads, *shape) for name in hit_ratios]
+        replies = self._in_dev(3, commands, 120 + len(hit_ratios) * (seconds + 30))
+        measured = dict(zip(hit_ratios, replies[-len(hit_ratios):]))
+        for name, reply in measured.items():
+            if reply["errors"] or reply["hit_ratio"] != hit_ratios[name]:
+                raise Failed(f"{reply['errors']} errors and a hit ratio of {reply['hit_ratio']} in the namespace {name}")
         return measured
 
     def embedded(self, flight, seconds):

@@ -1,6 +1,6 @@
 """Measures T9-T11: what a join, a death and idleness cost a mesh of `serve` processes, and prints one table.
 
-Always three nodes of one shard each, N=3, R=W=2 where stand-ins may vote (sloppy), 16-byte keys, 100-byte values, drawn evenly.
+Always three nodes of one shard each, and the namespace `default` (N=3, R=W=2, sloppy): 16-byte keys, 100-byte values, drawn evenly.
 
 T9   p99 of an open loop while a fourth node starts, joins and takes over its share     the same load before
 T10  operations a second from 5 s after `kill -9` of one node, closed loop              the same load before
@@ -35,11 +35,11 @@ from sides import ROOT, Failed
 # Target: what, unit, first bar, goal, whether less is better.
 TARGETS = {
     "T9": ("p99 while a fourth node joins {items} entries, {rate} a second, vs quiet", "µs", 3.0, 1.5, True),
-    "T10": ("5 s after kill -9 of one of three, 480 in flight, vs before", "ops/s", 0.6, 0.95, False),
+    "T10": ("5 s after kill -9 of one of three, 480 in flight, vs before", "ops/s", 0.85, 0.95, False),
     "T11": ("idle, three nodes with {items} entries in sync, vs with none", "KiB/s a node", 20.0, 2.0, True),
 }
 ABSOLUTE = ("T11",)
-SHAPE = ["--key-size", 16, "--value-size", 100, "--consistency", "r=2,w=2,sloppy"]
+SHAPE = ["--key-size", 16, "--value-size", 100]
 WRITES = 5
 IN_FLIGHT = 480
 # Set in a network namespace that is ours alone.
