@@ -1,7 +1,7 @@
 //! Reads that this node's own copy answers alone: R = 1, the copy votes, and it holds a live entry.
 //!
 //! Promise: exactly the answer that `read` would give at once, without votes and allocations. Only the counts and the use of the entry
-//! change. Everything else is `None` and becomes a request: a miss, a hint, a second layout, an entry near its end, or a request to refuse.
+//! change. Everything else is `None` and becomes a request: a miss, a newer hint, a second layout, an entry near its end, or a request to refuse.
 //! It neither waits nor keeps anything. So callers in the node's process may call it on their own threads, several at a time, with a clock
 //! that is one tick of the kernel late. Every client's read comes here first, in the simulator too. Shown by `testing::hits`, which compares
 //! its answers with those of requests.
@@ -16,7 +16,10 @@ use crate::{
     storage::NamespaceSlot,
     time::Mono,
     value::Entry,
-    wire::client::{Consistency, Worth},
+    wire::{
+        client::{Consistency, Worth},
+        peer::KeyRef,
+    },
 };
 use std::{
     sync::atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -66,8 +69,11 @@ impl Shard {
         key: &[u8],
         consistency: Consistency,
     ) -> Option<(Entry<'_>, Worth, bool)> {
-        let (slot, worth) = self.own_worth((namespace, hash), key, consistency)?;
+        let (slot, worth) = self.own_worth((namespace, hash), consistency)?;
         let (entry, is_popular) = self.replica.look(mono, (slot, hash), key, ENDING)?;
+        if self.hints.store().find_newer(&KeyRef { namespace, hash, key }, entry.version).is_some() {
+            return None;
+        }
         let has_many_uses = !is_popular && self.uses.own().note(hash);
         Some((entry, worth, has_many_uses))
     }
@@ -96,8 +102,11 @@ impl Shard {
         key: &[u8],
         consistency: Consistency,
     ) -> Option<(Entry<'_>, Worth)> {
-        let (slot, worth) = self.own_worth((namespace, hash), key, consistency)?;
+        let (slot, worth) = self.own_worth((namespace, hash), consistency)?;
         let entry = self.replica.hit(mono, (slot, hash), key, ENDING)?;
+        if self.hints.store().find_newer(&KeyRef { namespace, hash, key }, entry.version).is_some() {
+            return None;
+        }
         self.stats.gets += 1;
         self.stats.hits += 1;
         self.peers.earn_hedges(1);
@@ -109,11 +118,10 @@ impl Shard {
     fn own_worth(
         &self,
         (namespace, hash): (NamespaceId, KeyHash),
-        key: &[u8],
         consistency: Consistency,
     ) -> Option<(NamespaceSlot, Worth)> {
         let (rules, terms, epoch) = self.own_terms(namespace, hash, consistency)?;
-        if terms.read != 1 || self.hints.store().find(namespace, hash, key).is_some() {
+        if terms.read != 1 {
             return None;
         }
         Some((rules.slot, Worth { acks: 1, epoch, degraded: terms.degraded, ..Worth::default() }))

@@ -81,13 +81,13 @@ impl Shard {
         let Some((slot, terms, worth)) = self.voting(hash, request, layout) else { return false };
         let Some(look) = Edit::decode(value).filter(|_| is_look(value)) else { return false };
         let may_lack_edits = terms.read + terms.write <= terms.copies;
-        if may_lack_edits || self.hints.store().find(key.namespace, hash, key.key).is_some() {
-            return false;
-        }
         let held = match self.replica.peek(slot, hash, key.key) {
             Lookup::Found(entry) => entry.version,
             Lookup::Ghost(_) | Lookup::Absent => Version::ZERO,
         };
+        if may_lack_edits || self.hints.store().find_newer(&key, held).is_some() {
+            return false;
+        }
         let Some((found, answer)) = self.replica.ask(now, slot, &key, &look) else { return false };
         let is_there = found != Version::ZERO;
         let status = if is_there { Status::Ok } else { Status::NotFound };

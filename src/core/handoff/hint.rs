@@ -11,19 +11,21 @@
 use crate::{
     id::{KeyHash, NamespaceId, NodeId},
     limits::{EXPIRY_GRACE, HINT_AGE_MAX, HINT_BYTES_MAX},
+    rng::SeededMap,
     time::Wall,
     value::{
         Body, Entry, OwnedEntry, Version,
-        join::{covers, newest},
+        join::{covers, newest, wins},
     },
+    wire::peer::KeyRef,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
 };
 
-/// Bytes of a hint beside key and value: map node and bookkeeping, a generous estimate.
-const HINT_OVERHEAD: u64 = 192;
+/// Bytes of a hint beside key and value: its share of both maps, a generous estimate.
+const HINT_OVERHEAD: u64 = 224;
 
 /// There is no room for the hint: do not acknowledge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +38,9 @@ pub(crate) type Place = (KeyHash, NamespaceId, Box<[u8]>);
 #[derive(Debug, Default)]
 pub struct HintStore {
     targets: BTreeMap<NodeId, Target>,
+    /// The newest version among the hints of each key hash. While a node is down every read looks for a hint, and nearly always its own copy
+    /// is as new. This map says so without a search in the targets' trees.
+    newest: SeededMap<KeyHash, Version>,
     bytes: u64,
     bytes_max: u64,
     dropped: u64,
@@ -179,16 +184,43 @@ impl HintStore {
         held.hints.insert(place, OwnedEntry::from(&Entry { hold_until, ..*entry }));
         held.bytes = held.bytes - freed + needed;
         self.bytes = self.bytes - freed + needed;
+        let known = self.newest.entry(hash).or_insert(entry.version);
+        *known = entry.version.max(*known);
         Ok(())
+    }
+
+    /// A hint with this hash has ended: notes the newest one that is left.
+    fn on_ended(&mut self, hash: KeyHash) {
+        let first: Place = (hash, NamespaceId(0), Box::default());
+        let left = self.targets.values().flat_map(|target| {
+            target.hints.range(&first..).take_while(|(place, _)| place.0 == hash).map(|(_, entry)| entry.version)
+        });
+        match newest(left, |version| *version) {
+            Some(version) => self.newest.insert(hash, version),
+            None => self.newest.remove(&hash),
+        };
+        // The map's memory is counted with the hints, so it must go with them.
+        if self.newest.len() <= self.newest.capacity() / 4 {
+            self.newest.shrink_to_fit();
+        }
     }
 
     /// The newest entry kept for anybody under this key.
     pub fn find(&self, namespace: NamespaceId, hash: KeyHash, key: &[u8]) -> Option<&OwnedEntry> {
-        if self.is_empty() {
+        if self.is_empty() || !self.newest.contains_key(&hash) {
             return None;
         }
         let place: Place = (hash, namespace, key.into());
         newest(self.targets.values().filter_map(|target| target.hints.get(&place)), |entry| entry.version)
+    }
+
+    /// As `find`, if that entry wins over the write `known`.
+    #[inline]
+    pub(crate) fn find_newer(&self, key: &KeyRef<'_>, known: Version) -> Option<&OwnedEntry> {
+        if self.is_empty() || covers(known, *self.newest.get(&key.hash)?) {
+            return None;
+        }
+        self.find(key.namespace, key.hash, key.key).filter(|hint| wins(hint.version, known))
     }
 
     /// The nodes that have hints here.
@@ -247,6 +279,7 @@ impl HintStore {
         if held.hints.is_empty() {
             self.targets.remove(&target);
         }
+        self.on_ended(place.0);
         true
     }
 
@@ -266,6 +299,7 @@ impl HintStore {
     /// writes from here. Call it now and then.
     pub(crate) fn expire(&mut self, wall: Wall) -> BTreeSet<KeyHash> {
         let (mut freed_in_all, mut dropped, mut died) = (0, 0, BTreeSet::new());
+        let mut ended = Vec::new();
         for (name, target) in &mut self.targets {
             let mut freed = 0;
             target.hints.retain(|place, entry| {
@@ -278,6 +312,7 @@ impl HintStore {
                 }
                 if dead || over {
                     freed += cost_owned(key, entry);
+                    ended.push(*hash);
                     if let Some(changes) = &mut self.changes {
                         changes.push((*name, place.clone()));
                     }
@@ -288,6 +323,7 @@ impl HintStore {
             freed_in_all += freed;
         }
         self.targets.retain(|_, target| !target.hints.is_empty());
+        ended.into_iter().for_each(|hash| self.on_ended(hash));
         self.bytes -= freed_in_all;
         self.dropped += dropped;
         died
@@ -362,6 +398,27 @@ mod tests {
         assert_eq!(hints.version_for(NodeId(1), SPACE, KeyHash(7), b"k"), Some(held));
         assert!(hints.end(NodeId(1), &place, held) && !hints.end(NodeId(1), &place, held));
         assert_eq!((hints.len(), hints.bytes(), hints.targets()), (0, 0, vec![]));
+    }
+
+    #[test]
+    fn a_newer_hint_is_found_among_targets_and_keys_of_one_hash_until_it_ends() {
+        let mut hints = HintStore::new(1 << 20);
+        let version = |at| entry(at, b"v").version;
+        let newer = |hints: &HintStore, at| {
+            let key = KeyRef { namespace: SPACE, hash: KeyHash(7), key: b"k" };
+            hints.find_newer(&key, version(at)).map(|hint| hint.version)
+        };
+        store(&mut hints, 1, &entry(3_000, b"v")).unwrap();
+        store(&mut hints, 2, &entry(2_000, b"v")).unwrap();
+        assert_eq!([2_999, 3_000].map(|at| newer(&hints, at)), [Some(version(3_000)), None]);
+        hints.store(Wall(1_000), NodeId(2), NamespaceId(0), KeyHash(7), b"", &entry(4_000, b"v")).unwrap();
+        assert_eq!(newer(&hints, 3_000), None, "that one is of another key");
+        assert!(hints.end(NodeId(1), &(KeyHash(7), SPACE, Box::from(&b"k"[..])), version(3_000)));
+        assert_eq!([1_999, 2_000].map(|at| newer(&hints, at)), [Some(version(2_000)), None]);
+        hints.expire(Wall(67_000));
+        assert_eq!((newer(&hints, 0), hints.newest[&KeyHash(7)]), (None, version(4_000)));
+        hints.flush(NamespaceId(0), version(4_000));
+        assert_eq!((hints.len(), hints.newest.capacity()), (0, 0));
     }
 
     #[test]

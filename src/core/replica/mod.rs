@@ -143,12 +143,10 @@ impl Replica {
     #[inline]
     pub(crate) fn read<'a>(&'a mut self, hints: &'a HintStore, slot: NamespaceSlot, key: &KeyRef<'_>) -> OwnCopy<'a> {
         let Self { table, clock, .. } = self;
-        let hint = hints.find(key.namespace, key.hash, key.key).map(OwnedEntry::as_entry);
-        let found = match table.read(slot, key.hash, key.key) {
-            Ok(entry) => Ok(hint.filter(|hint| wins(hint.version, entry.version)).unwrap_or(entry)),
-            // The evicted entry may have been newer than a hint for another node: then the hint is no answer.
-            Err(forgotten) => hint.filter(|hint| wins(hint.version, forgotten)).ok_or(forgotten),
-        };
+        let own = table.read(slot, key.hash, key.key);
+        // An evicted entry may have been newer than a hint for another node: then the hint is no answer.
+        let known = own.map_or_else(|forgotten| forgotten, |entry| entry.version);
+        let found = hints.find_newer(key, known).map_or(own, |hint| Ok(hint.as_entry()));
         OwnCopy { found, clock }
     }
 

@@ -4,14 +4,16 @@
 
 use super::{
     Call, Rig, RigConfig,
+    rig::node_id,
     schedules::{A, B, C, MILLI, assert_written, put},
 };
 use crate::{
     namespace::Namespace,
+    value::{Body, Entry, Version},
     view::Fence,
     wire::{
         client::{Status, Ttl, Worth},
-        peer::ReplicaState,
+        peer::{KeyRef, ReplicaState},
     },
 };
 use std::time::Duration;
@@ -89,17 +91,23 @@ fn a_copy_that_does_not_vote_answers_nothing_alone() {
 }
 
 #[test]
-fn a_hint_for_another_owner_is_looked_at_by_a_request() {
+fn a_hint_for_another_owner_needs_a_request_only_if_it_is_newer() {
     let mut rig = written();
     rig.kill(C);
     rig.all_believe_down(C, true);
     rig.cut(A, B);
     rig.believe_down(A, B, true);
     // A keeps hints for the others, and they are as new as its copy.
-    assert_eq!(rig.call(A, &Call::put("k", "new").w(1)).status, Status::Ok);
+    let version = rig.call(A, &Call::put("k", "new").w(1)).version.unwrap();
     assert!(rig.stats(A).hints > 0);
+    assert_eq!(hit(&mut rig, A, &one("k")).as_deref(), Some("new"));
+    let namespace = one("k").place().0;
+    let key = KeyRef { namespace, hash: rig.hasher.hash(namespace, b"k"), key: b"k" };
+    let version = Version { hlc: version.hlc.next(), ..version };
+    let newer = Entry { version, expires_at: None, hold_until: None, body: Body::Value(b"newer") };
+    rig.input(A, &[], |shard, now, _| assert!(shard.keep_hint(now, node_id(C), &key, &newer)));
     assert_eq!(hit(&mut rig, A, &one("k")), None);
-    assert_eq!(rig.call(A, &one("k")).value.as_deref(), Some(&b"new"[..]));
+    assert_eq!(rig.call(A, &one("k")).value.as_deref(), Some(&b"newer"[..]));
 }
 
 #[test]
