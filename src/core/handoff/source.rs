@@ -50,10 +50,12 @@ pub(super) fn part(
     most: usize,
 ) -> (bytes::BytesMut, Option<u64>) {
     let lacking = Lacking::new(replica, trees, after, leaves);
-    let last = lacking.end_of_part(most);
+    // The first source has sent nearly every partition whole. The next ones need not read it.
+    let is_nothing = lacking.differing.as_ref().is_some_and(|differing| !differing.contains(&true));
+    let last = if is_nothing { None } else { lacking.end_of_part(most) };
     let watermarks = lacking.watermarks(view, last.is_none());
     let shed = watermarks.iter().any(|(_, watermarks)| watermarks.tombstone > Version::ZERO);
-    let found = lacking.items(last);
+    let found = if is_nothing { Vec::new() } else { lacking.items(last) };
     let leaves = lacking.differing.map_or_else(|| vec![1], |differing| differing.into_iter().map(u8::from).collect());
     let leaves = shed.then_some(Item::Leaves(&leaves));
     let watermarks = watermarks.into_iter().map(|(namespace, watermarks)| Item::Watermarks(namespace, watermarks));
@@ -101,6 +103,9 @@ impl<'a> Lacking<'a> {
                 sizes.push((ghost.hash, GHOST_BYTES));
             }
         });
+        if sizes.iter().map(|(_, size)| size).sum::<usize>() < most {
+            return None;
+        }
         sizes.sort_unstable();
         // Keys of one hash travel together: the cursor is the hash.
         let mut bytes = 0;

@@ -5,7 +5,7 @@
 //! that the processor runs many rounds at once, and need no unsafe instruction. `tests/bench/memtable.rs` measures the gain (get, and get
 //! in batches).
 
-use super::memtable::Memtable;
+use super::{memtable::Memtable, segments::Handle};
 use crate::id::KeyHash;
 
 /// Look-ups of one turn.
@@ -14,6 +14,24 @@ const TURN: usize = 64;
 const LINES: [usize; 4] = [0, 64, 128, 192];
 
 impl Memtable {
+    /// The records of a partition, for a walk through all of them. Their first lines are fetched a turn at a time.
+    pub(super) fn walk(&self, local: usize) -> impl Iterator<Item = Handle> + '_ {
+        let mut ahead = self.index.values(local);
+        self.index.values(local).enumerate().map(move |(at, handle)| {
+            if at.is_multiple_of(TURN) {
+                let seen = ahead.by_ref().take(TURN).fold(0, |seen, next| seen ^ self.fetch(next, &LINES[..2]));
+                std::hint::black_box(seen);
+            }
+            handle
+        })
+    }
+
+    #[inline]
+    fn fetch(&self, handle: Handle, lines: &[usize]) -> u64 {
+        let record = self.log.record(handle);
+        lines.iter().fold(0, |seen, at| seen ^ u64::from(record.get(*at).copied().unwrap_or_default()))
+    }
+
     /// Reads the leaves of trees that writes under these hashes will change. Give the number to [`std::hint::black_box`], as
     /// with `warm`, which reads the records.
     #[inline]
@@ -38,8 +56,7 @@ impl Memtable {
                 asked += 1;
             }
             for handle in &handles[..known] {
-                let record = self.log.record(*handle);
-                seen ^= LINES.iter().fold(0, |seen, at| seen ^ u64::from(record.get(*at).copied().unwrap_or_default()));
+                seen ^= self.fetch(*handle, &LINES);
             }
             if asked < TURN {
                 return seen;

@@ -45,7 +45,7 @@ pub struct Scanned<'a> {
 impl Memtable {
     /// Calls `visit` with every entry of a partition, in no meaningful order (but the same after the same history).
     pub fn scan_partition<'a>(&'a self, partition: PartitionId, mut visit: impl FnMut(Scanned<'a>)) {
-        for handle in self.index.values(self.placement.local_partition(partition)) {
+        for handle in self.walk(self.placement.local_partition(partition)) {
             let record = self.log.record(handle);
             let header = Header::read(record);
             if !self.flushing || !self.is_void(header.namespace(), header.hlc) {

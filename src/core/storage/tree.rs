@@ -162,7 +162,7 @@ impl Memtable {
     /// As `visit_tree`, with void ones.
     fn visit_summands(&self, copies: u8, partition: PartitionId, mut visit: impl FnMut(TreeItem)) {
         let local = self.placement.local_partition(partition);
-        for handle in self.index.values(local) {
+        for handle in self.walk(local) {
             let record = self.log.record(handle);
             let header = Header::read(record);
             if self.copies_of(header.namespace()) != copies {

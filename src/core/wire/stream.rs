@@ -18,6 +18,8 @@ use bytes::BytesMut;
 
 /// Elements of one item: its kind, and what it is.
 const ITEM_FIELDS: u32 = 5 + ENTRY_FIELDS;
+/// About the bytes of an item beside key and value.
+const ITEM_BYTES: usize = 64;
 
 /// One item of a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +36,12 @@ pub enum Item<'a> {
 
 /// The body of a part.
 pub fn encode(items: &[Item<'_>]) -> BytesMut {
-    let mut out = BytesMut::new();
+    let bytes = |item: &Item<'_>| match item {
+        Item::Entry(key, entry, _) => ITEM_BYTES + key.key.len() + entry.body.len(),
+        Item::Leaves(leaves) => ITEM_BYTES + leaves.len(),
+        Item::Ghost(..) | Item::Watermarks(..) => ITEM_BYTES,
+    };
+    let mut out = BytesMut::with_capacity(items.iter().map(bytes).sum());
     let fields = u32::try_from(items.len()).expect("a part is bounded") * ITEM_FIELDS;
     let mut encoder = Encoder::start(&mut out, FrameType::StreamChunk, 0, fields);
     for item in items {
