@@ -12,11 +12,9 @@ import time
 
 import replicated
 from processes import Mesh
-from sides import CIPHER, KEYS, VALUE_BYTES, Failed, Redis, end, free_ports, run
+from sides import CIPHER, KEYS, SETTLED, VALUE_BYTES, Failed, Redis, end, free_ports, run
 
 CONNECTIONS = 50
-# Seconds. In the first five after a start a node does not yet decide writes alone.
-SETTLED = 6
 VALUE = "x" * VALUE_BYTES
 # Writes come first, so that reads find something. What is run instead of `-t`, where redis-benchmark's own test writes one ever larger value.
 COMMANDS = {"set": ["-t", "set"], "get": ["-t", "get"], "incr": ["-t", "incr"], "hset": ["HSET", "user:__rand_int__", "name", VALUE]}

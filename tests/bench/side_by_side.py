@@ -11,6 +11,7 @@ T5  redis-benchmark, one node and three: GET, SET, INCR, HSET       the same aga
 T5R a Redis client and three nodes, 480 in flight, 5 % writes       the same, Redis with two replicas   operations a second
 T6  RSS of a node's process before and after loading items with a TTL, less keys and values; Redis beside it
 T7  `meshwork bench --embedded`: node and caller in one process, local hits, 256 in flight             operations a second
+    the same with two calling threads, and with 256 keys in each call
 T13 one node with two shards, or with 10 million entries            one shard, or 1,000 entries        with `--only T13`
 
 T1, T2, T6 and T5 with two shards are also measured beside Valkey.
@@ -44,7 +45,12 @@ from results import Results, attempt, build, builds_table, busy, compared, machi
 from sides import ROOT, VALKEY_SERVER, Failed, Floor, Meshwork, Missing, Redis
 
 WRITES = 5
-EMBEDDED_IN_FLIGHT = 256
+# Target: the callers of an embedded node.
+EMBEDDED = {
+    "T7": ["--in-flight", 256],
+    "T7 two threads": ["--in-flight", 256, "--clients", 2],
+    "T7 get_many": ["--in-flight", 1, "--keys-per-read", 256],
+}
 # Target: what, unit, first bar, goal, whether less is better.
 TARGETS = {
     "T1": ("1 node, 50 in flight, vs Redis TLS -c 50 -P 1", "ops/s", 7.0, 10.0, False),
@@ -59,10 +65,14 @@ TARGETS = {
     "T6": ("bytes an item beyond key and value, {items} items", "B", 46.0, 40.0, True),
     "T6 Valkey": ("the same beside Valkey", "B", 46.0, 40.0, True),
     "T7": ("embedded node, 256 in flight, local hits", "ops/s", 4e6, 8e6, False),
+    "T7 two threads": ("the same with two calling threads", "ops/s", 4e6, 8e6, False),
+    "T7 get_many": ("one thread, 256 keys in each call", "keys/s", 4e6, 8e6, False),
     **growth.TARGETS,
 }
+# What `--only` takes. Without it, all but T13 are measured.
+GROUPS = ["T1", "T2", "T3", "T4", "T5", "T6", "T7", "T13"]
 # These are judged by their own value; the other side stands beside it for comparison.
-ABSOLUTE = ("T6", "T6 Valkey", "T7")
+ABSOLUTE = ("T6", "T6 Valkey", *EMBEDDED)
 # The end of a target's name says which store it is compared with.
 REDIS, VALKEY = "", " Valkey"
 
@@ -101,10 +111,11 @@ def floor_run(results, floor):
         results.add(target, "theirs", loads[at][key], loads[at])
 
 
-def meshwork_run(results, mesh, seconds):
-    one = mesh.loads(1, [(1, 0), (50, WRITES), (800, WRITES)], seconds)
-    three = mesh.loads(3, [(480, WRITES)], seconds)
-    picked = (("T4", one[1, 0], "p50_us"), ("T1", one[50, WRITES], "ops_per_s"), ("T2", one[800, WRITES], "ops_per_s"), ("T3", three[480, WRITES], "ops_per_s"))
+def meshwork_run(results, mesh, seconds, wanted):
+    one = mesh.loads(1, [(1, 0), (50, WRITES), (800, WRITES)], seconds) if wanted & {"T1", "T2", "T4"} else None
+    picked = [("T4", one[1, 0], "p50_us"), ("T1", one[50, WRITES], "ops_per_s"), ("T2", one[800, WRITES], "ops_per_s")] if one else []
+    if "T3" in wanted:
+        picked.append(("T3", mesh.loads(3, [(480, WRITES)], seconds)[480, WRITES], "ops_per_s"))
     for target, reply, key in picked:
         results.add(target, "ours", reply[key], reply)
         if target + VALKEY in TARGETS:
@@ -121,10 +132,11 @@ def other_reads_run(results, mesh, seconds):
 
 
 def embedded_run(results, mesh, seconds):
-    reply = mesh.embedded(EMBEDDED_IN_FLIGHT, seconds)
-    results.add("T7", "ours", reply["ops_per_s"], reply)
-    if reply["errors"] or reply["hit_ratio"] < 0.999:
-        results.remark(f"NOTE: T7: {reply['errors']} errors, hit ratio {reply['hit_ratio']:.4f}")
+    for target, callers in EMBEDDED.items():
+        reply = mesh.embedded(callers, seconds)
+        results.add(target, "ours", reply["ops_per_s"], reply)
+        if reply["errors"] or reply["hit_ratio"] < 0.999:
+            results.remark(f"NOTE: {target}: {reply['errors']} errors, hit ratio {reply['hit_ratio']:.4f}")
 
 
 def memory_run(results, mesh, stores, items):
@@ -162,13 +174,21 @@ def arguments():
     parser.add_argument("--full", action="store_true", help="T6 with 10,000,000 items instead of 1,000,000")
     parser.add_argument("--sides", default="redis,valkey,floor,meshwork", help="which sides to measure, with commas")
     parser.add_argument("--json", action="store_true", help="print JSON, all samples included, instead of the table")
-    parser.add_argument("--only", choices=["T5", "T13"], help="measure this alone: clients of the Redis protocol, or growth")
+    parser.add_argument("--only", default=",".join(GROUPS[:-1]), help="targets to measure, with commas (default all but T13)")
     parser.add_argument("--against", metavar="BINARY", help="compare with another build of meshwork, and with nothing else")
     given = parser.parse_args()
     unknown = set(given.sides.split(",")) - {"redis", "valkey", "floor", "meshwork"}
     if given.runs < 1 or given.seconds < 1 or unknown:
         parser.error("--runs and --seconds are at least 1, --sides are redis, valkey, floor, meshwork")
+    given.only = set(given.only.split(","))
+    if given.only - set(GROUPS):
+        parser.error(f"--only takes some of {', '.join(GROUPS)}")
     return given
+
+
+def is_among(target, groups):
+    """T5R and "T5 GET …" belong to T5."""
+    return target.split()[0].removesuffix("R") in groups
 
 
 def two_builds(given):
@@ -182,11 +202,12 @@ def two_builds(given):
         order = list(sides.items())
         for name, (results, mesh) in order if index % 2 == 0 else reversed(order):
             what = f"run {index + 1} of {given.runs}, {name}"
-            attempt(results, what, lambda: meshwork_run(results, mesh, given.seconds))
-            attempt(results, f"{what}, embedded", lambda: embedded_run(results, mesh, given.seconds))
+            attempt(results, what, lambda: meshwork_run(results, mesh, given.seconds, given.only))
+            if "T7" in given.only:
+                attempt(results, f"{what}, embedded", lambda: embedded_run(results, mesh, given.seconds))
     facts["load_after"] = os.getloadavg()[0]
     (ours, _), (theirs, _) = sides.values()
-    rows = [row for row in compared(TARGETS, ours.samples, theirs.samples) if not row["target"].endswith(VALKEY)]
+    rows = [row for row in compared(TARGETS, ours.samples, theirs.samples) if is_among(row["target"], given.only) and not row["target"].endswith(VALKEY)]
     remarks = [f"{name}: {remark}" for name, (results, _) in sides.items() for remark in results.remarks]
     if given.json:
         samples = {name: results.raw for name, (results, _) in sides.items()}
@@ -209,47 +230,51 @@ def main():
         except (Missing, Failed) as error:
             print(f"FAILED: {error}", file=sys.stderr)
             return 1
-    results, sides = Results(TARGETS, ABSOLUTE), given.sides.split(",")
+    results, sides, wanted = Results(TARGETS, ABSOLUTE), set(given.sides.split(",")), given.only
+    if not wanted & {"T1", "T2", "T5", "T6"}:
+        sides -= {"redis", "valkey"}
+    if not wanted & {"T3", "T4"}:
+        sides -= {"floor"}
     items = 10_000_000 if given.full else 1_000_000
     (ROOT / "target/bench").mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=ROOT / "target/bench") as folder:
         redis = proved(results, "Redis", lambda: Redis(folder)) if "redis" in sides else None
         valkey = proved(results, "Valkey", lambda: Redis(f"{folder}/valkey", VALKEY_SERVER)) if "valkey" in sides else None
         stores = {store: server for store, server in ((REDIS, redis), (VALKEY, valkey)) if server}
-        floor = present(results, "floor rows", lambda: Floor(folder)) if "floor" in sides and not given.only else None
+        floor = present(results, "floor rows", lambda: Floor(folder)) if "floor" in sides else None
         mesh = None
         if "meshwork" in sides:
             mesh = present(results, "meshwork rows", lambda: Meshwork(os.environ.get("MESHWORK_BIN") or build()))
         facts = machine()
         facts["redis"] = ", ".join(f"{server.version}, {server.tls}" for server in stores.values()) or "Redis absent"
         busy(results, facts)
-        if given.only == "T13" and mesh:
+        if "T13" in wanted and mesh:
             attempt(results, "growth", lambda: growth.measure(results, mesh.binary, pathlib.Path(folder), given.runs, given.seconds, WRITES))
-        for index in range(0 if given.only == "T13" else given.runs):
-            for store, server in stores.items() if mesh else ():
-                shapes, place = protocol.SHAPES if store == REDIS else protocol.BESIDE_VALKEY, pathlib.Path(folder) / f"{index}{store.strip()}"
-                work = lambda: protocol.measure(results, mesh.binary, place, given.seconds, WRITES, server.program, shapes)
-                attempt(results, f"run {index + 1} of {given.runs}, Redis protocol beside {server.version}", work)
-            if redis:
-                work = lambda: replicated_run(results, folder, given.seconds)
-                attempt(results, f"run {index + 1} of {given.runs}, Redis with replicas", work)
-            if given.only:
-                continue
-            work = [(server.version, functools.partial(redis_run, results, store, server, given.seconds)) for store, server in stores.items()]
-            if mesh:
-                work.append(("meshwork", lambda: meshwork_run(results, mesh, given.seconds)))
+        for index in range(given.runs):
+            work = []
+            if "T5" in wanted:
+                for store, server in stores.items() if mesh else ():
+                    shapes, place = protocol.SHAPES if store == REDIS else protocol.BESIDE_VALKEY, pathlib.Path(folder) / f"{index}{store.strip()}"
+                    measure = functools.partial(protocol.measure, results, mesh.binary, place, given.seconds, WRITES, server.program, shapes)
+                    work.append((f"Redis protocol beside {server.version}", measure))
+                if redis:
+                    work.append(("Redis with replicas", lambda: replicated_run(results, folder, given.seconds)))
+            if wanted & {"T1", "T2"}:
+                work += [(server.version, functools.partial(redis_run, results, store, server, given.seconds)) for store, server in stores.items()]
+            if mesh and wanted & {"T1", "T2", "T3", "T4"}:
+                work.append(("meshwork", lambda: meshwork_run(results, mesh, given.seconds, wanted)))
             if floor:
                 work.append(("floor", lambda: floor_run(results, floor)))
-            if mesh:
+            if mesh and "T3" in wanted:
                 work.append(("strict reads and misses", lambda: other_reads_run(results, mesh, given.seconds)))
+            if mesh and "T7" in wanted:
                 work.append(("embedded", lambda: embedded_run(results, mesh, given.seconds)))
             for name, measure in work if index % 2 == 0 else reversed(work):
                 attempt(results, f"run {index + 1} of {given.runs}, {name}", measure)
-        if not given.only:
+        if "T6" in wanted:
             memory_run(results, mesh, stores, items)
         facts["load_after"] = os.getloadavg()[0]
-    is_shown = lambda target: target.startswith(given.only) if given.only else target not in growth.TARGETS
-    rows = [row for row in results.rows(items=f"{items:,}") if is_shown(row["target"])]
+    rows = [row for row in results.rows(items=f"{items:,}") if is_among(row["target"], wanted)]
     if given.json:
         print(json.dumps({"schema_version": 1, "machine": facts, "rows": rows, "remarks": results.remarks, "samples": results.raw}, indent=1))
     else:

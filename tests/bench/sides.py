@@ -17,6 +17,8 @@ VALUE_BYTES = 100
 KEY_BYTES = 16  # redis-benchmark's `key:000000012345`
 KEYS = 100_000
 TTL_SECONDS = 3600
+# Seconds after which a new mesh is in its usual state. In the first five a node does not yet decide writes alone.
+SETTLED = 6
 # The same cipher on both sides: quinn takes AES-128-GCM first, OpenSSL would take AES-256-GCM.
 CIPHER = "TLS_AES_128_GCM_SHA256"
 
@@ -288,11 +290,11 @@ class Meshwork:
         """`loads` are (in flight, write percent); all keys are written before the first one. The namespace decides on R and W, as for most
         programs: 1 with one node, and 2 with three."""
         shape = ["--keys", KEYS, "--key-size", KEY_BYTES, "--value-size", VALUE_BYTES, "--clients", 1]
-        commands = [self._bench("--load-only", *shape)]
+        commands = [self._bench("--load-only", *shape), "settle"]
         commands += [self._bench("--in-flight", flight, "--writes", writes, "--seconds", seconds, *shape) for flight, writes in loads]
         replies = self._in_dev(nodes, commands, 120 + len(loads) * (seconds + 30))
-        if len(replies) != len(commands):
-            raise Failed(f"{len(replies)} of {len(commands)} bench runs answered")
+        if len(replies) != 1 + len(loads):
+            raise Failed(f"{len(replies)} of {1 + len(loads)} bench runs answered")
         measured = dict(zip(loads, replies[1:]))
         for (flight, _), reply in measured.items():
             if reply["errors"] or reply["hit_ratio"] < 0.999:
@@ -305,6 +307,7 @@ class Meshwork:
         reads = ["--no-load", "--in-flight", flight, "--writes", 0, "--seconds", seconds]
         commands = [[str(self.binary), "namespace", "create", name, *mode, "-o", "json"] for name, mode in (("strict", ["--mode", "strict"]), ("empty", []))]
         commands += [self._bench("--load-only", "--namespace", name, *shape) for name in ("default", "strict")]
+        commands.append("settle")
         hit_ratios = {"strict": 1, "default": 1, "empty": 0}
         commands += [self._bench("--namespace", name, *reads, *shape) for name in hit_ratios]
         replies = self._in_dev(3, commands, 120 + len(hit_ratios) * (seconds + 30))
@@ -314,9 +317,10 @@ class Meshwork:
                 raise Failed(f"{reply['errors']} errors and a hit ratio of {reply['hit_ratio']} in the namespace {name}")
         return measured
 
-    def embedded(self, flight, seconds):
+    def embedded(self, callers, seconds):
+        """Reads of a node in the callers' process. `callers` are options of `meshwork bench`."""
         shape = ["--keys", KEYS, "--key-size", KEY_BYTES, "--value-size", VALUE_BYTES]
-        return json.loads(run(self._bench("--embedded", "--in-flight", flight, "--seconds", seconds, "--writes", 0, *shape), 120 + seconds))
+        return json.loads(run(self._bench("--embedded", *callers, "--seconds", seconds, "--writes", 0, *shape), 120 + seconds))
 
     def item_bytes(self, items):
         """Bytes an item costs beyond key and value, by the RSS of the process that holds the node."""
@@ -340,6 +344,8 @@ def inside_dev(commands):
     for command in commands:
         if command == "rss":
             print(json.dumps({"rss": settled_rss_bytes(holder)}), flush=True)
+        elif command == "settle":
+            time.sleep(SETTLED)
         else:
             out = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=True).stdout
             print(json.dumps(json.loads(out)), flush=True)
