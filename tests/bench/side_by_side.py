@@ -131,9 +131,9 @@ def other_reads_run(results, mesh, seconds):
             results.add(target, side, reply["ops_per_s"], reply)
 
 
-def embedded_run(results, mesh, seconds):
-    for target, callers in EMBEDDED.items():
-        reply = mesh.embedded(callers, seconds)
+def embedded_run(results, mesh, seconds, targets):
+    for target in targets:
+        reply = mesh.embedded(EMBEDDED[target], seconds)
         results.add(target, "ours", reply["ops_per_s"], reply)
         if reply["errors"] or reply["hit_ratio"] < 0.999:
             results.remark(f"NOTE: {target}: {reply['errors']} errors, hit ratio {reply['hit_ratio']:.4f}")
@@ -183,6 +183,8 @@ def arguments():
     given.only = set(given.only.split(","))
     if given.only - set(GROUPS):
         parser.error(f"--only takes some of {', '.join(GROUPS)}")
+    if given.against and given.only <= {"T5", "T6", "T13"}:
+        parser.error("--against measures T1 to T4 and T7: name one of these in --only")
     return given
 
 
@@ -204,7 +206,8 @@ def two_builds(given):
             what = f"run {index + 1} of {given.runs}, {name}"
             attempt(results, what, lambda: meshwork_run(results, mesh, given.seconds, given.only))
             if "T7" in given.only:
-                attempt(results, f"{what}, embedded", lambda: embedded_run(results, mesh, given.seconds))
+                # Older builds have no `--keys-per-read`.
+                attempt(results, f"{what}, embedded", lambda: embedded_run(results, mesh, given.seconds, ["T7"]))
     facts["load_after"] = os.getloadavg()[0]
     (ours, _), (theirs, _) = sides.values()
     rows = [row for row in compared(TARGETS, ours.samples, theirs.samples) if is_among(row["target"], given.only) and not row["target"].endswith(VALKEY)]
@@ -268,7 +271,7 @@ def main():
             if mesh and "T3" in wanted:
                 work.append(("strict reads and misses", lambda: other_reads_run(results, mesh, given.seconds)))
             if mesh and "T7" in wanted:
-                work.append(("embedded", lambda: embedded_run(results, mesh, given.seconds)))
+                work.append(("embedded", lambda: embedded_run(results, mesh, given.seconds, EMBEDDED)))
             for name, measure in work if index % 2 == 0 else reversed(work):
                 attempt(results, f"run {index + 1} of {given.runs}, {name}", measure)
         if "T6" in wanted:
