@@ -131,10 +131,16 @@ impl Table {
     /// The link to the node in this process and the shard of it that has a key, if that node owns the key.
     #[inline]
     pub(crate) fn here(&self, hash: KeyHash, links: &dyn Links) -> Option<(u16, &Arc<Connection>)> {
-        let (index, member) = self.here.and_then(|index| Some((index, self.members.get(usize::from(index))?)))?;
-        let partition = hash.partition(self.ring.partitions());
-        let owned = self.ring.owners(partition).contains(&index);
-        Some((partition.0 % member.shards, member.link(partition, links).filter(|_| owned)?))
+        let (member, partition) = self.owner_here(hash)?;
+        Some((member.shard_of(partition), member.link(partition, links)?))
+    }
+
+    /// The node in this process and a key's partition, if that node owns the key.
+    #[inline]
+    fn owner_here(&self, hash: KeyHash) -> Option<(&Member, PartitionId)> {
+        let (index, partition) = (self.here?, hash.partition(self.ring.partitions()));
+        let member = self.members.get(usize::from(index))?;
+        self.ring.is_among_first(partition, u8::MAX, index).then_some((member, partition))
     }
 
     /// The place of the node in this process among the members.
@@ -143,9 +149,11 @@ impl Table {
     }
 
     /// The shard of the node in this process that has a key, and the key's hash, if that node owns the key.
-    pub(crate) fn place_here(&self, namespace: NamespaceId, key: &[u8], links: &dyn Links) -> Option<(u16, KeyHash)> {
+    #[inline]
+    pub(crate) fn place_here(&self, namespace: NamespaceId, key: &[u8]) -> Option<(u16, KeyHash)> {
         let hash = self.hash(namespace, key)?;
-        Some((self.here(hash, links)?.0, hash))
+        let (member, partition) = self.owner_here(hash)?;
+        Some((member.shard_of(partition), hash))
     }
 
     /// The link for a key's next attempt, with the member behind it. `None` when no member can be addressed at all.
@@ -295,8 +303,13 @@ impl Member {
     }
 
     #[inline]
+    fn shard_of(&self, partition: PartitionId) -> u16 {
+        if self.shards == 1 { 0 } else { partition.0 % self.shards }
+    }
+
+    #[inline]
     fn link(&self, partition: PartitionId, links: &dyn Links) -> Option<&Arc<Connection>> {
-        let shard = if self.shards == 1 { 0 } else { partition.0 % self.shards };
+        let shard = self.shard_of(partition);
         self.links[usize::from(shard)].get().or_else(|| self.first_link(shard, links))
     }
 

@@ -16,7 +16,7 @@ use meshwork_core::{
     wire::{
         client::{Consistency, Reply, Request, Worth},
         hello::Routing,
-        local::{Alone, LocalLink, LocalSender, OnFrames},
+        local::{Alone, LocalLink, LocalSender, OnFrames, Wanted},
     },
 };
 use std::sync::{
@@ -87,7 +87,7 @@ impl LocalLink for NodeLink {
         let read = |its: &Locked| {
             let (entry, worth, has_many_uses) = its.shard.hit(mono, place, key, consistency)?;
             found(&entry, worth);
-            self.shared.quick[number].count(place.0);
+            self.shared.quick[number].count(place.0, 1);
             Some(has_many_uses)
         };
         let seen = lock.try_share(&self.shared, read);
@@ -95,6 +95,26 @@ impl LocalLink for NodeLink {
             lock.take_uses();
         }
         seen.is_some()
+    }
+
+    fn hits(&self, namespace: NamespaceId, wanted: &mut [Wanted<'_>], found: &mut dyn FnMut(usize, &Entry<'_>, Worth)) {
+        wanted.sort_unstable_by_key(|wanted| (wanted.shard, wanted.place));
+        for mut left in wanted.chunk_by(|one, next| one.shard == next.shard) {
+            let number = usize::from(left[0].shard);
+            let Some(lock) = self.shared.shards.get(number) else { continue };
+            while !left.is_empty() && !self.shared.is_closed() {
+                let mono = self.shared.clocks.roughly();
+                let read = |its: &Locked| Some(its.shard.hits(mono, namespace, left, &mut *found));
+                let Some(looked) = lock.try_share(&self.shared, read) else { break };
+                if looked.hits > 0 {
+                    self.shared.quick[number].count(namespace, looked.hits);
+                }
+                if looked.has_many_uses {
+                    lock.take_uses();
+                }
+                left = &left[looked.keys..];
+            }
+        }
     }
 
     fn answer(

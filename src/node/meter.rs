@@ -372,7 +372,7 @@ impl Default for Hits {
 
 impl Quick {
     #[inline]
-    pub(crate) fn count(&self, namespace: NamespaceId) {
+    pub(crate) fn count(&self, namespace: NamespaceId, count: u64) {
         let Hits { spaces, others } = self.0.own();
         let first = namespace.0 as usize % spaces.len();
         // A namespace looks at four places.
@@ -385,11 +385,11 @@ impl Quick {
                 known = taken.err().unwrap_or(namespace.0);
             }
             if known == namespace.0 {
-                hits.fetch_add(1, Ordering::Relaxed);
+                hits.fetch_add(count, Ordering::Relaxed);
                 return;
             }
         }
-        others.fetch_add(1, Ordering::Relaxed);
+        others.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Namespaces with their hits, each once or more; 0 stands for those without a place.
@@ -533,15 +533,14 @@ mod tests {
             ..Space::default()
         };
         let quick = Quick::default();
-        quick.count(NamespaceId::of("a"));
-        quick.count(NamespaceId::of("a"));
-        quick.count(NamespaceId::of("unheard-of"));
+        quick.count(NamespaceId::of("a"), 2);
+        quick.count(NamespaceId::of("unheard-of"), 1);
         let threads = [vec![Space::default(), space("a", 1)], vec![Space::default(), space("b", 5), space("a", 2)]];
         let sums = sum(threads.into_iter(), [&quick].into_iter());
         assert_eq!(sums.iter().map(|sum| sum.hits).collect::<Vec<_>>(), [1, 5, 5]);
-        (0..1_000).for_each(|at| quick.count(NamespaceId::of(&format!("n{at}"))));
+        (0..1_000).for_each(|at| quick.count(NamespaceId::of(&format!("n{at}")), 2));
         let all = sum([].into_iter(), [&quick].into_iter());
-        assert_eq!(all.iter().map(|sum| sum.hits).sum::<u64>(), 1_003, "those without a place count, too");
+        assert_eq!(all.iter().map(|sum| sum.hits).sum::<u64>(), 2_003, "those without a place count, too");
     }
 
     #[test]

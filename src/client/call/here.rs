@@ -10,9 +10,11 @@ use crate::{
 };
 use bytes::Bytes;
 use meshwork_core::{
-    id::KeyHash,
     value::Body as Value,
-    wire::{Consistency, Request, Status, local::Alone},
+    wire::{
+        Consistency, Request, Status,
+        local::{Alone, Wanted},
+    },
 };
 use std::{
     cell::Cell,
@@ -141,29 +143,19 @@ impl Namespace {
             return values;
         }
         let (mut hits, mut epoch) = (0, None);
-        let mut wanted: Vec<(u16, KeyHash)> = Vec::with_capacity(keys.len().min(group::MOST));
-        let mut places = Vec::with_capacity(wanted.capacity());
-        for (part, keys) in keys.chunks(group::MOST).enumerate() {
-            wanted.clear();
-            places.clear();
-            for (at, key) in keys.iter().enumerate() {
-                if let Some(place) = table.place_here(self.id, key.as_ref(), mesh) {
-                    wanted.push(place);
-                    places.push(at);
-                }
-            }
-            node.warm(&wanted);
-            for ((shard, hash), at) in wanted.iter().zip(&places) {
-                let value = &mut values[part * group::MOST + at];
-                node.hit(*shard, (self.id, *hash), keys[*at].as_ref(), Consistency::default(), &mut |entry, worth| {
-                    if let Value::Value(bytes) = entry.body {
-                        let found = plain(bytes).map(|()| Some(Bytes::copy_from_slice(bytes)));
-                        *value = Some(found.map_err(|error| error.about(&self.name, Some(keys[*at].as_ref()))));
-                        (hits, epoch) = (hits + 1, Some(worth.epoch));
-                    }
-                });
+        let mut wanted = Vec::with_capacity(keys.len());
+        for (place, key) in keys.iter().map(K::as_ref).enumerate() {
+            if let Some((shard, hash)) = table.place_here(self.id, key) {
+                wanted.push(Wanted { place, shard, hash, key });
             }
         }
+        node.hits(self.id, &mut wanted, &mut |place, entry, worth| {
+            if let Value::Value(bytes) = entry.body {
+                let found = plain(bytes).map(|()| Some(Bytes::copy_from_slice(bytes)));
+                values[place] = Some(found.map_err(|error| error.about(&self.name, Some(keys[place].as_ref()))));
+                (hits, epoch) = (hits + 1, Some(worth.epoch));
+            }
+        });
         mesh.hits_here.own().fetch_add(hits, Ordering::Relaxed);
         epoch.into_iter().for_each(|epoch| mesh.heard_of(epoch));
         values

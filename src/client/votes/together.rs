@@ -76,7 +76,7 @@ impl Namespace {
         for (part, keys) in keys.chunks(group::MOST).enumerate() {
             wanted.clear();
             // A key that is not here, or that no call takes, has no hash.
-            let place = |key: &[u8]| check_key(key).ok().and_then(|()| table.place_here(self.id, key, mesh));
+            let place = |key: &[u8]| check_key(key).ok().and_then(|()| table.place_here(self.id, key));
             wanted.extend(keys.iter().map(|key| place(key.as_ref()).unwrap_or_default()));
             node.warm(&wanted);
             for (at, (key, (_, hash))) in keys.iter().zip(&wanted).enumerate() {

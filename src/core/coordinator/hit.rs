@@ -12,12 +12,14 @@ use super::Terms;
 use crate::{
     id::{KeyHash, NamespaceId},
     replica::Rules,
+    ring::Ring,
     shard::Shard,
-    storage::NamespaceSlot,
+    storage::Guess,
     time::Mono,
     value::Entry,
     wire::{
         client::{Consistency, Worth},
+        local::Wanted,
         peer::KeyRef,
     },
 };
@@ -31,6 +33,38 @@ const ENDING: Duration = Duration::from_millis(25);
 
 /// Uses that a thread notes before it must have them taken. Later ones are lost: the entries seem less popular than they are.
 const USES_NOTED: usize = 64;
+
+/// `hits` ends after values of this many bytes. Its caller copies them while the shard's thread waits.
+const TURN_BYTES: usize = 64 << 10;
+
+/// The result of one call of `hits`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Looked {
+    /// It has dealt with so many of the first keys.
+    pub keys: usize,
+    /// So many of these were found.
+    pub hits: u64,
+    /// The caller must call `take_uses`.
+    pub has_many_uses: bool,
+}
+
+/// The part of a request's terms that all keys of a namespace share.
+struct Standing<'a> {
+    namespace: NamespaceId,
+    rules: &'a Rules,
+    terms: Terms,
+    ring: &'a Ring,
+    /// This node among the ring's members.
+    me: u16,
+}
+
+impl Standing<'_> {
+    /// What an answer of one copy is worth.
+    #[inline]
+    fn worth(&self) -> Worth {
+        Worth { acks: 1, epoch: self.ring.name().epoch, degraded: self.terms.degraded, ..Worth::default() }
+    }
+}
 
 /// Entries that threads used which share a shard. `take_uses` runs while no other thread uses the shard, so relaxed
 /// atomics are enough.
@@ -69,13 +103,58 @@ impl Shard {
         key: &[u8],
         consistency: Consistency,
     ) -> Option<(Entry<'_>, Worth, bool)> {
-        let (slot, worth) = self.own_worth((namespace, hash), consistency)?;
-        let (entry, is_popular) = self.replica.look(mono, (slot, hash), key, ENDING)?;
-        if self.hints.store().find_newer(&KeyRef { namespace, hash, key }, entry.version).is_some() {
+        let standing = self.standing_alone(namespace, consistency)?;
+        let (entry, has_many_uses) = self.look(mono, &standing, hash, (key, Guess::default()))?;
+        Some((entry, standing.worth(), has_many_uses))
+    }
+
+    /// As `hit` for several keys of this shard, with the namespace's own quorum. Their memory is fetched together. It reads at least one
+    /// key, and stops before the shard's thread has to wait for long. The caller then calls it again with the rest.
+    pub fn hits(
+        &self,
+        mono: Mono,
+        namespace: NamespaceId,
+        wanted: &[Wanted<'_>],
+        mut found: impl FnMut(usize, &Entry<'_>, Worth),
+    ) -> Looked {
+        let Some(standing) = self.standing_alone(namespace, Consistency::default()) else {
+            return Looked { keys: wanted.len(), ..Looked::default() };
+        };
+        let (mut looked, mut bytes, worth) = (Looked::default(), 0, standing.worth());
+        let guesses = self.replica.guess(wanted.iter().map(|wanted| wanted.hash));
+        for (wanted, guess) in wanted.iter().zip(&guesses) {
+            looked.keys += 1;
+            if let Some((entry, has_many_uses)) = self.look(mono, &standing, wanted.hash, (wanted.key, *guess)) {
+                found(wanted.place, &entry, worth);
+                looked.hits += 1;
+                looked.has_many_uses = has_many_uses;
+                bytes += entry.body.len();
+                if has_many_uses || bytes >= TURN_BYTES {
+                    break;
+                }
+            }
+        }
+        looked
+    }
+
+    /// The entry that this copy answers alone, and whether the noted uses should be taken.
+    #[inline(always)] // An entry is large: each function that it passes copies it.
+    fn look(
+        &self,
+        mono: Mono,
+        standing: &Standing<'_>,
+        hash: KeyHash,
+        (key, guess): (&[u8], Guess<'_>),
+    ) -> Option<(Entry<'_>, bool)> {
+        if !self.votes_on(standing, hash) {
             return None;
         }
-        let has_many_uses = !is_popular && self.uses.own().note(hash);
-        Some((entry, worth, has_many_uses))
+        let (entry, is_popular) = self.replica.look(mono, (standing.rules.slot, hash), (key, guess), ENDING)?;
+        if self.hints.store().find_newer(&KeyRef { namespace: standing.namespace, hash, key }, entry.version).is_some()
+        {
+            return None;
+        }
+        Some((entry, !is_popular && self.uses.own().note(hash)))
     }
 
     /// Counts the uses that threads noted while they shared this shard.
@@ -102,7 +181,8 @@ impl Shard {
         key: &[u8],
         consistency: Consistency,
     ) -> Option<(Entry<'_>, Worth)> {
-        let (slot, worth) = self.own_worth((namespace, hash), consistency)?;
+        let standing = self.standing_alone(namespace, consistency).filter(|standing| self.votes_on(standing, hash))?;
+        let (slot, worth) = (standing.rules.slot, standing.worth());
         let entry = self.replica.hit(mono, (slot, hash), key, ENDING)?;
         if self.hints.store().find_newer(&KeyRef { namespace, hash, key }, entry.version).is_some() {
             return None;
@@ -113,20 +193,6 @@ impl Shard {
         Some((entry, worth))
     }
 
-    /// What an answer of this copy alone is worth, if it may answer for a key.
-    #[inline]
-    fn own_worth(
-        &self,
-        (namespace, hash): (NamespaceId, KeyHash),
-        consistency: Consistency,
-    ) -> Option<(NamespaceSlot, Worth)> {
-        let (rules, terms, epoch) = self.own_terms(namespace, hash, consistency)?;
-        if terms.read != 1 {
-            return None;
-        }
-        Some((rules.slot, Worth { acks: 1, epoch, degraded: terms.degraded, ..Worth::default() }))
-    }
-
     /// How a request for a key is decided, and under which layout, if this node is one of its owners and its copy votes.
     pub(super) fn own_terms(
         &self,
@@ -134,17 +200,33 @@ impl Shard {
         hash: KeyHash,
         consistency: Consistency,
     ) -> Option<(&Rules, Terms, u64)> {
+        let standing = self.standing(namespace, consistency).filter(|standing| self.votes_on(standing, hash))?;
+        Some((standing.rules, standing.terms, standing.ring.name().epoch))
+    }
+
+    /// As `standing`, if a read needs one vote.
+    #[inline]
+    fn standing_alone(&self, namespace: NamespaceId, consistency: Consistency) -> Option<Standing<'_>> {
+        self.standing(namespace, consistency).filter(|standing| standing.terms.read == 1)
+    }
+
+    /// `None`: this node decides no such request, whatever its key is.
+    #[inline(always)] // Its callers use a part of the result each.
+    fn standing(&self, namespace: NamespaceId, consistency: Consistency) -> Option<Standing<'_>> {
         let view = &*self.view;
         let ring = view.ring.as_deref()?;
         if self.unfit(view).is_some() {
             return None;
         }
-        let rules = self.replica.live_rules(namespace)?;
-        let (me, partition) = (ring.index_of(view.me)?, hash.partition(ring.partitions()));
-        let owners = ring.owners(partition);
-        let terms = Terms::new(rules, consistency, owners.len()).ok()?;
-        let is_owner = owners[..usize::from(terms.copies)].contains(&me);
-        let votes = is_owner && self.state_of(namespace, partition).votes(terms.strict);
-        (votes && (!terms.strict || view.agreed)).then_some((rules, terms, ring.name().epoch))
+        let (rules, me) = (self.replica.live_rules(namespace)?, ring.index_of(view.me)?);
+        let terms = Terms::new(rules, consistency, ring.width()).ok()?;
+        (!terms.strict || view.agreed).then_some(Standing { namespace, rules, terms, ring, me })
+    }
+
+    /// Whether this node is one of a key's owners, and its copy votes.
+    #[inline]
+    fn votes_on(&self, Standing { namespace, terms, ring, me, .. }: &Standing<'_>, hash: KeyHash) -> bool {
+        let partition = hash.partition(ring.partitions());
+        ring.is_among_first(partition, terms.copies, *me) && self.state_of(*namespace, partition).votes(terms.strict)
     }
 }

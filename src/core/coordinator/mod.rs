@@ -79,6 +79,7 @@ fn check_key(key: &[u8]) -> Result<(), Refused> {
 }
 
 /// Votes that `quorum` asks for, of `n` copies: what the namespace says, or more than can exist.
+#[inline]
 fn votes_wanted(quorum: Quorum, default: u8, n: u8) -> Result<u8, Refused> {
     match quorum {
         Quorum::Default => Ok(default),

@@ -27,7 +27,7 @@ use crate::{
     id::{KeyHash, NamespaceId},
     rng::SeededMap,
     stats::ShardStats,
-    storage::{Full, Lookup, Memtable, MemtableConfig, NamespaceSlot},
+    storage::{Full, Guess, Lookup, Memtable, MemtableConfig, NamespaceSlot, TURN},
     time::{Mono, Now, Wall},
     value::{
         Answer, Body, Edit, Entry, Hlc, Kind, OwnedEntry, Version,
@@ -169,12 +169,18 @@ impl Replica {
     pub(crate) fn look(
         &self,
         mono: Mono,
-        (slot, hash): (NamespaceSlot, KeyHash),
-        key: &[u8],
+        place: (NamespaceSlot, KeyHash),
+        (key, guess): (&[u8], Guess<'_>),
         ending: Duration,
     ) -> Option<(Entry<'_>, bool)> {
-        let (entry, is_popular) = self.table.look(slot, hash, key)?;
+        let (entry, is_popular) = self.table.look(place, key, guess)?;
         is_served(&entry, self.clock.shown_at(mono).wall() + ending).then_some((entry, is_popular))
+    }
+
+    /// Fetches the entries of the first hashes for `look`.
+    #[inline]
+    pub(crate) fn guess(&self, hashes: impl Iterator<Item = KeyHash>) -> [Guess<'_>; TURN] {
+        self.table.guess(hashes)
     }
 
     /// Counts a use of each entry of these hashes.

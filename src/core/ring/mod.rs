@@ -98,9 +98,26 @@ impl Ring {
     /// Indexes of the owners of `partition`, the primary first: `min(n, members)` of them, distinct. O(1).
     ///
     /// Panics when `partition` is not below `partitions()`; a partition from a peer is checked where it is parsed.
+    #[inline]
     pub fn owners(&self, partition: PartitionId) -> &[u16] {
         let first = usize::from(partition.0) * self.width;
         &self.owners[first..first + self.width]
+    }
+
+    /// How many owners each partition has.
+    #[inline]
+    pub fn width(&self) -> usize {
+        self.width
+    }
+
+    /// Whether the member with this index is one of the first `copies` owners of `partition`, which must exist.
+    #[inline]
+    pub fn is_among_first(&self, partition: PartitionId, copies: u8, member: u16) -> bool {
+        // In a small mesh every member owns everything, and the table need not be read.
+        if self.width.min(usize::from(copies)) == self.members.len() {
+            return usize::from(member) < self.members.len();
+        }
+        self.owners(partition).iter().take(usize::from(copies)).any(|owner| *owner == member)
     }
 
     /// Indexes of all other members, each once, in the order in which they are fallbacks. Walked on demand: usually a few steps each.

@@ -287,3 +287,21 @@ fn every_partition_of_a_large_mesh_has_fallbacks() {
         assert!((0..1024).all(|partition| ring.fallbacks(PartitionId(partition)).take(2).count() == 2));
     }
 }
+
+#[test]
+fn a_member_is_among_the_first_owners_exactly_where_the_table_says_so() {
+    for count in 1..=5 {
+        let member = |id| LayoutMember { node: NodeId(id), token_id: NodeId(id), zone: String::from("z"), weight: 100 };
+        let layout = Layout { epoch: 1, n: 3, partitions: 64, members: (1..=count).map(member).collect() };
+        let with_a_stranger: Vec<_> = (0..=count).map(NodeId).collect();
+        for ring in [Ring::derive(&layout), Ring::derive_among(&layout, &with_a_stranger)] {
+            for (partition, copies) in (0..64).flat_map(|at| [1, 2, 3, u8::MAX].map(|copies| (PartitionId(at), copies)))
+            {
+                let mut first = ring.owners(partition)[..ring.width().min(usize::from(copies))].to_vec();
+                first.sort_unstable();
+                let found: Vec<_> = (0..8).filter(|index| ring.is_among_first(partition, copies, *index)).collect();
+                assert_eq!(found, first, "{count} members, {copies} copies");
+            }
+        }
+    }
+}

@@ -15,6 +15,7 @@ use super::{
     expiry::Sweep,
     ghosts::{Ghost, Ghosts},
     index::{Index, Placement, SEVERAL},
+    prefetch::Guess,
     quota::{Hand, NAMESPACE_BYTES, Namespace},
     record::Header,
     segments::{Class, Handle, Log},
@@ -142,20 +143,26 @@ impl Memtable {
 
     #[inline]
     pub(super) fn find(&self, slot: NamespaceSlot, hash: u64, key: &[u8]) -> Option<Handle> {
-        let is_it = |handle| {
-            let record = self.log.record(handle);
-            let header = Header::read(record);
-            header.hash == hash && header.namespace() == slot.0 && header.key(record) == key
-        };
-        self.index.find(self.placement.local(hash), hash, is_it)
+        self.index.find(self.placement.local(hash), hash, |handle| self.is_at(handle, slot, hash, key))
+    }
+
+    /// Whether a record is that of this key.
+    #[inline(always)] // As a function of its own it reads the header that its caller reads again.
+    fn is_at(&self, handle: Handle, slot: NamespaceSlot, hash: u64, key: &[u8]) -> bool {
+        let record = self.log.record(handle);
+        let header = Header::read(record);
+        header.hash == hash && header.namespace() == slot.0 && header.key(record) == key
     }
 
     /// As `find`, without void records.
     #[inline]
     fn find_valid(&self, slot: NamespaceSlot, hash: u64, key: &[u8]) -> Option<Handle> {
-        let handle = self.find(slot, hash, key)?;
-        let void = self.flushing && self.is_void(slot.0, Header::read(self.log.record(handle)).hlc);
-        (!void).then_some(handle)
+        self.find(slot, hash, key).filter(|handle| self.is_valid(slot, *handle))
+    }
+
+    #[inline]
+    fn is_valid(&self, slot: NamespaceSlot, handle: Handle) -> bool {
+        !self.flushing || !self.is_void(slot.0, Header::read(self.log.record(handle)).hlc)
     }
 
     #[inline]
@@ -190,10 +197,18 @@ impl Memtable {
         Lookup::Found(self.used(handle))
     }
 
-    /// The entry under a key, and whether its uses need not be counted any more. Several threads may look at once.
+    /// The entry under a key, and whether its uses need not be counted any more. Several threads may look at once. A right `guess` saves the
+    /// search in the index.
     #[inline]
-    pub(crate) fn look(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Option<(Entry<'_>, bool)> {
-        let record = self.log.record(self.find_valid(slot, hash.0, key)?);
+    pub(crate) fn look(
+        &self,
+        (slot, hash): (NamespaceSlot, KeyHash),
+        key: &[u8],
+        guess: Guess<'_>,
+    ) -> Option<(Entry<'_>, bool)> {
+        let guessed = guess.handle().filter(|handle| self.is_at(*handle, slot, hash.0, key));
+        let handle = guessed.or_else(|| self.find(slot, hash.0, key)).filter(|handle| self.is_valid(slot, *handle))?;
+        let record = self.log.record(handle);
         let header = Header::read(record);
         Some((header.entry(record, self.actors.resolve(header.actor())), header.is_popular()))
     }

@@ -37,6 +37,7 @@ mod watermarks;
 pub(crate) use changes::Changed;
 pub(crate) use flush::{FLUSHED, is_flushed};
 pub use memtable::Memtable;
+pub(crate) use prefetch::{Guess, TURN};
 pub use record::NAMESPACE_SLOTS_MAX;
 pub use scan::Scanned;
 pub use segments::SHARD_BYTES_MAX;

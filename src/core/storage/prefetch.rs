@@ -7,11 +7,23 @@
 
 use super::{memtable::Memtable, segments::Handle};
 use crate::id::KeyHash;
+use std::marker::PhantomData;
 
 /// Look-ups of one turn.
-const TURN: usize = 64;
+pub(crate) const TURN: usize = 64;
 /// Where a record's lines begin, as far as they are fetched: what follows the processor fetches by itself.
 const LINES: [usize; 4] = [0, 64, 128, 192];
+
+/// The record that a key most likely has. It borrows the memtable, because any change may move or end the record.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Guess<'a>(Option<Handle>, PhantomData<&'a Memtable>);
+
+impl Guess<'_> {
+    #[inline]
+    pub(super) fn handle(self) -> Option<Handle> {
+        self.0
+    }
+}
 
 impl Memtable {
     /// The records of a partition, for a walk through all of them. Their first lines are fetched a turn at a time.
@@ -48,8 +60,7 @@ impl Memtable {
         loop {
             let (mut handles, mut asked, mut known) = ([0; TURN], 0, 0);
             for hash in hashes.by_ref().take(TURN) {
-                // The first record with a fitting tag is the right one, except one time in twenty.
-                if let Some(handle) = self.index.find(self.placement.local(hash.0), hash.0, |_| true) {
+                if let Some(handle) = self.likely(hash) {
                     handles[known] = handle;
                     known += 1;
                 }
@@ -60,6 +71,53 @@ impl Memtable {
             }
             if asked < TURN {
                 return seen;
+            }
+        }
+    }
+
+    /// As `warm` for one turn of hashes, with the record that was fetched for each.
+    #[inline]
+    pub(crate) fn guess(&self, hashes: impl IntoIterator<Item = KeyHash>) -> [Guess<'_>; TURN] {
+        let (mut guesses, mut count) = ([Guess::default(); TURN], 0);
+        for (guess, hash) in guesses.iter_mut().zip(hashes) {
+            guess.0 = self.likely(hash);
+            count += 1;
+        }
+        let handles = guesses[..count].iter().filter_map(|guess| guess.0);
+        std::hint::black_box(handles.fold(0, |seen, handle| seen ^ self.fetch(handle, &LINES)));
+        guesses
+    }
+
+    /// The first record with a fitting tag. It is the right one, except one time in twenty.
+    #[inline]
+    fn likely(&self, hash: KeyHash) -> Option<Handle> {
+        self.index.find(self.placement.local(hash.0), hash.0, |_| true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        storage::tests::{EVICTABLE, KEPT, hash_of, memtable, put, value},
+        time::Wall,
+        value::Hlc,
+    };
+
+    #[test]
+    fn a_guess_changes_no_answer() {
+        let mut table = memtable(1 << 20);
+        let _ = put(&mut table, 1, EVICTABLE, b"a", &value(1, b"of a"));
+        let _ = put(&mut table, 1, EVICTABLE, b"b", &value(1, b"of b"));
+        let _ = put(&mut table, 1, KEPT, b"a", &value(1, b"flushed"));
+        table.flush(KEPT, Hlc::at(Wall(2)));
+        let places = [(EVICTABLE, b"a"), (EVICTABLE, b"b"), (KEPT, b"a"), (EVICTABLE, b"c")];
+        let answers = [Some(value(1, b"of a")), Some(value(1, b"of b")), None, None];
+        let guesses = table.guess(places.map(|(slot, key)| hash_of(slot, key)));
+        assert_eq!(guesses.iter().take_while(|guess| guess.0.is_some()).count(), 3);
+        for ((slot, key), answer) in places.into_iter().zip(answers) {
+            for guess in &guesses[..places.len()] {
+                let found = table.look((slot, hash_of(slot, key)), key, *guess);
+                assert_eq!(found.map(|(entry, _)| entry), answer, "{guess:?}");
             }
         }
     }

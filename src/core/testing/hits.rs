@@ -8,11 +8,13 @@ use super::{
     schedules::{A, B, C, MILLI, assert_written, put},
 };
 use crate::{
+    id::NamespaceId,
     namespace::Namespace,
     value::{Body, Entry, Version},
     view::Fence,
     wire::{
         client::{Status, Ttl, Worth},
+        local::Wanted,
         peer::{KeyRef, ReplicaState},
     },
 };
@@ -126,4 +128,72 @@ fn an_entry_about_to_end_is_not_judged_by_a_clock_that_may_be_behind() {
         }
         rig.run_for(MILLI);
     }
+}
+
+/// Four nodes, each with a copy of some keys of the namespace "quick", where R is 1.
+fn quick() -> Rig {
+    let mut quick = Namespace::new("quick");
+    (quick.r, quick.w) = (1, 3);
+    Rig::new(RigConfig { nodes: 4, namespaces: vec![quick], ..RigConfig::default() })
+}
+
+/// A value with its worth.
+type Found = Option<(Vec<u8>, Worth)>;
+
+/// The values that A finds when it reads these keys together, and how many keys each turn dealt with.
+fn together(rig: &mut Rig, namespace: &str, keys: &[String]) -> (Vec<Found>, Vec<usize>) {
+    let namespace = NamespaceId::of(namespace);
+    let wanted: Vec<_> = (keys.iter().map(String::as_bytes).enumerate())
+        .map(|(place, key)| Wanted { place, shard: 0, hash: rig.hasher.hash(namespace, key), key })
+        .collect();
+    let (mut values, mut turns, mut hits) = (vec![None; keys.len()], Vec::new(), 0);
+    rig.input(A, &[], |shard, now, _| {
+        let mut left = &wanted[..];
+        while !left.is_empty() {
+            let looked = shard.hits(now.mono, namespace, left, |place, entry, worth| {
+                let Body::Value(value) = entry.body else { panic!("a tombstone is no value") };
+                values[place] = Some((value.to_vec(), worth));
+            });
+            if looked.has_many_uses {
+                shard.take_uses();
+            }
+            assert!(looked.keys > 0);
+            turns.push(looked.keys);
+            (left, hits) = (&left[looked.keys..], hits + looked.hits);
+        }
+    });
+    assert_eq!(hits, values.iter().flatten().count() as u64);
+    (values, turns)
+}
+
+#[test]
+fn keys_that_are_read_together_get_the_answers_of_single_reads() {
+    let mut rig = quick();
+    let keys: Vec<_> = (0..300).map(|number| format!("key-{number}")).collect();
+    for key in &keys[..250] {
+        assert_written(&rig.call(A, &Call::put(key, key).within("quick")));
+        assert_written(&rig.call(A, &Call::put(key, "needs two votes")));
+    }
+    for key in &keys[..20] {
+        rig.call(A, &Call::delete(key).within("quick"));
+    }
+    let (values, _) = together(&mut rig, "quick", &keys);
+    let single: Vec<_> = keys.iter().map(|key| rig.hit(A, &Call::get(key).within("quick"), NOW)).collect();
+    assert_eq!(values, single);
+    assert!((100..230).contains(&values.iter().flatten().count()), "A owns three keys in four");
+    assert!(together(&mut rig, "default", &keys).0.iter().all(Option::is_none));
+    rig.set_state(A, ReplicaState::Syncing);
+    assert!(together(&mut rig, "quick", &keys).0.iter().all(Option::is_none));
+}
+
+#[test]
+fn large_values_that_are_read_together_take_several_turns() {
+    let mut rig = quick();
+    let is_of_a = |key: &String| rig.owners(&Call::get(key).within("quick")).contains(&A);
+    let keys: Vec<_> = (0..100).map(|number| format!("key-{number}")).filter(is_of_a).take(5).collect();
+    for key in &keys {
+        assert_written(&rig.call(A, &Call::put(key, "v".repeat(40 << 10)).within("quick")));
+    }
+    let (values, turns) = together(&mut rig, "quick", &keys);
+    assert_eq!((values.iter().flatten().count(), turns), (5, vec![2, 2, 1]));
 }

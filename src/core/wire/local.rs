@@ -32,6 +32,19 @@ pub enum Alone {
     Look(LayoutName),
 }
 
+/// One of several keys that are read together.
+#[derive(Clone, Copy, Debug)]
+pub struct Wanted<'a> {
+    /// The caller's number for it.
+    pub place: usize,
+    /// The shard that has it.
+    pub shard: u16,
+    /// Its hash.
+    pub hash: KeyHash,
+    /// The key.
+    pub key: &'a [u8],
+}
+
 /// A node in this process, as its client sees it.
 pub trait LocalLink: Send + Sync {
     /// Number of shards of the node.
@@ -53,6 +66,16 @@ pub trait LocalLink: Send + Sync {
         consistency: Consistency,
         found: &mut dyn FnMut(&Entry<'_>, Worth),
     ) -> bool;
+
+    /// As `hit` for several keys, with the namespace's own quorum. `found` gets the `place` of each entry. The keys of one shard
+    /// are read in the order of their places, so a key that is named twice never goes back in time. `wanted` may be reordered.
+    fn hits(&self, namespace: NamespaceId, wanted: &mut [Wanted<'_>], found: &mut dyn FnMut(usize, &Entry<'_>, Worth)) {
+        for &mut Wanted { place, shard, hash, key } in wanted {
+            self.hit(shard, (namespace, hash), key, Consistency::default(), &mut |entry, worth| {
+                found(place, entry, worth);
+            });
+        }
+    }
 
     /// Has the node answer a request on this thread; `answered` sees the reply. `false`: other nodes or a disk have a say, or `shard` is at
     /// work. Nothing was written, so send a request.

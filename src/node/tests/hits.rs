@@ -6,7 +6,7 @@ use meshwork_core::{
     id::{KeyHash, KeyHasher, NamespaceId},
     wire::{
         client::{Consistency, Op, Status},
-        local::{Alone, LocalLink},
+        local::{Alone, LocalLink, Wanted},
     },
 };
 use std::{sync::Arc, time::Instant};
@@ -92,6 +92,43 @@ async fn callers_read_at_the_same_time_and_their_hits_are_counted() {
     (0..count).for_each(|_| drop(hit_soon(&*link, place)));
     until("the shard's figures", || node.stats().hits >= before + count).await;
     within("stop", node.stop()).await.unwrap();
+}
+
+#[tokio::test]
+async fn keys_of_several_shards_are_read_together_and_counted() {
+    const KEYS: usize = 300;
+    let mint = Mint::new();
+    let node = mint.start("a", 1, &[], &["node.shards=2"]).await;
+    within("ready", node.ready()).await.unwrap();
+    let (link, namespace, hasher) = (node.link(), NamespaceId::of("default"), KeyHasher::new(node.shared.cluster));
+    let partitions = link.routing().unwrap().layout.partitions;
+    let keys: Vec<_> = (0..=KEYS).map(|number| format!("key-{number}").into_bytes()).collect();
+    let mut wanted = Vec::new();
+    for (place, key) in keys.iter().enumerate() {
+        let hash = hasher.hash(namespace, key);
+        wanted.push(Wanted { place, shard: hash.partition(partitions).0 % 2, hash, key });
+    }
+    for Wanted { shard, key, .. } in &wanted[..KEYS] {
+        assert_eq!(parse(&Caller::open(&node, *shard).answer(key, put(key)).await).status, Status::Ok);
+    }
+    wanted.push(Wanted { place: KEYS, shard: 9, ..wanted[0] });
+    let mut hits = 0;
+    until("no shard is at work", || {
+        let mut places = Vec::new();
+        link.hits(namespace, &mut wanted, &mut |place, entry, _| {
+            assert_eq!(entry.body, meshwork_core::value::Body::Value(&keys[place]));
+            places.push(place);
+        });
+        hits += places.len() as u64;
+        assert!(places.windows(2).filter(|pair| pair[0] > pair[1]).count() <= 1, "each shard's keys keep their order");
+        places.sort_unstable();
+        places.into_iter().eq(0..KEYS)
+    })
+    .await;
+    until("the shards' figures", || node.stats().hits == hits).await;
+    node.shared.stop(Stopped::Requested);
+    link.hits(namespace, &mut wanted, &mut |_, _, _| panic!("it admits nothing any more"));
+    within("stop", node.stopped()).await;
 }
 
 #[tokio::test]
