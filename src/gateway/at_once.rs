@@ -25,6 +25,8 @@ use tokio::task::yield_now;
 const GROUP: usize = 16;
 /// No further command is run at once after this long, so that other clients get their turn.
 const TURN: Duration = Duration::from_micros(500);
+/// A string of at most this size takes about a microsecond to copy.
+const SHORT_BYTES: usize = 4 << 10;
 
 /// Makes the reply for the client from the answer of an edit.
 pub(crate) type Told = fn(Answer) -> Result<Reply, Reply>;
@@ -76,10 +78,12 @@ pub(crate) async fn run(place: &Place<'_>, requests: &[Request]) -> Vec<Reply> {
         let keys = group.iter().map(|(_, arguments)| arguments.get(1).map_or(&[][..], |key| &**key));
         let Some(at_once) = place.namespace.at_once(keys) else { break };
         let before = replies.len();
+        let mut may_be_late = false;
         for (number, request) in group.iter().enumerate() {
-            let is_late = begun.elapsed() >= TURN;
+            let is_late = may_be_late && begun.elapsed() >= TURN;
             let reply = if is_late { None } else { run_one(place, (&at_once, number), request) };
             let Some(reply) = reply else { break };
+            may_be_late = !is_short(request, &reply) || number % GROUP == GROUP - 1;
             replies.push(reply);
         }
         if replies.len() - before < group.len() {
@@ -94,6 +98,16 @@ pub(crate) async fn run(place: &Place<'_>, requests: &[Request]) -> Vec<Reply> {
         give_way(replies.len()).await;
     }
     replies
+}
+
+/// Whether a command that has run was too short for a look at the clock, which would add a thirtieth to its time.
+fn is_short((command, arguments): &Request, reply: &Reply) -> bool {
+    match (command.does, reply) {
+        (Does::Data(Data::Set), _) => arguments[2].len() <= SHORT_BYTES,
+        (Does::Data(Data::Get), Reply::Bulk(value)) => value.len() <= SHORT_BYTES,
+        (Does::Data(Data::Incr | Data::Decr | Data::IncrBy | Data::DecrBy), _) => true,
+        _ => false,
+    }
 }
 
 fn run_one(place: &Place<'_>, (at_once, number): (&AtOnce<'_>, usize), request: &Request) -> Option<Reply> {
