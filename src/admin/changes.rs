@@ -1,7 +1,7 @@
 //! Changes of nodes and of the layout that an operator asks for: what each does, whether it may be done, and doing it.
 //!
 //! `prepare` describes the effect of a change before it is made. The node that makes it checks again, because the mesh may have changed
-//! since. Shown by the tests of this file and by `tests/admin.rs`.
+//! since. Shown by the tests of this file and by `tests/e2e/http/api.rs`.
 
 use crate::{
     Error, ask,

@@ -2,7 +2,7 @@
 //!
 //! Every owner is asked for its own copy (`Op::Inspect`), and so are the next few fallback nodes, since they may keep hints;
 //! each answer is timed. Nothing is read by quorum and nothing is repaired by looking.
-//! Shown by `tests/faults.rs`: while an owner is dead, and once it is back.
+//! Shown by `tests/e2e/cluster/faults.rs`: while an owner is dead, and once it is back.
 
 use crate::{Error, ask};
 use meshwork_client::{ErrorKind, Held, Inspection, MemberStatus, Mesh, Namespace, Owners, Standing};

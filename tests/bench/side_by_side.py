@@ -23,7 +23,7 @@ All of it is loopback: no NIC, and servers and clients share the cores. Sides al
 medians, with the range over the runs in brackets. Ratios are judged against the bars; absolute numbers are reported only.
 
 `--against BINARY` measures T1-T4 and T7 of another build of meshwork instead, in turns with this one, and says whether this one is
-slower beyond the ranges of the runs: `tests/bench/run --against $(tests/support/old-release --release) --runs 10`.
+slower beyond the ranges of the runs: `tests/bench/run --against $(tests/e2e/support/old-release --release) --runs 10`.
 
 Environment: MESHWORK_FLOOR, the floor tool's `run` (else ../shared/tools/floor/run beside the repository);
 MESHWORK_BIN, a binary to measure instead of building one; REDIS_SERVER and VALKEY_SERVER, other programs than redis-server and valkey-server.

@@ -21,7 +21,7 @@ from sides import Failed, rss_bytes  # noqa: E402
 
 KIB, MIB = 1 << 10, 1 << 20
 LIMIT = 128 * MIB
-# What a process may take for its limit: as in tests/memory.rs, and 32 MiB for values that are copied at the moment.
+# What a process may take for its limit: as in tests/e2e/cluster/memory.rs, and 32 MiB for values that are copied at the moment.
 BOUND = LIMIT * 115 // 100 + 96 * MIB
 # What each client may take beside it.
 CLIENT = 16 * KIB

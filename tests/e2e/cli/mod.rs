@@ -1,0 +1,6 @@
+//! The command line against running nodes.
+
+mod backup;
+mod basics;
+mod inspect;
+mod signals;

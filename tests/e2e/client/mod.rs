@@ -1,0 +1,4 @@
+//! The Rust client against running nodes.
+
+mod calls;
+mod watch;

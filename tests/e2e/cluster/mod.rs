@@ -1,0 +1,12 @@
+//! Meshes of several nodes: how they form, change, fail and upgrade.
+
+mod bootstrap;
+mod durability;
+mod faults;
+mod histories;
+mod links;
+mod membership;
+mod memory;
+mod network;
+mod rolling_restart;
+mod upgrade;

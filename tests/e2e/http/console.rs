@@ -1,0 +1,388 @@
+//! The console in a real browser, on a mesh of three real nodes: every view, a node that dies, a change by keyboard.
+//!
+//! Needs chromium and chromedriver on PATH; without them each test says so and passes.
+
+use crate::support::{
+    browser::Browser,
+    command::finish,
+    http,
+    mesh::{Mesh, Plan},
+    process::{Process, binary},
+    wait::{LIMIT, wait_for, wait_until},
+};
+use serde_json::Value;
+use std::io::Write;
+
+const VIEWS: [&str; 11] =
+    ["overview", "checks", "nodes", "ring", "traffic", "hot", "hints", "network", "events", "namespaces", "keys"];
+const LEFT: &str = "\u{E012}";
+const TAB: &str = "\u{E004}";
+const ENTER: &str = "\u{E007}";
+
+/// A browser; `None`: this machine has none, which was said.
+fn browser(name: &str, home: &std::path::Path) -> Option<Browser> {
+    let started = Browser::start(home);
+    if let Err(missing) = &started {
+        // Past the test's capture, so that a run shows it.
+        writeln!(std::io::stderr(), "SKIPPED: {name}: {missing}").expect("stderr is open");
+    }
+    started.ok()
+}
+
+fn open_mesh(nodes: usize) -> Mesh {
+    Mesh::start(Plan { nodes, sets: vec!["http.open=read,operate,data"], ..Plan::default() })
+}
+
+#[test]
+fn every_view_shows_the_mesh_without_a_complaint_and_a_dead_node_is_named_with_what_to_do() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console", home.path()) else { return };
+    let mut mesh = open_mesh(3);
+    mesh.cli(&["set", "greeting", "<b id=planted>hello</b>"]).done();
+    let base = format!("http://{}/", mesh.nodes[0].http);
+    browser.resize(1440, 900);
+    browser.open(&base);
+    browser.until("a healthy mesh", "document.querySelector('h1')?.textContent == 'All is well'");
+    for (width, height) in [(1440, 900), (390, 844)] {
+        browser.resize(width, height);
+        for view in VIEWS {
+            browser.run(&format!("location.hash = '#/{view}'"));
+            let current = format!("document.querySelector('nav a[aria-current]')?.hash == '#/{view}'");
+            browser.until(view, &format!("{current} && document.querySelector('main h1')"));
+            let fits = browser.run("return document.documentElement.scrollWidth <= innerWidth && innerWidth");
+            assert_eq!(fits, width, "{view} is as wide as the window");
+        }
+    }
+
+    browser.run("location.hash = '#/keys/default'");
+    browser.until("the list of keys", "document.querySelector('.keys a')?.textContent == 'greeting'");
+    browser.run("document.querySelector('.keys a').click()");
+    browser.until("the copies", "document.body.innerText.includes('All 3 owners have the same version')");
+    let shown = "[...document.querySelectorAll('button')].find((it) => it.textContent == 'Show the value')";
+    assert_eq!(browser.run("return document.body.innerText.includes('hello')"), false, "values are hidden at first");
+    browser.run(&format!("{shown}.click()"));
+    browser.until("the value as text", "document.querySelector('pre')?.textContent == '<b id=planted>hello</b>'");
+    assert_eq!(browser.run("return document.getElementById('planted')"), Value::Null);
+    assert_eq!(browser.complaints(), [""; 0]);
+
+    browser.run("location.hash = '#/overview'");
+    mesh.kill(2);
+    browser.until("the dead node", "document.querySelector('.verdict h1')?.textContent.includes('node-2')");
+    browser.until("what to do", "document.querySelector('.verdict').textContent.includes('node remove node-2')");
+    browser.until("since when", "document.querySelector('.verdict').textContent.includes('Seen for')");
+    let spoken = "return [...document.querySelectorAll('[role=status]')].map((it) => it.textContent).join()";
+    let spoken = browser.run(spoken).to_string();
+    assert!(
+        spoken.contains("node-2") && !spoken.contains("Seen for"),
+        "a screen reader repeats what changes: {spoken}"
+    );
+    let hosts =
+        "return performance.getEntriesByType('resource').filter((it) => !it.name.startsWith(location.origin)).length";
+    assert_eq!(browser.run(hosts), 0, "nothing is fetched from elsewhere");
+    assert_eq!(browser.complaints(), [""; 0]);
+    mesh.kill(0);
+    browser.until("a word that it is old", "document.querySelector('.old')?.textContent.includes('does not answer')");
+}
+
+#[test]
+fn requests_hot_keys_and_the_network_are_drawn_while_clients_work() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console traffic", home.path()) else { return };
+    let mesh = open_mesh(3);
+    browser.open(&format!("http://{}/#/traffic", mesh.nodes[0].http));
+    browser.until("the charts", "document.querySelectorAll('.plot').length == 6");
+    // Reads only, mostly of one key, and slowly enough for a small machine.
+    let arguments = ["bench", "--seconds", "300", "--rate", "3000", "--keys", "50", "--zipf", "1.5", "--writes", "0"];
+    let load = mesh.command(&mesh.seeds(), &mesh.client, &arguments);
+    let mut load = Process::start("bench", load, mesh.home().join("bench.log"));
+
+    let said = "[...document.querySelectorAll('.plot .said')].map((it) => it.textContent)";
+    browser.until("requests", &format!("parseFloat({said}[0]) > 0"));
+    browser.until("the time that reads take", &format!("/[mµ]s/.test({said}[3])"));
+    browser.until("the hit ratio", &format!("{said}[1] == '100 %'"));
+    browser.until("the namespace", "document.querySelector('tbody th').textContent == 'default'");
+    browser.run("document.querySelector('.field').focus()");
+    browser.press(LEFT);
+    let read = "document.activeElement.getAttribute('aria-valuetext')";
+    browser.until("a time and its value by keyboard", &format!("/^[0-9:]{{8}}: .*s$/.test({read})"));
+    browser.until("the same time in words", "/[0-9:]{8}, .* ago/.test(document.querySelector('.head').textContent)");
+
+    browser.run("location.hash = '#/hot'");
+    browser.until("a hot key", "document.querySelector('tbody td .meter') && document.querySelector('tbody a')");
+    load.signal(libc::SIGINT);
+    load.wait(LIMIT);
+
+    browser.run("location.hash = '#/network'");
+    browser.until("all round trips", "(document.body.innerText.match(/\\d\\s[mµ]s/g) ?? []).length >= 6");
+    browser.until("the worst one", "document.querySelector('.matrix .worst')");
+    assert_eq!(browser.complaints(), [""; 0]);
+}
+
+#[test]
+fn staged_moves_waiting_writes_and_events_are_shown() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console events", home.path()) else { return };
+    let sets = vec!["http.open=read,operate,data", "cluster.layout=manual"];
+    // With three copies on three nodes no weight would move anything.
+    let mut mesh = Mesh::start(Plan { nodes: 4, sets, ..Plan::default() });
+    browser.open(&format!("http://{}/#/ring", mesh.nodes[0].http));
+    browser.until("the ring", "document.querySelectorAll('.ring path').length == 4");
+    let at = mesh.nodes[0].http;
+    let change = |method: &str, path: &str| assert_eq!(http::send(at, method, path, "", "").unwrap().0, 200, "{path}");
+    change("POST", "/v1/nodes/node-1/weight?to=300");
+    let target = "[...document.querySelectorAll('.moves li')].find((it) => it.textContent.includes('node-1'))";
+    browser.until("what will move", &format!("/will get \\d+ partitions/.test({target}?.textContent)"));
+    change("DELETE", "/v1/plan");
+
+    mesh.kill(2);
+    browser.run("location.hash = '#/hints'");
+    wait_for(LIMIT, "a write that waits", || {
+        for key in 0..20 {
+            http::send(at, "PUT", &format!("/v1/ns/default/keys/{key}"), "", "v")?;
+        }
+        let shown = browser.run("return document.querySelector('main [role=status]')?.textContent");
+        let words = "They are delivered when node-2 is back";
+        if shown.to_string().contains(words) { Ok(()) } else { Err(shown.to_string()) }
+    });
+    browser.run("location.hash = '#/events'");
+    let death =
+        "[...document.querySelectorAll('.finding.bad')].some((it) => it.textContent.includes('node-2 went down'))";
+    browser.until("the death", death);
+    mesh.revive(2);
+    browser.until("the return", "document.querySelector('main').textContent.includes('node-2 came back after')");
+    change("PUT", "/v1/ns/users");
+    browser.until("the namespace", "document.querySelector('main').textContent.includes('users was created')");
+    assert_eq!(browser.complaints(), [""; 0]);
+}
+
+#[test]
+fn a_node_is_drained_by_keyboard_after_its_effect_was_shown() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console by keyboard", home.path()) else { return };
+    let mesh = open_mesh(2);
+    browser.open(&format!("http://{}/#/nodes/node-1", mesh.nodes[0].http));
+    browser.until("the node", "document.querySelector('h1')?.textContent == 'node-1'");
+    let focused = |words: &str| {
+        let script = "return document.activeElement.textContent";
+        wait_for(LIMIT, &format!("the focus on {words}"), || {
+            let now = browser.run(script);
+            if now == words {
+                return Ok(());
+            }
+            browser.press(TAB);
+            Err(now.to_string())
+        });
+    };
+    focused("Drain");
+    browser.press(ENTER);
+    browser.until("the effect", "document.querySelector('dialog')?.textContent.includes('Clients use other nodes')");
+    let drained =
+        || mesh.nodes[0].status().unwrap()["members"].as_array().unwrap().iter().any(|it| it["drained"] == true);
+    assert!(!drained(), "nothing has changed yet");
+    focused("Drain");
+    browser.press(ENTER);
+    browser.until("the drained node", "document.querySelector('.state')?.textContent == 'drained'");
+    // The console may have asked another node, from which the first one hears of it.
+    wait_until("the drain at the first node", drained);
+    assert_eq!(browser.complaints(), [""; 0]);
+}
+
+/// Clicks the button with these words.
+fn click(words: &str) -> String {
+    format!("[...document.querySelectorAll('button')].find((it) => it.textContent == '{words}').click()")
+}
+
+#[test]
+fn the_focus_stays_on_its_namespace_and_copy_while_the_page_changes() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console focus", home.path()) else { return };
+    let mesh = open_mesh(1);
+    let at = mesh.nodes[0].http;
+    let put = |path: &str| assert_eq!(http::send(at, "PUT", path, "", "").unwrap().0, 200, "{path}");
+    put("/v1/ns/users");
+    browser.open(&format!("http://{at}/#/namespaces"));
+    let flush = "document.querySelector('button[aria-label=\"Flush users\"]')";
+    browser.until("the namespace", flush);
+    browser.run(&format!("{flush}.focus()"));
+    put("/v1/ns/orders");
+    browser.until("a row above it", "document.querySelectorAll('tbody tr').length == 3");
+    let row = browser.run("return document.activeElement.closest('tr')?.querySelector('th').textContent");
+    assert_eq!(row, "users", "the button with the focus has another namespace");
+
+    put("/v1/ns/default/keys/k");
+    browser.run("location.hash = '#/keys/default/k'");
+    browser.until("the copies", "document.querySelector('tbody th a')");
+    browser.run("window.copy = document.querySelector('tbody th a'); copy.focus(); performance.clearResourceTimings()");
+    let asked = "performance.getEntriesByType('resource').filter((it) => it.name.endsWith('/explain')).length";
+    browser.until("newer answers", &format!("{asked} >= 3"));
+    assert_eq!(browser.run("return document.activeElement == copy"), true);
+    browser.run(&click("Show the value"));
+    browser.until("the focus on the value", "document.activeElement.matches('pre')");
+    assert_eq!(browser.complaints(), [""; 0]);
+}
+
+#[test]
+fn one_of_many_namespaces_is_found_by_its_name() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console with many namespaces", home.path()) else { return };
+    let mesh = open_mesh(1);
+    let at = mesh.nodes[0].http;
+    for number in 1..=12 {
+        assert_eq!(http::send(at, "PUT", &format!("/v1/ns/team-{number}"), "", "").unwrap().0, 200);
+    }
+    browser.open(&format!("http://{at}/#/namespaces"));
+    let names = "[...document.querySelectorAll('tbody th')].map((it) => it.textContent)";
+    browser.until("all of them in order", &format!("{names}.length == 13 && {names}.at(-1) == 'team-12'"));
+    browser.run("document.querySelector('input[name=find]').focus()");
+    browser.press("TEAM-7");
+    browser.until("the one", &format!("{names}.join() == 'team-7'"));
+    browser.until("how many there are", "document.querySelector('.head').textContent.includes('1 of 13 namespaces')");
+    browser.run(&click("New namespace"));
+    assert_eq!(browser.run("return document.activeElement.name"), "name");
+    assert_eq!(browser.complaints(), [""; 0]);
+}
+
+#[test]
+fn settings_of_a_namespace_change_after_their_effect_was_shown() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console settings", home.path()) else { return };
+    let mesh = open_mesh(1);
+    browser.open(&format!("http://{}/#/namespaces", mesh.nodes[0].http));
+    browser.until("the namespace", "document.querySelector('tbody th')?.textContent.includes('default')");
+    browser.run(&click("Change"));
+    browser.until("its settings", "document.querySelector('dialog input[name=ttl]')");
+    browser.run("document.querySelector('dialog input[name=ttl]').value = '90'");
+    browser.run(&click("Next"));
+    browser.until("the effect", "document.querySelector('dialog')?.textContent.includes('from none to 90 s')");
+    browser.run("document.querySelector('dialog button.main').click()");
+    browser.until("the new expiry", "document.querySelector('tbody')?.textContent.includes('after 2 min')");
+    let shown = mesh.cli(&["namespace", "show", "default", "-o", "json"]).done().json();
+    assert_eq!(shown["ttl_default"], 90_000, "{shown}");
+    assert_eq!(browser.complaints(), [""; 0]);
+}
+
+#[test]
+fn limits_of_a_namespace_need_the_end_of_an_upgrade_and_a_refusal_keeps_what_was_entered() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console limits", home.path()) else { return };
+    let mesh = open_mesh(1);
+    browser.open(&format!("http://{}/#/namespaces", mesh.nodes[0].http));
+    browser.until("the namespace", "document.querySelector('tbody th')?.textContent == 'default'");
+    browser.run(&click("Change"));
+    let finalize = "textContent.includes('meshwork upgrade finalize')";
+    browser.until("what to do first", &format!("document.querySelector('dialog .note')?.{finalize}"));
+    for (name, value) in [("memory", "1.5"), ("writers", "shop, stock")] {
+        browser.run(&format!("document.querySelector('dialog [name={name}]').value = '{value}'"));
+    }
+    let agree = || {
+        browser.run(&click("Next"));
+        let effect = "document.querySelector('dialog')?.textContent.includes('from everybody to shop, stock')";
+        browser.until("the effect", effect);
+        browser.run("document.querySelector('dialog button.main').click()");
+    };
+    agree();
+    browser.until("the refusal", &format!("document.querySelector('dialog .note.bad')?.{finalize}"));
+    mesh.admin(&["upgrade", "finalize"]).done();
+    browser.run(&click("Back"));
+    browser.until("what was entered", "document.querySelector('dialog [name=memory]')?.value == '1.5'");
+    agree();
+    browser.until("the limits", "document.querySelector('tbody th').textContent.includes('Writers: shop and stock')");
+    let shown = mesh.cli(&["namespace", "show", "default", "-o", "json"]).done().json();
+    assert_eq!(shown["memory_max"], 3 << 19, "{shown}");
+    assert_eq!(shown["writers"].as_array().map(Vec::len), Some(2), "{shown}");
+}
+
+#[test]
+fn a_token_that_was_revoked_is_forgotten_with_the_dialog() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console with a revoked token", home.path()) else { return };
+    let mesh = open_mesh(1);
+    browser.open(&format!("http://{}/", mesh.nodes[0].http));
+    browser.run("sessionStorage.setItem('meshwork-token', 'meshwork_00'); location.reload()");
+    browser.until("the question for a token", "document.querySelector('dialog input[type=password]')");
+    browser.run(&click("Cancel"));
+    browser.until("the mesh", "document.querySelector('h1')?.textContent == 'All is well'");
+    assert_eq!(browser.run("return document.querySelector('dialog')"), Value::Null);
+    assert_eq!(browser.run("return sessionStorage.getItem('meshwork-token')"), Value::Null);
+}
+
+#[test]
+fn an_edit_keeps_every_byte_and_the_values_of_other_writers() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console edits", home.path()) else { return };
+    let mesh = open_mesh(1);
+    let at = mesh.nodes[0].http;
+    browser.open(&format!("http://{at}/"));
+    let show = |key: &str| {
+        browser.run(&format!("location.hash = '#/keys/default/{key}'"));
+        browser.until("the key", &format!("document.querySelector('input[name=key]')?.value == '{key}'"));
+        browser.until("its value's buttons", "document.body.innerText.includes('Show the value')");
+        browser.run(&click("Show the value"));
+        browser.until("the value", "document.querySelector('pre')");
+    };
+    for (key, value) in [("bytes", "new Uint8Array([255, 13, 0])"), ("lines", "'a\\r\\nb'")] {
+        browser.run(&format!(
+            "return fetch('v1/ns/default/keys/{key}', {{ method: 'PUT', body: {value} }}).then((it) => it.status)"
+        ));
+        show(key);
+        let buttons = browser.run("return [...document.querySelectorAll('main button')].map((it) => it.textContent)");
+        let buttons = buttons.to_string();
+        assert!(buttons.contains("Delete") && !buttons.contains("Edit"), "{key}: {buttons}");
+        browser.run(&click("Delete"));
+        browser.until("the effect", "document.querySelector('dialog')?.textContent.includes('loses its value')");
+        browser.run("document.querySelector('dialog button.main').click()");
+        browser.until("the deletion", "document.body.innerText.includes('its deletion')");
+    }
+
+    let path = "/v1/ns/default/keys/text";
+    let marked = "\u{feff}\nada\n";
+    assert_eq!(http::send(at, "PUT", path, "", marked).unwrap().0, 200);
+    show("text");
+    browser.run(&click("Edit"));
+    browser.run(&click("Write"));
+    let written = "[...document.querySelectorAll('.toast')].some((it) => it.textContent == 'text is written')";
+    browser.until("the written value", written);
+    assert_eq!(http::get(at, path).unwrap(), (200, marked.to_owned()));
+
+    browser.until("the value's buttons again", "document.body.innerText.includes('Show the value')");
+    browser.run(&click("Show the value"));
+    browser.until("the value", "document.querySelector('pre')");
+    browser.run(&click("Edit"));
+    assert_eq!(http::send(at, "PUT", path, "", "eve").unwrap().0, 200);
+    browser.run(&click("Write"));
+    browser.until("the refusal", "document.querySelector('.note.bad')?.textContent.includes('othing was changed')");
+    assert_eq!(http::get(at, path).unwrap(), (200, "eve".to_owned()));
+}
+
+#[test]
+fn a_caller_without_rights_signs_in_with_a_token() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console sign-in", home.path()) else { return };
+    let mut mesh = Mesh::planned(Plan { nodes: 1, ..Plan::default() });
+    let mut command = binary(mesh.home());
+    command.args(["token", "create", "ada", "--rights", "operate", "-o", "json"]);
+    let made = finish(command, LIMIT).done().json();
+    let tokens = mesh.home().join("tokens");
+    std::fs::write(&tokens, made["line"].as_str().unwrap()).unwrap();
+    let mut serve = mesh.serve(0);
+    serve.args(["--set", "http.open=none", "--set", &format!("http.tokens={}", tokens.display())]);
+    mesh.launch_as(0, serve);
+    let at = mesh.nodes[0].http;
+    wait_for(LIMIT, "the node to serve", || match http::get(at, "/readyz")? {
+        (200, _) => Ok(()),
+        (code, body) => Err(format!("{code}: {body}")),
+    });
+    browser.open(&format!("http://{at}/"));
+    browser.until("the question for a token", "document.querySelector('dialog input[type=password]')");
+    assert_eq!(browser.run("return document.body.innerText.includes('node-0')"), false);
+    browser.run(&click("Cancel"));
+    browser.run("window.cancelled = performance.now()");
+    browser.until("time for another question", "performance.now() > cancelled + 500");
+    assert_eq!(browser.run("return document.querySelector('dialog')"), Value::Null, "asked once");
+    browser.run("document.getElementById('account').click()");
+    browser.until("the dialog again", "document.querySelector('dialog input[type=password]')");
+    browser.press(made["token"].as_str().unwrap());
+    browser.press(ENTER);
+    browser.until("the mesh", "document.querySelector('h1')?.textContent == 'All is well'");
+    browser.until("who is signed in", "document.getElementById('account').textContent.includes('ada')");
+}

@@ -1,0 +1,215 @@
+//! `meshwork import`: a mesh takes over the keys of a `redis-server` that goes on serving.
+//!
+//! Needs `redis-server` (Debian's package redis-server); without it the tests name themselves as skipped.
+
+use crate::support::{
+    command::{Ran, finish},
+    mesh::{Mesh, Plan, tcp_port},
+    resp::{Client, Redis},
+    wait::LIMIT,
+};
+use meshwork_transport::Authority;
+
+/// Runs commands that must succeed.
+fn run(redis: &mut Client, lines: &[&str]) {
+    for line in lines {
+        let answer = redis.ask(line);
+        assert!(!answer.starts_with('-'), "{line}: {answer}");
+    }
+}
+
+fn put(redis: &mut Client, words: &[&[u8]]) {
+    redis.send(words);
+    let answer = redis.read();
+    assert!(!answer.starts_with('-'), "{answer}");
+}
+
+/// A key's value, as `get` prints it.
+fn value(mesh: &Mesh, key: &str) -> String {
+    mesh.cli(&["get", key]).done().out
+}
+
+#[test]
+fn every_type_comes_with_its_content_and_its_expiry() {
+    let mesh = Mesh::start(Plan { nodes: 1, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
+    let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
+    let mut redis = Client::connect(server.port);
+    let long = vec![b'x'; (1 << 20) + 1];
+    run(
+        &mut redis,
+        &[
+            "SET text hello",
+            "SET number 42",
+            "SET brief soon PX 1",
+            "SET lasting later EX 1000",
+            "HSET hash a 1 b 2",
+            "EXPIRE hash 2000",
+            "SADD set x y",
+            "ZADD ranked 1.5 one -inf none",
+            "RPUSH list a b",
+            "XADD stream 1-1 a 1",
+            "XADD stream 2-1 a 2 b 3",
+            "XGROUP CREATE stream workers 0",
+            "XREADGROUP GROUP workers one COUNT 1 STREAMS stream >",
+            "PFADD sketch a b",
+        ],
+    );
+    put(&mut redis, &[b"SET", b"empty", b""]);
+    put(&mut redis, &[b"SET", b"\xff\x00\r\n", b"\x00\xfe"]);
+    put(&mut redis, &[b"SET", b"", b"nameless"]);
+    put(&mut redis, &[b"SET", &[b'k'; 1025], b"long name"]);
+    put(&mut redis, &[b"SET", b"long", &long]);
+    put(&mut redis, &[b"HSET", b"wide", b"a", &long[..1 << 19], b"b", &long[..1 << 19]]);
+    put(&mut redis, &[b"SELECT", b"1"]);
+    run(&mut redis, &["SET other 1"]);
+
+    let url = format!("redis://127.0.0.1:{}", server.port);
+    let import =
+        |arguments: &[&str]| -> Ran { mesh.cli(&[&["import", &url, "-o", "json"], arguments].concat()).done() };
+    let planned = import(&["--dry-run"]).json();
+    assert_eq!((&planned["copied"], &planned["dry_run"]), (&10.into(), &true.into()), "{planned}");
+    mesh.cli(&["get", "text"]).ended(1);
+
+    let report = import(&[]).json();
+    assert_eq!((&report["copied"], &report["kept"]), (&10.into(), &0.into()), "{report}");
+    assert_eq!(
+        report["types"],
+        serde_json::json!({"strings": 5, "hashes": 1, "sets": 1, "sorted sets": 1, "lists": 1, "streams": 1})
+    );
+    let skipped = report["skipped"].as_object().expect("reasons");
+    let named: Vec<&str> =
+        skipped.values().flat_map(|it| it["named"].as_array().unwrap()).filter_map(|name| name.as_str()).collect();
+    for name in ["sketch", "long", "wide", "", &"k".repeat(64)] {
+        assert!(named.contains(&name), "{name:?} is not named: {report}");
+    }
+    assert_eq!(
+        (value(&mesh, "text"), value(&mesh, "number"), value(&mesh, "empty")),
+        ("hello".into(), "42".into(), "".into())
+    );
+    let of = |key: &str| mesh.cli(&["get", key, "-o", "json"]).done().json();
+    let left = of("lasting")["ttl_left"].as_f64().expect("it expires");
+    assert!((900.0..=1000.0).contains(&left), "{left}");
+    assert!((1900.0..=2000.0).contains(&of("hash")["ttl_left"].as_f64().expect("it expires")));
+    assert!(of("text")["ttl_left"].is_null() && of("set")["ttl_left"].is_null());
+    let keys = mesh.cli(&["scan", "-o", "json"]).done().out;
+    assert!(keys.contains("ff000d0a"), "{keys}");
+
+    // The content of collections, through the same protocol.
+    let said = mesh.nodes[0].says(&["redis://"]);
+    let port =
+        said.split("redis://127.0.0.1:").nth(1).and_then(|rest| rest.split(|c: char| !c.is_ascii_digit()).next());
+    let port: u16 = port.and_then(|port| port.parse().ok()).unwrap_or_else(|| panic!("{said}"));
+    let mut ours = Client::connect(port);
+    for (line, answer) in [
+        ("HGET hash b", "2"),
+        ("HLEN hash", ":2"),
+        ("SISMEMBER set y", ":1"),
+        ("SCARD set", ":2"),
+        ("ZSCORE ranked one", "1.5"),
+        ("ZSCORE ranked none", "-inf"),
+        ("LLEN list", ":2"),
+        ("LINDEX list 0", "a"),
+        ("INCR number", ":43"),
+        ("XRANGE stream - +", "[[1-1 [a 1]] [2-1 [a 2 b 3]]]"),
+        ("XPENDING stream workers", "[:1 1-1 1-1 [[one 1]]]"),
+        ("XREADGROUP GROUP workers two STREAMS stream >", "[[stream [[2-1 [a 2 b 3]]]]]"),
+    ] {
+        assert_eq!(ours.ask(line), answer, "{line}");
+    }
+
+    // Again, with changes on both sides.
+    run(
+        &mut redis,
+        &["SELECT 0", "SET text changed", "SREM set x", "DEL ranked", "SET ranked text", "PERSIST hash", "SET fresh 1"],
+    );
+    let kept = import(&["--keep"]).json();
+    assert_eq!((&kept["copied"], &kept["kept"]), (&1.into(), &10.into()), "{kept}");
+    assert_eq!((value(&mesh, "text"), value(&mesh, "fresh")), ("hello".into(), "1".into()));
+    let again = mesh.cli(&["import", &url]).done().out;
+    assert!(again.contains("11 keys"), "{again}");
+    assert_eq!(
+        (value(&mesh, "text"), value(&mesh, "ranked"), value(&mesh, "number")),
+        ("changed".into(), "text".into(), "42".into())
+    );
+    assert_eq!((ours.ask("SCARD set"), ours.ask("TTL hash")), (":1".into(), ":-1".into()));
+
+    mesh.admin(&["namespace", "create", "db1", "-n", "1", "-r", "1", "-w", "1"]).done();
+    let url = format!("{url}/1");
+    mesh.cli(&["import", &url, "-n", "db1", "--match", "o*"]).done();
+    assert_eq!(mesh.cli(&["get", "other", "-n", "db1"]).done().out, "1");
+}
+
+#[test]
+fn many_keys_are_copied_while_others_expire_and_change() {
+    let mesh = Mesh::start(Plan::default());
+    let Some(server) = Redis::start("import", mesh.home(), &["--enable-debug-command", "yes"]) else { return };
+    let mut redis = Client::connect(server.port);
+    put(&mut redis, &[b"DEBUG", b"POPULATE", b"20000", b"key", b"100"]);
+    for number in 0..200 {
+        put(
+            &mut redis,
+            &[b"SET", format!("brief:{number}").as_bytes(), b"x", b"PX", format!("{}", 1 + number * 10).as_bytes()],
+        );
+    }
+    for number in 0..50 {
+        put(&mut redis, &[b"SET", format!("long:{number}").as_bytes(), &vec![b'x'; 200_000]]);
+    }
+    let url = format!("redis://127.0.0.1:{}", server.port);
+    let report = mesh.cli(&["import", &url, "-o", "json"]).done().json();
+    let count = |name: &str| report[name].as_u64().expect("a count");
+    assert!((20_050..=20_250).contains(&count("copied")), "{report}");
+    assert!(report["skipped"].as_object().expect("reasons").is_empty(), "{report}");
+    assert_eq!(value(&mesh, "key:19999").trim_end_matches('\0'), "value:19999");
+    assert_eq!(value(&mesh, "long:49").len(), 200_000);
+}
+
+#[test]
+fn passwords_and_certificates_are_used_and_refusals_say_what_to_do() {
+    let mesh = Mesh::start(Plan { nodes: 1, ..Plan::default() });
+    let home = mesh.home();
+    let authority = Authority::new("redis").expect("an authority");
+    let pki = home.join("redis-pki");
+    std::fs::create_dir(&pki).expect("our own directory");
+    authority.write(&pki).expect("our own directory");
+    let pair = authority.issue_node("redis", 30, &["localhost".to_owned()]).expect("a certificate");
+    let (cert, key) = pair.write(&pki, "server").expect("our own directory");
+    let ca = pki.join("ca.pem");
+    let tls = tcp_port().to_string();
+    let [cert, key, ca] = [&cert, &key, &ca].map(|path| path.display().to_string());
+    let settings = [
+        "--requirepass",
+        "p@ss",
+        "--tls-port",
+        &tls,
+        "--tls-cert-file",
+        &cert,
+        "--tls-key-file",
+        &key,
+        "--tls-ca-cert-file",
+        &ca,
+        "--tls-auth-clients",
+        "no",
+    ];
+    let Some(server) = Redis::start("import", home, &settings) else { return };
+    let mut redis = Client::connect(server.port);
+    put(&mut redis, &[b"AUTH", b"p@ss"]);
+    run(&mut redis, &["SET a 1"]);
+    let port = server.port;
+
+    mesh.cli(&["import", &format!("redis://127.0.0.1:{port}")]).ended(1).says(&["NOAUTH", "password"]);
+    mesh.cli(&["import", &format!("redis://wrong@127.0.0.1:{port}")]).ended(1).says(&["WRONGPASS", "password"]);
+    mesh.cli(&["import", &format!("redis://:p%40ss@127.0.0.1:{port}/99")]).ended(1).says(&["out of range", "database"]);
+    mesh.cli(&["import", &format!("redis://:p%40ss@127.0.0.1:{port}"), "-n", "nowhere"]).ended(1).says(&["nowhere"]);
+    mesh.cli(&["import", "127.0.0.1:6379"]).ended(2).says(&["redis://"]);
+    mesh.cli(&["import", &format!("redis://127.0.0.1:{}", tcp_port())])
+        .ended(4)
+        .says(&["refused", "check the address"]);
+    mesh.cli(&["import", &format!("redis://:p%40ss@127.0.0.1:{port}")]).done();
+
+    mesh.cli(&["import", &format!("rediss://default:p%40ss@localhost:{tls}")]).ended(4).says(&["--cacert"]);
+    let mut command =
+        mesh.command(&mesh.seeds(), &mesh.client, &["import", &format!("rediss://localhost:{tls}"), "--cacert", &ca]);
+    command.env("REDISCLI_AUTH", "p@ss");
+    let copied = finish(command, LIMIT).done().out;
+    assert!(copied.contains("1 strings"), "{copied}");
+}

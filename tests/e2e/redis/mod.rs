@@ -1,0 +1,587 @@
+//! The Redis protocol against the original: the same commands to `redis-server` and to meshes of three nodes and of one, the same
+//! answers.
+//!
+//! Needs `redis-server` (Debian's package redis-server); without it the comparison names itself as skipped. `MESHWORK_LONG=1`
+//! compares ten times as many commands.
+
+mod client_quirks;
+mod collections;
+mod geo;
+mod import;
+mod lists;
+mod multi_key;
+mod pubsub;
+mod streams;
+mod tracking;
+
+use crate::support::{
+    process::{Process, binary},
+    wait::{LIMIT, wait_for},
+};
+use std::{
+    io::{BufRead, BufReader, ErrorKind, Read, Write},
+    net::TcpStream,
+    path::Path,
+    process::Command,
+};
+
+/// Commands that are sent before the answers are read.
+const PIPELINE: usize = 40;
+/// Keys are few, so that commands meet each other's work.
+const KEYS: usize = 6;
+
+/// A connection that speaks the protocol's bytes and nothing else.
+struct Client {
+    stream: TcpStream,
+    reader: BufReader<TcpStream>,
+}
+
+impl Client {
+    fn connect(address: &str) -> Option<Self> {
+        let stream = TcpStream::connect(address).ok()?;
+        stream.set_read_timeout(Some(LIMIT)).expect("a limit above zero");
+        stream.set_nodelay(true).expect("a TCP socket");
+        let reader = BufReader::new(stream.try_clone().expect("a socket can be cloned"));
+        Some(Self { stream, reader })
+    }
+
+    fn send(&mut self, commands: &[Vec<String>]) {
+        let mut bytes = Vec::new();
+        for command in commands {
+            write!(bytes, "*{}\r\n", command.len()).expect("memory takes it");
+            for argument in command {
+                write!(bytes, "${}\r\n{argument}\r\n", argument.len()).expect("memory takes it");
+            }
+        }
+        self.stream.write_all(&bytes).expect("the server reads");
+    }
+
+    /// One answer as text, its parts in brackets.
+    fn read(&mut self) -> String {
+        let mut line = String::new();
+        self.reader.read_line(&mut line).expect("an answer within the limit");
+        let (kind, rest) = line.trim_end().split_at_checked(1).unwrap_or_else(|| panic!("no answer: {line:?}"));
+        match kind {
+            "$" if rest == "-1" => "nil".to_owned(),
+            "$" => {
+                let mut bytes = vec![0; rest.parse::<usize>().expect("a length") + 2];
+                self.reader.read_exact(&mut bytes).expect("as long as it says");
+                format!("{:?}", String::from_utf8_lossy(&bytes[..bytes.len() - 2]))
+            }
+            "*" if rest == "-1" => "nil".to_owned(),
+            "*" => {
+                let parts: Vec<_> = (0..rest.parse::<usize>().expect("a length")).map(|_| self.read()).collect();
+                format!("[{}]", parts.join(" "))
+            }
+            _ => format!("{kind}{rest}"),
+        }
+    }
+
+    /// Whether an answer has begun to come.
+    fn has_answer(&mut self) -> bool {
+        let mut first = [0];
+        self.stream.set_nonblocking(true).expect("a TCP socket");
+        let has = !self.reader.buffer().is_empty() || matches!(self.stream.peek(&mut first), Ok(1));
+        self.stream.set_nonblocking(false).expect("a TCP socket");
+        has
+    }
+
+    fn ask(&mut self, line: &str) -> String {
+        self.send(&[line.split(' ').map(str::to_owned).collect()]);
+        self.read()
+    }
+}
+
+/// A mesh with the protocol open, and its address.
+fn mesh(home: &Path) -> (Process, String) {
+    mesh_of(home, 3)
+}
+
+fn mesh_of(home: &Path, nodes: u8) -> (Process, String) {
+    let mut command = binary(home);
+    command.args(["dev", "--no-context", "--memory", "64MiB", "--nodes", &nodes.to_string()]);
+    let mut dev = Process::start("dev", command, home.join("dev.log"));
+    let address = wait_for(LIMIT, "dev to be ready", || {
+        assert!(dev.ended().is_none(), "{}", dev.said());
+        let said = dev.said();
+        let rest = said.split_once("redis-cli -u redis://").map(|(_, rest)| rest.to_owned());
+        let address = rest.and_then(|rest| rest.split_whitespace().next().map(str::to_owned));
+        address.ok_or_else(|| "it starts".to_owned())
+    });
+    (dev, address)
+}
+
+/// Draws commands; the same seed draws the same ones (xorshift).
+struct Draw(u64);
+
+impl Draw {
+    fn below(&mut self, count: usize) -> usize {
+        self.0 ^= self.0 << 13;
+        self.0 ^= self.0 >> 7;
+        self.0 ^= self.0 << 17;
+        usize::try_from(self.0 % count as u64).expect("below a count")
+    }
+
+    fn pick<'a>(&mut self, of: &[&'a str]) -> &'a str {
+        of[self.below(of.len())]
+    }
+
+    fn key(&mut self) -> String {
+        format!("k{}", self.below(KEYS))
+    }
+
+    fn value(&mut self) -> &'static str {
+        self.pick(&["", "a", "10", "-5", "3.5", "hello world", "9223372036854775807", "05", " 1", "é", "1e3", "-0"])
+    }
+
+    fn command(&mut self) -> Vec<String> {
+        let name = self.pick(&[
+            "GET",
+            "SET",
+            "SET",
+            "SET",
+            "SETNX",
+            "GETSET",
+            "GETDEL",
+            "GETEX",
+            "APPEND",
+            "STRLEN",
+            "GETRANGE",
+            "SETRANGE",
+            "INCR",
+            "DECR",
+            "INCRBY",
+            "DECRBY",
+            "INCRBYFLOAT",
+            "DEL",
+            "EXISTS",
+            "TYPE",
+            "EXPIRE",
+            "PERSIST",
+            "TTL",
+            "MGET",
+            "MSET",
+            "SETEX",
+            "PSETEX",
+            "ECHO",
+            "PING",
+            "UNLINK",
+            "TOUCH",
+            "incr",
+            "EXPIREAT",
+            "NOSUCH",
+            "GET",
+        ]);
+        let number = self.pick(&["0", "1", "-1", "3", "-7", "100", "x", "9223372036854775807", "-9223372036854775808"]);
+        let mut words = vec![name.to_owned()];
+        match name {
+            "SET" => {
+                words.extend([self.key(), self.value().to_owned()]);
+                let options = self.pick(&[
+                    "",
+                    "",
+                    "",
+                    "NX",
+                    "XX",
+                    "GET",
+                    "KEEPTTL",
+                    "EX 1000",
+                    "PX 100000",
+                    "EX 0",
+                    "NX XX",
+                    "XX GET",
+                    "EX",
+                    "EX x",
+                    "BAD",
+                    "KEEPTTL EX 5",
+                    "EXAT 1",
+                ]);
+                words.extend(options.split_whitespace().map(str::to_owned));
+            }
+            "SETNX" | "GETSET" | "APPEND" => words.extend([self.key(), self.value().to_owned()]),
+            "SETEX" | "PSETEX" => {
+                let time = self.pick(&["100000", "0", "-1", "x"]).to_owned();
+                words.extend([self.key(), time, self.value().to_owned()]);
+            }
+            "GETEX" => {
+                words.push(self.key());
+                words.extend(
+                    self.pick(&["", "PERSIST", "EX 1000", "EX 0", "NOW"]).split_whitespace().map(str::to_owned),
+                );
+            }
+            "GETRANGE" => words.extend([self.key(), number.to_owned(), self.pick(&["0", "2", "-1", "100"]).to_owned()]),
+            "SETRANGE" => {
+                words.extend([self.key(), self.pick(&["0", "2", "7", "-1", "x"]).to_owned(), self.value().to_owned()])
+            }
+            "INCRBY" | "DECRBY" => words.extend([self.key(), number.to_owned()]),
+            // Redis adds up in 80 bits: numbers that both can hold, under keys that take no others.
+            "INCRBYFLOAT" => {
+                let key = self.pick(&["f0", "f1", "f2"]).to_owned();
+                if self.below(4) == 0 {
+                    let value = self.pick(&["3.5", "-0.25", "1e3", "10", "hello", "", " 1"]).to_owned();
+                    words = vec!["SET".to_owned(), key, value];
+                } else {
+                    words.extend([key, self.pick(&["0.5", "1", "-2.5", "x", "5.0e3"]).to_owned()]);
+                }
+            }
+            "EXPIRE" => {
+                words.extend([self.key(), self.pick(&["1000", "2000", "0", "-1", "x"]).to_owned()]);
+                words.extend(
+                    self.pick(&["", "", "NX", "XX", "GT", "LT", "BAD", "XX GT", "GT LT", "NX LT"])
+                        .split_whitespace()
+                        .map(str::to_owned),
+                );
+            }
+            "EXPIREAT" => words.extend([self.key(), self.pick(&["1", "9999999999", "x"]).to_owned()]),
+            "MGET" | "DEL" | "EXISTS" | "UNLINK" | "TOUCH" => words.extend([self.key(), self.key()]),
+            "MSET" => words.extend([self.key(), self.value().to_owned(), self.key(), self.value().to_owned()]),
+            "PING" | "ECHO" => words.push(self.value().to_owned()),
+            _ => words.push(self.key()),
+        }
+        // Now and then one argument too few or too many.
+        match self.below(60) {
+            0 => {
+                words.pop();
+            }
+            1 => words.push("extra".to_owned()),
+            _ => {}
+        }
+        words
+    }
+}
+
+/// Whether two answers say the same. A time to live may end in the second between the two.
+fn alike(command: &[String], ours: &str, theirs: &str) -> bool {
+    let comparable = |answer| streams::comparable(command, &collections::comparable(command, answer));
+    if comparable(ours) == comparable(theirs) {
+        return true;
+    }
+    // The last digit of a distance depends on the library of functions.
+    let is_near = |(ours, theirs): (&str, &str)| {
+        let number = |word: &str| word.trim_matches(['"', '[', ']']).parse::<f64>().ok();
+        ours == theirs
+            || number(ours)
+                .zip(number(theirs))
+                .is_some_and(|(ours, theirs)| (ours - theirs).abs() <= ours.abs() * 1e-14)
+    };
+    if command[0] == "ZRANGE"
+        && ours.split(' ').count() == theirs.split(' ').count()
+        && ours.split(' ').zip(theirs.split(' ')).all(is_near)
+    {
+        return true;
+    }
+    let number = |answer: &str| answer.strip_prefix(':').and_then(|number| number.parse::<i64>().ok());
+    // The same time once more is a later one as soon as a millisecond has passed.
+    if command[0] == "EXPIRE" && command.iter().any(|word| word == "GT") && (ours, theirs) == (":1", ":0") {
+        return true;
+    }
+    let is_time = command[0] == "TTL";
+    is_time && number(ours).zip(number(theirs)).is_some_and(|(ours, theirs)| ours > 0 && (ours - theirs).abs() <= 2)
+}
+
+/// Whether an answer says that a command took too long, which may happen on a busy machine. The command may have changed something.
+fn is_late(answer: &str) -> bool {
+    ["-UNKNOWN", "-TIMEOUT", "-UNAVAILABLE", "-OVERLOADED"].iter().any(|code| answer.contains(code))
+}
+
+/// The first outcome of a round in which no answer came too late. Each round needs keys of its own.
+fn in_time<T>(round: impl FnMut(usize) -> Option<T>) -> T {
+    (0..5).find_map(round).expect("a round without a late answer")
+}
+
+#[test]
+fn answers_are_those_of_redis() {
+    compare("answers_are_those_of_redis", 3, 0);
+}
+
+/// A node without others runs most commands at once. It begins with that when it has been up for 5 s.
+#[test]
+fn answers_of_one_node_are_those_of_redis() {
+    compare("answers_of_one_node_are_those_of_redis", 1, 6);
+}
+
+/// Compares once the protocol has been open for so many seconds.
+fn compare(test: &str, nodes: u8, seconds: u64) {
+    if Command::new("redis-server").arg("--version").output().is_err() {
+        // Not by `eprintln!`: passing tests hide its output.
+        let words = format!("SKIPPED: {test}: no redis-server (apt-get install redis-server)");
+        writeln!(std::io::stderr(), "{words}").expect("stderr is open");
+        return;
+    }
+    let home = tempfile::tempdir().expect("a temporary folder");
+    let port = crate::support::mesh::tcp_port().to_string();
+    let mut command = crate::support::process::clean("redis-server".as_ref(), home.path());
+    command.args(["--port", &port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
+    let _redis = Process::start("redis-server", command, home.path().join("redis.log"));
+    let (_dev, address) = mesh_of(home.path(), nodes);
+    let connect = |address: &str| {
+        wait_for(LIMIT, "a connection", || Client::connect(address).ok_or_else(|| "refused".to_owned()))
+    };
+    let (mut theirs, mut ours) = (connect(&format!("127.0.0.1:{port}")), connect(&address));
+    wait_for(LIMIT, "the node to have been up for a while", || {
+        let said = ours.ask("INFO server");
+        let uptime = said.split_once("uptime_in_seconds:").map_or("", |(_, rest)| rest);
+        let digits: String = uptime.chars().take_while(char::is_ascii_digit).collect();
+        if digits.parse::<u64>().is_ok_and(|uptime| uptime >= seconds) { Ok(()) } else { Err(said) }
+    });
+    let rounds = if std::env::var_os("MESHWORK_LONG").is_some() { 5_000 } else { 500 };
+    let mut draw = Draw(0x5eed);
+    let mut differences = Vec::new();
+    for round in 0..rounds {
+        let one = |_| match round % 6 {
+            0 => draw.command(),
+            1 => collections::command(&mut draw),
+            2 => lists::command(&mut draw),
+            3 => geo::command(&mut draw),
+            4 => streams::command(&mut draw),
+            _ => stores::command(&mut draw),
+        };
+        let commands: Vec<_> = (0..PIPELINE).map(one).collect();
+        let mut answers = Vec::new();
+        // A round with a late answer is repeated. A command that is late each time is a difference.
+        for _ in 0..5 {
+            ours.send(&commands);
+            theirs.send(&commands);
+            answers = commands.iter().map(|_| (ours.read(), theirs.read())).collect();
+            if !answers.iter().any(|(ours, _)| is_late(ours)) {
+                break;
+            }
+            // Both go on from the same data: none.
+            for client in [&mut ours, &mut theirs] {
+                wait_for(LIMIT, "the data to be flushed", || {
+                    let answer = client.ask("FLUSHDB");
+                    if answer == "+OK" { Ok(()) } else { Err(answer) }
+                });
+            }
+        }
+        for (command, (ours, theirs)) in commands.iter().zip(&answers) {
+            if !alike(command, ours, theirs) {
+                differences.push(format!("{command:?}: here {ours}, Redis {theirs}"));
+            }
+        }
+    }
+    differences.sort();
+    let count = differences.len();
+    differences.truncate(40);
+    assert_eq!(count, 0, "of {} answers these differ:\n{}", rounds * PIPELINE, differences.join("\n"));
+}
+
+#[test]
+fn every_key_is_listed_and_counted() {
+    let home = tempfile::tempdir().expect("a temporary folder");
+    let (_dev, address) = mesh(home.path());
+    let mut client = Client::connect(&address).expect("the mesh listens");
+    assert_eq!(client.ask("RANDOMKEY"), "nil");
+    let keys: Vec<String> = (0..3_000).map(|number| format!("{}:{number}", ["user", "cart"][number % 2])).collect();
+    for part in keys.chunks(100) {
+        let sets: Vec<_> = part.iter().map(|key| vec!["SET".to_owned(), key.clone(), "x".to_owned()]).collect();
+        wait_for(LIMIT, "the keys to be written", || {
+            client.send(&sets);
+            let answers: Vec<String> = sets.iter().map(|_| client.read()).collect();
+            answers.into_iter().find(|answer| answer != "+OK").map_or(Ok(()), Err)
+        });
+    }
+    assert_eq!(client.ask("DEL user:0 cart:1"), ":2");
+    // One owner counts each partition, and may get the last writes a moment later.
+    for (line, words) in [("DBSIZE", ":2998"), ("INFO keyspace", "db0:keys=2998,")] {
+        wait_for(LIMIT, line, || {
+            let answer = client.ask(line);
+            if answer.contains(words) { Ok(()) } else { Err(answer) }
+        });
+    }
+    // The answers name each key in quotes.
+    let named = |answer: &str| answer.split('"').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
+    for (pattern, count) in [("*", 2_998), ("user:*", 1_499), ("*:1?", 10), ("cart:[12]", 0), ("cart:3", 1)] {
+        let found = named(&client.ask(&format!("KEYS {pattern}")));
+        assert_eq!(found.len(), count, "{pattern}");
+        let (mut listed, mut cursor) = (Vec::new(), "0".to_owned());
+        loop {
+            let mut answer = named(&client.ask(&format!("SCAN {cursor} MATCH {pattern} COUNT 200")));
+            cursor = answer.remove(0);
+            listed.append(&mut answer);
+            if cursor == "0" {
+                break;
+            }
+        }
+        let sorted = |mut keys: Vec<String>| {
+            keys.sort();
+            keys
+        };
+        assert_eq!(sorted(listed), sorted(found), "{pattern}: each key once");
+    }
+    assert!(named(&client.ask("RANDOMKEY"))[0].contains(':'));
+    assert!(client.ask("SCAN 0 TYPE list").ends_with(" []]"), "there are no lists");
+    for (line, answer) in [
+        ("SCAN x", "-ERR invalid cursor"),
+        ("SCAN 0 COUNT 0", "-ERR syntax error"),
+        ("SCAN 0 COUNT x", "-ERR value is not an integer or out of range"),
+        ("SCAN 0 MATCH", "-ERR syntax error"),
+    ] {
+        assert_eq!(client.ask(line), answer, "{line}");
+    }
+}
+
+/// A browser sends a page's request to any port of its machine, and lines of its body may be commands.
+#[test]
+fn a_web_page_writes_nothing() {
+    let home = tempfile::tempdir().expect("a temporary folder");
+    let (_dev, address) = mesh(home.path());
+    for request in
+        ["POST / HTTP/1.1\r\n", "PUT / HTTP/1.1\r\nHost: localhost\r\n", "GET / HTTP/1.1\r\nhost: localhost\r\n"]
+    {
+        let mut page = TcpStream::connect(&address).expect("the mesh listens");
+        page.set_read_timeout(Some(LIMIT)).expect("a limit above zero");
+        write!(page, "{request}\r\nSET page was-here\r\n").expect("the server reads");
+        // The end may come as a reset, because the rest was not read.
+        let ended = page.read_to_end(&mut Vec::new()).map_or_else(|error| error.kind(), |_| ErrorKind::ConnectionReset);
+        assert_eq!(ended, ErrorKind::ConnectionReset, "the server ends it");
+    }
+    let mut client = Client::connect(&address).expect("the mesh listens");
+    assert_eq!(client.ask("GET page"), "nil");
+}
+
+#[test]
+fn each_caller_gets_its_own_number_and_transactions_run_in_order() {
+    let home = tempfile::tempdir().expect("a temporary folder");
+    let (_dev, address) = mesh(home.path());
+    let mut numbers = in_time(|round| {
+        let count = || {
+            let mut client = Client::connect(&address).expect("the mesh listens");
+            (0..50).map(|_| client.ask(&format!("INCR visits:{round}"))).collect::<Vec<_>>()
+        };
+        let numbers: Vec<String> = std::thread::scope(|scope| {
+            let callers: Vec<_> = (0..8).map(|_| scope.spawn(count)).collect();
+            callers.into_iter().flat_map(|caller| caller.join().expect("it ends")).collect()
+        });
+        (!numbers.iter().any(|answer| is_late(answer))).then_some(numbers)
+    });
+    numbers.sort_by_key(|answer| answer[1..].parse::<i64>().unwrap_or_else(|_| panic!("{answer}")));
+    assert_eq!(numbers, (1..=400).map(|number| format!(":{number}")).collect::<Vec<_>>());
+
+    let mut client = Client::connect(&address).expect("the mesh listens");
+    for (line, answer) in [
+        ("MULTI", "+OK"),
+        ("SET a 1", "+QUEUED"),
+        ("INCR a", "+QUEUED"),
+        ("GET a", "+QUEUED"),
+        ("EXEC", "[+OK :2 \"2\"]"),
+        ("MULTI", "+OK"),
+        ("NOSUCH", "-ERR unknown command 'NOSUCH', with args beginning with: "),
+        ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
+        ("SET lock mine", "+OK"),
+        ("EVALSHA c3f8721cbb97f72bc19e972846bd7aaf91901658 1 lock other", ":0"),
+        ("EVALSHA c3f8721cbb97f72bc19e972846bd7aaf91901658 1 lock mine", ":1"),
+        ("GET lock", "nil"),
+        // Extension of a lock by redis-py before 8.2: by so long, and to so long.
+        ("SET lock mine PX 10000", "+OK"),
+        ("EVALSHA a4e8783852e6b949f9ef3a97212805108459a890 1 lock mine 5000000 0", ":1"),
+        ("EVALSHA a4e8783852e6b949f9ef3a97212805108459a890 1 lock other 5000000 0", ":0"),
+        ("EVALSHA 1cac51482acf5858da00f6d685d68f886cd6b6b2 1 lock mine 60000", ":1"),
+        ("EVALSHA 895b92e1712734e1b464999be23953485475357b 1 hits 60000", "[:1 :60000]"),
+        // `add` of Laravel's cache, and its locks.
+        ("EVALSHA a08c9c69b7c07ae2485190873b90d128a23e502d 1 once first 60", "+OK"),
+        ("EVALSHA a08c9c69b7c07ae2485190873b90d128a23e502d 1 once second 60", "nil"),
+        ("TTL once", ":60"),
+        ("EVALSHA 647c65a442733a1aa440f99908d249d13b4d6c4a 1 once first", ":1"),
+        // Locks of Spring Integration.
+        ("EVALSHA 175897a4e379e99e79a54937be09226f76cdcfe5 1 spring mine 60000", ":1"),
+        ("EVALSHA 175897a4e379e99e79a54937be09226f76cdcfe5 1 spring mine 90000", ":1"),
+        ("TTL spring", ":90"),
+        ("EVALSHA 175897a4e379e99e79a54937be09226f76cdcfe5 1 spring other 60000", "nil"),
+        ("EVALSHA 879e0f7b8d83c3266d4e996627438c05dbda0b89 1 spring other 60000", "nil"),
+        ("EVALSHA 879e0f7b8d83c3266d4e996627438c05dbda0b89 1 spring mine 60000", ":1"),
+        ("EVALSHA f0f9038aa2b6d6c3436c72d147573ea2a58f0ef2 1 spring other", "nil"),
+        ("EVALSHA f0f9038aa2b6d6c3436c72d147573ea2a58f0ef2 1 spring mine", ":1"),
+        // `incr` of django-redis.
+        ("EVALSHA f4a7da3e5d8ea3b46642af08427151cae0190400 1 views 2", "nil"),
+        ("EVALSHA 4d15273b16b10c15e1d9202cbe93c959ab7d250b 1 views 2", ":2"),
+        ("EVALSHA f4a7da3e5d8ea3b46642af08427151cae0190400 1 views -1", ":1"),
+        // Sidekiq takes a job that is due.
+        ("ZADD schedule 5 early 20 late", ":2"),
+        ("EVALSHA 000a4c2f82df69db1780053377a2c9b0741570e0 1 schedule 10", "\"early\""),
+        ("EVALSHA f4a8a5467f9f4697a26fdfb839476b9ee52e897c 1 schedule 10", "nil"),
+        // A job of Laravel is pushed, reserved, released for later, moved back, and deleted.
+        ("EVALSHA 4e92c9c2943985bb6b3ac9a3ecfdd7e9255d4b92 2 q q:notify {\"attempts\":0}", "nil"),
+        (
+            "EVALSHA 230148430cb441a76f6486ae084405a674e00385 3 q q:reserved q:notify 90",
+            r#"["{\"attempts\":0}" "{\"attempts\":1}"]"#,
+        ),
+        ("EVALSHA 230148430cb441a76f6486ae084405a674e00385 3 q q:reserved q:notify 90", "[nil nil]"),
+        ("EVALSHA 9459425458c937631eb364f1903eea127fb42402 2 q:delayed q:reserved {\"attempts\":1} 5", ":1"),
+        ("EVALSHA 1e9bc71bb4e219f149f84b07a80e1d52bec74ff0 3 q q:delayed q:reserved", ":1"),
+        ("EVALSHA b43839a5eeb2b59b4245b4ab84848b14e782d82d 3 q:delayed q q:notify 4 -1", "[]"),
+        ("EVALSHA b43839a5eeb2b59b4245b4ab84848b14e782d82d 3 q:delayed q q:notify 5 -1", r#"["{\"attempts\":1}"]"#),
+        ("LLEN q:notify", ":1"),
+        ("EVALSHA c6c3b5e015599b1d21ebdfdfd21297861f6b481f 4 q q:delayed q:reserved q:notify", ":1"),
+        ("EXISTS q q:delayed q:reserved q:notify", ":0"),
+        // Horizon counts jobs with their mean time, and forgets those of a queue that are not finished.
+        ("EVALSHA 0ac1d0b183ba9e097017cf4800a6a65400ae3539 2 job:a measured 10", "nil"),
+        ("EVALSHA 0ac1d0b183ba9e097017cf4800a6a65400ae3539 2 job:a measured 15", "nil"),
+        ("HGETALL job:a", "[\"runtime\" \"12.5\" \"throughput\" \"2\"]"),
+        ("SMEMBERS measured", "[\"job:a\"]"),
+        ("ZADD recent 1 x 2 y 3 z", ":3"),
+        ("HSET h:x status pending queue q", ":2"),
+        ("HSET h:y status completed queue q", ":2"),
+        ("HSET h:z status pending queue other", ":2"),
+        ("EVALSHA 281c23c60c642d42fdedcc1acc8adc7317dd75a5 2 recent waiting h: q", ":1"),
+        ("ZRANGE recent 0 -1", "[\"y\" \"z\"]"),
+        ("EXISTS h:x h:y h:z", ":2"),
+        // Locks of redsync: renewed or taken, given back, and gone.
+        ("EVALSHA b6b55c439e02c6f52ffb8be7ec8c0d0ac816ea79 1 sync mine 60000", ":1"),
+        ("EVALSHA b6b55c439e02c6f52ffb8be7ec8c0d0ac816ea79 1 sync other 60000", ":0"),
+        ("EVALSHA e950836ed1e694540c503ef9972b8de518044d3b 1 sync other", ":0"),
+        ("EVALSHA e950836ed1e694540c503ef9972b8de518044d3b 1 sync mine", ":1"),
+        ("EVALSHA e950836ed1e694540c503ef9972b8de518044d3b 1 sync mine", ":-1"),
+        // Windows of limits: two hits in 10 s, and none older than that count.
+        ("EVALSHA 628bd136a573a06b346879695681af12ccef300f 1 fixed 10 2", ":2"),
+        ("TTL fixed", ":10"),
+        ("EVALSHA 741eab638ba93ed71020bb821c45c022d0fa02c4 1 moving 100 2 10 1", ":1"),
+        ("EVALSHA 741eab638ba93ed71020bb821c45c022d0fa02c4 1 moving 101 2 10 1", ":1"),
+        ("EVALSHA 741eab638ba93ed71020bb821c45c022d0fa02c4 1 moving 110 2 10 1", "nil"),
+        ("EVALSHA ad795214f59fe26d6fdec07973836dd16586f5ec 1 moving 101 2", "[\"101\" :1]"),
+        ("EVALSHA 741eab638ba93ed71020bb821c45c022d0fa02c4 1 moving 111 2 10 1", ":1"),
+        // A channel of Django Channels that takes one message, and one that was not read to its end.
+        ("EVALSHA 5bcf6ea1d6c02c00f44e7030f4f9772a199deaf1 2 c1 c2 one two 1 1 5 60", ":0"),
+        ("EVALSHA 5bcf6ea1d6c02c00f44e7030f4f9772a199deaf1 2 c1 c2 one two 1 2 6 60", ":1"),
+        ("EVALSHA 8d28fb4c84249684940e751f9f15170eb9a96e1a 0 c3 c1", "nil"),
+        ("ZRANGE c3 0 -1 WITHSCORES", "[\"one\" \"5\"]"),
+        ("EVALSHA 4d71449255c78343266920db788a2fc84a93ca58 0 c[1-3]", "nil"),
+        ("EXISTS c1 c2 c3", ":0"),
+        // All that huey has scheduled until now.
+        ("ZADD plan 1 x 2 y 9 z", ":3"),
+        ("EVALSHA 4f30a2b0c2d7759adb15efd0d270a583531c67e2 1 plan 5", "[\"x\" \"y\"]"),
+        ("ZCARD plan", ":1"),
+        ("EVALSHA 0000 1 a", "-NOSCRIPT No matching script. Please use EVAL."),
+        ("SELECT 1", "+OK"),
+        ("GET a", "nil"),
+        ("SET a other", "+OK"),
+        ("FLUSHDB 1", "-ERR syntax error"),
+        ("GET a", "\"other\""),
+        ("FLUSHDB ASYNC", "+OK"),
+        ("GET a", "nil"),
+        ("SELECT 0", "+OK"),
+        ("GET a", "\"2\""),
+        ("SELECT 99", "-ERR DB index is out of range"),
+        ("COMMAND LIST FILTERBY PATTERN getd*", "[\"getdel\"]"),
+        ("CLIENT LIST TYPE replica", "\"\""),
+        ("CLIENT LIST FOO", "-ERR syntax error"),
+        ("CLIENT TRACKING off", "+OK"),
+        (
+            "CLIENT TRACKING ON OPTIN",
+            "-ERR changes are told in RESP3 alone: send HELLO 3 first, or turn client-side caching off",
+        ),
+        ("SADD tags a", ":1"),
+        ("EXISTS tags a", ":2"),
+        ("TYPE tags", "+set"),
+        ("MGET tags a", "[nil \"2\"]"),
+        ("GET tags", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
+    ] {
+        let told = client.ask(line);
+        // `TTL` answers in whole seconds. On a busy machine up to four may pass before it is asked.
+        let seconds = |answer: &str| answer[1..].parse::<u64>().unwrap_or_default();
+        let is_time = line.starts_with("TTL") && (seconds(&told)..seconds(&told) + 5).contains(&seconds(answer));
+        assert!(told.trim_end() == answer.trim_end() || is_time, "{line}: {told}, not {answer}");
+    }
+    assert!(client.ask("SAVE").contains("meshwork backup"), "a refusal says why");
+    assert_eq!(client.ask("PING"), "+PONG", "and closes nothing");
+}
