@@ -194,7 +194,7 @@ fn a_namespace_without_eviction_refuses_writes_with_words_when_memory_is_full() 
     refused.expect("memory is full").says(&["memory", "evict"]);
     // Acknowledged writes are still there, and a namespace with eviction beside it still takes writes.
     // Shards show their figures twice a second.
-    crate::support::wait::wait_for(support::wait::LIMIT, "the refusals to be counted", || {
+    crate::support::wait::wait_for(crate::support::wait::LIMIT, "the refusals to be counted", || {
         let stats = mesh.nodes[0].status()?["stats"].clone();
         assert_eq!(stats["evictions"], 0, "{stats}");
         if stats["out_of_memory"].as_u64() > Some(0) { Ok(()) } else { Err(stats.to_string()) }

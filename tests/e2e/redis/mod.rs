@@ -334,7 +334,7 @@ fn compare(test: &str, nodes: u8, seconds: u64) {
             2 => lists::command(&mut draw),
             3 => geo::command(&mut draw),
             4 => streams::command(&mut draw),
-            _ => stores::command(&mut draw),
+            _ => multi_key::command(&mut draw),
         };
         let commands: Vec<_> = (0..PIPELINE).map(one).collect();
         let mut answers = Vec::new();
