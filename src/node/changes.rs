@@ -2,7 +2,7 @@
 //!
 //! A write is noted when its answer leaves, so a watcher that hears of it and reads the entry finds this write or a newer one. A
 //! write that may be applied later is told twice. A watcher asks every node, and hears of each write from the one that the writer
-//! asked.
+//! asked. A write whose condition failed, and an edit that changed nothing, are not noted.
 
 use crate::{
     links::LinkName,
@@ -14,9 +14,9 @@ use meshwork_core::{
     limits::WRITE_TIMEOUT,
     namespace::NamespaceTable,
     time::Mono,
-    value::{Hlc, Version},
+    value::{Answer, Edit, Hlc, NoOpAnswers, Version},
     wire::{
-        client::{Op, Reply, ReplyBody, Request, Status},
+        client::{EDIT, Op, Reply, ReplyBody, Request, Status},
         control::ControlReply,
         watch::{self, Changed, Changes, Position, Watch},
     },
@@ -188,7 +188,8 @@ type Writing = (NamespaceId, Box<[u8]>, bool);
 /// The part of one thread.
 #[derive(Debug, Default)]
 pub(crate) struct Writes {
-    open: HashMap<Caller, Writing>,
+    /// An edit comes with the answers that mean that it changed nothing.
+    open: HashMap<Caller, (Writing, Option<NoOpAnswers>)>,
     /// They may be applied after their answer, or have no caller left: noted at this time.
     late: VecDeque<(Mono, Writing)>,
 }
@@ -198,7 +199,11 @@ impl Writes {
     pub(crate) fn begin(&mut self, caller: Caller, request: &Request<'_>) {
         if request.writes() {
             let deletes = matches!(request.op, Op::Delete { .. });
-            self.open.insert(caller, (request.namespace, request.key.into(), deletes));
+            let no_op = match request.op {
+                Op::Put { value, condition: EDIT, .. } => Edit::decode(value).as_ref().map(NoOpAnswers::of),
+                _ => None,
+            };
+            self.open.insert(caller, ((request.namespace, request.key.into(), deletes), no_op));
         }
     }
 
@@ -210,7 +215,12 @@ impl Writes {
 
     /// A caller is told how its request ended; the change that is known by now.
     pub(crate) fn end(&mut self, now: Mono, caller: Caller, reply: &Reply<'_>) -> Option<(NamespaceId, Changed)> {
-        let writing = self.open.remove(&caller)?;
+        let (writing, no_op) = self.open.remove(&caller)?;
+        if let (Some(no_op), ReplyBody::Value { value, .. }) = (no_op, reply.body)
+            && Answer::decode(value).is_some_and(|answer| no_op.contains(&answer))
+        {
+            return None;
+        }
         let version = match reply.body {
             ReplyBody::Written { version } if reply.status == Status::Ok => Some(version),
             _ => None,
@@ -227,7 +237,7 @@ impl Writes {
     /// A caller is gone: its writes go on.
     pub(crate) fn lost(&mut self, now: Mono, link: u64) {
         let gone = self.open.extract_if(|caller, _| caller.link == link);
-        self.late.extend(gone.map(|(_, writing)| (now + WRITE_TIMEOUT, writing)));
+        self.late.extend(gone.map(|(_, (writing, _))| (now + WRITE_TIMEOUT, writing)));
     }
 
     fn take_late(&mut self, now: Mono) -> Option<Writing> {

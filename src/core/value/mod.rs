@@ -3,6 +3,7 @@
 //! `version` orders writes; `register` is an entry, whose newest value stays. `typed` is a counter, hash, set, sorted
 //! set, list, sketch or stream inside a value; `edit` changes one, `in_place` does so where it lies, `look` asks about one, `part` reads
 //! only what these need, `join` merges two copies that were edited apart, `patch` is an edit on its way to other owners.
+//! `no_op` recognizes edits that changed nothing.
 
 pub mod edit;
 pub(crate) mod in_place;
@@ -11,6 +12,7 @@ pub mod join;
 mod laws;
 pub mod list;
 pub mod look;
+mod no_op;
 mod part;
 pub mod patch;
 pub mod register;
@@ -23,6 +25,7 @@ pub use edit::{Answer, Change, Edit, Only};
 pub use join::{Joined, join};
 pub use list::{End, ListChange};
 pub use look::Look;
+pub use no_op::NoOpAnswers;
 pub use register::{Body, Entry, OwnedEntry};
 pub use sketch::Registers;
 pub use stream::{NoStreamId, Stream, StreamChange, StreamId};

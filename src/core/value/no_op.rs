@@ -1,0 +1,78 @@
+//! Tells from an edit and its answer whether the edit was a no-op, such as a pop from an empty list.
+//!
+//! Watchers, client-side caches and keyspace notifications must not hear of no-ops. The answer is enough to decide,
+//! so this also works when a node of an older version ran the edit. If in doubt, an edit counts as a change.
+//!
+//! As in Redis, `HSET` with the old value and an increment by 0 are changes. A consumer that asks for stream entries
+//! and gets none changes nothing, although the stream records the time of the request.
+
+use super::{
+    Answer, Change, Edit, Kind, ListChange, StreamChange,
+    stream::{GroupChange, Which},
+};
+
+/// The answers that mean "nothing changed" for one edit. It is small, so the edit itself need not be kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoOpAnswers {
+    /// Only refusals, such as an overflow.
+    Refusals,
+    /// Also a count of zero or less, and an empty list of elements.
+    Empty,
+    /// Also the value that a compare-and-swap found instead of the expected one.
+    OtherValue,
+    /// Also a cursor without entries.
+    CursorOnly,
+    /// Every answer: the edit is a read.
+    All,
+}
+
+impl NoOpAnswers {
+    /// The answers for `edit`.
+    pub fn of(edit: &Edit<'_>) -> Self {
+        Self::of_change(edit.kind, &edit.change)
+    }
+
+    fn of_change(kind: Kind, change: &Change<'_>) -> Self {
+        match change {
+            Change::IfVersion { change, .. } => Self::of_change(kind, change),
+            Change::Look(_) => Self::All,
+            Change::Swap { .. } => Self::OtherValue,
+            Change::Put { only, .. } if kind == Kind::Hash && !only.absent => Self::Refusals,
+            Change::Add(_)
+            | Change::AddTo { .. }
+            | Change::Raise { .. }
+            | Change::Replace { .. }
+            | Change::Stream(StreamChange::Fill(_) | StreamChange::Group(_, GroupChange::RemoveConsumer(_))) => {
+                Self::Refusals
+            }
+            Change::Stream(StreamChange::Group(_, GroupChange::Claim(claim))) => match claim.which {
+                Which::From(..) if claim.last.is_none() => Self::CursorOnly,
+                // It may have moved the cursor, or dropped deleted entries, without saying so.
+                Which::From(..) | Which::Ids(_) => Self::Refusals,
+            },
+            Change::List(ListChange::Turn { from, to }) if from == to => Self::All,
+            Change::Put { .. }
+            | Change::Remove(_)
+            | Change::RemoveScores { .. }
+            | Change::Take { .. }
+            | Change::List(_)
+            | Change::Count(_)
+            | Change::Stream(_) => Self::Empty,
+        }
+    }
+
+    /// Whether `answer` is one of them.
+    pub fn contains(self, answer: &Answer) -> bool {
+        match (self, answer) {
+            (Self::All, _)
+            | (_, Answer::NoNumber | Answer::Overflow | Answer::OtherVersion)
+            | (_, Answer::Refused(_) | Answer::Score(None))
+            | (Self::Empty, Answer::Names { added: 0, changed: 0 } | Answer::Number(..=0) | Answer::Count(None))
+            | (Self::OtherValue, Answer::Taken(_)) => true,
+            (Self::Empty, Answer::Taken(taken)) => taken.is_empty(),
+            (Self::Empty, Answer::Values(values)) => values.is_empty(),
+            (Self::CursorOnly, Answer::Values(values)) => values.len() == 1,
+            _ => false,
+        }
+    }
+}
