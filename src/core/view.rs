@@ -98,6 +98,8 @@ pub struct View {
     pub settled: Option<LayoutName>,
     /// Members with data abandoned for the newest layout.
     pub skipped: Vec<NodeId>,
+    /// During a transition: removed members whose place a new node has taken. Their copies are permanently gone.
+    pub replaced: Vec<NodeId>,
     /// How often this node reset its data because the layouts went on without it.
     pub resets: u64,
     /// Parallel to the ring's members; empty without a ring.
@@ -171,6 +173,7 @@ impl View {
             held: None,
             settled: None,
             skipped: Vec::new(),
+            replaced: Vec::new(),
             resets: 0,
             members: Vec::new(),
             agreed: false,

@@ -49,6 +49,16 @@ impl Facts<'_> {
         }
     }
 
+    /// Members of the oldest active layout that were removed, and whose place a new node has taken.
+    pub fn replaced(&self) -> Vec<NodeId> {
+        let roles = self.replicated.roles();
+        let heirs = roles.iter().filter(|(_, role)| role.replaces.is_some() && role.state != RoleState::Removed);
+        let positions: BTreeSet<NodeId> = heirs.map(|(_, role)| role.token_id).collect();
+        let is_removed = |node| roles.get(node).is_some_and(|role| role.state == RoleState::Removed);
+        let members = self.replicated.layouts().active().first().into_iter().flat_map(|layout| &layout.members);
+        members.filter(|it| positions.contains(&it.token_id) && is_removed(it.node)).map(|it| it.node).collect()
+    }
+
     /// Partitions that may have lost an acknowledged write, because removed nodes held too many of their copies. A change of layouts waits
     /// with them until `layout skip-dead`, because no node can show that nothing is missing.
     pub fn at_risk(&self) -> u32 {
@@ -68,13 +78,16 @@ impl Facts<'_> {
         }
         let quorums: BTreeSet<(usize, usize)> =
             self.replicated.namespaces().iter().map(|(_, it)| (usize::from(it.n), usize::from(it.w))).collect();
+        let replaced = self.replaced();
         let risky = |partition: &u16| {
             let owners = ring.owners(PartitionId(*partition));
             quorums.iter().any(|(copies, write)| {
                 let owners = &owners[..owners.len().min(*copies)];
                 // A request may ask for fewer votes than W, though not for less than a majority.
                 let acks = (*write).min(owners.len() / 2 + 1);
-                owners.iter().filter(|owner| is_gone(owner)).count() >= acks.max(1)
+                // With one vote no write was promised to survive its node, so a replacement waits for no operator.
+                let counts = |owner: &&u16| is_gone(owner) && (acks > 1 || !replaced.contains(&ring.node(**owner)));
+                owners.iter().filter(counts).count() >= acks.max(1)
             })
         };
         u32::try_from((0..ring.partitions()).filter(risky).count()).expect("partitions are numbered by 16 bits")

@@ -3,7 +3,7 @@
 //! A new owner pulls a partition part by part, in the order of key hashes. Each pull asks for one part, and a cursor resumes an interrupted
 //! transfer. It pulls from `n − w + 1` former owners that are Ready, because that many overlap with every write quorum. Each pull carries
 //! the leaves of the new owner's own tree, and the source leaves out equal ones. So the first source sends everything, and the next ones
-//! send the rest.
+//! send the rest. With W = 1 or a single copy, a former owner that was replaced does not count.
 //!
 //! If too few former owners are Ready, the new owner takes what all others have, and the transition continues. Such a copy may lack
 //! acknowledged writes. It votes in sloppy requests only, until comparison (`anti_entropy`) makes it Ready. Concurrent writes go to the
@@ -309,7 +309,12 @@ impl Ownership {
             }
             // W at most a majority: a request may ask for fewer votes. Where this copy lost nothing it is one of the N.
             let lost = usize::from(!transfer.intact);
-            let need = owners.len() - owners.len().min(usize::from(*write)).min(owners.len() / 2 + 1) + lost;
+            let acks = owners.len().min(usize::from(*write)).min(owners.len() / 2 + 1);
+            // With one vote all former owners are needed. A replaced one never answers, and the namespace did not promise
+            // that a write survives its node: the remaining owners are enough.
+            let is_awaited = |owner: &u16| acks > 1 || !view.replaced.contains(&oldest.node(*owner));
+            let owners: Vec<u16> = owners.into_iter().filter(is_awaited).collect();
+            let need = (owners.len() + lost).saturating_sub(acks);
             let others: Vec<u16> = owners.into_iter().filter(|owner| *owner != me).collect();
             let done = |owner: &u16| transfer.done.get(&oldest.node(*owner)).copied();
             let ready = others.iter().filter(|owner| done(owner) == Some(true)).count();

@@ -445,6 +445,7 @@ impl Node {
             held,
             settled: self.settled,
             skipped: layouts.skipped().iter().copied().collect(),
+            replaced: if layouts.in_transition() { facts.replaced() } else { Vec::new() },
             resets: self.resets,
             members,
             agreed: layouts.is_agreed(roles),
@@ -472,7 +473,7 @@ fn is_same(new: &View, old: &View) -> bool {
     let names = |view: &View| (name(&view.ring), name(&view.other_layout));
     names(new) == names(old)
         && (new.moving, new.complete, new.resets) == (old.moving, old.complete, old.resets)
-        && new.skipped == old.skipped
+        && (&new.skipped, &new.replaced) == (&old.skipped, &old.replaced)
         && new.members == old.members
         && new.agreed == old.agreed
         && Arc::ptr_eq(&new.namespaces, &old.namespaces)

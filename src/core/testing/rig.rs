@@ -445,6 +445,7 @@ impl Rig {
             held: known.held,
             settled: known.settled,
             skipped: Vec::new(),
+            replaced: Vec::new(),
             resets: self.resets[node],
             kept: self.kept[node].is_some(),
             members: self.ring.members().iter().map(member).collect(),
