@@ -21,6 +21,7 @@ use meshwork_core::{
         control::{self, ControlReply},
         frame::Decoder,
         local::{self, LocalSender},
+        stop::StopNotice,
         watch::NUDGE,
     },
 };
@@ -132,6 +133,10 @@ struct State {
     nudged: bool,
     /// Answers that came with the last batch.
     answers: u64,
+    /// The last notice on this link, if its node is stopping.
+    stop_notice: Option<StopNotice>,
+    /// The node's last reply was read: it had drained, and both streams have ended.
+    all_answered: bool,
 }
 
 /// See the module.
@@ -182,6 +187,8 @@ impl Connection {
             node: None,
             nudged: false,
             answers: 0,
+            stop_notice: None,
+            all_answered: false,
         };
         Self {
             address,
@@ -337,6 +344,9 @@ impl Connection {
         if heard {
             state.heard = now;
             self.heard.store(now, Ordering::Relaxed);
+            if state.stop_notice.is_some() {
+                self.on_refused(now);
+            }
             // Whatever it says, the node talks again.
             if self.avoided.load(Ordering::Relaxed) {
                 self.avoided.store(false, Ordering::Relaxed);
@@ -370,6 +380,12 @@ impl Connection {
         wakers.drain(..).for_each(Waker::wake);
     }
 
+    /// Both streams of the link were read to their end.
+    pub(crate) fn on_streams_ended(&self) {
+        let mut state = self.lock();
+        state.all_answered = state.stop_notice == Some(StopNotice::Drained);
+    }
+
     /// There is no link: whoever waits is told, and may ask elsewhere.
     pub(crate) fn lose(&self, why: Error) {
         let mut wakers = Vec::new();
@@ -380,7 +396,9 @@ impl Connection {
         }
         let why = Arc::new(why);
         self.unanswered.store(1, Ordering::Relaxed);
-        state.slots.lose(&why, &mut wakers);
+        let none_ran = std::mem::take(&mut state.all_answered);
+        state.stop_notice = None;
+        state.slots.lose(&why, none_ran, &mut wakers);
         state.trouble = Some(why);
         self.avoided.store(true, Ordering::Relaxed);
         drop(state);
@@ -521,6 +539,8 @@ impl State {
                 let reply = Reply::decode(id, &mut decoder)?;
                 if self.slots.awaits(ticket) {
                     self.slots.complete(ticket, Ok(answer(&reply)), wakers);
+                } else if let Some(notice) = StopNotice::of(id) {
+                    self.stop_notice = Some(notice);
                 }
                 return Ok(());
             }

@@ -162,7 +162,10 @@ async fn serve_remote(connection: &Arc<Connection>, parts: Established, welcome:
         );
     };
     let error = tokio::select! {
-        () = reading => cause.into_inner().unwrap_or_else(|| Error::new(ErrorKind::Connect, "the node ended the link")),
+        () = reading => cause.into_inner().unwrap_or_else(|| {
+            connection.on_streams_ended();
+            Error::new(ErrorKind::Connect, "the node ended the link")
+        }),
         error = flush(connection) => error,
     };
     link.close(2, error.message());

@@ -75,7 +75,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// Whether the request never left, because there was no link.
+    /// Whether the request never left, because there was no link, or reached a node that had already stopped.
     pub(crate) fn is_unsent(&self) -> bool {
         matches!(self, Self::Late { sent: false } | Self::Lost { sent: false, .. })
     }
@@ -234,10 +234,11 @@ impl Slots {
     }
 
     /// The link is gone. Each encoded request counts as sent, because it can leave before its flush. A QUIC link sends it with an earlier batch
-    /// that still waits, and a node in this process gets a full buffer at once.
-    pub(crate) fn lose(&mut self, why: &Arc<crate::Error>, wakers: &mut Vec<Waker>) {
+    /// that still waits, and a node in this process gets a full buffer at once. `none_ran`: the node said that it ran none of the
+    /// unanswered requests, so they count as unsent.
+    pub(crate) fn lose(&mut self, why: &Arc<crate::Error>, none_ran: bool, wakers: &mut Vec<Waker>) {
         self.finish_where(wakers, |slot, _| {
-            let sent = matches!(slot.state, State::Waiting(_));
+            let sent = !none_ran && matches!(slot.state, State::Waiting(_));
             Some(Err(Failure::Lost { sent, why: why.clone() }))
         });
     }
@@ -309,7 +310,7 @@ mod tests {
         let (mut slots, mut wakers) = (Slots::default(), Vec::new());
         let parked = slots.park(Waker::noop().clone(), 100);
         let written = slots.wait(Waker::noop().clone(), 100);
-        slots.lose(&Arc::new(crate::Error::new(crate::ErrorKind::Connect, "gone")), &mut wakers);
+        slots.lose(&Arc::new(crate::Error::new(crate::ErrorKind::Connect, "gone")), false, &mut wakers);
         for (ticket, expected) in [(parked, false), (written, true)] {
             let Poll::Ready(Err(Failure::Lost { sent, .. })) = poll(&mut slots, ticket) else { panic!("it was lost") };
             assert_eq!(sent, expected);

@@ -366,7 +366,7 @@ impl Shard {
             self.precedence.on_change(now.mono, old.ring.is_none());
         }
         for node in went_down {
-            self.on_peer_lost(now, node, out);
+            self.on_peer_down(now, node, out);
         }
         for node in came_up {
             self.on_peer_up(now, node);

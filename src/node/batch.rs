@@ -23,6 +23,7 @@ use meshwork_core::{
         frame::{DecodeError, Decoder, FrameType, encode_unsupported},
         local,
         peer::PeerMessage,
+        stop::StopNotice,
     },
 };
 
@@ -41,6 +42,11 @@ const VOTE_MS: u32 = 20;
 fn without_delay(request: Request<'_>, late: u32) -> Request<'_> {
     let vote = request.vote.filter(|_| late <= VOTE_MS);
     Request { deadline_ms: request.deadline_ms.saturating_sub(late), vote, ..request }
+}
+
+/// The reply of a stopping node to a request that it does not run.
+fn stopping_reply(id: u64) -> Reply<'static> {
+    Reply::text(id, Status::NotReady, "this node is stopping: ask another")
 }
 
 impl Worker {
@@ -95,6 +101,8 @@ impl Worker {
                 }
                 Err(error) => self.undecodable(name, error),
             },
+            // The client was told that nothing more runs here.
+            FrameType::Control if self.drained => Ok(()),
             FrameType::Control => {
                 // Counted like a request, since its reply is; never refused: a full node still says how it is.
                 self.admit(name);
@@ -141,7 +149,7 @@ impl Worker {
         let caller = Caller { link: name.0, id: request.id };
         if !self.admit(name) {
             let reply = if self.stopping {
-                Reply::text(request.id, Status::NotReady, "this node is stopping: ask another")
+                stopping_reply(request.id)
             } else {
                 Reply::status(request.id, Status::Overloaded { retry_after_ms: RETRY_AFTER_MS })
             };
@@ -255,6 +263,10 @@ impl Worker {
             | FrameType::StreamPull
             | FrameType::StreamChunk
             | FrameType::Unsupported => match PeerMessage::decode(frame_type, id, &mut decoder) {
+                Ok(Some(PeerMessage::ForwardReply(_))) if StopNotice::of(id).is_some() => {
+                    self.on_stop_notice(now, name, from.node, id);
+                    Ok(())
+                }
                 Ok(Some(message)) => {
                     self.out.traces.arrived(&mut decoder);
                     let message = self.on_time(now, name, message);
@@ -314,6 +326,13 @@ impl Worker {
 
     #[inline]
     fn handle_peer(&mut self, now: Now, from: PeerShard, message: PeerMessage<'_>) {
+        if self.stopping
+            && let PeerMessage::Forward { id, .. } = message
+        {
+            // If this node passed it on, the links might close before the answer is back.
+            let refusal = PeerMessage::ForwardReply(stopping_reply(id));
+            return self.out.tell_peer(from, None, |buffer| refusal.encode(buffer));
+        }
         self.out.traces.hears(now.mono, from, &message);
         self.shard.handle(now, ShardInput::Peer { from, message }, &mut self.out);
         self.out.traces.pauses();

@@ -189,7 +189,7 @@ impl Worker {
         let gossips = self.control.is_some();
         let name = self.enter(seat, established, Kind::Node { peer, incarnation }, gossips);
         // After the new one is in its place: the node was not lost, and nothing more is sent to its dead process.
-        older.into_iter().for_each(|name| self.on_link_lost(now, name));
+        older.into_iter().for_each(|name| self.on_link_lost(now, name, false));
         Ok((name, peer))
     }
 
@@ -202,12 +202,14 @@ impl Worker {
         }
         let pauses = matches!(kind, Kind::Client { .. });
         let guard = || crate::shutdown::PanicGuard::new(self.shared().clone(), self.out.shard);
-        spawn_guarded(guard(), read(seat.clone(), name, link.clone(), small, pauses));
-        spawn_guarded(guard(), read(seat.clone(), name, link.clone(), bulk, pauses));
+        let readers =
+            [small, bulk].map(|it| spawn_guarded(guard(), read(seat.clone(), name, link.clone(), it, pauses)));
+        // The requests of a client that has left need not run.
+        let readers = matches!(kind, Kind::Node { .. }).then_some(readers);
         if gossips {
             spawn_guarded(guard(), read_gossip(seat.clone(), link.clone()));
         }
-        spawn_guarded(guard(), watch(seat.clone(), name, link));
+        spawn_guarded(guard(), watch(seat.clone(), name, link, readers));
         name
     }
 

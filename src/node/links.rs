@@ -6,7 +6,9 @@
 
 use crate::{lateness::Lateness, outbox::Target};
 use bytes::BytesMut;
-use meshwork_core::{id::NodeId, input::PeerShard, value::Hlc, wire::local::OnFrames};
+use meshwork_core::{
+    id::NodeId, input::PeerShard, limits::WRITE_TIMEOUT, time::Mono, value::Hlc, wire::local::OnFrames,
+};
 use meshwork_transport::Link;
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -77,6 +79,18 @@ pub(crate) struct Entry {
     pub(crate) stuck: u32,
     /// Bytes that had arrived at the last look.
     pub(crate) received: u64,
+    /// The node at the other side sent `StopNotice::Drained`.
+    pub(crate) peer_drained: bool,
+    /// Until then a request between the two nodes may wait for a reply that was lost: this link had no room for a
+    /// frame, or another link between them broke.
+    pub(crate) replies_lost_until: Mono,
+}
+
+impl Entry {
+    /// A reply between the two nodes may have been lost. Its request times out within `WRITE_TIMEOUT`.
+    pub(crate) fn on_reply_lost(&mut self, now: Mono) {
+        self.replies_lost_until = now + WRITE_TIMEOUT;
+    }
 }
 
 /// A caller in this process.
@@ -129,6 +143,8 @@ impl Links {
             taken: 0,
             stuck: 0,
             received: 0,
+            peer_drained: false,
+            replies_lost_until: Mono::default(),
         });
         if let Kind::Node { peer, .. } = kind {
             self.peers.entry(peer).or_default().push(name);

@@ -130,6 +130,7 @@ impl Outbox {
             self.touched.push(name);
         }
         if entry.room < least {
+            entry.on_reply_lost(self.now);
             self.shared.refusals.message();
             return false;
         }
@@ -286,6 +287,15 @@ impl Outbox {
     pub(crate) fn forget_failures(&mut self, node: NodeId) {
         let of_node = |target: &Target| matches!(target, Target::Peer(peer) if peer.node == node);
         self.dialling.retain(|target, dialling| dialling.under_way || !of_node(target));
+    }
+
+    /// Drops the frames that wait for a link to `node`.
+    pub(crate) fn drop_waiting_frames(&mut self, node: NodeId) {
+        for (target, dialling) in &mut self.dialling {
+            if matches!(target, Target::Peer(peer) if peer.node == node) {
+                dialling.frames.clear();
+            }
+        }
     }
 
     /// Gives the batch's writes to the disk. It must get them in the order in which the shard made them, so the shard is this thread's until then.

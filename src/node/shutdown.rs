@@ -5,14 +5,23 @@
 //! wait for each other before they close, since one may still work for another's caller. A panic skips the waiting: half a node
 //! is worse than none.
 //!
+//! Two notices on each link (`meshwork_core::wire::stop`) keep every outcome known. This file sends them, and handles
+//! those of other nodes.
+//!
 //! A disk may hang for ever. So the last clock bound and the waiting writes of the store get the rest of `node.drain` and
 //! `STORE_WITHIN`, and then the node ends without them. The next start finds the store as after a crash.
 
 use crate::{
     handle::Stopped,
+    links::{Entry, Kind, LinkName},
     shared::Shared,
     storage::Store,
-    worker::{STOP_CODE, Seat},
+    worker::{STOP_CODE, Seat, Worker},
+};
+use meshwork_core::{
+    id::NodeId,
+    time::{Mono, Now},
+    wire::{peer::PeerMessage, stop::StopNotice},
 };
 use meshwork_transport::Link;
 use std::{
@@ -31,6 +40,9 @@ const STORE_WITHIN: Duration = Duration::from_secs(3);
 const STOPPING: &str = "this node is stopping";
 /// How long other nodes have to hear that this one stops, while it still forwards their requests and those of clients.
 const HEARD_WITHIN: Duration = Duration::from_millis(250);
+/// How long a node refuses requests before it closes its links. Clients of older versions ignore the notices, and only
+/// a refusal sends them to other nodes.
+const REFUSE_FOR: Duration = Duration::from_millis(100);
 /// How often the rest in flight is looked at while draining.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
@@ -66,8 +78,12 @@ pub(crate) async fn run(seat: Seat, drain: Duration) -> Instant {
         return Instant::now() + STORE_WITHIN;
     }
     let until = tokio::time::Instant::now() + drain;
-    resign(&seat, until).await;
+    let has_company = resign(&seat, until).await;
     seat.borrow_mut().stopping = true;
+    if has_company {
+        tokio::time::sleep_until(until.min(tokio::time::Instant::now() + REFUSE_FOR)).await;
+    }
+    let mut is_drained = false;
     // Twice: first for the requests in flight here, then for those of the other threads.
     while tokio::time::Instant::now() < until && !shared.has_panicked() {
         let busy = {
@@ -78,6 +94,7 @@ pub(crate) async fn run(seat: Seat, drain: Duration) -> Instant {
             waiting + worker.out.links.in_flight()
         };
         if busy == 0 {
+            is_drained = true;
             break;
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -85,6 +102,14 @@ pub(crate) async fn run(seat: Seat, drain: Duration) -> Instant {
     shared.drained();
     while tokio::time::Instant::now() < until && !shared.all_drained() && !shared.has_panicked() {
         tokio::time::sleep(LOOK_EVERY).await;
+    }
+    // A reply to a peer leaves from the thread that ran the request, and `Entry::in_flight` covers those to clients.
+    if is_drained && !shared.has_panicked() {
+        let worker = &mut *seat.borrow_mut();
+        let now = worker.begin();
+        worker.drained = true;
+        worker.send_stop_notice(StopNotice::Drained, |entry| is_all_answered(entry, now.mono));
+        worker.finish(now, &seat);
     }
     let (endpoint, links) = {
         let worker = seat.borrow();
@@ -161,8 +186,8 @@ async fn finish(link: Link, until: tokio::time::Instant) {
 }
 
 /// Leaves coordinating to other nodes. They hear of it once this node has completed its own requests. Otherwise two nodes could
-/// decide on one key at the same time, and neither would see the other's write.
-async fn resign(seat: &Seat, until: tokio::time::Instant) {
+/// decide on one key at the same time, and neither would see the other's write. Returns whether there are such nodes.
+async fn resign(seat: &Seat, until: tokio::time::Instant) -> bool {
     let on_shard = |work: &mut dyn FnMut(&mut meshwork_core::shard::Shard) -> bool| {
         let worker = &mut *seat.borrow_mut();
         worker.shard.take();
@@ -178,7 +203,7 @@ async fn resign(seat: &Seat, until: tokio::time::Instant) {
     if !has_company {
         // The other shards may know nodes that this one has not met, and wait for it.
         shared.resigned();
-        return;
+        return false;
     }
     let mut is_counted = false;
     while tokio::time::Instant::now() < until && !shared.has_panicked() && !shared.all_resigned() {
@@ -193,7 +218,50 @@ async fn resign(seat: &Seat, until: tokio::time::Instant) {
         let worker = &mut *seat.borrow_mut();
         let now = worker.begin();
         worker.announce_stop(now);
+        // Gossip may be lost, takes seconds to reach all nodes of a large mesh, and reaches no client.
+        worker.send_stop_notice(StopNotice::Resigned, |_| true);
         worker.finish(now, seat);
     }
     tokio::time::sleep_until(until.min(tokio::time::Instant::now() + HEARD_WITHIN)).await;
+    true
+}
+
+/// Whether the replies to all requests of a link are in its queue.
+fn is_all_answered(entry: &Entry, now: Mono) -> bool {
+    entry.in_flight == 0 && entry.replies_lost_until <= now
+}
+
+impl Worker {
+    /// Sends a notice on the links of this thread that `wanted` selects.
+    fn send_stop_notice(&mut self, notice: StopNotice, wanted: impl Fn(&Entry) -> bool) {
+        let links = self.out.links.iter().filter(|entry| wanted(entry));
+        for (name, kind) in links.map(|entry| (entry.name, entry.kind)).collect::<Vec<_>>() {
+            self.out.frame(name, 0, |buffer| match kind {
+                Kind::Client { .. } => notice.reply().encode(buffer),
+                Kind::Node { .. } => PeerMessage::ForwardReply(notice.reply()).encode(buffer),
+            });
+        }
+    }
+
+    /// `node` sent the notice with this `id` on the link `name`.
+    #[cold]
+    pub(crate) fn on_stop_notice(&mut self, now: Now, name: LinkName, node: NodeId, id: u64) {
+        self.shard.on_peer_resigned(now, node);
+        if let Some(entry) = self.out.links.get(name) {
+            entry.peer_drained |= StopNotice::of(id) == Some(StopNotice::Drained);
+        }
+    }
+
+    /// A link to `node` was removed. `all_answered`: it ended after `StopNotice::Drained`, and no reply was lost.
+    pub(crate) fn on_peer_link_end(&mut self, now: Now, node: NodeId, all_answered: bool) {
+        if !all_answered {
+            // A reply may take another link than its request, so the remaining links can no longer prove anything.
+            let of_node = |entry: &&mut Entry| matches!(entry.kind, Kind::Node { peer, .. } if peer.node == node);
+            self.out.links.iter_mut().filter(of_node).for_each(|entry| entry.on_reply_lost(now.mono));
+        } else if !self.out.links.reaches(node) {
+            // The node's next process must not get requests whose callers are about to retry them.
+            self.out.drop_waiting_frames(node);
+            self.shard.on_peer_drained(node, &mut self.out);
+        }
+    }
 }

@@ -33,7 +33,7 @@ use meshwork_core::{
 };
 use meshwork_transport::{Endpoint, FrameReader, Frames, Link, LinkError, Role};
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, task::JoinHandle};
 
 /// How many of a client's frames are handled before its queue is looked at again.
 const PAUSE_CHECK_EVERY: usize = 8;
@@ -59,7 +59,10 @@ pub(crate) struct Worker {
     pub(crate) control: Option<ControlPlane>,
     pub(crate) hasher: KeyHasher,
     pub(crate) partitions: u16,
+    /// New requests are refused.
     pub(crate) stopping: bool,
+    /// `StopNotice::Drained` was sent.
+    pub(crate) drained: bool,
     /// Namespaces whose writes wait for the disk.
     pub(crate) durable: BTreeSet<NamespaceId>,
     pub(crate) access: Access,
@@ -109,6 +112,7 @@ impl Worker {
             hasher,
             partitions,
             stopping: false,
+            drained: false,
             durable: BTreeSet::new(),
             access: Access::default(),
             waiting: Waiting::default(),
@@ -342,6 +346,8 @@ impl Worker {
         if self.control.is_some() {
             self.note_flushes(&view.namespaces);
         }
+        // The shard sends to these members from now on. During a dial's backoff its messages would be dropped.
+        view.members.iter().filter(|member| member.up).for_each(|member| self.out.forget_failures(member.node));
         self.out.meter.know(&view.namespaces);
         self.shard.meter().know(&view.namespaces);
         self.shard.handle(now, ShardInput::View(view), &mut self.out);
@@ -357,13 +363,15 @@ impl Worker {
         }
     }
 
-    /// A link is over: forget it, and tell core what was lost with it.
-    pub(crate) fn on_link_lost(&mut self, now: Now, name: LinkName) {
+    /// A link is over: forget it, and tell core what was lost with it. `read_to_end`: both streams were read to their end.
+    pub(crate) fn on_link_lost(&mut self, now: Now, name: LinkName, read_to_end: bool) {
         let Some(mut entry) = self.out.links.remove(name) else { return };
         self.out.budget.recount(0, &mut entry);
         match entry.kind {
             Kind::Client { .. } => self.caller_lost(now, name),
             Kind::Node { peer, .. } => {
+                let all_answered = read_to_end && entry.peer_drained && entry.replies_lost_until <= now.mono;
+                self.on_peer_link_end(now, peer.node, all_answered);
                 if !self.out.links.reaches(peer.node) {
                     self.shard.handle(now, ShardInput::PeerLost(peer.node), &mut self.out);
                     self.on_peer_lost(now, peer.node);
@@ -380,15 +388,18 @@ pub(crate) fn spawn(seat: &Seat, future: impl Future<Output = ()> + 'static) {
 }
 
 /// As `spawn`, while the worker is borrowed.
-pub(crate) fn spawn_guarded(guard: crate::shutdown::PanicGuard, future: impl Future<Output = ()> + 'static) {
+pub(crate) fn spawn_guarded<T: 'static>(
+    guard: crate::shutdown::PanicGuard,
+    future: impl Future<Output = T> + 'static,
+) -> JoinHandle<T> {
     tokio::task::spawn_local(async move {
         let _guard = guard;
-        future.await;
-    });
+        future.await
+    })
 }
 
-/// Reads one stream of a link until it ends, batch by batch.
-pub(crate) async fn read(seat: Seat, name: LinkName, link: Link, mut reader: FrameReader, pauses: bool) {
+/// Reads one stream of a link until it ends, batch by batch. Returns whether it got all that the other side sent.
+pub(crate) async fn read(seat: Seat, name: LinkName, link: Link, mut reader: FrameReader, pauses: bool) -> bool {
     loop {
         let offence = match reader.batch().await {
             Ok(Some(mut frames)) => {
@@ -419,11 +430,11 @@ pub(crate) async fn read(seat: Seat, name: LinkName, link: Link, mut reader: Fra
                 // The other side is about to close the link, and its second stream may still have something to say.
                 let _ = tokio::time::timeout(CLOSE_WITHIN, link.closed()).await;
                 link.close(STOP_CODE, "it ended a stream and did not close the link");
-                return;
+                return true;
             }
             Err(error) => match link.close_reason() {
                 // The task that waits for the link's end tells it.
-                Some(_) => return,
+                Some(_) => return false,
                 None => Some(error.to_string()),
             },
         };
@@ -436,7 +447,7 @@ pub(crate) async fn read(seat: Seat, name: LinkName, link: Link, mut reader: Fra
             });
             link.close(OFFENCE_CODE, &reason);
             worker.finish(now, &seat);
-            return;
+            return false;
         }
         if pauses {
             // One who does not read its replies is not read either: what it may queue here is bounded.
@@ -448,9 +459,17 @@ pub(crate) async fn read(seat: Seat, name: LinkName, link: Link, mut reader: Fra
     }
 }
 
-/// Waits for the end of a link and cleans up after it.
-pub(crate) async fn watch(seat: Seat, name: LinkName, link: Link) {
+/// Waits for the end of a link and cleans up after it. `readers` first handle the replies that arrived before the end.
+pub(crate) async fn watch(seat: Seat, name: LinkName, link: Link, readers: Option<[JoinHandle<bool>; 2]>) {
     let why = link.closed().await;
+    let mut read_to_end = readers.is_some();
+    for reader in readers.into_iter().flatten() {
+        let Ok(ended) = reader.await else {
+            // It panicked, and the worker may be half changed.
+            return;
+        };
+        read_to_end &= ended;
+    }
     let worker = &mut *seat.borrow_mut();
     let now = worker.begin();
     tracing::debug!(peer = %link.peer(), address = %link.remote_address(), %why, "link closed");
@@ -464,7 +483,7 @@ pub(crate) async fn watch(seat: Seat, name: LinkName, link: Link) {
     {
         worker.on_superseded(now);
     }
-    worker.on_link_lost(now, name);
+    worker.on_link_lost(now, name, read_to_end);
     worker.finish(now, &seat);
 }
 

@@ -469,13 +469,50 @@ impl Shard {
 
     /// All links to `node` are gone: its answers are not waited for.
     pub(crate) fn on_peer_lost(&mut self, now: Now, node: NodeId, out: &mut dyn ShardOutbox) {
+        self.stop_waiting_for(now, node, |_| true, out);
+    }
+
+    /// Membership believes `node` down. Writes that were forwarded to it still wait, until its links end or they time
+    /// out: a node that announced its stop answers them, and giving up would leave their outcome unknown.
+    pub(crate) fn on_peer_down(&mut self, now: Now, node: NodeId, out: &mut dyn ShardOutbox) {
+        self.precedence.forget_decider(node);
+        self.stop_waiting_for(now, node, |phase| !matches!(phase, Phase::Forwarded { writes: true, .. }), out);
+    }
+
+    /// `node` is stopping (`StopNotice::Resigned`): other owners coordinate its keys.
+    pub fn on_peer_resigned(&mut self, now: Now, node: NodeId) {
+        self.precedence.forget_decider(node);
+        if let Some(member) = self.view.ring.as_ref().and_then(|ring| ring.index_of(node)) {
+            self.peers.on_refused(member, now.mono);
+        }
+    }
+
+    /// All links to `node` ended after `StopNotice::Drained`. Requests that were forwarded to it and have no answer
+    /// did not run, so their callers may retry them. Call this before `ShardInput::PeerLost`.
+    pub fn on_peer_drained(&mut self, node: NodeId, out: &mut dyn ShardOutbox) {
+        let Some(member) = self.view.ring.as_ref().and_then(|ring| ring.index_of(node)) else { return };
+        for id in self.in_flight.ids() {
+            if let Some(&mut Operation { origin, phase: Phase::Forwarded { to, .. }, .. }) = self.in_flight.get_mut(id)
+                && to == member
+            {
+                self.in_flight.take(id);
+                let words = "the node that owns the key stopped before it ran the request: retry";
+                self.answer_failure(origin, Status::NotOwner, Some(words), false, out);
+            }
+        }
+    }
+
+    /// Opens the breaker of `node`, and gives up its answers to the requests that `gives_up` selects.
+    fn stop_waiting_for(&mut self, now: Now, node: NodeId, gives_up: fn(&Phase) -> bool, out: &mut dyn ShardOutbox) {
         let Some(member) = self.view.ring.as_ref().and_then(|ring| ring.index_of(node)) else { return };
         self.peers.on_lost(member, now.mono);
         self.anti_entropy.on_peer_changed();
         self.hints.on_lost(now.mono, node);
         self.ownership.on_lost(now.mono, node);
         for id in self.in_flight.ids() {
-            self.lose(now, id, member, out);
+            if self.in_flight.get_mut(id).is_some_and(|operation| gives_up(&operation.phase)) {
+                self.lose(now, id, member, out);
+            }
         }
     }
 

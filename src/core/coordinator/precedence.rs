@@ -84,6 +84,11 @@ impl Precedence {
         FOR_EDITS.iter().zip(&self.known_until).any(|(known, until)| *known == feature && now.mono < *until)
     }
 
+    /// `node` stopped or went down: its earlier decisions no longer attract requests.
+    pub(super) fn forget_decider(&mut self, node: NodeId) {
+        self.deciders.remove(&node);
+    }
+
     fn decides(&self, node: NodeId, now: Mono) -> bool {
         self.deciders.get(&node).is_some_and(|until| *until > now)
     }

@@ -103,6 +103,24 @@ fn one_wins_while_the_first_owner_stops() {
 }
 
 #[test]
+fn a_forwarded_write_is_answered_although_its_node_announces_a_stop_in_between() {
+    let mut rig = spread(3, 1);
+    rig.run_for(SETTLED);
+    let owners = rig.owners(&Call::get(KEY));
+    rig.set_fate(|_, _, message| match message {
+        PeerMessage::ForwardReply(_) => Fate::Hold,
+        _ => Fate::Deliver,
+    });
+    let forwarded = rig.ask(owners[1], &Call::put(KEY, "v").when(Condition::IfAbsent));
+    rig.run_for(MILLI * 30);
+    assert_eq!(rig.held(), 1);
+    rig.resign(owners[0]);
+    rig.all_believe_down(owners[0], true);
+    rig.release();
+    assert_eq!(rig.wait(forwarded).status, Status::Ok);
+}
+
+#[test]
 fn the_next_owner_decides_soon_after_the_first_one_fell_silent() {
     let mut rig = spread(4, 1);
     rig.run_for(SETTLED);

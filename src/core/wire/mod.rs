@@ -6,6 +6,7 @@
 //! - `channel`: what programs publish, between nodes.
 //! - `hello`: the first frame each side sends on a link.
 //! - `watch`: questions of clients that watch entries.
+//! - `stop`: the notices of a stopping node.
 //! - `control`: everything slow (membership sync, namespaces, status) as serde structs inside one frame.
 //!
 //! Mixed versions must work: unknown trailing fields are skipped, an unknown type is answered with `Unsupported` and
@@ -25,6 +26,7 @@ pub mod inspect;
 pub mod listing;
 pub mod local;
 pub mod peer;
+pub mod stop;
 pub mod stream;
 #[cfg(test)]
 mod tests;

@@ -3,6 +3,7 @@
 mod bootstrap;
 mod durability;
 mod faults;
+mod graceful_stop;
 mod histories;
 mod links;
 mod membership;
