@@ -83,7 +83,8 @@ type NodeRule = fn(&NodeStatus, SystemTime) -> Option<Finding>;
 type MeshRule = fn(&Heard) -> Vec<Finding>;
 
 /// Rules for one node's own status.
-const NODE_RULES: [(&str, NodeRule); 3] = [("certificate", certificate), ("disk", disk), ("memory", memory)];
+const NODE_RULES: [(&str, NodeRule); 4] =
+    [("certificate", certificate), ("disk", disk), ("memory", memory), ("tokens", tokens)];
 
 /// Rules that compare what several nodes say.
 const MESH_RULES: [(&str, MeshRule); 9] = [
@@ -131,6 +132,24 @@ fn certificate(status: &NodeStatus, now: SystemTime) -> Option<Finding> {
             Some(Finding::critical(format!("the certificate of {name} expired at {}", rfc3339(end)), fix))
         }
     }
+}
+
+fn tokens(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
+    let stats = &status.stats;
+    let files = [
+        ("http.tokens", stats.http_tokens_broken, stats.http_tokens_bad_line),
+        ("resp.tokens", stats.resp_tokens_broken, stats.resp_tokens_bad_line),
+    ];
+    let problem = |(setting, _, line)| match line {
+        0 => format!("the file of {setting} cannot be read"),
+        line => format!("line {line} of the file of {setting} is wrong"),
+    };
+    let problems: Vec<String> = files.into_iter().filter(|(_, broken, _)| *broken > 0).map(problem).collect();
+    (!problems.is_empty()).then(|| {
+        let what = format!("{} keeps its last good tokens: {}", status.name, problems.join(", and "));
+        let fix = "correct the file before the node restarts; the node's log has the path and the reason";
+        Finding::warning(what, fix.to_owned())
+    })
 }
 
 fn disk(status: &NodeStatus, _: SystemTime) -> Option<Finding> {

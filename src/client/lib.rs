@@ -91,6 +91,7 @@ mod namespace;
 mod near;
 mod news;
 mod operations;
+mod permissions;
 mod profile;
 mod pulse;
 mod retry;
@@ -164,6 +165,8 @@ pub use at_once::AtOnce;
 pub use call::own_writes;
 #[doc(hidden)]
 pub use changes::{Heard, Listener};
+#[doc(hidden)]
+pub use permissions::Permissions;
 
 pub(crate) use call::Payload;
 

@@ -142,6 +142,14 @@ stats! {
     stores_waiting,
     /// Gauge: shards in which all copies vote, and are synced on disk.
     shards_whole,
+    /// Gauge of the node: 1 while the file of `http.tokens` has an error.
+    http_tokens_broken,
+    /// Gauge of the node: the line of that error; 0 if the file cannot be read.
+    http_tokens_bad_line,
+    /// Gauge of the node: 1 while the file of `resp.tokens` has an error.
+    resp_tokens_broken,
+    /// Gauge of the node: the line of that error; 0 if the file cannot be read.
+    resp_tokens_bad_line,
     /// Gauge: requests in flight now.
     in_flight,
     /// Gauge: live and expired entries held, tombstones included.

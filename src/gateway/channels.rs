@@ -6,6 +6,7 @@
 use crate::{
     hub::{Delivery, Hub, Kind, Listener},
     reply::{Protocol, Reply},
+    rights::Rights,
     room::{Room, SMALL},
     server::Shared,
     tracking, words,
@@ -88,14 +89,18 @@ pub(crate) fn send(shared: &Shared, sharded: bool, channel: Bytes, text: Bytes) 
     shared.hub.publish(sharded, channel, text)
 }
 
-/// `PUBSUB`: what clients of this node listen to.
-pub(crate) fn describe(hub: &Hub, arguments: &[Bytes]) -> Reply {
+/// `PUBSUB`: what clients of this node listen to, without the notification channels of databases closed to the caller.
+pub(crate) fn describe(hub: &Hub, rights: &Rights, arguments: &[Bytes]) -> Reply {
     let counts = |kind, names: &[Bytes]| {
-        let count = |name: &Bytes| [Reply::Bulk(name.clone()), Reply::count(hub.count(kind, name))];
+        let count = |name: &Bytes| {
+            let subscribers = if rights.may_see_channel(name) { hub.count(kind, name) } else { 0 };
+            [Reply::Bulk(name.clone()), Reply::count(subscribers)]
+        };
         Reply::Array(names.iter().flat_map(count).collect())
     };
     let names = |kind, pattern: Option<&Bytes>| {
-        Reply::Array(hub.names(kind, pattern.map(|pattern| &**pattern)).into_iter().map(Reply::Bulk).collect())
+        let names = hub.names(kind, pattern.map(|pattern| &**pattern)).into_iter();
+        Reply::Array(names.filter(|name| rights.may_see_channel(name)).map(Reply::Bulk).collect())
     };
     let (subcommand, rest) = arguments.split_first().expect("the table asks for a subcommand");
     match (subcommand.to_ascii_uppercase().as_slice(), rest) {

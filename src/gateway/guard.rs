@@ -5,17 +5,22 @@
 //! - Clients on other machines need TLS.
 //!
 //! A password is a token whose line stands in the file of `Access::tokens`; the file is read at each login, so a new line counts at once.
+//! While the file has an error, the last good tokens stay valid.
 
-use crate::{reply::Reply, server::Shared};
+use crate::{
+    logins::{Login, Logins},
+    reply::Reply,
+    server::Shared,
+};
 use meshwork_client::Bytes;
 use meshwork_transport::{
-    Caller, Identity, IdentityWatch, Right, Rights, TlsFiles, Tokens, WATCH_EVERY, WebAcceptor, WebStream,
+    Caller, Identity, IdentityWatch, Right, Rights, TlsFiles, TokenFile, WATCH_EVERY, WebAcceptor, WebStream,
 };
 use std::{
     io,
     net::SocketAddr,
     path::PathBuf,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 use tokio::net::TcpStream;
@@ -45,31 +50,35 @@ pub(crate) enum Standing {
     Unknown,
     /// It did, or showed a certificate.
     Known {
-        /// The name of its token or certificate; `None`: it may use every namespace, as administrators may.
-        name: Option<String>,
-        /// Whether it may empty databases.
-        may_flush: bool,
+        /// The name and the rights of its token or certificate.
+        caller: Caller,
     },
 }
 
 impl Standing {
     /// What a caller's rights allow; `None`: not even to read.
     fn of(caller: &Caller) -> Option<Self> {
-        let may_flush = caller.rights.has(Right::Operate);
-        let name = (caller.rights != Rights::ALL).then(|| caller.holder().to_owned());
-        caller.rights.has(Right::Data).then_some(Self::Known { name, may_flush })
+        caller.rights.has(Right::Data).then(|| Self::Known { caller: caller.clone() })
     }
 
     /// The name by which it may use a namespace or not; `None`: it may use all. Who has not logged in has no name.
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
             Self::Open | Self::Unknown => Some(""),
-            Self::Known { name, .. } => name.as_deref(),
+            Self::Known { caller } => (caller.rights != Rights::ALL).then(|| caller.holder()),
+        }
+    }
+
+    /// Its name in the audit log.
+    pub(crate) fn audit_name(&self) -> &str {
+        match self {
+            Self::Open | Self::Unknown => "a client without a login",
+            Self::Known { caller } => &caller.name,
         }
     }
 
     pub(crate) fn may_flush(&self) -> bool {
-        matches!(self, Self::Known { may_flush: true, .. })
+        matches!(self, Self::Known { caller } if caller.rights.has(Right::Operate))
     }
 }
 
@@ -82,7 +91,8 @@ pub(crate) enum Way {
 /// Decides by the files of `Access`.
 #[derive(Debug)]
 pub(crate) struct Guard {
-    access: Access,
+    tokens: Option<TokenFile>,
+    logins: Logins,
     acceptor: Mutex<WebAcceptor>,
     said: Mutex<Option<Instant>>,
 }
@@ -94,9 +104,9 @@ impl Guard {
         let watch = IdentityWatch::new(access.certificates.clone(), WATCH_EVERY);
         let identity = Identity::load(&access.certificates).map_err(|error| error.to_string())?;
         let acceptor = WebAcceptor::new(&identity).map_err(|error| error.to_string())?;
-        let guard = Self { access, acceptor: Mutex::new(acceptor), said: Mutex::default() };
-        guard.tokens()?;
-        Ok((guard, watch))
+        let tokens = access.tokens.map(TokenFile::new);
+        tokens.iter().try_for_each(TokenFile::reload).map_err(|error| error.to_string())?;
+        Ok((Self { tokens, logins: Logins::default(), acceptor: Mutex::new(acceptor), said: Mutex::default() }, watch))
     }
 
     /// Uses renewed certificates for new connections, for ever.
@@ -109,17 +119,29 @@ impl Guard {
         }
     }
 
-    fn tokens(&self) -> Result<Tokens, String> {
-        self.access.tokens.as_deref().map_or_else(|| Ok(Tokens::default()), Tokens::read)
+    /// Closes the connections of revoked tokens, for as long as the gateway runs.
+    pub(crate) async fn close_revoked(&self) {
+        let Some(file) = &self.tokens else { return };
+        let mut before = file.tokens();
+        loop {
+            tokio::time::sleep(TokenFile::RELOAD_EVERY).await;
+            let now = file.latest();
+            self.logins.revoke_missing([&before, &now]);
+            before = now;
+        }
     }
 
     /// What a password allows. `user`: empty or `default` for whoever has it, else its name.
-    pub(crate) fn login(&self, peer: SocketAddr, user: &Bytes, password: &Bytes) -> Result<Standing, Reply> {
-        let tokens = self.tokens().unwrap_or_else(|error| {
-            tracing::error!("passwords cannot be checked: {error}");
-            Tokens::default()
-        });
-        let caller = std::str::from_utf8(password).ok().and_then(|password| tokens.find(password));
+    pub(crate) fn login(
+        &self,
+        login: &Arc<Login>,
+        peer: SocketAddr,
+        user: &Bytes,
+        password: &Bytes,
+    ) -> Result<Standing, Reply> {
+        let tokens = self.tokens.as_ref().map(TokenFile::latest).unwrap_or_default();
+        let token = std::str::from_utf8(password).unwrap_or_default();
+        let caller = tokens.find(token).filter(|_| !token.is_empty());
         let named = |caller: &&Caller| user.is_empty() || **user == b"default"[..] || **user == *caller.name.as_bytes();
         let Some(caller) = caller.filter(named) else {
             let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
@@ -129,12 +151,14 @@ impl Guard {
             }
             return Err(Reply::Error("WRONGPASS invalid username-password pair or user is disabled.".to_owned()));
         };
-        Standing::of(caller).ok_or_else(|| {
+        let standing = Standing::of(caller).ok_or_else(|| {
             let name = &caller.name;
             Reply::Error(format!(
                 "NOPERM the token of {name} may not read or write entries: `meshwork token create {name} --rights data` makes one that may"
             ))
-        })
+        })?;
+        self.logins.add(login, token, caller);
+        Ok(standing)
     }
 
     /// Finishes the TLS handshake of a client that began one.
@@ -150,7 +174,7 @@ impl Guard {
 pub(crate) async fn admit(shared: &Shared, stream: TcpStream, peer: SocketAddr) -> io::Result<Option<(Way, Standing)>> {
     let is_local = peer.ip().to_canonical().is_loopback();
     let Some(guard) = &shared.guard else { return Ok(Some((Way::Plain(stream), Standing::Open))) };
-    let is_open = guard.access.tokens.is_none() && shared.address.ip().is_loopback();
+    let is_open = guard.tokens.is_none() && shared.address.ip().is_loopback();
     let newcomer = || if is_open { Standing::Open } else { Standing::Unknown };
     // Every client speaks first. One on this machine may take its time.
     let mut first = [0];

@@ -3,7 +3,7 @@
 //! A message is in memory once, however many clients it waits for. What waits is bounded: a client that falls too far behind is
 //! disconnected, and when all of them hold more than the gateway may, the one furthest behind is.
 
-use crate::glob;
+use crate::{glob, rights::Rights, tracking};
 use bytes::Bytes;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -234,9 +234,15 @@ impl Hub {
         self.tell(told.values(), Bytes::new());
     }
 
-    fn tell<'a>(&self, inboxes: impl Iterator<Item = &'a Arc<Inbox>>, name: Bytes) {
+    /// The message that the key of this name has changed, or any key if the name is empty.
+    fn invalidation(&self, name: Bytes) -> Arc<Message> {
         let message = Arc::new(Message { channel: name, text: Bytes::new(), held: self.held.clone() });
         self.held.fetch_add(message.bytes(), Ordering::Relaxed);
+        message
+    }
+
+    fn tell<'a>(&self, inboxes: impl Iterator<Item = &'a Arc<Inbox>>, name: Bytes) {
+        let message = self.invalidation(name);
         for inbox in inboxes {
             inbox.push(Delivery { kind: Kind::Key, pattern: Bytes::new(), message: message.clone() });
         }
@@ -274,11 +280,22 @@ pub(crate) struct Listener {
     inbox: Arc<Inbox>,
     /// For each kind.
     names: [BTreeSet<Bytes>; Kind::ALL.len()],
+    /// Checked when a message leaves, because the client may have lost a right since it subscribed.
+    rights: Rights,
 }
 
 impl Listener {
     pub(crate) fn new(hub: &Arc<Hub>, id: i64) -> Self {
-        Self { hub: hub.clone(), id, inbox: Arc::default(), names: Default::default() }
+        Self { hub: hub.clone(), id, inbox: Arc::default(), names: Default::default(), rights: Rights::default() }
+    }
+
+    /// The rights of its connection.
+    pub(crate) fn rights(&self) -> &Rights {
+        &self.rights
+    }
+
+    pub(crate) fn set_rights(&mut self, rights: Rights) {
+        self.rights = rights;
     }
 
     fn of(&mut self, kind: Kind) -> &mut BTreeSet<Bytes> {
@@ -365,8 +382,27 @@ impl Listener {
         self.inbox.arrived.notified().await;
     }
 
-    /// The next message that waits.
+    /// The next message that the client may receive. Others are dropped.
     pub(crate) fn next(&self) -> Option<Delivery> {
+        loop {
+            let next = self.pop()?;
+            let name = &next.message.channel;
+            match next.kind {
+                Kind::Channel | Kind::Pattern if !self.rights.may_see_channel(name) => {}
+                Kind::Key | Kind::Prefix
+                    if tracking::database_of(name).is_some_and(|database| !self.rights.may_read_database(database)) =>
+                {
+                    // The client must drop its cached values without learning which key has changed.
+                    if self.count(Kind::Key) > 0 {
+                        return Some(Delivery { message: self.hub.invalidation(Bytes::new()), ..next });
+                    }
+                }
+                _ => return Some(next),
+            }
+        }
+    }
+
+    fn pop(&self) -> Option<Delivery> {
         let mut waiting = self.inbox.lock();
         let next = waiting.deliveries.pop_front()?;
         waiting.bytes -= next.message.bytes();

@@ -22,6 +22,8 @@
 //! - `events` sends messages about keys
 //! - `tracking` tells clients when a value that they keep has changed
 //! - `info`, `cluster`, `flush` and `scan` concern the mesh
+//! - `rights` checks each command and message against its namespace's readers and writers
+//! - `logins` closes the connections of revoked tokens
 //! - `words` has the errors
 //!
 //! Not here: the protocol between nodes, or anything that decides which write wins. The gateway is a client of the mesh.
@@ -52,12 +54,14 @@ mod laravel;
 mod lcs;
 mod lex;
 mod lists;
+mod logins;
 mod numbers;
 mod pops;
 mod reads;
 mod recipes;
 mod reply;
 mod request;
+mod rights;
 mod room;
 mod rq;
 mod run;

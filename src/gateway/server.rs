@@ -13,7 +13,8 @@ use crate::{
     tracking::Tracking,
     waits::Waits,
 };
-use meshwork_client::{Builder, ClientControl, Error, Mesh, Namespace, NamespaceSettings, Profile};
+use meshwork_client::{Builder, ClientControl, Error, Mesh, Namespace, NamespaceId, NamespaceSettings, Profile};
+use meshwork_core::wire::local::{LocalLink, Permission};
 use meshwork_transport::IdentityWatch;
 use std::{
     net::SocketAddr,
@@ -40,10 +41,15 @@ const OWN_WRITES: u32 = 4;
 /// How long connections may take to answer what they have read when the gateway stops.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
+/// Redis clients wait about this long for an answer.
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// What all connections share.
 pub(crate) struct Shared {
     pub(crate) mesh: Mesh,
     pub(crate) options: Options,
+    /// The namespace of each database.
+    pub(crate) namespace_ids: Arc<[NamespaceId]>,
     pub(crate) address: SocketAddr,
     pub(crate) started: Instant,
     pub(crate) turns: Turns,
@@ -85,6 +91,7 @@ impl Shared {
             hub,
             events: Events::default(),
             tracking: Tracking::new(options.databases.len()),
+            namespace_ids: options.databases.iter().map(|name| NamespaceId::of(name)).collect(),
             options,
             address,
             started: Instant::now(),
@@ -112,7 +119,13 @@ impl Shared {
                 self.mesh.control(ClientControl::NamespaceCreate(Box::new(settings))).await
             };
             if let Err(error) = create.await {
-                tracing::debug!("namespace of database {database}: {error}");
+                return tracing::debug!("namespace of database {database}: {error}");
+            }
+            // Another node may have created it, and this node runs no command on a namespace that it does not know.
+            let (id, begun) = (self.namespace_ids[database], Instant::now());
+            let is_unknown = |node: &Arc<dyn LocalLink>| node.permission("", id, false) == Permission::NoSuchNamespace;
+            while self.mesh.local_node().is_some_and(is_unknown) && begun.elapsed() < COMMAND_TIMEOUT {
+                tokio::time::sleep(Duration::from_millis(1)).await;
             }
         }
     }
@@ -158,7 +171,7 @@ impl Gateway {
         let listener = meshwork_transport::listen_tcp(address).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         // Redis has no limit of calls in flight. So calls above the limit wait here, as long as Redis clients wait for an answer.
-        let builder = builder.profile(Profile::default().deadline(Duration::from_secs(5)).retries(10).queue(true));
+        let builder = builder.profile(Profile::default().deadline(COMMAND_TIMEOUT).retries(10).queue(true));
         let stopping = watch::Sender::new(false);
         let (told, started) = mpsc::sync_channel(1);
         let stop = stopping.clone();
@@ -236,7 +249,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, watch: Option<Identi
         // It ends with the thread's runtime.
         spawn_local(async move {
             if let Some(guard) = &shared.guard {
-                guard.renew(watch).await;
+                tokio::join!(guard.renew(watch), guard.close_revoked());
             }
         });
     }

@@ -3,6 +3,7 @@
 //! A client that does not read its answers has at most one group of them in memory. The commands that it sends meanwhile wait (`room`). A
 //! command that fails or is not known closes nothing; only a request that breaks the protocol does.
 
+mod audited;
 mod exec;
 mod keeps;
 mod known;
@@ -12,12 +13,13 @@ use crate::{
     change::Place,
     channels,
     command::{self, Does, Session},
-    flush,
     guard::{LOGIN_WITHIN, Standing},
     hub::Listener,
     info,
+    logins::Login,
     reply::{Protocol, Reply},
     request::{Limits, Parser, number},
+    rights::Rights,
     room::{ALONE_MAX, READ_BYTES, Room, SMALL},
     run::{Request, TOGETHER_MAX},
     scan, scripts,
@@ -69,6 +71,7 @@ pub(crate) struct Connection {
     /// As it came in, and now.
     admitted: Standing,
     standing: Standing,
+    login: Arc<Login>,
     /// When a client that has not logged in is closed.
     login_by: Instant,
     protocol: Protocol,
@@ -93,8 +96,11 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn new(shared: Arc<Shared>, id: i64, peer: SocketAddr, admitted: Standing) -> Self {
         let namespace = shared.namespace(0);
+        let mut listener = Listener::new(&shared.hub, id);
+        listener.set_rights(Rights::of(&shared, &admitted));
         Self {
-            listener: Listener::new(&shared.hub, id),
+            listener,
+            login: Arc::default(),
             keeps: None,
             room: Room::new(&shared.rooms),
             shared,
@@ -119,12 +125,16 @@ impl Connection {
 
     /// Answers requests until the client leaves, breaks the protocol, or the gateway stops; what was read by then is answered.
     pub(crate) async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
-        let (peer, over) = (self.peer, self.listener.over());
+        let (peer, over, login) = (self.peer, self.listener.over(), self.login.clone());
         tokio::select! {
             served = self.talk(stream) => served,
             // Even while an answer waits for the client to read.
             why = over => {
                 tracing::warn!(%peer, "a subscriber of the Redis protocol was disconnected, because {why}: let it read faster");
+                Ok(())
+            }
+            () = login.revoked() => {
+                tracing::warn!(target: "meshwork::audit", %peer, "a Redis client was disconnected: its token was revoked");
                 Ok(())
             }
         }
@@ -254,7 +264,7 @@ impl Connection {
             let is_client = matches!(known, Ok(command::Command { does: Does::Session(Session::Client), .. }));
             let reply = match known {
                 Ok(command @ command::Command { does: Does::Session(Session::Await(wait)), .. })
-                    if self.queue.is_none() && self.refusal(wait.writes()).is_none() =>
+                    if self.queue.is_none() =>
                 {
                     self.room.send(stream, out, (received, self.read_on_max())).await?;
                     let (stopping, asked) = (self.shared.stopping.subscribe(), (*wait, &arguments[1..]));
@@ -319,15 +329,8 @@ impl Connection {
         Place { namespace: &self.namespace, turns, waits, acks: &self.acks, expected: None }
     }
 
-    /// Why this client may not read, or write, in its database.
-    fn refusal(&self, writes: bool) -> Option<Reply> {
-        self.refusal_in(self.namespace_id, writes)
-    }
-
-    fn refusal_in(&self, namespace: NamespaceId, writes: bool) -> Option<Reply> {
-        let node = self.shared.mesh.local_node()?;
-        let refusal = node.refusal(self.standing.name()?, namespace, writes)?;
-        Some(Reply::Error(format!("NOPERM {refusal}")))
+    fn rights(&self) -> &Rights {
+        self.listener.rights()
     }
 
     /// Runs a command that runs by itself, or queues it.
@@ -349,14 +352,20 @@ impl Connection {
     }
 
     async fn session(&mut self, does: Session, name: &str, arguments: &[Bytes]) -> Reply {
-        let uses = match does {
-            Session::Await(wait) => Some(wait.writes()),
-            Session::Keys | Session::Random | Session::Scan | Session::Size | Session::Watch => Some(false),
-            _ => None,
+        let writes = match does {
+            Session::Await(wait) => wait.writes(),
+            Session::Keys | Session::Random | Session::Scan | Session::Size | Session::Watch => false,
+            _ => return self.run_session(does, name, arguments).await,
         };
-        if let Some(refusal) = uses.and_then(|writes| self.refusal(writes)) {
+        let (rights, namespace) = (self.rights().clone(), self.namespace_id);
+        if let Err(refusal) = rights.admit(namespace, writes).await {
             return refusal;
         }
+        let running = Box::pin(self.run_session(does, name, arguments));
+        rights.guard(namespace, writes, running).await.unwrap_or_else(|refusal| refusal)
+    }
+
+    async fn run_session(&mut self, does: Session, name: &str, arguments: &[Bytes]) -> Reply {
         match does {
             Session::Auth => match arguments {
                 [password] => self.login(&Bytes::new(), password),
@@ -370,7 +379,7 @@ impl Connection {
                 None => Reply::wrong("This instance has cluster support disabled"),
             },
             Session::Command => info::commands(arguments),
-            Session::Config => info::config(&self.shared, arguments).await,
+            Session::Config => self.config(arguments).await,
             Session::Discard => match self.queue.take() {
                 Some(_) => {
                     self.watches = Watches::default();
@@ -380,23 +389,12 @@ impl Connection {
             },
             Session::Echo => Reply::Bulk(arguments[0].clone()),
             Session::Exec => Reply::wrong("EXEC without MULTI"),
-            // An unknown argument may be a database number: nothing is deleted.
-            Session::Flush if !flush::are_options(arguments) => words::syntax(),
-            Session::Flush => {
-                let names = match name {
-                    "FLUSHALL" => self.shared.options.databases.clone(),
-                    _ => vec![self.namespace.name().to_owned()],
-                };
-                let may_flush = self.shared.options.may_flush || self.standing.may_flush();
-                flush::run(&self.shared, may_flush, &names, name == "FLUSHALL").await
-            }
+            Session::Flush => self.flush(name, arguments).await,
             Session::Hello => self.hello(arguments),
             Session::Info => {
                 let databases =
                     (0..self.shared.options.databases.len()).map(|database| self.shared.namespace(database));
-                let seen = databases.map(|space| {
-                    Some(space).filter(|space| self.refusal_in(NamespaceId::of(space.name()), false).is_none())
-                });
+                let seen = databases.map(|space| Some(space).filter(|space| self.rights().may_read(space.name())));
                 info::info(&self.shared, &seen.collect::<Vec<_>>(), arguments).await
             }
             Session::Keys => scan::keys(&self.namespace, &arguments[0]).await,
@@ -416,7 +414,7 @@ impl Connection {
                 _ => words::arity("ping"),
             },
             Session::Publish { sharded } => channels::publish(&self.shared, sharded, &arguments[0], &arguments[1]),
-            Session::PubSub => channels::describe(&self.shared.hub, arguments),
+            Session::PubSub => channels::describe(&self.shared.hub, self.rights(), arguments),
             Session::Ping => match arguments {
                 [] => Reply::Word("PONG"),
                 [text] => Reply::Bulk(text.clone()),
@@ -432,7 +430,10 @@ impl Connection {
                 let mut fresh = Self::new(self.shared.clone(), self.id, self.peer, self.admitted.clone());
                 // It is watched for what waits in it.
                 self.listener.leave_all();
+                self.listener.set_rights(fresh.rights().clone());
                 std::mem::swap(&mut fresh.listener, &mut self.listener);
+                self.login.end();
+                fresh.login = self.login.clone();
                 *self = fresh;
                 self.login_by = login_by.unwrap_or(self.login_by);
                 Reply::Word("RESET")
@@ -444,7 +445,7 @@ impl Connection {
             Session::Size => scan::size(&self.namespace).await,
             Session::Slow => {
                 // The node does not tell the namespace of every call.
-                let may_read = |name: &str| !name.is_empty() && self.refusal_in(NamespaceId::of(name), false).is_none();
+                let may_read = |name: &str| !name.is_empty() && self.rights().may_read(name);
                 info::slow(&self.shared, may_read, arguments).await
             }
             Session::Subscribe(kind) => channels::subscribe(&mut self.listener, kind, arguments),
@@ -482,8 +483,9 @@ impl Connection {
                  Are you sure your configuration is correct?",
             );
         };
-        match guard.login(self.peer, user, password) {
+        match guard.login(&self.login, self.peer, user, password) {
             Ok(standing) => {
+                self.listener.set_rights(Rights::of(&self.shared, &standing));
                 self.standing = standing;
                 Reply::OK
             }

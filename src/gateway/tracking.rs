@@ -43,6 +43,11 @@ pub(crate) fn name_of(database: usize, key: &[u8]) -> Bytes {
     [&database.to_be_bytes(), key].concat().into()
 }
 
+/// The database in a name of `name_of`; `None` for the empty name.
+pub(crate) fn database_of(name: &[u8]) -> Option<usize> {
+    name.first_chunk().copied().map(usize::from_be_bytes)
+}
+
 /// The message to a client that the key of this name has changed, or any key with an empty one. It has forgotten the value when it reads this.
 pub(crate) fn told(listener: &mut Listener, name: &Bytes) -> Reply {
     let keys = if name.is_empty() {

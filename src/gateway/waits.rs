@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
-use meshwork_core::value::End;
+use meshwork_core::{id::NamespaceId, value::End};
 use std::{
     collections::HashMap,
     io,
@@ -362,12 +362,22 @@ pub(crate) async fn run(
     (stream, received): (&mut (impl AsyncRead + AsyncWrite + Unpin), &mut BytesMut),
     news: &mut News<'_>,
 ) -> io::Result<Option<Reply>> {
-    let waiting = match Waiting::new(place, wait, arguments).await {
+    let (rights, namespace, writes) =
+        (news.listener.rights().clone(), NamespaceId::of(place.namespace.name()), wait.writes());
+    let begin = async {
+        rights.admit(namespace, writes).await?;
+        Waiting::new(place, wait, arguments).await
+    };
+    let waiting = match begin.await {
         Ok(waiting) => waiting,
         Err(refused) => return Ok(Some(refused)),
     };
     let begun = Instant::now();
-    match waiting.take_any(place).await {
+    let first_try = async {
+        rights.check(namespace, writes)?;
+        rights.guard(namespace, writes, waiting.take_any(place)).await?
+    };
+    match first_try.await {
         Ok(None) if waiting.limit == Some(Duration::ZERO) => return Ok(Some(waiting.nothing())),
         Ok(None) => {}
         Ok(Some(Found { reply, .. })) | Err(reply) => return Ok(Some(reply)),
@@ -387,6 +397,7 @@ pub(crate) async fn run(
             // Closed without an answer, a client asks another node; "nothing" would be one.
             _ = stopping.wait_for(|stopping| *stopping) => return Ok(None),
             () = left(stream, received) => return Ok(None),
+            refused = rights.lost(namespace, writes) => return Ok(Some(refused)),
             () = news.listener.arrived() => None,
         };
         // The others would keep their places while this one takes an element, or reads a message.
@@ -395,8 +406,12 @@ pub(crate) async fn run(
             news.tell(stream, received).await?;
             continue;
         };
-        // From here on nothing interrupts: what is taken must arrive.
-        match waiting.take(place, turn.at).await {
+        // From here on only the loss of the right interrupts: what is taken must arrive.
+        let take = async {
+            rights.check(namespace, writes)?;
+            rights.guard(namespace, writes, waiting.take(place, turn.at)).await?
+        };
+        match take.await {
             Ok(None) => {}
             Err(refused) => return Ok(Some(refused)),
             Ok(Some(found)) => {

@@ -1,7 +1,8 @@
 //! Rejects requests of clients that are no readers or writers of their namespace (`meshwork_core::namespace::Namespace::allows`).
 //!
-//! The node that a client is connected to decides; other nodes trust it. Callers in this process may do everything: the Redis protocol and
-//! the HTTP API ask here about their own clients.
+//! The node that a client is connected to decides; other nodes trust it. It denies by default: a request runs only if
+//! this node has the namespace's settings and they allow it. Callers in this process may do everything. The Redis port
+//! and the HTTP API ask here about their own clients (`meshwork_client::Permissions`).
 
 use crate::{
     links::{Kind, LinkName},
@@ -9,30 +10,46 @@ use crate::{
 };
 use meshwork_core::{
     id::NamespaceId,
-    namespace::{Namespace, NamespaceTable},
+    namespace::NamespaceTable,
     wire::{
-        client::Request,
+        client::{Request, Status},
         control::{self, ClientControl},
         frame::Decoder,
+        local::Permission,
         traffic::Traffic,
     },
 };
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
-/// Namespaces with readers or writers.
+/// The namespace settings that decide about rights; `None` while the node is starting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Access(BTreeMap<NamespaceId, Namespace>);
+pub(crate) struct Access(Option<Arc<NamespaceTable>>);
 
 impl Access {
-    pub(crate) fn of(namespaces: &NamespaceTable) -> Self {
-        let closed = namespaces.iter().filter(|(_, namespace)| !namespace.is_open());
-        Self(closed.map(|(id, namespace)| (id, namespace.clone())).collect())
+    /// A view has a ring only after peers have sent their state or confirmed the stored one. Before that, its
+    /// namespaces are the built-in defaults or an outdated copy from the disk.
+    pub(crate) fn of(namespaces: &Arc<NamespaceTable>) -> Self {
+        Self(Some(namespaces.clone()))
+    }
+
+    pub(crate) fn is_starting(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Whether the holder of this name may read, or write.
+    #[inline]
+    pub(crate) fn permission(&self, name: &str, namespace: NamespaceId, writes: bool) -> Permission {
+        let Some(namespaces) = &self.0 else { return Permission::Starting };
+        match namespaces.get(namespace) {
+            Some(settings) if settings.allows(name, writes) => Permission::Granted,
+            Some(settings) => Permission::Denied(settings.denial(name, writes)),
+            None => Permission::NoSuchNamespace,
+        }
     }
 
     /// Why the holder of this name may not read, or write; `None`: it may.
     pub(crate) fn refusal(&self, name: &str, namespace: NamespaceId, writes: bool) -> Option<String> {
-        let namespace = self.0.get(&namespace)?;
-        (!namespace.allows(name, writes)).then(|| namespace.denial(name, writes))
+        self.permission(name, namespace, writes).refusal().map(str::to_owned)
     }
 }
 
@@ -53,7 +70,7 @@ impl Worker {
         traffic
     }
 
-    /// Logs who asks for a change of the mesh. Calls within the process are logged where they come from.
+    /// Logs who asks for a change of the mesh, also without the right. Calls within the process are logged where they come from.
     pub(crate) fn note_change(&mut self, link: LinkName, id: u64, decoder: &mut Decoder<'_>) {
         let Some(entry) = self.out.links.get(link).filter(|_| !link.is_local()) else { return };
         let Ok(request) = control::decode::<ClientControl>(id, decoder) else { return };
@@ -72,22 +89,31 @@ impl Worker {
             | ClientControl::Traffic
             | ClientControl::Watch(_) => return,
         };
-        let caller = &entry.link.peer().name;
-        tracing::info!(target: "meshwork::audit", caller, change, "change asked for by a client");
+        let (caller, allowed) = (&entry.link.peer().name, matches!(entry.kind, Kind::Client { admin: true }));
+        tracing::info!(target: "meshwork::audit", caller, change, allowed, "change asked for by a client");
     }
 
-    /// Why the client behind a link may not ask this.
+    /// The status and the reason, if the client behind a link may not send this request.
     #[inline]
     pub(crate) fn refusal(&mut self, link: LinkName, request: &Request<'_>) -> Option<String> {
-        if self.access.0.is_empty() || link.is_local() {
+        self.rejection(link, request).filter(|(status, _)| *status == Status::Denied).map(|(_, reason)| reason)
+    }
+
+    fn rejection(&mut self, link: LinkName, request: &Request<'_>) -> Option<(Status, String)> {
+        if link.is_local() {
             return None;
         }
         let entry = self.out.links.get(link)?;
-        match entry.kind {
-            Kind::Client { admin: false } => {
-                self.access.refusal(&entry.link.peer().name, request.namespace, request.writes())
-            }
-            Kind::Client { admin: true } | Kind::Node { .. } => None,
+        if !matches!(entry.kind, Kind::Client { admin: false }) {
+            return None;
         }
+        let permission = self.access.permission(&entry.link.peer().name, request.namespace, request.writes());
+        let status = match permission {
+            Permission::Granted => return None,
+            Permission::Denied(_) => Status::Denied,
+            Permission::Starting => Status::NotReady,
+            Permission::NoSuchNamespace => Status::NoSuchNamespace,
+        };
+        permission.refusal().map(|reason| (status, reason.to_owned()))
     }
 }

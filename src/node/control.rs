@@ -26,6 +26,7 @@ use meshwork_core::{
     value::Hlc,
     view::View,
     wire::{
+        client::{Reply, Status},
         control::{self, ClientControl, ControlReply, PeerControl},
         hello::NodeHello,
     },
@@ -233,6 +234,11 @@ impl Worker {
 
     pub(crate) fn on_client_control(&mut self, now: Now, caller: Caller, admin: bool, request: ClientControl) {
         if let ClientControl::Watch(watch) = request {
+            // A refusal would end the watch. After this status the client asks again.
+            if self.access.is_starting() {
+                let reply = Reply::status(caller.id, Status::NotReady);
+                return self.out.answer(caller.link, |buffer| reply.encode(buffer));
+            }
             let reply = self.on_watch(now.mono, caller, admin, *watch);
             self.out.answer(caller.link, |buffer| control::encode(buffer, caller.id, &reply));
             return;
@@ -373,7 +379,12 @@ impl Worker {
             shared.tell(shard, Letter::View(view.clone(), addresses.clone()));
         }
         self.out.addresses = addresses;
+        let is_starting = view.ring.is_none();
         self.on_view(now, view);
+        if is_starting {
+            self.access = crate::access::Access::default();
+            shared.access.store(Arc::default());
+        }
         if let Some(control) = &mut self.control {
             control.news = true;
         }

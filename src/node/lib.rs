@@ -59,6 +59,7 @@ mod storage;
 mod telemetry;
 #[cfg(test)]
 mod tests;
+mod tokens;
 #[cfg_attr(not(feature = "otlp"), path = "untraced.rs")]
 mod traces;
 mod traffic;

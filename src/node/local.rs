@@ -16,7 +16,7 @@ use meshwork_core::{
     wire::{
         client::{Consistency, Reply, Request, Worth},
         hello::Routing,
-        local::{Alone, LocalLink, LocalSender, OnFrames, Wanted},
+        local::{Alone, LocalLink, LocalSender, OnFrames, Permission, Wanted},
     },
 };
 use std::sync::{
@@ -141,6 +141,10 @@ impl LocalLink for NodeLink {
 
     fn refusal(&self, name: &str, namespace: NamespaceId, writes: bool) -> Option<String> {
         self.shared.access.load().refusal(name, namespace, writes)
+    }
+
+    fn permission(&self, name: &str, namespace: NamespaceId, writes: bool) -> Permission {
+        self.shared.access.load().permission(name, namespace, writes)
     }
 
     fn publish(&self, frame: Bytes) -> bool {

@@ -15,6 +15,7 @@ use crate::{
     meter::{self, Quick, Space},
     refusals::Refusals,
     storage::{Store, Writes},
+    tokens::TokenFiles,
     traffic,
 };
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -80,6 +81,7 @@ pub(crate) struct Shared {
     pub(crate) routing: ArcSwapOption<Routing>,
     /// For callers in this process.
     pub(crate) access: ArcSwap<Access>,
+    pub(crate) tokens: TokenFiles,
     /// The configuration in use; sent again whenever its files were read again.
     pub(crate) config: watch::Sender<Arc<Config>>,
     /// The identity of renewed certificate files; `None`: still that of the start.
@@ -134,6 +136,7 @@ impl Shared {
             mailboxes: (0..shards).map(|_| Mailbox::new(crate::mailbox::MAILBOX_BYTES_MAX)).collect(),
             routing: ArcSwapOption::empty(),
             access: ArcSwap::default(),
+            tokens: TokenFiles::open(&config),
             config: watch::Sender::new(config),
             renewed: watch::Sender::new(None),
             certificate_expires: AtomicU64::new(0),
@@ -287,6 +290,7 @@ impl Shared {
     pub(crate) fn stats(&self) -> ShardStats {
         let mut sum = ShardStats::default();
         self.pulses().for_each(|(_, stats)| sum.add(&stats));
+        self.tokens.report(&mut sum);
         sum
     }
 

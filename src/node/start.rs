@@ -420,6 +420,7 @@ async fn run(go: Go, endpoint: Endpoint) {
         worker::spawn(&seat, crate::control::run_stored(seat.clone()));
         worker::spawn(&seat, discovery::run(seat.clone(), seeds));
         spawn_local(certificates::watch(shared.clone(), watch));
+        spawn_local(crate::tokens::watch(shared.clone()));
     }
     spawn_local(certificates::use_renewed(shared.clone(), endpoint));
     let limit = shutdown::run(seat.clone(), drain).await;

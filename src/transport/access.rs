@@ -5,10 +5,35 @@
 
 use crate::{PeerIdentity, Role, decode_text};
 use rustls::crypto::aws_lc_rs;
-use std::{fmt, path::Path, str::FromStr};
+use std::{
+    borrow::Cow,
+    fmt,
+    path::{Path, PathBuf},
+    str::FromStr,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 /// Every token begins with this, so that people and scanners recognise one.
 const PREFIX: &str = "meshwork_";
+
+/// Replaces each token in `text` with `[redacted]`, also one that was cut short.
+#[must_use]
+pub fn redact_tokens(text: &str) -> Cow<'_, str> {
+    /// Other names with the prefix, such as those of metrics, never go on with so many hex digits.
+    const DIGITS_MIN: usize = 16;
+    let (mut clean, mut copied) = (String::new(), 0);
+    for (start, _) in text.match_indices(PREFIX) {
+        let secret = start + PREFIX.len();
+        let digits = text[secret..].bytes().take_while(u8::is_ascii_hexdigit).count();
+        if digits >= DIGITS_MIN {
+            clean.push_str(&text[copied..start]);
+            clean.push_str("[redacted]");
+            copied = secret + digits;
+        }
+    }
+    if copied == 0 { Cow::Borrowed(text) } else { Cow::Owned(clean + &text[copied..]) }
+}
 
 /// One thing that a caller may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,28 +150,58 @@ impl Caller {
     }
 }
 
+/// The hash by which a file of tokens knows a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TokenHash(blake3::Hash);
+
+impl TokenHash {
+    /// Hashes a token.
+    #[must_use]
+    pub fn of(token: &str) -> Self {
+        Self(blake3::hash(token.as_bytes()))
+    }
+}
+
+/// Why a file of tokens cannot be used. It never quotes the file, because a wrong line may hold a token.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+#[non_exhaustive]
+pub struct TokenFileError {
+    /// The first wrong line, from 1; `None` if the file cannot be read.
+    pub line: Option<usize>,
+    text: String,
+}
+
 /// The tokens that are accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tokens(Vec<(blake3::Hash, Caller)>);
+pub struct Tokens(Vec<(TokenHash, Caller)>);
 
 impl Tokens {
-    /// Reads a file of tokens: `NAME RIGHTS HASH` a line, `#` before remarks.
+    /// Reads a file of tokens: `NAME RIGHTS HASH` a line, `#` before remarks. Lines end with LF, CR LF or CR.
     ///
     /// # Errors
     /// The first line that cannot be read, with what would do. It is not shown: it could be a token.
     pub fn parse(text: &str) -> Result<Self, String> {
+        Self::from_lines(text).map_err(|error| error.text)
+    }
+
+    fn from_lines(text: &str) -> Result<Self, TokenFileError> {
         let mut tokens = Vec::new();
-        for (at, line) in (1..).zip(text.lines()) {
-            let line = line.split('#').next().unwrap_or_default();
+        for (at, line) in (1..).zip(text.lines().flat_map(|line| line.split('\r'))) {
+            // Files that were joined with `cat` have a byte-order mark at the start of each part.
+            let line = line.trim_start_matches('\u{feff}').split('#').next().unwrap_or_default();
             let words: Vec<&str> = line.split_whitespace().collect();
-            let wrong = |why: &str| format!("line {at}: {why}; `meshwork token create` prints such lines");
+            let wrong = |why: &str| TokenFileError {
+                line: Some(at),
+                text: format!("line {at}: {why}; `meshwork token create` prints such lines"),
+            };
             match words[..] {
                 [] => {}
                 [name, rights, hash] => {
                     let rights = rights.parse().map_err(|_| wrong("the second word names no rights"))?;
                     let hash =
                         blake3::Hash::from_hex(hash).map_err(|_| wrong("the third word is no hash of a token"))?;
-                    tokens.push((hash, Caller { name: name.to_owned(), rights }));
+                    tokens.push((TokenHash(hash), Caller { name: name.to_owned(), rights }));
                 }
                 _ => return Err(wrong("expected a name, rights and a hash")),
             }
@@ -159,19 +214,72 @@ impl Tokens {
     /// # Errors
     /// The file cannot be read, or what `parse` says.
     pub fn read(path: &Path) -> Result<Self, String> {
-        let bytes = std::fs::read(path).map_err(|error| {
-            format!("cannot read {}: {error}; check the path and that this user may read it", path.display())
+        Self::from_file(path).map_err(|error| error.text)
+    }
+
+    fn from_file(path: &Path) -> Result<Self, TokenFileError> {
+        let name = path.display();
+        let bytes = std::fs::read(path).map_err(|error| TokenFileError {
+            line: None,
+            text: format!("cannot read {name}: {error}; check the path and that this user may read it"),
         })?;
-        let text = decode_text(&bytes).map_err(|error| format!("{}: {error}", path.display()))?;
-        Self::parse(&text).map_err(|error| format!("{}: {error}", path.display()))
+        let text = decode_text(&bytes)
+            .map_err(|error| TokenFileError { line: Some(error.line()), text: format!("{name}: {error}") })?;
+        Self::from_lines(&text).map_err(|error| TokenFileError { text: format!("{name}: {error}"), ..error })
     }
 
     /// The owner of a token; `None`: the token is unknown.
     #[must_use]
     pub fn find(&self, token: &str) -> Option<&Caller> {
+        self.owner(TokenHash::of(token))
+    }
+
+    /// As `find`, by the token's hash.
+    #[must_use]
+    pub fn owner(&self, hash: TokenHash) -> Option<&Caller> {
         // Hashes compare in constant time.
-        let hash = blake3::hash(token.as_bytes());
         self.0.iter().find(|(known, _)| *known == hash).map(|(_, caller)| caller)
+    }
+}
+
+/// A file of tokens, and the tokens of its last good reading.
+#[derive(Debug)]
+pub struct TokenFile {
+    path: PathBuf,
+    last_good: Mutex<Arc<Tokens>>,
+}
+
+impl TokenFile {
+    /// How often servers read the file again.
+    pub const RELOAD_EVERY: Duration = Duration::from_millis(500);
+
+    /// Accepts no token until the first successful `reload`.
+    #[must_use]
+    pub fn new(path: PathBuf) -> Self {
+        Self { path, last_good: Mutex::default() }
+    }
+
+    /// Reads the file again.
+    ///
+    /// # Errors
+    /// The file is missing or has a wrong line. The last good tokens stay valid.
+    pub fn reload(&self) -> Result<(), TokenFileError> {
+        let tokens = Arc::new(Tokens::from_file(&self.path)?);
+        *self.last_good.lock().unwrap_or_else(PoisonError::into_inner) = tokens;
+        Ok(())
+    }
+
+    /// The tokens of the last good reading.
+    #[must_use]
+    pub fn tokens(&self) -> Arc<Tokens> {
+        self.last_good.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// As `tokens`, after a `reload` whose error is ignored.
+    #[must_use]
+    pub fn latest(&self) -> Arc<Tokens> {
+        let _ = self.reload();
+        self.tokens()
     }
 }
 
@@ -230,6 +338,17 @@ mod tests {
         assert_eq!(tokens.find("meshwork_"), None);
         assert_eq!(Tokens::default().find(&new.token), None);
         assert_ne!(NewToken::draw(&ada).unwrap().token, new.token);
+    }
+
+    #[test]
+    fn all_line_ends_and_byte_order_marks_are_read() {
+        let ada = Caller { name: "ada".to_owned(), rights: Rights::ALL };
+        let NewToken { token, line } = NewToken::draw(&ada).unwrap();
+        for end in ["\n", "\r\n", "\r"] {
+            let text = format!("# tokens{end}{end}\u{feff}{line}{end}");
+            assert_eq!(Tokens::parse(&text).unwrap().find(&token), Some(&ada), "{end:?}");
+            assert!(Tokens::parse(&format!("{text}wrong{end}")).unwrap_err().starts_with("line 4:"), "{end:?}");
+        }
     }
 
     #[test]

@@ -44,7 +44,7 @@ mod web;
 #[cfg(feature = "http3")]
 mod web3;
 
-pub use access::{Caller, NewToken, Right, Rights, Tokens};
+pub use access::{Caller, NewToken, Right, Rights, TokenFile, TokenFileError, TokenHash, Tokens, redact_tokens};
 #[cfg(feature = "authority")]
 pub use certificate::{AUTHORITY_DAYS, Authority, CertificateIssueError, PemPair};
 pub use endpoint::{Endpoint, Incoming, OPENING_CODE, SocketReport};

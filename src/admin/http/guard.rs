@@ -3,15 +3,24 @@
 //! The node has identified the caller. Here its rights are compared with the route's. A browser names the page that sends a change
 //! in `Origin`, so a page from elsewhere cannot change anything, whatever the browser knows.
 
-use super::{Api, place, problem::Problem, routes::Route};
+use super::{
+    Api, place,
+    problem::Problem,
+    routes::{ROUTES, Route, WATCH},
+};
 use axum::{
     extract::{Request, State},
     http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header},
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use meshwork_client::{Error, ErrorKind, Permissions};
 use meshwork_core::id::NamespaceId;
-use meshwork_transport::{Caller, Right, Rights};
+use meshwork_transport::{Caller, Right, Rights, redact_tokens};
+use std::time::Duration;
+
+/// A request waits this long for a starting node.
+pub(super) const STARTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Nothing inline, nothing from elsewhere, no text that becomes markup, no frame around the page.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
@@ -39,7 +48,7 @@ pub(super) async fn guard(request: Request, next: Next) -> Response {
 
 async fn change(request: Request, next: Next) -> Response {
     let caller = request.extensions().get::<Caller>().map_or_else(String::new, |caller| caller.name.clone());
-    let action = format!("{} {}", request.method(), without_key(&request));
+    let action = format!("{} {}", request.method(), for_log(request.uri()));
     let response = match refusal(&request) {
         Some(problem) => problem.into_response(),
         None => next.run(request).await,
@@ -80,25 +89,37 @@ pub(super) async fn allow(State(right): State<Right>, request: Request, next: Ne
     }
 }
 
-/// Around one route to keys: rejects callers that are no readers or writers of the namespace.
-pub(super) async fn admit(State(api): State<Api>, request: Request, next: Next) -> Response {
-    let namespace = place::namespace(request.uri());
-    let writes = ![Method::GET, Method::HEAD].contains(request.method());
-    let caller = request.extensions().get::<Caller>();
-    match caller.zip(namespace).and_then(|(caller, namespace)| kept_out(&api, caller, &namespace, writes)) {
-        None => next.run(request).await,
-        Some(problem) => problem.into_response(),
-    }
+/// Around one route to keys: rejects callers that are no readers or writers of the namespace, also while a request
+/// waits or retries.
+pub(super) async fn admit(State((api, route)): State<(Api, &'static Route)>, request: Request, next: Next) -> Response {
+    // The route rejects a name that is not text.
+    let Some(name) = place::namespace(request.uri()) else { return next.run(request).await };
+    let (namespace, writes) = (NamespaceId::of(&name), ![Method::GET, Method::HEAD].contains(request.method()));
+    let permissions = match request.extensions().get::<Caller>() {
+        Some(caller) => permissions(&api, caller),
+        None => Permissions::of(&api.0.link, ""),
+    };
+    let answer = match permissions.admit(namespace, writes, STARTING_TIMEOUT).await {
+        Ok(()) => permissions.guard(namespace, writes, next.run(request)).await,
+        // A watch reports a missing namespace as an event, and checks the right before each event itself.
+        Err(error) if route.path == WATCH && *error.kind() != ErrorKind::Denied => Ok(next.run(request).await),
+        Err(error) => Err(error),
+    };
+    answer.unwrap_or_else(|error| refused(error, &name).into_response())
 }
 
-/// Why a caller may not read, or write, in a namespace; `None`: it may.
-pub(super) fn kept_out(api: &Api, caller: &Caller, namespace: &str, writes: bool) -> Option<Problem> {
-    if caller.rights == Rights::ALL {
-        return None;
+/// The namespaces that a caller may use.
+pub(super) fn permissions(api: &Api, caller: &Caller) -> Permissions {
+    if caller.rights == Rights::ALL { Permissions::default() } else { Permissions::of(&api.0.link, caller.holder()) }
+}
+
+/// The answer to an error of `Permissions`.
+pub(super) fn refused(error: Error, namespace: &str) -> Problem {
+    if *error.kind() != ErrorKind::Denied || error.maybe_applied() {
+        return Problem::in_namespace(error, namespace);
     }
-    let what = api.0.link.refusal(caller.holder(), NamespaceId::of(namespace), writes)?;
     let next = "ask with the token or certificate of a reader or writer, or of an administrator";
-    Some(Problem::new(StatusCode::FORBIDDEN, "denied", format!("{what}: nothing was done"), next))
+    Problem::new(StatusCode::FORBIDDEN, "denied", format!("{}: nothing was done", error.message()), next)
 }
 
 /// Around one route that changes something: it must know each parameter of the query. Otherwise a misspelt `dry_run`
@@ -124,18 +145,23 @@ fn misunderstood(route: &Route, uri: &Uri) -> Option<Problem> {
     Some(Problem::invalid(format!("{wrong}: nothing was changed"), next))
 }
 
-/// Path and query for the log. Keys may name people: it does not have them.
-fn without_key(request: &Request) -> &str {
-    let path = request.uri().path();
-    match path.find("/keys/") {
-        Some(at) => &path[..at + "/keys".len()],
-        None => request.uri().path_and_query().map_or(path, |both| both.as_str()),
+/// Path and query for the log. Keys may name people, and callers put secrets into queries by mistake. So the log has no
+/// keys, and only those parameters that some change takes.
+fn for_log(uri: &Uri) -> String {
+    let path = uri.path();
+    if let Some(at) = path.find("/keys/") {
+        return path[..at + "/keys".len()].to_owned();
     }
+    let parameters = || ROUTES.iter().filter(|route| route.method != "get").flat_map(|route| route.query);
+    let is_known = |name: &str| parameters().any(|(known, _)| known.trim_start_matches('!') == name);
+    let known = place::pairs(uri).filter(|(name, _)| is_known(name)).map(|(name, value)| format!("{name}={value}"));
+    let query = known.collect::<Vec<_>>().join("&");
+    redact_tokens(&if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }).into_owned()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::routes::ROUTES, *};
+    use super::*;
     use axum::body::Body;
 
     fn put(path: &str, headers: &[(&str, &str)]) -> Request {
@@ -171,8 +197,15 @@ mod tests {
     }
 
     #[test]
-    fn the_log_has_no_keys() {
-        assert_eq!(without_key(&put("/v1/ns/users/keys/ada%40example.org?ttl=5s", &[])), "/v1/ns/users/keys");
-        assert_eq!(without_key(&put("/v1/plan/commit?version=4", &[])), "/v1/plan/commit?version=4");
+    fn the_log_has_no_keys_and_no_secrets() {
+        let token = format!("meshwork_{}", "0f".repeat(32));
+        for (given, logged) in [
+            ("/v1/ns/users/keys/ada%40example.org?ttl=5s".to_owned(), "/v1/ns/users/keys"),
+            ("/v1/plan/commit?version=4".to_owned(), "/v1/plan/commit?version=4"),
+            ("/v1/plan/commit?password=hunter2&version=4&hunter2".to_owned(), "/v1/plan/commit?version=4"),
+            (format!("/v1/ns/{token}/flush?to={token}"), "/v1/ns/[redacted]/flush?to=[redacted]"),
+        ] {
+            assert_eq!(for_log(&given.parse().unwrap()), logged);
+        }
     }
 }

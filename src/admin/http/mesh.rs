@@ -1,7 +1,7 @@
 //! Questions about the mesh: nodes, ring, plan, checks, namespaces, and all of it as a stream.
 
 use super::{
-    Api, history,
+    Api, guard, history,
     observer::{Observer, Seen},
     place::{self, Place},
     problem::Problem,
@@ -36,7 +36,7 @@ use meshwork_core::{
     stats::ShardStats,
     wire::control::{DiskStatus, Plan},
 };
-use meshwork_transport::{Caller, Rights};
+use meshwork_transport::Caller;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{convert::Infallible, sync::Arc, time::Duration, time::UNIX_EPOCH};
@@ -151,10 +151,8 @@ pub(super) async fn traffic(
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<Value>, Problem> {
     let told = traffic::ask_all(&api.mesh()?).await?;
-    let may_read = |namespace: &str| {
-        let refusal = || api.0.link.refusal(caller.holder(), NamespaceId::of(namespace), false);
-        caller.rights == Rights::ALL || (!namespace.is_empty() && refusal().is_none())
-    };
+    let permissions = guard::permissions(&api, &caller);
+    let may_read = |namespace: &str| permissions.may_read(NamespaceId::of(namespace));
     let (mut hot, mut slow) = (told.hot(), told.slow());
     hot.retain(|key| may_read(&key.namespace));
     slow.retain(|request| may_read(&request.namespace));

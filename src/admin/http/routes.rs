@@ -269,7 +269,7 @@ pub(super) fn router(api: &Api) -> Router {
         // `explain` needs less than `data`, but tells which keys there are.
         let is_of_entries = route.right == Some(Right::Data) && route.path.contains("{ns}");
         if is_of_entries || route.path.contains("/keys") {
-            handler = handler.route_layer(middleware::from_fn_with_state(api.clone(), guard::admit));
+            handler = handler.route_layer(middleware::from_fn_with_state((api.clone(), route), guard::admit));
         }
         let handler = match route.right {
             Some(right) => handler.route_layer(middleware::from_fn_with_state(right, guard::allow)),

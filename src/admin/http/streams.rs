@@ -1,11 +1,11 @@
 //! Answers that go on for long: a backup of a namespace, and changes of its entries as they happen.
 //!
-//! Both end when the caller loses the right to read the namespace. A revoked token is not noticed here, so a watch ends after an hour. Then the
-//! caller has to connect again.
+//! Both end when the caller loses the right to read the namespace. The node ends them when their token is revoked.
+//! A watch also ends after an hour, so that the caller shows its certificate again.
 
 use super::{
     Api,
-    guard::kept_out,
+    guard::{self, STARTING_TIMEOUT},
     place::{self, Place},
     problem::Problem,
 };
@@ -24,6 +24,7 @@ use axum::{
     },
 };
 use futures_util::stream;
+use meshwork_core::id::NamespaceId;
 use meshwork_transport::Caller;
 use std::{
     convert::Infallible,
@@ -61,14 +62,14 @@ pub(super) async fn backup(
         Problem::invalid(format!("the settings of the namespace cannot be written: {error}"), "upgrade this node")
     })?;
     let state = Some((source, writer, Instant::now(), permit));
+    let (permissions, namespace) = (guard::permissions(&api, &caller), NamespaceId::of(&place.namespace));
     let parts = stream::try_unfold(state, move |state| {
-        let kept_out = kept_out(&api, &caller, &place.namespace, false);
+        let permissions = permissions.clone();
         async move {
             let Some((mut source, mut writer, mut sent, permit)) = state else { return Ok(None) };
-            if kept_out.is_some() {
-                return Err(io::ErrorKind::PermissionDenied.into());
-            }
-            let Some(entries) = source.next().await.map_err(io::Error::other)? else {
+            let entries = source.next().await.map_err(io::Error::other)?;
+            permissions.check(namespace, false).map_err(io::Error::other)?;
+            let Some(entries) = entries else {
                 return Ok(Some((Bytes::from(writer.end()?), None)));
             };
             entries.iter().try_for_each(|entry| writer.add(entry))?;
@@ -98,19 +99,27 @@ pub(super) async fn watch(
     let namespace = api.mesh()?.namespace(&place.namespace);
     let changes = namespace.watch(place::query(&uri, "prefix").unwrap_or_default());
     let end = Instant::now() + WATCH_MAX;
+    let (permissions, id) = (guard::permissions(&api, &caller), NamespaceId::of(&place.namespace));
     let events = stream::unfold(Some((changes, permit)), move |state| {
-        let (api, caller, name) = (api.clone(), caller.clone(), place.namespace.clone());
+        let (permissions, name) = (permissions.clone(), place.namespace.clone());
         async move {
             let (mut changes, permit) = state?;
-            let change = changes.next().await;
+            let next = async {
+                permissions.admit(id, false, STARTING_TIMEOUT).await?;
+                let change = tokio::select! {
+                    change = changes.next() => change,
+                    error = permissions.lost(id, false) => return Err(error),
+                };
+                permissions.check(id, false).and(change)
+            };
+            let change = next.await;
             if Instant::now() >= end {
                 return None;
             }
-            let (kind, data, state) = match (kept_out(&api, &caller, &name, false), change) {
-                (Some(problem), _) => ("problem", problem.object(), None),
-                (None, Ok(Some(change))) => ("change", shown::change(&change), Some((changes, permit))),
-                (None, Ok(None)) => return None,
-                (None, Err(error)) => ("problem", Problem::in_namespace(error, &name).object(), None),
+            let (kind, data, state) = match change {
+                Ok(Some(change)) => ("change", shown::change(&change), Some((changes, permit))),
+                Ok(None) => return None,
+                Err(error) => ("problem", guard::refused(error, &name).object(), None),
             };
             Some((Ok::<_, Infallible>(Event::default().event(kind).data(data.to_string())), state))
         }

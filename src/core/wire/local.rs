@@ -32,6 +32,31 @@ pub enum Alone {
     Look(LayoutName),
 }
 
+/// Whether a client may use a namespace, as far as a node knows. Only `Granted` lets a request run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Permission {
+    /// The node has the namespace's settings, and they allow the request.
+    Granted,
+    /// The settings forbid the request. The text says why, and what to do.
+    Denied(String),
+    /// The node is starting. Its settings may be missing or outdated, so the request must wait.
+    Starting,
+    /// The node knows no such namespace. Another node may know it as closed, so the request must not go there.
+    NoSuchNamespace,
+}
+
+impl Permission {
+    /// Why the request may not run; `None` if it may.
+    pub fn refusal(&self) -> Option<&str> {
+        match self {
+            Self::Granted => None,
+            Self::Denied(reason) => Some(reason),
+            Self::Starting => Some("this node has no layout yet: `meshwork status` says what it waits for"),
+            Self::NoSuchNamespace => Some("there is no such namespace: create it with `meshwork namespace create`"),
+        }
+    }
+}
+
 /// One of several keys that are read together.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted<'a> {
@@ -102,6 +127,11 @@ pub trait LocalLink: Send + Sync {
     /// process may do everything: it asks for those that it speaks for.
     fn refusal(&self, _name: &str, _namespace: NamespaceId, _writes: bool) -> Option<String> {
         None
+    }
+
+    /// As `refusal`, but tells a denial from settings that the node does not have yet.
+    fn permission(&self, name: &str, namespace: NamespaceId, writes: bool) -> Permission {
+        self.refusal(name, namespace, writes).map_or(Permission::Granted, Permission::Denied)
     }
 
     /// Sends what `frame` has, a [`Published`](super::channel::Published), to the listeners at all other nodes that are up, at most once;

@@ -146,7 +146,8 @@ impl Connection {
         let Some(Keeps { which: Which::Prefixes, prefixes, .. }) = &self.keeps else { return };
         let names: Vec<_> = prefixes.iter().map(|prefix| name_of(self.database, prefix)).collect();
         self.listener.leave_kind(Kind::Prefix);
-        let follows = self.refusal(false).is_none() && names.iter().all(|name| self.listener.join(Kind::Prefix, name));
+        let follows = self.rights().may_read_database(self.database)
+            && names.iter().all(|name| self.listener.join(Kind::Prefix, name));
         self.keeps.iter_mut().for_each(|keeps| keeps.follows = follows);
     }
 

@@ -10,22 +10,37 @@ use crate::{
     words,
 };
 use bytes::Bytes;
+use std::pin::pin;
 
 impl Connection {
     /// Runs the first of these commands on keys, one or more, and returns their answers.
     pub(super) async fn run(&mut self, group: &[Request], expected: Option<&Expected>) -> Vec<Reply> {
-        let refusals = [self.refusal(false), self.refusal(true)];
-        if refusals.iter().all(Option::is_none) {
+        // A writer may also read.
+        if self.rights().check(self.namespace_id, true).is_ok() {
             return self.run_allowed(group, expected).await;
         }
         let mut replies = Vec::with_capacity(group.len());
         for request in group {
-            match &refusals[usize::from(request.0.writes)] {
-                Some(refusal) => replies.push(refusal.clone()),
-                None => replies.extend(self.run_allowed(std::slice::from_ref(request), expected).await),
+            // The group waits for a starting node once.
+            let (rights, writes) = (self.rights(), request.0.writes);
+            let admitted = match replies.is_empty() {
+                true => Box::pin(rights.admit(self.namespace_id, writes)).await,
+                false => rights.check(self.namespace_id, writes),
+            };
+            match admitted {
+                Ok(()) => replies.extend(self.run_allowed(std::slice::from_ref(request), expected).await),
+                Err(refusal) => replies.push(self.for_client(refusal)),
             }
         }
         replies
+    }
+
+    /// A refusal in the form that this client retries on.
+    fn for_client(&self, mut refusal: Reply) -> Reply {
+        if self.shared.cluster.is_some() {
+            words::for_clusters(&mut refusal);
+        }
+        refusal
     }
 
     async fn run_allowed(&mut self, group: &[Request], expected: Option<&Expected>) -> Vec<Reply> {
@@ -33,7 +48,13 @@ impl Connection {
         let place = Place { expected, ..self.place() };
         // Events say whether a key is still there after a command, so no later command on that key may run before them.
         let group = if self.shared.events.are_wanted() { &group[..run::together(group)] } else { group };
-        let mut replies = run::run(&place, self.shared.options.value_max, group).await;
+        let writes = group.iter().any(|(command, _)| command.writes);
+        let guarded = {
+            // Pinned here, so that the large future is not moved.
+            let running = pin!(run::run(&place, self.shared.options.value_max, group));
+            self.rights().guard(self.namespace_id, writes, running).await
+        };
+        let mut replies = guarded.unwrap_or_else(|refusal| vec![refusal; group.len()]);
         for reply in replies.iter_mut().filter(|reply| reply.bytes() > ANSWER_BYTES_MAX) {
             *reply = words::long_answer();
         }

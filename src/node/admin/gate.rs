@@ -13,14 +13,15 @@ use super::{
     peer::{Peer, Way},
 };
 use axum::{
+    body::{Body, HttpBody},
     extract::{ConnectInfo, Request, State},
     http::{HeaderMap, HeaderValue, StatusCode, header},
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use meshwork_transport::{Caller, Right, Rights, Tokens};
+use futures_util::StreamExt;
+use meshwork_transport::{Caller, Right, Rights, TokenFile, TokenHash};
 use std::{
-    path::PathBuf,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -28,8 +29,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The file of tokens is looked at so often at most.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Refusals are logged so often at most; the line says how many there were.
 const SAY_EVERY: Duration = Duration::from_secs(10);
 
@@ -44,14 +43,13 @@ const GUARDED: [&str; 2] = ["/metrics", "/v1/status"];
 #[derive(Debug)]
 pub(super) struct Gate {
     open: Rights,
-    tokens: Option<TokenFile>,
+    tokens: Option<Arc<TokenFile>>,
     refused: AtomicU64,
     said: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Gate {
-    pub(super) fn new(open: Rights, tokens: Option<PathBuf>) -> Self {
-        let tokens = tokens.map(TokenFile::new);
+    pub(super) fn new(open: Rights, tokens: Option<Arc<TokenFile>>) -> Self {
         Self { open, tokens, refused: AtomicU64::new(0), said: Mutex::default() }
     }
 
@@ -75,7 +73,7 @@ impl Gate {
                 }
             });
         }
-        let known = token.and_then(|token| self.tokens.as_ref()?.current().find(token).cloned());
+        let known = token.and_then(|token| self.tokens.as_ref()?.tokens().find(token).cloned());
         known.ok_or(Refusal {
             status: StatusCode::UNAUTHORIZED,
             kind: "unknown_token",
@@ -206,10 +204,14 @@ pub(super) async fn pass(State(admin): State<Admin>, request: Request, next: Nex
     };
     match judged {
         Ok(caller) => {
-            request.extensions_mut().insert(caller);
+            let token = request.headers().get(header::AUTHORIZATION).and_then(bearer).map(TokenHash::of);
+            request.extensions_mut().insert(caller.clone());
             let response = next.run(request).await;
             admin.gate.refused.fetch_add(u64::from(refuses(response.status())), Ordering::Relaxed);
-            response
+            match admin.gate.tokens.clone().zip(token) {
+                Some((file, token)) => until_revoked(response, file, token, caller),
+                None => response,
+            }
         }
         Err(refusal) => {
             admin.gate.note(&refusal);
@@ -218,48 +220,21 @@ pub(super) async fn pass(State(admin): State<Admin>, request: Request, next: Nex
     }
 }
 
-/// The file of `http.tokens`, read again when it changes.
-#[derive(Debug)]
-struct TokenFile {
-    path: PathBuf,
-    read: Mutex<Read>,
-}
-
-#[derive(Debug)]
-struct Read {
-    looked: Instant,
-    tokens: Arc<Tokens>,
-}
-
-impl TokenFile {
-    fn new(path: PathBuf) -> Self {
-        let tokens = Tokens::read(&path).unwrap_or_else(|error| {
-            // `Config::check` has read it: it was broken since.
-            tracing::error!(error, "no token is accepted");
-            Tokens::default()
-        });
-        Self { path, read: Mutex::new(Read { looked: Instant::now(), tokens: Arc::new(tokens) }) }
+/// Breaks off a streamed answer, such as a watch or a backup, at its first part after the token was revoked.
+fn until_revoked(response: Response, file: Arc<TokenFile>, token: TokenHash, caller: Caller) -> Response {
+    if response.body().size_hint().exact().is_some() {
+        return response;
     }
-
-    fn current(&self) -> Arc<Tokens> {
-        let mut last = self.read.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.looked.elapsed() >= LOOK_EVERY {
-            last.looked = Instant::now();
-            match Tokens::read(&self.path) {
-                Ok(tokens) => last.tokens = Arc::new(tokens),
-                Err(error) => {
-                    tracing::warn!(error, "the file of http.tokens was read again; the old tokens stay valid")
-                }
-            }
-        }
-        last.tokens.clone()
-    }
+    let check = move |part| match file.tokens().owner(token) == Some(&caller) {
+        true => part,
+        false => Err(axum::Error::new("the token was revoked")),
+    };
+    response.map(|body| Body::from_stream(body.into_data_stream().map(check)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use axum::body::Body;
     use meshwork_transport::{NewToken, PeerIdentity, Role};
 
     #[test]
@@ -293,7 +268,9 @@ mod tests {
         let new = NewToken::draw(&ada).unwrap();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), &new.line).unwrap();
-        let gate = Gate::new(Rights::NONE, Some(file.path().to_owned()));
+        let tokens = TokenFile::new(file.path().to_owned());
+        tokens.reload().unwrap();
+        let gate = Gate::new(Rights::NONE, Some(Arc::new(tokens)));
         assert_eq!(asks_here(&gate, "/v1/status", Some(&new.token)), Ok(ada));
         assert_eq!(asks_here(&gate, "/v1/status", Some("meshwork_00")), Err(401));
         assert_eq!(asks_here(&gate, "/metrics", None), Err(401));

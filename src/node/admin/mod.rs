@@ -48,8 +48,7 @@ impl Admin {
         let tls = Arc::new(ArcSwap::from_pointee(WebAcceptor::new(identity).map_err(std::io::Error::other)?));
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let subscriber = tracing::dispatcher::get_default(Clone::clone);
-        let access = shared.config.borrow().http_access.clone();
-        let gate = Arc::new(Gate::new(access.open, access.tokens));
+        let gate = Arc::new(Gate::new(shared.config.borrow().http_access.open, shared.tokens.http()));
         let admin = Self {
             shared: shared.clone(),
             gate,

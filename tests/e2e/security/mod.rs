@@ -1,5 +1,8 @@
 //! Certificates, rights, secrets and malformed input.
 
 mod ca_rotation;
+mod every_path;
+mod guarded;
 mod malformed_input;
+mod rights;
 mod tls;

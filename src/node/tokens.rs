@@ -1,0 +1,95 @@
+//! The files of `http.tokens` and `resp.tokens` while the node runs: reads them again, and reports their errors.
+//!
+//! A file with an error changes nothing, so the last good tokens stay valid. The node logs the error once, and shows
+//! the line in its figures, where `meshwork check` finds it. The Redis port keeps its own tokens (`meshwork-gateway`).
+
+use crate::{config::Config, shared::Shared};
+use meshwork_core::stats::ShardStats;
+use meshwork_transport::{TokenFile, TokenFileError};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+/// Both files.
+#[derive(Debug)]
+pub(crate) struct TokenFiles {
+    http: Option<Watched>,
+    resp: Option<Watched>,
+}
+
+#[derive(Debug)]
+struct Watched {
+    setting: &'static str,
+    file: Arc<TokenFile>,
+    /// The error of the last reading.
+    error: Mutex<Option<TokenFileError>>,
+}
+
+impl Watched {
+    fn open(setting: &'static str, path: Option<&PathBuf>) -> Option<Self> {
+        let watched = Self { setting, file: Arc::new(TokenFile::new(path?.clone())), error: Mutex::default() };
+        watched.reload();
+        Some(watched)
+    }
+
+    fn error(&self) -> MutexGuard<'_, Option<TokenFileError>> {
+        self.error.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn reload(&self) {
+        let (setting, error) = (self.setting, self.file.reload().err());
+        if std::mem::replace(&mut *self.error(), error.clone()) == error {
+            return;
+        }
+        match error {
+            Some(error) => tracing::warn!(setting, %error, "a file of tokens has an error; the old tokens stay valid"),
+            None => tracing::info!(setting, "a file of tokens can be read again"),
+        }
+    }
+
+    /// Whether the file has an error, and in which line; 0 if it has none or cannot be read.
+    fn gauges(&self) -> (u64, u64) {
+        self.error().as_ref().map_or((0, 0), |error| (1, error.line.unwrap_or(0) as u64))
+    }
+}
+
+impl TokenFiles {
+    /// Reads the files for the first time.
+    pub(crate) fn open(config: &Config) -> Self {
+        Self {
+            http: Watched::open("http.tokens", config.http_access.tokens.as_ref()),
+            resp: Watched::open("resp.tokens", config.resp_tokens.as_ref()),
+        }
+    }
+
+    /// The tokens of HTTP callers.
+    pub(crate) fn http(&self) -> Option<Arc<TokenFile>> {
+        self.http.as_ref().map(|watched| watched.file.clone())
+    }
+
+    /// Adds the errors of the files to the node's figures.
+    pub(crate) fn report(&self, stats: &mut ShardStats) {
+        (stats.http_tokens_broken, stats.http_tokens_bad_line) = self.http.as_ref().map_or((0, 0), Watched::gauges);
+        (stats.resp_tokens_broken, stats.resp_tokens_bad_line) = self.resp.as_ref().map_or((0, 0), Watched::gauges);
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Watched> {
+        self.http.iter().chain(&self.resp)
+    }
+}
+
+/// Reads the files again for as long as the node runs.
+pub(crate) async fn watch(shared: Arc<Shared>) {
+    while shared.tokens.all().next().is_some() {
+        tokio::time::sleep(TokenFile::RELOAD_EVERY).await;
+        let (shared, subscriber) = (shared.clone(), tracing::dispatcher::get_default(Clone::clone));
+        // A shard's thread must not wait for a disk.
+        let reload = move || {
+            tracing::dispatcher::with_default(&subscriber, || shared.tokens.all().for_each(Watched::reload));
+        };
+        if tokio::task::spawn_blocking(reload).await.is_err() {
+            return;
+        }
+    }
+}
