@@ -95,6 +95,8 @@ impl Table {
             Some(before) if before.name() == name => before.ring.clone(),
             Some(_) | None => Arc::new(Ring::derive(&routing.layout)),
         };
+        // A client inside a node is in that node's zone, unless it names another.
+        let zone = zone.or_else(|| Some(routing.members.get(&local?.0)?.zone.as_str()));
         let member = |node: &NodeId| {
             let place = routing.members.get(node).cloned();
             let here = local.filter(|(here, _)| here == node);

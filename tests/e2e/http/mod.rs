@@ -6,3 +6,4 @@ mod console;
 mod http3;
 #[cfg(feature = "otlp")]
 mod traces;
+mod zones;
