@@ -9,17 +9,17 @@ use crate::{
     failure::{Exit, Failure},
     mesh,
     output::Output,
-    serve, units,
+    secrets, serve, units,
 };
 use clap::Args;
 use meshwork_admin::{ask, check as judge, figures, hints, namespaces, rollout};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
-    fs::{File, OpenOptions},
+    fs::{File, OpenOptions, Permissions},
     io::{self, BufWriter, Read, Seek, SeekFrom, Write},
     net::SocketAddr,
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -181,6 +181,10 @@ fn end_of(path: &Path) -> io::Result<String> {
 
 fn write(file: &Path, texts: &[(String, String)], now: u64) -> io::Result<()> {
     let out = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file)?;
+    // A file that existed keeps its mode otherwise. This fails on file systems without modes.
+    if out.metadata()?.is_file() {
+        let _ = out.set_permissions(Permissions::from_mode(0o600));
+    }
     let mut archive = tar::Builder::new(BufWriter::new(out));
     for (name, text) in texts {
         let mut header = tar::Header::new_gnu();
@@ -196,7 +200,7 @@ fn write(file: &Path, texts: &[(String, String)], now: u64) -> io::Result<()> {
 const MARKERS: [&str; 8] =
     ["password", "passwd", "secret", "token", "authorization", "bearer", "api_key", "private_key"];
 
-/// The text without what looks like a secret: private keys, and the values of passwords and tokens.
+/// The text without what looks like a secret: private keys, tokens, logins in URLs, and the values of passwords.
 fn scrub(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     let mut in_key = false;
@@ -209,7 +213,7 @@ fn scrub(text: &str) -> String {
         } else if in_key {
             in_key = !ends;
         } else {
-            clean.push_str(&scrub_line(line));
+            clean.push_str(&secrets::redact(&scrub_line(line)));
         }
     }
     clean

@@ -5,6 +5,8 @@
 //! (`status ring namespace`), `upgrade`, `cert`, `token`, `context`, `check`, `bench`. `copy` writes entries for `import` and `restore`.
 //! `mesh` turns flags into a client; `redis` and `web` are what a node of this process serves beside the mesh.
 //!
+//! `log` is a node's log. `terminal` escapes users' text, and `secrets` removes tokens and passwords.
+//!
 //! Data goes to stdout, talk to stderr. A panic anywhere ends the process with 101: a shard that panicked must not
 //! leave half a node behind.
 #![forbid(unsafe_code)]
@@ -26,14 +28,17 @@ mod hints;
 mod import;
 mod kv;
 mod layout;
+mod log;
 mod mesh;
 mod namespace;
 mod operate;
 mod output;
 mod redis;
 mod scan;
+mod secrets;
 mod serve;
 mod shell;
+mod terminal;
 mod token;
 mod top;
 #[cfg(feature = "otlp")]
@@ -69,7 +74,7 @@ fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            let _ = error.print();
+            output::usage(&error);
             // Nagios reads 2 as "critical"; a command line that cannot be read says nothing about the mesh.
             let says = |name: &str| std::env::args_os().any(|word| word == name);
             let is_check = says("check") && !says("config");

@@ -3,9 +3,14 @@
 //! Every command builds one serializable object and one table of it; `-o` chooses. JSON is the object of the HTTP API
 //! (snake_case, plain numbers). A reader that goes away (`| head`) ends the program quietly. Colour only on a terminal
 //! and never under `NO_COLOR`; `--quiet` silences talk, not errors and not data.
+//!
+//! Control characters are escaped in all text, except in a value that goes to a pipe. Stderr also gets no secrets.
 
-use crate::failure::{Exit, Failure};
-use comfy_table::{Table, presets};
+use crate::{
+    failure::{Exit, Failure},
+    secrets, terminal,
+};
+use comfy_table::presets;
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 
@@ -84,21 +89,25 @@ impl Output {
         line(text)
     }
 
-    /// Writes bytes as they are: a value, for pipes. A newline follows only on a terminal.
+    /// Writes a value: to a pipe as it is, and to a terminal as text with a newline.
     pub(crate) fn bytes(self, bytes: &[u8]) -> Result<(), Failure> {
         let mut stdout = std::io::stdout().lock();
-        let mut wrote = stdout.write_all(bytes);
-        if wrote.is_ok() && stdout.is_terminal() {
-            wrote = stdout.write_all(b"\n");
+        if stdout.is_terminal() {
+            return line(&String::from_utf8_lossy(bytes));
         }
-        ended(wrote.and_then(|()| stdout.flush()))
+        ended(stdout.write_all(bytes).and_then(|()| stdout.flush()))
     }
 
     /// Says something to a person.
     pub(crate) fn say(self, text: impl std::fmt::Display) {
+        self.say_after("", text);
+    }
+
+    /// As `say`, after a title of the program's own that may have colours.
+    pub(crate) fn say_after(self, title: &str, text: impl std::fmt::Display) {
         if !self.quiet {
             // A closed stderr leaves nobody to tell.
-            let _ = writeln!(std::io::stderr(), "{text}");
+            let _ = writeln!(std::io::stderr(), "{title}{}", for_stderr(&text.to_string()));
         }
     }
 
@@ -107,12 +116,39 @@ impl Output {
         let mut stderr = std::io::stderr();
         let _ = if self.is_json() {
             let object = serde_json::json!({
-                "error": failure.what, "next": failure.next, "exit": failure.exit as u8,
+                "error": secrets::redact(&failure.what), "next": failure.next.as_deref().map(secrets::redact),
+                "exit": failure.exit as u8,
             });
-            writeln!(stderr, "{object}")
+            writeln!(stderr, "{}", terminal::lines(&object.to_string()))
         } else {
-            writeln!(stderr, "{}: {failure}", paint("meshwork", "31"))
+            writeln!(stderr, "{}: {}", paint("meshwork", "31"), for_stderr(&failure.to_string()))
         };
+    }
+}
+
+fn for_stderr(text: &str) -> String {
+    terminal::lines(&secrets::redact(text)).into_owned()
+}
+
+/// Prints help, or an error in the command line. Such an error quotes the wrong argument.
+pub(crate) fn usage(error: &clap::Error) {
+    let text = error.render().to_string();
+    // Rendering drops escape sequences, so the text does not show whether the arguments have any.
+    let has_controls = std::env::args_os().any(|word| word.to_string_lossy().contains(char::is_control));
+    let clean = for_stderr(&text);
+    let _ = if error.use_stderr() && (has_controls || clean != text) {
+        write!(std::io::stderr(), "{clean}")
+    } else {
+        error.print()
+    };
+}
+
+/// A table whose cells stay on one line each.
+pub(crate) struct Table(comfy_table::Table);
+
+impl Table {
+    pub(crate) fn add_row<T: AsRef<str>>(&mut self, cells: impl IntoIterator<Item = T>) {
+        self.0.add_row(cells.into_iter().map(|cell| terminal::one_line(cell.as_ref()).into_owned()));
     }
 }
 
@@ -124,27 +160,28 @@ pub(crate) fn paint(text: &str, code: &str) -> String {
 
 /// A borderless table with these column names.
 pub(crate) fn table(columns: &[&str]) -> Table {
-    let mut table = Table::new();
+    let mut table = comfy_table::Table::new();
     table.load_style(presets::NOTHING);
     table.set_header(columns.iter().map(|name| name.to_uppercase()));
-    table
+    Table(table)
 }
 
 /// The text of a table without trailing blanks.
 pub(crate) fn text(table: &Table) -> String {
-    let text = table.to_string();
+    let text = table.0.to_string();
     text.lines().map(|line| line.trim_end().strip_prefix(' ').unwrap_or(line.trim_end())).collect::<Vec<_>>().join("\n")
 }
 
 /// A table of names and values.
 pub(crate) fn pairs(rows: &[(&str, String)]) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    rows.iter().map(|(name, value)| format!("{name:width$}  {value}")).collect::<Vec<_>>().join("\n")
+    let row = |(name, value): &(&str, String)| format!("{name:width$}  {}", terminal::one_line(value));
+    rows.iter().map(row).collect::<Vec<_>>().join("\n")
 }
 
 fn line(text: &str) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
-    ended(writeln!(stdout, "{text}").and_then(|()| stdout.flush()))
+    ended(writeln!(stdout, "{}", terminal::lines(text)).and_then(|()| stdout.flush()))
 }
 
 /// A pipe whose reader has left is the end of the program's work, not an error.

@@ -5,6 +5,7 @@ use crate::{
     failure::{Exit, Failure},
     mesh,
     output::{Form, Output},
+    terminal,
 };
 use meshwork_admin::shown::put;
 use meshwork_client::{Bytes, Error, ErrorKind};
@@ -21,7 +22,7 @@ fn text(keys: &[Bytes], hex: bool) -> String {
         if hex {
             key.iter().map(|byte| format!("{byte:02x}")).collect()
         } else {
-            String::from_utf8_lossy(key).into_owned()
+            terminal::one_line(&String::from_utf8_lossy(key)).into_owned()
         }
     };
     keys.iter().map(word).collect::<Vec<_>>().join("\n")

@@ -7,21 +7,18 @@
 use crate::{
     args::{ConfigCommand, NodeArgs},
     failure::{Exit, Failure},
+    log::{self, SetLevel},
     output::{self, Output},
-    redis, web,
+    redis, secrets, web,
 };
 use meshwork_gateway::{Access, Options};
-use meshwork_node::{
-    Config, Node, NodeHandle, Reloaded, StartError, Stopped,
-    config::{LogFormat, Shown, parse_level},
+use meshwork_node::{Config, Node, NodeHandle, Reloaded, StartError, Stopped, config::Shown};
+use rustix::{
+    fs::Mode,
+    process::{Resource, Rlimit, getrlimit, setrlimit, umask},
 };
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::{
-    io::IsTerminal,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 /// Where a configuration is looked for when none is named.
 const PLACES: [&str; 2] = ["meshwork.toml", "/etc/meshwork/meshwork.toml"];
@@ -45,11 +42,13 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
     let mut hangup = listen(SignalKind::hangup())?;
     let config = load(&args)?;
-    let set_level = log(&config.log.level, config.log.format)?;
+    let set_level = log::start(&config.log.level, config.log.format)?;
     if !config.huge_pages {
         refuse_huge_pages();
     }
     open_many_files();
+    // The store's library creates its files with the default mode.
+    umask(Mode::RWXG | Mode::RWXO);
     let (resp, cluster, files) = (config.resp, config.resp_cluster, config.tls.files.clone());
     let mut options = Options::default();
     options.messages_max = redis::messages_max(config.memory.bytes());
@@ -170,42 +169,6 @@ pub(crate) fn start_failure(error: StartError) -> Failure {
     }
 }
 
-/// Changes the level of the log while it runs.
-pub(crate) type SetLevel = Box<dyn Fn(&str) -> Result<(), Failure>>;
-
-fn filter(level: &str) -> Result<EnvFilter, Failure> {
-    let wrong = |error: String| Failure::usage(format!("log.level = {level:?}: {error}"));
-    let level = parse_level(level).map_err(wrong)?;
-    // The store's library tells of its every step; who wants that says so, and the later word wins.
-    EnvFilter::try_new(format!("fjall=warn,lsm_tree=warn,{level}"))
-        .map_err(|error| wrong(error.to_string()).next("take error, warn, info, debug or trace"))
-}
-
-/// Sends log lines to stderr: text on a terminal, else JSON.
-pub(crate) fn log(level: &str, format: LogFormat) -> Result<SetLevel, Failure> {
-    let text = match format {
-        LogFormat::Auto => std::io::stderr().is_terminal(),
-        LogFormat::Text => true,
-        LogFormat::Json => false,
-    };
-    let colour = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()) && std::io::stderr().is_terminal();
-    let subscriber = tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(colour);
-    let failed = |error: Box<dyn std::error::Error + Send + Sync>| Failure::new(Exit::Failed, error);
-    // Twice the same: the two forms are two types.
-    if text {
-        let subscriber = subscriber.with_env_filter(filter(level)?).with_filter_reloading();
-        let handle = subscriber.reload_handle();
-        subscriber.try_init().map_err(failed)?;
-        return Ok(Box::new(move |level| {
-            handle.reload(filter(level)?).map_err(|error| Failure::new(Exit::Failed, error))
-        }));
-    }
-    let subscriber = subscriber.json().flatten_event(true).with_env_filter(filter(level)?).with_filter_reloading();
-    let handle = subscriber.reload_handle();
-    subscriber.try_init().map_err(failed)?;
-    Ok(Box::new(move |level| handle.reload(filter(level)?).map_err(|error| Failure::new(Exit::Failed, error))))
-}
-
 fn listen(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::new(Exit::Failed, format!("the system refused to deliver signals: {error}")))
 }
@@ -252,9 +215,16 @@ impl Signals {
     }
 }
 
-/// The settings that a node here would run with, as objects. None of them is a secret: secrets are in files of their own.
+/// The settings that a node here would run with, as objects. Secrets belong into files of their own.
 pub(crate) fn shown(args: &NodeArgs) -> Result<Vec<serde_json::Value>, Failure> {
-    Ok(objects(&load(args)?.show()))
+    Ok(objects(&settings(args)?))
+}
+
+/// All settings, without secrets that were given in place of a path.
+fn settings(args: &NodeArgs) -> Result<Vec<Shown>, Failure> {
+    let mut settings = load(args)?.show();
+    settings.iter_mut().for_each(|setting| setting.value = secrets::redact(&setting.value));
+    Ok(settings)
 }
 
 fn objects(shown: &[Shown]) -> Vec<serde_json::Value> {
@@ -283,7 +253,7 @@ pub(crate) fn config(command: ConfigCommand, output: Output) -> Result<(), Failu
             Err(Failure::new(Exit::Usage, all).next("correct these, then run `meshwork config check` again"))
         }
         ConfigCommand::Show { node, origin } => {
-            let shown = load(&node)?.show();
+            let shown = settings(&node)?;
             output.list(&objects(&shown), |_| {
                 let mut table = output::table(if origin { &["name", "value", "origin"] } else { &["name", "value"] });
                 for setting in &shown {

@@ -5,6 +5,7 @@ use crate::{
     failure::{Exit, Failure},
     mesh,
     output::Output,
+    terminal,
 };
 use meshwork_admin::shown::{self, shown};
 use meshwork_client::Change;
@@ -47,7 +48,7 @@ pub(crate) async fn run(args: WatchArgs, output: Output) -> Result<(), Failure> 
             // A line each: there is no end that would close an array.
             output.line(&shown::change(&change).to_string())?;
         } else if is_change {
-            output.line(&words(&change))?;
+            output.line(&terminal::one_line(&words(&change)))?;
         } else if begun {
             output.say("a node was lost or joined: changes of this moment may be missing");
         } else {

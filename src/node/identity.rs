@@ -123,7 +123,7 @@ impl NodeIdentity {
                 _lock: None,
             });
         };
-        std::fs::create_dir_all(directory).map_err(failed(directory))?;
+        crate::private::prepare(directory).map_err(failed(directory))?;
         let lock_path = directory.join("node.lock");
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&lock_path);
         let lock = lock.map_err(failed(&lock_path))?;

@@ -50,6 +50,7 @@ mod lock;
 mod mailbox;
 mod meter;
 mod outbox;
+mod private;
 mod refusals;
 mod replace;
 mod shared;

@@ -19,9 +19,9 @@ use meshwork_client::{Mesh, Profile};
 pub(crate) use restore::{RestoreArgs, restore};
 use serde::Serialize;
 use std::{
-    fs::{File, OpenOptions},
+    fs::{File, OpenOptions, Permissions},
     io::{self, BufWriter},
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
@@ -129,6 +129,8 @@ fn open(path: &Path) -> Result<File, Failure> {
         return Err(Failure::new(Exit::Refused, what).next("wait for its end, or choose another file"));
     }
     file.set_len(0).map_err(wrong)?;
+    // A file that existed keeps its mode otherwise. This fails on file systems without modes.
+    let _ = file.set_permissions(Permissions::from_mode(0o600));
     Ok(file)
 }
 

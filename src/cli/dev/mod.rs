@@ -10,6 +10,7 @@ use crate::{
     args::DevArgs,
     context::{self, Lent},
     failure::Failure,
+    log,
     output::{Output, paint},
     redis,
     serve::{self, Signals},
@@ -22,7 +23,7 @@ use serde_json::json;
 pub(crate) async fn run(args: DevArgs, output: Output) -> Result<u8, Failure> {
     // What the nodes have to say is of interest only when something is wrong, unless asked for.
     let level = std::env::var("MESHWORK_LOG__LEVEL").unwrap_or_else(|_| "error".to_owned());
-    drop(serve::log(&level, LogFormat::Auto)?);
+    drop(log::start(&level, LogFormat::Auto)?);
     serve::refuse_huge_pages();
     let mut signals = Signals::new()?.and_hangup()?;
     let shape = Shape { nodes: args.nodes, shards: args.shards, memory: args.memory };
@@ -98,14 +99,17 @@ async fn watch(
         1 => "1 node is ready".to_owned(),
         nodes => format!("{nodes} nodes are ready"),
     };
-    output.say(format!(
-        "\n  {title}: {ready}. {how}\n\n    {}\n    {}\n    {}\n    redis-cli -u {redis}\n\n  console: {}\n  \
+    output.say_after(
+        &format!("\n  {title}"),
+        format!(
+            ": {ready}. {how}\n\n    {}\n    {}\n    {}\n    redis-cli -u {redis}\n\n  console: {}\n  \
          Press Ctrl-C to stop it; data in memory is then lost.\n",
-        command(name, "set greeting hello"),
-        command(name, "get greeting"),
-        command(name, "status"),
-        http.first().map_or("", String::as_str),
-    ));
+            command(name, "set greeting hello"),
+            command(name, "get greeting"),
+            command(name, "status"),
+            http.first().map_or("", String::as_str),
+        ),
+    );
     tokio::select! {
         signal = signals.next() => {
             output.say(format!("{signal}: stopping"));

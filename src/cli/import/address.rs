@@ -6,6 +6,7 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 use std::{
+    net::Ipv6Addr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -62,7 +63,10 @@ impl std::str::FromStr for Address {
         };
         let (place, database) = rest.split_once('/').unwrap_or((rest, ""));
         let database = if database.is_empty() { Ok(0) } else { database.parse() };
-        let database = database.map_err(|_| "the database behind the last / is no number".to_owned())?;
+        let database = database.map_err(|_| {
+            "the database behind the / is no number: write a / in the password as %2F, and leave out options behind a ?"
+                .to_owned()
+        })?;
         let (login, place) = place.rsplit_once('@').map_or((None, place), |(login, place)| (Some(login), place));
         let (user, password) = match login.map(|login| login.split_once(':').unwrap_or(("", login))) {
             Some((user, password)) => (Some(decoded(user)?), Some(decoded(password)?)),
@@ -76,6 +80,11 @@ impl std::str::FromStr for Address {
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         if host.is_empty() {
             return Err(format!("the host is missing: {form}"));
+        }
+        // Errors show the host, so it must not be a misplaced password.
+        let is_name = host.chars().all(|it| it.is_alphanumeric() || "-._".contains(it));
+        if !is_name && host.split('%').next().is_none_or(|ip| ip.parse::<Ipv6Addr>().is_err()) {
+            return Err(format!("the host is no name or IP address, or has options behind a ?: {form}"));
         }
         let given = |text: Option<String>| text.filter(|text| !text.is_empty());
         Ok(Self { host, port, tls, user: given(user), password: given(password), database })
@@ -102,6 +111,14 @@ fn decoded(text: &str) -> Result<String, String> {
 }
 
 impl Address {
+    /// An error of the server without the password. A server that does not know `AUTH` quotes its arguments.
+    pub(super) fn without_password(&self, error: &str) -> String {
+        match error.split_once("with args beginning with").filter(|_| self.password.is_some()) {
+            Some((reason, _)) => reason.trim_end_matches([' ', ',']).to_owned(),
+            None => error.to_owned(),
+        }
+    }
+
     /// Connects; `authority` is who signed the server's certificate.
     pub(super) async fn connect(&self, authority: Option<&Path>) -> Result<Box<dyn Stream>, Failure> {
         let unreachable = |why: &dyn std::fmt::Display| {
@@ -187,9 +204,15 @@ mod tests {
         ] {
             assert_eq!(text.parse(), Ok(found), "{text}");
         }
-        for text in
-            ["cache:6379", "http://cache", "redis://", "redis://cache:port", "redis://cache/x", "redis://%@cache"]
-        {
+        for text in [
+            "cache:6379",
+            "http://cache",
+            "redis://",
+            "redis://cache:port",
+            "redis://cache/x",
+            "redis://%@cache",
+            "redis://cache?password=x",
+        ] {
             assert!(text.parse::<Address>().is_err(), "{text}");
         }
     }

@@ -32,8 +32,9 @@ const NAMED: usize = 10;
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
     /// The server: redis://HOST or redis://USER:PASSWORD@HOST:PORT/DB, with rediss:// for TLS; REDISCLI_AUTH can have the password
+    // Not an `Address`: clap would quote a wrong one, with its password.
     #[arg(value_name = "URL")]
-    source: Address,
+    source: String,
     /// The namespace that gets the keys
     #[arg(short, long, default_value = "default", value_name = "NAME")]
     namespace: String,
@@ -79,7 +80,8 @@ struct Report {
 
 /// `meshwork import`.
 pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure> {
-    let ImportArgs { source: mut address, namespace, pattern, keep, cacert, client } = args;
+    let ImportArgs { source, namespace, pattern, keep, cacert, client } = args;
+    let mut address: Address = source.parse().map_err(|why| Failure::usage(format!("the URL is invalid: {why}")))?;
     if address.password.is_none() {
         address.password = std::env::var("REDISCLI_AUTH").ok().filter(|password| !password.is_empty());
     }
@@ -87,7 +89,8 @@ pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure>
     let settings = meshwork_admin::namespaces::one(&mesh, &namespace).await?;
     let target = Target::new(&mesh, &settings, keep, client.dry_run);
     let failed = |error: std::io::Error| {
-        let failure = Failure::new(Exit::Failed, format!("reading from Redis at {address}: {error}"));
+        let why = address.without_password(&error.to_string());
+        let failure = Failure::new(Exit::Failed, format!("reading from Redis at {address}: {why}"));
         failure.next(match error.kind() {
             std::io::ErrorKind::PermissionDenied => "check the user, the password and the database in the address",
             std::io::ErrorKind::InvalidData => "check the address: another kind of server may listen there",

@@ -4,5 +4,6 @@ mod ca_rotation;
 mod every_path;
 mod guarded;
 mod malformed_input;
+mod outputs;
 mod rights;
 mod tls;

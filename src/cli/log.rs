@@ -1,0 +1,81 @@
+//! The log of a node in this process: its level, its format, and what no line may contain.
+//!
+//! Every line passes through `secrets` and `terminal` here, so no call site can leak a token or forge a line.
+
+use crate::{
+    failure::{Exit, Failure},
+    secrets, terminal,
+};
+use meshwork_node::config::{LogFormat, parse_level};
+use std::{
+    fmt,
+    io::{self, IsTerminal, Write},
+};
+use tracing::field::Field;
+use tracing_subscriber::{
+    EnvFilter,
+    field::MakeExt,
+    fmt::format::{Writer, debug_fn},
+};
+
+/// Changes the level of the log while it runs.
+pub(crate) type SetLevel = Box<dyn Fn(&str) -> Result<(), Failure>>;
+
+fn filter(level: &str) -> Result<EnvFilter, Failure> {
+    let wrong = |error: String| Failure::usage(format!("log.level = {level:?}: {error}"));
+    let level = parse_level(level).map_err(wrong)?;
+    // The store's library tells of its every step; who wants that says so, and the later word wins.
+    EnvFilter::try_new(format!("fjall=warn,lsm_tree=warn,{level}"))
+        .map_err(|error| wrong(error.to_string()).next("take error, warn, info, debug or trace"))
+}
+
+/// Sends log lines to stderr: text on a terminal, else JSON.
+pub(crate) fn start(level: &str, format: LogFormat) -> Result<SetLevel, Failure> {
+    let text = match format {
+        LogFormat::Auto => std::io::stderr().is_terminal(),
+        LogFormat::Text => true,
+        LogFormat::Json => false,
+    };
+    let colour = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()) && std::io::stderr().is_terminal();
+    let subscriber = tracing_subscriber::fmt().with_ansi(colour);
+    let failed = |error: Box<dyn std::error::Error + Send + Sync>| Failure::new(Exit::Failed, error);
+    // Twice the same: the two forms are two types.
+    if text {
+        let subscriber = subscriber.fmt_fields(debug_fn(write_field).delimited(" ")).with_writer(std::io::stderr);
+        let subscriber = subscriber.with_env_filter(filter(level)?).with_filter_reloading();
+        let handle = subscriber.reload_handle();
+        subscriber.try_init().map_err(failed)?;
+        return Ok(Box::new(move |level| {
+            handle.reload(filter(level)?).map_err(|error| Failure::new(Exit::Failed, error))
+        }));
+    }
+    let subscriber = subscriber.json().flatten_event(true).with_writer(|| JsonLines);
+    let subscriber = subscriber.with_env_filter(filter(level)?).with_filter_reloading();
+    let handle = subscriber.reload_handle();
+    subscriber.try_init().map_err(failed)?;
+    Ok(Box::new(move |level| handle.reload(filter(level)?).map_err(|error| Failure::new(Exit::Failed, error))))
+}
+
+/// One field of a line of text. The line itself may have colours, so each value is cleaned alone.
+fn write_field(line: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+    let value = secrets::redact(&format!("{value:?}"));
+    match field.name() {
+        "message" => line.write_str(&terminal::one_line(&value)),
+        name => write!(line, "{name}={}", terminal::one_line(&value)),
+    }
+}
+
+/// Stderr for JSON. The subscriber writes each line with one call.
+struct JsonLines;
+
+impl Write for JsonLines {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let clean = secrets::redact(&String::from_utf8_lossy(line));
+        io::stderr().write_all(format!("{}\n", terminal::lines(clean.trim_end())).as_bytes())?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
+}
