@@ -7,6 +7,7 @@
 mod client_quirks;
 mod collections;
 mod geo;
+mod histories;
 mod import;
 mod lists;
 mod multi_key;

@@ -44,6 +44,7 @@ pub(crate) fn get_sealed(
 }
 
 /// The status line and the headers of an answer in TLS.
+#[cfg(feature = "http3")]
 pub(crate) fn head_sealed(address: SocketAddr, path: &str) -> Result<String, String> {
     let answer = String::from_utf8_lossy(&sealed(address, path, "", None)?).into_owned();
     answer.split_once("\r\n\r\n").map(|(head, _)| head.to_owned()).ok_or(answer)

@@ -12,6 +12,7 @@
 //! - `netns`: a network of the kernel's own, a namespace for each node, with faults in it.
 //! - `history`, `traffic`: what clients asked and were told while it was broken, written down and judged; `promises`: what all
 //!   of them may rely on.
+//! - `redis_history`: records and judges the commands of Redis clients.
 //!
 //! No test here asserts how long something took; limits are only there so that a broken build ends.
 
@@ -25,6 +26,7 @@ pub(crate) mod netns;
 pub(crate) mod process;
 pub(crate) mod promises;
 pub(crate) mod raw;
+pub(crate) mod redis_history;
 pub(crate) mod relay;
 pub(crate) mod resp;
 pub(crate) mod traffic;

@@ -6,7 +6,7 @@ use super::{
     wait::{LIMIT, wait_for},
 };
 use std::{
-    io::{BufRead, BufReader, Read, Write},
+    io::{self, BufRead, BufReader, Read, Write},
     net::{Ipv4Addr, TcpStream},
     path::Path,
     process::Command,
@@ -18,58 +18,80 @@ pub(crate) struct Client(BufReader<TcpStream>);
 impl Client {
     /// Connects to a server on this machine, which may still be starting.
     pub(crate) fn connect(port: u16) -> Self {
-        let connect = || TcpStream::connect((Ipv4Addr::LOCALHOST, port)).map_err(|error| error.to_string());
-        let stream = wait_for(LIMIT, &format!("a connection to port {port}"), connect);
-        stream.set_read_timeout(Some(LIMIT)).expect("a limit above zero");
-        stream.set_write_timeout(Some(LIMIT)).expect("a limit above zero");
-        stream.set_nodelay(true).expect("a TCP socket");
-        Self(BufReader::new(stream))
+        let connect = || Self::try_connect(port).map_err(|error| error.to_string());
+        wait_for(LIMIT, &format!("a connection to port {port}"), connect)
+    }
+
+    /// Connects to a server on this machine, or fails at once.
+    pub(crate) fn try_connect(port: u16) -> io::Result<Self> {
+        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+        stream.set_read_timeout(Some(LIMIT))?;
+        stream.set_write_timeout(Some(LIMIT))?;
+        stream.set_nodelay(true)?;
+        Ok(Self(BufReader::new(stream)))
     }
 
     /// Sends a command.
     pub(crate) fn send(&mut self, words: &[&[u8]]) {
+        self.try_send(words).expect("the server reads");
+    }
+
+    fn try_send(&mut self, words: &[&[u8]]) -> io::Result<()> {
         let mut request = format!("*{}\r\n", words.len()).into_bytes();
         for word in words {
-            write!(request, "${}\r\n", word.len()).expect("memory takes it");
+            write!(request, "${}\r\n", word.len())?;
             request.extend_from_slice(word);
             request.extend_from_slice(b"\r\n");
         }
-        self.0.get_mut().write_all(&request).expect("the server reads");
+        self.0.get_mut().write_all(&request)
     }
 
     /// Whether the server has closed the connection, all answers read.
     pub(crate) fn is_closed(&mut self) -> bool {
         let mut rest = Vec::new();
         // A reset connection has ended, too.
-        self.0.read_to_end(&mut rest).map_or_else(|error| error.kind() != std::io::ErrorKind::WouldBlock, |_| true)
+        self.0.read_to_end(&mut rest).map_or_else(|error| error.kind() != io::ErrorKind::WouldBlock, |_| true)
     }
 
     /// The next answer or message as text: parts in brackets, with `>` before what RESP3 pushes.
     pub(crate) fn read(&mut self) -> String {
+        self.try_read().expect("an answer within the limit")
+    }
+
+    fn try_read(&mut self) -> io::Result<String> {
         let mut line = String::new();
-        self.0.read_line(&mut line).expect("an answer within the limit");
+        self.0.read_line(&mut line)?;
+        if !line.ends_with('\n') {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
         let (kind, rest) = line.trim_end().split_at_checked(1).unwrap_or_else(|| panic!("no answer: {line:?}"));
         let count = || rest.parse::<usize>().expect("a length");
-        match kind {
+        Ok(match kind {
             "_" => "nil".to_owned(),
             "$" | "*" if rest == "-1" => "nil".to_owned(),
             "$" => {
                 let mut text = vec![0; count() + 2];
-                self.0.read_exact(&mut text).expect("as long as it says");
+                self.0.read_exact(&mut text)?;
                 text[..text.len() - 2].escape_ascii().to_string()
             }
             "*" | ">" | "~" | "%" => {
-                let parts: Vec<_> = (0..if kind == "%" { 2 * count() } else { count() }).map(|_| self.read()).collect();
+                let count = if kind == "%" { 2 * count() } else { count() };
+                let parts = (0..count).map(|_| self.try_read()).collect::<io::Result<Vec<_>>>()?;
                 format!("{}[{}]", kind.trim_start_matches('*'), parts.join(" "))
             }
             _ => format!("{kind}{rest}"),
-        }
+        })
     }
 
     /// Sends a line, and reads one answer.
     pub(crate) fn ask(&mut self, line: &str) -> String {
-        self.send(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-        self.read()
+        self.try_ask(line).unwrap_or_else(|error| panic!("{line}: {error}"))
+    }
+
+    /// As `ask`, for a server that may close the connection.
+    pub(crate) fn try_ask(&mut self, line: &str) -> io::Result<String> {
+        self.try_send(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())?;
+        self.try_read()
     }
 }
 
@@ -95,7 +117,7 @@ impl Redis {
         if Command::new("redis-server").arg("--version").output().is_err() {
             // Not by `eprintln!`: passing tests hide its output.
             let words = format!("SKIPPED: {test}: no redis-server (apt-get install redis-server)");
-            writeln!(std::io::stderr(), "{words}").expect("stderr is open");
+            writeln!(io::stderr(), "{words}").expect("stderr is open");
             return None;
         }
         let port = tcp_port();

@@ -1,0 +1,184 @@
+//! The promises of src/guarantees.md as Redis clients see them, while nodes restart, join, die, pause and lose packets.
+//!
+//! Each disruption has a workload with keys of its own. Its history is judged when the mesh is in sync again, and once
+//! more at the end of the test, because a wrong value may need a repair to spread. `MESHWORK_LONG=1` disrupts each node
+//! in turn, and for longer. Network faults need root, `ip` and `nft`; without them their test is skipped.
+
+use crate::support::{
+    mesh::{Mesh, Plan, tcp_port},
+    netns::Network,
+    redis_history::{Disruption, Endpoint, History, NAMESPACES, Workload},
+    wait::{LIMIT, wait_until},
+};
+use std::{
+    io::Write,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// A command that fails after this time has met a timeout, which a busy machine can cause at any moment.
+const TIMEOUT_MIN: Duration = Duration::from_millis(500);
+
+fn is_long() -> bool {
+    std::env::var("MESHWORK_LONG").is_ok_and(|value| value == "1")
+}
+
+/// A mesh without disks, the Redis ports of its nodes, and the histories so far.
+struct Cluster {
+    mesh: Mesh,
+    network: Option<Arc<Network>>,
+    endpoints: Vec<Endpoint>,
+    histories: Vec<(History, Disruption)>,
+}
+
+impl Cluster {
+    fn start(nodes: usize, network: Option<Arc<Network>>) -> Self {
+        let mesh = Mesh::planned(Plan { nodes, tables: NAMESPACES, network: network.clone(), ..Plan::default() });
+        let mut cluster = Self { mesh, network, endpoints: Vec::new(), histories: Vec::new() };
+        (0..nodes).for_each(|node| cluster.launch(node));
+        cluster.mesh.settle();
+        wait_until("all features to be on", || cluster.mesh.admin(&["upgrade", "finalize"]).code() == 0);
+        cluster.wait_until_in_sync();
+        cluster.endpoints.iter().for_each(Endpoint::wait_until_serving);
+        cluster
+    }
+
+    /// Starts a node. It keeps its Redis port after a restart.
+    fn launch(&mut self, node: usize) {
+        if node == self.endpoints.len() {
+            let space = self.network.as_ref().map(|network| network.space(node));
+            self.endpoints.push(Endpoint { port: tcp_port(), space });
+        }
+        let mut command = self.mesh.serve(node);
+        command.args(["--set", &format!("resp.listen=127.0.0.1:{}", self.endpoints[node].port)]);
+        self.mesh.launch_as(node, command);
+    }
+
+    /// Waits as an operator does before the next node may stop. Exit code 1 means "safe, with a warning".
+    fn wait_until_in_sync(&mut self) {
+        self.mesh.settle();
+        let checked = self.mesh.cli(&["check", "rollout", "--wait", "180s"]);
+        assert!((0..=1).contains(&checked.code()), "{checked:?}");
+    }
+
+    /// The nodes that a fault hits, one after another.
+    fn victims(&self) -> std::ops::Range<usize> {
+        let nodes = self.endpoints.len();
+        if is_long() { 0..nodes } else { nodes - 1..nodes }
+    }
+
+    /// Runs `disrupt` under a new workload, and judges the history.
+    fn record(&mut self, name: &str, disruption: Disruption, disrupt: impl FnOnce(&mut Self, &mut Workload)) {
+        let mut workload = Workload::start(&format!("{name}-{}", self.histories.len()), &self.endpoints);
+        disrupt(self, &mut workload);
+        self.mesh.settle();
+        workload.advance(3);
+        let history = workload.finish();
+        let failures = history.failures();
+        println!("{name}: {} commands, {} failed at nodes that were up", history.len(), failures.len());
+        self.wait_until_in_sync();
+        history.verify(&self.endpoints, disruption);
+        if disruption == Disruption::Planned {
+            let (timeouts, errors): (Vec<_>, Vec<_>) = failures.into_iter().partition(|(took, _)| *took >= TIMEOUT_MIN);
+            for (failures, most) in [(errors, 0), (timeouts, history.len() / 200)] {
+                let (count, first): (_, Vec<_>) = (failures.len(), failures.iter().map(|it| &it.1).take(10).collect());
+                assert!(count <= most, "{name}: {count} commands failed at nodes that were up: {first:#?}");
+            }
+        }
+        self.histories.push((history, disruption));
+    }
+
+    fn verify_again(&self) {
+        self.histories.iter().for_each(|(history, disruption)| history.verify(&self.endpoints, *disruption));
+    }
+}
+
+/// Lets a fault last for so many steps of the clients. A step takes a fifth of a second or more.
+fn hold(workload: &Workload, steps: u64) {
+    workload.advance(if is_long() { 4 * steps } else { steps });
+}
+
+#[test]
+fn a_rolling_restart_and_a_join_fail_no_command_and_undo_no_write() {
+    let mut cluster = Cluster::start(3, None);
+    for _ in 0..if is_long() { 4 } else { 1 } {
+        cluster.record("rolling-restart", Disruption::Planned, |cluster, workload| {
+            for node in 0..3 {
+                let mut process = cluster.mesh.nodes[node].process.take().expect("the node runs");
+                let stopped = workload.with_burst(|| {
+                    let stopped = Instant::now();
+                    process.signal(libc::SIGTERM);
+                    assert!(process.wait(LIMIT).success(), "{}", process.said());
+                    stopped
+                });
+                hold(workload, 2);
+                cluster.launch(node);
+                cluster.wait_until_in_sync();
+                cluster.endpoints[node].wait_until_serving();
+                workload.note_downtime(node, stopped);
+            }
+        });
+    }
+    cluster.record("join", Disruption::Planned, |cluster, workload| {
+        workload.advance(3);
+        let node = cluster.mesh.add("node-3");
+        cluster.launch(node);
+        cluster.mesh.nodes[node].becomes("ready");
+        cluster.endpoints[node].wait_until_serving();
+        workload.add_node(&cluster.endpoints[node]);
+        cluster.wait_until_in_sync();
+    });
+    cluster.verify_again();
+}
+
+/// With five nodes most commands go to a node other than the client's, and fallbacks take sloppy writes.
+#[test]
+fn a_paused_or_killed_node_undoes_no_write() {
+    let mut cluster = Cluster::start(5, None);
+    for node in cluster.victims() {
+        cluster.record("pause", Disruption::Fault, |cluster, workload| {
+            let process = cluster.mesh.nodes[node].process();
+            // The first pause meets links that have carried no request, so their delay is not known yet.
+            process.signal(libc::SIGSTOP);
+            workload.with_burst(|| workload.advance(4));
+            hold(workload, 5);
+            process.signal(libc::SIGCONT);
+        });
+        cluster.record("kill", Disruption::Fault, |cluster, workload| {
+            let mut process = cluster.mesh.nodes[node].process.take().expect("the node runs");
+            workload.with_burst(|| process.kill());
+            hold(workload, 5);
+            cluster.launch(node);
+        });
+    }
+    cluster.verify_again();
+}
+
+#[test]
+fn a_partition_or_one_way_loss_undoes_no_write() {
+    let network = match Network::new(3) {
+        Ok(network) => Arc::new(network),
+        // Passing tests hide the output of `eprintln!`.
+        Err(missing) => return writeln!(std::io::stderr(), "SKIPPED: network: {missing}").expect("stderr is open"),
+    };
+    network.clients().within(|| {
+        let mut cluster = Cluster::start(3, Some(Arc::clone(&network)));
+        for node in cluster.victims() {
+            cluster.record("partition", Disruption::Fault, |cluster, workload| {
+                workload.with_burst(|| network.isolate(node));
+                cluster.mesh.see_down(node);
+                hold(workload, 20);
+                network.heal();
+            });
+            // The node applies requests, and its replies are lost.
+            cluster.record("one-way-loss", Disruption::Fault, |_, workload| {
+                let others = (0..3).filter(|other| *other != node);
+                workload.with_burst(|| others.for_each(|other| network.cut(node, other)));
+                hold(workload, 5);
+                network.heal();
+            });
+        }
+        assert!(network.lost() > 0, "no packet was dropped");
+        cluster.verify_again();
+    });
+}
