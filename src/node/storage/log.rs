@@ -18,7 +18,7 @@ use super::{
     pace::Pace,
     reclaim::Reclaim,
 };
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Slice, compaction::Leveled, config};
+use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Slice, compaction::Leveled, config};
 use meshwork_core::id::{ClusterId, NodeId};
 use std::{
     cell::Cell,
@@ -206,6 +206,8 @@ impl Log {
         }
         // Replayed records are in a buffer of unknown size: the next write begins a new one.
         log.filled = if log.number > 0 { BUFFER_BYTES } else { 0 };
+        // They may be removals, which free no space until they are in a table.
+        log.reclaim.removed = log.records.tree.active_memtable().len() as u64;
         log.synced = log.number;
         log.database.persist(PersistMode::SyncAll).map_err(failure)?;
         log.note_synced();
@@ -327,13 +329,30 @@ impl Log {
     ) -> Result<(), LogError> {
         guarded(|| {
             if self.reclaim.is_worth_a_table(&self.records, least)? {
-                // What the newest batch removed is kept for its readers until there is a newer one.
-                self.commit(std::iter::empty(), false)?;
-                self.records.rotate_memtable().map_err(failure)?;
-                self.filled = 0;
+                self.write_out()?;
             }
             self.reclaim.merge(&self.records, (room, least), lock);
             Ok(())
+        })
+    }
+
+    /// Starts to write the buffer into a table, where merges see its removals.
+    pub(crate) fn write_out(&mut self) -> Result<(), LogError> {
+        // fjall keeps the records that the newest batch removed, until there is a newer batch.
+        self.commit(std::iter::empty(), false)?;
+        guarded(|| self.records.rotate_memtable().map_err(failure))?;
+        self.filled = 0;
+        Ok(())
+    }
+
+    /// Deletes the files of tables that merges have replaced. This needs no free space. A running `Scan` keeps its tables.
+    ///
+    /// fjall deletes them only when the next buffer is written out, and a full or idle store writes none.
+    pub(crate) fn delete_replaced_tables(&self) -> Result<(), LogError> {
+        guarded(|| {
+            let newest = self.database.visible_seqno();
+            let mut versions = self.records.tree.get_version_history_lock();
+            versions.maintenance(self.records.path(), newest).map_err(|error| failure(error.into()))
         })
     }
 

@@ -273,6 +273,9 @@ fn removed_records_give_their_disk_space_back_though_nothing_more_is_written() {
     }
     log.wait_until_written_out();
     log.commit((0..89).map(|number| (key(format!("{number:03}").as_bytes()), None)), false).unwrap();
+    // The removals count also when they are replayed from the journal.
+    close(log);
+    let mut log = open(dir.path()).unwrap();
     let on_disk = |dir: &Path| {
         let mut all = Vec::new();
         files(&dir.join("store/keyspaces"), &mut all);
@@ -283,9 +286,26 @@ fn removed_records_give_their_disk_space_back_though_nothing_more_is_written() {
     while on_disk(dir.path()) > 8 << 20 {
         assert!(Instant::now() < limit, "{} bytes are left", on_disk(dir.path()));
         log.reclaim((u64::MAX, 32 << 20), &Arc::new(())).unwrap();
+        log.delete_replaced_tables().unwrap();
         std::thread::yield_now();
     }
     assert_eq!(all(&log).unwrap(), [("089".to_owned(), random(89))]);
+}
+
+#[test]
+fn a_scan_keeps_the_tables_that_a_merge_replaces() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = open(dir.path()).unwrap();
+    for name in ["a", "b"] {
+        put(&mut log, name, &[7; 100_000]);
+        log.write_out().unwrap();
+        log.wait_until_written_out();
+    }
+    let mut scan = log.scan();
+    log.records.major_compact().unwrap();
+    log.delete_replaced_tables().unwrap();
+    assert_eq!(scan.next(usize::MAX).unwrap().len(), 2);
+    assert_eq!(all(&log).unwrap().len(), 2);
 }
 
 #[test]

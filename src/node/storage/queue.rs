@@ -212,6 +212,13 @@ pub(super) fn merged(handovers: Vec<Handover>, little_room: bool) -> HashMap<Sli
     last
 }
 
+/// The removals of a batch, and the watermarks that they rely on. Removals of hints are left out: they may rely on a value
+/// of the batch.
+pub(super) fn freeing(batch: &HashMap<Slice, Option<Slice>>) -> HashMap<Slice, Option<Slice>> {
+    let writes = batch.iter().filter(|(key, value)| matches!(room(key, value.as_ref()), Room::Spares | Room::Frees));
+    writes.map(|(key, value)| (key.clone(), value.clone())).collect()
+}
+
 /// Refused writes that take no room, to be stored with the next batch. A shard writes its entries again, but not removals: without this
 /// their room would be lost until the next start.
 #[derive(Debug, Default)]
@@ -238,11 +245,6 @@ impl Late {
             self.bytes += bytes;
             self.writes.extend(batch);
         }
-    }
-
-    /// A batch was lost: later removals may rely on its watermarks, and are dropped too.
-    pub(super) fn miss(&mut self) {
-        self.full = true;
     }
 
     /// Moves all into a batch, which has the last word.
@@ -343,9 +345,15 @@ mod tests {
         late.join(&mut next);
         assert_eq!(next, batch(&[(b"a", Some(b"new")), (b"b", None)]), "nothing is kept after a dropped batch");
         assert!(late.is_empty());
-        late.miss();
-        late.keep(batch(&[(b"f", None)]), 300);
-        assert!(late.is_empty(), "nothing is kept after a lost batch");
+    }
+
+    #[test]
+    fn only_removals_of_entries_and_tombstones_of_a_failed_batch_wait_for_the_next() {
+        let write = |key: &[u8], value: Option<&[u8]>| (log::key(key), value.map(log::value));
+        let waiting = [write(&[1, 1], None), write(&[1, 2], Some(&[1, 1]))];
+        let (value, ended_hint) = (write(&[1, 3], Some(&[1, 0, 7])), write(&[2; 40], None));
+        let batch = waiting.iter().cloned().chain([value, ended_hint]).collect();
+        assert_eq!(freeing(&batch), HashMap::from(waiting));
     }
 
     #[test]

@@ -38,8 +38,7 @@ impl Reclaim {
         self.replaced += count;
     }
 
-    /// Whether to write out the buffer: before a merge, since removals count only once they are in a table, and after it, since only that lets go
-    /// of the tables from before.
+    /// Whether to write out the buffer. Removals count for a merge only once they are in a table.
     ///
     /// # Errors
     /// The disk refused the last merge, and the store must be opened again.
@@ -58,7 +57,7 @@ impl Reclaim {
         if merged {
             self.left = records.tree.tombstone_count();
         }
-        let worth = merged || self.removed > 0 && records.disk_space() >= least;
+        let worth = self.removed > 0 && records.disk_space() >= least;
         if worth {
             self.removed = 0;
         }

@@ -22,7 +22,6 @@ use crate::{config::bytes_for_people, identity::NodeIdentity, letter::Letter, sh
 use fjall::Slice;
 use meshwork_core::{durable::Room, namespace::Ack};
 use std::{
-    collections::HashMap,
     sync::{Arc, atomic::Ordering},
     thread,
     time::{Duration, Instant},
@@ -32,6 +31,8 @@ use std::{
 const BATCH_BYTES: usize = 4 << 20;
 /// How often the clock, the room and the health of the store are looked at.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// The free space is also checked after so many written bytes: a fast disk can use up the reserve between two looks.
+const ROOM_CHECK_BYTES: usize = 1 << 20;
 /// How often the size on disk is asked for, which walks over the tables.
 const SIZE_EVERY: Duration = Duration::from_secs(2);
 /// Little is written if it was less than this between two such looks.
@@ -80,6 +81,8 @@ pub(crate) struct Writer {
     sized: Option<Instant>,
     /// Bytes written until then.
     written: u64,
+    /// Bytes written since the free space was checked.
+    unchecked: usize,
     /// Bytes of the store's tables.
     tables: u64,
     late: Late,
@@ -117,6 +120,7 @@ impl Writer {
             synced: now,
             sized: None,
             written: 0,
+            unchecked: 0,
             late: Late::default(),
             identity,
         };
@@ -151,6 +155,8 @@ impl Writer {
             }
             if self.looked.elapsed() >= LOOK_EVERY {
                 self.look();
+            } else if self.unchecked >= ROOM_CHECK_BYTES {
+                self.look_at_room();
             }
             if over {
                 break;
@@ -198,8 +204,8 @@ impl Writer {
                 let stored = if is_low { merged.iter().map(size).sum() } else { bytes };
                 let replaced = if is_low { merged.iter().filter(replaces).count() as u64 } else { 0 };
                 self.late.join(&mut merged);
-                // A merge may take the last room, and then this batch waits.
-                let again = if is_low { merged.clone() } else { HashMap::new() };
+                // A merge may take the last room at any time. If the batch fails, its removals wait for the next one.
+                let again = if is_low { merged.clone() } else { queue::freeing(&merged) };
                 let begun = Instant::now();
                 let kept = self.store.disk.watched(|| log.commit(merged.into_iter(), sync));
                 let figures = &self.store.disk.figures;
@@ -207,6 +213,7 @@ impl Writer {
                 match kept {
                     Ok(()) => {
                         self.number = log.number();
+                        self.unchecked += stored;
                         log.note_replaced(replaced);
                         set(figures.unsettled(), u64::from(!log.is_settled()));
                         add(figures.commits(), 1);
@@ -226,11 +233,7 @@ impl Writer {
                         for (shard, from, _) in told.into_iter().chain(refused) {
                             self.shared.tell(shard, Letter::StoreFailed { from });
                         }
-                        if is_low {
-                            self.late.keep(again, self.recovery.place.options.queue);
-                        } else {
-                            self.late.miss();
-                        }
+                        self.late.keep(again, self.recovery.place.options.queue);
                         self.fail(&error);
                     }
                 }
@@ -312,6 +315,10 @@ impl Writer {
     }
 
     fn look_at_room(&mut self) {
+        self.unchecked = 0;
+        if let Some(Err(error)) = self.recovery.log.as_ref().map(Log::delete_replaced_tables) {
+            return self.fail(&error);
+        }
         let Some(space) = Space::of(&self.recovery.place.data_dir) else { return };
         let (reserve, enough) = (space.reserve(self.tables), space.enough(self.tables));
         let low = || {
@@ -389,9 +396,24 @@ impl Writer {
                 add(self.store.disk.figures.reopened(), 1);
                 tracing::info!("the store is open again: durable writes are taken");
                 self.look_at_room();
+                self.store_late_removals();
             }
             Err(error @ LogError::Refused(_)) => self.break_until(&error, true),
             Err(error @ (LogError::Damaged(_) | LogError::Foreign(_))) => self.break_until(&error, false),
+        }
+    }
+
+    /// Stores the removals that waited for a closed store, and writes them into a table at once. fjall repeats a merge
+    /// that did not fit as soon as it is open, and that merge fails again until it meets the removals.
+    fn store_late_removals(&mut self) {
+        if self.late.is_empty() {
+            return;
+        }
+        self.keep(Vec::new());
+        if self.late.is_empty()
+            && let Some(Err(error)) = self.recovery.log.as_mut().map(Log::write_out)
+        {
+            self.fail(&error);
         }
     }
 

@@ -400,9 +400,50 @@ fn a_disk_that_the_store_itself_filled_is_emptied_by_a_flush() {
     });
     wait_until("the node to notice", || disk(&mesh.nodes[2])["trouble"].is_string());
     mesh.admin(&["namespace", "flush", "log"]).done();
-    wait_until("room on the disk", || disk(&mesh.nodes[2])["trouble"].is_null());
+    wait_for(LIMIT, "room on the disk", || {
+        let disk = disk(&mesh.nodes[2]);
+        if disk["trouble"].is_null() { Ok(()) } else { Err(disk.to_string()) }
+    });
     let all = ["set", "-n", "log", "x", "1", "--consistency", "r=1,w=3"];
     wait_until("its vote", || mesh.cli_at(2, &all).code() == 0);
+}
+
+/// Bytes of the files below `dir`.
+fn size_of_files(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(about) if about.is_dir() => size_of_files(&entry.path()),
+        Ok(about) => about.len(),
+        // A merge has deleted it.
+        Err(_) => 0,
+    };
+    entries.map(size).sum()
+}
+
+/// A merge writes new tables beside the old ones. If those stayed until the next write, they could take the space that
+/// the removals of a flush need, and the disk would be full permanently.
+#[test]
+fn tables_that_a_merge_replaced_leave_the_disk_without_another_write() {
+    const VALUE_BYTES: u64 = 500_000;
+    let mesh = Mesh::start(Plan { nodes: 1, memory: "256MiB", ..plan() });
+    let tables = data_dir(&mesh, 0).join("store/keyspaces");
+    wait_until("the namespace", || mesh.cli(&["set", "-n", "log", "probe", "1"]).code() == 0);
+    let value = letters(1, VALUE_BYTES as usize);
+    run_steps(async {
+        let namespace = client(&mesh, &[&mesh.nodes[0]]).namespace("log");
+        // Nine values fill a write buffer, and the tenth starts to write it out. fjall merges after a few tables.
+        for count in 1..=90 {
+            namespace.set(format!("key-{count}"), value.clone()).await.expect("the node runs");
+            if count % 9 != 1 {
+                continue;
+            }
+            synced(&mesh.nodes[0]);
+            wait_for(LIMIT, "the tables to have each value once", || {
+                let (found, written) = (size_of_files(&tables), count * VALUE_BYTES);
+                if found < written + (4 << 20) { Ok(()) } else { Err(format!("{found} bytes for {written}")) }
+            });
+        }
+    });
 }
 
 #[test]
