@@ -105,7 +105,7 @@ pub(crate) struct ClientArgs {
     pub(crate) cert: Option<PathBuf>,
     /// The client's private key (PEM)
     // An id of its own: the data commands have a positional `key`.
-    #[arg(id = "private_key", long = "key", env = "MESHWORK_KEY", value_name = "FILE")]
+    #[arg(id = "private_key", long = "key", env = "MESHWORK_KEY", hide_env_values = true, value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
     /// The context that provides missing settings. As a flag it takes precedence over the other variables
     #[arg(long, env = "MESHWORK_CONTEXT", value_name = "NAME")]

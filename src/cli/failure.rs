@@ -4,6 +4,7 @@
 //! JSON object on stderr under `-o json`) and exits with its code. The one exception to the codes is `check`, which
 //! follows Nagios and decides its own (`check.rs`).
 
+use crate::secrets::redact;
 use std::fmt;
 
 /// The table of exit codes.
@@ -38,9 +39,9 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// A failure with nothing to recommend yet.
+    /// A failure with nothing to recommend yet. Secrets are removed here, because `check` prints failures as data.
     pub(crate) fn new(exit: Exit, what: impl fmt::Display) -> Self {
-        Self { exit, what: what.to_string(), next: None }
+        Self { exit, what: redact(&what.to_string()), next: None }
     }
 
     /// A usage error.
@@ -50,7 +51,7 @@ impl Failure {
 
     /// Adds what to do next.
     pub(crate) fn next(mut self, next: impl fmt::Display) -> Self {
-        self.next = Some(next.to_string());
+        self.next = Some(redact(&next.to_string()));
         self
     }
 

@@ -116,8 +116,7 @@ impl Output {
         let mut stderr = std::io::stderr();
         let _ = if self.is_json() {
             let object = serde_json::json!({
-                "error": secrets::redact(&failure.what), "next": failure.next.as_deref().map(secrets::redact),
-                "exit": failure.exit as u8,
+                "error": failure.what, "next": failure.next, "exit": failure.exit as u8,
             });
             writeln!(stderr, "{}", terminal::lines(&object.to_string()))
         } else {
@@ -127,7 +126,14 @@ impl Output {
 }
 
 fn for_stderr(text: &str) -> String {
-    terminal::lines(&secrets::redact(text)).into_owned()
+    let mut text = secrets::redact(text);
+    // Messages have line breaks of their own. Those in a name from the command line must not look like them.
+    for word in std::env::args_os().filter_map(|word| word.into_string().ok()) {
+        if word.trim().contains('\n') {
+            text = text.replace(&word, &terminal::one_line(&word));
+        }
+    }
+    terminal::lines(&text).into_owned()
 }
 
 /// Prints help, or an error in the command line. Such an error quotes the wrong argument.

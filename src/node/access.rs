@@ -11,6 +11,7 @@ use crate::{
 use meshwork_core::{
     id::NamespaceId,
     namespace::NamespaceTable,
+    view::View,
     wire::{
         client::{Request, Status},
         control::{self, ClientControl},
@@ -28,8 +29,8 @@ pub(crate) struct Access(Option<Arc<NamespaceTable>>);
 impl Access {
     /// A view has a ring only after peers have sent their state or confirmed the stored one. Before that, its
     /// namespaces are the built-in defaults or an outdated copy from the disk.
-    pub(crate) fn of(namespaces: &Arc<NamespaceTable>) -> Self {
-        Self(Some(namespaces.clone()))
+    pub(crate) fn of(view: &View) -> Self {
+        Self(view.ring.as_ref().map(|_| view.namespaces.clone()))
     }
 
     pub(crate) fn is_starting(&self) -> bool {
@@ -95,11 +96,7 @@ impl Worker {
 
     /// The status and the reason, if the client behind a link may not send this request.
     #[inline]
-    pub(crate) fn refusal(&mut self, link: LinkName, request: &Request<'_>) -> Option<String> {
-        self.rejection(link, request).filter(|(status, _)| *status == Status::Denied).map(|(_, reason)| reason)
-    }
-
-    fn rejection(&mut self, link: LinkName, request: &Request<'_>) -> Option<(Status, String)> {
+    pub(crate) fn refusal(&mut self, link: LinkName, request: &Request<'_>) -> Option<(Status, String)> {
         if link.is_local() {
             return None;
         }

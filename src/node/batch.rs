@@ -106,10 +106,7 @@ impl Worker {
             FrameType::Control => {
                 // Counted like a request, since its reply is; never refused: a full node still says how it is.
                 self.admit(name);
-                // Others are refused.
-                if admin {
-                    self.note_change(name, id, &mut decoder.clone());
-                }
+                self.note_change(name, id, &mut decoder.clone());
                 if self.control.is_none() {
                     let letter = Letter::ClientControl { link: name.0, admin, frame: Bytes::copy_from_slice(frame) };
                     if self.out.shared.mailboxes[0].send(letter).is_err() {
@@ -155,8 +152,8 @@ impl Worker {
             };
             return self.turn_away(now, caller, &request, &reply);
         }
-        if let Some(refusal) = self.refusal(name, &request) {
-            let reply = Reply::text(request.id, Status::Denied, &refusal);
+        if let Some((status, reason)) = self.refusal(name, &request) {
+            let reply = Reply::text(request.id, status, &reason);
             return self.turn_away(now, caller, &request, &reply);
         }
         let late = self.out.links.get(name).map_or(0, |entry| entry.lateness.of(now.mono, request.sent));

@@ -379,12 +379,7 @@ impl Worker {
             shared.tell(shard, Letter::View(view.clone(), addresses.clone()));
         }
         self.out.addresses = addresses;
-        let is_starting = view.ring.is_none();
         self.on_view(now, view);
-        if is_starting {
-            self.access = crate::access::Access::default();
-            shared.access.store(Arc::default());
-        }
         if let Some(control) = &mut self.control {
             control.news = true;
         }

@@ -7,35 +7,42 @@ use std::{
     path::Path,
 };
 
-/// The names of all that a node keeps in its directory begin with one of these.
-const OWN_PREFIXES: [&str; 3] = ["store", "node.", "mesh.meta"];
 /// The permission bits of the group and of other users.
 const OTHERS: u32 = 0o077;
-/// Marks directories that many users share, such as `/tmp`.
+/// The mode bit of directories that all users share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
 
-/// Creates the directory, or takes the rights of other users from it and from the files of earlier starts.
+/// Creates the directory, or takes the rights of other users from the files of earlier starts.
 pub(crate) fn prepare(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    // The root of a volume often belongs to another user. The node can still protect its own files in it.
-    let _ = restrict(directory);
+    let mut is_shared = fs::metadata(directory)?.permissions().mode() & STICKY != 0;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let is_own = entry.file_name().to_str().is_some_and(|name| OWN_PREFIXES.iter().any(|it| name.starts_with(it)));
-        if is_own && let Err(error) = restrict_tree(&entry.path()) {
-            let path = entry.path();
-            tracing::warn!(path = %path.display(), %error, "other users may read this node's data: run `chmod -R go=` on it");
+        if !entry.file_name().to_str().is_some_and(is_own) {
+            is_shared |= entry.file_name() != "lost+found";
+        } else if let Err(error) = restrict_tree(&entry.path()) {
+            let path = entry.path().display().to_string();
+            tracing::warn!(path, %error, "other users may read this node's data: run `chmod -R go=` on it");
         }
+    }
+    // A directory with other files keeps its mode, because other users may need them.
+    if !is_shared {
+        // This fails if the root of a volume belongs to another user. The node's own files are private all the same.
+        let _ = restrict(directory);
     }
     Ok(())
 }
 
+/// Whether a node keeps a file of this name, or a copy of it with a suffix.
+fn is_own(name: &str) -> bool {
+    let mut suffixes =
+        ["store", "node.json", "node.lock", "mesh.meta"].into_iter().filter_map(|own| name.strip_prefix(own));
+    suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with('.'))
+}
+
 fn restrict(path: &Path) -> io::Result<()> {
     let mode = fs::metadata(path)?.permissions().mode();
-    if mode & OTHERS == 0 || mode & STICKY != 0 {
-        return Ok(());
-    }
-    fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS))
+    if mode & OTHERS == 0 { Ok(()) } else { fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)) }
 }
 
 /// Does not descend into symbolic links.

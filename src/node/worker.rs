@@ -337,7 +337,7 @@ impl Worker {
     pub(crate) fn on_view(&mut self, now: Now, view: Arc<View>) {
         let durable = view.namespaces.iter().filter(|(_, namespace)| namespace.ack.is_durable());
         self.durable = durable.map(|(id, _)| id).collect();
-        let access = Access::of(&view.namespaces);
+        let access = Access::of(&view);
         // The first thread is never behind the others.
         if self.control.is_some() && access != self.access {
             self.shared().access.store(Arc::new(access.clone()));

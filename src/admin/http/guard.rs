@@ -46,14 +46,28 @@ pub(super) async fn guard(request: Request, next: Next) -> Response {
     response
 }
 
+/// The audit line of one change. It is written on drop, so a caller that disconnects before the answer leaves one, too.
+struct Audit {
+    caller: String,
+    action: String,
+    status: Option<u16>,
+}
+
+impl Drop for Audit {
+    fn drop(&mut self) {
+        let Self { caller, action, status } = &*self;
+        tracing::info!(target: "meshwork::audit", caller, action, status, "change asked for over HTTP");
+    }
+}
+
 async fn change(request: Request, next: Next) -> Response {
     let caller = request.extensions().get::<Caller>().map_or_else(String::new, |caller| caller.name.clone());
-    let action = format!("{} {}", request.method(), for_log(request.uri()));
+    let mut audit = Audit { caller, action: format!("{} {}", request.method(), for_log(request.uri())), status: None };
     let response = match refusal(&request) {
         Some(problem) => problem.into_response(),
         None => next.run(request).await,
     };
-    tracing::info!(target: "meshwork::audit", caller, action, status = response.status().as_u16(), "change asked for over HTTP");
+    audit.status = Some(response.status().as_u16());
     response
 }
 

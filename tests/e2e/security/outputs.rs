@@ -70,6 +70,7 @@ fn secrets_reach_no_output_and_destructive_commands_are_audited() {
         &["POST /v1/ns/db1/flush", "ada"][..],
         &["FLUSHDB db1", "shop", "\"allowed\":false"],
         &["FLUSHALL default db1", "ada", "\"allowed\":true"],
+        &["empty the namespace db1", "app", "\"allowed\":false"],
         &["delete the namespace db1", "ops", "\"allowed\":true"],
     ] {
         assert!(node.says(words).contains("meshwork::audit"), "{words:?}");
@@ -96,6 +97,7 @@ fn secrets_reach_no_output_and_destructive_commands_are_audited() {
         &["status", "--seeds", "redis://:hunter2@127.0.0.1:1"],
         &["status", token],
         &["status", &format!("--key={key}")],
+        &["check", &format!("--key={key}")],
         &["config", "check", "--config", node.config.to_str().unwrap(), "--set", &misplaced],
         &["config", "show", "--config", node.config.to_str().unwrap(), "--set", &misplaced, "-o", "json"],
     ] {
@@ -111,7 +113,7 @@ fn users_text_stays_text_and_files_are_private() {
     let command = |words: &[&str]| mesh.command(&mesh.seeds(), &mesh.admin, words);
     mesh.admin(&["upgrade", "finalize"]).done();
     let reader = HOSTILE.replace('\n', "");
-    mesh.admin(&["namespace", "create", HOSTILE, "--readers", &reader]).done();
+    assert_is_text("create", &mesh.admin(&["namespace", "create", HOSTILE, "--readers", &reader]).done().err);
     let mut watch = Process::start("watch", command(&["watch", "--limit", "1"]), mesh.home().join("watch.log"));
     wait_until("the watch to begin", || watch.said().contains("watching"));
     mesh.admin(&["set", HOSTILE, HOSTILE]).done();
@@ -146,4 +148,13 @@ fn users_text_stays_text_and_files_are_private() {
     tree(&data).iter().for_each(|path| fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap());
     mesh.revive(0);
     assert_is_private(&data);
+
+    // The node leaves other files alone, and the directory that holds them.
+    mesh.kill(0);
+    let shared = [data.join("storefront"), data.clone()];
+    fs::write(&shared[0], "").unwrap();
+    shared.iter().for_each(|path| fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap());
+    mesh.revive(0);
+    assert_eq!(shared.map(|path| fs::metadata(path).unwrap().permissions().mode() & 0o777), [0o755; 2]);
+    assert_is_private(&data.join("store"));
 }
