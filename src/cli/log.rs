@@ -24,7 +24,7 @@ pub(crate) type SetLevel = Box<dyn Fn(&str) -> Result<(), Failure>>;
 fn filter(level: &str) -> Result<EnvFilter, Failure> {
     let wrong = |error: String| Failure::usage(format!("log.level = {level:?}: {error}"));
     let level = parse_level(level).map_err(wrong)?;
-    // The store's library tells of its every step; who wants that says so, and the later word wins.
+    // The store's library logs each of its steps. A later directive for it in `level` overrides this default.
     EnvFilter::try_new(format!("fjall=warn,lsm_tree=warn,{level}"))
         .map_err(|error| wrong(error.to_string()).next("take error, warn, info, debug or trace"))
 }

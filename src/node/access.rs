@@ -71,7 +71,7 @@ impl Worker {
         traffic
     }
 
-    /// Logs who asks for a change of the mesh, also without the right. Calls within the process are logged where they come from.
+    /// Writes the audit line for a change of the mesh, even a refused one. Callers in this process write their own.
     pub(crate) fn note_change(&mut self, link: LinkName, id: u64, decoder: &mut Decoder<'_>) {
         let Some(entry) = self.out.links.get(link).filter(|_| !link.is_local()) else { return };
         let Ok(request) = control::decode::<ClientControl>(id, decoder) else { return };
