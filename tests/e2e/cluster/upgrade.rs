@@ -1,29 +1,33 @@
-//! Two versions in one mesh: today's build and the released one, while a mesh is upgraded node by node, and while it goes back.
+//! Two versions in one mesh: today's build and the released one, during a rolling upgrade, a rollback and `finalize`.
+//! Rust and Redis clients write and read all the time, and check what they get. Clients of older versions are served.
 //!
-//! The released version is built from the history by `tests/e2e/support/old-release`; MESHWORK_OLD_RELEASE names another binary.
-//! Without it these tests skip themselves by name; they run for minutes, and only when asked for (`--ignored`). Clients write and read all the time and know what they must see.
+//! `bash .ci/run upgrades` builds the older versions from the history and runs the ignored tests, which take minutes.
+//! It names the released binary in MESHWORK_OLD_RELEASE and the first release in MESHWORK_FIRST_RELEASE.
 //!
-//! `tests/data/format-1.tar.gz` is a small `data_dir` that the released version wrote, with the certificate authority of its mesh.
+//! `tests/data/format-1.tar.gz` is a small `data_dir` that the first release wrote, with the CA of its mesh.
 
 use crate::support::{
     command::{alone, finish},
-    mesh::{Mesh, Plan, udp_block},
+    mesh::{Mesh, Plan, tcp_port, udp_block},
     process::{BINARY, Process, binary, clean},
+    redis_history::{Disruption, Endpoint, History, NAMESPACES, Workload},
     wait::{LIMIT, run, wait_for, wait_until},
 };
 use meshwork_client::{Namespace, Profile, Tls};
+use meshwork_core::features::Feature;
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::Write,
     path::{Path, PathBuf},
+    process::Command,
     rc::Rc,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     thread::JoinHandle,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 const TABLES: &str = "[[namespace]]\nname = \"log\"\nack = \"log\"\nmode = \"strict\"\neviction = \"none\"\n";
@@ -37,12 +41,12 @@ const BEAT: Duration = Duration::from_millis(10);
 /// Calls of a mixed mesh that may fail beyond the share that fails when the old version is restarted alone: one in …
 const MARGIN: u64 = 50;
 
-/// The released binary; `None`: there is none, and the test said so.
-fn released() -> Option<PathBuf> {
-    let named = std::env::var_os("MESHWORK_OLD_RELEASE").map(PathBuf::from).filter(|path| path.is_file());
+/// The binary that this variable names. Without one the test is skipped.
+fn older_binary(variable: &str) -> Option<PathBuf> {
+    let named = std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_file());
     if named.is_none() {
-        // Not by `eprintln!`: passing tests hide its output.
-        let words = "SKIPPED: upgrade: no released binary: set MESHWORK_OLD_RELEASE=$(tests/e2e/support/old-release)";
+        // Passing tests hide the output of `eprintln!`.
+        let words = format!("SKIPPED: upgrade: {variable} names no binary: run `bash .ci/run upgrades`");
         writeln!(std::io::stderr(), "{words}").expect("stderr is open");
     }
     named
@@ -162,28 +166,57 @@ fn client(mesh: &Mesh) -> meshwork_client::Builder {
     builder.tls(Tls::files(&papers.ca, &papers.cert, &papers.key))
 }
 
+/// The same command with the binary of another version.
+fn with_binary(command: &Command, version: &Path, home: &Path) -> Command {
+    let mut changed = clean(version, home);
+    changed.args(command.get_args()).envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    changed
+}
+
 /// Starts a node as this version, on the disk that it has.
-fn launch(mesh: &mut Mesh, number: usize, version: &Path) {
-    let served = mesh.serve(number);
-    let mut command = clean(version, mesh.home());
-    command.args(served.get_args());
+fn launch(mesh: &mut Mesh, number: usize, version: &Path, redis: &Endpoint) {
+    let mut command = with_binary(&mesh.serve(number), version, mesh.home());
+    command.args(["--set", &format!("resp.listen=127.0.0.1:{}", redis.port)]);
     mesh.launch_as(number, command);
 }
 
-/// Stops each node in turn and starts it as `version`, each time once `check rollout` says that it is safe.
-fn roll(mesh: &mut Mesh, order: [usize; 3], version: &Path) {
+/// Waits until `check rollout` says that a node may stop.
+fn wait_until_in_sync(mesh: &Mesh) {
+    wait_for(LIMIT * 3, "a safe moment to stop a node", || {
+        let ran = mesh.cli(&["check", "rollout", "--wait", "30s"]);
+        if (0..=1).contains(&ran.code()) { Ok(()) } else { Err(ran.out) }
+    });
+}
+
+/// Stops each node in turn and starts it as `version`.
+fn roll(mesh: &mut Mesh, order: [usize; 3], version: &Path, endpoints: &[Endpoint], redis: &mut Workload) {
+    wait_until_in_sync(mesh);
     for number in order {
-        let safe = || finish(mesh.command(&mesh.seeds(), &mesh.client, &["check", "rollout"]), LIMIT);
-        wait_for(LIMIT * 3, "a safe moment to stop a node", || {
-            let ran = safe();
-            if ran.code() <= 1 { Ok(()) } else { Err(ran.out) }
-        });
-        let mut process = mesh.nodes[number].process.take().expect("it runs");
+        let (mut process, stopped) = (mesh.nodes[number].process.take().expect("it runs"), Instant::now());
         process.signal(libc::SIGTERM);
         process.wait(LIMIT);
-        launch(mesh, number, version);
+        launch(mesh, number, version, &endpoints[number]);
+        endpoints[number].wait_until_serving();
+        redis.note_downtime(number, stopped);
+        wait_until_in_sync(mesh);
         mesh.settle();
+        redis.advance(5);
     }
+}
+
+/// The names of the features that are on, as the node `number` knows them.
+fn features_on(mesh: &Mesh, number: usize) -> BTreeSet<String> {
+    let status = mesh.cli_at(number, &["upgrade", "status", "-o", "json"]).done().json();
+    serde_json::from_value(status["on"].clone()).unwrap_or_else(|error| panic!("{error}: {status}"))
+}
+
+/// Turns on all features of today's version, and waits until each node knows it.
+fn finalize(mesh: &Mesh) {
+    let all: BTreeSet<String> = Feature::ALL.iter().map(|feature| feature.name().to_owned()).collect();
+    wait_for(LIMIT, "all features to be on", || {
+        let ran = mesh.admin(&["upgrade", "finalize"]);
+        if (0..3).all(|number| features_on(mesh, number) == all) { Ok(()) } else { Err(format!("{ran:?}")) }
+    });
 }
 
 /// Writes what must be there at the end.
@@ -220,55 +253,115 @@ fn check_cold(mesh: &Mesh, when: &str) {
     }
 }
 
-/// Upgrades a mesh in this order, goes back, and compares with the old version restarted alone.
+/// Upgrades a mesh in this order, rolls it back, upgrades it again and finalizes. A rolling restart of the old version
+/// alone shows how many calls may fail.
 fn upgrade(old: &Path, order: [usize; 3]) {
     let new = Path::new(BINARY);
-    let mut mesh = Mesh::planned(Plan { kept: true, tables: TABLES, ..Plan::default() });
-    for number in 0..3 {
-        launch(&mut mesh, number, old);
+    let tables = format!("{TABLES}{NAMESPACES}ack = \"log\"\n").leak();
+    let mut mesh = Mesh::planned(Plan { kept: true, tables, ..Plan::default() });
+    let endpoints = [(); 3].map(|()| Endpoint { port: tcp_port(), space: None });
+    for (number, endpoint) in endpoints.iter().enumerate() {
+        launch(&mut mesh, number, old, endpoint);
     }
     mesh.settle();
+    // Typed values are a feature of the released version.
+    wait_until("the released features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
+    endpoints.iter().for_each(Endpoint::wait_until_serving);
     wait_until("the namespace of the configuration", || mesh.cli(&["set", "-n", "log", "probe", "1"]).code() == 0);
+    let released_features = features_on(&mesh, 0);
     write_cold(&mesh);
     let load = Load::start(&mesh);
-    let step = |mesh: &mut Mesh, version: &Path, what: &str| {
-        let before = load.tally();
-        roll(mesh, order, version);
-        check_cold(mesh, what);
-        load.failed_since(&before, what)
+    let mut histories: Vec<History> = Vec::new();
+    // Restarts all nodes as a version, or finalizes. Returns the failed calls in a thousand of Rust and Redis clients.
+    let mut step = |version: Option<&Path>, what: &str| {
+        let (before, mut redis) = (load.tally(), Workload::start(what, &endpoints));
+        if let Some(version) = version {
+            roll(&mut mesh, order, version, &endpoints, &mut redis);
+            assert_eq!(features_on(&mesh, order[2]), released_features, "{what}: only `finalize` turns features on");
+        } else {
+            redis.advance(5);
+            redis.with_burst(|| finalize(&mesh));
+            redis.advance(10);
+        }
+        let history = redis.finish();
+        let (commands, failed) = (history.len() as u64, history.failures().len() as u64);
+        println!("{what}: {failed} of {commands} Redis commands failed at nodes that were up");
+        histories.push(history);
+        wait_until_in_sync(&mesh);
+        // The released version fails some commands at a graceful stop, as it does at a fault.
+        histories.iter().for_each(|history| history.verify(&endpoints, Disruption::Fault));
+        check_cold(&mesh, what);
+        [load.failed_since(&before, what), failed * 1000 / commands]
     };
-    let alone = step(&mut mesh, old, "the old version restarted alone");
-    let forward = step(&mut mesh, new, "upgraded");
-    let status = mesh.cli(&["upgrade", "status", "-o", "json"]).done().json();
-    assert!(
-        status["members"].as_array().is_some_and(|all| all.iter().all(|member| member["version"] != "")),
-        "{status}"
-    );
-    let back = step(&mut mesh, old, "gone back");
-    let most = alone + 1000 / MARGIN;
-    assert!(
-        forward <= most && back <= most,
-        "failed calls in a thousand: {alone} alone, {forward} forward, {back} back"
-    );
+    let alone = step(Some(old), "old-version-alone");
+    for (version, what) in
+        [(Some(new), "upgrade"), (Some(old), "rollback"), (Some(new), "second-upgrade"), (None, "finalize")]
+    {
+        let failed = step(version, what);
+        let is_within = failed.iter().zip(alone).all(|(failed, alone)| *failed <= alone + 1000 / MARGIN);
+        assert!(is_within, "{what}: {failed:?} of a thousand Rust and Redis calls failed, and {alone:?} before");
+    }
 }
 
 #[test]
-#[ignore = "runs for minutes; start it with MESHWORK_OLD_RELEASE=$(tests/e2e/support/old-release) and --ignored"]
-fn a_mesh_is_upgraded_node_by_node_and_goes_back_without_losing_a_key() {
-    if let Some(old) = released() {
+#[ignore = "runs for minutes and needs the released binary: bash .ci/run upgrades"]
+fn a_mesh_is_upgraded_rolled_back_and_finalized_without_losing_a_write() {
+    if let Some(old) = older_binary("MESHWORK_OLD_RELEASE") {
         upgrade(&old, [0, 1, 2]);
     }
 }
 
 #[test]
-#[ignore = "runs for minutes; start it with MESHWORK_OLD_RELEASE=$(tests/e2e/support/old-release) and --ignored"]
+#[ignore = "runs for minutes and needs the released binary: bash .ci/run upgrades"]
 fn the_order_of_the_nodes_does_not_matter() {
-    if let Some(old) = released() {
+    if let Some(old) = older_binary("MESHWORK_OLD_RELEASE") {
         upgrade(&old, [2, 1, 0]);
     }
 }
 
-/// The data that the released version left in `data_dir`.
+/// The command line of an older version uses its own client library against today's nodes, with all features on.
+fn serves_the_client_of(version: &Path) {
+    let mut mesh = Mesh::start(Plan::default());
+    finalize(&mesh);
+    let old = |mesh: &Mesh, line: &str| {
+        let arguments: Vec<&str> = line.split(' ').chain(["--deadline", "20s"]).collect();
+        finish(with_binary(&mesh.command(&mesh.seeds(), &mesh.client, &arguments), version, mesh.home()), LIMIT)
+    };
+    old(&mesh, "set from-old 1").done();
+    assert_eq!(mesh.cli(&["get", "from-old"]).done().out.trim_end(), "1");
+    mesh.cli(&["set", "from-new", "2"]).done();
+    assert_eq!(old(&mesh, "get from-new").done().out.trim_end(), "2");
+    old(&mesh, "set from-new 3 --if-absent").ended(5).says(&["has a value already"]);
+    old(&mesh, "touch from-new --ttl 1h").done();
+    assert_eq!(mesh.cli(&["get", "from-new"]).done().out.trim_end(), "2");
+    old(&mesh, "del from-new").done();
+    mesh.cli(&["get", "from-new"]).ended(1);
+    let bench = "bench --verify --seconds 2 --warmup 0 --keys 500 --writes 50 --in-flight 8 -o json";
+    let check = |report: serde_json::Value| {
+        assert!(report["errors"] == 0 && report["lost"] == 0 && report["verified"] == 500, "{report}");
+    };
+    check(old(&mesh, bench).done().json());
+    mesh.kill(2);
+    check(old(&mesh, bench).done().json());
+}
+
+#[test]
+#[ignore = "needs the released binary: bash .ci/run upgrades"]
+fn the_client_of_the_released_version_is_served() {
+    if let Some(old) = older_binary("MESHWORK_OLD_RELEASE") {
+        serves_the_client_of(&old);
+    }
+}
+
+#[test]
+#[ignore = "needs the binary of the first release: bash .ci/run upgrades"]
+fn the_client_of_the_first_release_is_served() {
+    if let Some(first) = older_binary("MESHWORK_FIRST_RELEASE") {
+        serves_the_client_of(&first);
+    }
+}
+
+/// The data that the first release left in `data_dir`.
 fn stored() -> Vec<(&'static str, String, Option<String>)> {
     let mut held = vec![
         ("log", "ключ 鍵".to_owned(), Some("Zürich".to_owned())),
@@ -284,7 +377,7 @@ fn stored() -> Vec<(&'static str, String, Option<String>)> {
 }
 
 #[test]
-fn a_data_directory_of_the_released_version_opens_whole() {
+fn a_data_directory_of_the_first_release_opens_with_all_its_data() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/format-1.tar.gz");
     let mut unpack = clean("tar".as_ref(), home.path());
