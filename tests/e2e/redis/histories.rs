@@ -8,7 +8,7 @@ use crate::support::{
     mesh::{Mesh, Plan, tcp_port},
     netns::Network,
     redis_history::{Disruption, Endpoint, History, NAMESPACES, Workload},
-    wait::{LIMIT, wait_until},
+    wait::{LIMIT, wait_for, wait_until},
 };
 use std::{
     io::Write,
@@ -56,9 +56,11 @@ impl Cluster {
 
     /// Waits as an operator does before the next node may stop. Exit code 1 means "safe, with a warning".
     fn wait_until_in_sync(&mut self) {
+        wait_for(3 * LIMIT, "all nodes to be in sync", || {
+            let checked = self.mesh.cli(&["check", "rollout", "--wait", "30s"]);
+            if (0..=1).contains(&checked.code()) { Ok(()) } else { Err(format!("{checked:?}")) }
+        });
         self.mesh.settle();
-        let checked = self.mesh.cli(&["check", "rollout", "--wait", "180s"]);
-        assert!((0..=1).contains(&checked.code()), "{checked:?}");
     }
 
     /// The nodes that a fault hits, one after another.
@@ -71,7 +73,7 @@ impl Cluster {
     fn record(&mut self, name: &str, disruption: Disruption, disrupt: impl FnOnce(&mut Self, &mut Workload)) {
         let mut workload = Workload::start(&format!("{name}-{}", self.histories.len()), &self.endpoints);
         disrupt(self, &mut workload);
-        self.mesh.settle();
+        self.wait_until_in_sync();
         workload.advance(3);
         let history = workload.finish();
         let failures = history.failures();
@@ -113,8 +115,8 @@ fn a_rolling_restart_and_a_join_fail_no_command_and_undo_no_write() {
                 });
                 hold(workload, 2);
                 cluster.launch(node);
-                cluster.wait_until_in_sync();
                 cluster.endpoints[node].wait_until_serving();
+                cluster.wait_until_in_sync();
                 workload.note_downtime(node, stopped);
             }
         });
@@ -123,10 +125,9 @@ fn a_rolling_restart_and_a_join_fail_no_command_and_undo_no_write() {
         workload.advance(3);
         let node = cluster.mesh.add("node-3");
         cluster.launch(node);
-        cluster.mesh.nodes[node].becomes("ready");
+        cluster.mesh.nodes[0].sees("node-3", "alive");
         cluster.endpoints[node].wait_until_serving();
         workload.add_node(&cluster.endpoints[node]);
-        cluster.wait_until_in_sync();
     });
     cluster.verify_again();
 }

@@ -17,13 +17,13 @@ mod tracking;
 
 use crate::support::{
     process::{Process, binary},
+    resp::Redis,
     wait::{LIMIT, wait_for},
 };
 use std::{
     io::{BufRead, BufReader, ErrorKind, Read, Write},
     net::TcpStream,
     path::Path,
-    process::Command,
 };
 
 /// Commands that are sent before the answers are read.
@@ -303,22 +303,13 @@ fn answers_of_one_node_are_those_of_redis() {
 
 /// Compares once the protocol has been open for so many seconds.
 fn compare(test: &str, nodes: u8, seconds: u64) {
-    if Command::new("redis-server").arg("--version").output().is_err() {
-        // Not by `eprintln!`: passing tests hide its output.
-        let words = format!("SKIPPED: {test}: no redis-server (apt-get install redis-server)");
-        writeln!(std::io::stderr(), "{words}").expect("stderr is open");
-        return;
-    }
     let home = tempfile::tempdir().expect("a temporary folder");
-    let port = crate::support::mesh::tcp_port().to_string();
-    let mut command = crate::support::process::clean("redis-server".as_ref(), home.path());
-    command.args(["--port", &port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
-    let _redis = Process::start("redis-server", command, home.path().join("redis.log"));
+    let Some(redis) = Redis::start(test, home.path(), &[]) else { return };
     let (_dev, address) = mesh_of(home.path(), nodes);
     let connect = |address: &str| {
         wait_for(LIMIT, "a connection", || Client::connect(address).ok_or_else(|| "refused".to_owned()))
     };
-    let (mut theirs, mut ours) = (connect(&format!("127.0.0.1:{port}")), connect(&address));
+    let (mut theirs, mut ours) = (connect(&format!("127.0.0.1:{}", redis.port)), connect(&address));
     wait_for(LIMIT, "the node to have been up for a while", || {
         let said = ours.ask("INFO server");
         let uptime = said.split_once("uptime_in_seconds:").map_or("", |(_, rest)| rest);
