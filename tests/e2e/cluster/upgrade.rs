@@ -332,7 +332,7 @@ fn serves_the_client_of(version: &Path) {
     mesh.cli(&["set", "from-new", "2"]).done();
     assert_eq!(old(&mesh, "get from-new").done().out.trim_end(), "2");
     old(&mesh, "set from-new 3 --if-absent").ended(5).says(&["has a value already"]);
-    old(&mesh, "touch from-new --ttl 1h").done();
+    old(&mesh, "touch from-new 1h").done();
     assert_eq!(mesh.cli(&["get", "from-new"]).done().out.trim_end(), "2");
     old(&mesh, "del from-new").done();
     mesh.cli(&["get", "from-new"]).ended(1);

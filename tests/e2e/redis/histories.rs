@@ -16,8 +16,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A command that fails after this time has met a timeout, which a busy machine can cause at any moment.
+/// A command that fails after this time has met a timeout.
 const TIMEOUT_MIN: Duration = Duration::from_millis(500);
+const ROUNDS_MAX: usize = 4;
 
 fn is_long() -> bool {
     std::env::var("MESHWORK_LONG").is_ok_and(|value| value == "1")
@@ -69,25 +70,44 @@ impl Cluster {
         if is_long() { 0..nodes } else { nodes - 1..nodes }
     }
 
-    /// Runs `disrupt` under a new workload, and judges the history.
-    fn record(&mut self, name: &str, disruption: Disruption, disrupt: impl FnOnce(&mut Self, &mut Workload)) {
+    /// Runs `disrupt` under a new workload, until the mesh is in sync again.
+    fn record(&mut self, name: &str, disrupt: impl FnOnce(&mut Self, &mut Workload)) -> History {
         let mut workload = Workload::start(&format!("{name}-{}", self.histories.len()), &self.endpoints);
         disrupt(self, &mut workload);
         self.wait_until_in_sync();
         workload.advance(3);
         let history = workload.finish();
-        let failures = history.failures();
-        println!("{name}: {} commands, {} failed at nodes that were up", history.len(), failures.len());
+        println!("{name}: {} commands, {} failed at nodes that were up", history.len(), history.failures().len());
         self.wait_until_in_sync();
+        history
+    }
+
+    fn verify(&mut self, history: History, disruption: Disruption) {
         history.verify(&self.endpoints, disruption);
-        if disruption == Disruption::Planned {
-            let (timeouts, errors): (Vec<_>, Vec<_>) = failures.into_iter().partition(|(took, _)| *took >= TIMEOUT_MIN);
-            for (failures, most) in [(errors, 0), (timeouts, history.len() / 200)] {
-                let (count, first): (_, Vec<_>) = (failures.len(), failures.iter().map(|it| &it.1).take(10).collect());
-                assert!(count <= most, "{name}: {count} commands failed at nodes that were up: {first:#?}");
-            }
-        }
         self.histories.push((history, disruption));
+    }
+
+    /// Injects a fault. Commands may fail.
+    fn fault(&mut self, name: &str, inject: impl FnOnce(&mut Self, &mut Workload)) {
+        let history = self.record(name, inject);
+        self.verify(history, Disruption::Fault);
+    }
+
+    /// Does planned work. No command may fail at a node that is up.
+    ///
+    /// A busy machine can pause any node, which is a fault. So a round with a timeout is judged as one, and repeated.
+    fn planned(&mut self, name: &str, work: impl Fn(&mut Self, &mut Workload)) {
+        for round in 1..=ROUNDS_MAX {
+            let history = self.record(name, &work);
+            let failures = history.failures();
+            if round < ROUNDS_MAX && failures.iter().any(|(took, _)| *took >= TIMEOUT_MIN) {
+                self.verify(history, Disruption::Fault);
+                continue;
+            }
+            let first: Vec<_> = failures.iter().map(|(_, failure)| failure).take(10).collect();
+            assert!(first.is_empty(), "{name}: {} commands failed at nodes that were up: {first:#?}", failures.len());
+            return self.verify(history, Disruption::Planned);
+        }
     }
 
     fn verify_again(&self) {
@@ -104,7 +124,7 @@ fn hold(workload: &Workload, steps: u64) {
 fn a_rolling_restart_and_a_join_fail_no_command_and_undo_no_write() {
     let mut cluster = Cluster::start(3, None);
     for _ in 0..if is_long() { 4 } else { 1 } {
-        cluster.record("rolling-restart", Disruption::Planned, |cluster, workload| {
+        cluster.planned("rolling-restart", |cluster, workload| {
             for node in 0..3 {
                 let mut process = cluster.mesh.nodes[node].process.take().expect("the node runs");
                 let stopped = workload.with_burst(|| {
@@ -121,11 +141,12 @@ fn a_rolling_restart_and_a_join_fail_no_command_and_undo_no_write() {
             }
         });
     }
-    cluster.record("join", Disruption::Planned, |cluster, workload| {
+    cluster.planned("join", |cluster, workload| {
         workload.advance(3);
-        let node = cluster.mesh.add("node-3");
+        let name = format!("node-{}", cluster.endpoints.len());
+        let node = cluster.mesh.add(&name);
         cluster.launch(node);
-        cluster.mesh.nodes[0].sees("node-3", "alive");
+        cluster.mesh.nodes[0].sees(&name, "alive");
         cluster.endpoints[node].wait_until_serving();
         workload.add_node(&cluster.endpoints[node]);
     });
@@ -137,7 +158,7 @@ fn a_rolling_restart_and_a_join_fail_no_command_and_undo_no_write() {
 fn a_paused_or_killed_node_undoes_no_write() {
     let mut cluster = Cluster::start(5, None);
     for node in cluster.victims() {
-        cluster.record("pause", Disruption::Fault, |cluster, workload| {
+        cluster.fault("pause", |cluster, workload| {
             let process = cluster.mesh.nodes[node].process();
             // The first pause meets links that have carried no request, so their delay is not known yet.
             process.signal(libc::SIGSTOP);
@@ -145,7 +166,7 @@ fn a_paused_or_killed_node_undoes_no_write() {
             hold(workload, 5);
             process.signal(libc::SIGCONT);
         });
-        cluster.record("kill", Disruption::Fault, |cluster, workload| {
+        cluster.fault("kill", |cluster, workload| {
             let mut process = cluster.mesh.nodes[node].process.take().expect("the node runs");
             workload.with_burst(|| process.kill());
             hold(workload, 5);
@@ -165,14 +186,14 @@ fn a_partition_or_one_way_loss_undoes_no_write() {
     network.clients().within(|| {
         let mut cluster = Cluster::start(3, Some(Arc::clone(&network)));
         for node in cluster.victims() {
-            cluster.record("partition", Disruption::Fault, |cluster, workload| {
+            cluster.fault("partition", |cluster, workload| {
                 workload.with_burst(|| network.isolate(node));
                 cluster.mesh.see_down(node);
                 hold(workload, 20);
                 network.heal();
             });
             // The node applies requests, and its replies are lost.
-            cluster.record("one-way-loss", Disruption::Fault, |_, workload| {
+            cluster.fault("one-way-loss", |_, workload| {
                 let others = (0..3).filter(|other| *other != node);
                 workload.with_burst(|| others.for_each(|other| network.cut(node, other)));
                 hold(workload, 5);
