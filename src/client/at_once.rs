@@ -8,7 +8,10 @@ use bytes::Bytes;
 use meshwork_core::{
     id::KeyHash,
     value::{Answer, Body as Value, Edit},
-    wire::{Condition, Consistency, EDIT, LocalLink, Op, Reply, ReplyBody, Request, Status, Ttl, Worth, local::Alone},
+    wire::{
+        Condition, Consistency, EDIT, LocalLink, Op, Reply, ReplyBody, Request, Status, Ttl, Worth,
+        local::{Alone, ValueSize},
+    },
 };
 use std::{cell::Cell, sync::atomic::Ordering};
 
@@ -26,6 +29,20 @@ pub struct AtOnce<'a> {
 }
 
 impl Namespace {
+    /// No value in the node in this process has more bytes; 0 without such a node.
+    #[doc(hidden)]
+    pub fn largest_value_here(&self) -> usize {
+        self.inner.dialer.local.as_ref().map_or(0, |node| node.largest_value())
+    }
+
+    /// The size of a key's value in the node in this process; `None`: that node is no owner of the key.
+    #[doc(hidden)]
+    pub fn size_here(&self, key: &[u8]) -> Option<ValueSize> {
+        let (node, table) = (self.inner.dialer.local.as_ref()?, self.inner.table.load());
+        let (shard, hash) = table.as_ref().as_ref()?.place_here(self.id, key)?;
+        Some(node.value_size(shard, (self.id, hash), key))
+    }
+
     /// Prepares reads and writes of these keys, and fetches their memory together. The writes may overtake others that were sent and not answered.
     #[doc(hidden)]
     pub fn at_once<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Option<AtOnce<'_>> {

@@ -4,6 +4,7 @@
 //! changed nothing, and go the usual way.
 
 use crate::{
+    budget::SHORT_BYTES as REPLIES_BYTES,
     change::Place,
     collections::{edit, look},
     command::{Data, Does},
@@ -70,7 +71,7 @@ impl One<'_> {
 /// Runs the first of the requests, as long as each can run at once, and returns their answers.
 pub(crate) async fn run(place: &Place<'_>, requests: &[Request]) -> Vec<Reply> {
     let (begun, mut rest, mut size) = (Instant::now(), requests, 1);
-    let mut replies = Vec::new();
+    let (mut replies, mut memory) = (Vec::new(), 0);
     // A write that depends on a watched key goes the usual way. The first group has one command, because it may turn out that this node does not
     // decide alone.
     while !rest.is_empty() && place.expected.is_none() && begun.elapsed() < TURN {
@@ -81,9 +82,11 @@ pub(crate) async fn run(place: &Place<'_>, requests: &[Request]) -> Vec<Reply> {
         let mut may_be_late = false;
         for (number, request) in group.iter().enumerate() {
             let is_late = may_be_late && begun.elapsed() >= TURN;
-            let reply = if is_late { None } else { run_one(place, (&at_once, number), request) };
+            let reply =
+                if is_late || memory > REPLIES_BYTES { None } else { run_one(place, (&at_once, number), request) };
             let Some(reply) = reply else { break };
             may_be_late = !is_short(request, &reply) || number % GROUP == GROUP - 1;
+            memory += reply.memory();
             replies.push(reply);
         }
         if replies.len() - before < group.len() {
@@ -91,6 +94,7 @@ pub(crate) async fn run(place: &Place<'_>, requests: &[Request]) -> Vec<Reply> {
         }
         (rest, size) = (later, (size * 4).max(GROUP));
     }
+    place.account.set_unsent(memory);
     // Nothing waited, and other clients must get their turn all the same.
     if begun.elapsed() >= TURN / 4 {
         yield_now().await;

@@ -6,7 +6,14 @@
 //!
 //! Connections of one gateway take turns at a key, so that they do not spend their attempts on each other.
 
-use crate::{reply::Reply, transactions::Expected, waits::Waits, words};
+use crate::{
+    batches::{self, Batches, Footprint},
+    budget::{Account, Reservation},
+    reply::{Protocol, Reply},
+    transactions::Expected,
+    waits::Waits,
+    words,
+};
 use bytes::Bytes;
 use meshwork_client::{Entry, ErrorKind, Namespace};
 use meshwork_core::value::Version;
@@ -83,9 +90,22 @@ pub(crate) struct Place<'a> {
     pub(crate) acks: &'a AtomicU8,
     /// The version that a watched key must have.
     pub(crate) expected: Option<&'a Expected>,
+    /// The connection's share of the memory for replies.
+    pub(crate) account: &'a Account,
+    pub(crate) protocol: Protocol,
 }
 
 impl Place<'_> {
+    /// Divides the keys of a command into batches whose values fit the memory budget.
+    pub(crate) fn batches<'k, K: AsRef<[u8]>>(&'k self, keys: &'k [K], footprint: Footprint) -> Batches<'k, K> {
+        Batches::new(self.account, self.namespace, keys, footprint)
+    }
+
+    /// Reserves memory for one read of a command that reads its keys one after another.
+    pub(crate) async fn reserve_read(&self, key: &[u8], footprint: Footprint) -> Reservation<'_> {
+        batches::reserve_read(self.account, self.namespace, key, footprint).await
+    }
+
     /// Writes a value, whatever is there; a watched key only if it has the version that the client saw.
     pub(crate) async fn write(&self, key: &Bytes, value: &Bytes, expiry: Expiry) -> Result<(), Reply> {
         if expiry == Expiry::Past {

@@ -4,10 +4,7 @@ use crate::{change::Place, glob, reply::Reply, request::number, words};
 use bytes::Bytes;
 use meshwork_client::{Entry, Error, ErrorKind};
 use meshwork_core::value::{Answer, Change, Edit, Kind, Look, Typed};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::atomic::Ordering,
-};
+use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 /// A collection as it was read.
 pub(crate) struct Collection {
@@ -18,7 +15,7 @@ pub(crate) struct Collection {
 /// The bytes under a key, of any kind.
 pub(crate) async fn bytes_of(place: &Place<'_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
     let entry = place.namespace.get_entry(key).await.map_err(|error| words::of(&error))?;
-    Ok(entry.map(|entry| entry.value))
+    Ok(entry.map(|entry| entry.value).inspect(|value| place.account.record_value(value.len())))
 }
 
 impl Collection {
@@ -29,16 +26,6 @@ impl Collection {
             Some(_) => Err(words::wrong_type()),
             None => Ok(Self { value: Bytes::new(), kind }),
         }
-    }
-
-    /// A name or value of it, which shares its memory.
-    pub(crate) fn part(&self, part: &[u8]) -> Bytes {
-        self.value.slice_ref(part)
-    }
-
-    /// The same as an answer.
-    pub(crate) fn share(&self, part: &[u8]) -> Reply {
-        Reply::Bulk(self.part(part))
     }
 
     /// Its content; `None`: it is empty.
@@ -85,13 +72,20 @@ pub(crate) async fn values(
     kind: Kind,
     names: &[Bytes],
 ) -> Result<Vec<Option<Bytes>>, Reply> {
-    let once: BTreeSet<&[u8]> = names.iter().map(|name| &**name).collect();
-    let asked: Vec<&[u8]> = once.into_iter().collect();
-    match look(place, key, kind, Look::Values(asked.clone())).await? {
-        Answer::Values(values) if values.len() == asked.len() => {
-            let values: BTreeMap<_, _> =
-                asked.into_iter().zip(values.into_iter().map(|it| it.map(Bytes::from))).collect();
-            Ok(names.iter().map(|name| values[&**name].clone()).collect())
+    let mut by_name: BTreeMap<&[u8], Option<Bytes>> = BTreeMap::new();
+    for name in names {
+        by_name.insert(name, None);
+        place.account.tick().await;
+    }
+    match look(place, key, kind, Look::Values(by_name.keys().copied().collect())).await? {
+        Answer::Values(values) if values.len() == by_name.len() => {
+            by_name.values_mut().zip(values).for_each(|(slot, value)| *slot = value.map(Bytes::from));
+            let mut found = Vec::with_capacity(names.len());
+            for name in names {
+                found.push(by_name[&**name].clone());
+                place.account.tick().await;
+            }
+            Ok(found)
         }
         other => Err(strange(&other)),
     }

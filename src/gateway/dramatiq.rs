@@ -206,7 +206,7 @@ async fn recover(
         try_join_all(ids.into_iter().map(restore)).await?;
         // It may have taken messages of other queues, whose maintenance returns them.
         let all = key(&[space, b":__acks__.", &worker, b"*"]);
-        if scan::keys(place.namespace, &all).await == Reply::Array(Vec::new()) {
+        if scan::matching(place, &all).await.is_ok_and(|keys| keys.is_empty()) {
             sorted::run(place, Ranked::Remove, &[workers.clone(), worker]).await?;
         }
     }

@@ -4,9 +4,10 @@
 //! search reads only the parts that it touches.
 
 use crate::{
+    builder::ReplyBuilder,
     change::Place,
     collections::{look, strange, values},
-    reply::Reply,
+    reply::{Reply, Shape as ReplyShape},
     request::number,
     sorted::{self, float, pairs},
     stores, words,
@@ -314,10 +315,10 @@ impl Search {
                 Answer::Taken(members) => pairs(members),
                 other => return Err(strange(&other)),
             };
-            found.extend(members.into_iter().filter_map(|(name, score)| {
-                let distance = shape.reaches(middle, Point::of(score))?;
-                Some(Found { name, score, distance })
-            }));
+            for (name, score) in members {
+                found.extend(shape.reaches(middle, Point::of(score)).map(|distance| Found { name, score, distance }));
+                place.account.tick().await;
+            }
         }
         // A place that moves meanwhile may be found twice.
         found.sort_unstable_by(|one, other| one.name.cmp(&other.name));
@@ -354,6 +355,15 @@ async fn scores(place: &Place<'_>, key: &Bytes, members: &[Bytes]) -> Result<Vec
     Ok(found.into_iter().map(|value| value.map(|value| score(&value))).collect())
 }
 
+/// Builds an array in steps, because formatting many coordinates takes long.
+async fn array(place: &Place<'_>, elements: impl Iterator<Item = Reply>) -> Result<Reply, Reply> {
+    let mut reply = ReplyBuilder::new(place, ReplyShape::Array);
+    for element in elements {
+        reply.push(&element).await?;
+    }
+    Ok(reply.finish())
+}
+
 /// Runs a command with its `arguments`.
 pub(crate) async fn run(place: &Place<'_>, does: Geo, name: &str, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, rest) = arguments.split_first().expect("the table asks for a key");
@@ -379,16 +389,16 @@ pub(crate) async fn run(place: &Place<'_>, does: Geo, name: &str, arguments: &[B
                 Reply::bulk((0..11).map(|at| char::from(DIGITS[digit(at) as usize])).collect::<String>())
             };
             let scores = scores(place, key, rest).await?.into_iter();
-            Ok(Reply::Array(scores.map(|score| score.map_or(Reply::Nil, hash)).collect()))
+            array(place, scores.map(|score| score.map_or(Reply::Nil, hash))).await
         }
         Geo::Position => {
             let scores = scores(place, key, rest).await?.into_iter();
-            Ok(Reply::Array(scores.map(|score| score.map_or(Reply::NoArray, |it| Point::of(it).told())).collect()))
+            array(place, scores.map(|score| score.map_or(Reply::NoArray, |it| Point::of(it).told()))).await
         }
         Geo::Radius { .. } | Geo::Search => {
             let search = Search::new(does, rest)?;
             let found = search.run(place, key, name).await?;
-            Ok(Reply::Array(found.into_iter().map(|found| search.told(found)).collect()))
+            array(place, found.into_iter().map(|found| search.told(found))).await
         }
         Geo::Store => {
             let search = Search::new(does, &rest[1..])?;

@@ -2,16 +2,20 @@
 
 use crate::{
     at_once::{One, Told},
+    builder::ReplyBuilder,
     change::Place,
     collections::{Collection, Scan, added, bulk, changed, counted, edit, names, strange, value, values},
     numbers::{decimal, sum},
-    reply::Reply,
+    reply::{Reply, Shape},
     request::number,
-    sets::drawn,
     words,
 };
 use bytes::Bytes;
 use meshwork_core::value::{Answer, Change, Kind, Look, Only};
+use std::hash::{BuildHasher, RandomState};
+
+/// Largest negative count of `HRANDFIELD` and its like.
+const REPEATED_MAX: usize = 1_000_000;
 
 /// What a command does with a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +106,7 @@ pub(crate) async fn run(place: &Place<'_>, does: Hash, name: &str, arguments: &[
 /// What names are drawn from, the option that asks for what stands behind them, and how that is shown.
 type Drawn = (Kind, &'static str, fn(&[u8]) -> Reply);
 
-/// `HRANDFIELD` and `ZRANDMEMBER`.
+/// `HRANDFIELD` and `ZRANDMEMBER`, with their options.
 pub(crate) async fn random(
     place: &Place<'_>,
     key: &Bytes,
@@ -115,15 +119,47 @@ pub(crate) async fn random(
         [_, option] if option.eq_ignore_ascii_case(with.as_bytes()) => true,
         _ => return Err(words::syntax()),
     };
+    draw(place, key, kind, count, with_values.then_some(shown)).await
+}
+
+/// Draws names of a collection, each with its value if there is a way to show that. With a negative count a name may
+/// come several times.
+pub(crate) async fn draw(
+    place: &Place<'_>,
+    key: &Bytes,
+    kind: Kind,
+    count: Option<i64>,
+    shown: Option<fn(&[u8]) -> Reply>,
+) -> Result<Reply, Reply> {
     let read = Collection::read(place, key, kind).await?;
-    let hash = read.get();
-    let fields: Vec<(&[u8], &[u8])> = hash.iter().flat_map(|hash| hash.iter()).collect();
-    let mut drawn = drawn(fields.len(), count.unwrap_or(1))?.into_iter().map(|at| fields[at]);
-    Ok(match count {
-        None => drawn.next().map_or(Reply::Nil, |(name, _)| read.share(name)),
-        Some(_) if with_values => Reply::Pairs(drawn.map(|(name, value)| (read.share(name), shown(value))).collect()),
-        Some(_) => Reply::Array(drawn.map(|(name, _)| read.share(name)).collect()),
-    })
+    let collection = read.get();
+    let mut fields: Vec<(&[u8], &[u8])> = collection.iter().flat_map(|it| it.iter()).collect();
+    let hasher = RandomState::new();
+    let random = |turn: usize, below: usize| (hasher.hash_one(turn) % below as u64) as usize;
+    let Some(count) = count else {
+        return Ok(if fields.is_empty() { Reply::Nil } else { bulk(fields[random(0, fields.len())].0) });
+    };
+    let (repeats, wanted) =
+        (count < 0 && !fields.is_empty(), usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX));
+    if repeats && wanted > REPEATED_MAX {
+        return Err(Reply::wrong("value is out of range"));
+    }
+    let wanted = if repeats { wanted } else { wanted.min(fields.len()) };
+    let mut reply = ReplyBuilder::new(place, if shown.is_some() { Shape::Pairs } else { Shape::Array });
+    for turn in 0..wanted {
+        let (name, value) = if repeats {
+            fields[random(turn, fields.len())]
+        } else {
+            let other = turn + random(turn, fields.len() - turn);
+            fields.swap(turn, other);
+            fields[turn]
+        };
+        match shown {
+            Some(shown) => reply.push_pair(name, &shown(value)).await?,
+            None => reply.push_bulk(name).await?,
+        }
+    }
+    Ok(reply.finish())
 }
 
 /// `HINCRBYFLOAT`: reads, adds, and writes if nobody changed the field in between, else once more.

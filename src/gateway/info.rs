@@ -4,10 +4,12 @@
 //! are told the version of Redis whose commands they find here.
 
 use crate::{
+    builder::ReplyBuilder,
+    change::Place,
     command::{Command, Does, Session, find},
     glob,
     hub::Kind,
-    reply::{Protocol, Reply},
+    reply::{Protocol, Reply, Shape},
     request::number,
     server::Shared,
     table::COMMANDS,
@@ -236,12 +238,11 @@ pub(crate) fn is_listed(id: i64, subscribes: bool, filters: &[Bytes]) -> Option<
 }
 
 /// `COMMAND [COUNT | LIST | INFO name … | DOCS name … | GETKEYS command …]`.
-pub(crate) fn commands(arguments: &[Bytes]) -> Reply {
+pub(crate) async fn commands(place: &Place<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let Some((subcommand, rest)) = arguments.split_first() else {
-        return Reply::Array(COMMANDS.iter().map(described).collect());
+        return Ok(Reply::Array(COMMANDS.iter().map(described).collect()));
     };
-    let named = || rest.iter().map(|name| find(name)).collect::<Vec<_>>();
-    match subcommand.to_ascii_uppercase().as_slice() {
+    Ok(match subcommand.to_ascii_uppercase().as_slice() {
         b"COUNT" => Reply::count(COMMANDS.len()),
         b"LIST" => {
             let pattern = match rest {
@@ -251,34 +252,38 @@ pub(crate) fn commands(arguments: &[Bytes]) -> Reply {
                 {
                     pattern.to_ascii_lowercase().into()
                 }
-                _ => return words::syntax(),
+                _ => return Err(words::syntax()),
             };
             let names = COMMANDS.iter().map(|command| command.name.to_lowercase());
             Reply::Array(names.filter(|name| glob::matches(&pattern, name.as_bytes())).map(Reply::bulk).collect())
         }
         b"INFO" if rest.is_empty() => Reply::Array(COMMANDS.iter().map(described).collect()),
-        b"INFO" => Reply::Array(named().into_iter().map(|command| command.map_or(Reply::Nil, described)).collect()),
-        b"DOCS" => {
-            let documented = |command: &Command| {
-                let summary = (Reply::bulk("summary"), Reply::bulk(command.summary));
-                (Reply::bulk(command.name.to_lowercase()), Reply::Map(vec![summary]))
-            };
-            match rest {
-                // redis-cli asks for all, and needs more than there is here. Refused, it uses its own.
-                [] => words::subcommand("COMMAND", subcommand),
-                _ => Reply::Map(named().into_iter().flatten().map(documented).collect()),
+        b"INFO" => {
+            let mut reply = ReplyBuilder::new(place, Shape::Array);
+            for name in rest {
+                reply.push(&find(name).map_or(Reply::Nil, described)).await?;
             }
+            reply.finish()
+        }
+        // redis-cli asks for all, and needs more than there is here. Refused, it uses its own.
+        b"DOCS" if !rest.is_empty() => {
+            let mut reply = ReplyBuilder::new(place, Shape::Map);
+            for command in rest.iter().filter_map(|name| find(name)) {
+                let summary = Reply::Map(vec![(Reply::bulk("summary"), Reply::bulk(command.summary))]);
+                reply.push_pair(command.name.to_lowercase().as_bytes(), &summary).await?;
+            }
+            reply.finish()
         }
         b"GETKEYS" => {
             let Some(command) = rest.first().and_then(|name| find(name)).filter(|command| command.takes(rest.len()))
             else {
-                return Reply::wrong("Invalid command specified");
+                return Err(Reply::wrong("Invalid command specified"));
             };
             let keys: Vec<_> = command.keys_of(rest).cloned().map(Reply::Bulk).collect();
             if keys.is_empty() { Reply::wrong("The command has no key arguments") } else { Reply::Array(keys) }
         }
         _ => words::subcommand("COMMAND", subcommand),
-    }
+    })
 }
 
 fn described(command: &Command) -> Reply {

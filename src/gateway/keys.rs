@@ -1,6 +1,6 @@
 //! Commands on keys: whether they are there, of what type, and deleting them.
 
-use crate::{change::Place, collections::bytes_of, reply::Reply, words};
+use crate::{batches::Footprint, change::Place, collections::bytes_of, reply::Reply, words};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::ErrorKind;
@@ -11,10 +11,12 @@ use std::collections::BTreeSet;
 pub(crate) const TOGETHER: usize = 64;
 
 /// How many of these keys have values. Few are read at a time, because the values come with them.
-async fn there<'a>(place: &Place<'_>, keys: impl Iterator<Item = &'a Bytes>) -> Result<usize, Reply> {
-    let (keys, mut there) = (keys.collect::<Vec<_>>(), 0);
-    for keys in keys.chunks(TOGETHER) {
-        for value in place.namespace.get_many(keys.iter().copied()).await {
+async fn there(place: &Place<'_>, keys: &[impl AsRef<[u8]>]) -> Result<usize, Reply> {
+    let (mut batches, mut there) = (place.batches(keys, Footprint::Value), 0);
+    while let Some(batch) = batches.next().await {
+        let values = place.namespace.get_many(batch).await;
+        place.account.record_value(values.iter().flatten().flatten().map(Bytes::len).max().unwrap_or(0));
+        for value in values {
             there += usize::from(match value {
                 Ok(value) => value.is_some(),
                 // A hash, set or the like.
@@ -28,18 +30,24 @@ async fn there<'a>(place: &Place<'_>, keys: impl Iterator<Item = &'a Bytes>) -> 
 
 /// `EXISTS` and `TOUCH`: how many of these keys are there; one that is named twice counts twice.
 pub(crate) async fn count(place: &Place<'_>, keys: &[Bytes]) -> Result<Reply, Reply> {
-    there(place, keys.iter()).await.map(Reply::count)
+    there(place, keys).await.map(Reply::count)
 }
 
 /// `DEL` and `UNLINK`: deletes every key, and says how many were there.
 pub(crate) async fn delete(place: &Place<'_>, keys: &[Bytes]) -> Result<Reply, Reply> {
-    let keys: BTreeSet<&Bytes> = keys.iter().collect();
-    let there = there(place, keys.iter().copied()).await?;
+    let mut distinct = BTreeSet::new();
+    for key in keys {
+        distinct.insert(key);
+        place.account.tick().await;
+    }
+    let keys: Vec<&Bytes> = distinct.into_iter().collect();
+    let there = there(place, &keys).await?;
     // A read may miss what another replica has: all are deleted.
-    for keys in keys.into_iter().collect::<Vec<_>>().chunks(TOGETHER) {
+    for keys in keys.chunks(TOGETHER) {
         for done in join_all(keys.iter().map(|key| place.delete(key))).await {
             done?;
         }
+        place.account.yield_if_due().await;
     }
     Ok(Reply::count(there))
 }

@@ -1,15 +1,12 @@
 //! `LCS`: what two strings have in common, in the same order.
 
-use crate::{change::Place, collections::string, reply::Reply, request::number, words};
+use crate::{budget::Account, change::Place, collections::string, reply::Reply, request::number, words};
 use bytes::Bytes;
-use tokio::{sync::Semaphore, task::yield_now};
 
-/// Longest product of both lengths: 64 MiB of memory, and some 50 ms.
+/// Largest product of both lengths: 2 MiB of memory, and some 50 ms.
 const CELLS_MAX: usize = 16 << 20;
-/// One comparison runs at a time, because its table is large.
-static TURN: Semaphore = Semaphore::const_new(1);
-/// Other clients have their turn after so many cells.
-const CELLS_TOGETHER: usize = 1 << 20;
+/// The time slice is checked after so many cells.
+const CELLS_TOGETHER: usize = 1 << 16;
 
 /// A part that both strings have, and where it begins in each.
 struct Match {
@@ -18,41 +15,48 @@ struct Match {
     length: usize,
 }
 
-/// What the strings share: lengths of the longest common part behind each pair of places.
+/// The result of comparing each prefix of one string with each prefix of the other.
 struct Table<'a> {
     first: &'a [u8],
     second: &'a [u8],
-    lengths: Vec<u32>,
+    /// One bit for each pair of positions: the common part is longer without the first string's byte than without the
+    /// second one's.
+    skips_first: Vec<u8>,
+    length: u16,
 }
 
 impl<'a> Table<'a> {
-    async fn new(first: &'a [u8], second: &'a [u8]) -> Self {
-        let width = second.len() + 1;
-        let mut lengths = vec![0u32; (first.len() + 1) * width];
-        let rows = (CELLS_TOGETHER / width).max(1);
-        for (at, byte) in first.iter().enumerate().map(|(at, byte)| (at + 1, byte)) {
-            for (other, other_byte) in second.iter().enumerate().map(|(other, byte)| (other + 1, byte)) {
-                let cell = at * width + other;
-                lengths[cell] = if byte == other_byte {
-                    lengths[cell - width - 1] + 1
-                } else {
-                    lengths[cell - width].max(lengths[cell - 1])
-                };
-            }
-            if at.is_multiple_of(rows) {
-                yield_now().await;
-            }
-        }
-        Self { first, second, lengths }
+    /// The memory that a comparison takes.
+    fn bytes(first: &[u8], second: &[u8]) -> usize {
+        first.len() * second.len() / 8 + second.len() * size_of::<u16>()
     }
 
-    fn length(&self) -> u32 {
-        self.lengths.last().copied().unwrap_or_default()
+    async fn new(first: &'a [u8], second: &'a [u8], account: &Account) -> Self {
+        let mut skips_first = vec![0; (first.len() * second.len()).div_ceil(8)];
+        // One row of common lengths. They fit 16 bits, because the shorter string has at most 4,096 bytes.
+        let (mut row, mut cell) = (vec![0u16; second.len()], 0);
+        for byte in first {
+            let (mut left, mut diagonal) = (0, 0);
+            for (length, other) in row.iter_mut().zip(second) {
+                let above = *length;
+                skips_first[cell / 8] |= u8::from(above > left) << (cell % 8);
+                *length = if byte == other { diagonal + 1 } else { above.max(left) };
+                (left, diagonal, cell) = (*length, above, cell + 1);
+                if cell.is_multiple_of(CELLS_TOGETHER) {
+                    account.yield_if_due().await;
+                }
+            }
+        }
+        Self { first, second, skips_first, length: row.last().copied().unwrap_or_default() }
+    }
+
+    fn skips_first(&self, at: usize, other: usize) -> bool {
+        let cell = at * self.second.len() + other;
+        self.skips_first[cell / 8] >> (cell % 8) & 1 == 1
     }
 
     /// The matches, the last first.
     fn matches(&self) -> Vec<Match> {
-        let width = self.second.len() + 1;
         let (mut at, mut other) = (self.first.len(), self.second.len());
         let mut found: Vec<Match> = Vec::new();
         while at > 0 && other > 0 {
@@ -62,7 +66,7 @@ impl<'a> Table<'a> {
                     Some(last) => (last.first, last.second, last.length) = (at, other, last.length + 1),
                     None => found.push(Match { first: at, second: other, length: 1 }),
                 }
-            } else if self.lengths[(at - 1) * width + other] > self.lengths[at * width + other - 1] {
+            } else if self.skips_first(at - 1, other - 1) {
                 at -= 1;
             } else {
                 other -= 1;
@@ -111,9 +115,10 @@ pub(crate) async fn run(place: &Place<'_>, arguments: &[Bytes]) -> Result<Reply,
         let text = "the product of both lengths is above 16 million: compare the values in the client";
         return Err(Reply::Error(format!("TOOLARGE {text}")));
     }
-    let _turn = TURN.acquire().await;
-    let table = Table::new(first, second).await;
-    let length = Reply::Integer(i64::from(table.length()));
+    let mut charge = place.account.charge();
+    charge.add(Table::bytes(first, second)).await?;
+    let table = Table::new(first, second, place.account).await;
+    let length = Reply::Integer(i64::from(table.length));
     if length_only {
         return Ok(length);
     }

@@ -9,6 +9,9 @@
 //! protocol's bytes, `table` lists the commands, `run` decides which of a pipeline run together, `at_once` runs those that one copy decides,
 //! `transactions` has `MULTI` and `WATCH`.
 //!
+//! `budget` bounds the memory of all replies. `batches` decides how much is read at a time, `builder` builds long
+//! replies within the budget, and `encoder` and `room` send them.
+//!
 //! The commands are in `strings`, `numbers`, `keys`, `expiry`, `hashes`, `sets`, `sorted`, `geo`, `lex`, `lists`, `sketches`, `bits`, `fields`,
 //! `streams`, `groups`, `sort` and `lcs`. Some modules serve several commands:
 //!
@@ -16,6 +19,7 @@
 //! - `pops` takes elements of the first key that has some
 //! - `reads` takes entries of streams
 //! - `waits` lets clients wait for elements and entries
+//! - `combine` makes unions, intersections and differences
 //! - `stores` writes what it has read under another key
 //! - `scripts` knows the scripts of libraries. Those of several steps are in `recipes`, `dramatiq`, `laravel`, `rq` and `symfony`
 //! - `channels` has messages between clients, and `hub` knows who listens
@@ -30,14 +34,19 @@
 #![forbid(unsafe_code)]
 
 mod at_once;
+mod batches;
 mod bits;
+mod budget;
+mod builder;
 mod change;
 mod channels;
 mod cluster;
 mod collections;
+mod combine;
 mod command;
 mod dramatiq;
 mod due;
+mod encoder;
 mod events;
 mod expiry;
 mod fields;
@@ -113,7 +122,8 @@ pub struct Options {
     pub value_max: usize,
     /// Whether clients of a Redis Cluster find one here, with this IP address of the machine where `address` names none.
     pub cluster: Option<IpAddr>,
-    /// Most bytes of messages that wait for clients, and of their subscriptions.
+    /// Most bytes of messages that wait for clients, and of their subscriptions. The budget for replies is three times
+    /// as much.
     pub messages_max: u64,
 }
 

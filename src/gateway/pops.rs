@@ -1,6 +1,7 @@
 //! Taking elements of the first key that has some: `LMPOP`, `ZMPOP`, and what `BLPOP`, `BZPOPMIN` and their like wait for.
 
 use crate::{
+    batches::Footprint,
     change::Place,
     collections::{edit, look},
     lists,
@@ -64,6 +65,10 @@ impl Pop {
     /// Takes elements of this key; `None`: it has none.
     pub(crate) async fn take(&self, place: &Place<'_>, key: &Bytes) -> Result<Option<Taken>, Reply> {
         let count = self.count.unwrap_or(1);
+        // A command may try very many keys.
+        place.account.yield_if_due().await;
+        let _reservation =
+            place.reserve_read(key, if count == 1 { Footprint::Element } else { Footprint::Value }).await;
         Ok(match self.from {
             Source::List(end) => {
                 let taken = lists::take(place, key, end, count).await?;

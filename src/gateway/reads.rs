@@ -1,6 +1,7 @@
 //! `XREAD` and `XREADGROUP`: new entries of several streams, for which a client may wait.
 
 use crate::{
+    batches::Footprint,
     change::Place,
     collections::{look, strange, try_edit},
     reply::Reply,
@@ -56,6 +57,7 @@ fn milliseconds(text: &Bytes) -> Result<Duration, Reply> {
 
 /// The last entry that is there.
 async fn last_of(place: &Place<'_>, key: &Bytes) -> Result<Option<StreamId>, Reply> {
+    let _reservation = place.reserve_read(key, Footprint::Element).await;
     let asked = StreamLook::Entries { from: StreamId::ZERO, to: StreamId::MAX, down: true, most: 1 };
     match look(place, key, Kind::Stream, Look::Stream(asked)).await? {
         Answer::Taken(parts) => Ok(parts.first().and_then(|id| StreamId::of(id))),
@@ -139,6 +141,7 @@ impl<'a> Read<'a> {
                 if state(place, key, Some(group)).await?.and_then(|state| state.waiting).is_none() {
                     return Err(no_group(key, group));
                 }
+                place.account.yield_if_due().await;
             }
         }
         for (key, after) in keys.iter().zip(&mut self.after) {
@@ -150,19 +153,29 @@ impl<'a> Read<'a> {
                 Some(before) => before,
                 None => state(place, key, None).await?.unwrap_or_default().last,
             });
+            place.account.yield_if_due().await;
         }
         Ok(())
     }
 
     /// What the client gets of all these streams; `None`: nothing yet.
     pub(crate) async fn take(&self, place: &Place<'_>, keys: &[Bytes]) -> Result<Option<Reply>, Reply> {
-        let mut found = Vec::new();
+        let (mut found, mut charge) = (Vec::new(), place.account.charge());
         for (at, key) in keys.iter().enumerate() {
-            match self.take_one(place, key, at).await {
-                Ok(more) => found.extend(more),
-                // What a group was given already must arrive.
+            let _reservation = place.reserve_read(key, Footprint::Value).await;
+            let counted = match self.read_one(place, key, at).await {
+                Ok(Some((key, entries))) => {
+                    let bytes = key.memory() + entries.memory();
+                    found.push((key, entries));
+                    charge.add(bytes).await
+                }
+                other => other.map(drop),
+            };
+            match counted {
+                Ok(()) if keys.len() > 1 => place.account.yield_if_due().await,
+                // The entries that a group was given already must arrive.
                 Err(_) if self.group.is_some() && !found.is_empty() => break,
-                Err(refused) => return Err(refused),
+                counted => counted?,
             }
         }
         Ok(Some(Reply::Keyed(found)).filter(|reply| *reply != Reply::Keyed(Vec::new())))
@@ -175,6 +188,11 @@ impl<'a> Read<'a> {
         key: &Bytes,
         at: usize,
     ) -> Result<Option<(Reply, Reply)>, Reply> {
+        let _reservation = place.reserve_read(key, Footprint::Value).await;
+        self.read_one(place, key, at).await
+    }
+
+    async fn read_one(&self, place: &Place<'_>, key: &Bytes, at: usize) -> Result<Option<(Reply, Reply)>, Reply> {
         let found = match (self.group, self.after[at]) {
             (None, After::Id(after)) => match after.next() {
                 Some(from) => entries(place, key, (from, StreamId::MAX), false, self.most).await?,
@@ -231,6 +249,7 @@ impl<'a> Read<'a> {
             },
             (None, After::Id(after)) => match after.next() {
                 Some(from) => {
+                    let _reservation = place.reserve_read(key, Footprint::Element).await;
                     entries(place, key, (from, StreamId::MAX), false, 1).await.is_ok_and(|found| !found.is_empty())
                 }
                 None => false,

@@ -346,10 +346,7 @@ async fn live_for(place: &Place<'_>, key: &Bytes, seconds: &Bytes) -> Result<(),
 }
 
 async fn clear(place: &Place<'_>, pattern: &Bytes) -> Result<Reply, Reply> {
-    match scan::keys(place.namespace, pattern).await {
-        found @ Reply::Array(_) => keys::delete(place, &found.texts()).await,
-        refused => Err(refused),
-    }
+    keys::delete(place, &scan::matching(place, pattern).await?).await
 }
 
 /// Of several callers each gets the members that it removed. The rest comes with the next call.

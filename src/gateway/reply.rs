@@ -12,8 +12,58 @@ pub(crate) enum Protocol {
     Three,
 }
 
-/// Longest answer to one command or transaction: a short command may ask for long values many times.
-pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// Longest reply to one command, however much memory the node has.
+pub(crate) const REPLY_BYTES_MAX: usize = 64 << 20;
+
+/// The kinds of replies that have parts; see [`Reply`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shape {
+    Array,
+    Set,
+    Push,
+    Pairs,
+    Map,
+    Keyed,
+}
+
+impl Shape {
+    /// Whether each pair is an array of its own.
+    fn nests_pairs(self, protocol: Protocol) -> bool {
+        matches!((self, protocol), (Self::Pairs, Protocol::Three) | (Self::Keyed, Protocol::Two))
+    }
+
+    /// Appends the line that announces so many elements or pairs.
+    pub(crate) fn write_header(self, count: usize, protocol: Protocol, out: &mut BytesMut) {
+        let (mark, count) = match (self, protocol) {
+            (Self::Set, Protocol::Three) => (b'~', count),
+            (Self::Push, Protocol::Three) => (b'>', count),
+            (Self::Map | Self::Keyed, Protocol::Three) => (b'%', count),
+            (Self::Map | Self::Pairs, Protocol::Two) => (b'*', 2 * count),
+            _ => (b'*', count),
+        };
+        out.put_u8(mark);
+        digits(out, count as u64);
+    }
+
+    /// Appends the line before each pair, if there is one.
+    pub(crate) fn write_pair_header(self, protocol: Protocol, out: &mut BytesMut) {
+        if self.nests_pairs(protocol) {
+            out.put_slice(b"*2\r\n");
+        }
+    }
+
+    /// The reply without parts.
+    pub(crate) fn empty(self) -> Reply {
+        match self {
+            Self::Array => Reply::Array(Vec::new()),
+            Self::Set => Reply::Set(Vec::new()),
+            Self::Push => Reply::Push(Vec::new()),
+            Self::Pairs => Reply::Pairs(Vec::new()),
+            Self::Map => Reply::Map(Vec::new()),
+            Self::Keyed => Reply::Keyed(Vec::new()),
+        }
+    }
+}
 
 /// One answer.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,6 +100,8 @@ pub(crate) enum Reply {
     Push(Vec<Self>),
     /// Several answers to one command.
     Several(Vec<Self>),
+    /// An aggregate reply with at least one part, already in the connection's protocol (`builder`).
+    Encoded(Vec<Bytes>),
 }
 
 impl Reply {
@@ -82,18 +134,58 @@ impl Reply {
         parts.into_iter().filter_map(|part| if let Self::Bulk(text) = part { Some(text) } else { None }).collect()
     }
 
-    /// About how many bytes it has.
+    /// About how many bytes its values have.
+    #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        let pairs = |pairs: &[(Self, Self)]| pairs.iter().map(|(one, other)| one.bytes() + other.bytes()).sum();
-        match self {
-            Self::Word(_) | Self::Integer(_) | Self::Nil | Self::NoArray | Self::Double(_) => 16,
-            Self::Error(text) | Self::Text(text) | Self::Digits(text) => text.len(),
-            Self::Bulk(bytes) => bytes.len(),
-            Self::Array(parts) | Self::Set(parts) | Self::Push(parts) | Self::Several(parts) => {
-                parts.iter().map(Self::bytes).sum()
+        self.size(0)
+    }
+
+    /// About how much memory it takes. A value that it repeats counts each time.
+    #[inline]
+    pub(crate) fn memory(&self) -> usize {
+        self.size(size_of::<Self>())
+    }
+
+    #[inline]
+    fn size(&self, per_part: usize) -> usize {
+        per_part
+            + match self {
+                Self::Word(_) | Self::Integer(_) | Self::Nil | Self::NoArray | Self::Double(_) => 8,
+                Self::Error(text) | Self::Text(text) | Self::Digits(text) => text.len(),
+                Self::Bulk(bytes) => bytes.len(),
+                aggregate => aggregate.size_of_parts(per_part),
             }
-            Self::Pairs(parts) | Self::Map(parts) | Self::Keyed(parts) => pairs(parts),
+    }
+
+    fn size_of_parts(&self, per_part: usize) -> usize {
+        match self {
+            Self::Array(parts) | Self::Set(parts) | Self::Push(parts) | Self::Several(parts) => {
+                parts.iter().map(|part| part.size(per_part)).sum()
+            }
+            Self::Pairs(pairs) | Self::Map(pairs) | Self::Keyed(pairs) => {
+                pairs.iter().map(|(one, other)| one.size(per_part) + other.size(per_part)).sum()
+            }
+            Self::Encoded(chunks) => chunks.iter().map(Bytes::len).sum(),
+            _ => 0,
         }
+    }
+
+    /// The shape of a reply that needs a header, and the number of its elements or pairs.
+    pub(crate) fn shape(&self) -> Option<(Shape, usize)> {
+        match self {
+            Self::Array(items) => Some((Shape::Array, items.len())),
+            Self::Set(items) => Some((Shape::Set, items.len())),
+            Self::Push(items) => Some((Shape::Push, items.len())),
+            Self::Pairs(pairs) => Some((Shape::Pairs, pairs.len())),
+            Self::Map(pairs) => Some((Shape::Map, pairs.len())),
+            Self::Keyed(pairs) => Some((Shape::Keyed, pairs.len())),
+            _ => None,
+        }
+    }
+
+    /// Appends a bulk string.
+    pub(crate) fn write_bulk(bytes: &[u8], out: &mut BytesMut) {
+        bulk(out, b'$', &[bytes]);
     }
 
     /// Appends the answer's bytes.
@@ -123,34 +215,19 @@ impl Reply {
             Self::Digits(text) if protocol == Protocol::Three => line(out, b',', text),
             Self::Digits(text) => bulk(out, b'$', &[text.as_bytes()]),
             Self::Several(answers) => answers.iter().for_each(|answer| answer.write(protocol, out)),
+            Self::Encoded(chunks) => chunks.iter().for_each(|chunk| out.put_slice(chunk)),
             Self::Array(items) | Self::Set(items) | Self::Push(items) => {
-                let mark = match self {
-                    Self::Set(_) if protocol == Protocol::Three => b'~',
-                    Self::Push(_) if protocol == Protocol::Three => b'>',
-                    _ => b'*',
-                };
-                line(out, mark, &items.len().to_string());
+                let (shape, count) = self.shape().expect("it has parts");
+                shape.write_header(count, protocol, out);
                 items.iter().for_each(|item| item.write(protocol, out));
             }
-            // Each has an array of pairs where the other has none.
-            Self::Pairs(pairs) | Self::Keyed(pairs)
-                if (protocol == Protocol::Three) == matches!(self, Self::Pairs(_)) =>
-            {
-                line(out, b'*', &pairs.len().to_string());
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::Keyed(pairs) => {
+                let (shape, count) = self.shape().expect("it has parts");
+                shape.write_header(count, protocol, out);
                 for (first, second) in pairs {
-                    line(out, b'*', "2");
+                    shape.write_pair_header(protocol, out);
                     first.write(protocol, out);
                     second.write(protocol, out);
-                }
-            }
-            Self::Map(pairs) | Self::Pairs(pairs) | Self::Keyed(pairs) => {
-                match protocol {
-                    Protocol::Two => line(out, b'*', &(2 * pairs.len()).to_string()),
-                    Protocol::Three => line(out, b'%', &pairs.len().to_string()),
-                }
-                for (name, value) in pairs {
-                    name.write(protocol, out);
-                    value.write(protocol, out);
                 }
             }
         }

@@ -1,15 +1,22 @@
-//! Memory of long commands and answers on their way.
+//! A connection's buffers: the memory of long commands that are being received, and sending replies.
 //!
-//! The node counts it as its own, so entries make room for it. When all clients together take more than `max`, those that take more than the
-//! average have too much: one that has sent half a long command is refused, and one that reads nothing of a long answer for a while is
-//! disconnected. A client alone may finish, unless it sends more than 32 MiB before it reads an answer.
+//! The node counts this memory as its own, and evicts entries for it. When the commands of all clients take more than
+//! `max`, a client that has sent half a long command is rejected if it takes more than the average. A client alone may
+//! finish, unless it sends more than 32 MiB before it reads a reply. Replies count in the `budget`. A client that reads
+//! nothing for a while is disconnected if others wait for that memory.
 
+use crate::{
+    budget::{Account, Budget, UNCOUNTED_BYTES},
+    encoder::{Encoder, Filled},
+    reply::{Protocol, Reply},
+};
 use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use std::{
     future::poll_fn,
     io,
     pin::{Pin, pin},
+    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -28,27 +35,34 @@ pub(crate) const SMALL: usize = 64 * 1024;
 pub(crate) const ALONE_MAX: usize = 32 << 20;
 /// Room for one read from a socket.
 pub(crate) const READ_BYTES: usize = 16 * 1024;
+/// Replies are sent at the latest when the output buffer has so many bytes.
+pub(crate) const OUTPUT_BYTES: usize = 256 * 1024;
 /// A client that takes none of its answer for so long reads nothing.
 const STUCK_AFTER: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 5_000 });
 
 /// What all connections take.
 #[derive(Debug)]
 pub(crate) struct Rooms {
-    taken: Arc<AtomicU64>,
+    /// Bytes of commands that were received and have not run.
+    taken: AtomicU64,
     /// Connections that take part in it.
     holders: AtomicU64,
-    /// What the node is told: these bytes, and those of messages.
-    told: Arc<AtomicU64>,
+    /// Counters through which the node includes these bytes in its memory limit.
+    reported: [Arc<AtomicU64>; 2],
     max: u64,
+    pub(crate) budget: Arc<Budget>,
 }
 
 impl Rooms {
-    pub(crate) fn new(taken: Arc<AtomicU64>, told: Arc<AtomicU64>, max: u64) -> Self {
-        Self { taken, holders: AtomicU64::new(0), told, max }
+    /// `beside` counts the bytes of commands and replies, and `held` those and the bytes of messages.
+    pub(crate) fn new(beside: Arc<AtomicU64>, held: Arc<AtomicU64>, max: u64) -> Self {
+        let reported = [beside, held];
+        let budget = Arc::new(Budget::new(max, reported.clone()));
+        Self { taken: AtomicU64::new(0), holders: AtomicU64::new(0), reported, max, budget }
     }
 
-    /// Whether there is no more room for long commands and answers.
-    pub(crate) fn is_short(&self) -> bool {
+    /// Whether there is no more room for long commands.
+    fn is_short(&self) -> bool {
         self.taken.load(Ordering::Relaxed) > self.max
     }
 }
@@ -58,19 +72,25 @@ impl Rooms {
 pub(crate) struct Room {
     rooms: Arc<Rooms>,
     held: u64,
+    account: Rc<Account>,
 }
 
 impl Room {
     pub(crate) fn new(rooms: &Arc<Rooms>) -> Self {
-        Self { rooms: rooms.clone(), held: 0 }
+        Self { rooms: rooms.clone(), held: 0, account: Rc::new(Account::new(&rooms.budget)) }
     }
 
-    /// The connection holds so many bytes now.
+    /// The connection's share of the memory for replies.
+    pub(crate) fn account(&self) -> &Rc<Account> {
+        &self.account
+    }
+
+    /// The connection holds so many bytes of commands now.
     #[inline]
     pub(crate) fn hold(&mut self, bytes: usize) {
         let bytes = if bytes < SMALL { 0 } else { bytes as u64 };
         if bytes != self.held {
-            for count in [&self.rooms.taken, &self.rooms.told] {
+            for count in [&self.rooms.taken, &*self.rooms.reported[0], &*self.rooms.reported[1]] {
                 count.fetch_add(bytes, Ordering::Relaxed);
                 count.fetch_sub(self.held, Ordering::Relaxed);
             }
@@ -90,6 +110,57 @@ impl Room {
         holders > 1 && self.rooms.is_short() && self.held * holders >= self.rooms.taken.load(Ordering::Relaxed)
     }
 
+    /// Encodes replies behind what `out` has, and returns the memory that they took. Long ones are sent piece by piece;
+    /// the last short ones stay in `out`.
+    pub(crate) async fn write_replies(
+        &mut self,
+        (replies, protocol): (Vec<Reply>, Protocol),
+        stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        out: &mut BytesMut,
+        (received, most): (&mut BytesMut, usize),
+    ) -> io::Result<usize> {
+        let memory: usize = replies.iter().map(Reply::memory).sum();
+        if memory <= OUTPUT_BYTES {
+            if memory > UNCOUNTED_BYTES {
+                out.reserve(memory);
+            }
+            replies.into_iter().for_each(|reply| reply.write(protocol, out));
+        } else {
+            let encoder = Encoder::new(protocol, replies);
+            Box::pin(self.send_in_pieces((encoder, memory), stream, out, (&mut *received, most))).await?;
+        }
+        self.account.set_buffered(out.len());
+        self.account.set_unsent(0);
+        if out.len() > OUTPUT_BYTES || out.len() > UNCOUNTED_BYTES && self.account.is_short() {
+            self.send(stream, out, (received, most)).await?;
+        }
+        Ok(memory)
+    }
+
+    async fn send_in_pieces(
+        &mut self,
+        (mut encoder, mut unsent): (Encoder, usize),
+        stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        out: &mut BytesMut,
+        (received, most): (&mut BytesMut, usize),
+    ) -> io::Result<()> {
+        loop {
+            let before = out.len();
+            let filled = encoder.fill(out, OUTPUT_BYTES);
+            if matches!(filled, Filled::Done) {
+                return Ok(());
+            }
+            unsent = unsent.saturating_sub(out.len() - before);
+            self.account.set_unsent(unsent);
+            self.send(stream, out, (&mut *received, most)).await?;
+            if let Filled::Before(mut bytes) = filled {
+                unsent = unsent.saturating_sub(bytes.len());
+                self.deliver(stream, &mut bytes, (&mut *received, most)).await?;
+            }
+            self.account.yield_if_due().await;
+        }
+    }
+
     /// Writes answers, and gives their room back. While the client does not take them, it reads on, because many clients send a long pipeline to
     /// its end before they read. `received` gets at most so many bytes that way, and fewer while room is short.
     pub(crate) async fn send(
@@ -98,47 +169,57 @@ impl Room {
         out: &mut BytesMut,
         (received, most): (&mut BytesMut, usize),
     ) -> io::Result<()> {
-        if out.len() < SMALL
-            && let Some(written) = self.write(stream, (&mut *out, true), (&mut *received, most)).now_or_never()
-        {
-            return written;
+        let (length, unsent) = (out.len(), self.account.unsent());
+        self.account.set_buffered(0);
+        match self.write(stream, &mut *out, (&mut *received, most)).now_or_never() {
+            Some(written) => written?,
+            None => {
+                self.account.set_unsent(unsent + length);
+                self.wait(stream, &mut *out, (received, most)).await?;
+                self.account.set_unsent(unsent);
+            }
         }
-        self.wait(stream, (&mut *out, true), (received, most)).await?;
-        *out = BytesMut::new();
+        // An idle connection keeps no large buffer.
+        if length > UNCOUNTED_BYTES {
+            *out = BytesMut::new();
+        }
         Ok(())
     }
 
-    /// Writes messages as `send` writes answers. Their room is not taken from this connection: the hub counts each message once for all.
+    /// As `send`, for bytes that are counted already. The hub counts each message once for all its subscribers.
     pub(crate) async fn deliver(
         &mut self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
         out: &mut impl Buf,
         (received, most): (&mut BytesMut, usize),
     ) -> io::Result<()> {
-        match self.write(stream, (&mut *out, false), (&mut *received, most)).now_or_never() {
+        match self.write(stream, &mut *out, (&mut *received, most)).now_or_never() {
             Some(written) => written,
-            None => self.wait(stream, (out, false), (received, most)).await,
+            None => self.wait(stream, out, (received, most)).await,
         }
     }
 
-    /// Writes until the client has taken all of it, or takes nothing and must not send more. `counts`: it is room of this connection.
+    /// Writes until the client has taken all of it, or takes nothing and must not send more.
     async fn wait(
         &mut self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-        (out, counts): (&mut impl Buf, bool),
+        out: &mut impl Buf,
         (received, most): (&mut BytesMut, usize),
     ) -> io::Result<()> {
         loop {
             let before = out.remaining();
-            self.hold(received.len() + usize::from(counts) * before);
-            match timeout(STUCK_AFTER, self.write(stream, (&mut *out, counts), (&mut *received, most))).await {
+            self.hold(received.len());
+            match timeout(STUCK_AFTER, self.write(stream, &mut *out, (&mut *received, most))).await {
                 Ok(written) => {
                     written?;
                     break;
                 }
                 Err(_)
                     if out.remaining() == before
-                        && (self.is_too_much() || !self.may_read(received.len()) || received.len() >= ALONE_MAX) =>
+                        && (self.account.blocks_others()
+                            || self.is_too_much()
+                            || !self.may_read(received.len())
+                            || received.len() >= ALONE_MAX) =>
                 {
                     return Err(io::Error::new(
                         io::ErrorKind::TimedOut,
@@ -162,7 +243,7 @@ impl Room {
     async fn write(
         &mut self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-        (out, counts): (&mut impl Buf, bool),
+        out: &mut impl Buf,
         (received, most): (&mut BytesMut, usize),
     ) -> io::Result<()> {
         let mut over = false;
@@ -190,7 +271,7 @@ impl Room {
                     Poll::Ready(read) => over = !matches!(read, Ok(1..)),
                     Poll::Pending => return Poll::Pending,
                 }
-                self.hold(received.len() + usize::from(counts) * out.remaining());
+                self.hold(received.len());
             }
         })
         .await
@@ -225,7 +306,7 @@ mod tests {
         other.hold(SMALL);
         assert!(!rooms.is_short());
         drop((one, other));
-        assert_eq!((rooms.taken.load(Ordering::Relaxed), rooms.told.load(Ordering::Relaxed)), (0, 0));
+        assert_eq!((rooms.taken.load(Ordering::Relaxed), rooms.reported[1].load(Ordering::Relaxed)), (0, 0));
     }
 
     #[tokio::test]
@@ -260,7 +341,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_reads_nothing_is_given_up_only_while_room_is_short() {
+    async fn a_client_that_reads_nothing_is_disconnected_only_while_others_wait_for_memory() {
         let rooms = rooms();
         let (mut near, mut far) = tokio::io::duplex(SMALL);
         let mut room = Room::new(&rooms);
@@ -273,10 +354,13 @@ mod tests {
         let mut received = BytesMut::new();
         let (written, read) = tokio::join!(room.send(&mut near, &mut slow, (&mut received, 0)), reads);
         assert!(written.is_ok() && read.is_ok() && slow.is_empty());
-        let mut neighbour = Room::new(&rooms);
-        neighbour.hold(SMALL);
-        let mut long = BytesMut::from(&vec![b'x'; 8 * SMALL][..]);
-        let refused = room.send(&mut near, &mut long, (&mut BytesMut::new(), 0)).await.unwrap_err();
+        let neighbour = Account::new(&rooms.budget);
+        let mut long = BytesMut::from(&vec![b'x'; 16 * SMALL][..]);
+        let (refused, _) = tokio::join!(
+            biased;
+            async move { room.send(&mut near, &mut long, (&mut BytesMut::new(), 0)).await.unwrap_err() },
+            neighbour.reserve(2 * neighbour.reply_max()),
+        );
         assert_eq!(refused.kind(), io::ErrorKind::TimedOut);
         drop(far);
     }

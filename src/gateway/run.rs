@@ -5,7 +5,7 @@
 //! their order. So do writes of different kinds (`tells`), because a job in a list, or a member of an index, tells others of what was written before.
 
 use crate::{
-    at_once, bits,
+    at_once, batches, bits,
     change::{Expiry, Place},
     command::{Command, Data, Does},
     expiry, geo, hashes, keys, lcs, lists, numbers, pops,
@@ -23,6 +23,9 @@ type Rare<'a> = std::pin::Pin<Box<dyn Future<Output = Result<Reply, Reply>> + 'a
 
 /// Most commands that run together.
 pub(crate) const TOGETHER_MAX: usize = 256;
+
+/// Most arguments of a command that runs together with writes.
+const COMPARED_MAX: usize = 4096;
 
 /// A command with its arguments, the name first.
 pub(crate) type Request = (&'static Command, Vec<Bytes>);
@@ -45,6 +48,10 @@ pub(crate) fn together(requests: &[Request]) -> usize {
         let (command, arguments) = request;
         // It may read any key, so nothing is written beside it.
         if matches!(command.does, Does::Data(Data::Sort { .. })) {
+            return at.max(1);
+        }
+        // A command on very many keys runs alone, because comparing its keys would keep other clients waiting.
+        if arguments.len() > COMPARED_MAX {
             return at.max(1);
         }
         if command.writes {
@@ -79,15 +86,21 @@ fn tells(command: &Command) -> Option<Data> {
 
 /// Runs the first of these commands on keys, one or more, and returns their answers.
 pub(crate) async fn run(place: &Place<'_>, value_max: usize, requests: &[Request]) -> Vec<Reply> {
-    if requests.len() > 1 && requests.iter().all(|(command, _)| command.does == Does::Data(Data::Get)) {
-        let keys: Vec<&Bytes> = requests.iter().map(|(_, arguments)| &arguments[1]).collect();
-        return strings::get_each(place, &keys).await;
+    let are_gets = requests.len() > 1 && requests.iter().all(|(command, _)| command.does == Does::Data(Data::Get));
+    // These commands reserve no memory: each reply is counted as soon as it is there.
+    if !are_gets && !place.account.is_short() {
+        let done = at_once::run(place, requests).await;
+        if !done.is_empty() {
+            return done;
+        }
     }
-    let done = at_once::run(place, requests).await;
-    if !done.is_empty() {
-        return done;
-    }
-    match &requests[..together(requests)] {
+    let independent = if are_gets { requests } else { &requests[..together(requests)] };
+    let (count, _reservation) = batches::admit(place.account, place.namespace, independent).await;
+    match &requests[..count] {
+        gets if are_gets => {
+            let keys: Vec<&Bytes> = gets.iter().map(|(_, arguments)| &arguments[1]).collect();
+            strings::get_each(place, &keys).await
+        }
         [one] => vec![answer(place, value_max, one).await],
         all if all.iter().all(is_plain_set) => {
             let writes = all.iter().map(|(_, arguments)| place.write(&arguments[1], &arguments[2], Expiry::Default));

@@ -3,9 +3,20 @@
 //! A cursor is half a position among the hashes of all keys, so a scan begun at one node goes on at any other, also after a restart.
 //! Half, because some clients read cursors as signed numbers of 64 bits: with a larger one their scans never ended.
 
-use crate::{glob, keys, reply::Reply, request::number, words};
+use crate::{
+    batches::Footprint,
+    budget::SHORT_BYTES,
+    builder::ReplyBuilder,
+    change::Place,
+    collections::bytes_of,
+    glob, keys,
+    reply::{Reply, Shape},
+    request::number,
+    words,
+};
 use bytes::Bytes;
-use meshwork_client::{BatchAnswer, Error, Namespace};
+use futures_util::future::join_all;
+use meshwork_client::{Error, Namespace};
 use std::{
     hash::{BuildHasher, RandomState},
     time::{Duration, Instant},
@@ -15,60 +26,63 @@ use std::{
 const COUNT: usize = 10;
 /// Keys that are asked for at least: a node looks through a whole part of its keys for each answer. `SCAN` may return more than `COUNT`.
 const PAGE: usize = 1_000;
-/// Values of which the types are looked up together.
-const TYPES_TOGETHER: usize = 32;
+/// `SCAN` answers once it has found keys of so many bytes, whatever `COUNT` says.
+const FOUND_BYTES: usize = 1 << 20;
 /// `SCAN` answers after this long, with few keys or none: a client may go on, or do something else first.
 const ANSWER_WITHIN: Duration = Duration::from_millis(100);
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`.
-pub(crate) async fn scan(namespace: &Namespace, arguments: &[Bytes]) -> Reply {
+pub(crate) async fn scan(place: &Place<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let position = std::str::from_utf8(&arguments[0]).ok().and_then(|text| position_of(text.parse().ok()?));
-    let Some(position) = position else { return Reply::wrong("invalid cursor") };
+    let Some(position) = position else { return Err(Reply::wrong("invalid cursor")) };
     let (mut pattern, mut count, mut only) = (Bytes::from_static(b"*"), COUNT, None);
     for option in arguments[1..].chunks(2) {
         match (option[0].to_ascii_uppercase().as_slice(), option.get(1)) {
             (b"MATCH", Some(text)) => pattern = text.clone(),
             (b"COUNT", Some(text)) => match number(text).map(usize::try_from) {
-                Some(Ok(0) | Err(_)) => return words::syntax(),
+                Some(Ok(0) | Err(_)) => return Err(words::syntax()),
                 Some(Ok(number)) => count = number,
-                None => return words::not_an_integer(),
+                None => return Err(words::not_an_integer()),
             },
             (b"TYPE", Some(name)) => only = Some(name.to_ascii_lowercase()),
-            _ => return words::syntax(),
+            _ => return Err(words::syntax()),
         }
     }
-    let mut listed = namespace.scan(glob::prefix(&pattern)).from_position(position).page_size(count.max(PAGE));
-    let (mut seen, mut found, began) = (0, Vec::new(), Instant::now());
-    while seen < count && began.elapsed() < ANSWER_WITHIN {
-        match listed.next_page().await {
-            Ok(Some(page)) => {
-                seen += page.len();
-                found.extend(page.into_iter().filter(|key| glob::matches(&pattern, key)));
-            }
+    let mut listed = place.namespace.scan(glob::prefix(&pattern)).from_position(position).page_size(count.max(PAGE));
+    let (mut seen, mut found, mut bytes, began) = (0, Vec::new(), 0, Instant::now());
+    let mut charge = place.account.charge();
+    while seen < count && bytes < FOUND_BYTES && began.elapsed() < ANSWER_WITHIN {
+        let _reservation = place.account.reserve(SHORT_BYTES).await;
+        let page = match listed.next_page().await {
+            Ok(Some(page)) => page,
             Ok(None) => break,
             // What was found is not lost: the cursor stands where it failed.
             Err(_) if !found.is_empty() => break,
-            Err(error) => return words::of(&error),
+            Err(error) => return Err(words::of(&error)),
+        };
+        seen += page.len();
+        for key in page {
+            if glob::matches(&pattern, &key) {
+                bytes += key.len();
+                charge.add(size_of::<Reply>() + key.len()).await?;
+                found.push(key);
+            }
+            place.account.yield_if_due().await;
         }
     }
     if let Some(name) = only {
         let all = std::mem::take(&mut found);
-        for keys in all.chunks(TYPES_TOGETHER) {
-            let reads = keys.iter().fold(namespace.batch(), |batch, key| batch.get(key));
-            for (key, answer) in keys.iter().zip(reads.send().await) {
-                let value = match answer {
-                    Ok(BatchAnswer::Entry(entry)) => entry.map(|entry| entry.value),
-                    Ok(_) => None,
-                    Err(error) => return words::of(&error),
-                };
-                if keys::name_of(value.as_ref()).as_bytes() == name {
+        let mut batches = place.batches(&all, Footprint::Value);
+        while let Some(batch) = batches.next().await {
+            for (key, value) in batch.iter().zip(join_all(batch.iter().map(|key| bytes_of(place, key))).await) {
+                if keys::name_of(value?.as_ref()).as_bytes() == name {
                     found.push(key.clone());
                 }
             }
         }
     }
     let cursor = listed.position().map_or(0, cursor_at).to_string();
-    Reply::Array(vec![Reply::bulk(cursor), Reply::Array(found.into_iter().map(Reply::Bulk).collect())])
+    Ok(Reply::Array(vec![Reply::bulk(cursor), Reply::Array(found.into_iter().map(Reply::Bulk).collect())]))
 }
 
 /// Where a scan goes on; `None`: no cursor of ours.
@@ -82,16 +96,38 @@ fn cursor_at(position: u64) -> u64 {
 }
 
 /// `KEYS pattern`.
-pub(crate) async fn keys(namespace: &Namespace, pattern: &Bytes) -> Reply {
-    let mut keys = namespace.scan(glob::prefix(pattern));
-    let mut found = Vec::new();
+pub(crate) async fn keys(place: &Place<'_>, pattern: &Bytes) -> Result<Reply, Reply> {
+    let mut reply = ReplyBuilder::new(place, Shape::Array);
+    for_each_key(place, pattern, async |key| reply.push_bulk(&key).await).await?;
+    Ok(reply.finish())
+}
+
+/// The keys that match a pattern, for a script.
+pub(crate) async fn matching(place: &Place<'_>, pattern: &Bytes) -> Result<Vec<Bytes>, Reply> {
+    let (mut found, mut charge) = (Vec::new(), place.account.charge());
+    let keep = async |key: Bytes| {
+        charge.add(size_of::<Bytes>() + key.len()).await?;
+        found.push(key);
+        Ok(())
+    };
+    for_each_key(place, pattern, keep).await?;
+    Ok(found)
+}
+
+async fn for_each_key(
+    place: &Place<'_>,
+    pattern: &Bytes,
+    mut each: impl AsyncFnMut(Bytes) -> Result<(), Reply>,
+) -> Result<(), Reply> {
+    let mut keys = place.namespace.scan(glob::prefix(pattern));
     loop {
-        match keys.next_page().await {
-            Ok(Some(page)) => {
-                found.extend(page.into_iter().filter(|key| glob::matches(pattern, key)).map(Reply::Bulk));
+        let _reservation = place.account.reserve(SHORT_BYTES).await;
+        let Some(page) = keys.next_page().await.map_err(|error| words::of(&error))? else { return Ok(()) };
+        for key in page {
+            if glob::matches(pattern, &key) {
+                each(key).await?;
             }
-            Ok(None) => return Reply::Array(found),
-            Err(error) => return words::of(&error),
+            place.account.yield_if_due().await;
         }
     }
 }

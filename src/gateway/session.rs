@@ -10,6 +10,7 @@ mod known;
 mod together;
 
 use crate::{
+    budget::Account,
     change::Place,
     channels,
     command::{self, Does, Session},
@@ -20,7 +21,7 @@ use crate::{
     reply::{Protocol, Reply},
     request::{Limits, Parser, number},
     rights::Rights,
-    room::{ALONE_MAX, READ_BYTES, Room, SMALL},
+    room::{ALONE_MAX, OUTPUT_BYTES, READ_BYTES, Room, SMALL},
     run::{Request, TOGETHER_MAX},
     scan, scripts,
     server::Shared,
@@ -34,6 +35,7 @@ use meshwork_core::id::NamespaceId;
 use std::{
     cell::Cell,
     net::SocketAddr,
+    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicU8, Ordering},
@@ -47,8 +49,6 @@ use tokio::{
 
 /// Most commands that are read before they are answered.
 const READ_AHEAD: usize = 1024;
-/// Answers are written at the latest when they are this long.
-const ANSWER_BYTES: usize = 256 * 1024;
 /// Most arguments of a command.
 const ARGUMENTS_MAX: usize = 1024 * 1024;
 /// What a client may send before it has logged in.
@@ -86,6 +86,8 @@ pub(crate) struct Connection {
     /// How the client keeps what it reads, if it does.
     keeps: Option<keeps::Keeps>,
     room: Room,
+    /// Shared with `room`.
+    account: Rc<Account>,
     /// Commands that may run together now.
     together: usize,
     /// The last command: many clients send the same one again and again.
@@ -98,11 +100,13 @@ impl Connection {
         let namespace = shared.namespace(0);
         let mut listener = Listener::new(&shared.hub, id);
         listener.set_rights(Rights::of(&shared, &admitted));
+        let room = Room::new(&shared.rooms);
         Self {
             listener,
             login: Arc::default(),
             keeps: None,
-            room: Room::new(&shared.rooms),
+            account: room.account().clone(),
+            room,
             shared,
             id,
             peer,
@@ -168,6 +172,7 @@ impl Connection {
             if read == 0 {
                 break;
             }
+            self.account.begin_slice();
             loop {
                 let (limits, read_ahead) = self.limits();
                 let mut requests = Vec::new();
@@ -270,7 +275,8 @@ impl Connection {
                     let (stopping, asked) = (self.shared.stopping.subscribe(), (*wait, &arguments[1..]));
                     let (protocol, most, Shared { turns, waits, .. }) =
                         (self.protocol, self.read_on_max(), &*self.shared);
-                    let place = Place { namespace: &self.namespace, turns, waits, acks: &self.acks, expected: None };
+                    let (namespace, acks, account) = (&self.namespace, &self.acks, &*self.account);
+                    let place = Place { namespace, turns, waits, acks, expected: None, account, protocol };
                     let mut news = News { listener: &mut self.listener, protocol, room: &mut self.room, out, most };
                     let Some(reply) = waits::run(&place, asked, stopping, (stream, received), &mut news).await? else {
                         self.over = true;
@@ -287,13 +293,12 @@ impl Connection {
                     refused
                 }
             };
-            reply.write(self.protocol, out);
             if !is_client && self.queue.is_none() {
                 self.keeps.iter_mut().for_each(keeps::Keeps::forget_said);
             }
-            if out.len() > ANSWER_BYTES {
-                self.room.send(stream, out, (received, self.read_on_max())).await?;
-            }
+            let most = self.read_on_max();
+            self.room.write_replies((vec![reply], self.protocol), stream, out, (received, most)).await?;
+            self.account.yield_if_due().await;
         }
         self.run_ready(&mut ready, stream, received, out).await
     }
@@ -307,18 +312,15 @@ impl Connection {
     ) -> std::io::Result<()> {
         let mut rest = &ready[..];
         while !rest.is_empty() {
-            let limit = if self.shared.rooms.is_short() { 1 } else { self.together };
-            let (replies, before) = (self.run(&rest[..rest.len().min(limit)], None).await, out.len());
-            let answered = replies.len();
-            for reply in replies {
-                reply.write(self.protocol, out);
-            }
-            let fitting = answered * ANSWER_BYTES / (out.len() - before).max(1);
+            let replies = self.run(&rest[..rest.len().min(self.together)], None).await;
+            let (answered, most) = (replies.len(), self.read_on_max());
+            let bytes = self.room.write_replies((replies, self.protocol), stream, out, (received, most)).await?;
+            let fitting = answered * OUTPUT_BYTES / bytes.max(1);
             self.together = fitting.clamp(1, TOGETHER_MAX.min(2 * self.together));
-            if out.len() > ANSWER_BYTES {
-                self.room.send(stream, out, (received, self.read_on_max())).await?;
-            }
             rest = &rest[answered..];
+            if !rest.is_empty() {
+                self.account.yield_if_due().await;
+            }
         }
         ready.clear();
         Ok(())
@@ -326,7 +328,8 @@ impl Connection {
 
     fn place(&self) -> Place<'_> {
         let Shared { turns, waits, .. } = &*self.shared;
-        Place { namespace: &self.namespace, turns, waits, acks: &self.acks, expected: None }
+        let (namespace, acks, account) = (&self.namespace, &self.acks, &*self.account);
+        Place { namespace, turns, waits, acks, expected: None, account, protocol: self.protocol }
     }
 
     fn rights(&self) -> &Rights {
@@ -378,7 +381,7 @@ impl Connection {
                 Some(cluster) => cluster.run(arguments),
                 None => Reply::wrong("This instance has cluster support disabled"),
             },
-            Session::Command => info::commands(arguments),
+            Session::Command => info::commands(&self.place(), arguments).await.unwrap_or_else(|refused| refused),
             Session::Config => self.config(arguments).await,
             Session::Discard => match self.queue.take() {
                 Some(_) => {
@@ -397,7 +400,7 @@ impl Connection {
                 let seen = databases.map(|space| Some(space).filter(|space| self.rights().may_read(space.name())));
                 info::info(&self.shared, &seen.collect::<Vec<_>>(), arguments).await
             }
-            Session::Keys => scan::keys(&self.namespace, &arguments[0]).await,
+            Session::Keys => scan::keys(&self.place(), &arguments[0]).await.unwrap_or_else(|refused| refused),
             Session::Module => match arguments {
                 [list] if list.eq_ignore_ascii_case(b"LIST") => Reply::Array(Vec::new()),
                 _ => Reply::wrong("there are no modules"),
@@ -439,7 +442,7 @@ impl Connection {
                 Reply::Word("RESET")
             }
             Session::Role => Reply::Array(vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())]),
-            Session::Scan => scan::scan(&self.namespace, arguments).await,
+            Session::Scan => scan::scan(&self.place(), arguments).await.unwrap_or_else(|refused| refused),
             Session::Script => scripts::manage(arguments),
             Session::Select => self.select(&arguments[0]).await,
             Session::Size => scan::size(&self.namespace).await,
@@ -459,7 +462,7 @@ impl Connection {
                 Reply::OK
             }
             Session::Watch if self.queue.is_some() => Reply::wrong("WATCH inside MULTI is not allowed"),
-            Session::Watch => self.watches.add(&self.namespace, arguments).await,
+            Session::Watch => self.watches.add(&self.account, &self.namespace, arguments).await,
             Session::Wait => match (number(&arguments[0]), number(&arguments[1])) {
                 // The node that coordinated the write is one of those that confirmed it, and no replica to Redis.
                 (Some(_), Some(_)) => {

@@ -4,6 +4,7 @@
 //! estimator of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
 
 use crate::{
+    batches::Footprint,
     change::Place,
     collections::{bytes_of, strange, try_edit},
     reply::Reply,
@@ -39,6 +40,7 @@ pub(crate) async fn run(place: &Place<'_>, does: Sketch, arguments: &[Bytes]) ->
                 // The bit above the highest ends the count.
                 let rank = ((hash >> CHOOSE) | 1 << (64 - CHOOSE)).trailing_zeros() + 1;
                 seen.add(hash as usize % REGISTERS, rank as u8);
+                place.account.tick().await;
             }
             raise(place, key, seen).await.map(Reply::Integer)
         }
@@ -65,15 +67,18 @@ async fn raise(place: &Place<'_>, key: &Bytes, to: Registers) -> Result<i64, Rep
 
 /// The larger registers of all these sketches.
 async fn union(place: &Place<'_>, keys: &[Bytes]) -> Result<Registers, Reply> {
-    let mut all = Registers::default();
-    for value in join_all(keys.iter().map(|key| bytes_of(place, key))).await {
-        let Some(value) = value? else { continue };
-        match (Registers::of_value(&value), Kind::of_value(&value)) {
-            (Some(one), _) => all.join(&one),
-            (None, Some(_)) => return Err(words::wrong_type()),
-            (None, None) => {
-                return Err(Reply::Error("WRONGTYPE Key is not a valid HyperLogLog string value.".to_owned()));
+    let (mut all, mut batches) = (Registers::default(), place.batches(keys, Footprint::Value));
+    while let Some(batch) = batches.next().await {
+        for value in join_all(batch.iter().map(|key| bytes_of(place, key))).await {
+            let Some(value) = value? else { continue };
+            match (Registers::of_value(&value), Kind::of_value(&value)) {
+                (Some(one), _) => all.join(&one),
+                (None, Some(_)) => return Err(words::wrong_type()),
+                (None, None) => {
+                    return Err(Reply::Error("WRONGTYPE Key is not a valid HyperLogLog string value.".to_owned()));
+                }
             }
+            place.account.yield_if_due().await;
         }
     }
     Ok(all)

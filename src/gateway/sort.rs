@@ -3,11 +3,14 @@
 //! It reads several keys one after another. A change by another client in between may be missing from the answer.
 
 use crate::{
+    batches::Footprint,
+    budget::Charge,
+    builder::ReplyBuilder,
     change::Place,
-    collections::{bytes_of, edit, string, values},
+    collections::{bytes_of, edit, values},
     keys::TOGETHER,
     numbers::decimal,
-    reply::{ANSWER_BYTES_MAX, Reply},
+    reply::{Reply, Shape},
     request::number,
     words,
 };
@@ -20,6 +23,8 @@ use meshwork_core::{
 
 /// So often a list is written if other clients write to its key.
 const TRIES: u32 = 5;
+/// The memory that storing an element takes beside its bytes.
+const STORED_ELEMENT_BYTES: usize = 128;
 
 /// The options of a command.
 #[derive(Debug, Default)]
@@ -60,50 +65,66 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// The values for these elements, in their order.
-    async fn values(
-        self,
-        place: &Place<'_>,
-        elements: &[Bytes],
-        room: &mut usize,
-    ) -> Result<Vec<Option<Bytes>>, Reply> {
-        let (before, behind, field) = match self {
-            Self::Element => return Ok(elements.iter().cloned().map(Some).collect()),
-            Self::Nothing => return Ok(vec![None; elements.len()]),
-            Self::Key(before, behind, field) => (before, behind, field.map(Bytes::copy_from_slice)),
-        };
-        let mut found = Vec::with_capacity(elements.len());
-        for elements in elements.chunks(TOGETHER) {
-            let read = elements.iter().map(|element| {
-                let key = Bytes::from([before, element, behind].concat());
-                let field = &field;
-                async move {
-                    // Nothing can have such a key.
-                    if key.is_empty() || key.len() > KEY_BYTES_MAX {
-                        return Ok(None);
-                    }
-                    let value = match field {
-                        Some(field) => values(place, &key, Kind::Hash, std::slice::from_ref(field))
-                            .await
-                            .map(|mut it| it.pop().flatten()),
-                        None => place
-                            .namespace
-                            .get_entry(&key)
-                            .await
-                            .map_err(|error| words::of(&error))
-                            .and_then(|entry| string(entry.as_ref()).map(|value| value.cloned())),
-                    };
-                    // A value of another kind counts as missing.
-                    if value.as_ref().is_err_and(|refused| *refused == words::wrong_type()) { Ok(None) } else { value }
+    /// The key that it names for an element; `None`: it names none, or no key can be like that.
+    fn key(self, element: &[u8]) -> Option<Bytes> {
+        let Self::Key(before, behind, _) = self else { return None };
+        let length = before.len() + element.len() + behind.len();
+        (1..=KEY_BYTES_MAX).contains(&length).then(|| [before, element, behind].concat().into())
+    }
+}
+
+/// One value to look up.
+struct Lookup<'a> {
+    pattern: Pattern<'a>,
+    element: &'a Bytes,
+    key: Option<Bytes>,
+}
+
+impl AsRef<[u8]> for Lookup<'_> {
+    fn as_ref(&self) -> &[u8] {
+        self.key.as_deref().unwrap_or_default()
+    }
+}
+
+impl Lookup<'_> {
+    /// A value of another kind counts as missing.
+    async fn value(&self, place: &Place<'_>) -> Result<Option<Bytes>, Reply> {
+        match (self.pattern, &self.key) {
+            (Pattern::Element, _) => Ok(Some(self.element.clone())),
+            (Pattern::Key(_, _, Some(field)), Some(key)) => {
+                match values(place, key, Kind::Hash, &[Bytes::copy_from_slice(field)]).await {
+                    Err(refused) if refused == words::wrong_type() => Ok(None),
+                    found => Ok(found?.pop().flatten()),
                 }
-            });
-            for value in join_all(read).await {
-                let value = value?;
-                *room = room.checked_sub(value.as_ref().map_or(0, Bytes::len)).ok_or_else(words::long_answer)?;
-                found.push(value);
+            }
+            (_, Some(key)) => Ok(bytes_of(place, key).await?.filter(|value| Kind::of_value(value).is_none())),
+            (_, None) => Ok(None),
+        }
+    }
+}
+
+/// Passes on the value of each pattern for the first element, then those for the second one, and so on.
+async fn for_each_value(
+    place: &Place<'_>,
+    elements: &[Bytes],
+    patterns: &[Pattern<'_>],
+    mut each: impl AsyncFnMut(Option<Bytes>) -> Result<(), Reply>,
+) -> Result<(), Reply> {
+    let mut lookups = elements.iter().flat_map(|element| {
+        patterns.iter().map(move |pattern| Lookup { pattern: *pattern, element, key: pattern.key(element) })
+    });
+    loop {
+        let next: Vec<Lookup<'_>> = lookups.by_ref().take(TOGETHER).collect();
+        if next.is_empty() {
+            return Ok(());
+        }
+        let mut batches = place.batches(&next, Footprint::Value);
+        while let Some(batch) = batches.next().await {
+            for value in join_all(batch.iter().map(|lookup| lookup.value(place))).await {
+                each(value?).await?;
             }
         }
-        Ok(found)
+        place.account.yield_if_due().await;
     }
 }
 
@@ -153,27 +174,35 @@ impl<'a> Asked<'a> {
         place: &Place<'_>,
         elements: Vec<Bytes>,
         is_set: bool,
-        room: &mut usize,
+        charge: &mut Charge<'_>,
     ) -> Result<Vec<Bytes>, Reply> {
         // A set has no order. So a list that is stored from it is sorted by name.
         let by_text = self.by_text || self.as_is && is_set && self.store.is_some();
         if self.as_is && !(is_set && self.store.is_some()) {
             return Ok(elements);
         }
-        let by = match self.by.filter(|_| !self.as_is) {
-            Some(by) => Some(by.values(place, &elements, room).await?),
-            None => None,
-        };
-        let mut keyed = Vec::with_capacity(elements.len());
-        for (at, element) in elements.into_iter().enumerate() {
-            let text = by.as_ref().map_or_else(|| Some(element.clone()), |by| by[at].clone());
+        let by = self.by.filter(|_| !self.as_is);
+        let (mut keyed, mut bytes) = (Vec::with_capacity(elements.len()), 0);
+        let mut keep = async |text: Option<Bytes>| {
             let number = match &text {
                 Some(text) if !by_text => {
                     to_number(text).ok_or_else(|| Reply::wrong("One or more scores can't be converted into double"))?
                 }
                 _ => 0.0,
             };
-            keyed.push((number, text, element));
+            let text = text.filter(|_| by_text);
+            let more = text.as_ref().filter(|_| by.is_some()).map_or(0, Bytes::len);
+            keyed.push((number, text, elements[keyed.len()].clone()));
+            bytes += more;
+            charge.add(more).await
+        };
+        match by {
+            Some(by) => for_each_value(place, &elements, &[by], keep).await?,
+            None => {
+                for element in &elements {
+                    keep(Some(element.clone())).await?;
+                }
+            }
         }
         // By text of other keys, equal ones stay in their order.
         let is_told = by.is_some() && by_text;
@@ -182,6 +211,7 @@ impl<'a> Asked<'a> {
             if is_told { first } else { first.then_with(|| Bytes::cmp(a_element, b_element)) }
         };
         keyed.sort_by(|a, b| if self.down { order(b, a) } else { order(a, b) });
+        charge.subtract(bytes);
         Ok(keyed.into_iter().map(|(.., element)| element).collect())
     }
 }
@@ -234,39 +264,43 @@ pub(crate) async fn run(
         }
         members.into_iter().map(|(name, _)| share(name)).collect()
     };
-    // Bytes that the values of other keys may take.
-    let mut room = ANSWER_BYTES_MAX;
-    let mut sorted = asked.sort(place, elements, kind == Some(Kind::Set), &mut room).await?;
+    drop(typed);
+    let mut reply = ReplyBuilder::new(place, Shape::Array);
+    let mut sorted = asked.sort(place, elements, kind == Some(Kind::Set), reply.charge()).await?;
     let part = part(sorted.len(), asked.limit);
     sorted.truncate(part.end);
     sorted.drain(..part.start);
-    let found = if asked.get.is_empty() {
-        sorted.into_iter().map(Some).collect()
+    let (mut stored, mut stored_bytes) = (Vec::new(), 0);
+    let mut emit = async |value: Option<Bytes>| {
+        if asked.store.is_none() {
+            return reply.push(&value.map_or(Reply::Nil, Reply::Bulk)).await;
+        }
+        let value = value.unwrap_or_default();
+        stored_bytes += value.len();
+        // Nothing is deleted for a list that cannot be written.
+        if stored_bytes > value_max {
+            let most = value_max >> 10;
+            return Err(Reply::Error(format!("TOOLARGE the list would be above {most} KiB: store a part with LIMIT")));
+        }
+        reply.charge().add(STORED_ELEMENT_BYTES + value.len()).await?;
+        stored.push(value);
+        Ok(())
+    };
+    if asked.get.is_empty() {
+        for element in sorted {
+            emit(Some(element)).await?;
+        }
     } else {
-        if sorted.len().saturating_mul(asked.get.len()) > ANSWER_BYTES_MAX / size_of::<Reply>() {
-            return Err(words::long_answer());
-        }
-        let mut columns = Vec::with_capacity(asked.get.len());
-        for pattern in &asked.get {
-            columns.push(pattern.values(place, &sorted, &mut room).await?);
-        }
-        (0..sorted.len()).flat_map(|at| columns.iter().map(move |column| column[at].clone())).collect::<Vec<_>>()
-    };
-    let Some(to) = asked.store else {
-        return Ok(Reply::Array(found.into_iter().map(|value| value.map_or(Reply::Nil, Reply::Bulk)).collect()));
-    };
-    store(place, value_max, to, &found).await?;
-    Ok(Reply::count(found.len()))
+        for_each_value(place, &sorted, &asked.get, emit).await?;
+    }
+    let Some(to) = asked.store else { return Ok(reply.finish()) };
+    store(place, to, &stored).await?;
+    Ok(Reply::count(stored.len()))
 }
 
 /// Makes a key hold a list of these values, and nothing else.
-async fn store(place: &Place<'_>, value_max: usize, to: &Bytes, found: &[Option<Bytes>]) -> Result<(), Reply> {
-    let values: Vec<&[u8]> = found.iter().map(|value| value.as_deref().unwrap_or_default()).collect();
-    // Nothing is deleted for a list that cannot be written.
-    if values.iter().map(|value| value.len()).sum::<usize>() > value_max {
-        let most = value_max >> 10;
-        return Err(Reply::Error(format!("TOOLARGE the list would be above {most} KiB: store a part with LIMIT")));
-    }
+async fn store(place: &Place<'_>, to: &Bytes, found: &[Bytes]) -> Result<(), Reply> {
+    let values: Vec<&[u8]> = found.iter().map(|value| &**value).collect();
     let _turn = place.turn(to).await;
     for _ in 0..TRIES {
         place.delete(to).await?;

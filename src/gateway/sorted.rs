@@ -3,12 +3,12 @@
 use crate::{
     change::Place,
     collections::{Collection, Scan, bulk, count, edit, look, names, strange, values},
+    combine::{self, Combine},
     hashes,
     lex::Names,
     numbers,
     reply::{Reply, decimal},
     request::number,
-    stores::{self, Combine},
     words,
 };
 use bytes::Bytes;
@@ -114,11 +114,8 @@ pub(crate) async fn run(place: &Place<'_>, does: Ranked, arguments: &[Bytes]) ->
             let range = Range::new(does, rest)?;
             Ok(told(range.members(place, key).await?, range.with_scores))
         }
-        Ranked::Combine(how) => {
-            let (members, with_scores) = stores::combined(place, how, arguments, false).await?;
-            Ok(told(members, with_scores))
-        }
-        Ranked::CountCommon => stores::count_common(place, arguments).await,
+        Ranked::Combine(how) => combine::sorted_sets(place, how, None, arguments).await,
+        Ranked::CountCommon => combine::count_common_sorted(place, arguments).await,
         Ranked::Random => {
             let shown = |value: &[u8]| Reply::Double(score(value));
             hashes::random(place, key, (Kind::SortedSet, "WITHSCORES", shown), rest).await

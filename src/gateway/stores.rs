@@ -5,12 +5,12 @@
 //! the old one, so that no failure loses it.
 
 use crate::{
+    batches::Footprint,
     change::{Expiry, Place},
-    collections::{edit, look, names, string, values},
-    lists, numbers,
+    collections::{bytes_of, edit, look, names, values},
+    combine, lists,
     reply::Reply,
-    request::number,
-    sets::{self, Set},
+    sets::Set,
     sorted::{Range, Ranked},
     words,
 };
@@ -18,25 +18,17 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::Entry;
 use meshwork_core::value::{
-    Answer, Change, Edit, End, Kind, ListChange, Look, Only, Registers, Stream, StreamChange, Typed,
-    edit::{score, score_bytes},
+    Answer, Change, Edit, End, Kind, ListChange, Look, Only, Registers, Stream, StreamChange, Typed, edit::score_bytes,
 };
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::Instant;
+
+pub(crate) use crate::combine::Combine;
 
 /// After so many changes by other clients a list is emptied, and not copied once more.
 const COPIES_MAX: u32 = 3;
 /// A value is not renamed if other clients change it again and again for so long.
 const PATIENCE: Duration = Duration::from_secs(5);
-
-/// What of several sorted sets is wanted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Combine {
-    Common,
-    /// Members of the first that no other has.
-    Difference,
-    Union,
-}
 
 /// What is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,11 +52,7 @@ pub(crate) async fn run(place: &Place<'_>, does: Store, arguments: &[Bytes]) -> 
     match does {
         Store::Bits => bits(place, first, &rest[0], &rest[1..]).await,
         Store::Copy => copy(place, first, &rest[0], &rest[1..]).await,
-        Store::Members(of) => {
-            let members = sets::combined(place, of, rest).await?;
-            let members = members.into_iter().map(|member| (member, Bytes::new())).collect();
-            replace(place, first, (Kind::Set, members), Expiry::Default).await
-        }
+        Store::Members(of) => combine::store_sets(place, of.operation(), first, rest).await,
         Store::Move => shift(place, first, &rest[0], &rest[1]).await,
         Store::Range => {
             if rest[3..].iter().any(|option| option.eq_ignore_ascii_case(b"WITHSCORES")) {
@@ -73,25 +61,23 @@ pub(crate) async fn run(place: &Place<'_>, does: Store, arguments: &[Bytes]) -> 
             let range = Range::new(Ranked::Range, &rest[1..])?;
             ranked(place, first, range.members(place, &rest[0]).await?).await
         }
-        Store::Ranked(how) => {
-            let (members, _) = combined(place, how, rest, true).await?;
-            ranked(place, first, members).await
-        }
+        Store::Ranked(how) => combine::sorted_sets(place, how, Some(first), rest).await,
         Store::Rename { absent } => rename(place, first, &rest[0], absent).await,
     }
 }
 
 /// Makes a key hold these members with their scores.
 pub(crate) async fn ranked(place: &Place<'_>, to: &Bytes, members: Vec<(Vec<u8>, f64)>) -> Result<Reply, Reply> {
-    let pairs = members.into_iter().map(|(name, score)| (name.into(), Bytes::copy_from_slice(&score_bytes(score))));
+    let scores: Vec<[u8; 8]> = members.iter().map(|(_, score)| score_bytes(*score)).collect();
+    let pairs = members.iter().zip(&scores).map(|((name, _), score)| (&name[..], &score[..]));
     replace(place, to, (Kind::SortedSet, pairs.collect()), Expiry::Default).await
 }
 
-/// Makes a key hold these names and no others, and answers how many.
-async fn replace(
+/// Makes a key hold these names and no others, and answers how many. Each name comes once.
+pub(crate) async fn replace(
     place: &Place<'_>,
     key: &Bytes,
-    (kind, wanted): (Kind, BTreeMap<Bytes, Bytes>),
+    (kind, mut wanted): (Kind, Vec<(&[u8], &[u8])>),
     expiry: Expiry,
 ) -> Result<Reply, Reply> {
     let before = place.namespace.get_entry(key).await.map_err(|error| words::of(&error))?;
@@ -106,8 +92,8 @@ async fn replace(
     if wanted.is_empty() {
         return Ok(Reply::Integer(0));
     }
-    let pairs = wanted.iter().map(|(name, value)| (&name[..], &value[..])).collect();
-    let change = Change::Put { pairs, only: Only::default() };
+    wanted.sort_unstable();
+    let change = Change::Put { pairs: wanted.clone(), only: Only::default() };
     match expiry {
         Expiry::Never => edit_new(place, key, (kind, change), None).await?,
         Expiry::After(left) => edit_new(place, key, (kind, change), Some(left)).await?,
@@ -118,7 +104,7 @@ async fn replace(
         .iter()
         .flat_map(|typed| typed.iter())
         .map(|(name, _)| name)
-        .filter(|name| !wanted.contains_key(*name))
+        .filter(|name| wanted.binary_search_by_key(name, |(wanted, _)| wanted).is_err())
         .collect();
     if !gone.is_empty() {
         edit(place, key, kind, Change::Remove(gone)).await?;
@@ -150,34 +136,48 @@ async fn shift(place: &Place<'_>, from: &Bytes, to: &Bytes, member: &Bytes) -> R
 
 /// `BITOP`.
 async fn bits(place: &Place<'_>, operation: &[u8], to: &Bytes, sources: &[Bytes]) -> Result<Reply, Reply> {
-    let combine: fn(u8, u8) -> u8 = match operation.to_ascii_uppercase().as_slice() {
-        b"AND" => |one, other| one & other,
-        b"OR" => |one, other| one | other,
-        b"XOR" => |one, other| one ^ other,
-        b"NOT" if sources.len() == 1 => |one, _| !one,
+    let apply: fn(&mut [u8], &[u8]) = match operation.to_ascii_uppercase().as_slice() {
+        b"AND" => |result, source| {
+            result.iter_mut().zip(source).for_each(|(byte, other)| *byte &= other);
+            // Zeros follow a shorter string.
+            result[source.len()..].fill(0);
+        },
+        b"OR" => |result, source| result.iter_mut().zip(source).for_each(|(byte, other)| *byte |= other),
+        b"XOR" => |result, source| result.iter_mut().zip(source).for_each(|(byte, other)| *byte ^= other),
+        b"NOT" if sources.len() == 1 => {
+            |result, source| result.iter_mut().zip(source).for_each(|(byte, it)| *byte = !it)
+        }
         b"NOT" => return Err(Reply::wrong("BITOP NOT must be called with a single source key.")),
         _ => return Err(words::syntax()),
     };
-    let mut strings = Vec::new();
-    for entry in join_all(sources.iter().map(|key| place.namespace.get_entry(key).into_future())).await {
-        let entry = entry.map_err(|error| words::of(&error))?;
-        strings.push(string(entry.as_ref())?.cloned().unwrap_or_default());
+    let (mut result, mut charge) = (None::<Vec<u8>>, place.account.charge());
+    let mut batches = place.batches(sources, Footprint::Value);
+    while let Some(batch) = batches.next().await {
+        for source in join_all(batch.iter().map(|key| bytes_of(place, key))).await {
+            let source = source?.unwrap_or_default();
+            if Kind::of_value(&source).is_some() {
+                return Err(words::wrong_type());
+            }
+            let before = result.as_ref().map_or(0, Vec::len);
+            charge.add(source.len().saturating_sub(before)).await?;
+            match &mut result {
+                None if !operation.eq_ignore_ascii_case(b"NOT") => result = Some(source.to_vec()),
+                result => {
+                    let result = result.get_or_insert_default();
+                    result.resize(before.max(source.len()), 0);
+                    apply(result, &source);
+                }
+            }
+            place.account.yield_if_due().await;
+        }
     }
-    let length = strings.iter().map(Bytes::len).max().unwrap_or_default();
-    if length == 0 {
+    let result = Bytes::from(result.unwrap_or_default());
+    if result.is_empty() {
         place.delete(to).await?;
-        return Ok(Reply::Integer(0));
+    } else {
+        place.write(to, &result, Expiry::Default).await?;
     }
-    // Zeros follow a shorter string.
-    let at = |string: &Bytes, place: usize| string.get(place).copied().unwrap_or_default();
-    let (first, others) = strings.split_first().expect("the table asks for one");
-    let negates = operation.eq_ignore_ascii_case(b"NOT");
-    let result = (0..length).map(|place| match others {
-        [] if negates => !at(first, place),
-        others => others.iter().fold(at(first, place), |byte, other| combine(byte, at(other, place))),
-    });
-    place.write(to, &result.collect::<Vec<u8>>().into(), Expiry::Default).await?;
-    Ok(Reply::count(length))
+    Ok(Reply::count(result.len()))
 }
 
 /// `COPY`.
@@ -308,9 +308,7 @@ async fn put(place: &Place<'_>, key: &Bytes, entry: &Entry) -> Result<(), Reply>
             place.write(key, &typed.total().to_string().into(), expiry).await?;
         }
         Some((typed, kind @ (Kind::Set | Kind::Hash | Kind::SortedSet))) => {
-            let part = |part: &[u8]| entry.value.slice_ref(part);
-            let names = typed.iter().map(|(name, value)| (part(name), part(value))).collect();
-            replace(place, key, (kind, names), expiry).await?;
+            replace(place, key, (kind, typed.iter().collect()), expiry).await?;
         }
         Some((typed, Kind::List)) => {
             place.delete(key).await?;
@@ -376,123 +374,4 @@ async fn create(place: &Place<'_>, key: &Bytes, entry: &Entry) -> Result<bool, R
     }
     place.waits.wake(place.namespace.name(), key);
     Ok(true)
-}
-
-/// What to do with the scores of a member that several sets have.
-#[derive(Clone, Copy)]
-enum Scores {
-    Sum,
-    Least,
-    Most,
-}
-
-impl Scores {
-    fn join(self, one: f64, other: f64) -> f64 {
-        match self {
-            // Infinity and its opposite make zero.
-            Self::Sum => Some(one + other).filter(|sum| !sum.is_nan()).unwrap_or_default(),
-            Self::Least => one.min(other),
-            Self::Most => one.max(other),
-        }
-    }
-}
-
-/// The members that come of sorted sets and sets, the lowest score first, and whether their scores are asked for. `arguments` begin with
-/// the number of keys.
-pub(crate) async fn combined(
-    place: &Place<'_>,
-    how: Combine,
-    arguments: &[Bytes],
-    stores: bool,
-) -> Result<(Vec<(Vec<u8>, f64)>, bool), Reply> {
-    let (count, rest) = arguments.split_first().expect("the table asks for a number of keys");
-    let count = number(count).ok_or_else(words::not_an_integer)?;
-    let name = match how {
-        Combine::Common => "zinter",
-        Combine::Difference => "zdiff",
-        Combine::Union => "zunion",
-    };
-    let count = usize::try_from(count).ok().filter(|count| *count > 0).ok_or_else(|| {
-        let behind = if stores { "store" } else { "" };
-        Reply::wrong(format_args!("at least 1 input key is needed for '{name}{behind}' command"))
-    })?;
-    let (keys, options) = rest.split_at_checked(count).ok_or_else(words::syntax)?;
-    let mut sources =
-        join_all(keys.iter().map(|key| scored(place, key))).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let (mut scores, mut with_scores, mut options) = (Scores::Sum, false, options);
-    while let Some((option, rest)) = options.split_first() {
-        options = match (option.to_ascii_uppercase().as_slice(), how) {
-            (b"WITHSCORES", _) if !stores => {
-                with_scores = true;
-                rest
-            }
-            (b"WEIGHTS", Combine::Common | Combine::Union) => {
-                let (weights, rest) = rest.split_at_checked(count).ok_or_else(words::syntax)?;
-                for (weight, source) in weights.iter().zip(&mut sources) {
-                    let weight = numbers::decimal(weight).ok_or_else(|| Reply::wrong("weight value is not a float"))?;
-                    // Infinity times nothing is nothing.
-                    let weigh = |score: f64| Some(score * weight).filter(|score| !score.is_nan()).unwrap_or_default();
-                    source.values_mut().for_each(|score| *score = weigh(*score));
-                }
-                rest
-            }
-            (b"AGGREGATE", Combine::Common | Combine::Union) => {
-                let (word, rest) = rest.split_first().ok_or_else(words::syntax)?;
-                scores = match word.to_ascii_uppercase().as_slice() {
-                    b"SUM" => Scores::Sum,
-                    b"MIN" => Scores::Least,
-                    b"MAX" => Scores::Most,
-                    _ => return Err(words::syntax()),
-                };
-                rest
-            }
-            _ => return Err(words::syntax()),
-        };
-    }
-    let mut sources = sources.into_iter();
-    let mut members = sources.next().unwrap_or_default();
-    for mut source in sources {
-        match how {
-            Combine::Difference => members.retain(|name, _| !source.contains_key(name)),
-            Combine::Common => members
-                .retain(|name, score| source.remove(name).map(|other| *score = scores.join(*score, other)).is_some()),
-            Combine::Union => {
-                for (name, other) in source {
-                    members.entry(name).and_modify(|score| *score = scores.join(*score, other)).or_insert(other);
-                }
-            }
-        }
-    }
-    let mut members: Vec<(Vec<u8>, f64)> = members.into_iter().map(|(name, score)| (name.to_vec(), score)).collect();
-    // Equal scores stay in the order of their names.
-    members.sort_by(|one, other| one.1.total_cmp(&other.1));
-    Ok((members, with_scores))
-}
-
-/// `ZINTERCARD`: how many members all sorted sets and sets have.
-pub(crate) async fn count_common(place: &Place<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let (count, rest) = arguments.split_first().expect("the table asks for a number of keys");
-    let count = number(count).ok_or_else(words::not_an_integer)?;
-    let count = usize::try_from(count).ok().filter(|count| *count > 0);
-    let count = count.ok_or_else(|| Reply::wrong("at least 1 input key is needed for 'zintercard' command"))?;
-    let (keys, options) = rest.split_at_checked(count).ok_or_else(words::syntax)?;
-    let sources = join_all(keys.iter().map(|key| scored(place, key))).await;
-    let sources = sources.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let most = sets::limit(options)?;
-    let (first, others) = sources.split_first().expect("one key at least");
-    let common = first.keys().filter(|name| others.iter().all(|other| other.contains_key(*name)));
-    Ok(Reply::count(common.take(most).count()))
-}
-
-/// The members of a sorted set with their scores, or those of a set with 1 each.
-async fn scored(place: &Place<'_>, key: &Bytes) -> Result<BTreeMap<Bytes, f64>, Reply> {
-    let Some(entry) = read(place, key).await? else { return Ok(BTreeMap::new()) };
-    let part = |part: &[u8]| entry.value.slice_ref(part);
-    match Typed::decode(&entry.value) {
-        Some(typed) if typed.kind() == Kind::SortedSet => {
-            Ok(typed.iter().map(|(name, value)| (part(name), score(value))).collect())
-        }
-        Some(typed) if typed.kind() == Kind::Set => Ok(typed.iter().map(|(name, _)| (part(name), 1.0)).collect()),
-        Some(_) | None => Err(words::wrong_type()),
-    }
 }

@@ -1,11 +1,12 @@
 //! Commands on values: reading, writing, and changing a part of one.
 
 use crate::{
+    batches::Footprint,
     change::{Change, Expiry, Place},
     collections::string,
     expiry::Unit,
     keys::TOGETHER,
-    reply::{ANSWER_BYTES_MAX, Reply},
+    reply::Reply,
     request::number,
     run::give_way,
     words,
@@ -52,20 +53,22 @@ pub(crate) async fn get_each(place: &Place<'_>, keys: &[&Bytes]) -> Vec<Reply> {
 
 /// `MGET`: one key that cannot be read fails all, since clients know no other form.
 pub(crate) async fn get_all(place: &Place<'_>, keys: &[Bytes]) -> Result<Reply, Reply> {
-    let (mut values, mut bytes) = (Vec::with_capacity(keys.len()), 0);
-    for keys in keys.chunks(TOGETHER) {
-        for value in place.namespace.get_many(keys).await {
+    let (mut values, mut charge) = (Vec::with_capacity(keys.len()), place.account.charge());
+    let mut batches = place.batches(keys, Footprint::Value);
+    while let Some(batch) = batches.next().await {
+        let (mut bytes, mut longest) = (0, 0);
+        for value in place.namespace.get_many(batch).await {
             let value = match value {
                 // What is no string counts as missing here.
                 Err(error) if *error.kind() == ErrorKind::WrongKind => None,
                 value => value.map_err(|error| words::of(&error))?,
             };
-            bytes += value.as_ref().map_or(0, Bytes::len);
-            values.push(bulk(value));
+            let value = bulk(value);
+            (bytes, longest) = (bytes + value.memory(), longest.max(value.bytes()));
+            values.push(value);
         }
-        if bytes > ANSWER_BYTES_MAX {
-            return Err(words::long_answer());
-        }
+        place.account.record_value(longest);
+        charge.add(bytes).await?;
     }
     Ok(Reply::Array(values))
 }
@@ -83,12 +86,14 @@ pub(crate) async fn set_all(place: &Place<'_>, pairs: &[Bytes]) -> Result<Reply,
     let mut last = std::collections::BTreeMap::new();
     for pair in pairs.chunks_exact(2) {
         last.insert(&pair[0], &pair[1]);
+        place.account.tick().await;
     }
     let last: Vec<_> = last.into_iter().collect();
     for pairs in last.chunks(TOGETHER) {
         for done in join_all(pairs.iter().map(|(key, value)| place.write(key, value, Expiry::Default))).await {
             done?;
         }
+        place.account.yield_if_due().await;
     }
     Ok(Reply::OK)
 }

@@ -7,6 +7,8 @@
 //! value is kept for longer than a minute, in case that news of a change was lost.
 
 use crate::{
+    batches::{Batches, Footprint},
+    budget::Account,
     due::Due,
     hub::{Kind, Listener},
     reply::Reply,
@@ -35,8 +37,6 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 const LATER: Duration = Duration::from_millis(20);
 /// How often a listener looks whether any client keeps values still.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Expiries that are read together.
-const TOGETHER: usize = 64;
 
 /// The name under which the hub knows a key, or a prefix of keys: the number of the database comes first.
 pub(crate) fn name_of(database: usize, key: &[u8]) -> Bytes {
@@ -118,10 +118,13 @@ impl Tracking {
         namespace: Namespace,
         keys: Vec<(Bytes, bool)>,
     ) {
-        for keys in keys.chunks(TOGETHER) {
-            let namespace = &namespace;
-            let entries = join_all(keys.iter().map(|(key, _)| async move { namespace.get_entry(key).await })).await;
-            for ((key, had_value), entry) in keys.iter().zip(entries) {
+        let (keys, had_values): (Vec<Bytes>, Vec<bool>) = keys.into_iter().unzip();
+        let (account, mut had_values) = (Account::new(&shared.rooms.budget), had_values.iter());
+        // The values come with their expiries.
+        let mut batches = Batches::new(&account, &namespace, &keys, Footprint::Value);
+        while let Some(keys) = batches.next().await {
+            let entries = join_all(keys.iter().map(|key| namespace.get_entry(key).into_future())).await;
+            for ((key, entry), had_value) in keys.iter().zip(entries).zip(&mut had_values) {
                 let after = match entry {
                     Ok(Some(entry)) => entry.ttl_left().map_or(KEPT_FOR, |left| (left + LATER).min(KEPT_FOR)),
                     // It has expired since it was read.

@@ -5,8 +5,9 @@
 //! clients that watch, read and write a key, one wins while there is no fault. Other watched keys are compared, but not guarded after that.
 
 use crate::{
+    batches::{Batches, Footprint},
+    budget::Account,
     command::{Data, Does},
-    keys::TOGETHER,
     reply::Reply,
     run::Request,
     words,
@@ -15,7 +16,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::Namespace;
 use meshwork_core::value::Version;
-use std::{cell::Cell, collections::BTreeSet};
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// Most bytes of the commands between `MULTI` and `EXEC`.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
@@ -47,50 +51,54 @@ impl Queue {
     }
 }
 
-/// A key as a client saw it; without a version there was no value.
-struct Watch {
+/// The watched keys of one namespace, with the versions that the client saw. Without a version there was no value.
+struct Watched {
     namespace: Namespace,
-    key: Bytes,
-    version: Option<Version>,
+    versions: BTreeMap<Bytes, Option<Version>>,
 }
 
 /// Keys that a client watches.
 #[derive(Default)]
-pub(crate) struct Watches(Vec<Watch>);
+pub(crate) struct Watches(Vec<Watched>);
 
 impl Watches {
     /// `WATCH`. A key that is watched already keeps the version that the client saw first.
-    pub(crate) async fn add(&mut self, namespace: &Namespace, keys: &[Bytes]) -> Reply {
-        let once: BTreeSet<&Bytes> = keys.iter().collect();
-        let new: Vec<&Bytes> = once.into_iter().filter(|key| self.version_of(namespace, key).is_none()).collect();
-        if self.0.len() + new.len() > WATCHED_MAX {
-            return Reply::wrong(format_args!("a client may watch {WATCHED_MAX} keys: watch fewer"));
-        }
-        match versions(new.iter().map(|key| (namespace, *key))).await {
-            Ok(versions) => {
-                // Copies, since what was received holds more than the key.
-                let watch = |(key, version): (&Bytes, _)| Watch {
-                    namespace: namespace.clone(),
-                    key: Bytes::copy_from_slice(key),
-                    version,
-                };
-                self.0.extend(new.into_iter().zip(versions).map(watch));
-                Reply::OK
+    pub(crate) async fn add(&mut self, account: &Account, namespace: &Namespace, keys: &[Bytes]) -> Reply {
+        let (watched, mut new) = (self.0.iter().map(|it| it.versions.len()).sum::<usize>(), BTreeSet::new());
+        for key in keys {
+            if self.version_of(namespace, key).is_none() && new.insert(key) && watched + new.len() > WATCHED_MAX {
+                return Reply::wrong(format_args!("a client may watch {WATCHED_MAX} keys: watch fewer"));
             }
-            Err(refused) => refused,
+            account.tick().await;
         }
+        let new: Vec<&Bytes> = new.into_iter().collect();
+        let versions = match versions(account, namespace, &new).await {
+            Ok(versions) => versions,
+            Err(refused) => return refused,
+        };
+        // Copies, since what was received holds more than the key.
+        let seen = new.into_iter().map(|key| Bytes::copy_from_slice(key)).zip(versions);
+        match self.0.iter_mut().find(|it| it.namespace.name() == namespace.name()) {
+            Some(watched) => watched.versions.extend(seen),
+            None => self.0.push(Watched { namespace: namespace.clone(), versions: seen.collect() }),
+        }
+        Reply::OK
     }
 
     /// Whether all keys have the versions that the client saw.
-    pub(crate) async fn are_unchanged(&self) -> Result<bool, Reply> {
-        let now = versions(self.0.iter().map(|watch| (&watch.namespace, &watch.key))).await?;
-        Ok(self.0.iter().zip(now).all(|(watch, now)| watch.version == now))
+    pub(crate) async fn are_unchanged(&self, account: &Account) -> Result<bool, Reply> {
+        for watched in &self.0 {
+            let keys: Vec<&Bytes> = watched.versions.keys().collect();
+            if !versions(account, &watched.namespace, &keys).await?.iter().eq(watched.versions.values()) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// What the client saw of a key, if it watches it.
     fn version_of(&self, namespace: &Namespace, key: &[u8]) -> Option<Option<Version>> {
-        let is_it = |watch: &&Watch| watch.key == key && watch.namespace.name() == namespace.name();
-        self.0.iter().find(is_it).map(|watch| watch.version)
+        self.0.iter().find(|it| it.namespace.name() == namespace.name())?.versions.get(key).copied()
     }
 
     /// The command whose write is conditional, and the reads that must come before it.
@@ -107,11 +115,11 @@ impl Watches {
 }
 
 /// The versions that keys have now.
-async fn versions<'a>(keys: impl Iterator<Item = (&'a Namespace, &'a Bytes)>) -> Result<Vec<Option<Version>>, Reply> {
-    let (keys, mut versions) = (keys.collect::<Vec<_>>(), Vec::new());
-    // Few at a time, because the values come with them.
-    for keys in keys.chunks(TOGETHER) {
-        for entry in join_all(keys.iter().map(|(namespace, key)| namespace.get_entry(key).into_future())).await {
+async fn versions(account: &Account, namespace: &Namespace, keys: &[&Bytes]) -> Result<Vec<Option<Version>>, Reply> {
+    // The values come with the versions.
+    let (mut batches, mut versions) = (Batches::new(account, namespace, keys, Footprint::Value), Vec::new());
+    while let Some(batch) = batches.next().await {
+        for entry in join_all(batch.iter().map(|key| namespace.get_entry(key).into_future())).await {
             versions.push(entry.map_err(|error| words::of(&error))?.map(|entry| entry.version));
         }
     }

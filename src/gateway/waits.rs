@@ -9,6 +9,7 @@ use crate::{
     change::Place,
     channels,
     hub::Listener,
+    keys::TOGETHER,
     lists::{self, end},
     numbers::decimal,
     pops::{Pop, Source, Taken},
@@ -29,7 +30,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite},
-    sync::{Notify, OwnedMutexGuard, watch},
+    sync::{Notify, OwnedMutexGuard, Semaphore, watch},
     time::Instant,
 };
 
@@ -291,13 +292,18 @@ impl Waits {
         }
     }
 
-    /// Waits for a turn at the key at this place, and until it has something.
-    async fn turn(&self, place: &Place<'_>, waiting: &Waiting<'_>, at: usize) -> Turn<'_> {
+    /// Waits for a turn at the key at this place, and until it has something. `reads` bounds the command's reads in
+    /// flight.
+    async fn turn(&self, place: &Place<'_>, waiting: &Waiting<'_>, at: usize, reads: &Semaphore) -> Turn<'_> {
         let seat = self.sit(place.namespace.name(), &waiting.keys[at], Self::line_of(waiting));
         let turn = seat.spot.turn.clone().lock_owned().await;
         loop {
+            let permit = reads.acquire().await;
+            // Boxed, because a command on many keys has one of these futures for each.
+            let finds = Box::pin(waiting.finds(place, at)).await;
+            drop(permit);
             // What fails now may work before the client has waited long enough.
-            if waiting.finds(place, at).await {
+            if finds {
                 return Turn { at, _turn: turn, _seat: seat };
             }
             // Which of the two it was does not matter.
@@ -382,9 +388,10 @@ pub(crate) async fn run(
         Ok(None) => {}
         Ok(Some(Found { reply, .. })) | Err(reply) => return Ok(Some(reply)),
     }
+    let reads = Semaphore::new(TOGETHER);
     loop {
         let mut turns: FuturesUnordered<_> =
-            (0..waiting.keys.len()).map(|at| place.waits.turn(place, &waiting, at)).collect();
+            (0..waiting.keys.len()).map(|at| place.waits.turn(place, &waiting, at, &reads)).collect();
         let over = async {
             match waiting.limit {
                 Some(limit) => tokio::time::sleep_until(begun + limit).await,
@@ -415,6 +422,7 @@ pub(crate) async fn run(
             Ok(None) => {}
             Err(refused) => return Ok(Some(refused)),
             Ok(Some(found)) => {
+                place.account.set_unsent(found.reply.memory());
                 // Whether the client is still there shows after the runtime has looked at its sockets.
                 tokio::task::yield_now().await;
                 if left(stream, received).now_or_never().is_some() {

@@ -3,7 +3,7 @@
 //! Clients look at the first word of an error and at some whole phrases ("unknown command", "wrong number of arguments"); these
 //! never change.
 
-use crate::reply::{ANSWER_BYTES_MAX, Reply};
+use crate::reply::Reply;
 use bytes::Bytes;
 use meshwork_client::{Error, ErrorKind};
 
@@ -56,10 +56,9 @@ pub(crate) fn long_argument(most: usize) -> Reply {
     Reply::Error(format!("TOOLARGE an argument has more than {} MiB: spread the value over several keys", most >> 20))
 }
 
-/// More than one answer may have.
-pub(crate) fn long_answer() -> Reply {
-    let most = ANSWER_BYTES_MAX >> 20;
-    Reply::Error(format!("TOOLARGE the answer has more than {most} MiB: ask for less at a time"))
+/// A command needs more than `most` bytes for its reply and its intermediate results.
+pub(crate) fn reply_too_large(most: usize) -> Reply {
+    Reply::Error(format!("TOOLARGE the reply needs more than {} MiB of memory: ask for less at a time", most >> 20))
 }
 
 /// A subcommand that is not known.

@@ -6,7 +6,14 @@
 //! `client::group` when several have it fetched first). A write that this node decides alone runs there, too (`alone`).
 //! The caller's role is that of an admin: it could call the node itself.
 
-use crate::{alone, letter::Letter, links::LinkName, lock::Locked, mailbox::Returned, shared::Shared};
+use crate::{
+    alone,
+    letter::Letter,
+    links::LinkName,
+    lock::{Locked, ShardLock},
+    mailbox::Returned,
+    shared::Shared,
+};
 use bytes::Bytes;
 use meshwork_core::{
     id::{KeyHash, NamespaceId, NodeId},
@@ -16,7 +23,7 @@ use meshwork_core::{
     wire::{
         client::{Consistency, Reply, Request, Worth},
         hello::Routing,
-        local::{Alone, LocalLink, LocalSender, OnFrames, Permission, Wanted},
+        local::{Alone, LocalLink, LocalSender, OnFrames, Permission, ValueSize, Wanted},
     },
 };
 use std::sync::{
@@ -126,6 +133,16 @@ impl LocalLink for NodeLink {
         answered: &mut dyn FnMut(&Reply<'_>),
     ) -> bool {
         alone::answer(&self.shared, shard, (hash, request), what, answered)
+    }
+
+    fn largest_value(&self) -> usize {
+        self.shared.shards.iter().map(ShardLock::largest_value).max().unwrap_or(0)
+    }
+
+    fn value_size(&self, shard: u16, place: (NamespaceId, KeyHash), key: &[u8]) -> ValueSize {
+        let size = |its: &Locked| Some(its.shard.value_size(place, key));
+        let lock = self.shared.shards.get(usize::from(shard));
+        lock.and_then(|lock| lock.try_share(&self.shared, size)).map_or(ValueSize::Busy, ValueSize::Bytes)
     }
 
     fn warm(&self, wanted: &[(u16, KeyHash)]) {

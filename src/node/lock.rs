@@ -15,8 +15,8 @@ use std::{
     fmt,
     ops::{Deref, DerefMut},
     sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
+        Arc, OnceLock,
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -46,6 +46,8 @@ pub(crate) struct ShardLock {
     shard: Arc<RwLock<Option<Locked>>>,
     /// Until then callers do not wait (`Mono`).
     hasty_until: Arc<AtomicU64>,
+    /// See `Shard::largest_value`.
+    largest_value: Arc<OnceLock<Arc<AtomicU32>>>,
 }
 
 impl fmt::Debug for ShardLock {
@@ -55,6 +57,12 @@ impl fmt::Debug for ShardLock {
 }
 
 impl ShardLock {
+    /// No value in the shard has more bytes. This does not take the lock.
+    #[inline]
+    pub(crate) fn largest_value(&self) -> usize {
+        self.largest_value.get().map_or(0, |bytes| bytes.load(Ordering::Relaxed) as usize)
+    }
+
     /// Lets `work` use the shard on this thread, if its own is not at work.
     #[inline]
     pub(crate) fn try_with<T>(&self, shared: &Shared, work: impl FnOnce(&mut Locked) -> Option<T>) -> Option<T> {
@@ -160,6 +168,7 @@ pub(crate) struct Held {
 impl Held {
     /// Puts `shard` behind `lock`, and holds it.
     pub(crate) fn new(lock: ShardLock, shard: Shard) -> Self {
+        lock.largest_value.get_or_init(|| shard.largest_value());
         let mut guard = lock.shard.write_arc();
         *guard = Some(Locked { shard, meter: Meter::default() });
         Self { lock, guard: Some(guard) }

@@ -14,7 +14,7 @@ use crate::{
     replica::Rules,
     ring::Ring,
     shard::Shard,
-    storage::Guess,
+    storage::{Guess, Lookup},
     time::Mono,
     value::Entry,
     wire::{
@@ -24,7 +24,10 @@ use crate::{
     },
 };
 use std::{
-    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -155,6 +158,20 @@ impl Shard {
             return None;
         }
         Some((entry, !is_popular && self.uses.own().note(hash)))
+    }
+
+    /// Bytes of the value that this copy holds under a key, 0 without one. It counts as no read.
+    pub fn value_size(&self, (namespace, hash): (NamespaceId, KeyHash), key: &[u8]) -> usize {
+        match self.replica.slot(namespace).map(|slot| self.replica.peek(slot, hash, key)) {
+            Some(Lookup::Found(entry)) => entry.body.len(),
+            Some(Lookup::Ghost(_) | Lookup::Absent) | None => 0,
+        }
+    }
+
+    /// Bytes of the largest value that this shard has ever held. The number stays up to date, and any thread may read
+    /// it.
+    pub fn largest_value(&self) -> Arc<AtomicU32> {
+        self.replica.largest_value().clone()
     }
 
     /// Counts the uses that threads noted while they shared this shard.

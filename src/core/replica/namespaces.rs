@@ -11,6 +11,7 @@ use crate::{
     time::Now,
     value::{Hlc, Version},
 };
+use std::sync::{Arc, atomic::AtomicU32};
 
 /// The rules of a namespace.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +49,11 @@ impl Replica {
     #[inline]
     pub(crate) fn slot(&self, namespace: NamespaceId) -> Option<NamespaceSlot> {
         self.rules.get(&namespace).map(|rules| rules.slot)
+    }
+
+    /// An upper bound of the sizes of the values in all namespaces.
+    pub(crate) fn largest_value(&self) -> &Arc<AtomicU32> {
+        self.table.largest_value()
     }
 
     /// The number of copies that a namespace asks for; 0: it is not known.

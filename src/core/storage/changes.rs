@@ -3,10 +3,18 @@
 //! A record begins in `tree_add` alone, and ends by the sweep, by eviction, by a collection or with its partition. Each notes the key and
 //! not the entry. The disk then gets the entry that is held when the list is taken, so a key that changed twice is stored once. A value
 //! that expires into a tombstone is no change, because the stored value does the same. Other namespaces cost nothing.
+//!
+//! The size of the largest value of any namespace is noted here, too, because every new record passes this place.
 
 use super::{NamespaceSlot, memtable::Memtable, record::Header};
 use crate::id::{KeyHash, PartitionId};
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+};
 
 /// A key with a new, changed or dropped entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +31,8 @@ pub(super) struct Changes {
     watermarks: BTreeSet<(u16, PartitionId)>,
     /// New entries come from the disk.
     quiet: bool,
+    /// Bytes of the largest value that was ever held. Other threads read it without the shard's lock.
+    largest_value: Arc<AtomicU32>,
 }
 
 impl Changes {
@@ -47,9 +57,17 @@ impl Memtable {
         self.namespaces[usize::from(slot)].is_some_and(|namespace| namespace.stored)
     }
 
+    /// An upper bound of the sizes of all values, which stays up to date.
+    pub(crate) fn largest_value(&self) -> &Arc<AtomicU32> {
+        &self.changes.largest_value
+    }
+
     /// A record begins to be held.
     #[inline]
     pub(super) fn note_held(&mut self, header: &Header, handle: super::segments::Handle) {
+        if header.value_len() > self.changes.largest_value.load(Ordering::Relaxed) {
+            self.changes.largest_value.store(header.value_len(), Ordering::Relaxed);
+        }
         if self.is_stored(header.namespace()) && !self.changes.quiet {
             let key = header.key(self.log.record(handle)).into();
             self.note_change(header, key);

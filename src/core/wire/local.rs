@@ -70,6 +70,15 @@ pub struct Wanted<'a> {
     pub key: &'a [u8],
 }
 
+/// The size of a value in a node's own copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueSize {
+    /// So many bytes; 0 without a value.
+    Bytes(usize),
+    /// The shard is at work, so the size is not known.
+    Busy,
+}
+
 /// A node in this process, as its client sees it.
 pub trait LocalLink: Send + Sync {
     /// Number of shards of the node.
@@ -113,6 +122,16 @@ pub trait LocalLink: Send + Sync {
         _answered: &mut dyn FnMut(&Reply<'_>),
     ) -> bool {
         false
+    }
+
+    /// No value in the node has more bytes. It never waits.
+    fn largest_value(&self) -> usize {
+        0
+    }
+
+    /// The size of the value in the node's own copy. It counts as no read.
+    fn value_size(&self, _shard: u16, _place: (NamespaceId, KeyHash), _key: &[u8]) -> ValueSize {
+        ValueSize::Bytes(0)
     }
 
     /// Fetches the memory that these look-ups (shard, and key's hash) will need, all at once, where shards are not at work.

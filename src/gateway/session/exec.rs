@@ -2,12 +2,34 @@
 
 use super::{Connection, keeps::Keeps};
 use crate::{
+    budget::TransactionCharge,
     command::Does,
-    reply::{ANSWER_BYTES_MAX, Reply},
+    reply::Reply,
     run::{Request, TOGETHER_MAX},
     transactions::Expected,
     words,
 };
+
+/// A reply of at most this size is kept even if the transaction's replies are too long: it may be all that tells the
+/// outcome of a write.
+const ALWAYS_KEPT_BYTES: usize = 128;
+
+/// The replies of one `EXEC`, within the memory budget.
+struct Replies {
+    replies: Vec<Reply>,
+    charge: TransactionCharge,
+    too_large: Reply,
+    /// A reply did not fit. Later reads do not run; writes do.
+    is_full: bool,
+}
+
+impl Replies {
+    fn set(&mut self, at: usize, reply: Reply) {
+        let fits = self.charge.try_add(reply.memory()) || reply.memory() <= ALWAYS_KEPT_BYTES;
+        self.replies[at] = if fits { reply } else { self.too_large.clone() };
+        self.is_full |= !fits;
+    }
+}
 
 impl Connection {
     /// `EXEC`.
@@ -24,12 +46,18 @@ impl Connection {
         if queue.failed {
             return Reply::Error("EXECABORT Transaction discarded because of previous errors.".to_owned());
         }
-        match watches.are_unchanged().await {
+        let account = self.account.clone();
+        match watches.are_unchanged(&account).await {
             Ok(true) => {}
             Ok(false) => return Reply::NoArray,
             Err(refused) => return refused,
         }
-        let mut replies = vec![Reply::Nil; queue.requests.len()];
+        let mut replies = Replies {
+            replies: vec![Reply::Nil; queue.requests.len()],
+            charge: account.begin_transaction(),
+            too_large: words::reply_too_large(account.reply_max()),
+            is_full: false,
+        };
         let first = watches.first_write(&self.namespace, &queue.requests);
         let mut order = Vec::new();
         if let Some((places, expected)) = first {
@@ -39,14 +67,14 @@ impl Connection {
                 if expected.is_some_and(Expected::is_lost) {
                     return Reply::NoArray;
                 }
-                replies[*at] = reply.expect("an answer for each request");
+                replies.set(*at, reply.expect("an answer for each request"));
+                account.set_unsent(0);
             }
             order = places;
         }
         let later = queue.requests.into_iter().enumerate().filter(|(at, _)| order.binary_search(at).is_err());
         let (places, requests): (Vec<usize>, Vec<Request>) = later.unzip();
         let (mut places, mut rest) = (places.into_iter(), &requests[..]);
-        let mut bytes: usize = replies.iter().map(Reply::bytes).sum();
         while let Some((command, arguments)) = rest.first() {
             let done = match command.does {
                 Does::Session(does) => {
@@ -54,6 +82,7 @@ impl Connection {
                     self.tell(command, arguments, &reply).await;
                     vec![reply]
                 }
+                Does::Data(_) if replies.is_full && !command.writes => vec![replies.too_large.clone()],
                 Does::Data(_) => {
                     let is_data = |(command, _): &&Request| matches!(command.does, Does::Data(_));
                     let count = rest.iter().take(TOGETHER_MAX).take_while(is_data).count();
@@ -62,11 +91,11 @@ impl Connection {
             };
             rest = &rest[done.len()..];
             for (reply, at) in done.into_iter().zip(&mut places) {
-                bytes += reply.bytes();
-                // What was written stays written.
-                replies[at] = if bytes > ANSWER_BYTES_MAX { words::long_answer() } else { reply };
+                replies.set(at, reply);
             }
+            account.set_unsent(0);
+            account.yield_if_due().await;
         }
-        Reply::Array(replies)
+        Reply::Array(replies.replies)
     }
 }

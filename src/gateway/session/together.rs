@@ -4,7 +4,7 @@ use super::Connection;
 use crate::{
     change::Place,
     command::Command,
-    reply::{ANSWER_BYTES_MAX, Reply},
+    reply::{REPLY_BYTES_MAX, Reply},
     run::{self, Request},
     transactions::Expected,
     words,
@@ -19,7 +19,7 @@ impl Connection {
         if self.rights().check(self.namespace_id, true).is_ok() {
             return self.run_allowed(group, expected).await;
         }
-        let mut replies = Vec::with_capacity(group.len());
+        let mut replies = Vec::new();
         for request in group {
             // The group waits for a starting node once.
             let (rights, writes) = (self.rights(), request.0.writes);
@@ -28,7 +28,11 @@ impl Connection {
                 false => rights.check(self.namespace_id, writes),
             };
             match admitted {
-                Ok(()) => replies.extend(self.run_allowed(std::slice::from_ref(request), expected).await),
+                Ok(()) if replies.is_empty() => {
+                    let alike = group.iter().take_while(|(command, _)| command.writes == writes).count();
+                    return self.run_allowed(&group[..alike], expected).await;
+                }
+                Ok(()) => break,
                 Err(refusal) => replies.push(self.for_client(refusal)),
             }
         }
@@ -55,9 +59,21 @@ impl Connection {
             self.rights().guard(self.namespace_id, writes, running).await
         };
         let mut replies = guarded.unwrap_or_else(|refusal| vec![refusal; group.len()]);
-        for reply in replies.iter_mut().filter(|reply| reply.bytes() > ANSWER_BYTES_MAX) {
-            *reply = words::long_answer();
+        let (most, mut memory, mut longest) = (self.account.reply_max().min(REPLY_BYTES_MAX), 0, 0);
+        for (reply, (command, _)) in replies.iter_mut().zip(group) {
+            let mut bytes = reply.memory();
+            if bytes > most && reply.bytes() > most {
+                *reply = words::reply_too_large(most);
+                bytes = reply.memory();
+            }
+            memory += bytes;
+            // The reply to a command on one key shows how large values are.
+            if command.keys.1 == 1 {
+                longest = longest.max(bytes);
+            }
         }
+        self.account.set_unsent(memory);
+        self.account.record_value(longest.min(self.shared.options.value_max));
         if self.shared.cluster.is_some() {
             replies.iter_mut().for_each(words::for_clusters);
         }

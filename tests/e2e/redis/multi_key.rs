@@ -1,6 +1,8 @@
 //! Transactions with watched keys, and commands that store their results under other keys, for the comparison with
 //! `redis-server` and with many clients at once.
 
+mod reply_memory;
+
 use super::{Client, Draw, mesh};
 use crate::support::mesh::{Mesh, Plan};
 use std::{
