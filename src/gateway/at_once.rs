@@ -56,7 +56,10 @@ impl One<'_> {
     ) -> Option<Result<Reply, Reply>> {
         let Self { kind, change, told } = self;
         let writes = !matches!(change, Change::Look(_));
-        Some(match at_once.edit(number, key, &Edit { kind, change })? {
+        let edit = Edit { kind, change };
+        let done = at_once.edit(number, key, &edit)?;
+        place.record_edit(key, &edit, &done);
+        Some(match done {
             Ok((answer, worth)) => {
                 if writes {
                     place.acks.store(worth.acks, Ordering::Relaxed);
@@ -124,7 +127,9 @@ fn run_one(place: &Place<'_>, (at_once, number): (&AtOnce<'_>, usize), request: 
             return Some(found.map_or_else(|error| words::of(&error), Reply::Bulk));
         }
         Data::Set if is_plain_set(request) => {
-            return Some(match at_once.set(number, key, &rest[0])? {
+            let done = at_once.set(number, key, &rest[0])?;
+            place.record(key, true);
+            return Some(match done {
                 Ok(acks) => {
                     place.acks.store(acks, Ordering::Relaxed);
                     Reply::OK

@@ -9,14 +9,15 @@
 use crate::{
     batches::{self, Batches, Footprint},
     budget::{Account, Reservation},
+    no_ops::NoOps,
     reply::{Protocol, Reply},
     transactions::Expected,
     waits::Waits,
     words,
 };
 use bytes::Bytes;
-use meshwork_client::{Entry, ErrorKind, Namespace};
-use meshwork_core::value::Version;
+use meshwork_client::{Entry, Error, ErrorKind, Namespace, Worth};
+use meshwork_core::value::{Answer, Edit, NoOpAnswers, Version};
 use std::{
     hash::{BuildHasher, RandomState},
     sync::atomic::{AtomicU8, Ordering},
@@ -90,6 +91,8 @@ pub(crate) struct Place<'a> {
     pub(crate) acks: &'a AtomicU8,
     /// The version that a watched key must have.
     pub(crate) expected: Option<&'a Expected>,
+    /// `None`: no client is told of changes.
+    pub(crate) no_ops: Option<&'a NoOps>,
     /// The connection's share of the memory for replies.
     pub(crate) account: &'a Account,
     pub(crate) protocol: Protocol,
@@ -106,11 +109,32 @@ impl Place<'_> {
         batches::reserve_read(self.account, self.namespace, key, footprint).await
     }
 
+    /// Records whether a write changed its key.
+    #[inline]
+    pub(crate) fn record(&self, key: &Bytes, changed: bool) {
+        if let Some(no_ops) = self.no_ops {
+            no_ops.record(key, changed);
+        }
+    }
+
+    /// Records whether an edit changed its key.
+    #[inline]
+    pub(crate) fn record_edit(&self, key: &Bytes, edit: &Edit<'_>, done: &Result<(Answer, Worth), Error>) {
+        if let Some(no_ops) = self.no_ops {
+            let changed = match done {
+                Ok((answer, _)) => !NoOpAnswers::of(edit).contains(answer),
+                Err(error) => error.maybe_applied(),
+            };
+            no_ops.record(key, changed);
+        }
+    }
+
     /// Writes a value, whatever is there; a watched key only if it has the version that the client saw.
     pub(crate) async fn write(&self, key: &Bytes, value: &Bytes, expiry: Expiry) -> Result<(), Reply> {
         if expiry == Expiry::Past {
             return self.delete(key).await;
         }
+        self.record(key, true);
         let set = self.namespace.set(key, value);
         let set = match self.expected_of(key) {
             None => set,
@@ -133,6 +157,7 @@ impl Place<'_> {
 
     /// Deletes a value, under the same condition as `write`.
     pub(crate) async fn delete(&self, key: &Bytes) -> Result<(), Reply> {
+        self.record(key, true);
         let delete = self.namespace.delete(key);
         let delete = match self.expected_of(key) {
             None => delete,
@@ -199,6 +224,7 @@ impl Place<'_> {
         let expected = self.expected_of(key);
         let begun = Instant::now();
         let mut lost = 0u32;
+        self.record(key, false);
         // This node's copy is most likely current. A write that begins with it needs no read before, which saves a round trip.
         let mut guess = if expected.is_none() { self.namespace.entry_here(key) } else { None };
         loop {
@@ -235,6 +261,7 @@ impl Place<'_> {
                     }
                 }
             };
+            self.record(key, written.as_ref().map_or_else(Error::maybe_applied, |done| done.applied));
             let done = match written {
                 // The new value was made from this node's copy. The quorum's value may be shorter.
                 Err(error) if is_guess && *error.kind() == ErrorKind::TooLarge => continue,

@@ -45,7 +45,9 @@ pub(crate) async fn try_edit(place: &Place<'_>, key: &Bytes, kind: Kind, change:
         Some(version) => Change::IfVersion { version, change: Box::new(change) },
         None => change,
     };
-    let done = place.namespace.edit(key, &Edit { kind, change }).await;
+    let edit = Edit { kind, change };
+    let done = place.namespace.edit(key, &edit).await;
+    place.record_edit(key, &edit, &done);
     if let (Some(expected), Err(error)) = (place.expected, &done)
         && *error.kind() == ErrorKind::Unsupported
     {

@@ -216,17 +216,20 @@ impl Events {
         self.wanted.load(Ordering::Relaxed) & CHANNELS != 0
     }
 
-    /// Tells what a command did.
+    /// Tells what a command did to the keys that `is_changed` accepts.
     pub(crate) async fn tell(
         &self,
         shared: &Shared,
         database: usize,
         (command, arguments): (&Command, &[Bytes]),
         reply: &Reply,
+        is_changed: impl Fn(&Bytes) -> bool,
     ) {
         let Ok(at) = EVENTS.binary_search_by_key(&command.name, |event| event.0) else {
             for (class, event, key) in of_several(command.name, arguments, reply) {
-                self.changed(shared, database, (class, event), key).await;
+                if is_changed(key) {
+                    self.changed(shared, database, (class, event), key).await;
+                }
             }
             return;
         };
@@ -244,7 +247,7 @@ impl Events {
             event => event,
         };
         let keeps = command.name == "SET" && names(b"KEEPTTL");
-        for key in command.keys_of(arguments) {
+        for key in command.keys_of(arguments).filter(|key| is_changed(key)) {
             self.changed(shared, database, (class, event), key).await;
             match expires {
                 Some(after) => {

@@ -123,6 +123,7 @@ pub(crate) async fn expire(place: &Place<'_>, name: &str, unit: Unit, arguments:
     let is_expected = place.expected.is_some_and(|expected| expected.concerns(&arguments[0]));
     if let (true, Expiry::After(ttl)) = (only == Only::default() && !is_expected, expiry) {
         let found = place.namespace.touch(&arguments[0], ttl).await.map_err(|error| words::of(&error))?;
+        place.record(&arguments[0], found);
         return Ok(Reply::Integer(i64::from(found)));
     }
     let decide = |entry: Option<&Entry>| {

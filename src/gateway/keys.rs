@@ -11,18 +11,21 @@ use std::collections::BTreeSet;
 pub(crate) const TOGETHER: usize = 64;
 
 /// How many of these keys have values. Few are read at a time, because the values come with them.
-async fn there(place: &Place<'_>, keys: &[impl AsRef<[u8]>]) -> Result<usize, Reply> {
+/// `see` is told of each key whether it has one.
+async fn there<K: AsRef<[u8]>>(place: &Place<'_>, keys: &[K], see: impl Fn(&K, bool)) -> Result<usize, Reply> {
     let (mut batches, mut there) = (place.batches(keys, Footprint::Value), 0);
     while let Some(batch) = batches.next().await {
         let values = place.namespace.get_many(batch).await;
         place.account.record_value(values.iter().flatten().flatten().map(Bytes::len).max().unwrap_or(0));
-        for value in values {
-            there += usize::from(match value {
+        for (key, value) in batch.iter().zip(values) {
+            let is_there = match value {
                 Ok(value) => value.is_some(),
                 // A hash, set or the like.
                 Err(error) if *error.kind() == ErrorKind::WrongKind => true,
                 Err(error) => return Err(words::of(&error)),
-            });
+            };
+            see(key, is_there);
+            there += usize::from(is_there);
         }
     }
     Ok(there)
@@ -30,7 +33,7 @@ async fn there(place: &Place<'_>, keys: &[impl AsRef<[u8]>]) -> Result<usize, Re
 
 /// `EXISTS` and `TOUCH`: how many of these keys are there; one that is named twice counts twice.
 pub(crate) async fn count(place: &Place<'_>, keys: &[Bytes]) -> Result<Reply, Reply> {
-    there(place, keys).await.map(Reply::count)
+    there(place, keys, |_, _| {}).await.map(Reply::count)
 }
 
 /// `DEL` and `UNLINK`: deletes every key, and says how many were there.
@@ -41,7 +44,8 @@ pub(crate) async fn delete(place: &Place<'_>, keys: &[Bytes]) -> Result<Reply, R
         place.account.tick().await;
     }
     let keys: Vec<&Bytes> = distinct.into_iter().collect();
-    let there = there(place, &keys).await?;
+    let there = there(place, &keys, |key, is_there| place.record(key, is_there)).await?;
+    let place = &Place { no_ops: None, ..*place };
     // A read may miss what another replica has: all are deleted.
     for keys in keys.chunks(TOGETHER) {
         for done in join_all(keys.iter().map(|key| place.delete(key))).await {

@@ -25,6 +25,7 @@
 //! - `channels` has messages between clients, and `hub` knows who listens
 //! - `events` sends messages about keys
 //! - `tracking` tells clients when a value that they keep has changed
+//! - `no_ops` records writes that changed nothing, which `events` and `tracking` do not report
 //! - `info`, `cluster`, `flush` and `scan` concern the mesh
 //! - `rights` checks each command and message against its namespace's readers and writers
 //! - `logins` closes the connections of revoked tokens
@@ -64,6 +65,7 @@ mod lcs;
 mod lex;
 mod lists;
 mod logins;
+mod no_ops;
 mod numbers;
 mod pops;
 mod reads;

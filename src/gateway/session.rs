@@ -276,7 +276,8 @@ impl Connection {
                     let (protocol, most, Shared { turns, waits, .. }) =
                         (self.protocol, self.read_on_max(), &*self.shared);
                     let (namespace, acks, account) = (&self.namespace, &self.acks, &*self.account);
-                    let place = Place { namespace, turns, waits, acks, expected: None, account, protocol };
+                    let place =
+                        Place { namespace, turns, waits, acks, expected: None, no_ops: None, account, protocol };
                     let mut news = News { listener: &mut self.listener, protocol, room: &mut self.room, out, most };
                     let Some(reply) = waits::run(&place, asked, stopping, (stream, received), &mut news).await? else {
                         self.over = true;
@@ -329,7 +330,7 @@ impl Connection {
     fn place(&self) -> Place<'_> {
         let Shared { turns, waits, .. } = &*self.shared;
         let (namespace, acks, account) = (&self.namespace, &self.acks, &*self.account);
-        Place { namespace, turns, waits, acks, expected: None, account, protocol: self.protocol }
+        Place { namespace, turns, waits, acks, expected: None, no_ops: None, account, protocol: self.protocol }
     }
 
     fn rights(&self) -> &Rights {

@@ -4,6 +4,7 @@ use super::Connection;
 use crate::{
     change::Place,
     command::Command,
+    no_ops::NoOps,
     reply::{REPLY_BYTES_MAX, Reply},
     run::{self, Request},
     transactions::Expected,
@@ -49,7 +50,9 @@ impl Connection {
 
     async fn run_allowed(&mut self, group: &[Request], expected: Option<&Expected>) -> Vec<Reply> {
         let read = self.note_reads(group);
-        let place = Place { expected, ..self.place() };
+        let is_reported = self.shared.tracking.has_clients() || self.shared.events.are_wanted();
+        let no_ops = is_reported.then(NoOps::default);
+        let place = Place { expected, no_ops: no_ops.as_ref(), ..self.place() };
         // Events say whether a key is still there after a command, so no later command on that key may run before them.
         let group = if self.shared.events.are_wanted() { &group[..run::together(group)] } else { group };
         let writes = group.iter().any(|(command, _)| command.writes);
@@ -78,16 +81,18 @@ impl Connection {
             replies.iter_mut().for_each(words::for_clusters);
         }
         self.keep(read, &replies);
+        let is_changed = |key: &Bytes| no_ops.as_ref().is_none_or(|no_ops| !no_ops.is_unchanged(key));
         if self.shared.tracking.has_clients() {
             // The client itself reads of it right behind the answer, as with Redis.
             let written = group.iter().take(replies.len()).filter(|(command, _)| command.writes);
-            for key in written.flat_map(|(command, arguments)| command.keys_of(arguments)) {
+            for key in written.flat_map(|(command, arguments)| command.keys_of(arguments)).filter(|key| is_changed(key))
+            {
                 self.shared.tracking.changed(&self.shared, self.database, key);
             }
         }
         if self.shared.events.are_wanted() && !expected.is_some_and(Expected::is_lost) {
             for ((command, arguments), reply) in group.iter().zip(&replies) {
-                self.tell(command, arguments, reply).await;
+                self.shared.events.tell(&self.shared, self.database, (command, arguments), reply, is_changed).await;
             }
         }
         replies
@@ -96,7 +101,7 @@ impl Connection {
     /// Sends events about a command to the clients that subscribed to them.
     pub(super) async fn tell(&self, command: &Command, arguments: &[Bytes], reply: &Reply) {
         if self.shared.events.are_wanted() {
-            self.shared.events.tell(&self.shared, self.database, (command, arguments), reply).await;
+            self.shared.events.tell(&self.shared, self.database, (command, arguments), reply, |_| true).await;
         }
     }
 }

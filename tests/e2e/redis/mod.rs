@@ -11,6 +11,7 @@ mod histories;
 mod import;
 mod lists;
 mod multi_key;
+mod no_ops;
 mod pubsub;
 mod streams;
 mod tracking;

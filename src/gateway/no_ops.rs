@@ -1,0 +1,30 @@
+//! Records which keys a group of write commands left unchanged, so that tracking clients and keyspace subscribers
+//! do not hear of them.
+//!
+//! A key is unchanged if a no-op was recorded for it, and no change. A key without any record counts as changed.
+
+use bytes::Bytes;
+use std::{
+    collections::HashMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+/// For each key with a record: whether any command changed it.
+#[derive(Debug, Default)]
+pub(crate) struct NoOps(Mutex<HashMap<Bytes, bool>>);
+
+impl NoOps {
+    fn keys(&self) -> MutexGuard<'_, HashMap<Bytes, bool>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records one write. A write with an unknown outcome counts as `changed`.
+    pub(crate) fn record(&self, key: &Bytes, changed: bool) {
+        *self.keys().entry(key.clone()).or_default() |= changed;
+    }
+
+    /// Whether all recorded writes of `key` were no-ops.
+    pub(crate) fn is_unchanged(&self, key: &[u8]) -> bool {
+        self.keys().get(key) == Some(&false)
+    }
+}
