@@ -494,6 +494,9 @@ impl<'p> Cluster<'p> {
         let continues = std::mem::replace(&mut on.whole, true) && config.disks;
         self.sight.on_start(node, actor, bound, shards, continues);
         let mut started = Process::start(machine, settings, config.memory, Some(on.disk.kept()), now, self.at);
+        if config.collects_early {
+            started.shards.iter_mut().for_each(|shard| shard.set_garbage_max(0));
+        }
         let skipped = on.disk.restore(&mut started, config.partitions, now);
         self.processes.push(started);
         if skipped > 0 {

@@ -38,6 +38,8 @@ pub enum Purpose {
     Step = 14,
     /// Edits of typed values.
     Edits = 15,
+    /// Whether shards collect all garbage early.
+    EarlyCollection = 24,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

@@ -55,6 +55,9 @@ pub struct Config {
     /// Length of the silence with which the run ends, ms; 0: there is none.
     #[serde(default)]
     pub silence_ms: u64,
+    /// Shards collect the garbage of namespaces without eviction early, however little there is.
+    #[serde(default)]
+    pub collects_early: bool,
     /// Edits of sets and counters during the chaos.
     #[serde(default)]
     pub edits: u32,
@@ -213,6 +216,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         view_delay_us: stream.pick(&[0u64, 500, 5_000, 50_000]),
         chaos_ms,
         silence_ms: 0,
+        collects_early: Stream::new(seed, Purpose::EarlyCollection, 0).chance(300),
         edits: 0,
         core,
         shuffle: stream.chance(250),

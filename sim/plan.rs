@@ -97,6 +97,8 @@ impl Plan {
         let mut faults = nemesis::draw(seed, &config);
         let mut ops = workload::draw(seed, &config);
         latecomer::append(seed, &mut config, &mut faults, &mut ops);
+        // An open finding: a disk from a few minutes ago brings back what was collected early.
+        config.collects_early &= !faults.iter().any(|fault| matches!(fault.kind, nemesis::FaultKind::CrashOld { .. }));
         config.silence_ms = silence::draw(seed, &config);
         config.edits = edits::draw(seed, &config, &faults);
         Self { version: PLAN_VERSION, note: String::new(), seed, config, faults, ops }

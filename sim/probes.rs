@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub const SEEDS_FOR_PROBES: u64 = 10_000;
 
 /// Events that must happen at least once.
-pub const MUST_HIT: [&str; 76] = [
+pub const MUST_HIT: [&str; 77] = [
     // Machines and faults.
     "a burst at the end",
     "a disk image runs twice",
@@ -68,6 +68,7 @@ pub const MUST_HIT: [&str; 76] = [
     "write with unknown outcome",
     // Data and refusals of shards.
     "clock_refusals",
+    "collected_early",
     "deletes",
     "entries",
     "errors",

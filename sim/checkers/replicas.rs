@@ -2,7 +2,8 @@
 //!
 //! - A replica that answered `Applied` holds that version or a newer one, or says that it may have forgotten it. This
 //!   ends a minute after the latest expiry of all it held of the key, or when its shard collected tombstones as old as
-//!   this. A replica does not accept again a version that it said it forgot, nor one that a delete it took had buried.
+//!   this, or when the owners agreed to collect the key early.
+//!   A replica does not accept again a version that it said it forgot, nor one that a delete it took had buried.
 //! - A version names one key, value and expiry wherever it is seen; an expiry that differs was restarted (S18).
 //! - The clock that a shard reports only rises. A node's new versions are above all versions of its earlier processes.
 //!   Nothing is ahead of true time by more than the bound.
@@ -24,6 +25,7 @@ use meshwork_core::{
     value::{Body, Entry, Hlc, Version},
     wire::{
         client::{Reply, ReplyBody},
+        exchange::{Exchange, GcItem, Packed},
         peer::{Found, PeerMessage, Replicated, ReplicationKind},
     },
 };
@@ -94,6 +96,8 @@ pub struct Replicas {
     expired: BTreeSet<Site>,
     /// Shards that have collected a tombstone.
     collected: BTreeSet<Site>,
+    /// Keys that their owners agreed to collect early, and the horizon below which they did.
+    collected_early: BTreeMap<Key, Hlc>,
 }
 
 fn end_of(entry: &Entry<'_>) -> Wall {
@@ -124,6 +128,7 @@ impl Replicas {
             incoming: None,
             expired: BTreeSet::new(),
             collected: BTreeSet::new(),
+            collected_early: BTreeMap::new(),
         }
     }
 
@@ -240,6 +245,13 @@ impl Replicas {
             }
             PeerMessage::Replicated { id, outcome, .. } => self.replicated(site, *id, outcome),
             PeerMessage::ReadReply { id, found, .. } => self.read_reply(site, *id, found),
+            PeerMessage::Exchange { exchange: Exchange::Commit { items, horizon: Some(horizon), .. }, .. } => {
+                for item in GcItem::list(items) {
+                    let below = self.collected_early.entry((item.namespace, item.hash)).or_default();
+                    *below = (*below).max(*horizon);
+                }
+                None
+            }
             PeerMessage::Read { .. }
             | PeerMessage::Forward { .. }
             | PeerMessage::ForwardReply(_)
@@ -392,6 +404,9 @@ impl Replicas {
         let evictable = self.evictable.contains(&incoming.key.0);
         // An expired entry may be forgotten when an older one comes: then only the older one is owed.
         let anew = is_over(kept.end, incoming.wall, evictable);
+        // The successor of an entry that was collected early does not inherit its end.
+        let was_collected = self.collected_early.get(&incoming.key).is_some_and(|below| kept.version.hlc < *below);
+        let anew = anew || was_collected && version > kept.version;
         kept.end = if anew || evictable && version > kept.version { end } else { kept.end.max(end) };
         kept.version = if anew { version } else { kept.version.max(version) };
         None
@@ -428,7 +443,8 @@ impl Replicas {
         let collected = incoming.wall + Duration::from_millis(CLOCK_SLACK_MS)
             >= kept.version.hlc.wall() + limits::TOMBSTONE_AGE_MIN
             && self.collected.contains(&site);
-        let over = over || collected;
+        let is_early = self.collected_early.get(&incoming.key).is_some_and(|below| kept.version.hlc < *below);
+        let over = over || collected || is_early;
         // A wall that jumped may have expired entries early; they are not judged then.
         if has < kept.version && !over && self.ledger.clocks {
             let what = format!(

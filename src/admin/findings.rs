@@ -83,8 +83,8 @@ type NodeRule = fn(&NodeStatus, SystemTime) -> Option<Finding>;
 type MeshRule = fn(&Heard) -> Vec<Finding>;
 
 /// Rules for one node's own status.
-const NODE_RULES: [(&str, NodeRule); 4] =
-    [("certificate", certificate), ("disk", disk), ("memory", memory), ("tokens", tokens)];
+const NODE_RULES: [(&str, NodeRule); 5] =
+    [("certificate", certificate), ("disk", disk), ("memory", memory), ("memory", nearly_full), ("tokens", tokens)];
 
 /// Rules that compare what several nodes say.
 const MESH_RULES: [(&str, MeshRule); 9] = [
@@ -164,6 +164,35 @@ fn memory(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
         let what = format!("{} has too little memory for {short} partitions of its disk", status.name);
         Finding::warning(what, "raise its memory.limit and restart it".to_owned())
     })
+}
+
+/// Namespaces without eviction reject writes at their limit, so the warning comes before it.
+fn nearly_full(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
+    let (name, stats) = (&status.name, &status.stats);
+    let (what, raise) = if stats.shards_nearly_full > 0 {
+        let (used, most) = (stats.unevictable_bytes >> 20, stats.unevictable_limit_bytes >> 20);
+        let what = format!(
+            "{name} is nearly out of memory for namespaces without eviction ({used} of {most} MiB), and rejects their \
+             writes when a shard is full"
+        );
+        (what, "raise its memory.limit")
+    } else if stats.quotas_nearly_full > 0 {
+        let what =
+            format!("a namespace without eviction is near its memory_max on {name}, and rejects writes above it");
+        (what, "find it by meshwork_namespace_memory_bytes in /metrics, then raise its memory_max")
+    } else {
+        return None;
+    };
+    let fix = if stats.garbage_bytes > stats.unevictable_bytes / 4 {
+        let garbage = stats.garbage_bytes >> 20;
+        format!(
+            "bring all nodes up, in sync and to this version, so that {garbage} MiB of deleted and expired entries can \
+             be collected, or {raise}"
+        )
+    } else {
+        format!("{raise}, delete entries, or allow eviction")
+    };
+    Some(Finding::warning(what, fix))
 }
 
 /// Writes that may have been on removed nodes alone.

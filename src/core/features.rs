@@ -41,17 +41,20 @@ pub enum Feature {
     NamespaceLimits,
     /// Values may be streams. Other nodes take them for strings, and keep the newest.
     Streams,
+    /// Tombstones and emptied collections may be collected early. Other nodes would accept late writes.
+    EarlyCollection,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
         Self::Channels,
         Self::NamespaceLimits,
         Self::Streams,
+        Self::EarlyCollection,
     ];
 
     /// Its name on the wire and for people. It never changes.
@@ -63,6 +66,7 @@ impl Feature {
             Self::Channels => "channels",
             Self::NamespaceLimits => "namespace-limits",
             Self::Streams => "streams",
+            Self::EarlyCollection => "early-collection",
         }
     }
 
@@ -276,6 +280,7 @@ mod tests {
     fn features_of_newer_versions_are_kept_by_name_and_known_to_nobody_here() {
         let newer = names(&[
             "channels",
+            "early-collection",
             "forgotten-nodes",
             "from-the-future",
             "namespace-limits",

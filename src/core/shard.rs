@@ -236,6 +236,17 @@ impl Shard {
         self.replica.counted(stats)
     }
 
+    /// Whether namespaces without eviction must leave a tenth of the memory to those that evict. They must at first.
+    pub fn set_cache_reserve(&mut self, is_on: bool) {
+        self.replica.set_cache_reserve(is_on);
+    }
+
+    /// Releases expired values at once, and collects early above so many bytes of garbage, however much memory is free.
+    /// Tests and the simulator use this to meet early collection with few keys.
+    pub fn set_garbage_max(&mut self, bytes: u64) {
+        self.replica.set_garbage_max(bytes);
+    }
+
     /// Bytes that the entries of a namespace take.
     pub fn memory_of(&self, namespace: NamespaceId) -> u64 {
         self.replica.bytes_of(namespace)

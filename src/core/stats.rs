@@ -84,6 +84,8 @@ stats! {
     repairs_left,
     /// Tombstones dropped because all owners held them.
     tombstones_collected,
+    /// Tombstones, emptied collections and expired values that were collected early to free memory.
+    collected_early,
     /// Trees that became Ready by comparing.
     partitions_warmed,
     /// Gauge: syncing trees.
@@ -170,6 +172,16 @@ stats! {
     memory_bytes,
     /// Gauge: the hard limit, bytes.
     memory_limit_bytes,
+    /// Gauge: bytes that the entries of namespaces without eviction take.
+    unevictable_bytes,
+    /// Gauge: bytes that they may take before their writes are refused.
+    unevictable_limit_bytes,
+    /// Gauge: the part of `unevictable_bytes` in tombstones, emptied collections and expired values.
+    garbage_bytes,
+    /// Gauge: shards in which `unevictable_bytes` is above 80 % of its limit.
+    shards_nearly_full,
+    /// Gauge: namespaces without eviction above 80 % of their `memory_max`, counted once for each shard.
+    quotas_nearly_full,
 }
 
 #[cfg(test)]

@@ -408,7 +408,8 @@ async fn run(go: Go, endpoint: Endpoint) {
     let mut end = EndGuard { shared: shared.clone(), shard: number, limit: None };
     let (control, rest) = first.map_or((None, None), |it| (Some(it.control), Some((it.seeds, it.certificates))));
     let alive = |shard: &Shard| shared.tick(number, shared.clocks.mono(), shard.stats());
-    let shard = storage::fill(&config, &records, &fed, || shared.clocks.now(), alive);
+    let mut shard = storage::fill(&config, &records, &fed, || shared.clocks.now(), alive);
+    shard.set_cache_reserve(shared.config.borrow().cache_reserve);
     drop(fed);
     let (partitions, memory) = (config.partitions, config.memory);
     let worker = Worker::new(shared.clone(), shard, number, partitions, memory, endpoint.clone(), control);

@@ -105,7 +105,7 @@ fn a_node_that_became_slow_is_named_and_one_that_is_far_away_is_not() {
 #[test]
 fn each_fault_is_found_once_with_the_node_and_the_fix() {
     type Change = fn(&mut Heard);
-    let faults: [(Change, Severity, &[&str]); 12] = [
+    let faults: [(Change, Severity, &[&str]); 14] = [
         (
             |heard| second(heard).certificate_expires = Some(NOW + DAY),
             Severity::Warning,
@@ -126,6 +126,20 @@ fn each_fault_is_found_once_with_the_node_and_the_fix() {
             &["mesh-2 does not store writes: the disk is full", "Make room"],
         ),
         (|heard| second(heard).stats.partitions_short = 4, Severity::Warning, &["mesh-2", "Raise its memory.limit"]),
+        (
+            |heard| second(heard).stats.quotas_nearly_full = 1,
+            Severity::Warning,
+            &["near its memory_max on mesh-2", "raise its memory_max"],
+        ),
+        (
+            |heard| {
+                let stats = &mut second(heard).stats;
+                (stats.shards_nearly_full, stats.garbage_bytes) = (1, 40 << 20);
+                (stats.unevictable_bytes, stats.unevictable_limit_bytes) = (50 << 20, 55 << 20);
+            },
+            Severity::Warning,
+            &["mesh-2 is nearly out of memory", "50 of 55 MiB", "Bring all nodes up", "40 MiB of deleted"],
+        ),
         (
             |heard| {
                 second(heard).ready = false;

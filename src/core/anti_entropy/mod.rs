@@ -2,7 +2,8 @@
 //!
 //! `merkle` keeps the trees. `session` is one comparison at the node that began it, and `answer` is the other side. `delta` decides which
 //! entries a repair may carry, `readiness` which copies vote, `rests` what is left alone for a while, and `tombstones` which tombstones all
-//! owners may drop. `rounds` compares with one peer after the other. This file holds the state of all comparisons, and limits their cost.
+//! owners may drop. `early` drops garbage sooner when memory is short.
+//! `rounds` compares with one peer after the other. This file holds all comparisons, and limits their cost.
 //!
 //! Every 10 s ± 20 % one message goes to each shard of a peer that shares partitions, with one sum over all shared trees. If the sums are
 //! equal, the comparison ends. Otherwise roots follow, then the leaves of one tree after the other, then versions, then entries as repairs.
@@ -13,6 +14,7 @@
 
 mod answer;
 mod delta;
+mod early;
 pub(crate) mod merkle;
 pub(crate) mod readiness;
 pub(crate) mod rests;
@@ -113,6 +115,7 @@ pub(crate) struct AntiEntropy {
     credited_at: Mono,
     audited: u16,
     collections: tombstones::Collections,
+    early: early::EarlyCollection,
     /// Trees of this shard under the ring it knows.
     owned: u64,
 }
@@ -137,6 +140,7 @@ impl AntiEntropy {
             credited_at: Mono::default(),
             audited: 0,
             collections: tombstones::Collections::default(),
+            early: early::EarlyCollection::default(),
             owned: 0,
         }
     }
@@ -144,13 +148,14 @@ impl AntiEntropy {
     /// When something is due.
     pub(crate) fn next_due(&self) -> Mono {
         let sessions = self.sessions.values().map(|session| session.due);
-        sessions.chain(self.collections.next_due()).fold(self.round_at, Mono::min)
+        sessions.chain(self.collections.next_due()).chain(self.early.next_due()).fold(self.round_at, Mono::min)
     }
 
     /// Bytes held beside the lists of partitions.
     pub(crate) fn bytes(&self) -> u64 {
         let sessions: u64 = self.sessions.values().map(Session::bytes).sum();
-        sessions + self.collections.bytes() + self.rests.bytes() + QUEUED_BYTES * self.queue.len() as u64
+        let collections = self.collections.bytes() + self.early.bytes();
+        sessions + collections + self.rests.bytes() + QUEUED_BYTES * self.queue.len() as u64
     }
 
     /// Bytes that the lists of Syncing and urgent partitions may take. They grow when no room can be requested.
@@ -281,6 +286,7 @@ impl AntiEntropy {
         self.queue.clear();
         self.rests.forget();
         self.collections.clear();
+        self.early.abort();
     }
 
     /// A number for a comparison or a collection.

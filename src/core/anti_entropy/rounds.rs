@@ -36,6 +36,7 @@ impl Shard {
             self.begin_round(now);
         }
         self.begin_next_collection(now, out);
+        self.run_early_collection(now, out);
         self.begin_sessions(now, out);
     }
 
@@ -150,6 +151,11 @@ impl Shard {
             Exchange::Prepare { .. } | Exchange::Prepared { .. } | Exchange::Commit { .. } => {
                 self.answer_collection(now, &view, from, id, exchange, out);
             }
+            Exchange::Horizon => {
+                let horizon = self.promise_horizon(now, &view);
+                self.send_exchange(now, from, id, Exchange::HorizonIs { horizon }, out);
+            }
+            Exchange::HorizonIs { horizon } => self.anti_entropy.early.on_horizon(now.mono, from, id, horizon),
         }
     }
 

@@ -10,6 +10,8 @@
 //! - A lost `Commit` leaves a tombstone somewhere. It returns to the others as a repair, and is collected again later.
 //! - A tombstone from an expired value is as old as the expiry.
 //!
+//! An early collection (`early`) takes the same steps. Its items are any garbage below a hint horizon, of any age.
+//!
 //! Invariants: a tree has one collection at a time, and an unreachable owner stops it. Nothing is dropped that some owner may lack. That
 //! includes an owner's disk after a loss of power, or an old copy of it. So in a namespace that asks for a log, an owner agrees only to
 //! synced tombstones (`durable`) that are old enough for every old disk to be recognized (`STORED_CONSENT_AGE`).
@@ -24,6 +26,7 @@ use crate::{
     shard::Shard,
     storage::Holding,
     time::{Mono, Now, Wall},
+    value::Hlc,
     view::View,
     wire::{
         exchange::{Exchange, GcItem, Packed, pack},
@@ -43,12 +46,17 @@ const ROUNDS: usize = 6;
 /// Between two trees.
 const STEP: Duration = Duration::from_millis(2);
 /// Most tombstones of one collection.
-const ITEMS_MAX: usize = 1_024;
+pub(super) const ITEMS_MAX: usize = 1_024;
+/// Memory of a collection, and of each of its items.
+const COLLECTION_BYTES: u64 = 256;
+pub(super) const ITEM_BYTES: u64 = 40;
 
 /// A collection under way.
 #[derive(Debug)]
 pub(super) struct Collection {
     tree: TreeName,
+    /// `Some`: it is an early collection.
+    horizon: Option<Hlc>,
     items: BTreeSet<GcItem>,
     waiting: BTreeSet<NodeId>,
     owners: Vec<PeerShard>,
@@ -65,6 +73,10 @@ pub(super) struct Collections {
     next_at: Mono,
 }
 
+fn bytes_for(items: usize) -> u64 {
+    COLLECTION_BYTES + ITEM_BYTES * items as u64
+}
+
 impl Collections {
     pub(super) fn clear(&mut self) {
         self.running.clear();
@@ -72,8 +84,14 @@ impl Collections {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        let running: u64 = self.running.values().map(|collection| 256 + 40 * collection.items.len() as u64).sum();
+        let running: u64 = self.running.values().map(|collection| bytes_for(collection.items.len())).sum();
         running + (self.next.capacity() * size_of::<TreeName>()) as u64
+    }
+
+    /// Ends the collections that an owner did not answer in time. Returns how many are still running.
+    pub(super) fn end_overdue(&mut self, now: Mono) -> usize {
+        self.running.retain(|_, collection| collection.due > now);
+        self.running.len()
     }
 
     /// When the next tree is due.
@@ -87,7 +105,7 @@ impl Shard {
     pub(super) fn plan_collections(&mut self, now: Now, ring: &Ring) {
         let view = Arc::clone(&self.view);
         let collections = &mut self.anti_entropy.collections;
-        collections.running.retain(|_, collection| collection.due > now.mono);
+        collections.end_overdue(now.mono);
         let Some(me) = ring.index_of(view.me) else { return };
         let shard = self.anti_entropy.shard;
         // Owners of two layouts never all hold the same: one of them alone collects.
@@ -121,11 +139,20 @@ impl Shard {
         collections.next_at = now.mono + STEP;
         let view = Arc::clone(&self.view);
         if let Some(ring) = view.ring.as_deref().filter(|_| view.other_layout.is_none() && view.fence.is_none()) {
-            self.begin_collection(now, &view, ring, tree, out);
+            let items = |shard: &Self| shard.collectable(tree, shard.replica.wall(now));
+            self.begin_collection(now, (&view, ring), (tree, None), items, out);
         }
     }
 
-    fn begin_collection(&mut self, now: Now, view: &View, ring: &Ring, tree: TreeName, out: &mut dyn ShardOutbox) {
+    /// Asks the other owners of a tree about the items that `find` returns.
+    pub(super) fn begin_collection(
+        &mut self,
+        now: Now,
+        (view, ring): (&View, &Ring),
+        (tree, horizon): (TreeName, Option<Hlc>),
+        find: impl FnOnce(&Self) -> Vec<GcItem>,
+        out: &mut dyn ShardOutbox,
+    ) {
         let running = self.anti_entropy.collections.running.values().any(|collection| collection.tree == tree);
         if running || self.replica_state(tree) != ReplicaState::Ready {
             return;
@@ -141,16 +168,16 @@ impl Shard {
             let member = &view.members[usize::from(other)];
             asked.push(PeerShard { node: member.node, shard: tree.1.0 % member.shards.max(1) });
         }
-        let wall = self.replica.wall(now);
-        let mut items = self.collectable(tree, wall);
-        items.retain(|item| self.replica.may_promise(item.namespace, item.hash));
-        if items.is_empty() || !self.make_room_in_background(256 + 40 * items.len() as u64) {
+        let mut items = find(self);
+        items.retain(|item| self.may_agree(item));
+        if items.is_empty() || !self.make_room_in_background(bytes_for(items.len())) {
             return;
         }
         let id = self.anti_entropy.new_id();
         let packed = pack(&items);
         let collection = Collection {
             tree,
+            horizon,
             items: items.into_iter().collect(),
             waiting: asked.iter().map(|peer| peer.node).collect(),
             owners: asked.clone(),
@@ -158,7 +185,7 @@ impl Shard {
         };
         self.anti_entropy.collections.running.insert(id, collection);
         for peer in asked {
-            self.send_exchange(now, peer, id, Exchange::Prepare { partition: tree.1, items: &packed }, out);
+            self.send_exchange(now, peer, id, Exchange::Prepare { partition: tree.1, items: &packed, horizon }, out);
         }
         self.finish_collection(now, id, out);
     }
@@ -171,19 +198,37 @@ impl Shard {
                 return;
             }
             let gc = GcItem { namespace, hash: item.hash, entry_hash: item.entry_hash };
-            if self.is_collectable(&gc, tree.1, wall, limits::TOMBSTONE_AGE_MIN) {
+            if self.is_collectable(&gc, (tree.1, None), wall, limits::TOMBSTONE_AGE_MIN) {
                 items.push(gc);
             }
         });
         items
     }
 
-    fn is_collectable(&self, item: &GcItem, partition: PartitionId, wall: Wall, age: Duration) -> bool {
+    /// Whether this copy holds exactly this item, and may drop it: below the horizon if there is one, or else at `age`.
+    fn is_collectable(
+        &self,
+        item: &GcItem,
+        (partition, horizon): (PartitionId, Option<Hlc>),
+        wall: Wall,
+        age: Duration,
+    ) -> bool {
         let Some(rules) = self.replica.rules(item.namespace) else { return false };
+        if item.hash.partition(self.config.partitions) != partition {
+            return false;
+        }
+        if let Some(horizon) = horizon {
+            return self.replica.is_garbage(item, horizon, wall);
+        }
         let stored = self.config.disk && rules.ack.is_durable();
         let age = if stored { age.max(limits::STORED_CONSENT_AGE) } else { age };
-        let here = item.hash.partition(self.config.partitions) == partition;
-        here && self.replica.has_aged(rules.slot, (item.hash, item.entry_hash), wall, age)
+        self.replica.has_aged(rules.slot, (item.hash, item.entry_hash), wall, age)
+    }
+
+    /// Whether this copy can no longer return to what the item covers. An unsynced disk could. So could a write in
+    /// flight that has read the older value.
+    fn may_agree(&mut self, item: &GcItem) -> bool {
+        !self.in_flight.is_written(item.hash) && self.replica.may_promise(item.namespace, item.hash)
     }
 
     /// An owner asks, or says what to drop.
@@ -201,27 +246,27 @@ impl Shard {
         }
         let wall = self.replica.wall(now);
         match *exchange {
-            Exchange::Prepare { partition, items } => {
+            Exchange::Prepare { partition, items, horizon } => {
                 let consents = |item: &GcItem| {
                     let Some(rules) = self.replica.rules(item.namespace) else { return false };
                     let tree = (rules.n, partition);
                     self.is_shared(view, from.node, tree)
                         && self.replica_state(tree) == ReplicaState::Ready
-                        && self.is_collectable(item, partition, wall, limits::EXPIRY_GRACE)
+                        && self.is_collectable(item, (partition, horizon), wall, limits::EXPIRY_GRACE)
                 };
                 let mut held: Vec<GcItem> = GcItem::list(items).take(ITEMS_MAX).filter(consents).collect();
-                held.retain(|item| self.replica.may_promise(item.namespace, item.hash));
+                held.retain(|item| self.may_agree(item));
                 let held = pack(&held);
                 self.send_exchange(now, from, id, Exchange::Prepared { partition, items: &held }, out);
             }
-            Exchange::Commit { partition, items } => {
+            Exchange::Commit { partition, items, horizon } => {
                 let consents = |item: &GcItem| {
                     let Some(rules) = self.replica.rules(item.namespace) else { return false };
                     self.is_shared(view, from.node, (rules.n, partition))
-                        && self.is_collectable(item, partition, wall, limits::EXPIRY_GRACE)
+                        && self.is_collectable(item, (partition, horizon), wall, limits::EXPIRY_GRACE)
                 };
                 let agreed: Vec<GcItem> = GcItem::list(items).take(ITEMS_MAX).filter(consents).collect();
-                self.collect(&agreed);
+                self.collect(now, &agreed, horizon);
             }
             Exchange::Prepared { partition, items } => {
                 let Some(collection) = self.anti_entropy.collections.running.get_mut(&id) else { return };
@@ -238,6 +283,8 @@ impl Shard {
             | Exchange::Keys { .. }
             | Exchange::Pull { .. }
             | Exchange::Pulled { .. }
+            | Exchange::Horizon
+            | Exchange::HorizonIs { .. }
             | Exchange::Later => {}
         }
     }
@@ -249,22 +296,27 @@ impl Shard {
             return;
         }
         let Some(collection) = running.remove(&id) else { return };
-        let (wall, partition) = (self.replica.wall(now), collection.tree.1);
-        let still = |item: &GcItem| self.is_collectable(item, partition, wall, limits::TOMBSTONE_AGE_MIN);
+        let (wall, partition, horizon) = (self.replica.wall(now), collection.tree.1, collection.horizon);
+        let still = |item: &GcItem| self.is_collectable(item, (partition, horizon), wall, limits::TOMBSTONE_AGE_MIN);
         let items: Vec<GcItem> = collection.items.into_iter().filter(still).collect();
         if items.is_empty() || collection.due <= now.mono {
             return;
         }
         let packed = pack(&items);
         for peer in collection.owners {
-            self.send_exchange(now, peer, id, Exchange::Commit { partition, items: &packed }, out);
+            self.send_exchange(now, peer, id, Exchange::Commit { partition, items: &packed, horizon }, out);
         }
-        self.collect(&items);
+        self.collect(now, &items, horizon);
     }
 
-    fn collect(&mut self, items: &[GcItem]) {
+    fn collect(&mut self, now: Now, items: &[GcItem], horizon: Option<Hlc>) {
         for item in items {
-            self.stats.tombstones_collected += u64::from(self.replica.collect(item));
+            if let Some(horizon) = horizon {
+                self.replica.collect_early(now, item, horizon);
+                self.stats.collected_early += 1;
+            } else {
+                self.stats.tombstones_collected += u64::from(self.replica.collect(item));
+            }
         }
     }
 }

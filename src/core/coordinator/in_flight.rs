@@ -244,6 +244,13 @@ impl InFlight {
         self.writes[bucket(hash)].is_some()
     }
 
+    /// Whether a write of a key with this hash is in flight, or is being decided.
+    pub(crate) fn is_written(&self, hash: KeyHash) -> bool {
+        let slot = |index: Option<u16>| index.map(|index| &self.slots[usize::from(index)]);
+        let list = std::iter::successors(slot(self.writes[bucket(hash)]), |last| slot(last.neighbours[1]));
+        list.filter_map(|slot| slot.operation.as_ref()).any(|operation| operation.subject.hash == hash)
+    }
+
     /// Puts the request at `index` first in its list, if it has one.
     fn link(&mut self, index: u16) {
         let slot = &mut self.slots[usize::from(index)];

@@ -122,6 +122,12 @@ impl HintStore {
         self.bytes == 0
     }
 
+    /// The lowest version among the hints of the namespaces for which `counts` holds. Walks all hints.
+    pub(crate) fn oldest(&self, counts: impl Fn(NamespaceId) -> bool) -> Option<Version> {
+        let hints = self.targets.values().flat_map(|target| &target.hints);
+        hints.filter(|((_, namespace, _), _)| counts(*namespace)).map(|(_, held)| held.version).min()
+    }
+
     /// How many died of age so far.
     pub fn dropped(&self) -> u64 {
         self.dropped

@@ -5,6 +5,7 @@
 //! - `write`: new writes, joins with writes from elsewhere, and dropping entries
 //! - `namespaces`: the rules
 //! - `compare`: trees, watermarks and scans, for comparison and range transfer
+//! - `garbage`: early collection, and the memory of namespaces without eviction
 //! - `durable`: the records on the disk
 //!
 //! Promises:
@@ -14,6 +15,7 @@
 
 mod compare;
 pub mod durable;
+mod garbage;
 mod namespaces;
 mod write;
 
@@ -277,7 +279,7 @@ impl Replica {
 
     /// `stats` with the counters and gauges of entries.
     pub(crate) fn counted(&self, stats: ShardStats) -> ShardStats {
-        let table = self.table.stats();
+        let (table, unevictable) = (self.table.stats(), self.table.unevictable_usage());
         ShardStats {
             entries: table.entries + table.tombstones,
             tombstones: table.tombstones,
@@ -288,6 +290,11 @@ impl Replica {
             out_of_memory: table.out_of_memory,
             memory_bytes: self.table.accounted(),
             memory_limit_bytes: self.table.limit(),
+            unevictable_bytes: unevictable.bytes,
+            unevictable_limit_bytes: unevictable.limit,
+            garbage_bytes: unevictable.garbage,
+            shards_nearly_full: u64::from(unevictable.is_nearly_full()),
+            quotas_nearly_full: unevictable.quotas_nearly_full,
             shards_whole: u64::from(self.durable.is_whole()),
             stores_waiting: self.durable.waiting_stores(),
             ..stats

@@ -147,6 +147,8 @@ impl Shard {
                 let Some(rules) = self.replica.rules(namespace).copied() else { return false };
                 if rules.evictable {
                     self.replica.restore_watermarks(rules.slot, partition, watermarks);
+                } else {
+                    self.replica.restore_collection_watermark(now, partition, watermarks.tombstone.hlc);
                 }
             }
             Record::Term { .. } | Record::Barrier => {}

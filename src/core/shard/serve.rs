@@ -3,6 +3,7 @@
 //! Promises:
 //! - `Applied` means that the entry, or a newer one, is in memory now.
 //! - A version that is not above the held *or forgotten* one is `Superseded`. So a slow clock cannot write below an evicted entry.
+//! - A late write is refused if its tombstone may have been collected early.
 //! - A message with a clock or layout out of bounds changes nothing.
 //!
 //! A replica asks no other node. The coordinator decides how its answer counts (`coordinator::put`, `coordinator::get`).
@@ -18,7 +19,7 @@ use crate::{
     shard::Shard,
     storage::{NamespaceSlot, Put},
     time::Now,
-    value::{Body, Entry},
+    value::{Body, Entry, Hlc},
     wire::peer::{Found, Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind},
 };
 
@@ -89,6 +90,9 @@ impl Shard {
                 (Some(_), _) if ack.is_durable() && !self.config.disk => {
                     (ReplicaState::Fallback, Replicated::Refused(Refusal::NoDisk))
                 }
+                (Some(_), _) if self.is_behind_horizon(key.namespace, entry.version.hlc, header.hlc) => {
+                    (ReplicaState::Fallback, Replicated::Refused(Refusal::Outlived))
+                }
                 (Some(target), _) => {
                     let kept = self.keep_hint(now, target, key, entry);
                     let outcome = if kept { Replicated::Applied } else { Replicated::Refused(Refusal::OutOfMemory) };
@@ -97,12 +101,15 @@ impl Shard {
                 (None, ReplicaState::Fallback) => (ReplicaState::Fallback, Replicated::Refused(Refusal::NotOwner)),
                 (None, state) if kind == ReplicationKind::Patch => {
                     let whole = self.replica.patched(slot, key, entry);
-                    let outcome = whole.map(|whole| self.apply(now, slot, key, &whole.as_entry()));
+                    let outcome =
+                        whole.map(|whole| self.apply_sent(now, slot, key, &whole.as_entry(), Some(header.hlc)));
                     (state, outcome.unwrap_or(Replicated::Refused(Refusal::NoBase)))
                 }
                 (None, state) => {
                     let refused = self.refuse_hint(now, kind, entry);
-                    let outcome = refused.unwrap_or_else(|| self.apply(now, slot, key, entry));
+                    // Hints and read repairs carry an entry that is older than their message.
+                    let sent_at = (kind == ReplicationKind::Client || id == REPAIR_ID).then_some(header.hlc);
+                    let outcome = refused.unwrap_or_else(|| self.apply_sent(now, slot, key, entry, sent_at));
                     if (kind, outcome) == (ReplicationKind::Repair { popular: true }, Replicated::Applied) {
                         self.replica.credit(slot, key);
                     }
@@ -138,6 +145,22 @@ impl Shard {
 
     /// Joins an entry with the held one. Refuses versions that are not above the forgotten ones.
     pub(crate) fn apply(&mut self, now: Now, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>) -> Replicated {
+        self.apply_sent(now, slot, key, entry, None)
+    }
+
+    /// As `apply`. `sent_at` is the sender's clock, if this was the sender's current entry then.
+    fn apply_sent(
+        &mut self,
+        now: Now,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        entry: &Entry<'_>,
+        sent_at: Option<Hlc>,
+    ) -> Replicated {
+        // This is no newer write. If the entry is live, comparison brings it.
+        if self.replica.may_be_collected(slot, key, entry.version, sent_at) {
+            return Replicated::Refused(Refusal::Outlived);
+        }
         let shed = self.ownership.shed(key.hash.partition(self.config.partitions), key.namespace);
         if let Some(version) = self.replica.may_have_forgotten(slot, key, entry.version, shed) {
             return Replicated::Superseded { version, hold_until: None };
@@ -161,7 +184,11 @@ impl Shard {
         if joining.is_merged {
             self.mark_urgent(key.hash);
         }
-        self.replica.take(now, slot, key, &joining)
+        // A copy that resyncs must get all that its peers hold, or it never becomes ready.
+        self.replica.lend_cache_reserve(self.anti_entropy.readiness().len() > 0);
+        let put = self.replica.take(now, slot, key, &joining);
+        self.replica.lend_cache_reserve(false);
+        put
     }
 
     #[expect(clippy::too_many_arguments, reason = "the fields of the message")]

@@ -3,7 +3,7 @@
 use super::{
     Evicted, Memtable, MemtableConfig, NamespaceSlot, Pin, Put,
     record::Header,
-    segments::{CLASSES, handle},
+    segments::{CLASSES, handle, namespace_bit},
 };
 use crate::{
     id::{ActorId, KeyHash, PartitionId, ShardId},
@@ -18,6 +18,7 @@ pub(super) fn audit(table: &Memtable) {
     let mut uses: BTreeMap<u16, u64> = BTreeMap::new();
     let (mut live, mut entries, mut tombstone_bytes) = (0, 0, [0, 0]);
     let mut by_namespace: BTreeMap<u16, u64> = BTreeMap::new();
+    let mut garbage: BTreeMap<u16, u64> = BTreeMap::new();
     let (mut bytes, mut dead, mut slack) = ([0; 4], [0; 4], [0; 4]);
     for (class, slots) in CLASSES.into_iter().map(|class| (class, log.queued(class))) {
         for slot in slots {
@@ -35,6 +36,11 @@ pub(super) fn audit(table: &Memtable) {
                     *uses.entry(header.actor()).or_default() += 1;
                     pinned += if header.is_pinned() { header.capacity() } else { 0 };
                     due = due.min(header.due(record));
+                    assert!(segment.live_until <= header.live_until(record), "an expired value would be missed");
+                    assert!(segment.namespaces & namespace_bit(header.namespace()) != 0, "a quota would miss it");
+                    if header.is_garbage() {
+                        *garbage.entry(header.namespace()).or_default() += u64::from(header.needed());
+                    }
                     let kept = usize::from(!table.is_evictable(header.namespace()));
                     if header.is_tombstone() && kept == 1 && header.has_expiry() {
                         // It refuses no delete.
@@ -59,6 +65,8 @@ pub(super) fn audit(table: &Memtable) {
     }
     for slot in (0..).map(NamespaceSlot).take(table.namespaces.len()) {
         assert_eq!(table.bytes_of(slot), by_namespace.get(&slot.0).copied().unwrap_or(0), "{slot:?}");
+        let counted = table.namespaces[usize::from(slot.0)].map_or(0, |namespace| namespace.garbage());
+        assert_eq!(counted, garbage.get(&slot.0).copied().unwrap_or(0), "{slot:?}");
     }
     for class in CLASSES {
         assert_eq!(log.class_bytes(class), bytes[class as usize], "{class:?}");

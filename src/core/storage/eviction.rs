@@ -40,7 +40,7 @@ use crate::{
     anti_entropy::merkle::{entry_hash, gone_at},
     id::KeyHash,
     time::Wall,
-    value::{Entry, Hlc, Kind, Version, join::covers},
+    value::{Entry, Hlc, Version, join::covers},
 };
 
 /// The small queue's share of evictable segments is one in this many.
@@ -54,7 +54,7 @@ const PATIENCE: u32 = 8;
 const VAIN_MAX: u32 = 128;
 /// Ghosts take at most one in this many bytes of the limit (5 %).
 const GHOST_SHARE: u64 = 20;
-/// Tombstones take at most one in this many bytes of the limit (5 %), in either kind of namespace.
+/// Above one in this many bytes of the limit (5 %), tombstones are dropped or collected early.
 pub(super) const TOMBSTONE_SHARE: u64 = 20;
 /// Background eviction starts here, in hundredths of the memory that evictable entries can have.
 const HIGH_WATER: u128 = 85;
@@ -81,11 +81,6 @@ pub(super) enum Fate {
     Dropped,
     Buried,
     Kept(Class, u8),
-}
-
-/// Whether a record holds a counter.
-pub(super) fn counts(header: &Header, record: &[u8]) -> bool {
-    !header.is_tombstone() && Kind::of_value(header.value(record)) == Some(Kind::Counter)
 }
 
 impl Memtable {
@@ -189,6 +184,11 @@ impl Memtable {
             }
         }
         false
+    }
+
+    /// Gives back the bytes of a segment's dead records. Evicts nothing.
+    pub(super) fn compact(&mut self, slot: u16) {
+        self.clean(slot, Cleaning::Compact);
     }
 
     /// Walks a segment, keeps what must be kept at the end of its queue, and frees it. Whether anything came of it:
@@ -322,12 +322,12 @@ impl Memtable {
             Cleaning::Evict | Cleaning::Force | Cleaning::All if over && self.after_end(header, record) => Fate::Buried,
             // Over but not gone: replicas that keep it still have its hash in their trees.
             Cleaning::Evict | Cleaning::Force | Cleaning::All if over => Fate::Evicted,
-            Cleaning::Force if header.frequency() > 0 && counts(header, record) => {
+            Cleaning::Force if header.frequency() > 0 && header.is_counter() => {
                 Fate::Kept(Class::Main, header.frequency() - 1)
             }
             Cleaning::Force | Cleaning::All => Fate::Evicted,
             Cleaning::Evict => match (stay, header.frequency()) {
-                (Class::Small, _) if counts(header, record) => Fate::Kept(Class::Main, 3),
+                (Class::Small, _) if header.is_counter() => Fate::Kept(Class::Main, 3),
                 (Class::Small, uses) if uses >= PROMOTE_USES => Fate::Kept(Class::Main, 0),
                 (Class::Small, _) | (_, 0) => Fate::Evicted,
                 (_, uses) => Fate::Kept(Class::Main, uses - 1),
@@ -350,7 +350,7 @@ impl Memtable {
         match fate {
             Fate::Evicted => {
                 self.count_eviction(header.namespace());
-                self.stats.counters_evicted += u64::from(counts(header, record));
+                self.stats.counters_evicted += u64::from(header.is_counter());
                 self.haunt(header, record, gone);
                 return;
             }

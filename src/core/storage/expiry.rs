@@ -50,13 +50,16 @@ impl Sweep {
 }
 
 impl Memtable {
-    /// Does background work: drops expired entries, evicts above 85 % of the limit, and gives back empty tables. Drops about `records_max`
-    /// records, but never walks less than one segment once it starts one. True: more is due now.
+    /// Does background work: drops expired entries, evicts above a quota or 85 % of the limit, and gives back empty
+    /// tables. Drops about `records_max` records,
+    /// but never walks less than one segment once it starts one. True: more is due now.
     pub fn work(&mut self, now: Wall, records_max: usize) -> bool {
         self.wall = now;
         let mut budget = records_max;
         let swept = self.sweep_flushed(&mut budget) | self.sweep_step(&mut budget);
         self.forget_ended_ghosts(&mut budget);
+        let released = self.release_expired_in_background(&mut budget);
+        let trimmed = self.keep_quotas(records_max);
         let mut stuck = false;
         while budget > 0 && self.is_high() {
             let before = (self.stats.evictions, self.stats.moved_bytes);
@@ -74,7 +77,7 @@ impl Memtable {
         self.make_room(0);
         self.shrink_one();
         self.settle();
-        swept || self.ghosts.is_due(self.wall.0) || (!stuck && self.is_high())
+        swept || released || trimmed || self.ghosts.is_due(self.wall.0) || (!stuck && self.is_high())
     }
 
     fn sweep_step(&mut self, budget: &mut usize) -> bool {
@@ -145,7 +148,7 @@ impl Memtable {
         dropped + passed / PASSED_PER_DROP
     }
 
-    fn bury_in_place(&mut self, header: &Header, handle: Handle) {
+    pub(super) fn bury_in_place(&mut self, header: &Header, handle: Handle) {
         if header.is_pinned() {
             self.log.note_unpinned(handle, header.capacity());
         }

@@ -87,6 +87,7 @@ fn entries_of_a_namespace_that_may_be_evicted_from_now_on_make_room() {
 #[test]
 fn a_cache_beside_entries_that_stay_has_the_rest_of_the_memory() {
     let mut table = memtable(8 << 20);
+    table.set_cache_reserve(false);
     let mut keys = 0;
     while table.accounted() * 100 < table.limit() * 90 {
         assert_eq!(set(&mut table, KEPT, keys, 1_000, 100), APPLIED);
@@ -104,6 +105,53 @@ fn a_cache_beside_entries_that_stay_has_the_rest_of_the_memory() {
     let free = table.limit() - table.accounted();
     assert!(table.stats().entries > keys + 500, "{:?}", table.stats());
     assert!(free > table.limit() / 200, "{free} bytes are free for the next writes");
+}
+
+#[test]
+fn namespaces_that_evict_keep_a_tenth_unless_that_is_off_and_stored_records_take_it() {
+    let mut table = memtable(8 << 20);
+    let keys = fill(&mut table, KEPT, 1_000);
+    assert!(table.unevictable_usage().is_nearly_full());
+    for key in 0..5_000 {
+        assert_eq!(set(&mut table, CACHE, key, 1_000, 1_000), APPLIED);
+    }
+    assert!(table.bytes_of(CACHE) > table.limit() / 16, "{} bytes beside the ghosts", table.bytes_of(CACHE));
+    assert_eq!(set(&mut table, KEPT, keys, 1_000, 1_000), Put::OutOfMemory);
+    assert_eq!(table.quietly(|table| set(table, KEPT, keys, 1_000, 1_000)), APPLIED);
+    table.set_cache_reserve(false);
+    assert!(fill(&mut table, KEPT, 1_000) > keys + keys / 12);
+    audit(&table);
+}
+
+#[test]
+fn the_warning_comes_before_the_first_refusal() {
+    for size in [0, 100, 5_000, 9_000, 40_000] {
+        let mut table = memtable(2 << 20);
+        let mut keys = 0;
+        while !table.unevictable_usage().is_nearly_full() {
+            assert_eq!(set(&mut table, KEPT, keys, 1_000, size), APPLIED);
+            keys += 1;
+        }
+        assert!(fill(&mut table, KEPT, size) > keys + keys / 8, "{size} bytes");
+    }
+}
+
+#[test]
+fn expired_values_give_their_bytes_to_the_next_write_and_stay_in_the_tree() {
+    for (size, quota) in [(1_000, None), (30_000, None), (1_000, Some(1 << 20))] {
+        let mut table = memtable(2 << 20);
+        table.set_quota(KEPT, quota);
+        let value = vec![1; size];
+        let ending = Entry { expires_at: Some(Wall(3_000)), ..entry(1_000, Body::Value(&value)) };
+        let keys = (0..).find(|key| write(&mut table, KEPT, *key, &ending) != APPLIED).unwrap();
+        assert_eq!(set(&mut table, KEPT, keys, 2_999, size), Put::OutOfMemory);
+        for key in keys..keys + keys * 8 / 10 {
+            assert_eq!(set(&mut table, KEPT, key, 3_000, size), APPLIED, "{size} bytes: {key} of {keys}");
+        }
+        audit(&table);
+        while table.work(Wall(100_000), 2_000) {}
+        assert_eq!(table.stats().tombstones, 0, "they end with their values' grace");
+    }
 }
 
 /// `SET` and then `EXPIRE`: the value with an end replaces one without.

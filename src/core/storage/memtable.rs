@@ -13,12 +13,14 @@ use super::{
     changes::Changes,
     eviction::TOMBSTONE_SHARE,
     expiry::Sweep,
+    garbage::CollectionWatermarks,
     ghosts::{Ghost, Ghosts},
     index::{Index, Placement, SEVERAL},
     prefetch::Guess,
-    quota::{Hand, NAMESPACE_BYTES, Namespace},
+    quota::{NAMESPACE_BYTES, Namespace},
     record::Header,
-    segments::{Class, Handle, Log},
+    segments::{Class, Handle, Log, namespace_bit, slot_of},
+    unevictable::Unevictable,
     watermarks::{WatermarkTable, Watermarks},
 };
 use crate::{
@@ -52,7 +54,8 @@ pub struct Memtable {
     pub(super) changes: Changes,
     /// The wall clock as the last call that brought one told it.
     pub(super) wall: Wall,
-    pub(super) hand: Hand,
+    pub(super) unevictable: Unevictable,
+    pub(super) collected: CollectionWatermarks,
     /// The limit that the last put reached, if it was `OutOfMemory`.
     full: Full,
 }
@@ -80,7 +83,8 @@ impl Memtable {
             flushing: false,
             changes: Changes::default(),
             wall: Wall(0),
-            hand: Hand::default(),
+            unevictable: Unevictable::default(),
+            collected: CollectionWatermarks::default(),
             full: Full::Memory,
         };
         made.settle();
@@ -97,7 +101,8 @@ impl Memtable {
         let at = usize::from(slot.0);
         // Where nothing can be evicted the row goes over the limit: puts are refused until there is room again.
         let growth = self.watermarks.growth(slot, self.placement.count()) + self.trees.declare_growth(copies);
-        self.make_room(growth + NAMESPACE_BYTES * (at as u64 + 1));
+        let collected = if evictable { 0 } else { self.collected.growth(self.placement.count()) };
+        self.make_room(growth + collected + NAMESPACE_BYTES * (at as u64 + 1));
         self.trees.declare(copies);
         if self.namespaces.len() <= at {
             self.namespaces.reserve_exact(at + 1 - self.namespaces.len());
@@ -114,6 +119,8 @@ impl Memtable {
         }
         if evictable {
             self.watermarks.declare(slot, self.placement.count());
+        } else {
+            self.collected.declare(self.placement.count());
         }
         self.settle();
     }
@@ -271,7 +278,7 @@ impl Memtable {
         match answer {
             Put::OutOfMemory => self.stats.out_of_memory += 1,
             Put::Applied { .. } if self.exceeds_quota(slot.0, 0) && self.is_evictable(slot.0) => {
-                self.keep_quota(slot.0, hash.0);
+                self.keep_quota_after_write(slot.0, hash.0, (key.len() + entry.body.len()) as u64);
             }
             Put::Applied { .. } | Put::Superseded { .. } | Put::TooLarge => {}
         }
@@ -357,12 +364,16 @@ impl Memtable {
         self.stats.out_of_memory -= 1;
     }
 
-    /// Tells a segment when its new record is due for the sweep, and whether it is pinned.
+    /// Tells a segment about its new record: its namespace, when it expires and is swept, and whether it is pinned.
     pub(super) fn note(&mut self, handle: Handle) {
         let record = self.log.record(handle);
         let header = Header::read(record);
         let due = header.due(record);
+        let live_until = header.live_until(record);
         self.sweep.expect(due);
+        let segment = self.log.segment_mut(slot_of(handle));
+        segment.live_until = segment.live_until.min(live_until);
+        segment.namespaces |= namespace_bit(header.namespace());
         self.log.note(handle, due, if header.is_pinned() { header.capacity() } else { 0 });
     }
 
@@ -374,6 +385,12 @@ impl Memtable {
         let step = |gauge: &mut u64, by: u64| *gauge = if added { *gauge + by } else { *gauge - by };
         if !header.is_tombstone() {
             step(&mut stats.entries, 1);
+            if header.is_garbage() {
+                step(&mut namespace.absent, size);
+            }
+            if header.is_counter() {
+                step(&mut namespace.counters, size);
+            }
             return step(&mut namespace.bytes, size);
         }
         step(&mut stats.tombstones, 1);
@@ -491,7 +508,8 @@ impl Memtable {
     }
 
     fn small_tables_bytes(&self) -> u64 {
-        self.watermarks.bytes() + self.actors.bytes() + self.namespaces.capacity() as u64 * NAMESPACE_BYTES
+        let watermarks = self.watermarks.bytes() + self.collected.bytes();
+        watermarks + self.actors.bytes() + self.namespaces.capacity() as u64 * NAMESPACE_BYTES
     }
 
     /// The hard limit, in bytes.

@@ -4,6 +4,7 @@
 //! - `memtable`: its calls, how a put stores an entry, and how an edit changes one where it lies
 //! - `record`: the bytes of an entry; `segments`: the log of records; `index`: from a hash to a record, for each partition
 //! - `eviction`: makes room; `quota`: limits the memory of single namespaces; `expiry`: drops expired entries; `flush`: voids flushed ones
+//! - `unevictable`: the memory of namespaces without eviction; `garbage`: drops their dead entries early
 //! - `ghosts` and `watermarks`: what remains of dropped entries; `actors`: process ids in 16 bits
 //! - `changes`: records to store on disk; `tree`: sums for comparison; `scan`: entries for range transfer
 //!
@@ -21,6 +22,7 @@ mod expiry;
 mod flush;
 #[cfg(test)]
 mod full_tests;
+mod garbage;
 mod ghosts;
 mod index;
 mod memtable;
@@ -32,10 +34,12 @@ mod segments;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod unevictable;
 mod watermarks;
 
 pub(crate) use changes::Changed;
 pub(crate) use flush::{FLUSHED, is_flushed};
+pub(crate) use garbage::CollectionWatermark;
 pub use memtable::Memtable;
 pub(crate) use prefetch::{Guess, TURN};
 pub use record::NAMESPACE_SLOTS_MAX;
@@ -134,7 +138,7 @@ pub(crate) enum Full {
     Memory,
     /// That of the namespace.
     Namespace,
-    /// The share of the tombstones.
+    /// Either of them, with many tombstones in it.
     Tombstones,
 }
 
@@ -147,7 +151,8 @@ impl Full {
                 "the namespace has reached its memory_max and evicts nothing: raise memory_max, delete, or allow eviction"
             }
             Self::Tombstones => {
-                "the tombstones of deleted keys fill their part of the memory: retry in 15 minutes, or raise memory.limit"
+                "the tombstones of deleted keys fill the memory, and stay until all nodes are up and in sync: \
+                 run `meshwork check`, or raise memory.limit and the namespace's memory_max"
             }
         }
     }

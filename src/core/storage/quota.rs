@@ -1,17 +1,20 @@
 //! Memory of single namespaces: the size of their entries, and a limit for some.
 //!
-//! A namespace above its limit evicts its own entries by second chance. A hand goes round all keys. An entry that was used since the hand
-//! last passed stays, and the others go. The namespace stays a little below its limit between two rounds, so that a write rarely pays. If
-//! nothing may be evicted, writes above the limit are refused instead. Tombstones have a limit of their own, and do not count here.
+//! A namespace above its limit evicts its own entries by second chance. Its hand goes round the segments that have its
+//! records, so the size of other namespaces does not matter. An entry that was used since the hand last passed stays,
+//! and the others go. A write evicts at least its own size. Background work evicts the rest, for example after the
+//! limit was lowered, or after writes in flight were pinned. If nothing may be evicted, writes above the limit are
+//! refused instead. Tombstones have a limit of their own, and do not count here.
 //!
-//! Counters go only if the other entries that the hand passes give no room: an evicted one starts at 0 again, and no client is told.
+//! Counters go only if they leave little room for other entries: an evicted one silently starts at 0 again.
 
 use super::{
-    NamespaceSlot,
-    eviction::{Fate, counts},
+    NAMESPACE_SLOTS_MAX, NamespaceSlot,
+    eviction::{Fate, TOMBSTONE_SHARE},
+    expiry::PASSED_PER_DROP,
     memtable::Memtable,
     record::Header,
-    segments::Handle,
+    segments::{Handle, handle, namespace_bit},
 };
 use crate::value::Hlc;
 
@@ -32,8 +35,13 @@ pub(super) struct Namespace {
     /// Bytes of the tombstones of its deletes, and of its expired values.
     pub(super) deleted: u64,
     pub(super) buried: u64,
+    /// The part of `bytes` in emptied collections, and in values marked as expired.
+    pub(super) absent: u64,
+    /// The part of `bytes` in counters.
+    pub(super) counters: u64,
     /// Entries evicted so far.
     pub(super) evictions: u64,
+    pub(super) hand: Hand,
 }
 
 impl Namespace {
@@ -49,24 +57,52 @@ impl Namespace {
             quota: u64::MAX,
             deleted: 0,
             buried: 0,
+            absent: 0,
+            counters: 0,
             evictions: 0,
+            hand: Hand::default(),
         }
+    }
+
+    /// Bytes of entries that clients can never see again.
+    pub(super) fn garbage(&self) -> u64 {
+        self.deleted + self.buried + self.absent
     }
 }
 
 /// Bytes of a place for a namespace.
 pub(super) const NAMESPACE_BYTES: u64 = size_of::<Option<Namespace>>() as u64;
-/// Keys that one write passes at most, and once more with counters. So a namespace with less than one entry in about a hundred can exceed
-/// its limit.
-const PASSED_MAX: usize = 512;
-/// After a round a namespace is below its limit by one in so many bytes.
+/// Counters are evicted when they leave less than one in this many bytes of the limit to other entries.
+const BESIDE_COUNTERS_SHARE: u64 = 16;
+/// Work that one write does at most for a quota, in passed records: about a millisecond.
+const WRITE_WORK_MAX: usize = 1 << 16;
+/// A write evicts up to so many bytes beyond its own size, so that the next writes evict nothing.
+const WRITE_BATCH_BYTES: u64 = 16 << 10;
+/// Quotas get so many times the budget of other background work, so that a lowered limit holds soon.
+const BACKGROUND_FACTOR: usize = 4;
+/// Eviction ends when a namespace is below its limit by one in so many bytes.
 const BELOW_SHARE: u64 = 64;
 
-/// Where the hand is: a partition of the index, and a place in it.
+/// The next record that a namespace's eviction looks at.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Hand {
-    partition: usize,
-    place: usize,
+    slot: u16,
+    /// The segment's generation for which `offset` holds.
+    generation: u32,
+    offset: u32,
+}
+
+/// One eviction from a namespace that is above its limit.
+struct Trim {
+    namespace: u16,
+    /// It ends when the namespace has at most so many bytes.
+    target: u64,
+    /// The hash of the key that was just written.
+    spared: Option<u64>,
+    /// Work left, in passed records.
+    budget: usize,
+    /// Entries passed that may be evicted now or in a later round.
+    candidates: usize,
 }
 
 impl Memtable {
@@ -98,48 +134,114 @@ impl Memtable {
         self.namespaces[usize::from(namespace)].is_some_and(|space| space.bytes + more > space.quota)
     }
 
-    /// Evicts entries of a namespace that is above its limit, but not `spared`.
+    /// Whether a namespace without eviction may not have `more` bytes of tombstones. Without a quota they may take all
+    /// free memory.
+    pub(super) fn exceeds_tombstone_quota(&self, namespace: u16, more: u64) -> bool {
+        let share = self.limit / TOMBSTONE_SHARE;
+        self.namespaces[usize::from(namespace)].is_some_and(|space| space.deleted + more > space.quota.max(share))
+    }
+
+    /// Evicts entries of a namespace that a write of `size` bytes left above its limit, but not the key `written`.
     #[cold]
-    pub(super) fn keep_quota(&mut self, namespace: u16, spared: u64) {
-        let Some(quota) = self.namespaces[usize::from(namespace)].map(|space| space.quota) else { return };
-        for (counters_too, below) in [(false, quota / BELOW_SHARE), (true, 0)] {
-            let mut left = PASSED_MAX;
-            while left > 0 && self.exceeds_quota(namespace, below) {
-                let Hand { partition, place } = self.hand;
-                let passed: Vec<Handle> = self.index.values(partition).skip(place).take(left).collect();
-                self.hand = match passed.len() {
-                    all if all == left => Hand { partition, place: place + all },
-                    _ => Hand { partition: (partition + 1) % self.index.partitions(), place: 0 },
-                };
-                // An empty partition costs something, too.
-                left = left.saturating_sub(passed.len().max(8));
-                for handle in passed {
-                    self.pass(handle, (namespace, counters_too), spared);
-                }
-            }
-        }
+    pub(super) fn keep_quota_after_write(&mut self, namespace: u16, written: u64, size: u64) {
+        let Some(Namespace { bytes, quota, .. }) = self.namespaces[usize::from(namespace)] else { return };
+        let target = (quota - quota / BELOW_SHARE).max(bytes.saturating_sub(size + WRITE_BATCH_BYTES));
+        self.trim(&mut Trim { namespace, target, spared: Some(written), budget: WRITE_WORK_MAX, candidates: 0 });
         // Ghosts of evicted entries take memory at once, and the entries give theirs back with their segment.
         self.make_room(0);
     }
 
-    /// The hand comes to an entry.
-    fn pass(&mut self, handle: Handle, (namespace, counters_too): (u16, bool), spared: u64) {
+    /// Evicts entries of all namespaces that are above their limits. Returns whether more work is due now.
+    pub(super) fn keep_quotas(&mut self, records_max: usize) -> bool {
+        let mut budget = records_max.saturating_mul(PASSED_PER_DROP * BACKGROUND_FACTOR);
+        for namespace in (0..NAMESPACE_SLOTS_MAX).take(self.namespaces.len()) {
+            let over = self.namespaces[usize::from(namespace)].filter(|it| it.evictable && it.bytes > it.quota);
+            let Some(Namespace { quota, .. }) = over else { continue };
+            let mut trim = Trim { namespace, target: quota - quota / BELOW_SHARE, spared: None, budget, candidates: 0 };
+            self.trim(&mut trim);
+            budget = trim.budget;
+        }
+        budget == 0 && records_max > 0
+    }
+
+    fn is_trimmed(&self, trim: &Trim) -> bool {
+        trim.budget == 0 || self.bytes_of(NamespaceSlot(trim.namespace)) <= trim.target
+    }
+
+    /// Moves the namespace's hand until the target is reached, the budget is spent, or a round finds no candidate.
+    fn trim(&mut self, trim: &mut Trim) {
+        let Some(Namespace { mut hand, .. }) = self.namespaces[usize::from(trim.namespace)] else { return };
+        let mut in_vain = 0;
+        while !self.is_trimmed(trim) && in_vain <= u32::from(self.log.slots()) {
+            let candidates = trim.candidates;
+            trim.budget -= 1;
+            if self.trim_segment(&mut hand, trim) {
+                hand = Hand { slot: (hand.slot + 1) % self.log.slots(), generation: 0, offset: 0 };
+            }
+            in_vain = if trim.candidates == candidates { in_vain + 1 } else { 0 };
+        }
+        if let Some(namespace) = &mut self.namespaces[usize::from(trim.namespace)] {
+            namespace.hand = hand;
+        }
+    }
+
+    /// Moves the hand through its segment. Returns whether it reached the end.
+    fn trim_segment(&mut self, hand: &mut Hand, trim: &mut Trim) -> bool {
+        let (slot, segment) = (hand.slot, *self.log.segment(hand.slot));
+        if segment.namespaces & namespace_bit(trim.namespace) == 0 {
+            return true;
+        }
+        if hand.generation != segment.generation {
+            *hand = Hand { slot, generation: segment.generation, offset: 0 };
+        }
+        let mut remaining = if hand.offset == 0 { 0 } else { segment.namespaces };
+        while hand.offset < segment.used {
+            if self.is_trimmed(trim) {
+                return false;
+            }
+            let handle = handle(slot, hand.offset);
+            let header = Header::read(self.log.record(handle));
+            hand.offset += header.capacity();
+            trim.budget -= 1;
+            if header.is_dead() {
+                continue;
+            }
+            if !self.pass(handle, trim) {
+                remaining |= namespace_bit(header.namespace());
+            } else if self.log.segment(slot).generation != segment.generation {
+                // That was the last record, and the segment was freed.
+                return true;
+            }
+        }
+        self.log.segment_mut(slot).namespaces = remaining;
+        // Otherwise other namespaces would be evicted for the holes.
+        if self.log.segment(slot).dead > self.log.segment_bytes() / 2 {
+            self.compact(slot);
+        }
+        true
+    }
+
+    /// The hand comes to a record. Returns whether it evicted it.
+    fn pass(&mut self, handle: Handle, trim: &mut Trim) -> bool {
+        let spares_counters = |it: &Namespace| it.counters <= it.quota - it.quota / BESIDE_COUNTERS_SHARE;
+        let spares_counters = self.namespaces[usize::from(trim.namespace)].as_ref().is_some_and(spares_counters);
         let record = self.log.record_mut(handle);
         let mut header = Header::read(record);
-        if header.namespace() != namespace || header.hash == spared || header.is_tombstone() || header.is_pinned() {
-            return;
+        let is_spared = trim.spared == Some(header.hash) || spares_counters && header.is_counter();
+        if header.namespace() != trim.namespace || is_spared || header.is_tombstone() || header.is_pinned() {
+            return false;
         }
-        if !counters_too && counts(&header, record) {
-            return;
-        }
+        trim.candidates += 1;
         if header.frequency() > 0 {
             header.set_frequency(record, header.frequency() - 1);
-            return;
+            return false;
         }
         let record = record[..header.needed() as usize].to_vec();
         self.index.remove(self.placement.local(header.hash), header.hash, handle);
         self.lose(&header, &record, &Fate::Evicted);
         self.log.kill(handle);
+        trim.budget = trim.budget.saturating_sub(PASSED_PER_DROP);
+        true
     }
 }
 
@@ -167,9 +269,13 @@ mod tests {
     }
 
     fn put(table: &mut Memtable, slot: NamespaceSlot, number: u64) -> Put {
+        put_sized(table, slot, number, 100)
+    }
+
+    fn put_sized(table: &mut Memtable, slot: NamespaceSlot, number: u64, size: usize) -> Put {
         let hash = KeyHash(number.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ u64::from(slot.0));
         let version = Version { hlc: Hlc::at(Wall(1_000 + number)), actor: ActorId(1) };
-        let entry = Entry { version, expires_at: None, hold_until: None, body: Body::Value(&[7; 100]) };
+        let entry = Entry { version, expires_at: None, hold_until: None, body: Body::Value(&vec![7; size]) };
         table.put(Wall(1_000 + number), slot, hash, &number.to_be_bytes(), &entry, false)
     }
 
@@ -194,6 +300,47 @@ mod tests {
         }
         assert!(table.bytes_of(SMALL) > QUOTA * 9 / 10, "it may use its memory");
         assert_eq!(table.bytes_of(OTHER), others, "other namespaces lose nothing");
+        audit(&table);
+    }
+
+    #[test]
+    fn a_few_large_values_keep_to_the_limit_beside_many_small_ones() {
+        let mut table = table(true);
+        (0..60_000).for_each(|number| assert!(matches!(put(&mut table, OTHER, number), Put::Applied { .. })));
+        for (number, size) in (0..600).zip([200_000, 30_000, 900].into_iter().cycle()) {
+            assert!(matches!(put_sized(&mut table, SMALL, number, size), Put::Applied { .. }));
+            assert!(table.bytes_of(SMALL) <= QUOTA, "{} bytes", table.bytes_of(SMALL));
+            assert!(matches!(put(&mut table, OTHER, 60_000 + number), Put::Applied { .. }));
+            table.work(Wall(100_000), 2_000);
+        }
+        assert_eq!(table.evictions_of(OTHER), 0);
+        audit(&table);
+    }
+
+    #[test]
+    fn the_holes_of_a_limited_namespace_evict_no_neighbour() {
+        let mut table = table(true);
+        for number in 0..60_000 {
+            assert!(matches!(put(&mut table, OTHER, number), Put::Applied { .. }));
+            assert!(matches!(put_sized(&mut table, SMALL, number, 1_000), Put::Applied { .. }));
+            table.work(Wall(100_000), 2_000);
+        }
+        assert_eq!(table.evictions_of(OTHER), 0);
+        audit(&table);
+    }
+
+    #[test]
+    fn a_lowered_limit_holds_without_writes() {
+        let mut table = table(true);
+        table.set_quota(SMALL, None);
+        for number in 0..30_000 {
+            assert!(matches!(put(&mut table, SMALL, number), Put::Applied { .. }));
+            assert!(matches!(put(&mut table, OTHER, number), Put::Applied { .. }) && holds(&mut table, SMALL, number));
+        }
+        table.set_quota(SMALL, Some(QUOTA));
+        assert!((0..50).any(|_| !table.work(Wall(100_000), 2_000)));
+        assert!((QUOTA * 9 / 10..=QUOTA).contains(&table.bytes_of(SMALL)), "{} bytes", table.bytes_of(SMALL));
+        assert_eq!(table.evictions_of(OTHER), 0);
         audit(&table);
     }
 

@@ -3,7 +3,7 @@
 //! ```text
 //! hash 8 | hlc 8 | shape 8 | rest 8 | [hold 8] [wide expiry 8] [since 8] | key | value | pad to 4 | slack
 //! shape: value length 24, key length 11, slack units 8, frequency 2, flags 6, namespace slot 13
-//! rest:  expiry offset 40, interned actor 16, value kind 8 (zero: register; others are reserved)
+//! rest:  expiry offset 40, interned actor 16, garbage and counter flags 2, reserved 6
 //! ```
 //!
 //! The whole key hash is kept: an index is rehashed and a ghost made without hashing a key again. Expiry is stored as
@@ -15,7 +15,7 @@ use crate::{
     anti_entropy::merkle::gone_at,
     id::ActorId,
     time::Wall,
-    value::{Body, Entry, Hlc, Version},
+    value::{Body, Entry, Hlc, Kind, Version},
 };
 
 /// Bytes of the fixed part.
@@ -34,6 +34,10 @@ const DEAD: u64 = 1 << 47;
 const HOLD: u64 = 1 << 48;
 const WIDE: u64 = 1 << 49;
 const SINCE: u64 = 1 << 50;
+/// In `rest`: the record was written as a value, and is an emptied collection or has expired.
+const GARBAGE: u64 = 1 << 56;
+/// In `rest`: the record was written as a counter.
+const COUNTER: u64 = 1 << 57;
 const FREQUENCY_SHIFT: u32 = 43;
 const FREQUENCY: u64 = 3 << FREQUENCY_SHIFT;
 const SLACK_SHIFT: u32 = 35;
@@ -91,10 +95,27 @@ impl Header {
         self.shape & DEAD != 0
     }
 
-    /// Whether it is the tombstone of a delete, with its arrival time in place of an expiry. The tombstone of an expired value has a hold.
+    /// Whether it is the tombstone of a delete, with its arrival time in place of an expiry. The tombstone of an
+    /// expired value has an extra field or the garbage flag.
     #[inline]
     fn is_deleted(&self) -> bool {
-        self.shape & (TOMBSTONE | HOLD | WIDE | SINCE) == TOMBSTONE
+        self.shape & (TOMBSTONE | HOLD | WIDE | SINCE) == TOMBSTONE && self.rest & GARBAGE == 0
+    }
+
+    /// Whether clients can never see the entry again: a tombstone, an emptied collection, or a value marked as expired.
+    #[inline]
+    pub(super) fn is_garbage(&self) -> bool {
+        self.is_tombstone() || self.rest & GARBAGE != 0
+    }
+
+    pub(super) fn is_counter(&self) -> bool {
+        self.rest & COUNTER != 0 && !self.is_tombstone()
+    }
+
+    /// Marks the value as expired.
+    pub(super) fn set_garbage(&mut self, record: &mut [u8]) {
+        self.rest |= GARBAGE;
+        self.write_stamp(record);
     }
 
     /// Whether the entry has an expiry. A tombstone with one was a value.
@@ -182,6 +203,11 @@ impl Header {
         gone_at(end, super::GRACE_MS).0
     }
 
+    /// When the value expires, in wall milliseconds: `u64::MAX` for never, and for garbage.
+    pub(super) fn live_until(&self, record: &[u8]) -> u64 {
+        self.expires_at(record).filter(|_| !self.is_garbage()).map_or(u64::MAX, |at| at.0)
+    }
+
     /// When this record's hash leaves the tree, in wall milliseconds: `u64::MAX` for never.
     pub(super) fn gone_at(&self, record: &[u8]) -> u64 {
         let Some(expires) = self.expires_at(record) else { return u64::MAX };
@@ -254,6 +280,7 @@ impl Header {
     pub(super) fn bury(&mut self, record: &mut [u8]) {
         self.shape = (self.shape & !0xff_ffff & !(0xff << SLACK_SHIFT)) | TOMBSTONE;
         self.write_shape(record);
+        self.set_garbage(record);
     }
 }
 
@@ -262,6 +289,11 @@ pub(super) fn write_filler(gap: &mut [u8]) {
     let length = u64::try_from(gap.len()).expect("a segment's length") - u64::from(HEADER);
     gap[..HEADER as usize].fill(0);
     gap[16..24].copy_from_slice(&(DEAD | length).to_le_bytes());
+}
+
+/// Whether a typed value has no elements. Such a value is not live even without an expiry.
+fn is_emptied(value: &[u8]) -> bool {
+    !Entry { version: Version::ZERO, expires_at: None, hold_until: None, body: Body::Value(value) }.is_live(Wall(0))
 }
 
 /// The parts of a new record.
@@ -323,7 +355,12 @@ impl Draft<'_> {
             | flag(offset.is_none(), WIDE)
             | flag(self.long_since().is_some(), SINCE)
             | u64::from(self.namespace) << 51;
-        let rest = offset.unwrap_or(0) | u64::from(self.actor) << 40;
+        let kind = match Kind::of_value(self.value) {
+            None => 0,
+            Some(Kind::Counter) => COUNTER,
+            Some(_) => flag(is_emptied(self.value), GARBAGE),
+        };
+        let rest = offset.unwrap_or(0) | u64::from(self.actor) << 40 | kind;
         let header = Header { hash: self.hash, hlc: self.hlc.0, shape, rest };
         let (fixed, mut tail) = into.split_at_mut(HEADER as usize);
         for (at, word) in [header.hash, header.hlc, shape, rest].into_iter().enumerate() {

@@ -48,13 +48,32 @@ pub(super) struct Segment {
     pub(super) generation: u32,
     /// No record needs the sweep before this wall time, in milliseconds.
     pub(super) due: u64,
+    /// No value expires before this wall time, in milliseconds, except those that are garbage already.
+    pub(super) live_until: u64,
+    /// The `namespace_bit` of each namespace that may have records here.
+    pub(super) namespaces: u64,
     pub(super) class: Class,
 }
 
 impl Segment {
     fn empty(class: Class, generation: u32) -> Self {
-        Self { used: 0, dead: 0, slack: 0, pinned: 0, generation, due: u64::MAX, class }
+        Self {
+            used: 0,
+            dead: 0,
+            slack: 0,
+            pinned: 0,
+            generation,
+            due: u64::MAX,
+            live_until: u64::MAX,
+            namespaces: 0,
+            class,
+        }
     }
+}
+
+/// The bit of a namespace in `Segment::namespaces`. Namespaces may share one.
+pub(super) fn namespace_bit(namespace: u16) -> u64 {
+    1 << (namespace % 64)
 }
 
 /// The segments of one memtable.

@@ -302,6 +302,8 @@ fn a_namespace_that_never_evicts_answers_out_of_memory_and_keeps_everything() {
 fn a_full_tombstone_quota_refuses_deletes_where_nothing_is_evicted_and_raises_the_floor_elsewhere() {
     let mut table = memtable(2 << 20);
     let quota = table.limit() / 20;
+    // Without a quota they could take all free memory.
+    table.set_quota(KEPT, Some(quota));
     let refused = (0..10_000u64)
         .find(|number| put(&mut table, 1, KEPT, &number.to_be_bytes(), &tombstone(1)) == Put::OutOfMemory)
         .unwrap();

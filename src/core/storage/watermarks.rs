@@ -111,8 +111,13 @@ impl Memtable {
         self.watermarks.row(slot, self.placement.local_partition(partition)).tombstone > Version::ZERO
     }
 
-    /// The watermarks of the next process, which has no ghosts.
+    /// The watermarks of the next process, which has no ghosts. A namespace without eviction stores its collection
+    /// watermark in the place of T.
     pub(crate) fn watermarks_to_store(&self, slot: NamespaceSlot, partition: PartitionId) -> Watermarks {
+        if !self.is_evictable(slot.0) {
+            let tombstone = Version { hlc: self.collection_watermark(partition).below, ..Version::ZERO };
+            return Watermarks { evicted: Version::ZERO, tombstone };
+        }
         let Cell { watermarks, ghosted } = self.watermarks.cell(slot, self.placement.local_partition(partition));
         Watermarks { evicted: watermarks.evicted.max(ghosted), ..watermarks }
     }

@@ -373,6 +373,8 @@ fn a_full_memory_takes_up_all_that_it_held() {
         let namespaces = vec![kept];
         let mut rig =
             Rig::new(RigConfig { nodes: 1, n: 1, disks: 1, memory: 8 << 20, namespaces, ..RigConfig::default() });
+        // The next process has the reserve, and must still take up all.
+        rig.nodes[A].shard.as_mut().unwrap().set_cache_reserve(false);
         let value = "v".repeat(bytes);
         for number in 0..(8 << 20) / (bytes + 40) {
             assert_written(&rig.call(A, &put(&format!("{number:08}"), &value)));

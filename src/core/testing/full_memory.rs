@@ -47,13 +47,30 @@ fn an_error_names_the_limit_that_was_reached_and_deletes_make_room() {
 }
 
 #[test]
-fn deletes_of_unknown_keys_are_refused_for_the_tombstones_that_they_leave() {
+fn with_an_owner_away_deletes_of_unknown_keys_are_refused_only_when_memory_is_full() {
     let mut rig = rig(None);
-    let refused = (0u32..50_000).find_map(|key| {
-        let answer = rig.call(A, &Call::delete(key.to_be_bytes()).within("kept"));
-        (answer.status == Status::OutOfMemory).then(|| answer.text.unwrap())
-    });
-    assert!(refused.unwrap().contains("tombstones"));
+    rig.kill(C);
+    rig.all_believe_down(C, true);
+    let delete = |key: u32| Call::delete(format!("{key:01000}")).within("kept");
+    let refused = (0..10_000).map(|key| rig.call(A, &delete(key))).find(|answer| answer.status != Status::Ok);
+    assert!(refused.unwrap().text.unwrap().contains("tombstones"));
+    let stats = rig.stats(A);
+    assert!(stats.garbage_bytes > MEMORY * 7 / 10 && stats.shards_nearly_full == 1, "{stats:?}");
+    assert_written(&rig.call(A, &Call::put("page", [7; 1_000]).within("cache")));
+}
+
+#[test]
+fn a_copy_that_resyncs_takes_the_cache_reserve() {
+    let mut rig = rig(None);
+    rig.nodes.iter_mut().for_each(|node| node.shard.as_mut().unwrap().set_cache_reserve(false));
+    let (keys, _) = fill(&mut rig, 1_000);
+    let deleted = keys / 50;
+    (0..deleted).for_each(|key| assert_written(&rig.call(A, &Call::delete(key.to_be_bytes()).within("kept"))));
+    rig.wipe(C, ReplicaState::Syncing);
+    rig.run_for(Duration::from_secs(30));
+    assert_eq!(rig.syncing(C), 0);
+    let stats = rig.stats(C);
+    assert!(stats.unevictable_bytes > stats.unevictable_limit_bytes, "{stats:?}");
 }
 
 #[test]

@@ -12,6 +12,7 @@
 //! - `winners` (tests): conditional writes, and their one winner; `carried_votes` (tests): votes that come with them.
 //! - `handoff` (tests): hints and read repair; `flushes` (tests): namespaces that are emptied.
 //! - `full_memory` (tests): errors and large values when memory is full.
+//! - `early_collection` (tests): garbage that goes before its time, and what must not come back.
 //! - `steps` (tests): expiry and versions while the mesh's time changes.
 //! - `schedules`, `promises`, `breakers`, `transitions`, `shrinking` and `soak` (tests): schedules that broke earlier rules, by
 //!   name, and many random ones.
@@ -31,6 +32,8 @@ pub mod control_rig;
 pub mod disk;
 #[cfg(test)]
 mod durability;
+#[cfg(test)]
+mod early_collection;
 #[cfg(test)]
 mod edits;
 #[cfg(test)]

@@ -99,6 +99,8 @@ pub enum Exchange<'a> {
         partition: PartitionId,
         /// Which.
         items: &'a [u8],
+        /// In an early collection: the items are any garbage below this version, of any age.
+        horizon: Option<Hlc>,
     },
     /// Of those, these.
     Prepared {
@@ -113,6 +115,15 @@ pub enum Exchange<'a> {
         partition: PartitionId,
         /// Which: [`GcItem`]s.
         items: &'a [u8],
+        /// As in `Prepare`.
+        horizon: Option<Hlc>,
+    },
+    /// Asks a member for its hint horizon, before an early collection.
+    Horizon,
+    /// The answer.
+    HorizonIs {
+        /// The sender has no hint below this version, in namespaces without eviction.
+        horizon: Hlc,
     },
 }
 
@@ -320,9 +331,14 @@ pub(super) fn encode(out: &mut BytesMut, id: u64, header: &Header, exchange: &Ex
         Exchange::Pull { .. } => (4, 2),
         Exchange::Pulled { .. } => (5, 1),
         Exchange::Later => (6, 0),
-        Exchange::Prepare { .. } => (7, 2),
+        Exchange::Prepare { horizon: None, .. } => (7, 2),
         Exchange::Prepared { .. } => (8, 2),
-        Exchange::Commit { .. } => (9, 2),
+        Exchange::Commit { horizon: None, .. } => (9, 2),
+        // `Feature::EarlyCollection`. An older node would skip the horizon in the kinds that it knows.
+        Exchange::Horizon => (10, 0),
+        Exchange::HorizonIs { .. } => (11, 1),
+        Exchange::Prepare { horizon: Some(_), .. } => (12, 3),
+        Exchange::Commit { horizon: Some(_), .. } => (13, 3),
     };
     let mut encoder = Encoder::start(out, FrameType::Exchange, id, HEADER_FIELDS + fields);
     encoder.uint(header.layout.epoch).fixed(header.layout.hash).fixed(header.hlc.0).uint(kind);
@@ -346,11 +362,16 @@ pub(super) fn encode(out: &mut BytesMut, id: u64, header: &Header, exchange: &Ex
             encoder.fixed(from).fixed(until).bytes(leaves).bytes(watermarks).bytes(items)
         }
         Exchange::Pulled { partition } => encoder.uint(u64::from(partition.0)),
-        Exchange::Later => &mut encoder,
+        Exchange::Later | Exchange::Horizon => &mut encoder,
+        Exchange::HorizonIs { horizon } => encoder.fixed(horizon.0),
+        Exchange::Prepare { partition, items, horizon: Some(horizon) }
+        | Exchange::Commit { partition, items, horizon: Some(horizon) } => {
+            encoder.uint(u64::from(partition.0)).bytes(items).fixed(horizon.0)
+        }
         Exchange::Pull { partition, items }
-        | Exchange::Prepare { partition, items }
+        | Exchange::Prepare { partition, items, horizon: None }
         | Exchange::Prepared { partition, items }
-        | Exchange::Commit { partition, items } => encoder.uint(u64::from(partition.0)).bytes(items),
+        | Exchange::Commit { partition, items, horizon: None } => encoder.uint(u64::from(partition.0)).bytes(items),
     };
 }
 
@@ -400,9 +421,19 @@ pub(super) fn decode<'a>(id: u64, decoder: &mut Decoder<'a>) -> Result<(Header, 
         4 => Exchange::Pull { partition: PartitionId(decoder.small()?), items: decoder.bytes()? },
         5 => Exchange::Pulled { partition: PartitionId(decoder.small()?) },
         6 => Exchange::Later,
-        7 => Exchange::Prepare { partition: PartitionId(decoder.small()?), items: decoder.bytes()? },
+        kind @ (7 | 12) => Exchange::Prepare {
+            partition: PartitionId(decoder.small()?),
+            items: decoder.bytes()?,
+            horizon: if kind == 12 { Some(Hlc(decoder.uint()?)) } else { None },
+        },
         8 => Exchange::Prepared { partition: PartitionId(decoder.small()?), items: decoder.bytes()? },
-        9 => Exchange::Commit { partition: PartitionId(decoder.small()?), items: decoder.bytes()? },
+        kind @ (9 | 13) => Exchange::Commit {
+            partition: PartitionId(decoder.small()?),
+            items: decoder.bytes()?,
+            horizon: if kind == 13 { Some(Hlc(decoder.uint()?)) } else { None },
+        },
+        10 => Exchange::Horizon,
+        11 => Exchange::HorizonIs { horizon: Hlc(decoder.uint()?) },
         _ => return Err(DecodeError::Unknown { frame_type: FrameType::Exchange as u8, id }),
     };
     Ok((header, exchange))

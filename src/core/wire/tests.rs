@@ -141,9 +141,13 @@ impl<'a> Draw<'a> {
             Exchange::Pull { partition, items },
             Exchange::Pulled { partition },
             Exchange::Later,
-            Exchange::Prepare { partition, items },
+            Exchange::Prepare { partition, items, horizon: None },
             Exchange::Prepared { partition, items },
-            Exchange::Commit { partition, items },
+            Exchange::Commit { partition, items, horizon: None },
+            Exchange::Horizon,
+            Exchange::HorizonIs { horizon: Hlc(77 << 40) },
+            Exchange::Prepare { partition, items, horizon: Some(Hlc(77 << 40)) },
+            Exchange::Commit { partition, items, horizon: Some(Hlc(77 << 40)) },
         ];
         self.pick(&exchanges)
     }

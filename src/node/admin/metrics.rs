@@ -88,6 +88,7 @@ fn describe() {
     describe_gauge!("meshwork_ghosts", "Ghosts of evicted entries held.");
     describe_gauge!("meshwork_memory_bytes", "Bytes accounted, by kind.");
     describe_gauge!("meshwork_memory_limit_bytes", "The hard limit.");
+    describe_gauge!("meshwork_unevictable_limit_bytes", "Bytes that namespaces without eviction may take.");
     describe_gauge!("meshwork_hints_pending", "Hints held for unreachable owners.");
     describe_counter!("meshwork_store_writes_total", "Records written to the log or removed from it.");
     describe_counter!("meshwork_store_bytes_total", "Bytes of records written to the log.");
@@ -157,6 +158,9 @@ fn feed_stats(stats: &ShardStats) {
     gauge!("meshwork_ghosts").set(float(stats.ghosts));
     gauge!("meshwork_memory_bytes", "kind" => "accounted").set(float(stats.memory_bytes));
     gauge!("meshwork_memory_bytes", "kind" => "hints").set(float(stats.hint_bytes));
+    gauge!("meshwork_memory_bytes", "kind" => "unevictable").set(float(stats.unevictable_bytes));
+    gauge!("meshwork_memory_bytes", "kind" => "garbage").set(float(stats.garbage_bytes));
+    gauge!("meshwork_unevictable_limit_bytes").set(float(stats.unevictable_limit_bytes));
     gauge!("meshwork_memory_limit_bytes").set(float(stats.memory_limit_bytes));
     gauge!("meshwork_hints_pending").set(float(stats.hints));
     counter!("meshwork_votes_not_stored_total").absolute(stats.votes_not_stored);

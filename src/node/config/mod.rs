@@ -150,6 +150,8 @@ pub struct Config {
     pub tls: TlsSection,
     /// Hard limit of all shards together.
     pub memory: MemoryLimit,
+    /// Whether namespaces without eviction must leave a tenth of the memory to those that evict.
+    pub cache_reserve: bool,
     /// Whether transparent huge pages are welcome. The process's matter: a node inside another leaves it alone.
     pub huge_pages: bool,
     /// How the disk is used.
@@ -266,6 +268,7 @@ impl Config {
                 })?,
             },
             memory: read.parsed("memory.limit", MemoryLimit::parse)?,
+            cache_reserve: read.boolean("memory.cache_reserve"),
             huge_pages: read.boolean("memory.huge_pages"),
             storage: StorageSection {
                 sync_every: read.parsed("storage.sync_every", |text| match quantity::parse_duration(text)? {

@@ -202,6 +202,14 @@ pub(crate) const SETTINGS: &[Setting] = &[
          store takes up to 128 MiB beside it: on less than 1.5 GiB take \"50%\".",
     ),
     setting(
+        "memory.cache_reserve",
+        Kind::Boolean,
+        Some("true"),
+        "",
+        "Whether namespaces that evict keep a tenth of memory.limit. With false, namespaces with eviction = \"none\" \
+         can take all memory, and the others then refuse writes, too.",
+    ),
+    setting(
         "memory.huge_pages",
         Kind::Boolean,
         Some("false"),

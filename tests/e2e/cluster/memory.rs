@@ -7,13 +7,15 @@ use crate::support::{
     command::finish,
     mesh::{Mesh, Plan},
     raw::{self, Raw},
+    resp::{self, Client},
+    wait::{LIMIT, wait_for},
 };
 use bytes::BytesMut;
 use meshwork_core::{
     id::NamespaceId,
     wire::client::{Condition, Consistency, Op, Request, Status, Ttl},
 };
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
 
@@ -29,7 +31,7 @@ fn watched_bench(mesh: &Mesh, arguments: &[&str]) -> (serde_json::Value, u64) {
     let command = mesh.command(&mesh.seeds(), &mesh.client, arguments);
     let bench = std::thread::spawn(move || finish(command, Duration::from_secs(150)));
     let mut peak = 0;
-    crate::support::wait::wait_for(Duration::from_secs(150), "the bench to end", || {
+    wait_for(Duration::from_secs(150), "the bench to end", || {
         peak = peak.max(mesh.nodes[0].process().resident_bytes());
         if bench.is_finished() { Ok(()) } else { Err("it runs".to_owned()) }
     });
@@ -194,11 +196,125 @@ fn a_namespace_without_eviction_refuses_writes_with_words_when_memory_is_full() 
     refused.expect("memory is full").says(&["memory", "evict"]);
     // Acknowledged writes are still there, and a namespace with eviction beside it still takes writes.
     // Shards show their figures twice a second.
-    crate::support::wait::wait_for(crate::support::wait::LIMIT, "the refusals to be counted", || {
+    wait_for(LIMIT, "the refusals to be counted", || {
         let stats = mesh.nodes[0].status()?["stats"].clone();
         assert_eq!(stats["evictions"], 0, "{stats}");
         if stats["out_of_memory"].as_u64() > Some(0) { Ok(()) } else { Err(stats.to_string()) }
     });
     let answer = raw::get(mesh.nodes[0].address, &mesh.client, "nothing", Consistency::default());
     assert_eq!(answer.status, meshwork_core::wire::client::Status::NotFound, "reads go on");
+}
+
+/// A mesh with Redis ports and the namespace `db1`, and clients of `default` and `db1` at its first node.
+fn with_db1(plan: Plan, settings: &[&str]) -> (Mesh, Client, Client) {
+    let sets = [&plan.sets[..], &["resp.listen=127.0.0.1:0"]].concat();
+    let mesh = Mesh::start(Plan { sets, ..plan });
+    mesh.admin(&["upgrade", "finalize"]).done();
+    mesh.admin(&[&["namespace", "create", "db1"], settings].concat()).done();
+    let port = resp::port(&mesh.nodes[0]);
+    let (default, mut db1) = (Client::connect(port), Client::connect(port));
+    assert_eq!(db1.ask("SELECT 1"), "+OK");
+    (mesh, default, db1)
+}
+
+/// Sends the commands as one pipeline, and returns the errors among the replies.
+fn pipeline(client: &mut Client, commands: impl Iterator<Item = String>) -> Vec<String> {
+    let sent = commands.map(|line| client.send(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())).count();
+    (0..sent).map(|_| client.read()).filter(|reply| reply.starts_with('-')).collect()
+}
+
+fn stat(mesh: &Mesh, node: usize, name: &str) -> u64 {
+    mesh.nodes[node].status().unwrap()["stats"][name].as_u64().unwrap()
+}
+
+#[test]
+fn a_namespace_keeps_to_its_memory_max_and_evicts_no_neighbour() {
+    let plan = Plan { nodes: 1, memory: "16MiB", ..Plan::default() };
+    let (mesh, mut profiles, mut pages) = with_db1(plan, &["--memory-max", "2MiB"]);
+    for batch in 0..40 {
+        let pairs: String = (0..1_000).map(|number| format!(" profile:{batch}:{number} {number:050}")).collect();
+        assert_eq!(profiles.ask(&format!("MSET{pairs}")), "+OK");
+    }
+    let page = "x".repeat(200_000);
+    for number in 0..150 {
+        assert_eq!(pages.ask(&format!("SET page:{number} {page}")), "+OK");
+    }
+    let count = |client: &mut Client| client.ask("DBSIZE")[1..].parse::<u64>().unwrap();
+    assert!((8..=10).contains(&count(&mut pages)));
+    mesh.admin(&["namespace", "set", "db1", "--memory-max", "1MiB"]).done();
+    wait_for(LIMIT, "the lowered limit to hold", || match count(&mut pages) {
+        4..=5 => Ok(()),
+        held => Err(format!("{held} pages")),
+    });
+    assert_eq!(count(&mut profiles), 40_000);
+}
+
+/// Creates and empties 1,000 lists a second. The short variant has long keys and little memory, so that its lists take
+/// more than all memory, too. `MESHWORK_LONG=1` runs for 30 minutes in 64 MiB.
+fn run_queue(nodes: usize) {
+    let is_long = std::env::var("MESHWORK_LONG").is_ok_and(|set| set == "1");
+    let (memory, width, seconds) = if is_long { ("64MiB", 58, 1_800) } else { ("16MiB", 1_000, 15) };
+    let (mesh, mut cache, mut queue) = with_db1(Plan { nodes, memory, ..Plan::default() }, &["--eviction", "none"]);
+    let began = Instant::now();
+    for batch in 0..seconds * 10 {
+        let is_due = || began.elapsed() >= Duration::from_millis(100 * batch);
+        wait_for(LIMIT, "the next batch", || if is_due() { Ok(()) } else { Err("too early".to_owned()) });
+        let keys = (batch * 100..batch * 100 + 100).map(|number| format!("reply:{number:0width$}"));
+        let commands = keys.clone().map(|key| format!("RPUSH {key} ok")).chain(keys.map(|key| format!("LPOP {key}")));
+        // A busy machine may cause timeouts.
+        let refused = pipeline(&mut queue, commands).into_iter().find(|error| error.starts_with("-OOM"));
+        assert_eq!(refused, None, "after {} lists", batch * 100);
+    }
+    assert_eq!(cache.ask("SET page value"), "+OK");
+    for node in 0..nodes {
+        let [collected, bytes] = ["collected_early", "memory_bytes"].map(|name| stat(&mesh, node, name));
+        println!("node {node}: {collected} lists collected in {:?}, {} KiB in use", began.elapsed(), bytes >> 10);
+        assert!(collected > seconds * 100, "{collected}");
+    }
+}
+
+#[test]
+fn a_queue_of_short_lived_lists_keeps_running_on_one_node() {
+    run_queue(1);
+}
+
+#[test]
+fn a_queue_of_short_lived_lists_keeps_running_on_three_nodes() {
+    run_queue(3);
+}
+
+#[test]
+fn check_warns_before_writes_fail_and_the_cache_keeps_its_tenth() {
+    let plan = Plan { nodes: 1, memory: "16MiB", kept: true, ..Plan::default() };
+    let (mut mesh, mut cache, mut vault) = with_db1(plan, &["--eviction", "none", "--ack", "log"]);
+    (0..2_000).for_each(|key| assert_eq!(vault.ask(&format!("DEL {key:0900}")), ":0"));
+    let value = "x".repeat(20_000);
+    let fill = |vault: &mut Client, keys: std::ops::Range<usize>| {
+        let stored = keys.clone().take_while(|key| !vault.ask(&format!("SET {key} {value}")).starts_with("-OOM"));
+        keys.start + stored.count()
+    };
+    assert_eq!(fill(&mut vault, 0..490), 490);
+    wait_for(LIMIT, "a warning", || {
+        let findings = mesh.cli(&["check", "-o", "json"]).json().to_string();
+        if findings.contains("namespaces without eviction") { Ok(()) } else { Err(findings) }
+    });
+    let with_reserve = fill(&mut vault, 490..1_000);
+    assert_eq!(pipeline(&mut cache, (0..200).map(|key| format!("SET {key} {value}"))), [""; 0]);
+    assert!(cache.ask("DBSIZE")[1..].parse::<u64>().unwrap() > 40);
+
+    let restart = |mesh: &mut Mesh, setting: &str| {
+        mesh.kill(0);
+        let mut serve = mesh.serve(0);
+        serve.args(["--set", setting]);
+        mesh.launch_as(0, serve);
+        mesh.settle();
+        let mut vault = Client::connect(resp::port(&mesh.nodes[0]));
+        assert_eq!(vault.ask("SELECT 1"), "+OK");
+        vault
+    };
+    let mut vault = restart(&mut mesh, "memory.cache_reserve=false");
+    let more = with_reserve + 40;
+    assert_eq!(fill(&mut vault, with_reserve..more), more);
+    let mut vault = restart(&mut mesh, "memory.cache_reserve=true");
+    assert_eq!(vault.ask("DBSIZE"), format!(":{more}"), "stored data opens beyond the reserve");
 }

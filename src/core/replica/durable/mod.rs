@@ -32,8 +32,7 @@ use crate::{
     ring::LayoutName,
     stats::ShardStats,
     storage::{Changed, Lookup, LowTrees, Watermarks},
-    time::{Mono, Now},
-    value::Body,
+    time::{Mono, Now, Wall},
     view::View,
     wire::peer::{KeyRef, Refusal},
 };
@@ -307,9 +306,9 @@ impl Replica {
                     }
                     Lookup::Found(entry) => {
                         record::entry_value(value, waiting.term(hash.partition(self.config.partitions)), &entry);
-                        // A value that becomes one at its end is not written again.
-                        let lasts = entry.body == Body::Tombstone || entry.outlasts_its_end();
-                        tombstone = lasts.then_some(*hash);
+                        // These entries may be collected while the older record that they replace has not expired.
+                        let covers_older = !entry.is_live(Wall(0)) || entry.hold_until.is_some();
+                        tombstone = covers_older.then_some(*hash);
                     }
                     Lookup::Ghost(_) | Lookup::Absent => held = false,
                 }

@@ -28,7 +28,7 @@ impl Memtable {
         let entry = self.entry(handle);
         let (held, hlc) = (entry.version, stamp(&entry)?);
         let old = Header::read(self.log.record(handle));
-        if old.is_tombstone() || old.is_pinned() || hlc <= held.hlc || self.is_void(slot.0, hlc.0) {
+        if old.is_garbage() || old.is_pinned() || hlc <= held.hlc || self.is_void(slot.0, hlc.0) {
             return None;
         }
         let (new, version) = (old.restamped(hlc)?, Version { hlc, ..held });

@@ -4,7 +4,6 @@ use super::Memtable;
 use crate::{
     storage::{
         Full, NamespaceSlot, Put, RECORD_SHARE,
-        eviction::TOMBSTONE_SHARE,
         record::{Draft, Header, SLACK_MAX},
         segments::{Class, Handle},
     },
@@ -71,10 +70,9 @@ impl Memtable {
         if u64::from(needed) > self.limit / RECORD_SHARE {
             return Put::TooLarge;
         }
-        if !tombstone && !evictable {
-            let old = found.map(|handle| Header::read(self.log.record(handle))).filter(|old| !old.is_tombstone());
-            let before = old.map_or(0, |old| old.needed());
-            if self.exceeds_quota(slot.0, u64::from(needed.saturating_sub(before))) && needed > before {
+        if !tombstone && !evictable && self.outgrows_quota(slot, found, needed) {
+            self.release_expired_for_write(Some(slot.0));
+            if self.outgrows_quota(slot, found, needed) {
                 return self.refuse(Full::Namespace);
             }
         }
@@ -91,8 +89,7 @@ impl Memtable {
                 return Put::Applied { pin: pin.then(|| self.pin_of(handle)) };
             }
         }
-        let quota = self.limit / TOMBSTONE_SHARE;
-        if tombstone && !evictable && self.stats.held_tombstone_bytes + u64::from(needed) > quota {
+        if tombstone && !evictable && self.exceeds_tombstone_quota(slot.0, u64::from(needed)) {
             return self.refuse(Full::Tombstones);
         }
         let class = match (evictable, tombstone) {
@@ -101,6 +98,13 @@ impl Memtable {
             (true, false) => admitted,
         };
         self.append(winner, &draft, found, class)
+    }
+
+    /// Whether a value of `needed` bytes in the place of `found` grows its namespace beyond the quota.
+    fn outgrows_quota(&self, slot: NamespaceSlot, found: Option<Handle>, needed: u32) -> bool {
+        let old = found.map(|handle| Header::read(self.log.record(handle))).filter(|old| !old.is_tombstone());
+        let before = old.map_or(0, |old| old.needed());
+        needed > before && self.exceeds_quota(slot.0, u64::from(needed - before))
     }
 
     /// Writes the entry over an old record, which has room for it.
@@ -128,7 +132,8 @@ impl Memtable {
         let Winner { slot, hash, key, pin, .. } = *winner;
         let (local, needed) = (self.placement.local(hash), draft.needed());
         let cleaned = self.stats.segments_cleaned;
-        if !self.room_to_append(class, needed, hash) {
+        let is_refused = class == Class::Held && !self.room_beside_cache(needed);
+        if is_refused || !self.room_to_append(class, needed, hash) {
             return Put::OutOfMemory;
         }
         let found = self.found_since(cleaned, winner, found);

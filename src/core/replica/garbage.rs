@@ -1,0 +1,75 @@
+//! The garbage of namespaces without eviction, and the memory that these may take.
+
+use super::Replica;
+use crate::{
+    anti_entropy::readiness::TreeName,
+    id::PartitionId,
+    storage::{CollectionWatermark, NamespaceSlot},
+    time::{Now, Wall},
+    value::{Hlc, Version},
+    wire::{exchange::GcItem, peer::KeyRef},
+};
+
+impl Replica {
+    /// Turns the cache reserve on or off.
+    pub(crate) fn set_cache_reserve(&mut self, is_on: bool) {
+        self.table.set_cache_reserve(is_on);
+    }
+
+    /// Garbage is collected early above so many bytes, whatever the limit.
+    pub(crate) fn set_garbage_max(&mut self, bytes: u64) {
+        self.table.set_garbage_max(bytes);
+    }
+
+    /// Lets the next entries take the cache reserve, or ends that.
+    #[inline]
+    pub(crate) fn lend_cache_reserve(&mut self, is_lent: bool) {
+        self.table.lend_cache_reserve(is_lent);
+    }
+
+    /// Whether garbage takes enough memory to be collected early.
+    pub(crate) fn has_much_garbage(&self) -> bool {
+        self.table.has_much_garbage()
+    }
+
+    /// At most `most` items of a tree's garbage below `horizon`, and the number of records walked to find them.
+    pub(crate) fn garbage(&self, tree: TreeName, horizon: Hlc, most: usize) -> (Vec<GcItem>, usize) {
+        let mut items = Vec::new();
+        let walked = self.table.visit_garbage(tree, horizon, |slot, hash, entry_hash| {
+            let namespace = self.namespace_in(slot).filter(|_| items.len() < most);
+            items.extend(namespace.map(|namespace| GcItem { namespace, hash, entry_hash }));
+        });
+        (items, walked)
+    }
+
+    /// Whether exactly this item is held, as garbage below `horizon`.
+    pub(crate) fn is_garbage(&self, item: &GcItem, horizon: Hlc, wall: Wall) -> bool {
+        let is_garbage = |slot| self.table.is_garbage((slot, item.hash), item.entry_hash, (horizon, wall));
+        self.slot(item.namespace).is_some_and(is_garbage)
+    }
+
+    /// Drops garbage below `horizon` that all owners hold.
+    pub(crate) fn collect_early(&mut self, now: Now, item: &GcItem, horizon: Hlc) {
+        let Some(slot) = self.slot(item.namespace) else { return };
+        let watermark = CollectionWatermark { below: horizon, at: self.clock.reading(now) };
+        self.table.collect_early((slot, item.hash), watermark);
+    }
+
+    /// Takes over the collection watermark of an earlier process. Every message sent before now counts as late.
+    pub(crate) fn restore_collection_watermark(&mut self, now: Now, partition: PartitionId, below: Hlc) {
+        let at = Hlc::at(self.clock.wall(now));
+        self.table.raise_collection_watermark(partition, CollectionWatermark { below, at });
+    }
+
+    /// Whether an arriving write may be one that collected garbage covered. See `CollectionWatermark::covers`.
+    #[inline]
+    pub(crate) fn may_be_collected(
+        &self,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        version: Version,
+        sent_at: Option<Hlc>,
+    ) -> bool {
+        self.table.may_be_collected((slot, key.hash), version.hlc, sent_at)
+    }
+}

@@ -1,0 +1,134 @@
+//! Drops the garbage of namespaces without eviction early, and remembers up to where (protocol.md, "Early collection").
+//!
+//! Garbage is an entry that clients can never see again: a tombstone, an emptied collection or an expired value. This
+//! file does not decide when it may go. `anti_entropy::early` asks the other nodes first.
+
+use super::{NamespaceSlot, memtable::Memtable, record::Header};
+use crate::{
+    id::{KeyHash, PartitionId},
+    time::Wall,
+    value::Hlc,
+};
+
+/// Says which messages may carry a write that was deleted, and whose tombstone was collected early.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CollectionWatermark {
+    /// All collected versions are below it.
+    pub(crate) below: Hlc,
+    /// The clock at the last collection. An owner that sends an entry later does not hold a deleted version.
+    pub(crate) at: Hlc,
+}
+
+impl CollectionWatermark {
+    /// Whether `version` may be such a write. `sent_at` is the clock of a message that carries the sender's current
+    /// entry. It is `None` for hints and read repairs, whose entries are older than their messages.
+    #[inline]
+    pub(crate) fn covers(self, version: Hlc, sent_at: Option<Hlc>) -> bool {
+        version < self.below && sent_at.is_none_or(|sent_at| sent_at <= self.at)
+    }
+
+    /// Takes the higher of both.
+    pub(crate) fn raise(&mut self, other: Self) {
+        *self = Self { below: self.below.max(other.below), at: self.at.max(other.at) };
+    }
+}
+
+/// A watermark for each partition of the shard, for all namespaces without eviction. Empty while there is none of them.
+#[derive(Debug, Default)]
+pub(super) struct CollectionWatermarks {
+    partitions: Vec<CollectionWatermark>,
+    /// The highest `below`. New writes are above it, and skip the table.
+    highest: Hlc,
+}
+
+impl CollectionWatermarks {
+    /// Bytes that `declare` adds.
+    pub(super) fn growth(&self, partitions: usize) -> u64 {
+        (partitions * size_of::<CollectionWatermark>()) as u64 - self.bytes()
+    }
+
+    pub(super) fn declare(&mut self, partitions: usize) {
+        if self.partitions.is_empty() {
+            self.partitions = vec![CollectionWatermark::default(); partitions];
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        size_of_val(self.partitions.as_slice()) as u64
+    }
+}
+
+impl Memtable {
+    pub(super) fn collection_watermark(&self, partition: PartitionId) -> CollectionWatermark {
+        self.collected.partitions.get(self.placement.local_partition(partition)).copied().unwrap_or_default()
+    }
+
+    /// Raises the watermark of a partition. A namespace without eviction must be declared.
+    pub(crate) fn raise_collection_watermark(&mut self, partition: PartitionId, watermark: CollectionWatermark) {
+        self.collected.partitions[self.placement.local_partition(partition)].raise(watermark);
+        self.collected.highest = self.collected.highest.max(watermark.below);
+    }
+
+    /// Whether an arriving write may be one that collected garbage covered. See `CollectionWatermark::covers`.
+    #[inline]
+    pub(crate) fn may_be_collected(
+        &self,
+        (slot, hash): (NamespaceSlot, KeyHash),
+        version: Hlc,
+        sent_at: Option<Hlc>,
+    ) -> bool {
+        if version >= self.collected.highest || self.is_evictable(slot.0) {
+            return false;
+        }
+        let watermark = self.collected.partitions[self.placement.local(hash.0)];
+        // An entry below the watermark was not collected. A newer one may have been written since, and would join the
+        // elements of a deleted collection.
+        let is_uncollected = |handle| Hlc(Header::read(self.log.record(handle)).hlc) < watermark.below;
+        watermark.covers(version, sent_at) && !self.find_by_hash(slot, hash).is_some_and(is_uncollected)
+    }
+
+    /// Calls `visit` with namespace, key hash and entry hash of a tree's garbage below `horizon`, in namespaces without
+    /// eviction. Returns how many records it walked.
+    pub(crate) fn visit_garbage(
+        &self,
+        (copies, partition): (u8, PartitionId),
+        horizon: Hlc,
+        mut visit: impl FnMut(NamespaceSlot, KeyHash, u64),
+    ) -> usize {
+        let mut walked = 0;
+        for handle in self.walk(self.placement.local_partition(partition)) {
+            let record = self.log.record(handle);
+            let header = Header::read(record);
+            let namespace = header.namespace();
+            walked += 1;
+            let is_due = header.is_garbage() && Hlc(header.hlc) < horizon;
+            if is_due && !self.is_evictable(namespace) && self.copies_of(namespace) == copies {
+                visit(NamespaceSlot(namespace), KeyHash(header.hash), self.entry_hash(&header, record));
+            }
+        }
+        walked
+    }
+
+    /// Whether the entry under a key hash has this hash in the tree, is garbage at `wall`, and is below `horizon`.
+    pub(crate) fn is_garbage(
+        &self,
+        (slot, hash): (NamespaceSlot, KeyHash),
+        entry_hash: u64,
+        (horizon, wall): (Hlc, Wall),
+    ) -> bool {
+        !self.is_evictable(slot.0)
+            && self.by_hash(slot, hash).is_some_and(|(_, entry, held)| {
+                held == entry_hash && entry.version.hlc < horizon && !entry.is_live(wall)
+            })
+    }
+
+    /// Drops an entry for which `is_garbage` holds, and raises the watermark of its partition.
+    pub(crate) fn collect_early(&mut self, (slot, hash): (NamespaceSlot, KeyHash), watermark: CollectionWatermark) {
+        let Some(handle) = self.find_by_hash(slot, hash) else { return };
+        let local = self.placement.local(hash.0);
+        self.raise_collection_watermark(self.placement.partition(local), watermark);
+        self.note_watermark(slot.0, local);
+        self.drop_record(handle);
+        self.settle();
+    }
+}

@@ -1,0 +1,234 @@
+//! The memory of namespaces without eviction (protocol.md, "Eviction").
+//!
+//! Their entries may not take the *cache reserve*, a tenth of the limit that is kept for namespaces that evict. Stored
+//! records and copies that resync may take it, so that data which fitted before still fits.
+//!
+//! When room is needed, expired values do not wait for the sweep. An expired string becomes a tombstone with the same
+//! hash in the tree, so the replicas still agree. An expired typed value is only marked as garbage: its tombstone would
+//! clear the elements of a copy whose expiry another owner has extended.
+
+use super::{
+    eviction::TOMBSTONE_SHARE,
+    expiry::PASSED_PER_DROP,
+    memtable::Memtable,
+    quota::Namespace,
+    record::Header,
+    segments::{Class, handle, namespace_bit},
+};
+use crate::{time::Wall, value::Kind};
+
+/// The cache reserve is one in this many bytes of the limit.
+const CACHE_RESERVE_SHARE: u64 = 10;
+/// Expired values are released in the background from this share of a limit on, in percent.
+const RELEASE_PERCENT: u64 = 50;
+/// A limit is nearly reached from this share on, in percent. Holes in segments can make writes fail from 87 % on.
+const NEARLY_FULL_PERCENT: u64 = 80;
+/// Garbage is collected early when it takes one in this many bytes of a namespace's quota.
+const QUOTA_GARBAGE_SHARE: u64 = 8;
+/// Near a limit, garbage is collected early when it takes one in this many bytes of that limit.
+const NEARLY_FULL_GARBAGE_SHARE: u64 = 256;
+/// Segments that one write walks for expired values.
+const WRITE_SEGMENTS_MAX: usize = 64;
+/// After a background pass, the next one waits this many times its duration, and at least `PAUSE_MS_MIN`.
+const PAUSE_FACTOR: u64 = 8;
+const PAUSE_MS_MIN: u64 = 200;
+
+/// The setting of the cache reserve, and the progress of the search for expired values.
+#[derive(Debug, Default)]
+pub(super) struct Unevictable {
+    is_reserve_off: bool,
+    is_reserve_lent: bool,
+    /// Replaces the shares of the limit from which garbage is collected early.
+    garbage_max: Option<u64>,
+    /// The background pass under way: when it began, and its next segment.
+    pass: Option<(Wall, u16)>,
+    next_pass_at: Wall,
+}
+
+/// How full the namespaces without eviction are.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct UnevictableUsage {
+    /// Bytes of their entries.
+    pub(crate) bytes: u64,
+    /// Bytes at which their writes are refused.
+    pub(crate) limit: u64,
+    /// The part of `bytes` in tombstones, emptied collections and values marked as expired.
+    pub(crate) garbage: u64,
+    /// Namespaces that have nearly reached their quota.
+    pub(crate) quotas_nearly_full: u64,
+}
+
+impl UnevictableUsage {
+    /// Whether writes will soon be refused for the shard's limit.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        reaches(self.bytes, NEARLY_FULL_PERCENT, self.limit)
+    }
+}
+
+fn reaches(bytes: u64, percent: u64, limit: u64) -> bool {
+    bytes > limit / 100 * percent
+}
+
+impl Memtable {
+    /// Turns the cache reserve on or off. It is on at first.
+    pub(crate) fn set_cache_reserve(&mut self, is_on: bool) {
+        self.unevictable.is_reserve_off = !is_on;
+    }
+
+    /// Garbage is collected early above so many bytes, whatever the limit.
+    pub(crate) fn set_garbage_max(&mut self, bytes: u64) {
+        self.unevictable.garbage_max = Some(bytes);
+    }
+
+    /// Lets the next puts take the cache reserve, or ends that.
+    #[inline]
+    pub(crate) fn lend_cache_reserve(&mut self, is_lent: bool) {
+        self.unevictable.is_reserve_lent = is_lent;
+    }
+
+    fn cache_reserve(&self) -> u64 {
+        let Unevictable { is_reserve_off, is_reserve_lent, .. } = self.unevictable;
+        let has_cache = self.namespaces.iter().flatten().any(|namespace| namespace.evictable);
+        let is_kept = has_cache && !is_reserve_off && !is_reserve_lent && !self.is_quiet();
+        if is_kept { self.limit / CACHE_RESERVE_SHARE } else { 0 }
+    }
+
+    /// Bytes that the segments of namespaces without eviction may take.
+    fn unevictable_limit(&self) -> u64 {
+        let tables = self.accounted() - self.log.segments_bytes() - self.ghosts.bytes();
+        let spare = u64::from(self.log.segment_bytes());
+        self.limit.saturating_sub(tables + spare + self.cache_reserve())
+    }
+
+    fn unevictable_namespaces(&self) -> impl Iterator<Item = &Namespace> {
+        self.namespaces.iter().flatten().filter(|namespace| !namespace.evictable)
+    }
+
+    /// How full the namespaces without eviction are now.
+    pub(crate) fn unevictable_usage(&self) -> UnevictableUsage {
+        let mut usage = UnevictableUsage { limit: self.unevictable_limit(), ..UnevictableUsage::default() };
+        for namespace in self.unevictable_namespaces() {
+            usage.bytes += namespace.bytes + namespace.deleted + namespace.buried;
+            usage.garbage += namespace.garbage();
+            let most = namespace.bytes.max(namespace.deleted.saturating_sub(self.limit / TOMBSTONE_SHARE));
+            usage.quotas_nearly_full += u64::from(reaches(most, NEARLY_FULL_PERCENT, namespace.quota));
+        }
+        // Large values leave the ends of their segments unused.
+        usage.bytes = usage.bytes.max(self.log.class_bytes(Class::Held) - self.log.class_waste(Class::Held));
+        usage
+    }
+
+    /// Whether garbage of namespaces without eviction takes enough memory to be collected early.
+    pub(crate) fn has_much_garbage(&self) -> bool {
+        let usage = self.unevictable_usage();
+        let fills_quota = |namespace: &Namespace| {
+            let is_nearly_full = reaches(namespace.bytes, NEARLY_FULL_PERCENT, namespace.quota);
+            let share = if is_nearly_full { NEARLY_FULL_GARBAGE_SHARE } else { QUOTA_GARBAGE_SHARE };
+            namespace.absent > namespace.quota / share
+        };
+        let share = if usage.is_nearly_full() { NEARLY_FULL_GARBAGE_SHARE } else { TOMBSTONE_SHARE };
+        let most = self.unevictable.garbage_max.unwrap_or(self.limit / share);
+        usage.garbage > most || self.unevictable_namespaces().any(fills_quota)
+    }
+
+    /// Whether a record of `needed` bytes that is never evicted leaves the cache reserve free. Reclaims dead records
+    /// and expired values first. May move any record.
+    pub(super) fn room_beside_cache(&mut self, needed: u32) -> bool {
+        let fits = |table: &Self| match table.log.growth(Class::Held, needed) {
+            Some(0) | None => true,
+            Some(growth) => table.log.class_bytes(Class::Held) + growth <= table.unevictable_limit(),
+        };
+        let compact = |table: &mut Self| {
+            for _ in 0..table.log.count(Class::Held) {
+                let Some(slot) = table.log.deadest(Class::Held).filter(|_| !fits(table)) else { return };
+                table.compact(slot);
+            }
+        };
+        if fits(self) {
+            return true;
+        }
+        compact(self);
+        if !fits(self) {
+            self.release_expired_for_write(None);
+            compact(self);
+        }
+        self.cache_reserve() == 0 || fits(self)
+    }
+
+    /// Releases expired values for a write without room, in one namespace or in all. Moves no record.
+    #[cold]
+    pub(super) fn release_expired_for_write(&mut self, namespace: Option<u16>) {
+        let namespaces = namespace.map_or(u64::MAX, namespace_bit);
+        let is_due = |slot: &u16| self.has_expired(*slot) && self.log.segment(*slot).namespaces & namespaces != 0;
+        let due: Vec<u16> = (0..self.log.slots()).filter(is_due).take(WRITE_SEGMENTS_MAX).collect();
+        for slot in due {
+            self.release_expired(slot);
+        }
+    }
+
+    /// Releases expired values while a limit is half reached. Returns whether more work is due now.
+    pub(super) fn release_expired_in_background(&mut self, budget: &mut usize) -> bool {
+        let (began, first) = match self.unevictable.pass {
+            Some(pass) => pass,
+            None if self.unevictable.next_pass_at <= self.wall && self.needs_room() => (self.wall, 0),
+            None => return false,
+        };
+        for slot in first..self.log.slots() {
+            if *budget == 0 {
+                self.unevictable.pass = Some((began, slot));
+                return true;
+            }
+            if self.has_expired(slot) {
+                *budget = budget.saturating_sub(self.release_expired(slot));
+            }
+        }
+        let pause = (self.wall.0.saturating_sub(began.0) * PAUSE_FACTOR).max(PAUSE_MS_MIN);
+        (self.unevictable.pass, self.unevictable.next_pass_at) = (None, Wall(self.wall.0 + pause));
+        false
+    }
+
+    fn needs_room(&self) -> bool {
+        let usage = self.unevictable_usage();
+        self.unevictable.garbage_max.is_some()
+            || reaches(usage.bytes, RELEASE_PERCENT, usage.limit)
+            || self.unevictable_namespaces().any(|it| reaches(it.bytes, RELEASE_PERCENT, it.quota))
+    }
+
+    fn has_expired(&self, slot: u16) -> bool {
+        let segment = self.log.segment(slot);
+        segment.class == Class::Held && segment.live_until <= self.wall.0
+    }
+
+    /// Turns the expired values of a segment into garbage. Returns the work that it was, in dropped records.
+    fn release_expired(&mut self, slot: u16) -> usize {
+        let (mut offset, mut passed, mut released, mut earliest) = (0, 0, 0, u64::MAX);
+        while offset < self.log.segment(slot).used {
+            let handle = handle(slot, offset);
+            let record = self.log.record(handle);
+            let header = Header::read(record);
+            offset += header.capacity();
+            passed += 1;
+            if header.is_dead() {
+                continue;
+            }
+            // A write in flight may still be sent from this record.
+            if header.live_until(record) > self.wall.0 || header.is_pinned() {
+                earliest = earliest.min(header.live_until(record));
+                continue;
+            }
+            released += 1;
+            if Kind::of_value(header.value(record)).is_some() {
+                let mut marked = header;
+                marked.set_garbage(self.log.record_mut(handle));
+                self.count(&header, false);
+                self.count(&marked, true);
+            } else {
+                // The disk drops the value, too. Otherwise its records would not fit the memory at the next start.
+                self.note_gone_at(handle);
+                self.bury_in_place(&header, handle);
+            }
+        }
+        self.log.segment_mut(slot).live_until = earliest;
+        released + passed / PASSED_PER_DROP
+    }
+}
