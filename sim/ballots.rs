@@ -64,7 +64,17 @@ impl Cluster<'_> {
         let namespace = NamespaceId::of(&self.plan.config.spaces[usize::from(what.space)].name);
         let (key, consistency) = (format!("k{}", what.key), self.consistency_of(what));
         let (key, deadline_ms) = (key.as_bytes(), what.deadline_ms);
-        let request = Request { id, deadline_ms, sent: 0, consistency, namespace, key, op: ask, vote: None };
+        let request = Request {
+            id,
+            deadline_ms,
+            sent: 0,
+            consistency,
+            namespace,
+            key,
+            op: ask,
+            vote: None,
+            options: Default::default(),
+        };
         self.send_request(what.client, process, &request);
     }
 

@@ -9,7 +9,7 @@
 use crate::{
     checkers::Invariant::{
         self, L2, L3, L4, L5, L6, L8, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21, S22, S23,
-        S24, S25, S26,
+        S24, S25, S26, S27,
     },
     phases::Keep,
     plan::{Mix, Plan},
@@ -81,6 +81,9 @@ pub const ALL: &[Canary] = &[
     bug("K43", "a collection never completes", &[L3], Some(Mix::F4)),
     bug("K44", "a flush takes what was written after it", &[S1, S2, S4, S14], Some(Mix::F17)),
     bug("K45", "of two typed values the newest whole copy stays", &[S26], Some(Mix::F4)),
+    bug("K50", "a write on an outdated copy follows the clock", &[S27], Some(Mix::F4)),
+    bug("K51", "an attempt gets a version after its deadline", &[S27], Some(Mix::F11)),
+    bug("K52", "an edit that adds an element is repeated after an unknown outcome", &[S27], Some(Mix::F4)),
 ];
 
 /// How the search for one went.

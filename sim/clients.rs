@@ -20,9 +20,12 @@ use meshwork_core::{
     id::NamespaceId,
     input::{Caller, NodeInput, ShardInput},
     namespace::Mode,
+    retry,
     ring::Ring,
+    time::Wall,
     value::Version,
     wire::{
+        WriteOptions,
         client::{Condition, Consistency, Op as Ask, Quorum, Reply, ReplyBody, Request, Ttl},
         control::{self, ClientControl},
         frame::{Decoder, FrameType},
@@ -31,6 +34,7 @@ use meshwork_core::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 /// Attempts of one operation have numbers in steps of one below this.
@@ -104,6 +108,12 @@ impl Cluster<'_> {
             let process = self.machines[machine].process?;
             self.processes[process as usize].view.ring.clone()
         })
+    }
+
+    /// The mesh's time as a client knows it that this process has told.
+    pub(crate) fn mesh_time(&mut self, process: u32) -> Wall {
+        let now = self.now_of(process);
+        self.processes[process as usize].shards[0].wall(now)
     }
 
     /// The quorums that an operation asks for.
@@ -200,6 +210,13 @@ impl Cluster<'_> {
             }
         };
         let consistency = self.consistency_of(&what);
+        let deadline = retry::deadline(self.mesh_time(process), Duration::from_millis(what.deadline_ms.into()));
+        // Each fourth client is of an older version, and sends no options.
+        let options = match what.act {
+            Act::Get => WriteOptions::default(),
+            _ if what.client % 4 == 3 => WriteOptions::default(),
+            act => WriteOptions { deadline: Some(deadline), derived: matches!(act, Act::Swap { .. }) },
+        };
         let request = Request {
             id: op,
             deadline_ms: what.deadline_ms,
@@ -209,6 +226,7 @@ impl Cluster<'_> {
             key: key.as_bytes(),
             op: ask,
             vote: None,
+            options,
         };
         let way = self.send_request(what.client, process, &request);
         self.push(self.at + Time::from(what.deadline_ms) * MS + PATIENCE + way, Event::GiveUp { op });

@@ -68,6 +68,11 @@ fn is_judged(space: &Space) -> bool {
     !space.eviction && space.ttl_default_ms.is_none()
 }
 
+/// The numbers of the namespaces that keep all writes.
+pub(crate) fn judged_spaces(config: &Config) -> Vec<u8> {
+    (0..).zip(&config.spaces).filter(|(_, space)| is_judged(space)).map(|(at, _)| at).collect()
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum What {
     Add,
@@ -165,6 +170,7 @@ impl Cluster<'_> {
             key: key.as_bytes(),
             op: if reads { Ask::Get } else { Ask::Put { value: &edit, ttl: Ttl::Default, condition: EDIT } },
             vote: vote.as_ref().map(CarriedVote),
+            options: Default::default(),
         };
         let mut frame = BytesMut::new();
         request.encode(&mut frame);
@@ -193,6 +199,7 @@ impl Cluster<'_> {
             key,
             op: Ask::Vote { layout, digest: true },
             vote: None,
+            options: Default::default(),
         };
         let (caller, mut vote) = (Caller { link: 0, id: op }, Vote(None));
         running.shards[usize::from(shard)].answer_now(now, caller, (hash, &request), Alone::Quick, &mut vote);
@@ -204,8 +211,7 @@ impl Cluster<'_> {
         let config = &self.plan.config;
         let stream = &mut Stream::new(self.plan.seed, Purpose::Edits, op - FIRST + 1);
         stream.bits();
-        let spaces: Vec<u8> =
-            (0..).zip(&config.spaces).filter(|(_, space)| is_judged(space)).map(|(at, _)| at).collect();
+        let spaces = judged_spaces(config);
         let place = (stream.pick(&spaces), stream.below(KEYS));
         let machine = stream.below(u64::from(config.nodes)) as u16;
         let told = self.edits.told.entry(place).or_default();
@@ -280,6 +286,7 @@ impl Cluster<'_> {
             self.edits.told.entry(place).or_default().unknown += i64::from(what == What::Add);
         }
         self.phase("read edits");
+        self.read_sessions();
         let places: Vec<Place> = self.edits.told.keys().copied().collect();
         let mut number = READS;
         for (space, key) in places {

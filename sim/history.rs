@@ -209,6 +209,8 @@ impl Complete {
         ];
         let (version, expires_at) = match reply.body {
             ReplyBody::Value { version, expires_at, .. } => (Some(version), expires_at.map(|at| at.0)),
+            // A late write is rejected with the time, which is no version of the key.
+            ReplyBody::Written { .. } if reply.status == Status::Timeout => (None, None),
             ReplyBody::Written { version } => (Some(version), None),
             ReplyBody::Empty | ReplyBody::Text(_) => (None, None),
         };

@@ -38,6 +38,8 @@ pub enum Purpose {
     Step = 14,
     /// Edits of typed values.
     Edits = 15,
+    /// Sessions that write a key step by step.
+    Sessions = 20,
     /// Whether shards collect all garbage early.
     EarlyCollection = 24,
 }

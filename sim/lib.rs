@@ -9,7 +9,7 @@
 //! - before a run: `plan` (all of it, as data), made of `options` (the cluster), `nemesis` (faults), `workload`
 //!   (operations), `latecomer` (a fallback node that returns late); `keyed` makes every draw
 //! - the run: `cluster` (the loop), `queue`, `process` (the real `Node` and `Shard`s), `network` and `links`, `clock`,
-//!   `injury` (faults carried out), `clients`, `edits` (typed values), `phases` (boot to quiet), `finale` (thaw, writes, burst),
+//!   `injury` (faults carried out), `clients`, `edits` (typed values), `sessions` (retries), `phases` (boot to quiet), `finale` (thaw, writes, burst),
 //!   `silence` (until tombstones are collected)
 //! - after it: `history` (JSONL), `checkers`, `trace` (one hash over all of it), `timeline`, `shrink`, `canaries`
 //! - many runs: `runner`, `probes` (what they must have met)
@@ -46,6 +46,7 @@ pub mod process;
 mod queue;
 pub mod runner;
 pub mod scale;
+mod sessions;
 pub mod shrink;
 mod silence;
 #[cfg(test)]

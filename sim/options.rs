@@ -61,6 +61,9 @@ pub struct Config {
     /// Edits of sets and counters during the chaos.
     #[serde(default)]
     pub edits: u32,
+    /// Sessions that write a key step by step during the chaos.
+    #[serde(default)]
+    pub sessions: u32,
     /// Machines healed at its end; the others stay as broken as they are then.
     pub core: Vec<u16>,
     /// Whether ties of events are broken by a keyed hash instead of first come first served.
@@ -218,6 +221,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         silence_ms: 0,
         collects_early: Stream::new(seed, Purpose::EarlyCollection, 0).chance(300),
         edits: 0,
+        sessions: 0,
         core,
         shuffle: stream.chance(250),
         weights,

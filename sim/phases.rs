@@ -224,6 +224,7 @@ impl Cluster<'_> {
             self.push(self.chaos_from + op.at_ms * MS + within, Event::Ask { op: nth as u64 * ATTEMPTS });
         }
         self.plan_edits();
+        self.plan_sessions();
         self.run_until(self.chaos_from + self.plan.config.chaos_ms * MS);
     }
 

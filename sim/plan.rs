@@ -101,6 +101,7 @@ impl Plan {
         config.collects_early &= !faults.iter().any(|fault| matches!(fault.kind, nemesis::FaultKind::CrashOld { .. }));
         config.silence_ms = silence::draw(seed, &config);
         config.edits = edits::draw(seed, &config, &faults);
+        config.sessions = config.edits / 2;
         Self { version: PLAN_VERSION, note: String::new(), seed, config, faults, ops }
     }
 

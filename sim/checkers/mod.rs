@@ -77,6 +77,8 @@ pub enum Invariant {
     S25,
     /// An acknowledged edit of a typed value is there, and counts once.
     S26,
+    /// No abandoned attempt, repeated edit or write on an outdated copy undoes a later acknowledged write.
+    S27,
     /// All live owners of a key get the newest version.
     L1,
     /// Repairs and hints stop once the owners agree.
@@ -121,6 +123,7 @@ impl Invariant {
             Self::S24 => "S24 wire-robust",
             Self::S25 => "S25 hint-kept",
             Self::S26 => "S26 edit-kept",
+            Self::S27 => "S27 not-undone",
             Self::L1 => "L1 converges",
             Self::L2 => "L2 quiesces",
             Self::L3 => "L3 garbage-goes",
@@ -157,7 +160,8 @@ impl Invariant {
             | Self::S23
             | Self::S24
             | Self::S25
-            | Self::S26 => 11,
+            | Self::S26
+            | Self::S27 => 11,
         }
     }
 }

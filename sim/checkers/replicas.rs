@@ -5,7 +5,8 @@
 //!   this, or when the owners agreed to collect the key early.
 //!   A replica does not accept again a version that it said it forgot, nor one that a delete it took had buried.
 //! - A version names one key, value and expiry wherever it is seen; an expiry that differs was restarted (S18).
-//! - The clock that a shard reports only rises. A node's new versions are above all versions of its earlier processes.
+//! - The clock that a shard reports only rises. A node's new versions are above all versions of its earlier processes,
+//!   unless they derive from an older version.
 //!   Nothing is ahead of true time by more than the bound.
 //! - A message with a clock more than 30 s behind changes nothing and gets no answer; nor does a hint with a version
 //!   more than 10 min behind.
@@ -39,6 +40,9 @@ pub type Key = (NamespaceId, KeyHash);
 
 /// The tolerated difference between machines' clocks, and rounding.
 const CLOCK_SLACK_MS: u64 = 200;
+
+/// The version of a derived write or a join lies at most so many ticks above the one that it was made from.
+const DERIVED_TICKS: u64 = 1 << 13;
 
 /// A replica's duty for a key.
 #[derive(Clone, Copy, Debug, Default)]
@@ -238,7 +242,8 @@ impl Replicas {
             PeerMessage::Replicate { key, entry, kind, .. } => {
                 let place = (key.namespace, key.hash);
                 self.wrote(site, place, entry);
-                let stamped = self.stamp(site, entry.version);
+                let is_derived = self.is_derived(place, entry.version, hlc);
+                let stamped = if is_derived { None } else { self.stamp(site, entry.version) };
                 // A patch is not the value that its version names.
                 let names = stamped.is_none() && *kind != ReplicationKind::Patch;
                 if names { self.dot(place, entry.version, entry.body, entry.expires_at) } else { stamped }
@@ -301,6 +306,13 @@ impl Replicas {
                 kept.replaced_until = kept.replaced_until.max(Some(end_of(entry)));
             }
         }
+    }
+
+    /// Whether a version that is sent at `sent` lies just above an earlier one of its key, and does not follow the clock.
+    fn is_derived(&self, key: Key, version: Version, sent: Hlc) -> bool {
+        let below = Version { hlc: Hlc(version.hlc.0.saturating_sub(DERIVED_TICKS)), actor: ActorId(0) };
+        version.hlc.wall() + limits::WRITE_TIMEOUT < sent.wall()
+            || self.dots.range((below, key)..(version, key)).any(|((_, of), _)| *of == key)
     }
 
     fn stamp(&mut self, site: Site, version: Version) -> Option<(Invariant, String)> {

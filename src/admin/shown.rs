@@ -106,7 +106,8 @@ mod tests {
 
     fn made(kind: Kind, pairs: &[(&[u8], &[u8])]) -> Vec<u8> {
         let edit = Edit { kind, change: Change::Put { pairs: pairs.to_vec(), only: Only::default() } };
-        let base = Base { entry: None, wall: Wall(1), forgotten: Version::ZERO, ours: true, expires_at: None };
+        let base =
+            Base { entry: None, wall: Wall(1), forgotten: Version::ZERO, ours: true, resumes: None, expires_at: None };
         run(&edit, &base, Version::default()).unwrap().1.unwrap().encode().unwrap()
     }
 

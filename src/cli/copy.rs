@@ -55,7 +55,14 @@ pub(crate) struct Target {
 /// The bytes of the value that an edit makes of nothing.
 fn bytes_of(edit: &Edit<'_>) -> usize {
     let at = Version { hlc: Hlc(u64::MAX / 2), actor: ActorId(u64::MAX) };
-    let base = Base { entry: None, wall: at.hlc.wall(), forgotten: Version::ZERO, ours: false, expires_at: None };
+    let base = Base {
+        entry: None,
+        wall: at.hlc.wall(),
+        forgotten: Version::ZERO,
+        ours: false,
+        resumes: None,
+        expires_at: None,
+    };
     let made = run(edit, &base, at).ok().and_then(|(_, typed)| typed);
     made.map_or(0, |typed| typed.encode().map_or(usize::MAX, |bytes| bytes.len()))
 }

@@ -122,7 +122,17 @@ impl AtOnce<'_> {
         let ((shard, hash), mesh) = (self.places[place], &*self.namespace.inner);
         let deadline_ms = u32::try_from(millis(mesh.profile.attempt_write)).unwrap_or(u32::MAX);
         let (consistency, namespace) = (Consistency::default(), self.namespace.id);
-        let request = Request { id: 0, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None };
+        let request = Request {
+            id: 0,
+            deadline_ms,
+            sent: 0,
+            consistency,
+            namespace,
+            key,
+            op,
+            vote: None,
+            options: Default::default(),
+        };
         let (mut read, mut done) = (Some(read), None);
         self.node.answer(shard, hash, &request, Alone::Quick, &mut |reply| {
             done = match reply.status {

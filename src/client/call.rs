@@ -3,8 +3,7 @@
 //! A state machine written by hand, because it is polled at millions a second: check, look whether the node in this process may
 //! answer alone, else choose a link, submit, wait, judge, perhaps pause and choose again. Rules: nothing is sent that cannot be
 //! valid; no attempt outlives the call's deadline;
-//! what may have been applied is repeated only when repeating is harmless (reads and unconditional writes of registers,
-//! which are last-writer-wins); dropping the future gives its slot back, and a late answer finds nobody.
+//! `meshwork_core::retry` says which attempts may be repeated, and when; dropping the future gives its slot back, and a late answer finds nobody.
 
 mod here;
 mod payload;
@@ -33,7 +32,8 @@ use bytes::BytesMut;
 use meshwork_core::{
     id::{KeyHash, NamespaceId},
     limits::{DEADLINE_MAX, EXPIRES_MS_MAX, KEY_BYTES_MAX},
-    wire::{CarriedVote, Consistency, Request, Ttl, control},
+    retry,
+    wire::{CarriedVote, Condition, Consistency, Op, Request, Ttl, WriteOptions, control},
 };
 use std::{
     future::Future,
@@ -77,6 +77,8 @@ enum Stage {
     /// Two owners were asked for their votes.
     Voting(Votes),
     Pausing(Pin<Box<Sleep>>),
+    /// The call fails with this error once the deadline of its last attempt has passed.
+    Failing(Pin<Box<Sleep>>, Box<Error>),
     Over,
 }
 
@@ -113,7 +115,11 @@ pub(crate) struct Call<'a, K, V> {
     retries: u32,
     /// When the call ends, in the mesh's milliseconds.
     pub(crate) end: u64,
+    /// When its last attempt ends.
+    attempt_ends: u64,
     pub(crate) maybe_applied: bool,
+    /// The value of its `if_version` put comes from elsewhere, and has nothing of the value that it replaces.
+    pub(crate) is_loaded: bool,
     /// Its part in the near cache; `None`: no view of its namespace is near.
     pub(crate) beside: Option<Beside>,
     /// What the session has seen that it belongs to.
@@ -162,7 +168,9 @@ impl<'a, K, V> Call<'a, K, V> {
             attempts: 0,
             retries: 0,
             end: FOREVER,
+            attempt_ends: 0,
             maybe_applied: false,
+            is_loaded: false,
             beside: None,
             session: None,
             now: None,
@@ -177,7 +185,9 @@ impl<K, V> Drop for Call<'_, K, V> {
     fn drop(&mut self) {
         match &self.stage {
             Stage::New | Stage::Here { .. } | Stage::Queued(_) | Stage::Over => {}
-            Stage::Next | Stage::Answered(_) | Stage::Voting(_) | Stage::Pausing(_) => self.mesh.leave(),
+            Stage::Next | Stage::Answered(_) | Stage::Voting(_) | Stage::Pausing(_) | Stage::Failing(..) => {
+                self.mesh.leave()
+            }
             Stage::Waiting { link, ticket } => {
                 link.abandon(*ticket);
                 self.mesh.leave();
@@ -300,6 +310,11 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
                     ready!(sleep.as_mut().poll(context));
                     call.stage = Stage::Next;
                 }
+                Stage::Failing(sleep, error) => {
+                    ready!(sleep.as_mut().poll(context));
+                    let error = (**error).clone();
+                    return Poll::Ready(Err(call.over(error)));
+                }
                 Stage::Queued(sleep) => {
                     ready!(sleep.as_mut().poll(context));
                     call.admit().map_err(|error| call.about(error))?;
@@ -413,7 +428,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let (end, deadline_ms) = self.attempt_end(now);
         let (namespace, consistency, key) = (self.namespace, self.consistency, self.key.as_ref());
         let (payload, trace) = (&self.payload, &self.trace);
-        let vote = self.own_vote(&link);
+        let (vote, options) = (self.own_vote(&link), self.write_options(now, deadline_ms));
         let bytes = key.len() + if let Payload::Put { value, .. } = payload { value.as_ref().len() } else { 0 };
         let encode = |out: &mut BytesMut, id: u64| {
             let Some(op) = payload.op() else {
@@ -421,12 +436,12 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
                 return control::encode(out, id, message);
             };
             let vote = vote.as_ref().map(CarriedVote);
-            let request = Request { id, deadline_ms, sent: now.max(1), consistency, namespace, key, op, vote };
+            let request = Request { id, deadline_ms, sent: now.max(1), consistency, namespace, key, op, vote, options };
             trace.encode(out, |out| request.encode(out));
         };
         match link.submit(now, end, bytes, self.hash, context.waker(), encode) {
             Ok(ticket) => {
-                self.attempts += 1;
+                (self.attempts, self.attempt_ends) = (self.attempts + 1, end);
                 self.stage = Stage::Waiting { link, ticket };
                 Ok(Attempt::UnderWay)
             }
@@ -450,6 +465,18 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let limit = if self.payload.is_write() { profile.attempt_write } else { profile.attempt_read };
         let end = now.saturating_add(millis(limit)).min(self.end);
         (end, u32::try_from((end - now).min(millis(DEADLINE_MAX))).unwrap_or(u32::MAX))
+    }
+
+    /// The options of an attempt that begins now and ends after so many milliseconds.
+    #[inline]
+    fn write_options(&self, now: u64, timeout_ms: u32) -> WriteOptions {
+        let Some(op) = self.payload.op().filter(Op::writes) else { return WriteOptions::default() };
+        let dialer = &self.mesh.dialer;
+        let timeout = Duration::from_millis(u64::from(timeout_ms));
+        WriteOptions {
+            deadline: Some(retry::deadline(dialer.time.at(dialer.clock.uptime(now)), timeout)),
+            derived: matches!(op, Op::Put { condition: Condition::IfVersion(_), .. }) && !self.is_loaded,
+        }
     }
 
     /// The link for this attempt; `None`: look again soon.

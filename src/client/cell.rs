@@ -298,6 +298,8 @@ impl<'a> Cell<'a> {
                 None => set.if_absent(),
             };
             options.apply(&mut set.call);
+            // Freshness is judged by the age of the version.
+            set.call.is_loaded = true;
             self.noted(if let Some(ttl) = ttl { set.ttl(ttl.min(FOREVER)).await } else { set.await })
         };
         let Some(outcome) = set(before.map(|replaced| replaced.version)).await else { return false };

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     start: Instant,
+    /// The same moment as `time::uptime`.
+    uptime_at_start: i64,
     /// The same moment on the kernel's line of time. Of its precise clock: the coarse one's last tick lies before the
     /// start, and what is counted from there would be ahead.
     #[cfg(target_os = "linux")]
@@ -23,6 +25,7 @@ impl Clock {
         Self {
             // Read first: after a pause between the two readings `roughly` lags behind `now`, and never runs ahead of it.
             start: Instant::now(),
+            uptime_at_start: crate::time::uptime(),
             #[cfg(target_os = "linux")]
             kernel_start: kernel(ClockId::Monotonic),
         }
@@ -33,7 +36,12 @@ impl Clock {
         millis(self.start.elapsed())
     }
 
-    /// The same as of the kernel's last tick, so never ahead of `now`.
+    /// A reading of this clock as `time::uptime`.
+    pub(crate) fn uptime(&self, reading: u64) -> i64 {
+        self.uptime_at_start.saturating_add_unsigned(reading)
+    }
+
+    /// As `now`, as of the kernel's last tick, so never ahead of `now`.
     #[cfg(target_os = "linux")]
     pub(crate) fn roughly(&self) -> u64 {
         kernel(ClockId::MonotonicCoarse).saturating_sub(self.kernel_start)

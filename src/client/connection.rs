@@ -99,6 +99,7 @@ impl Wire {
             key: b"?",
             op: Op::Inspect,
             vote: None,
+            options: Default::default(),
         };
         match self {
             // A link that is over is noticed by its task.

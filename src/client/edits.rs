@@ -1,6 +1,6 @@
 //! Sending edits of typed values, and reading such values.
 //!
-//! An edit goes to the key's first live owner, like a conditional write, and is repeated only where doing it twice is doing it once.
+//! An edit goes to the key's first live owner, like a conditional write, and `meshwork_core::retry` says whether it may be repeated.
 //! A question about a value travels as an edit that changes nothing. `collections`, `lists` and `sorted_sets` have the handles that
 //! programs use; all their calls are `EditCall`s.
 
@@ -8,31 +8,25 @@ use crate::{
     Bytes, Error, ErrorKind, Key, Namespace, ToKey,
     call::{Call, Payload},
     operations::{Options, common_options, millis},
-    profile::Deadline,
     slots::Body,
     typed::BoxCall,
 };
 use meshwork_core::{
-    value::{Answer, Change, Edit, Kind, Look, Only, Typed},
+    value::{Answer, Change, Edit, Kind, Look, Typed},
     wire::{EDIT, Status, Ttl, Worth},
 };
 use std::{
     future::Future,
     pin::Pin,
     task::{Context, Poll},
-    time::{Duration, Instant},
+    time::Duration,
 };
-
-/// Attempts at an edit whose outcome is unknown and that may be repeated.
-const ATTEMPTS: u32 = 3;
 
 /// An edit as it travels.
 struct Message {
     bytes: Vec<u8>,
     /// When a value that it creates expires.
     new_ttl: Ttl,
-    /// Doing it twice leaves what doing it once does; only its counts may differ.
-    is_repeatable: bool,
     /// Names whose count tells the caller whether it was the first.
     counted: u64,
     /// It changes nothing.
@@ -43,36 +37,9 @@ struct Message {
 
 impl Message {
     fn new(edit: &Edit<'_>) -> Self {
-        let is_repeatable = match &edit.change {
-            Change::Put { only, .. } => *only == Only::default(),
-            Change::Remove(_)
-            | Change::RemoveScores { .. }
-            | Change::Replace { .. }
-            | Change::Count(_)
-            | Change::Look(_) => true,
-            Change::Stream(change) => change.is_repeatable(),
-            Change::Add(_)
-            | Change::Take { .. }
-            | Change::AddTo { .. }
-            | Change::Raise { .. }
-            | Change::Swap { .. }
-            | Change::List(_)
-            | Change::IfVersion { .. } => false,
-        };
         let is_question = matches!(edit.change, Change::Look(_));
-        let counted = match &edit.change {
-            Change::Remove(names) => names.len(),
-            Change::Put { pairs, .. } if edit.kind == Kind::Set => pairs.len(),
-            _ => 0,
-        };
-        Self {
-            bytes: edit.encode(),
-            new_ttl: Ttl::Default,
-            is_repeatable,
-            counted: counted as u64,
-            is_question,
-            if_full: None,
-        }
+        let counted = if let Change::Remove(names) = &edit.change { names.len() } else { 0 };
+        Self { bytes: edit.encode(), new_ttl: Ttl::Default, counted: counted as u64, is_question, if_full: None }
     }
 }
 
@@ -101,7 +68,7 @@ impl Namespace {
         self.send(key.as_ref(), &message, Options::default()).await
     }
 
-    async fn send(&self, key: &[u8], message: &Message, mut options: Options<'_>) -> Result<(Answer, Worth), Error> {
+    async fn send(&self, key: &[u8], message: &Message, options: Options<'_>) -> Result<(Answer, Worth), Error> {
         if options.are_default()
             && let Some(done) = self.edit_at_once(key, &message.bytes, message.new_ttl)
         {
@@ -109,47 +76,25 @@ impl Namespace {
             tokio::task::coop::consume_budget().await;
             return done;
         }
-        let begun = Instant::now();
-        // Why it is not known whether an earlier attempt was applied.
-        let mut unknown: Option<Error> = None;
-        let mut attempt = 1;
-        let (answer, link) = loop {
-            let payload = Payload::Put { value: &message.bytes, ttl: message.new_ttl, condition: EDIT };
-            let mut call = if message.is_question {
-                Call::new(&self.inner, self.id, key, payload)
+        let payload = Payload::Put { value: &message.bytes, ttl: message.new_ttl, condition: EDIT };
+        let mut call =
+            if message.is_question { Call::new(&self.inner, self.id, key, payload) } else { self.call(key, payload) };
+        options.apply(&mut call);
+        let (answer, link) = (&mut call).await.map_err(|error| {
+            if message.is_question && error.maybe_applied() {
+                Error::new(ErrorKind::Timeout, error.message()).with_hint(error.hint())
             } else {
-                self.call(key, payload)
-            };
-            options.apply(&mut call);
-            match call.await {
-                Ok(done) => break done,
-                Err(error) if !error.maybe_applied() || !message.is_repeatable || attempt == ATTEMPTS => {
-                    return Err(match unknown {
-                        _ if message.is_question && error.maybe_applied() => {
-                            Error::new(ErrorKind::Timeout, error.message()).with_hint(error.hint())
-                        }
-                        Some(unknown) if !message.is_question => unknown,
-                        Some(_) | None => error,
-                    });
-                }
-                Err(error) => unknown = Some(error),
+                error
             }
-            attempt += 1;
-            // All attempts share the time of the call.
-            let deadline = options.deadline.unwrap_or_else(|| options.profile.unwrap_or(&self.inner.profile).deadline);
-            if let Deadline::After(all) = deadline {
-                options.deadline = Some(Deadline::After(all.saturating_sub(begun.elapsed())));
-            }
-        };
+        })?;
         let known = match &answer.body {
             Body::Value { value, .. } if answer.status == Status::Ok => Answer::decode(value),
             Body::Value { .. } | Body::Empty | Body::Written { .. } | Body::Text(_) | Body::Control(_) => None,
         };
         // An earlier attempt may have done it: then this caller was the first, and the count says that another one was.
-        if let (Some(unknown), Some(Answer::Names { added, changed })) = (unknown, &known)
-            && added + changed < message.counted
-        {
-            return Err(unknown);
+        if call.maybe_applied && matches!(known, Some(Answer::Names { changed, .. }) if changed < message.counted) {
+            let text = "the elements are gone, but an attempt without a reply may have removed them, so their count is unknown";
+            return Err(call.about(Error::new(ErrorKind::Unknown, text).at(link.address).with_maybe_applied(true)));
         }
         known.map(|known| (known, answer.worth)).ok_or_else(|| {
             let text = "the node does not know counters and collections, and changed nothing";

@@ -222,7 +222,17 @@ impl Nodes {
     /// Forgets one value.
     pub(crate) fn evict(&self, namespace: NamespaceId, key: &[u8]) {
         let (op, consistency) = (Op::Delete { condition: Condition::Always }, Consistency::default());
-        self.state().ask(Request { id: 0, deadline_ms: 1_000, sent: 0, consistency, namespace, key, op, vote: None });
+        self.state().ask(Request {
+            id: 0,
+            deadline_ms: 1_000,
+            sent: 0,
+            consistency,
+            namespace,
+            key,
+            op,
+            vote: None,
+            options: Default::default(),
+        });
     }
 }
 

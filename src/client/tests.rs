@@ -257,10 +257,12 @@ async fn errors_that_repeating_cannot_mend_are_not_retried() {
 #[tokio::test]
 async fn a_node_that_talks_garbage_loses_its_link_and_others_answer() {
     let fake = FakeMesh::start(3).await;
-    let mesh = fake.connect(patient()).await;
+    let mesh = fake.connect(patient().attempt(ms(10_000), ms(2_000))).await;
     fake.nodes[0].set(Fault::Garbage);
-    for i in 0..60u32 {
-        mesh.set(i.to_be_bytes(), "v").await.unwrap();
+    // At the same time, because each write on the lost link waits out its attempt.
+    let writes: Vec<_> = (0..60u32).map(|i| tokio::spawn(mesh.set(i.to_be_bytes(), "v").into_future())).collect();
+    for write in writes {
+        write.await.unwrap().unwrap();
     }
     assert!(mesh.stats().retries > 0);
 }
@@ -274,8 +276,10 @@ async fn a_lost_link_is_made_again_and_harmless_calls_survive_it() {
     until("the link is made again", || mesh.stats().reconnects > 0).await;
     assert_eq!(mesh.get("k").await.unwrap().unwrap(), "v");
     fake.nodes[0].set(Fault::Close);
-    let error = mesh.set("k", "w").if_absent().await.unwrap_err();
+    let (profile, sent) = (patient().attempt(ms(10_000), ms(1_000)), std::time::Instant::now());
+    let error = mesh.set("k", "w").if_absent().profile(&profile).await.unwrap_err();
     assert!(*error.kind() == ErrorKind::Unknown && error.maybe_applied(), "{error:?}");
+    assert!(sent.elapsed() >= ms(950), "the write could still run after the error, and overwrite the next one");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! The mesh's time, for `ttl_left` and `age`: this machine's clock may be wrong, or put right while a program runs.
+//! The mesh's time, for deadlines of writes, `ttl_left` and `age`: this machine's clock may be wrong, or put right while a program runs.
 //!
 //! A node tells it in its `Welcome`, and with each refresh of the routes (every 10 s). In between it advances with the monotonic
 //! clock. Before a node has told it, the machine's clock counts. Older nodes tell it in the `Welcome` only.
@@ -15,7 +15,8 @@ use std::{
 /// Monotonic time is counted from here.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-fn uptime() -> i64 {
+/// Milliseconds since this process first read the time.
+pub(crate) fn uptime() -> i64 {
     i64::try_from(START.elapsed().as_millis()).unwrap_or(i64::MAX)
 }
 
@@ -35,6 +36,18 @@ impl MeshClock {
     pub(crate) fn tell(&self, wall: Wall) {
         let wall = i64::try_from(wall.0).unwrap_or(i64::MAX);
         self.0.store(wall.saturating_sub(uptime()), Ordering::Relaxed);
+    }
+
+    /// A node rejected a write as late at `wall`. The reply took time to arrive, so the mesh's time is at least that.
+    pub(crate) fn catch_up(&self, wall: Wall) {
+        let wall = i64::try_from(wall.0).unwrap_or(i64::MAX);
+        self.0.fetch_max(wall.saturating_sub(uptime()), Ordering::Relaxed);
+    }
+
+    /// The mesh's time at this `uptime`.
+    #[inline]
+    pub(crate) fn at(&self, uptime: i64) -> Wall {
+        Wall(u64::try_from(self.0.load(Ordering::Relaxed).saturating_add(uptime)).unwrap_or(0))
     }
 
     pub(crate) fn read(&self) -> MeshTime {

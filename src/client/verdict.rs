@@ -1,7 +1,6 @@
 //! What the end of an attempt means: an error, whether the call may try again, and how long it waits before that.
 //!
-//! The rule for retries: an attempt that may have changed something is repeated only when repeating is harmless. `call` owns the
-//! state machine and the budget.
+//! `meshwork_core::retry` has the rules for retries. `call` owns the state machine and the budget.
 
 use crate::{
     Error, ErrorKind,
@@ -9,41 +8,42 @@ use crate::{
     connection::Connection,
     slots::{Answer, Body, Failure},
 };
-use meshwork_core::wire::Status;
+use meshwork_core::{retry, wire::Status};
 use std::time::Duration;
 
-impl<K, V> Call<'_, K, V> {
+impl<K, V: AsRef<[u8]>> Call<'_, K, V> {
     /// The meaning of an answer that is no success.
     pub(crate) fn judge(&mut self, answer: &Answer, link: &Connection) -> Verdict {
         self.mesh.heard_of(answer.worth.epoch);
         let maybe = answer.maybe_applied && self.payload.is_write();
-        let safe = !maybe || self.payload.is_idempotent();
-        let (kind, retry, words) = match answer.status {
+        let retry = match self.payload.op() {
+            Some(op) => retry::may_retry(&op, answer.status, maybe),
+            None => retry::is_transient(answer.status),
+        };
+        let (kind, words) = match answer.status {
             Status::Ok | Status::NotFound | Status::Conflict => unreachable!("a success is not judged"),
-            Status::Unknown => {
-                (ErrorKind::Unknown, self.payload.is_idempotent(), "too few replicas acknowledged in time")
-            }
-            Status::Overloaded { .. } => (ErrorKind::Overloaded, safe, "the node has too much in flight"),
+            Status::Unknown => (ErrorKind::Unknown, "too few replicas acknowledged in time"),
+            Status::Overloaded { .. } => (ErrorKind::Overloaded, "the node has too much in flight"),
             Status::Unavailable { need, have } => {
-                (ErrorKind::Unavailable { need, have }, safe, "too few replicas can be reached")
+                (ErrorKind::Unavailable { need, have }, "too few replicas can be reached")
             }
             Status::StaleEpoch => {
-                (ErrorKind::Unavailable { need: 0, have: 0 }, safe, "the node's layout is older than its peers'")
+                (ErrorKind::Unavailable { need: 0, have: 0 }, "the node's layout is older than its peers'")
             }
             Status::ClockSkew => {
-                (ErrorKind::ClockSkew, safe, "the node does not know the mesh's time yet, or is ahead of it")
+                (ErrorKind::ClockSkew, "the node does not know the mesh's time yet, or is ahead of it")
             }
-            Status::TooLarge => (ErrorKind::TooLarge, false, "the key or value is too long for the namespace"),
-            Status::OutOfMemory => (ErrorKind::OutOfMemory, false, "memory is full and nothing may be evicted"),
-            Status::NotOwner => (ErrorKind::Unavailable { need: 0, have: 0 }, safe, "the node does not own this key"),
-            Status::Denied => (ErrorKind::Denied, false, "this certificate's role may not do that"),
-            Status::WrongKind => (ErrorKind::WrongKind, false, "the key has a value of another kind"),
-            Status::Unsupported => (ErrorKind::Unsupported, false, "the node does not know this request"),
-            Status::NoSuchNamespace => (ErrorKind::NoSuchNamespace, false, "there is no such namespace"),
-            Status::Invalid => (ErrorKind::Invalid, false, "the node found the request invalid"),
-            Status::Timeout => (ErrorKind::Timeout, safe, "the request reached the node after its deadline"),
+            Status::TooLarge => (ErrorKind::TooLarge, "the key or value is too long for the namespace"),
+            Status::OutOfMemory => (ErrorKind::OutOfMemory, "memory is full and nothing may be evicted"),
+            Status::NotOwner => (ErrorKind::Unavailable { need: 0, have: 0 }, "the node does not own this key"),
+            Status::Denied => (ErrorKind::Denied, "this certificate's role may not do that"),
+            Status::WrongKind => (ErrorKind::WrongKind, "the key has a value of another kind"),
+            Status::Unsupported => (ErrorKind::Unsupported, "the node does not know this request"),
+            Status::NoSuchNamespace => (ErrorKind::NoSuchNamespace, "there is no such namespace"),
+            Status::Invalid => (ErrorKind::Invalid, "the node found the request invalid"),
+            Status::Timeout => (ErrorKind::Timeout, "the request reached the node after its deadline"),
             Status::NotReady => {
-                (ErrorKind::Unavailable { need: 0, have: 0 }, safe, "the node is not ready to serve, or is stopping")
+                (ErrorKind::Unavailable { need: 0, have: 0 }, "the node is not ready to serve, or is stopping")
             }
         };
         if matches!(answer.status, Status::StaleEpoch | Status::NotOwner | Status::NotReady) {
@@ -53,9 +53,15 @@ impl<K, V> Call<'_, K, V> {
         if own_state {
             link.on_refused(self.mesh.dialer.clock.now());
         }
+        // A node that rejects a write as late says its time, because this client's estimate may be behind.
+        let mut is_late = false;
+        if let (Status::Timeout, Body::Written { version }) = (answer.status, &answer.body) {
+            link.time.catch_up(version.hlc.wall());
+            is_late = true;
+        }
         // Nothing was begun, so no node did any work for it. Where all refuse, the budget bounds the retries as ever.
         let is_free = !maybe
-            && (own_state || matches!(answer.status, Status::StaleEpoch | Status::NotOwner))
+            && (own_state || is_late || matches!(answer.status, Status::StaleEpoch | Status::NotOwner))
             && self.mesh.has_fit_link();
         let retry = if is_free { Retry::Free } else { Retry::paid_if(retry) };
         self.maybe_applied |= maybe || (kind == ErrorKind::Unknown && self.payload.is_write());
@@ -102,7 +108,7 @@ impl<K, V> Call<'_, K, V> {
         self.maybe_applied |= maybe;
         error = error.at(link.address);
         let closed = *error.kind() == ErrorKind::Closed;
-        let retry = Retry::paid_if(!closed && (!maybe || self.payload.is_idempotent()));
+        let retry = Retry::paid_if(!closed && (!maybe || self.payload.is_repeatable()));
         (error, if unsent && !closed { Retry::Free } else { retry }, Duration::ZERO)
     }
 }

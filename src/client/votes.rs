@@ -283,7 +283,7 @@ fn vote_here<'a>(
     digest: bool,
 ) -> Request<'a> {
     let op = Op::Vote { layout, digest };
-    Request { id: 0, deadline_ms: 1, sent: 0, consistency, namespace, key, op, vote: None }
+    Request { id: 0, deadline_ms: 1, sent: 0, consistency, namespace, key, op, vote: None, options: Default::default() }
 }
 
 impl Namespace {
@@ -339,6 +339,7 @@ impl Inner {
             key,
             op: Op::Vote { layout, digest },
             vote: None,
+            options: Default::default(),
         };
         if let Some((shard, _)) = table.here(hash, self).filter(|_| !trace.is_on())
             && let Some(node) = &self.dialer.local

@@ -18,7 +18,10 @@ const SLOWED: i64 = 100;
 /// A clock that is too far ahead to serve stands still.
 const STOPPED: i64 = 1;
 /// A restarted shard stamps above its earlier process' stamps at once: they were at most so far ahead of the mesh's time.
-const ABOVE_EARLIER: Duration = CLOCK_OFFSET_MAX.checked_div(2).expect("two is not zero");
+pub(crate) const ABOVE_EARLIER: Duration = CLOCK_OFFSET_MAX.checked_div(2).expect("two is not zero");
+
+/// `Clock::stamp_just_above` cycles through so many offsets.
+const OFFSETS: u64 = 61;
 
 /// Why a peer's message is refused for its clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,12 +99,14 @@ pub struct Clock {
     time: Option<MeshTime>,
     /// Whether `time` is the mesh's. Until it is told, a clock shows the machine's wall, and nothing may be stamped by it.
     told: bool,
+    /// Ticks that the last `stamp_just_above` added.
+    offset: u64,
 }
 
 impl Clock {
     /// A new clock. `floor` is the bound that the node's earlier process stored: its stamps were below it.
     pub fn new(floor: Hlc) -> Self {
-        Self { last: Hlc::default(), heard: Hlc::default(), floor, time: None, told: false }
+        Self { last: Hlc::default(), heard: Hlc::default(), floor, time: None, told: false, offset: 0 }
     }
 
     /// Looks at the machine's clocks; call it with every input. Only a clock that was not told the time yet needs them.
@@ -162,6 +167,15 @@ impl Clock {
         self.raise(seen, now);
         let newest = self.stamp(now);
         seen.max(self.floor).next().max(Hlc::at(self.wall(now) - WRITE_TIMEOUT)).min(newest)
+    }
+
+    /// The stamp of a write that was made from the version `seen`, which may be outdated: so many ticks above it, and not
+    /// above what `stamp_after` gives. So it stays below deletes and overwrites that this node has missed.
+    pub fn stamp_just_above(&mut self, seen: Hlc, ticks: u64, now: Now) -> Hlc {
+        // A node that has lost its copy may read a version again that it has written on. The varying offset makes it
+        // unlikely that the two writes share a version.
+        self.offset = (self.offset + 1) % OFFSETS;
+        Hlc(seen.0.saturating_add(1 + ticks + self.offset)).min(self.stamp_after(seen, now))
     }
 
     /// A reading for a message: not below any stamp, needs not be new.

@@ -56,6 +56,7 @@ pub mod outbox;
 pub mod protocol {}
 mod replica;
 pub use replica::durable;
+pub mod retry;
 pub mod ring;
 pub mod rng;
 pub mod shard;

@@ -381,7 +381,8 @@ mod tests {
     fn a_carried_vote_expires_before_its_request() {
         let (consistency, namespace, vote) = (Consistency::default(), NamespaceId(1), Some(CarriedVote(&[0; BYTES])));
         let (id, deadline_ms, sent, key, op) = (1, 1_000, 1, b"k", Op::Get);
-        let request = Request { id, deadline_ms, sent, consistency, namespace, key, op, vote };
+        let request =
+            Request { id, deadline_ms, sent, consistency, namespace, key, op, vote, options: Default::default() };
         for (late, counts) in [(VOTE_MS, true), (VOTE_MS + 1, false)] {
             let request = without_delay(request, late);
             assert_eq!((request.vote.is_some(), request.deadline_ms), (counts, 1_000 - late));

@@ -472,6 +472,7 @@ mod tests {
             key: b"k",
             op,
             vote: None,
+            options: Default::default(),
         }
     }
 

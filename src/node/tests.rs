@@ -166,7 +166,17 @@ impl Caller {
 
 fn request<'a>(id: u64, key: &'a [u8], op: Op<'a>) -> Request<'a> {
     let namespace = NamespaceId::of("default");
-    Request { id, deadline_ms: 5_000, sent: 0, consistency: Consistency::default(), namespace, key, op, vote: None }
+    Request {
+        id,
+        deadline_ms: 5_000,
+        sent: 0,
+        consistency: Consistency::default(),
+        namespace,
+        key,
+        op,
+        vote: None,
+        options: Default::default(),
+    }
 }
 
 fn put(value: &[u8]) -> Op<'_> {

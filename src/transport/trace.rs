@@ -78,7 +78,17 @@ mod tests {
 
     fn request(op: Op<'_>) -> Request<'_> {
         let (namespace, consistency) = (NamespaceId(5), Consistency::default());
-        Request { id: 3, deadline_ms: 250, sent: 1, consistency, namespace, key: b"k", op, vote: None }
+        Request {
+            id: 3,
+            deadline_ms: 250,
+            sent: 1,
+            consistency,
+            namespace,
+            key: b"k",
+            op,
+            vote: None,
+            options: Default::default(),
+        }
     }
 
     #[test]

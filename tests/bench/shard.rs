@@ -93,6 +93,7 @@ fn main() {
                 key: &key,
                 op,
                 vote: None,
+                options: Default::default(),
             }
             .encode(&mut frame);
             spent_encoding += encoding.elapsed().as_nanos();

@@ -116,7 +116,17 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let turn = tokio::task::coop::poll_proceed(context);
         let (namespace, consistency, key) = (self.namespace, self.consistency, self.key.as_ref());
         let deadline_ms = self.attempt_end(now).1;
-        let request = Request { id: 0, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None };
+        let request = Request {
+            id: 0,
+            deadline_ms,
+            sent: 0,
+            consistency,
+            namespace,
+            key,
+            op,
+            vote: None,
+            options: Default::default(),
+        };
         let mut found = None;
         node.answer(shard, hash, &request, Alone::All, &mut |reply| found = Some(answer(reply)));
         let answered = found.map(|answer| (answer, link.clone(), turn.is_pending()));

@@ -2,6 +2,7 @@
 
 use meshwork_core::{
     id::KeyHash,
+    retry,
     wire::{Condition, Op, Ttl, control::ClientControl},
 };
 
@@ -31,23 +32,17 @@ impl<V> Payload<V> {
             ),
         }
     }
-
-    /// Whether doing it twice is doing it once.
-    pub(crate) fn is_idempotent(&self) -> bool {
-        match self {
-            Self::Get | Self::Touch { .. } | Self::Inspect | Self::List { .. } | Self::Control(_) => true,
-            Self::Put { condition, .. } | Self::Delete { condition } => match condition {
-                Condition::Always => true,
-                Condition::IfAbsent | Condition::IfVersion(_) => false,
-            },
-        }
-    }
 }
 
 impl<V: AsRef<[u8]>> Payload<V> {
+    /// Whether it may be sent again although an earlier attempt may have been applied.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        self.op().is_none_or(|op| retry::is_repeatable(&op))
+    }
+
     /// The operation on a key; `None`: it is a control message.
     #[inline]
-    pub(super) fn op(&self) -> Option<Op<'_>> {
+    pub(crate) fn op(&self) -> Option<Op<'_>> {
         Some(match self {
             Self::Get => Op::Get,
             Self::Put { value, ttl, condition } => Op::Put { value: value.as_ref(), ttl: *ttl, condition: *condition },

@@ -52,6 +52,15 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// The error that ends the call; `None`: another attempt follows.
     #[cold]
     fn after_failure(&mut self, outcome: Outcome, link: &Connection) -> Option<Error> {
+        // A write that was on a lost link may still run until its deadline. Its repeat must not be sent before, and neither
+        // must the caller's next write.
+        let may_run = matches!(outcome, Err(Failure::Lost { sent: true, .. }))
+            && !self.mesh.is_closed()
+            // A link within the process ends only with its node.
+            && self.mesh.dialer.local.as_ref().is_none_or(|local| link.node() != Some(local.node()))
+            && self.payload.op().is_some_and(|op| op.writes());
+        let left = if may_run { self.attempt_ends.saturating_sub(self.mesh.dialer.clock.now()) } else { 0 };
+        let left = Duration::from_millis(left);
         let (error, retry, pause) = match outcome {
             Ok(answer) => self.judge(&answer, link),
             Err(Failure::LinkUp) => {
@@ -71,9 +80,13 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let jitter = self.mesh.dialer.jitter.backoff(min, max, failures);
         // The second refusal of a call is no accident of one node any more.
         let at_once = retry == Retry::Free && self.retries == 0;
-        let pause = if at_once { Duration::ZERO } else { jitter.max(pause) };
+        let pause = if at_once { Duration::ZERO } else { jitter.max(pause).max(left) };
         if !self.may_retry(retry, pause) {
-            return Some(self.over(error));
+            if left.is_zero() {
+                return Some(self.over(error));
+            }
+            self.stage = Stage::Failing(self.mesh.pause(left), Box::new(error));
+            return None;
         }
         self.retries += u32::from(retry != Retry::Waits);
         if !at_once {

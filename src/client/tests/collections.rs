@@ -171,10 +171,11 @@ async fn a_leaderboard_has_the_best_first() {
 async fn an_edit_is_repeated_only_where_that_is_harmless() {
     let mesh = Mesh::fake();
     mesh.faults().lose_next_reply();
-    mesh.maps("m").set("k", "field", "value").await.unwrap();
+    let error = mesh.maps("m").set("k", "field", "value").await.unwrap_err();
+    assert_eq!((error.kind(), error.attempts()), (&ErrorKind::Unknown, 1), "a removal might miss one of two writes");
     mesh.faults().lose_next_reply();
     let error = mesh.sets("s").add("k", ["a"]).await.unwrap_err();
-    assert_eq!(*error.kind(), ErrorKind::Unknown, "a count of 0 would say that another client was first");
+    assert_eq!((error.kind(), error.attempts()), (&ErrorKind::Unknown, 1));
     mesh.faults().lose_next_reply();
     assert_eq!(kind(mesh.sets("s").remove("k", ["a"]).await), ErrorKind::Unknown);
     mesh.sets("s").add("k", ["a"]).await.unwrap();

@@ -7,6 +7,7 @@ use super::{
     Origin,
     answer::{deliver, deliver_entry},
     check_key,
+    derived::ReadProof,
     edit::Edited,
     precedence::check_plain,
     write::Expiry,
@@ -16,6 +17,7 @@ use crate::{
     input::Caller,
     outbox::ShardOutbox,
     replica::Stamp,
+    retry,
     shard::Shard,
     storage::{NamespaceSlot, Put},
     time::Now,
@@ -109,6 +111,9 @@ impl Shard {
         if terms.copies != 1 || rules.ack.is_durable() || !fits || is_disputed || request.deadline_ms == 0 {
             return None;
         }
+        if retry::is_late(request.options.deadline, self.replica.wall(now)) {
+            return None;
+        }
         let key = KeyRef { namespace: request.namespace, hash, key: request.key };
         if check_key(key.key).is_err()
             || self.in_flight.may_be_written(hash)
@@ -196,8 +201,9 @@ impl Shard {
         let done = match self.replica.edit_in_place(now, slot, key, &edit) {
             Some((version, answer)) => (version, answer.encode()),
             None => {
-                let (answer, found, new) =
-                    self.edited(now, (slot, key, 1), (bytes, ttl), (None, Version::ZERO)).ok()?;
+                let (answer, found, new) = self
+                    .edited(now, (slot, key, 1), (bytes, ttl), (None, Version::ZERO), ReadProof::SOLE_OWNER)
+                    .ok()?;
                 let version = match new {
                     Some(Edited { value, expiry, at, .. }) => {
                         self.hold_alone(now, slot, key, (Some(&value), expiry, Stamp::Edited(at.hlc)))?

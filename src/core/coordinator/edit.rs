@@ -5,13 +5,15 @@
 //! vote, because it holds this edit as well. An edit that changes nothing is answered at once.
 
 use super::{
-    Refused, Site, Subject, Task, refused,
+    Refused, Site, Subject, Task,
+    derived::ReadProof,
+    refused,
     write::{Expiry, New},
 };
 use crate::{
     features::Feature,
     outbox::ShardOutbox,
-    replica::Stamp,
+    replica::{Advance, Stamp},
     shard::Shard,
     storage::NamespaceSlot,
     time::Now,
@@ -21,7 +23,7 @@ use crate::{
         join,
         join::newer_first,
         patch::Patch,
-        typed::grows,
+        typed::{grows, latest_run},
     },
     wire::{
         client::{Reply, ReplyBody, Status, Ttl, Worth},
@@ -77,11 +79,12 @@ impl Shard {
         mut task: Task,
         (edit, new_ttl): (&[u8], Ttl),
         (found, known, worth): (Option<&Entry<'_>>, Version, Worth),
+        proof: ReadProof,
         out: &mut dyn ShardOutbox,
     ) {
         let origin = task.origin;
         let Subject { slot, copies, .. } = task.subject;
-        let written = self.edited(now, (slot, &task.subject.key_ref(), copies), (edit, new_ttl), (found, known));
+        let written = self.edited(now, (slot, &task.subject.key_ref(), copies), (edit, new_ttl), (found, known), proof);
         let (answer, version, new) = match written {
             Ok(written) => written,
             Err(refused) => return self.on_begun(origin, Err(refused), out),
@@ -109,6 +112,7 @@ impl Shard {
         (slot, key, copies): (NamespaceSlot, &KeyRef<'_>, u8),
         (edit_bytes, new_ttl): (&[u8], Ttl),
         (found, known): (Option<&Entry<'_>>, Version),
+        proof: ReadProof,
     ) -> Result<(Vec<u8>, Version, Option<Edited>), Refused> {
         let Some(edit) = Edit::decode(edit_bytes) else {
             return Err(refused(Status::Unsupported, "this node does not know such a change of a value: upgrade it"));
@@ -116,8 +120,13 @@ impl Shard {
         let wall = self.replica.served_until(now);
         let value_max = self.replica.rules(key.namespace).map_or(0, |rules| rules.value_max);
         let new_key = self.expiry(now, key.namespace, if new_ttl == Ttl::Keep { Ttl::Default } else { new_ttl })?;
+        let has_own_edits = self.replica.has_own_edits(slot, key);
         let has_value = found.is_some_and(|found| found.is_live(wall));
-        let (at, own, forgotten) = self.replica.stamp_edit(now, slot, key, (known, has_value));
+        let advance = match proof.advance_of_edit(&edit.change) {
+            Err(_) if !has_value => Advance::Ticks(0),
+            advance => advance?,
+        };
+        let (at, own, forgotten) = self.replica.stamp_edit(now, slot, key, (known, has_value), advance);
         let mut joined = Vec::new();
         let entry = match (own, found) {
             (Some(own), Some(found)) => {
@@ -137,7 +146,13 @@ impl Shard {
         let ours = joined.is_empty()
             && own
                 .is_some_and(|own| own.version.actor == at.actor && entry.is_some_and(|it| it.version == own.version));
-        let base = Base { entry, wall, forgotten, ours, expires_at: new_key.of(Hlc::at(wall)) };
+        let resumes = entry.filter(|_| has_own_edits && own.is_some()).and_then(|entry| match entry.body {
+            Body::Value(value) => {
+                latest_run(value, at.actor).map(|(_, last)| last).filter(|last| *last != entry.version)
+            }
+            Body::Tombstone => None,
+        });
+        let base = Base { entry, wall, forgotten, ours, resumes, expires_at: new_key.of(Hlc::at(wall)) };
         let (answer, typed) = run(&edit, &base, at).map_err(|WrongKind| {
             refused(
                 Status::WrongKind,
@@ -168,7 +183,7 @@ impl Shard {
         let short = self.view.all_know(Feature::Streams).then_some(at);
         let has_others = copies > 1 || self.view.other_layout.is_some();
         let patch = entry
-            .filter(|entry| has_others && joined.is_empty() && is_base(entry))
+            .filter(|entry| has_others && joined.is_empty() && resumes.is_none() && is_base(entry))
             .and_then(|base| Patch::encode(base.version, ours, edit_bytes, (&typed, &value), short));
         Ok((answer.encode(), version, Some(Edited { value, patch, expiry, at })))
     }

@@ -10,6 +10,7 @@ use crate::{
     id::NodeId,
     limits,
     outbox::ShardOutbox,
+    retry,
     shard::Shard,
     time::Now,
     view::View,
@@ -32,7 +33,7 @@ impl Shard {
         now: Now,
         view: &Arc<View>,
         origin: Origin,
-        subject: Subject,
+        mut subject: Subject,
         request: &Request<'_>,
         (owners, first): (&[u16], Option<u16>),
         unfit: Option<Refused>,
@@ -76,13 +77,21 @@ impl Shard {
         let deadline = now.mono + Duration::from_millis(u64::from(request.deadline_ms)).min(limit);
         self.peers.on_ask(to, now.mono);
         let peer = Self::shard_of(view, to, &subject);
-        let hash = subject.hash;
+        if request.writes() {
+            // A fenced node's time may be wrong.
+            let own = view
+                .fence
+                .is_none()
+                .then(|| retry::forwarded_deadline(self.replica.wall(now), request.options.deadline));
+            subject.options.deadline = own.or(request.options.deadline);
+        }
+        let (hash, options) = (subject.hash, subject.options);
         let operation =
             Operation { origin, subject, started: now.mono, deadline, phase: Phase::Forwarded { to, writes } };
         let id = self.in_flight.park(now.mono, operation);
         self.stats.forwarded += 1;
         let deadline_ms = u32::try_from(deadline.since(now.mono).as_millis()).unwrap_or(u32::MAX);
-        let request = Request { deadline_ms, sent: now.mono.millis(), ..*request };
+        let request = Request { deadline_ms, sent: now.mono.millis(), options, ..*request };
         out.send(peer, &PeerMessage::Forward { id: id.0, hash, hops: hops + 1, request });
         Ok(())
     }

@@ -24,6 +24,7 @@ use crate::{
     wire::{
         client::{Condition, Ttl},
         peer::KeyRef,
+        write_options::WriteOptions,
     },
 };
 use std::time::Duration;
@@ -75,6 +76,8 @@ pub(crate) struct Subject {
     pub(crate) write_least: u8,
     /// The new value depends on the one before: it must not replace a newer one.
     pub(crate) guarded: bool,
+    /// What the sender of a write said of it.
+    pub(crate) options: WriteOptions,
     pub(crate) strict: bool,
     pub(crate) degraded: bool,
     /// The answer of an edit, once it is written.
@@ -533,6 +536,7 @@ mod tests {
                 write_asked: 1,
                 write_least: 0,
                 guarded: false,
+                options: WriteOptions::default(),
                 strict: false,
                 degraded: false,
                 answer: None,

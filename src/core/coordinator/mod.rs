@@ -11,6 +11,7 @@
 
 mod alone;
 mod answer;
+mod derived;
 mod due;
 mod edit;
 mod forward;
@@ -44,15 +45,17 @@ use crate::{
     namespace::Mode,
     outbox::ShardOutbox,
     replica::{Rules, Stamp},
+    retry,
     ring::Ring,
     shard::Shard,
     storage::{Full, RECORD_SHARE},
     time::{Mono, Now},
-    value::edit::feature_of,
+    value::{Hlc, Version, edit::feature_of},
     view::View,
     wire::{
-        client::{Condition, Consistency, EDIT, Op, Quorum, Reply, Request, Status, Ttl},
+        client::{Condition, Consistency, EDIT, Op, Quorum, Reply, ReplyBody, Request, Status, Ttl},
         peer::Header,
+        write_options::WriteOptions,
     },
 };
 use due::Due;
@@ -166,11 +169,26 @@ impl Shard {
         let begun = match request.op {
             Op::Inspect => self.inspect(now, origin, hash, request, out),
             Op::List { from, most } => self.list(now, origin, (from, most), request, out),
+            _ if self.reject_late(now, origin, request.options, out) => return,
             Op::Get | Op::Put { .. } | Op::Delete { .. } | Op::Touch { .. } | Op::Vote { .. } => {
                 self.try_begin(now, origin, hash, request, None, out)
             }
         };
         self.on_begun(origin, begun, out);
+    }
+
+    /// Rejects a write whose deadline has passed, and returns whether it did. The reply has this node's time, because the
+    /// sender's estimate of it may be behind.
+    #[inline]
+    fn reject_late(&mut self, now: Now, origin: Origin, options: WriteOptions, out: &mut dyn ShardOutbox) -> bool {
+        // The time of a fenced node may be wrong, and that node stamps nothing.
+        if self.view.fence.is_some() || !retry::is_late(options.deadline, self.replica.wall(now)) {
+            return false;
+        }
+        self.stats.errors += 1;
+        let body = ReplyBody::Written { version: Version { hlc: Hlc::at(self.replica.wall(now)), ..Version::ZERO } };
+        self.answer(origin, Reply { body, ..Reply::status(0, Status::Timeout) }, out);
+        true
     }
 
     /// A request was begun or refused. Tells the caller why it was refused, and frees the room that it was granted and does not use.
@@ -357,6 +375,7 @@ impl Shard {
             write_asked: write,
             write_least: if strict { rules.w } else { 0 },
             guarded: false,
+            options: request.options,
             strict,
             degraded,
             answer: None,
@@ -543,7 +562,8 @@ impl Shard {
                 }
             }
             Phase::Forwarded { to, writes } => {
-                if *to == member {
+                // A write may still run there until its deadline, so the caller must not repeat it before.
+                if *to == member && operation.subject.options.deadline.is_none() {
                     let (origin, maybe) = (operation.origin, *writes);
                     self.in_flight.take(id);
                     self.answer_failure(origin, Status::Unavailable { need: 1, have: 0 }, None, maybe, out);

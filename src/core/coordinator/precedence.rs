@@ -13,6 +13,7 @@
 
 use super::{
     Change, Guarded, Origin, Refused, Site, Subject, Task,
+    derived::ReadProof,
     due::WRITE_BYTES,
     get::{Answer, Votes},
     is_up, refused,
@@ -23,7 +24,7 @@ use crate::{
     id::NodeId,
     namespace::Mode,
     outbox::ShardOutbox,
-    replica::Stamp,
+    replica::{Advance, Stamp},
     shard::Shard,
     storage::is_flushed,
     time::{Mono, Now},
@@ -258,6 +259,10 @@ impl Shard {
         out: &mut dyn ShardOutbox,
     ) {
         let (origin, subject) = (task.origin, &task.subject);
+        // The read took time, or this process was paused during it.
+        if self.reject_late(now, origin, subject.options, out) {
+            return;
+        }
         let wall = self.replica.served_until(now);
         let found = found.filter(|found| !is_flushed(found.version, known));
         let current = since.or(found);
@@ -281,13 +286,15 @@ impl Shard {
         // The new version is above what the quorum holds, evicted or deleted, though this node may never have held it.
         let known = current.map_or(known, |entry| known.max(entry.version));
         self.replica.raise_clock(known.hlc, now);
+        let rules = self.replica.rules(subject.namespace).expect("a request has a known namespace");
+        let proof = ReadProof::new(&self.view, rules, subject, worth, guarded.careful);
         let expiry = |ttl| {
             self.expiry(now, subject.namespace, ttl)
                 .map(|expiry| if live.is_some() { expiry.from(wall) } else { expiry })
         };
         let (value, expiry) = match &guarded.change {
             Change::Edit { edit, new_ttl } => {
-                return self.run_edit(now, task, (edit, *new_ttl), (found, known, worth), out);
+                return self.run_edit(now, task, (edit, *new_ttl), (found, known, worth), proof, out);
             }
             Change::Put { value, ttl } => {
                 let value = match plain(live, value) {
@@ -310,7 +317,13 @@ impl Shard {
                 }
             },
         };
-        let stamp = if live.is_some() { Stamp::After(known) } else { Stamp::Newest };
+        let advance = match guarded.change {
+            Change::Touch { .. } => proof.advance(),
+            // Its value is new, and clients read its age from its version.
+            Change::Put { .. } if !subject.options.derived => Advance::ToClock,
+            Change::Put { .. } | Change::Delete | Change::Edit { .. } => proof.advance_of_replacement(),
+        };
+        let stamp = if live.is_some() { Stamp::After(known, advance) } else { Stamp::Newest };
         let new = expiry.map(|expiry| New { value, expiry, stamp, patch: None });
         self.write_decided(now, task, new, out);
     }
@@ -374,6 +387,7 @@ impl Shard {
             key: &subject.key,
             op,
             vote: None,
+            options: subject.options,
         };
         let begun = self.try_begin(now, origin, subject.hash, &request, Some(decider), out);
         self.on_begun(origin, begun, out);

@@ -78,6 +78,8 @@ pub(crate) struct Votes {
     /// The other active layout is the newer one.
     other_is_newest: bool,
     strict: bool,
+    /// The write has an old version on purpose, so `Superseded` may report a watermark and no newer write.
+    derived: bool,
     restamps_left: u8,
     /// Patience ran out: silent owners are not waited for.
     impatient: bool,
@@ -103,6 +105,7 @@ impl Votes {
             need_in_other: 0,
             other_is_newest: false,
             strict,
+            derived: false,
             restamps_left: crate::limits::RESTAMPS_MAX,
             impatient: false,
             silent: 0,
@@ -119,6 +122,11 @@ impl Votes {
         self.need_in_other = need;
         self.other_is_newest = newest;
         self
+    }
+
+    /// The write derives from an old value: W owners that applied it count, whatever another one reports.
+    pub(crate) fn derived(self, derived: bool) -> Self {
+        Self { derived, ..self }
     }
 
     /// Whether the one at `position` owns the key only in an active layout that is older than the one that is read.
@@ -321,6 +329,11 @@ impl Votes {
                 Answer::Superseded(state) if self.eligible(position, *state) => newer += 1,
                 Answer::Superseded(_) => newer_there += 1,
             }
+        }
+        if self.derived && votes >= self.need {
+            newer = 0;
+        } else if self.derived && owners_out > 0 && !self.impatient {
+            return Verdict::Wait;
         }
         if votes + newer >= self.need {
             // An eligible owner reported something newer, here or in the other layout once that has answered.

@@ -6,6 +6,7 @@
 use super::{Operation, OperationId, Phase, put::Answer, write::own_answer};
 use crate::{
     outbox::ShardOutbox,
+    retry,
     shard::Shard,
     storage::{FLUSHED, Put},
     time::Now,
@@ -189,6 +190,11 @@ impl Shard {
             let Some(Operation { phase: Phase::Write { votes, .. }, .. }) = self.in_flight.get_mut(id) else { return };
             votes.give_up();
             return self.advance_write(now, id, out);
+        }
+        if let Some(Operation { subject, phase: Phase::Write { votes, .. }, .. }) = self.in_flight.get_mut(id)
+            && !retry::may_restamp(subject.options.deadline, self.replica.wall(now), votes.reported.hlc)
+        {
+            return self.fail_write(now, id, Status::Unknown, None, true, out);
         }
         let Some(mut operation) = self.in_flight.take(id) else { return };
         let Phase::Write { votes, version, expiry, pin, kept } = &mut operation.phase else { return };

@@ -93,6 +93,7 @@ impl Shard {
         let need_in_other = subject.votes_among(u8::try_from(other_layout.len()).expect("at most COPIES_MAX"));
         let mut votes =
             Votes::new(owners, subject.write, subject.strict).other_layout(owners, other_layout, need_in_other, newest);
+        votes = votes.derived(subject.guarded && !matches!(stamp, Stamp::Newest));
         let is_owner = votes.targets.position(me).is_some();
         let copies = votes.targets.owners();
         let expires = |hlc| expiry.of(hlc);

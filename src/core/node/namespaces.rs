@@ -2,16 +2,23 @@
 //!
 //! A change is one write to the table with a new version. Nodes learn it with the replicated state, and their shards with the next
 //! snapshot. After a flush no earlier acknowledged write is left, because its mark lies above every clock in the mesh
-//! (`ClockWatch::behind`). It is complete once every member holds to the mark, and the caller asks the members for that (`NamespaceHolds`).
+//! (`Node::above_all_versions`). It is complete once every member holds to the mark, and the caller asks the members for that (`NamespaceHolds`).
 //! A refusal names the missing condition.
 
 use super::Node;
 use crate::{
+    clock::ABOVE_EARLIER,
     id::NamespaceId,
     namespace::{Namespace, NamespaceError, NamespaceTable},
     time::Now,
     value::{Hlc, Version},
 };
+use std::time::Duration;
+
+/// A flush timestamp lies this far above the fastest clock: the rest of its millisecond, and one more for rounding.
+const ROUNDING: Duration = Duration::from_millis(2);
+/// A flush timestamp lies at least so many ticks above the one before. A shard makes fewer versions in a millisecond.
+const TICKS_BETWEEN_FLUSHES: u64 = 1 << 13;
 
 impl Node {
     /// Those there are.
@@ -95,8 +102,7 @@ impl Node {
         change: impl FnOnce(&mut NamespaceTable, Hlc) -> Result<Hlc, NamespaceError>,
     ) -> Result<Hlc, String> {
         self.may_change(now)?;
-        let stamp = self.clock.stamp(now);
-        let least = stamp.max(Hlc::at(stamp.wall() + self.watch.behind(now.mono))).next();
+        let least = self.above_all_versions(now);
         self.clock.raise(least, now);
         let mut mark = least;
         let changed = self.replicated.update_namespaces(|table| {
@@ -106,6 +112,21 @@ impl Node {
         changed.map_err(|error: NamespaceError| error.to_string())?;
         self.unsent = true;
         Ok(mark)
+    }
+
+    /// A reading above every version that a shard of any node has made so far. Each shard has a clock of its own.
+    fn above_all_versions(&mut self, now: Now) -> Hlc {
+        let wall = self.clock.wall(now);
+        // A node that restarts from disk stamps ahead of the time, but not beyond its incarnation.
+        let features = self.replicated.features();
+        let incarnations = self.view.members.iter().filter_map(|member| features.announced(member.node));
+        let restarted =
+            incarnations.map(|it| it.incarnation.wall()).max().unwrap_or_default().min(wall + ABOVE_EARLIER);
+        let fastest = restarted.max(wall + self.watch.behind(now.mono));
+        // An earlier flush has raised the shards' clocks to its timestamp, and they have counted on from there.
+        let marks = self.replicated.namespaces().all().map(|known| known.mark);
+        self.clock.raise(marks.max().unwrap_or_default(), now);
+        Hlc::at(fastest + ROUNDING).max(Hlc(self.clock.stamp(now).0 + TICKS_BETWEEN_FLUSHES))
     }
 
     /// Whether shards were told of a mark, and it is on disk where there is one.

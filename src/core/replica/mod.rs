@@ -20,7 +20,7 @@ mod namespaces;
 mod write;
 
 pub(crate) use namespaces::Rules;
-pub(crate) use write::Stamp;
+pub(crate) use write::{Advance, Stamp};
 
 use crate::{
     clock::{Clock, MeshTime, Skew},
@@ -206,7 +206,7 @@ impl Replica {
             Lookup::Ghost(_) | Lookup::Absent => None,
         };
         let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
-        let base = Base { entry, wall, forgotten: Version::ZERO, ours: false, expires_at: None };
+        let base = Base { entry, wall, forgotten: Version::ZERO, ours: false, resumes: None, expires_at: None };
         run(look, &base, version).ok().map(|(answer, _)| (version, answer))
     }
 

@@ -2,20 +2,22 @@
 //!
 //! Promises:
 //! - A new write gets a version above all entries that this copy holds or may have forgotten. So a slow clock does not lose it here.
-//! - If two copies have edits of their own, their join gets a version of this node above both. So one version names one content everywhere.
+//! - If two copies have edits of their own, their join gets a version of this node just above both. So one version names one content everywhere.
 //! - Nothing at or below the flush timestamp of its namespace is held again.
 
 use super::Replica;
 use crate::{
+    clock::Clock,
     id::{KeyHash, NamespaceId, PartitionId},
     storage::{Evicted, Lookup, LowTrees, NamespaceSlot, Pin, Put, Watermarks, is_flushed},
     time::{Mono, Now, Wall},
     value::{
-        Answer, Body, Edit, Entry, Hlc, Joined, OwnedEntry, Version,
+        Answer, Body, Edit, Entry, Hlc, Joined, Kind, OwnedEntry, Version,
         edit::expiring,
         in_place, join,
         join::{covers, includes, merged, unseen, wins},
         patch::Patch,
+        typed::latest_run,
     },
     wire::{exchange::GcItem, peer::KeyRef},
 };
@@ -28,9 +30,27 @@ pub(crate) enum Stamp {
     Newest,
     /// The write was made from the value that a quorum holds, and this is the newest version that the quorum knows. The new version is a
     /// little above it. So a concurrent write or delete wins, as if it had come later.
-    After(Version),
+    After(Version, Advance),
     /// The one that an edit took.
     Edited(Hlc),
+}
+
+/// How far the version of a write advances beyond the one that it was made from (`coordinator::derived`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Advance {
+    /// Up to the oldest write that may still be in flight.
+    ToClock,
+    /// By about so many ticks of the clock.
+    Ticks(u64),
+}
+
+impl Advance {
+    fn stamp(self, clock: &mut Clock, seen: Hlc, now: Now) -> Hlc {
+        match self {
+            Self::ToClock => clock.stamp_after(seen, now),
+            Self::Ticks(ticks) => clock.stamp_just_above(seen, ticks, now),
+        }
+    }
 }
 
 /// A new write of this node, with a version above the entry that it replaces here.
@@ -107,7 +127,7 @@ impl Replica {
                 self.clock.raise(known.hlc.next(), now);
                 self.clock.stamp(now)
             }
-            Stamp::After(seen) => self.clock.stamp_after(known.max(seen).max(flushed).hlc, now),
+            Stamp::After(seen, advance) => advance.stamp(&mut self.clock, known.max(seen).max(flushed).hlc, now),
             Stamp::Edited(hlc) => hlc,
         };
         let version = Version { hlc, actor: self.config.actor };
@@ -138,22 +158,26 @@ impl Replica {
         slot: NamespaceSlot,
         key: &KeyRef<'_>,
         (found, is_live): (Version, bool),
+        advance: Advance,
     ) -> (Version, Option<Entry<'_>>, Version) {
         let watermarks = self.table.watermarks(slot, key.hash.partition(self.config.partitions));
         let (own, forgotten) = match self.table.peek(slot, key.hash, key.key) {
             Lookup::Found(entry) => (Some(entry), entry.version),
-            Lookup::Ghost(version) => (None, version.max(watermarks.evicted)),
-            Lookup::Absent => (None, watermarks.evicted),
+            Lookup::Ghost(version) => (None, version.max(watermarks.evicted).max(watermarks.tombstone)),
+            Lookup::Absent => (None, watermarks.evicted.max(watermarks.tombstone)),
         };
         let own = own.filter(|own| !is_flushed(own.version, found));
         // What the flush took must not join the new value again (`stamped`).
         let cleared = if is_flushed(found, found) { found } else { Version::ZERO };
         let flushed = self.table.flushed(slot).max(cleared);
-        let known = forgotten.max(watermarks.tombstone).max(found).max(flushed).hlc;
         let is_live = is_live || own.is_some_and(|own| own.is_live(self.clock.wall(now)));
+        // The watermark is the version of another key. A derived write that passed it could pass a delete of this key.
+        let is_derived = is_live && advance != Advance::ToClock;
+        let watermark = if is_derived { Version::ZERO } else { watermarks.tombstone };
+        let known = forgotten.max(watermark).max(found).max(flushed).hlc;
         self.clock.raise(known, now);
         // A new value is no older than any other write.
-        let hlc = if is_live { self.clock.stamp_after(known, now) } else { self.clock.stamp(now) };
+        let hlc = if is_live { advance.stamp(&mut self.clock, known, now) } else { self.clock.stamp(now) };
         (Version { hlc, actor: self.config.actor }, own, watermarks.tombstone.max(flushed))
     }
 
@@ -192,7 +216,19 @@ impl Replica {
         entry: &Entry<'_>,
         pin: bool,
     ) -> Put {
-        self.table.put(self.clock.wall(now), slot, key.hash, key.key, entry, pin)
+        let put = self.table.put(self.clock.wall(now), slot, key.hash, key.key, entry, pin);
+        if let (Put::Applied { .. }, Body::Value(value)) = (put, entry.body)
+            && Kind::of_value(value).is_some()
+            && latest_run(value, self.config.actor).is_some_and(|(first, _)| first == entry.version)
+        {
+            self.table.set_own_edits(slot, key.hash, key.key);
+        }
+        put
+    }
+
+    /// Whether the held value has all edits of this process's latest run in it.
+    pub(crate) fn has_own_edits(&self, slot: NamespaceSlot, key: &KeyRef<'_>) -> bool {
+        self.table.has_own_edits(slot, key.hash, key.key)
     }
 
     /// Lets a pinned write be evicted again.
@@ -259,7 +295,12 @@ impl Replica {
             wins(held.version, entry.version) && join(&held, entry) == Joined::Newer && includes(&held, entry)
         });
         let merged = held.and_then(|held| merged(&held, entry, join(&held, entry)));
-        let Some(merged) = merged.and_then(|merged| self.stamp_join(now, merged)) else {
+        // The join derives from both copies, so it must not pass a delete that both have missed.
+        let just_above = |merged: OwnedEntry| {
+            let hlc = merged.version.hlc.next();
+            self.stamp_join(now, merged).map(|it| OwnedEntry { version: Version { hlc, ..it.version }, ..it })
+        };
+        let Some(merged) = merged.and_then(just_above) else {
             return Joining { arriving, made: rest, is_merged: false, is_included };
         };
         let is_included = merged.as_entry().body == entry.body || includes(&merged.as_entry(), entry);

@@ -4,6 +4,7 @@
 //! any record, also the old one of the same key. So a handle is looked up again afterwards.
 
 mod amend;
+mod own_edits;
 mod store;
 
 use super::{

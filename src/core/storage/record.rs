@@ -3,7 +3,7 @@
 //! ```text
 //! hash 8 | hlc 8 | shape 8 | rest 8 | [hold 8] [wide expiry 8] [since 8] | key | value | pad to 4 | slack
 //! shape: value length 24, key length 11, slack units 8, frequency 2, flags 6, namespace slot 13
-//! rest:  expiry offset 40, interned actor 16, garbage and counter flags 2, reserved 6
+//! rest:  expiry offset 40, interned actor 16, flags 3, reserved 5
 //! ```
 //!
 //! The whole key hash is kept: an index is rehashed and a ghost made without hashing a key again. Expiry is stored as
@@ -34,6 +34,8 @@ const DEAD: u64 = 1 << 47;
 const HOLD: u64 = 1 << 48;
 const WIDE: u64 = 1 << 49;
 const SINCE: u64 = 1 << 50;
+/// In `rest`: see `Memtable::has_own_edits`.
+const OWN_EDITS: u64 = 1 << 58;
 /// In `rest`: the record was written as a value, and is an emptied collection or has expired.
 const GARBAGE: u64 = 1 << 56;
 /// In `rest`: the record was written as a counter.
@@ -262,6 +264,15 @@ impl Header {
     pub(super) fn set_pinned(&mut self, record: &mut [u8], pinned: bool) {
         self.shape = if pinned { self.shape | PINNED } else { self.shape & !PINNED };
         self.write_shape(record);
+    }
+
+    pub(super) fn has_own_edits(&self) -> bool {
+        self.rest & OWN_EDITS != 0
+    }
+
+    pub(super) fn set_own_edits(mut self, record: &mut [u8]) {
+        self.rest |= OWN_EDITS;
+        self.write_stamp(record);
     }
 
     pub(super) fn set_dead(mut self, record: &mut [u8]) {

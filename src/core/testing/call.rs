@@ -1,6 +1,7 @@
 //! A client of the rig: a request with the defaults most tests want, and the reply it got, owned.
 
 use super::rig::{Asked, Rig};
+use crate::wire::WriteOptions;
 use crate::{
     id::{KeyHash, NamespaceId},
     input::{Caller, ShardInput},
@@ -32,6 +33,7 @@ pub struct Call {
     deadline_ms: u32,
     change: Change,
     vote: Option<[u8; BYTES]>,
+    options: WriteOptions,
 }
 
 #[derive(Clone, Debug)]
@@ -55,6 +57,7 @@ impl Call {
             deadline_ms: 1_000,
             change,
             vote: None,
+            options: WriteOptions::default(),
         }
     }
 
@@ -122,6 +125,20 @@ impl Call {
         self
     }
 
+    /// A write that may get no version after this mesh time.
+    #[must_use]
+    pub fn until(mut self, deadline: Wall) -> Self {
+        self.options.deadline = Some(deadline);
+        self
+    }
+
+    /// A put whose value was made from this version, as by `APPEND`.
+    #[must_use]
+    pub fn derived_from(mut self, version: Version) -> Self {
+        self.options.derived = true;
+        self.when(Condition::IfVersion(version))
+    }
+
     /// Waits no longer than this.
     #[must_use]
     pub fn deadline_ms(mut self, millis: u32) -> Self {
@@ -180,6 +197,7 @@ impl Call {
             key: &self.key,
             op,
             vote: self.vote.as_ref().map(CarriedVote),
+            options: self.options,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     Call, Fate, Rig, RigConfig,
-    edits::{add, include},
+    edits::{add, include, push},
     schedules::{MILLI, put, value},
 };
 use crate::{
@@ -138,7 +138,7 @@ fn a_change_finds_nothing_if_its_quorum_knows_of_a_flush() {
 /// The first owner is cut off, and goes on with a value that the others delete.
 #[test]
 fn what_remains_of_a_deleted_value_keeps_its_expiry() {
-    for (before, change) in [(add("k", 41), add("k", 1)), (include("k", "a"), include("k", "b"))] {
+    for (before, change) in [(push("k", "a"), push("k", "b")), (include("k", "a"), include("k", "b"))] {
         let mut rig = after(&before.ttl(Ttl::Millis(600_000)));
         let owners = rig.owners(&change);
         let ends = rig.call(0, &Call::get("k")).expires_at;

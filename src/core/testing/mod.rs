@@ -8,6 +8,7 @@
 //! - `forwarding` (tests): requests at nodes that do not own the key.
 //! - `edits` (tests): counters and sets that several nodes change at once.
 //! - `concurrent` (tests): changes of the current value beside other writes.
+//! - `derived` (tests): writes on outdated copies; `late` (tests): attempts that their senders gave up.
 //! - `rules` (tests): limits of namespaces.
 //! - `winners` (tests): conditional writes, and their one winner; `carried_votes` (tests): votes that come with them.
 //! - `handoff` (tests): hints and read repair; `flushes` (tests): namespaces that are emptied.
@@ -29,6 +30,8 @@ mod carried_votes;
 #[cfg(test)]
 mod concurrent;
 pub mod control_rig;
+#[cfg(test)]
+mod derived;
 pub mod disk;
 #[cfg(test)]
 mod durability;
@@ -53,6 +56,8 @@ mod handoff;
 mod hits;
 #[cfg(test)]
 mod kept;
+#[cfg(test)]
+mod late;
 #[cfg(test)]
 mod promises;
 #[cfg(test)]

@@ -237,6 +237,8 @@ pub struct Base<'a> {
     pub forgotten: Version,
     /// This process wrote the copy and has held it since: its run goes on.
     pub ours: bool,
+    /// This process's last edit, if others have edited or joined the copy since: the run of that edit goes on.
+    pub resumes: Option<Version>,
     /// When a new key expires.
     pub expires_at: Option<Wall>,
 }
@@ -266,7 +268,7 @@ pub fn run<'a>(edit: &'a Edit<'a>, base: &'a Base<'a>, at: Version) -> Result<(A
     };
     let (answer, changes, sum) = decide(edit.kind, change, &typed, at);
     let Some(changes) = changes else { return Ok((answer, None)) };
-    let run = typed.open_run(base.entry.filter(|_| base.ours).map(|entry| entry.version), at, sum);
+    let run = typed.open_run(base.resumes.or(base.entry.filter(|_| base.ours).map(|entry| entry.version)), at, sum);
     if edit.kind != Kind::Counter {
         typed.replace(changes, (at.hlc, run));
     }

@@ -158,7 +158,7 @@ mod tests {
             let body = Body::Value(value);
             Entry { version, expires_at: None, hold_until: None, body }
         });
-        let base = Base { entry, wall: Wall(0), forgotten: Version::ZERO, ours: true, expires_at: None };
+        let base = Base { entry, wall: Wall(0), forgotten: Version::ZERO, ours: true, resumes: None, expires_at: None };
         let (answer, typed) = run_anew(edit, &base, at).unwrap();
         (answer, typed.map(|typed| typed.encode().unwrap()))
     }

@@ -78,7 +78,7 @@ impl Replica {
         let held = self.held.take();
         let entry = held.as_ref().map(OwnedEntry::as_entry);
         let ours = entry.is_some_and(|entry| entry.version.actor == self.actor);
-        let base = Base { entry, wall: NOW, forgotten: Version::ZERO, ours, expires_at: None };
+        let base = Base { entry, wall: NOW, forgotten: Version::ZERO, ours, resumes: None, expires_at: None };
         let (answer, typed) = run(edit, &base, at).expect("all edits are of one kind");
         let made = typed.map(|typed| OwnedEntry {
             version: at,
@@ -270,7 +270,7 @@ fn entry(at: u64, body: Body<'_>) -> Entry<'_> {
 fn hash(base: Option<Entry<'_>>, at: u64, name: &[u8]) -> Vec<u8> {
     let pairs = vec![(name, &b"v"[..])];
     let edit = Edit { kind: Kind::Hash, change: Change::Put { pairs, only: Only::default() } };
-    let base = Base { entry: base, wall: NOW, forgotten: Version::ZERO, ours: false, expires_at: None };
+    let base = Base { entry: base, wall: NOW, forgotten: Version::ZERO, ours: false, resumes: None, expires_at: None };
     let at = Version { hlc: Hlc(at), actor: ActorId(at) };
     run(&edit, &base, at).unwrap().1.unwrap().encode().unwrap()
 }
@@ -312,7 +312,8 @@ fn a_counter_that_gets_an_expiry_after_each_addition_stays_small() {
     let mut sizes = BTreeSet::new();
     for at in 1..50 {
         let added = held.as_ref().map(|(version, value)| Entry { version: *version, ..entry(at, Body::Value(value)) });
-        let base = Base { entry: added, wall: NOW, forgotten: Version::ZERO, ours: true, expires_at: None };
+        let base =
+            Base { entry: added, wall: NOW, forgotten: Version::ZERO, ours: true, resumes: None, expires_at: None };
         let value = run(&edit, &base, stamp(2 * at)).unwrap().1.unwrap().encode().unwrap();
         let value =
             expiring(&value, Some(stamp(2 * at)), stamp(2 * at + 1), Some(NOW + Duration::from_secs(at))).unwrap();
@@ -339,7 +340,14 @@ fn a_number_that_both_sides_of_a_partition_add_to_counts_once() {
     let text = entry(20, Body::Value(b"5"));
     let side = |at: u64| {
         let edit = Edit { kind: Kind::Counter, change: Change::Add(1) };
-        let base = Base { entry: Some(text), wall: NOW, forgotten: Version::ZERO, ours: true, expires_at: None };
+        let base = Base {
+            entry: Some(text),
+            wall: NOW,
+            forgotten: Version::ZERO,
+            ours: true,
+            resumes: None,
+            expires_at: None,
+        };
         let (answer, typed) = run(&edit, &base, Version { hlc: Hlc(at), actor: ActorId(at) }).unwrap();
         assert_eq!(answer, Answer::Number(6));
         typed.unwrap().encode().unwrap()
@@ -357,7 +365,7 @@ fn a_total_that_fits_is_right_whatever_its_parts_add_up_to() {
     for (at, amount, total) in [(2, i64::MIN, i64::MIN + 10), (3, -9, i64::MIN + 1), (4, i64::MAX, 0)] {
         let edit = Edit { kind: Kind::Counter, change: Change::Add(amount) };
         let entry = Some(Entry { version: held.0, ..entry(at, Body::Value(&held.1)) });
-        let base = Base { entry, wall: NOW, forgotten: Version::ZERO, ours: true, expires_at: None };
+        let base = Base { entry, wall: NOW, forgotten: Version::ZERO, ours: true, resumes: None, expires_at: None };
         let (answer, typed) = run(&edit, &base, stamp(at)).unwrap();
         assert_eq!(answer, Answer::Number(total));
         let value = typed.unwrap().encode().unwrap();
@@ -373,7 +381,7 @@ fn an_edit_of_one_version_leaves_any_other_alone() {
     let run_on = |entry, version| {
         let change = Box::new(Change::Remove(vec![b"a"]));
         let edit = Edit { kind: Kind::Hash, change: Change::IfVersion { version, change } };
-        let base = Base { entry, wall: NOW, forgotten: Version::ZERO, ours: false, expires_at: None };
+        let base = Base { entry, wall: NOW, forgotten: Version::ZERO, ours: false, resumes: None, expires_at: None };
         run(&edit, &base, Version { hlc: Hlc(9), actor: ActorId(9) }).unwrap().0
     };
     let other = Some(entry(6, Body::Tombstone).version);

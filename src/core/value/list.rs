@@ -297,7 +297,8 @@ mod tests {
                 body: Body::Value(value),
             });
             self.clock += 1;
-            let base = Base { entry, wall: Wall(0), forgotten: Version::ZERO, ours: true, expires_at: None };
+            let base =
+                Base { entry, wall: Wall(0), forgotten: Version::ZERO, ours: true, resumes: None, expires_at: None };
             let edit = Edit { kind: Kind::List, change: crate::value::Change::List(change) };
             let (answer, typed) = run(&edit, &base, stamp(self.clock)).expect("it is a list");
             let made = typed.map(|typed| typed.encode().expect("one run fits"));

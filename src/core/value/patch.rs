@@ -73,8 +73,14 @@ impl<'a> Patch<'a> {
         }
         let edit = Edit::decode(self.edit)?;
         // The coordinator found it alive.
-        let base =
-            Base { entry: Some(*held), wall: Wall(0), forgotten: Version::ZERO, ours: self.ours, expires_at: None };
+        let base = Base {
+            entry: Some(*held),
+            wall: Wall(0),
+            forgotten: Version::ZERO,
+            ours: self.ours,
+            resumes: None,
+            expires_at: None,
+        };
         let typed = run(&edit, &base, at).ok()?.1?;
         if self.short {
             return if typed.sum_of(at) == self.sum { typed.encode() } else { None };
@@ -107,7 +113,14 @@ mod tests {
             Edit { kind: Kind::Hash, change: Change::Put { pairs, only: Only::default() } }.encode()
         };
         let run_on = |held: Option<Entry<'_>>, edit: &[u8], at| {
-            let base = Base { entry: held, wall: Wall(0), forgotten: Version::ZERO, ours: true, expires_at: None };
+            let base = Base {
+                entry: held,
+                wall: Wall(0),
+                forgotten: Version::ZERO,
+                ours: true,
+                resumes: None,
+                expires_at: None,
+            };
             run(&Edit::decode(edit).unwrap(), &base, at).unwrap().1.unwrap().encode().unwrap()
         };
         let before = run_on(None, &put(&fields), stamp(10));

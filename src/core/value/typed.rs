@@ -399,6 +399,14 @@ pub fn grows(before: &[u8], after: &[u8]) -> bool {
     after.len() > before.len() && (elements(before).is_none() || elements(after) >= elements(before))
 }
 
+/// The first and the last edit of the latest run of `actor` in a typed value.
+pub(crate) fn latest_run(value: &[u8], actor: ActorId) -> Option<(Version, Version)> {
+    let (head, _) = Head::decode(value)?;
+    // The run that a string became bears the version of that string, and has no edit of its writer.
+    let runs = head.runs.iter().filter(|run| run.id.actor == actor && run.id != head.cleared);
+    runs.max_by_key(|run| run.last).map(|run| (run.id, run.last()))
+}
+
 /// The number that a value holds as a counter; `None`: it is none.
 #[inline]
 pub fn counted(value: &[u8]) -> Option<i64> {

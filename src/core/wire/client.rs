@@ -8,6 +8,7 @@ pub use super::consistency::{Consistency, Quorum};
 use super::{
     carried_vote::CarriedVote,
     frame::{DecodeError, Decoder, Encoder, FrameType},
+    write_options::WriteOptions,
 };
 use crate::{
     features::Feature,
@@ -112,6 +113,18 @@ pub enum Op<'a> {
     },
 }
 
+impl Op<'_> {
+    /// Whether it may change an entry.
+    #[inline]
+    pub fn writes(&self) -> bool {
+        match *self {
+            Self::Get | Self::Inspect | Self::List { .. } | Self::Vote { .. } => false,
+            Self::Put { value, condition: EDIT, .. } => !edit::is_look(value),
+            Self::Put { .. } | Self::Delete { .. } | Self::Touch { .. } => true,
+        }
+    }
+}
+
 /// A client's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
@@ -132,6 +145,8 @@ pub struct Request<'a> {
     pub op: Op<'a>,
     /// With a write that depends on the current value: the vote of the node that the client runs in.
     pub vote: Option<CarriedVote<'a>>,
+    /// With a write: its deadline in mesh time, and whether its value derives from the old one.
+    pub options: WriteOptions,
 }
 
 /// Integers of a request before its namespace and key.
@@ -190,11 +205,7 @@ impl<'a> Request<'a> {
 
     /// Whether it may change an entry.
     pub fn writes(&self) -> bool {
-        match self.op {
-            Op::Get | Op::Inspect | Op::List { .. } | Op::Vote { .. } => false,
-            Op::Put { value, condition: EDIT, .. } => !edit::is_look(value),
-            Op::Put { .. } | Op::Delete { .. } | Op::Touch { .. } => true,
-        }
+        self.op.writes()
     }
 
     /// Appends the frame.
@@ -207,7 +218,7 @@ impl<'a> Request<'a> {
             Op::List { .. } => 8,
             Op::Vote { .. } => 9,
         };
-        let fields = fields + u32::from(self.vote.is_some());
+        let fields = fields + u32::from(self.vote.is_some()) + self.options.fields();
         let mut encoder = Encoder::start(out, FrameType::Request, self.id, fields);
         let op = match self.op {
             Op::Get => GET,
@@ -240,6 +251,7 @@ impl<'a> Request<'a> {
         if let Some(vote) = self.vote {
             encoder.bytes(vote.0);
         }
+        self.options.encode(&mut encoder);
     }
 
     /// Reads what follows type and id.
@@ -275,7 +287,8 @@ impl<'a> Request<'a> {
         };
         let writes = matches!(op, Some(Op::Put { .. } | Op::Delete { .. } | Op::Touch { .. }));
         let vote = if writes { CarriedVote::decode(decoder)? } else { None };
-        Ok(Self { id, deadline_ms, sent, consistency, namespace, key, op: op.ok_or(unknown)?, vote })
+        let options = if writes { WriteOptions::decode(decoder)? } else { WriteOptions::default() };
+        Ok(Self { id, deadline_ms, sent, consistency, namespace, key, op: op.ok_or(unknown)?, vote, options })
     }
 
     /// The feature that a node must have announced to be forwarded this request: it would answer `Unsupported`, or close the link.
@@ -384,7 +397,7 @@ pub enum Status {
     NoSuchNamespace,
     /// Refused: the request makes no sense (the body says what). Do not repeat.
     Invalid,
-    /// Not begun: the deadline had passed. Nothing changed.
+    /// Not begun: the deadline had passed. Nothing changed. If the deadline was in mesh time, the body has the node's time.
     Timeout,
     /// Not begun: the node has no layout yet, or is stopping. Repeat at another node or later.
     NotReady,

@@ -355,6 +355,15 @@ impl<'a> Decoder<'a> {
         }
     }
 
+    /// Takes the next element if `Encoder::fixed` wrote it.
+    #[inline]
+    pub fn fixed_if_next(&mut self) -> Result<Option<u64>, DecodeError> {
+        match self.rest {
+            [] | [0xcf, ..] if self.has_more() => self.uint().map(Some),
+            [..] => Ok(None),
+        }
+    }
+
     /// A byte string or nothing.
     #[inline]
     pub fn bytes_or_nil(&mut self) -> Result<Option<&'a [u8]>, DecodeError> {

@@ -32,6 +32,7 @@ pub mod stream;
 mod tests;
 pub mod traffic;
 pub mod watch;
+pub mod write_options;
 
 pub use carried_vote::CarriedVote;
 pub use client::{Condition, Consistency, EDIT, Op, Quorum, Reply, ReplyBody, Request, Status, Ttl, Worth};
@@ -39,3 +40,4 @@ pub use frame::{DecodeError, FrameType};
 pub use hello::{Hello, HelloReply, NodeHello};
 pub use local::LocalLink;
 pub use peer::{Found, PeerMessage, ReplicaState, Replicated};
+pub use write_options::WriteOptions;

@@ -79,7 +79,12 @@ impl<'a> Draw<'a> {
         let (id, namespace) = (self.number(), NamespaceId(self.small()));
         let writes = matches!(op, Op::Put { .. } | Op::Delete { .. } | Op::Touch { .. });
         let vote = self.pick(&[None, Some(CarriedVote(&[7; BYTES]))]).filter(|_| writes);
-        Request { id, deadline_ms: self.small(), sent: self.number(), consistency, namespace, key: self.key, op, vote }
+        let deadline = Some(Wall((self.number() >> 16).max(1)));
+        let options =
+            super::WriteOptions { deadline: self.pick(&[None, deadline]), derived: self.pick(&[false, true]) };
+        let options = if writes { options } else { super::WriteOptions::default() };
+        let (deadline_ms, sent) = (self.small(), self.number());
+        Request { id, deadline_ms, sent, consistency, namespace, key: self.key, op, vote, options }
     }
 
     fn reply(&mut self) -> Reply<'a> {

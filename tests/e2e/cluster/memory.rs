@@ -176,6 +176,7 @@ fn request(id: u64, op: Op<'_>) -> Request<'_> {
         key: b"large",
         op,
         vote: None,
+        options: Default::default(),
     }
 }
 

@@ -261,3 +261,18 @@ fn scripts_of_libraries_do_what_their_text_says() {
     let left = client.ask("TTL entry");
     assert!(left[1..].parse::<u32>().is_ok_and(|left| left > 40_000), "the newer expiry counts: {left}");
 }
+
+/// Test suites do this between their tests. The writes and the flush often fall into one millisecond.
+#[test]
+fn a_flush_right_after_writes_leaves_no_key() {
+    let home = tempfile::tempdir().expect("a temporary folder");
+    let (_dev, address) = mesh(home.path());
+    let mut client = Client::connect(&address).expect("it listens");
+    for round in 0..150 {
+        for write in ["ZADD a 1 x 2 y 3 z", "ZPOPMIN a", "ZPOPMIN a", "SET s 1"] {
+            client.ask(write);
+        }
+        assert_eq!(client.ask("FLUSHDB"), "+OK");
+        assert_eq!(client.ask("EXISTS a s"), ":0", "round {round}");
+    }
+}

@@ -196,7 +196,8 @@ impl Raw {
         let id = self.next_id();
         let mut payload = BytesMut::new();
         let namespace = NamespaceId::of(namespace);
-        Request { id, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None }.encode(&mut payload);
+        Request { id, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None, options: Default::default() }
+            .encode(&mut payload);
         self.send(&payload).await?;
         let frame = self.frame().await?;
         let (frame_type, of, _) = Decoder::start(&frame).map_err(|error| error.to_string())?;

@@ -122,6 +122,7 @@ impl Memtable {
             true => self.log.cut(handle),
             false => self.log.trim(handle, old),
         }
+        self.inherit_own_edits(old, handle);
         self.count(&header, true);
         self.note(handle);
         self.stats.in_place += 1;
@@ -143,6 +144,7 @@ impl Memtable {
             Some(old) => {
                 self.index.replace(local, hash, old, handle);
                 self.tree_add(handle);
+                self.inherit_own_edits(&Header::read(self.log.record(old)), handle);
                 self.forget_record(old);
             }
             None => {

@@ -230,14 +230,11 @@ impl<'a> StreamChange<'a> {
         matches!(self, Self::Add { trim: None, .. }).then(|| vec![SUMMARY, BEHIND_ENTRIES])
     }
 
-    /// Whether doing it twice leaves what doing it once does; only counts may differ.
-    pub fn is_repeatable(&self) -> bool {
+    /// Whether it only removes entries, and removes the same ones when it runs twice.
+    pub(crate) fn only_removes(&self) -> bool {
         matches!(
             self,
-            Self::Trim(Trim::Length(_) | Trim::Below(_))
-                | Self::Delete(_)
-                | Self::Remember { .. }
-                | Self::Group(_, GroupChange::Set(_) | GroupChange::Again { .. } | GroupChange::Confirm(_))
+            Self::Trim(Trim::Length(_) | Trim::Below(_)) | Self::Delete(_) | Self::Group(_, GroupChange::Confirm(_))
         )
     }
 

@@ -1,0 +1,124 @@
+//! Chooses the version of a write that derives from an old value (protocol.md, "Derived writes").
+//!
+//! A touch, an `APPEND` or an increment writes back what it has read. If the copies that it read missed a later delete,
+//! overwrite or flush, the write must lose to that one. So it follows the clock only if its read proves that the value is
+//! current. Otherwise it takes a version just above the one that it read.
+
+use super::{Refused, Subject, is_up, refused};
+use crate::{
+    namespace::Mode,
+    replica::{Advance, Rules},
+    value::{Change, ListChange, Only},
+    view::View,
+    wire::client::{Status, Worth},
+};
+
+/// Clock ticks by which a conditional put or delete exceeds the version that it read; a millisecond has 65,536. It wins
+/// over touches and increments of the same value on the other side of a partition, which advance by a few ticks.
+const REPLACE_TICKS: u64 = 1 << 10;
+/// The same while most owners answer and one does not. That one may have decided a last write that reached no other
+/// node, and acknowledged writes must win over it.
+const TAKEOVER_TICKS: u64 = 1 << 12;
+
+/// What the read before a conditional write proves.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadProof {
+    /// The read has seen every acknowledged write that an owner holds.
+    is_current: bool,
+    /// Owners that answered.
+    owners: u8,
+    copies: u8,
+    /// The read had its R votes.
+    has_quorum: bool,
+    /// Another owner may have been deciding on this key a moment ago.
+    is_takeover: bool,
+}
+
+/// How an edit depends on the value that it finds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Dependence {
+    /// It writes new content only. A join drops older elements that a delete covers, and keeps the new ones.
+    None,
+    /// It removes elements, or changes the value as a whole.
+    Value,
+    /// It writes an element that it makes from an old element.
+    Element,
+}
+
+impl ReadProof {
+    /// The proof of a node that is the key's only owner.
+    pub(super) const SOLE_OWNER: Self =
+        Self { is_current: true, owners: 1, copies: 1, has_quorum: true, is_takeover: false };
+
+    /// The proof of a read with this result. `careful`: other nodes may have decided on the key a moment ago.
+    pub(super) fn new(view: &View, rules: &Rules, subject: &Subject, read: Worth, careful: bool) -> Self {
+        let (owners, copies) = (read.acks - read.fallbacks, subject.copies);
+        // A syncing owner may have lost an acknowledged write.
+        let voters = owners.saturating_sub(u8::from(read.warming));
+        // In a sloppy namespace one owner and a fallback can acknowledge a delete, and R owners may not include that one.
+        let only_owners_acknowledge = rules.mode == Mode::Strict || view.members.len() <= usize::from(copies);
+        let overlaps = only_owners_acknowledge && !read.sloppy && voters + rules.w > copies;
+        let is_down = |member: &u16| !is_up(view, *member) && view.members[usize::from(*member)].node != view.me;
+        Self {
+            is_current: overlaps || copies == 1 && owners == 1,
+            owners,
+            copies,
+            has_quorum: !read.sloppy,
+            is_takeover: careful || view.owners(subject.partition, rules.n).0.iter().any(is_down),
+        }
+    }
+
+    /// For a touch, and for edits that depend on the value.
+    pub(super) fn advance(self) -> Advance {
+        if self.is_current { Advance::ToClock } else { Advance::Ticks(0) }
+    }
+
+    /// For a conditional put or delete.
+    pub(super) fn advance_of_replacement(self) -> Advance {
+        match self.advance() {
+            Advance::ToClock => Advance::ToClock,
+            Advance::Ticks(_) if self.is_takeover && 2 * self.owners > self.copies => Advance::Ticks(TAKEOVER_TICKS),
+            Advance::Ticks(_) => Advance::Ticks(REPLACE_TICKS),
+        }
+    }
+
+    /// For an edit of a live value.
+    ///
+    /// # Errors
+    /// The edit would carry an element on from a copy that few owners confirm. No version makes it lose to a removal of
+    /// that element, because an addition wins over a concurrent removal.
+    pub(super) fn advance_of_edit(self, change: &Change<'_>) -> Result<Advance, Refused> {
+        match dependence(change) {
+            Dependence::None => Ok(Advance::ToClock),
+            Dependence::Element if !self.has_quorum && 2 * self.owners < self.copies => Err(refused(
+                Status::Unavailable { need: self.copies.div_ceil(2), have: self.owners },
+                "too few owners of the key can be reached to confirm the element that this change builds on: retry later",
+            )),
+            Dependence::Value | Dependence::Element => Ok(self.advance()),
+        }
+    }
+}
+
+fn dependence(change: &Change<'_>) -> Dependence {
+    match change {
+        Change::IfVersion { change, .. } => dependence(change),
+        Change::Put { only: Only { present: false, greater: false, less: false, .. }, .. }
+        | Change::Swap { before: None, .. }
+        | Change::Replace { .. }
+        | Change::Look(_) => Dependence::None,
+        // These make names, ids and idle times from the time of their version.
+        Change::List(
+            ListChange::Push { .. } | ListChange::Turn { .. } | ListChange::Insert { .. } | ListChange::Set { .. },
+        )
+        | Change::Stream(_) => Dependence::None,
+        Change::Add(_)
+        | Change::Count(_)
+        | Change::Remove(_)
+        | Change::RemoveScores { .. }
+        | Change::Take { .. }
+        | Change::List(ListChange::Pop { .. } | ListChange::Remove { .. } | ListChange::Keep { .. }) => {
+            Dependence::Value
+        }
+        Change::Put { .. } | Change::AddTo { .. } | Change::Raise { .. } | Change::Swap { .. } => Dependence::Element,
+    }
+}

@@ -1,0 +1,148 @@
+//! The rules for retries and late requests (protocol.md, "Retries and late requests").
+//!
+//! Two rules keep an abandoned attempt from undoing a later acknowledged write:
+//! - Each attempt of a write carries a deadline in mesh time. No node gives the attempt a version after that deadline,
+//!   and no sender repeats it or reports its failure before.
+//! - A sender repeats an attempt with an unknown outcome only if the repeat leaves no second trace.
+//!
+//! The client, coordinators and the simulator's clients all call these functions. Budgets, backoff and the choice of
+//! the next node are the client's own.
+
+use crate::{
+    limits::WRITE_TIMEOUT,
+    time::Wall,
+    value::{Change, Edit, Hlc},
+    wire::{Condition, EDIT, Op, Status},
+};
+use std::time::Duration;
+
+/// A write's deadline lies this long before its sender gives up. The margin covers the usual difference between the
+/// clocks of two nodes.
+const CLOCK_MARGIN: Duration = Duration::from_millis(50);
+/// The margin takes at most this share of a short attempt, one in so many.
+const MARGIN_SHARE: u32 = 8;
+
+/// The deadline of an attempt that is sent at `now`, in mesh time, by a sender that gives up after `timeout`.
+#[inline]
+pub fn deadline(now: Wall, timeout: Duration) -> Wall {
+    now + (timeout - CLOCK_MARGIN.min(timeout / MARGIN_SHARE))
+}
+
+/// The deadline with which a node forwards a write. That node gives up after `WRITE_TIMEOUT`, perhaps before the client.
+pub(crate) fn forwarded_deadline(now: Wall, of_client: Option<Wall>) -> Wall {
+    let own = deadline(now, WRITE_TIMEOUT);
+    of_client.map_or(own, |of_client| of_client.min(own))
+}
+
+/// Whether it is too late to give an attempt a version.
+#[inline]
+pub(crate) fn is_late(deadline: Option<Wall>, now: Wall) -> bool {
+    deadline.is_some_and(|deadline| now > deadline)
+}
+
+/// Whether an attempt may get a new version above `superseding`. A version from after the deadline may be that of the
+/// repeat, or of a later write, whatever this node's clock shows.
+pub(crate) fn may_restamp(deadline: Option<Wall>, now: Wall, superseding: Hlc) -> bool {
+    !is_late(deadline, now.max(superseding.wall()))
+}
+
+/// Whether a sender may repeat `op` although an earlier attempt may have been applied.
+pub fn is_repeatable(op: &Op<'_>) -> bool {
+    match *op {
+        Op::Put { value, condition: EDIT, .. } => {
+            Edit::decode(value).is_some_and(|edit| leaves_one_trace(&edit.change))
+        }
+        Op::Put { condition, .. } | Op::Delete { condition } => condition == Condition::Always,
+        Op::Get | Op::Touch { .. } | Op::Inspect | Op::List { .. } | Op::Vote { .. } => true,
+    }
+}
+
+/// Whether two owners that each run this edit leave what one of them would.
+///
+/// That is not so for an edit that writes an element. Each owner gives its element a version of its own, and a later
+/// removal deletes only those that it has seen. The other element would return.
+fn leaves_one_trace(change: &Change<'_>) -> bool {
+    match change {
+        // No edit removes a register of a HyperLogLog.
+        Change::Remove(_) | Change::RemoveScores { .. } | Change::Count(_) | Change::Look(_) => true,
+        Change::Stream(change) => change.only_removes(),
+        Change::Add(_)
+        | Change::Put { .. }
+        | Change::Replace { .. }
+        | Change::Take { .. }
+        | Change::AddTo { .. }
+        | Change::Raise { .. }
+        | Change::Swap { .. }
+        | Change::List(_)
+        | Change::IfVersion { .. } => false,
+    }
+}
+
+/// Whether another attempt of `op` may succeed after a reply with this status, and is safe.
+pub fn may_retry(op: &Op<'_>, status: Status, maybe_applied: bool) -> bool {
+    is_transient(status) && (!(maybe_applied || status == Status::Unknown) || is_repeatable(op))
+}
+
+/// Whether a request that failed with this status may succeed later, or at another node.
+pub fn is_transient(status: Status) -> bool {
+    match status {
+        Status::Unknown
+        | Status::Overloaded { .. }
+        | Status::Unavailable { .. }
+        | Status::StaleEpoch
+        | Status::ClockSkew
+        | Status::NotOwner
+        | Status::Timeout
+        | Status::NotReady => true,
+        Status::Ok
+        | Status::NotFound
+        | Status::Conflict
+        | Status::TooLarge
+        | Status::OutOfMemory
+        | Status::Denied
+        | Status::WrongKind
+        | Status::Unsupported
+        | Status::NoSuchNamespace
+        | Status::Invalid => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        value::{Kind, Only},
+        wire::Ttl,
+    };
+
+    #[test]
+    fn a_deadline_lies_before_each_sender_gives_up() {
+        let millis = Duration::from_millis;
+        assert_eq!(deadline(Wall(1_000), millis(550)), Wall(1_500));
+        assert_eq!(deadline(Wall(1_000), millis(16)), Wall(1_014));
+        assert_eq!(forwarded_deadline(Wall(1_000), Some(Wall(6_000))), Wall(1_450));
+        assert_eq!(forwarded_deadline(Wall(1_000), Some(Wall(1_014))), Wall(1_014));
+        assert_eq!(forwarded_deadline(Wall(1_000), None), Wall(1_450));
+    }
+
+    #[test]
+    fn a_slow_clock_does_not_restamp_above_a_write_from_after_the_deadline() {
+        let (deadline, now) = (Some(Wall(1_500)), Wall(1_400));
+        assert!(may_restamp(deadline, now, Hlc::at(Wall(1_500))));
+        assert!(!may_restamp(deadline, now, Hlc::at(Wall(1_501))));
+        assert!(!may_restamp(deadline, Wall(1_501), Hlc::at(now)));
+        assert!(may_restamp(None, Wall(9_000), Hlc::at(Wall(9_000))));
+    }
+
+    #[test]
+    fn an_edit_that_writes_an_element_is_retried_only_if_it_certainly_did_not_run() {
+        let retries = |change, maybe_applied| {
+            let value = &Edit { kind: Kind::Set, change }.encode();
+            let status = Status::Unavailable { need: 2, have: 1 };
+            may_retry(&Op::Put { value, ttl: Ttl::Default, condition: EDIT }, status, maybe_applied)
+        };
+        let add = || Change::Put { pairs: vec![(b"member", b"")], only: Only::default() };
+        assert!(retries(add(), false) && !retries(add(), true));
+        assert!(retries(Change::Remove(vec![b"member"]), true));
+    }
+}
