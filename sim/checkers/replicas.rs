@@ -243,7 +243,7 @@ impl Replicas {
                 let place = (key.namespace, key.hash);
                 self.wrote(site, place, entry);
                 let is_derived = self.is_derived(place, entry.version, hlc);
-                let stamped = if is_derived { None } else { self.stamp(site, entry.version) };
+                let stamped = if is_derived { None } else { self.stamp(at, site, entry.version) };
                 // A patch is not the value that its version names.
                 let names = stamped.is_none() && *kind != ReplicationKind::Patch;
                 if names { self.dot(place, entry.version, entry.body, entry.expires_at) } else { stamped }
@@ -315,13 +315,16 @@ impl Replicas {
             || self.dots.range((below, key)..(version, key)).any(|((_, of), _)| *of == key)
     }
 
-    fn stamp(&mut self, site: Site, version: Version) -> Option<(Invariant, String)> {
+    fn stamp(&mut self, at: Time, site: Site, version: Version) -> Option<(Invariant, String)> {
         let (node, actor, _) = self.nodes[site.process as usize];
         if version.actor != actor || !self.ledger.identities || !self.ledger.rising {
             return None;
         }
         let (last_actor, last) = self.stamps.entry((node, site.shard)).or_insert((actor, Hlc(0)));
-        if *last_actor != actor && version.hlc <= *last {
+        // A wrong clock made a stamp that still lies in the future. Peers would refuse a version above it, so a restarted
+        // node stays below it (`README.md`, "Open findings").
+        let is_in_future = !self.ledger.clocks && last.wall().0 > EPOCH_MS + at / MS;
+        if *last_actor != actor && version.hlc <= *last && !is_in_future {
             let what = format!("{node} stamps {version} after a restart; before it, its clock was at {:x}", last.0);
             return Some((Invariant::S13, what));
         }

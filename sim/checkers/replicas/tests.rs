@@ -186,6 +186,21 @@ fn a_clock_that_falls_or_runs_ahead_is_refused() {
 }
 
 #[test]
+fn a_restarted_node_stamps_above_its_earlier_stamps_unless_a_wrong_clock_put_them_in_the_future() {
+    for (clocks, earlier, is_refused) in
+        [(true, 900, true), (false, 900, true), (true, 60_000, true), (false, 60_000, false)]
+    {
+        let mut replicas = replicas();
+        replicas.ledger.clocks = clocks;
+        assert_eq!(replicas.stamp(0, SITE, Version { hlc: at(earlier), actor: ActorId(1) }), None);
+        replicas.on_start(NodeId(1), ActorId(2), Hlc(0), true);
+        let restarted = Site { process: 1, shard: 0 };
+        let found = replicas.stamp(1_000 * MS, restarted, Version { hlc: at(800), actor: ActorId(2) });
+        assert_eq!(found.is_some(), is_refused, "right clocks: {clocks}, earlier stamp at {earlier} ms");
+    }
+}
+
+#[test]
 fn what_ended_may_be_met_before_its_value_and_settles_none() {
     let mut replicas = replicas();
     let mut meet = |body| replicas.dot((NamespaceId(1), KeyHash(1)), version(10), body, Some(Wall(5)));
