@@ -204,7 +204,10 @@ impl Outbox {
 
     /// The client's queue has no room for a value.
     fn refuse_value(&mut self, caller: Caller) {
-        let refused = Reply::status(caller.id, Status::Overloaded { retry_after_ms: RETRY_AFTER_MS });
+        // The value may be the result of an edit, such as a popped element, so the client must not repeat it. Clients
+        // ignore the flag for reads.
+        let status = Status::Overloaded { retry_after_ms: RETRY_AFTER_MS };
+        let refused = Reply { maybe_applied: true, ..Reply::status(caller.id, status) };
         self.answer(caller.link, |buffer| refused.encode(buffer));
     }
 
@@ -368,6 +371,11 @@ impl ShardOutbox for Outbox {
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>) {
         debug_assert_eq!(caller.id, reply.id);
         self.traces.replies(caller, reply.status);
+        if !self.writes_seen.is_empty()
+            && let Some(change) = self.writes_seen.end(self.now, caller, reply)
+        {
+            self.note_change(change);
+        }
         if let ReplyBody::Value { value, .. } = reply.body
             && value.len() > SMALL_REPLY
             && !self.has_room(caller.link, value.len())
@@ -377,11 +385,6 @@ impl ShardOutbox for Outbox {
             return;
         }
         self.meter.answered(self.now, caller, reply.status);
-        if !self.writes_seen.is_empty()
-            && let Some(change) = self.writes_seen.end(self.now, caller, reply)
-        {
-            self.note_change(change);
-        }
         self.answer(caller.link, |buffer| reply.encode(buffer));
     }
 
