@@ -138,7 +138,11 @@ impl Connection {
                 Ok(())
             }
             () = login.revoked() => {
-                tracing::warn!(target: "meshwork::audit", %peer, "a Redis client was disconnected: its token was revoked");
+                tracing::warn!(
+                    target: "meshwork::audit",
+                    %peer,
+                    "a Redis client was disconnected: its token was revoked"
+                );
                 Ok(())
             }
         }
