@@ -9,8 +9,8 @@
 //! - before a run: `plan` (all of it, as data), made of `options` (the cluster), `nemesis` (faults), `workload`
 //!   (operations), `latecomer` (a fallback node that returns late); `keyed` makes every draw
 //! - the run: `cluster` (the loop), `queue`, `process` (the real `Node` and `Shard`s), `network` and `links`, `clock`,
-//!   `injury` (faults carried out), `clients`, `edits` (typed values), `sessions` (retries), `phases` (boot to quiet), `finale` (thaw, writes, burst),
-//!   `silence` (until tombstones are collected)
+//!   `injury` (faults carried out), `clients`, `edits` (typed values), `sessions` (retries), `phases` (boot to quiet),
+//!   `finale` (thaw, writes, burst), `silence` (until tombstones are collected)
 //! - after it: `history` (JSONL), `checkers`, `trace` (one hash over all of it), `timeline`, `shrink`, `canaries`
 //! - many runs: `runner`, `probes` (what they must have met)
 //! - growth: `scale` (the membership and the ring of core at up to 5,000 nodes)

@@ -1,8 +1,8 @@
 //! Sessions that write one key step by step during the chaos, and the check that their last write is not undone (S27).
 //!
 //! A session sends its next step only after the last one was acknowledged, each to a random machine. It sets deadlines
-//! and retries by `meshwork_core::retry`, as the client crate does. A step that fails ends the session unjudged. The keys
-//! are read at the end, under the same conditions as those of `edits`.
+//! and retries by `meshwork_core::retry`, as the client crate does. A step that fails ends the session unjudged. The
+//! keys are read at the end, under the same conditions as those of `edits`.
 
 use crate::{
     checkers::Invariant,
@@ -32,7 +32,8 @@ const CLIENT: u16 = u16::MAX - 1;
 /// Timeout and attempts of a write, as in the client's default profile.
 const TIMEOUT: Duration = Duration::from_millis(550);
 const ATTEMPTS: u8 = 3;
-/// The least pause between two steps. Sloppy quorums need not overlap, so only clocks order the steps, and those differ.
+/// The least pause between two steps. Sloppy quorums need not overlap, so only clocks order the steps, and those
+/// differ.
 const PAUSE_MS: u64 = 1_200;
 /// The sum of a counter before it is deleted.
 const OLD_SUM: i64 = 1_000;
@@ -51,8 +52,8 @@ enum Step {
     Read,
 }
 
-/// The steps of each kind of session. After the second step, nothing of the first one may be left. Later steps derive from
-/// the copy that they find, and may fail.
+/// The steps of each kind of session. After the second step, nothing of the first one may be left. Later steps derive
+/// from the copy that they find, and may fail.
 const SCRIPTS: [&[Step]; 5] = [
     &[Step::Put("old"), Step::Put("new")],
     &[Step::Include, Step::Exclude],

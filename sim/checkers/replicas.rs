@@ -308,7 +308,8 @@ impl Replicas {
         }
     }
 
-    /// Whether a version that is sent at `sent` lies just above an earlier one of its key, and does not follow the clock.
+    /// Whether a version that is sent at `sent` lies just above an earlier one of its key, and does not follow the
+    /// clock.
     fn is_derived(&self, key: Key, version: Version, sent: Hlc) -> bool {
         let below = Version { hlc: Hlc(version.hlc.0.saturating_sub(DERIVED_TICKS)), actor: ActorId(0) };
         version.hlc.wall() + limits::WRITE_TIMEOUT < sent.wall()
@@ -321,8 +322,8 @@ impl Replicas {
             return None;
         }
         let (last_actor, last) = self.stamps.entry((node, site.shard)).or_insert((actor, Hlc(0)));
-        // A wrong clock made a stamp that still lies in the future. Peers would refuse a version above it, so a restarted
-        // node stays below it (`README.md`, "Open findings").
+        // A wrong clock made a stamp that still lies in the future. Peers would refuse a version above it, so a
+        // restarted node stays below it (`README.md`, "Open findings").
         let is_in_future = !self.ledger.clocks && last.wall().0 > EPOCH_MS + at / MS;
         if *last_actor != actor && version.hlc <= *last && !is_in_future {
             let what = format!("{node} stamps {version} after a restart; before it, its clock was at {:x}", last.0);

@@ -7,8 +7,9 @@
 //! quorums is no reason to wait, since waiting does not change it: those are warnings. Exits as `check` does: 0 safe, 1 safe
 //! with warnings, 2 not now, 3 cannot tell. `--wait` asks again until it is safe.
 //!
-//! Not promised: that it stays so until the node is down. Shown by `tests/e2e/cluster/faults.rs` (a node killed, and the same when it is back)
-//! and by `tests/e2e/cluster/histories.rs` (a rolling restart that waits for it before each node keeps all that was acknowledged).
+//! Not promised: that it stays so until the node is down. Shown by `tests/e2e/cluster/faults.rs` (a node killed, and
+//! the same when it is back) and by `tests/e2e/cluster/histories.rs` (a rolling restart that waits for it before each
+//! node keeps all that was acknowledged).
 
 use crate::{Error, ask, findings::Heard, members, namespaces};
 use meshwork_client::{Mesh, NodeStatus};

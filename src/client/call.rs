@@ -3,7 +3,8 @@
 //! A state machine written by hand, because it is polled at millions a second: check, look whether the node in this process may
 //! answer alone, else choose a link, submit, wait, judge, perhaps pause and choose again. Rules: nothing is sent that cannot be
 //! valid; no attempt outlives the call's deadline;
-//! `meshwork_core::retry` says which attempts may be repeated, and when; dropping the future gives its slot back, and a late answer finds nobody.
+//! `meshwork_core::retry` says which attempts may be repeated, and when; dropping the future gives its slot back, and a
+//! late answer finds nobody.
 
 mod here;
 mod payload;

@@ -1,8 +1,8 @@
 //! Sending edits of typed values, and reading such values.
 //!
-//! An edit goes to the key's first live owner, like a conditional write, and `meshwork_core::retry` says whether it may be repeated.
-//! A question about a value travels as an edit that changes nothing. `collections`, `lists` and `sorted_sets` have the handles that
-//! programs use; all their calls are `EditCall`s.
+//! An edit goes to the key's first live owner, like a conditional write, and `meshwork_core::retry` says whether it may
+//! be repeated. A question about a value travels as an edit that changes nothing. `collections`, `lists` and
+//! `sorted_sets` have the handles that programs use; all their calls are `EditCall`s.
 
 use crate::{
     Bytes, Error, ErrorKind, Key, Namespace, ToKey,
@@ -93,7 +93,7 @@ impl Namespace {
         };
         // An earlier attempt may have done it: then this caller was the first, and the count says that another one was.
         if call.maybe_applied && matches!(known, Some(Answer::Names { changed, .. }) if changed < message.counted) {
-            let text = "the elements are gone, but an attempt without a reply may have removed them, so their count is unknown";
+            let text = "the elements are gone, but their count is unknown: an attempt before got no reply";
             return Err(call.about(Error::new(ErrorKind::Unknown, text).at(link.address).with_maybe_applied(true)));
         }
         known.map(|known| (known, answer.worth)).ok_or_else(|| {

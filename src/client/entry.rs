@@ -55,8 +55,8 @@ impl<V> Entry<V> {
         self.expires_at.map(|at| Duration::from_millis(at.0).saturating_sub(self.time.now()))
     }
 
-    /// Time since it was written, by the mesh's clock. A touch, an increment or an `if_version` write may keep the age of the
-    /// value that it read, so that it loses to a delete that its read has missed.
+    /// Time since it was written, by the mesh's clock. A touch, an increment or an `if_version` write may keep the age
+    /// of the value that it read, so that it loses to a delete that its read has missed.
     pub fn age(&self) -> Duration {
         self.time.now().saturating_sub(Duration::from_millis(self.version.hlc.wall().0))
     }

@@ -234,8 +234,8 @@ impl Slots {
     }
 
     /// The link is gone. Each encoded request counts as sent, because it can leave before its flush. A QUIC link sends it with an earlier batch
-    /// that still waits, and a node in this process gets a full buffer at once. `none_ran`: the node said that it ran none of the
-    /// unanswered requests, so they count as unsent.
+    /// that still waits, and a node in this process gets a full buffer at once. `none_ran`: the node said that it ran
+    /// none of the unanswered requests, so they count as unsent.
     pub(crate) fn lose(&mut self, why: &Arc<crate::Error>, none_ran: bool, wakers: &mut Vec<Waker>) {
         self.finish_where(wakers, |slot, _| {
             let sent = !none_ran && matches!(slot.state, State::Waiting(_));

@@ -169,8 +169,8 @@ impl Clock {
         seen.max(self.floor).next().max(Hlc::at(self.wall(now) - WRITE_TIMEOUT)).min(newest)
     }
 
-    /// The stamp of a write that was made from the version `seen`, which may be outdated: so many ticks above it, and not
-    /// above what `stamp_after` gives. So it stays below deletes and overwrites that this node has missed.
+    /// The stamp of a write that was made from the version `seen`, which may be outdated: so many ticks above it, and
+    /// not above what `stamp_after` gives. So it stays below deletes and overwrites that this node has missed.
     pub fn stamp_just_above(&mut self, seen: Hlc, ticks: u64, now: Now) -> Hlc {
         // A node that has lost its copy may read a version again that it has written on. The varying offset makes it
         // unlikely that the two writes share a version.

@@ -28,7 +28,8 @@ pub fn deadline(now: Wall, timeout: Duration) -> Wall {
     now + (timeout - CLOCK_MARGIN.min(timeout / MARGIN_SHARE))
 }
 
-/// The deadline with which a node forwards a write. That node gives up after `WRITE_TIMEOUT`, perhaps before the client.
+/// The deadline with which a node forwards a write. That node gives up after `WRITE_TIMEOUT`, perhaps before the
+/// client.
 pub(crate) fn forwarded_deadline(now: Wall, of_client: Option<Wall>) -> Wall {
     let own = deadline(now, WRITE_TIMEOUT);
     of_client.map_or(own, |of_client| of_client.min(own))

@@ -363,7 +363,8 @@ impl Worker {
         }
     }
 
-    /// A link is over: forget it, and tell core what was lost with it. `read_to_end`: both streams were read to their end.
+    /// A link is over: forget it, and tell core what was lost with it. `read_to_end`: both streams were read to their
+    /// end.
     pub(crate) fn on_link_lost(&mut self, now: Now, name: LinkName, read_to_end: bool) {
         let Some(mut entry) = self.out.links.remove(name) else { return };
         self.out.budget.recount(0, &mut entry);

@@ -52,8 +52,8 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// The error that ends the call; `None`: another attempt follows.
     #[cold]
     fn after_failure(&mut self, outcome: Outcome, link: &Connection) -> Option<Error> {
-        // A write that was on a lost link may still run until its deadline. Its repeat must not be sent before, and neither
-        // must the caller's next write.
+        // A write that was on a lost link may still run until its deadline. Its repeat must not be sent before, and
+        // neither must the caller's next write.
         let may_run = matches!(outcome, Err(Failure::Lost { sent: true, .. }))
             && !self.mesh.is_closed()
             // A link within the process ends only with its node.

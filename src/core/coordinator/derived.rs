@@ -1,8 +1,8 @@
 //! Chooses the version of a write that derives from an old value (protocol.md, "Derived writes").
 //!
 //! A touch, an `APPEND` or an increment writes back what it has read. If the copies that it read missed a later delete,
-//! overwrite or flush, the write must lose to that one. So it follows the clock only if its read proves that the value is
-//! current. Otherwise it takes a version just above the one that it read.
+//! overwrite or flush, the write must lose to that one. So it follows the clock only if its read proves that the value
+//! is current. Otherwise it takes a version just above the one that it read.
 
 use super::{Refused, Subject, is_up, refused};
 use crate::{
@@ -55,7 +55,8 @@ impl ReadProof {
         let (owners, copies) = (read.acks - read.fallbacks, subject.copies);
         // A syncing owner may have lost an acknowledged write.
         let voters = owners.saturating_sub(u8::from(read.warming));
-        // In a sloppy namespace one owner and a fallback can acknowledge a delete, and R owners may not include that one.
+        // In a sloppy namespace one owner and a fallback can acknowledge a delete, and R owners may not include that
+        // one.
         let only_owners_acknowledge = rules.mode == Mode::Strict || view.members.len() <= usize::from(copies);
         let overlaps = only_owners_acknowledge && !read.sloppy && voters + rules.w > copies;
         let is_down = |member: &u16| !is_up(view, *member) && view.members[usize::from(*member)].node != view.me;
@@ -92,7 +93,7 @@ impl ReadProof {
             Dependence::None => Ok(Advance::ToClock),
             Dependence::Element if !self.has_quorum && 2 * self.owners < self.copies => Err(refused(
                 Status::Unavailable { need: self.copies.div_ceil(2), have: self.owners },
-                "too few owners of the key can be reached to confirm the element that this change builds on: retry later",
+                "too few owners of the key can be reached to confirm the old element: retry later",
             )),
             Dependence::Value | Dependence::Element => Ok(self.advance()),
         }

@@ -177,8 +177,8 @@ impl Shard {
         self.on_begun(origin, begun, out);
     }
 
-    /// Rejects a write whose deadline has passed, and returns whether it did. The reply has this node's time, because the
-    /// sender's estimate of it may be behind.
+    /// Rejects a write whose deadline has passed, and returns whether it did. The reply has this node's time, because
+    /// the sender's estimate of it may be behind.
     #[inline]
     fn reject_late(&mut self, now: Now, origin: Origin, options: WriteOptions, out: &mut dyn ShardOutbox) -> bool {
         // The time of a fenced node may be wrong, and that node stamps nothing.

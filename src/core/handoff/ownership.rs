@@ -310,8 +310,8 @@ impl Ownership {
             // W at most a majority: a request may ask for fewer votes. Where this copy lost nothing it is one of the N.
             let lost = usize::from(!transfer.intact);
             let acks = owners.len().min(usize::from(*write)).min(owners.len() / 2 + 1);
-            // With one vote all former owners are needed. A replaced one never answers, and the namespace did not promise
-            // that a write survives its node: the remaining owners are enough.
+            // With one vote all former owners are needed. A replaced one never answers, and the namespace did not
+            // promise that a write survives its node: the remaining owners are enough.
             let is_awaited = |owner: &u16| acks > 1 || !view.replaced.contains(&oldest.node(*owner));
             let owners: Vec<u16> = owners.into_iter().filter(is_awaited).collect();
             let need = (owners.len() + lost).saturating_sub(acks);

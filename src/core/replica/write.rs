@@ -2,7 +2,8 @@
 //!
 //! Promises:
 //! - A new write gets a version above all entries that this copy holds or may have forgotten. So a slow clock does not lose it here.
-//! - If two copies have edits of their own, their join gets a version of this node just above both. So one version names one content everywhere.
+//! - If two copies have edits of their own, their join gets a version of this node just above both. So one version
+//!   names one content everywhere.
 //! - Nothing at or below the flush timestamp of its namespace is held again.
 
 use super::Replica;

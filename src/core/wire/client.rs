@@ -397,7 +397,8 @@ pub enum Status {
     NoSuchNamespace,
     /// Refused: the request makes no sense (the body says what). Do not repeat.
     Invalid,
-    /// Not begun: the deadline had passed. Nothing changed. If the deadline was in mesh time, the body has the node's time.
+    /// Not begun: the deadline had passed. Nothing changed. If the deadline was in mesh time, the body has the node's
+    /// time.
     Timeout,
     /// Not begun: the node has no layout yet, or is stopping. Repeat at another node or later.
     NotReady,

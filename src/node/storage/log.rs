@@ -345,7 +345,8 @@ impl Log {
         Ok(())
     }
 
-    /// Deletes the files of tables that merges have replaced. This needs no free space. A running `Scan` keeps its tables.
+    /// Deletes the files of tables that merges have replaced. This needs no free space. A running `Scan` keeps its
+    /// tables.
     ///
     /// fjall deletes them only when the next buffer is written out, and a full or idle store writes none.
     pub(crate) fn delete_replaced_tables(&self) -> Result<(), LogError> {

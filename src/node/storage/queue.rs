@@ -212,8 +212,8 @@ pub(super) fn merged(handovers: Vec<Handover>, little_room: bool) -> HashMap<Sli
     last
 }
 
-/// The removals of a batch, and the watermarks that they rely on. Removals of hints are left out: they may rely on a value
-/// of the batch.
+/// The removals of a batch, and the watermarks that they rely on. Removals of hints are left out: they may rely on a
+/// value of the batch.
 pub(super) fn freeing(batch: &HashMap<Slice, Option<Slice>>) -> HashMap<Slice, Option<Slice>> {
     let writes = batch.iter().filter(|(key, value)| matches!(room(key, value.as_ref()), Room::Spares | Room::Frees));
     writes.map(|(key, value)| (key.clone(), value.clone())).collect()
