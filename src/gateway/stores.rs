@@ -73,11 +73,14 @@ pub(crate) async fn ranked(place: &Place<'_>, to: &Bytes, members: Vec<(Vec<u8>,
     replace(place, to, (Kind::SortedSet, pairs.collect()), Expiry::Default).await
 }
 
+/// A name and its value.
+type Element<'a> = (&'a [u8], &'a [u8]);
+
 /// Makes a key hold these names and no others, and answers how many. Each name comes once.
 pub(crate) async fn replace(
     place: &Place<'_>,
     key: &Bytes,
-    (kind, mut wanted): (Kind, Vec<(&[u8], &[u8])>),
+    (kind, mut wanted): (Kind, Vec<Element<'_>>),
     expiry: Expiry,
 ) -> Result<Reply, Reply> {
     let before = place.namespace.get_entry(key).await.map_err(|error| words::of(&error))?;
