@@ -81,7 +81,9 @@ impl Drop for StopOnDrop<'_> {
 fn connect(port: u16, database: usize) -> Client {
     let mut client = Client::connect(port);
     wait_for(LIMIT, &format!("database {database}"), || {
-        let replies = [client.ask(&format!("SELECT {database}")), client.ask("SADD ready yes")];
+        // Each shard learns of a new namespace by itself.
+        let mut replies = vec![client.ask(&format!("SELECT {database}"))];
+        replies.extend((0..KEYS).map(|key| client.ask(&format!("SADD ready:{key} yes"))));
         if replies.iter().any(|reply| reply.starts_with('-')) { Err(replies.join(", ")) } else { Ok(()) }
     });
     client
@@ -116,6 +118,9 @@ fn wait_for_rollout(mesh: &Mesh, code: i32) {
 /// Restarts each node, while clients of the other nodes use the first `databases`.
 fn restart_in_turn(mesh: &mut Mesh, databases: usize, rollout_code: i32) {
     let tallies: Vec<Tally> = (0..databases).map(|_| Tally::default()).collect();
+    for node in &mesh.nodes {
+        (0..databases).for_each(|database| drop(connect(port(node), database)));
+    }
     let make_progress = || {
         for tally in &tallies {
             let enough = tally.commands.load(Ordering::Relaxed) + 100;
