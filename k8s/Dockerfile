@@ -2,6 +2,8 @@
 #   docker buildx build -f k8s/Dockerfile --platform linux/amd64,linux/arm64 -t REGISTRY/meshwork:0.1.0 .
 # The dependencies are a layer of their own (cargo-chef): a change of our code compiles our code only.
 FROM rust:1.95-slim-bookworm AS chef
+# Luau, which runs Redis scripts, is written in C++.
+RUN apt-get update && apt-get install -y --no-install-recommends g++ && rm -rf /var/lib/apt/lists/*
 RUN cargo install cargo-chef --locked --version 0.1.78
 WORKDIR /build
 
@@ -21,7 +23,7 @@ RUN if [ "$PGO" = yes ]; then \
       cargo build --release --locked --bin meshwork; \
     fi
 
-# No shell, no package manager; libc and libgcc only. `nonroot` is uid 65532.
+# No shell, no package manager; libc, libgcc and libstdc++ only. `nonroot` is uid 65532.
 FROM gcr.io/distroless/cc-debian12:nonroot
 LABEL org.opencontainers.image.title="meshwork" \
       org.opencontainers.image.licenses="Apache-2.0 OR MIT"

@@ -414,7 +414,14 @@ fn allow_reasons(tree: &[Source]) -> Vec<Complaint> {
 
 /// The node is exempt, because it asks the kernel about sockets, memory and threads.
 fn unsafe_is_forbidden(tree: &[Source]) -> Vec<Complaint> {
-    let fronts = ["src/core/lib.rs", "src/transport/lib.rs", "src/client/lib.rs", "src/cli/main.rs", "sim/lib.rs"];
+    let fronts = [
+        "src/core/lib.rs",
+        "src/transport/lib.rs",
+        "src/client/lib.rs",
+        "src/lua/lib.rs",
+        "src/cli/main.rs",
+        "sim/lib.rs",
+    ];
     rust(tree)
         .filter(|file| fronts.contains(&file.path.as_str()) && !file.text.contains("#![forbid(unsafe_code)]"))
         .map(|file| complaint("unsafe_is_forbidden", file, "lacks `#![forbid(unsafe_code)]`".into()))
