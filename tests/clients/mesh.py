@@ -5,6 +5,7 @@ wrong. After `ok` all nodes have its entries: the string `NAME:value:N`, and N i
 `NAME:count` has counted it. NAME and TOKEN, the password, are in the environment; the working folder has ca.pem.
 
 Numbers may fail only while a node dies and shortly after: see FAILOVER. Started by `run`, in a network of its own.
+With `--control` the scripts run against redis-server, which is not killed.
 """
 import json
 import os
@@ -113,6 +114,25 @@ class Nodes(Mesh):
         return f'[resp]\nlisten = "{ADDRESSES[number]}:6379"\ntokens = "{self.folder}/tokens"\n'
 
 
+class Control(Nodes):
+    """One redis-server at the addresses of all nodes, with their password. Its port takes either TLS or plain connections."""
+
+    def __init__(self, binary, folder, tls=False):
+        super().__init__(binary, folder)
+        self.tls = tls
+
+    def start(self):
+        port = ["--port", "6379"]
+        if self.tls:
+            port = ["--port", "0", "--tls-port", "6379", "--tls-auth-clients", "no"]
+            port += ["--tls-cert-file", self.pki / "node.pem", "--tls-key-file", self.pki / "node.key"]
+        command = ["redis-server", *port, "--bind", *ADDRESSES, "--requirepass", self.token, "--save", "", "--dir", self.folder]
+        with open(self.folder / "node-0.log", "w") as log:
+            self.processes[0] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+        self.wait("redis-server to start", lambda: "Ready to accept connections" in self.said(0))
+        return self
+
+
 class Script(threading.Thread):
     """One script, and what it answered."""
 
@@ -215,6 +235,9 @@ def start(mesh, names):
     shutil.copy(mesh.pki / "ca.pem", folder)
     (folder / "node_modules").symlink_to(CLIENTS / "node_modules")
     for name in names or SCRIPTS:
+        if isinstance(mesh, Control) and name in ("redis-cli", "hiredis"):
+            print(f"SKIPPED: {name}: it uses Valkey's DELIFEQ, which redis-server lacks")
+            continue
         command, version = SCRIPTS[name]
         try:
             yield Script(name, run(version, 30).split()[-1], command, folder, mesh.token)
@@ -225,7 +248,7 @@ def start(mesh, names):
 def kill_in_turn(mesh, scripts):
     """Clients begin with the first address, go on with the second, and come back when that one dies."""
     progress(mesh, scripts)
-    for number in (0, 1):
+    for number in () if isinstance(mesh, Control) else (0, 1):
         for event, do in (("dies", mesh.kill), ("starts", mesh.launch)):
             print(f"{now()} s: node-{number} {event}")
             do(number)
@@ -247,10 +270,11 @@ def main():
     scripts = []
     with tempfile.TemporaryDirectory() as folder:
         own_names(pathlib.Path(folder))
-        mesh = Nodes(os.environ["MESHWORK"], pathlib.Path(folder) / "mesh")
+        place = (os.environ["MESHWORK"], pathlib.Path(folder) / "mesh")
+        mesh = Control(*place, tls=True) if "--control" in sys.argv else Nodes(*place)
         try:
             mesh.start()
-            scripts.extend(start(mesh, sys.argv[1:]))
+            scripts.extend(start(mesh, [name for name in sys.argv[1:] if name != "--control"]))
             kill_in_turn(mesh, scripts)
         finally:
             for script in scripts:

@@ -29,7 +29,7 @@ def fail():
 
 
 def ended(job, limit=20):
-    """Waits for a job's end: its state, and its result or error. A mesh shows the steps of a transaction, so the state can come first."""
+    """Waits for a job's end: its state, and its result or error. While a node dies, the state can appear before the result."""
     until = time.monotonic() + limit
     while True:
         state, result = job.get_status(refresh=True), job.latest_result()
