@@ -1,6 +1,41 @@
 //! Runs Redis Lua scripts in a sandbox. The crate knows no Redis command: a [`Server`] runs them.
+//!
+//! Scripts are written in Lua 5.1, and run on Luau. `docs/reference/lua.md` lists the differences that remain.
+//!
+//! | files | job |
+//! |---|---|
+//! | `script.rs`, `lexer.rs`, `translate.rs` | check Lua 5.1 source, and compile it for Luau |
+//! | `interpreter.rs` | one run of a script; the cache of loaded scripts |
+//! | `sandbox.rs`, `prelude.lua` | the globals that scripts see |
+//! | `budget.rs` | the limits on time and memory |
+//! | `command.rs`, `reply.rs` | `redis.call` and its reply; the script's own reply |
+//! | `json.rs`, `msgpack.rs`, `structs.rs`, `bit.rs` | the libraries `cjson`, `cmsgpack`, `struct` and `bit` |
+//! | `native.rs`, `number.rs`, `messages.rs` | arguments of Rust functions; numbers as text; error texts |
+//!
+//! Compiling and running recurse, so they need a thread with a stack of 8 MiB.
 
 #![forbid(unsafe_code)]
+
+mod bit;
+mod budget;
+mod command;
+mod interpreter;
+mod json;
+mod lexer;
+mod messages;
+mod msgpack;
+mod native;
+mod number;
+mod reply;
+mod sandbox;
+mod script;
+mod structs;
+#[cfg(test)]
+mod tests;
+mod translate;
+
+pub use interpreter::Interpreter;
+pub use script::Script;
 
 use bytes::{Bytes, BytesMut};
 use std::time::Instant;
@@ -8,10 +43,14 @@ use std::time::Instant;
 /// Longest text of a script, in bytes.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
 
+/// Deepest nesting of a reply, a JSON text or a MessagePack value. It bounds the recursion of the Rust code.
+const DEPTH_MAX: usize = 1000;
+
 /// The name of a script: its SHA-1 in lowercase hexadecimal digits.
 pub fn sha1_hex(text: &[u8]) -> String {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA1_FOR_LEGACY_USE_ONLY, text);
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    let nibbles = digest.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    nibbles.map(|nibble| char::from(b"0123456789abcdef"[usize::from(nibble)])).collect()
 }
 
 /// The flags in a script's first line.
@@ -63,50 +102,4 @@ pub enum Stop {
     ReplyTooLarge,
     /// [`Server::call`] returned [`Aborted`].
     Aborted,
-}
-
-/// A compiled script.
-pub struct Script {
-    sha1: String,
-    bytecode: Vec<u8>,
-}
-
-impl Script {
-    /// Compiles a script. The error is a line for the client, without `-` and CRLF.
-    pub fn compile(text: &[u8]) -> Result<Self, String> {
-        let bytecode = mlua::chunk::Compiler::new().compile(text).map_err(|error| format!("ERR {error}"))?;
-        Ok(Self { sha1: sha1_hex(text), bytecode })
-    }
-
-    /// The SHA-1 of the text, in lowercase.
-    pub fn sha1(&self) -> &str {
-        &self.sha1
-    }
-
-    /// The flags in the first line.
-    pub fn flags(&self) -> Flags {
-        Flags::default()
-    }
-
-    /// Memory that the script occupies.
-    pub fn bytes(&self) -> usize {
-        self.bytecode.len()
-    }
-}
-
-/// One Lua state.
-pub struct Interpreter {
-    _lua: mlua::Lua,
-}
-
-impl Interpreter {
-    /// Creates a state.
-    pub fn new(_memory_max: usize) -> Self {
-        Self { _lua: mlua::Lua::new() }
-    }
-
-    /// Refuses the script.
-    pub fn run(&mut self, _: &Script, _: &Invocation<'_>, _: &mut dyn Server) -> Result<Bytes, Stop> {
-        Ok(Bytes::from_static(b"-ERR this build runs no scripts\r\n"))
-    }
 }
