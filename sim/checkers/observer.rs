@@ -269,6 +269,7 @@ impl Observer {
                 Op::Put { .. } => "guarded put",
                 Op::Delete { .. } => "delete",
                 Op::Touch { .. } => "touch",
+                Op::Transact { .. } => "transact",
                 Op::Inspect => "inspect",
                 Op::List { .. } => "list",
                 Op::Vote { .. } => "vote",
@@ -349,6 +350,8 @@ impl Observer {
             | PeerMessage::Replicate { .. }
             | PeerMessage::StreamPull { .. }
             | PeerMessage::StreamRefused { .. }
+            | PeerMessage::Lock { .. }
+            | PeerMessage::Unlock { .. }
             | PeerMessage::Read { .. } => Cause::Other,
         }
     }
@@ -375,7 +378,9 @@ impl Observer {
                     }
                 }
             }
-            PeerMessage::Read { id, key, .. } => self.follow(site, *id, (key.namespace, key.hash), None),
+            PeerMessage::Read { id, key, .. } | PeerMessage::Lock { id, key, .. } => {
+                self.follow(site, *id, (key.namespace, key.hash), None)
+            }
             PeerMessage::Forward { hash, request, .. } => {
                 let Some(observed) = self.observed.get_mut(&site) else { return };
                 match self.cause {
@@ -406,6 +411,7 @@ impl Observer {
                 self.probe(REPLICA_OUT_OF_MEMORY);
             }
             PeerMessage::StreamChunk { .. }
+            | PeerMessage::Unlock { .. }
             | PeerMessage::Replicated { .. }
             | PeerMessage::ReadReply { .. }
             | PeerMessage::Exchange { .. }

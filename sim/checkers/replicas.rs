@@ -182,7 +182,7 @@ impl Replicas {
                     && entry.version.hlc.wall().0 + hint_age < wall.0,
                 wall,
             }),
-            PeerMessage::Read { id, header, key, .. } => Some(Incoming {
+            PeerMessage::Read { id, header, key, .. } | PeerMessage::Lock { id, header, key, .. } => Some(Incoming {
                 id: *id,
                 key: (key.namespace, key.hash),
                 entry: None,
@@ -200,6 +200,7 @@ impl Replicas {
             | PeerMessage::StreamPull { .. }
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
+            | PeerMessage::Unlock { .. }
             | PeerMessage::Unsupported { .. } => None,
         };
     }
@@ -236,12 +237,13 @@ impl Replicas {
         let hlc = match message {
             PeerMessage::Replicate { header, .. }
             | PeerMessage::Read { header, .. }
+            | PeerMessage::Lock { header, .. }
             | PeerMessage::Exchange { header, .. }
             | PeerMessage::StreamPull { header, .. } => header.hlc,
             PeerMessage::Replicated { hlc, .. }
             | PeerMessage::ReadReply { hlc, .. }
             | PeerMessage::StreamChunk { hlc, .. } => *hlc,
-            PeerMessage::StreamRefused { .. } => return None,
+            PeerMessage::StreamRefused { .. } | PeerMessage::Unlock { .. } => return None,
             PeerMessage::Forward { .. } => return None,
             PeerMessage::ForwardReply(_) => return None,
             PeerMessage::Unsupported { .. } => return None,
@@ -269,12 +271,14 @@ impl Replicas {
                 None
             }
             PeerMessage::Read { .. }
+            | PeerMessage::Lock { .. }
             | PeerMessage::Forward { .. }
             | PeerMessage::ForwardReply(_)
             | PeerMessage::Exchange { .. }
             | PeerMessage::StreamPull { .. }
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
+            | PeerMessage::Unlock { .. }
             | PeerMessage::Unsupported { .. } => None,
         }
     }

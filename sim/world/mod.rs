@@ -572,6 +572,8 @@ impl<'p> Cluster<'p> {
             | FrameType::Exchange
             | FrameType::StreamPull
             | FrameType::StreamChunk
+            | FrameType::Lock
+            | FrameType::Unlock
             | FrameType::Unsupported => {
                 let Some(message) = PeerMessage::decode(frame_type, id, &mut decoder)? else {
                     return Err(DecodeError::Malformed("a client's frame on a node's link"));

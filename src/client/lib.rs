@@ -149,6 +149,8 @@ pub use api::embedded::InlineBatch;
 #[doc(hidden)]
 pub use api::permissions::Permissions;
 #[doc(hidden)]
+pub use api::transaction::{LogHolder, TransactionHost};
+#[doc(hidden)]
 pub use engine::inline::set_inline_budget;
 #[doc(hidden)]
 pub use engine::subscription::{Listener, WatchEvent};

@@ -46,11 +46,13 @@ pub enum Feature {
     Streams,
     /// Tombstones and emptied collections may be collected early. Other nodes would accept late writes.
     EarlyCollection,
+    /// Transactions lock keys and log their effects. Other nodes would ignore the locks.
+    Transactions,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -58,6 +60,7 @@ impl Feature {
         Self::NamespaceLimits,
         Self::Streams,
         Self::EarlyCollection,
+        Self::Transactions,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -70,6 +73,7 @@ impl Feature {
             Self::NamespaceLimits => "namespace-limits",
             Self::Streams => "streams",
             Self::EarlyCollection => "early-collection",
+            Self::Transactions => "transactions",
         }
     }
 
@@ -289,6 +293,7 @@ mod tests {
             "namespace-limits",
             "namespace-settings",
             "streams",
+            "transactions",
             "typed-values",
         ]);
         let again: FeatureNames = rmp_serde::from_slice(&rmp_serde::to_vec_named(&newer).unwrap()).unwrap();

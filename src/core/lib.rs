@@ -1,4 +1,4 @@
-//! The protocol of meshwork, sans-IO: no socket, clock, thread, file or async in it.
+//! The protocol of meshwork, sans-IO: no socket, clock, thread, file or runtime in it.
 //!
 //! # The contract
 //!
@@ -29,6 +29,7 @@
 //! |---|---|
 //! | quorum reads and writes, read repair | `coordinator` |
 //! | the local copy: entries, eviction, disk records | `replica`, [`storage`], [`durable`] |
+//! | drafts, locks and the batch log | [`transaction`] |
 //! | hinted handoff | [`hints`] |
 //! | Merkle trees, resync, tombstone collection | [`anti_entropy`] |
 //! | range transfer to new owners | `transfer` |
@@ -82,6 +83,7 @@ pub mod testing;
 mod tests;
 pub mod time;
 pub mod timers;
+pub mod transaction;
 mod transfer;
 pub mod value;
 pub mod view;

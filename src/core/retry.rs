@@ -11,6 +11,7 @@
 use crate::{
     limits::WRITE_TIMEOUT,
     time::Wall,
+    transaction::step,
     value::{Hlc, Mutation, MutationOp},
     wire::{Condition, Op, Status},
 };
@@ -51,6 +52,7 @@ pub(crate) fn may_restamp(deadline: Option<Wall>, now: Wall, superseding: Hlc) -
 pub fn is_repeatable(op: &Op<'_>) -> bool {
     match *op {
         Op::Mutate { mutation, .. } => Mutation::decode(mutation).is_some_and(|edit| leaves_one_trace(&edit.change)),
+        Op::Transact { step } => step::is_repeatable(step),
         Op::Put { condition, .. } | Op::Delete { condition } => condition == Condition::Always,
         Op::Get | Op::Query { .. } | Op::Touch { .. } | Op::Inspect | Op::List { .. } | Op::Vote { .. } => true,
     }
@@ -73,6 +75,7 @@ fn leaves_one_trace(change: &MutationOp<'_>) -> bool {
         | MutationOp::Raise { .. }
         | MutationOp::Swap { .. }
         | MutationOp::List(_)
+        | MutationOp::Delta(_)
         | MutationOp::IfVersion { .. } => false,
     }
 }

@@ -54,6 +54,10 @@ stats! {
     divergent_reads,
     /// Writes stamped again after `Superseded`.
     restamps,
+    /// Writes that were sent from batch logs, because the senders of their transactions had not finished in time.
+    effects_replayed,
+    /// Batch logs that were dropped with writes that no owner had acknowledged.
+    batch_logs_abandoned,
     /// Writes answered `Ok` although something newer was there.
     superseded,
     /// Votes that came after their request was answered.

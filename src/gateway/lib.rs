@@ -11,11 +11,11 @@
 //!
 //! | folder | job |
 //! |---|---|
-//! | `server` | listener, authentication, connections, pipelines, `MULTI`, blocking |
+//! | `server` | listener, authentication, connections, pipelines, transactions, blocking |
 //! | `pubsub` | subscriptions, keyspace events, client tracking |
-//! | `scripting` | `EVAL` for the known scripts of common libraries |
+//! | `scripting` | the script cache, and the threads that run Lua |
 //! | `commands` | one file for each group of commands, with its table rows, parsing and handlers |
-//! | `exec` | the context of a handler: reads and writes, key locks, memory budgets |
+//! | `exec` | the context of a handler: reads and writes, drafts, key locks, memory budgets |
 //! | `resp` | the wire protocol: parser, replies, error texts |
 #![forbid(unsafe_code)]
 
@@ -28,7 +28,7 @@ mod server;
 
 pub use server::auth::Access;
 pub use server::{Gateway, StartError};
-use std::net::IpAddr;
+use std::{net::IpAddr, time::Duration};
 
 /// The default number of databases.
 const DATABASES: usize = 16;
@@ -60,6 +60,8 @@ pub struct Options {
     /// The memory limit of queued pub/sub messages and subscriptions, in bytes. The budget for replies is three times
     /// as large.
     pub messages_max: u64,
+    /// How long the scripts of one transaction may run, and how long its commit may wait for other transactions.
+    pub transaction_timeout: Duration,
 }
 
 impl Default for Options {
@@ -74,6 +76,7 @@ impl Default for Options {
             value_max: meshwork_core::limits::VALUE_BYTES_MAX as usize,
             cluster: None,
             messages_max: MESSAGES_BYTES_MAX,
+            transaction_timeout: exec::COMMAND_TIMEOUT,
         }
     }
 }

@@ -57,6 +57,12 @@ impl Namespace {
         &self.name
     }
 
+    /// Its id.
+    #[doc(hidden)]
+    pub fn id(&self) -> NamespaceId {
+        self.id
+    }
+
     /// The same namespace, with values of your own type.
     pub fn typed<C: Codec>(&self) -> Typed<C> {
         Typed::new(self.clone())

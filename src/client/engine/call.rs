@@ -342,7 +342,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let ttl = match &self.payload {
             // A scan's prefix may be empty, and the node validates the rest.
             Payload::Control(_) | Payload::List { .. } => return Ok(()),
-            Payload::Get | Payload::Delete { .. } | Payload::Inspect => Ttl::Default,
+            Payload::Get | Payload::Delete { .. } | Payload::Step(_) | Payload::Inspect => Ttl::Default,
             Payload::Put { value, ttl, .. } | Payload::Mutation { bytes: value, new_ttl: ttl } => {
                 let (length, most) = (value.as_ref().len(), self.mesh.value_max.load(Ordering::Relaxed));
                 if length > most {
@@ -467,7 +467,9 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// The options of an attempt that begins now and ends after so many milliseconds.
     #[inline]
     fn write_options(&self, now: u64, timeout_ms: u32) -> WriteOptions {
-        let Some(op) = self.payload.op().filter(Op::writes) else { return WriteOptions::default() };
+        let Some(op) = self.payload.op().filter(|op| op.writes() || matches!(op, Op::Transact { .. })) else {
+            return WriteOptions::default();
+        };
         let dialer = &self.mesh.dialer;
         let timeout = Duration::from_millis(u64::from(timeout_ms));
         WriteOptions {
@@ -491,7 +493,11 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             let order = match self.payload {
                 Payload::Get if self.mesh.hot.read(hash, call) => Order::Turn(call as usize),
                 Payload::Get | Payload::Inspect | Payload::List { .. } | Payload::Control(_) => Order::Nearest,
-                Payload::Put { .. } | Payload::Mutation { .. } | Payload::Delete { .. } | Payload::Touch { .. } => {
+                Payload::Put { .. }
+                | Payload::Mutation { .. }
+                | Payload::Delete { .. }
+                | Payload::Touch { .. }
+                | Payload::Step(_) => {
                     self.mesh.hot.write(hash);
                     if self.payload.is_guarded() { Order::First } else { Order::Nearest }
                 }
@@ -545,6 +551,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             | Payload::Mutation { .. }
             | Payload::Delete { .. }
             | Payload::Touch { .. }
+            | Payload::Step(_)
             | Payload::Inspect => Some(self.key.as_ref()).filter(|key| key.len() <= KEY_BYTES_MAX),
         };
         error.about(&name, key)

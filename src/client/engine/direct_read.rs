@@ -21,6 +21,7 @@ use crate::net::connection::{Connection, answer};
 use crate::net::pending::{Body, Failure, Outcome, RequestId, Response};
 use bytes::BytesMut;
 use meshwork_core::id::{KeyHash, NamespaceId};
+use meshwork_core::transaction::step;
 use meshwork_core::value::Version;
 use meshwork_core::value::mutation::is_query;
 use meshwork_core::wire::local::InlineMode;
@@ -231,7 +232,10 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// coordinator then asks one owner fewer.
     pub(crate) fn own_vote(&self, link: &Arc<Connection>) -> Option<[u8; carried_vote::BYTES]> {
         let node = self.mesh.dialer.local.as_ref()?;
-        let asks = matches!(self.payload.op(), Some(Op::Query { .. }));
+        let asks = match self.payload.op() {
+            Some(Op::Transact { step }) => !step::takes_vote(step),
+            op => matches!(op, Some(Op::Query { .. })),
+        };
         // Older nodes would read the vote as a trace context.
         if asks || !self.payload.is_guarded() || self.attempts > 0 || self.trace.is_on() {
             return None;

@@ -3,6 +3,7 @@
 use meshwork_core::{
     id::KeyHash,
     retry,
+    transaction::step,
     wire::{Condition, Op, Ttl, control::ClientControl},
 };
 
@@ -25,6 +26,8 @@ pub(crate) enum Payload<V> {
     Touch {
         ttl: Ttl,
     },
+    /// An encoded step of a transaction.
+    Step(V),
     Inspect,
     List {
         from: KeyHash,
@@ -37,7 +40,7 @@ impl<V> Payload<V> {
     pub(crate) fn is_write(&self) -> bool {
         match self {
             Self::Get | Self::Inspect | Self::List { .. } => false,
-            Self::Put { .. } | Self::Mutation { .. } | Self::Delete { .. } | Self::Touch { .. } => true,
+            Self::Put { .. } | Self::Mutation { .. } | Self::Delete { .. } | Self::Touch { .. } | Self::Step(_) => true,
             Self::Control(message) => matches!(
                 message,
                 ClientControl::NamespaceCreate(_)
@@ -65,6 +68,7 @@ impl<V: AsRef<[u8]>> Payload<V> {
             Self::Mutation { bytes, new_ttl } => Op::of_mutation(bytes.as_ref(), *new_ttl),
             Self::Delete { condition } => Op::Delete { condition: *condition },
             Self::Touch { ttl } => Op::Touch { ttl: *ttl },
+            Self::Step(step) => Op::Transact { step: step.as_ref() },
             Self::Inspect => Op::Inspect,
             Self::List { from, most } => Op::List { from: *from, most: *most },
             Self::Control(_) => return None,
@@ -72,13 +76,14 @@ impl<V: AsRef<[u8]>> Payload<V> {
     }
 }
 
-impl<V> Payload<V> {
+impl<V: AsRef<[u8]>> Payload<V> {
     /// Whether its effect depends on the current value. The first live owner decides such operations.
     pub(crate) fn is_guarded(&self) -> bool {
         match self {
             Self::Put { ttl, condition, .. } => *ttl == Ttl::Keep || *condition != Condition::Always,
             Self::Delete { condition } => *condition != Condition::Always,
             Self::Mutation { .. } | Self::Touch { .. } => true,
+            Self::Step(bytes) => step::is_decided(bytes.as_ref()),
             Self::Get | Self::Inspect | Self::List { .. } | Self::Control(_) => false,
         }
     }

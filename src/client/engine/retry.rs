@@ -8,7 +8,7 @@ use crate::engine::call::{Call, FOREVER, Stage};
 use crate::net::connection::Connection;
 use crate::net::pending::{Body, Failure, Outcome, Response};
 use crate::{Error, ErrorKind};
-use meshwork_core::{retry, wire::Status};
+use meshwork_core::{retry, transaction::RETRY_WHEN_UNLOCKED, wire::Status};
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -22,7 +22,7 @@ enum Retry {
     Paid,
     /// Retry without the budget, because the failed attempt cost no work and another node may serve.
     Free,
-    /// Retry until the deadline, because no node is reachable.
+    /// Retry until the deadline, because no node is reachable, or a transaction has locked the key.
     Waits,
 }
 
@@ -176,7 +176,14 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let is_free = !maybe
             && (own_state || is_late || matches!(answer.status, Status::StaleEpoch | Status::NotOwner))
             && self.mesh.has_healthy_link();
-        let retry = if is_free { Retry::Free } else { Retry::paid_if(retry) };
+        let is_locked = answer.status == Status::Overloaded { retry_after_ms: RETRY_WHEN_UNLOCKED } && !maybe;
+        let retry = if is_locked && self.end != FOREVER {
+            Retry::Waits
+        } else if is_free {
+            Retry::Free
+        } else {
+            Retry::paid_if(retry)
+        };
         self.maybe_applied |= maybe || (kind == ErrorKind::Unknown && self.payload.is_write());
         let text = match &answer.body {
             Body::Text(text) => text.to_string(),

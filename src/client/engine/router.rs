@@ -272,6 +272,20 @@ impl RoutingTable {
         owners
     }
 
+    /// The links to a few live nodes that can hold the batch log of this key: the embedded node's if `is_own`, else those
+    /// of other nodes. The key's owners come first, and silent nodes last.
+    pub(crate) fn log_holders(&self, hash: KeyHash, is_own: bool, links: &dyn Links) -> Vec<Arc<Connection>> {
+        let partition = hash.partition(self.ring.partitions());
+        let owners = self.ring.owners(partition);
+        let others = (0..u16::MAX).take(self.members.len()).filter(|index| !owners.contains(index));
+        let members = owners.iter().copied().chain(others).map(|index| &self.members[usize::from(index)]);
+        let live = members.filter(|member| member.local == is_own && member.is_up());
+        let mut found: Vec<_> =
+            live.filter_map(|member| member.link(partition, links)).take(owners.len().max(2)).cloned().collect();
+        found.sort_by_key(|link| link.avoided());
+        found
+    }
+
     /// The first hash of the next partition, or `None` after the last partition.
     pub(crate) fn after(&self, position: KeyHash) -> Option<KeyHash> {
         position.last_beside(self.ring.partitions()).0.checked_add(1).map(KeyHash)

@@ -129,7 +129,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
                     Some(version) => versions.note(namespace, key, version, answer.status != Status::Ok),
                     None => versions.miss(namespace, key),
                 },
-                Payload::Inspect | Payload::List { .. } | Payload::Control(_) => {}
+                Payload::Step(_) | Payload::Inspect | Payload::List { .. } | Payload::Control(_) => {}
             }
             return Poll::Ready(Ok((answer, link)));
         }

@@ -106,6 +106,7 @@ fn name_of<V>(payload: &Payload<V>) -> Option<&'static str> {
         Payload::Put { .. } | Payload::Mutation { .. } => "put",
         Payload::Delete { .. } => "delete",
         Payload::Touch { .. } => "touch",
+        Payload::Step(_) => "transact",
         Payload::Inspect => "inspect",
         Payload::List { .. } => "list",
         Payload::Control(_) => return None,

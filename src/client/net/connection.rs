@@ -577,6 +577,8 @@ impl State {
             | FrameType::Exchange
             | FrameType::StreamPull
             | FrameType::StreamChunk
+            | FrameType::Lock
+            | FrameType::Unlock
             | FrameType::Publish => {
                 return Err(DecodeError::Malformed("a node sends replies to its clients, nothing else"));
             }

@@ -108,7 +108,7 @@ impl Store {
                 entries.remove(request.key);
                 reply(Status::Ok, ReplyBody::Empty);
             }
-            Op::Inspect | Op::List { .. } => reply(Status::Unsupported, ReplyBody::Empty),
+            Op::Inspect | Op::List { .. } | Op::Transact { .. } => reply(Status::Unsupported, ReplyBody::Empty),
             Op::Touch { .. } => {
                 reply(if found.is_some() { Status::Ok } else { Status::NotFound }, ReplyBody::Empty);
             }

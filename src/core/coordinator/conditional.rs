@@ -25,9 +25,10 @@ use crate::id::NodeId;
 use crate::namespace::Mode;
 use crate::outbox::ShardOutbox;
 use crate::replica::{Advance, Stamp};
-use crate::shard::Shard;
+use crate::shard::{Shard, locked_reply};
 use crate::storage::is_flushed;
 use crate::time::{Mono, Now};
+use crate::transaction::step;
 use crate::value::crdt::counted;
 use crate::value::join::wins;
 use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
@@ -39,7 +40,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 /// How long nodes may disagree about the first live owner after a change. Gossip and layouts reach all nodes sooner.
 const SETTLES_AFTER: Duration = Duration::from_secs(5);
 /// Features that mutations need.
-const MUTATION_FEATURES: [Feature; 2] = [Feature::TypedValues, Feature::Streams];
+const MUTATION_FEATURES: [Feature; 3] = [Feature::TypedValues, Feature::Streams, Feature::Transactions];
 /// A restarted node has announced its features to all members within this time.
 const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
 /// The maximum number of times that a request is forwarded. The second and third hops come from nodes that cannot serve
@@ -107,6 +108,7 @@ pub(super) fn is_conditional(op: &Op<'_>) -> bool {
         Op::Put { ttl, condition, .. } => *ttl == Ttl::Keep || *condition != Condition::Always,
         Op::Delete { condition } => *condition != Condition::Always,
         Op::Mutate { .. } | Op::Query { .. } | Op::Touch { .. } => true,
+        Op::Transact { step } => step::is_decided(step),
         Op::Get | Op::Inspect | Op::List { .. } | Op::Vote { .. } => false,
     }
 }
@@ -154,7 +156,7 @@ impl Shard {
 
     /// Whether a caller waits for a request that this node coordinates.
     pub fn is_coordinating(&self) -> bool {
-        self.in_flight.any_coordinated()
+        self.in_flight.any_coordinated() || self.locks.any_caller_waits()
     }
 
     /// Whether another member is up, and so could coordinate.
@@ -271,7 +273,7 @@ impl Shard {
         now: Now,
         task: Task,
         conditional: &ConditionalWrite,
-        ReadResult { found, since, known, quorum_info }: ReadResult<'_>,
+        result: ReadResult<'_>,
         out: &mut dyn ShardOutbox,
     ) {
         let (origin, subject) = (task.origin, &task.subject);
@@ -279,6 +281,17 @@ impl Shard {
         if self.reject_late(now, origin, subject.options, out) {
             return;
         }
+        if conditional.met_lock && !conditional.change.is_query() {
+            if let Some((id, _)) = conditional.change.lock() {
+                self.give_up_lock(subject, id, out);
+            }
+            let is_lock = matches!(&conditional.change, ConditionalOp::Step { step, .. } if step::is_lock(step));
+            return self.answer(origin, locked_reply(is_lock), out);
+        }
+        if let ConditionalOp::Step { step, .. } = &conditional.change {
+            return self.decide_step(now, task, conditional, step, result, out);
+        }
+        let ReadResult { found, since, known, quorum_info } = result;
         let wall = self.replica.served_until(now);
         let found = found.filter(|found| !is_flushed(found.version, known));
         let current = since.or(found);
@@ -326,6 +339,7 @@ impl Shard {
                 };
                 (Some(value), expiry)
             }
+            ConditionalOp::Step { .. } => unreachable!("`decide_step` has run it"),
             ConditionalOp::Delete => (None, Ok(Expiry::Never)),
             ConditionalOp::Touch { ttl } => match live {
                 Some(Entry { body: Body::Value(value), .. }) => (Some(*value), expiry(*ttl)),
@@ -343,9 +357,10 @@ impl Shard {
             ConditionalOp::Touch { .. } => proof.advance(),
             // The value is new, and clients derive its age from its version.
             ConditionalOp::Put { .. } if !subject.options.derived => Advance::ToClock,
-            ConditionalOp::Put { .. } | ConditionalOp::Delete | ConditionalOp::Mutate { .. } => {
-                proof.advance_of_replacement()
-            }
+            ConditionalOp::Put { .. }
+            | ConditionalOp::Delete
+            | ConditionalOp::Mutate { .. }
+            | ConditionalOp::Step { .. } => proof.advance_of_replacement(),
         };
         let stamp = if live.is_some() { Stamp::After(known, advance) } else { Stamp::Newest };
         let new = expiry.map(|expiry| NewWrite { value, expiry, stamp, patch: None });
@@ -378,18 +393,29 @@ impl Shard {
         self.on_begun(origin, begun, out);
     }
 
-    /// Yields this write to `decider`, which is deciding on the same key. A request that cannot be forwarded again
-    /// restarts here, with a new read that sees the other write.
+    /// Whether a transaction has locked the key during the read of this write.
+    pub(super) fn is_overtaken(&self, subject: &RequestKey, change: &ConditionalOp) -> bool {
+        match change.lock() {
+            Some((id, _)) => !self.locks.is_held_by(subject.hash, id),
+            None => self.locks.stops_edit(subject.hash, self.view.me) && !change.is_query(),
+        }
+    }
+
+    /// Yields this write to `decider`, which is deciding on the same key. Without one, or if the request cannot be
+    /// forwarded again, it restarts here, with a new read that sees the other write.
     pub(super) fn begin_again(
         &mut self,
         now: Now,
         Task { origin, subject, deadline }: &Task,
         conditional: &ConditionalWrite,
-        decider: NodeId,
+        decider: Option<NodeId>,
         read: u8,
         out: &mut dyn ShardOutbox,
     ) {
         let origin = *origin;
+        if let Some((id, _)) = conditional.change.lock() {
+            self.give_up_lock(subject, id, out);
+        }
         if origin == Origin::Nobody {
             return;
         }
@@ -398,6 +424,7 @@ impl Shard {
             ConditionalOp::Delete => Op::Delete { condition: conditional.condition },
             ConditionalOp::Touch { ttl } => Op::Touch { ttl: *ttl },
             ConditionalOp::Mutate { mutation, new_ttl } => Op::of_mutation(mutation, *new_ttl),
+            ConditionalOp::Step { step, .. } => Op::Transact { step },
         };
         let request = Request {
             id: 0,
@@ -414,7 +441,7 @@ impl Shard {
             vote: None,
             options: subject.options,
         };
-        let begun = self.try_begin(now, origin, subject.hash, &request, Some(decider), out);
+        let begun = self.try_begin(now, origin, subject.hash, &request, decider, out);
         self.on_begun(origin, begun, out);
     }
 }

@@ -109,6 +109,7 @@ impl ReadProof {
 fn dependence(change: &MutationOp<'_>) -> Dependence {
     match change {
         MutationOp::IfVersion { change, .. } => dependence(change),
+        MutationOp::Delta(delta) if delta.adds() => Dependence::None,
         MutationOp::Put { only: PutCondition { present: false, greater: false, less: false, .. }, .. }
         | MutationOp::Swap { before: None, .. }
         | MutationOp::Replace { .. }
@@ -120,6 +121,7 @@ fn dependence(change: &MutationOp<'_>) -> Dependence {
         | MutationOp::Stream(_) => Dependence::None,
         MutationOp::Add(_)
         | MutationOp::Count(_)
+        | MutationOp::Delta(_)
         | MutationOp::Remove(_)
         | MutationOp::RemoveScores { .. }
         | MutationOp::Take { .. }

@@ -15,6 +15,7 @@ use crate::limits::IN_FLIGHT_PER_SHARD;
 use crate::rng::Rng;
 use crate::storage::{NamespaceSlot, Pin};
 use crate::time::Mono;
+use crate::transaction::TransactionId;
 use crate::value::OwnedEntry;
 use crate::value::mutation::is_query;
 use crate::wire::client::{Condition, Ttl};
@@ -101,11 +102,13 @@ pub(crate) struct ConditionalWrite {
     pub(crate) careful: bool,
     /// The node that this write yields to, because it is about to decide on the same key.
     pub(crate) left_to: Option<NodeId>,
+    /// An owner has refused the read, because another node has locked its copy.
+    pub(crate) met_lock: bool,
 }
 
 impl ConditionalWrite {
     pub(crate) fn new(change: ConditionalOp, condition: Condition) -> Self {
-        Self { change, condition, careful: false, left_to: None }
+        Self { change, condition, careful: false, left_to: None, met_lock: false }
     }
 }
 
@@ -120,12 +123,28 @@ pub(crate) enum ConditionalOp {
     Touch { ttl: Ttl },
     /// A mutation of a typed value (`value::mutation`), or a query.
     Mutate { mutation: Box<[u8]>, new_ttl: Ttl },
+    /// A step of a transaction. With `lock`, its read locks the copies for this transaction and this time.
+    Step { step: Box<[u8]>, lock: Option<(TransactionId, Duration)> },
 }
 
 impl ConditionalOp {
-    /// Whether it is a mutation of a typed value, and not a query.
+    /// Whether it may build a typed value on the old one.
     pub(super) fn mutates(&self) -> bool {
-        matches!(self, Self::Mutate { mutation, .. } if !is_query(mutation))
+        match self {
+            Self::Mutate { mutation, .. } => !is_query(mutation),
+            Self::Step { step, .. } => crate::transaction::step::may_mutate(step),
+            Self::Put { .. } | Self::Delete | Self::Touch { .. } => false,
+        }
+    }
+
+    /// The lock that its read takes.
+    pub(super) fn lock(&self) -> Option<(TransactionId, Duration)> {
+        if let Self::Step { lock, .. } = self { *lock } else { None }
+    }
+
+    /// Whether it is a query, which may pass a lock.
+    pub(super) fn is_query(&self) -> bool {
+        matches!(self, Self::Mutate { mutation, .. } if is_query(mutation))
     }
 }
 
@@ -497,9 +516,11 @@ impl Operation {
             Phase::Read { body, conditional, .. } => {
                 let body = body.as_ref().and_then(|entry| entry.value.as_ref()).map_or(0, |value| value.len() as u64);
                 let conditional = match conditional.as_ref().map(|conditional| &conditional.change) {
-                    Some(ConditionalOp::Put { value, .. } | ConditionalOp::Mutate { mutation: value, .. }) => {
-                        timeouts::WRITE_BYTES + value.len() as u64
-                    }
+                    Some(
+                        ConditionalOp::Put { value, .. }
+                        | ConditionalOp::Mutate { mutation: value, .. }
+                        | ConditionalOp::Step { step: value, .. },
+                    ) => timeouts::WRITE_BYTES + value.len() as u64,
                     Some(ConditionalOp::Delete | ConditionalOp::Touch { .. }) => timeouts::WRITE_BYTES,
                     None => 0,
                 };

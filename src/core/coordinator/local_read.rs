@@ -2,7 +2,7 @@
 //!
 //! Invariant: the answer equals the one that `read` would give, without counting votes or allocating. Only the
 //! statistics and the entry's use count change. All other cases return `None` and become a request: a miss, a newer
-//! hint, a second layout, an entry about to expire, or an invalid request. Every read tries this path first, also in
+//! hint, a lock, a second layout, an entry about to expire, or an invalid request. Every read tries this path first, also in
 //! the simulator. `tests::requests::local_reads` compares both paths.
 //!
 //! The fast path never waits and keeps no state. So several threads of the node's process may call it at once, with a
@@ -156,7 +156,7 @@ impl Shard {
         key: &[u8],
         prefetched: Prefetched<'_>,
     ) -> Option<(Entry<'_>, bool)> {
-        if !self.votes_on(context, hash) {
+        if !self.votes_on(context, hash) || self.locks.contains(hash) {
             return None;
         }
         let (entry, is_popular) =

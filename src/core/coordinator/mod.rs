@@ -6,6 +6,7 @@
 //! - `read_quorum`, `write_quorum`, `quorum`: count votes and decide; they send nothing
 //! - `read_repair`: updates stale replicas after a read
 //! - `conditional`, `mutation`, `derived`: writes that depend on the current value
+//! - `steps`: reads, locks and writes for transactions
 //! - `local_read`, `single_owner`: fast paths for reads and writes that need no other node
 //! - `direct_read`: this replica's vote, for a client that counts votes itself
 //! - `inspect`, `scan`: list local data
@@ -33,6 +34,7 @@ mod replicate;
 mod reply;
 mod scan;
 mod single_owner;
+mod steps;
 #[cfg(test)]
 mod tests;
 mod timeouts;
@@ -54,13 +56,15 @@ use crate::ring::Ring;
 use crate::shard::Shard;
 use crate::storage::{Full, RECORD_SHARE};
 use crate::time::{Mono, Now};
-use crate::value::mutation::feature_of;
+use crate::transaction::step::{self, Step};
+use crate::value::mutation::{feature_of, is_delta};
 use crate::value::{Hlc, Version};
 use crate::view::View;
 use crate::wire::client::{Condition, Consistency, Op, Quorum, Reply, ReplyBody, Request, Status, Ttl};
 use crate::wire::peer::Header;
 use crate::wire::write_options::WriteOptions;
 use crate::{limits, retry};
+use direct_read::VoteRequest;
 use in_flight::{ConditionalOp, ConditionalWrite, Operation, Phase, RequestKey};
 use std::{borrow::Cow, sync::Arc, time::Duration};
 use timeouts::TimerKind;
@@ -165,19 +169,37 @@ impl Shard {
             Op::Put { .. } | Op::Mutate { .. } => self.stats.puts += 1,
             Op::Delete { .. } => self.stats.deletes += 1,
             Op::Touch { .. } => self.stats.touches += 1,
+            Op::Transact { step } => self.stats.puts += u64::from(step::writes(step)),
             Op::Inspect | Op::List { .. } | Op::Vote { .. } => {}
         }
+        self.start(now, origin, hash, request, out);
+    }
+
+    /// As `begin`, also for a request that has waited for a lock, and is counted already.
+    #[inline]
+    pub(crate) fn start(
+        &mut self,
+        now: Now,
+        origin: Origin,
+        hash: KeyHash,
+        request: &Request<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
         let begun = match request.op {
+            Op::Vote { .. } if self.stop_request(now, origin, hash, request, out) => return,
+            Op::Vote { layout, digest } => {
+                return self.vote(now, origin, hash, request, VoteRequest { layout, digest }, out);
+            }
             Op::Inspect => self.inspect(now, origin, hash, request, out),
             Op::List { from, most } => self.list(now, origin, from, most, request, out),
             _ if self.reject_late(now, origin, request.options, out) => return,
-            Op::Get
-            | Op::Put { .. }
-            | Op::Mutate { .. }
-            | Op::Query { .. }
-            | Op::Delete { .. }
-            | Op::Touch { .. }
-            | Op::Vote { .. } => self.try_begin(now, origin, hash, request, None, out),
+            Op::Get | Op::Put { .. } | Op::Mutate { .. } | Op::Query { .. } | Op::Delete { .. } | Op::Touch { .. } => {
+                self.try_begin(now, origin, hash, request, None, out)
+            }
+            Op::Transact { step } => match self.answer_step_here(now, origin, request, step, out) {
+                Some(answered) => answered,
+                None => self.try_begin(now, origin, hash, request, None, out),
+            },
         };
         self.on_begun(origin, begun, out);
     }
@@ -257,8 +279,10 @@ impl Shard {
         let conditional = conditional::is_conditional(&request.op);
         let first = match again {
             Some(decider) => ring.index_of(decider).filter(|_| origin.may_be_forwarded()),
+            // Any owner can end a lock that its copy has, so a commit need not wait for a dead owner.
+            None if unfit.is_none() && self.ends_own_lock(hash, &request.op) => None,
             // A forwarding node considers this one the first live owner. Forwarding again could cause a loop.
-            None if conditional && (unfit.is_some() || !matches!(origin, Origin::Peer(..))) => self
+            None if conditional && (unfit.is_some() || !matches!(origin, Origin::Peer(_, _, 1..))) => self
                 .first_live(now, &view, owners, own_index, unfit.is_none())
                 .filter(|first| Some(*first) != own_index),
             None => None,
@@ -274,10 +298,20 @@ impl Shard {
                 return self.forward(now, &view, origin, subject, request, owners, None, None, out);
             }
         }
+        if self.stop_request(now, origin, hash, request, out) {
+            return Ok(());
+        }
         let limit = if request.op == Op::Get { limits::READ_TIMEOUT } else { limits::WRITE_TIMEOUT };
         let allowed = Duration::from_millis(u64::from(request.deadline_ms)).min(limits::DEADLINE_MAX).min(limit);
         let task = Task { origin, subject, deadline: now.mono + allowed };
         self.coordinate(now, &Route { view: &view, ring, owners, me }, task, request, read, out)
+    }
+
+    /// Whether `op` writes the effect of the transaction that has locked this copy.
+    #[inline]
+    fn ends_own_lock(&self, hash: KeyHash, op: &Op<'_>) -> bool {
+        let Op::Transact { step } = op else { return false };
+        matches!(Step::decode(step), Some(Step::Write { id, .. }) if self.locks.is_held_by(hash, id))
     }
 
     /// Runs a request at this node. `read` is R.
@@ -318,6 +352,7 @@ impl Shard {
                 self.expiry(now, task.subject.namespace, ttl)?;
                 ConditionalWrite::new(ConditionalOp::Touch { ttl }, Condition::Always)
             }
+            Op::Transact { step } => return self.start_step(now, route, task, step, (read, request.vote), out),
             Op::Inspect | Op::List { .. } | Op::Vote { .. } => {
                 unreachable!("it is answered before anything is coordinated")
             }
@@ -337,7 +372,11 @@ impl Shard {
         if new_ttl != Ttl::Keep {
             self.expiry(now, task.subject.namespace, new_ttl)?;
         }
-        self.may_mutate(now, route, feature_of(mutation))?;
+        if is_delta(mutation) {
+            return Err(refused(Status::Invalid, "only a transaction may send a delta"));
+        }
+        self.may_use(now, feature_of(mutation))?;
+        Self::check_owner(route)?;
         Ok(ConditionalWrite::new(ConditionalOp::Mutate { mutation: mutation.into(), new_ttl }, Condition::Always))
     }
 
@@ -364,7 +403,8 @@ impl Shard {
     ) -> Result<(RequestKey, u8), Refused> {
         let rules = self.rules_of(request)?;
         let bytes = request.op.payload_bytes();
-        if bytes > rules.value_max as usize {
+        // A draft has checked the size of its value.
+        if bytes > rules.value_max as usize && !matches!(request.op, Op::Transact { .. }) {
             return Err(Refused(
                 Status::TooLarge,
                 format!("the value has {bytes} bytes and may have {} (value_max)", rules.value_max).into(),
@@ -623,6 +663,7 @@ impl Shard {
 
     /// A client's link closed. Its requests continue so that the replicas converge, but get no reply.
     pub(crate) fn on_caller_lost(&mut self, link: u64) {
+        self.locks.on_caller_lost(link);
         for id in self.in_flight.ids() {
             let Some(operation) = self.in_flight.get_mut(id) else { continue };
             if matches!(operation.origin, Origin::Caller(caller) if caller.link == link) {

@@ -51,22 +51,24 @@ pub(super) struct Mutated {
 }
 
 impl Shard {
-    /// Checks that this node may mutate a key with these owners.
-    pub(super) fn may_mutate(
-        &self,
-        now: Now,
-        Route { view, owners, me, .. }: &Route<'_>,
-        feature: Feature,
-    ) -> Result<(), Refused> {
-        if !view.is_on(feature) && !view.all_know(feature) && !self.precedence.knew(feature, now) {
-            let message = if feature == Feature::Streams {
-                "not all nodes know streams: upgrade those that `meshwork upgrade status` names, then run `meshwork upgrade finalize`"
-            } else {
-                "not all nodes know counters, hashes and sets: upgrade those that `meshwork upgrade status` names, then run \
-                 `meshwork upgrade finalize`"
-            };
-            return Err(refused(Status::Unsupported, message));
+    /// Checks that all members know a feature of `conditional::MUTATION_FEATURES`.
+    pub(super) fn may_use(&self, now: Now, feature: Feature) -> Result<(), Refused> {
+        if self.view.is_on(feature) || self.view.all_know(feature) || self.precedence.knew(feature, now) {
+            return Ok(());
         }
+        let lacking = match feature {
+            Feature::Streams => "streams",
+            Feature::Transactions => "transactions",
+            _ => "counters, hashes and sets",
+        };
+        let message = format!(
+            "not all nodes know {lacking}: upgrade those that `meshwork upgrade status` names, then run `meshwork upgrade finalize`"
+        );
+        Err(Refused(Status::Unsupported, message.into()))
+    }
+
+    /// Checks that this node may mutate a key with these owners.
+    pub(super) fn check_owner(Route { view, owners, me, .. }: &Route<'_>) -> Result<(), Refused> {
         if !owners.contains(me) && view.other_layout.is_some() {
             // Nodes switch layouts at different times. The caller retries at another node.
             return Err(refused(Status::NotOwner, "the layout changes, and the key has other owners now: ask again"));

@@ -53,7 +53,9 @@ impl Shard {
         let Route { view, owners, me, .. } = *route;
         self.peers.earn_hedges(1);
         let mut votes = ReadQuorum::new(owners, need, subject.strict);
-        let careful = conditional.is_some() && self.must_be_careful(now, route);
+        let locks = conditional.as_ref().is_some_and(|conditional| conditional.change.lock().is_some());
+        // A lock covers the owners of both active layouts, which only a careful read asks.
+        let careful = conditional.is_some() && self.must_be_careful(now, route) || locks && view.other_layout.is_some();
         conditional.iter_mut().for_each(|conditional| conditional.careful = careful);
         let own_state = || self.state_of(subject.namespace, subject.partition);
         let state = if owners.contains(&me) { own_state() } else { ReplicaState::Fallback };
@@ -116,7 +118,7 @@ impl Shard {
         self.mark_unreachable(now, view, &mut votes);
         let strict = subject.strict;
         let wanted = usize::from(need).saturating_sub(usize::from(counts(&votes, me, state, strict)));
-        let wanted = if careful { 0 } else { wanted.max(usize::from(begins) * owners.len()) };
+        let wanted = if careful { 0 } else { wanted.max(usize::from(begins || locks) * owners.len()) };
         let phase = Phase::Read { votes, body: None, fetching: None, conditional };
         let id = self.in_flight.park(now.mono, Operation { origin, subject, started: now.mono, deadline, phase });
         if careful {
@@ -229,7 +231,14 @@ impl Shard {
         self.peers.on_ask(votes.targets.member(at), now.mono);
         let to = Self::shard_of(view, votes.targets.member(at), subject);
         let key = subject.key_ref();
-        out.send(to, &PeerMessage::Read { id: id.0, header, key, full, decides });
+        let message = match conditional.as_ref().and_then(|conditional| conditional.change.lock()) {
+            Some((holder, lease)) => {
+                let lease_ms = u32::try_from(lease.as_millis()).unwrap_or(u32::MAX);
+                PeerMessage::Lock { id: id.0, header, key, full, decides, holder, lease_ms }
+            }
+            None => PeerMessage::Read { id: id.0, header, key, full, decides },
+        };
+        out.send(to, &message);
     }
 
     /// Sloppy reads ask fallbacks that may hold hints for unreachable owners.
@@ -303,8 +312,10 @@ impl Shard {
             self.stats.warming_votes_ignored += 1;
         }
         let counted = votes.record(at, answer);
-        if let (Some(conditional), Found::Refused(Refusal::Undecided)) = (conditional.as_mut(), found) {
-            conditional.left_to = Some(from);
+        match (conditional.as_mut(), found) {
+            (Some(conditional), Found::Refused(Refusal::Undecided)) => conditional.left_to = Some(from),
+            (Some(conditional), Found::Refused(Refusal::Locked)) => conditional.met_lock = true,
+            _ => {}
         }
         if fetching.is_some() {
             return self.on_fetched(now, id, Responder { at, state, skewed }, found, out);
@@ -508,8 +519,8 @@ impl Shard {
             }
             Some(conditional) => {
                 let task = Task { origin, subject, deadline };
-                if let Some(decider) = conditional.left_to {
-                    return self.begin_again(now, &task, &conditional, decider, votes.need(), out);
+                if conditional.left_to.is_some() || self.is_overtaken(&task.subject, &conditional.change) {
+                    return self.begin_again(now, &task, &conditional, conditional.left_to, votes.need(), out);
                 }
                 let read = votes.version_known_to(self.view.ring.as_ref().and_then(|ring| ring.index_of(self.view.me)));
                 let (known, entry) = (votes.highest(), entry.as_ref());

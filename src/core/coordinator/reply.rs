@@ -13,7 +13,7 @@ use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
 use crate::wire::peer::PeerMessage;
 
 impl Shard {
-    pub(super) fn answer(&self, origin: Origin, reply: Reply<'_>, out: &mut dyn ShardOutbox) {
+    pub(crate) fn answer(&self, origin: Origin, reply: Reply<'_>, out: &mut dyn ShardOutbox) {
         deliver(origin, reply, out);
     }
 

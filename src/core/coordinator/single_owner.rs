@@ -18,7 +18,8 @@ use crate::retry;
 use crate::shard::Shard;
 use crate::storage::{NamespaceSlot, Put};
 use crate::time::Now;
-use crate::value::mutation::{feature_of, is_query};
+use crate::transaction::step::Step;
+use crate::value::mutation::{feature_of, is_delta, is_query};
 use crate::value::{Mutation, Version};
 use crate::wire::client::{Condition, Op, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
 use crate::wire::local::InlineMode;
@@ -37,6 +38,9 @@ impl Shard {
         out: &mut dyn ShardOutbox,
     ) -> bool {
         self.replica.observe(now);
+        if !self.passes_alone(hash, &request.op) {
+            return false;
+        }
         if let InlineMode::Query(layout) = what {
             return self.vote_on_query(now, caller, hash, request, layout, out);
         }
@@ -65,6 +69,11 @@ impl Shard {
         out: &mut dyn ShardOutbox,
     ) -> bool {
         match request.op {
+            Op::Transact { step } => match Step::decode(step) {
+                Some(Step::Peek { wants_value }) => self.peek_alone(now, origin, hash, request, wants_value, out),
+                _ => false,
+            },
+            _ if self.locks.contains(hash) => false,
             Op::Get if request.deadline_ms > 0 => {
                 let Some((entry, quorum_info)) =
                     self.hit_alone(now.mono, request.namespace, hash, request.key, request.consistency)
@@ -189,7 +198,7 @@ impl Shard {
         ttl: Ttl,
     ) -> Option<(Version, Vec<u8>)> {
         let feature = feature_of(bytes);
-        if !self.view.is_on(feature) && !self.view.all_know(feature) {
+        if !self.view.is_on(feature) && !self.view.all_know(feature) || is_delta(bytes) {
             return None;
         }
         let mutation = Mutation::decode(bytes)?;

@@ -4,7 +4,7 @@
 use super::Replica;
 use crate::anti_entropy::readiness::TreeName;
 use crate::id::PartitionId;
-use crate::storage::{CollectionWatermark, NamespaceSlot};
+use crate::storage::{CollectionWatermark, Full, NamespaceSlot};
 use crate::time::{Now, Wall};
 use crate::value::{Hlc, Version};
 use crate::wire::anti_entropy::GcItem;
@@ -25,6 +25,11 @@ impl Replica {
     #[inline]
     pub(crate) fn lend_cache_reserve(&mut self, is_lent: bool) {
         self.table.lend_cache_reserve(is_lent);
+    }
+
+    /// Checks that an entry may grow by `growth` to `bytes`.
+    pub(crate) fn room_to_grow(&mut self, slot: NamespaceSlot, bytes: u64, growth: u64) -> Result<(), Full> {
+        self.table.room_to_grow(slot, bytes, growth)
     }
 
     /// Whether garbage takes enough memory to be collected early.

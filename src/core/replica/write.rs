@@ -31,6 +31,8 @@ pub(crate) enum Stamp {
     After(Version, Advance),
     /// The clock reading that a mutation has already taken.
     Mutated(Hlc),
+    /// The version that a deciding owner has reserved for the effect of a transaction.
+    Reserved(Version),
 }
 
 /// How far the version of a derived write advances beyond the version that it read (`coordinator::derived`).
@@ -126,16 +128,17 @@ impl Replica {
                 self.clock.stamp(now)
             }
             Stamp::After(seen, advance) => advance.stamp(&mut self.clock, known.max(seen).max(flushed).hlc, now),
-            Stamp::Mutated(hlc) => hlc,
+            Stamp::Mutated(hlc) | Stamp::Reserved(Version { hlc, .. }) => hlc,
         };
-        let version = Version { hlc, actor: self.config.actor };
+        let version =
+            if let Stamp::Reserved(version) = stamp { version } else { Version { hlc, actor: self.config.actor } };
         if version <= flushed {
             return None;
         }
         let expires_at = value.and_then(|_| expires(hlc));
         // A typed value contains its own expiry, and keeps the mutations that only this node knows.
         let ours = hold.map(|held| held.version).filter(|held| held.actor == version.actor);
-        let is_mutation = matches!(stamp, Stamp::Mutated(_));
+        let is_mutation = matches!(stamp, Stamp::Mutated(_) | Stamp::Reserved(_));
         let typed = value.filter(|_| !is_mutation).and_then(|value| expiring(value, ours, version, expires_at));
         let value = typed.map(Cow::Owned).or(value.map(Cow::Borrowed));
         let body = value.as_deref().map_or(Body::Tombstone, Body::Value);

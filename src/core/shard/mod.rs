@@ -12,21 +12,25 @@
 //! Not here: membership, layouts and clocks of other nodes. They arrive as a `View`.
 
 mod disk;
+mod gate;
 mod restore;
 mod serve;
+
+pub(crate) use gate::locked_reply;
 
 use crate::anti_entropy::{AntiEntropy, REPAIR_ID, backoff};
 use crate::config::ShardConfig;
 use crate::coordinator::{InFlight, OperationId, Origin, Peers, PrimaryState, Uses};
 use crate::hints::Hints;
-use crate::id::{ActorId, KeyHash, NamespaceId, NodeId};
-use crate::input::ShardInput;
+use crate::id::{ActorId, KeyHash, KeyHasher, NamespaceId, NodeId};
+use crate::input::{PeerShard, ShardInput};
 use crate::namespace::{Known, NamespaceTable};
 use crate::outbox::ShardOutbox;
 use crate::replica::Replica;
 use crate::stats::ShardStats;
 use crate::striped::Striped;
 use crate::time::{Mono, Now, Wall};
+use crate::transaction::{batch_log::BatchLog, locks::Locks};
 use crate::transfer::{Ownership, ReceivedPart};
 use crate::value::{Hlc, Version};
 use crate::view::{MemberView, View};
@@ -55,6 +59,9 @@ pub struct Shard {
     pub(crate) in_flight: InFlight,
     pub(crate) peers: Peers,
     pub(crate) precedence: PrimaryState,
+    pub(crate) locks: Locks,
+    pub(crate) batch_log: BatchLog,
+    hasher: KeyHasher,
     pub(crate) stats: ShardStats,
     pub(crate) uses: Striped<Uses>,
     reserved: u64,
@@ -79,6 +86,9 @@ impl Shard {
             in_flight: InFlight::new(&config),
             peers: Peers::default(),
             precedence: PrimaryState::default(),
+            locks: Locks::default(),
+            batch_log: BatchLog::new(config.actor.0),
+            hasher: KeyHasher::new(config.cluster),
             stats: ShardStats::default(),
             uses: Striped::default(),
             reserved: 0,
@@ -100,51 +110,70 @@ impl Shard {
                 }
                 self.begin(now, Origin::Caller(caller), hash, &request, out)
             }
-            ShardInput::Peer { from, message } => match message {
-                PeerMessage::Replicate { id, header, key, entry, fallback_for, kind } => {
-                    self.on_replicate(now, from, id, &header, &key, &entry, fallback_for, kind, out);
-                }
-                PeerMessage::Read { id, header, key, full, decides } => {
-                    self.on_read(now, from, id, &header, &key, full, decides, out);
-                }
-                PeerMessage::Replicated { id: REPAIR_ID, outcome, .. } => {
-                    if self.has_room_to_note(&outcome) {
-                        self.anti_entropy.on_repair_answered(now.mono, from, &outcome);
-                    }
-                }
-                PeerMessage::Replicated { id, hlc, state, outcome } => {
-                    self.on_replicated(now, from.node, OperationId(id), hlc, state, &outcome, out);
-                }
-                PeerMessage::ReadReply { id, hlc, state, found } => {
-                    self.on_read_reply(now, from.node, OperationId(id), hlc, state, &found, out);
-                }
-                PeerMessage::Forward { id, hash, hops, request } => {
-                    let origin = Origin::Peer(from, id, hops);
-                    if !self.answer_alone(now, origin, hash, &request, out) {
-                        self.begin(now, origin, hash, &request, out);
-                    }
-                }
-                PeerMessage::StreamPull { id, header, partition, after, leaves } => {
-                    self.on_stream_pull(now, from, id, &header, partition, after, leaves, out);
-                }
-                PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body } => {
-                    let part = ReceivedPart { id, hlc, state, epoch, partition, after, last, body };
-                    self.on_stream_chunk(now, from.node, &part, out);
-                }
-                PeerMessage::StreamRefused { id, refusal: _ } => self.on_stream_refused(now, from.node, id, out),
-                PeerMessage::ForwardReply(reply) => self.on_forward_reply(now, from.node, &reply, out),
-                PeerMessage::Exchange { id, header, exchange } => {
-                    self.on_exchange(now, from, id, &header, &exchange, out);
-                }
-                PeerMessage::Unsupported { id } => self.on_unsupported(now, from.node, OperationId(id), out),
-            },
+            ShardInput::Peer { from, message } => self.on_peer_message(now, from, message, out),
             ShardInput::View(view) => self.receive_view(now, &view, out),
             ShardInput::PeerLost(node) => self.on_peer_lost(now, node, out),
             ShardInput::CallerLost { link } => self.on_caller_lost(link),
             ShardInput::Stored { through } => self.on_stored(now, through, out),
             ShardInput::StoreFailed { from } => self.on_store_failed(now, from, out),
         }
+        if self.locks.any_ready() {
+            self.resume_waiters(now, out);
+        }
         self.settle(now, out);
+    }
+
+    #[inline]
+    fn on_peer_message(&mut self, now: Now, from: PeerShard, message: PeerMessage<'_>, out: &mut dyn ShardOutbox) {
+        if self.stop_message(now, from, &message, out) {
+            return;
+        }
+        match message {
+            PeerMessage::Replicate { id, header, key, entry, fallback_for, kind } => {
+                self.on_replicate(now, from, id, &header, &key, &entry, fallback_for, kind, out);
+            }
+            PeerMessage::Read { id, header, key, full, decides } => {
+                self.on_read(now, from, id, &header, &key, full, decides, None, out);
+            }
+            PeerMessage::Lock { id, header, key, full, decides, holder, lease_ms } => {
+                self.on_read(now, from, id, &header, &key, full, decides, Some((holder, lease_ms)), out);
+            }
+            PeerMessage::Unlock { hash, holder, after: None } => self.locks.unlock(hash, holder),
+            PeerMessage::Unlock { hash, holder, after: Some(version) } => {
+                self.locks.expect_effect(hash, holder, from.node, version);
+            }
+            PeerMessage::Replicated { id: REPAIR_ID, outcome, .. } => {
+                if self.has_room_to_note(&outcome) {
+                    self.anti_entropy.on_repair_answered(now.mono, from, &outcome);
+                }
+            }
+            PeerMessage::Replicated { id, hlc, state, outcome } => {
+                self.on_replicated(now, from.node, OperationId(id), hlc, state, &outcome, out);
+            }
+            PeerMessage::ReadReply { id, hlc, state, found } => {
+                self.on_read_reply(now, from.node, OperationId(id), hlc, state, &found, out);
+            }
+            PeerMessage::Forward { id, hash, hops, request } => {
+                let origin = Origin::Peer(from, id, hops);
+                if !self.answer_alone(now, origin, hash, &request, out) {
+                    self.begin(now, origin, hash, &request, out);
+                }
+            }
+            PeerMessage::StreamPull { id, header, partition, after, leaves } => {
+                self.on_stream_pull(now, from, id, &header, partition, after, leaves, out);
+            }
+            PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body } => {
+                let part = ReceivedPart { id, hlc, state, epoch, partition, after, last, body };
+                self.on_stream_chunk(now, from.node, &part, out);
+            }
+            PeerMessage::StreamRefused { id, refusal: _ } => self.on_stream_refused(now, from.node, id, out),
+            PeerMessage::ForwardReply(reply) if BatchLog::is_replay(reply.id) => self.on_replay_reply(now.mono, &reply),
+            PeerMessage::ForwardReply(reply) => self.on_forward_reply(now, from.node, &reply, out),
+            PeerMessage::Exchange { id, header, exchange } => {
+                self.on_exchange(now, from, id, &header, &exchange, out);
+            }
+            PeerMessage::Unsupported { id } => self.on_unsupported(now, from.node, OperationId(id), out),
+        }
     }
 
     /// Prefetches the memory that requests for these keys will need. Call it before a batch, so that the cache misses
@@ -172,6 +201,8 @@ impl Shard {
         self.take_uses();
         self.continue_restore(now, out);
         self.run_due(now, out);
+        self.on_transactions_due(now, out);
+        self.resume_waiters(now, out);
         self.on_hints_due(now, out);
         self.run_anti_entropy(now, out);
         if self.ownership.poll_timeout().is_some_and(|at| at <= now.mono) {
@@ -209,6 +240,8 @@ impl Shard {
     pub fn poll_timeout(&self) -> Option<Mono> {
         let queues = [
             self.in_flight.next_due(),
+            self.locks.next_due(),
+            self.batch_log.next_due(),
             self.hints.next_due(),
             Some(self.maintain_at),
             self.pending_view.as_ref().map(|pending_view| pending_view.next_step),
@@ -315,7 +348,8 @@ impl Shard {
     /// Bytes that the shard holds beside the memtable.
     fn held(&self) -> u64 {
         let background = self.background().max(self.config.memory / BACKGROUND_SHARE) + self.listed_partitions();
-        self.hints.store().bytes() + self.links_bytes + self.replica.disk_bytes() + background + self.in_flight.bytes()
+        let requests = self.in_flight.bytes() + self.locks.bytes() + self.batch_log.bytes();
+        self.hints.store().bytes() + self.links_bytes + self.replica.disk_bytes() + background + requests
     }
 
     /// Tells the memtable what the shard holds beside it, so that one limit covers all.

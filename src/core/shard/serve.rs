@@ -21,6 +21,7 @@ use crate::{
     shard::Shard,
     storage::{NamespaceSlot, Put},
     time::Now,
+    transaction::TransactionId,
     value::{Body, Entry, Hlc},
     wire::peer::{Found, Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind},
 };
@@ -119,6 +120,9 @@ impl Shard {
                 }
             },
         };
+        if self.locks.contains(key.hash) && fallback_for.is_none() && outcome != Replicated::Refused(Refusal::NoBase) {
+            self.locks.on_written(key.hash, entry.version);
+        }
         let is_late = matches!(kind, ReplicationKind::Repair { .. } | ReplicationKind::Hint);
         if fallback_for.is_none() && is_late && self.has_room_to_note(&outcome) {
             let partition = key.hash.partition(self.config.partitions);
@@ -205,6 +209,7 @@ impl Shard {
         key: &KeyRef<'_>,
         full: bool,
         decides: bool,
+        lock: Option<(TransactionId, u32)>,
         out: &mut dyn ShardOutbox,
     ) {
         self.stats.replica_reads += 1;
@@ -214,6 +219,9 @@ impl Shard {
         let found = match admitted {
             Err(refusal) => Found::Refused(refusal),
             Ok(_) if decides && !self.yield_decision(now, from.node, key) => Found::Refused(Refusal::Undecided),
+            Ok(_) if lock.is_some_and(|(id, lease_ms)| !self.lock_for_peer(now, from.node, key, id, lease_ms)) => {
+                Found::Refused(Refusal::Overloaded)
+            }
             Ok((slot, _)) => match self.replica.read(self.hints.store(), slot, key).found {
                 Ok(entry) if full => Found::Entry(entry),
                 Ok(entry) => Found::Digest { version: entry.version },

@@ -8,6 +8,7 @@
 //! may have extended its expiry, and a tombstone would clear that copy's elements.
 
 use super::{
+    Full, NamespaceSlot,
     eviction::TOMBSTONE_SHARE,
     expiry::PASSED_PER_DROP,
     memtable::Memtable,
@@ -27,6 +28,8 @@ const NEARLY_FULL_PERCENT: u64 = 80;
 const QUOTA_GARBAGE_SHARE: u64 = 8;
 /// Near a limit, garbage is collected early when it takes 1/`NEARLY_FULL_GARBAGE_SHARE` of that limit.
 const NEARLY_FULL_GARBAGE_SHARE: u64 = 256;
+/// No record has more bytes beside its key and value.
+const RECORD_OVERHEAD: u64 = 64;
 /// Segments that one write walks for expired values.
 const WRITE_SEGMENTS_MAX: usize = 64;
 /// After a background pass, the next one waits this many times its duration, and at least `PAUSE_MS_MIN`.
@@ -129,6 +132,22 @@ impl Memtable {
         let share = if usage.is_nearly_full() { NEARLY_FULL_GARBAGE_SHARE } else { TOMBSTONE_SHARE };
         let most = self.unevictable.garbage_max.unwrap_or(self.limit / share);
         usage.garbage > most || self.unevictable_namespaces().any(fills_quota)
+    }
+
+    /// Checks that an entry may grow by `growth` to `bytes`. May evict entries of other namespaces, and move any record.
+    pub(crate) fn room_to_grow(&mut self, slot: NamespaceSlot, bytes: u64, growth: u64) -> Result<(), Full> {
+        if self.is_evictable(slot.0) {
+            return Ok(());
+        }
+        if self.exceeds_quota(slot.0, growth + RECORD_OVERHEAD) {
+            self.release_expired_for_write(Some(slot.0));
+            if self.exceeds_quota(slot.0, growth + RECORD_OVERHEAD) {
+                return Err(Full::Namespace);
+            }
+        }
+        let needed = u32::try_from(bytes + RECORD_OVERHEAD).unwrap_or(u32::MAX);
+        let fits = self.fits_beside_cache(needed) && self.free(self.log.growth(Class::Held, needed).unwrap_or(0));
+        if fits { Ok(()) } else { Err(Full::Memory) }
     }
 
     /// Whether a record of `needed` bytes that is never evicted leaves the cache reserve free. Reclaims dead records

@@ -44,6 +44,7 @@ enum Change {
     Mutate { mutation: Vec<u8>, new_ttl: Ttl },
     Delete { condition: Condition },
     Touch { ttl: Ttl },
+    Step(Vec<u8>),
     Inspect,
     List { from: KeyHash, most: u32 },
     Vote { layout: LayoutName, digest: bool },
@@ -87,6 +88,11 @@ impl Call {
     /// Gives a new expiry.
     pub fn touch(key: impl AsRef<[u8]>, ttl: Ttl) -> Self {
         Self::new(key.as_ref(), Change::Touch { ttl })
+    }
+
+    /// Sends an encoded step of a transaction.
+    pub fn step(key: impl AsRef<[u8]>, step: &[u8]) -> Self {
+        Self::new(key.as_ref(), Change::Step(step.to_vec()))
     }
 
     /// Asks the node for its own copy.
@@ -192,6 +198,7 @@ impl Call {
             Change::Mutate { mutation, new_ttl } => Op::of_mutation(mutation, *new_ttl),
             Change::Delete { condition } => Op::Delete { condition: *condition },
             Change::Touch { ttl } => Op::Touch { ttl: *ttl },
+            Change::Step(step) => Op::Transact { step },
             Change::Inspect => Op::Inspect,
             Change::List { from, most } => Op::List { from: *from, most: *most },
             Change::Vote { layout, digest } => Op::Vote { layout: *layout, digest: *digest },

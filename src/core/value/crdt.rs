@@ -169,7 +169,7 @@ impl Head {
 }
 
 /// The names that a mutation changes, each with its new value; `None` removes the name.
-pub(super) type Changes<'a> = BTreeMap<Cow<'a, [u8]>, Option<Cow<'a, [u8]>>>;
+pub(crate) type Changes<'a> = BTreeMap<Cow<'a, [u8]>, Option<Cow<'a, [u8]>>>;
 
 /// A decoded typed value. It borrows its names and values from the encoded bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -413,9 +413,19 @@ pub fn counted(value: &[u8]) -> Option<i64> {
     if is_counter { Head::decode(value).map(|(head, _)| head.total()) } else { None }
 }
 
+/// Whether a typed value has seen the mutation at `at` of the run that began with `run`.
+pub(crate) fn has_seen(value: &[u8], run: Version, at: Hlc) -> bool {
+    Head::decode(value).is_some_and(|(head, _)| head.knows(run, at))
+}
+
+/// The last mutation of the run that began with `run`, in a typed value.
+pub(crate) fn last_of_run(value: &[u8], run: Version) -> Option<Version> {
+    Head::decode(value)?.0.run(run).map(Run::last)
+}
+
 /// Reads integers and bytes off the front.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reader<'a>(pub(super) &'a [u8]);
+pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
     pub(super) fn take(&mut self, length: u32) -> Option<&'a [u8]> {
@@ -436,7 +446,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a length-prefixed byte string.
-    pub(super) fn bytes(&mut self) -> Option<&'a [u8]> {
+    pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
         let length = self.u32()?;
         self.take(length)
     }
@@ -456,7 +466,7 @@ impl<'a> Reader<'a> {
         Some(*taken)
     }
 
-    pub(super) fn u8(&mut self) -> Option<u8> {
+    pub(crate) fn u8(&mut self) -> Option<u8> {
         self.array().map(u8::from_be_bytes)
     }
 
@@ -464,15 +474,15 @@ impl<'a> Reader<'a> {
         self.array().map(u16::from_be_bytes)
     }
 
-    pub(super) fn u32(&mut self) -> Option<u32> {
+    pub(crate) fn u32(&mut self) -> Option<u32> {
         self.array().map(u32::from_be_bytes)
     }
 
-    pub(super) fn u64(&mut self) -> Option<u64> {
+    pub(crate) fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_be_bytes)
     }
 
-    pub(super) fn version(&mut self) -> Option<Version> {
+    pub(crate) fn version(&mut self) -> Option<Version> {
         Some(Version { hlc: Hlc(self.u64()?), actor: ActorId(self.u64()?) })
     }
 }

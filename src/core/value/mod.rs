@@ -5,6 +5,7 @@
 //! - `register`: an entry, a last-writer-wins register
 //! - `crdt`: the format of typed values; `list`, `stream` and `hyperloglog` build on it
 //! - `mutation`: changes a typed value; `in_place` does so without copying
+//! - `delta`: the net result of several mutations, as one
 //! - `query`: reads from a typed value
 //! - `partial_read`: decodes only the elements that an operation needs
 //! - `join`: merges two copies that diverged
@@ -12,6 +13,7 @@
 //! - `no_op`: recognizes mutations that changed nothing
 
 pub mod crdt;
+pub mod delta;
 pub mod hyperloglog;
 pub(crate) mod in_place;
 pub mod join;
@@ -28,6 +30,7 @@ pub mod stream;
 pub mod version;
 
 pub use crdt::{Kind, Typed};
+pub use delta::{Delta, Start};
 pub use hyperloglog::Registers;
 pub use join::{Joined, join};
 pub use list::{End, ListChange};

@@ -7,10 +7,11 @@
 
 mod codec;
 
-pub(super) use codec::put;
 pub use codec::{feature_of, is_query};
+pub(crate) use codec::{is_delta, put};
 
 use super::crdt::{Changes, Head, Kind, Run, Typed, is_emptied};
+use super::delta::Delta;
 use super::hyperloglog::Registers;
 use super::list::ListChange;
 use super::query::{Query, select_sorted};
@@ -134,6 +135,8 @@ pub enum MutationOp<'a> {
     Count(Registers),
     /// Changes a stream.
     Stream(StreamChange<'a>),
+    /// Applies the changes of a transaction. Only the steps of transactions carry it.
+    Delta(Delta<'a>),
     /// Runs a query, and changes nothing.
     Query(Query<'a>),
     /// Applies `change` only if the value has this version, or with `None` if there is no value. Otherwise the result
@@ -154,6 +157,7 @@ impl<'a> MutationOp<'a> {
             Self::Remove(names) | Self::Query(Query::Values(names)) => names.clone(),
             Self::AddTo { name, .. } | Self::Raise { name, .. } | Self::Swap { name, .. } => vec![*name],
             Self::Replace { gone, name, .. } => gone.iter().chain([name]).copied().collect(),
+            Self::Delta(delta) => delta.changes.iter().map(|(name, _)| *name).collect(),
             Self::Stream(change) => return change.names(),
             _ => return None,
         };
@@ -245,6 +249,13 @@ pub struct Base<'a> {
     pub expires_at: Option<Wall>,
 }
 
+impl Base<'_> {
+    /// The last mutation of the run that the next one continues.
+    pub(super) fn continued_run(&self) -> Option<Version> {
+        self.resumes.or(self.entry.filter(|_| self.ours).map(|entry| entry.version))
+    }
+}
+
 /// The key holds another kind of value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WrongKind;
@@ -258,7 +269,22 @@ pub fn run<'a>(
     base: &'a Base<'a>,
     at: Version,
 ) -> Result<(MutationResult, Option<Typed<'a>>), WrongKind> {
+    run_noting(mutation, base, at, |_, _| {})
+}
+
+/// As `run`. If the value changes, `note` gets the changed names and the increment of a counter.
+#[inline]
+pub(crate) fn run_noting<'a>(
+    mutation: &'a Mutation<'a>,
+    base: &'a Base<'a>,
+    at: Version,
+    note: impl FnOnce(&Changes<'a>, i64),
+) -> Result<(MutationResult, Option<Typed<'a>>), WrongKind> {
     let change = match &mutation.change {
+        MutationOp::Delta(delta) => {
+            let result = MutationResult::Names { added: 0, changed: delta.changes.len() as u64 };
+            return Ok((result, Some(delta.apply(mutation.kind, &mutation.change, base, at))));
+        }
         MutationOp::IfVersion { version, change } => {
             let found = base.entry.filter(|entry| entry.is_live(base.wall)).map(|entry| entry.version);
             if found != *version {
@@ -274,7 +300,8 @@ pub fn run<'a>(
     };
     let (answer, changes, sum) = decide(mutation.kind, change, &typed, at);
     let Some(changes) = changes else { return Ok((answer, None)) };
-    let run = typed.open_run(base.resumes.or(base.entry.filter(|_| base.ours).map(|entry| entry.version)), at, sum);
+    note(&changes, sum);
+    let run = typed.open_run(base.continued_run(), at, sum);
     if mutation.kind != Kind::Counter {
         typed.replace(changes, at.hlc, run);
     }
@@ -282,7 +309,7 @@ pub fn run<'a>(
 }
 
 /// The typed value that a mutation starts from. The inner error is the result if there is no such value.
-fn begin<'a>(
+pub(super) fn begin<'a>(
     kind: Kind,
     change: &MutationOp<'_>,
     base: &Base<'a>,
@@ -404,8 +431,8 @@ pub(super) fn decide<'a>(
         }
         MutationOp::Stream(change) => change.decide(typed, at, &mut changes),
         MutationOp::Query(query) => return (query.answer(typed), None, 0),
-        // `run` has checked the version, and conditions are never nested.
-        MutationOp::IfVersion { .. } => return (MutationResult::OtherVersion, None, 0),
+        // `run` handles both, and they are never nested.
+        MutationOp::IfVersion { .. } | MutationOp::Delta(_) => return (MutationResult::OtherVersion, None, 0),
     };
     let changes = Some(changes).filter(|changes| !changes.is_empty());
     (answer, changes, 0)
@@ -472,8 +499,14 @@ fn pick_names<'t>(typed: &'t Typed<'_>, draw: Draw, count: usize, at: Version) -
 }
 
 impl Typed<'_> {
+    /// The same value with a run that begins at `at`, and has changed nothing.
+    pub(crate) fn with_empty_run(mut self, at: Version) -> Self {
+        self.open_run(None, at, 0);
+        self
+    }
+
     /// Adds a mutation at `at` to the run that ended with the version `ours`, or starts a run. Returns the run's id.
-    fn open_run(&mut self, ours: Option<Version>, at: Version, sum: i64) -> Version {
+    pub(super) fn open_run(&mut self, ours: Option<Version>, at: Version, sum: i64) -> Version {
         let runs = &mut self.head.runs;
         let ours = runs.iter_mut().find(|run| Some(run.last()) == ours);
         // The total fits, but a single run's sum may overflow. A new run starts then.

@@ -42,6 +42,7 @@ impl NoOpAnswers {
             | MutationOp::AddTo { .. }
             | MutationOp::Raise { .. }
             | MutationOp::Replace { .. }
+            | MutationOp::Delta(_)
             | MutationOp::Stream(StreamChange::Fill(_) | StreamChange::Group(_, GroupChange::RemoveConsumer(_))) => {
                 Self::Refusals
             }

@@ -21,12 +21,13 @@ mod codec;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use change::PROCESSES;
 pub use change::{Claim, GroupChange, NewId, StreamChange, Trim, Which};
 
 use super::crdt::{Element, Kind, Reader, Typed, newest_of};
 use super::mutation::{MutationResult, put};
 use super::version::{Hlc, Version};
-use crate::time::Wall;
+use crate::{id::ActorId, time::Wall};
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
 /// The name of the summary.
@@ -197,9 +198,13 @@ impl Cursor {
 
     /// Encodes a cursor at `last` that has seen all current runs.
     fn at(last: StreamId, typed: &Typed<'_>) -> Vec<u8> {
-        let mut bytes = last.to_bytes().to_vec();
-        for run in &typed.head.runs {
-            for number in [run.id.hlc.0, run.id.actor.0, run.last.0] {
+        Self { last, seen: typed.head.runs.iter().map(|run| (run.id, run.last)).collect() }.encode()
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = self.last.to_bytes().to_vec();
+        for (run, last) in &self.seen {
+            for number in [run.hlc.0, run.actor.0, last.0] {
                 bytes.extend_from_slice(&number.to_be_bytes());
             }
         }
@@ -210,6 +215,16 @@ impl Cursor {
     fn covers(&self, id: StreamId, entry: &Element<'_>) -> bool {
         id <= self.last && self.seen.iter().any(|(run, last)| *run == entry.run && *last >= entry.at)
     }
+}
+
+/// A cursor of a draft, with the mutation at `at` of `run` in place of the runs of `drafter`. The draft's entries get that
+/// version, and would otherwise be delivered again. `None`: the element is no cursor, or has seen no such run.
+pub(super) fn rebind_cursor(name: &[u8], value: &[u8], drafter: ActorId, run: Version, at: Hlc) -> Option<Vec<u8>> {
+    let mut cursor = (name.first() == Some(&GROUP)).then(|| Cursor::of(value))??;
+    cursor.seen.iter().find(|(seen, _)| seen.actor == drafter)?;
+    cursor.seen.retain(|(seen, _)| seen.actor != drafter && *seen != run);
+    cursor.seen.push((run, at));
+    Some(cursor.encode())
 }
 
 /// A read-only view of a stream.

@@ -14,6 +14,7 @@ use crate::features::Feature;
 use crate::id::{ActorId, KeyHash, KeyHasher, NamespaceId};
 use crate::ring::LayoutName;
 use crate::time::Wall;
+use crate::transaction::step;
 use crate::value::{Hlc, Version, mutation};
 use bytes::BytesMut;
 
@@ -104,6 +105,11 @@ pub enum Op<'a> {
         /// The new expiry. `Keep` is rejected.
         ttl: Ttl,
     },
+    /// A step of a transaction. The reply's value, if it has one, is a `transaction::step::KeyState`.
+    Transact {
+        /// An encoded `transaction::step::Step`.
+        step: &'a [u8],
+    },
     /// Asks this node alone for its copy (`wire::inspect`); the answer is no vote.
     Inspect,
     /// Asks this node alone for its keys (`wire::scan`). The request's key is their prefix, and may be empty.
@@ -137,16 +143,18 @@ impl<'a> Op<'a> {
         match self {
             Self::Get | Self::Query { .. } | Self::Inspect | Self::List { .. } | Self::Vote { .. } => false,
             Self::Put { .. } | Self::Mutate { .. } | Self::Delete { .. } | Self::Touch { .. } => true,
+            Self::Transact { step } => step::writes(step),
         }
     }
 
-    /// The bytes of the value, mutation or query that it carries.
+    /// The bytes of the value, mutation, query or step that it carries.
     #[inline]
     pub fn payload_bytes(&self) -> usize {
         match self {
-            Self::Put { value: bytes, .. } | Self::Mutate { mutation: bytes, .. } | Self::Query { query: bytes } => {
-                bytes.len()
-            }
+            Self::Put { value: bytes, .. }
+            | Self::Mutate { mutation: bytes, .. }
+            | Self::Query { query: bytes }
+            | Self::Transact { step: bytes } => bytes.len(),
             Self::Get
             | Self::Delete { .. }
             | Self::Touch { .. }
@@ -191,6 +199,7 @@ const TOUCH: u64 = 4;
 const INSPECT: u64 = 5;
 const LIST: u64 = 6;
 const VOTE: u64 = 7;
+const TRANSACT: u64 = 8;
 
 #[inline]
 fn encode_put(encoder: &mut Encoder<'_>, value: &[u8], ttl: Ttl, condition: Condition) {
@@ -242,6 +251,7 @@ impl<'a> Request<'a> {
             | Op::Query { .. }
             | Op::Delete { .. }
             | Op::Touch { .. }
+            | Op::Transact { .. }
             | Op::Inspect
             | Op::Vote { .. } => hasher.hash(self.namespace, self.key),
         }
@@ -258,7 +268,7 @@ impl<'a> Request<'a> {
             Op::Get | Op::Inspect => 6,
             Op::Put { .. } | Op::Mutate { .. } | Op::Query { .. } => 11,
             Op::Delete { .. } => 9,
-            Op::Touch { .. } => 7,
+            Op::Touch { .. } | Op::Transact { .. } => 7,
             Op::List { .. } => 8,
             Op::Vote { .. } => 9,
         };
@@ -269,6 +279,7 @@ impl<'a> Request<'a> {
             Op::Put { .. } | Op::Mutate { .. } | Op::Query { .. } => PUT,
             Op::Delete { .. } => DELETE,
             Op::Touch { .. } => TOUCH,
+            Op::Transact { .. } => TRANSACT,
             Op::Inspect => INSPECT,
             Op::List { .. } => LIST,
             Op::Vote { .. } => VOTE,
@@ -283,6 +294,9 @@ impl<'a> Request<'a> {
             Op::Delete { condition } => encode_condition(&mut encoder, condition),
             Op::Touch { ttl } => {
                 encoder.int(ttl.pack());
+            }
+            Op::Transact { step } => {
+                encoder.bytes(step);
             }
             Op::List { from, most } => {
                 encoder.fixed(from.0).uint(u64::from(most));
@@ -310,7 +324,7 @@ impl<'a> Request<'a> {
         let consistency = Consistency::unpack(decoder.uint()?).ok_or_else(|| unknown.clone())?;
         let namespace = NamespaceId(decoder.small()?);
         let key = decoder.bytes()?;
-        let has_options = matches!(op, PUT | DELETE | TOUCH);
+        let has_options = matches!(op, PUT | DELETE | TOUCH | TRANSACT);
         let op = match op {
             GET => Some(Op::Get),
             PUT => {
@@ -324,6 +338,7 @@ impl<'a> Request<'a> {
             }
             DELETE => decode_condition(decoder)?.map(|condition| Op::Delete { condition }),
             TOUCH => Ttl::unpack(decoder.int()?).map(|ttl| Op::Touch { ttl }),
+            TRANSACT => Some(Op::Transact { step: decoder.bytes()? }),
             INSPECT => Some(Op::Inspect),
             LIST => Some(Op::List { from: KeyHash(decoder.uint()?), most: decoder.small()? }),
             VOTE => {
@@ -343,6 +358,7 @@ impl<'a> Request<'a> {
     pub fn feature(&self) -> Option<Feature> {
         match self.op {
             Op::Mutate { mutation: bytes, .. } | Op::Query { query: bytes } => Some(mutation::feature_of(bytes)),
+            Op::Transact { .. } => Some(Feature::Transactions),
             Op::Get
             | Op::Put { .. }
             | Op::Delete { .. }

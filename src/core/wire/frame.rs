@@ -40,6 +40,10 @@ pub enum FrameType {
     StreamChunk = 25,
     /// A message on a channel.
     Publish = 26,
+    /// Locks a replica's copy of a key, and reads it.
+    Lock = 27,
+    /// Releases that lock.
+    Unlock = 28,
     /// A message of the control plane.
     Control = 32,
     /// The receiver does not know the message with this id.
@@ -49,7 +53,7 @@ pub enum FrameType {
 impl FrameType {
     #[inline]
     fn of(byte: u8) -> Option<Self> {
-        const ALL: [FrameType; 14] = [
+        const ALL: [FrameType; 16] = [
             FrameType::Request,
             FrameType::Reply,
             FrameType::Replicate,
@@ -62,6 +66,8 @@ impl FrameType {
             FrameType::StreamPull,
             FrameType::StreamChunk,
             FrameType::Publish,
+            FrameType::Lock,
+            FrameType::Unlock,
             FrameType::Control,
             FrameType::Unsupported,
         ];

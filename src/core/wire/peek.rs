@@ -26,7 +26,7 @@ impl<'a> PeerMessage<'a> {
     pub fn place(frame: &'a [u8]) -> Option<Ahead> {
         let (frame_type, id, mut decoder) = Decoder::start(frame).ok()?;
         match frame_type {
-            FrameType::Replicate | FrameType::Read => {
+            FrameType::Replicate | FrameType::Read | FrameType::Lock => {
                 for _ in 0..HASH_AFTER {
                     decoder.uint().ok()?;
                 }
@@ -42,6 +42,7 @@ impl<'a> PeerMessage<'a> {
             | FrameType::Request
             | FrameType::Reply
             | FrameType::Publish
+            | FrameType::Unlock
             | FrameType::Control => None,
         }
     }

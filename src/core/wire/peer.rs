@@ -11,6 +11,7 @@ use crate::{
     id::{KeyHash, NamespaceId, NodeId, PartitionId},
     ring::LayoutName,
     time::Wall,
+    transaction::TransactionId,
     value::{Entry, Hlc, Version},
 };
 use bytes::BytesMut;
@@ -83,10 +84,12 @@ pub enum Refusal {
     Undecided,
     /// The replica does not hold the base version of a patch, and needs the whole value.
     NoBase,
+    /// A transaction holds the key by a lock of another deciding owner.
+    Locked,
 }
 
 impl Refusal {
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::StaleEpoch,
         Self::ClockSkew,
         Self::OutOfMemory,
@@ -100,6 +103,7 @@ impl Refusal {
         Self::TooLarge,
         Self::Undecided,
         Self::NoBase,
+        Self::Locked,
     ];
 
     fn code(self) -> u64 {
@@ -117,6 +121,7 @@ impl Refusal {
             Self::TooLarge => 10,
             Self::Undecided => 11,
             Self::NoBase => 12,
+            Self::Locked => 13,
         }
     }
 
@@ -302,7 +307,33 @@ pub enum PeerMessage<'a> {
         /// The sender is about to decide on a conditional write, and another node may be doing the same.
         decides: bool,
     },
-    /// The response to `Read`.
+    /// As `Read`, and locks the replica's copy for a transaction.
+    Lock {
+        /// The request id.
+        id: u64,
+        /// Layout, clock, deadline.
+        header: Header,
+        /// The key.
+        key: KeyRef<'a>,
+        /// As in `Read`.
+        full: bool,
+        /// As in `Read`.
+        decides: bool,
+        /// The transaction.
+        holder: TransactionId,
+        /// The lock ends after this time.
+        lease_ms: u32,
+    },
+    /// Releases a lock. It has no response.
+    Unlock {
+        /// The hash of the key.
+        hash: KeyHash,
+        /// The transaction.
+        holder: TransactionId,
+        /// The lock lasts until the replica has stored this version, which the sender replicates next.
+        after: Option<Version>,
+    },
+    /// The response to `Read` and `Lock`.
     ReadReply {
         /// The request id.
         id: u64,
@@ -399,6 +430,14 @@ fn decode_header<'a>(decoder: &mut Decoder<'a>) -> Result<(Header, KeyRef<'a>), 
     Ok((header, key))
 }
 
+fn encode_holder(encoder: &mut Encoder<'_>, holder: TransactionId) {
+    encoder.uint(holder.born.0).fixed(holder.nonce).uint(u64::from(holder.round));
+}
+
+fn decode_holder(decoder: &mut Decoder<'_>) -> Result<TransactionId, DecodeError> {
+    Ok(TransactionId { born: Wall(decoder.uint()?), nonce: decoder.uint()?, round: decoder.small()? })
+}
+
 /// The request in a forwarded frame.
 fn forwarded(frame: &[u8]) -> Result<Request<'_>, DecodeError> {
     let (frame_type, id, mut decoder) = Decoder::start(frame)?;
@@ -438,6 +477,17 @@ impl<'a> PeerMessage<'a> {
                 encode_header(&mut encoder, header, key);
                 // An older node that does not know the second bit sends the whole entry, which also serves the sender.
                 encoder.uint(u64::from(*full) | u64::from(*decides) << 1);
+            }
+            Self::Lock { id, header, key, full, decides, holder, lease_ms } => {
+                let mut encoder = Encoder::start(out, FrameType::Lock, *id, HEADER_FIELDS + 5);
+                encode_header(&mut encoder, header, key);
+                encoder.uint(u64::from(*full) | u64::from(*decides) << 1).uint(u64::from(*lease_ms));
+                encode_holder(&mut encoder, *holder);
+            }
+            Self::Unlock { hash, holder, after } => {
+                let mut encoder = Encoder::start(out, FrameType::Unlock, 0, 6);
+                encoder.fixed(hash.0).version(after.unwrap_or_default());
+                encode_holder(&mut encoder, *holder);
             }
             Self::ReadReply { id, hlc, state, found } => {
                 let fields = match found {
@@ -509,6 +559,15 @@ impl<'a> PeerMessage<'a> {
                 let (header, key) = decode_header(decoder)?;
                 let wanted = decoder.uint()?;
                 Self::Read { id, header, key, full: wanted & 1 != 0, decides: wanted & 2 != 0 }
+            }
+            FrameType::Lock => {
+                let (header, key) = decode_header(decoder)?;
+                let (wanted, lease_ms, holder) = (decoder.uint()?, decoder.small()?, decode_holder(decoder)?);
+                Self::Lock { id, header, key, full: wanted & 1 != 0, decides: wanted & 2 != 0, holder, lease_ms }
+            }
+            FrameType::Unlock => {
+                let (hash, after) = (KeyHash(decoder.uint()?), Some(decoder.version()?));
+                Self::Unlock { hash, after: after.filter(|it| *it != Version::ZERO), holder: decode_holder(decoder)? }
             }
             FrameType::ReadReply => {
                 let hlc = Hlc(decoder.uint()?);

@@ -19,10 +19,12 @@ pub enum Purpose {
     Sharded,
     /// Announces the sender's Redis address. The channel is the sender's id.
     Gateway,
+    /// The sender has run `SCRIPT FLUSH`, so each gateway drops its compiled scripts.
+    ScriptFlush,
 }
 
 impl Purpose {
-    const ALL: [Self; 3] = [Self::Channel, Self::Sharded, Self::Gateway];
+    const ALL: [Self; 4] = [Self::Channel, Self::Sharded, Self::Gateway, Self::ScriptFlush];
 }
 
 /// A message on a channel.

@@ -76,8 +76,17 @@ impl<'a> Draw<'a> {
         let layout = LayoutName { epoch: self.number(), hash: self.number() };
         let vote = Op::Vote { layout, digest: self.pick(&[false, true]) };
         let mutation = Op::of_mutation(self.value, ttl);
-        let op =
-            self.pick(&[Op::Get, put, mutation, Op::Delete { condition }, Op::Touch { ttl }, Op::Inspect, list, vote]);
+        let op = self.pick(&[
+            Op::Get,
+            put,
+            mutation,
+            Op::Delete { condition },
+            Op::Touch { ttl },
+            Op::Inspect,
+            list,
+            vote,
+            Op::Transact { step: self.value },
+        ]);
         let (id, namespace) = (self.number(), NamespaceId(self.small()));
         let writes =
             matches!(op, Op::Put { .. } | Op::Mutate { .. } | Op::Query { .. } | Op::Delete { .. } | Op::Touch { .. });
@@ -180,11 +189,22 @@ impl<'a> Draw<'a> {
         let partition = crate::id::PartitionId(u16::try_from(self.rng.below(1 << 15)).unwrap());
         let (after, last, epoch) = (self.time().map(|it| it.0), self.time().map(|it| it.0), self.number());
         let body = self.key;
+        let holder = crate::transaction::TransactionId { born: Wall(self.number()), nonce: self.number(), round: 3 };
         let messages = [
             PeerMessage::Replicate { id, header, key, entry, fallback_for, kind },
             PeerMessage::Replicated { id, hlc, state, outcome },
             PeerMessage::Read { id, header, key, full, decides: kind == ReplicationKind::Hint },
             PeerMessage::ReadReply { id, hlc, state, found },
+            PeerMessage::Lock {
+                id,
+                header,
+                key,
+                full,
+                decides: kind == ReplicationKind::Hint,
+                holder,
+                lease_ms: 2_000,
+            },
+            PeerMessage::Unlock { hash, holder, after: Some(version).filter(|it| full && *it != Version::ZERO) },
             PeerMessage::Forward { id, hash, hops: 1 + u8::from(full), request: self.request() },
             PeerMessage::ForwardReply(self.reply()),
             PeerMessage::Exchange { id, header: Header { deadline_ms: 0, ..header }, exchange: self.exchange(state) },
@@ -234,6 +254,8 @@ fn decode(frame: &[u8]) -> Result<(), DecodeError> {
         | FrameType::Exchange
         | FrameType::StreamPull
         | FrameType::StreamChunk
+        | FrameType::Lock
+        | FrameType::Unlock
         | FrameType::Unsupported => PeerMessage::decode(frame_type, id, &mut decoder).map(|_| ()),
         FrameType::Publish => Published::decode(frame).map(|_| ()),
     }
@@ -283,7 +305,9 @@ fn what_a_frame_is_about_is_known_before_it_is_decoded() {
         message.encode(&mut frame);
         let about = match &message {
             PeerMessage::Replicate { key, .. } => Some(Ahead::Key { hash: key.hash, writes: true }),
-            PeerMessage::Read { key, .. } => Some(Ahead::Key { hash: key.hash, writes: false }),
+            PeerMessage::Read { key, .. } | PeerMessage::Lock { key, .. } => {
+                Some(Ahead::Key { hash: key.hash, writes: false })
+            }
             PeerMessage::Forward { hash, .. } => Some(Ahead::Key { hash: *hash, writes: true }),
             PeerMessage::Replicated { id, .. } | PeerMessage::ReadReply { id, .. } => Some(Ahead::Answer(*id)),
             PeerMessage::ForwardReply(_)
@@ -291,6 +315,7 @@ fn what_a_frame_is_about_is_known_before_it_is_decoded() {
             | PeerMessage::StreamPull { .. }
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
+            | PeerMessage::Unlock { .. }
             | PeerMessage::Unsupported { .. } => None,
         };
         assert_eq!(PeerMessage::place(&frame), about, "{message:?}");

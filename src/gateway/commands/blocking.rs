@@ -130,6 +130,22 @@ pub(crate) struct BlockingResult {
     taken: Option<Popped>,
 }
 
+/// Runs a blocking command inside a transaction, where it must not wait.
+pub(crate) async fn run_without_waiting(ctx: &Context<'_>, command: BlockingCommand, arguments: &[Bytes]) -> Reply {
+    let done = async {
+        let op = BlockingOp::new(ctx, command, arguments).await?;
+        Ok(op.take_any(ctx).await?.map_or_else(|| op.timeout_reply(), |found| found.reply))
+    };
+    done.await.unwrap_or_else(|refused| refused)
+}
+
+impl BlockingResult {
+    /// The result of a move, from its reply; `None` if the source was empty.
+    pub(crate) fn of_move(reply: Reply) -> Option<Self> {
+        (reply != Reply::Nil).then_some(Self { reply, taken: None })
+    }
+}
+
 impl<'a> BlockingOp<'a> {
     pub(crate) async fn new(
         ctx: &Context<'_>,
@@ -168,6 +184,11 @@ impl<'a> BlockingOp<'a> {
             }
         };
         Ok(Self { keys, action, timeout: parse_timeout(time)? })
+    }
+
+    /// Whether it writes two keys, so that each attempt must be a transaction.
+    pub(crate) fn is_move(&self) -> bool {
+        matches!(self.action, Action::Move { .. })
     }
 
     /// The queue in which the client waits at each of its keys.
@@ -209,8 +230,7 @@ impl<'a> BlockingOp<'a> {
                 Ok(taken.map(|taken| BlockingResult { reply: pop.reply(key, &taken), taken: Some(taken) }))
             }
             Action::Move { to, first, last } => {
-                let reply = lists::move_element(ctx, key, to, *first, *last).await?;
-                Ok(Some(BlockingResult { reply, taken: None }).filter(|found| found.reply != Reply::Nil))
+                lists::move_element(ctx, key, to, *first, *last).await.map(BlockingResult::of_move)
             }
         }
     }

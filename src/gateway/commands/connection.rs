@@ -1,7 +1,7 @@
 //! The table rows of the commands that act on a connection or on the server, and of pub/sub and scripting.
 //!
 //! These rows are plain data, because their handlers need state from higher layers. `server::connection` matches on
-//! [`ConnectionCommand`], and `server::pipeline` passes `EVAL` to `scripting`.
+//! [`ConnectionCommand`], and `server::transaction` runs scripts.
 
 use crate::commands::blocking::BlockingCommand;
 use crate::commands::row::{ALL_KEYS, AsyncHandler, Command, KeyCommand, MovableKeys, NO_KEYS};
@@ -35,12 +35,7 @@ pub(super) const SERVER: &[Command] = &[
 
 pub(super) const TRANSACTIONS: &[Command] = &[
     Command::connection("DISCARD", 1, ConnectionCommand::Discard, "Forget the queued commands"),
-    Command::connection(
-        "EXEC",
-        1,
-        ConnectionCommand::Exec,
-        "Run the queued commands in order, not isolated from other clients",
-    ),
+    Command::connection("EXEC", 1, ConnectionCommand::Exec, "Run the queued commands as one transaction"),
     Command::connection("MULTI", 1, ConnectionCommand::Multi, "Queue the commands that follow"),
     Command::connection("UNWATCH", 1, ConnectionCommand::Unwatch, "Stop watching keys"),
     Command::connection(
@@ -100,12 +95,28 @@ pub(super) const PUBSUB: &[Command] = &[
 ];
 
 pub(super) const SCRIPTING: &[Command] = &[
-    Command::write("EVAL", -3, NO_KEYS, KeyCommand::Eval, "Run one of the scripts that are known")
-        .movable_keys(MovableKeys::CountAt(2)),
-    Command::write("EVALSHA", -3, NO_KEYS, KeyCommand::EvalSha, "Run one of the scripts that are known, by its SHA1")
-        .movable_keys(MovableKeys::CountAt(2)),
-    Command::connection("SCRIPT", -2, ConnectionCommand::Script, "Tell which scripts are known"),
+    script("EVAL", ScriptCall { by_sha1: false, is_read_only: false }, "Run a Lua script"),
+    script("EVALSHA", ScriptCall { by_sha1: true, is_read_only: false }, "Run a cached Lua script"),
+    script("EVALSHA_RO", ScriptCall { by_sha1: true, is_read_only: true }, "Run a cached Lua script that only reads"),
+    script("EVAL_RO", ScriptCall { by_sha1: false, is_read_only: true }, "Run a Lua script that only reads"),
+    Command::connection("SCRIPT", -2, ConnectionCommand::Script, "Load, find and flush cached scripts"),
 ];
+
+/// A variant of `EVAL`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ScriptCall {
+    /// The first argument is the script's SHA1, not its text.
+    pub(crate) by_sha1: bool,
+    pub(crate) is_read_only: bool,
+}
+
+const fn script(name: &'static str, call: ScriptCall, summary: &'static str) -> Command {
+    let row = match call.is_read_only {
+        true => Command::read(name, -3, NO_KEYS, KeyCommand::Script(call), summary),
+        false => Command::write(name, -3, NO_KEYS, KeyCommand::Script(call), summary),
+    };
+    row.movable_keys(MovableKeys::CountAt(2)).atomic()
+}
 
 /// A command that runs alone, with access to the state of its connection.
 #[derive(Clone, Copy, Debug)]

@@ -99,7 +99,7 @@ impl TimeUnit {
 }
 
 /// Milliseconds since 1970.
-pub(crate) fn now() -> i64 {
+fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
@@ -178,13 +178,13 @@ async fn set_expiry(ctx: &Context<'_>, name: &str, unit: TimeUnit, arguments: &[
     let expiry = until(left);
     let is_expected = ctx.expected.is_some_and(|expected| expected.concerns(&arguments[0]));
     if let (true, Expiry::After(ttl)) = (only == ExpireCondition::default() && !is_expected, expiry) {
-        let found = ctx.namespace.touch(&arguments[0], ttl).await.map_err(|error| errors::from_mesh(&error))?;
+        let found = ctx.touch(&arguments[0], ttl).await?;
         ctx.record(&arguments[0], found);
         return Ok(Reply::Integer(i64::from(found)));
     }
     let decide = |entry: Option<&Entry>| {
         let Some(entry) = entry else { return Ok((Change::Nothing, Reply::Integer(0))) };
-        let before = entry.ttl_left().map(|left| i64::try_from(left.as_millis()).unwrap_or(i64::MAX));
+        let before = ctx.ttl_left(entry).map(|left| i64::try_from(left.as_millis()).unwrap_or(i64::MAX));
         if !only.allows(before, left) {
             return Ok((Change::Nothing, Reply::Integer(0)));
         }
@@ -227,9 +227,9 @@ async fn pexpiretime(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Re
 
 /// Replies -2 if the key does not exist, and -1 if it has no expiry.
 async fn get_expiry(ctx: &Context<'_>, unit: TimeUnit, key: &Bytes) -> Result<Reply, Reply> {
-    let entry = ctx.namespace.get_entry(key).await.map_err(|error| errors::from_mesh(&error))?;
+    let entry = ctx.entry(key).await?;
     let Some(entry) = entry else { return Ok(Reply::Integer(-2)) };
-    let (Some(left), Some(at)) = (entry.ttl_left(), entry.expires_at) else { return Ok(Reply::Integer(-1)) };
+    let (Some(left), Some(at)) = (ctx.ttl_left(&entry), entry.expires_at) else { return Ok(Reply::Integer(-1)) };
     let left = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
     let answer = match unit {
         TimeUnit::Millis => left,

@@ -330,7 +330,7 @@ impl Search {
             Center::Point(point) => *point,
             Center::Member(member) => match scores(ctx, key, std::slice::from_ref(member)).await?[..] {
                 [Some(score)] => Point::of(score),
-                _ if ctx.namespace.get_entry(key).await.map_err(|error| errors::from_mesh(&error))?.is_none() => {
+                _ if ctx.entry(key).await?.is_none() => {
                     return Ok(Vec::new());
                 }
                 _ => return Err(Reply::err("could not decode requested zset member")),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::ErrorKind;
 use meshwork_core::value::Kind;
-use std::collections::BTreeSet;
+use std::{borrow::Borrow, collections::BTreeSet};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("DEL", -2, ALL_KEYS, handler!(del), "Delete keys").event(
@@ -32,10 +32,14 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// Counts the keys that exist, and calls `see` with each key and whether it exists. The keys are read in batches,
 /// because each read also returns the value.
-async fn count_existing<K: AsRef<[u8]>>(ctx: &Context<'_>, keys: &[K], see: impl Fn(&K, bool)) -> Result<usize, Reply> {
+async fn count_existing<K: Borrow<Bytes> + AsRef<[u8]>>(
+    ctx: &Context<'_>,
+    keys: &[K],
+    see: impl Fn(&K, bool),
+) -> Result<usize, Reply> {
     let (mut batches, mut there) = (ctx.batches(keys, Footprint::Value), 0);
     while let Some(batch) = batches.next().await {
-        let values = ctx.namespace.get_many(batch).await;
+        let values = ctx.get_many(batch).await;
         ctx.account.record_value(values.iter().flatten().flatten().map(Bytes::len).max().unwrap_or(0));
         for (key, value) in batch.iter().zip(values) {
             let is_there = match value {

@@ -20,6 +20,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::read("LLEN", 2, FIRST_KEY, handler!(llen), "Count the elements").reads(Reads::Nothing),
     Command::write("LMOVE", 5, TWO_KEYS, handler!(lmove), "Move an element to another list")
         .reads(Reads::Element)
+        .atomic()
         .events(&["lpush", "rpush", "lpop", "rpop"], lmove_events),
     Command::write("LPOP", -2, FIRST_KEY, handler!(lpop), "Remove the first elements and return them")
         .reads(Reads::ByArguments(pop_footprint))
@@ -48,6 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .event(EventClass::List, "rpop", EventOn::NonEmpty),
     Command::write("RPOPLPUSH", 3, TWO_KEYS, handler!(rpoplpush), "Move the last element to the front of another list")
         .reads(Reads::Element)
+        .atomic()
         .events(&["lpush", "rpop"], rpoplpush_events),
     Command::write("RPUSH", -3, FIRST_KEY, handler!(rpush), "Add elements at the end").reads(Reads::Nothing).event(
         EventClass::List,
@@ -250,24 +252,12 @@ async fn change_to_number(ctx: &Context<'_>, key: &Bytes, change: ListChange<'_>
 async fn push(ctx: &Context<'_>, key: &Bytes, change: ListChange<'_>) -> Result<i64, Reply> {
     let pushed = change_to_number(ctx, key, change).await;
     // Wake after an error too, because the write may have been applied.
-    ctx.blocked.wake(ctx.namespace.name(), key);
+    ctx.wake(key);
     pushed
 }
 
 /// Pops up to `count` elements; `None` if the list does not exist.
 pub(crate) async fn take(ctx: &Context<'_>, key: &Bytes, end: End, count: u32) -> Result<Option<Vec<Bytes>>, Reply> {
-    // `move_element` briefly has an element in two lists, and it must not be popped then.
-    let _lock = if count > 0 { Some(ctx.lock_against_moves(key).await) } else { None };
-    take_unlocked(ctx, key, end, count).await
-}
-
-/// Like `take`, but does not wait for a move in progress.
-pub(crate) async fn take_unlocked(
-    ctx: &Context<'_>,
-    key: &Bytes,
-    end: End,
-    count: u32,
-) -> Result<Option<Vec<Bytes>>, Reply> {
     match mutate(ctx, key, Kind::List, MutationOp::List(ListChange::Pop { end, count })).await? {
         MutationResult::Taken(taken) => Ok(Some(taken.into_iter().map(Bytes::from).collect())),
         MutationResult::Count(None) => Ok(None),
@@ -288,8 +278,8 @@ pub(crate) async fn add<'a>(
 
 /// Moves one element to another list, and replies with it.
 ///
-/// The element is pushed before it is removed, so a crash in between loses no job. It is briefly in both lists. If
-/// another client has popped it first, the pushed copy is removed, and the next element is tried.
+/// The element is pushed before it is removed, so that no crash loses it in direct mode (`server::transaction`). Only
+/// there can another client pop it first. The pushed copy is then removed, and the next element is tried.
 pub(crate) async fn move_element(
     ctx: &Context<'_>,
     from: &Bytes,
@@ -306,8 +296,6 @@ pub(crate) async fn move_element(
             other => Err(unexpected_reply(&other)),
         };
     }
-    // The lock keeps clients of this gateway from moving the same element.
-    let _lock = ctx.lock_for_move(from).await;
     let remove = async |key: &Bytes, end: End, value: &Bytes| {
         let change = ListChange::Remove { count: if end == End::First { 1 } else { -1 }, value };
         names(&mutate(ctx, key, Kind::List, MutationOp::List(change)).await?).map(|(_, removed)| removed == 1)

@@ -21,6 +21,7 @@ mod multi_pop;
 #[cfg(test)]
 mod reference;
 pub(crate) mod row;
+pub(crate) mod run;
 pub(crate) mod scan;
 mod set_algebra;
 pub(crate) mod sets;

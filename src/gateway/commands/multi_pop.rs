@@ -122,7 +122,7 @@ impl Pop {
                 // Keep the score of a member that was added again after the pop.
                 let only = PutCondition { absent: true, ..PutCondition::default() };
                 mutate(ctx, key, Kind::SortedSet, MutationOp::Put { pairs, only }).await?;
-                ctx.blocked.wake(ctx.namespace.name(), key);
+                ctx.wake(key);
                 Ok(())
             }
             (Popped::Values(_), Source::SortedSet(_)) => Ok(()),

@@ -4,7 +4,7 @@
 //! receive the arguments after the name.
 
 use crate::commands::blocking::BlockingCommand;
-use crate::commands::connection::ConnectionCommand;
+use crate::commands::connection::{ConnectionCommand, ScriptCall};
 use crate::commands::events::{EventClass, EventOn, EventRule, FindEvents, TtlChange};
 use crate::exec::context::Context;
 use crate::exec::read_batches::Footprint;
@@ -53,8 +53,8 @@ pub(crate) enum KeyCommand {
     Get,
     /// `SET`: without options it can run inline.
     Set,
-    Eval,
-    EvalSha,
+    /// `EVAL` and its variants, which `server::transaction` runs.
+    Script(ScriptCall),
 }
 
 /// The positions of the keys among the arguments, as `COMMAND` reports them.
@@ -115,6 +115,8 @@ pub(crate) struct Command {
     pub(crate) write_class: Option<&'static str>,
     /// The command may read keys that are not among its arguments.
     pub(crate) reads_any_key: bool,
+    /// The command is a transaction of its own, because it writes one key by what it finds in others.
+    is_atomic: bool,
     pub(crate) events: EventRule,
     /// How a successful command changes the TTL of its keys; used for the events `expire` and `expired`.
     pub(crate) ttl: fn(&[Bytes]) -> TtlChange,
@@ -134,6 +136,7 @@ impl Command {
             summary,
             write_class: None,
             reads_any_key: false,
+            is_atomic: false,
             events: EventRule::None,
             ttl: |_| TtlChange::Clear,
             reads: Reads::Value,
@@ -205,6 +208,11 @@ impl Command {
         Self { reads_any_key: true, ..self }
     }
 
+    /// Makes the command a transaction of its own.
+    pub(super) const fn atomic(self) -> Self {
+        Self { is_atomic: true, ..self }
+    }
+
     /// Declares when the reply can be far longer than the stored values and the arguments together.
     pub(super) const fn unbounded_if(self, test: fn(&[Bytes]) -> bool) -> Self {
         Self { unbounded_if: Some(test), ..self }
@@ -225,9 +233,9 @@ impl Command {
         Self { events: EventRule::EachKey { class, name, on }, ..self }
     }
 
-    /// Declares a keyspace event for the destination key, which is at position `at`.
+    /// Declares a keyspace event for the destination key, which is at position `at`. Such a command is `atomic`.
     pub(super) const fn store_event(self, class: EventClass, name: &'static str, at: usize) -> Self {
-        Self { events: EventRule::Destination { class, name, at }, ..self }
+        Self { events: EventRule::Destination { class, name, at }, ..self.atomic() }
     }
 
     /// Declares keyspace events that depend on the arguments or the reply. `names` lists the possible ones.
@@ -268,6 +276,12 @@ impl Command {
     pub(crate) fn is_pubsub(&self) -> bool {
         use ConnectionCommand::{PubSub, Publish, Subscribe, Unsubscribe};
         matches!(self.handler, Handler::Connection(Publish { .. } | PubSub | Subscribe(_) | Unsubscribe(_)))
+    }
+
+    /// Whether this request runs as a transaction, also outside `MULTI`. `SORT` does so only with `STORE`.
+    #[inline]
+    pub(crate) fn is_transaction(&self, request: &[Bytes]) -> bool {
+        self.is_atomic && (self.movable_keys != Some(MovableKeys::AfterStore) || self.keys_of(request).count() > 1)
     }
 
     /// Whether this request is a `SET` without options.

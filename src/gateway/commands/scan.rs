@@ -3,6 +3,8 @@
 //! A cursor is a position in the hash order of all keys, divided by two. A scan can therefore continue on any node,
 //! also after a restart. The division keeps the cursor below 2^63, because some clients parse it as a signed 64-bit
 //! number and never finish a scan otherwise.
+//!
+//! Inside a transaction these commands lock nothing, but see its own writes.
 
 use crate::commands::connection::ConnectionCommand;
 use crate::commands::keys::name_of;
@@ -79,7 +81,7 @@ async fn scan(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     }
     let mut listed = ctx.namespace.scan(glob::prefix(&pattern)).from_position(position).page_size(count.max(PAGE));
     let (mut seen, mut found, mut bytes, began) = (0, Vec::new(), 0, Instant::now());
-    let mut charge = ctx.account.charge();
+    let (mut charge, written) = (ctx.account.charge(), ctx.written_keys());
     while seen < count && bytes < FOUND_BYTES && began.elapsed() < ANSWER_WITHIN {
         let _reservation = ctx.account.reserve(SHORT_BYTES).await;
         let page = match listed.next_page().await {
@@ -91,13 +93,16 @@ async fn scan(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
         };
         seen += page.len();
         for key in page {
-            if glob::matches(&pattern, &key) {
+            if glob::matches(&pattern, &key) && !is_written(&written, &key) {
                 bytes += key.len();
                 charge.add(size_of::<Reply>() + key.len()).await?;
                 found.push(key);
             }
             ctx.account.yield_if_due().await;
         }
+    }
+    if listed.position().is_none() {
+        found.extend(live_matches(&written, &pattern));
     }
     if let Some(name) = only {
         let all = std::mem::take(&mut found);
@@ -112,6 +117,16 @@ async fn scan(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     }
     let cursor = listed.position().map_or(0, cursor_at).to_string();
     Ok(Reply::Array(vec![Reply::bulk(cursor), Reply::Array(found.into_iter().map(Reply::Bulk).collect())]))
+}
+
+/// Whether the running transaction has written a key. Its draft then counts, and not the mesh.
+fn is_written(written: &[(Bytes, bool)], key: &Bytes) -> bool {
+    written.binary_search_by(|(other, _)| other.cmp(key)).is_ok()
+}
+
+/// The written keys that have a value, and match a pattern.
+fn live_matches<'w>(written: &'w [(Bytes, bool)], pattern: &'w [u8]) -> impl Iterator<Item = Bytes> {
+    written.iter().filter(|(key, is_live)| *is_live && glob::matches(pattern, key)).map(|(key, _)| key.clone())
 }
 
 /// The position at which a scan continues; `None` for an invalid cursor.
@@ -132,29 +147,20 @@ async fn keys(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     Ok(reply.finish())
 }
 
-/// The keys that match a pattern, for a script.
-pub(crate) async fn matching(ctx: &Context<'_>, pattern: &Bytes) -> Result<Vec<Bytes>, Reply> {
-    let (mut found, mut charge) = (Vec::new(), ctx.account.charge());
-    let keep = async |key: Bytes| {
-        charge.add(size_of::<Bytes>() + key.len()).await?;
-        found.push(key);
-        Ok(())
-    };
-    for_each_key(ctx, pattern, keep).await?;
-    Ok(found)
-}
-
 async fn for_each_key(
     ctx: &Context<'_>,
     pattern: &Bytes,
     mut each: impl AsyncFnMut(Bytes) -> Result<(), Reply>,
 ) -> Result<(), Reply> {
-    let mut keys = ctx.namespace.scan(glob::prefix(pattern));
+    let (mut keys, written) = (ctx.namespace.scan(glob::prefix(pattern)), ctx.written_keys());
+    for key in live_matches(&written, pattern) {
+        each(key).await?;
+    }
     loop {
         let _reservation = ctx.account.reserve(SHORT_BYTES).await;
         let Some(page) = keys.next_page().await.map_err(|error| errors::from_mesh(&error))? else { return Ok(()) };
         for key in page {
-            if glob::matches(pattern, &key) {
+            if glob::matches(pattern, &key) && !is_written(&written, &key) {
                 each(key).await?;
             }
             ctx.account.yield_if_due().await;
@@ -164,22 +170,34 @@ async fn for_each_key(
 
 /// `DBSIZE`
 async fn dbsize(ctx: &Context<'_>, _arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let count = ctx.namespace.count().await.map_err(|error| errors::from_mesh(&error))?;
+    let mut count = ctx.namespace.count().await.map_err(|error| errors::from_mesh(&error))?;
+    let mesh = Context { drafts: None, ..*ctx };
+    for (key, is_live) in ctx.written_keys() {
+        count = (count + u64::from(is_live)).saturating_sub(u64::from(mesh.entry(&key).await?.is_some()));
+    }
     Ok(Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)))
 }
 
 /// `RANDOMKEY`
 async fn randomkey(ctx: &Context<'_>, _arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let namespace = ctx.namespace;
+    let (namespace, written) = (ctx.namespace, ctx.written_keys());
     let first = async |position: u64| -> Result<Option<Bytes>, Error> {
-        namespace.scan("").from_position(position).page_size(1).next().await
+        let mut keys = namespace.scan("").from_position(position).page_size(1 + written.len());
+        loop {
+            match keys.next().await? {
+                Some(key) if written.binary_search(&(key.clone(), false)).is_ok() => {}
+                found => return Ok(found),
+            }
+        }
     };
     // Start at a random position, and wrap around at the end.
     let found = match first(RandomState::new().hash_one(0)).await {
         Ok(None) => first(0).await,
         found => found,
     };
-    found.map(|key| key.map_or(Reply::Nil, Reply::Bulk)).map_err(|error| errors::from_mesh(&error))
+    found
+        .map(|key| key.or_else(|| live_matches(&written, b"*").next()).map_or(Reply::Nil, Reply::Bulk))
+        .map_err(|error| errors::from_mesh(&error))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::commands::events::EventClass;
 use crate::commands::multi_key;
 use crate::commands::row::{ALL_KEYS, Command, FIRST_KEY, MovableKeys, NO_KEYS, Reads, handler};
 use crate::commands::strings::counters;
-use crate::exec::context::{Context, Expiry};
+use crate::exec::context::Context;
 use crate::exec::mutation::bytes_of;
 use crate::exec::read_batches::Footprint;
 use crate::exec::reply_budget::Charge;
@@ -410,7 +410,7 @@ async fn store(
     charge.add(stored * Footprint::Value as usize).await?;
     let scores: Vec<[u8; 8]> = members.values().map(|score| score_bytes(*score)).collect();
     let pairs = members.keys().zip(&scores).map(|(name, score)| (&**name, &score[..score_length])).collect();
-    multi_key::replace(ctx, to, kind, pairs, Expiry::Default).await
+    multi_key::replace(ctx, to, kind, pairs).await
 }
 
 /// Parses the option `LIMIT`. 0 means no limit.

@@ -28,6 +28,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .reads(Reads::Element),
     Command::write("SMOVE", 4, TWO_KEYS, handler!(smove), "Move a member to another set")
         .reads(Reads::Collection)
+        .atomic()
         .events(&["srem", "sadd"], smove_events),
     Command::write("SPOP", -2, FIRST_KEY, handler!(spop), "Remove random members and return them")
         .reads(Reads::ByArguments(spop_footprint))
@@ -102,7 +103,6 @@ async fn spop(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
         _ => count(rest)?,
     };
     let most = u32::try_from(count.unwrap_or(1)).unwrap_or(u32::MAX);
-    let _lock = ctx.lock_against_moves(key).await;
     let taken = match mutate(ctx, key, Kind::Set, MutationOp::Take { count: most, draw: Draw::Random }).await? {
         MutationResult::Taken(taken) => taken,
         other => return Err(unexpected_reply(&other)),
@@ -117,12 +117,9 @@ async fn srandmember(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Re
     hashes::draw(ctx, key, Kind::Set, count(rest)?, None).await
 }
 
-/// `SMOVE source destination member`: adds before it removes, so that no failure loses the member.
+/// `SMOVE source destination member`: adds before it removes, so that direct mode loses no member.
 async fn smove(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (from, to, member) = (&arguments[0], &arguments[1], &arguments[2]);
-    // The lock serializes moves through this gateway. Concurrent moves through two nodes may leave the member in two
-    // sets, but never in none.
-    let _lock = ctx.lock_key(from).await;
     let is_there = values(ctx, from, Kind::Set, std::slice::from_ref(member)).await?[0].is_some();
     if !is_there && query(ctx, from, Kind::Set, Query::Count).await? == MutationResult::Count(Some(0)) {
         return Ok(Reply::Integer(0));

@@ -2,11 +2,12 @@
 //!
 //! The keys are read one after another, so the result may miss concurrent writes.
 
+use crate::commands::lists;
 use crate::commands::row::{Command, FIRST_KEY, MovableKeys, Reads, handler};
 use crate::commands::split_key;
 use crate::commands::strings::counters::decimal;
 use crate::exec::context::Context;
-use crate::exec::mutation::{bytes_of, mutate, values};
+use crate::exec::mutation::{bytes_of, values};
 use crate::exec::read_batches::{BATCH_KEYS_MAX, Footprint};
 use crate::exec::reply_budget::Charge;
 use crate::exec::reply_builder::ReplyBuilder;
@@ -17,13 +18,14 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_core::limits::KEY_BYTES_MAX;
 use meshwork_core::value::mutation::score;
-use meshwork_core::value::{End, Kind, ListChange, MutationOp, MutationResult, Typed};
+use meshwork_core::value::{End, Kind, Typed};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("SORT", -2, FIRST_KEY, handler!(sort), "Return or store the elements of a collection in order")
         .movable_keys(MovableKeys::AfterStore)
         .reads(Reads::Collection)
         .reads_any_key()
+        .atomic()
         .unbounded_if(|_| true),
     Command::read("SORT_RO", -2, FIRST_KEY, handler!(sort_ro), "Return the elements of a collection in order")
         .reads(Reads::Collection)
@@ -31,8 +33,6 @@ pub(super) const COMMANDS: &[Command] = &[
         .unbounded_if(|_| true),
 ];
 
-/// The most attempts to store the result while other clients write to the destination.
-const TRIES: u32 = 5;
 /// The memory that storing an element takes beside its bytes.
 const STORED_ELEMENT_BYTES: usize = 128;
 
@@ -314,22 +314,11 @@ async fn run(ctx: &Context<'_>, stores: bool, arguments: &[Bytes]) -> Result<Rep
 
 /// Replaces the value at `to` with a list of these values.
 async fn store(ctx: &Context<'_>, to: &Bytes, found: &[Bytes]) -> Result<(), Reply> {
-    let values: Vec<&[u8]> = found.iter().map(|value| &**value).collect();
-    let _lock = ctx.lock_key(to).await;
-    for _ in 0..TRIES {
-        ctx.delete(to).await?;
-        if values.is_empty() {
-            return Ok(());
-        }
-        let push = MutationOp::List(ListChange::Push { end: End::Last, present: false, values: values.clone() });
-        let change = MutationOp::IfVersion { version: None, change: Box::new(push) };
-        // `OtherVersion` means that another client has written in between, possibly through another node.
-        if mutate(ctx, to, Kind::List, change).await? != MutationResult::OtherVersion {
-            ctx.blocked.wake(ctx.namespace.name(), to);
-            return Ok(());
-        }
+    ctx.delete(to).await?;
+    if !found.is_empty() {
+        lists::add(ctx, to, End::Last, found).await?;
     }
-    Err(Reply::Error("OVERLOADED other clients write to this key again and again: retry later".to_owned()))
+    Ok(())
 }
 
 #[cfg(test)]

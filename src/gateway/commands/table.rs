@@ -108,10 +108,9 @@ const REFUSED: &[(&str, &str)] = &[
     ("BGSAVE", "use `meshwork backup`"),
     ("DEBUG", "use the command line of meshwork"),
     ("DUMP", "no Redis replication: use `meshwork backup`"),
-    ("EVAL", "no scripts across replicas"),
     ("FAILOVER", "no Redis replication: any node answers for any key"),
-    ("FCALL", "no scripts across replicas"),
-    ("FUNCTION", "no scripts across replicas"),
+    ("FCALL", "no functions: use EVAL"),
+    ("FUNCTION", "no functions: use EVAL"),
     ("H", "no expiry of fields, and no such command on hashes yet"),
     ("LASTSAVE", "use `meshwork backup`"),
     ("LATENCY", "run `meshwork slow`"),
@@ -119,7 +118,6 @@ const REFUSED: &[(&str, &str)] = &[
     ("MIGRATE", "no Redis replication: use `meshwork backup`"),
     ("MONITOR", "run `meshwork watch` or `meshwork hot`"),
     ("MOVE", "read the value, SELECT the other database, and write it"),
-    ("MSETNX", "no atomic writes of several keys: use SETNX for each"),
     ("OBJECT", "run `meshwork explain KEY`"),
     ("PFDEBUG", "it is for Redis' own tests"),
     ("PFSELFTEST", "it is for Redis' own tests"),
@@ -181,7 +179,7 @@ mod tests {
 
     #[test]
     fn what_is_missing_says_why() {
-        assert_eq!(why_refused(b"evalsha"), Some("no scripts across replicas"));
+        assert_eq!(why_refused(b"fcall_ro"), Some("no functions: use EVAL"));
         assert_eq!(why_refused(b"FOO"), None);
     }
 

@@ -154,7 +154,7 @@ pub(crate) async fn zadd(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply
     let pairs = rest.chunks_exact(2).zip(&scores).map(|(pair, score)| (&*pair[1], &score[..])).collect();
     let answer = mutate(ctx, key, Kind::SortedSet, MutationOp::Put { pairs, only }).await;
     // Wake after an error too, because the write may have been applied.
-    ctx.blocked.wake(ctx.namespace.name(), key);
+    ctx.wake(key);
     let (added, changed) = names(&answer?)?;
     Ok(Reply::number(if counts_changes { added + changed } else { added }))
 }
@@ -365,7 +365,7 @@ async fn increment_score(
     only: PutCondition,
 ) -> Result<Reply, Reply> {
     let answer = mutate(ctx, key, Kind::SortedSet, MutationOp::Raise { name, amount, only }).await;
-    ctx.blocked.wake(ctx.namespace.name(), key);
+    ctx.wake(key);
     match answer? {
         MutationResult::Score(score) => Ok(score.map_or(Reply::Nil, Reply::Double)),
         MutationResult::NoNumber => Err(Reply::err("resulting score is not a number (NaN)")),
@@ -404,7 +404,6 @@ async fn pop(ctx: &Context<'_>, key: &Bytes, order: Order, arguments: &[Bytes]) 
 
 /// Pops up to `count` members with the lowest or highest scores.
 pub(crate) async fn take(ctx: &Context<'_>, key: &Bytes, order: Order, count: u32) -> Result<Vec<(Bytes, f64)>, Reply> {
-    let _lock = ctx.lock_against_moves(key).await;
     let draw = if order == Order::Ascending { Draw::Lowest } else { Draw::Highest };
     match mutate(ctx, key, Kind::SortedSet, MutationOp::Take { count, draw }).await? {
         MutationResult::Taken(taken) => {

@@ -67,6 +67,11 @@ impl BlockedClients {
         [namespace.as_bytes(), key].join(&0)
     }
 
+    /// Whether no client is blocked.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queues().count == 0
+    }
+
     /// Wakes the first client of each queue at this key, after a push.
     pub(crate) fn wake(&self, namespace: &str, key: &[u8]) {
         let queues = self.queues();

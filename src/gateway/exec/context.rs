@@ -1,4 +1,4 @@
-//! The [`Context`] of a command handler: its namespace, writes of strings, read-modify-write, and key locks.
+//! The [`Context`] of a command handler: its namespace, reads, writes of strings, read-modify-write, and key locks.
 //!
 //! Read-modify-write reads a value, computes the new one, and writes it on the condition that the version is unchanged.
 //! While there is no fault, exactly one of several conditional writes wins, through any nodes. `APPEND` therefore loses
@@ -7,6 +7,7 @@
 //! The connections of one gateway lock a key first, so that they do not waste attempts on conflicts with each other.
 
 use crate::exec::blocked_clients::BlockedClients;
+use crate::exec::drafts::Drafts;
 use crate::exec::no_ops::NoOps;
 use crate::exec::read_batches::{self, BATCH_KEYS_MAX, Batches, Footprint};
 use crate::exec::reply_budget::{Account, Reservation};
@@ -14,15 +15,19 @@ use crate::exec::watched_version::WatchedVersion;
 use crate::resp::errors;
 use crate::resp::reply::{Protocol, Reply};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use meshwork_client::{Entry, Error, ErrorKind, Namespace, QuorumInfo};
-use meshwork_core::value::{Mutation, MutationResult, NoOpAnswers, Version};
+use meshwork_core::transaction::{Access, Draft, DraftError, Stored};
+use meshwork_core::value::{Kind, Mutation, MutationResult, NoOpAnswers, Version};
+use meshwork_core::wire::Ttl;
 use std::{
+    borrow::Borrow,
     hash::{BuildHasher, RandomState},
     sync::atomic::{AtomicU8, Ordering},
     time::Duration,
 };
 use tokio::{
-    sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{Mutex, MutexGuard},
     task::{coop::consume_budget, yield_now},
     time::Instant,
 };
@@ -39,13 +44,11 @@ const PAUSE_MAX_MS: u64 = 16;
 pub(crate) struct KeyLocks {
     hasher: RandomState,
     keys: Box<[Mutex<()>]>,
-    moves: Box<[RwLock<()>]>,
 }
 
 impl Default for KeyLocks {
     fn default() -> Self {
-        let (keys, moves) = ((0..STRIPES).map(|_| Mutex::default()), (0..STRIPES).map(|_| RwLock::default()));
-        Self { hasher: RandomState::new(), keys: keys.collect(), moves: moves.collect() }
+        Self { hasher: RandomState::new(), keys: (0..STRIPES).map(|_| Mutex::default()).collect() }
     }
 }
 
@@ -70,6 +73,18 @@ pub(crate) enum Expiry {
     Past,
 }
 
+impl Expiry {
+    /// The TTL of a write. `Past` is none, because it deletes.
+    pub(crate) fn ttl(self) -> Ttl {
+        match self {
+            Self::Default | Self::Past => Ttl::Default,
+            Self::Never => Ttl::Never,
+            Self::Keep => Ttl::Keep,
+            Self::After(ttl) => Ttl::Millis(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+        }
+    }
+}
+
 /// The decision of a read-modify-write.
 pub(crate) enum Change {
     /// Keep the current value.
@@ -82,7 +97,10 @@ pub(crate) enum Change {
 
 /// The state of the connection and the gateway that a command handler may use.
 pub(crate) struct Context<'a> {
+    /// Handlers read and write keys through the methods of the context, not through this.
     pub(crate) namespace: &'a Namespace,
+    /// Inside a transaction, the drafts that take the place of the mesh.
+    pub(crate) drafts: Option<&'a Drafts<'a>>,
     pub(crate) locks: &'a KeyLocks,
     /// The clients to wake after a push.
     pub(crate) blocked: &'a BlockedClients,
@@ -108,6 +126,86 @@ impl Context<'_> {
     /// Reserves memory for one read of a command that reads its keys one after another.
     pub(crate) async fn reserve_read(&self, key: &[u8], footprint: Footprint) -> Reservation<'_> {
         read_batches::reserve_read(self.account, self.namespace, key, footprint).await
+    }
+
+    /// Calls `with` on the draft of a key. The future is boxed, so that it does not enlarge those outside transactions.
+    pub(crate) async fn with_draft<T>(
+        &self,
+        drafts: &Drafts<'_>,
+        key: &Bytes,
+        access: Access,
+        with: impl FnOnce(&mut Draft) -> Result<T, DraftError>,
+    ) -> Result<T, Error> {
+        Box::pin(drafts.with(self.namespace, key, access, with)).await
+    }
+
+    /// Reads a value of any type, with its version and expiry.
+    pub(crate) async fn entry(&self, key: &Bytes) -> Result<Option<Entry>, Reply> {
+        let entry_of = |Stored { value, version, expires_at }| {
+            let mut entry = Entry::new(value);
+            (entry.version, entry.expires_at) = (version, expires_at);
+            entry
+        };
+        let entry = match self.drafts {
+            Some(drafts) => self.with_draft(drafts, key, Access::Read, |draft| Ok(draft.get().map(entry_of))).await,
+            None => self.namespace.get_entry(key).await,
+        };
+        entry.map_err(|error| errors::from_mesh(&error))
+    }
+
+    /// Reads a string. A typed value is an error of the kind `WrongKind`.
+    pub(crate) async fn get(&self, key: &Bytes) -> Result<Option<Bytes>, Error> {
+        let Some(drafts) = self.drafts else { return self.namespace.get(key).await };
+        let string = |draft: &mut Draft| match draft.get() {
+            Some(stored) if Kind::of_value(&stored.value).is_some() => Err(DraftError::WrongKind),
+            stored => Ok(stored.map(|stored| stored.value)),
+        };
+        self.with_draft(drafts, key, Access::Read, string).await
+    }
+
+    /// As `get`, for several keys.
+    pub(crate) async fn get_many<K: Borrow<Bytes> + AsRef<[u8]>>(
+        &self,
+        keys: &[K],
+    ) -> Vec<Result<Option<Bytes>, Error>> {
+        match self.drafts {
+            Some(_) => join_all(keys.iter().map(|key| self.get(key.borrow()))).await,
+            None => self.namespace.get_many(keys).await,
+        }
+    }
+
+    /// Sets the TTL of a value. Returns whether there is one.
+    pub(crate) async fn touch(&self, key: &Bytes, ttl: Duration) -> Result<bool, Reply> {
+        let found = match self.drafts {
+            Some(drafts) => self.with_draft(drafts, key, Access::Read, |it| it.touch(Expiry::After(ttl).ttl())).await,
+            None => self.namespace.touch(key, ttl).await,
+        };
+        found.map_err(|error| errors::from_mesh(&error))
+    }
+
+    /// The mesh's time since 1970. It stands still inside a transaction.
+    pub(crate) fn now(&self) -> Duration {
+        self.drafts.map_or_else(|| self.namespace.now(), |drafts| Duration::from_millis(drafts.now().0))
+    }
+
+    /// The time until a value expires; `None` if it never does.
+    pub(crate) fn ttl_left(&self, entry: &Entry) -> Option<Duration> {
+        match self.drafts {
+            Some(_) => entry.expires_at.map(|at| Duration::from_millis(at.0).saturating_sub(self.now())),
+            None => entry.ttl_left(),
+        }
+    }
+
+    /// Wakes the clients that are blocked on a key. A transaction does so after its commit.
+    pub(crate) fn wake(&self, key: &[u8]) {
+        if self.drafts.is_none() {
+            self.blocked.wake(self.namespace.name(), key);
+        }
+    }
+
+    /// The keys that the running transaction has written, in order, each with whether it has a value now.
+    pub(crate) fn written_keys(&self) -> Vec<(Bytes, bool)> {
+        self.drafts.map_or_else(Vec::new, |drafts| drafts.written(self.namespace.id()))
     }
 
     /// Records whether a write changed its key.
@@ -141,6 +239,11 @@ impl Context<'_> {
             return self.delete(key).await;
         }
         self.record(key, true);
+        if let Some(drafts) = self.drafts {
+            let access = if expiry == Expiry::Keep { Access::Read } else { Access::Overwrite };
+            let written = self.with_draft(drafts, key, access, |draft| draft.put(value.clone(), expiry.ttl())).await;
+            return written.map_err(|error| errors::from_mesh(&error));
+        }
         let set = self.namespace.set(key, value);
         let set = match self.expected_of(key) {
             None => set,
@@ -164,6 +267,16 @@ impl Context<'_> {
     /// Deletes a value, under the same condition as `write`.
     pub(crate) async fn delete(&self, key: &Bytes) -> Result<(), Reply> {
         self.record(key, true);
+        if let Some(drafts) = self.drafts {
+            let delete = |draft: &mut Draft| {
+                draft.delete();
+                Ok(())
+            };
+            return self
+                .with_draft(drafts, key, Access::Overwrite, delete)
+                .await
+                .map_err(|error| errors::from_mesh(&error));
+        }
         let delete = self.namespace.delete(key);
         let delete = match self.expected_of(key) {
             None => delete,
@@ -179,6 +292,16 @@ impl Context<'_> {
         Ok(())
     }
 
+    /// Deletes a value that was read with this version. Returns `false` if another client has changed it since, which
+    /// cannot happen to a draft.
+    pub(crate) async fn delete_unchanged(&self, key: &Bytes, version: Version) -> Result<bool, Reply> {
+        if self.drafts.is_some() {
+            return self.delete(key).await.map(|()| true);
+        }
+        let deleted = self.namespace.delete(key).if_version(version).await;
+        Ok(deleted.map_err(|error| errors::from_mesh(&error))?.applied)
+    }
+
     /// The version that the next write of this key requires. `Some(None)` requires that the key does not exist.
     pub(crate) fn expected_of(&self, key: &[u8]) -> Option<Option<Version>> {
         self.expected.and_then(|expected| expected.take(key))
@@ -192,32 +315,12 @@ impl Context<'_> {
         Reply::Nil
     }
 
-    /// Locks a key against read-modify-writes by other connections of this gateway.
-    pub(crate) async fn lock_key(&self, key: &Bytes) -> MutexGuard<'_, ()> {
-        self.locks.keys[self.locks.stripe(self.namespace, key)].lock().await
-    }
-
-    /// Locks a list in order to move an element out of it. Other clients of this gateway cannot pop from it until then.
-    pub(crate) async fn lock_for_move(&self, key: &Bytes) -> RwLockWriteGuard<'_, ()> {
-        self.locks.moves[self.locks.stripe(self.namespace, key)].write().await
-    }
-
-    /// Like `lock_for_move`, for two keys.
-    pub(crate) async fn lock_both_for_move(&self, keys: [&Bytes; 2]) -> Vec<RwLockWriteGuard<'_, ()>> {
-        let mut stripes = keys.map(|key| self.locks.stripe(self.namespace, key)).to_vec();
-        // Lock in a fixed order, and a shared stripe only once, to avoid deadlocks.
-        stripes.sort_unstable();
-        stripes.dedup();
-        let mut locks = Vec::with_capacity(stripes.len());
-        for stripe in stripes {
-            locks.push(self.locks.moves[stripe].write().await);
+    /// Locks a key against read-modify-writes by other connections of this gateway. A draft needs no lock.
+    pub(crate) async fn lock_key(&self, key: &Bytes) -> Option<MutexGuard<'_, ()>> {
+        match self.drafts {
+            Some(_) => None,
+            None => Some(self.locks.keys[self.locks.stripe(self.namespace, key)].lock().await),
         }
-        locks
-    }
-
-    /// Waits until no connection moves an element out of this key, and blocks new moves.
-    pub(crate) async fn lock_against_moves(&self, key: &Bytes) -> RwLockReadGuard<'_, ()> {
-        self.locks.moves[self.locks.stripe(self.namespace, key)].read().await
     }
 
     /// Reads the value, and lets `decide` choose the change and the reply. Retries if another client wrote first.
@@ -226,6 +329,17 @@ impl Context<'_> {
         key: &Bytes,
         decide: impl Fn(Option<&Entry>) -> Result<(Change, Reply), Reply>,
     ) -> Result<Reply, Reply> {
+        if self.drafts.is_some() {
+            let entry = self.entry(key).await?;
+            let (change, answer) = decide(entry.as_ref())?;
+            match change {
+                Change::Nothing => self.record(key, false),
+                Change::Delete | Change::Write(_, Expiry::Past) if entry.is_none() => self.record(key, false),
+                Change::Delete => self.delete(key).await?,
+                Change::Write(value, expiry) => self.write(key, &value, expiry).await?,
+            }
+            return Ok(answer);
+        }
         let _lock = self.lock_key(key).await;
         let expected = self.expected_of(key);
         let begun = Instant::now();

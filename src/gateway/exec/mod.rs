@@ -1,12 +1,13 @@
 //! The services for command handlers: reads and writes of keys, locks, and the memory budgets.
 //!
 //! A handler receives a [`context::Context`]. It writes strings through the context, and typed values through
-//! `mutation`. Both apply the condition of a watched key, and record the acknowledgements that `WAIT` reports.
+//! `mutation`. Inside a transaction both use its `drafts`, so a handler is the same there.
 //! This layer knows no command.
 
 pub(crate) mod blocked_clients;
 pub(crate) mod buffer_budget;
 pub(crate) mod context;
+pub(crate) mod drafts;
 pub(crate) mod mutation;
 pub(crate) mod no_ops;
 pub(crate) mod read_batches;

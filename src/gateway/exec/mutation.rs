@@ -3,12 +3,13 @@
 //! Both run at the first live owner of the key, so the value does not travel to the gateway. [`Collection`] reads a
 //! whole value for the commands that need all of it.
 
-use crate::exec::context::Context;
+use crate::exec::context::{Context, Expiry};
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use crate::resp::{errors, glob};
 use bytes::Bytes;
-use meshwork_client::{Entry, Error, ErrorKind};
+use meshwork_client::{Entry, Error, ErrorKind, QuorumInfo};
+use meshwork_core::transaction::Access;
 use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult, Query, Typed};
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
@@ -20,8 +21,7 @@ pub(crate) struct Collection {
 
 /// Reads the stored bytes of a key of any type.
 pub(crate) async fn bytes_of(ctx: &Context<'_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
-    let entry = ctx.namespace.get_entry(key).await.map_err(|error| errors::from_mesh(&error))?;
-    Ok(entry.map(|entry| entry.value).inspect(|value| ctx.account.record_value(value.len())))
+    Ok(ctx.entry(key).await?.map(|entry| entry.value).inspect(|value| ctx.account.record_value(value.len())))
 }
 
 impl Collection {
@@ -37,6 +37,24 @@ impl Collection {
     /// The decoded collection; `None` if it is empty.
     pub(crate) fn get(&self) -> Option<Typed<'_>> {
         Typed::decode(&self.value).filter(|typed| typed.kind() == self.kind)
+    }
+}
+
+/// Runs a mutation or query on the draft, or else at the key's first live owner. A value that it creates gets `expiry`.
+async fn send(
+    ctx: &Context<'_>,
+    key: &Bytes,
+    mutation: &Mutation<'_>,
+    expiry: Expiry,
+) -> Result<(MutationResult, QuorumInfo), Error> {
+    match (ctx.drafts, expiry) {
+        (Some(drafts), _) => {
+            let done = ctx.with_draft(drafts, key, Access::Read, |draft| draft.mutate(mutation, expiry.ttl())).await;
+            done.map(|result| (result, QuorumInfo::default()))
+        }
+        (None, Expiry::After(left)) => Box::pin(ctx.namespace.edit_new(key, mutation, Some(left))).await,
+        (None, Expiry::Never) => Box::pin(ctx.namespace.edit_new(key, mutation, None)).await,
+        (None, Expiry::Default | Expiry::Keep | Expiry::Past) => ctx.namespace.edit(key, mutation).await,
     }
 }
 
@@ -62,7 +80,7 @@ pub(crate) async fn try_mutate(
         None => change,
     };
     let mutation = Mutation { kind, change };
-    let done = ctx.namespace.edit(key, &mutation).await;
+    let done = send(ctx, key, &mutation, Expiry::Default).await;
     ctx.record_mutation(key, &mutation, &done);
     if let (Some(expected), Err(error)) = (ctx.expected, &done)
         && *error.kind() == ErrorKind::Unsupported
@@ -85,7 +103,10 @@ pub(crate) async fn query(
     query: Query<'_>,
 ) -> Result<MutationResult, Reply> {
     let mutation = Mutation { kind, change: MutationOp::Query(query) };
-    ctx.namespace.edit(key, &mutation).await.map(|(answer, _)| answer).map_err(|error| errors::from_mesh(&error))
+    send(ctx, key, &mutation, Expiry::Default)
+        .await
+        .map(|(answer, _)| answer)
+        .map_err(|error| errors::from_mesh(&error))
 }
 
 /// Reads the values of these fields or members, in the given order.
@@ -219,7 +240,7 @@ pub(crate) async fn mutate_with_ttl(
     change: MutationOp<'_>,
     left: Option<Duration>,
 ) -> Result<MutationResult, Reply> {
-    let done = ctx.namespace.edit_new(key, &Mutation { kind, change }, left).await;
+    let done = send(ctx, key, &Mutation { kind, change }, left.map_or(Expiry::Never, Expiry::After)).await;
     let (answer, worth) = done.map_err(|error| errors::from_mesh(&error))?;
     ctx.acks.store(worth.acks, Ordering::Relaxed);
     Ok(answer)

@@ -135,7 +135,7 @@ pub(crate) struct Account {
     /// Encoded replies that wait for the later replies of a pipeline.
     buffered: Cell<usize>,
     unsent: Cell<usize>,
-    /// The bytes that a running `EXEC` has kept of its commands' replies.
+    /// The bytes that a running transaction has kept.
     transaction: Cell<Option<usize>>,
     has_overdraft: Cell<bool>,
     share: Cell<Share>,
@@ -266,7 +266,7 @@ impl Account {
         Charge { account: self, bytes: 0 }
     }
 
-    /// Begins to count the replies of one `EXEC`.
+    /// Begins to count the drafts and replies of one transaction.
     pub(crate) fn begin_transaction(self: &Rc<Self>) -> TransactionCharge {
         self.transaction.set(Some(0));
         TransactionCharge(self.clone())
@@ -444,11 +444,11 @@ impl Drop for Charge<'_> {
     }
 }
 
-/// The replies that one `EXEC` has kept so far; released on drop. The connection keeps the overdraft until then.
+/// The memory that one transaction has kept so far; released on drop. Its account keeps the overdraft until then.
 pub(crate) struct TransactionCharge(Rc<Account>);
 
 impl TransactionCharge {
-    /// Counts a finished reply; `false`: it does not fit beside the earlier ones. The next command waits if memory is
+    /// Counts more bytes; `false`: they do not fit beside the earlier ones. The next command waits if memory is
     /// short.
     pub(crate) fn try_add(&self, bytes: usize) -> bool {
         let account = &*self.0;

@@ -1,5 +1,5 @@
-//! The condition that `WATCH` puts on the first write of a transaction: the key must still have the version that the
-//! client saw. `server::transactions` chooses that write.
+//! The condition on the first write of a transaction in direct mode (`server::transaction`): the key must still have the
+//! version that the client has watched, or the script has read.
 
 use bytes::Bytes;
 use meshwork_core::value::Version;

@@ -63,26 +63,38 @@ fn confirmed(word: &str, name: Reply, count: usize) -> Reply {
 
 /// `PUBLISH`, `SPUBLISH`.
 pub(crate) fn publish(broker: &Broker, sharded: bool, channel: &Bytes, text: &Bytes) -> Reply {
-    if channel.len() + text.len() > PUBLISHED_BYTES_MAX {
-        let most = PUBLISHED_BYTES_MAX >> 20;
-        return Reply::Error(format!("TOOLARGE a message may have {most} MiB with the name of its channel: split it"));
+    if let Err(refused) = check_size(channel, text) {
+        return refused;
     }
     // Copy both, so that the message does not pin the receive buffer.
     let [channel, text] = [channel, text].map(|part| Bytes::copy_from_slice(part));
     Reply::count(send(broker, sharded, channel, text))
 }
 
-/// Publishes a message on all nodes. Returns the number of deliveries at this gateway.
-pub(crate) fn send(broker: &Broker, sharded: bool, channel: Bytes, text: Bytes) -> usize {
+/// Rejects a message that does not fit a frame.
+pub(crate) fn check_size(channel: &[u8], text: &[u8]) -> Result<(), Reply> {
+    if channel.len() + text.len() <= PUBLISHED_BYTES_MAX {
+        return Ok(());
+    }
+    let most = PUBLISHED_BYTES_MAX >> 20;
+    Err(Reply::Error(format!("TOOLARGE a message may have {most} MiB with the name of its channel: split it")))
+}
+
+/// Sends a message to the gateways of the other nodes.
+pub(crate) fn send_to_other_nodes(broker: &Broker, purpose: Purpose, channel: &[u8], message: &[u8]) {
     if let Some(node) = broker.mesh.local_node() {
-        let mut frame = BytesMut::with_capacity(channel.len() + text.len() + 32);
-        let purpose = if sharded { Purpose::Sharded } else { Purpose::Channel };
-        Published { purpose, channel: &channel, message: &text }.encode(&mut frame);
+        let mut frame = BytesMut::with_capacity(channel.len() + message.len() + 32);
+        Published { purpose, channel, message }.encode(&mut frame);
         // Delivery is at most once, so the message is dropped if the node is busy.
         if !node.publish(frame.freeze()) {
             tracing::debug!("a message did not reach the other nodes: this one has too much to do");
         }
     }
+}
+
+/// Publishes a message on all nodes. Returns the number of deliveries at this gateway.
+pub(crate) fn send(broker: &Broker, sharded: bool, channel: Bytes, text: Bytes) -> usize {
+    send_to_other_nodes(broker, if sharded { Purpose::Sharded } else { Purpose::Channel }, &channel, &text);
     broker.subscriptions.publish(sharded, channel, text)
 }
 
@@ -194,14 +206,14 @@ impl RemoteMessages {
 
     /// Forwards messages to the subscribers, and the announcements of other gateways to `on_announcement`. Runs until
     /// the gateway stops.
-    pub(crate) async fn forward(mut self, broker: &Broker, on_announcement: impl Fn(&[u8], &[u8])) {
+    pub(crate) async fn forward(mut self, broker: &Broker, on_announcement: impl Fn(Published<'_>)) {
         while let Some(batch) = self.batches.recv().await {
             self.bytes.fetch_sub(batch.len(), Ordering::Relaxed);
             let mut rest = &batch[..];
             while let Some(frame) = local::next(&mut rest) {
                 match Published::decode(frame) {
-                    Ok(Published { purpose: Purpose::Gateway, channel, message }) => {
-                        on_announcement(channel, message);
+                    Ok(announcement @ Published { purpose: Purpose::Gateway | Purpose::ScriptFlush, .. }) => {
+                        on_announcement(announcement)
                     }
                     Ok(Published { purpose, channel, message }) => {
                         broker.subscriptions.publish(

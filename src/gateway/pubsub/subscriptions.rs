@@ -190,6 +190,16 @@ impl Subscriptions {
         count
     }
 
+    /// How many deliveries `publish` would make now.
+    pub(crate) fn recipients(&self, sharded: bool, channel: &Bytes) -> usize {
+        let mut lists = self.lock();
+        let kind = if sharded { SubscriptionKind::Sharded } else { SubscriptionKind::Channel };
+        let named = lists.of(kind).get(channel).map_or(0, Clients::len);
+        let patterns = lists.of(SubscriptionKind::Pattern).iter();
+        let matching = patterns.filter(|(pattern, _)| !sharded && glob::matches(pattern, channel));
+        named + matching.map(|(_, clients)| clients.len()).sum::<usize>()
+    }
+
     /// Sends an invalidation to the clients that have read the key or track its prefix. Returns whether any client had
     /// read it.
     pub(crate) fn changed(&self, name: &[u8]) -> bool {

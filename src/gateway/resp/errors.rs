@@ -36,9 +36,9 @@ pub(crate) fn arity(name: &str) -> Reply {
     Reply::err(format_args!("wrong number of arguments for '{}' command", name.to_lowercase()))
 }
 
-/// A known script got other keys or arguments than its library sends.
-pub(crate) fn script_arguments() -> Reply {
-    Reply::err("this script needs other keys or arguments: call it as its library does")
+/// No script has this SHA1.
+pub(crate) fn no_script() -> Reply {
+    Reply::Error("NOSCRIPT No matching script. Please use EVAL.".to_owned())
 }
 
 /// An expiry is zero, negative or too large.

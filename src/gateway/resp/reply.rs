@@ -128,12 +128,6 @@ impl Reply {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
-    /// The bulk strings of an array or set. Other elements are dropped.
-    pub(crate) fn texts(self) -> Vec<Bytes> {
-        let (Self::Array(parts) | Self::Set(parts)) = self else { return Vec::new() };
-        parts.into_iter().filter_map(|part| if let Self::Bulk(text) = part { Some(text) } else { None }).collect()
-    }
-
     /// The approximate size of the payload.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {

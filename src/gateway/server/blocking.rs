@@ -32,13 +32,11 @@ struct Turn<'a> {
     _slot: QueueSlot<'a>,
 }
 
-/// Runs a blocking command inside `MULTI`, where it must not wait.
-pub(crate) async fn run_without_waiting(ctx: &Context<'_>, command: BlockingCommand, arguments: &[Bytes]) -> Reply {
-    let done = async {
-        let op = BlockingOp::new(ctx, command, arguments).await?;
-        Ok(op.take_any(ctx).await?.map_or_else(|| op.timeout_reply(), |found| found.reply))
-    };
-    done.await.unwrap_or_else(|refused| refused)
+/// A blocking command, and the function that runs it once as a transaction, without waiting.
+pub(crate) struct Blocked<'a, F> {
+    pub(crate) command: BlockingCommand,
+    pub(crate) arguments: &'a [Bytes],
+    pub(crate) run_atomically: F,
 }
 
 /// Sends pub/sub messages and invalidations to a client while it is blocked.
@@ -66,8 +64,7 @@ impl MessageWriter<'_> {
 /// Runs a blocking command. Returns `None`, and no reply, if the client has disconnected or the gateway stops.
 pub(crate) async fn run(
     ctx: &Context<'_>,
-    command: BlockingCommand,
-    arguments: &[Bytes],
+    Blocked { command, arguments, run_atomically }: Blocked<'_, impl AsyncFn() -> Reply>,
     mut stopping: watch::Receiver<bool>,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     received: &mut BytesMut,
@@ -84,11 +81,19 @@ pub(crate) async fn run(
         Err(refused) => return Ok(Some(refused)),
     };
     let begun = Instant::now();
-    let first_try = async {
+    // Takes from the key at an index, or from any key.
+    let take = async |at: Option<usize>| {
         rights.check(namespace, writes)?;
-        rights.guard(namespace, writes, op.take_any(ctx)).await?
+        match at {
+            _ if op.is_move() => match run_atomically().await {
+                refused @ Reply::Error(_) => Err(refused),
+                reply => Ok(BlockingResult::of_move(reply)),
+            },
+            Some(at) => rights.guard(namespace, writes, op.take(ctx, at)).await?,
+            None => rights.guard(namespace, writes, op.take_any(ctx)).await?,
+        }
     };
-    match first_try.await {
+    match take(None).await {
         Ok(None) if op.timeout == Some(Duration::ZERO) => return Ok(Some(op.timeout_reply())),
         Ok(None) => {}
         Ok(Some(BlockingResult { reply, .. })) | Err(reply) => return Ok(Some(reply)),
@@ -118,11 +123,7 @@ pub(crate) async fn run(
             continue;
         };
         // From here on only a revoked right cancels the command, because a popped element must reach the client.
-        let take = async {
-            rights.check(namespace, writes)?;
-            rights.guard(namespace, writes, op.take(ctx, turn.at)).await?
-        };
-        match take.await {
+        match take(Some(turn.at)).await {
             Ok(None) => {}
             Err(refused) => return Ok(Some(refused)),
             Ok(Some(found)) => {

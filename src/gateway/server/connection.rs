@@ -15,17 +15,18 @@ use crate::exec::buffer_budget::{ALONE_MAX, BufferLease, OUTPUT_BYTES, READ_BYTE
 use crate::exec::context::Context;
 use crate::exec::reply_budget::Account;
 use crate::exec::rights::Rights;
+use crate::pubsub;
 use crate::pubsub::subscriptions::Subscriber;
 use crate::resp::errors;
 use crate::resp::parser::{Limits, Parser, number};
 use crate::resp::reply::{Protocol, Reply};
 use crate::server::auth::{AuthState, LOGIN_WITHIN};
-use crate::server::blocking::{self, MessageWriter};
+use crate::server::blocking::{self, Blocked, MessageWriter};
 use crate::server::logins::Login;
+use crate::server::multi::{Queue, Watches};
 use crate::server::pipeline::CONCURRENT_MAX;
-use crate::server::transactions::{Queue, Watches};
+use crate::server::transaction::{Job, JobKind, Transactions};
 use crate::server::{Shared, flush, info};
-use crate::{pubsub, scripting};
 use bytes::{Bytes, BytesMut};
 use meshwork_client::Namespace;
 use meshwork_core::id::NamespaceId;
@@ -65,6 +66,7 @@ fn is_http(arguments: &[Bytes]) -> bool {
 /// The state of a connection.
 pub(crate) struct Connection {
     shared: Arc<Shared>,
+    transactions: Rc<Transactions>,
     id: i64,
     peer: SocketAddr,
     /// The state after the handshake, which `RESET` restores.
@@ -95,7 +97,13 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(shared: Arc<Shared>, id: i64, peer: SocketAddr, admitted: AuthState) -> Self {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        transactions: Rc<Transactions>,
+        id: i64,
+        peer: SocketAddr,
+        admitted: AuthState,
+    ) -> Self {
         let namespace = shared.namespace(0);
         let mut subscriber = Subscriber::new(&shared.broker.subscriptions, id);
         subscriber.set_rights(shared.rights_of(&admitted));
@@ -107,6 +115,7 @@ impl Connection {
             account: buffers.account().clone(),
             buffers,
             shared,
+            transactions,
             id,
             peer,
             auth_state: admitted.clone(),
@@ -295,6 +304,7 @@ impl Connection {
                     let (namespace, acks, account) = (&self.namespace, &self.acks, &*self.account);
                     let ctx = Context {
                         namespace,
+                        drafts: None,
                         locks,
                         blocked,
                         acks,
@@ -304,6 +314,14 @@ impl Connection {
                         value_max: self.shared.options.value_max,
                         protocol,
                     };
+                    let (job, is_published) = (self.job(JobKind::Atomic, Vec::new()), Cell::new(false));
+                    let run_atomically = async || {
+                        let requests = vec![(command, arguments.clone())];
+                        let job = Job { requests, watches: Watches::default(), rights: job.rights.clone(), ..job };
+                        is_published.set(true);
+                        self.transactions.run(vec![job]).await.pop().expect("an outcome for each job").into_reply()
+                    };
+                    let blocked = Blocked { command: *wait, arguments: &arguments[1..], run_atomically };
                     let mut writer = MessageWriter {
                         subscriber: &mut self.subscriber,
                         protocol,
@@ -311,13 +329,14 @@ impl Connection {
                         out,
                         most,
                     };
-                    let Some(reply) =
-                        blocking::run(&ctx, *wait, &arguments[1..], stopping, stream, received, &mut writer).await?
+                    let Some(reply) = blocking::run(&ctx, blocked, stopping, stream, received, &mut writer).await?
                     else {
                         self.over = true;
                         return Ok(());
                     };
-                    self.publish_events(command, &arguments, &reply).await;
+                    if !is_published.get() {
+                        self.publish_events(command, &arguments, &reply).await;
+                    }
                     reply
                 }
                 Ok(command) => self.run_alone(command, arguments).await,
@@ -347,7 +366,7 @@ impl Connection {
     ) -> std::io::Result<()> {
         let mut rest = &ready[..];
         while !rest.is_empty() {
-            let replies = self.run(&rest[..rest.len().min(self.concurrent)], None).await;
+            let replies = self.run(&rest[..rest.len().min(self.concurrent)]).await;
             let (answered, most) = (replies.len(), self.read_ahead_max());
             let bytes = self.buffers.write_replies(replies, self.protocol, stream, out, received, most).await?;
             let fitting = answered * OUTPUT_BYTES / bytes.max(1);
@@ -366,6 +385,7 @@ impl Connection {
         let (namespace, acks, account) = (&self.namespace, &self.acks, &*self.account);
         Context {
             namespace,
+            drafts: None,
             locks,
             blocked,
             acks,
@@ -398,24 +418,22 @@ impl Connection {
             return queue.push((command, arguments));
         }
         match command.handler {
-            Handler::Key(_) => self.run(&[(command, arguments)], None).await.pop().expect("an answer for each request"),
-            Handler::Connection(ConnectionCommand::Exec) => self.exec().await,
+            Handler::Key(_) => self.run(&[(command, arguments)]).await.pop().expect("an answer for each request"),
+            Handler::Connection(ConnectionCommand::Exec) => Box::pin(self.exec()).await,
             Handler::Connection(handler) => self.run_checked(handler, command.name, &arguments[1..]).await,
         }
     }
 
     async fn run_checked(&mut self, handler: ConnectionCommand, name: &str, arguments: &[Bytes]) -> Reply {
-        let writes = match handler {
-            ConnectionCommand::Blocking(wait) => wait.writes(),
-            ConnectionCommand::Keyspace(_) | ConnectionCommand::Watch => false,
-            _ => return self.run_connection_command(handler, name, arguments).await,
-        };
+        if !matches!(handler, ConnectionCommand::Keyspace(_) | ConnectionCommand::Watch) {
+            return self.run_connection_command(handler, name, arguments).await;
+        }
         let (rights, namespace) = (self.rights().clone(), self.namespace_id);
-        if let Err(refusal) = rights.admit(namespace, writes).await {
+        if let Err(refusal) = rights.admit(namespace, false).await {
             return refusal;
         }
         let running = Box::pin(self.run_connection_command(handler, name, arguments));
-        rights.guard(namespace, writes, running).await.unwrap_or_else(|refusal| refusal)
+        rights.guard(namespace, false, running).await.unwrap_or_else(|refusal| refusal)
     }
 
     async fn run_connection_command(&mut self, handler: ConnectionCommand, name: &str, arguments: &[Bytes]) -> Reply {
@@ -425,7 +443,7 @@ impl Connection {
                 [user, password] => self.login(user, password),
                 _ => errors::syntax(),
             },
-            ConnectionCommand::Blocking(wait) => blocking::run_without_waiting(&self.ctx(), wait, arguments).await,
+            ConnectionCommand::Blocking(_) => unreachable!("`answer` or a job runs blocking commands"),
             ConnectionCommand::Client => self.client(arguments),
             ConnectionCommand::Cluster => match &self.shared.cluster {
                 Some(cluster) => cluster.run(arguments),
@@ -444,12 +462,7 @@ impl Connection {
             ConnectionCommand::Exec => Reply::err("EXEC without MULTI"),
             ConnectionCommand::Flush => self.flush(name, arguments).await,
             ConnectionCommand::Hello => self.hello(arguments),
-            ConnectionCommand::Info => {
-                let databases =
-                    (0..self.shared.options.databases.len()).map(|database| self.shared.namespace(database));
-                let seen = databases.map(|space| Some(space).filter(|space| self.rights().may_read(space.name())));
-                info::info(&self.shared, &seen.collect::<Vec<_>>(), arguments).await
-            }
+            ConnectionCommand::Info => info::info(&self.shared, self.rights(), arguments).await,
             ConnectionCommand::Keyspace(handler) => {
                 handler(&self.ctx(), arguments).await.unwrap_or_else(|refused| refused)
             }
@@ -476,18 +489,20 @@ impl Connection {
             ConnectionCommand::PubSub => {
                 pubsub::commands::pubsub(&self.shared.broker.subscriptions, self.rights(), arguments)
             }
-            ConnectionCommand::Ping => match arguments {
-                [] => Reply::Simple("PONG"),
-                [text] => Reply::Bulk(text.clone()),
-                _ => errors::arity("ping"),
-            },
+            ConnectionCommand::Ping => info::ping(arguments),
             ConnectionCommand::Quit => {
                 self.over = true;
                 Reply::OK
             }
             ConnectionCommand::Reset => {
                 let login_by = (self.auth_state == AuthState::Unauthenticated).then_some(self.login_by);
-                let mut fresh = Self::new(self.shared.clone(), self.id, self.peer, self.admitted.clone());
+                let mut fresh = Self::new(
+                    self.shared.clone(),
+                    self.transactions.clone(),
+                    self.id,
+                    self.peer,
+                    self.admitted.clone(),
+                );
                 // Keep the subscriber, because `serve` watches its queue for overflow.
                 self.subscriber.leave_all();
                 self.subscriber.set_rights(fresh.rights().clone());
@@ -501,7 +516,9 @@ impl Connection {
             ConnectionCommand::Role => {
                 Reply::Array(vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())])
             }
-            ConnectionCommand::Script => scripting::manage(arguments),
+            ConnectionCommand::Script => {
+                Box::pin(self.transactions.manage_scripts(self.rights(), self.database, arguments)).await
+            }
             ConnectionCommand::Select => self.select(&arguments[0]).await,
             ConnectionCommand::SlowLog => {
                 // Hide the calls for which the node reports no namespace.
@@ -512,16 +529,15 @@ impl Connection {
             ConnectionCommand::Unsubscribe(kind) => {
                 pubsub::commands::unsubscribe(&mut self.subscriber, kind, arguments)
             }
-            ConnectionCommand::Time => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                Reply::Array(vec![Reply::bulk(now.as_secs().to_string()), Reply::bulk(now.subsec_micros().to_string())])
-            }
+            ConnectionCommand::Time => info::time(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()),
             ConnectionCommand::Unwatch => {
                 self.watches = Watches::default();
                 Reply::OK
             }
             ConnectionCommand::Watch if self.queue.is_some() => Reply::err("WATCH inside MULTI is not allowed"),
-            ConnectionCommand::Watch => self.watches.add(&self.account, &self.namespace, arguments).await,
+            ConnectionCommand::Watch => {
+                self.watches.add(&self.account, self.database, &self.namespace, arguments).await
+            }
             ConnectionCommand::Wait => match (number(&arguments[0]), number(&arguments[1])) {
                 // The acknowledgements include one from the coordinator's node, which Redis would count as the primary.
                 (Some(_), Some(_)) => {
@@ -603,10 +619,10 @@ impl Connection {
     }
 
     async fn select(&mut self, database: &Bytes) -> Reply {
-        let Some(index) = number(database) else { return Reply::err("invalid DB index") };
-        let known = usize::try_from(index).ok().filter(|index| *index < self.shared.options.databases.len());
-        let Some(index) = known else { return Reply::err("DB index is out of range") };
-        self.shared.create(index).await;
+        let index = match self.shared.select(database).await {
+            Ok(index) => index,
+            Err(refused) => return refused,
+        };
         (self.database, self.namespace) = (index, self.shared.namespace(index));
         self.namespace_id = NamespaceId::of(self.namespace.name());
         self.follow_new_database();

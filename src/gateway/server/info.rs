@@ -8,6 +8,7 @@ use crate::commands::row::{Command, KeyRange};
 use crate::commands::table::{COMMANDS, find};
 use crate::exec::context::Context;
 use crate::exec::reply_builder::ReplyBuilder;
+use crate::exec::rights::Rights;
 use crate::resp::parser::number;
 use crate::resp::reply::{Protocol, Reply, Shape};
 use crate::resp::{errors, glob};
@@ -65,7 +66,9 @@ async fn keyspace(databases: &[Option<Namespace>]) -> String {
 }
 
 /// `INFO [section …]`. Keys are counted only if `keyspace` is named, because the count scans all nodes.
-pub(crate) async fn info(shared: &Shared, databases: &[Option<Namespace>], sections: &[Bytes]) -> Reply {
+pub(crate) async fn info(shared: &Shared, rights: &Rights, sections: &[Bytes]) -> Reply {
+    let databases = (0..shared.options.databases.len()).map(|database| shared.namespace(database));
+    let databases: Vec<_> = databases.map(|space| Some(space).filter(|space| rights.may_read(space.name()))).collect();
     let wanted = |name: &str| {
         let all = [&b"all"[..], b"everything", b"default"];
         let names = |section: &Bytes| {
@@ -143,7 +146,7 @@ pub(crate) async fn info(shared: &Shared, databases: &[Option<Namespace>], secti
         );
     }
     if sections.iter().any(|section| section.eq_ignore_ascii_case(b"keyspace")) {
-        text.push_str(&keyspace(databases).await);
+        text.push_str(&keyspace(&databases).await);
     }
     Reply::Text(text)
 }
@@ -304,4 +307,18 @@ fn described(command: &Command) -> Reply {
         empty(),
         empty(),
     ])
+}
+
+/// `PING [text]`
+pub(crate) fn ping(arguments: &[Bytes]) -> Reply {
+    match arguments {
+        [] => Reply::Simple("PONG"),
+        [text] => Reply::Bulk(text.clone()),
+        _ => errors::arity("ping"),
+    }
+}
+
+/// `TIME`, at this time since 1970.
+pub(crate) fn time(now: std::time::Duration) -> Reply {
+    Reply::Array(vec![Reply::bulk(now.as_secs().to_string()), Reply::bulk(now.subsec_micros().to_string())])
 }

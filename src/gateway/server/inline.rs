@@ -29,9 +29,8 @@ const SHORT_BYTES: usize = 4 << 10;
 pub(crate) async fn run(ctx: &Context<'_>, requests: &[Request]) -> Vec<Reply> {
     let (begun, mut rest, mut size) = (Instant::now(), requests, 1);
     let (mut replies, mut memory) = (Vec::new(), 0);
-    // A write that depends on a watched key needs an ordinary call. The first batch has one command, because this node
-    // may turn out not to decide alone.
-    while !rest.is_empty() && ctx.expected.is_none() && begun.elapsed() < TURN {
+    // The first batch has one command, because this node may turn out not to decide alone.
+    while !rest.is_empty() && begun.elapsed() < TURN {
         let (group, later) = rest.split_at(rest.len().min(size));
         let keys = group.iter().map(|(_, arguments)| arguments.get(1).map_or(&[][..], |key| &**key));
         let Some(batch) = ctx.namespace.at_once(keys) else { break };

@@ -1,8 +1,8 @@
 //! The server: the listener, its thread, and the state that all connections share.
 //!
 //! All connections run on one thread. `auth` admits a client, and `connection` parses its requests and writes the
-//! replies. `pipeline` decides which commands run concurrently, and `inline` is its fast path. `transactions` has
-//! `MULTI` and `WATCH`, and `blocking` has the wait of `BLPOP`.
+//! replies. `pipeline` decides which commands run concurrently, and `inline` is its fast path. `multi` has the
+//! state of `MULTI` and `WATCH`, `transaction` runs `EXEC` and scripts, and `blocking` has the wait of `BLPOP`.
 
 pub(crate) mod auth;
 mod blocking;
@@ -12,8 +12,9 @@ mod flush;
 mod info;
 mod inline;
 mod logins;
+mod multi;
 mod pipeline;
-mod transactions;
+mod transaction;
 
 use crate::Options;
 use crate::exec::COMMAND_TIMEOUT;
@@ -24,14 +25,19 @@ use crate::exec::rights::Rights;
 use crate::pubsub::Broker;
 use crate::pubsub::commands::RemoteMessages;
 use crate::pubsub::subscriptions::Subscriptions;
+use crate::resp::{parser::number, reply::Reply};
+use crate::scripting::interpreters::STACK_BYTES;
 use crate::server::auth::{AuthState, Authenticator, ClientStream, LOG_INTERVAL};
 use crate::server::cluster::Cluster;
 use crate::server::connection::Connection;
+use crate::server::transaction::Transactions;
 use meshwork_client::{Builder, ClientControl, Error, Mesh, Namespace, NamespaceId, NamespaceSettings, Profile};
 use meshwork_core::wire::local::{LocalLink, Permission};
+use meshwork_core::wire::pubsub::{Published, Purpose};
 use meshwork_transport::IdentityWatch;
 use std::{
     net::SocketAddr,
+    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering},
@@ -130,8 +136,17 @@ impl Shared {
         self.mesh.namespace(&self.options.databases[database])
     }
 
+    /// The database that `SELECT` names.
+    pub(crate) async fn select(&self, database: &[u8]) -> Result<usize, Reply> {
+        let index = number(database).ok_or_else(|| Reply::err("invalid DB index"))?;
+        let known = usize::try_from(index).ok().filter(|index| *index < self.options.databases.len());
+        let index = known.ok_or_else(|| Reply::err("DB index is out of range"))?;
+        self.create(index).await;
+        Ok(index)
+    }
+
     /// Creates the namespace of a selected database, if the options allow it. A failure shows at the first command.
-    pub(crate) async fn create(&self, database: usize) {
+    async fn create(&self, database: usize) {
         if self.options.may_create && database > 0 {
             let create = async {
                 let settings = self.mesh.fitting(NamespaceSettings::new(&self.options.databases[database])).await?;
@@ -201,7 +216,12 @@ impl Gateway {
         // or dropped.
         let serve = move || {
             let rests = || meshwork_client::set_inline_budget(INLINE_WRITES);
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().on_thread_park(rests).build();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .thread_name("redis-script")
+                .thread_stack_size(STACK_BYTES)
+                .on_thread_park(rests)
+                .build();
             let runtime = match runtime {
                 Ok(runtime) => runtime,
                 Err(error) => return drop(report_start.send(Err(StartError::Thread(error)))),
@@ -222,7 +242,11 @@ impl Gateway {
                 }
             });
         };
-        let thread = std::thread::Builder::new().name("redis".to_owned()).spawn(serve).map_err(StartError::Thread)?;
+        let thread = std::thread::Builder::new()
+            .name("redis".to_owned())
+            .stack_size(STACK_BYTES)
+            .spawn(serve)
+            .map_err(StartError::Thread)?;
         started.recv().unwrap_or_else(|_| Err(StartError::Thread(std::io::Error::other("it ended at once"))))?;
         Ok(Self { address, stopping, thread: Some(thread) })
     }
@@ -277,17 +301,18 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, watch: Option<Identi
             }
         });
     }
-    let broker = shared.broker.clone();
+    let (broker, transactions) = (shared.broker.clone(), Rc::new(Transactions::new(shared.clone())));
     spawn_local(async move {
         tokio::join!(broker.events.publish_expired(&broker), broker.tracking.invalidate_when_due(&broker));
     });
     if let Some(node) = shared.mesh.local_node() {
         let (arrivals, receiver) = (RemoteMessages::new(&**node, &shared.broker.subscriptions), shared.clone());
+        let transactions = transactions.clone();
         spawn_local(async move {
-            let on_announcement = |node: &[u8], address: &[u8]| {
-                if let Some(cluster) = &receiver.cluster {
-                    cluster.record_announcement(node, address);
-                }
+            let on_announcement = |Published { purpose, channel, message }: Published<'_>| match &receiver.cluster {
+                _ if purpose == Purpose::ScriptFlush => transactions.scripts.clear(),
+                Some(cluster) => cluster.record_announcement(channel, message),
+                None => {}
             };
             arrivals.forward(&receiver.broker, on_announcement).await;
         });
@@ -326,12 +351,12 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, watch: Option<Identi
         // Replies are written whole, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
         let _ = meshwork_transport::keep_alive(&stream);
-        let shared = shared.clone();
+        let (shared, transactions) = (shared.clone(), transactions.clone());
         spawn_local(async move {
             let served = async {
                 let Some((stream, auth_state)) = auth::admit(&shared, stream, peer).await? else { return Ok(()) };
                 let id = shared.next.fetch_add(1, Ordering::Relaxed);
-                let connection = Connection::new(shared, id, peer, auth_state);
+                let connection = Connection::new(shared, transactions, id, peer, auth_state);
                 match stream {
                     ClientStream::Plain(stream) => connection.serve(stream).await,
                     ClientStream::Tls(stream) => connection.serve(stream).await,

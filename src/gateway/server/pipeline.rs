@@ -5,15 +5,16 @@
 //! - Commands on the same key keep their order if one of them writes.
 //! - Writes of different classes keep their order (`Command::write_class`). A job in a list, or a member of an index,
 //!   signals to other clients that the earlier writes are done.
+//!
+//! Several adjacent commands on one key would each wait for a round trip. They run as one transaction instead, which
+//! sends the key's owner one change (`same_key_prefix`).
 
-use crate::commands::row::{BoxedReply, Handler, KeyCommand, Request};
-use crate::commands::strings::{self, counters};
+use crate::commands::row::{Handler, KeyCommand, Request};
+use crate::commands::{run, strings};
 use crate::exec::context::{Context, Expiry};
 use crate::exec::read_batches::{self, ELEMENT_BYTES, Footprint, Sizes};
 use crate::exec::reply_budget::Reservation;
-use crate::exec::single_op::run_single;
 use crate::resp::reply::Reply;
-use crate::scripting;
 use crate::server::inline;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
@@ -26,10 +27,38 @@ pub(crate) const CONCURRENT_MAX: usize = 256;
 /// The most arguments of a command that runs concurrently with writes.
 const COMPARED_ARGUMENTS_MAX: usize = 4096;
 
+/// The fewest commands on one key that run as one transaction. Fewer would not repay the copy of the value.
+const SAME_KEY_MIN: usize = 3;
+
+/// Whether a request is a command on keys that needs no transaction.
+#[inline]
+fn is_data((command, arguments): &Request) -> bool {
+    matches!(command.handler, Handler::Key(_)) && !command.is_transaction(arguments)
+}
+
+/// How many of the first requests should run as one transaction, because they write one and the same key; 0 if too few.
+#[inline]
+pub(crate) fn same_key_prefix(requests: &[Request]) -> usize {
+    let key = requests[0].1.get(1);
+    let has_only_key = |request: &&Request| {
+        let (command, arguments) = request;
+        let is_single = command.keys.first == 1 && command.keys_of(arguments).nth(1).is_none();
+        arguments.get(1) == key && is_single && is_data(request) && !command.reads_any_key
+    };
+    if requests.get(SAME_KEY_MIN - 1).is_none_or(|last| last.1.get(1) != key) {
+        return 0;
+    }
+    let same = &requests[..requests.iter().take_while(has_only_key).count()];
+    if same.len() >= SAME_KEY_MIN && same.iter().filter(|(command, _)| command.writes).count() >= 2 {
+        same.len()
+    } else {
+        0
+    }
+}
+
 /// How many of the first requests may run concurrently: commands on keys, none of which depends on another.
 pub(crate) fn independent_prefix(requests: &[Request]) -> usize {
     let limit = requests.len().min(CONCURRENT_MAX);
-    let is_data = |request: &Request| matches!(request.0.handler, Handler::Key(_));
     if limit < 2 || !is_data(&requests[0]) {
         return limit.min(1);
     }
@@ -69,8 +98,9 @@ pub(crate) fn independent_prefix(requests: &[Request]) -> usize {
     limit
 }
 
-/// Runs the first of these commands on keys, one or more, and returns their replies.
-pub(crate) async fn run(ctx: &Context<'_>, requests: &[Request]) -> Vec<Reply> {
+/// Runs the first of these commands on keys, one or more, and returns their replies. With `only_inline` it
+/// runs none that would have to wait.
+pub(crate) async fn run(ctx: &Context<'_>, requests: &[Request], only_inline: bool) -> Vec<Reply> {
     let are_gets = requests.len() > 1
         && requests.iter().all(|(command, _)| matches!(command.handler, Handler::Key(KeyCommand::Get)));
     // These commands reserve no memory: each reply is counted as soon as it is there.
@@ -79,6 +109,9 @@ pub(crate) async fn run(ctx: &Context<'_>, requests: &[Request]) -> Vec<Reply> {
         if !done.is_empty() {
             return done;
         }
+    }
+    if only_inline {
+        return Vec::new();
     }
     let independent = if are_gets { requests } else { &requests[..independent_prefix(requests)] };
     let (count, _reservation) = admit(ctx, independent).await;
@@ -126,30 +159,9 @@ fn memory_of(sizes: &mut Sizes<'_>, request: &Request) -> usize {
 }
 
 /// Runs one command on keys.
-async fn run_command(ctx: &Context<'_>, request: &Request) -> Reply {
-    let (command, arguments) = request;
+fn run_command<'a>(ctx: &'a Context<'a>, (command, arguments): &'a Request) -> impl Future<Output = Reply> + 'a {
     let Handler::Key(handler) = command.handler else { unreachable!("only commands on keys come here") };
-    let rest = &arguments[1..];
-    let done = match handler {
-        KeyCommand::Get => strings::get(ctx, &rest[0]).await,
-        KeyCommand::Set if command.is_plain_set(arguments) => {
-            ctx.write(&rest[0], &rest[1], Expiry::Default).await.map(|()| Reply::OK)
-        }
-        KeyCommand::Counter(amount) => match amount(rest) {
-            Ok(amount) => counters::add(ctx, &rest[0], amount).await,
-            Err(refused) => Err(refused),
-        },
-        KeyCommand::Single(parse) => run_single(ctx, parse, rest).await,
-        KeyCommand::Async(handler) => handler(ctx, rest).await,
-        KeyCommand::Set => boxed(strings::set(ctx, rest)).await,
-        KeyCommand::Eval => boxed(scripting::run(ctx, false, rest)).await,
-        KeyCommand::EvalSha => boxed(scripting::run(ctx, true, rest)).await,
-    };
-    done.unwrap_or_else(|refused| refused)
-}
-
-fn boxed<'a>(future: impl Future<Output = Result<Reply, Reply>> + 'a) -> BoxedReply<'a> {
-    Box::pin(future)
+    run::run_command(ctx, command, handler, arguments)
 }
 
 #[cfg(test)]
@@ -181,9 +193,25 @@ mod tests {
             (&["SET w_1 1", "SORT_RO a BY w_*"], 1),
             (&["SORT_RO a BY w_*", "SET w_1 1"], 1),
             (&["PING", "GET a"], 1),
+            (&["GET a", "EVAL_RO script 0"], 1),
+            (&["SET a 1", "LMOVE b c LEFT LEFT"], 1),
             (&["GET a"], 1),
         ] {
             assert_eq!(independent_prefix(&requests(lines)), count, "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn several_writes_of_one_key_run_as_one_transaction() {
+        for (lines, count) in [
+            (&["INCR a", "INCR a", "GET a", "GET b"][..], 3),
+            (&["HSET a f 1", "EXPIRE a 9", "DEL a", "DEL a b"], 3),
+            (&["INCR a", "INCR a"], 0),
+            (&["INCR a", "GET a", "GET a"], 0),
+            (&["INCR a", "INCR b", "INCR a"], 0),
+            (&["RPUSH a 1", "RPUSH a 2", "SORT a BY w_*"], 0),
+        ] {
+            assert_eq!(same_key_prefix(&requests(lines)), count, "{lines:?}");
         }
     }
 }

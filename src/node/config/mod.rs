@@ -171,6 +171,8 @@ pub struct Config {
     pub resp_databases: Vec<String>,
     /// Whether the Redis port emulates Redis Cluster.
     pub resp_cluster: bool,
+    /// The time limit of a script or transaction at the Redis port.
+    pub resp_transaction_timeout: Duration,
     /// Logging, for the binary.
     pub log: LogSection,
     /// Namespaces to create where they are missing.
@@ -312,6 +314,11 @@ impl Config {
                 "off" => Ok(false),
                 "emulated" => Ok(true),
                 _ => Err("take \"off\" or \"emulated\"".to_owned()),
+            })?,
+            resp_transaction_timeout: read.parsed("resp.transaction_timeout", |text| {
+                let timeout = quantity::parse_duration(text)?;
+                let fits = (Duration::from_millis(100)..=Duration::from_secs(3_600)).contains(&timeout);
+                if fits { Ok(timeout) } else { Err("take a time from \"100ms\" to \"1h\"".to_owned()) }
             })?,
             resp_tokens: read.text("resp.tokens").filter(|path| !path.is_empty()).map(PathBuf::from),
             log: LogSection {

@@ -296,6 +296,14 @@ pub(crate) const SETTINGS: &[Setting] = &[
          none.",
     ),
     setting(
+        "resp.transaction_timeout",
+        Kind::Text,
+        Some("\"5s\""),
+        "",
+        "How long the scripts of one transaction may run, and how long it may wait for other transactions. It then \
+         fails, and writes nothing.",
+    ),
+    setting(
         "log.level",
         Kind::Text,
         Some("\"info\""),

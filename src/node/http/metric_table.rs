@@ -153,6 +153,10 @@ table! {
         REPLICA_WRITES: Counter "meshwork_replica_writes_total" [] "Replica writes applied for other coordinators.";
         REPLICA_READS: Counter "meshwork_replica_reads_total" [] "Replica reads answered for other coordinators.";
         HINTS_DROPPED: Counter "meshwork_hints_dropped_total" [] "Hints dropped by age or bound.";
+        EFFECTS_REPLAYED: Counter "meshwork_transaction_replays_total" []
+            "Writes sent from the log of a transaction whose sender had not finished in time.";
+        BATCH_LOGS_ABANDONED: Counter "meshwork_transactions_abandoned_total" []
+            "Logs of transactions dropped after 10 minutes, with writes that no owner had taken.";
         REPAIR_BYTES: Counter "meshwork_repair_bytes_total" [] "Bytes of entries sent to owners that lacked them.";
         TRANSFER_BYTES: Counter "meshwork_transfer_bytes_total" [] "Bytes of entries taken over from former owners.";
         /// A hint is a write that waits for hinted handoff.

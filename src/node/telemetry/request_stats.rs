@@ -58,7 +58,8 @@ fn op_of(op: &Op<'_>) -> Option<usize> {
         Op::Put { .. } | Op::Mutate { .. } | Op::Query { .. } => 1,
         Op::Delete { .. } => 2,
         Op::Touch { .. } => 3,
-        Op::Vote { .. } | Op::Inspect | Op::List { .. } => return None,
+        Op::Transact { step } if meshwork_core::transaction::step::writes(step) => 1,
+        Op::Transact { .. } | Op::Vote { .. } | Op::Inspect | Op::List { .. } => return None,
     })
 }
 

@@ -195,6 +195,7 @@ fn name_of(request: &Request<'_>) -> &'static str {
         Op::Put { .. } | Op::Mutate { .. } | Op::Query { .. } => "coordinate put",
         Op::Delete { .. } => "coordinate delete",
         Op::Touch { .. } => "coordinate touch",
+        Op::Transact { .. } => "coordinate transaction",
         Op::Inspect => "inspect",
         Op::List { .. } => "list",
         Op::Vote { .. } => "vote",

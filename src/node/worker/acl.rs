@@ -9,7 +9,7 @@ use crate::worker::links::{LinkId, LinkKind};
 use meshwork_core::{
     id::NamespaceId,
     wire::{
-        client::{Request, Status},
+        client::{Op, Request, Status},
         control::{self, ClientControl},
         frame::Decoder,
         local::Permission,
@@ -66,6 +66,9 @@ impl Worker {
         let entry = self.out.links.get(link)?;
         if !matches!(entry.kind, LinkKind::Client { admin: false }) {
             return None;
+        }
+        if matches!(request.op, Op::Transact { .. }) {
+            return Some((Status::Denied, "transactions need a certificate with the role node or admin".to_owned()));
         }
         let permission = self.access.permission(&entry.link.peer().name, request.namespace, request.writes());
         let status = match permission {

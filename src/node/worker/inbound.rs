@@ -17,6 +17,7 @@ use meshwork_core::{
     limits::IN_FLIGHT_PER_LINK,
     outbox::ShardOutbox,
     time::Now,
+    transaction::step,
     wire::{
         client::{Op, Reply, Request, Status},
         control::{self, ClientControl, PeerControl},
@@ -137,6 +138,8 @@ impl Worker {
             | FrameType::Exchange
             | FrameType::StreamPull
             | FrameType::StreamChunk
+            | FrameType::Lock
+            | FrameType::Unlock
             | FrameType::Publish => {
                 Err("a client may send requests only: nodes need a certificate with the role node".to_owned())
             }
@@ -208,6 +211,8 @@ impl Worker {
     fn is_disk_overloaded(&self, request: &Request<'_>) -> bool {
         let writes = match request.op {
             Op::Put { .. } | Op::Mutate { .. } | Op::Query { .. } | Op::Delete { .. } | Op::Touch { .. } => true,
+            // Effects that are logged must not be refused; their locks are.
+            Op::Transact { step } => step::is_lock(step) || !step::is_repeatable(step),
             Op::Get | Op::Inspect | Op::List { .. } | Op::Vote { .. } => false,
         };
         writes
@@ -288,6 +293,8 @@ impl Worker {
             | FrameType::Exchange
             | FrameType::StreamPull
             | FrameType::StreamChunk
+            | FrameType::Lock
+            | FrameType::Unlock
             | FrameType::Unsupported => match PeerMessage::decode(frame_type, id, &mut decoder) {
                 Ok(Some(PeerMessage::ForwardReply(_))) if StopNotice::of(id).is_some() => {
                     self.on_stop_notice(now, name, from.node, id);
@@ -316,8 +323,10 @@ impl Worker {
     fn on_peer_message(&mut self, now: Now, from: PeerShard, message: PeerMessage<'_>, frame: &[u8]) {
         let shards = self.out.shared.addresses.shards;
         let shard = match &message {
-            PeerMessage::Replicate { key, .. } | PeerMessage::Read { key, .. } => self.shard_of(key.hash),
-            PeerMessage::Forward { hash, .. } => self.shard_of(*hash),
+            PeerMessage::Replicate { key, .. } | PeerMessage::Read { key, .. } | PeerMessage::Lock { key, .. } => {
+                self.shard_of(key.hash)
+            }
+            PeerMessage::Forward { hash, .. } | PeerMessage::Unlock { hash, .. } => self.shard_of(*hash),
             PeerMessage::StreamPull { partition, .. } => partition.0 % shards,
             // Replies arrive at the shard that sent the request: it dialled the link, or the link's `Hello` names it.
             PeerMessage::Replicated { .. }

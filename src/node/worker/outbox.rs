@@ -229,11 +229,24 @@ impl Outbox {
             self.frame(name, 1, encode);
             return;
         }
+        if to.node == self.shared.hello.node {
+            return self.send_to_own_shard(to.shard, encode);
+        }
         let Some(dialling) = self.dial(DialTarget::Peer(to), address) else { return };
         if dialling.frames.len() < DIALLING_BYTES_MAX {
             local::append(&mut dialling.frames, encode);
         } else {
             self.shared.rejections.message();
+        }
+    }
+
+    /// Passes a message to a shard of this node, as the replay of a batch log does. A full mailbox drops it.
+    #[cold]
+    fn send_to_own_shard(&mut self, shard: u16, encode: impl FnOnce(&mut BytesMut)) {
+        let (from, mut frame) = (PeerShard { node: self.shared.hello.node, shard: self.shard }, BytesMut::new());
+        encode(&mut frame);
+        if let Some(mailbox) = self.shared.mailboxes.get(usize::from(shard)) {
+            let _ = mailbox.send(WorkerMessage::Peer { from, frame: frame.freeze() });
         }
     }
 

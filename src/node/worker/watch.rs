@@ -58,7 +58,10 @@ impl WatchedWrites {
     /// Starts to track a request, if it is a write.
     pub(crate) fn begin(&mut self, caller: Caller, request: &Request<'_>) {
         if request.writes() {
-            let deletes = matches!(request.op, Op::Delete { .. });
+            let deletes = match request.op {
+                Op::Transact { step } => meshwork_core::transaction::step::deletes(step),
+                op => matches!(op, Op::Delete { .. }),
+            };
             let no_op = match request.op {
                 Op::Mutate { mutation, .. } => Mutation::decode(mutation).as_ref().map(NoOpAnswers::of),
                 _ => None,

@@ -37,6 +37,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     let (resp, cluster, files) = (config.resp, config.resp_cluster, config.tls.files.clone());
     let mut options = Options::default();
     options.messages_max = resp::messages_max(config.memory.bytes());
+    options.transaction_timeout = config.resp_transaction_timeout;
     options.access = Some(Access { certificates: files.clone(), tokens: config.resp_tokens.clone() });
     for (number, name) in config.resp_databases.iter().enumerate() {
         match options.databases.get_mut(number) {

@@ -3,6 +3,7 @@
 use super::{Draw, Mutation, MutationOp, MutationResult, PutCondition};
 use crate::features::Feature;
 use crate::value::crdt::{Kind, Reader};
+use crate::value::delta::Delta;
 use crate::value::hyperloglog::Registers;
 use crate::value::list::ListChange;
 use crate::value::query::Query;
@@ -12,12 +13,14 @@ use crate::value::stream::{Refusal, State, StreamChange, StreamId};
 const QUERY: u8 = 9;
 /// The tag of `MutationOp::IfVersion`. The version and the inner operation follow it.
 const IF_VERSION: u8 = 12;
+/// The tag of `MutationOp::Delta`.
+const DELTA: u8 = 15;
 
 /// Most mutations and results are shorter than this, so one allocation is enough.
 const SHORT: usize = 64;
 
 /// Appends a length-prefixed byte string.
-pub(in crate::value) fn put(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn put(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
     out.extend_from_slice(bytes);
 }
@@ -25,6 +28,11 @@ pub(in crate::value) fn put(out: &mut Vec<u8>, bytes: &[u8]) {
 /// Whether an encoded mutation is a query.
 pub fn is_query(mutation: &[u8]) -> bool {
     mutation.get(1) == Some(&QUERY)
+}
+
+/// Whether an encoded mutation is a delta.
+pub(crate) fn is_delta(mutation: &[u8]) -> bool {
+    mutation.get(1) == Some(&DELTA)
 }
 
 /// The feature that nodes need to run an encoded mutation.
@@ -93,6 +101,10 @@ impl<'a> MutationOp<'a> {
                 put(&mut out, value);
                 gone.iter().for_each(|name| put(&mut out, name));
             }
+            MutationOp::Delta(delta) => {
+                out.push(DELTA);
+                delta.encode(&mut out);
+            }
             MutationOp::Query(query) => {
                 out.push(QUERY);
                 query.encode(&mut out);
@@ -145,6 +157,7 @@ impl<'a> MutationOp<'a> {
                 MutationOp::Replace { gone: rest.all_bytes()?, name, value }
             }
             14 => MutationOp::Stream(StreamChange::decode(rest)?),
+            DELTA => MutationOp::Delta(Delta::decode(rest)?),
             _ => return None,
         })
     }
@@ -152,6 +165,7 @@ impl<'a> MutationOp<'a> {
     /// Whether the operation applies to a value of this kind.
     fn fits(&self, kind: Kind) -> bool {
         match kind {
+            _ if matches!(self, MutationOp::Delta(_)) => true,
             // A counter has no names, and only a counter supports `Add`.
             Kind::Counter => matches!(self, MutationOp::Add(_)),
             // Only list operations may create the names of a list.
@@ -193,6 +207,7 @@ impl<'a> Mutation<'a> {
             return None;
         }
         let change = match condition {
+            Some(_) if matches!(change, MutationOp::Delta(_)) => return None,
             Some(version) => MutationOp::IfVersion { version, change: Box::new(change) },
             None => change,
         };

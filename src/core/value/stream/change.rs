@@ -17,7 +17,7 @@ use std::{
 /// An empty poll updates a consumer's `asked` time at most this often, because each update is a write.
 const ASKED_EVERY: Duration = Duration::from_secs(10);
 /// The mask of the bits of a sequence number that identify the process.
-const PROCESSES: u64 = 0xf_ffff;
+pub(crate) const PROCESSES: u64 = 0xf_ffff;
 
 /// The id of a new entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

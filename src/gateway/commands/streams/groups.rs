@@ -71,7 +71,7 @@ fn no_group_of(key: &[u8], group: &[u8]) -> Reply {
 
 /// The mesh time, in which owners record deliveries. The clock of this machine may differ.
 fn now(ctx: &Context<'_>) -> u64 {
-    u64::try_from(ctx.namespace.now().as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(ctx.now().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// `XACK key group id …`

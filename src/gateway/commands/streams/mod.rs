@@ -250,7 +250,7 @@ async fn xadd(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     }
     let added = added.map_err(|error| errors::from_mesh(&error));
     // Wake after an error too, because the write may have been applied.
-    ctx.blocked.wake(ctx.namespace.name(), key);
+    ctx.wake(key);
     match added? {
         MutationResult::Taken(ids) => Ok(ids.first().and_then(|id| StreamId::of(id)).map_or(Reply::Nil, id_of)),
         MutationResult::Refused(Refusal::LowId) => {

@@ -144,7 +144,7 @@ async fn setbit(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> 
 }
 
 async fn held(ctx: &Context<'_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
-    let entry = ctx.namespace.get_entry(key).await.map_err(|error| errors::from_mesh(&error))?;
+    let entry = ctx.entry(key).await?;
     string(entry.as_ref()).map(|value| value.cloned())
 }
 

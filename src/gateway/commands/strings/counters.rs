@@ -3,7 +3,7 @@
 use crate::commands::events::{EventClass, EventOn};
 use crate::commands::row::{Command, FIRST_KEY, KeyCommand, Reads, handler};
 use crate::exec::context::{Change, Context, Expiry};
-use crate::exec::mutation::{mutate_with_ttl, string, try_mutate};
+use crate::exec::mutation::{string, try_mutate};
 use crate::exec::single_op::SingleOp;
 use crate::resp::errors;
 use crate::resp::parser::number;
@@ -11,7 +11,6 @@ use crate::resp::reply::Reply;
 use bytes::Bytes;
 use meshwork_client::{Entry, ErrorKind};
 use meshwork_core::value::{self, Kind, MutationResult};
-use std::time::Duration;
 
 pub(in crate::commands) const COMMANDS: &[Command] =
     &[
@@ -76,25 +75,18 @@ pub(crate) async fn add(ctx: &Context<'_>, key: &Bytes, amount: i64) -> Result<R
     match try_mutate(ctx, key, kind, op).await {
         Ok(answer) => to_reply(answer),
         // This case is rare and its future is large, so it is boxed.
-        Err(error) if *error.kind() == ErrorKind::Unsupported => Box::pin(add_to_text(ctx, key, amount, true)).await,
+        Err(error) if *error.kind() == ErrorKind::Unsupported => Box::pin(add_to_text(ctx, key, amount)).await,
         Err(error) => Err(errors::from_mesh(&error)),
     }
 }
 
-/// Like `add`, but a counter that it creates has the TTL `time`.
-pub(crate) async fn add_for(ctx: &Context<'_>, key: &Bytes, amount: i64, time: Duration) -> Result<Reply, Reply> {
-    let SingleOp { kind, op, to_reply } = increment(amount);
-    to_reply(mutate_with_ttl(ctx, key, kind, op, Some(time)).await?)
-}
-
-/// Adds to a number that is stored as text. This is the fallback while some nodes do not support counters. Without
-/// `creates`, a missing key gives nil. After a network partition, the newer of the two values wins.
-pub(crate) async fn add_to_text(ctx: &Context<'_>, key: &Bytes, amount: i64, creates: bool) -> Result<Reply, Reply> {
+/// Adds to a number that is stored as text. This is the fallback while some nodes do not support counters. After
+/// a network partition, the newer of the two values wins.
+async fn add_to_text(ctx: &Context<'_>, key: &Bytes, amount: i64) -> Result<Reply, Reply> {
     let decide = |entry: Option<&Entry>| {
         let before = match string(entry)? {
             Some(value) => number(value).ok_or_else(errors::not_an_integer)?,
-            None if creates => 0,
-            None => return Ok((Change::Nothing, Reply::Nil)),
+            None => 0,
         };
         let after = before.checked_add(amount).ok_or_else(|| Reply::err("increment or decrement would overflow"))?;
         Ok((Change::Write(after.to_string().into(), Expiry::Keep), Reply::Integer(after)))

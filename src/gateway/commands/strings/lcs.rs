@@ -90,7 +90,7 @@ impl<'a> Table<'a> {
 async fn lcs(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let mut texts = Vec::with_capacity(2);
     for key in &arguments[..2] {
-        let entry = ctx.namespace.get_entry(key).await.map_err(|error| errors::from_mesh(&error))?;
+        let entry = ctx.entry(key).await?;
         let text = string(entry.as_ref()).map_err(|_| Reply::err("The specified keys must contain string values"))?;
         texts.push(text.cloned().unwrap_or_default());
     }

@@ -50,6 +50,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .reads(Reads::Nothing)
         .ordered_as("SET")
         .event(EventClass::String, "set", EventOn::Success),
+    Command::write("MSETNX", -3, KEY_VALUE_PAIRS, handler!(msetnx), "Set several values if none of the keys exists")
+        .atomic()
+        .event(EventClass::String, "set", EventOn::NonZero),
     Command::write("PSETEX", 4, FIRST_KEY, handler!(psetex), "Set a value with an expiry in milliseconds")
         .reads(Reads::Nothing)
         .ordered_as("SET")
@@ -88,7 +91,7 @@ fn found(entry: Option<&Entry>) -> Result<Reply, Reply> {
 
 /// The value under a key, which must be a string.
 async fn read(ctx: &Context<'_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
-    ctx.namespace.get(key).await.map_err(|error| errors::from_mesh(&error))
+    ctx.get(key).await.map_err(|error| errors::from_mesh(&error))
 }
 
 /// `GET`.
@@ -120,7 +123,7 @@ async fn mget(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let mut batches = ctx.batches(arguments, Footprint::Value);
     while let Some(batch) = batches.next().await {
         let (mut bytes, mut longest) = (0, 0);
-        for value in ctx.namespace.get_many(batch).await {
+        for value in ctx.get_many(batch).await {
             let value = match value {
                 // `MGET` gives nil for a value of another type.
                 Err(error) if *error.kind() == ErrorKind::WrongKind => None,
@@ -136,7 +139,7 @@ async fn mget(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     Ok(Reply::Array(values))
 }
 
-/// `MSET key value …`: writes each key separately, so it is not atomic.
+/// `MSET key value …`: outside a transaction it writes each key separately, so it is not atomic.
 async fn mset(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     if !arguments.len().is_multiple_of(2) {
         return Err(errors::arity("mset"));
@@ -159,6 +162,19 @@ async fn mset(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
         ctx.account.yield_if_due().await;
     }
     Ok(Reply::OK)
+}
+
+/// `MSETNX key value …`
+async fn msetnx(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    if !arguments.len().is_multiple_of(2) {
+        return Err(errors::arity("msetnx"));
+    }
+    let keys: Vec<Bytes> = arguments.iter().step_by(2).cloned().collect();
+    if crate::commands::keys::exists(ctx, &keys).await? != Reply::Integer(0) {
+        keys.iter().for_each(|key| ctx.record(key, false));
+        return Ok(Reply::Integer(0));
+    }
+    mset(ctx, arguments).await.map(|_| Reply::Integer(1))
 }
 
 /// The condition of a `SET`.
@@ -254,11 +270,7 @@ async fn getdel(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> 
 
 /// `DELIFEQ key value`
 async fn delifeq(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    delete_equal(ctx, &arguments[0], &arguments[1]).await
-}
-
-/// Deletes a key if it has this value. Clients release locks this way.
-pub(crate) async fn delete_equal(ctx: &Context<'_>, key: &Bytes, value: &Bytes) -> Result<Reply, Reply> {
+    let (key, value) = (&arguments[0], &arguments[1]);
     let decide = |entry: Option<&Entry>| {
         let equal = string(entry)? == Some(value);
         Ok((if equal { Change::Delete } else { Change::Nothing }, Reply::Integer(i64::from(equal))))

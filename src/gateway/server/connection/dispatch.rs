@@ -5,7 +5,6 @@ use super::Connection;
 use crate::commands::row::{Command, Request};
 use crate::exec::context::Context;
 use crate::exec::no_ops::NoOps;
-use crate::exec::watched_version::WatchedVersion;
 use crate::resp::errors;
 use crate::resp::reply::{REPLY_BYTES_MAX, Reply};
 use crate::server::pipeline;
@@ -14,13 +13,27 @@ use std::pin::pin;
 
 impl Connection {
     /// Runs the first of these commands on keys, one or more, and returns their replies.
-    pub(super) async fn run(&mut self, group: &[Request], expected: Option<&WatchedVersion>) -> Vec<Reply> {
+    pub(super) async fn run(&mut self, group: &[Request]) -> Vec<Reply> {
+        if group[0].0.is_transaction(&group[0].1) {
+            return Box::pin(self.run_transactions(group)).await;
+        }
         // A writer may also read.
         if self.rights().check(self.namespace_id, true).is_ok() {
-            return self.run_allowed(group, expected).await;
+            // Events depend on whether a key still exists after each command.
+            let mut same_key =
+                if self.shared.broker.events.are_wanted() { 0 } else { pipeline::same_key_prefix(group) };
+            loop {
+                let replies = self.run_allowed(group, same_key > 0).await;
+                if !replies.is_empty() {
+                    return replies;
+                }
+                if let Some(replies) = Box::pin(self.run_as_one(&group[..std::mem::take(&mut same_key)])).await {
+                    return replies;
+                }
+            }
         }
         let mut replies = Vec::new();
-        for request in group {
+        for request in group.iter().take_while(|(command, arguments)| !command.is_transaction(arguments)) {
             // The group waits for a starting node once.
             let (rights, writes) = (self.rights(), request.0.writes);
             let admitted = match replies.is_empty() {
@@ -30,7 +43,7 @@ impl Connection {
             match admitted {
                 Ok(()) if replies.is_empty() => {
                     let alike = group.iter().take_while(|(command, _)| command.writes == writes).count();
-                    return self.run_allowed(&group[..alike], expected).await;
+                    return self.run_allowed(&group[..alike], false).await;
                 }
                 Ok(()) => break,
                 Err(refusal) => replies.push(self.for_client(refusal)),
@@ -40,18 +53,19 @@ impl Connection {
     }
 
     /// Gives an error the code on which this client retries.
-    fn for_client(&self, mut refusal: Reply) -> Reply {
+    pub(super) fn for_client(&self, mut refusal: Reply) -> Reply {
         if self.shared.cluster.is_some() {
             errors::for_clusters(&mut refusal);
         }
         refusal
     }
 
-    async fn run_allowed(&mut self, group: &[Request], expected: Option<&WatchedVersion>) -> Vec<Reply> {
+    /// As `run`, for commands that the client may send. `only_inline` is as for `pipeline::run`.
+    async fn run_allowed(&mut self, group: &[Request], only_inline: bool) -> Vec<Reply> {
         let read = self.track_reads(group);
         let is_reported = self.shared.broker.tracking.has_clients() || self.shared.broker.events.are_wanted();
         let no_ops = is_reported.then(NoOps::default);
-        let ctx = Context { expected, no_ops: no_ops.as_ref(), ..self.ctx() };
+        let ctx = Context { no_ops: no_ops.as_ref(), ..self.ctx() };
         // Events depend on whether a key still exists after a command, so no later command on that key may run before
         // them.
         let group =
@@ -59,7 +73,7 @@ impl Connection {
         let writes = group.iter().any(|(command, _)| command.writes);
         let guarded = {
             // Pinned here, so that the large future is not moved.
-            let running = pin!(pipeline::run(&ctx, group));
+            let running = pin!(pipeline::run(&ctx, group, only_inline));
             self.rights().guard(self.namespace_id, writes, running).await
         };
         let mut replies = guarded.unwrap_or_else(|refusal| vec![refusal; group.len()]);
@@ -91,7 +105,7 @@ impl Connection {
                 self.shared.broker.tracking.changed(&self.shared.broker, self.database, key);
             }
         }
-        if self.shared.broker.events.are_wanted() && !expected.is_some_and(WatchedVersion::is_lost) {
+        if self.shared.broker.events.are_wanted() {
             for ((command, arguments), reply) in group.iter().zip(&replies) {
                 self.shared
                     .broker

@@ -1,100 +1,124 @@
-//! `EXEC`: runs the commands that a connection has queued. `server::transactions` explains the guarantees.
+//! Hands a connection's work to `server::transaction`: `EXEC`, scripts, and commands that must be atomic.
 
 use super::Connection;
 use super::tracking::TrackingMode;
+use crate::commands::connection::ConnectionCommand;
 use crate::commands::row::{Handler, Request};
-use crate::exec::reply_budget::TransactionCharge;
-use crate::exec::watched_version::WatchedVersion;
-use crate::resp::errors;
 use crate::resp::reply::Reply;
-use crate::server::pipeline::CONCURRENT_MAX;
+use crate::server::multi::Watches;
+use crate::server::transaction::{GROUP_MAX, Job, JobKind, Outcome, runs_in_job};
+use bytes::Bytes;
+use std::sync::atomic::Ordering;
 
-/// A reply of at most this size is kept even if the transaction's replies are too long. It may be the only report of a
-/// write's outcome.
-const ALWAYS_KEPT_BYTES: usize = 128;
-
-/// The replies of one `EXEC`, within the memory budget.
-struct Replies {
-    replies: Vec<Reply>,
-    charge: TransactionCharge,
-    too_large: Reply,
-    /// A reply did not fit. Later reads do not run; writes do.
-    is_full: bool,
-}
-
-impl Replies {
-    fn set(&mut self, at: usize, reply: Reply) {
-        let fits = self.charge.try_add(reply.memory()) || reply.memory() <= ALWAYS_KEPT_BYTES;
-        self.replies[at] = if fits { reply } else { self.too_large.clone() };
-        self.is_full |= !fits;
-    }
+fn is_command(request: &Request, wanted: fn(ConnectionCommand) -> bool) -> bool {
+    matches!(request.0.handler, Handler::Connection(command) if wanted(command))
 }
 
 impl Connection {
+    pub(super) fn job(&self, kind: JobKind, requests: Vec<Request>) -> Job {
+        let (database, protocol, rights) = (self.database, self.protocol, self.rights().clone());
+        Job { kind, requests, watches: Watches::default(), database, protocol, rights }
+    }
+
+    /// Runs jobs, and records their acknowledgements and the memory of their replies.
+    async fn run_jobs(&mut self, jobs: Vec<Job>) -> Vec<Outcome> {
+        let (outcomes, mut memory) = (self.transactions.run(jobs).await, 0);
+        for outcome in &outcomes {
+            if let Outcome::Done { replies, acks } = outcome {
+                acks.iter().for_each(|acks| self.acks.store(*acks, Ordering::Relaxed));
+                memory += replies.iter().map(Reply::memory).sum::<usize>();
+            }
+        }
+        self.account.set_unsent(memory);
+        self.account.begin_slice();
+        outcomes
+    }
+
+    /// Runs the first of these requests that are transactions of their own, and returns their replies.
+    pub(super) async fn run_transactions(&mut self, requests: &[Request]) -> Vec<Reply> {
+        let is_transaction = |(command, arguments): &&Request| command.is_transaction(arguments);
+        let requests = &requests[..requests.iter().take(GROUP_MAX).take_while(is_transaction).count()];
+        let read = self.track_reads(requests);
+        let jobs = requests.iter().map(|request| self.job(JobKind::Atomic, vec![request.clone()])).collect();
+        let outcomes = self.run_jobs(jobs).await;
+        let replies: Vec<Reply> = outcomes.into_iter().map(|outcome| self.for_client(outcome.into_reply())).collect();
+        self.track_expiries(read, &replies);
+        replies
+    }
+
+    /// Runs commands on one key as one change. `None`: nothing was written, and they must run one by one.
+    pub(super) async fn run_as_one(&mut self, requests: &[Request]) -> Option<Vec<Reply>> {
+        let (read, job) = (self.track_reads(requests), self.job(JobKind::Pipeline, requests.to_vec()));
+        let replies = match self.run_jobs(vec![job]).await.pop() {
+            Some(Outcome::Done { replies, .. }) => replies.into_iter().map(|reply| self.for_client(reply)).collect(),
+            Some(Outcome::Unknown(reply)) => vec![reply; requests.len()],
+            Some(Outcome::Failed(_) | Outcome::WatchedKeyChanged) | None => Vec::new(),
+        };
+        self.track_expiries(read, &replies);
+        Some(replies).filter(|replies| !replies.is_empty())
+    }
+
     /// `EXEC`.
     pub(super) async fn exec(&mut self) -> Reply {
+        let Some(queue) = self.queue.take() else { return Reply::err("EXEC without MULTI") };
+        let watches = std::mem::take(&mut self.watches);
         self.tracking_mode.iter_mut().for_each(TrackingMode::begin_transaction);
-        let reply = self.run_queue().await;
+        let reply = match queue.failed {
+            true => Reply::Error("EXECABORT Transaction discarded because of previous errors.".to_owned()),
+            false => self.run_queue(&queue.requests, watches).await,
+        };
         self.tracking_mode.iter_mut().for_each(TrackingMode::end_transaction);
         reply
     }
 
-    async fn run_queue(&mut self) -> Reply {
-        let Some(queue) = self.queue.take() else { return Reply::err("EXEC without MULTI") };
-        let watches = std::mem::take(&mut self.watches);
-        if queue.failed {
-            return Reply::Error("EXECABORT Transaction discarded because of previous errors.".to_owned());
+    /// Runs the commands of `EXEC`. A flush cannot be drafted, so it commits the commands before it.
+    async fn run_queue(&mut self, requests: &[Request], mut watches: Watches) -> Reply {
+        let mut replies = Vec::with_capacity(requests.len());
+        // Commands such as `CLIENT TRACKING` must take effect before the reads that follow them.
+        let leading = requests.iter().take_while(|(command, _)| watches.is_empty() && !runs_in_job(command)).count();
+        for request in &requests[..leading] {
+            replies.push(self.run_outside_job(request).await);
         }
-        let account = self.account.clone();
-        match watches.are_unchanged(&account).await {
-            Ok(true) => {}
-            Ok(false) => return Reply::NullArray,
-            Err(refused) => return refused,
+        let is_flush = |request: &Request| is_command(request, |command| matches!(command, ConnectionCommand::Flush));
+        let mut parts: Vec<&[Request]> = requests[leading..].split_inclusive(is_flush).collect();
+        if parts.is_empty() && !watches.is_empty() {
+            parts.push(&[]);
         }
-        let mut replies = Replies {
-            replies: vec![Reply::Nil; queue.requests.len()],
-            charge: account.begin_transaction(),
-            too_large: errors::reply_too_large(account.reply_max()),
-            is_full: false,
-        };
-        let first = watches.first_write(&self.namespace, &queue.requests);
-        let mut order = Vec::new();
-        if let Some((indexes, expected)) = first {
-            for at in &indexes {
-                let expected = (Some(at) == indexes.last()).then_some(&expected);
-                let reply = self.run(&queue.requests[*at..=*at], expected).await.pop();
-                if expected.is_some_and(WatchedVersion::is_lost) {
-                    return Reply::NullArray;
-                }
-                replies.set(*at, reply.expect("an answer for each request"));
-                account.set_unsent(0);
-            }
-            order = indexes;
-        }
-        let later = queue.requests.into_iter().enumerate().filter(|(at, _)| order.binary_search(at).is_err());
-        let (indexes, requests): (Vec<usize>, Vec<Request>) = later.unzip();
-        let (mut indexes, mut rest) = (indexes.into_iter(), &requests[..]);
-        while let Some((command, arguments)) = rest.first() {
-            let done = match command.handler {
-                Handler::Connection(handler) => {
-                    let reply = self.run_checked(handler, command.name, &arguments[1..]).await;
-                    self.publish_events(command, arguments, &reply).await;
-                    vec![reply]
-                }
-                Handler::Key(_) if replies.is_full && !command.writes => vec![replies.too_large.clone()],
-                Handler::Key(_) => {
-                    let is_data = |(command, _): &&Request| matches!(command.handler, Handler::Key(_));
-                    let count = rest.iter().take(CONCURRENT_MAX).take_while(is_data).count();
-                    self.run(&rest[..count], None).await
+        for (number, part) in parts.into_iter().enumerate() {
+            self.account.set_unsent(0);
+            let read = self.track_reads(part);
+            let job = Job { watches: std::mem::take(&mut watches), ..self.job(JobKind::Atomic, part.to_vec()) };
+            let mut done = match self.run_jobs(vec![job]).await.pop().expect("an outcome for each job") {
+                Outcome::Done { replies, .. } => replies,
+                failed => {
+                    self.track_expiries(read, &[]);
+                    let reply = self.for_client(failed.into_reply());
+                    if number == 0 {
+                        return reply;
+                    }
+                    replies.resize(requests.len(), reply);
+                    break;
                 }
             };
-            rest = &rest[done.len()..];
-            for (reply, at) in done.into_iter().zip(&mut indexes) {
-                replies.set(at, reply);
+            self.track_expiries(read, &done);
+            for (request, reply) in part.iter().zip(&mut done) {
+                let selects = is_command(request, |command| matches!(command, ConnectionCommand::Select));
+                if selects && self.tracking_mode.is_some() {
+                    // The reads were registered in the first database.
+                    self.subscriber.invalidate(Bytes::new());
+                }
+                if selects || !runs_in_job(request.0) {
+                    *reply = self.run_outside_job(request).await;
+                }
             }
-            account.set_unsent(0);
-            account.yield_if_due().await;
+            replies.append(&mut done);
         }
-        Reply::Array(replies.replies)
+        Reply::Array(replies)
+    }
+
+    async fn run_outside_job(&mut self, (command, arguments): &Request) -> Reply {
+        let Handler::Connection(handler) = command.handler else { unreachable!("a job runs all commands on keys") };
+        self.account.set_unsent(0);
+        Box::pin(self.run_checked(handler, command.name, &arguments[1..])).await
     }
 }

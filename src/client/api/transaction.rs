@@ -1,0 +1,124 @@
+//! Sends the steps of transactions (`meshwork_core::transaction`) for the Redis gateway.
+//!
+//! Each step is an ordinary call, with its routing and its retries. Only a certificate with the role node or admin may
+//! send steps to another node.
+
+use crate::engine::call::{Call, check_key};
+use crate::engine::inline::local_request;
+use crate::engine::op::Payload;
+use crate::engine::shared::Shared;
+use crate::net::connection::Connection;
+use crate::net::pending::Body;
+use crate::profile::Deadline;
+use crate::{Error, ErrorKind, Mesh};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use meshwork_core::time::Wall;
+use meshwork_core::transaction::{self, CallError, Host, Key, Response};
+use meshwork_core::wire::{Consistency, Op, ReplyBody, Status, local::InlineMode};
+use std::{sync::Arc, time::Duration};
+
+/// The most steps of one transaction in flight.
+const IN_FLIGHT_MAX: usize = 256;
+
+/// A node that can store a batch log.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct LogHolder(Arc<Connection>);
+
+/// The network and the clocks of a mesh, for transactions.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct TransactionHost(Arc<Shared>);
+
+impl Mesh {
+    /// The host for this client's transactions.
+    #[doc(hidden)]
+    pub fn transaction_host(&self) -> TransactionHost {
+        TransactionHost(self.default_namespace().shared.clone())
+    }
+}
+
+impl TransactionHost {
+    /// The estimate of the mesh's time.
+    pub fn wall(&self) -> Wall {
+        Wall(u64::try_from(self.0.dialer.time.read().now().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Runs a `Peek` in the embedded node, on this thread. `None`: that node does not own the key, or is busy.
+    pub fn peek_here(&self, (namespace, key): &Key, step: &[u8]) -> Option<Bytes> {
+        let table = self.0.table.load();
+        let (node, table) = (self.0.dialer.local.as_ref()?, table.as_ref().as_ref()?);
+        let (shard, hash) = table.locate_here(*namespace, key)?;
+        let request = local_request(*namespace, key, Op::Transact { step }, Consistency::default(), 1);
+        let mut found = None;
+        node.answer(shard, hash, &request, InlineMode::Quick, &mut |reply| {
+            if let (Status::Ok, ReplyBody::Value { value, .. }) = (reply.status, reply.body) {
+                found = Some(Bytes::copy_from_slice(value));
+            }
+        });
+        found
+    }
+
+    /// Sends one step.
+    ///
+    /// # Errors
+    /// The step failed after its retries.
+    pub async fn step(&self, step: transaction::Call<LogHolder>) -> Result<Response, CallError<Error>> {
+        let transaction::Call { key: (namespace, key), step, node, deadline } = step;
+        let failed = |error: Error| {
+            let is_unreachable = matches!(
+                error.kind(),
+                ErrorKind::Connect | ErrorKind::Closed | ErrorKind::Timeout | ErrorKind::Unavailable { .. }
+            );
+            CallError { maybe_applied: error.maybe_applied(), is_unreachable, error }
+        };
+        check_key(&key).map_err(failed)?;
+        let mut call = Call::new(&self.0, namespace, key, Payload::Step(step));
+        call.deadline = Some(Deadline::After(Duration::from_millis(deadline.saturating_sub(self.millis()).max(1))));
+        call.always_queues = true;
+        if let Some(LogHolder(link)) = node {
+            call = call.over_link(link);
+        }
+        let (answer, _) = call.await.map_err(failed)?;
+        let body = if let Body::Value { value, .. } = answer.body { value } else { Bytes::new() };
+        Ok(Response { is_conflict: answer.status == Status::Conflict, body, acks: answer.worth.acks })
+    }
+
+    /// The links to live nodes for a key's log: the embedded node's if `is_own`, else those of the others.
+    fn holders(&self, (namespace, key): &Key, is_own: bool) -> Vec<LogHolder> {
+        let table = self.0.table.load();
+        let Some(table) = &**table else { return Vec::new() };
+        let hash = table.hash(*namespace, key).unwrap_or_default();
+        table.log_holders(hash, is_own, &*self.0).into_iter().map(LogHolder).collect()
+    }
+}
+
+impl Host for TransactionHost {
+    type Node = LogHolder;
+    type Error = Error;
+
+    fn millis(&self) -> u64 {
+        self.0.dialer.clock.now()
+    }
+
+    fn other_nodes(&self, key: &Key) -> Vec<LogHolder> {
+        self.holders(key, false)
+    }
+
+    fn own_node(&self, key: &Key) -> Option<LogHolder> {
+        self.holders(key, true).pop()
+    }
+
+    async fn send(&self, mut calls: Vec<transaction::Call<LogHolder>>) -> Vec<Result<Response, CallError<Error>>> {
+        if calls.len() == 1 {
+            return vec![self.step(calls.remove(0)).await];
+        }
+        stream::iter(calls).map(|call| self.step(call)).buffered(IN_FLIGHT_MAX).collect().await
+    }
+
+    fn send_unawaited(&self, calls: Vec<transaction::Call<LogHolder>>) {
+        let host = self.clone();
+        tokio::spawn(async move { drop(host.send(calls).await) });
+    }
+}

@@ -1,0 +1,324 @@
+//! A draft: one key's value, with the changes of a transaction that has not committed.
+//!
+//! A draft runs the same mutations as an owner, on its own copy, and gives the same results. It collects the changed
+//! names for its effect. Time stands still for a draft: a value that was live when it was read does not expire.
+
+use super::effect::Effect;
+use super::step::{Revision, Rules};
+use crate::id::ActorId;
+use crate::limits::EXPIRES_MS_MAX;
+use crate::time::Wall;
+use crate::value::crdt::{counted, grows};
+use crate::value::mutation::{Base, WrongKind, run_noting};
+use crate::value::{Body, Delta, Entry, Hlc, Kind, Mutation, MutationOp, MutationResult, Start, Version};
+use crate::wire::Ttl;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The memory of a changed name beside its bytes.
+const CHANGE_BYTES: usize = 64;
+
+/// A live value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stored {
+    /// The bytes, as an owner stores them.
+    pub value: Bytes,
+    /// Its version. A changed draft has versions of its own, which no owner ever sees.
+    pub version: Version,
+    /// Its expiry.
+    pub expires_at: Option<Wall>,
+}
+
+/// Why a draft was not changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DraftError {
+    /// The key holds another kind of value.
+    #[error("the key has a value of another kind")]
+    WrongKind,
+    /// The value would exceed its limit.
+    #[error("the value would have more than {most} bytes, and its namespace allows {value_max} (value_max)")]
+    TooLarge {
+        /// The limit for this change.
+        most: u32,
+        /// The limit of the namespace.
+        value_max: u32,
+    },
+    /// The value or the TTL is not allowed.
+    #[error("{0}")]
+    Invalid(&'static str),
+}
+
+/// What all drafts of one attempt share.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Setting {
+    pub(super) rules: Rules,
+    /// The time of the attempt.
+    pub(super) now: Wall,
+    /// The actor of the draft's versions.
+    pub(super) actor: ActorId,
+    /// The draft's versions begin above this reading.
+    pub(super) clock: Hlc,
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct Draft {
+    setting: Setting,
+    /// The state that the draft depends on; `None` if the key was overwritten before any read.
+    base: Option<Revision>,
+    base_bytes: usize,
+    current: Option<Stored>,
+    /// The kind that `changes` and `sum` belong to.
+    kind: Option<Kind>,
+    start: Start,
+    /// The changed names in the order of their mutations. Those before `changes_from` are void.
+    changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    changes_from: usize,
+    changes_bytes: usize,
+    sum: i128,
+    sets_expiry: bool,
+    is_changed: bool,
+}
+
+impl Draft {
+    pub(super) fn new(mut setting: Setting, base: Option<Revision>, current: Option<Stored>) -> Self {
+        setting.clock = setting.clock.max(base.unwrap_or_default().version.hlc);
+        let start = match base {
+            Some(Revision { is_live: true, .. }) => Start::Continue,
+            Some(_) => Start::Create,
+            None => Start::Replace,
+        };
+        Self {
+            setting,
+            base,
+            base_bytes: current.as_ref().map_or(0, |stored| stored.value.len()),
+            kind: current.as_ref().and_then(|stored| Kind::of_value(&stored.value)),
+            current,
+            start,
+            changes: Vec::new(),
+            changes_from: 0,
+            changes_bytes: 0,
+            sum: 0,
+            sets_expiry: false,
+            is_changed: false,
+        }
+    }
+
+    /// The value as a plain read returns it: a counter as text.
+    pub fn get(&self) -> Option<Stored> {
+        let stored = self.current.clone()?;
+        Some(match counted(&stored.value) {
+            Some(number) => Stored { value: number.to_string().into(), ..stored },
+            None => stored,
+        })
+    }
+
+    /// The version of the value; `None` without a value.
+    pub fn version(&self) -> Option<Version> {
+        self.current.as_ref().map(|stored| stored.version)
+    }
+
+    /// Whether the transaction has written the key.
+    pub fn is_changed(&self) -> bool {
+        self.is_changed
+    }
+
+    /// The memory that the draft takes beside its base.
+    pub fn memory(&self) -> usize {
+        if self.is_changed { 1 + self.bytes() + self.changes_bytes } else { 0 }
+    }
+
+    /// The size of the value.
+    pub(super) fn bytes(&self) -> usize {
+        self.current.as_ref().map_or(0, |stored| stored.value.len())
+    }
+
+    /// Writes a string. A typed value that is written back as it was read keeps its type, and only gets the expiry.
+    ///
+    /// # Errors
+    /// The value or the TTL is not allowed in the namespace.
+    pub fn put(&mut self, value: Bytes, ttl: Ttl) -> Result<(), DraftError> {
+        let expires_at = self.expiry(ttl)?;
+        if self.kind.is_some() && self.get().is_some_and(|stored| stored.value == value) {
+            self.set_expiry(expires_at);
+            return Ok(());
+        }
+        let value_max = self.setting.rules.value_max;
+        if value.len() > value_max as usize {
+            return Err(DraftError::TooLarge { most: value_max, value_max });
+        }
+        if Kind::of_value(&value).is_some() {
+            return Err(DraftError::Invalid("the value begins like a hash, set or counter: write another value"));
+        }
+        self.forget_changes();
+        self.setting.clock = self.setting.clock.next();
+        let version = Version { hlc: self.setting.clock, actor: self.setting.actor };
+        (self.current, self.is_changed) = (Some(Stored { value, version, expires_at }), true);
+        Ok(())
+    }
+
+    /// Deletes the value.
+    pub fn delete(&mut self) {
+        if self.current.take().is_some() || self.base.is_none() {
+            self.forget_changes();
+            self.is_changed = true;
+        }
+    }
+
+    /// Gives the value a new expiry. Returns whether there is a value.
+    ///
+    /// # Errors
+    /// The TTL is not allowed in the namespace.
+    pub fn touch(&mut self, ttl: Ttl) -> Result<bool, DraftError> {
+        let expires_at = self.expiry(ttl)?;
+        self.set_expiry(expires_at);
+        Ok(self.current.is_some())
+    }
+
+    /// Runs a mutation or a query. A value that it creates gets `new_ttl`.
+    ///
+    /// # Errors
+    /// The value is of another kind or would be too large, or the TTL is not allowed. The draft is unchanged.
+    pub fn mutate(&mut self, mutation: &Mutation<'_>, new_ttl: Ttl) -> Result<MutationResult, DraftError> {
+        let Setting { rules, now, actor, clock } = self.setting;
+        // Streams take the time from the version. Lists name elements by it, which must stay below the effect's.
+        let hlc = if mutation.kind == Kind::List { clock.next() } else { clock.next().max(Hlc::at(now)) };
+        let version = Version { hlc, actor };
+        let entry = self.current.as_ref().map(|Stored { value, version, .. }| Entry {
+            version: *version,
+            expires_at: None,
+            hold_until: None,
+            body: Body::Value(value),
+        });
+        let ours = entry.is_some_and(|entry| entry.version.actor == actor);
+        let base = Base { entry, wall: Wall(0), forgotten: Version::ZERO, ours, resumes: None, expires_at: None };
+        let (mut changes, mut sum) = (Vec::new(), 0);
+        let ran = run_noting(mutation, &base, version, |changed, added| {
+            changes.extend(changed.iter().map(|(name, value)| (name.to_vec(), value.as_deref().map(<[u8]>::to_vec))));
+            sum = added;
+        });
+        let (result, typed) = ran.map_err(|WrongKind| DraftError::WrongKind)?;
+        let Some(typed) = typed else { return Ok(result) };
+        let most = mutation.max_value_bytes(rules.value_max);
+        // A value that already exceeds the limit may still shrink.
+        let fits = |after: &Vec<u8>| {
+            after.len() <= most as usize || self.current.as_ref().is_some_and(|before| !grows(&before.value, after))
+        };
+        let value = typed.encode().filter(fits).ok_or(DraftError::TooLarge { most, value_max: rules.value_max })?;
+        let is_emptied = typed.is_empty() && mutation.kind != Kind::Counter;
+        let expires_at = match &self.current {
+            Some(stored) => stored.expires_at,
+            None => self.expiry(new_ttl)?,
+        };
+        if self.current.is_none() {
+            if self.kind != Some(mutation.kind) {
+                self.forget_changes();
+            }
+            self.sets_expiry = self.start == Start::Continue;
+        }
+        let bytes = changes.iter().map(|(name, value)| CHANGE_BYTES + name.len() + value.as_ref().map_or(0, Vec::len));
+        self.changes_bytes += bytes.sum::<usize>();
+        self.changes.append(&mut changes);
+        self.sum += i128::from(sum);
+        self.current = (!is_emptied).then(|| Stored { value: value.into(), version, expires_at });
+        (self.kind, self.setting.clock, self.is_changed) = (Some(mutation.kind), hlc, true);
+        Ok(result)
+    }
+
+    /// The old value is gone as a whole, so the effect no longer builds on it.
+    fn forget_changes(&mut self) {
+        if self.start == Start::Continue {
+            self.start = Start::Replace;
+        }
+        self.changes_from = self.changes.len();
+        (self.kind, self.sum, self.sets_expiry) = (None, 0, false);
+    }
+
+    fn set_expiry(&mut self, expires_at: Option<Wall>) {
+        if let Some(stored) = &mut self.current {
+            (stored.expires_at, self.sets_expiry, self.is_changed) = (expires_at, true, true);
+        }
+    }
+
+    /// The expiry of a write with this TTL.
+    fn expiry(&self, ttl: Ttl) -> Result<Option<Wall>, DraftError> {
+        let Setting { rules, now, .. } = self.setting;
+        let millis = match (ttl, &self.current) {
+            (Ttl::Keep, Some(stored)) => return Ok(stored.expires_at),
+            (Ttl::Keep | Ttl::Default, _) => rules.ttl_default,
+            (Ttl::Never, _) => None,
+            (Ttl::Millis(millis), _) => Some(millis),
+        };
+        if millis.zip(rules.ttl_max).is_some_and(|(millis, most)| millis > most) {
+            return Err(DraftError::Invalid("the ttl is above the namespace's ttl_max"));
+        }
+        Ok(millis.or(rules.ttl_max).map(|millis| Wall(now.0.saturating_add(millis).min(EXPIRES_MS_MAX))))
+    }
+
+    /// The current state, for `restore`. It shares the value, and copies no change.
+    pub(super) fn save(&mut self) -> (Self, usize) {
+        let changes = std::mem::take(&mut self.changes);
+        let saved = (self.clone(), changes.len());
+        self.changes = changes;
+        saved
+    }
+
+    /// Returns to a saved state.
+    pub(super) fn restore(&mut self, (saved, changes): (Self, usize)) {
+        self.changes.truncate(changes);
+        *self = Self { changes: std::mem::take(&mut self.changes), ..saved };
+    }
+
+    pub(super) fn base(&self) -> Option<Revision> {
+        self.base
+    }
+
+    /// By how many bytes the value has grown.
+    pub(super) fn growth(&self) -> usize {
+        self.bytes().saturating_sub(self.base_bytes)
+    }
+
+    /// Whether the value has shrunk, or is gone.
+    pub(super) fn has_shrunk(&self) -> bool {
+        self.current.is_none() || self.bytes() < self.base_bytes
+    }
+
+    /// The effect's version must be above this reading. Later pushes then sort outside the elements of this draft.
+    pub(super) fn floor(&self) -> Hlc {
+        if self.kind == Some(Kind::List) && self.is_changed { self.setting.clock } else { Hlc::default() }
+    }
+
+    /// Whether the commit has to write the key.
+    pub(super) fn has_effect(&self) -> bool {
+        self.is_changed && (self.current.is_some() || self.start != Start::Create)
+    }
+
+    /// Calls `with` with the effect of a draft that has one.
+    pub(super) fn with_effect<T>(&self, with: impl FnOnce(Effect<'_>) -> T) -> T {
+        let kind = match (&self.current, self.kind) {
+            (Some(Stored { value, expires_at, .. }), None) => {
+                return with(Effect::Put { value, expires_at: *expires_at });
+            }
+            (Some(_), Some(kind)) => kind,
+            (None, Some(kind)) if self.start == Start::Continue => kind,
+            (None, _) => return with(Effect::Delete),
+        };
+        let total = self.current.as_ref().and_then(|stored| counted(&stored.value)).unwrap_or_default();
+        let (start, sum) = match (self.start, i64::try_from(self.sum)) {
+            (Start::Continue, Ok(sum)) => (Start::Continue, sum),
+            (Start::Continue, Err(_)) => (Start::Replace, total),
+            (start, _) => (start, total),
+        };
+        let changes = self.changes[self.changes_from..].iter().map(|(name, value)| (&name[..], value.as_deref()));
+        let changes = changes.collect::<BTreeMap<_, _>>().into_iter();
+        let delta = Delta {
+            start,
+            expires_at: self.current.as_ref().and_then(|stored| stored.expires_at),
+            sets_expiry: self.sets_expiry,
+            sum,
+            drafter: self.setting.actor,
+            changes: changes.filter(|(_, value)| value.is_some() || start == Start::Continue).collect(),
+        };
+        with(Effect::Delta(&Mutation { kind, change: MutationOp::Delta(delta) }.encode()))
+    }
+}

@@ -1,0 +1,100 @@
+//! Deltas: the net result of several mutations of one typed value, applied as one mutation.
+//!
+//! A transaction runs its mutations on a draft (`transaction::Draft`), and sends the owners only the names that changed.
+//! A delta names elements, never "pop one". So every owner that applies it to the same base, with the same version and
+//! run, gets the same bytes.
+
+use super::crdt::{Changes, Kind, Reader, Typed};
+use super::mutation::{Base, MutationOp, begin, put};
+use super::stream::rebind_cursor;
+use super::version::{Hlc, Version};
+use crate::{id::ActorId, time::Wall};
+use std::borrow::Cow;
+
+/// The value that a delta starts from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// The base, which was live when the transaction read it. It counts even if it has expired since.
+    Continue,
+    /// An empty value, because the key had none. Concurrent mutations of other nodes stay, as after any first mutation.
+    Create,
+    /// An empty value that clears all earlier mutations, because the transaction deleted or overwrote the key.
+    Replace,
+}
+
+/// See the module.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delta<'a> {
+    /// The value to start from.
+    pub start: Start,
+    /// The expiry of the result.
+    pub expires_at: Option<Wall>,
+    /// Whether the transaction set that expiry. Otherwise an existing value keeps its own.
+    pub sets_expiry: bool,
+    /// The amount to add to a counter.
+    pub sum: i64,
+    /// The actor of the draft's own versions. Cursors of a stream name it in place of the run that stores the delta.
+    pub drafter: ActorId,
+    /// The changed names in ascending order, each with its new value; `None` removes the name.
+    pub changes: Vec<(&'a [u8], Option<&'a [u8]>)>,
+}
+
+impl<'a> Delta<'a> {
+    /// Applies the delta with the version `at`. `change` is the operation that holds it.
+    pub(super) fn apply(&self, kind: Kind, change: &MutationOp<'_>, base: &Base<'a>, at: Version) -> Typed<'a> {
+        // Expiry must not depend on this node's clock, or two owners would get different results.
+        let wall = if self.start == Start::Create { at.hlc.wall() } else { Wall(0) };
+        let base = Base { wall, expires_at: self.expires_at, ..*base };
+        let found = (self.start != Start::Replace).then(|| begin(kind, change, &base, at));
+        let mut typed = found.and_then(|found| found.ok()?.ok()).unwrap_or_else(|| {
+            let mut empty =
+                Typed::new(kind, Version { hlc: Hlc(at.hlc.0.saturating_sub(1)), actor: ActorId(u64::MAX) });
+            empty.head.expiry = (at, self.expires_at);
+            empty
+        });
+        if self.sets_expiry {
+            typed.head.expiry = (at, self.expires_at);
+        }
+        let run = typed.open_run(base.continued_run(), at, self.sum);
+        let value_of = |name: &[u8], value: &'a [u8]| {
+            let rebound = (kind == Kind::Stream).then(|| rebind_cursor(name, value, self.drafter, run, at.hlc));
+            rebound.flatten().map_or(Cow::Borrowed(value), Cow::Owned)
+        };
+        let changes =
+            self.changes.iter().map(|(name, value)| (Cow::Borrowed(*name), value.map(|it| value_of(name, it))));
+        if kind != Kind::Counter {
+            typed.replace(changes.collect::<Changes<'a>>(), at.hlc, run);
+        }
+        typed
+    }
+
+    /// Whether it writes an element.
+    pub(crate) fn adds(&self) -> bool {
+        self.changes.iter().any(|(_, value)| value.is_some())
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&[self.start as u8, u8::from(self.sets_expiry)]);
+        for number in [self.expires_at.map_or(u64::MAX, |at| at.0), self.sum.cast_unsigned(), self.drafter.0] {
+            out.extend_from_slice(&number.to_be_bytes());
+        }
+        for (name, value) in &self.changes {
+            put(out, name);
+            out.push(u8::from(value.is_some()));
+            value.iter().for_each(|value| put(out, value));
+        }
+    }
+
+    pub(super) fn decode(rest: &mut Reader<'a>) -> Option<Self> {
+        let start = *[Start::Continue, Start::Create, Start::Replace].get(usize::from(rest.u8()?))?;
+        let sets_expiry = rest.u8()? == 1;
+        let expires_at = Some(rest.u64()?).filter(|at| *at != u64::MAX).map(Wall);
+        let (sum, drafter, mut changes) = (rest.u64()?.cast_signed(), ActorId(rest.u64()?), Vec::new());
+        while !rest.0.is_empty() {
+            let name = rest.bytes()?;
+            changes.push((name, if rest.u8()? == 1 { Some(rest.bytes()?) } else { None }));
+        }
+        let is_sorted = changes.is_sorted_by(|one, next| one.0 < next.0);
+        is_sorted.then_some(Self { start, expires_at, sets_expiry, sum, drafter, changes })
+    }
+}

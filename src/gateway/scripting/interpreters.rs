@@ -1,0 +1,178 @@
+//! Runs a script: first on the gateway's thread, and if that does not end at once, on a thread of its own.
+//!
+//! Most scripts take microseconds, and their commands find their drafts in memory. Two thread switches for each command
+//! would cost more than the script. So a script first gets a millisecond and a small state, and its commands must not
+//! wait. Otherwise the caller rolls its changes back, and runs it again on a thread, where `redis.call` blocks.
+
+use bytes::{Bytes, BytesMut};
+use meshwork_lua::{Aborted, Interpreter, Invocation, Script, Server, Stop};
+use std::{
+    cell::RefCell,
+    pin::pin,
+    sync::{Arc, mpsc::sync_channel},
+    task::{Context, Poll, Waker},
+    time::{Duration, Instant},
+};
+use tokio::sync::{Semaphore, mpsc::unbounded_channel};
+use tokio::task::{coop::unconstrained, spawn_blocking};
+
+/// The stack of a thread that runs scripts.
+pub(crate) const STACK_BYTES: usize = 8 << 20;
+/// The most threads that run scripts.
+const THREADS_MAX: usize = 16;
+/// The limits of a script on the gateway's thread.
+const INLINE_TIME: Duration = Duration::from_millis(1);
+const INLINE_MEMORY: usize = 4 << 20;
+/// A command may yield to other connections once, which is no wait.
+const INLINE_POLLS: usize = 2;
+/// The bounds of the memory of a script on its own thread.
+const MEMORY_MIN: usize = 16 << 20;
+const MEMORY_MAX: usize = 64 << 20;
+/// Threads of scripts get less processor time than those that serve requests.
+#[cfg(target_os = "linux")]
+const NICENESS: i32 = 5;
+
+thread_local! {
+    /// The state of a script thread. It ends with the thread, after some idle seconds.
+    static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
+}
+
+/// Runs the commands of a script.
+pub(crate) trait Commands {
+    /// As `meshwork_lua::Server::call`.
+    async fn call(&mut self, arguments: Vec<Bytes>, resp3: bool, reply: &mut BytesMut) -> Result<(), Aborted>;
+
+    /// As `meshwork_lua::Server::may_call`.
+    fn may_call(&self, arguments: &[Bytes]) -> Option<bool>;
+}
+
+/// The `Server` of a script on the gateway's thread. A command that would wait aborts the script.
+struct Inline<'a, C>(&'a mut C);
+
+impl<C: Commands> Server for Inline<'_, C> {
+    fn call(&mut self, arguments: Vec<Bytes>, resp3: bool, reply: &mut BytesMut) -> Result<(), Aborted> {
+        let mut running = pin!(unconstrained(self.0.call(arguments, resp3, reply)));
+        for _ in 0..INLINE_POLLS {
+            if let Poll::Ready(done) = running.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                return done;
+            }
+        }
+        Err(Aborted)
+    }
+
+    fn may_call(&mut self, arguments: Vec<Bytes>) -> Option<bool> {
+        self.0.may_call(&arguments)
+    }
+}
+
+/// What a script thread asks of the gateway's thread.
+enum Question {
+    Call { arguments: Vec<Bytes>, resp3: bool },
+    MayCall(Vec<Bytes>),
+}
+
+enum Answer {
+    Reply(BytesMut),
+    MayCall(Option<bool>),
+}
+
+/// The `Server` of a script thread. A closed channel aborts the script.
+struct Remote {
+    questions: tokio::sync::mpsc::UnboundedSender<Question>,
+    answers: std::sync::mpsc::Receiver<Answer>,
+}
+
+impl Remote {
+    fn ask(&self, question: Question) -> Option<Answer> {
+        self.questions.send(question).ok()?;
+        self.answers.recv().ok()
+    }
+}
+
+impl Server for Remote {
+    fn call(&mut self, arguments: Vec<Bytes>, resp3: bool, reply: &mut BytesMut) -> Result<(), Aborted> {
+        let Some(Answer::Reply(encoded)) = self.ask(Question::Call { arguments, resp3 }) else { return Err(Aborted) };
+        reply.unsplit(encoded);
+        Ok(())
+    }
+
+    fn may_call(&mut self, arguments: Vec<Bytes>) -> Option<bool> {
+        let Answer::MayCall(allowed) = self.ask(Question::MayCall(arguments))? else { return None };
+        allowed
+    }
+}
+
+/// The interpreters of one gateway.
+pub(crate) struct Interpreters {
+    /// Made at the first script.
+    inline: RefCell<Option<Interpreter>>,
+    threads: Arc<Semaphore>,
+    memory_max: usize,
+}
+
+impl Interpreters {
+    /// `memory` is the wanted limit of one script, in bytes.
+    pub(crate) fn new(memory: usize) -> Self {
+        let threads = Arc::new(Semaphore::new(THREADS_MAX));
+        Self { inline: RefCell::default(), threads, memory_max: memory.clamp(MEMORY_MIN, MEMORY_MAX) }
+    }
+
+    /// The most memory of one script, in bytes.
+    pub(crate) fn memory_max(&self) -> usize {
+        self.memory_max
+    }
+
+    /// Runs a script on this thread. `None`: it needs more time or memory, or one of its commands has to wait.
+    pub(crate) fn run_inline(
+        &self,
+        script: &Script,
+        invocation: &Invocation<'_>,
+        commands: &mut impl Commands,
+    ) -> Option<Bytes> {
+        let mut inline = self.inline.borrow_mut();
+        let interpreter = inline.get_or_insert_with(|| Interpreter::new(INLINE_MEMORY));
+        let deadline = invocation.deadline.min(Instant::now() + INLINE_TIME);
+        let invocation = Invocation { deadline, reply_max: invocation.reply_max.min(INLINE_MEMORY), ..*invocation };
+        interpreter.run(script, &invocation, &mut Inline(commands)).ok()
+    }
+
+    /// Runs a script on another thread, and its commands on this one.
+    pub(crate) async fn run_on_thread(
+        &self,
+        script: Arc<Script>,
+        invocation: &Invocation<'_>,
+        commands: &mut impl Commands,
+    ) -> Result<Bytes, Stop> {
+        let Invocation { resp3, deadline, reply_max, .. } = *invocation;
+        let permit = tokio::time::timeout_at(deadline.into(), self.threads.clone().acquire_owned()).await;
+        let permit = permit.map_err(|_| Stop::Timeout)?;
+        let (keys, arguments, memory_max) = (invocation.keys.to_vec(), invocation.arguments.to_vec(), self.memory_max);
+        let ((questions, mut asked), (answer, answers)) = (unbounded_channel(), sync_channel(1));
+        let running = spawn_blocking(move || {
+            let mut interpreter = INTERPRETER.take().unwrap_or_else(|| {
+                // On Linux the niceness belongs to the thread. A failure only keeps the old one.
+                #[cfg(target_os = "linux")]
+                let _ = rustix::process::setpriority_process(None, NICENESS);
+                Interpreter::new(memory_max)
+            });
+            let invocation = Invocation { keys: &keys, arguments: &arguments, resp3, deadline, reply_max };
+            let done = interpreter.run(&script, &invocation, &mut Remote { questions, answers });
+            INTERPRETER.set(Some(interpreter));
+            drop(permit);
+            done
+        });
+        while let Some(question) = asked.recv().await {
+            let answered = match question {
+                Question::Call { arguments, resp3 } => {
+                    let mut reply = BytesMut::new();
+                    commands.call(arguments, resp3, &mut reply).await.map_err(|Aborted| Stop::Aborted)?;
+                    Answer::Reply(reply)
+                }
+                Question::MayCall(arguments) => Answer::MayCall(commands.may_call(&arguments)),
+            };
+            // The script waits for each answer, so the channel has room.
+            let _ = answer.try_send(answered);
+        }
+        running.await.unwrap_or(Err(Stop::Aborted))
+    }
+}

@@ -1,0 +1,100 @@
+//! The state of a connection before `EXEC`: the commands since `MULTI`, and the keys that it watches.
+
+use crate::commands::row::Request;
+use crate::exec::read_batches::{Batches, Footprint};
+use crate::exec::reply_budget::Account;
+use crate::resp::errors;
+use crate::resp::reply::Reply;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use meshwork_client::Namespace;
+use meshwork_core::value::Version;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most bytes of the commands between `MULTI` and `EXEC`.
+const QUEUED_BYTES_MAX: usize = 32 << 20;
+/// The memory of an argument in addition to its bytes.
+const ARGUMENT_BYTES: usize = size_of::<Bytes>();
+/// The most keys that one client may watch.
+const WATCHED_MAX: usize = 10_000;
+
+/// Commands between `MULTI` and `EXEC`.
+#[derive(Default)]
+pub(crate) struct Queue {
+    pub(crate) requests: Vec<Request>,
+    bytes: usize,
+    /// A command was rejected while queueing, so `EXEC` runs none.
+    pub(crate) failed: bool,
+}
+
+impl Queue {
+    /// Adds a command.
+    pub(crate) fn push(&mut self, request: Request) -> Reply {
+        self.bytes += size_of::<Request>() + request.1.iter().map(|it| ARGUMENT_BYTES + it.len()).sum::<usize>();
+        if self.bytes > QUEUED_BYTES_MAX {
+            *self = Self { failed: true, ..Self::default() };
+            let most = QUEUED_BYTES_MAX >> 20;
+            return Reply::err(format_args!("a transaction may have {most} MiB: split it"));
+        }
+        self.requests.push(request);
+        Reply::Simple("QUEUED")
+    }
+}
+
+/// The keys that a client watches, by database, with the versions that it saw. A missing key has no version.
+#[derive(Default)]
+pub(crate) struct Watches(BTreeMap<(usize, Bytes), Option<Version>>);
+
+impl Watches {
+    /// `WATCH`. A key that is watched already keeps the version that the client saw first.
+    pub(crate) async fn add(
+        &mut self,
+        account: &Account,
+        database: usize,
+        namespace: &Namespace,
+        keys: &[Bytes],
+    ) -> Reply {
+        let mut new = BTreeSet::new();
+        for key in keys {
+            let is_new = !self.0.contains_key(&(database, key.clone())) && new.insert(key);
+            if is_new && self.0.len() + new.len() > WATCHED_MAX {
+                return Reply::err(format_args!("a client may watch {WATCHED_MAX} keys: watch fewer"));
+            }
+            account.tick().await;
+        }
+        let new: Vec<&Bytes> = new.into_iter().collect();
+        let versions = match versions(account, namespace, &new).await {
+            Ok(versions) => versions,
+            Err(refused) => return refused,
+        };
+        // Copy the keys, so that they do not pin the receive buffer.
+        self.0.extend(new.into_iter().map(|key| (database, Bytes::copy_from_slice(key))).zip(versions));
+        Reply::OK
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Each watched key with its database and its version.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (usize, &Bytes, Option<Version>)> {
+        self.0.iter().map(|((database, key), version)| (*database, key, *version))
+    }
+
+    /// The watched keys of one database.
+    pub(crate) fn keys_in(&self, database: usize) -> impl Iterator<Item = &Bytes> {
+        self.0.keys().filter(move |(of, _)| *of == database).map(|(_, key)| key)
+    }
+}
+
+/// The versions that keys have now.
+async fn versions(account: &Account, namespace: &Namespace, keys: &[&Bytes]) -> Result<Vec<Option<Version>>, Reply> {
+    // Reading a version also reads the value, so the reads are batched.
+    let (mut batches, mut versions) = (Batches::new(account, namespace, keys, Footprint::Value), Vec::new());
+    while let Some(batch) = batches.next().await {
+        for entry in join_all(batch.iter().map(|key| namespace.get_entry(key).into_future())).await {
+            versions.push(entry.map_err(|error| errors::from_mesh(&error))?.map(|entry| entry.version));
+        }
+    }
+    Ok(versions)
+}

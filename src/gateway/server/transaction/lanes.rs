@@ -1,0 +1,113 @@
+//! Group commit: queues the jobs that name a common key in one lane, which runs all waiting jobs as one transaction.
+//!
+//! A hot key then pays its round trips once for each group, and the jobs of this gateway do not make each other repeat.
+//! Lanes only save work. Conflicts between lanes, on keys that no job has named, and with other gateways are found by
+//! the commit.
+
+use super::{GROUP_MAX, Job, Outcome, Transactions};
+use crate::resp::reply::Reply;
+use foldhash::fast::RandomState;
+use std::{
+    collections::{HashMap, VecDeque},
+    hash::BuildHasher,
+    rc::Rc,
+};
+use tokio::{sync::oneshot, task::spawn_local};
+
+/// Only so many keys of one submission choose its lane.
+const KEYS_MAX: usize = 64;
+
+/// Jobs of one connection that run in this order.
+struct Submission {
+    jobs: Vec<Job>,
+    /// The hashes of the keys that it has entered for its lane.
+    keys: Vec<u64>,
+    outcomes: oneshot::Sender<Vec<Outcome>>,
+}
+
+/// The lanes of one gateway. Each has a task while it has work.
+#[derive(Default)]
+pub(super) struct Lanes {
+    hasher: RandomState,
+    /// The lane of each key's hash, and the number of submissions that have entered it.
+    by_key: HashMap<u64, (u64, usize), RandomState>,
+    queues: HashMap<u64, VecDeque<Submission>, RandomState>,
+    last: u64,
+}
+
+impl Lanes {
+    /// Queues jobs. Returns the lane if it is new, and needs a task.
+    fn push(&mut self, jobs: Vec<Job>, outcomes: oneshot::Sender<Vec<Outcome>>) -> Option<u64> {
+        let named = jobs.iter().flat_map(|job| {
+            let keys = job.requests.iter().flat_map(|(command, arguments)| command.keys_of(arguments));
+            keys.filter(|key| !key.is_empty()).map(|key| self.hasher.hash_one((job.database, key)))
+        });
+        let mut keys: Vec<u64> = named.take(KEYS_MAX).collect();
+        let found = keys.iter().find_map(|key| self.by_key.get(key)).map(|(lane, _)| *lane);
+        let lane = found.unwrap_or_else(|| {
+            self.last += 1;
+            self.last
+        });
+        keys.retain(|key| {
+            let (owner, count) = self.by_key.entry(*key).or_insert((lane, 0));
+            *count += usize::from(*owner == lane);
+            *owner == lane
+        });
+        self.queues.entry(lane).or_default().push_back(Submission { jobs, keys, outcomes });
+        found.is_none().then_some(lane)
+    }
+
+    /// Takes the next group of a lane. An empty group ends the lane.
+    fn take_group(&mut self, lane: u64) -> Vec<Submission> {
+        let (mut group, mut jobs) = (Vec::new(), 0);
+        let Some(queue) = self.queues.get_mut(&lane) else { return group };
+        while let Some(next) = queue.pop_front_if(|next| jobs == 0 || jobs + next.jobs.len() <= GROUP_MAX) {
+            jobs += next.jobs.len();
+            group.push(next);
+        }
+        if group.is_empty() {
+            self.queues.remove(&lane);
+        }
+        group
+    }
+
+    fn leave(&mut self, keys: &[u64]) {
+        for key in keys {
+            if let Some((_, count)) = self.by_key.get_mut(key) {
+                *count -= 1;
+                if *count == 0 {
+                    self.by_key.remove(key);
+                }
+            }
+        }
+    }
+}
+
+impl Transactions {
+    /// Runs jobs in order, and returns their outcomes. They run to their end even if the caller stops waiting.
+    pub(crate) async fn run(self: &Rc<Self>, jobs: Vec<Job>) -> Vec<Outcome> {
+        let (count, (sender, outcomes)) = (jobs.len(), oneshot::channel());
+        let new_lane = self.lanes.borrow_mut().push(jobs, sender);
+        if let Some(lane) = new_lane {
+            spawn_local(self.clone().serve_lane(lane));
+        }
+        let lost = || Outcome::Unknown(Reply::Error("UNKNOWN the node stopped during the transaction".to_owned()));
+        outcomes.await.unwrap_or_else(|_| std::iter::repeat_with(lost).take(count).collect())
+    }
+
+    async fn serve_lane(self: Rc<Self>, lane: u64) {
+        loop {
+            let group = self.lanes.borrow_mut().take_group(lane);
+            if group.is_empty() {
+                return;
+            }
+            let jobs: Vec<&Job> = group.iter().flat_map(|submission| &submission.jobs).collect();
+            let mut outcomes = self.run_group(&jobs).await.into_iter();
+            for submission in group {
+                self.lanes.borrow_mut().leave(&submission.keys);
+                // The connection may have closed.
+                let _ = submission.outcomes.send(outcomes.by_ref().take(submission.jobs.len()).collect());
+            }
+        }
+    }
+}

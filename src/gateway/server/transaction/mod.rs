@@ -1,0 +1,125 @@
+//! Runs `EXEC`, scripts and commands such as `LMOVE` as transactions: isolated, and all or nothing.
+//!
+//! A connection describes its work as a [`Job`]. The job's commands run on drafts (`exec::drafts`), and run again if the
+//! commit finds a draft stale. So nothing may show before the commit: replies, messages and events all wait for it.
+//!
+//! - `lanes`: queues jobs with common keys, and runs those that wait as one group
+//! - `group`: the attempts and the commit of one group
+//! - `session`: runs the commands of one job in one attempt
+//! - `script`: `EVAL`, `SCRIPT`, and the commands that a script calls
+//!
+//! Until all members know transactions, jobs run in *direct mode*: their commands go to the mesh one by one. Only the
+//! first write is conditional on what the job has read.
+
+mod group;
+mod lanes;
+mod script;
+mod session;
+
+use crate::commands::connection::ConnectionCommand;
+use crate::commands::row::{Command, Handler, Request};
+use crate::exec::rights::Rights;
+use crate::resp::reply::{Protocol, Reply};
+use crate::scripting::cache::ScriptCache;
+use crate::scripting::interpreters::Interpreters;
+use crate::server::Shared;
+use crate::server::multi::Watches;
+use meshwork_client::{Namespace, TransactionHost};
+use std::{
+    cell::{Cell, RefCell},
+    hash::{BuildHasher, RandomState},
+    sync::Arc,
+};
+
+/// The most jobs of one group.
+pub(crate) const GROUP_MAX: usize = 64;
+
+/// What a job stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum JobKind {
+    /// The commands of `EXEC`, one script, or one command on several keys. An error of the mesh aborts all of it.
+    Atomic,
+    /// Adjacent commands of a pipeline on one key. Each has its own errors.
+    Pipeline,
+}
+
+/// The work of one transaction, with all that it needs of its connection.
+pub(crate) struct Job {
+    pub(crate) kind: JobKind,
+    pub(crate) requests: Vec<Request>,
+    pub(crate) watches: Watches,
+    pub(crate) database: usize,
+    pub(crate) protocol: Protocol,
+    pub(crate) rights: Rights,
+}
+
+/// How a job ended.
+pub(crate) enum Outcome {
+    /// It has committed. A command that `runs_in_job` rejects has a placeholder as its reply.
+    Done {
+        replies: Vec<Reply>,
+        /// The replicas that acknowledged its writes; `None` without a write.
+        acks: Option<u8>,
+    },
+    /// A watched key has changed, and nothing ran.
+    WatchedKeyChanged,
+    /// Nothing was written, unless the job ran in direct mode.
+    Failed(Reply),
+    /// Either all or none of its writes are applied.
+    Unknown(Reply),
+}
+
+impl Outcome {
+    /// The reply for a job of one command, or for any job that did not commit.
+    pub(crate) fn into_reply(self) -> Reply {
+        match self {
+            Self::Done { mut replies, .. } => replies.pop().expect("a reply for each command"),
+            Self::WatchedKeyChanged => Reply::NullArray,
+            Self::Failed(reply) | Self::Unknown(reply) => reply,
+        }
+    }
+}
+
+/// Whether a job runs this command. The others need the connection, which runs them after the commit.
+pub(crate) fn runs_in_job(command: &Command) -> bool {
+    use ConnectionCommand::{Blocking, Keyspace, Publish, Script, Select};
+    matches!(
+        command.handler,
+        Handler::Key(_) | Handler::Connection(Blocking(_) | Keyspace(_) | Publish { .. } | Script | Select)
+    )
+}
+
+/// The transactions and scripts of one gateway.
+pub(crate) struct Transactions {
+    shared: Arc<Shared>,
+    /// The namespace of each database.
+    namespaces: Vec<Namespace>,
+    host: TransactionHost,
+    lanes: RefCell<lanes::Lanes>,
+    pub(crate) scripts: ScriptCache,
+    interpreters: Interpreters,
+    /// The source of random numbers, and how many it has given.
+    random: (RandomState, Cell<u64>),
+}
+
+impl Transactions {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        let script_memory = usize::try_from(shared.options.messages_max.saturating_mul(2)).unwrap_or(usize::MAX);
+        Self {
+            namespaces: (0..shared.options.databases.len()).map(|database| shared.namespace(database)).collect(),
+            host: shared.mesh.transaction_host(),
+            lanes: RefCell::default(),
+            scripts: ScriptCache::new(shared.mesh.clone()),
+            interpreters: Interpreters::new(script_memory),
+            random: Default::default(),
+            shared,
+        }
+    }
+
+    /// A random number for a new transaction, and the one that all of them share.
+    fn random_numbers(&self) -> (u64, u64) {
+        let (hasher, count) = &self.random;
+        count.set(count.get() + 1);
+        (hasher.hash_one(count.get()), hasher.hash_one(0u64))
+    }
+}

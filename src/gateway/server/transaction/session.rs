@@ -1,0 +1,265 @@
+//! Runs the commands of one job in one attempt: on the drafts, or in direct mode on the mesh.
+//!
+//! Each command is checked against the client's rights. A command's own error, such as `WRONGTYPE`, is its reply, and the
+//! job goes on, as in Redis. An error of the mesh aborts the job, because no library expects one between two writes.
+
+use super::{Job, JobKind, Outcome, Transactions, runs_in_job};
+use crate::commands::blocking;
+use crate::commands::connection::ConnectionCommand;
+use crate::commands::row::{Command, Handler, KeyCommand, Request};
+use crate::commands::run::run_command;
+use crate::exec::context::Context;
+use crate::exec::drafts::{Drafts, Memory};
+use crate::exec::no_ops::NoOps;
+use crate::exec::reply_budget::Account;
+use crate::exec::watched_version::WatchedVersion;
+use crate::pubsub;
+use crate::resp::errors;
+use crate::resp::reply::{Protocol, REPLY_BYTES_MAX, Reply};
+use bytes::Bytes;
+use meshwork_core::transaction::Access;
+use meshwork_core::value::Version;
+use std::{
+    cell::Cell,
+    collections::BTreeMap,
+    sync::atomic::{AtomicU8, Ordering},
+    time::Duration,
+};
+
+/// The codes of the errors that abort a job.
+const MESH_ERRORS: [&str; 6] = ["OOM ", "OVERLOADED ", "TIMEOUT ", "TOOLARGE ", "UNAVAILABLE ", "UNKNOWN "];
+
+/// What all jobs of one attempt share.
+#[derive(Clone, Copy)]
+pub(super) struct Attempt<'a> {
+    pub(super) transactions: &'a Transactions,
+    /// `None` in direct mode.
+    pub(super) drafts: Option<&'a Drafts<'a>>,
+    pub(super) account: &'a Account,
+    pub(super) memory: &'a Memory,
+}
+
+/// Why a job ends before its last command.
+pub(super) enum Interrupt {
+    /// The job fails with this reply. With `is_own_fault`, the other jobs of its group have no part in that.
+    Abort { reply: Reply, is_own_fault: bool },
+    /// In direct mode, the first write found that its key had changed. Nothing was written.
+    Conflict,
+}
+
+impl From<Reply> for Interrupt {
+    fn from(reply: Reply) -> Self {
+        Self::Abort { reply, is_own_fault: false }
+    }
+}
+
+/// Something to send once the transaction has committed.
+pub(super) enum Notice {
+    Message {
+        sharded: bool,
+        channel: Bytes,
+        text: Bytes,
+    },
+    /// A write that may cause invalidations and keyspace events.
+    Write {
+        database: usize,
+        request: Request,
+        reply: Reply,
+        no_ops: NoOps,
+    },
+}
+
+/// See the module.
+pub(super) struct Session<'a> {
+    pub(super) attempt: Attempt<'a>,
+    pub(super) job: &'a Job,
+    /// The time that the job's scripts have run, in all attempts.
+    pub(super) spent: &'a Cell<Duration>,
+    pub(super) database: usize,
+    pub(super) notices: Vec<Notice>,
+    has_written: bool,
+    acks: AtomicU8,
+    /// In direct mode: the versions that the job has read or watched before its first write, by database and key.
+    seen: BTreeMap<(usize, Bytes), Option<Version>>,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(attempt: Attempt<'a>, job: &'a Job, spent: &'a Cell<Duration>) -> Self {
+        let (acks, seen) = (AtomicU8::new(0), BTreeMap::new());
+        Self { attempt, job, spent, database: job.database, notices: Vec::new(), has_written: false, acks, seen }
+    }
+
+    pub(super) fn into_notices(self) -> Vec<Notice> {
+        self.notices
+    }
+
+    /// Runs the job.
+    pub(super) async fn run(&mut self) -> Result<Outcome, Interrupt> {
+        if !self.are_watched_keys_unchanged().await? {
+            return Ok(Outcome::WatchedKeyChanged);
+        }
+        let (job, mut replies) = (self.job, Vec::with_capacity(self.job.requests.len()));
+        for (command, arguments) in &job.requests {
+            let reply = match command.handler {
+                _ if !runs_in_job(command) => Reply::Nil,
+                Handler::Key(KeyCommand::Script(call)) => self.eval(call, &arguments[1..]).await?,
+                Handler::Connection(ConnectionCommand::Script) => {
+                    Box::pin(self.attempt.transactions.manage_scripts(&job.rights, self.database, &arguments[1..]))
+                        .await
+                }
+                _ => match self.run_command(command, arguments, job.protocol).await {
+                    Err(Interrupt::Conflict) if !job.watches.is_empty() => return Ok(Outcome::WatchedKeyChanged),
+                    // The earlier writes of direct mode stay, so their replies must not be lost.
+                    Err(Interrupt::Abort { reply, .. })
+                        if job.kind == JobKind::Pipeline || self.attempt.drafts.is_none() =>
+                    {
+                        reply
+                    }
+                    reply => reply?,
+                },
+            };
+            if reply.bytes() > REPLY_BYTES_MAX {
+                return Err(errors::reply_too_large(REPLY_BYTES_MAX).into());
+            }
+            self.hold(reply.memory())?;
+            replies.push(reply);
+            self.attempt.account.yield_if_due().await;
+        }
+        Ok(Outcome::Done { replies, acks: self.has_written.then(|| self.acks.load(Ordering::Relaxed)) })
+    }
+
+    /// Counts memory that the attempt keeps.
+    fn hold(&self, bytes: usize) -> Result<(), Reply> {
+        self.attempt.memory.add(bytes).map_err(|error| errors::from_mesh(&error))
+    }
+
+    /// Whether each watched key has the version that the client saw. A write of an earlier job of the group is a change.
+    async fn are_watched_keys_unchanged(&mut self) -> Result<bool, Reply> {
+        for (database, key, watched) in self.job.watches.all() {
+            let is_unchanged = match self.attempt.drafts {
+                Some(drafts) => {
+                    let namespace = &self.attempt.transactions.namespaces[database];
+                    let compare =
+                        drafts.with(namespace, key, Access::Read, |it| Ok(!it.is_changed() && it.version() == watched));
+                    compare.await.map_err(|error| errors::from_mesh(&error))?
+                }
+                None => self.note_version(database, key).await? == watched,
+            };
+            if !is_unchanged {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// In direct mode: reads the version of a key, for the condition of the first write.
+    async fn note_version(&mut self, database: usize, key: &Bytes) -> Result<Option<Version>, Reply> {
+        if let Some(version) = self.seen.get(&(database, key.clone())) {
+            return Ok(*version);
+        }
+        let entry = Box::pin(self.attempt.transactions.namespaces[database].get_entry(key).into_future()).await;
+        let version = entry.map_err(|error| errors::from_mesh(&error))?.map(|entry| entry.version);
+        self.seen.insert((database, key.clone()), version);
+        Ok(version)
+    }
+
+    /// In direct mode: reads the versions of the keys that a script is about to read, unless it has written already.
+    pub(super) async fn note_reads(&mut self, command: &Command, arguments: &[Bytes]) {
+        if self.attempt.drafts.is_none() && !self.has_written && !command.writes {
+            for key in command.keys_of(arguments) {
+                // The command meets the same error.
+                let _ = self.note_version(self.database, key).await;
+            }
+        }
+    }
+
+    /// Runs a command that `runs_in_job` accepts, other than a script and `SCRIPT`.
+    pub(super) async fn run_command(
+        &mut self,
+        command: &'static Command,
+        arguments: &[Bytes],
+        protocol: Protocol,
+    ) -> Result<Reply, Interrupt> {
+        let reply = match command.handler {
+            Handler::Connection(ConnectionCommand::Select) => {
+                match Box::pin(self.attempt.transactions.shared.select(&arguments[1])).await {
+                    Ok(database) => {
+                        self.database = database;
+                        Reply::OK
+                    }
+                    Err(refused) => refused,
+                }
+            }
+            Handler::Connection(ConnectionCommand::Publish { sharded }) => {
+                let (channel, text) = (arguments[1].clone(), arguments[2].clone());
+                pubsub::commands::check_size(&channel, &text)?;
+                self.hold(size_of::<Notice>() + channel.len() + text.len())?;
+                let count = self.attempt.transactions.shared.broker.subscriptions.recipients(sharded, &channel);
+                self.notices.push(Notice::Message { sharded, channel, text });
+                Reply::count(count)
+            }
+            _ => self.run_on_keys(command, arguments, protocol).await?,
+        };
+        match &reply {
+            Reply::Error(text) if MESH_ERRORS.iter().any(|code| text.starts_with(code)) => Err(reply.into()),
+            _ => Ok(reply),
+        }
+    }
+
+    async fn run_on_keys(
+        &mut self,
+        command: &'static Command,
+        arguments: &[Bytes],
+        protocol: Protocol,
+    ) -> Result<Reply, Interrupt> {
+        let Attempt { transactions: Transactions { shared, namespaces, .. }, drafts, account, .. } = self.attempt;
+        let (namespace, rights) = (&namespaces[self.database], &self.job.rights);
+        if rights.check(namespace.id(), command.writes).is_err()
+            && let Err(refusal) = Box::pin(rights.admit(namespace.id(), command.writes)).await
+        {
+            return Ok(refusal);
+        }
+        // Wait here if the memory that the attempt has taken is short.
+        drop(account.reserve(0).await);
+        let expected =
+            command.keys_of(arguments).next().filter(|_| command.writes && !self.has_written).and_then(|key| {
+                let version = self.seen.get(&(self.database, key.clone()))?;
+                Some(WatchedVersion::new(key.clone(), *version))
+            });
+        let is_reported = shared.broker.tracking.has_clients() || shared.broker.events.are_wanted();
+        let no_ops = (command.writes && is_reported).then(NoOps::default);
+        let ctx = Context {
+            namespace,
+            drafts,
+            locks: &shared.locks,
+            blocked: &shared.blocked,
+            acks: &self.acks,
+            expected: expected.as_ref(),
+            no_ops: no_ops.as_ref(),
+            account,
+            protocol,
+            value_max: shared.options.value_max,
+        };
+        let reply = match command.handler {
+            Handler::Key(handler) => run_command(&ctx, command, handler, arguments).await,
+            Handler::Connection(ConnectionCommand::Blocking(wait)) => {
+                Box::pin(blocking::run_without_waiting(&ctx, wait, &arguments[1..])).await
+            }
+            Handler::Connection(ConnectionCommand::Keyspace(handler)) => {
+                handler(&ctx, &arguments[1..]).await.unwrap_or_else(|refused| refused)
+            }
+            Handler::Connection(_) => unreachable!("a job does not run {}", command.name),
+        };
+        if expected.as_ref().is_some_and(WatchedVersion::is_lost) {
+            return Err(Interrupt::Conflict);
+        }
+        self.has_written |= command.writes;
+        if let Some(no_ops) = no_ops {
+            let bytes = arguments.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
+            self.hold(size_of::<Notice>() + bytes + reply.memory())?;
+            let request = (command, arguments.to_vec());
+            self.notices.push(Notice::Write { database: self.database, request, reply: reply.clone(), no_ops });
+        }
+        Ok(reply)
+    }
+}
