@@ -11,6 +11,7 @@ use crate::support::{
     mesh::{Mesh, Plan, tcp_port, udp_block},
     process::{BINARY, Process, binary, clean},
     redis_history::{Disruption, Endpoint, History, NAMESPACES, Workload},
+    resp::{Client, is_late},
     wait::{LIMIT, run, wait_for, wait_until},
 };
 use meshwork_client::{Namespace, Profile, Tls};
@@ -200,8 +201,42 @@ fn roll(mesh: &mut Mesh, order: [usize; 3], version: &Path, endpoints: &[Endpoin
         redis.note_downtime(number, stopped);
         wait_until_in_sync(mesh);
         mesh.settle();
+        if version == Path::new(BINARY) {
+            check_transactions(&endpoints[number]);
+        }
         redis.advance(5);
     }
+}
+
+/// Scripts, `WATCH` and moves work at a new node. While an old node is a member, they run in direct mode.
+fn check_transactions(endpoint: &Endpoint) {
+    const LOCK: &str = "EVAL `if redis.call('EXISTS', KEYS[1]) == 1 then return 0 end \
+        redis.call('SET', KEYS[1], ARGV[1]) return redis.call('RPUSH', 'tx:from', ARGV[1], 'b', 'c')` 1 tx:lock a";
+    const STEPS: [(&[&str], &str); 12] = [
+        (&["DEL tx:lock tx:from tx:to tx:set tx:other tx:renamed", LOCK], ":3"),
+        (&[LOCK], ":0"),
+        (&["WATCH tx:lock", "MULTI", "SET tx:lock b", "GET tx:lock", "EXEC"], "[+OK b]"),
+        (&["WATCH tx:lock", "SET tx:lock c", "MULTI", "SET tx:lock d", "EXEC"], "nil"),
+        (&["GET tx:lock"], "c"),
+        (&["LMOVE tx:from tx:to LEFT RIGHT"], "a"),
+        (&["BLMOVE tx:from tx:to LEFT RIGHT 10"], "b"),
+        (&["RENAME tx:to tx:renamed", "LRANGE tx:renamed 0 -1"], "[a b]"),
+        (&["LRANGE tx:from 0 -1"], "[c]"),
+        (&["SADD tx:set a", "SMOVE tx:set tx:other a", "SMEMBERS tx:other"], "[a]"),
+        (&["EXISTS tx:to tx:set"], ":0"),
+        (&["RPUSH tx:to a", "RPUSH tx:to b", "RPUSH tx:to c"], ":3"),
+    ];
+    wait_for(LIMIT, "a round without a timeout", || {
+        let mut client = Client::connect(endpoint.port);
+        for (lines, expected) in STEPS {
+            let replies = client.try_pipeline(lines).map_err(|error| error.to_string())?;
+            if replies.iter().any(|reply| is_late(reply)) {
+                return Err(format!("{lines:?}: {replies:?}"));
+            }
+            assert_eq!(replies[lines.len() - 1], expected, "{lines:?}: {replies:?}");
+        }
+        Ok(())
+    });
 }
 
 /// The names of the features that are on, as the node `number` knows them.

@@ -4,6 +4,7 @@
 //! Needs `redis-server` (Debian's package redis-server); without it the comparison names itself as skipped.
 //! `MESHWORK_LONG=1` compares ten times as many commands.
 
+mod checks;
 mod client_quirks;
 mod collections;
 mod geo;
@@ -13,12 +14,14 @@ mod lists;
 mod multi_key;
 mod no_ops;
 mod pubsub;
+mod scripts;
 mod streams;
 mod tracking;
+mod transactions;
 
 use crate::support::{
     process::{Process, binary},
-    resp::Redis,
+    resp::{Redis, is_late},
     wait::{LIMIT, wait_for},
 };
 use std::{
@@ -281,12 +284,6 @@ fn alike(command: &[String], ours: &str, theirs: &str) -> bool {
     is_time && number(ours).zip(number(theirs)).is_some_and(|(ours, theirs)| ours > 0 && (ours - theirs).abs() <= 2)
 }
 
-/// Whether an answer says that a command took too long, which may happen on a busy machine. The command may have
-/// changed something.
-fn is_late(answer: &str) -> bool {
-    ["-UNKNOWN", "-TIMEOUT", "-UNAVAILABLE", "-OVERLOADED"].iter().any(|code| answer.contains(code))
-}
-
 /// The first outcome of a round in which no answer came too late. Each round needs keys of its own.
 fn in_time<T>(round: impl FnMut(usize) -> Option<T>) -> T {
     (0..5).find_map(round).expect("a round without a late answer")
@@ -462,89 +459,6 @@ fn each_caller_gets_its_own_number_and_transactions_run_in_order() {
         ("MULTI", "+OK"),
         ("NOSUCH", "-ERR unknown command 'NOSUCH', with args beginning with: "),
         ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
-        ("SET lock mine", "+OK"),
-        ("EVALSHA c3f8721cbb97f72bc19e972846bd7aaf91901658 1 lock other", ":0"),
-        ("EVALSHA c3f8721cbb97f72bc19e972846bd7aaf91901658 1 lock mine", ":1"),
-        ("GET lock", "nil"),
-        // Extension of a lock by redis-py before 8.2: by so long, and to so long.
-        ("SET lock mine PX 10000", "+OK"),
-        ("EVALSHA a4e8783852e6b949f9ef3a97212805108459a890 1 lock mine 5000000 0", ":1"),
-        ("EVALSHA a4e8783852e6b949f9ef3a97212805108459a890 1 lock other 5000000 0", ":0"),
-        ("EVALSHA 1cac51482acf5858da00f6d685d68f886cd6b6b2 1 lock mine 60000", ":1"),
-        ("EVALSHA 895b92e1712734e1b464999be23953485475357b 1 hits 60000", "[:1 :60000]"),
-        // `add` of Laravel's cache, and its locks.
-        ("EVALSHA a08c9c69b7c07ae2485190873b90d128a23e502d 1 once first 60", "+OK"),
-        ("EVALSHA a08c9c69b7c07ae2485190873b90d128a23e502d 1 once second 60", "nil"),
-        ("TTL once", ":60"),
-        ("EVALSHA 647c65a442733a1aa440f99908d249d13b4d6c4a 1 once first", ":1"),
-        // Locks of Spring Integration.
-        ("EVALSHA 175897a4e379e99e79a54937be09226f76cdcfe5 1 spring mine 60000", ":1"),
-        ("EVALSHA 175897a4e379e99e79a54937be09226f76cdcfe5 1 spring mine 90000", ":1"),
-        ("TTL spring", ":90"),
-        ("EVALSHA 175897a4e379e99e79a54937be09226f76cdcfe5 1 spring other 60000", "nil"),
-        ("EVALSHA 879e0f7b8d83c3266d4e996627438c05dbda0b89 1 spring other 60000", "nil"),
-        ("EVALSHA 879e0f7b8d83c3266d4e996627438c05dbda0b89 1 spring mine 60000", ":1"),
-        ("EVALSHA f0f9038aa2b6d6c3436c72d147573ea2a58f0ef2 1 spring other", "nil"),
-        ("EVALSHA f0f9038aa2b6d6c3436c72d147573ea2a58f0ef2 1 spring mine", ":1"),
-        // `incr` of django-redis.
-        ("EVALSHA f4a7da3e5d8ea3b46642af08427151cae0190400 1 views 2", "nil"),
-        ("EVALSHA 4d15273b16b10c15e1d9202cbe93c959ab7d250b 1 views 2", ":2"),
-        ("EVALSHA f4a7da3e5d8ea3b46642af08427151cae0190400 1 views -1", ":1"),
-        // Sidekiq takes a job that is due.
-        ("ZADD schedule 5 early 20 late", ":2"),
-        ("EVALSHA 000a4c2f82df69db1780053377a2c9b0741570e0 1 schedule 10", "\"early\""),
-        ("EVALSHA f4a8a5467f9f4697a26fdfb839476b9ee52e897c 1 schedule 10", "nil"),
-        // A job of Laravel is pushed, reserved, released for later, moved back, and deleted.
-        ("EVALSHA 4e92c9c2943985bb6b3ac9a3ecfdd7e9255d4b92 2 q q:notify {\"attempts\":0}", "nil"),
-        (
-            "EVALSHA 230148430cb441a76f6486ae084405a674e00385 3 q q:reserved q:notify 90",
-            r#"["{\"attempts\":0}" "{\"attempts\":1}"]"#,
-        ),
-        ("EVALSHA 230148430cb441a76f6486ae084405a674e00385 3 q q:reserved q:notify 90", "[nil nil]"),
-        ("EVALSHA 9459425458c937631eb364f1903eea127fb42402 2 q:delayed q:reserved {\"attempts\":1} 5", ":1"),
-        ("EVALSHA 1e9bc71bb4e219f149f84b07a80e1d52bec74ff0 3 q q:delayed q:reserved", ":1"),
-        ("EVALSHA b43839a5eeb2b59b4245b4ab84848b14e782d82d 3 q:delayed q q:notify 4 -1", "[]"),
-        ("EVALSHA b43839a5eeb2b59b4245b4ab84848b14e782d82d 3 q:delayed q q:notify 5 -1", r#"["{\"attempts\":1}"]"#),
-        ("LLEN q:notify", ":1"),
-        ("EVALSHA c6c3b5e015599b1d21ebdfdfd21297861f6b481f 4 q q:delayed q:reserved q:notify", ":1"),
-        ("EXISTS q q:delayed q:reserved q:notify", ":0"),
-        // Horizon counts jobs with their mean time, and forgets those of a queue that are not finished.
-        ("EVALSHA 0ac1d0b183ba9e097017cf4800a6a65400ae3539 2 job:a measured 10", "nil"),
-        ("EVALSHA 0ac1d0b183ba9e097017cf4800a6a65400ae3539 2 job:a measured 15", "nil"),
-        ("HGETALL job:a", "[\"runtime\" \"12.5\" \"throughput\" \"2\"]"),
-        ("SMEMBERS measured", "[\"job:a\"]"),
-        ("ZADD recent 1 x 2 y 3 z", ":3"),
-        ("HSET h:x status pending queue q", ":2"),
-        ("HSET h:y status completed queue q", ":2"),
-        ("HSET h:z status pending queue other", ":2"),
-        ("EVALSHA 281c23c60c642d42fdedcc1acc8adc7317dd75a5 2 recent waiting h: q", ":1"),
-        ("ZRANGE recent 0 -1", "[\"y\" \"z\"]"),
-        ("EXISTS h:x h:y h:z", ":2"),
-        // Locks of redsync: renewed or taken, given back, and gone.
-        ("EVALSHA b6b55c439e02c6f52ffb8be7ec8c0d0ac816ea79 1 sync mine 60000", ":1"),
-        ("EVALSHA b6b55c439e02c6f52ffb8be7ec8c0d0ac816ea79 1 sync other 60000", ":0"),
-        ("EVALSHA e950836ed1e694540c503ef9972b8de518044d3b 1 sync other", ":0"),
-        ("EVALSHA e950836ed1e694540c503ef9972b8de518044d3b 1 sync mine", ":1"),
-        ("EVALSHA e950836ed1e694540c503ef9972b8de518044d3b 1 sync mine", ":-1"),
-        // Windows of limits: two hits in 10 s, and none older than that count.
-        ("EVALSHA 628bd136a573a06b346879695681af12ccef300f 1 fixed 10 2", ":2"),
-        ("TTL fixed", ":10"),
-        ("EVALSHA 741eab638ba93ed71020bb821c45c022d0fa02c4 1 moving 100 2 10 1", ":1"),
-        ("EVALSHA 741eab638ba93ed71020bb821c45c022d0fa02c4 1 moving 101 2 10 1", ":1"),
-        ("EVALSHA 741eab638ba93ed71020bb821c45c022d0fa02c4 1 moving 110 2 10 1", "nil"),
-        ("EVALSHA ad795214f59fe26d6fdec07973836dd16586f5ec 1 moving 101 2", "[\"101\" :1]"),
-        ("EVALSHA 741eab638ba93ed71020bb821c45c022d0fa02c4 1 moving 111 2 10 1", ":1"),
-        // A channel of Django Channels that takes one message, and one that was not read to its end.
-        ("EVALSHA 5bcf6ea1d6c02c00f44e7030f4f9772a199deaf1 2 c1 c2 one two 1 1 5 60", ":0"),
-        ("EVALSHA 5bcf6ea1d6c02c00f44e7030f4f9772a199deaf1 2 c1 c2 one two 1 2 6 60", ":1"),
-        ("EVALSHA 8d28fb4c84249684940e751f9f15170eb9a96e1a 0 c3 c1", "nil"),
-        ("ZRANGE c3 0 -1 WITHSCORES", "[\"one\" \"5\"]"),
-        ("EVALSHA 4d71449255c78343266920db788a2fc84a93ca58 0 c[1-3]", "nil"),
-        ("EXISTS c1 c2 c3", ":0"),
-        // All that huey has scheduled until now.
-        ("ZADD plan 1 x 2 y 9 z", ":3"),
-        ("EVALSHA 4f30a2b0c2d7759adb15efd0d270a583531c67e2 1 plan 5", "[\"x\" \"y\"]"),
-        ("ZCARD plan", ":1"),
         ("EVALSHA 0000 1 a", "-NOSCRIPT No matching script. Please use EVAL."),
         ("SELECT 1", "+OK"),
         ("GET a", "nil"),
@@ -570,11 +484,7 @@ fn each_caller_gets_its_own_number_and_transactions_run_in_order() {
         ("MGET tags a", "[nil \"2\"]"),
         ("GET tags", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
     ] {
-        let told = client.ask(line);
-        // `TTL` answers in whole seconds. On a busy machine up to four may pass before it is asked.
-        let seconds = |answer: &str| answer[1..].parse::<u64>().unwrap_or_default();
-        let is_time = line.starts_with("TTL") && (seconds(&told)..seconds(&told) + 5).contains(&seconds(answer));
-        assert!(told.trim_end() == answer.trim_end() || is_time, "{line}: {told}, not {answer}");
+        assert_eq!(client.ask(line).trim_end(), answer.trim_end(), "{line}");
     }
     assert!(client.ask("SAVE").contains("meshwork backup"), "a refusal says why");
     assert_eq!(client.ask("PING"), "+PONG", "and closes nothing");

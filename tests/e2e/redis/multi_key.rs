@@ -27,6 +27,7 @@ pub(crate) fn command(draw: &mut Draw) -> Vec<String> {
         "RPUSH",
         "SET",
         "HSET",
+        "MSETNX",
         "DEL",
         "DEL",
         "EXPIRE",
@@ -115,6 +116,11 @@ pub(crate) fn command(draw: &mut Draw) -> Vec<String> {
         "RPUSH" => add(&["a", "b c", "1 1"]),
         "SET" => add(&["1", "text", "10", "\u{1}\u{7f}"]),
         "HSET" => add(&["a 1", "b v c w"]),
+        "MSETNX" => {
+            add(&["1"]);
+            add(&[&keys[1]]);
+            add(&["2", "2", "2", ""]);
+        }
         "EXPIRE" => add(&["1000", "0"]),
         "ZRANGE" => add(&["0 -1 WITHSCORES", "0 -1", "0 10 BYSCORE LIMIT 0 1"]),
         "LRANGE" => add(&["0 -1"]),
@@ -276,7 +282,6 @@ fn a_transaction_runs_only_if_no_watched_key_has_changed() {
             ("SET k last", "+QUEUED"),
             ("GET k", "+QUEUED"),
             ("EXEC", "[\"again\" +OK +OK \"last\"]"),
-            // Answers have the order of the commands, whatever ran first.
             ("WATCH k", "+OK"),
             ("MULTI", "+OK"),
             ("GET k", "+QUEUED"),

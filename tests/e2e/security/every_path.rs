@@ -21,12 +21,15 @@ const READS: &str = "BITCOUNT BITFIELD_RO BITPOS DBSIZE EXISTS EXPIRETIME GEODIS
 
 /// Commands that need the right to write it.
 const WRITES: &str = "APPEND BITFIELD BITOP BLMOVE BLMPOP BLPOP BRPOP BRPOPLPUSH BZMPOP BZPOPMAX BZPOPMIN COPY DECR \
-     DECRBY DEL DELIFEQ EVAL EVALSHA EXPIRE EXPIREAT GEOADD GEOSEARCHSTORE GETDEL GETEX GETSET HDEL HINCRBY \
+     DECRBY DEL DELIFEQ EXPIRE EXPIREAT GEOADD GEOSEARCHSTORE GETDEL GETEX GETSET HDEL HINCRBY \
      HINCRBYFLOAT HMSET HSET HSETNX INCR INCRBY INCRBYFLOAT LINSERT LMOVE LMPOP LPOP LPUSH LPUSHX LREM LSET LTRIM \
-     MSET PERSIST PEXPIRE PEXPIREAT PFADD PFMERGE PSETEX RENAME RENAMENX RPOP RPOPLPUSH RPUSH RPUSHX SADD SDIFFSTORE \
-     SET SETBIT SETEX SETNX SETRANGE SINTERSTORE SMOVE SORT SPOP SREM SUNIONSTORE UNLINK XACK XADD XAUTOCLAIM XCLAIM \
-     XDEL XGROUP XREADGROUP XSETID XTRIM ZADD ZDIFFSTORE ZINCRBY ZINTERSTORE ZMPOP ZPOPMAX ZPOPMIN ZRANGESTORE ZREM \
-     ZREMRANGEBYLEX ZREMRANGEBYRANK ZREMRANGEBYSCORE ZUNIONSTORE";
+     MSET MSETNX PERSIST PEXPIRE PEXPIREAT PFADD PFMERGE PSETEX RENAME RENAMENX RPOP RPOPLPUSH RPUSH RPUSHX SADD \
+     SDIFFSTORE SET SETBIT SETEX SETNX SETRANGE SINTERSTORE SMOVE SORT SPOP SREM SUNIONSTORE UNLINK XACK XADD \
+     XAUTOCLAIM XCLAIM XDEL XGROUP XREADGROUP XSETID XTRIM ZADD ZDIFFSTORE ZINCRBY ZINTERSTORE ZMPOP ZPOPMAX ZPOPMIN \
+     ZRANGESTORE ZREM ZREMRANGEBYLEX ZREMRANGEBYRANK ZREMRANGEBYSCORE ZUNIONSTORE";
+
+/// Commands that run a script. Each call of the script needs the right of its own command.
+const SCRIPTS: [&str; 4] = ["EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO"];
 
 /// Commands that need the right to operate.
 const OPERATIONS: [&str; 2] = ["FLUSHALL", "FLUSHDB"];
@@ -156,6 +159,7 @@ fn every_command_and_route_keeps_a_closed_namespace_closed() {
         || ["DBSIZE", "GET text:f00dfeed", "TTL text:f00dfeed", "LLEN list:f00dfeed"].map(|line| shop.ask(line));
     let before = contents();
     commands(&guarded);
+    scripts(&guarded);
     routes(&guarded);
     assert_eq!(contents(), before);
 }
@@ -171,7 +175,8 @@ fn commands(guarded: &Guarded) {
     let [mut other, mut viewer] = ["other", "viewer"].map(|name| guarded.redis(0, name, 1));
     let listed = other.ask("COMMAND LIST").to_uppercase();
     let open = OPEN.iter().filter_map(|line| line.split(' ').next());
-    let covered: BTreeSet<&str> = READS.split(' ').chain(WRITES.split(' ')).chain(OPERATIONS).chain(open).collect();
+    let on_keys = READS.split(' ').chain(WRITES.split(' ')).chain(SCRIPTS);
+    let covered: BTreeSet<&str> = on_keys.chain(OPERATIONS).chain(open).collect();
     let listed: BTreeSet<&str> = listed.trim_matches(['[', ']']).split(' ').collect();
     assert_eq!(listed.symmetric_difference(&covered).collect::<Vec<_>>(), [&""; 0], "add new commands to a table");
 
@@ -199,6 +204,34 @@ fn commands(guarded: &Guarded) {
         assert!(!answer.starts_with("-NOPERM") && !answer.contains(SECRET), "{line}: {answer}");
         assert!(!answer.contains("db1:keys"), "{line}: {answer}");
     }
+}
+
+/// A script or a transaction has only its caller's rights, also after `SELECT`.
+fn scripts(guarded: &Guarded) {
+    const CALL: &str = "`redis.call('SELECT', 1) return redis.call(unpack(ARGV))`";
+    let assert_denied = |reply: String, what: &str| {
+        assert!(reply.starts_with('-') && reply.contains("NOPERM") && !reply.contains(SECRET), "{what}: {reply}");
+    };
+    for database in [0, 1] {
+        let [mut other, mut viewer] = ["other", "viewer"].map(|name| guarded.redis(0, name, database));
+        let sha1 = viewer.ask(&format!("SCRIPT LOAD {CALL}"));
+        for name in SCRIPTS {
+            let eval = format!("{name} {} 1 text:f00dfeed", if name.contains("SHA") { &sha1 } else { CALL });
+            assert_eq!(viewer.ask(&format!("{eval} GET text:f00dfeed")), SECRET, "{name}");
+            for call in ["GET text:f00dfeed", "KEYS *", "DBSIZE"] {
+                assert_denied(other.ask(&format!("{eval} {call}")), call);
+            }
+        }
+        for call in ["DEL text:f00dfeed", "BLPOP list:f00dfeed 1", "RENAME text:f00dfeed moved"] {
+            assert_denied(viewer.ask(&format!("EVAL {CALL} 0 {call}")), call);
+        }
+        let reply = other.ask(&format!("EVAL {CALL} 0 INFO keyspace"));
+        assert!(reply.contains("Keyspace") && !reply.contains("db1:keys"), "{reply}");
+        let replies =
+            other.try_pipeline(&["MULTI", "SELECT 1", "GET text:f00dfeed", "EXEC"]).expect("the node answers");
+        assert!(replies[3].starts_with("[+OK -NOPERM"), "{replies:?}");
+    }
+    assert_denied(guarded.redis(0, "viewer", 1).ask("SCRIPT FLUSH"), "SCRIPT FLUSH");
 }
 
 fn routes(guarded: &Guarded) {

@@ -15,9 +15,10 @@ use bytes::BytesMut;
 use meshwork_core::{
     features::FeatureNames,
     id::{ActorId, ClusterId, KeyHasher, NamespaceId, NodeId},
+    transaction::step::Step,
     value::{Body, Entry, Hlc, Version},
     wire::{
-        client::Consistency,
+        client::{Consistency, Op, Status},
         hello::NodeHello,
         peer::{Header, KeyRef, PeerMessage, ReplicationKind},
     },
@@ -267,6 +268,24 @@ fn a_namespace_may_name_who_reads_and_who_writes_it() {
     mesh.admin(&["namespace", "set", "default", "--readers", "*", "--writers", "*"]).done();
     assert_eq!(by(&of_guest, 1, &["get", "price"]).done().out.trim_end(), "9", "nothing was written meanwhile");
     by(&of_guest, 1, &["set", "price", "1"]).done();
+}
+
+/// A step could lock any key, or log a write for any namespace.
+#[test]
+fn a_client_certificate_cannot_send_steps_of_transactions() {
+    let (mesh, step) = (one(), Step::Peek { wants_value: true }.encode());
+    let send = |cert_files| {
+        run("a reply", async {
+            let mut client = RawClient::open(mesh.nodes[0].address, cert_files).await?;
+            client.ask(b"key", Op::Transact { step: &step }, Consistency::default()).await
+        })
+    };
+    wait_for(LIMIT, "an operator's step to be served", || {
+        let reply = send(&mesh.admin)?;
+        if reply.status == Status::Ok { Ok(()) } else { Err(format!("{reply:?}")) }
+    });
+    let reply = send(&mesh.client).expect("the node answers");
+    assert!(reply.status == Status::Denied && reply.text.contains("role node or admin"), "{reply:?}");
 }
 
 #[test]

@@ -37,13 +37,14 @@ impl Client {
     }
 
     fn try_send(&mut self, words: &[&[u8]]) -> io::Result<()> {
-        let mut request = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            write!(request, "${}\r\n", word.len())?;
-            request.extend_from_slice(word);
-            request.extend_from_slice(b"\r\n");
-        }
-        self.0.get_mut().write_all(&request)
+        self.0.get_mut().write_all(&encode(words))
+    }
+
+    /// Sends lines in one piece, and reads a reply for each.
+    pub(crate) fn try_pipeline(&mut self, lines: &[&str]) -> io::Result<Vec<String>> {
+        let requests: Vec<u8> = lines.iter().flat_map(|line| encode(&words_of(line))).collect();
+        self.0.get_mut().write_all(&requests)?;
+        lines.iter().map(|_| self.try_read()).collect()
     }
 
     /// Whether the server has closed the connection, all answers read.
@@ -83,16 +84,42 @@ impl Client {
         })
     }
 
-    /// Sends a line, and reads one answer.
+    /// Sends a line, split by `words_of`, and reads one answer.
     pub(crate) fn ask(&mut self, line: &str) -> String {
         self.try_ask(line).unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
     /// As `ask`, for a server that may close the connection.
     pub(crate) fn try_ask(&mut self, line: &str) -> io::Result<String> {
-        self.try_send(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())?;
+        self.try_send(&words_of(line))?;
         self.try_read()
     }
+}
+
+/// Splits a line at its spaces. Text between backticks, such as a script, is one word.
+pub(crate) fn words_of(line: &str) -> Vec<&[u8]> {
+    let mut is_quoted = false;
+    let words = line.split(|character| {
+        is_quoted ^= character == '`';
+        character == ' ' && !is_quoted
+    });
+    words.map(|word| word.trim_matches('`').as_bytes()).collect()
+}
+
+fn encode(words: &[&[u8]]) -> Vec<u8> {
+    let mut request = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words {
+        write!(request, "${}\r\n", word.len()).expect("a vector takes all bytes");
+        request.extend_from_slice(word);
+        request.extend_from_slice(b"\r\n");
+    }
+    request
+}
+
+/// Whether an answer says that a command took too long, which may happen on a busy machine. The command may have
+/// changed something.
+pub(crate) fn is_late(answer: &str) -> bool {
+    ["-UNKNOWN", "-TIMEOUT", "-UNAVAILABLE", "-OVERLOADED"].iter().any(|code| answer.contains(code))
 }
 
 /// The port where a node takes Redis clients.

@@ -111,12 +111,13 @@ fn one_command_is_answered_or_rejected_within_the_memory_bound() {
     assert_eq!(client.ask("SADD one a"), ":1");
     assert!(client.ask("SRANDMEMBER one -500000") == format!("[a{}]", times("a", 499_999)));
 
-    // A transaction runs all its writes, and tells their outcomes.
-    assert_eq!(client.ask("MULTI"), "+OK");
+    // A transaction whose reply does not fit aborts, and writes nothing.
+    assert_eq!([client.ask("MULTI"), client.ask("INCR count")], ["+OK", "+QUEUED"]);
     (0..300).for_each(|_| assert_eq!(client.ask("GET string"), "+QUEUED"));
     assert_eq!(client.ask("INCR count"), "+QUEUED");
     let reply = client.ask("EXEC");
-    assert!(reply.starts_with("[xxx") && reply.contains(" -TOOLARGE") && reply.ends_with(" :1]"));
+    assert!(reply.starts_with("-TOOLARGE"), "{reply:.100}");
+    assert_eq!(client.ask("EXISTS count"), ":0");
     assert_bounded(&mesh.nodes[0], "EXEC");
 }
 

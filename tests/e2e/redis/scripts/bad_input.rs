@@ -1,0 +1,67 @@
+//! Scripts that need too much time, memory or stack get a clear error, and the node keeps serving other clients.
+
+use crate::redis::checks::{Cluster, observe_during};
+use crate::support::{
+    mesh::Plan,
+    resp::{Client, is_late, port},
+    wait::{LIMIT, wait_for},
+};
+
+/// Scripts that exceed a limit of the node, with their errors. They abort, even inside `pcall`.
+const ABORTED: [(&str, &str); 5] = [
+    ("while true do pcall(function() while true do end end) end", "-TIMEOUT the script ran for more than 0.3 s"),
+    ("string.find(string.rep('a', 300), string.rep('a*', 40) .. 'b')", "-TIMEOUT the script ran for more than 0.3 s"),
+    ("local s = 'x' while true do pcall(function() s = s .. s end) end", "-OOM the script needs more than"),
+    ("local s, t = string.rep('x', 1e6), {} for i = 1, 1000 do t[i] = s end return t", "-TOOLARGE the script's reply"),
+    ("for i = 1, 1000 do redis.pcall('SET', 'big:' .. i, string.rep('x', 5e5)) end", "-TOOLARGE"),
+];
+
+/// Scripts that fail with an error of Lua, and a part of its text.
+const FAILED: [(&str, &str); 7] = [
+    ("local function deeper() return 1 + deeper() end deeper()", "stack overflow"),
+    ("cjson.decode(string.rep('[', 100000))", "too many nested data structures"),
+    (r"cmsgpack.unpack(string.rep('\145', 100000))", "stack overflow"),
+    ("\u{1b}LuaQ", "Error compiling script"),
+    (r"assert(loadstring('\27LuaQ'))()", "user_script"),
+    ("io.open('file')", "nonexistent global variable 'io'"),
+    ("leaked = 1", "readonly table"),
+];
+
+/// Repeats a line until its reply contains `expected`. On a busy machine the time limit may come before any other.
+#[track_caller]
+fn expect(client: &mut Client, line: &str, expected: &str) {
+    wait_for(LIMIT, line, || match client.ask(line) {
+        reply if reply.contains(expected) => Ok(()),
+        reply if is_late(&reply) => Err(reply),
+        reply => panic!("{line}: {reply:.300}, not {expected}"),
+    });
+}
+
+#[test]
+fn a_bad_script_gets_an_error_writes_nothing_and_delays_no_read() {
+    let mesh = Cluster::start(Plan { sets: vec!["resp.transaction_timeout=300ms"], ..Plan::default() }).mesh;
+    let [mut client, mut reader, mut remote] = [0, 0, 1].map(|node| Client::connect(port(&mesh.nodes[node])));
+    expect(&mut client, "SET stable old", "+OK");
+    for (script, error) in ABORTED {
+        let line = format!("EVAL `redis.call('SET', KEYS[1], 'new') redis.call('SADD', 'added', 1) {script}` 1 stable");
+        expect(&mut client, &line, error);
+    }
+    for (script, error) in FAILED {
+        expect(&mut client, &format!("EVAL `{script} redis.call('SET', KEYS[1], 'new')` 1 stable"), error);
+    }
+    // A blocked gateway would serve only the few reads before and after the script.
+    wait_for(LIMIT, "reads during an endless script", || {
+        let mut reads = 0;
+        let run = || client.ask("EVAL `redis.call('SET', KEYS[1], 'new') while true do end` 1 stable");
+        let reply = observe_during(run, || {
+            let value = reader.ask("GET stable");
+            assert!(value == "old" || is_late(&value), "{value}");
+            reads += 1;
+        });
+        assert!(is_late(&reply), "{reply}");
+        if reads >= 20 { Ok(()) } else { Err(format!("{reads} reads")) }
+    });
+    expect(&mut remote, "GET stable", "old");
+    expect(&mut remote, "EXISTS added big:1", ":0");
+    expect(&mut client, "EVAL `return redis.call('GET', KEYS[1])` 1 stable", "old");
+}

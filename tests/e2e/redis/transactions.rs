@@ -1,0 +1,23 @@
+//! Transactions are isolated and all-or-nothing, with clients on all nodes.
+//!
+//! - `races`: concurrent clients
+//! - `commands`: commands with special rules inside `MULTI`, and pipelines on one key
+//! - `crash`: transfers while a node is killed
+
+mod commands;
+mod crash;
+mod races;
+
+use super::checks;
+use crate::support::mesh::Plan;
+
+#[test]
+fn transactions_are_atomic_on_three_nodes() {
+    checks::run(Plan::default, &[races::CHECKS, commands::CHECKS].concat());
+}
+
+/// Some keys have no replica at a client's node, and the keys of one transaction belong to different shards.
+#[test]
+fn transactions_are_atomic_with_more_nodes_than_replicas_and_two_shards() {
+    checks::run(|| Plan { nodes: 4, shards: 2, ..Plan::default() }, races::CHECKS);
+}
