@@ -21,7 +21,7 @@ pub(super) const CHECKS: &[Check] = &[
 ];
 
 /// A command that aborts its transaction, because the value would exceed the size limit.
-const TOO_LARGE: &str = "SETRANGE oversized 100000000 x";
+const TOO_LARGE: &str = "SETRANGE oversized 2000000 x";
 const WRONGTYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
 /// The same commands as one script, which returns their replies.
@@ -112,7 +112,7 @@ fn a_pipeline_on_one_key_is_one_write(cluster: &Cluster) {
         ("LPUSH mixed a", WRONGTYPE),
         ("APPEND mixed x", ":2"),
         ("INCR mixed", "-ERR value is not an integer or out of range"),
-        ("SETRANGE mixed 100000000 x", "-TOOLARGE"),
+        ("SETRANGE mixed 2000000 x", "-TOOLARGE"),
         ("GET mixed", "6x"),
         ("DEL mixed", ":1"),
         ("HSET mixed a 1 b 2", ":2"),

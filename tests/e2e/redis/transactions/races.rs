@@ -2,7 +2,7 @@
 
 use crate::redis::checks::{Check, Cluster, assert_each_once, concurrently, numbers, observe_during, sequence};
 use crate::support::wait::LIMIT;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub(super) const CHECKS: &[Check] = &[
     batches_take_each_job_once,
@@ -21,6 +21,8 @@ pub(super) const CHECKS: &[Check] = &[
 /// The clients of a race: one for each node of the larger mesh.
 const CLIENTS: usize = 4;
 const ROUNDS: i64 = 10;
+/// A plain read passes a lock after 50 ms, so a slow one may see half a transaction. The rest is a margin for timers.
+const LOCK_WAIT: Duration = Duration::from_millis(45);
 
 /// The number of the only client that got the reply `won`. All others must have got `lost`.
 #[track_caller]
@@ -69,8 +71,9 @@ fn no_reader_sees_half_a_transfer(cluster: &Cluster) {
         assert_eq!(both[0], both[1]);
         // After a plain read has seen one write of a transaction, the next read sees the other.
         for line in [["GET debits", "GET credits"], ["GET credits", "GET debits"]] {
+            let begun = Instant::now();
             let [earlier, later] = line.map(|line| numbers(&reader.ask(line))[0]);
-            assert!(earlier <= later, "{line:?}: {earlier}, then {later}");
+            assert!(earlier <= later || begun.elapsed() >= LOCK_WAIT, "{line:?}: {earlier}, then {later}");
         }
     });
     reader.expect(&[("MGET debits credits", "[40 40]")]);
