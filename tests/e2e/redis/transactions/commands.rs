@@ -82,15 +82,25 @@ fn select_switches_the_database(cluster: &Cluster) {
     cluster.connect(1).expect(&[("GET selected", "18"), ("SELECT 1", "+OK"), ("GET selected", "180")]);
 }
 
-/// The writes that all nodes have coordinated.
+/// The writes that all nodes have coordinated until now.
 fn coordinated_writes(cluster: &Cluster) -> u64 {
-    let of_node = |address| {
-        let (_, text) = http::get(address, "/metrics").expect("the node serves metrics");
-        let lines =
-            text.lines().filter(|line| line.starts_with("meshwork_requests_total{") && line.contains("\"put\""));
-        lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>()
-    };
-    cluster.mesh.nodes.iter().map(|node| of_node(node.http)).sum()
+    let counts = concurrently(&mut cluster.clients(cluster.mesh.nodes.len()), |node, client| {
+        let scrape = || {
+            let (_, text) = http::get(cluster.mesh.nodes[node].http, "/metrics").expect("the node serves metrics");
+            ["get", "put"].map(|op| {
+                let name = format!("meshwork_requests_total{{op=\"{op}\",api=\"mesh\"}} ");
+                text.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok()).expect("a counter")
+            })
+        };
+        // A shard publishes its counters twice a second. A higher count of reads shows that it has done so again.
+        let [stale_reads, _] = scrape();
+        wait_for(LIMIT, "current metrics", || {
+            client.ask("GET absent");
+            let [reads, writes] = scrape();
+            if reads > stale_reads { Ok(writes) } else { Err(format!("{reads} reads")) }
+        })
+    });
+    counts.iter().sum()
 }
 
 fn a_pipeline_on_one_key_is_one_write(cluster: &Cluster) {
@@ -101,9 +111,7 @@ fn a_pipeline_on_one_key_is_one_write(cluster: &Cluster) {
         let before = coordinated_writes(cluster);
         let replies = client.pipeline(&["RPUSH edited a"; 16]);
         assert_eq!(numbers(&replies.join(" ")), (1..=16).collect::<Vec<_>>());
-        let writes = wait_for(LIMIT, "the write to be counted", || {
-            Some(coordinated_writes(cluster) - before).filter(|writes| *writes > 0).ok_or("no write".to_owned())
-        });
+        let writes = coordinated_writes(cluster) - before;
         if writes == 1 { Ok(()) } else { Err(format!("{writes} writes")) }
     });
     let steps = [

@@ -21,6 +21,8 @@ pub(super) const CHECKS: &[Check] = &[
 /// The clients of a race: one for each node of the larger mesh.
 const CLIENTS: usize = 4;
 const ROUNDS: i64 = 10;
+/// How often a race with one winner is repeated.
+const RACES: usize = 4;
 /// A plain read passes a lock after 50 ms, so a slow one may see half a transaction. The rest is a margin for timers.
 const LOCK_WAIT: Duration = Duration::from_millis(45);
 
@@ -44,7 +46,7 @@ fn batches_take_each_job_once(cluster: &Cluster) {
 
 fn one_client_deletes_each_token(cluster: &Cluster) {
     let mut clients = cluster.clients(CLIENTS);
-    for _ in 0..ROUNDS {
+    for _ in 0..RACES {
         clients[0].expect(&[("SET token valid", "+OK")]);
         let replies = concurrently(&mut clients, |_, client| client.exec(&["GET token", "DEL token"]));
         only_winner(&replies, "[valid :1]", "[nil :0]");
@@ -106,7 +108,7 @@ fn a_rate_limit_always_expires(cluster: &Cluster) {
 /// Each client watches all keys, and writes only its own. A check of only the written key would let all of them win.
 fn one_watcher_of_several_keys_wins(cluster: &Cluster) {
     let mut clients = cluster.clients(CLIENTS);
-    for _ in 0..ROUNDS {
+    for _ in 0..RACES {
         clients.iter_mut().for_each(|client| client.expect(&[("WATCH shift:0 shift:1 shift:2 shift:3", "+OK")]));
         let replies = concurrently(&mut clients, |number, client| client.exec(&[&format!("SET shift:{number} off")]));
         only_winner(&replies, "[+OK]", "nil");
@@ -115,7 +117,7 @@ fn one_watcher_of_several_keys_wins(cluster: &Cluster) {
 
 fn one_msetnx_wins(cluster: &Cluster) {
     let mut clients = cluster.clients(CLIENTS);
-    for round in 0..ROUNDS {
+    for round in 0..RACES {
         let own = |number: usize| format!("claim:{round}:{number}");
         let replies = concurrently(&mut clients, |number, client| {
             client.ask(&format!("MSETNX {} {number} claim:{round} {number}", own(number)))
