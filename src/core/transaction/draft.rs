@@ -8,7 +8,7 @@ use super::step::{Revision, Rules};
 use crate::id::ActorId;
 use crate::limits::EXPIRES_MS_MAX;
 use crate::time::Wall;
-use crate::value::crdt::{counted, grows};
+use crate::value::crdt::{bytes_without_runs, counted, grows};
 use crate::value::mutation::{Base, WrongKind, run_noting};
 use crate::value::{Body, Delta, Entry, Hlc, Kind, Mutation, MutationOp, MutationResult, Start, Version};
 use crate::wire::Ttl;
@@ -66,6 +66,7 @@ pub struct Draft {
     setting: Setting,
     /// The state that the draft depends on; `None` if the key was overwritten before any read.
     base: Option<Revision>,
+    /// The size of the base without its runs.
     base_bytes: usize,
     current: Option<Stored>,
     /// The kind that `changes` and `sum` belong to.
@@ -80,6 +81,11 @@ pub struct Draft {
     is_changed: bool,
 }
 
+/// The size of a value without its runs. A draft adds a run that no owner stores, which can outweigh a removal.
+fn content_bytes(stored: Option<&Stored>) -> usize {
+    stored.map_or(0, |stored| bytes_without_runs(&stored.value))
+}
+
 impl Draft {
     pub(super) fn new(mut setting: Setting, base: Option<Revision>, current: Option<Stored>) -> Self {
         setting.clock = setting.clock.max(base.unwrap_or_default().version.hlc);
@@ -91,7 +97,7 @@ impl Draft {
         Self {
             setting,
             base,
-            base_bytes: current.as_ref().map_or(0, |stored| stored.value.len()),
+            base_bytes: content_bytes(current.as_ref()),
             kind: current.as_ref().and_then(|stored| Kind::of_value(&stored.value)),
             current,
             start,
@@ -275,12 +281,12 @@ impl Draft {
 
     /// By how many bytes the value has grown.
     pub(super) fn growth(&self) -> usize {
-        self.bytes().saturating_sub(self.base_bytes)
+        content_bytes(self.current.as_ref()).saturating_sub(self.base_bytes)
     }
 
     /// Whether the value has shrunk, or is gone.
     pub(super) fn has_shrunk(&self) -> bool {
-        self.current.is_none() || self.bytes() < self.base_bytes
+        self.current.is_none() || content_bytes(self.current.as_ref()) < self.base_bytes
     }
 
     /// The effect's version must be above this reading. Later pushes then sort outside the elements of this draft.

@@ -398,6 +398,11 @@ pub fn grows(before: &[u8], after: &[u8]) -> bool {
     after.len() > before.len() && (elements(before).is_none() || elements(after) >= elements(before))
 }
 
+/// The size of a string, or of a typed value without its runs.
+pub(crate) fn bytes_without_runs(value: &[u8]) -> usize {
+    Head::decode(value).map_or(value.len(), |(_, elements)| HEADER + elements.0.len())
+}
+
 /// The first and the last mutation of the latest run of `actor` in a typed value.
 pub(crate) fn latest_run(value: &[u8], actor: ActorId) -> Option<(Version, Version)> {
     let (head, _) = Head::decode(value)?;
