@@ -279,6 +279,11 @@ impl Draft {
         self.base
     }
 
+    /// Whether the draft was opened to overwrite the key, and that write was refused. It knows nothing of the value.
+    pub(super) fn is_blank(&self) -> bool {
+        self.base.is_none() && !self.is_changed
+    }
+
     /// By how many bytes the value has grown.
     pub(super) fn growth(&self) -> usize {
         content_bytes(self.current.as_ref()).saturating_sub(self.base_bytes)

@@ -59,6 +59,13 @@ pub(super) struct Slot {
     pub(super) may_be_locked: bool,
 }
 
+impl Slot {
+    /// Whether it has a draft that knows the key's value.
+    fn has_draft(&self) -> bool {
+        self.draft.as_ref().is_some_and(|draft| !draft.is_blank())
+    }
+}
+
 /// See the module.
 #[derive(Debug)]
 pub struct Transaction {
@@ -100,7 +107,7 @@ impl Transaction {
 
     /// The step whose reply `open` needs before the key has a draft; `None` if it needs none.
     pub fn missing(&self, key: &Key, access: Access) -> Option<Step<'static>> {
-        let is_open = self.slots.get(key).is_some_and(|slot| slot.draft.is_some() || slot.snapshot.is_some());
+        let is_open = self.slots.get(key).is_some_and(|slot| slot.has_draft() || slot.snapshot.is_some());
         let is_enough = is_open || access == Access::Overwrite && self.rules.contains_key(&key.0);
         (!is_enough).then_some(Step::Peek { wants_value: access == Access::Read })
     }
@@ -139,7 +146,7 @@ impl Transaction {
         if let Some(saved) = &mut self.saved {
             saved.entry(key.clone()).or_insert_with(|| slot.draft.as_mut().map(Draft::save));
         }
-        if slot.draft.is_none() {
+        if !slot.has_draft() {
             let reserved = slot.grant.map(|grant| Hlc(grant.reservation.at.hlc.0.saturating_sub(LIST_TICKS)));
             let setting = Setting { rules, now, actor, clock: reserved.unwrap_or(Hlc::at(now - WRITE_TIMEOUT)) };
             slot.draft = Some(match access {
