@@ -22,7 +22,7 @@ const STOPPED: i64 = 1;
 pub(crate) const ABOVE_EARLIER: Duration = CLOCK_OFFSET_MAX.checked_div(2).expect("two is not zero");
 
 /// `Clock::stamp_just_above` cycles through this many offsets.
-const OFFSETS: u64 = 61;
+pub(crate) const OFFSETS: u64 = 61;
 
 /// Why a peer's message is refused for its clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use super::derived::ReadProof;
 use super::mutation::MutationInput;
 use super::write::{Expiry, NewWrite};
 use super::{ConditionalOp, ConditionalWrite, Origin, Refused, RequestKey, Route, Task, is_up, refused};
+use crate::clock::OFFSETS;
 use crate::features::Feature;
 use crate::id::KeyHash;
 use crate::outbox::ShardOutbox;
@@ -29,8 +30,9 @@ use crate::wire::client::{Condition, QuorumInfo, Reply, ReplyBody, Request, Stat
 use crate::wire::peer::{KeyRef, PeerMessage};
 use std::time::Duration;
 
-/// Clock ticks that a grant leaves free above the base, for `effect::with_new_run`.
-const SPARE_TICKS: u64 = 2;
+/// Clock ticks that a grant leaves free above the base, for `effect::with_new_run` and the first edit after a lease.
+/// A run that began with the reserved version would count as the effect.
+const SPARE_TICKS: u64 = 2 + OFFSETS;
 
 /// Decodes a step, or says why it cannot run.
 pub(super) fn decode(step: &[u8]) -> Result<Step<'_>, Refused> {

@@ -115,10 +115,11 @@ impl<'a> Effect<'a> {
         }
         let value = if let Body::Value(value) = held.body { value } else { &[] };
         let is_in = |run: Version| has_seen(value, run, at.hlc);
-        if held.version == at || is_in(at) || reserved.run.is_some_and(|(first, _)| is_in(first)) {
+        // An equal version proves nothing, because edits after a lease can reach the reserved one.
+        if is_in(at) || reserved.run.is_some_and(|(first, _)| is_in(first)) {
             return Some(Resolution::Included);
         }
-        if kind_of(held) != Some(mutation.kind) && wins(held.version, at) {
+        if kind_of(held) != Some(mutation.kind) && covers(held.version, at) {
             return Some(Resolution::Superseded);
         }
         // A run may go on only from its reserved end. Otherwise the value would claim mutations that it lacks.
