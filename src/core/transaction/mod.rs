@@ -18,6 +18,8 @@ mod drafts;
 pub(crate) mod effect;
 pub(crate) mod locks;
 pub mod step;
+#[cfg(test)]
+mod tests;
 
 pub use commit::{Abort, Call, CallError, Host, Response, Verdict};
 pub use draft::{Draft, DraftError, Stored};

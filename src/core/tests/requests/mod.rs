@@ -8,7 +8,7 @@ mod derived_writes;
 mod forwarding;
 mod late_attempts;
 mod local_reads;
-pub(super) mod mutations;
+pub(crate) mod mutations;
 mod namespace_limits;
 mod quorums;
 mod single_owner;

@@ -1,0 +1,332 @@
+//! Commits without faults: their steps, their conflicts, and the reasons for a refusal.
+
+use super::sender::{Sender, assert_committed};
+use super::{SETTLED, locks_and_logs, read, read_at, rig, rig_with};
+use crate::features::{Feature, FeatureSet};
+use crate::id::ActorId;
+use crate::input::ShardInput;
+use crate::namespace::{Ack, Eviction, Namespace};
+use crate::testing::{Call, Rig, RigConfig};
+use crate::tests::requests::mutations::{add, edit, include, members, push};
+use crate::tests::schedules::{A, B, C, MILLI, assert_written};
+use crate::transaction::step::Step;
+use crate::transaction::{Abort, Access, Verdict};
+use crate::value::{Delta, End, Kind, ListChange, MutationOp, MutationResult, PutCondition, Start};
+use crate::wire::client::{Status, Ttl};
+use std::{sync::Arc, time::Duration};
+
+fn insert(member: &str) -> MutationOp<'_> {
+    MutationOp::Put { pairs: vec![(member.as_bytes(), b"")], only: PutCondition::default() }
+}
+
+/// Writes at all owners, so that the next draft is current at any node.
+fn write_everywhere(rig: &mut Rig, call: Call) {
+    assert_written(&rig.call(B, &call.w(3)));
+}
+
+#[test]
+fn one_key_commits_in_one_step_without_a_lock() {
+    let mut rig = rig();
+    for (node, total) in [(A, 3), (B, 6), (C, 9)] {
+        let mut sender = Sender::new(&mut rig, node);
+        sender.add(&mut rig, "k", 1);
+        assert_eq!(sender.add(&mut rig, "k", 2), MutationResult::Number(total));
+        assert_eq!(sender.commit(&mut rig), Ok(Verdict::Committed { acks: Some(2) }));
+        assert_eq!(sender.take_sent(), ["apply k"]);
+        assert_eq!(locks_and_logs(&mut rig), (0, 0));
+        assert_eq!(read(&mut rig, &["k"]), total.to_string());
+    }
+}
+
+#[test]
+fn a_conflict_writes_nothing_and_the_third_attempt_takes_the_lock() {
+    let mut rig = rig();
+    let mut sender = Sender::new(&mut rig, A);
+    for others in 0..3 {
+        assert_eq!(sender.add(&mut rig, "k", 100), MutationResult::Number(100 + others));
+        write_everywhere(&mut rig, add("k", 1));
+        assert_eq!(sender.commit(&mut rig), Ok(Verdict::Rerun));
+    }
+    assert_eq!(sender.add(&mut rig, "k", 100), MutationResult::Number(103));
+    assert!(matches!(rig.call(B, &add("k", 1)).status, Status::Overloaded { .. }), "the lock is kept");
+    assert_committed(sender.commit(&mut rig));
+    assert_eq!(sender.take_sent(), ["apply k", "apply k", "lock k", "write k"], "one effect needs no log");
+    assert_eq!(read(&mut rig, &["k"]), "103");
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+}
+
+#[test]
+fn a_transaction_that_only_reads_is_validated_without_locks() {
+    let mut rig = rig();
+    write_everywhere(&mut rig, Call::put("a", "1"));
+    let mut sender = Sender::new(&mut rig, C);
+    assert_eq!((sender.get(&mut rig, "a"), sender.get(&mut rig, "b")), (Some("1".into()), None));
+    write_everywhere(&mut rig, Call::put("b", "2"));
+    assert_eq!(sender.commit(&mut rig), Ok(Verdict::Rerun));
+    assert_eq!((sender.get(&mut rig, "a"), sender.get(&mut rig, "b")), (Some("1".into()), Some("2".into())));
+    assert_eq!(sender.commit(&mut rig), Ok(Verdict::Committed { acks: None }));
+    assert_eq!(sender.take_sent(), ["read a b", "read a b"]);
+}
+
+#[test]
+fn an_expiry_is_a_conflict() {
+    let mut rig = rig();
+    write_everywhere(&mut rig, Call::put("k", "5").ttl(Ttl::Millis(50)));
+    let mut sender = Sender::new(&mut rig, A);
+    assert_eq!(sender.add(&mut rig, "k", 1), MutationResult::Number(6));
+    rig.run_for(MILLI * 60);
+    assert_eq!(sender.commit(&mut rig), Ok(Verdict::Rerun));
+    assert_eq!(sender.add(&mut rig, "k", 1), MutationResult::Number(1));
+    assert_committed(sender.commit(&mut rig));
+    assert_eq!(read(&mut rig, &["k"]), "1");
+}
+
+#[test]
+fn a_draft_from_a_stale_copy_is_not_committed() {
+    let mut rig = rig();
+    rig.set_exchanges(false);
+    let [first, second, stale] = rig.owners(&Call::get("k"))[..] else { panic!("N is 3") };
+    rig.cut(first, stale);
+    rig.cut(second, stale);
+    assert_written(&rig.call(first, &Call::put("k", "new")));
+    let mut sender = Sender::new(&mut rig, stale);
+    assert_eq!(sender.get(&mut rig, "k"), None);
+    rig.heal();
+    assert_eq!(sender.commit(&mut rig), Ok(Verdict::Rerun));
+    assert_eq!(sender.get(&mut rig, "k").as_deref(), Some("new"));
+}
+
+#[test]
+fn two_effects_are_locked_logged_and_written() {
+    let mut rig = rig();
+    write_everywhere(&mut rig, add("a", 10));
+    let mut sender = Sender::new(&mut rig, A);
+    sender.add(&mut rig, "a", -3);
+    sender.add(&mut rig, "b", 3);
+    assert_eq!(sender.get(&mut rig, "c"), None);
+    assert_eq!(sender.commit(&mut rig), Ok(Verdict::Committed { acks: Some(2) }));
+    assert_eq!(sender.take_sent(), ["lock a b c", "log B", "unlock c", "write a b", "forget B"]);
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    for node in [A, B, C] {
+        assert_eq!(read_at(&mut rig, node, &Call::get("a").r(1)).as_deref(), Some("7"));
+        assert_eq!(read_at(&mut rig, node, &Call::get("b").r(1)).as_deref(), Some("3"));
+    }
+}
+
+#[test]
+fn a_stale_draft_runs_again_under_its_locks() {
+    let mut rig = rig();
+    let mut sender = Sender::new(&mut rig, B);
+    for expected in [Ok(Verdict::Rerun), Ok(Verdict::Committed { acks: Some(2) })] {
+        sender.add(&mut rig, "a", 1);
+        sender.add(&mut rig, "b", 1);
+        if expected == Ok(Verdict::Rerun) {
+            write_everywhere(&mut rig, add("a", 10));
+        }
+        assert_eq!(sender.commit(&mut rig), expected);
+    }
+    assert_eq!(sender.take_sent(), ["lock a b", "log A", "write a b", "forget A"]);
+    assert_eq!(read(&mut rig, &["a", "b"]), "11 1");
+}
+
+#[test]
+fn a_key_that_is_only_overwritten_causes_no_repeat() {
+    let mut rig = rig();
+    for keys in [&["a"][..], &["a", "b"]] {
+        let mut sender = Sender::new(&mut rig, A);
+        keys.iter().for_each(|key| sender.put(&mut rig, key, "ours"));
+        write_everywhere(&mut rig, Call::put("a", "theirs"));
+        assert_committed(sender.commit(&mut rig));
+        assert_eq!(read(&mut rig, keys), vec!["ours"; keys.len()].join(" "));
+    }
+}
+
+#[test]
+fn a_younger_transaction_releases_its_locks_and_waits_for_the_contended_key_alone() {
+    let mut rig = rig();
+    let mut older = Sender::new(&mut rig, A);
+    rig.run_for(MILLI);
+    let mut younger = Sender::new(&mut rig, B);
+    for (sender, keys) in [(&mut older, ["a", "b"]), (&mut younger, ["b", "c"])] {
+        keys.iter().for_each(|key| drop(sender.add(&mut rig, key, 1)));
+    }
+    let mut first = older.begin_commit(&rig);
+    first.run_until(&mut rig, "log");
+    let mut second = younger.begin_commit(&rig);
+    second.run_until(&mut rig, "unlock");
+    second.run_until(&mut rig, "lock");
+    assert_eq!(locks_and_logs(&mut rig), (6, 0), "three copies of the older one's two keys");
+    assert_committed(first.finish(&mut rig));
+    assert_eq!(second.finish(&mut rig), Ok(Verdict::Rerun));
+    assert_eq!(younger.take_sent(), ["lock b c", "unlock b c", "lock b", "lock c"]);
+    ["b", "c"].iter().for_each(|key| drop(younger.add(&mut rig, key, 1)));
+    assert_committed(younger.commit(&mut rig));
+    assert_eq!(read(&mut rig, &["a", "b", "c"]), "1 2 1");
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+}
+
+#[test]
+fn a_transaction_that_gets_no_lock_times_out_and_writes_nothing() {
+    let mut rig = rig();
+    let (mut holder, mut waiter) = (Sender::new(&mut rig, A), Sender::new(&mut rig, B));
+    ["a", "b"].iter().for_each(|key| holder.put(&mut rig, key, "holder"));
+    ["b", "c"].iter().for_each(|key| waiter.put(&mut rig, key, "waiter"));
+    holder.begin_commit(&rig).run_until(&mut rig, "log");
+    assert_eq!(waiter.commit(&mut rig), Err(Abort::Timeout));
+    assert_eq!(locks_and_logs(&mut rig), (6, 0));
+    assert_eq!(read(&mut rig, &["c"]), "-");
+}
+
+#[test]
+fn a_grant_from_before_a_flush_is_requested_again() {
+    let mut rig = rig();
+    let mut sender = Sender::new(&mut rig, A);
+    sender.put(&mut rig, "a", "1");
+    sender.add(&mut rig, "stale", 1);
+    write_everywhere(&mut rig, add("stale", 1));
+    assert_eq!(sender.commit(&mut rig), Ok(Verdict::Rerun));
+    rig.run_for(MILLI * 5);
+    rig.empty(&[A, B, C], |table, mark| {
+        table.flush("default", mark).unwrap();
+    });
+    rig.run_for(MILLI * 5);
+    sender.put(&mut rig, "a", "1");
+    sender.put(&mut rig, "b", "2");
+    assert_committed(sender.commit(&mut rig));
+    assert_eq!(sender.take_sent()[..3], ["lock a stale", "lock b", "lock a"]);
+    assert_eq!(read(&mut rig, &["a", "b", "stale"]), "1 2 -");
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+}
+
+#[test]
+fn a_full_namespace_refuses_growth_at_the_lock_and_accepts_removals() {
+    let mut rig =
+        rig_with(vec![Namespace { eviction: Eviction::None, memory_max: Some(1 << 20), ..Namespace::new("kept") }]);
+    for (key, member) in [("x", "1"), ("x", "2"), ("y", "1"), ("y", "2")] {
+        write_everywhere(&mut rig, include(key, member).within("kept"));
+    }
+    let mut keys = 0u32..;
+    for size in [100_000, 10_000, 1_000, 100, 1] {
+        let mut put = || Call::put(keys.next().unwrap().to_be_bytes(), vec![7; size]).within("kept");
+        while rig.call(A, &put()).status == Status::Ok {}
+    }
+    let mut sender = Sender::within(&mut rig, A, "kept");
+    sender.mutate(&mut rig, "x", Kind::Set, MutationOp::Remove(vec![b"1"]));
+    sender.put(&mut rig, "z", [7; 1_000]);
+    assert_eq!(sender.commit(&mut rig), Err(Abort::Failed(Status::OutOfMemory)));
+    assert_eq!(sender.take_sent(), ["lock x z", "unlock x z"]);
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    assert_eq!(members(&rig.call(B, &Call::get("x").within("kept"))).len(), 2);
+
+    let mut sender = Sender::within(&mut rig, A, "kept");
+    for key in ["x", "y"] {
+        sender.mutate(&mut rig, key, Kind::Set, MutationOp::Remove(vec![b"1"]));
+    }
+    assert_committed(sender.commit(&mut rig));
+    assert_eq!(members(&rig.call(B, &Call::get("y").within("kept"))), ["2".to_owned()].into());
+}
+
+#[test]
+fn a_durable_namespace_writes_additions_before_removals() {
+    let namespaces = vec![Namespace { ack: Ack::Log, ..Namespace::new("kept") }];
+    let mut rig = Rig::new(RigConfig { disks: 3, namespaces, ..RigConfig::default() });
+    let pop = MutationOp::List(ListChange::Pop { end: End::First, count: 1 });
+    let append = MutationOp::List(ListChange::Push { end: End::Last, present: false, values: vec![b"1"] });
+    let moves = [
+        ("list", Kind::List, push as fn(&str, &str) -> Call, pop, append),
+        ("set", Kind::Set, include, MutationOp::Remove(vec![b"1"]), insert("1")),
+    ];
+    for (from, kind, fill, removal, addition) in moves {
+        ["1", "2"].iter().for_each(|item| write_everywhere(&mut rig, fill(from, item).within("kept")));
+        let (mut sender, to) = (Sender::within(&mut rig, A, "kept"), format!("to-{from}"));
+        sender.mutate(&mut rig, from, kind, removal);
+        sender.mutate(&mut rig, &to, kind, addition);
+        assert_committed(sender.commit(&mut rig));
+        assert_eq!(sender.take_sent()[2..4], [format!("write {to}"), format!("write {from}")]);
+    }
+}
+
+#[test]
+fn commits_aborts_and_edits_share_one_run() {
+    let mut rig = rig();
+    write_everywhere(&mut rig, include("a", "x"));
+    let size = |rig: &mut Rig| rig.call(A, &Call::get("a")).value.unwrap().len();
+    let with_one_run = size(&mut rig);
+    for round in 0..24 {
+        let mut sender = Sender::new(&mut rig, round % 3);
+        sender.mutate(&mut rig, "a", Kind::Set, insert("x"));
+        if round % 4 > 0 {
+            sender.add(&mut rig, "b", 1);
+        }
+        match round % 4 {
+            3 => {
+                write_everywhere(&mut rig, include("a", "x"));
+                assert_eq!(sender.commit(&mut rig), Ok(Verdict::Rerun));
+                sender.abort(&mut rig);
+            }
+            _ => assert_committed(sender.commit(&mut rig)),
+        }
+        assert_eq!(locks_and_logs(&mut rig), (0, 0));
+        assert_eq!(size(&mut rig), with_one_run, "round {round}");
+    }
+    assert_eq!(read(&mut rig, &["b"]), "12");
+}
+
+#[test]
+fn a_member_without_the_feature_makes_steps_unsupported() {
+    let mut rig = rig();
+    let mut sender = Sender::new(&mut rig, A);
+    sender.add(&mut rig, "a", 1);
+    sender.add(&mut rig, "b", 1);
+    let older: FeatureSet = Feature::ALL.into_iter().filter(|it| *it != Feature::Transactions).collect();
+    for node in [A, B, C] {
+        let mut view = (**rig.nodes[node].view.as_ref().unwrap()).clone();
+        (view.on, view.members[C].features) = (older, older);
+        rig.input(node, b"view", |shard, now, out| shard.handle(now, ShardInput::View(Arc::new(view)), out));
+    }
+    // A restarted member gets 30 seconds to announce its features.
+    rig.run_for(Duration::from_secs(31));
+    assert_eq!(sender.commit(&mut rig), Err(Abort::Failed(Status::Unsupported)));
+    for wants_value in [false, true] {
+        let peek = Call::step("a", &Step::Peek { wants_value }.encode());
+        assert_eq!(rig.call(B, &peek).status, Status::Unsupported);
+        assert_eq!(rig.answer_now(B, &peek, true), None);
+    }
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    assert_written(&rig.call(A, &add("a", 1)));
+}
+
+#[test]
+fn a_delta_outside_a_transaction_and_an_unknown_step_are_refused() {
+    let delta = Delta {
+        start: Start::Replace,
+        expires_at: None,
+        sets_expiry: false,
+        sum: 5,
+        drafter: ActorId(1),
+        changes: Vec::new(),
+    };
+    let call = edit("k", Kind::Counter, MutationOp::Delta(delta));
+    for nodes in [1, 3] {
+        let mut rig = Rig::new(RigConfig { nodes: usize::from(nodes), n: nodes, ..RigConfig::default() });
+        rig.run_for(SETTLED);
+        assert_written(&rig.call(A, &add("k", 1)));
+        assert_eq!(rig.call(A, &call).status, Status::Invalid);
+        assert_eq!(rig.answer_now(A, &call, true), None);
+        assert_eq!(rig.call(A, &Call::step("k", &[200])).status, Status::Unsupported);
+        assert_eq!(read(&mut rig, &["k"]), "1");
+    }
+}
+
+#[test]
+fn effects_above_the_limit_are_refused_before_the_log() {
+    let large = Namespace { n: 1, r: 1, w: 1, value_max: 2 << 20, ..Namespace::new("large") };
+    let config = RigConfig { nodes: 1, n: 1, memory: 256 << 20, namespaces: vec![large], ..RigConfig::default() };
+    let mut rig = Rig::new(config);
+    let (mut sender, value) = (Sender::within(&mut rig, A, "large"), bytes::Bytes::from(vec![7; 2 << 20]));
+    for key in 0..17 {
+        sender.draft(&mut rig, &key.to_string(), Access::Overwrite).put(value.clone(), Ttl::Default).unwrap();
+    }
+    assert_eq!(sender.commit(&mut rig), Err(Abort::TooLarge));
+    assert_eq!((locks_and_logs(&mut rig), rig.stats(A).entries), ((0, 0), 0));
+}

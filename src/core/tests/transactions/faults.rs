@@ -1,0 +1,184 @@
+//! Commits whose sender dies or pauses: all effects are written once, or none.
+
+use super::sender::{Sender, assert_committed};
+use super::{SETTLED, locks_and_logs, read, read_at, rig, rig_with};
+use crate::namespace::{Mode, Namespace};
+use crate::testing::{Call, Rig, RigConfig};
+use crate::tests::requests::mutations::{add, include, members};
+use crate::tests::schedules::{A, B, C, MILLI, assert_written};
+use crate::transaction::{Abort, LEASE};
+use crate::value::{Kind, MutationOp, PutCondition};
+
+/// A transaction that moves 3 from "a", which has 10, to "b", which has 20.
+fn transfer(rig: &mut Rig, node: usize) -> Sender {
+    assert_written(&rig.call(A, &add("a", 10).w(3)));
+    assert_written(&rig.call(A, &add("b", 20).w(3)));
+    let mut sender = Sender::new(rig, node);
+    sender.add(rig, "a", -3);
+    sender.add(rig, "b", 3);
+    sender
+}
+
+fn crash(rig: &mut Rig, node: usize) {
+    rig.kill(node);
+    rig.all_believe_down(node, true);
+}
+
+#[test]
+fn a_sender_that_dies_before_the_log_writes_nothing() {
+    let mut rig = rig();
+    transfer(&mut rig, A).begin_commit(&rig).run_until(&mut rig, "log");
+    crash(&mut rig, A);
+    rig.run_for(LEASE + MILLI * 10);
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    assert_eq!(read(&mut rig, &["a", "b"]), "10 20");
+}
+
+/// Each node is the sender once, so each key's deciding owner dies in one of the rounds.
+#[test]
+fn the_holder_replays_the_log_of_a_dead_sender_before_the_locks_end() {
+    for (node, is_half_written) in [(A, false), (B, false), (C, false), (A, true), (B, true), (C, true)] {
+        let mut rig = rig();
+        let mut sender = transfer(&mut rig, node);
+        let mut commit = sender.begin_commit(&rig);
+        commit.run_until(&mut rig, "write");
+        if is_half_written {
+            commit.die_after_one_step(&mut rig);
+        }
+        crash(&mut rig, node);
+        assert_eq!(locks_and_logs(&mut rig).1, 1);
+        rig.run_for(LEASE / 2);
+        assert_eq!(locks_and_logs(&mut rig), (0, 0), "sender {node}, {is_half_written}");
+        assert_eq!(read(&mut rig, &["a", "b"]), "7 23", "sender {node}, {is_half_written}");
+        assert_written(&rig.call((node + 1) % 3, &add("a", 1)));
+        assert_eq!(read(&mut rig, &["a"]), "8");
+    }
+}
+
+#[test]
+fn with_one_copy_another_node_still_holds_the_log() {
+    let mut rig = rig_with(vec![Namespace { n: 1, r: 1, w: 1, ..Namespace::new("single") }]);
+    let get = |key: &str| Call::get(key).within("single");
+    let keys = [B, C].map(|owner| (0..).map(|key| format!("{key}")).find(|key| rig.owners(&get(key))[0] == owner));
+    let keys = keys.map(Option::unwrap);
+    let mut sender = Sender::within(&mut rig, A, "single");
+    keys.iter().for_each(|key| drop(sender.add(&mut rig, key, 1)));
+    sender.begin_commit(&rig).run_until(&mut rig, "write");
+    assert_eq!(locks_and_logs(&mut rig), (2, 1));
+    crash(&mut rig, A);
+    rig.run_for(LEASE / 2);
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    assert!(keys.iter().all(|key| read_at(&mut rig, B, &get(key)).as_deref() == Some("1")));
+}
+
+#[test]
+fn the_log_goes_to_the_next_node_if_the_first_is_dead() {
+    let mut rig = rig();
+    let mut sender = transfer(&mut rig, A);
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "log");
+    crash(&mut rig, B);
+    assert_committed(commit.finish(&mut rig));
+    assert_eq!(sender.take_sent(), ["lock a b", "log B", "log C", "write a b", "forget B C"]);
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    assert_eq!(read(&mut rig, &["a", "b"]), "7 23");
+}
+
+#[test]
+fn a_replay_counts_nothing_twice_and_undoes_no_later_delete() {
+    let mut rig = rig();
+    let mut sender = transfer(&mut rig, A);
+    sender.put(&mut rig, "c", "string");
+    sender.begin_commit(&rig).run_until(&mut rig, "forget");
+    for call in [add("a", 100), Call::delete("b"), Call::delete("c")] {
+        assert_written(&rig.call(C, &call));
+    }
+    rig.run_for(LEASE / 2);
+    assert_eq!((rig.stats(B).effects_replayed, locks_and_logs(&mut rig)), (3, (0, 0)));
+    assert_eq!(read(&mut rig, &["a", "b", "c"]), "107 - -");
+}
+
+#[test]
+fn an_effect_after_its_lease_joins_the_later_edits() {
+    for node in [A, B, C] {
+        let mut rig = rig();
+        assert_written(&rig.call(A, &include("set", "first").w(3)));
+        let mut sender = transfer(&mut rig, node);
+        let insert = MutationOp::Put { pairs: vec![(b"late", b"")], only: PutCondition::default() };
+        sender.mutate(&mut rig, "set", Kind::Set, insert);
+        let mut commit = sender.begin_commit(&rig);
+        commit.run_until(&mut rig, "log");
+        rig.run_for(LEASE + MILLI * 10);
+        for call in [add("a", 100), add("a", 100), include("set", "between")] {
+            assert_written(&rig.call(B, &call));
+        }
+        commit.run_until(&mut rig, "forget");
+        assert_eq!(read(&mut rig, &["a", "b"]), "207 23");
+        assert_written(&rig.call(B, &add("a", 100)));
+        rig.run_for(LEASE / 2);
+        assert_eq!(locks_and_logs(&mut rig), (0, 0));
+        assert_eq!(read(&mut rig, &["a", "b"]), "307 23", "the replay changes nothing");
+        assert_eq!(members(&rig.call(C, &Call::get("set"))), ["between", "first", "late"].map(String::from).into());
+    }
+}
+
+/// With more nodes than copies, an edit takes a version just above its base, by one of 61 offsets.
+#[test]
+fn an_edit_after_a_lease_does_not_take_the_reserved_version() {
+    for is_string in [false, true] {
+        let mut rig = Rig::new(RigConfig { nodes: 4, ..RigConfig::default() });
+        rig.run_for(SETTLED);
+        let keys = (0..).map(|key| format!("{key}")).filter(|key| rig.owners(&Call::get(key))[0] == A);
+        let keys: Vec<String> = keys.take(61).collect();
+        let mut sender = Sender::new(&mut rig, A);
+        for key in &keys {
+            assert_written(&rig.call(A, &if is_string { Call::put(key, "1") } else { add(key, 1) }));
+            sender.add(&mut rig, key, 10);
+        }
+        let mut commit = sender.begin_commit(&rig);
+        commit.run_until(&mut rig, "log");
+        rig.run_for(LEASE + MILLI * 100);
+        keys.iter().for_each(|key| assert_written(&rig.call(A, &add(key, 100))));
+        assert_committed(commit.finish(&mut rig));
+        for key in &keys {
+            assert_eq!(read(&mut rig, &[key]), "111", "key {key}, string {is_string}");
+        }
+    }
+}
+
+#[test]
+fn writes_without_a_quorum_end_as_unknown_and_are_completed_later() {
+    let mut rig = rig_with(vec![Namespace { mode: Mode::Strict, ..Namespace::new("strict") }]);
+    let mut sender = Sender::within(&mut rig, A, "strict");
+    sender.add(&mut rig, "a", 1);
+    sender.add(&mut rig, "b", 2);
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "write");
+    [(A, B), (A, C), (B, C)].into_iter().for_each(|(one, other)| rig.cut(one, other));
+    assert!(matches!(commit.finish(&mut rig), Err(Abort::Unknown(_))));
+    assert_eq!(sender.take_sent().last().unwrap(), "log A");
+    rig.heal();
+    rig.run_for(LEASE * 5);
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    let values = ["a", "b"].map(|key| read_at(&mut rig, C, &Call::get(key).within("strict")));
+    assert_eq!(values, [Some("1".into()), Some("2".into())]);
+}
+
+#[test]
+fn a_log_in_several_parts_is_replayed_only_if_it_is_complete() {
+    for is_complete in [true, false] {
+        let mut rig = rig();
+        let mut sender = Sender::new(&mut rig, A);
+        ["a", "b"].iter().for_each(|key| sender.put(&mut rig, key, vec![7; 600 << 10]));
+        let mut commit = sender.begin_commit(&rig);
+        commit.run_until(&mut rig, "log B B");
+        if is_complete {
+            commit.run_until(&mut rig, "write");
+        } else {
+            commit.die_after_one_step(&mut rig);
+        }
+        rig.run_for(LEASE + MILLI * 10);
+        assert_eq!(locks_and_logs(&mut rig), (0, usize::from(!is_complete)));
+        assert_eq!([A, B, C].map(|node| rig.stats(node).entries), [2 * u64::from(is_complete); 3]);
+    }
+}

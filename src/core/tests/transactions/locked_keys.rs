@@ -1,0 +1,217 @@
+//! Requests at a locked key: which wait, which pass and which are refused (`shard::gate`).
+
+use super::sender::{Sender, assert_committed};
+use super::{SETTLED, locks_and_logs, read, rig};
+use crate::testing::{Call, Rig, RigConfig};
+use crate::tests::requests::carried_votes;
+use crate::tests::requests::mutations::{add, answered, edit, include};
+use crate::tests::schedules::{A, B, C, MILLI, assert_written, value};
+use crate::time::Wall;
+use crate::transaction::step::{LockRequest, Revision, Step};
+use crate::transaction::{LEASE, RETRY_WHEN_UNLOCKED, TransactionId};
+use crate::value::{Hlc, Kind, MutationOp, MutationResult, Query};
+use crate::wire::client::{Condition, Status, Ttl};
+use crate::wire::local::InlineMode;
+use std::time::Duration;
+
+const LOCKED: Status = Status::Overloaded { retry_after_ms: RETRY_WHEN_UNLOCKED };
+const HOLDER: TransactionId = born(5);
+
+const fn born(millis: u64) -> TransactionId {
+    TransactionId { born: Wall(millis), nonce: 0, round: 0 }
+}
+
+fn lock(id: TransactionId, may_wait: bool) -> Call {
+    let lease_ms = u32::try_from(LEASE.as_millis()).unwrap();
+    let request = LockRequest { id, lease_ms, known: None, may_wait, floor: Hlc(0), bytes: 0, growth: 0 };
+    Call::step("k", &Step::Lock(request).encode())
+}
+
+fn unlock(id: TransactionId) -> Call {
+    Call::step("k", &Step::Unlock(id).encode())
+}
+
+/// Writes the key "k" at all owners, and locks it for `HOLDER`.
+fn write_and_lock(rig: &mut Rig, write: &Call) {
+    assert_eq!(rig.call(A, write).status, Status::Ok);
+    rig.run_for(MILLI);
+    assert_eq!(rig.call(A, &lock(HOLDER, false)).status, Status::Ok);
+    rig.run_for(MILLI);
+}
+
+fn locked() -> Rig {
+    let mut rig = rig();
+    write_and_lock(&mut rig, &Call::put("k", "1"));
+    rig
+}
+
+#[test]
+fn plain_reads_and_edits_wait_for_the_effect() {
+    let mut rig = rig();
+    let mut sender = Sender::new(&mut rig, A);
+    sender.add(&mut rig, "a", 10);
+    sender.add(&mut rig, "b", 10);
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "write");
+    let reads = [A, B, C].map(|node| rig.ask(node, &Call::get("a")));
+    let edit = rig.ask(C, &add("b", 1));
+    rig.run_for(MILLI * 20);
+    assert!(reads.iter().chain([&edit]).all(|ticket| rig.reply(*ticket).is_none()));
+    assert_committed(commit.finish(&mut rig));
+    for ticket in reads {
+        assert_eq!(value(&rig.wait(ticket)), Some("10"));
+    }
+    assert_eq!(answered(&rig.wait(edit)), MutationResult::Number(11));
+}
+
+#[test]
+fn plain_requests_pass_a_lock_after_a_wait() {
+    let mut rig = locked();
+    for node in [A, B, C] {
+        for call in [Call::get("k"), Call::delete("k"), Call::put("k", "2")] {
+            let ticket = rig.ask(node, &call);
+            rig.run_for(MILLI * 30);
+            assert_eq!(rig.reply(ticket), None, "{call:?}");
+            rig.run_for(MILLI * 70);
+            assert_eq!(rig.reply(ticket).map(|answer| answer.status), Some(Status::Ok), "{call:?} at {node}");
+        }
+    }
+    assert_eq!(locks_and_logs(&mut rig), (3, 0));
+}
+
+#[test]
+fn a_plain_write_that_passes_a_lock_counts_as_later() {
+    let mut rig = rig();
+    for (node, is_there) in [(A, false), (B, false), (C, false), (A, true), (B, true), (C, true)] {
+        let [a, b] = ["a", "b"].map(|key| format!("{key} {node} {is_there}"));
+        if is_there {
+            assert_written(&rig.call(A, &add(&a, 1).w(3)));
+        }
+        let mut sender = Sender::new(&mut rig, A);
+        sender.add(&mut rig, &a, 10);
+        sender.add(&mut rig, &b, 10);
+        let mut commit = sender.begin_commit(&rig);
+        commit.run_until(&mut rig, "log");
+        assert_written(&rig.call(node, &Call::put(&a, "plain")));
+        assert_committed(commit.finish(&mut rig));
+        assert_eq!(locks_and_logs(&mut rig), (0, 0));
+        assert_eq!(read(&mut rig, &[&a, &b]), "plain 10", "{a}");
+    }
+}
+
+#[test]
+fn edits_and_validations_are_refused_as_not_applied() {
+    let mut rig = locked();
+    let calls = [
+        add("k", 1),
+        Call::touch("k", Ttl::Millis(1)),
+        Call::put("k", "2").ttl(Ttl::Keep),
+        Call::put("k", "2").when(Condition::IfAbsent),
+        Call::step("k", &Step::Read { known: Revision::default() }.encode()),
+    ];
+    for node in [A, B, C] {
+        for ticket in calls.each_ref().map(|call| rig.ask(node, call)) {
+            let answer = rig.wait(ticket);
+            assert_eq!((answer.status, answer.maybe_applied), (LOCKED, false), "{ticket:?} at {node}");
+        }
+    }
+    assert_eq!(read(&mut rig, &["k"]), "1");
+}
+
+#[test]
+fn a_peek_does_not_wait() {
+    let mut rig = locked();
+    let peek = Call::step("k", &Step::Peek { wants_value: true }.encode());
+    for node in [A, B, C] {
+        assert_eq!(rig.answer_now(node, &peek, true).map(|answer| answer.status), Some(Status::Ok));
+    }
+}
+
+#[test]
+fn a_younger_lock_request_dies_and_the_oldest_waiter_is_next() {
+    let mut rig = locked();
+    let waiting = [lock(born(9), true), lock(born(2), false), lock(born(1), false)].map(|call| rig.ask(B, &call));
+    let younger = rig.ask(B, &lock(born(8), false));
+    rig.run_for(MILLI * 2);
+    assert_eq!(rig.reply(younger).map(|answer| answer.status), Some(Status::Conflict));
+    assert!(waiting.iter().all(|ticket| rig.reply(*ticket).is_none()));
+    assert_eq!(rig.call(A, &unlock(HOLDER)).status, Status::Ok);
+    assert_eq!(waiting.map(|ticket| rig.wait(ticket).status), [Status::Conflict, Status::Conflict, Status::Ok]);
+}
+
+#[test]
+fn only_the_holder_releases_or_renews_a_lock_and_its_lease_ends_it() {
+    let mut rig = locked();
+    for other in [born(4), TransactionId { round: 1, ..HOLDER }] {
+        assert_eq!(rig.call(A, &unlock(other)).status, Status::Ok);
+    }
+    rig.run_for(LEASE / 2);
+    assert_eq!(locks_and_logs(&mut rig), (3, 0));
+    assert_eq!(rig.call(A, &lock(HOLDER, false)).status, Status::Ok);
+    rig.run_for(LEASE - MILLI * 20);
+    assert_eq!(locks_and_logs(&mut rig), (3, 0));
+    let waiting = rig.ask(C, &add("k", 1));
+    assert_eq!(answered(&rig.wait(waiting)), MutationResult::Number(2));
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+}
+
+#[test]
+fn a_lock_outlives_its_deciding_owner() {
+    let mut rig = locked();
+    let owners = rig.owners(&Call::get("k"));
+    rig.kill(owners[0]);
+    rig.all_believe_down(owners[0], true);
+    assert_eq!(rig.call(owners[2], &add("k", 1)).status, LOCKED);
+    assert_eq!(rig.call(owners[2], &lock(born(1), true)).status, Status::Conflict);
+    rig.run_for(LEASE);
+    assert_eq!(answered(&rig.call(owners[2], &add("k", 1))), MutationResult::Number(2));
+}
+
+#[test]
+fn local_reads_and_votes_respect_a_lock() {
+    let mut rig = rig();
+    write_and_lock(&mut rig, &include("k", "x"));
+    let layout = rig.ring.name();
+    let (get, vote) = (Call::get("k").r(1), Call::vote("k", layout, true));
+    let query = edit("k", Kind::Set, MutationOp::Query(Query::Count));
+    let answers = |rig: &mut Rig, node| {
+        [
+            rig.hit(node, &get, Duration::ZERO).is_some(),
+            rig.answer_now(node, &get, true).is_some(),
+            rig.answer_now(node, &vote, true).is_some(),
+            rig.answer_alone(node, &query, InlineMode::Query(layout)).is_some(),
+        ]
+    };
+    assert_eq!([A, B, C].map(|node| answers(&mut rig, node)), [[false; 4]; 3]);
+    let votes = [A, B, C].map(|node| rig.ask(node, &vote));
+    rig.run_for(MILLI * 10);
+    assert!(votes.iter().all(|ticket| rig.reply(*ticket).is_none()));
+    rig.call(A, &unlock(HOLDER));
+    rig.run_for(MILLI);
+    assert!(votes.iter().all(|ticket| rig.reply(*ticket).is_some()));
+    assert_eq!([A, B, C].map(|node| answers(&mut rig, node)), [[true; 4]; 3]);
+}
+
+#[test]
+fn a_carried_vote_does_not_pass_a_lock() {
+    let mut rig = rig();
+    assert_written(&rig.call(A, &add("k", 1).w(3)));
+    let owners = rig.owners(&Call::get("k"));
+    let with_vote = carried_votes::from(&mut rig, owners[1], &add("k", 1));
+    assert_eq!(rig.call(A, &lock(HOLDER, false)).status, Status::Ok);
+    assert_eq!(rig.call(owners[0], &with_vote).status, LOCKED);
+}
+
+#[test]
+fn the_only_owner_answers_no_write_alone_at_a_locked_key() {
+    let mut rig = Rig::new(RigConfig { nodes: 1, n: 1, ..RigConfig::default() });
+    rig.run_for(SETTLED);
+    write_and_lock(&mut rig, &add("k", 1));
+    let calls = [Call::get("k"), add("k", 1), Call::put("k", "2"), Call::delete("k")];
+    for call in &calls {
+        assert_eq!((rig.answer_now(A, call, true), rig.answer_now(A, call, false)), (None, None), "{call:?}");
+    }
+    assert_eq!(rig.call(A, &add("k", 1)).status, LOCKED);
+    rig.call(A, &unlock(HOLDER));
+    assert!(calls.iter().all(|call| rig.answer_now(A, call, false).is_some()));
+}

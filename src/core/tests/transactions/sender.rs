@@ -1,0 +1,239 @@
+//! The sender of a transaction on the rig. A test can stop its commit before any batch of steps.
+
+use crate::id::NamespaceId;
+use crate::retry::may_retry;
+use crate::testing::{self, CallResult, Rig};
+use crate::tests::schedules::MILLI;
+use crate::transaction::step::Step;
+use crate::transaction::{Abort, Access, Call, CallError, Draft, Host, Key, Response, Transaction, Verdict};
+use crate::value::{Kind, Mutation, MutationOp, MutationResult};
+use crate::wire::client::{Op, Status, Ttl};
+use bytes::Bytes;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
+/// How long a commit may take, in milliseconds.
+const TIMEOUT_MS: u64 = 1_000;
+
+pub(crate) type Outcome = Result<Verdict, Abort<Status>>;
+type StepResult = Result<Response, CallError<Status>>;
+
+/// Steps that leave together.
+struct Batch {
+    calls: Vec<Call<usize>>,
+    is_awaited: bool,
+}
+
+/// A host that queues its batches. `Commit` carries them to the rig.
+#[derive(Default)]
+struct QueueHost {
+    node: usize,
+    nodes: usize,
+    namespace: &'static str,
+    millis: Cell<u64>,
+    queue: RefCell<VecDeque<Batch>>,
+    results: Cell<Option<Vec<StepResult>>>,
+    sent: RefCell<Vec<String>>,
+}
+
+impl Host for QueueHost {
+    type Node = usize;
+    type Error = Status;
+
+    fn millis(&self) -> u64 {
+        self.millis.get()
+    }
+
+    fn other_nodes(&self, _: &Key) -> Vec<usize> {
+        (0..self.nodes).filter(|node| *node != self.node).collect()
+    }
+
+    fn own_node(&self, _: &Key) -> Option<usize> {
+        Some(self.node)
+    }
+
+    async fn send(&self, calls: Vec<Call<usize>>) -> Vec<StepResult> {
+        self.queue.borrow_mut().push_back(Batch { calls, is_awaited: true });
+        std::future::poll_fn(|_| self.results.take().map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    fn send_unawaited(&self, calls: Vec<Call<usize>>) {
+        self.queue.borrow_mut().push_back(Batch { calls, is_awaited: false });
+    }
+}
+
+impl QueueHost {
+    /// Sends the steps at once, and repeats each one as a client would.
+    fn deliver(&self, rig: &mut Rig, calls: &[Call<usize>]) -> Vec<StepResult> {
+        let ask = |rig: &mut Rig, call: &Call<usize>| {
+            let node = call.node.unwrap_or(self.node);
+            let request = testing::Call::step(&call.key.1, &call.step).within(self.namespace);
+            rig.is_running(node).then(|| rig.ask(node, &request))
+        };
+        let tickets: Vec<_> = calls.iter().map(|call| ask(rig, call)).collect();
+        let result_of = |(call, mut ticket): (&Call<usize>, Option<testing::Ticket>)| loop {
+            let Some(asked) = ticket else {
+                return Err(CallError { error: Status::NotReady, maybe_applied: false, is_unreachable: true });
+            };
+            let CallResult { status, maybe_applied, value, worth, .. } = rig.wait(asked);
+            if matches!(status, Status::Ok | Status::Conflict) {
+                let body = value.unwrap_or_default().into();
+                return Ok(Response { is_conflict: status == Status::Conflict, body, acks: worth.acks });
+            }
+            let is_repeated = may_retry(&Op::Transact { step: &call.step }, status, maybe_applied);
+            if !is_repeated || rig.now().millis() >= call.deadline {
+                return Err(CallError { error: status, maybe_applied, is_unreachable: false });
+            }
+            rig.run_for(MILLI * 20);
+            ticket = ask(rig, call);
+        };
+        calls.iter().zip(tickets).map(result_of).collect()
+    }
+}
+
+/// A batch as text, such as "lock a b". The steps of a log name their nodes instead of keys.
+fn describe(calls: &[Call<usize>]) -> String {
+    let name = match calls.first().and_then(|call| Step::decode(&call.step)) {
+        Some(Step::Peek { .. }) => "peek",
+        Some(Step::Read { .. }) => "read",
+        Some(Step::Apply { .. }) => "apply",
+        Some(Step::Lock(_)) => "lock",
+        Some(Step::Unlock(_)) => "unlock",
+        Some(Step::Write { .. }) => "write",
+        Some(Step::Log { .. }) => "log",
+        Some(Step::Forget(_)) => "forget",
+        None => "nothing",
+    };
+    let target = |call: &Call<usize>| match call.node {
+        Some(node) => format!(" {}", char::from(b'A' + u8::try_from(node).unwrap())),
+        None => format!(" {}", String::from_utf8_lossy(&call.key.1)),
+    };
+    calls.iter().map(target).fold(name.to_owned(), |text, target| text + &target)
+}
+
+/// One transaction, sent through one node, on the keys of one namespace.
+pub(crate) struct Sender {
+    pub(crate) transaction: Transaction,
+    host: QueueHost,
+}
+
+impl Sender {
+    pub(crate) fn new(rig: &mut Rig, node: usize) -> Self {
+        Self::within(rig, node, "default")
+    }
+
+    pub(crate) fn within(rig: &mut Rig, node: usize, namespace: &'static str) -> Self {
+        let transaction = Transaction::new(rig.wall(node), rig.rng.next(), 7);
+        Self { transaction, host: QueueHost { node, nodes: rig.nodes(), namespace, ..QueueHost::default() } }
+    }
+
+    /// The draft of a key, opened if necessary.
+    pub(crate) fn draft(&mut self, rig: &mut Rig, key: &str, access: Access) -> &mut Draft {
+        let QueueHost { node, namespace, .. } = self.host;
+        let key = (NamespaceId::of(namespace), Bytes::copy_from_slice(key.as_bytes()));
+        if let Some(step) = self.transaction.missing(&key, access) {
+            let answer = rig.call(node, &testing::Call::step(&key.1, &step.encode()).within(namespace));
+            assert_eq!(answer.status, Status::Ok, "{answer:?}");
+            assert!(self.transaction.open(&key, &answer.value.unwrap().into()));
+        }
+        self.transaction.draft(&key, access, || rig.wall(node)).expect("the key was opened")
+    }
+
+    pub(crate) fn get(&mut self, rig: &mut Rig, key: &str) -> Option<String> {
+        let stored = self.draft(rig, key, Access::Read).get()?;
+        Some(String::from_utf8(stored.value.to_vec()).unwrap())
+    }
+
+    /// Overwrites a key without reading it.
+    pub(crate) fn put(&mut self, rig: &mut Rig, key: &str, value: impl AsRef<[u8]>) {
+        self.draft(rig, key, Access::Overwrite).put(Bytes::copy_from_slice(value.as_ref()), Ttl::Default).unwrap();
+    }
+
+    pub(crate) fn mutate(&mut self, rig: &mut Rig, key: &str, kind: Kind, change: MutationOp<'_>) -> MutationResult {
+        self.draft(rig, key, Access::Read).mutate(&Mutation { kind, change }, Ttl::Default).unwrap()
+    }
+
+    pub(crate) fn add(&mut self, rig: &mut Rig, key: &str, amount: i64) -> MutationResult {
+        self.mutate(rig, key, Kind::Counter, MutationOp::Add(amount))
+    }
+
+    /// Begins a commit. Dropping it is the death of the sender.
+    pub(crate) fn begin_commit(&mut self, rig: &Rig) -> Commit<'_> {
+        let future = Box::pin(self.transaction.commit(&self.host, rig.now().millis() + TIMEOUT_MS));
+        Commit { host: &self.host, future, outcome: None }
+    }
+
+    pub(crate) fn commit(&mut self, rig: &mut Rig) -> Outcome {
+        self.begin_commit(rig).finish(rig)
+    }
+
+    /// Releases the locks, as after an error of the program.
+    pub(crate) fn abort(&mut self, rig: &mut Rig) {
+        self.transaction.release(&self.host);
+        for batch in self.host.queue.take() {
+            self.host.deliver(rig, &batch.calls);
+        }
+    }
+
+    /// The batches that commits have sent since the last call.
+    pub(crate) fn take_sent(&self) -> Vec<String> {
+        self.host.sent.take()
+    }
+}
+
+/// A commit in progress.
+pub(crate) struct Commit<'a> {
+    host: &'a QueueHost,
+    future: Pin<Box<dyn Future<Output = Outcome> + 'a>>,
+    outcome: Option<Outcome>,
+}
+
+impl Commit<'_> {
+    /// The next batch as text; `None` at the end of the commit.
+    fn next_batch(&mut self, rig: &Rig) -> Option<String> {
+        if self.host.queue.borrow().is_empty() && self.outcome.is_none() {
+            self.host.millis.set(rig.now().millis());
+            if let Poll::Ready(outcome) = self.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                self.outcome = Some(outcome);
+            }
+        }
+        self.host.queue.borrow().front().map(|batch| describe(&batch.calls))
+    }
+
+    fn send_batch(&self, rig: &mut Rig) {
+        let Batch { calls, is_awaited } = self.host.queue.borrow_mut().pop_front().unwrap();
+        self.host.sent.borrow_mut().push(describe(&calls));
+        let results = self.host.deliver(rig, &calls);
+        if is_awaited {
+            self.host.results.set(Some(results));
+        }
+    }
+
+    /// Runs until the text of the next batch begins with `prefix`. That batch is not sent yet.
+    #[track_caller]
+    pub(crate) fn run_until(&mut self, rig: &mut Rig, prefix: &str) {
+        while !self.next_batch(rig).expect("the commit ended before that batch").starts_with(prefix) {
+            self.send_batch(rig);
+        }
+    }
+
+    /// Sends only the first step of the next batch, and dies.
+    pub(crate) fn die_after_one_step(self, rig: &mut Rig) {
+        let batch = self.host.queue.borrow_mut().pop_front().unwrap();
+        assert!(batch.calls.len() > 1 && self.host.deliver(rig, &batch.calls[..1])[0].is_ok());
+    }
+
+    pub(crate) fn finish(mut self, rig: &mut Rig) -> Outcome {
+        while self.next_batch(rig).is_some() {
+            self.send_batch(rig);
+        }
+        self.outcome.expect("a commit without a batch has ended")
+    }
+}
+
+#[track_caller]
+pub(crate) fn assert_committed(outcome: Outcome) {
+    assert!(matches!(outcome, Ok(Verdict::Committed { .. })), "{outcome:?}");
+}

@@ -1,0 +1,21 @@
+//! Tests of the parts of a transaction. `crate::tests::transactions` tests whole commits.
+
+mod batch_log;
+mod codecs;
+mod drafts;
+mod edits;
+mod effects;
+mod locks;
+
+use super::TransactionId;
+use crate::time::{Mono, Wall};
+use std::time::Duration;
+
+/// The transaction that began at this time.
+fn born(millis: u64) -> TransactionId {
+    TransactionId { born: Wall(millis), nonce: 0, round: 0 }
+}
+
+fn at_ms(millis: u64) -> Mono {
+    Mono(0) + Duration::from_millis(millis)
+}
