@@ -46,6 +46,11 @@ pub const TEXT_BYTES_MAX: usize = 1 << 20;
 /// Deepest nesting of a reply, a JSON text or a MessagePack value. It bounds the recursion of the Rust code.
 const DEPTH_MAX: usize = 1000;
 
+/// Whether a script's error says that calls or data were nested too deeply. Unlike a [`Stop`], `pcall` can catch it.
+pub fn is_nesting_error(error: &str) -> bool {
+    ["stack overflow", "excessive nesting", "too many nested data structures"].iter().any(|text| error.contains(text))
+}
+
 /// The name of a script: its SHA-1 in lowercase hexadecimal digits.
 pub fn sha1_hex(text: &[u8]) -> String {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA1_FOR_LEGACY_USE_ONLY, text);

@@ -75,7 +75,10 @@ impl TransactionHost {
         };
         check_key(&key).map_err(failed)?;
         let mut call = Call::new(&self.0, namespace, key, Payload::Step(step));
-        call.deadline = Some(Deadline::After(Duration::from_millis(deadline.saturating_sub(self.millis()).max(1))));
+        let Some(left) = deadline.checked_sub(self.millis()) else {
+            return Err(failed(Error::new(ErrorKind::Timeout, "this node was too slow for the transaction")));
+        };
+        call.deadline = Some(Deadline::After(Duration::from_millis(left.max(1))));
         call.always_queues = true;
         if let Some(LogHolder(link)) = node {
             call = call.over_link(link);

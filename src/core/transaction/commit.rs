@@ -25,7 +25,8 @@ const CONFLICTS_MAX: u32 = 2;
 const EFFECT_BYTES_MAX: usize = VALUE_BYTES_MAX as usize + (16 << 10);
 /// A part of a log ends before it exceeds this size, unless it has only one write.
 const LOG_PART_BYTES: usize = 1 << 20;
-/// A node must store a log within the lease divided by this. The sender then asks the next node.
+/// A node must store a log within the lease divided by this. The sender then asks the next node. No node takes a log
+/// later than this time after the last moment to begin a commit, so that its replay comes before the locks end.
 const LOG_TIMEOUT_SHARE: u64 = 8;
 /// How long the sender repeats a step that it must not give up early, in milliseconds.
 const RETRY_MS: u64 = 5_000;
@@ -162,7 +163,17 @@ impl Transaction {
         }
     }
 
-    /// Releases all locks. Call it if the program fails before `commit`.
+    /// Ends an attempt whose program has failed. Returns whether it should run again, because it has read a stale
+    /// draft, which may have caused the failure. Otherwise the transaction is over, and nothing was written.
+    pub async fn fail<H: Host>(&mut self, host: &H, deadline: u64) -> bool {
+        self.release(host);
+        let is_stale =
+            self.conflicts < CONFLICTS_MAX && self.validate(host, deadline).await.ok() == Some(Verdict::Rerun);
+        self.restart();
+        is_stale
+    }
+
+    /// Releases all locks.
     pub fn release<H: Host>(&mut self, host: &H) {
         let unlocks = self.unlocks(host);
         if !unlocks.is_empty() {
@@ -314,7 +325,7 @@ impl Transaction {
     async fn write_all<H: Host>(&mut self, host: &H) -> Result<Verdict, Abort<H::Error>> {
         // On disk, additions precede removals. A crash of all nodes, which loses the log, then loses no moved element.
         let mut waves: [Vec<Call<H::Node>>; 2] = [Vec::new(), Vec::new()];
-        let (mut copies, mut lease_ends) = (1, u64::MAX);
+        let mut copies = 1;
         for (key, slot, draft) in self.used().filter(|(.., draft)| draft.has_effect()) {
             let (grant, rules) = (slot.grant.expect("all used keys are locked"), self.rules[&key.0]);
             let write = |effect: super::effect::Effect<'_>| {
@@ -323,17 +334,23 @@ impl Transaction {
             };
             waves[usize::from(rules.is_durable && draft.has_shrunk())].push(draft.with_effect(write));
             copies = copies.max(usize::from(rules.write_quorum).saturating_sub(1));
-            lease_ends = lease_ends.min(grant.commit_by + millis(LEASE) / 2);
         }
         let sizes = || waves.iter().flatten().map(|write| write.step.len() + write.key.1.len());
         if sizes().sum::<usize>() > EFFECTS_BYTES_MAX || sizes().any(|bytes| bytes > EFFECT_BYTES_MAX) {
             return Err(Abort::TooLarge);
         }
+        let commit_by = self.used().filter_map(|(_, slot, _)| Some(slot.grant?.commit_by)).min().unwrap_or_default();
         let mut log = (sizes().count() > 1).then(|| Log::new(self, waves.iter().flatten()));
         match &mut log {
-            Some(log) => log.store(host, copies).await.map_err(Abort::Failed)?,
+            Some(log) => {
+                if !log.store(host, copies, commit_by).await.map_err(Abort::Failed)? {
+                    self.release(host);
+                    self.id.round += 1;
+                    return Ok(Verdict::Rerun);
+                }
+            }
             // Nothing else depends on a single effect, so it is given up when its lock ends.
-            None => waves.iter_mut().flatten().for_each(|write| write.deadline = lease_ends),
+            None => waves.iter_mut().flatten().for_each(|write| write.deadline = commit_by + millis(LEASE) / 2),
         }
         let written: Vec<Key> = waves.iter().flatten().map(|write| write.key.clone()).collect();
         self.set_locked(&written, false);
@@ -415,17 +432,18 @@ impl<N: Clone> Log<N> {
         })
     }
 
-    /// Stores the log at `copies` other nodes, or at as many as can be reached. Fails if a node has rejected it, and no
-    /// node may replay it.
-    async fn store<H: Host<Node = N>>(&mut self, host: &H, copies: usize) -> Result<(), H::Error> {
+    /// Stores the log at `copies` other nodes, or at as many as can be reached. If no node may replay it, returns
+    /// `false` when it is too late for the locks, and fails when a node has rejected it.
+    async fn store<H: Host<Node = N>>(&mut self, host: &H, copies: usize, commit_by: u64) -> Result<bool, H::Error> {
+        let latest = commit_by + self.timeout;
         let (mut candidates, mut stored) = (host.other_nodes(&self.key).into_iter(), 0);
         let (mut may_be_replayed, mut rejection) = (false, None);
         loop {
             let nodes: Vec<N> = candidates.by_ref().take(copies - stored).collect();
-            if nodes.is_empty() {
+            if nodes.is_empty() || host.millis() >= latest {
                 break;
             }
-            let deadline = host.millis() + self.timeout;
+            let deadline = latest.min(host.millis() + self.timeout);
             let calls = nodes.iter().flat_map(|node| self.calls(&self.parts, node, deadline)).collect();
             let mut results = host.send(calls).await.into_iter();
             for node in nodes {
@@ -437,8 +455,10 @@ impl<N: Clone> Log<N> {
             }
         }
         match rejection {
-            Some(rejection) if !may_be_replayed => Err(rejection.error),
-            Some(_) | None => Ok(()),
+            _ if may_be_replayed => Ok(true),
+            _ if host.millis() >= latest => Ok(false),
+            Some(rejection) => Err(rejection.error),
+            None => Ok(true),
         }
     }
 

@@ -20,6 +20,8 @@ use tokio::task::{spawn_blocking, spawn_local};
 pub(crate) const NAMESPACE: &str = "redis-scripts";
 /// The most memory of compiled scripts.
 const COMPILED_BYTES_MAX: usize = 16 << 20;
+/// The `memory_max` of the namespace, so that generated scripts evict no other data.
+const TEXTS_BYTES_MAX: u64 = 16 << 20;
 /// The memory of a cached script beside its own.
 const ENTRY_BYTES: usize = 256;
 /// A longer text is compiled on another thread, so that it delays no other client.
@@ -148,5 +150,12 @@ async fn create_namespace(mesh: &Mesh) -> Result<(), Error> {
     {
         settings.ack = default.ack;
     }
-    mesh.control(ClientControl::NamespaceCreate(Box::new(settings))).await.map(drop)
+    let create = async |settings| mesh.control(ClientControl::NamespaceCreate(Box::new(settings))).await.map(drop);
+    let mut limited = settings.clone();
+    limited.memory_max = Some(TEXTS_BYTES_MAX);
+    match create(limited).await {
+        // The mesh has not finalized the upgrade that brought limits.
+        Err(error) if *error.kind() == ErrorKind::Unsupported => create(settings).await,
+        created => created,
+    }
 }

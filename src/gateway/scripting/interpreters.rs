@@ -2,7 +2,8 @@
 //!
 //! Most scripts take microseconds, and their commands find their drafts in memory. Two thread switches for each command
 //! would cost more than the script. So a script first gets a millisecond and a small state, and its commands must not
-//! wait. Otherwise the caller rolls its changes back, and runs it again on a thread, where `redis.call` blocks.
+//! wait. Otherwise the caller rolls its changes back, and runs it again on a thread, where `redis.call` blocks. Only
+//! a few scripts at once get a large state, because the memory of Lua is outside the node's limit.
 
 use bytes::{Bytes, BytesMut};
 use meshwork_lua::{Aborted, Interpreter, Invocation, Script, Server, Stop};
@@ -18,14 +19,16 @@ use tokio::task::{coop::unconstrained, spawn_blocking};
 
 /// The stack of a thread that runs scripts.
 pub(crate) const STACK_BYTES: usize = 8 << 20;
-/// The most threads that run scripts.
-const THREADS_MAX: usize = 16;
-/// The limits of a script on the gateway's thread.
+/// The most threads that run scripts in a small state, and in a large one.
+const SMALL_THREADS_MAX: usize = 16;
+const LARGE_THREADS_MAX: usize = 2;
+/// The memory of a small state.
+const SMALL_MEMORY: usize = 4 << 20;
+/// The time of a script on the gateway's thread.
 const INLINE_TIME: Duration = Duration::from_millis(1);
-const INLINE_MEMORY: usize = 4 << 20;
 /// A command may yield to other connections once, which is no wait.
 const INLINE_POLLS: usize = 2;
-/// The bounds of the memory of a script on its own thread.
+/// The bounds of the memory of a large state.
 const MEMORY_MIN: usize = 16 << 20;
 const MEMORY_MAX: usize = 64 << 20;
 /// Threads of scripts get less processor time than those that serve requests.
@@ -33,8 +36,27 @@ const MEMORY_MAX: usize = 64 << 20;
 const NICENESS: i32 = 5;
 
 thread_local! {
-    /// The state of a script thread. It ends with the thread, after some idle seconds.
+    /// The small state of a script thread. It ends with the thread, after some idle seconds.
     static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
+}
+
+/// Where a script runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tier {
+    Inline,
+    SmallThread,
+    LargeThread,
+}
+
+impl Tier {
+    /// The tier for another run of a script that has stopped in this one; `None` if none would help.
+    pub(crate) fn after(self, stop: Stop) -> Option<Self> {
+        match (self, stop) {
+            (Self::Inline | Self::SmallThread, Stop::Memory | Stop::ReplyTooLarge) => Some(Self::LargeThread),
+            (Self::Inline, Stop::Timeout | Stop::Aborted) => Some(Self::SmallThread),
+            (Self::SmallThread, Stop::Timeout | Stop::Aborted) | (Self::LargeThread, _) => None,
+        }
+    }
 }
 
 /// Runs the commands of a script.
@@ -106,58 +128,81 @@ impl Server for Remote {
 pub(crate) struct Interpreters {
     /// Made at the first script.
     inline: RefCell<Option<Interpreter>>,
-    threads: Arc<Semaphore>,
+    small_threads: Arc<Semaphore>,
+    large_threads: Arc<Semaphore>,
     memory_max: usize,
 }
 
 impl Interpreters {
     /// `memory` is the wanted limit of one script, in bytes.
     pub(crate) fn new(memory: usize) -> Self {
-        let threads = Arc::new(Semaphore::new(THREADS_MAX));
-        Self { inline: RefCell::default(), threads, memory_max: memory.clamp(MEMORY_MIN, MEMORY_MAX) }
+        Self {
+            inline: RefCell::default(),
+            small_threads: Arc::new(Semaphore::new(SMALL_THREADS_MAX)),
+            large_threads: Arc::new(Semaphore::new(LARGE_THREADS_MAX)),
+            memory_max: memory.clamp(MEMORY_MIN, MEMORY_MAX),
+        }
     }
 
     /// The most memory of one script, in bytes.
-    pub(crate) fn memory_max(&self) -> usize {
-        self.memory_max
+    pub(crate) fn memory_max(&self, tier: Tier) -> usize {
+        if tier == Tier::LargeThread { self.memory_max } else { SMALL_MEMORY }
     }
 
-    /// Runs a script on this thread. `None`: it needs more time or memory, or one of its commands has to wait.
-    pub(crate) fn run_inline(
+    /// Runs a script. Its commands run on this thread.
+    pub(crate) async fn run(
+        &self,
+        tier: Tier,
+        script: &Arc<Script>,
+        invocation: &Invocation<'_>,
+        commands: &mut impl Commands,
+    ) -> Result<Bytes, Stop> {
+        let small = Invocation { reply_max: invocation.reply_max.min(SMALL_MEMORY), ..*invocation };
+        let (invocation, large_memory) = match tier {
+            Tier::Inline => return self.run_inline(script, &small, commands),
+            Tier::SmallThread => (&small, None),
+            Tier::LargeThread => (invocation, Some(self.memory_max)),
+        };
+        Box::pin(self.run_on_thread(script.clone(), invocation, large_memory, commands)).await
+    }
+
+    fn run_inline(
         &self,
         script: &Script,
         invocation: &Invocation<'_>,
         commands: &mut impl Commands,
-    ) -> Option<Bytes> {
+    ) -> Result<Bytes, Stop> {
         let mut inline = self.inline.borrow_mut();
-        let interpreter = inline.get_or_insert_with(|| Interpreter::new(INLINE_MEMORY));
+        let interpreter = inline.get_or_insert_with(|| Interpreter::new(SMALL_MEMORY));
         let deadline = invocation.deadline.min(Instant::now() + INLINE_TIME);
-        let invocation = Invocation { deadline, reply_max: invocation.reply_max.min(INLINE_MEMORY), ..*invocation };
-        interpreter.run(script, &invocation, &mut Inline(commands)).ok()
+        interpreter.run(script, &Invocation { deadline, ..*invocation }, &mut Inline(commands))
     }
 
-    /// Runs a script on another thread, and its commands on this one.
-    pub(crate) async fn run_on_thread(
+    /// With `large_memory`, the script gets a new state of this size.
+    async fn run_on_thread(
         &self,
         script: Arc<Script>,
         invocation: &Invocation<'_>,
+        large_memory: Option<usize>,
         commands: &mut impl Commands,
     ) -> Result<Bytes, Stop> {
         let Invocation { resp3, deadline, reply_max, .. } = *invocation;
-        let permit = tokio::time::timeout_at(deadline.into(), self.threads.clone().acquire_owned()).await;
+        let threads = if large_memory.is_some() { &self.large_threads } else { &self.small_threads };
+        let permit = tokio::time::timeout_at(deadline.into(), threads.clone().acquire_owned()).await;
         let permit = permit.map_err(|_| Stop::Timeout)?;
-        let (keys, arguments, memory_max) = (invocation.keys.to_vec(), invocation.arguments.to_vec(), self.memory_max);
+        let (keys, arguments) = (invocation.keys.to_vec(), invocation.arguments.to_vec());
         let ((questions, mut asked), (answer, answers)) = (unbounded_channel(), sync_channel(1));
         let running = spawn_blocking(move || {
-            let mut interpreter = INTERPRETER.take().unwrap_or_else(|| {
-                // On Linux the niceness belongs to the thread. A failure only keeps the old one.
-                #[cfg(target_os = "linux")]
-                let _ = rustix::process::setpriority_process(None, NICENESS);
-                Interpreter::new(memory_max)
-            });
+            // On Linux the niceness belongs to the thread. A failure only keeps the old one.
+            #[cfg(target_os = "linux")]
+            let _ = rustix::process::setpriority_process(None, NICENESS);
             let invocation = Invocation { keys: &keys, arguments: &arguments, resp3, deadline, reply_max };
-            let done = interpreter.run(&script, &invocation, &mut Remote { questions, answers });
-            INTERPRETER.set(Some(interpreter));
+            let mut server = Remote { questions, answers };
+            let mut run = |interpreter: &mut Interpreter| interpreter.run(&script, &invocation, &mut server);
+            let done = match large_memory {
+                Some(memory) => run(&mut Interpreter::new(memory)),
+                None => INTERPRETER.with_borrow_mut(|it| run(it.get_or_insert_with(|| Interpreter::new(SMALL_MEMORY)))),
+            };
             drop(permit);
             done
         });

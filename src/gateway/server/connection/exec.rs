@@ -17,14 +17,16 @@ fn is_command(request: &Request, wanted: fn(ConnectionCommand) -> bool) -> bool 
 impl Connection {
     pub(super) fn job(&self, kind: JobKind, requests: Vec<Request>) -> Job {
         let (database, protocol, rights) = (self.database, self.protocol, self.rights().clone());
-        Job { kind, requests, watches: Watches::default(), database, protocol, rights }
+        let is_tracked = self.tracking_mode.is_some();
+        Job { kind, requests, watches: Watches::default(), database, protocol, rights, is_tracked }
     }
 
     /// Runs jobs, and records their acknowledgements and the memory of their replies.
     async fn run_jobs(&mut self, jobs: Vec<Job>) -> Vec<Outcome> {
-        let (outcomes, mut memory) = (self.transactions.run(jobs).await, 0);
-        for outcome in &outcomes {
-            if let Outcome::Done { replies, acks } = outcome {
+        let (mut outcomes, mut memory) = (self.transactions.run(jobs).await, 0);
+        for outcome in &mut outcomes {
+            if let Outcome::Done { replies, acks, script_reads } = outcome {
+                self.tracking_mode.iter_mut().for_each(|mode| mode.script_reads.append(script_reads));
                 acks.iter().for_each(|acks| self.acks.store(*acks, Ordering::Relaxed));
                 memory += replies.iter().map(Reply::memory).sum::<usize>();
             }

@@ -5,13 +5,13 @@
 
 use super::Connection;
 use crate::commands::connection::SubscriptionKind;
-use crate::commands::row::Request;
+use crate::commands::row::{Handler, KeyCommand, Request};
 use crate::pubsub::tracking::name_of;
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::{Protocol, Reply};
 use bytes::Bytes;
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 use tokio::task::spawn_local;
 
 /// The most prefixes of one client. Each change is compared with all of them.
@@ -41,6 +41,8 @@ pub(super) struct TrackingMode {
     follows: bool,
     /// `NOLOOP` is only reported. The client still gets invalidations for its own writes, which costs an extra read.
     no_loop: bool,
+    /// The keys that the scripts of the current commands have read, with their databases.
+    pub(super) script_reads: Vec<(usize, Bytes)>,
     /// Counts this client in `Tracking`.
     _client: Arc<()>,
 }
@@ -81,6 +83,8 @@ pub(super) struct TrackedRead {
     key: Bytes,
     /// The key was already registered.
     again: bool,
+    /// A script has declared the key, and may not read it.
+    is_declared: bool,
 }
 
 impl Connection {
@@ -92,7 +96,8 @@ impl Connection {
         let Some(tracking_mode) = &mut self.tracking_mode else { return Vec::new() };
         let mut reads = Vec::new();
         for (at, (command, arguments)) in group.iter().enumerate() {
-            if tracking_mode.next() && !command.writes {
+            let is_declared = matches!(command.handler, Handler::Key(KeyCommand::Script(_)));
+            if tracking_mode.next() && (is_declared || !command.writes) {
                 let is_kept = |key: &Bytes| {
                     tracking_mode.scope != Scope::Broadcast
                         || tracking_mode.prefixes.iter().any(|prefix| key.starts_with(prefix))
@@ -104,7 +109,7 @@ impl Connection {
                         // There is no memory to track the key, so the client must not cache it.
                         self.subscriber.invalidate(name);
                     }
-                    reads.push(TrackedRead { at, nth, key: key.clone(), again });
+                    reads.push(TrackedRead { at, nth, key: key.clone(), again, is_declared });
                 }
             }
         }
@@ -114,6 +119,7 @@ impl Connection {
     /// Schedules invalidations for the expiry of the keys that were read. `replies` belong to the commands that have
     /// run, which may be fewer than were registered.
     pub(super) fn track_expiries(&mut self, mut reads: Vec<TrackedRead>, replies: &[Reply]) {
+        self.track_script_reads(&mut reads);
         if reads.is_empty() {
             return;
         }
@@ -141,6 +147,26 @@ impl Connection {
         if !new.is_empty() {
             let (shared, database, namespace) = (self.shared.clone(), self.database, self.namespace.clone());
             spawn_local(async move { shared.broker.tracking.expire(&shared.broker, database, namespace, new).await });
+        }
+    }
+
+    /// Corrects the registered keys by what the scripts have read.
+    fn track_script_reads(&mut self, reads: &mut Vec<TrackedRead>) {
+        let Some(tracking_mode) = &mut self.tracking_mode else { return };
+        let mut read = HashSet::new();
+        for (database, key) in std::mem::take(&mut tracking_mode.script_reads) {
+            let name = name_of(database, &key);
+            // A change of an undeclared key may have passed already, so the client must not cache it.
+            if tracking_mode.scope != Scope::Broadcast && !self.subscriber.listens(SubscriptionKind::Key, &name) {
+                self.subscriber.invalidate(name);
+            }
+            read.insert(key);
+        }
+        if reads.iter().any(|it| it.is_declared) {
+            read.extend(reads.iter().filter(|it| !it.is_declared).map(|it| it.key.clone()));
+            for unread in reads.extract_if(.., |it| !read.contains(&it.key)).filter(|it| !it.again) {
+                self.subscriber.leave(SubscriptionKind::Key, &name_of(self.database, &unread.key));
+            }
         }
     }
 
@@ -262,6 +288,7 @@ impl Connection {
             prefixes,
             follows,
             no_loop,
+            script_reads: Vec::new(),
             _client,
         });
         self.follow_prefixes();

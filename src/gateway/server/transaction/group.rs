@@ -40,6 +40,14 @@ enum Setback {
     Unsupported,
 }
 
+impl Setback {
+    /// Whether a job has exceeded a size, which depends on the values that it has read.
+    fn may_be_of_stale_draft(&self) -> bool {
+        let is_of_size = |text: &str| text.starts_with("TOOLARGE ") || text.starts_with("OOM ");
+        matches!(self, Self::Job { reply: Reply::Error(text), .. } if is_of_size(text))
+    }
+}
+
 /// A part of a group that is still to do.
 enum Pending<'j> {
     Jobs(&'j [&'j Job]),
@@ -108,15 +116,21 @@ impl Transactions {
         let (spent, mut deadline) = (vec![Cell::new(Duration::ZERO); jobs.len()], None);
         loop {
             let attempt = Attempt { transactions: self, drafts: Some(&drafts), account: &account, memory: &memory };
-            let (mut outcomes, notices) = match run_attempt(attempt, jobs, &spent).await {
+            let ran = run_attempt(attempt, jobs, &spent).await;
+            let timeout = u64::try_from(self.shared.options.transaction_timeout.as_millis()).unwrap_or(u64::MAX);
+            let deadline = *deadline.get_or_insert_with(|| self.host.millis().saturating_add(timeout));
+            let (mut outcomes, notices) = match ran {
                 Ok(ran) => ran,
                 Err(setback) => {
-                    drafts.transaction().release(&self.host);
+                    if !setback.may_be_of_stale_draft() {
+                        drafts.transaction().release(&self.host);
+                    } else if Box::pin(drafts.transaction().fail(&self.host, deadline)).await {
+                        memory.restart();
+                        continue;
+                    }
                     return Err(setback);
                 }
             };
-            let timeout = u64::try_from(self.shared.options.transaction_timeout.as_millis()).unwrap_or(u64::MAX);
-            let deadline = *deadline.get_or_insert_with(|| self.host.millis().saturating_add(timeout));
             let committed = drafts.transaction().commit(&self.host, deadline).await;
             if matches!(committed, Ok(Verdict::Committed { .. }) | Err(Abort::Unknown(_))) {
                 self.wake_blocked_clients(&drafts);

@@ -24,6 +24,7 @@ use crate::scripting::cache::ScriptCache;
 use crate::scripting::interpreters::Interpreters;
 use crate::server::Shared;
 use crate::server::multi::Watches;
+use bytes::Bytes;
 use meshwork_client::{Namespace, TransactionHost};
 use std::{
     cell::{Cell, RefCell},
@@ -51,6 +52,8 @@ pub(crate) struct Job {
     pub(crate) database: usize,
     pub(crate) protocol: Protocol,
     pub(crate) rights: Rights,
+    /// Whether the client caches what it reads, and so needs `Outcome::Done::script_reads`.
+    pub(crate) is_tracked: bool,
 }
 
 /// How a job ended.
@@ -60,6 +63,8 @@ pub(crate) enum Outcome {
         replies: Vec<Reply>,
         /// The replicas that acknowledged its writes; `None` without a write.
         acks: Option<u8>,
+        /// The keys that its scripts have read, with their databases.
+        script_reads: Vec<(usize, Bytes)>,
     },
     /// A watched key has changed, and nothing ran.
     WatchedKeyChanged,

@@ -9,12 +9,12 @@ use crate::exec::rights::Rights;
 use crate::pubsub;
 use crate::resp::errors;
 use crate::resp::reply::{Protocol, REPLY_BYTES_MAX, Reply};
-use crate::scripting::interpreters::Commands;
+use crate::scripting::interpreters::{Commands, Tier};
 use crate::scripting::{cache, split_arguments};
 use crate::server::{flush, info};
 use bytes::{Bytes, BytesMut};
 use meshwork_core::wire::pubsub::Purpose;
-use meshwork_lua::{Aborted, Invocation, Stop};
+use meshwork_lua::{Aborted, Invocation, Stop, is_nesting_error};
 use std::time::{Duration, Instant};
 
 /// A script with more bytes of code and arguments runs on a thread at once, because loading them cannot be interrupted.
@@ -24,7 +24,7 @@ const HELP: [&str; 5] = [
     "SCRIPT <subcommand> [<arg> ...]. Subcommands are:",
     "EXISTS <sha1> [<sha1> ...]: Return whether each script is in the script cache.",
     "FLUSH [ASYNC|SYNC]: Empty the script cache of all nodes.",
-    "KILL: Answer NOTBUSY. A script delays no other client, and ends with resp.transaction_timeout.",
+    "KILL: Answer NOTBUSY. A script blocks no plain command, and ends with resp.transaction_timeout.",
     "LOAD <script>: Add a script to the script cache, without running it.",
 ];
 
@@ -152,20 +152,22 @@ impl Session<'_> {
         let (database, notices, drafts) = (self.database, self.notices.len(), self.attempt.drafts);
         let is_read_only = call.is_read_only || script.flags().no_writes;
         let mut calls = Calls { session: self, is_read_only, interrupt: None };
-        let (mut ended, bytes) = (None, script.bytes() + arguments[1..].iter().map(Bytes::len).sum::<usize>());
-        // Only changes of drafts can be rolled back.
-        if let Some(drafts) = drafts.filter(|_| bytes <= INLINE_BYTES) {
-            drafts.borrow().set_savepoint();
-            ended = interpreters.run_inline(&script, &invocation, &mut calls).map(Ok);
-            drafts.borrow().end_savepoint(ended.is_some());
-        }
-        let ended = match ended {
-            Some(ended) => ended,
-            None => {
-                (calls.session.database, calls.interrupt) = (database, None);
-                calls.session.notices.truncate(notices);
-                Box::pin(interpreters.run_on_thread(script, &invocation, &mut calls)).await
-            }
+        let bytes = script.bytes() + arguments[1..].iter().map(Bytes::len).sum::<usize>();
+        let mut tier = match drafts {
+            _ if bytes > INLINE_BYTES => Tier::LargeThread,
+            Some(_) => Tier::Inline,
+            None => Tier::SmallThread,
+        };
+        let ended = loop {
+            drafts.inspect(|drafts| drafts.borrow().set_savepoint());
+            let ended = interpreters.run(tier, &script, &invocation, &mut calls).await;
+            // Only changes of drafts can be rolled back.
+            let may_repeat = drafts.is_some() || !calls.session.has_written;
+            let next = ended.as_ref().err().and_then(|stop| tier.after(*stop)).filter(|_| may_repeat);
+            drafts.inspect(|drafts| drafts.borrow().end_savepoint(next.is_none()));
+            let Some(next) = next else { break ended };
+            (tier, calls.session.database, calls.interrupt) = (next, database, None);
+            calls.session.notices.truncate(notices);
         };
         let interrupt = calls.interrupt;
         // `SELECT` inside a script ends with the script.
@@ -173,10 +175,17 @@ impl Session<'_> {
         self.spent.set(self.spent.get() + begun.elapsed());
         let outcome = if drafts.is_some() { "nothing was written" } else { "its earlier writes stay" };
         let text = match ended {
-            Ok(encoded) => return Ok(reply_of(encoded)),
-            Err(Stop::Aborted) => {
-                return Err(interrupt.unwrap_or_else(|| Reply::err("the script's thread has failed").into()));
-            }
+            Ok(encoded) => match reply_of(encoded) {
+                Reply::Error(text) if is_nesting_error(&text) => format!("{text} ({outcome})"),
+                reply => return Ok(reply),
+            },
+            Err(Stop::Aborted) => match interrupt {
+                Some(Interrupt::Abort { reply: Reply::Error(text), .. }) if drafts.is_none() => {
+                    format!("{text} (this is about one command of the script; {outcome})")
+                }
+                Some(interrupt) => return Err(interrupt),
+                None => format!("ERR the script's thread has failed, and {outcome}"),
+            },
             Err(Stop::Timeout) => format!(
                 "TIMEOUT the script ran for more than {} s, and {outcome}: do less in one script, or raise \
                  resp.transaction_timeout",
@@ -184,7 +193,7 @@ impl Session<'_> {
             ),
             Err(Stop::Memory) => format!(
                 "OOM the script needs more than {} MiB of memory, and {outcome}: do less in one script",
-                interpreters.memory_max() >> 20
+                interpreters.memory_max(tier) >> 20
             ),
             Err(Stop::ReplyTooLarge) => format!(
                 "TOOLARGE the script's reply has more than {} MiB, and {outcome}: return less at a time",

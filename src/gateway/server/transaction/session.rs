@@ -21,7 +21,7 @@ use meshwork_core::transaction::Access;
 use meshwork_core::value::Version;
 use std::{
     cell::Cell,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicU8, Ordering},
     time::Duration,
 };
@@ -77,16 +77,27 @@ pub(super) struct Session<'a> {
     pub(super) spent: &'a Cell<Duration>,
     pub(super) database: usize,
     pub(super) notices: Vec<Notice>,
-    has_written: bool,
+    pub(super) has_written: bool,
     acks: AtomicU8,
     /// In direct mode: the versions that the job has read or watched before its first write, by database and key.
     seen: BTreeMap<(usize, Bytes), Option<Version>>,
+    /// The keys that scripts have read, if the job is tracked.
+    script_reads: BTreeSet<(usize, Bytes)>,
 }
 
 impl<'a> Session<'a> {
     pub(super) fn new(attempt: Attempt<'a>, job: &'a Job, spent: &'a Cell<Duration>) -> Self {
-        let (acks, seen) = (AtomicU8::new(0), BTreeMap::new());
-        Self { attempt, job, spent, database: job.database, notices: Vec::new(), has_written: false, acks, seen }
+        Self {
+            attempt,
+            job,
+            spent,
+            database: job.database,
+            notices: Vec::new(),
+            has_written: false,
+            acks: AtomicU8::new(0),
+            seen: BTreeMap::new(),
+            script_reads: BTreeSet::new(),
+        }
     }
 
     pub(super) fn into_notices(self) -> Vec<Notice> {
@@ -125,7 +136,8 @@ impl<'a> Session<'a> {
             replies.push(reply);
             self.attempt.account.yield_if_due().await;
         }
-        Ok(Outcome::Done { replies, acks: self.has_written.then(|| self.acks.load(Ordering::Relaxed)) })
+        let acks = self.has_written.then(|| self.acks.load(Ordering::Relaxed));
+        Ok(Outcome::Done { replies, acks, script_reads: std::mem::take(&mut self.script_reads).into_iter().collect() })
     }
 
     /// Counts memory that the attempt keeps.
@@ -163,10 +175,13 @@ impl<'a> Session<'a> {
         Ok(version)
     }
 
-    /// In direct mode: reads the versions of the keys that a script is about to read, unless it has written already.
+    /// Notes the keys that a script is about to read. In direct mode, reads their versions until the first write.
     pub(super) async fn note_reads(&mut self, command: &Command, arguments: &[Bytes]) {
-        if self.attempt.drafts.is_none() && !self.has_written && !command.writes {
-            for key in command.keys_of(arguments) {
+        for key in command.keys_of(arguments).filter(|_| !command.writes) {
+            if self.job.is_tracked {
+                self.script_reads.insert((self.database, key.clone()));
+            }
+            if self.attempt.drafts.is_none() && !self.has_written {
                 // The command meets the same error.
                 let _ = self.note_version(self.database, key).await;
             }

@@ -7,20 +7,21 @@ use crate::support::{
     wait::{LIMIT, wait_for},
 };
 
-/// Scripts that exceed a limit of the node, with their errors. They abort, even inside `pcall`.
-const ABORTED: [(&str, &str); 5] = [
+/// Scripts that exceed a limit of the node, with their errors. `pcall` catches no end of time or memory.
+const ABORTED: [(&str, &str); 9] = [
     ("while true do pcall(function() while true do end end) end", "-TIMEOUT the script ran for more than 0.3 s"),
     ("string.find(string.rep('a', 300), string.rep('a*', 40) .. 'b')", "-TIMEOUT the script ran for more than 0.3 s"),
     ("local s = 'x' while true do pcall(function() s = s .. s end) end", "-OOM the script needs more than"),
     ("local s, t = string.rep('x', 1e6), {} for i = 1, 1000 do t[i] = s end return t", "-TOOLARGE the script's reply"),
     ("for i = 1, 1000 do redis.pcall('SET', 'big:' .. i, string.rep('x', 5e5)) end", "-TOOLARGE"),
-];
-
-/// Scripts that fail with an error of Lua, and a part of its text.
-const FAILED: [(&str, &str); 7] = [
     ("local function deeper() return 1 + deeper() end deeper()", "stack overflow"),
     ("cjson.decode(string.rep('[', 100000))", "too many nested data structures"),
     (r"cmsgpack.unpack(string.rep('\145', 100000))", "stack overflow"),
+    ("local t = {} t[1] = t cjson.encode(t)", "excessive nesting"),
+];
+
+/// Scripts that fail with an error of Lua, and a part of its text.
+const FAILED: [(&str, &str); 4] = [
     ("\u{1b}LuaQ", "Error compiling script"),
     (r"assert(loadstring('\27LuaQ'))()", "user_script"),
     ("io.open('file')", "nonexistent global variable 'io'"),

@@ -114,6 +114,11 @@ fn a_pipeline_on_one_key_is_one_write(cluster: &Cluster) {
         let writes = coordinated_writes(cluster) - before;
         if writes == 1 { Ok(()) } else { Err(format!("{writes} writes")) }
     });
+    // A refused `SET` must not hide the old value from the commands after it.
+    let oversized = format!("SET refused {}", "x".repeat(1 << 21));
+    client.expect(&[("SET refused old", "+OK")]);
+    let replies = client.pipeline(&[&oversized, "APPEND refused er", "GET refused"]);
+    assert!(replies[0].starts_with("-TOOLARGE") && replies[1..] == [":5", "older"], "{replies:?}");
     let steps = [
         ("SET mixed 5", "+OK"),
         ("INCR mixed", ":6"),
@@ -225,7 +230,7 @@ fn invalidations_follow_the_commit(cluster: &Cluster) {
             cache.ask("HELLO 3");
             let replies = match is_script {
                 true => cache
-                    .pipeline(&["CLIENT TRACKING ON", &format!("EVAL_RO `return redis.call('GET', KEYS[1])` 1 {key}")]),
+                    .pipeline(&["CLIENT TRACKING ON", &format!("EVAL `return redis.call('GET', KEYS[1])` 1 {key}")]),
                 false => cache.pipeline(&["CLIENT TRACKING ON", "MULTI", &format!("GET {key}"), "EXEC"]),
             };
             if replies.iter().any(|reply| reply.starts_with('>')) {
