@@ -272,8 +272,8 @@ impl RoutingTable {
         owners
     }
 
-    /// The links to a few live nodes that can hold the batch log of this key: the embedded node's if `is_own`, else those
-    /// of other nodes. The key's owners come first, and silent nodes last.
+    /// The links to a few live nodes that can hold the batch log of this key: the embedded node's if `is_own`, else
+    /// those of other nodes. The key's owners come first, and silent nodes last.
     pub(crate) fn log_holders(&self, hash: KeyHash, is_own: bool, links: &dyn Links) -> Vec<Arc<Connection>> {
         let partition = hash.partition(self.ring.partitions());
         let owners = self.ring.owners(partition);

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the answer equals the one that `read` would give, without counting votes or allocating. Only the
 //! statistics and the entry's use count change. All other cases return `None` and become a request: a miss, a newer
-//! hint, a lock, a second layout, an entry about to expire, or an invalid request. Every read tries this path first, also in
-//! the simulator. `tests::requests::local_reads` compares both paths.
+//! hint, a lock, a second layout, an entry about to expire, or an invalid request. Every read tries this path first,
+//! also in the simulator. `tests::requests::local_reads` compares both paths.
 //!
 //! The fast path never waits and keeps no state. So several threads of the node's process may call it at once, with a
 //! clock that lags by one kernel tick.

@@ -1,7 +1,7 @@
 //! Makes requests wait at keys that transactions have locked, resumes them, and replays batch logs.
 //!
-//! A waiting request is kept as its frame, and starts again from the beginning when it resumes. Without locks, a request
-//! pays one check for an empty table.
+//! A waiting request is kept as its frame, and starts again from the beginning when it resumes. Without locks, a
+//! request pays one check for an empty table.
 //!
 //! | request at a locked key | waits | and then |
 //! |---|---|---|
@@ -226,8 +226,8 @@ impl Shard {
         }
     }
 
-    /// Sends a logged write to an owner of its key. This node comes first, because the sender's node may be the deciding
-    /// owner, and dead. Its shard for the key may be another one, so the write travels as a message.
+    /// Sends a logged write to an owner of its key. This node comes first, because the sender's node may be the
+    /// deciding owner, and dead. Its shard for the key may be another one, so the write travels as a message.
     fn replay(&mut self, now: Now, replay: &Replay, out: &mut dyn ShardOutbox) {
         let (write, view) = (replay.write(), &*self.view);
         let hash = self.hasher.hash(write.namespace, write.key);

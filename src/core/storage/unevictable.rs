@@ -134,7 +134,8 @@ impl Memtable {
         usage.garbage > most || self.unevictable_namespaces().any(fills_quota)
     }
 
-    /// Checks that an entry may grow by `growth` to `bytes`. May evict entries of other namespaces, and move any record.
+    /// Checks that an entry may grow by `growth` to `bytes`. May evict entries of other namespaces, and move any
+    /// record.
     pub(crate) fn room_to_grow(&mut self, slot: NamespaceSlot, bytes: u64, growth: u64) -> Result<(), Full> {
         if self.is_evictable(slot.0) {
             return Ok(());

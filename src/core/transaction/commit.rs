@@ -9,8 +9,8 @@
 //! Invariants:
 //! - `Rerun`, and every `Abort` but `Unknown`, mean that nothing was written.
 //! - Once a log may be stored or a write is sent, the transaction only rolls forward.
-//! - A transaction waits for an older one only while it holds no lock (wait-die). It keeps its locks and its age when it
-//!   runs again, so the oldest one always ends.
+//! - A transaction waits for an older one only while it holds no lock (wait-die). It keeps its locks and its age when
+//!   it runs again, so the oldest one always ends.
 
 use super::drafts::{Grant, Key, Slot, Transaction};
 use super::step::{KeyState, LockRequest, LoggedWrite, Step};

@@ -176,6 +176,11 @@ impl Transaction {
         }
     }
 
+    /// Whether this attempt has written a key.
+    pub fn has_written(&self, key: &Key) -> bool {
+        self.slots.get(key).and_then(|slot| slot.draft.as_ref()).is_some_and(Draft::is_changed)
+    }
+
     /// The keys of a namespace that this attempt has written, each with whether it has a value now.
     pub fn written(&self, namespace: NamespaceId) -> impl Iterator<Item = (&Bytes, bool)> {
         let slots = self.slots.range((namespace, Bytes::new())..).take_while(move |(key, _)| key.0 == namespace);

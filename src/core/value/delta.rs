@@ -1,8 +1,8 @@
 //! Deltas: the net result of several mutations of one typed value, applied as one mutation.
 //!
-//! A transaction runs its mutations on a draft (`transaction::Draft`), and sends the owners only the names that changed.
-//! A delta names elements, never "pop one". So every owner that applies it to the same base, with the same version and
-//! run, gets the same bytes.
+//! A transaction runs its mutations on a draft (`transaction::Draft`), and sends the owners only the names that
+//! changed. A delta names elements, never "pop one". So every owner that applies it to the same base, with the same
+//! version and run, gets the same bytes.
 
 use super::crdt::{Changes, Kind, Reader, Typed};
 use super::mutation::{Base, MutationOp, begin, put};

@@ -217,8 +217,8 @@ impl Cursor {
     }
 }
 
-/// A cursor of a draft, with the mutation at `at` of `run` in place of the runs of `drafter`. The draft's entries get that
-/// version, and would otherwise be delivered again. `None`: the element is no cursor, or has seen no such run.
+/// A cursor of a draft, with the mutation at `at` of `run` in place of the runs of `drafter`. The draft's entries get
+/// that version, and would otherwise be delivered again. `None`: the element is no cursor, or has seen no such run.
 pub(super) fn rebind_cursor(name: &[u8], value: &[u8], drafter: ActorId, run: Version, at: Hlc) -> Option<Vec<u8>> {
     let mut cursor = (name.first() == Some(&GROUP)).then(|| Cursor::of(value))??;
     cursor.seen.iter().find(|(seen, _)| seen.actor == drafter)?;

@@ -1,7 +1,7 @@
 //! The keys of a running transaction. A [`Context`](super::context::Context) with drafts reads and writes only these.
 //!
-//! A draft is opened from the local replica, or else from the nearest owner. It takes no lock, and may be stale until the
-//! commit has checked it (`meshwork_core::transaction`).
+//! A draft is opened from the local replica, or else from the nearest owner. It takes no lock, and may be stale until
+//! the commit has checked it (`meshwork_core::transaction`).
 
 use crate::exec::COMMAND_TIMEOUT;
 use crate::exec::reply_budget::{Account, TransactionCharge};
@@ -144,6 +144,11 @@ impl<'a> Drafts<'a> {
         current.set(current.get().saturating_sub(before));
         self.memory.add(after + if before == 0 && after > 0 { KEY_BYTES } else { 0 })?;
         Ok(done)
+    }
+
+    /// Whether this attempt has written a key.
+    pub(crate) fn has_written(&self, namespace: NamespaceId, key: &Bytes) -> bool {
+        self.borrow().has_written(&(namespace, key.clone()))
     }
 
     /// The keys of a namespace that this attempt has written, each with whether it has a value now.

@@ -1,5 +1,5 @@
-//! The condition on the first write of a transaction in direct mode (`server::transaction`): the key must still have the
-//! version that the client has watched, or the script has read.
+//! The condition on the first write of a transaction in direct mode (`server::transaction`): the key must still have
+//! the version that the client has watched, or the script has read.
 
 use bytes::Bytes;
 use meshwork_core::value::Version;

@@ -1,7 +1,7 @@
 //! The script cache: compiled scripts by their SHA1 in this gateway, and their texts in the mesh.
 //!
-//! Each new text is written to the namespace `redis-scripts`, which may evict it. After a miss the gateway reads the text
-//! there, and checks its SHA1. So `EVALSHA` works at every node, and after a restart.
+//! Each new text is written to the namespace `redis-scripts`, which may evict it. After a miss the gateway reads the
+//! text there, and checks its SHA1. So `EVALSHA` works at every node, and after a restart.
 
 use crate::exec::COMMAND_TIMEOUT;
 use crate::resp::reply::Reply;

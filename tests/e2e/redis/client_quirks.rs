@@ -198,4 +198,6 @@ fn a_flush_right_after_writes_leaves_no_key() {
         assert_eq!(client.ask("FLUSHDB"), "+OK");
         assert_eq!(client.ask("EXISTS a s"), ":0", "round {round}");
     }
+    let lines = ["MULTI", "SET before 1", "FLUSHDB", "EXISTS before", "SET after 1", "EXEC", "MGET before after"];
+    assert_eq!(client.try_pipeline(&lines).expect("replies")[5..], ["[+OK +OK :0 +OK]", "[nil 1]"]);
 }

@@ -36,7 +36,7 @@ fn every_node_knows_a_script_until_a_flush(cluster: &Cluster) {
         client.wait_for_reply(&format!("EVALSHA_RO {} 0", EVALUATED.to_uppercase()), ":2");
         client.expect(&[(&exists, "[:1 :1]")]);
     }
-    cluster.mesh.admin(&["namespace", "list"]).done().says(&["redis-scripts"]);
+    assert!(cluster.mesh.admin(&["namespace", "list"]).done().out.contains("redis-scripts"));
     clients[2].expect(&[("SCRIPT FLUSH", "+OK"), (&exists, "[:0 :0]"), ("SCRIPT KILL", "-NOTBUSY")]);
     for client in &mut clients {
         client.wait_for_reply(&exists, "[:0 :0]");

@@ -1,7 +1,7 @@
 //! Runs `EXEC`, scripts and commands such as `LMOVE` as transactions: isolated, and all or nothing.
 //!
-//! A connection describes its work as a [`Job`]. The job's commands run on drafts (`exec::drafts`), and run again if the
-//! commit finds a draft stale. So nothing may show before the commit: replies, messages and events all wait for it.
+//! A connection describes its work as a [`Job`]. The job's commands run on drafts (`exec::drafts`), and run again if
+//! the commit finds a draft stale. So nothing may show before the commit: replies, messages and events all wait for it.
 //!
 //! - `lanes`: queues jobs with common keys, and runs those that wait as one group
 //! - `group`: the attempts and the commit of one group

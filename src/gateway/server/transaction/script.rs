@@ -122,8 +122,8 @@ fn reply_of(encoded: Bytes) -> Reply {
 }
 
 impl Session<'_> {
-    /// `EVAL script numkeys key … argument …`, and its variants. A script's own error is its reply, and keeps its earlier
-    /// writes.
+    /// `EVAL script numkeys key … argument …`, and its variants. A script's own error is its reply, and keeps its
+    /// earlier writes.
     pub(super) async fn eval(&mut self, call: ScriptCall, arguments: &[Bytes]) -> Result<Reply, Interrupt> {
         let Transactions { scripts, interpreters, shared, .. } = self.attempt.transactions;
         let found = async {

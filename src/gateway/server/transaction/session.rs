@@ -1,7 +1,8 @@
 //! Runs the commands of one job in one attempt: on the drafts, or in direct mode on the mesh.
 //!
-//! Each command is checked against the client's rights. A command's own error, such as `WRONGTYPE`, is its reply, and the
-//! job goes on, as in Redis. An error of the mesh aborts the job, because no library expects one between two writes.
+//! Each command is checked against the client's rights. A command's own error, such as `WRONGTYPE`, is its reply, and
+//! the job goes on, as in Redis. An error of the mesh aborts the job, because no library expects one between two
+//! writes.
 
 use super::{Job, JobKind, Outcome, Transactions, runs_in_job};
 use crate::commands::blocking;
@@ -145,7 +146,8 @@ impl<'a> Session<'a> {
         self.attempt.memory.add(bytes).map_err(|error| errors::from_mesh(&error))
     }
 
-    /// Whether each watched key has the version that the client saw. A write of an earlier job of the group is a change.
+    /// Whether each watched key has the version that the client saw. A write of an earlier job of the group is a
+    /// change.
     async fn are_watched_keys_unchanged(&mut self) -> Result<bool, Reply> {
         for (database, key, watched) in self.job.watches.all() {
             let is_unchanged = match self.attempt.drafts {
@@ -270,6 +272,8 @@ impl<'a> Session<'a> {
         }
         self.has_written |= command.writes;
         if let Some(no_ops) = no_ops {
+            let is_unwritten = |key: &&Bytes| drafts.is_some_and(|it| !it.has_written(namespace.id(), key));
+            command.keys_of(arguments).filter(is_unwritten).for_each(|key| no_ops.record(key, false));
             let bytes = arguments.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
             self.hold(size_of::<Notice>() + bytes + reply.memory())?;
             let request = (command, arguments.to_vec());

@@ -12,7 +12,7 @@ pub(super) const CHECKS: &[Check] = &[
     watch_sees_an_expiry_and_another_database,
     select_switches_the_database,
     a_pipeline_on_one_key_is_one_write,
-    listings_and_flushes_see_earlier_commands,
+    listings_see_earlier_commands,
     blocking_commands_do_not_wait,
     a_group_reads_an_entry_of_the_same_transaction,
     messages_leave_once_and_after_the_commit,
@@ -140,7 +140,7 @@ fn a_pipeline_on_one_key_is_one_write(cluster: &Cluster) {
 }
 
 /// This check has database 2 to itself.
-fn listings_and_flushes_see_earlier_commands(cluster: &Cluster) {
+fn listings_see_earlier_commands(cluster: &Cluster) {
     let mut client = cluster.connect(1);
     client.expect(&[("SELECT 2", "+OK"), ("SET first 1", "+OK")]);
     // One owner lists each partition, and may get a write a moment later.
@@ -154,9 +154,6 @@ fn listings_and_flushes_see_earlier_commands(cluster: &Cluster) {
         for _, key in ipairs(page[2]) do table.insert(keys, key) end until cursor == '0' return keys` 0";
     client.wait_for_reply("KEYS *", "[second]");
     client.expect(&[(scan, "[third]")]);
-    let reply = client.exec(&["SET before 1", "FLUSHDB", "EXISTS third before", "SET after 1"]);
-    assert_eq!(reply, "[+OK +OK :0 +OK]");
-    cluster.connect(2).expect(&[("SELECT 2", "+OK"), ("MGET third before after", "[nil nil 1]")]);
 }
 
 fn blocking_commands_do_not_wait(cluster: &Cluster) {
