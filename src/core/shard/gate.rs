@@ -133,7 +133,9 @@ impl Shard {
             } => (id, key.hash, false, None),
             _ => return false,
         };
-        if self.locks.holder(hash).is_none_or(|(holder, decider)| decider == from.node || own == Some(holder)) {
+        // The node that placed a lock obeys it, unless it has restarted since. A restarted node announces its decisions.
+        let passes = |(holder, decider)| own == Some(holder) || decider == from.node && !decides;
+        if self.locks.holder(hash).is_none_or(passes) {
             return false;
         }
         if self.wait(now, hash, Class::Plain, Sender::Peer(from), |frame| message.encode(frame)) {

@@ -69,7 +69,7 @@ pub(crate) struct Lapsed {
 #[derive(Debug)]
 struct Lock {
     id: TransactionId,
-    /// The node that placed the lock, or writes its effect. Its messages pass, because it obeys the lock itself.
+    /// The node that placed the lock, or writes its effect. Its plain messages pass, because it obeys the lock itself.
     decider: NodeId,
     ends: Mono,
     /// This shard has granted the lock, so the entry must not change.
