@@ -146,6 +146,8 @@ pub(super) struct ReadResult<'a> {
     /// The newest version that the quorum holds or may have forgotten.
     pub(super) known: Version,
     pub(super) quorum_info: QuorumInfo,
+    /// The members that answered hold different versions.
+    pub(super) is_divergent: bool,
 }
 
 impl Shard {
@@ -281,17 +283,16 @@ impl Shard {
         if self.reject_late(now, origin, subject.options, out) {
             return;
         }
-        if conditional.met_lock && !conditional.change.is_query() {
-            if let Some((id, _)) = conditional.change.lock() {
-                self.give_up_lock(subject, id, out);
-            }
-            let is_lock = matches!(&conditional.change, ConditionalOp::Step { step, .. } if step::is_lock(step));
-            return self.answer(origin, locked_reply(is_lock), out);
+        // An effect whose lock has a quorum must not yield: the other lock cannot have been granted.
+        let is_effect =
+            matches!(&conditional.change, ConditionalOp::Step { step, lock: Some(_) } if step::writes(step));
+        if (!is_effect || result.quorum_info.sloppy) && self.reject_locked(origin, subject, conditional, out) {
+            return;
         }
         if let ConditionalOp::Step { step, .. } = &conditional.change {
             return self.decide_step(now, task, conditional, step, result, out);
         }
-        let ReadResult { found, since, known, quorum_info } = result;
+        let ReadResult { found, since, known, quorum_info, .. } = result;
         let wall = self.replica.served_until(now);
         let found = found.filter(|found| !is_flushed(found.version, known));
         let current = since.or(found);
@@ -365,6 +366,26 @@ impl Shard {
         let stamp = if live.is_some() { Stamp::After(known, advance) } else { Stamp::Newest };
         let new = expiry.map(|expiry| NewWrite { value, expiry, stamp, patch: None });
         self.write_decided(now, task, new, out);
+    }
+
+    /// Rejects a write whose read has met the lock of another transaction, and returns `true` then. It releases its own
+    /// lock. Otherwise the replays of two logs could each renew their locks at some owners, and block each other.
+    pub(super) fn reject_locked(
+        &mut self,
+        origin: Origin,
+        subject: &RequestKey,
+        conditional: &ConditionalWrite,
+        out: &mut dyn ShardOutbox,
+    ) -> bool {
+        if !conditional.met_lock || conditional.change.is_query() {
+            return false;
+        }
+        if let Some((id, _)) = conditional.change.lock() {
+            self.give_up_lock(subject, id, out);
+        }
+        let is_lock = matches!(&conditional.change, ConditionalOp::Step { step, .. } if step::is_lock(step));
+        self.answer(origin, locked_reply(is_lock), out);
+        true
     }
 
     /// Writes the result of a decision.

@@ -96,7 +96,8 @@ impl Shard {
             let quorum_info = quorum_info(&outcome, &subject, view);
             let found = own.found.ok().map(|entry| OwnedEntry::from(&entry));
             let (task, found) = (Task { origin, subject, deadline }, found.as_ref().map(OwnedEntry::as_entry));
-            let result = ReadResult { found: found.as_ref(), since: None, known: votes.highest(), quorum_info };
+            let (known, is_divergent) = (votes.highest(), outcome.divergent);
+            let result = ReadResult { found: found.as_ref(), since: None, known, quorum_info, is_divergent };
             self.conditional_write(now, task, conditional, result, out);
             return Ok(());
         }
@@ -283,6 +284,9 @@ impl Shard {
     ) {
         let skewed = self.replica.receive(hlc, now).is_err();
         let Some(member) = self.view.ring.as_ref().and_then(|ring| ring.index_of(from)) else { return };
+        if !skewed && let Some(at) = self.join_older_vote(now, id, member, found) {
+            return self.send_read(now, &Arc::clone(&self.view), id, at, true, out);
+        }
         let Some(operation) = self.in_flight.get_mut(id) else {
             self.stats.late_votes += 1;
             return;
@@ -401,10 +405,13 @@ impl Shard {
                     if self.ask_unreached(now, &view, id, true, out) {
                         return;
                     }
-                    if let Some(operation) = self.in_flight.take(id) {
-                        self.answer_failure(operation.origin, Status::Unavailable { need, have }, None, false, out);
+                    let Some(Operation { origin, subject, phase, .. }) = self.in_flight.take(id) else { return };
+                    if let Phase::Read { conditional: Some(conditional), .. } = &phase
+                        && self.reject_locked(origin, &subject, conditional, out)
+                    {
+                        return;
                     }
-                    return;
+                    return self.answer_failure(origin, Status::Unavailable { need, have }, None, false, out);
                 }
                 Verdict::AskMore => {
                     let mut votes = *votes;
@@ -506,9 +513,8 @@ impl Shard {
         let Some(operation) = self.in_flight.take(id) else { return };
         let Operation { origin, subject, deadline, phase, .. } = operation;
         let Phase::Read { votes, conditional, .. } = phase else { return };
-        if matches!(votes.verdict(), Verdict::Decided(Outcome { divergent: true, .. })) {
-            self.stats.divergent_reads += 1;
-        }
+        let is_divergent = matches!(votes.verdict(), Verdict::Decided(Outcome { divergent: true, .. }));
+        self.stats.divergent_reads += u64::from(is_divergent);
         let entry = found.map(CowEntry::as_entry);
         match conditional {
             None => {
@@ -526,7 +532,7 @@ impl Shard {
                 let (known, entry) = (votes.highest(), entry.as_ref());
                 let since = self.written_since(&task.subject, read, entry, known);
                 let since = since.as_ref().map(OwnedEntry::as_entry);
-                let result = ReadResult { found: entry, since: since.as_ref(), known, quorum_info };
+                let result = ReadResult { found: entry, since: since.as_ref(), known, quorum_info, is_divergent };
                 self.conditional_write(now, task, &conditional, result, out);
             }
         }

@@ -7,8 +7,12 @@
 use super::conditional::ReadResult;
 use super::derived::ReadProof;
 use super::mutation::MutationInput;
+use super::read_quorum::ReadResponse;
 use super::write::{Expiry, NewWrite};
-use super::{ConditionalOp, ConditionalWrite, Origin, Refused, RequestKey, Route, Task, is_up, refused};
+use super::{
+    ConditionalOp, ConditionalWrite, Operation, OperationId, Origin, Phase, Refused, RequestKey, Route, Task, is_up,
+    refused,
+};
 use crate::clock::OFFSETS;
 use crate::features::Feature;
 use crate::id::KeyHash;
@@ -27,7 +31,7 @@ use crate::value::join::wins;
 use crate::value::{Body, Entry, Hlc, Kind, OwnedEntry, Version};
 use crate::wire::carried_vote::CarriedVote;
 use crate::wire::client::{Condition, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
-use crate::wire::peer::{KeyRef, PeerMessage};
+use crate::wire::peer::{Found, KeyRef, PeerMessage};
 use std::time::Duration;
 
 /// Clock ticks that a grant leaves free above the base, for `effect::with_new_run` and the first edit after a lease.
@@ -275,11 +279,17 @@ impl Shard {
         task: Task,
         conditional: &ConditionalWrite,
         step: &[u8],
-        ReadResult { found, known, quorum_info, .. }: ReadResult<'_>,
+        ReadResult { found, known, quorum_info, is_divergent, .. }: ReadResult<'_>,
         out: &mut dyn ShardOutbox,
     ) {
         let Ok(step) = decode(step) else { unreachable!("`start_step` has decoded it") };
         let (origin, subject) = (task.origin, &task.subject);
+        let answered = quorum_info.acks - quorum_info.fallbacks;
+        if quorum_info.sloppy && self.is_cut_off(subject, answered) {
+            conditional.change.lock().into_iter().for_each(|(id, _)| self.locks.unlock(subject.hash, id));
+            let status = Status::Unavailable { need: subject.copies.div_ceil(2), have: answered };
+            return self.on_begun(origin, Err(refused(status, "most owners of the key did not answer: retry")), out);
+        }
         let found = found.filter(|found| !is_flushed(found.version, known));
         let newer = self.merge_found(now, subject, found, known);
         let newer = newer.as_ref().map(OwnedEntry::as_entry);
@@ -322,6 +332,15 @@ impl Shard {
                 }
                 Err(refused) => self.on_begun(origin, Err(refused), out),
             },
+            // An owner with the base may have applied the effect already, in another run. It would then count twice.
+            Step::Write { id, reservation, effect }
+                if (answered < subject.copies || is_divergent) && effect.lacks_base(&reservation, current, known) =>
+            {
+                self.give_up_lock(subject, id, out);
+                let status = Status::Unavailable { need: subject.copies, have: answered };
+                let message = "this owner lacks the value that the transaction has changed: ask another";
+                self.on_begun(origin, Err(refused(status, message)), out);
+            }
             Step::Write { id, reservation, effect } => {
                 self.write_effect(now, task, id, (&reservation, effect), known, out)
             }
@@ -329,6 +348,46 @@ impl Shard {
                 unreachable!("these steps read no quorum")
             }
         }
+    }
+
+    /// Whether fewer than half of the key's owners have answered, although more are up. The others may then hold a lock
+    /// or a newer value. A node that has just restarted is in this state until its peers have dropped its old links.
+    fn is_cut_off(&self, subject: &RequestKey, answered: u8) -> bool {
+        let (owners, _) = self.view.owners(subject.partition, subject.copies);
+        let others_up = owners.iter().filter(|owner| is_up(&self.view, **owner)).count();
+        2 * answered < subject.copies && others_up >= usize::from(answered)
+    }
+
+    /// Joins a vote for a step into the local copy, if that is a newer typed value which lacks it. The newest copy may
+    /// come from a node that was cut off, and miss committed effects. Returns the voter's position if the vote is only a
+    /// digest, and must be requested again with its value.
+    pub(super) fn join_older_vote(
+        &mut self,
+        now: Now,
+        id: OperationId,
+        voter: u16,
+        found: &Found<'_>,
+    ) -> Option<usize> {
+        let Operation { subject, phase: Phase::Read { votes, conditional: Some(conditional), .. }, .. } =
+            self.in_flight.get_mut(id)?
+        else {
+            return None;
+        };
+        let version = found.version().filter(|_| matches!(conditional.change, ConditionalOp::Step { .. }))?;
+        let at = votes.targets.position(voter).filter(|at| votes.targets.answer(*at) == ReadResponse::Pending)?;
+        let Lookup::Found(Entry { version: held, body: Body::Value(value), .. }) =
+            self.replica.peek(subject.slot, subject.hash, &subject.key)
+        else {
+            return None;
+        };
+        let is_included = || latest_run(value, version.actor).is_some_and(|(_, last)| last >= version);
+        if !wins(held, version) || Kind::of_value(value).is_none() || is_included() {
+            return None;
+        }
+        let Found::Entry(entry) = found else { return Some(at) };
+        let subject = subject.clone();
+        self.apply(now, subject.slot, &subject.key_ref(), entry);
+        None
     }
 
     /// Joins the quorum's entry into the local copy, so that one version names all that is known. Returns the local

@@ -69,6 +69,20 @@ impl<'a> Effect<'a> {
         }
     }
 
+    /// Whether the effect builds on a value that has never reached this copy. The arguments are as for `resolve`.
+    pub(crate) fn lacks_base(&self, reserved: &Reservation, held: Option<&Entry<'_>>, known: Version) -> bool {
+        let Self::Delta(bytes) = *self else { return false };
+        let replaces =
+            |mutation: Mutation<'_>| matches!(mutation.change, MutationOp::Delta(it) if it.start == Start::Replace);
+        let has_base = match (held, reserved.run) {
+            (Some(held @ Entry { body: Body::Value(value), .. }), Some((first, last))) if kind_of(held).is_some() => {
+                has_seen(value, first, last.hlc)
+            }
+            _ => covers(known, reserved.base),
+        };
+        !has_base && !Mutation::decode(bytes).is_some_and(replaces)
+    }
+
     /// Resolves the effect against an owner's copy. `known` is the newest version that the owners hold or may have
     /// forgotten. `None`: the effect is malformed.
     pub(crate) fn resolve(
@@ -103,11 +117,14 @@ impl<'a> Effect<'a> {
             return Some(replace(apply(None, None)?.0, held, known));
         }
         let Some(held) = held else {
-            // A delta on nothing would leave a part of the value, perhaps without its expiry.
-            if delta.start == Start::Continue || covers(known, at) {
+            // A delta on an evicted base would leave a part of the value, perhaps without its expiry.
+            if delta.start == Start::Continue && covers(known, reserved.base) || covers(known, at) {
                 return Some(Resolution::Superseded);
             }
-            return apply(None, None).map(|(entry, patch)| Resolution::Write { entry, patch });
+            let (entry, patch) = apply(None, None)?;
+            // A base that no owner has evicted was lost with its only copy. The transaction must not be lost with it.
+            let is_lost = delta.start == Start::Continue;
+            return Some(if is_lost { Resolution::Rebased(entry) } else { Resolution::Write { entry, patch } });
         };
         if held.version == reserved.base {
             let last = reserved.run.map(|(_, last)| last);
