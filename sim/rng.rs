@@ -42,6 +42,10 @@ pub enum Purpose {
     Sessions = 20,
     /// Whether shards collect all garbage early.
     EarlyCollection = 24,
+    /// The rounds of transactions: their sizes, keys, times and faults.
+    Transactions = 25,
+    /// The sender and the keys of one operation of such a round.
+    Programs = 26,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

@@ -1,8 +1,8 @@
 //! Whole runs: seeds that once broke something stay clean, runs repeat themselves, and something happens in them.
 
 use crate::checkers::CHECKERS;
-use crate::scenario::Plan;
 use crate::scenario::nemesis::FaultKind;
+use crate::scenario::{Mix, Plan};
 use crate::search::runner::{self, Seeds};
 use crate::search::{canaries, shrink};
 use crate::world::phases::{Recording, run};
@@ -76,6 +76,15 @@ fn kept_plans_can_be_read_and_are_clean_while_nothing_is_planted() {
         assert!(names.contains(&plan), "there is no sim/plans/{plan}: `canaries --only {name} --write sim/plans`");
     }
     assert!(names.iter().any(|name| name.starts_with("bug-")));
+}
+
+#[test]
+fn short_seeds_judge_transactions_with_each_kind_of_fault() {
+    let totals = runner::run(Seeds { from: 0, count: 40, jobs: 1, mix: Some(Mix::F22), failures_max: 1 }, |_, _| {});
+    assert_eq!(totals.failures, []);
+    for round in ["without a fault", "with one crash", "with one pause", "with one isolated machine"] {
+        assert!(totals.probes.contains_key(&*format!("transactions {round} were judged")), "{round}");
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! - The `observer` sees every input and output of the simulated shards. It feeds `votes`, `sync_state`, `replicas`,
 //!   `flushes`, `bounds`, `hints` and `layout`.
 //! - `convergence` and `tombstone_gc` compare the contents of replicas.
+//! - `transactions` judges the record of a round of transactions.
 //!
 //! Checkers share only message types with the core, because shared logic would share its bugs. A verdict is valid,
 //! invalid with a short explanation, or unknown if there was nothing to judge. Causal value kinds and leases are not
@@ -30,6 +31,7 @@ pub mod resurrection;
 pub mod sample;
 mod sync_state;
 pub mod tombstone_gc;
+pub mod transactions;
 mod votes;
 pub mod writable;
 
@@ -81,6 +83,12 @@ pub enum Invariant {
     S26,
     /// No abandoned attempt, repeated mutation or write on an outdated replica undoes a later acknowledged write.
     S27,
+    /// Transactions have a serial order that respects real time. Without faults, edits and plain writes are in it too.
+    S28,
+    /// A transaction has all its effects or none, each of them once, and none after a refusal.
+    S29,
+    /// Without faults, a plain reader sees no half of a transaction.
+    S30,
     /// All live owners of a key get the newest version.
     L1,
     /// Repairs and hints stop once the owners agree.
@@ -97,6 +105,8 @@ pub enum Invariant {
     L7,
     /// Writes succeed while enough nodes are up for W.
     L8,
+    /// No transaction fails without a fault, and no lock or batch log stays.
+    L9,
     /// No node panics.
     Panic,
 }
@@ -126,6 +136,9 @@ impl Invariant {
             Self::S25 => "S25 hint-kept",
             Self::S26 => "S26 edit-kept",
             Self::S27 => "S27 not-undone",
+            Self::S28 => "S28 serializable",
+            Self::S29 => "S29 all-or-nothing",
+            Self::S30 => "S30 no-half-read",
             Self::L1 => "L1 converges",
             Self::L2 => "L2 quiesces",
             Self::L3 => "L3 garbage-goes",
@@ -134,6 +147,7 @@ impl Invariant {
             Self::L6 => "L6 membership-heals",
             Self::L7 => "L7 overload-recovers",
             Self::L8 => "L8 writable",
+            Self::L9 => "L9 transactions-end",
             Self::Panic => "panic",
         }
     }
@@ -142,7 +156,7 @@ impl Invariant {
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Panic => 10,
-            Self::L1 | Self::L2 | Self::L3 | Self::L4 | Self::L5 | Self::L6 | Self::L7 | Self::L8 => 12,
+            Self::L1 | Self::L2 | Self::L3 | Self::L4 | Self::L5 | Self::L6 | Self::L7 | Self::L8 | Self::L9 => 12,
             Self::S1
             | Self::S2
             | Self::S3
@@ -163,7 +177,10 @@ impl Invariant {
             | Self::S24
             | Self::S25
             | Self::S26
-            | Self::S27 => 11,
+            | Self::S27
+            | Self::S28
+            | Self::S29
+            | Self::S30 => 11,
         }
     }
 }

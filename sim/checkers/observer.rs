@@ -27,6 +27,7 @@ use meshwork_core::{
     shard::Shard,
     stats::ShardStats,
     time::Wall,
+    transaction::step,
     value::{Hlc, Version},
     view::View,
     wire::{
@@ -133,6 +134,8 @@ pub struct Observer {
     nodes: Vec<(NodeId, ActorId)>,
     observed: BTreeMap<Site, ShardObservation>,
     cause: Cause,
+    /// The sender of the current input, if it is a peer.
+    peer: Option<PeerShard>,
 }
 
 impl Observer {
@@ -150,6 +153,7 @@ impl Observer {
             nodes: Vec::new(),
             observed: BTreeMap::new(),
             cause: Cause::Other,
+            peer: None,
         }
     }
 
@@ -244,13 +248,21 @@ impl Observer {
             ObservedInput::Client(caller, hash, request) => {
                 self.on_request(at, site, Origin::Client(*caller), *hash, request)
             }
-            ObservedInput::Peer(from, PeerMessage::Forward { id, hash, request, .. }) => {
+            ObservedInput::Peer(from, PeerMessage::Forward { id, hash, hops, request }) => {
                 self.probe("forwarded request arrived");
-                self.on_request(at, site, Origin::Peer(*from, *id), *hash, request)
+                let origin = Origin::Peer(*from, *id);
+                let cause = self.on_request(at, site, origin, *hash, request);
+                // The replay of a batch log has no hop yet. Its repeats have the same id, and may overlap.
+                if let Some(tracked) = self.observed.get_mut(&site).and_then(|it| it.requests.get_mut(&origin)) {
+                    tracked.ambiguous |= *hops == 0;
+                }
+                cause
             }
             ObservedInput::Peer(from, message) => self.on_answer(site, *from, message),
         };
+        self.peer = None;
         if let ObservedInput::Peer(from, message) = input {
+            self.peer = Some(*from);
             self.hints.before(at, site, *from, message);
             self.replicas.before(wall, *from, message);
         } else {
@@ -269,7 +281,9 @@ impl Observer {
                 Op::Put { .. } => "guarded put",
                 Op::Delete { .. } => "delete",
                 Op::Touch { .. } => "touch",
-                Op::Transact { .. } => "transact",
+                Op::Transact { step } if step::writes(step) => "edit",
+                Op::Transact { step } if step::is_decided(step) => "decided step",
+                Op::Transact { .. } => "local step",
                 Op::Inspect => "inspect",
                 Op::List { .. } => "list",
                 Op::Vote { .. } => "vote",
@@ -358,6 +372,10 @@ impl Observer {
 
     /// A shard sends a message.
     pub fn on_sent(&mut self, at: Time, site: Site, to: PeerShard, message: &PeerMessage<'_>) {
+        // This input has resumed a message that waited for a lock. Another coordinator may use the same request id.
+        if self.peer != Some(to) && matches!(message, PeerMessage::Replicated { .. } | PeerMessage::ReadReply { .. }) {
+            self.replicas.before_other();
+        }
         if let Some((invariant, what)) = self.replicas.on_sent(at, site, message) {
             self.report_violation(invariant, at, what);
         }
@@ -468,15 +486,18 @@ impl Observer {
             return;
         };
         let view = observed.view.clone();
-        // The reply to a mutation carries its result, not the value.
-        let edits = tracked.kind == "edit";
-        let shown = Some(reply).filter(|_| !edits && !tracked.is_counter);
+        // The reply to a mutation carries its result, not the value. The reply to a step carries a key's state.
+        let (edits, is_step) = (tracked.kind == "edit", tracked.kind.ends_with("step"));
+        let shows_entry = !edits && !is_step;
+        let shown = Some(reply).filter(|_| shows_entry && !tracked.is_counter);
         if let Some((invariant, what)) = shown.and_then(|reply| self.replicas.on_reply(tracked.key, reply)) {
             self.findings.push(Finding { invariant, t: at / 1_000, what, ops: Vec::new() });
         }
         // Another shard decided a forwarded request, and may not know of the flush yet.
-        let flushed =
-            self.flushes.on_reply(site, tracked.arrived, tracked.key.0, reply).filter(|_| !tracked.forwarded && !edits);
+        let flushed = self
+            .flushes
+            .on_reply(site, tracked.arrived, tracked.key.0, reply)
+            .filter(|_| !tracked.forwarded && shows_entry);
         if let Some(what) = flushed {
             self.report_violation(Invariant::S16, at, what);
         }
@@ -498,7 +519,7 @@ impl Observer {
             }
         }
         // Other shards coordinate the requests that it only forwards.
-        let coordinated = reply.status == Status::Ok && !tracked.forwarded;
+        let coordinated = reply.status == Status::Ok && !tracked.forwarded && tracked.kind != "local step";
         if let Some(what) = self.layouts.on_served(at, site, coordinated) {
             self.report_violation(Invariant::S22, at, what);
         }
@@ -514,7 +535,8 @@ impl Observer {
             self.report_violation(Invariant::L5, at, what);
         }
         // A single vote claims no quorum. The history checkers judge the direct read that combines several.
-        let Some(view) = view.filter(|_| tracked.kind != "vote") else { return };
+        // S28 judges the reads and locks of transactions.
+        let Some(view) = view.filter(|_| tracked.kind != "vote" && !is_step) else { return };
         let same_layout = view.ring.as_ref().is_some_and(|ring| ring.name().epoch == tracked.epoch);
         if tracked.forwarded || tracked.ambiguous || idle || !same_layout || tracked.owners.is_empty() {
             return;
@@ -570,6 +592,13 @@ impl Observer {
 
     /// A call has ended.
     pub fn after(&mut self, at: Time, site: Site, shard: &Shard, stats: &ShardStats) {
+        // A request without messages may wait for a lock. It then resumes during the input of another request.
+        if let (Cause::Request(origin), (1.., _)) = (self.cause, shard.open_transactions())
+            && let Some(observed) = self.observed.get_mut(&site)
+            && let Some(tracked) = observed.requests.get_mut(&origin)
+        {
+            tracked.ambiguous |= observed.tallies.values().all(|tally| tally.origin != origin);
+        }
         self.cause = Cause::Other;
         if let Some(what) = self.hints.after(site, shard) {
             self.report_violation(Invariant::S25, at, what);

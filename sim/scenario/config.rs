@@ -6,6 +6,7 @@
 
 use crate::rng::{Purpose, Stream};
 use crate::scenario::Mix;
+use crate::scenario::transactions::Transactions;
 use meshwork_core::namespace::Ack;
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +63,9 @@ pub struct Config {
     /// Sessions that write a key step by step during the chaos.
     #[serde(default)]
     pub sessions: u32,
+    /// Transactions during the chaos, and at the end of the run.
+    #[serde(default)]
+    pub transactions: Transactions,
     /// The machines that are healed after the chaos; the others are killed.
     pub core: Vec<u16>,
     /// Whether ties of events are broken by a keyed hash instead of first come first served.
@@ -119,6 +123,23 @@ pub struct Network {
     pub idle_ms: u64,
 }
 
+impl Network {
+    /// This network without loss, damage or long delays.
+    pub(crate) fn calm(&self) -> Self {
+        Self {
+            delay_us: self.delay_us.min(1_000),
+            tail_us: self.tail_us.min(1_000),
+            hump_ppm: 0,
+            loss_ppm: 0,
+            duplicate_ppm: 0,
+            late_ppm: 0,
+            unknown_ppm: 0,
+            damage_ppm: 0,
+            idle_ms: self.idle_ms,
+        }
+    }
+}
+
 /// One machine's clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -142,7 +163,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
     let leans = stream.chance(250);
     let drawn = stream.pick(&Mix::ALL);
     let mix = mix.or(leans.then_some(drawn));
-    let size = stream.below(100);
+    let size = stream.below(if mix == Some(Mix::F22) { 75 } else { 100 });
     let nodes = match size {
         0..4 => 1,
         4..10 => 2,
@@ -220,6 +241,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         collects_early: Stream::new(seed, Purpose::EarlyCollection, 0).chance(300),
         edits: 0,
         sessions: 0,
+        transactions: Transactions::default(),
         core,
         shuffle: stream.chance(250),
         weights,
@@ -298,7 +320,7 @@ fn clock(stream: &mut Stream, perfect: bool, beyond: bool) -> ClockOptions {
 fn weights(stream: &mut Stream, mix: Option<Mix>) -> Vec<u32> {
     use crate::scenario::nemesis::FaultClass;
     let lean: &[FaultClass] = match mix {
-        None => &[],
+        None | Some(Mix::F22) => &[],
         Some(Mix::F2) => &[FaultClass::Crash],
         Some(Mix::F3) => &[FaultClass::Clone, FaultClass::CrashOld],
         Some(Mix::F4) => &[FaultClass::Cut, FaultClass::Isolate],

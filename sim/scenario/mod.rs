@@ -1,7 +1,7 @@
 //! A plan holds all inputs of a run, and is complete before the first event.
 //!
-//! A seed expands to a `config`, faults (`nemesis`) and operations (`workload`). `late_hints`, `mutations` and
-//! `tombstone_gc` add special scenarios, and `assumptions` derives the guarantees that apply.
+//! A seed expands to a `config`, faults (`nemesis`) and operations (`workload`). `late_hints`, `mutations`,
+//! `tombstone_gc` and `transactions` add special scenarios, and `assumptions` derives the guarantees that apply.
 //!
 //! A plan is plain data, saved as JSON, so it outlives changes to the generator. A run is a function of its plan and of
 //! the code. Draws during a run, such as message delays, are keyed by the plan's seed (see `rng`).
@@ -12,6 +12,7 @@ mod late_hints;
 pub(crate) mod mutations;
 pub mod nemesis;
 pub(crate) mod tombstone_gc;
+pub mod transactions;
 pub mod workload;
 
 use crate::scenario::config::Config;
@@ -81,10 +82,12 @@ pub enum Mix {
     F20,
     /// F21: disks that stall, fill up and lose power, and meshes that restart as a whole.
     F21,
+    /// F22: only the last rounds of transactions, on a new mesh. Such a seed is short.
+    F22,
 }
 
 impl Mix {
-    /// The mixes that seeds choose by themselves. Flushes (F17) and persistent data (F21) have separate draws.
+    /// The mixes that seeds choose by themselves. F17, F21 and F22 have separate draws.
     pub const ALL: [Self; 12] = [
         Self::F2,
         Self::F3,
@@ -105,7 +108,7 @@ impl Mix {
     /// # Errors
     /// There is no such mix. The message lists the valid names.
     pub fn parse(name: &str) -> Result<Self, String> {
-        let mixes = || Self::ALL.into_iter().chain([Self::F17, Self::F21]);
+        let mixes = || Self::ALL.into_iter().chain([Self::F17, Self::F21, Self::F22]);
         let all: Vec<String> = mixes().map(|mix| format!("{mix:?}")).collect();
         let found = mixes().find(|mix| format!("{mix:?}").eq_ignore_ascii_case(name));
         found.ok_or_else(|| format!("there is no mix {name:?}: the mixes built so far are {}", all.join(" ")))
@@ -116,6 +119,11 @@ impl Plan {
     /// The plan of `seed`. Without `mix`, one seed in four draws its own.
     pub fn of_seed(seed: u64, mix: Option<Mix>) -> Self {
         let mut config = config::draw(seed, mix);
+        if mix == Some(Mix::F22) {
+            transactions::without_chaos(&mut config);
+            config.transactions = transactions::draw(seed, &config, &[]);
+            return Self { version: PLAN_VERSION, note: String::new(), seed, config, faults: vec![], ops: vec![] };
+        }
         let mut faults = nemesis::draw(seed, &config);
         let mut ops = workload::draw(seed, &config);
         late_hints::append(seed, &mut config, &mut faults, &mut ops);
@@ -124,6 +132,7 @@ impl Plan {
         config.silence_ms = tombstone_gc::draw(seed, &config);
         config.edits = mutations::draw(seed, &config, &faults);
         config.sessions = config.edits / 2;
+        config.transactions = transactions::draw(seed, &config, &faults);
         Self { version: PLAN_VERSION, note: String::new(), seed, config, faults, ops }
     }
 

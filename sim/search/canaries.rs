@@ -7,8 +7,8 @@
 //! The bugs are in `sim/planted/bugs.patch`, and `sim/planted/build` builds a copy of the sources with them.
 
 use crate::checkers::Invariant::{
-    self, L2, L3, L4, L5, L6, L8, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21, S22, S23, S24,
-    S25, S26, S27,
+    self, L2, L3, L4, L5, L6, L8, L9, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21, S22, S23,
+    S24, S25, S26, S27, S28, S29, S30,
 };
 use crate::scenario::{Mix, Plan};
 use crate::search::runner;
@@ -82,6 +82,23 @@ pub const ALL: &[Canary] = &[
     bug("K50", "a write on an outdated copy follows the clock", &[S27], Some(Mix::F4)),
     bug("K51", "an attempt gets a version after its deadline", &[S27], Some(Mix::F11)),
     bug("K52", "an edit that adds an element is repeated after an unknown outcome", &[S27], Some(Mix::F4)),
+    bug("K53", "a transaction commits a stale draft", &[S28, S29], Some(Mix::F22)),
+    bug("K54", "a lock is held at one copy only", &[S30, S28], Some(Mix::F22)),
+    bug("K55", "edits pass a lock", &[S28, S29], Some(Mix::F22)),
+    bug("K56", "effects are written without a batch log", &[S29], Some(Mix::F22)),
+    bug("K57", "a run of edits goes on after a lease", &[S29], Some(Mix::F22)),
+    bug("K58", "plain reads pass a lock", &[S30], Some(Mix::F22)),
+    bug("K59", "no wait-die: a transaction keeps its locks while it waits", &[L9], Some(Mix::F22)),
+    bug("K60", "a replayed effect is stamped again", &[S28], Some(Mix::F22)),
+    bug("K61", "a log is stored after the locks have ended", &[S28], Some(Mix::F22)),
+    bug("K62", "a replayed effect is applied twice", &[S29], Some(Mix::F22)),
+    bug("K63", "a transaction that only reads is not validated", &[S28], Some(Mix::F22)),
+    bug("K64", "a copy beyond the base takes the effect's version", &[S9, S29], Some(Mix::F22)),
+    bug("K65", "the lock of a key that was only read stays", &[L9], Some(Mix::F22)),
+    bug("K66", "plain writes pass a lock", &[S28], Some(Mix::F22)),
+    bug("K67", "a restarted node passes the locks of its earlier process", &[S28], Some(Mix::F22)),
+    bug("K68", "a lock reads the newest copy, and does not join the others", &[S28], Some(Mix::F22)),
+    bug("K69", "an effect gives up its lock to one that was never granted", &[S28], Some(Mix::F22)),
 ];
 
 /// The result of the hunt for one bug.

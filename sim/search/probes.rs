@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub const SEEDS_FOR_PROBES: u64 = 10_000;
 
 /// Events that must happen at least once.
-pub const MUST_HIT: [&str; 77] = [
+pub const MUST_HIT: [&str; 86] = [
     // Machines and faults.
     "a burst at the end",
     "a disk image runs twice",
@@ -66,6 +66,16 @@ pub const MUST_HIT: [&str; 77] = [
     "warming_votes_ignored",
     "write acknowledged as superseded",
     "write with unknown outcome",
+    // Transactions.
+    "a sender died during a commit",
+    "a transaction met a conflict",
+    "an edit waited for a lock in vain",
+    "effects_replayed",
+    "transactions of the chaos were judged",
+    "transactions with one crash were judged",
+    "transactions with one isolated machine were judged",
+    "transactions with one pause were judged",
+    "transactions without a fault were judged",
     // Data and refusals of shards.
     "clock_refusals",
     "collected_early",

@@ -122,7 +122,11 @@ impl Shrinker<'_> {
     }
 
     fn settings(&mut self) {
-        let changes: [fn(&mut Config); 10] = [
+        let changes: [fn(&mut Config); 14] = [
+            |config| config.transactions.in_chaos = 0,
+            |config| config.transactions.fault = None,
+            |config| (config.transactions.in_rounds, config.transactions.fault) = (0, None),
+            |config| config.transactions.in_rounds /= 2,
             |config| config.shards.fill(1),
             |config| {
                 let network = &mut config.network;

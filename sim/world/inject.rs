@@ -31,7 +31,14 @@ pub(crate) enum Step {
 const ROLLING_DOWN: Time = 400 * MS;
 
 impl Cluster<'_> {
-    fn cut_off(&mut self, side: &[u16], both: Option<u16>, more: bool) {
+    /// Suspends a process until `end`.
+    pub(crate) fn pause(&mut self, process: u32, end: Time) {
+        self.observer.on_pause(process);
+        let until = &mut self.processes[process as usize].paused_until;
+        *until = (*until).max(end);
+    }
+
+    pub(crate) fn cut_off(&mut self, side: &[u16], both: Option<u16>, more: bool) {
         for a in 0..self.machines.len() as u16 {
             for b in 0..self.machines.len() as u16 {
                 if side.contains(&a) != side.contains(&b) && Some(a) != both && Some(b) != both {
@@ -93,9 +100,7 @@ impl Cluster<'_> {
             (FaultKind::Loss { ppm }, Step::Begin | Step::End) => self.network.lose(*ppm, begins),
             (FaultKind::Pause { machine }, Step::Begin) => {
                 if let Some(process) = self.machines[usize::from(*machine)].process {
-                    self.observer.on_pause(process);
-                    let until = &mut self.processes[process as usize].paused_until;
-                    *until = (*until).max(end);
+                    self.pause(process, end);
                 }
             }
             (FaultKind::Pause { machine }, Step::End) => {
@@ -279,6 +284,7 @@ impl Cluster<'_> {
         }
         dying.shards = Vec::new();
         self.observer.on_death(process);
+        self.on_sender_death(process);
         if let Some(timeline) = &mut self.timeline {
             timeline.death(self.at, machine);
         }

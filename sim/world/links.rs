@@ -14,7 +14,11 @@ use crate::world::{CLUSTER, Cluster, Event};
 use meshwork_core::{
     id::NodeId,
     input::{NodeInput, PeerShard, ShardInput},
-    wire::hello::{Hello, HelloReply, NodeHello, PROTOCOL, Welcome},
+    wire::{
+        frame::Decoder,
+        hello::{Hello, HelloReply, NodeHello, PROTOCOL, Welcome},
+        peer::PeerMessage,
+    },
 };
 use std::net::SocketAddr;
 
@@ -23,6 +27,16 @@ const DIAL_TIMEOUT: Time = 1_000 * MS;
 /// The delay until a peer sees the reset of a connection, if the other machine sends one.
 const RESET_AFTER: Time = 3 * MS;
 
+/// A frame for the log: its message if it belongs to the data plane, or else its bytes.
+fn describe(frame: &[u8]) -> String {
+    match Decoder::start(frame)
+        .and_then(|(frame_type, id, mut decoder)| PeerMessage::decode(frame_type, id, &mut decoder))
+    {
+        Ok(Some(message)) => format!("{message:?}"),
+        Ok(None) | Err(_) => format!("{frame:02x?}"),
+    }
+}
+
 impl Cluster<'_> {
     pub(crate) fn send_to_peer(&mut self, from: Site, to: PeerShard, frame: Vec<u8>) {
         match self.processes[from.process as usize].links.get(&(to.node, to.shard, from.shard)) {
@@ -30,6 +44,11 @@ impl Cluster<'_> {
                 let link = *link;
                 let end = self.end_of(link, from.process);
                 self.transmit(link, end, frame);
+            }
+            // The replay of a batch log goes to a shard of the same node.
+            None if to.node == self.processes[from.process as usize].node_id => {
+                let (to, from) = (Site { shard: to.shard, ..from }, PeerShard { shard: from.shard, ..to });
+                self.push(self.at, Event::OwnFrame { to, from, frame });
             }
             None => {
                 let address = self.processes[from.process as usize].node.address_of(to.node);
@@ -299,13 +318,15 @@ impl Cluster<'_> {
         let (to, from) = (made.ends[end], PeerShard { node: made.nodes[1 - end], shard: made.ends[1 - end].shard });
         self.trace.add(u64::from(link));
         self.trace.add_bytes(frame);
-        self.trace.event(|| format!("{to:?} frame from {from:?}: {frame:02x?}"));
+        self.trace.event(|| format!("at {} µs, {to:?} frame from {from:?}: {}", self.at / 1_000, describe(frame)));
         self.on_peer_frame(to, from, frame, Some((link, end)));
     }
 
-    pub(crate) fn on_duplicate_frame(&mut self, to: Site, from: PeerShard, frame: &[u8]) {
+    /// A frame arrives outside a connection.
+    pub(crate) fn on_unlinked_frame(&mut self, to: Site, from: PeerShard, frame: &[u8]) {
         self.trace.add_bytes(frame);
-        self.trace.event(|| format!("{to:?} stray frame from {from:?}: {frame:02x?}"));
+        self.trace
+            .event(|| format!("at {} µs, {to:?} unlinked frame from {from:?}: {}", self.at / 1_000, describe(frame)));
         self.on_peer_frame(to, from, frame, None);
     }
 

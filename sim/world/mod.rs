@@ -5,7 +5,7 @@
 //!
 //! - Environment: `clock`, `network`, `disk`, `process`, `queue`.
 //! - Driver: `links` (connections), `control_output` (views and node events), `sync_state`.
-//! - Load and faults: `clients`, `direct_reads`, `mutations`, `sessions`, `inject`.
+//! - Load and faults: `clients`, `direct_reads`, `mutations`, `sessions`, `transactions`, `inject`.
 //! - Course of a run: `phases`, `after_heal`, `tombstone_gc`, and `replica_state`, which compares replicas.
 
 mod after_heal;
@@ -25,6 +25,7 @@ mod replica_state;
 mod sessions;
 mod sync_state;
 mod tombstone_gc;
+mod transactions;
 
 use crate::checkers::Invariant;
 use crate::checkers::observer::{ObservedInput, Observer};
@@ -44,6 +45,7 @@ use crate::world::network::Network;
 use crate::world::process::{Effect, NodeOut, Process, ShardOut, address_of};
 use crate::world::queue::Queue;
 use crate::world::sessions::Sessions;
+use crate::world::transactions::Senders;
 use bytes::BytesMut;
 use meshwork_core::{
     config::NodeConfig,
@@ -76,6 +78,8 @@ pub(crate) enum Event {
     Frame { link: u32, end: usize, frame: Vec<u8> },
     /// A duplicate of a frame arrives outside its connection.
     DuplicateFrame { to: Site, from: PeerShard, frame: Vec<u8> },
+    /// A frame arrives from a shard of the same process.
+    OwnFrame { to: Site, from: PeerShard, frame: Vec<u8> },
     /// A packet arrives.
     Gossip { process: u32, packet: Vec<u8> },
     /// A dialer's `Hello` arrives.
@@ -106,6 +110,8 @@ pub(crate) enum Event {
     Reply { op: u64, frame: Vec<u8> },
     /// A client's timeout expires.
     ClientTimeout { op: u64 },
+    /// An event of the transactions, perhaps in the process of a sender.
+    Transaction { sender: Option<u32>, input: transactions::Input },
     /// A fault begins, ends, or goes on to its next step.
     Fault { index: usize, step: crate::world::inject::Step },
 }
@@ -151,6 +157,7 @@ pub(crate) struct Cluster<'p> {
     pub(crate) clients: Clients,
     pub(crate) mutations: MutationClient,
     pub(crate) sessions: Sessions,
+    pub(crate) transactions: Senders,
     pub(crate) observer: Observer,
     pub(crate) recorded: Vec<Recorded>,
     pub(crate) trace: Trace,
@@ -204,6 +211,7 @@ impl<'p> Cluster<'p> {
             clients: Clients::default(),
             mutations: MutationClient::default(),
             sessions: Sessions::default(),
+            transactions: Senders::default(),
             observer: Observer::new(assumptions, config.skew_max_ms(), config.memory, evictable),
             recorded: Vec::new(),
             trace: Trace::new(window),
@@ -256,7 +264,8 @@ impl<'p> Cluster<'p> {
             Event::Hello { link, .. } => {
                 self.machines[usize::from(self.network.links[*link as usize].machines[1])].process
             }
-            Event::DuplicateFrame { to, .. } => Some(to.process),
+            Event::DuplicateFrame { to, .. } | Event::OwnFrame { to, .. } => Some(to.process),
+            Event::Transaction { sender, .. } => *sender,
             Event::View { site, .. } | Event::Written { site } => Some(site.process),
             Event::MetaStored { process, .. } => Some(*process),
             Event::ClockStored { .. }
@@ -287,7 +296,10 @@ impl<'p> Cluster<'p> {
         match event {
             Event::Timer { process, plane } => self.due(process, plane),
             Event::Frame { link, end, frame } => self.on_frame(link, end, &frame),
-            Event::DuplicateFrame { to, from, frame } => self.on_duplicate_frame(to, from, &frame),
+            Event::DuplicateFrame { to, from, frame } | Event::OwnFrame { to, from, frame } => {
+                self.on_unlinked_frame(to, from, &frame)
+            }
+            Event::Transaction { input, .. } => self.on_transaction_input(input),
             Event::Gossip { process, packet } => {
                 self.trace.add_bytes(&packet);
                 self.trace.event(|| format!("p{process} packet of {} bytes", packet.len()));
@@ -326,6 +338,7 @@ impl<'p> Cluster<'p> {
             Event::MetaStored { process, number, bytes } => self.on_meta_stored(process, number, bytes),
             Event::Reply { op, frame } if op >= direct_reads::VOTE => self.on_vote(op, frame),
             Event::ClientTimeout { op } if op >= direct_reads::VOTE => self.ask_coordinator(op & !direct_reads::VOTE),
+            Event::Reply { op, frame } if op >= transactions::FIRST => self.on_transaction_reply(op, frame),
             Event::Invoke { op } if op >= sessions::FIRST => self.send_step(op),
             Event::Reply { op, frame } if op >= sessions::FIRST => self.on_step_reply(op, &frame),
             Event::ClientTimeout { op } if op >= sessions::FIRST => self.on_step_timeout(op),

@@ -236,19 +236,22 @@ impl Cluster<'_> {
         self.observer.probe(if done { "an edit was acknowledged" } else { "an edit failed" });
     }
 
-    /// Reads all sets and counters at all machines, if the plan guarantees their content.
-    pub(crate) fn read_mutated_keys(&mut self) {
-        let config = &self.plan.config;
+    /// Whether no fault, flush, second bootstrap or full node may have lost a write of a namespace that evicts nothing.
+    pub(crate) fn has_kept_all_writes(&self) -> bool {
         let discards_data = |event: &Recorded| {
             matches!(event, Recorded::Founded { .. } | Recorded::Flush { .. } | Recorded::Created { .. })
         };
         let full =
             |process: &u32| self.processes[*process as usize].shards.iter().any(|it| it.stats().out_of_memory > 0);
-        if config.edits == 0
-            || !can_check_mutations(config, &self.plan.faults)
-            || self.recorded.iter().any(discards_data)
-            || self.live().iter().any(full)
-        {
+        can_check_mutations(&self.plan.config, &self.plan.faults)
+            && !self.recorded.iter().any(discards_data)
+            && !self.live().iter().any(full)
+    }
+
+    /// Reads all sets and counters at all machines, if the plan guarantees their content.
+    pub(crate) fn read_mutated_keys(&mut self) {
+        let config = &self.plan.config;
+        if config.edits == 0 || !self.has_kept_all_writes() {
             return;
         }
         // A mutation without a reply may have been applied.

@@ -123,6 +123,11 @@ impl Network {
         self.loss = 0;
     }
 
+    /// Ends the loss, the damage and the long delays of the options.
+    pub fn calm(&mut self) {
+        self.options = self.options.calm();
+    }
+
     /// Adds or removes a delay for all messages from and to `machine`.
     pub fn slow(&mut self, machine: u16, extra: Time, begins: bool) {
         let slow = &mut self.slow[usize::from(machine)];

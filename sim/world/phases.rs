@@ -7,10 +7,10 @@ use crate::checkers::{CHECKERS, Finding, Invariant, Verdict, layout};
 use crate::record::history::{Event as Recorded, HISTORY_VERSION, Header, History, SpaceRules};
 use crate::record::timeline::Timeline;
 use crate::rng::{Purpose, below, draw};
-use crate::scenario::Plan;
 use crate::scenario::Site;
 use crate::scenario::assumptions::{Assumptions, clocks_agree};
 use crate::scenario::workload::{Action, Op};
+use crate::scenario::{Mix, Plan};
 use crate::time::{EPOCH_MS, MS, Time};
 use crate::world::clients::ATTEMPTS;
 use crate::world::inject::Step;
@@ -27,6 +27,8 @@ use std::{collections::BTreeMap, sync::Arc};
 const STARTS_WITHIN: Time = 3_000 * MS;
 /// A mesh without faults serves within this.
 const BOOT_MAX: Time = 90_000 * MS;
+/// The nodes of a new mesh have exchanged their layouts and features within this.
+const JOINED: Time = 3_000 * MS;
 /// Membership converges within this. A down member is probed every 20 s, and an isolated node redials its seeds after
 /// 30 s.
 const CONVERGE: Time = 90_000 * MS;
@@ -81,6 +83,11 @@ pub struct Recording {
 pub fn run(plan: &Plan, recording: &Recording) -> RunOutcome {
     let mut cluster = Cluster::new(plan, recording.window.clone(), recording.timeline);
     cluster.boot();
+    if plan.config.mix == Some(Mix::F22) {
+        cluster.run_until(cluster.at + JOINED);
+        cluster.run_transaction_rounds();
+        return cluster.outcome();
+    }
     cluster.chaos();
     cluster.converge();
     cluster.read_everything();
@@ -91,6 +98,7 @@ pub fn run(plan: &Plan, recording: &Recording) -> RunOutcome {
     if !cluster.has_failed() {
         cluster.read_mutated_keys();
     }
+    cluster.judge_chaos_transactions();
     if !cluster.has_failed() {
         cluster.write_everywhere();
     }
@@ -101,6 +109,7 @@ pub fn run(plan: &Plan, recording: &Recording) -> RunOutcome {
     if !cluster.has_failed() {
         cluster.silence();
     }
+    cluster.run_transaction_rounds();
     cluster.outcome()
 }
 
@@ -224,6 +233,7 @@ impl Cluster<'_> {
         }
         self.schedule_mutations();
         self.schedule_sessions();
+        self.schedule_transactions();
         self.run_until(self.chaos_from + self.plan.config.chaos_ms * MS);
     }
 

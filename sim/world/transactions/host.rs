@@ -1,0 +1,149 @@
+//! The `Host` of a simulated sender: a mailbox between a program's future and the event loop.
+//!
+//! A program leaves its calls here and waits. `calls` sends them, stores their results here, and polls the program
+//! again. So no waker is needed.
+
+use crate::checkers::transactions::Operation;
+use crate::world::CLUSTER;
+use bytes::Bytes;
+use meshwork_core::{
+    id::{KeyHasher, NodeId},
+    time::Wall,
+    transaction::{self, CallError, Host, Key, Response},
+    value::Version,
+    view::View,
+    wire::{Condition, Op, Ttl},
+};
+use std::{cell::RefCell, collections::BTreeMap, future::poll_fn, rc::Rc, sync::Arc, task::Poll};
+
+/// The operation of a call.
+#[derive(Clone, Debug)]
+pub(super) enum Payload {
+    Step(Bytes),
+    /// `from_all`: all owners must answer.
+    Get {
+        from_all: bool,
+    },
+    Put(Bytes),
+    Mutation(Vec<u8>),
+}
+
+impl Payload {
+    pub(super) fn op(&self) -> Op<'_> {
+        match self {
+            Self::Step(step) => Op::Transact { step },
+            Self::Get { .. } => Op::Get,
+            Self::Put(value) => Op::Put { value, ttl: Ttl::Never, condition: Condition::Always },
+            Self::Mutation(mutation) => Op::of_mutation(mutation, Ttl::Never),
+        }
+    }
+}
+
+/// A request with its retries.
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    pub(super) key: Key,
+    pub(super) payload: Payload,
+    /// The node that must receive it; `None`: an owner of the key.
+    pub(super) node: Option<NodeId>,
+    /// On the sender's clock, in milliseconds.
+    pub(super) deadline: u64,
+}
+
+impl From<transaction::Call<NodeId>> for Call {
+    fn from(transaction::Call { key, step, node, deadline }: transaction::Call<NodeId>) -> Self {
+        Self { key, payload: Payload::Step(step), node, deadline }
+    }
+}
+
+/// The reply to a call, with the version in it.
+pub(super) type CallResult = Result<(Response, Version), CallError<String>>;
+
+/// The state that a program shares with the event loop.
+#[derive(Debug)]
+pub(super) struct Mailbox {
+    /// The sender's clocks and view, as of this poll.
+    pub(super) millis: u64,
+    pub(super) wall: Wall,
+    pub(super) view: Arc<View>,
+    /// New calls, each with the number of its result.
+    pub(super) outgoing: Vec<(u64, Call)>,
+    pub(super) results: BTreeMap<u64, CallResult>,
+    pub(super) calls: u64,
+    /// The program's record. It is complete before each commit, because the sender may die there.
+    pub(super) operation: Operation,
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(super) struct SimHost(pub(super) Rc<RefCell<Mailbox>>);
+
+impl SimHost {
+    fn post(&self, call: Call) -> u64 {
+        let mailbox = &mut *self.0.borrow_mut();
+        mailbox.calls += 1;
+        mailbox.outgoing.push((mailbox.calls, call));
+        mailbox.calls
+    }
+
+    async fn result(&self, number: u64) -> CallResult {
+        poll_fn(|_| self.0.borrow_mut().results.remove(&number).map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    /// Sends a call to an owner of its key.
+    pub(super) async fn call(&self, key: &Key, payload: Payload, deadline: u64) -> CallResult {
+        self.result(self.post(Call { key: key.clone(), payload, node: None, deadline })).await
+    }
+
+    /// The sender's estimate of the mesh's time.
+    pub(super) fn wall(&self) -> Wall {
+        self.0.borrow().wall
+    }
+
+    /// Changes the program's record.
+    pub(super) fn record(&self, change: impl FnOnce(&mut Operation)) {
+        change(&mut self.0.borrow_mut().operation);
+    }
+}
+
+impl Host for SimHost {
+    type Node = NodeId;
+    type Error = String;
+
+    fn millis(&self) -> u64 {
+        self.0.borrow().millis
+    }
+
+    /// As in the client: a few live nodes, the key's owners first.
+    fn other_nodes(&self, (namespace, key): &Key) -> Vec<NodeId> {
+        let view = &self.0.borrow().view;
+        let Some(ring) = &view.ring else { return Vec::new() };
+        let owners = ring.owners(KeyHasher::new(CLUSTER).hash(*namespace, key).partition(ring.partitions()));
+        let others = (0..view.members.len() as u16).filter(|member| !owners.contains(member));
+        let members = owners.iter().copied().chain(others).map(|member| &view.members[usize::from(member)]);
+        let live = members.filter(|member| member.up && member.node != view.me);
+        live.map(|member| member.node).take(owners.len().max(2)).collect()
+    }
+
+    fn own_node(&self, _: &Key) -> Option<NodeId> {
+        Some(self.0.borrow().view.me)
+    }
+
+    async fn send(&self, calls: Vec<transaction::Call<NodeId>>) -> Vec<Result<Response, CallError<String>>> {
+        let numbers: Vec<u64> = calls.into_iter().map(|call| self.post(call.into())).collect();
+        let mut results = Vec::new();
+        for number in numbers {
+            results.push(self.result(number).await.map(|(response, version)| {
+                self.record(|operation| operation.version = Some(version));
+                response
+            }));
+        }
+        results
+    }
+
+    fn send_unawaited(&self, calls: Vec<transaction::Call<NodeId>>) {
+        for call in calls {
+            self.post(call.into());
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Runs transactions on the shipped state machine (`meshwork_core::transaction`), beside edits and plain requests.
+//!
+//! A *round* is a set of operations on keys of its own. Each operation is a future, which this file polls when one of
+//! its calls ends.
+//! - `programs`: the operations
+//! - `host`, `calls`: their way to the nodes
+//! - `rounds`: when rounds run, their faults, and which guarantees `checkers::transactions` judges
+
+mod calls;
+mod host;
+mod programs;
+mod rounds;
+
+use crate::checkers::transactions::{Operation, OperationId, Outcome, Round};
+use crate::rng::{Purpose, Stream};
+use crate::time::Time;
+use crate::world::{Cluster, Event, sessions};
+use host::{Mailbox, SimHost};
+use meshwork_core::transaction::Key;
+use programs::{Program, Run};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    pin::Pin,
+    rc::Rc,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+};
+
+/// The first request id of transactions, above those of `sessions`.
+pub(crate) const FIRST: u64 = sessions::FIRST + (1 << 55);
+
+/// An event of this module.
+#[derive(Debug)]
+pub(crate) enum Input {
+    /// The operation with this number begins.
+    Start(u64),
+    /// The attempt with this request id is sent.
+    Send(u64),
+    /// The reply to an attempt arrives.
+    Reply(u64, Vec<u8>),
+    /// An attempt times out.
+    Timeout(u64),
+    /// The aimed fault begins at this machine.
+    Strike(u16),
+    /// The aimed fault ends at this machine.
+    Recover(u16),
+}
+
+/// An operation that runs.
+struct Task {
+    future: Pin<Box<dyn Future<Output = Outcome>>>,
+    host: SimHost,
+    sender: u32,
+    id: OperationId,
+}
+
+/// The state of all senders.
+#[derive(Default)]
+pub(crate) struct Senders {
+    /// The keys and the record of the current round.
+    keys: Rc<[Key]>,
+    round: Round,
+    /// The operations that have not begun, and those that run, by number.
+    planned: BTreeMap<u64, Program>,
+    tasks: BTreeMap<u64, Task>,
+    /// The open calls, by the request id of their current attempt.
+    calls: BTreeMap<u64, calls::OpenCall>,
+    /// The numbers of operations and attempts so far.
+    operations: u64,
+    requests: u64,
+    /// How many more steps pass before the aimed fault; `None` if no fault is to come.
+    steps_to_fault: Option<u32>,
+    /// The machine that the aimed fault has hit, and when that fault ends.
+    victim: Option<(u16, Time)>,
+}
+
+impl Cluster<'_> {
+    /// Schedules an input. With a `sender`, the input waits for the end of that process's pause, or dies with it.
+    fn push_input(&mut self, at: Time, sender: Option<u32>, input: Input) {
+        self.push(at, Event::Transaction { sender, input });
+    }
+
+    pub(crate) fn on_transaction_input(&mut self, input: Input) {
+        let (at, calls) = (self.at / 1_000, &self.transactions.calls);
+        self.trace.event(|| match &input {
+            Input::Send(id) | Input::Reply(id, _) | Input::Timeout(id) if calls.contains_key(id) => {
+                format!("at {at} µs, {}", calls[id].describe(&input))
+            }
+            input => format!("at {at} µs, {input:x?}"),
+        });
+        match input {
+            Input::Start(number) => self.start_operation(number),
+            Input::Send(id) => self.send_attempt(id),
+            Input::Reply(id, frame) => self.on_attempt_reply(id, &frame),
+            Input::Timeout(id) => self.on_attempt_timeout(id),
+            Input::Strike(machine) => self.strike(machine),
+            Input::Recover(machine) => self.recover(machine),
+        }
+    }
+
+    fn schedule_operation(&mut self, at: Time, program: Program) {
+        self.transactions.operations += 1;
+        self.transactions.planned.insert(self.transactions.operations, program);
+        self.push_input(at, None, Input::Start(self.transactions.operations));
+    }
+
+    /// Starts an operation in a random process that serves clients.
+    fn start_operation(&mut self, number: u64) {
+        let Some(program) = self.transactions.planned.remove(&number) else { return };
+        let mut stream = Stream::new(self.plan.seed, Purpose::Programs, number);
+        let mut senders = self.live();
+        senders.retain(|process| {
+            let running = &self.processes[*process as usize];
+            running.paused_until <= self.at && running.view.ring.is_some()
+        });
+        if senders.is_empty() {
+            return;
+        }
+        let (sender, id) = (stream.pick(&senders), self.transactions.round.operations.len());
+        let (operation, running) = (Operation::new(program.class(), self.at), &self.processes[sender as usize]);
+        self.transactions.round.operations.push(operation.clone());
+        let host = SimHost(Rc::new(RefCell::new(Mailbox {
+            millis: 0,
+            wall: Default::default(),
+            view: Arc::clone(&running.view),
+            outgoing: Vec::new(),
+            results: BTreeMap::new(),
+            calls: 0,
+            operation,
+        })));
+        let run =
+            Run { host: host.clone(), keys: Rc::clone(&self.transactions.keys), id, stream, process: running.actor.0 };
+        self.transactions.tasks.insert(number, Task { future: Box::pin(run.run(program)), host, sender, id });
+        self.poll_task(number);
+    }
+
+    /// Runs an operation until it waits or ends, and sends its new calls.
+    fn poll_task(&mut self, number: u64) {
+        let Some(mut task) = self.transactions.tasks.remove(&number) else { return };
+        let (sender, shared) = (task.sender, Rc::clone(&task.host.0));
+        {
+            let mailbox = &mut *shared.borrow_mut();
+            (mailbox.millis, mailbox.wall) = (self.now_of(sender).mono.millis(), self.mesh_time(sender));
+            mailbox.view = Arc::clone(&self.processes[sender as usize].view);
+        }
+        let polled = task.future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let mailbox = &mut *shared.borrow_mut();
+        for (result, call) in mailbox.outgoing.drain(..) {
+            self.open_call(sender, (number, result), call);
+        }
+        let Poll::Ready(outcome) = polled else {
+            self.transactions.tasks.insert(number, task);
+            return;
+        };
+        let name = match outcome {
+            Outcome::Done => "done in a round of transactions",
+            Outcome::Refused(_) => "refused in a round of transactions",
+            Outcome::Unknown(_) => "unknown in a round of transactions",
+        };
+        *self.clients.ended.entry(name).or_insert(0) += 1;
+        self.transactions.round.operations[task.id] =
+            Operation { ended: self.at, outcome, ..mailbox.operation.clone() };
+    }
+
+    /// A process died, and its operations with it.
+    pub(crate) fn on_sender_death(&mut self, process: u32) {
+        self.transactions.calls.retain(|_, call| call.sender != process);
+        for (_, task) in self.transactions.tasks.extract_if(.., |_, task| task.sender == process) {
+            let operation = task.host.0.borrow().operation.clone();
+            if operation.writes.len() > 1 {
+                self.observer.probe("a sender died during a commit");
+            }
+            self.transactions.round.operations[task.id] = operation;
+        }
+    }
+}
