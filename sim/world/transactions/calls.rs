@@ -68,7 +68,8 @@ enum Failure {
 }
 
 impl Cluster<'_> {
-    /// Queues the first attempt of a call. Some calls leave late, so that other requests meet half-written transactions.
+    /// Queues the first attempt of a call. Some calls leave late, so that other requests meet half-written
+    /// transactions.
     pub(super) fn open_call(&mut self, sender: u32, origin: (u64, u64), call: Call) {
         let stream = &mut Stream::new(self.plan.seed, Purpose::Transactions, FIRST + self.transactions.requests);
         let pause = if stream.chance(150) { stream.below(DELAY_MAX) } else { 0 };
@@ -86,7 +87,8 @@ impl Cluster<'_> {
         self.push_input(self.at + pause, Some(sender), Input::Send(id));
     }
 
-    /// The node for the next attempt: the first live owner for an edit, or else the nearest one. A retry takes the next.
+    /// The node for the next attempt: the first live owner for an edit, or else the nearest one. A retry takes the
+    /// next.
     fn route(&self, id: u64, OpenCall { call, sender, retries, .. }: &OpenCall) -> Option<NodeId> {
         let view = &self.processes[*sender as usize].view;
         let (partition, copies) = (

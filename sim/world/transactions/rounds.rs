@@ -276,8 +276,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// An owner has answered a step without any other. That is a network partition to it, and sloppy quorums commit on both
-    /// sides.
+    /// An owner has answered a step without any other. That is a network partition to it, and sloppy quorums commit on
+    /// both sides.
     pub(super) fn on_lone_answer(&mut self, key: &Key) {
         let Some(key) = self.transactions.keys.iter().position(|known| known == key) else { return };
         if self.transactions.victim.is_some() && self.transactions.round.keys[key].is_isolated {

@@ -359,8 +359,8 @@ impl Shard {
     }
 
     /// Joins a vote for a step into the local copy, if that is a newer typed value which lacks it. The newest copy may
-    /// come from a node that was cut off, and miss committed effects. Returns the voter's position if the vote is only a
-    /// digest, and must be requested again with its value.
+    /// come from a node that was cut off, and miss committed effects. Returns the voter's position if the vote is only
+    /// a digest, and must be requested again with its value.
     pub(super) fn join_older_vote(
         &mut self,
         now: Now,

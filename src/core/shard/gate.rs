@@ -133,7 +133,8 @@ impl Shard {
             } => (id, key.hash, false, None),
             _ => return false,
         };
-        // The node that placed a lock obeys it, unless it has restarted since. A restarted node announces its decisions.
+        // The node that placed a lock obeys it, unless it has restarted since. A restarted node announces its
+        // decisions.
         let passes = |(holder, decider)| own == Some(holder) || decider == from.node && !decides;
         if self.locks.holder(hash).is_none_or(passes) {
             return false;
