@@ -198,6 +198,9 @@ fn a_flush_right_after_writes_leaves_no_key() {
         assert_eq!(client.ask("FLUSHDB"), "+OK");
         assert_eq!(client.ask("EXISTS a s"), ":0", "round {round}");
     }
-    let lines = ["MULTI", "SET before 1", "FLUSHDB", "EXISTS before", "SET after 1", "EXEC", "MGET before after"];
-    assert_eq!(client.try_pipeline(&lines).expect("replies")[5..], ["[+OK +OK :0 +OK]", "[nil 1]"]);
+    for line in ["MULTI", "SET before 1", "FLUSHDB", "EXISTS before", "SET after 1"] {
+        client.ask(line);
+    }
+    assert_eq!(client.ask("EXEC"), "[+OK +OK :0 +OK]");
+    assert_eq!([client.ask("EXISTS before"), client.ask("EXISTS after")], [":0", ":1"]);
 }

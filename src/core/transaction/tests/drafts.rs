@@ -126,7 +126,12 @@ fn random_transactions_equal_their_edits_one_by_one() {
 #[test]
 fn a_string_becomes_a_counter_with_its_expiry() {
     let expiring = Edit::Put(b"41", Ttl::Millis(9_000));
-    compare_in_order(&[&[expiring.clone()], &[add(1), add(1)], &[expiring, add(1)], &[Edit::Touch(Ttl::Never)]]);
+    compare_in_order(&[
+        std::slice::from_ref(&expiring),
+        &[add(1), add(1)],
+        &[expiring, add(1)],
+        &[Edit::Touch(Ttl::Never)],
+    ]);
 }
 
 #[test]
