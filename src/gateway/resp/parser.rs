@@ -247,6 +247,7 @@ fn escaped(rest: &mut std::iter::Peekable<impl Iterator<Item = u8> + Clone>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use meshwork_core::rng::Rng;
 
     const LIMITS: Limits = Limits { arguments: 1024 * 1024, bulk: 1024, skipped: 0 };
 
@@ -261,6 +262,63 @@ mod tests {
         }
         assert!(buffer.is_empty(), "{buffer:?} is left");
         Ok(requests)
+    }
+
+    /// Random requests, and their encoding.
+    fn random_requests(rng: &mut Rng) -> (Vec<Vec<Vec<u8>>>, Vec<u8>) {
+        let (mut requests, mut bytes) = (Vec::new(), Vec::new());
+        for _ in 0..=rng.below(3) {
+            let mut argument = |_| (0..rng.below(12)).map(|_| random_byte(rng)).collect::<Vec<u8>>();
+            let request: Vec<_> = (0..=bytes.len() % 3).map(&mut argument).collect();
+            bytes.extend(format!("*{}\r\n", request.len()).bytes());
+            for argument in &request {
+                bytes.extend([format!("${}\r\n", argument.len()).as_bytes(), argument, b"\r\n"].concat());
+            }
+            requests.push(request);
+        }
+        (requests, bytes)
+    }
+
+    /// Mostly a byte with a meaning in the protocol.
+    fn random_byte(rng: &mut Rng) -> u8 {
+        let [index, any, ..] = rng.next().to_le_bytes();
+        b"*$\r\n-0199 \"'\\x".get(usize::from(index % 20)).copied().unwrap_or(any)
+    }
+
+    /// With `MESHWORK_FUZZ_SECONDS` it tries further seeds for that long.
+    #[test]
+    fn damaged_requests_give_the_same_result_in_any_pieces() {
+        let seconds = std::env::var("MESHWORK_FUZZ_SECONDS").map_or(0, |text| text.parse().expect("a number"));
+        let begun = std::time::Instant::now();
+        let parse = |bytes: &[u8], step: usize| {
+            let (mut parser, mut buffer, mut requests) = (Parser::default(), BytesMut::new(), Vec::new());
+            for part in bytes.chunks(step) {
+                buffer.extend_from_slice(part);
+                loop {
+                    match parser.next(&mut buffer, Limits { arguments: 64, bulk: 16, skipped: 32 }) {
+                        Ok(Some(request)) => requests.push(request),
+                        Ok(None) => break,
+                        Err(_) => return (requests, false),
+                    }
+                }
+            }
+            (requests, true)
+        };
+        for seed in (0..u64::MAX).take_while(|seed| *seed < 5_000 || begun.elapsed().as_secs() < seconds) {
+            let mut rng = Rng::new(seed);
+            let (requests, mut bytes) = random_requests(&mut rng);
+            let step = usize::try_from(1 + rng.below(9)).expect("a small number");
+            assert_eq!(read(&bytes, step), Ok(requests), "seed {seed}");
+            for _ in 0..=rng.below(4) {
+                let at = usize::try_from(rng.below(bytes.len() as u64)).expect("an index");
+                match rng.below(3) {
+                    0 => bytes.insert(at, random_byte(&mut rng)),
+                    1 => drop(bytes.remove(at)),
+                    _ => bytes[at] = random_byte(&mut rng),
+                }
+            }
+            assert_eq!(parse(&bytes, step), parse(&bytes, bytes.len()), "seed {seed}");
+        }
     }
 
     #[test]
