@@ -129,7 +129,7 @@ fn a_string_becomes_a_counter_with_its_expiry() {
     compare_in_order(&[
         std::slice::from_ref(&expiring),
         &[add(1), add(1)],
-        &[expiring, add(1)],
+        &[expiring.clone(), add(1)],
         &[Edit::Touch(Ttl::Never)],
     ]);
 }
