@@ -2,7 +2,8 @@
 #   docker buildx build -f k8s/Dockerfile --platform linux/amd64,linux/arm64 -t REGISTRY/meshwork:0.1.0 .
 # The dependencies are a layer of their own (cargo-chef): a change of our code compiles our code only.
 FROM rust:1.95-slim-bookworm AS chef
-# Luau, which runs Redis scripts, is written in C++.
+# Luau, which runs Redis scripts, is written in C++. Debian removes old versions, so the package is not pinned.
+# hadolint ignore=DL3008
 RUN apt-get update && apt-get install -y --no-install-recommends g++ && rm -rf /var/lib/apt/lists/*
 RUN cargo install cargo-chef --locked --version 0.1.78
 WORKDIR /build
