@@ -16,6 +16,7 @@ const CHECKS: &[Check] = &[
     an_error_of_the_script_keeps_its_earlier_writes,
     a_long_script_applies_each_write_once,
     time_stands_still,
+    each_script_has_its_own_time,
 ];
 
 #[test]
@@ -118,4 +119,11 @@ fn time_stands_still(cluster: &Cluster) {
     let mut client = cluster.connect(0);
     client.expect(&[(OUTLAST, "[alive :1]")]);
     client.wait_for_reply("GET fleeting", "nil");
+}
+
+/// Rate limiters use `TIME` as the name of a member. The scripts of a pipeline run as one group.
+fn each_script_has_its_own_time(cluster: &Cluster) {
+    const HIT: &str = "EVAL `local now = redis.call('TIME') assert(now[2] == redis.call('TIME')[2]) \
+        return redis.call('ZADD', KEYS[1], now[1], now[1] .. '.' .. now[2])` 1 timed";
+    assert_eq!(cluster.connect(0).pipeline(&[HIT; 200]), [":1"; 200]);
 }

@@ -30,6 +30,7 @@ use std::{
     cell::{Cell, RefCell},
     hash::{BuildHasher, RandomState},
     sync::Arc,
+    time::Duration,
 };
 
 /// The most jobs of one group.
@@ -105,6 +106,8 @@ pub(crate) struct Transactions {
     interpreters: Interpreters,
     /// The source of random numbers, and how many it has given.
     random: (RandomState, Cell<u64>),
+    /// The last answer to `TIME` in a script.
+    script_time: Cell<Duration>,
 }
 
 impl Transactions {
@@ -117,6 +120,7 @@ impl Transactions {
             scripts: ScriptCache::new(shared.mesh.clone()),
             interpreters: Interpreters::new(script_memory),
             random: Default::default(),
+            script_time: Cell::default(),
             shared,
         }
     }

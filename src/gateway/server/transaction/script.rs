@@ -13,12 +13,15 @@ use crate::scripting::interpreters::{Commands, Tier};
 use crate::scripting::{cache, split_arguments};
 use crate::server::{flush, info};
 use bytes::{Bytes, BytesMut};
-use meshwork_core::wire::pubsub::Purpose;
+use meshwork_core::{time::Wall, wire::pubsub::Purpose};
 use meshwork_lua::{Aborted, Invocation, Stop, is_nesting_error};
 use std::time::{Duration, Instant};
 
 /// A script with more bytes of code and arguments runs on a thread at once, because loading them cannot be interrupted.
 const INLINE_BYTES: usize = 256 << 10;
+
+/// `TIME` follows the mesh's time backwards if it would otherwise be this far ahead.
+const TIME_AHEAD_MAX: Duration = Duration::from_secs(1);
 
 const HELP: [&str; 5] = [
     "SCRIPT <subcommand> [<arg> ...]. Subcommands are:",
@@ -32,6 +35,8 @@ const HELP: [&str; 5] = [
 struct Calls<'s, 'a> {
     session: &'s mut Session<'a>,
     is_read_only: bool,
+    /// The answer to `TIME`, once the script has asked.
+    time: Option<Duration>,
     /// Why a command has aborted the script.
     interrupt: Option<Interrupt>,
 }
@@ -65,7 +70,7 @@ impl Calls<'_, '_> {
             }
             Handler::Connection(ConnectionCommand::Time) => {
                 let now = session.attempt.drafts.map_or_else(|| transactions.host.wall(), |drafts| drafts.now());
-                info::time(Duration::from_millis(now.0))
+                info::time(*self.time.get_or_insert_with(|| transactions.next_script_time(now)))
             }
             Handler::Connection(ConnectionCommand::Ping) => info::ping(rest),
             Handler::Connection(ConnectionCommand::Echo) => Reply::Bulk(rest[0].clone()),
@@ -151,7 +156,7 @@ impl Session<'_> {
         };
         let (database, notices, drafts) = (self.database, self.notices.len(), self.attempt.drafts);
         let is_read_only = call.is_read_only || script.flags().no_writes;
-        let mut calls = Calls { session: self, is_read_only, interrupt: None };
+        let mut calls = Calls { session: self, is_read_only, time: None, interrupt: None };
         let bytes = script.bytes() + arguments[1..].iter().map(Bytes::len).sum::<usize>();
         let mut tier = match drafts {
             _ if bytes > INLINE_BYTES => Tier::LargeThread,
@@ -205,6 +210,17 @@ impl Session<'_> {
 }
 
 impl Transactions {
+    /// A time in the millisecond `now` or just after it, and later than that of the previous script. Scripts name
+    /// members by `TIME`, and all scripts of a group have the same `now`.
+    fn next_script_time(&self, now: Wall) -> Duration {
+        // A random offset keeps the scripts of different nodes apart.
+        let wanted = Duration::from_millis(now.0) + Duration::from_micros(self.random_numbers().0 % 1_000);
+        let next = self.script_time.get() + Duration::from_micros(1);
+        let time = if next.saturating_sub(wanted) < TIME_AHEAD_MAX { next.max(wanted) } else { wanted };
+        self.script_time.set(time);
+        time
+    }
+
     /// `SCRIPT LOAD`, `EXISTS`, `FLUSH`, `KILL` and `HELP`, for a client that has selected `database`.
     pub(crate) async fn manage_scripts(&self, rights: &Rights, database: usize, arguments: &[Bytes]) -> Reply {
         match (arguments[0].to_ascii_uppercase().as_slice(), &arguments[1..]) {
