@@ -76,7 +76,8 @@ impl TransactionHost {
         check_key(&key).map_err(failed)?;
         let mut call = Call::new(&self.0, namespace, key, Payload::Step(step));
         let Some(left) = deadline.checked_sub(self.millis()) else {
-            return Err(failed(Error::new(ErrorKind::Timeout, "this node was too slow for the transaction")));
+            let error = Error::new(ErrorKind::Timeout, "this node was too slow for the transaction");
+            return Err(failed(error.with_hint("retry; if it persists, check the node's load")));
         };
         call.deadline = Some(Deadline::After(Duration::from_millis(left.max(1))));
         call.always_queues = true;

@@ -189,7 +189,7 @@ impl Session<'_> {
                     format!("{text} (this is about one command of the script; {outcome})")
                 }
                 Some(interrupt) => return Err(interrupt),
-                None => format!("ERR the script's thread has failed, and {outcome}"),
+                None => format!("ERR the script's thread has failed, and {outcome}: see the node's log"),
             },
             Err(Stop::Timeout) => format!(
                 "TIMEOUT the script ran for more than {} s, and {outcome}: do less in one script, or raise \
