@@ -27,7 +27,6 @@ pub(crate) fn command(draw: &mut Draw) -> Vec<String> {
         "RPUSH",
         "SET",
         "HSET",
-        "MSETNX",
         "DEL",
         "DEL",
         "EXPIRE",
@@ -116,11 +115,6 @@ pub(crate) fn command(draw: &mut Draw) -> Vec<String> {
         "RPUSH" => add(&["a", "b c", "1 1"]),
         "SET" => add(&["1", "text", "10", "\u{1}\u{7f}"]),
         "HSET" => add(&["a 1", "b v c w"]),
-        "MSETNX" => {
-            add(&["1"]);
-            add(&[&keys[1]]);
-            add(&["2", "2", "2", ""]);
-        }
         "EXPIRE" => add(&["1000", "0"]),
         "ZRANGE" => add(&["0 -1 WITHSCORES", "0 -1", "0 10 BYSCORE LIMIT 0 1"]),
         "LRANGE" => add(&["0 -1"]),

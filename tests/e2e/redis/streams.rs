@@ -104,8 +104,7 @@ pub(crate) fn command(draw: &mut Draw) -> Vec<String> {
             add(&KEYS);
             add(&GROUPS);
             match subcommand {
-                // Not an id that may be added later: a group gets such an entry, and in Redis it does not.
-                "CREATE" | "SETID" => add(&["0", "$", "$", "1", "x"]),
+                "CREATE" | "SETID" => add(&["0", "$", "2", "5-0", "x"]),
                 "CREATECONSUMER" | "DELCONSUMER" => add(&CONSUMERS),
                 _ => {}
             }
