@@ -1,6 +1,6 @@
 //! S28 `serializable`: the operations of a round have one order that explains their reads and respects real time.
 //!
-//! A reader follows the writers whose ids it saw, and precedes the others. These dependencies must have no cycle, as in
+//! A reader comes after each write that it saw, and before each that it missed. This graph must have no cycle, as in
 //! Elle (Kingsbury, Alvaro, VLDB 2020). A register shows only its last writer, so its dependencies are derived from
 //! the others until nothing changes.
 
@@ -119,7 +119,7 @@ impl<'r> Graph<'r> {
     }
 
     /// Whether a write outside the order may have replaced the value. Transactions may miss a plain write that passed a
-    /// lock, or whose quorum need not meet theirs.
+    /// lock. Without R + W > N they may miss any plain write.
     fn has_unordered_overwrite(&self, key: usize) -> bool {
         self.round.writers(key).any(|(id, _)| {
             let op = &self.round.operations[id];

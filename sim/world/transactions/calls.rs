@@ -138,7 +138,7 @@ impl Cluster<'_> {
         self.push_input(self.at + timeout_ms * MS, Some(sender), Input::Timeout(id));
     }
 
-    /// A reply reaches the machine of its sender, whose process may be paused or dead.
+    /// Delivers a reply to the sender of a transaction. That process may be paused or dead.
     pub(crate) fn on_transaction_reply(&mut self, id: u64, frame: Vec<u8>) {
         if let Some(open) = self.transactions.calls.get(&id) {
             self.push_input(self.at, Some(open.sender), Input::Reply(id, frame));

@@ -61,7 +61,7 @@ pub(crate) struct Senders {
     /// The keys and the record of the current round.
     keys: Rc<[Key]>,
     round: Round,
-    /// The operations that have not begun, and those that run, by number.
+    /// The planned and the running operations, by number.
     planned: BTreeMap<u64, Program>,
     tasks: BTreeMap<u64, Task>,
     /// The open calls, by the request id of their current attempt.

@@ -286,7 +286,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Exempts the keys whose quorums do not tolerate this fault of `process`.
+    /// Exempts a key from the checks if its quorums cannot tolerate this fault of `process`.
     fn suspend_guarantees(&mut self, kind: AimedKind, process: u32) {
         let view = &self.processes[process as usize].view;
         for (key, (namespace, name)) in self.transactions.keys.iter().enumerate() {

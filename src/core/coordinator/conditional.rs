@@ -368,8 +368,8 @@ impl Shard {
         self.write_decided(now, task, new, out);
     }
 
-    /// Rejects a write whose read has met the lock of another transaction, and returns `true` then. It releases its own
-    /// lock. Otherwise the replays of two logs could each renew their locks at some owners, and block each other.
+    /// Returns `true` after rejecting a write, because another transaction has locked a replica. The write releases its
+    /// own lock. Otherwise the replays of two logs could each renew their locks at some owners, and block each other.
     pub(super) fn reject_locked(
         &mut self,
         origin: Origin,

@@ -105,7 +105,7 @@ impl Transaction {
         *self.now.get_or_insert_with(|| estimate().max(self.reported))
     }
 
-    /// The step whose reply `open` needs before the key has a draft; `None` if it needs none.
+    /// The step that fetches the key for `open`; `None` if a draft needs no fetch.
     pub fn missing(&self, key: &Key, access: Access) -> Option<Step<'static>> {
         let is_open = self.slots.get(key).is_some_and(|slot| slot.has_draft() || slot.snapshot.is_some());
         let is_enough = is_open || access == Access::Overwrite && self.rules.contains_key(&key.0);

@@ -115,7 +115,7 @@ pub(crate) struct Command {
     pub(crate) write_class: Option<&'static str>,
     /// The command may read keys that are not among its arguments.
     pub(crate) reads_any_key: bool,
-    /// The command is a transaction of its own, because it writes one key by what it finds in others.
+    /// The command runs as a transaction even outside `MULTI`, as `LMOVE` and `EVAL` do.
     is_atomic: bool,
     pub(crate) events: EventRule,
     /// How a successful command changes the TTL of its keys; used for the events `expire` and `expired`.

@@ -1,4 +1,4 @@
-//! Commits whose sender dies or pauses: all effects are written once, or none.
+//! The sender dies or pauses during a commit. Either all effects are written once, or none is.
 
 use super::sender::{Sender, assert_committed};
 use super::{SETTLED, locks_and_logs, read, read_at, rig, rig_with};
