@@ -9,7 +9,7 @@ use crate::world::phases::{Recording, run};
 use std::{collections::BTreeSet, path::Path};
 
 /// Seeds that found a bug in core, with the bug.
-const FOUND: [(u64, &str); 32] = [
+const FOUND: [(u64, &str); 36] = [
     (0xe002f5, "S1: of three owners one was left, and it was none of the two that had acknowledged"),
     (0xe033c0, "S3: a write that was stamped again and refused had been read under its first stamp"),
     (0xe0068b, "S7: the first mend of that took a vote back that had been given"),
@@ -48,6 +48,10 @@ const FOUND: [(u64, &str); 32] = [
     (0xc56c_a790_ea5c_16d8, "S1: the simulator called an older copy of a disk the same store, and no driver does"),
     (0x44c1_0057, "S15: the checker missed the early collection of a mesh's only member"),
     (0x44c1_02c7, "S16: the checker took the time in the rejection of a late write for flushed data"),
+    (0x46_b3d6, "S7: the checker waited for a replaced owner, which a transfer with W = 1 skips"),
+    (0x46_b4c6, "L2: batch logs waited for a strict quorum that a stuck transition withheld"),
+    (0x46_b76e, "L2: a batch log waited for the base at an owner that never returned"),
+    (0x0680_8b0c_3c32_092a, "S13: three processes of one machine made its wrong clock the majority"),
 ];
 
 #[test]

@@ -104,14 +104,16 @@ fn others(ring: &Ring, me: NodeId, tree: Tree) -> Vec<NodeId> {
     owners.map(|owner| ring.node(*owner)).filter(|owner| *owner != me).collect()
 }
 
-/// Whether a replica has synced with N−W+1 other owners of one active layout. W counts as at most a majority.
+/// Whether a replica has synced with N−W+1 other owners of one active layout. W counts as at most a majority. With
+/// W = 1 nobody waits for an owner that was replaced.
 fn has_heard(view: &View, tree: Tree, heard: &BTreeSet<NodeId>) -> bool {
     view.ring.iter().chain(&view.other_layout).any(|ring| {
-        let others = others(ring, view.me, tree);
+        let mut others = others(ring, view.me, tree);
         let copies = usize::from(tree.0).min(ring.owners(tree.1).len());
         let w =
             view.namespaces.iter().filter(|(_, rules)| rules.n == tree.0).map(|(_, rules)| usize::from(rules.w)).min();
         let needs = copies - w.unwrap_or(copies).min(copies / 2 + 1).min(copies) + 1;
+        others.retain(|owner| needs < copies || !view.replaced.contains(owner));
         others.iter().filter(|owner| heard.contains(*owner)).count() >= needs.min(others.len())
     })
 }

@@ -199,7 +199,7 @@ impl Shard {
                 self.answer(task.origin, Reply::status(0, Status::Ok), out);
                 return Ok(());
             }
-            Step::Write { id, reservation, effect } if self.locks.is_held_by(hash, id) => {
+            Step::Write { id, reservation, effect, .. } if self.locks.is_held_by(hash, id) => {
                 let held = match self.replica.peek(task.subject.slot, hash, &task.subject.key) {
                     Lookup::Found(entry) => entry.version,
                     Lookup::Ghost(_) | Lookup::Absent => Version::ZERO,
@@ -285,7 +285,8 @@ impl Shard {
         let Ok(step) = decode(step) else { unreachable!("`start_step` has decoded it") };
         let (origin, subject) = (task.origin, &task.subject);
         let answered = quorum_info.acks - quorum_info.fallbacks;
-        if quorum_info.sloppy && self.is_cut_off(subject, answered) {
+        let is_overdue = matches!(step, Step::Write { is_overdue: true, .. });
+        if quorum_info.sloppy && !is_overdue && self.is_cut_off(subject, answered) {
             conditional.change.lock().into_iter().for_each(|(id, _)| self.locks.unlock(subject.hash, id));
             let status = Status::Unavailable { need: subject.copies.div_ceil(2), have: answered };
             return self.on_begun(origin, Err(refused(status, "most owners of the key did not answer: retry")), out);
@@ -333,7 +334,7 @@ impl Shard {
                 Err(refused) => self.on_begun(origin, Err(refused), out),
             },
             // An owner with the base may have applied the effect already, in another run. It would then count twice.
-            Step::Write { id, reservation, effect }
+            Step::Write { id, reservation, effect, is_overdue: false }
                 if (answered < subject.copies || is_divergent) && effect.lacks_base(&reservation, current, known) =>
             {
                 self.give_up_lock(subject, id, out);
@@ -341,7 +342,7 @@ impl Shard {
                 let message = "this owner lacks the value that the transaction has changed: ask another";
                 self.on_begun(origin, Err(refused(status, message)), out);
             }
-            Step::Write { id, reservation, effect } => {
+            Step::Write { id, reservation, effect, .. } => {
                 self.write_effect(now, task, id, (&reservation, effect), known, out)
             }
             Step::Peek { .. } | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_) => {

@@ -380,6 +380,12 @@ impl Node {
             return;
         }
         let node = hello.node;
+        // Earlier processes count as up for seconds. Their samples would give one machine's clock several votes.
+        for earlier in self.hellos.values().filter(|other| other.name == hello.name || other.address == hello.address) {
+            if earlier.node != node {
+                self.clock_watch.forget(earlier.node);
+            }
+        }
         self.unsent |= self.replicated.announce(node, announced_in(&hello));
         if known.is_some() || self.hellos.len() < HELLOS_MAX {
             self.hellos.insert(node, hello);

@@ -15,15 +15,16 @@ use crate::coordinator::Origin;
 use crate::id::{KeyHash, NodeId};
 use crate::input::PeerShard;
 use crate::limits::WRITE_TIMEOUT;
+use crate::namespace::Mode;
 use crate::outbox::ShardOutbox;
 use crate::storage::Lookup;
 use crate::time::{Mono, Now};
 use crate::transaction::batch_log::Replay;
 use crate::transaction::effect::{Effect, with_new_run};
 use crate::transaction::locks::{Class, LOCK_BYTES, Lapsed, Sender, WAITER_BYTES, Waiter};
-use crate::transaction::step::Step;
+use crate::transaction::step::{self, Step};
 use crate::transaction::{LEASE_MAX, RETRY_WHEN_UNLOCKED, TransactionId};
-use crate::wire::client::{Condition, Op, Reply, Request, Status, Ttl};
+use crate::wire::client::{Condition, Consistency, Op, Reply, Request, Status, Ttl};
 use crate::wire::frame::Decoder;
 use crate::wire::peer::{Found, KeyRef, PeerMessage, Refusal, ReplicaState, ReplicationKind};
 use bytes::BytesMut;
@@ -239,14 +240,19 @@ impl Shard {
         let mut live: Vec<_> = owners.map(|owner| &view.members[usize::from(*owner)]).filter(|it| it.up).collect();
         live.sort_by_key(|member| member.node != view.me);
         let Some(to) = live.get(replay.attempt % live.len().max(1)) else { return };
+        // The transaction can only roll forward, so an overdue write takes any owner that is left. On the smaller side
+        // of a network partition it waits on: the other side may have applied it in another run.
+        let members = || view.members.iter().filter(|member| !view.replaced.contains(&member.node));
+        let hears_most = || 2 * members().filter(|member| member.up).count() > members().count();
+        let overdue = (replay.is_overdue && hears_most()).then(|| step::overdue(write.step)).flatten();
         let request = Request {
             id: 0,
             deadline_ms: u32::try_from(WRITE_TIMEOUT.as_millis()).unwrap_or(u32::MAX),
             sent: now.mono.millis(),
-            consistency: Default::default(),
+            consistency: Consistency { mode: overdue.is_some().then_some(Mode::Sloppy), ..Consistency::default() },
             namespace: write.namespace,
             key: write.key,
-            op: Op::Transact { step: write.step },
+            op: Op::Transact { step: overdue.as_deref().unwrap_or(write.step) },
             vote: None,
             options: Default::default(),
         };

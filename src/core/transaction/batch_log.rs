@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// A log is dropped at this age. Tombstones of later deletes are kept longer.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
+/// A log is overdue at this age. An owner that restarts is usually back sooner.
+const OVERDUE_AFTER: Duration = Duration::from_secs(60);
 /// An incomplete log is dropped at this age.
 const COMPLETE_WITHIN: Duration = Duration::from_secs(30);
 /// The pause before unacknowledged writes are sent again. It doubles up to `PAUSE_MAX`.
@@ -38,6 +40,8 @@ pub(crate) struct Replay {
     pub(crate) id: u64,
     /// How often the log's writes were sent before. It selects another owner each time.
     pub(crate) attempt: usize,
+    /// The log has reached the age `OVERDUE_AFTER`.
+    pub(crate) is_overdue: bool,
     entry: Bytes,
 }
 
@@ -142,8 +146,9 @@ impl BatchLog {
                 ended.push(*id);
                 continue;
             }
-            let attempt = log.attempt;
-            replays.extend(log.window.iter().map(|(id, entry)| Replay { id: *id, attempt, entry: entry.clone() }));
+            let (attempt, is_overdue) = (log.attempt, now.since(log.stored) >= OVERDUE_AFTER);
+            let replay = |(id, entry): (&u64, &Bytes)| Replay { id: *id, attempt, is_overdue, entry: entry.clone() };
+            replays.extend(log.window.iter().map(replay));
             log.due = now + (PAUSE_MIN * (1 << (attempt / 4).min(4))).min(PAUSE_MAX);
             log.attempt += 1;
         }

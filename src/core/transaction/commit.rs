@@ -329,7 +329,7 @@ impl Transaction {
         for (key, slot, draft) in self.used().filter(|(.., draft)| draft.has_effect()) {
             let (grant, rules) = (slot.grant.expect("all used keys are locked"), self.rules[&key.0]);
             let write = |effect: super::effect::Effect<'_>| {
-                let step = Step::Write { id: self.id, reservation: grant.reservation, effect };
+                let step = Step::Write { id: self.id, reservation: grant.reservation, effect, is_overdue: false };
                 call(key, &step, host.millis() + RETRY_MS + self.lease())
             };
             waves[usize::from(rules.is_durable && draft.has_shrunk())].push(draft.with_effect(write));

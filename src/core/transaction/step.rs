@@ -97,6 +97,8 @@ pub enum Step<'a> {
         reservation: Reservation,
         /// The effect.
         effect: Effect<'a>,
+        /// Replays have failed for long, so the owner no longer waits for the votes or the copies of other owners.
+        is_overdue: bool,
     },
     /// Stores a part of a batch log at the node that receives it.
     Log {
@@ -148,6 +150,12 @@ pub(crate) fn may_mutate(step: &[u8]) -> bool {
 /// Whether an encoded step requests a lock.
 pub fn is_lock(step: &[u8]) -> bool {
     step.first() == Some(&LOCK)
+}
+
+/// The overdue form of an encoded `Write`; `None` for any other step.
+pub(crate) fn overdue(step: &[u8]) -> Option<Vec<u8>> {
+    let Step::Write { id, reservation, effect, .. } = Step::decode(step)? else { return None };
+    Some(Step::Write { id, reservation, effect, is_overdue: true }.encode())
 }
 
 /// Whether an encoded step deletes its key.
@@ -253,7 +261,9 @@ impl<'a> Step<'a> {
                 out.u8(LOCK).id(id).u32(lease_ms).revision(known).u8(may_wait).u64(floor.0).u32(bytes).u32(growth)
             }
             Self::Unlock(id) => out.u8(UNLOCK).id(id),
-            Self::Write { id, reservation, effect } => effect.encode(out.u8(WRITE).id(id).reservation(reservation)),
+            Self::Write { id, reservation, effect, is_overdue } => {
+                effect.encode(out.u8(WRITE).id(id).reservation(reservation).u8(is_overdue))
+            }
             Self::Log { id, part, parts, replay_after_ms, writes } => {
                 out.u8(LOG).id(id).u8(part).u8(parts).u32(replay_after_ms).raw(writes)
             }
@@ -283,7 +293,12 @@ impl<'a> Step<'a> {
                 growth: rest.u32()?,
             }),
             UNLOCK => Self::Unlock(id(rest)?),
-            WRITE => Self::Write { id: id(rest)?, reservation: reservation(rest)?, effect: Effect::decode(rest)? },
+            WRITE => Self::Write {
+                id: id(rest)?,
+                reservation: reservation(rest)?,
+                is_overdue: flag(rest)?,
+                effect: Effect::decode(rest)?,
+            },
             LOG => Self::Log {
                 id: id(rest)?,
                 part: rest.u8()?,

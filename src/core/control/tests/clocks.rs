@@ -2,6 +2,8 @@
 //! mesh").
 
 use crate::{
+    config::NodeConfig,
+    id::NodeId,
     testing::control_rig::{ControlRig, Index},
     value::Hlc,
     view::Fence,
@@ -101,6 +103,21 @@ fn one_wrong_clock_of_three_changes_nothing_and_is_reported() {
             assert!(rig.status(nodes[1]).members[0].clock_wrong_by_ms.unwrap().abs() <= 40);
         }
     }
+}
+
+#[test]
+fn a_wrong_clock_counts_once_however_often_its_node_starts() {
+    let mut rig = ControlRig::new(2);
+    let nodes = mesh(&mut rig, &[0, 0, HOUR]);
+    let mut wrong = nodes[2];
+    for life in 1..=4 {
+        rig.kill(wrong);
+        let config = NodeConfig { node: NodeId(life), ..rig.config(3) };
+        wrong = rig.start_off_by(config, HOUR);
+        run_serving(&mut rig, &nodes[..2], Duration::from_millis(300));
+    }
+    run_serving(&mut rig, &nodes[..2], seconds(5));
+    assert!([nodes[0], nodes[1], wrong].iter().all(|node| off(&rig, *node).abs() <= 40));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::tests::requests::mutations::{add, include, members};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written};
 use crate::transaction::{Abort, LEASE};
 use crate::value::{Kind, MutationOp, PutCondition};
+use crate::wire::peer::ReplicaState;
 
 /// A transaction that moves 3 from "a", which has 10, to "b", which has 20.
 fn transfer(rig: &mut Rig, node: usize) -> Sender {
@@ -181,4 +182,36 @@ fn a_log_in_several_parts_is_replayed_only_if_it_is_complete() {
         assert_eq!(locks_and_logs(&mut rig), (0, usize::from(!is_complete)));
         assert_eq!([A, B, C].map(|node| rig.stats(node).entries), [2 * u64::from(is_complete); 3]);
     }
+}
+
+#[test]
+fn an_overdue_log_is_applied_without_a_strict_quorum() {
+    let mut rig = rig_with(vec![Namespace { mode: Mode::Strict, ..Namespace::new("strict") }]);
+    let mut sender = Sender::within(&mut rig, A, "strict");
+    sender.add(&mut rig, "a", 1);
+    sender.add(&mut rig, "b", 2);
+    sender.begin_commit(&rig).run_until(&mut rig, "write");
+    crash(&mut rig, A);
+    rig.set_exchanges(false);
+    rig.set_state(C, ReplicaState::Syncing);
+    rig.run_for(LEASE * 25);
+    assert_eq!(locks_and_logs(&mut rig).1, 1, "the log waits for a second vote");
+    rig.run_for(LEASE * 10);
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    let values = ["a", "b"].map(|key| read_at(&mut rig, B, &Call::get(key).within("strict").r(1)));
+    assert_eq!(values, [Some("1".into()), Some("2".into())]);
+}
+
+#[test]
+fn an_overdue_log_waits_on_the_smaller_side_of_a_network_partition() {
+    let mut rig = rig_with(vec![Namespace { mode: Mode::Strict, ..Namespace::new("strict") }]);
+    let mut sender = Sender::within(&mut rig, A, "strict");
+    sender.add(&mut rig, "a", 1);
+    sender.add(&mut rig, "b", 2);
+    sender.begin_commit(&rig).run_until(&mut rig, "write");
+    crash(&mut rig, A);
+    crash(&mut rig, C);
+    rig.run_for(LEASE * 50);
+    assert_eq!(locks_and_logs(&mut rig).1, 1);
+    assert_eq!(read_at(&mut rig, B, &Call::get("a").within("strict").r(1)), None);
 }

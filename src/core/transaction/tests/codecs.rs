@@ -42,8 +42,8 @@ fn steps() -> Vec<(Step<'static>, usize)> {
         let with_effect = [
             Step::Apply { base: Some(REVISION), floor: Hlc(2), effect },
             Step::Apply { base: None, floor: Hlc(0), effect },
-            Step::Write { id: ID, reservation: RESERVATION, effect },
-            Step::Write { id: ID, reservation: Reservation { run: None, ..RESERVATION }, effect },
+            Step::Write { id: ID, reservation: RESERVATION, effect, is_overdue: false },
+            Step::Write { id: ID, reservation: Reservation { run: None, ..RESERVATION }, effect, is_overdue: true },
         ];
         steps.extend(with_effect.map(|step| (step, effect.bytes())));
     }
