@@ -50,7 +50,7 @@ const FOUND: [(u64, &str); 36] = [
     (0x44c1_02c7, "S16: the checker took the time in the rejection of a late write for flushed data"),
     (0x46_b3d6, "S7: the checker waited for a replaced owner, which a transfer with W = 1 skips"),
     (0x46_b4c6, "L2: batch logs waited for a strict quorum that a stuck transition withheld"),
-    (0x46_b76e, "L2: a batch log waited for the base at an owner that never returned"),
+    (0x46_b76e, "L2: a batch log with W = all waited for an owner that never returned"),
     (0x0680_8b0c_3c32_092a, "S13: three processes of one machine made its wrong clock the majority"),
 ];
 

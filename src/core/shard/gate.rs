@@ -24,7 +24,7 @@ use crate::transaction::effect::{Effect, with_new_run};
 use crate::transaction::locks::{Class, LOCK_BYTES, Lapsed, Sender, WAITER_BYTES, Waiter};
 use crate::transaction::step::{self, Step};
 use crate::transaction::{LEASE_MAX, RETRY_WHEN_UNLOCKED, TransactionId};
-use crate::wire::client::{Condition, Consistency, Op, Reply, Request, Status, Ttl};
+use crate::wire::client::{Condition, Consistency, Op, Quorum, Reply, Request, Status, Ttl};
 use crate::wire::frame::Decoder;
 use crate::wire::peer::{Found, KeyRef, PeerMessage, Refusal, ReplicaState, ReplicationKind};
 use bytes::BytesMut;
@@ -245,11 +245,12 @@ impl Shard {
         let members = || view.members.iter().filter(|member| !view.replaced.contains(&member.node));
         let hears_most = || 2 * members().filter(|member| member.up).count() > members().count();
         let overdue = (replay.is_overdue && hears_most()).then(|| step::overdue(write.step)).flatten();
+        let any_owner = Consistency { read: Quorum::Default, write: Quorum::Exactly(1), mode: Some(Mode::Sloppy) };
         let request = Request {
             id: 0,
             deadline_ms: u32::try_from(WRITE_TIMEOUT.as_millis()).unwrap_or(u32::MAX),
             sent: now.mono.millis(),
-            consistency: Consistency { mode: overdue.is_some().then_some(Mode::Sloppy), ..Consistency::default() },
+            consistency: if overdue.is_some() { any_owner } else { Consistency::default() },
             namespace: write.namespace,
             key: write.key,
             op: Op::Transact { step: overdue.as_deref().unwrap_or(write.step) },

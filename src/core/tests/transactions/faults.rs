@@ -204,14 +204,20 @@ fn an_overdue_log_is_applied_without_a_strict_quorum() {
 
 #[test]
 fn an_overdue_log_waits_on_the_smaller_side_of_a_network_partition() {
-    let mut rig = rig_with(vec![Namespace { mode: Mode::Strict, ..Namespace::new("strict") }]);
-    let mut sender = Sender::within(&mut rig, A, "strict");
-    sender.add(&mut rig, "a", 1);
-    sender.add(&mut rig, "b", 2);
-    sender.begin_commit(&rig).run_until(&mut rig, "write");
-    crash(&mut rig, A);
-    crash(&mut rig, C);
-    rig.run_for(LEASE * 50);
-    assert_eq!(locks_and_logs(&mut rig).1, 1);
-    assert_eq!(read_at(&mut rig, B, &Call::get("a").within("strict").r(1)), None);
+    for (down, logs) in [(&[3, 4][..], 0), (&[3, 4, A], 1)] {
+        let namespaces = vec![Namespace { mode: Mode::Strict, ..Namespace::new("strict") }];
+        let mut rig = Rig::new(RigConfig { nodes: 5, namespaces, ..RigConfig::default() });
+        rig.run_for(SETTLED);
+        let has_owners = |key: &String| {
+            let owners = rig.owners(&Call::get(key).within("strict"));
+            [B, 3, 4].iter().all(|node| owners.contains(node))
+        };
+        let keys: Vec<String> = (0..1_000).map(|number| number.to_string()).filter(has_owners).take(2).collect();
+        let mut sender = Sender::within(&mut rig, A, "strict");
+        keys.iter().for_each(|key| sender.put(&mut rig, key, "1"));
+        sender.begin_commit(&rig).run_until(&mut rig, "write");
+        down.iter().for_each(|node| crash(&mut rig, *node));
+        rig.run_for(LEASE * 50);
+        assert_eq!(locks_and_logs(&mut rig).1, logs, "{down:?}");
+    }
 }
