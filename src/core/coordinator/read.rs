@@ -119,7 +119,7 @@ impl Shard {
         self.mark_unreachable(now, view, &mut votes);
         let strict = subject.strict;
         let wanted = usize::from(need).saturating_sub(usize::from(counts(&votes, me, state, strict)));
-        let wanted = if careful { 0 } else { wanted.max(usize::from(begins || locks) * owners.len()) };
+        let wanted = if careful { 0 } else { wanted.max(usize::from(begins) * owners.len()) };
         let phase = Phase::Read { votes, body: None, fetching: None, conditional };
         let id = self.in_flight.park(now.mono, Operation { origin, subject, started: now.mono, deadline, phase });
         if careful {

@@ -1,8 +1,8 @@
 //! Runs the steps of transactions at an owner (protocol.md, "Transactions").
 //!
 //! `Read`, `Apply` and `Lock` are conditional operations: the deciding owner reads a quorum, and then decides here. The
-//! read of a `Lock` also locks the other copies. A `Write` needs no read at an owner that holds its lock and its base.
-//! `shard::gate` has made each step wait for the locks of other transactions.
+//! read of a `Lock` also locks the copies that it asks. A `Write` needs no read at an owner that holds its lock and its
+//! base. `shard::gate` has made each step wait for the locks of other transactions.
 
 use super::conditional::ReadResult;
 use super::derived::ReadProof;
