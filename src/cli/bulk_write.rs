@@ -5,6 +5,8 @@
 
 use meshwork_client::{Entry, Error, ErrorKind, Mesh, Namespace, NamespaceSettings};
 use meshwork_core::id::ActorId;
+use meshwork_core::time::Wall;
+use meshwork_core::value::field_expiry::is_snapshot;
 use meshwork_core::value::mutation::{Base, MutationResult, run};
 use meshwork_core::value::{Hlc, Mutation, MutationOp, Version};
 use std::time::{Duration, Instant};
@@ -51,14 +53,8 @@ pub(crate) struct Target {
 /// The encoded size of the collection that `edit` creates.
 fn bytes_of(edit: &Mutation<'_>) -> usize {
     let at = Version { hlc: Hlc(u64::MAX / 2), actor: ActorId(u64::MAX) };
-    let base = Base {
-        entry: None,
-        wall: at.hlc.wall(),
-        forgotten: Version::ZERO,
-        ours: false,
-        resumes: None,
-        expires_at: None,
-    };
+    let base =
+        Base { entry: None, wall: Wall(0), forgotten: Version::ZERO, ours: false, resumes: None, expires_at: None };
     let made = run(edit, &base, at).ok().and_then(|(_, typed)| typed);
     made.map_or(0, |typed| typed.encode().map_or(usize::MAX, |bytes| bytes.len()))
 }
@@ -148,7 +144,8 @@ impl Target {
             let (answer, _) = self.namespace.edit_new(key, &Mutation { kind: edit.kind, change }, ttl).await?;
             return Ok(if answer == MutationResult::OtherVersion { Outcome::Kept } else { Outcome::Copied });
         }
-        match (there.as_ref().filter(|entry| is_same(entry)), ttl) {
+        // A snapshot does not show the expiries of its fields, which may differ.
+        match (there.as_ref().filter(|entry| !is_snapshot(&entry.value) && is_same(entry)), ttl) {
             (Some(_), Some(ttl)) => {
                 self.namespace.touch(key, ttl).await?;
             }

@@ -48,11 +48,13 @@ pub enum Feature {
     EarlyCollection,
     /// Transactions lock keys and log their effects. Other nodes would ignore the locks.
     Transactions,
+    /// Hash fields may expire. Other nodes take such a hash for a string, and keep the newest.
+    FieldExpiry,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -61,6 +63,7 @@ impl Feature {
         Self::Streams,
         Self::EarlyCollection,
         Self::Transactions,
+        Self::FieldExpiry,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -74,6 +77,7 @@ impl Feature {
             Self::Streams => "streams",
             Self::EarlyCollection => "early-collection",
             Self::Transactions => "transactions",
+            Self::FieldExpiry => "field-expiry",
         }
     }
 
@@ -288,6 +292,7 @@ mod tests {
         let newer = names(&[
             "channels",
             "early-collection",
+            "field-expiry",
             "forgotten-nodes",
             "from-the-future",
             "namespace-limits",

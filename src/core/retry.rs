@@ -74,6 +74,7 @@ fn leaves_one_trace(change: &MutationOp<'_>) -> bool {
         | MutationOp::AddTo { .. }
         | MutationOp::Raise { .. }
         | MutationOp::Swap { .. }
+        | MutationOp::Fields(_)
         | MutationOp::List(_)
         | MutationOp::Delta(_)
         | MutationOp::IfVersion { .. } => false,

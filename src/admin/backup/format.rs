@@ -6,7 +6,8 @@
 use meshwork_core::{
     limits::VALUE_BYTES_MAX,
     namespace::Namespace,
-    value::{Kind, Registers, Stream, Typed},
+    time::Wall,
+    value::{Field, Kind, Registers, Stream, Typed},
 };
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
@@ -43,6 +44,29 @@ pub enum Content {
     /// List elements have no name. A HyperLogLog is one unnamed element that holds its registers. A stream is stored as
     /// its parts.
     Named(Kind, Vec<(Vec<u8>, Vec<u8>)>),
+    /// A hash in which fields expire.
+    Fields(Vec<OwnedField>),
+}
+
+/// A field of a hash, with its value and expiry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OwnedField {
+    name: Vec<u8>,
+    value: Vec<u8>,
+    expires_at: Option<Wall>,
+}
+
+impl OwnedField {
+    /// The same field, borrowed.
+    pub fn as_field(&self) -> Field<'_> {
+        Field { name: &self.name, value: &self.value, expires_at: self.expires_at }
+    }
+}
+
+impl From<Field<'_>> for OwnedField {
+    fn from(Field { name, value, expires_at }: Field<'_>) -> Self {
+        Self { name: name.to_vec(), value: value.to_vec(), expires_at }
+    }
 }
 
 impl Content {
@@ -93,6 +117,7 @@ impl Entry {
             Content::Named(Kind::List, _) => 5,
             Content::Named(Kind::HyperLogLog, _) => 6,
             Content::Named(Kind::Stream, _) => 7,
+            Content::Fields(_) => 8,
         });
         out.extend_from_slice(&self.expires_at.unwrap_or(NEVER).to_be_bytes());
         put(out, &self.key);
@@ -105,13 +130,21 @@ impl Entry {
                     put(out, value);
                 }
             }
+            Content::Fields(fields) => {
+                out.extend_from_slice(&u32::try_from(fields.len()).expect("as above").to_be_bytes());
+                for OwnedField { name, value, expires_at } in fields {
+                    put(out, name);
+                    put(out, value);
+                    out.extend_from_slice(&expires_at.map_or(NEVER, |at| at.0).to_be_bytes());
+                }
+            }
         }
     }
 
     /// Decodes one entry from the start of `rest`, and advances it.
     fn decode(rest: &mut &[u8]) -> Option<Self> {
         let kind = array::<1>(rest)?[0];
-        let expires_at = Some(u64::from_be_bytes(array(rest)?)).filter(|at| *at != NEVER);
+        let expires_at = expiry(rest)?;
         let key = bytes(rest)?;
         let kind = match kind {
             1 => return Some(Self { key, expires_at, content: Content::String(bytes(rest)?) }),
@@ -121,6 +154,14 @@ impl Entry {
             5 => Kind::List,
             6 => Kind::HyperLogLog,
             7 => Kind::Stream,
+            8 => {
+                let count = u32::from_be_bytes(array(rest)?);
+                let field = |_| {
+                    Some(OwnedField { name: bytes(rest)?, value: bytes(rest)?, expires_at: expiry(rest)?.map(Wall) })
+                };
+                let content = Content::Fields((0..count).map(field).collect::<Option<_>>()?);
+                return Some(Self { key, expires_at, content });
+            }
             _ => return None,
         };
         let count = u32::from_be_bytes(array(rest)?);
@@ -133,6 +174,11 @@ fn array<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     let (taken, after) = rest.split_first_chunk()?;
     *rest = after;
     Some(*taken)
+}
+
+/// Reads an expiry. The outer `None`: the bytes are cut off.
+fn expiry(rest: &mut &[u8]) -> Option<Option<u64>> {
+    Some(Some(u64::from_be_bytes(array(rest)?)).filter(|at| *at != NEVER))
 }
 
 fn bytes(rest: &mut &[u8]) -> Option<Vec<u8>> {

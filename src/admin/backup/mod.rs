@@ -12,6 +12,8 @@ use crate::manage::namespaces;
 use crate::{Error, rpc};
 use format::{Content, Entry, Header};
 use meshwork_client::{BatchAnswer, Bytes, ErrorKind, Mesh, Namespace, Profile, Scan};
+use meshwork_core::value::field_expiry::{fields_of, is_snapshot};
+use meshwork_core::value::{Kind, Mutation, MutationOp, Query};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The maximum number of keys in a batch.
@@ -148,9 +150,25 @@ async fn read(namespace: &Namespace, keys: &[Bytes], profile: &Profile) -> Resul
     for (key, answer) in keys.iter().zip(reads.send().await) {
         // A missing key was deleted, expired or evicted after the scan.
         if let BatchAnswer::Entry(Some(entry)) = answer? {
-            let content = Content::of(&entry.value);
-            entries.push(Entry { key: key.to_vec(), expires_at: entry.expires_at.map(|at| at.0), content });
+            let content = if is_snapshot(&entry.value) {
+                read_fields(namespace, key).await?
+            } else {
+                Some(Content::of(&entry.value))
+            };
+            let expires_at = entry.expires_at.map(|at| at.0);
+            entries.extend(content.map(|content| Entry { key: key.to_vec(), expires_at, content }));
         }
     }
     Ok(entries)
+}
+
+/// Reads a hash with the expiries of its fields; `None` if it has been deleted or overwritten since its first read.
+async fn read_fields(namespace: &Namespace, key: &[u8]) -> Result<Option<Content>, meshwork_client::Error> {
+    let query = Mutation { kind: Kind::Hash, change: MutationOp::Query(Query::Fields) };
+    let answer = match namespace.edit(key, &query).await {
+        Err(error) if *error.kind() == ErrorKind::WrongKind => return Ok(None),
+        answered => answered?.0,
+    };
+    let fields = fields_of(&answer).filter(|fields| !fields.is_empty());
+    Ok(fields.map(|fields| Content::Fields(fields.into_iter().map(Into::into).collect())))
 }

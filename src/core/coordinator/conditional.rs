@@ -30,6 +30,7 @@ use crate::storage::is_flushed;
 use crate::time::{Mono, Now};
 use crate::transaction::step;
 use crate::value::crdt::counted;
+use crate::value::field_expiry::is_snapshot_of;
 use crate::value::join::wins;
 use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
 use crate::view::View;
@@ -40,7 +41,8 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 /// How long nodes may disagree about the first live owner after a change. Gossip and layouts reach all nodes sooner.
 const SETTLES_AFTER: Duration = Duration::from_secs(5);
 /// Features that mutations need.
-const MUTATION_FEATURES: [Feature; 3] = [Feature::TypedValues, Feature::Streams, Feature::Transactions];
+const MUTATION_FEATURES: [Feature; 4] =
+    [Feature::TypedValues, Feature::Streams, Feature::Transactions, Feature::FieldExpiry];
 /// A restarted node has announced its features to all members within this time.
 const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
 /// The maximum number of times that a request is forwarded. The second and third hops come from nodes that cannot serve
@@ -126,10 +128,12 @@ pub(super) fn check_plain(value: &[u8]) -> Result<(), Refused> {
 }
 
 /// The bytes that a conditional write of `value` stores. A client may read a typed value and write it back, perhaps
-/// with another expiry; the value keeps its type. A counter is read as text.
+/// with another expiry; the value keeps its type. A counter is read as text, and a hash with expiries as a snapshot.
 fn plain<'a>(live: Option<&Entry<'a>>, value: &'a [u8]) -> Result<&'a [u8], Refused> {
     if let Some(Entry { body: Body::Value(held), .. }) = live
-        && (*held == value || counted(held).is_some_and(|number| number.to_string().as_bytes() == value))
+        && (*held == value
+            || is_snapshot_of(value, held)
+            || counted(held).is_some_and(|number| number.to_string().as_bytes() == value))
     {
         return Ok(held);
     }
@@ -334,7 +338,7 @@ impl Shard {
                     Err(refused) => return self.on_begun(origin, Err(refused), out),
                 };
                 let expiry = match (live, ttl) {
-                    (Some(entry), Ttl::Keep) => Ok(entry.expires_at.map_or(Expiry::Never, Expiry::At)),
+                    (Some(entry), Ttl::Keep) => Ok(entry.key_expires_at().map_or(Expiry::Never, Expiry::At)),
                     (None, Ttl::Keep) => expiry(Ttl::Default),
                     (_, ttl) => expiry(*ttl),
                 };

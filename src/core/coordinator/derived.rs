@@ -8,7 +8,7 @@ use super::{Refused, RequestKey, is_up, refused};
 use crate::{
     namespace::Mode,
     replica::{Advance, NamespaceRules},
-    value::{ListChange, MutationOp, PutCondition},
+    value::{FieldChange, ListChange, MutationOp, PutCondition},
     view::View,
     wire::client::{QuorumInfo, Status},
 };
@@ -113,6 +113,11 @@ fn dependence(change: &MutationOp<'_>) -> Dependence {
         MutationOp::Put { only: PutCondition { present: false, greater: false, less: false, .. }, .. }
         | MutationOp::Swap { before: None, .. }
         | MutationOp::Replace { .. }
+        | MutationOp::Fields(FieldChange::Set {
+            key_exists: None | Some(false),
+            fields_exist: None | Some(false),
+            ..
+        })
         | MutationOp::Query(_) => Dependence::None,
         // These operations derive names, ids and idle times from the time of their version.
         MutationOp::List(
@@ -128,8 +133,10 @@ fn dependence(change: &MutationOp<'_>) -> Dependence {
         | MutationOp::List(ListChange::Pop { .. } | ListChange::Remove { .. } | ListChange::Keep { .. }) => {
             Dependence::Value
         }
-        MutationOp::Put { .. } | MutationOp::AddTo { .. } | MutationOp::Raise { .. } | MutationOp::Swap { .. } => {
-            Dependence::Element
-        }
+        MutationOp::Put { .. }
+        | MutationOp::Fields(_)
+        | MutationOp::AddTo { .. }
+        | MutationOp::Raise { .. }
+        | MutationOp::Swap { .. } => Dependence::Element,
     }
 }

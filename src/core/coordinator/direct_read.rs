@@ -9,7 +9,7 @@
 //! A conditional write can also carry a vote (`wire::carried_vote`).
 
 use super::read_quorum::{ReadQuorum, ReadResponse};
-use super::reply::{deliver, deliver_entry};
+use super::reply::{deliver, deliver_read};
 use super::{Origin, QuorumSpec};
 use crate::id::KeyHash;
 use crate::input::Caller;
@@ -61,7 +61,7 @@ impl Shard {
                 let body = ReplyBody::Written { version: entry.version };
                 deliver(origin, Reply { worth: quorum_info, body, ..Reply::status(0, Status::Ok) }, out);
             }
-            Some(entry) => deliver_entry(origin, entry, quorum_info, out),
+            Some(_) => drop(deliver_read(origin, found, wall, quorum_info, out)),
         }
         if digest {
             self.stats.replica_reads += 1;

@@ -19,6 +19,7 @@ use crate::shard::Shard;
 use crate::storage::NamespaceSlot;
 use crate::time::Now;
 use crate::value::crdt::{grows, latest_run};
+use crate::value::field_expiry::has_expired;
 use crate::value::join::newer_first;
 use crate::value::mutation::{Base, WrongKind, is_query, run};
 use crate::value::patch::Patch;
@@ -59,6 +60,7 @@ impl Shard {
         let lacking = match feature {
             Feature::Streams => "streams",
             Feature::Transactions => "transactions",
+            Feature::FieldExpiry => "the expiry of hash fields",
             _ => "counters, hashes and sets",
         };
         let message = format!(
@@ -189,8 +191,11 @@ impl Shard {
         let expiry = typed.expires_at().map_or(Expiry::Never, Expiry::At);
         // The other owners usually hold the same value, so they can apply the mutation themselves.
         let is_base = |entry: &Entry<'_>| {
-            let kind = if let Body::Value(value) = entry.body { Kind::of_value(value) } else { None };
-            own.is_some_and(|own| own.version == entry.version) && entry.is_live(wall) && kind == Some(mutation.kind)
+            // A patch runs without a clock, so it would keep expired fields.
+            let fits = |value| Kind::of_value(value) == Some(mutation.kind) && !has_expired(value, wall);
+            own.is_some_and(|own| own.version == entry.version)
+                && entry.is_live(wall)
+                && matches!(entry.body, Body::Value(value) if fits(value))
         };
         let short = self.view.all_know(Feature::Streams).then_some(at);
         let has_others = copies > 1 || self.view.other_layout.is_some();

@@ -8,6 +8,7 @@ use crate::outbox::ShardOutbox;
 use crate::shard::Shard;
 use crate::time::{Now, Wall};
 use crate::value::crdt::counted;
+use crate::value::field_expiry::snapshot;
 use crate::value::{Body, Entry, OwnedEntry};
 use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
 use crate::wire::peer::PeerMessage;
@@ -83,7 +84,14 @@ pub(super) fn deliver_read(
 ) -> bool {
     match found.filter(|entry| entry.is_live(wall)) {
         Some(entry) => {
-            deliver_entry(origin, entry, quorum_info, out);
+            let fields = if let Body::Value(value) = entry.body { snapshot(value, wall) } else { None };
+            match &fields {
+                Some(fields) => {
+                    let entry = Entry { body: Body::Value(fields), expires_at: entry.key_expires_at(), ..*entry };
+                    deliver_entry(origin, &entry, quorum_info, out);
+                }
+                None => deliver_entry(origin, entry, quorum_info, out),
+            }
             true
         }
         None => {
@@ -93,7 +101,7 @@ pub(super) fn deliver_read(
     }
 }
 
-/// Sends a live entry.
+/// Sends a live entry in which no field has an expiry.
 pub(super) fn deliver_entry(origin: Origin, entry: &Entry<'_>, quorum_info: QuorumInfo, out: &mut dyn ShardOutbox) {
     let Body::Value(value) = entry.body else { unreachable!("only values are served") };
     // A read of a counter gets its number as text.

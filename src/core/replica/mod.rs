@@ -32,6 +32,7 @@ use crate::stats::ShardStats;
 use crate::storage::{Full, Lookup, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Prefetched};
 use crate::time::{Mono, Now, Wall};
 use crate::transfer::PendingCleanup;
+use crate::value::field_expiry::has_expiries;
 use crate::value::join::wins;
 use crate::value::mutation::{Base, run};
 use crate::value::{Body, Entry, Hlc, Kind, Mutation, MutationResult, OwnedEntry, Version};
@@ -304,11 +305,12 @@ impl Replica {
     }
 }
 
-/// Whether an entry is live at `wall`, and can be sent as it is stored. A counter must first be converted to text.
+/// Whether an entry is live at `wall`, and can be sent as it is stored. A counter must first be converted to text, and
+/// a hash with expiries to a snapshot.
 #[inline]
 fn is_served(entry: &Entry<'_>, wall: Wall) -> bool {
-    let is_counter = matches!(entry.body, Body::Value(value) if Kind::of_value(value) == Some(Kind::Counter));
-    !is_counter && entry.is_live(wall)
+    let is_converted = |value| Kind::of_value(value).is_some_and(|kind| kind == Kind::Counter || has_expiries(value));
+    !matches!(entry.body, Body::Value(value) if is_converted(value)) && entry.is_live(wall)
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use crate::id::{KeyHash, NamespaceId, PartitionId};
 use crate::storage::{Evicted, Lookup, LowTrees, NamespaceSlot, Pin, Put, Watermarks, is_flushed};
 use crate::time::{Mono, Now, Wall};
 use crate::value::crdt::latest_run;
+use crate::value::field_expiry::entry_expiry;
 use crate::value::join::{covers, includes, merged, unseen, wins};
 use crate::value::mutation::expiring;
 use crate::value::patch::Patch;
@@ -147,6 +148,7 @@ impl Replica {
         let joined = hold.filter(|_| !is_mutation).and_then(unseen_in);
         let is_joined = joined.is_some();
         let value = joined.map(Cow::Owned).or(value);
+        let expires_at = value.as_ref().filter(|_| !is_mutation).map_or(expires_at, |it| entry_expiry(it, expires_at));
         let hold_until = hold.filter(|_| value.is_some()).and_then(|old| old.hold_for_successor(expires_at));
         Some(Stamped { version, expires_at, hold_until, value, is_joined })
     }

@@ -9,8 +9,9 @@ use crate::id::ActorId;
 use crate::limits::EXPIRES_MS_MAX;
 use crate::time::Wall;
 use crate::value::crdt::{bytes_without_runs, counted, grows};
+use crate::value::field_expiry::{has_expiries, key_expiry, snapshot};
 use crate::value::mutation::{Base, WrongKind, run_noting};
-use crate::value::{Body, Delta, Entry, Hlc, Kind, Mutation, MutationOp, MutationResult, Start, Version};
+use crate::value::{Body, Delta, Entry, Hlc, Kind, Mutation, MutationOp, MutationResult, Start, Typed, Version};
 use crate::wire::Ttl;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -69,6 +70,8 @@ pub struct Draft {
     /// The size of the base without its runs.
     base_bytes: usize,
     current: Option<Stored>,
+    /// The time that decides which hash fields have expired. The base has a live field then.
+    fields_at: Wall,
     /// The kind that `changes` and `sum` belong to.
     kind: Option<Kind>,
     start: Start,
@@ -87,7 +90,12 @@ fn content_bytes(stored: Option<&Stored>) -> usize {
 }
 
 impl Draft {
-    pub(super) fn new(mut setting: Setting, base: Option<Revision>, current: Option<Stored>) -> Self {
+    pub(super) fn new(mut setting: Setting, base: Option<Revision>, mut current: Option<Stored>) -> Self {
+        let mut fields_at = setting.now;
+        if let Some(Stored { value, expires_at, .. }) = current.as_mut().filter(|stored| has_expiries(&stored.value)) {
+            fields_at = expires_at.map_or(fields_at, |end| fields_at.min(Wall(end.0.saturating_sub(1))));
+            *expires_at = key_expiry(value, *expires_at);
+        }
         setting.clock = setting.clock.max(base.unwrap_or_default().version.hlc);
         let start = match base {
             Some(Revision { is_live: true, .. }) => Start::Continue,
@@ -100,6 +108,7 @@ impl Draft {
             base_bytes: content_bytes(current.as_ref()),
             kind: current.as_ref().and_then(|stored| Kind::of_value(&stored.value)),
             current,
+            fields_at,
             start,
             changes: Vec::new(),
             changes_from: 0,
@@ -110,11 +119,12 @@ impl Draft {
         }
     }
 
-    /// The value as a plain read returns it: a counter as text.
+    /// The value as a plain read returns it: a counter as text, and a hash with expiries as a snapshot.
     pub fn get(&self) -> Option<Stored> {
         let stored = self.current.clone()?;
-        Some(match counted(&stored.value) {
-            Some(number) => Stored { value: number.to_string().into(), ..stored },
+        let text = counted(&stored.value).map(|number| number.to_string().into_bytes());
+        Some(match text.or_else(|| snapshot(&stored.value, self.fields_at)) {
+            Some(value) => Stored { value: value.into(), ..stored },
             None => stored,
         })
     }
@@ -197,7 +207,8 @@ impl Draft {
             body: Body::Value(value),
         });
         let ours = entry.is_some_and(|entry| entry.version.actor == actor);
-        let base = Base { entry, wall: Wall(0), forgotten: Version::ZERO, ours, resumes: None, expires_at: None };
+        let base =
+            Base { entry, wall: self.fields_at, forgotten: Version::ZERO, ours, resumes: None, expires_at: None };
         let (mut changes, mut sum) = (Vec::new(), 0);
         let ran = run_noting(mutation, &base, version, |changed, added| {
             changes.extend(changed.iter().map(|(name, value)| (name.to_vec(), value.as_deref().map(<[u8]>::to_vec))));
@@ -321,14 +332,17 @@ impl Draft {
             (start, _) => (start, total),
         };
         let changes = self.changes[self.changes_from..].iter().map(|(name, value)| (&name[..], value.as_deref()));
-        let changes = changes.collect::<BTreeMap<_, _>>().into_iter();
+        let changes = changes.collect::<BTreeMap<_, _>>();
+        let expiring = self.current.as_ref().map(|stored| &stored.value[..]).filter(|value| has_expiries(value));
+        let field_expiries = expiring.and_then(Typed::decode).map(|hash| hash.expiries_of(changes.keys().copied()));
         let delta = Delta {
             start,
             expires_at: self.current.as_ref().and_then(|stored| stored.expires_at),
             sets_expiry: self.sets_expiry,
             sum,
             drafter: self.setting.actor,
-            changes: changes.filter(|(_, value)| value.is_some() || start == Start::Continue).collect(),
+            field_expiries: field_expiries.unwrap_or_default(),
+            changes: changes.into_iter().filter(|(_, value)| value.is_some() || start == Start::Continue).collect(),
         };
         with(Effect::Delta(&Mutation { kind, change: MutationOp::Delta(delta) }.encode()))
     }

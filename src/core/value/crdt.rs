@@ -6,13 +6,15 @@
 //! field, a set member, a list position or a stream key. All integers are big-endian:
 //!
 //! ```text
-//!  0 mark 8 | kind 1 | reserved 1 | runs 2 | elements 4
+//!  0 mark 8 | kind 1 | flags 1 | runs 2 | elements 4
 //! 16 cleared 16      mutations up to this version are gone: DEL, SET, expiry
 //! 32 expiry set 16   the version that set the expiry
 //! 48 expiry 8        milliseconds since 1970; all ones: none
 //! 56 runs            first mutation 16 | last mutation 8 | sum 8, sorted
 //!    elements        mutation 8 | run 2 | name length 4 | value length 4 | name | value, sorted by name, version
 //! ```
+//!
+//! In a hash, the highest bit of a value length says that an expiry of 8 bytes follows the value (`field_expiry`).
 
 use super::partial_read::UnparsedElements;
 use super::version::{Hlc, Version};
@@ -22,7 +24,17 @@ use std::{borrow::Cow, collections::BTreeMap, time::Duration};
 /// The prefix of a typed value. It is invalid UTF-8, so no text starts with it.
 const MARK: [u8; 8] = [0xff, b'm', b'e', b's', b'h', 0xfe, 0xc0, 0x01];
 pub(super) const HEADER: usize = 56;
+pub(super) const FLAGS_AT: usize = 9;
 const ELEMENTS_AT: usize = 12;
+pub(super) const EXPIRY_AT: usize = 48;
+/// Flag: an element has an expiry.
+pub(super) const HAS_EXPIRIES: u8 = 1;
+/// Flag: the value was made for a reply, and is never stored (`field_expiry::snapshot`).
+pub(super) const IS_SNAPSHOT: u8 = 2;
+/// The bit of a value length that marks an element with an expiry.
+const EXPIRES: u32 = 1 << 31;
+/// The expiry of an element that has none.
+pub(super) const NEVER: Wall = Wall(u64::MAX);
 pub(super) const RUN: usize = 32;
 pub(super) const ELEMENT: usize = 18;
 /// Up to this many names are found by binary search. More are merged with all elements in one pass.
@@ -97,9 +109,15 @@ pub(super) struct Element<'a> {
     pub(super) value: Cow<'a, [u8]>,
     pub(super) at: Hlc,
     pub(super) run: Version,
+    pub(super) expires_at: Wall,
 }
 
 impl Element<'_> {
+    /// The size of its encoding.
+    fn bytes(&self) -> usize {
+        ELEMENT + self.name.len() + self.value.len() + if self.expires_at == NEVER { 0 } else { size_of::<Wall>() }
+    }
+
     /// The version of the mutation that wrote it.
     pub(super) fn version(&self) -> Version {
         Version { hlc: self.at, actor: self.run.actor }
@@ -207,8 +225,7 @@ impl<'a> Typed<'a> {
 
     /// The bytes of all elements.
     fn content(&self) -> usize {
-        let read = self.elements.iter().map(|element| ELEMENT + element.name.len() + element.value.len());
-        read.sum::<usize>() + self.unparsed.bytes()
+        self.elements.iter().map(Element::bytes).sum::<usize>() + self.unparsed.bytes()
     }
 
     /// Appends the head; `None`: it has more runs than fit.
@@ -219,7 +236,8 @@ impl<'a> Typed<'a> {
             out.extend_from_slice(&version.actor.0.to_be_bytes());
         };
         out.extend_from_slice(&MARK);
-        out.extend_from_slice(&[kind.byte(), 0]);
+        let has_expiries = *kind == Kind::Hash && self.elements.iter().any(|element| element.expires_at != NEVER);
+        out.extend_from_slice(&[kind.byte(), if has_expiries { HAS_EXPIRIES } else { 0 }]);
         out.extend_from_slice(&u16::try_from(runs.len()).ok()?.to_be_bytes());
         out.extend_from_slice(&length(self.elements.len() + self.unparsed.len())?);
         version(out, *cleared);
@@ -242,6 +260,9 @@ impl<'a> Typed<'a> {
         hasher.update(&head).update(&(self.content() as u64).to_be_bytes());
         for element in self.elements.iter().filter(|element| element.version() == version) {
             hasher.update(&(element.name.len() as u64).to_be_bytes()).update(&element.name).update(&element.value);
+            if element.expires_at != NEVER {
+                hasher.update(&element.expires_at.0.to_be_bytes());
+            }
         }
         first(&hasher.finalize())
     }
@@ -260,9 +281,13 @@ impl<'a> Typed<'a> {
             out.extend_from_slice(&element.at.0.to_be_bytes());
             out.extend_from_slice(&u16::try_from(run).ok()?.to_be_bytes());
             out.extend_from_slice(&length(element.name.len())?);
-            out.extend_from_slice(&length(element.value.len())?);
+            let mark = if element.expires_at == NEVER { 0 } else { EXPIRES };
+            out.extend_from_slice(&(u32::try_from(element.value.len()).ok()? | mark).to_be_bytes());
             out.extend_from_slice(&element.name);
             out.extend_from_slice(&element.value);
+            if element.expires_at != NEVER {
+                out.extend_from_slice(&element.expires_at.0.to_be_bytes());
+            }
         }
         add_unparsed(None, &mut out);
         Some(out)
@@ -289,7 +314,7 @@ impl<'a> Typed<'a> {
     }
 
     /// The newest element of each name, by name.
-    fn newest(&self) -> impl DoubleEndedIterator<Item = &Element<'_>> {
+    pub(super) fn newest(&self) -> impl DoubleEndedIterator<Item = &Element<'_>> {
         newest_of(&self.elements)
     }
 
@@ -307,17 +332,22 @@ impl<'a> Typed<'a> {
 
     /// The newest value of a name.
     pub fn get(&self, name: &[u8]) -> Option<&[u8]> {
-        let after = self.elements.partition_point(|element| *element.name <= *name);
-        let element = self.elements[..after].last().filter(|element| *element.name == *name)?;
-        Some(&element.value)
+        self.position(name).map(|at| &*self.elements[at].value)
     }
 
-    /// The expiry of its entry. An emptied value is kept for `EMPTY_STAYS`, to remember its removals.
+    /// The index of the newest element of a name.
+    pub(super) fn position(&self, name: &[u8]) -> Option<usize> {
+        let after = self.elements.partition_point(|element| *element.name <= *name);
+        after.checked_sub(1).filter(|at| *self.elements[*at].name == *name)
+    }
+
+    /// The expiry of its entry. An emptied value is kept for `EMPTY_STAYS`, to remember its removals. A hash ends
+    /// with its last field.
     pub fn expires_at(&self) -> Option<Wall> {
         if self.is_empty() && self.head.kind != Kind::Counter {
             return Some(self.head.newest().hlc.wall() + EMPTY_STAYS);
         }
-        self.head.expiry.1
+        self.head.expiry.1.into_iter().chain(self.last_field_expiry()).min()
     }
 
     /// Applies `changes` as the mutation at `at` of the run `run`.
@@ -326,7 +356,7 @@ impl<'a> Typed<'a> {
             for (name, value) in changes {
                 let begin = self.elements.partition_point(|element| element.name < name);
                 let replaced = self.elements[begin..].partition_point(|element| element.name == name);
-                let element = value.map(|value| Element { name, value, at, run });
+                let element = value.map(|value| Element { name, value, at, run, expires_at: NEVER });
                 drop(self.elements.splice(begin..begin + replaced, element));
             }
             return self.count();
@@ -337,14 +367,20 @@ impl<'a> Typed<'a> {
         let mut replaced: Option<Cow<'a, [u8]>> = None;
         for element in old {
             while let Some((name, value)) = changes.next_if(|(name, _)| *name <= element.name) {
-                self.elements.extend(value.map(|value| Element { name: name.clone(), value, at, run }));
+                self.elements.extend(value.map(|value| Element {
+                    name: name.clone(),
+                    value,
+                    at,
+                    run,
+                    expires_at: NEVER,
+                }));
                 replaced = Some(name);
             }
             if replaced.as_ref() != Some(&element.name) {
                 self.elements.push(element);
             }
         }
-        let made = |(name, value): (_, Option<_>)| Some(Element { name, value: value?, at, run });
+        let made = |(name, value): (_, Option<_>)| Some(Element { name, value: value?, at, run, expires_at: NEVER });
         self.elements.extend(changes.filter_map(made));
         self.count();
     }
@@ -443,11 +479,12 @@ impl<'a> Reader<'a> {
     #[inline]
     pub(super) fn element(&mut self, runs: &[Run]) -> Option<(&'a [u8], Element<'a>)> {
         let (at, run) = (Hlc(self.u64()?), self.u16()?);
-        let (name, value) = (self.u32()?, self.u32()?);
+        let (name, length) = (self.u32()?, self.u32()?);
         // An element cannot be newer than the last mutation of its run.
         let run = runs.get(usize::from(run)).filter(|run| at <= run.last)?.id;
-        let name = self.take(name)?;
-        Some((name, Element { name: Cow::Borrowed(name), value: Cow::Borrowed(self.take(value)?), at, run }))
+        let (name, value) = (self.take(name)?, self.take(length & !EXPIRES)?);
+        let expires_at = if length & EXPIRES == 0 { NEVER } else { Wall(self.u64()?) };
+        Some((name, Element { name: Cow::Borrowed(name), value: Cow::Borrowed(value), at, run, expires_at }))
     }
 
     /// Reads a length-prefixed byte string.

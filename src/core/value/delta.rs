@@ -37,6 +37,8 @@ pub struct Delta<'a> {
     pub drafter: ActorId,
     /// The changed names in ascending order, each with its new value; `None` removes the name.
     pub changes: Vec<(&'a [u8], Option<&'a [u8]>)>,
+    /// The written fields of a hash that have an expiry, in ascending order.
+    pub field_expiries: Vec<(&'a [u8], Wall)>,
 }
 
 impl<'a> Delta<'a> {
@@ -65,6 +67,9 @@ impl<'a> Delta<'a> {
         if kind != Kind::Counter {
             typed.replace(changes.collect::<Changes<'a>>(), at.hlc, run);
         }
+        if kind == Kind::Hash {
+            typed.set_expiries(self.field_expiries.iter().copied());
+        }
         typed
     }
 
@@ -78,10 +83,13 @@ impl<'a> Delta<'a> {
         for number in [self.expires_at.map_or(u64::MAX, |at| at.0), self.sum.cast_unsigned(), self.drafter.0] {
             out.extend_from_slice(&number.to_be_bytes());
         }
+        let mut field_expiries = self.field_expiries.iter().peekable();
         for (name, value) in &self.changes {
+            let expiry = field_expiries.next_if(|(field, _)| field == name).filter(|_| value.is_some());
             put(out, name);
-            out.push(u8::from(value.is_some()));
+            out.push(u8::from(value.is_some()) + u8::from(expiry.is_some()));
             value.iter().for_each(|value| put(out, value));
+            expiry.iter().for_each(|(_, at)| out.extend_from_slice(&at.0.to_be_bytes()));
         }
     }
 
@@ -90,11 +98,15 @@ impl<'a> Delta<'a> {
         let sets_expiry = rest.u8()? == 1;
         let expires_at = Some(rest.u64()?).filter(|at| *at != u64::MAX).map(Wall);
         let (sum, drafter, mut changes) = (rest.u64()?.cast_signed(), ActorId(rest.u64()?), Vec::new());
+        let mut field_expiries = Vec::new();
         while !rest.0.is_empty() {
-            let name = rest.bytes()?;
-            changes.push((name, if rest.u8()? == 1 { Some(rest.bytes()?) } else { None }));
+            let (name, parts) = (rest.bytes()?, rest.u8()?);
+            changes.push((name, if parts > 0 { Some(rest.bytes()?) } else { None }));
+            if parts > 1 {
+                field_expiries.push((name, Wall(rest.u64()?)));
+            }
         }
         let is_sorted = changes.is_sorted_by(|one, next| one.0 < next.0);
-        is_sorted.then_some(Self { start, expires_at, sets_expiry, sum, drafter, changes })
+        is_sorted.then_some(Self { start, expires_at, sets_expiry, sum, drafter, changes, field_expiries })
     }
 }

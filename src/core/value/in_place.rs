@@ -5,6 +5,7 @@
 //! byte for byte. The tests check that.
 
 use super::crdt::{ELEMENT, Element, HEADER, Head, Kind, RUN, Reader, Typed};
+use super::field_expiry::has_expiries;
 use super::mutation::{Mutation, MutationOp, MutationResult, PutCondition, decide};
 use super::partial_read::UnparsedElements;
 use super::version::Version;
@@ -17,7 +18,7 @@ const LENGTHS: usize = 10;
 /// Applies `mutation` to a live value that this process wrote as version `held`. `None`: nothing was changed, so use
 /// `mutation::run`.
 pub(crate) fn run(mutation: &Mutation<'_>, value: &mut [u8], held: Version, at: Version) -> Option<MutationResult> {
-    if Kind::of_value(value) != Some(mutation.kind) {
+    if Kind::of_value(value) != Some(mutation.kind) || has_expiries(value) {
         return None;
     }
     match &mutation.change {
@@ -26,8 +27,8 @@ pub(crate) fn run(mutation: &Mutation<'_>, value: &mut [u8], held: Version, at: 
             let (name, new) = pairs[0];
             put(value, name, new, held, at)
         }
-        // A stream mutation always adds bytes.
-        MutationOp::Stream(_) => None,
+        // A stream mutation always adds bytes, and so does a first expiry.
+        MutationOp::Stream(_) | MutationOp::Fields(_) => None,
         change => run_any(mutation.kind, change, value, held, at),
     }
 }

@@ -6,6 +6,7 @@
 //! - `crdt`: the format of typed values; `list`, `stream` and `hyperloglog` build on it
 //! - `mutation`: changes a typed value; `in_place` does so without copying
 //! - `delta`: the net result of several mutations, as one
+//! - `field_expiry`: hash fields that expire
 //! - `query`: reads from a typed value
 //! - `partial_read`: decodes only the elements that an operation needs
 //! - `join`: merges two copies that diverged
@@ -14,6 +15,7 @@
 
 pub mod crdt;
 pub mod delta;
+pub mod field_expiry;
 pub mod hyperloglog;
 pub(crate) mod in_place;
 pub mod join;
@@ -31,6 +33,7 @@ pub mod version;
 
 pub use crdt::{Kind, Typed};
 pub use delta::{Delta, Start};
+pub use field_expiry::{Field, FieldChange};
 pub use hyperloglog::Registers;
 pub use join::{Joined, join};
 pub use list::{End, ListChange};

@@ -12,6 +12,7 @@ pub(crate) use codec::{is_delta, put};
 
 use super::crdt::{Changes, Head, Kind, Run, Typed, is_emptied};
 use super::delta::Delta;
+use super::field_expiry::{Expiries, FieldChange, has_expiries};
 use super::hyperloglog::Registers;
 use super::list::ListChange;
 use super::query::{Query, select_sorted};
@@ -129,6 +130,8 @@ pub enum MutationOp<'a> {
         /// Its value.
         value: &'a [u8],
     },
+    /// Changes fields of a hash and their expiries.
+    Fields(FieldChange<'a>),
     /// Changes a list.
     List(ListChange<'a>),
     /// `PFADD`: merges these registers into a HyperLogLog. Returns 1 if that changed a register or created the value.
@@ -154,7 +157,8 @@ impl<'a> MutationOp<'a> {
     pub(super) fn names(&self) -> Option<Vec<&'a [u8]>> {
         let mut names = match self {
             Self::Put { pairs, .. } => pairs.iter().map(|(name, _)| *name).collect(),
-            Self::Remove(names) | Self::Query(Query::Values(names)) => names.clone(),
+            Self::Remove(names) | Self::Query(Query::Values(names) | Query::Expiries(names)) => names.clone(),
+            Self::Fields(change) => change.names(),
             Self::AddTo { name, .. } | Self::Raise { name, .. } | Self::Swap { name, .. } => vec![*name],
             Self::Replace { gone, name, .. } => gone.iter().chain([name]).copied().collect(),
             Self::Delta(delta) => delta.changes.iter().map(|(name, _)| *name).collect(),
@@ -195,6 +199,8 @@ pub enum MutationResult {
     },
     /// The resulting number.
     Number(i64),
+    /// A number for each name (`field_expiry`).
+    Numbers(Vec<i64>),
     /// The resulting score; `None`: nothing was changed.
     Score(Option<f64>),
     /// The items that were removed or queried. After a failed `Swap`, the current value if there is one.
@@ -298,12 +304,29 @@ pub(crate) fn run_noting<'a>(
         Ok(typed) => typed,
         Err(answer) => return Ok((answer, None)),
     };
-    let (answer, changes, sum) = decide(mutation.kind, change, &typed, at);
-    let Some(changes) = changes else { return Ok((answer, None)) };
+    let expired = typed.drop_expired(base.wall);
+    let mut expiries = Expiries::new();
+    let (answer, changes, sum) = match change {
+        MutationOp::Fields(change) => {
+            let mut changes = Changes::new();
+            let answer = change.decide(&typed, base.wall, &mut changes, &mut expiries);
+            (answer, Some(changes).filter(|changes| !changes.is_empty()), 0)
+        }
+        change => decide(mutation.kind, change, &typed, at),
+    };
+    let Some(mut changes) = changes else { return Ok((answer, None)) };
+    // A field that is computed from its old value keeps its expiry.
+    if let MutationOp::AddTo { name, .. } | MutationOp::Swap { name, .. } = change {
+        expiries.extend(typed.expiries_of(std::iter::once(*name)));
+    }
+    for name in expired {
+        changes.entry(name).or_insert(None);
+    }
     note(&changes, sum);
     let run = typed.open_run(base.continued_run(), at, sum);
     if mutation.kind != Kind::Counter {
         typed.replace(changes, at.hlc, run);
+        typed.set_expiries(expiries);
     }
     Ok((answer, Some(typed)))
 }
@@ -328,7 +351,8 @@ pub(super) fn begin<'a>(
     };
     let typed = match change.names() {
         // A partial decode needs an existing run: a new one would renumber the runs of the other elements.
-        Some(names) if matches!(change, MutationOp::Query(_)) || continues_run() => {
+        // With expiries, a mutation needs all fields: it removes the expired ones.
+        Some(names) if matches!(change, MutationOp::Query(_)) || continues_run() && !has_expiries(value) => {
             Typed::decode_some(value, &names, base.ours)
         }
         _ if base.ours => Typed::decode_held(value),
@@ -431,8 +455,10 @@ pub(super) fn decide<'a>(
         }
         MutationOp::Stream(change) => change.decide(typed, at, &mut changes),
         MutationOp::Query(query) => return (query.answer(typed), None, 0),
-        // `run` handles both, and they are never nested.
-        MutationOp::IfVersion { .. } | MutationOp::Delta(_) => return (MutationResult::OtherVersion, None, 0),
+        // `run` handles these, and `IfVersion` is never nested.
+        MutationOp::IfVersion { .. } | MutationOp::Delta(_) | MutationOp::Fields(_) => {
+            return (MutationResult::OtherVersion, None, 0);
+        }
     };
     let changes = Some(changes).filter(|changes| !changes.is_empty());
     (answer, changes, 0)

@@ -7,7 +7,7 @@
 //! and gets none changes nothing, although the stream records the time of the request.
 
 use super::{
-    Kind, ListChange, Mutation, MutationOp, MutationResult, StreamChange,
+    FieldChange, Kind, ListChange, Mutation, MutationOp, MutationResult, StreamChange,
     stream::{GroupChange, Which},
 };
 
@@ -22,6 +22,8 @@ pub enum NoOpAnswers {
     OtherValue,
     /// Also a cursor without entries.
     CursorOnly,
+    /// Also a list in which no name has a value.
+    NoValue,
     /// Every result, because the mutation only reads.
     All,
 }
@@ -37,6 +39,7 @@ impl NoOpAnswers {
             MutationOp::IfVersion { change, .. } => Self::of_change(kind, change),
             MutationOp::Query(_) => Self::All,
             MutationOp::Swap { .. } => Self::OtherValue,
+            MutationOp::Fields(FieldChange::Get { .. }) => Self::NoValue,
             MutationOp::Put { only, .. } if kind == Kind::Hash && !only.absent => Self::Refusals,
             MutationOp::Add(_)
             | MutationOp::AddTo { .. }
@@ -56,6 +59,7 @@ impl NoOpAnswers {
             | MutationOp::Remove(_)
             | MutationOp::RemoveScores { .. }
             | MutationOp::Take { .. }
+            | MutationOp::Fields(_)
             | MutationOp::List(_)
             | MutationOp::Count(_)
             | MutationOp::Stream(_) => Self::Empty,
@@ -77,6 +81,8 @@ impl NoOpAnswers {
             | (Self::OtherValue, MutationResult::Taken(_)) => true,
             (Self::Empty, MutationResult::Taken(taken)) => taken.is_empty(),
             (Self::Empty, MutationResult::Values(values)) => values.is_empty(),
+            (Self::Empty, MutationResult::Numbers(codes)) => codes.iter().all(|code| *code <= 0),
+            (Self::NoValue, MutationResult::Values(values)) => values.iter().all(Option::is_none),
             (Self::CursorOnly, MutationResult::Values(values)) => values.len() == 1,
             _ => false,
         }

@@ -5,9 +5,14 @@
 //! before.
 
 use super::crdt::{Reader, Typed};
+use super::field_expiry::{all_fields, expiries};
 use super::mutation::{MutationResult, put, score};
 use super::stream::StreamQuery;
 use std::{cmp::Ordering, collections::BTreeSet, ops::Range};
+
+/// The tags of `Query::Expiries` and `Query::Fields`.
+pub(super) const EXPIRIES: u8 = 8;
+pub(super) const FIELDS: u8 = 9;
 
 /// An inclusive range of the members of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -52,6 +57,10 @@ pub enum Query<'a> {
     },
     /// `LRANGE`: an inclusive range of a list. Negative indexes count from the end.
     Items(i64, i64),
+    /// `HTTL`: the expiries of these fields, or `field_expiry::NO_FIELD` or `NO_EXPIRY`.
+    Expiries(Vec<&'a [u8]>),
+    /// All fields of a hash with their values and expiries, for `field_expiry::fields_of`.
+    Fields,
     /// A query on a stream.
     Stream(StreamQuery<'a>),
 }
@@ -132,6 +141,8 @@ impl<'a> Query<'a> {
                     own.map(|own| members(typed).filter(|member| is_before(&own, member)).count() as u64),
                 )
             }
+            Self::Expiries(names) => expiries(typed, names),
+            Self::Fields => all_fields(typed),
             Self::Stream(query) => query.answer(typed),
             Self::Items(first, last) => {
                 let index_range = index_range(typed.len(), *first, *last);
@@ -163,6 +174,11 @@ impl<'a> Query<'a> {
                 out.push(1);
                 names.iter().for_each(|name| put(out, name));
             }
+            Self::Expiries(names) => {
+                out.push(EXPIRIES);
+                names.iter().for_each(|name| put(out, name));
+            }
+            Self::Fields => out.push(FIELDS),
             Self::Count => out.push(2),
             Self::CountScores { least, most } => {
                 out.push(3);
@@ -210,6 +226,8 @@ impl<'a> Query<'a> {
             }
             6 => Self::Items(rest.u64()?.cast_signed(), rest.u64()?.cast_signed()),
             7 => Self::Stream(StreamQuery::decode(rest)?),
+            EXPIRIES => Self::Expiries(rest.all_bytes()?),
+            FIELDS => Self::Fields,
             _ => return None,
         })
     }

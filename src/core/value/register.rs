@@ -8,8 +8,8 @@
 //! of equal versions takes the larger `hold_until`. Any other join folds the loser's expiry into the winner's
 //! `hold_until`.
 
-use super::crdt;
 use super::version::Version;
+use super::{crdt, field_expiry};
 use crate::time::Wall;
 
 /// The content of an entry.
@@ -55,6 +55,14 @@ impl Entry<'_> {
     pub fn is_live(&self, wall: Wall) -> bool {
         matches!(self.body, Body::Value(value) if !crdt::is_emptied(value))
             && self.expires_at.is_none_or(|at| wall < at)
+    }
+
+    /// The expiry that clients have set for the key. The entry of a hash ends earlier if all its fields do.
+    pub(crate) fn key_expires_at(&self) -> Option<Wall> {
+        match self.body {
+            Body::Value(value) => field_expiry::key_expiry(value, self.expires_at),
+            Body::Tombstone => self.expires_at,
+        }
     }
 
     /// Whether it expires into a tombstone that stays until it is collected.

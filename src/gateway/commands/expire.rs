@@ -9,6 +9,8 @@ use crate::resp::reply::Reply;
 use bytes::Bytes;
 use meshwork_client::Entry;
 use meshwork_core::limits::EXPIRES_MS_MAX;
+use meshwork_core::time::Wall;
+use meshwork_core::value::field_expiry::ExpireCondition;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -89,6 +91,26 @@ impl TimeUnit {
         Ok(until(self.left(text, command)?))
     }
 
+    /// Parses the expiry of a hash field into a time on the mesh's clock, which shows `now`.
+    pub(super) fn time(self, text: &[u8], now: Duration, command: &str) -> Result<Wall, Reply> {
+        let count = number(text).ok_or_else(errors::not_an_integer)?;
+        let (scale, from) = match self {
+            Self::Seconds => (1000, now.as_millis()),
+            Self::Millis => (1, now.as_millis()),
+            Self::SecondsAt => (1000, 0),
+            Self::MillisAt => (1, 0),
+        };
+        let at = u128::try_from(count).ok().and_then(|count| i64::try_from(count * scale + from).ok());
+        let at = at.ok_or_else(|| errors::expire_time(command))?.unsigned_abs();
+        // The owner's clock may lag behind `now`, and a TTL of 0 must delete there too.
+        Ok(Wall(if count == 0 { 0 } else { at.min(EXPIRES_MS_MAX) }))
+    }
+
+    /// Whether an expiry that a command has accepted lies in the past.
+    pub(super) fn has_passed(self, text: &[u8]) -> bool {
+        self.left(text, "").is_ok_and(|left| left <= 0)
+    }
+
     /// The TTL that a successful command has set with this argument.
     pub(super) fn ttl_change(self, text: &[u8]) -> TtlChange {
         match self.expiry(text, "") {
@@ -113,43 +135,30 @@ fn until(left: i64) -> Expiry {
     }
 }
 
-/// The options `NX`, `XX`, `GT` and `LT` of `EXPIRE` and its variants.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct ExpireCondition {
-    without_expiry: bool,
-    with_expiry: bool,
-    later: bool,
-    earlier: bool,
+/// Parses the options `NX`, `XX`, `GT` and `LT` of `EXPIRE`, `HEXPIRE` and their variants.
+pub(super) fn condition_of(options: &[Bytes]) -> Result<ExpireCondition, Reply> {
+    let mut only = ExpireCondition::default();
+    for option in options {
+        match option.to_ascii_uppercase().as_slice() {
+            b"NX" => only.without_expiry = true,
+            b"XX" => only.with_expiry = true,
+            b"GT" => only.later = true,
+            b"LT" => only.earlier = true,
+            _ => return Err(Reply::err(format_args!("Unsupported option {}", String::from_utf8_lossy(option)))),
+        }
+    }
+    if only.without_expiry && (only.with_expiry || only.later || only.earlier) {
+        return Err(Reply::err("NX and XX, GT or LT options at the same time are not compatible"));
+    }
+    if only.later && only.earlier {
+        return Err(Reply::err("GT and LT options at the same time are not compatible"));
+    }
+    Ok(only)
 }
 
-impl ExpireCondition {
-    fn of(options: &[Bytes]) -> Result<Self, Reply> {
-        let mut only = Self::default();
-        for option in options {
-            match option.to_ascii_uppercase().as_slice() {
-                b"NX" => only.without_expiry = true,
-                b"XX" => only.with_expiry = true,
-                b"GT" => only.later = true,
-                b"LT" => only.earlier = true,
-                _ => return Err(Reply::err(format_args!("Unsupported option {}", String::from_utf8_lossy(option)))),
-            }
-        }
-        if only.without_expiry && (only.with_expiry || only.later || only.earlier) {
-            return Err(Reply::err("NX and XX, GT or LT options at the same time are not compatible"));
-        }
-        if only.later && only.earlier {
-            return Err(Reply::err("GT and LT options at the same time are not compatible"));
-        }
-        Ok(only)
-    }
-
-    /// Whether the TTL `left` may replace the TTL `before`, which is `None` for a key without an expiry.
-    fn allows(self, before: Option<i64>, left: i64) -> bool {
-        !(self.without_expiry && before.is_some()
-            || self.with_expiry && before.is_none()
-            || self.later && before.is_none_or(|before| left <= before)
-            || self.earlier && before.is_some_and(|before| left.saturating_add(CLOCK_LAG_MS) >= before))
-    }
+/// Whether a key's TTL `left` may replace the TTL `before`, which is `None` without an expiry.
+fn allows(only: ExpireCondition, before: Option<i64>, left: i64) -> bool {
+    only.allows(before, if only.earlier { left.saturating_add(CLOCK_LAG_MS) } else { left })
 }
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
@@ -173,7 +182,7 @@ async fn pexpireat(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Repl
 }
 
 async fn set_expiry(ctx: &Context<'_>, name: &str, unit: TimeUnit, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let only = ExpireCondition::of(&arguments[2..])?;
+    let only = condition_of(&arguments[2..])?;
     let left = unit.left(&arguments[1], name)?;
     let expiry = until(left);
     let is_expected = ctx.expected.is_some_and(|expected| expected.concerns(&arguments[0]));
@@ -185,7 +194,7 @@ async fn set_expiry(ctx: &Context<'_>, name: &str, unit: TimeUnit, arguments: &[
     let decide = |entry: Option<&Entry>| {
         let Some(entry) = entry else { return Ok((Change::Nothing, Reply::Integer(0))) };
         let before = ctx.ttl_left(entry).map(|left| i64::try_from(left.as_millis()).unwrap_or(i64::MAX));
-        if !only.allows(before, left) {
+        if !allows(only, before, left) {
             return Ok((Change::Nothing, Reply::Integer(0)));
         }
         Ok((Change::Write(entry.value.clone(), expiry), Reply::Integer(1)))

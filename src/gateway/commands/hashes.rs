@@ -8,7 +8,7 @@ use crate::commands::split_key;
 use crate::commands::strings::counters::{decimal, sum};
 use crate::exec::context::Context;
 use crate::exec::mutation::{
-    Collection, Scan, added, bulk, changed, counted, mutate, names, unexpected_reply, value, values,
+    Collection, added, bulk, changed, counted, mutate, names, scan, unexpected_reply, value, values,
 };
 use crate::exec::reply_builder::ReplyBuilder;
 use crate::exec::single_op::SingleOp;
@@ -170,15 +170,9 @@ async fn hvals(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     Ok(Reply::Array(fields.map(|(_, value)| bulk(value)).collect()))
 }
 
-/// `HSCAN key cursor [MATCH pattern] [COUNT count]`
+/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 async fn hscan(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let (key, rest) = split_key(arguments);
-    let scan = Scan::new(rest)?;
-    let read = Collection::read(ctx, key, Kind::Hash).await?;
-    let hash = read.get();
-    let fields = hash.iter().flat_map(|hash| hash.iter());
-    let wanted = fields.filter(|(name, _)| scan.wants(name));
-    Ok(Scan::answer(wanted.flat_map(|(name, value)| [bulk(name), bulk(value)]).collect()))
+    scan(ctx, arguments, Kind::Hash, Some(bulk)).await
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`

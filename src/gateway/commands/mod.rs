@@ -12,6 +12,7 @@ pub(crate) mod connection;
 pub(crate) mod events;
 pub(crate) mod expire;
 mod geo;
+mod hash_expiry;
 pub(crate) mod hashes;
 mod hyperloglog;
 pub(crate) mod keys;

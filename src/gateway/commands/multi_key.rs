@@ -6,14 +6,17 @@
 use crate::commands::events::{EventClass, KeyEvent};
 use crate::commands::row::{Command, Reads, TWO_KEYS, handler};
 use crate::exec::context::{Context, Expiry};
-use crate::exec::mutation::{mutate, mutate_with_ttl};
+use crate::exec::mutation::{mutate, mutate_with_ttl, query, unexpected_reply};
 use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 
 use meshwork_client::Entry;
+use meshwork_core::value::field_expiry::{fields_of, is_snapshot};
 use meshwork_core::value::mutation::score_bytes;
-use meshwork_core::value::{End, Kind, ListChange, MutationOp, PutCondition, Registers, Stream, StreamChange, Typed};
+use meshwork_core::value::{
+    End, FieldChange, Kind, ListChange, MutationOp, PutCondition, Query, Registers, Stream, StreamChange, Typed,
+};
 use std::time::Duration;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -83,7 +86,7 @@ async fn copy(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     if !replaces && ctx.entry(to).await?.is_some() {
         return Ok(Reply::Integer(0));
     }
-    put(ctx, to, &entry).await.map(|()| Reply::Integer(1))
+    put(ctx, from, to, &entry).await.map(|()| Reply::Integer(1))
 }
 
 /// `RENAME key newkey`
@@ -109,7 +112,7 @@ async fn move_value(ctx: &Context<'_>, from: &Bytes, to: &Bytes, absent: bool) -
         return Ok(done(false));
     }
     for _ in 0..COPIES_MAX {
-        put(ctx, to, &entry).await?;
+        put(ctx, from, to, &entry).await?;
         if ctx.delete_unchanged(from, entry.version).await? {
             return Ok(done(true));
         }
@@ -121,14 +124,21 @@ async fn move_value(ctx: &Context<'_>, from: &Bytes, to: &Bytes, absent: bool) -
     Err(Reply::Error(text.to_owned()))
 }
 
-/// Writes a copy of an entry under `key`, with the same expiry.
-async fn put(ctx: &Context<'_>, key: &Bytes, entry: &Entry) -> Result<(), Reply> {
+/// Writes a copy of the entry of `from` under `key`, with the same expiries.
+async fn put(ctx: &Context<'_>, from: &Bytes, key: &Bytes, entry: &Entry) -> Result<(), Reply> {
     let left = ctx.ttl_left(entry).map(|left| left.max(Duration::from_millis(1)));
     let Some(typed) = Typed::decode(&entry.value) else {
         return ctx.write(key, &entry.value, left.map_or(Expiry::Never, Expiry::After)).await;
     };
     let parts = Stream::new(&typed).map(Stream::parts).unwrap_or_default();
+    let expiring = match is_snapshot(&entry.value) {
+        true => Some(query(ctx, from, Kind::Hash, Query::Fields).await?),
+        false => None,
+    };
     let change = match typed.kind() {
+        _ if let Some(answer) = &expiring => {
+            MutationOp::Fields(FieldChange::fill(fields_of(answer).ok_or_else(|| unexpected_reply(answer))?))
+        }
         Kind::Counter => MutationOp::Add(typed.total()),
         Kind::Set | Kind::Hash | Kind::SortedSet => {
             MutationOp::Put { pairs: typed.iter().collect(), only: PutCondition::default() }

@@ -5,7 +5,7 @@ use crate::commands::row::{Command, FIRST_KEY, KeyCommand, Reads, TWO_KEYS, hand
 use crate::commands::{hashes, split_key};
 use crate::exec::context::Context;
 use crate::exec::mutation::{
-    Collection, Scan, added, bulk, changed, counted, mutate, names, query, unexpected_reply, value, values,
+    Collection, added, bulk, changed, counted, mutate, names, query, scan, unexpected_reply, value, values,
 };
 use crate::exec::read_batches::Footprint;
 use crate::exec::single_op::SingleOp;
@@ -86,12 +86,7 @@ pub(crate) async fn smembers(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<R
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 async fn sscan(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let (key, rest) = split_key(arguments);
-    let scan = Scan::new(rest)?;
-    let read = Collection::read(ctx, key, Kind::Set).await?;
-    let set = read.get();
-    let all = set.iter().flat_map(|set| set.iter()).map(|(member, _)| member);
-    Ok(Scan::answer(all.filter(|member| scan.wants(member)).map(bulk).collect()))
+    scan(ctx, arguments, Kind::Set, None).await
 }
 
 /// `SPOP key [count]`

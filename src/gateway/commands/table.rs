@@ -6,8 +6,8 @@ use crate::commands::row::Command;
 use crate::commands::streams::{self, groups, reads};
 use crate::commands::strings::{self, bitfield, bitmaps, counters, lcs};
 use crate::commands::{
-    blocking, connection, expire, geo, hashes, hyperloglog, keys, lists, multi_key, multi_pop, scan, set_algebra, sets,
-    sort, zsets,
+    blocking, connection, expire, geo, hash_expiry, hashes, hyperloglog, keys, lists, multi_key, multi_pop, scan,
+    set_algebra, sets, sort, zsets,
 };
 
 /// The rows of each file, with the heading under which the reference page lists them.
@@ -23,6 +23,7 @@ pub(super) const GROUPS: &[(&str, &[Command])] = &[
     ("Keys", scan::COMMANDS),
     ("Keys", sort::COMMANDS),
     ("Hashes", hashes::COMMANDS),
+    ("Hashes", hash_expiry::COMMANDS),
     ("Lists", lists::COMMANDS),
     ("Sets", sets::COMMANDS),
     ("Sorted sets", zsets::COMMANDS),
@@ -111,7 +112,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("FAILOVER", "no Redis replication: any node answers for any key"),
     ("FCALL", "no functions: use EVAL"),
     ("FUNCTION", "no functions: use EVAL"),
-    ("H", "no expiry of fields, and no such command on hashes yet"),
+    ("H", "no such command on hashes yet"),
     ("LASTSAVE", "use `meshwork backup`"),
     ("LATENCY", "run `meshwork slow`"),
     ("LOLWUT", "it does nothing"),

@@ -7,7 +7,7 @@ use crate::commands::row::{Command, FIRST_KEY, Reads, TWO_KEYS, handler};
 use crate::commands::strings::counters;
 use crate::commands::{hashes, lists, multi_key, split_key};
 use crate::exec::context::Context;
-use crate::exec::mutation::{Collection, Scan, bulk, count, mutate, names, query, unexpected_reply, values};
+use crate::exec::mutation::{count, mutate, names, query, scan, unexpected_reply, values};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::{Reply, decimal};
@@ -235,14 +235,9 @@ async fn zlexcount(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Repl
     Ok(Reply::count(range.members(ctx, key).await?.len()))
 }
 
-/// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
+/// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 async fn zscan(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let (key, rest) = split_key(arguments);
-    let scan = Scan::new(rest)?;
-    let read = Collection::read(ctx, key, Kind::SortedSet).await?;
-    let set = read.get();
-    let wanted = set.iter().flat_map(|set| set.iter()).filter(|(name, _)| scan.wants(name));
-    Ok(Scan::answer(wanted.flat_map(|(name, value)| [bulk(name), Reply::bulk(decimal(score(value)))]).collect()))
+    scan(ctx, arguments, Kind::SortedSet, Some(|value| Reply::bulk(decimal(score(value))))).await
 }
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`

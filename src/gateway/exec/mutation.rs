@@ -193,23 +193,27 @@ pub(crate) fn bulk(bytes: &[u8]) -> Reply {
 }
 
 /// The options of `HSCAN`, `SSCAN` and `ZSCAN`. One reply has the whole collection, so `COUNT` has no effect.
-pub(crate) struct Scan<'a> {
+struct Scan<'a> {
     pattern: Option<&'a Bytes>,
+    /// `NOVALUES` or `NOSCORES` was given.
+    only_names: bool,
 }
 
 impl<'a> Scan<'a> {
     /// Parses the arguments after the key.
-    pub(crate) fn new(arguments: &'a [Bytes]) -> Result<Self, Reply> {
+    fn new(kind: Kind, arguments: &'a [Bytes]) -> Result<Self, Reply> {
         let is_cursor = arguments[0].iter().all(u8::is_ascii_digit) && !arguments[0].is_empty();
         if !is_cursor {
             return Err(Reply::err("invalid cursor"));
         }
-        let (mut pattern, mut options) = (None, arguments[1..].iter());
+        let (mut pattern, mut only_names, mut options) = (None, false, arguments[1..].iter());
         while let Some(option) = options.next() {
-            let value = options.next().ok_or_else(errors::syntax)?;
-            match option.to_ascii_uppercase().as_slice() {
-                b"MATCH" => pattern = Some(value),
-                b"COUNT" => match number(value) {
+            match (option.to_ascii_uppercase().as_slice(), kind) {
+                (b"NOVALUES", Kind::Hash) | (b"NOSCORES", Kind::SortedSet) => only_names = true,
+                (b"NOVALUES", _) => return Err(Reply::err("NOVALUES option can only be used in HSCAN")),
+                (b"NOSCORES", _) => return Err(Reply::err("NOSCORES option can only be used in ZSCAN")),
+                (b"MATCH", _) => pattern = Some(options.next().ok_or_else(errors::syntax)?),
+                (b"COUNT", _) => match number(options.next().ok_or_else(errors::syntax)?) {
                     Some(1..) => {}
                     Some(_) => return Err(errors::syntax()),
                     None => return Err(errors::not_an_integer()),
@@ -217,18 +221,31 @@ impl<'a> Scan<'a> {
                 _ => return Err(errors::syntax()),
             }
         }
-        Ok(Self { pattern })
+        Ok(Self { pattern, only_names })
     }
 
-    /// Whether a name matches the pattern.
-    pub(crate) fn wants(&self, name: &[u8]) -> bool {
-        self.pattern.is_none_or(|pattern| glob::matches(pattern, name))
+    /// Reads the collection, and replies with cursor 0 and the matching names. `shown` formats their values.
+    async fn run(self, ctx: &Context<'_>, key: &Bytes, kind: Kind, shown: Option<Shown>) -> Result<Reply, Reply> {
+        let (read, shown) = (Collection::read(ctx, key, kind).await?, shown.filter(|_| !self.only_names));
+        let collection = read.get();
+        let is_wanted = |name: &[u8]| self.pattern.is_none_or(|pattern| glob::matches(pattern, name));
+        let wanted = collection.iter().flat_map(|it| it.iter()).filter(|(name, _)| is_wanted(name));
+        let items = wanted.flat_map(|(name, value)| std::iter::once(bulk(name)).chain(shown.map(|it| it(value))));
+        Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(items.collect())]))
     }
+}
 
-    /// The reply: cursor 0, and all items.
-    pub(crate) fn answer(items: Vec<Reply>) -> Reply {
-        Reply::Array(vec![Reply::bulk("0"), Reply::Array(items)])
-    }
+/// Formats the value of a field, or the score of a member.
+type Shown = fn(&[u8]) -> Reply;
+
+/// Runs `HSCAN`, `SSCAN` or `ZSCAN`. The first argument is the key.
+pub(crate) async fn scan(
+    ctx: &Context<'_>,
+    arguments: &[Bytes],
+    kind: Kind,
+    shown: Option<Shown>,
+) -> Result<Reply, Reply> {
+    Scan::new(kind, &arguments[1..])?.run(ctx, &arguments[0], kind, shown).await
 }
 
 /// Applies a mutation. A value that it creates expires after `left`, or never. A separate call for the expiry could

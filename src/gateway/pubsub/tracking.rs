@@ -17,6 +17,8 @@ use crate::resp::reply::Reply;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::{Namespace, WatchEvent};
+use meshwork_core::time::Wall;
+use meshwork_core::value::field_expiry::snapshot_valid_until;
 use std::{
     sync::{
         Arc,
@@ -112,7 +114,8 @@ impl Tracking {
         }
     }
 
-    /// Schedules the invalidation of these keys for their expiry. Each key comes with whether the read found a value.
+    /// Schedules the invalidation of these keys for their expiry, or that of a field. Each key comes with whether the
+    /// read found a value.
     pub(crate) async fn expire(
         &self,
         broker: &Broker,
@@ -129,7 +132,9 @@ impl Tracking {
             for ((key, entry), had_value) in keys.iter().zip(entries).zip(&mut had_values) {
                 let after = match entry {
                     Ok(Some(entry)) => {
-                        entry.ttl_left().map_or(CACHE_TTL_MAX, |left| (left + CLOCK_LAG).min(CACHE_TTL_MAX))
+                        let until = |at: Wall| Duration::from_millis(at.0).saturating_sub(namespace.now());
+                        let left = entry.ttl_left().into_iter().chain(snapshot_valid_until(&entry.value).map(until));
+                        left.map(|left| left + CLOCK_LAG).fold(CACHE_TTL_MAX, Duration::min)
                     }
                     // It has expired since it was read.
                     Ok(None) if *had_value => Duration::ZERO,

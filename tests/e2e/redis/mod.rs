@@ -7,6 +7,7 @@
 mod checks;
 mod client_quirks;
 mod collections;
+mod field_expiry;
 mod geo;
 mod histories;
 mod import;

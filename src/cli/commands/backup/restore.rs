@@ -9,10 +9,12 @@ use crate::error::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use meshwork_admin::backup::format::{Content, Entry, FormatError, Header, Reader};
+use meshwork_admin::backup::format::{Content, Entry, FormatError, Header, OwnedField, Reader};
 use meshwork_admin::manage::namespaces;
 use meshwork_client::{ClientControl, ControlReply, Error, ErrorKind, Mesh, NamespaceSettings};
-use meshwork_core::value::{End, Kind, ListChange, Mutation, MutationOp, PutCondition, Registers, StreamChange};
+use meshwork_core::value::{
+    End, FieldChange, Kind, ListChange, Mutation, MutationOp, PutCondition, Registers, StreamChange,
+};
 use serde::Serialize;
 use std::{
     fs::File,
@@ -212,12 +214,19 @@ async fn one(target: &Target, clock_offset: i64, entry: &Entry) -> Result<Outcom
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let now = u64::try_from(now).unwrap_or(u64::MAX).saturating_add_signed(clock_offset);
     let expires = entry.expires_at.map(|at| Instant::now() + Duration::from_millis(at.saturating_sub(now)));
-    let (kind, elements) = match &entry.content {
+    let edit = match &entry.content {
         Content::String(value) => return target.write(&entry.key, &Value::Text(value), expires).await,
-        Content::Named(kind, elements) => (*kind, elements),
+        Content::Named(kind, elements) => edit_of(*kind, elements),
+        Content::Fields(fields) => {
+            let fields: Vec<_> = fields.iter().map(OwnedField::as_field).collect();
+            if fields.iter().all(|field| field.expires_at.is_some_and(|at| at.0 <= now)) {
+                return Ok(Outcome::Gone);
+            }
+            Mutation { kind: Kind::Hash, change: MutationOp::Fields(FieldChange::fill(fields)) }
+        }
     };
     let is_same = |there: &meshwork_client::Entry| Content::of(&there.value) == entry.content;
-    let value = Value::Collection { edit: edit_of(kind, elements), is_same: &is_same };
+    let value = Value::Collection { edit, is_same: &is_same };
     target.write(&entry.key, &value, expires).await
 }
 

@@ -305,6 +305,7 @@ fn a_delta_outside_a_transaction_and_an_unknown_step_are_refused() {
         sum: 5,
         drafter: ActorId(1),
         changes: Vec::new(),
+        field_expiries: Vec::new(),
     };
     let call = edit("k", Kind::Counter, MutationOp::Delta(delta));
     for nodes in [1, 3] {

@@ -118,7 +118,9 @@ fn a_truncated_log_gives_only_its_whole_writes() {
 
 fn delta(start: Start, changes: &[(&'static [u8], Option<&'static [u8]>)]) -> Mutation<'static> {
     let (expires_at, changes) = (Some(Wall(1)).filter(|_| start != Start::Create), changes.to_vec());
-    let delta = Delta { start, expires_at, sets_expiry: true, sum: -2, drafter: ActorId(3), changes };
+    let written = changes.iter().filter(|(_, value)| value.is_some() && start == Start::Replace);
+    let field_expiries = written.map(|(name, _)| (*name, Wall(7))).collect();
+    let delta = Delta { start, expires_at, sets_expiry: true, sum: -2, drafter: ActorId(3), changes, field_expiries };
     Mutation { kind: Kind::Hash, change: MutationOp::Delta(delta) }
 }
 

@@ -4,10 +4,12 @@ use super::{Draw, Mutation, MutationOp, MutationResult, PutCondition};
 use crate::features::Feature;
 use crate::value::crdt::{Kind, Reader};
 use crate::value::delta::Delta;
+use crate::value::field_expiry::FieldChange;
 use crate::value::hyperloglog::Registers;
 use crate::value::list::ListChange;
-use crate::value::query::Query;
+use crate::value::query::{EXPIRIES, FIELDS, Query};
 use crate::value::stream::{Refusal, State, StreamChange, StreamId};
+use crate::value::version::Version;
 
 /// The tag of `MutationOp::Query`.
 const QUERY: u8 = 9;
@@ -15,6 +17,8 @@ const QUERY: u8 = 9;
 const IF_VERSION: u8 = 12;
 /// The tag of `MutationOp::Delta`.
 const DELTA: u8 = 15;
+/// The tag of `MutationOp::Fields`.
+const FIELD_CHANGE: u8 = 16;
 
 /// Most mutations and results are shorter than this, so one allocation is enough.
 const SHORT: usize = 64;
@@ -37,7 +41,15 @@ pub(crate) fn is_delta(mutation: &[u8]) -> bool {
 
 /// The feature that nodes need to run an encoded mutation.
 pub fn feature_of(mutation: &[u8]) -> Feature {
-    if mutation.first() == Some(&Kind::Stream.byte()) { Feature::Streams } else { Feature::TypedValues }
+    let operation = match mutation {
+        [_, IF_VERSION, condition @ ..] => condition.get(1 + size_of::<Version>()..),
+        _ => mutation.get(1..),
+    };
+    match operation.unwrap_or_default() {
+        _ if mutation.first() == Some(&Kind::Stream.byte()) => Feature::Streams,
+        [FIELD_CHANGE, ..] | [QUERY, EXPIRIES | FIELDS, ..] => Feature::FieldExpiry,
+        _ => Feature::TypedValues,
+    }
 }
 
 impl<'a> MutationOp<'a> {
@@ -105,6 +117,10 @@ impl<'a> MutationOp<'a> {
                 out.push(DELTA);
                 delta.encode(&mut out);
             }
+            MutationOp::Fields(change) => {
+                out.push(FIELD_CHANGE);
+                change.encode(&mut out);
+            }
             MutationOp::Query(query) => {
                 out.push(QUERY);
                 query.encode(&mut out);
@@ -157,6 +173,7 @@ impl<'a> MutationOp<'a> {
                 MutationOp::Replace { gone: rest.all_bytes()?, name, value }
             }
             14 => MutationOp::Stream(StreamChange::decode(rest)?),
+            FIELD_CHANGE => MutationOp::Fields(FieldChange::decode(rest)?),
             DELTA => MutationOp::Delta(Delta::decode(rest)?),
             _ => return None,
         })
@@ -166,6 +183,7 @@ impl<'a> MutationOp<'a> {
     fn fits(&self, kind: Kind) -> bool {
         match kind {
             _ if matches!(self, MutationOp::Delta(_)) => true,
+            _ if matches!(self, MutationOp::Fields(_)) => kind == Kind::Hash,
             // A counter has no names, and only a counter supports `Add`.
             Kind::Counter => matches!(self, MutationOp::Add(_)),
             // Only list operations may create the names of a list.
@@ -258,6 +276,10 @@ impl MutationResult {
                 out.extend_from_slice(&waiting.unwrap_or_default().to_be_bytes());
             }
             Self::Refused(why) => out.extend_from_slice(&[12, *why as u8]),
+            Self::Numbers(numbers) => {
+                out.push(13);
+                out.extend(numbers.iter().flat_map(|number| number.to_be_bytes()));
+            }
         }
         out
     }
@@ -292,6 +314,10 @@ impl MutationResult {
                 Self::Stream(State { last, length, waiting: Some(rest.u64()?).filter(|_| has_group) })
             }
             12 => Self::Refused(Refusal::of(rest.u8()?)?),
+            13 => {
+                let (numbers, []) = rest.0.as_chunks() else { return None };
+                Self::Numbers(numbers.iter().map(|bytes| i64::from_be_bytes(*bytes)).collect())
+            }
             _ => return None,
         })
     }
