@@ -8,7 +8,7 @@ use meshwork_core::id::ActorId;
 use meshwork_core::time::Wall;
 use meshwork_core::value::field_expiry::is_snapshot;
 use meshwork_core::value::mutation::{Base, MutationResult, run};
-use meshwork_core::value::{Hlc, Mutation, MutationOp, Version};
+use meshwork_core::value::{Field, FieldChange, Hlc, Kind, Mutation, MutationOp, Version};
 use std::time::{Duration, Instant};
 
 /// Attempts per key, for a mesh that is busy or has just lost a node. With exponential backoff they span about 30 s.
@@ -104,6 +104,27 @@ impl Target {
         }
     }
 
+    /// As `write`, for a hash in which fields expire.
+    pub(crate) async fn write_fields(
+        &self,
+        key: &[u8],
+        mut fields: Vec<Field<'_>>,
+        expires: Option<Instant>,
+    ) -> Result<Outcome, Error> {
+        let now = Wall(0) + self.namespace.now();
+        fields.retain(|field| field.expires_at.is_none_or(|at| at > now));
+        if fields.is_empty() {
+            return Ok(Outcome::Gone);
+        }
+        let edit = Mutation { kind: Kind::Hash, change: MutationOp::Fields(FieldChange::fill(fields)) };
+        self.write(key, &Value::Collection { edit, is_same: &|_| false }, expires).await
+    }
+
+    /// The time on the mesh's clock at `at`. A moment in the past counts as 1970.
+    pub(crate) fn wall(&self, at: Instant) -> Wall {
+        Wall(0) + at.checked_duration_since(Instant::now()).map_or(Duration::ZERO, |left| self.namespace.now() + left)
+    }
+
     async fn text(&self, key: &[u8], value: &[u8], ttl: Option<Duration>) -> Result<Outcome, Error> {
         if self.dry_run {
             let is_kept = self.keep && self.namespace.get_entry(key).await?.is_some();
@@ -176,7 +197,7 @@ impl Target {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meshwork_core::value::{End, Kind, ListChange};
+    use meshwork_core::value::{End, ListChange};
 
     const KEY: &str = "jobs";
 

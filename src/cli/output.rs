@@ -9,6 +9,7 @@
 use crate::error::{Exit, Failure};
 use crate::{secrets, terminal};
 use comfy_table::presets;
+use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 
@@ -60,6 +61,18 @@ impl Output {
     /// Whether to draw progress: stderr is a terminal, and `--quiet` is not set.
     pub(crate) fn shows_progress(self) -> bool {
         !self.quiet && std::io::stderr().is_terminal()
+    }
+
+    /// A progress bar on stderr for this many keys, or for an unknown number. It is hidden without a terminal.
+    pub(crate) fn progress_of_keys(self, keys: Option<u64>) -> ProgressBar {
+        if !self.shows_progress() {
+            return ProgressBar::hidden();
+        }
+        let (bar, form) = match keys {
+            Some(keys) => (ProgressBar::new(keys), "{bar:30} {human_pos} of {human_len} keys, {per_sec}, {eta} left"),
+            None => (ProgressBar::new_spinner(), "{spinner} {human_pos} keys, {per_sec}"),
+        };
+        bar.with_style(ProgressStyle::with_template(form).expect("a template of ours"))
     }
 
     /// Prints one object, as JSON or as the text that `human` returns.

@@ -1,7 +1,7 @@
 //! The expiry of hash fields. Debian's Redis is too old for a comparison, so the replies are those of Valkey 9.1.
 
 use super::checks::{self, Cluster, concurrently, numbers};
-use crate::support::mesh::Plan;
+use crate::support::{mesh::Plan, resp::port};
 use std::{
     thread::sleep,
     time::{Duration, Instant},
@@ -78,6 +78,7 @@ fn fields_expire_as_in_redis() {
             expired_fields_are_gone_at_every_node,
             one_client_takes_each_field,
             a_backup_keeps_expiries,
+            an_import_keeps_expiries,
             an_expiry_invalidates_cached_hashes,
             commands_cause_keyspace_events,
         ],
@@ -148,6 +149,23 @@ fn a_backup_keeps_expiries(cluster: &Cluster) {
         ]);
         assert!((800..=1_000).contains(&numbers(&client.ask("TTL mixed"))[0]));
     }
+}
+
+/// The source is the mesh's own Redis port.
+fn an_import_keeps_expiries(cluster: &Cluster) {
+    let mut client = cluster.connect(0);
+    client.expect(&[("HSET import:mixed a 1 b 2", ":2"), ("HEXPIRE import:mixed 1000 FIELDS 1 b", "[:1]")]);
+    client.expect(&[("HSET import:plain a 1", ":1")]);
+    let url = format!("redis://127.0.0.1:{}", port(&cluster.mesh.nodes[1]));
+    let report = cluster.mesh.cli(&["import", &url, "-n", "db2", "--match", "import:*", "-o", "json"]).done().json();
+    assert_eq!(report["copied"], 2, "{report}");
+    client.expect(&[
+        ("SELECT 2", "+OK"),
+        ("HGETALL import:mixed", "[a 1 b 2]"),
+        ("HTTL import:plain FIELDS 1 a", "[:-1]"),
+    ]);
+    let left = numbers(&client.ask("HTTL import:mixed FIELDS 2 a b"));
+    assert!(left[0] == -1 && (800..=1_001).contains(&left[1]), "{left:?}");
 }
 
 fn an_expiry_invalidates_cached_hashes(cluster: &Cluster) {

@@ -12,9 +12,7 @@ use futures_util::{StreamExt, stream};
 use meshwork_admin::backup::format::{Content, Entry, FormatError, Header, OwnedField, Reader};
 use meshwork_admin::manage::namespaces;
 use meshwork_client::{ClientControl, ControlReply, Error, ErrorKind, Mesh, NamespaceSettings};
-use meshwork_core::value::{
-    End, FieldChange, Kind, ListChange, Mutation, MutationOp, PutCondition, Registers, StreamChange,
-};
+use meshwork_core::value::{End, Kind, ListChange, Mutation, MutationOp, PutCondition, Registers, StreamChange};
 use serde::Serialize;
 use std::{
     fs::File,
@@ -218,11 +216,7 @@ async fn one(target: &Target, clock_offset: i64, entry: &Entry) -> Result<Outcom
         Content::String(value) => return target.write(&entry.key, &Value::Text(value), expires).await,
         Content::Named(kind, elements) => edit_of(*kind, elements),
         Content::Fields(fields) => {
-            let fields: Vec<_> = fields.iter().map(OwnedField::as_field).collect();
-            if fields.iter().all(|field| field.expires_at.is_some_and(|at| at.0 <= now)) {
-                return Ok(Outcome::Gone);
-            }
-            Mutation { kind: Kind::Hash, change: MutationOp::Fields(FieldChange::fill(fields)) }
+            return target.write_fields(&entry.key, fields.iter().map(OwnedField::as_field).collect(), expires).await;
         }
     };
     let is_same = |there: &meshwork_client::Entry| Content::of(&there.value) == entry.content;

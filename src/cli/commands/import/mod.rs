@@ -99,7 +99,7 @@ pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure>
     let begun = Instant::now();
     let stream = address.connect(cacert.as_deref()).await?;
     let mut source = Source::open(stream, &address, pattern, target.value_max).await.map_err(failed)?;
-    let bar = progress(output, source.count().await.map_err(failed)?);
+    let bar = output.progress_of_keys(source.count().await.map_err(failed)?);
 
     let mut report = Report { namespace, dry_run: client.dry_run, ..Report::default() };
     let mut batch = source.next().await.map_err(failed)?;
@@ -119,8 +119,8 @@ pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure>
 async fn write(target: &Target, batch: Batch, report: &mut Report) -> Result<(), Failure> {
     let one = |(key, found): (Bytes, KeyContent)| async move {
         let outcome = match &found {
-            KeyContent::Value { kind, parts, expires } => {
-                match value::write(target, &key, *kind, parts, *expires).await {
+            KeyContent::Value { kind, parts, expires, fields_expire } => {
+                match value::write(target, &key, *kind, parts, *expires, fields_expire).await {
                     Err(error) if *error.kind() == ErrorKind::TooLarge => None,
                     written => Some(written?),
                 }
@@ -166,20 +166,6 @@ impl Report {
             });
         }
     }
-}
-
-/// A progress bar on stderr; hidden without a terminal.
-fn progress(output: Output, keys: Option<u64>) -> indicatif::ProgressBar {
-    if !output.shows_progress() {
-        return indicatif::ProgressBar::hidden();
-    }
-    let (bar, form) = match keys {
-        Some(keys) => {
-            (indicatif::ProgressBar::new(keys), "{bar:30} {human_pos} of {human_len} keys, {per_sec}, {eta} left")
-        }
-        None => (indicatif::ProgressBar::new_spinner(), "{spinner} {human_pos} keys, {per_sec}"),
-    };
-    bar.with_style(indicatif::ProgressStyle::with_template(form).expect("a template of ours"))
 }
 
 fn text(report: &Report) -> String {

@@ -13,6 +13,7 @@ use meshwork_core::{
     time::Wall,
     value::{
         StreamId,
+        field_expiry::NO_FIELD,
         stream::{Consumer, Parts, PendingEntry, Summary},
     },
 };
@@ -78,7 +79,8 @@ impl Type {
 /// The result of reading one key.
 pub(super) enum KeyContent {
     /// A value and its expiry. `parts` is one string, or the flattened elements of a collection or stream.
-    Value { kind: Type, parts: Vec<Bytes>, expires: Option<Instant> },
+    /// `fields_expire` has the expiry of each field of a hash; it is empty if none has one.
+    Value { kind: Type, parts: Vec<Bytes>, expires: Option<Instant>, fields_expire: Vec<Option<Instant>> },
     /// It was deleted or has expired since it was listed.
     Gone,
     /// Why it cannot be copied.
@@ -88,7 +90,7 @@ pub(super) enum KeyContent {
 impl KeyContent {
     fn expiring(self, at: Option<Instant>) -> Self {
         match self {
-            Self::Value { kind, parts, .. } => Self::Value { kind, parts, expires: at },
+            Self::Value { kind, parts, fields_expire, .. } => Self::Value { kind, parts, expires: at, fields_expire },
             other => other,
         }
     }
@@ -110,6 +112,8 @@ pub(super) struct Source {
     /// The `SCAN` cursor; `None` after the last page.
     cursor: Option<Bytes>,
     listed: VecDeque<ScannedKey>,
+    /// `false` once the server has refused `HPTTL`, as Redis before 7.4 does.
+    has_field_expiry: bool,
 }
 
 /// A batch of keys with their contents.
@@ -125,8 +129,8 @@ impl Source {
     ) -> Result<Self> {
         let (read, requests) = tokio::io::split(stream);
         let cursor = Some(Bytes::from_static(b"0"));
-        let mut source =
-            Self { replies: ReplyReader::new(read), requests, pattern, value_max, cursor, listed: VecDeque::new() };
+        let (replies, listed) = (ReplyReader::new(read), VecDeque::new());
+        let mut source = Self { replies, requests, pattern, value_max, cursor, listed, has_field_expiry: true };
         if let Some(password) = &address.password {
             let user = address.user.as_deref().map(str::as_bytes);
             let words: Vec<&[u8]> =
@@ -185,6 +189,9 @@ impl Source {
             together.extend(self.listed.pop_front());
         }
         self.read(together, &mut batch).await?;
+        if self.has_field_expiry {
+            self.has_field_expiry = self.read_field_expiries(&mut batch).await?;
+        }
         Ok(Some(batch))
     }
 
@@ -264,19 +271,67 @@ impl Source {
                     return Err(unexpected_reply("PTTL"));
                 };
                 // A negative TTL means no expiry or no key. The reply with the value shows which.
-                let left = u64::try_from(left).ok().map(Duration::from_millis).filter(|left| *left < TTL_MAX);
-                let expires = left.map(|left| Instant::now() + left);
+                let expires = expiry(left);
                 batch.push((key, value(replies, kind, value_max).await?.expiring(expires)));
             }
             Ok(())
         };
         self.ask(&request, read).await
     }
+
+    /// Reads the expiries of the fields of the hashes in `batch`. Returns whether the server knows such expiries.
+    async fn read_field_expiries(&mut self, batch: &mut Batch) -> Result<bool> {
+        let (mut request, mut hashes) = (Vec::new(), Vec::new());
+        for (key, content) in batch {
+            let KeyContent::Value { kind: Type::Hash, parts, .. } = &*content else { continue };
+            let count = (parts.len() / 2).to_string();
+            let (start, fields) = ([b"HPTTL", &key[..], b"FIELDS", count.as_bytes()], parts.iter().step_by(2));
+            command(&mut request, &start.into_iter().chain(fields.map(|field| &field[..])).collect::<Vec<_>>());
+            hashes.push(content);
+        }
+        let read = async |replies: &mut ReplyReader<_>| {
+            let mut is_known = true;
+            for content in hashes {
+                let KeyContent::Value { parts, fields_expire, .. } = &mut *content else { continue };
+                match replies.next(TEXT_MAX).await? {
+                    Reply::List(length) if length == parts.len() / 2 => {
+                        *fields_expire = field_expiries(replies, length).await?;
+                    }
+                    // Early versions of Redis 7.4 answer so for a missing key.
+                    Reply::List(0) => *content = KeyContent::Gone,
+                    Reply::Refused(words) if words.starts_with("ERR") => is_known = false,
+                    Reply::Refused(words) => *content = changed("HPTTL", &words)?,
+                    _ => return Err(unexpected_reply("HPTTL")),
+                }
+            }
+            Ok(is_known)
+        };
+        self.ask(&request, read).await
+    }
+}
+
+/// The expiry for a TTL in milliseconds; `None` for a negative one.
+fn expiry(left: i64) -> Option<Instant> {
+    let left = u64::try_from(left).ok().map(Duration::from_millis).filter(|left| *left < TTL_MAX)?;
+    Some(Instant::now() + left)
+}
+
+/// Reads the numbers of a reply to `HPTTL`. A field that is gone has expired now.
+async fn field_expiries(
+    replies: &mut ReplyReader<impl AsyncRead + Unpin>,
+    count: usize,
+) -> Result<Vec<Option<Instant>>> {
+    let mut all = Vec::with_capacity(count);
+    for _ in 0..count {
+        let Reply::Number(left) = replies.next(0).await? else { return Err(unexpected_reply("HPTTL")) };
+        all.push(expiry(if left == NO_FIELD { 0 } else { left }));
+    }
+    Ok(if all.iter().any(Option::is_some) { all } else { Vec::new() })
 }
 
 /// Reads the reply that holds a value.
 async fn value(replies: &mut ReplyReader<impl AsyncRead + Unpin>, kind: Type, most: usize) -> Result<KeyContent> {
-    let found = |parts| KeyContent::Value { kind, parts, expires: None };
+    let found = |parts| KeyContent::Value { kind, parts, expires: None, fields_expire: Vec::new() };
     if kind == Type::Text {
         return Ok(match replies.next(most).await? {
             Reply::Text(text) if is_hyper_log_log(&text) => {

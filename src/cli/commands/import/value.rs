@@ -5,17 +5,30 @@ use crate::bulk_write::{Outcome, Target, Value};
 use bytes::Bytes;
 use meshwork_client::{Entry, Error};
 use meshwork_core::value::mutation::{score, score_bytes};
-use meshwork_core::value::{End, Kind, ListChange, Mutation, MutationOp, PutCondition, Stream, StreamChange, Typed};
+use meshwork_core::value::{
+    End, Field, Kind, ListChange, Mutation, MutationOp, PutCondition, Stream, StreamChange, Typed,
+};
 use std::{collections::BTreeMap, time::Instant};
 
-/// Writes a key. `parts` is one string, or the flattened elements of a collection.
+/// Writes a key. `parts` is one string, or the flattened elements of a collection. `fields_expire` is as in
+/// `KeyContent::Value`.
 pub(super) async fn write(
     target: &Target,
     key: &Bytes,
     kind: Type,
     parts: &[Bytes],
     expires: Option<Instant>,
+    fields_expire: &[Option<Instant>],
 ) -> Result<Outcome, Error> {
+    if !fields_expire.is_empty() {
+        let fields = parts.chunks_exact(2).zip(fields_expire);
+        let fields = fields.map(|(pair, at)| Field {
+            name: &pair[0],
+            value: &pair[1],
+            expires_at: at.map(|at| target.wall(at)),
+        });
+        return target.write_fields(key, fields.collect(), expires).await;
+    }
     let (kind, content) = match kind {
         Type::Text => return target.write(key, &Value::Text(&parts[0]), expires).await,
         Type::List => return list(target, key, parts, expires).await,
