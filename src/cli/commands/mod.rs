@@ -96,6 +96,8 @@ pub(crate) enum Command {
     Hot(hot_and_slow::TrafficArgs),
     /// List recent requests that took more than 50 ms, and why
     Slow(hot_and_slow::TrafficArgs),
+    /// List the keys with the largest values
+    Largest(keys::largest::LargestArgs),
     /// Show hints: writes kept for nodes that were unreachable
     Hints(ClientArgs),
     /// Show every replica of a key, and what will repair a difference
@@ -160,6 +162,7 @@ impl Command {
             Self::Top(args) => block_on(top::run(args, output)),
             Self::Hot(args) => block_on(hot_and_slow::hot(args, output)),
             Self::Slow(args) => block_on(hot_and_slow::slow(args, output)),
+            Self::Largest(args) => block_on(keys::largest::run(args, output)),
             Self::Hints(args) => block_on(hints::run(args, output)),
             Self::Explain(args) => block_on(keys::explain::run(args, output)),
             Self::SupportBundle(args) => block_on(support_bundle::run(args, output)),

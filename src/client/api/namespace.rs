@@ -197,6 +197,17 @@ impl Namespace {
         decode::inspection(answer, &link)
     }
 
+    /// As `inspect_at`, for the node that a read of the key would ask.
+    ///
+    /// # Errors
+    /// As `inspect_at`.
+    #[doc(hidden)]
+    pub async fn inspect<K: AsRef<[u8]>>(&self, key: K) -> Result<Inspection, Error> {
+        let call: Call<'static, K, NoValue> = self.call(key, Payload::Inspect);
+        let (answer, link) = call.await?;
+        decode::inspection(answer, &link)
+    }
+
     /// Starts a batch of reads and writes.
     pub fn batch(&self) -> Batch<'static> {
         Batch::new(self.clone())

@@ -231,3 +231,20 @@ fn keys_that_are_read_most_are_listed_and_slow_requests_have_a_reason() {
     load.signal(libc::SIGINT);
     load.wait(LIMIT);
 }
+
+#[test]
+fn the_largest_keys_are_listed_with_their_sizes() {
+    let mesh = Mesh::start(Plan { nodes: 4, ..Plan::default() });
+    let set = |key: &str, bytes: usize| mesh.cli(&["set", key, &"x".repeat(bytes)]).done();
+    for (key, bytes) in [("a:1", 10), ("a:2", 30_000), ("a:3", 200), ("b:1", 100_000), ("b:2", 110_000)] {
+        set(key, bytes);
+    }
+    mesh.cli(&["del", "b:2"]).done();
+    let largest = |words: &[&str]| mesh.cli(&[&["largest", "-o", "json"], words].concat()).done().json();
+    let row = |key: &str, bytes: u64| serde_json::json!({"key": key, "bytes": bytes});
+    assert_eq!(largest(&["--limit", "2"]), Value::from([row("b:1", 100_000), row("a:2", 30_000)]));
+    assert_eq!(largest(&["a:"]), Value::from([row("a:2", 30_000), row("a:3", 200), row("a:1", 10)]));
+    let table = mesh.cli(&["largest", "b:"]).done().out;
+    assert!(table.contains("9 %") && table.contains("b:1"), "{table}");
+    mesh.cli(&["largest", "-n", "none"]).ended(1);
+}

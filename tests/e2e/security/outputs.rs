@@ -122,6 +122,7 @@ fn users_text_stays_text_and_files_are_private() {
     for words in [
         &["scan"][..],
         &["scan", "-o", "jsonl"],
+        &["largest"],
         &["explain", HOSTILE],
         &["get", HOSTILE, "-o", "json"],
         &["namespace", "list"],

@@ -18,7 +18,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Run a mesh", &["dev", "serve", "config"]),
     ("Read and write keys", &["get", "set", "del", "touch", "scan", "watch"]),
     ("Manage data", &["namespace", "import", "backup", "restore"]),
-    ("Monitor and diagnose", &["status", "check", "top", "hot", "slow", "hints", "explain", "support-bundle", "bench"]),
+    (
+        "Monitor and diagnose",
+        &["status", "check", "top", "hot", "slow", "largest", "hints", "explain", "support-bundle", "bench"],
+    ),
     ("Manage nodes", &["node", "ring", "plan", "layout", "upgrade"]),
     ("Set up access", &["cert", "token", "context"]),
     ("About this program", &["completions", "man", "version"]),

@@ -5,6 +5,7 @@
 //! `worth` describes the quorum.
 
 pub(super) mod explain;
+pub(super) mod largest;
 pub(super) mod scan;
 pub(super) mod watch;
 
