@@ -105,7 +105,7 @@ fn others(ring: &Ring, me: NodeId, tree: Tree) -> Vec<NodeId> {
 }
 
 /// Whether a replica has synced with N−W+1 other owners of one active layout. W counts as at most a majority. With
-/// W = 1 nobody waits for an owner that was replaced.
+/// W = 1, an owner that was replaced does not count.
 fn has_heard(view: &View, tree: Tree, heard: &BTreeSet<NodeId>) -> bool {
     view.ring.iter().chain(&view.other_layout).any(|ring| {
         let mut others = others(ring, view.me, tree);

@@ -6,7 +6,7 @@
 use meshwork_client::{Entry, Error, ErrorKind, Mesh, Namespace, NamespaceSettings};
 use meshwork_core::id::ActorId;
 use meshwork_core::time::Wall;
-use meshwork_core::value::field_expiry::is_snapshot;
+use meshwork_core::value::field_expiry::hides_expiries;
 use meshwork_core::value::mutation::{Base, MutationResult, run};
 use meshwork_core::value::{Field, FieldChange, Hlc, Kind, Mutation, MutationOp, Version};
 use std::time::{Duration, Instant};
@@ -165,8 +165,8 @@ impl Target {
             let (answer, _) = self.namespace.edit_new(key, &Mutation { kind: edit.kind, change }, ttl).await?;
             return Ok(if answer == MutationResult::OtherVersion { Outcome::Kept } else { Outcome::Copied });
         }
-        // A snapshot does not show the expiries of its fields, which may differ.
-        match (there.as_ref().filter(|entry| !is_snapshot(&entry.value) && is_same(entry)), ttl) {
+        // A read does not show the expiries of fields, which may differ.
+        match (there.as_ref().filter(|entry| !hides_expiries(&entry.value) && is_same(entry)), ttl) {
             (Some(_), Some(ttl)) => {
                 self.namespace.touch(key, ttl).await?;
             }

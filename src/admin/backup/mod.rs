@@ -12,7 +12,7 @@ use crate::manage::namespaces;
 use crate::{Error, rpc};
 use format::{Content, Entry, Header};
 use meshwork_client::{BatchAnswer, Bytes, ErrorKind, Mesh, Namespace, Profile, Scan};
-use meshwork_core::value::field_expiry::{fields_of, is_snapshot};
+use meshwork_core::value::field_expiry::{fields_of, hides_expiries};
 use meshwork_core::value::{Kind, Mutation, MutationOp, Query};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -31,6 +31,8 @@ const SLOWEST_LINK: usize = 128 << 10;
 const EXTRA_TIME_MAX: Duration = Duration::from_secs(30);
 /// The time limit for retrying the read of a single value.
 const RETRY_FOR: Duration = Duration::from_secs(60);
+/// How often a key is read again whose type has changed between its two reads.
+const SECOND_READS_MAX: usize = 8;
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Reads the entries of a namespace in batches.
@@ -149,26 +151,35 @@ async fn read(namespace: &Namespace, keys: &[Bytes], profile: &Profile) -> Resul
     let mut entries = Vec::with_capacity(keys.len());
     for (key, answer) in keys.iter().zip(reads.send().await) {
         // A missing key was deleted, expired or evicted after the scan.
-        if let BatchAnswer::Entry(Some(entry)) = answer? {
-            let content = if is_snapshot(&entry.value) {
-                read_fields(namespace, key).await?
-            } else {
-                Some(Content::of(&entry.value))
-            };
-            let expires_at = entry.expires_at.map(|at| at.0);
-            entries.extend(content.map(|content| Entry { key: key.to_vec(), expires_at, content }));
+        if let BatchAnswer::Entry(found) = answer? {
+            entries.extend(entry_of(namespace, key, found).await?);
         }
     }
     Ok(entries)
 }
 
-/// Reads a hash with the expiries of its fields; `None` if it has been deleted or overwritten since its first read.
-async fn read_fields(namespace: &Namespace, key: &[u8]) -> Result<Option<Content>, meshwork_client::Error> {
+/// The backup's entry for a value that was read. A hash with expiring fields needs a second read.
+async fn entry_of(
+    namespace: &Namespace,
+    key: &[u8],
+    mut found: Option<meshwork_client::Entry>,
+) -> Result<Option<Entry>, meshwork_client::Error> {
     let query = Mutation { kind: Kind::Hash, change: MutationOp::Query(Query::Fields) };
-    let answer = match namespace.edit(key, &query).await {
-        Err(error) if *error.kind() == ErrorKind::WrongKind => return Ok(None),
-        answered => answered?.0,
-    };
-    let fields = fields_of(&answer).filter(|fields| !fields.is_empty());
-    Ok(fields.map(|fields| Content::Fields(fields.into_iter().map(Into::into).collect())))
+    for _ in 0..SECOND_READS_MAX {
+        let Some(read) = found else { return Ok(None) };
+        let entry = |content| Some(Entry { key: key.to_vec(), expires_at: read.expires_at.map(|at| at.0), content });
+        if !hides_expiries(&read.value) {
+            return Ok(entry(Content::of(&read.value)));
+        }
+        match namespace.edit(key, &query).await {
+            Err(error) if *error.kind() == ErrorKind::WrongKind => found = namespace.get_entry(key).await?,
+            answered => {
+                let (answer, _) = answered?;
+                let fields = fields_of(&answer).filter(|fields| !fields.is_empty());
+                return Ok(fields.and_then(|all| entry(Content::Fields(all.into_iter().map(Into::into).collect()))));
+            }
+        }
+    }
+    let error = meshwork_client::Error::new(ErrorKind::Overloaded, "other clients keep changing the type of a key");
+    Err(error.with_hint("run the backup again"))
 }

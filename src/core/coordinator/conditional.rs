@@ -30,7 +30,7 @@ use crate::storage::is_flushed;
 use crate::time::{Mono, Now};
 use crate::transaction::step;
 use crate::value::crdt::counted;
-use crate::value::field_expiry::is_snapshot_of;
+use crate::value::field_expiry::is_read_of;
 use crate::value::join::wins;
 use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
 use crate::view::View;
@@ -128,11 +128,11 @@ pub(super) fn check_plain(value: &[u8]) -> Result<(), Refused> {
 }
 
 /// The bytes that a conditional write of `value` stores. A client may read a typed value and write it back, perhaps
-/// with another expiry; the value keeps its type. A counter is read as text, and a hash with expiries as a snapshot.
+/// with another expiry; the value keeps its type. A counter is read as text, and a hash without its expiries.
 fn plain<'a>(live: Option<&Entry<'a>>, value: &'a [u8]) -> Result<&'a [u8], Refused> {
     if let Some(Entry { body: Body::Value(held), .. }) = live
         && (*held == value
-            || is_snapshot_of(value, held)
+            || is_read_of(value, held)
             || counted(held).is_some_and(|number| number.to_string().as_bytes() == value))
     {
         return Ok(held);

@@ -17,9 +17,9 @@ use crate::outbox::ShardOutbox;
 use crate::replica::{Advance, Stamp};
 use crate::shard::Shard;
 use crate::storage::NamespaceSlot;
-use crate::time::Now;
+use crate::time::{Now, Wall};
 use crate::value::crdt::{grows, latest_run};
-use crate::value::field_expiry::has_expired;
+use crate::value::field_expiry::expires_within;
 use crate::value::join::newer_first;
 use crate::value::mutation::{Base, WrongKind, is_query, run};
 use crate::value::patch::Patch;
@@ -192,7 +192,7 @@ impl Shard {
         // The other owners usually hold the same value, so they can apply the mutation themselves.
         let is_base = |entry: &Entry<'_>| {
             // A patch runs without a clock, so it would keep expired fields.
-            let fits = |value| Kind::of_value(value) == Some(mutation.kind) && !has_expired(value, wall);
+            let fits = |value| Kind::of_value(value) == Some(mutation.kind) && !expires_within(value, Wall(0)..=wall);
             own.is_some_and(|own| own.version == entry.version)
                 && entry.is_live(wall)
                 && matches!(entry.body, Body::Value(value) if fits(value))

@@ -8,7 +8,7 @@ use crate::outbox::ShardOutbox;
 use crate::shard::Shard;
 use crate::time::{Now, Wall};
 use crate::value::crdt::counted;
-use crate::value::field_expiry::snapshot;
+use crate::value::field_expiry::visible_fields;
 use crate::value::{Body, Entry, OwnedEntry};
 use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
 use crate::wire::peer::PeerMessage;
@@ -84,7 +84,7 @@ pub(super) fn deliver_read(
 ) -> bool {
     match found.filter(|entry| entry.is_live(wall)) {
         Some(entry) => {
-            let fields = if let Body::Value(value) = entry.body { snapshot(value, wall) } else { None };
+            let fields = if let Body::Value(value) = entry.body { visible_fields(value, wall) } else { None };
             match &fields {
                 Some(fields) => {
                     let entry = Entry { body: Body::Value(fields), expires_at: entry.key_expires_at(), ..*entry };

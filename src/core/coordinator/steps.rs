@@ -24,7 +24,7 @@ use crate::time::Now;
 use crate::transaction::batch_log::LOG_BYTES;
 use crate::transaction::effect::{Effect, Resolution};
 use crate::transaction::locks::LOCK_BYTES;
-use crate::transaction::step::{KeyState, LockRequest, Reservation, Revision, Rules, Step};
+use crate::transaction::step::{KeyState, LockRequest, Reservation, Revision, Rules, Step, Urgency};
 use crate::transaction::{LEASE, LEASE_MAX, LIST_TICKS, TransactionId};
 use crate::value::crdt::latest_run;
 use crate::value::join::wins;
@@ -285,7 +285,7 @@ impl Shard {
         let Ok(step) = decode(step) else { unreachable!("`start_step` has decoded it") };
         let (origin, subject) = (task.origin, &task.subject);
         let answered = quorum_info.acks - quorum_info.fallbacks;
-        let is_overdue = matches!(step, Step::Write { is_overdue: true, .. });
+        let is_overdue = matches!(step, Step::Write { urgency: Urgency::Overdue | Urgency::LastChance, .. });
         if quorum_info.sloppy && !is_overdue && self.is_cut_off(subject, answered) {
             conditional.change.lock().into_iter().for_each(|(id, _)| self.locks.unlock(subject.hash, id));
             let status = Status::Unavailable { need: subject.copies.div_ceil(2), have: answered };
@@ -334,7 +334,7 @@ impl Shard {
                 Err(refused) => self.on_begun(origin, Err(refused), out),
             },
             // An owner with the base may have applied the effect already, in another run. It would then count twice.
-            Step::Write { id, reservation, effect, is_overdue: false }
+            Step::Write { id, reservation, effect, urgency: Urgency::Normal | Urgency::Overdue }
                 if (answered < subject.copies || is_divergent) && effect.lacks_base(&reservation, current, known) =>
             {
                 self.give_up_lock(subject, id, out);

@@ -306,7 +306,7 @@ impl Replica {
 }
 
 /// Whether an entry is live at `wall`, and can be sent as it is stored. A counter must first be converted to text, and
-/// a hash with expiries to a snapshot.
+/// a hash must lose its expiries.
 #[inline]
 fn is_served(entry: &Entry<'_>, wall: Wall) -> bool {
     let is_converted = |value| Kind::of_value(value).is_some_and(|kind| kind == Kind::Counter || has_expiries(value));

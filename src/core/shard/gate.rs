@@ -22,7 +22,7 @@ use crate::time::{Mono, Now};
 use crate::transaction::batch_log::Replay;
 use crate::transaction::effect::{Effect, with_new_run};
 use crate::transaction::locks::{Class, LOCK_BYTES, Lapsed, Sender, WAITER_BYTES, Waiter};
-use crate::transaction::step::{self, Step};
+use crate::transaction::step::{self, Step, Urgency};
 use crate::transaction::{LEASE_MAX, RETRY_WHEN_UNLOCKED, TransactionId};
 use crate::wire::client::{Condition, Consistency, Op, Quorum, Reply, Request, Status, Ttl};
 use crate::wire::frame::Decoder;
@@ -240,11 +240,16 @@ impl Shard {
         let mut live: Vec<_> = owners.map(|owner| &view.members[usize::from(*owner)]).filter(|it| it.up).collect();
         live.sort_by_key(|member| member.node != view.me);
         let Some(to) = live.get(replay.attempt % live.len().max(1)) else { return };
-        // The transaction can only roll forward, so an overdue write takes any owner that is left. On the smaller side
-        // of a network partition it waits on: the other side may have applied it in another run.
+        // The larger side of a network partition has probably applied the effect. Without its base, the smaller side
+        // would apply it in another run.
         let members = || view.members.iter().filter(|member| !view.replaced.contains(&member.node));
-        let hears_most = || 2 * members().filter(|member| member.up).count() > members().count();
-        let overdue = (replay.is_overdue && hears_most()).then(|| step::overdue(write.step)).flatten();
+        let urgency = match replay.urgency {
+            Urgency::LastChance if 2 * members().filter(|member| member.up).count() <= members().count() => {
+                Urgency::Overdue
+            }
+            urgency => urgency,
+        };
+        let overdue = (urgency != Urgency::Normal).then(|| step::with_urgency(write.step, urgency)).flatten();
         let any_owner = Consistency { read: Quorum::Default, write: Quorum::Exactly(1), mode: Some(Mode::Sloppy) };
         let request = Request {
             id: 0,

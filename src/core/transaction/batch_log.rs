@@ -8,7 +8,7 @@
 //! - Each write is repeated until it is acknowledged, or `GIVE_UP_AFTER` has passed.
 
 use super::TransactionId;
-use super::step::LoggedWrite;
+use super::step::{LoggedWrite, Urgency};
 use crate::time::Mono;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -18,6 +18,8 @@ use std::time::Duration;
 const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 /// A log is overdue at this age. An owner that restarts is usually back sooner.
 const OVERDUE_AFTER: Duration = Duration::from_secs(60);
+/// The last minute of a log begins at this age.
+const LAST_CHANCE_AFTER: Duration = Duration::from_secs(540);
 /// An incomplete log is dropped at this age.
 const COMPLETE_WITHIN: Duration = Duration::from_secs(30);
 /// The pause before unacknowledged writes are sent again. It doubles up to `PAUSE_MAX`.
@@ -40,8 +42,7 @@ pub(crate) struct Replay {
     pub(crate) id: u64,
     /// How often the log's writes were sent before. It selects another owner each time.
     pub(crate) attempt: usize,
-    /// The log has reached the age `OVERDUE_AFTER`.
-    pub(crate) is_overdue: bool,
+    pub(crate) urgency: Urgency,
     entry: Bytes,
 }
 
@@ -146,8 +147,13 @@ impl BatchLog {
                 ended.push(*id);
                 continue;
             }
-            let (attempt, is_overdue) = (log.attempt, now.since(log.stored) >= OVERDUE_AFTER);
-            let replay = |(id, entry): (&u64, &Bytes)| Replay { id: *id, attempt, is_overdue, entry: entry.clone() };
+            let attempt = log.attempt;
+            let urgency = match now.since(log.stored) {
+                age if age >= LAST_CHANCE_AFTER => Urgency::LastChance,
+                age if age >= OVERDUE_AFTER => Urgency::Overdue,
+                _ => Urgency::Normal,
+            };
+            let replay = |(id, entry): (&u64, &Bytes)| Replay { id: *id, attempt, urgency, entry: entry.clone() };
             replays.extend(log.window.iter().map(replay));
             log.due = now + (PAUSE_MIN * (1 << (attempt / 4).min(4))).min(PAUSE_MAX);
             log.attempt += 1;

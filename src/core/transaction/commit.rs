@@ -13,7 +13,7 @@
 //!   it runs again, so the oldest one always ends.
 
 use super::drafts::{Grant, Key, Slot, Transaction};
-use super::step::{KeyState, LockRequest, LoggedWrite, Step};
+use super::step::{KeyState, LockRequest, LoggedWrite, Step, Urgency};
 use super::{Draft, EFFECTS_BYTES_MAX, LEASE, LEASE_MAX};
 use crate::limits::VALUE_BYTES_MAX;
 use bytes::Bytes;
@@ -329,7 +329,8 @@ impl Transaction {
         for (key, slot, draft) in self.used().filter(|(.., draft)| draft.has_effect()) {
             let (grant, rules) = (slot.grant.expect("all used keys are locked"), self.rules[&key.0]);
             let write = |effect: super::effect::Effect<'_>| {
-                let step = Step::Write { id: self.id, reservation: grant.reservation, effect, is_overdue: false };
+                let step =
+                    Step::Write { id: self.id, reservation: grant.reservation, effect, urgency: Urgency::Normal };
                 call(key, &step, host.millis() + RETRY_MS + self.lease())
             };
             waves[usize::from(rules.is_durable && draft.has_shrunk())].push(draft.with_effect(write));

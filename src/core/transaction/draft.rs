@@ -9,7 +9,7 @@ use crate::id::ActorId;
 use crate::limits::EXPIRES_MS_MAX;
 use crate::time::Wall;
 use crate::value::crdt::{bytes_without_runs, counted, grows};
-use crate::value::field_expiry::{has_expiries, key_expiry, snapshot};
+use crate::value::field_expiry::{expires_within, has_expiries, key_expiry, visible_fields};
 use crate::value::mutation::{Base, WrongKind, run_noting};
 use crate::value::{Body, Delta, Entry, Hlc, Kind, Mutation, MutationOp, MutationResult, Start, Typed, Version};
 use crate::wire::Ttl;
@@ -119,11 +119,11 @@ impl Draft {
         }
     }
 
-    /// The value as a plain read returns it: a counter as text, and a hash with expiries as a snapshot.
+    /// The value as a plain read returns it: a counter as text, and a hash without its expiries.
     pub fn get(&self) -> Option<Stored> {
         let stored = self.current.clone()?;
         let text = counted(&stored.value).map(|number| number.to_string().into_bytes());
-        Some(match text.or_else(|| snapshot(&stored.value, self.fields_at)) {
+        Some(match text.or_else(|| visible_fields(&stored.value, self.fields_at)) {
             Some(value) => Stored { value: value.into(), ..stored },
             None => stored,
         })
@@ -132,6 +132,11 @@ impl Draft {
     /// The version of the value; `None` without a value.
     pub fn version(&self) -> Option<Version> {
         self.current.as_ref().map(|stored| stored.version)
+    }
+
+    /// Whether a field of a hash has expired at or after `since`. That changes no version.
+    pub fn has_lost_a_field(&self, since: Wall) -> bool {
+        self.current.as_ref().is_some_and(|stored| expires_within(&stored.value, since..=self.fields_at))
     }
 
     /// Whether the transaction has written the key.

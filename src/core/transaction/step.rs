@@ -63,6 +63,17 @@ pub struct LockRequest {
     pub growth: u32,
 }
 
+/// How a write treats owners that do not answer. It rises with the age of the batch log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// The write needs the namespace's quorums.
+    Normal,
+    /// One owner is enough, if it has the base of the effect.
+    Overdue,
+    /// The log is about to be dropped, so an owner also applies a delta whose base it lacks.
+    LastChance,
+}
+
 /// One request of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
@@ -97,8 +108,8 @@ pub enum Step<'a> {
         reservation: Reservation,
         /// The effect.
         effect: Effect<'a>,
-        /// Replays have failed for long, so the owner no longer waits for the votes or the copies of other owners.
-        is_overdue: bool,
+        /// What the owner may do without the other owners.
+        urgency: Urgency,
     },
     /// Stores a part of a batch log at the node that receives it.
     Log {
@@ -152,10 +163,10 @@ pub fn is_lock(step: &[u8]) -> bool {
     step.first() == Some(&LOCK)
 }
 
-/// The overdue form of an encoded `Write`; `None` for any other step.
-pub(crate) fn overdue(step: &[u8]) -> Option<Vec<u8>> {
+/// An encoded `Write` with another urgency; `None` for any other step.
+pub(crate) fn with_urgency(step: &[u8], urgency: Urgency) -> Option<Vec<u8>> {
     let Step::Write { id, reservation, effect, .. } = Step::decode(step)? else { return None };
-    Some(Step::Write { id, reservation, effect, is_overdue: true }.encode())
+    Some(Step::Write { id, reservation, effect, urgency }.encode())
 }
 
 /// Whether an encoded step deletes its key.
@@ -261,8 +272,8 @@ impl<'a> Step<'a> {
                 out.u8(LOCK).id(id).u32(lease_ms).revision(known).u8(may_wait).u64(floor.0).u32(bytes).u32(growth)
             }
             Self::Unlock(id) => out.u8(UNLOCK).id(id),
-            Self::Write { id, reservation, effect, is_overdue } => {
-                effect.encode(out.u8(WRITE).id(id).reservation(reservation).u8(is_overdue))
+            Self::Write { id, reservation, effect, urgency } => {
+                effect.encode(out.u8(WRITE).id(id).reservation(reservation).u8(urgency as u8))
             }
             Self::Log { id, part, parts, replay_after_ms, writes } => {
                 out.u8(LOG).id(id).u8(part).u8(parts).u32(replay_after_ms).raw(writes)
@@ -296,7 +307,7 @@ impl<'a> Step<'a> {
             WRITE => Self::Write {
                 id: id(rest)?,
                 reservation: reservation(rest)?,
-                is_overdue: flag(rest)?,
+                urgency: *[Urgency::Normal, Urgency::Overdue, Urgency::LastChance].get(usize::from(rest.u8()?))?,
                 effect: Effect::decode(rest)?,
             },
             LOG => Self::Log {

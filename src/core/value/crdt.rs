@@ -29,8 +29,8 @@ const ELEMENTS_AT: usize = 12;
 pub(super) const EXPIRY_AT: usize = 48;
 /// Flag: an element has an expiry.
 pub(super) const HAS_EXPIRIES: u8 = 1;
-/// Flag: the value was made for a reply, and is never stored (`field_expiry::snapshot`).
-pub(super) const IS_SNAPSHOT: u8 = 2;
+/// Flag: the value was made for a reply, and is never stored (`field_expiry::visible_fields`).
+pub(super) const HIDES_EXPIRIES: u8 = 2;
 /// The bit of a value length that marks an element with an expiry.
 const EXPIRES: u32 = 1 << 31;
 /// The expiry of an element that has none.

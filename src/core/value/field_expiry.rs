@@ -7,16 +7,17 @@
 //! - No mutation, query or read sees an expired field.
 //! - Only a mutation removes expired fields. Replicas that went by their own clocks would differ under one version.
 //! - If all fields expire, the entry expires with the last one. So a live hash has a live field.
-//! - A plain read gets a [`snapshot`] in the format without expiries, which every client can decode.
+//! - A plain read gets the [`visible_fields`] in the format without expiries, which every client can decode.
 
 use super::crdt::{
-    Changes, EXPIRY_AT, FLAGS_AT, HAS_EXPIRIES, Head, IS_SNAPSHOT, Kind, NEVER, Reader, Typed, newest_of,
+    Changes, EXPIRY_AT, FLAGS_AT, HAS_EXPIRIES, HIDES_EXPIRIES, Head, Kind, NEVER, Reader, Typed, newest_of,
 };
 use super::mutation::{MutationResult, put};
 use crate::time::Wall;
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     time::Duration,
 };
 
@@ -31,7 +32,7 @@ pub const CHANGED: i64 = 1;
 /// The field was removed, because its new expiry has passed.
 pub const REMOVED: i64 = 2;
 
-/// A snapshot also names an expiry that lies this far back, because its reader may have cached the field just before.
+/// `visible_until` may lie this far back, because a client may have cached the field just before.
 const RECENT: Duration = Duration::from_secs(1);
 
 /// A field with its value and its expiry.
@@ -296,7 +297,9 @@ pub(super) fn expiries(hash: &Typed<'_>, names: &[&[u8]]) -> MutationResult {
 
 /// The result of `Query::Fields`.
 pub(super) fn all_fields(hash: &Typed<'_>) -> MutationResult {
-    let parts = hash.newest().map(|it| [it.name.to_vec(), it.value.to_vec(), it.expires_at.0.to_be_bytes().to_vec()]);
+    // Without an expiry the third part is empty, so that the result is never longer than the stored value.
+    let expiry = |at: Wall| if at == NEVER { Vec::new() } else { at.0.to_be_bytes().to_vec() };
+    let parts = hash.newest().map(|it| [it.name.to_vec(), it.value.to_vec(), expiry(it.expires_at)]);
     MutationResult::Taken(parts.flatten().collect())
 }
 
@@ -305,7 +308,7 @@ pub fn fields_of<'r>(result: &'r MutationResult) -> Option<Vec<Field<'r>>> {
     let MutationResult::Taken(parts) = result else { return None };
     let field = |parts: &'r [Vec<u8>]| {
         let [name, value, at] = parts else { return None };
-        Some(Field { name, value, expires_at: Some(Wall(Reader(at).u64()?)).filter(|at| *at != NEVER) })
+        Some(Field { name, value, expires_at: Reader(at).u64().map(Wall) })
     };
     parts.chunks(3).map(field).collect()
 }
@@ -321,9 +324,10 @@ pub(crate) fn has_expiries(value: &[u8]) -> bool {
     has_flag(value, HAS_EXPIRIES)
 }
 
-/// Whether a stored value has a field that has expired at `wall`.
-pub(crate) fn has_expired(value: &[u8], wall: Wall) -> bool {
-    has_expiries(value) && Typed::decode(value).is_some_and(|hash| hash.newest().any(|it| it.expires_at <= wall))
+/// Whether a stored value has a field that expires within these times.
+pub(crate) fn expires_within(value: &[u8], times: RangeInclusive<Wall>) -> bool {
+    has_expiries(value)
+        && Typed::decode(value).is_some_and(|hash| hash.newest().any(|it| times.contains(&it.expires_at)))
 }
 
 /// The expiry that clients have set for a key. `of_entry` is that of its entry, which may end with the last field.
@@ -340,9 +344,9 @@ pub(crate) fn entry_expiry(value: &[u8], of_key: Option<Wall>) -> Option<Wall> {
 
 /// The fields of a stored hash that are live at `wall`, without their expiries; `None` if no field has one.
 ///
-/// In place of the key's expiry, its header has the time for [`snapshot_valid_until`].
+/// In place of the key's expiry, its header has the time for [`visible_until`].
 #[inline]
-pub(crate) fn snapshot(value: &[u8], wall: Wall) -> Option<Vec<u8>> {
+pub(crate) fn visible_fields(value: &[u8], wall: Wall) -> Option<Vec<u8>> {
     if !has_expiries(value) {
         return None;
     }
@@ -352,22 +356,22 @@ pub(crate) fn snapshot(value: &[u8], wall: Wall) -> Option<Vec<u8>> {
     hash.head.expiry.1 = next;
     hash.elements.iter_mut().for_each(|element| element.expires_at = NEVER);
     let mut bytes = hash.encode()?;
-    bytes[FLAGS_AT] = IS_SNAPSHOT;
+    bytes[FLAGS_AT] = HIDES_EXPIRIES;
     Some(bytes)
 }
 
-/// Whether a value that was read is a snapshot. `Query::Fields` then gives the expiries that it lacks.
-pub fn is_snapshot(value: &[u8]) -> bool {
-    has_flag(value, IS_SNAPSHOT)
+/// Whether a value that was read is a hash whose expiries were left out. `Query::Fields` gives them.
+pub fn hides_expiries(value: &[u8]) -> bool {
+    has_flag(value, HIDES_EXPIRIES)
 }
 
-/// When a field of a snapshot expires next, or has just expired; `None` for any other value.
-pub fn snapshot_valid_until(value: &[u8]) -> Option<Wall> {
-    if is_snapshot(value) { Reader(&value[EXPIRY_AT..]).u64().map(Wall).filter(|at| *at != NEVER) } else { None }
+/// When a field of a hash that was read expires next, or has just expired; `None` if none does.
+pub fn visible_until(value: &[u8]) -> Option<Wall> {
+    if hides_expiries(value) { Reader(&value[EXPIRY_AT..]).u64().map(Wall).filter(|at| *at != NEVER) } else { None }
 }
 
-/// Whether `value` is a snapshot of the stored hash `held`, from any moment.
-pub(crate) fn is_snapshot_of(value: &[u8], held: &[u8]) -> bool {
+/// Whether `value` is the result of a read of the stored hash `held`, at any moment.
+pub(crate) fn is_read_of(value: &[u8], held: &[u8]) -> bool {
     let mutations = |value| Head::decode(value).map(|(head, _)| (head.cleared, head.runs));
-    is_snapshot(value) && has_expiries(held) && mutations(value) == mutations(held)
+    hides_expiries(value) && has_expiries(held) && mutations(value) == mutations(held)
 }

@@ -12,7 +12,7 @@ use crate::resp::reply::Reply;
 use bytes::Bytes;
 
 use meshwork_client::Entry;
-use meshwork_core::value::field_expiry::{fields_of, is_snapshot};
+use meshwork_core::value::field_expiry::{fields_of, hides_expiries};
 use meshwork_core::value::mutation::score_bytes;
 use meshwork_core::value::{
     End, FieldChange, Kind, ListChange, MutationOp, PutCondition, Query, Registers, Stream, StreamChange, Typed,
@@ -131,7 +131,7 @@ async fn put(ctx: &Context<'_>, from: &Bytes, key: &Bytes, entry: &Entry) -> Res
         return ctx.write(key, &entry.value, left.map_or(Expiry::Never, Expiry::After)).await;
     };
     let parts = Stream::new(&typed).map(Stream::parts).unwrap_or_default();
-    let expiring = match is_snapshot(&entry.value) {
+    let expiring = match hides_expiries(&entry.value) {
         true => Some(query(ctx, from, Kind::Hash, Query::Fields).await?),
         false => None,
     };

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::{Namespace, WatchEvent};
 use meshwork_core::time::Wall;
-use meshwork_core::value::field_expiry::snapshot_valid_until;
+use meshwork_core::value::field_expiry::visible_until;
 use std::{
     sync::{
         Arc,
@@ -133,7 +133,7 @@ impl Tracking {
                 let after = match entry {
                     Ok(Some(entry)) => {
                         let until = |at: Wall| Duration::from_millis(at.0).saturating_sub(namespace.now());
-                        let left = entry.ttl_left().into_iter().chain(snapshot_valid_until(&entry.value).map(until));
+                        let left = entry.ttl_left().into_iter().chain(visible_until(&entry.value).map(until));
                         left.map(|left| left + CLOCK_LAG).fold(CACHE_TTL_MAX, Duration::min)
                     }
                     // It has expired since it was read.

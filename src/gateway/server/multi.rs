@@ -8,6 +8,7 @@ use crate::resp::reply::Reply;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::Namespace;
+use meshwork_core::time::Wall;
 use meshwork_core::value::Version;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,9 +42,18 @@ impl Queue {
     }
 }
 
-/// The keys that a client watches, by database, with the versions that it saw. A missing key has no version.
+/// The keys that a client watches, by database.
 #[derive(Default)]
-pub(crate) struct Watches(BTreeMap<(usize, Bytes), Option<Version>>);
+pub(crate) struct Watches(BTreeMap<(usize, Bytes), Watched>);
+
+/// The state of a key at `WATCH`.
+#[derive(Clone, Copy)]
+pub(crate) struct Watched {
+    /// A missing key has no version.
+    pub(crate) version: Option<Version>,
+    /// The mesh's time.
+    pub(crate) since: Wall,
+}
 
 impl Watches {
     /// `WATCH`. A key that is watched already keeps the version that the client saw first.
@@ -63,12 +73,14 @@ impl Watches {
             account.tick().await;
         }
         let new: Vec<&Bytes> = new.into_iter().collect();
+        let since = Wall(0) + namespace.now();
         let versions = match versions(account, namespace, &new).await {
             Ok(versions) => versions,
             Err(refused) => return refused,
         };
+        let watched = versions.into_iter().map(|version| Watched { version, since });
         // Copy the keys, so that they do not pin the receive buffer.
-        self.0.extend(new.into_iter().map(|key| (database, Bytes::copy_from_slice(key))).zip(versions));
+        self.0.extend(new.into_iter().map(|key| (database, Bytes::copy_from_slice(key))).zip(watched));
         Reply::OK
     }
 
@@ -76,9 +88,9 @@ impl Watches {
         self.0.is_empty()
     }
 
-    /// Each watched key with its database and its version.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (usize, &Bytes, Option<Version>)> {
-        self.0.iter().map(|((database, key), version)| (*database, key, *version))
+    /// Each watched key with its database and its state.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (usize, &Bytes, Watched)> {
+        self.0.iter().map(|((database, key), watched)| (*database, key, *watched))
     }
 
     /// The watched keys of one database.

@@ -76,6 +76,7 @@ fn fields_expire_as_in_redis() {
         &[
             replies_are_equal_alone_and_in_transactions,
             expired_fields_are_gone_at_every_node,
+            watch_sees_a_field_expire,
             one_client_takes_each_field,
             a_backup_keeps_expiries,
             an_import_keeps_expiries,
@@ -121,6 +122,18 @@ fn expired_fields_are_gone_at_every_node(cluster: &Cluster) {
     let shown = cluster.mesh.cli(&["get", "session", "-o", "json"]).done().json();
     assert_eq!(shown["elements"], serde_json::json!({"user": "ada"}));
     cluster.connect(1).expect(&[("HINCRBY session tries 1", ":1"), ("HTTL session FIELDS 1 tries", "[:-1]")]);
+}
+
+fn watch_sees_a_field_expire(cluster: &Cluster) {
+    let mut client = cluster.connect(2);
+    client.expect(&[("HSET watched a 1 b 2", ":2"), ("HPEXPIRE watched 2000 FIELDS 1 b", "[:1]")]);
+    client.expect(&[("WATCH watched", "+OK")]);
+    let was_there = client.ask("HEXISTS watched b") == ":1";
+    client.wait_for_reply("HEXISTS watched b", ":0");
+    sleep(Duration::from_millis(300));
+    assert!(client.exec(&["HGET watched a"]) == "nil" || !was_there);
+    client.expect(&[("WATCH watched", "+OK")]);
+    assert_eq!(client.exec(&["HSET watched a 2"]), "[:0]");
 }
 
 fn one_client_takes_each_field(cluster: &Cluster) {

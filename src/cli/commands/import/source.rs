@@ -299,7 +299,7 @@ impl Source {
                     }
                     // Early versions of Redis 7.4 answer so for a missing key.
                     Reply::List(0) => *content = KeyContent::Gone,
-                    Reply::Refused(words) if words.starts_with("ERR") => is_known = false,
+                    Reply::Refused(words) if words.contains("unknown command") => is_known = false,
                     Reply::Refused(words) => *content = changed("HPTTL", &words)?,
                     _ => return Err(unexpected_reply("HPTTL")),
                 }

@@ -1,6 +1,6 @@
 //! `meshwork largest`: lists the keys of a namespace that have the largest values.
 //!
-//! It scans the keys, and asks one owner of each for the size of its copy. So values do not travel.
+//! It scans the keys, and asks one owner of each for the size of its copy. A value travels only if that owner lacks it.
 
 use crate::args::ClientArgs;
 use crate::error::Failure;

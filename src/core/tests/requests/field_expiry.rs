@@ -8,7 +8,7 @@ use crate::testing::{Call, Rig, RigConfig};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written};
 use crate::tests::transactions::sender::{Sender, assert_committed};
 use crate::time::Wall;
-use crate::value::field_expiry::{ExpireCondition, fields_of, snapshot_valid_until};
+use crate::value::field_expiry::{ExpireCondition, fields_of, visible_until};
 use crate::value::{Field, FieldChange, Kind, MutationOp, MutationResult, PutCondition, Query, Typed};
 use crate::wire::client::{Condition, Status, Ttl};
 use crate::wire::inspect::Inspection;
@@ -187,7 +187,7 @@ fn the_expiry_of_the_key_is_independent_of_its_fields() {
     assert_written(&rig.call(A, &set("a", Some(start + SECOND * 2))));
     assert_written(&rig.call(A, &set("b", Some(start + SECOND * 20))));
     let read = rig.call(B, &Call::get(KEY));
-    assert_eq!((read.expires_at, snapshot_valid_until(read.value.as_ref().unwrap())), (None, Some(start + SECOND * 2)));
+    assert_eq!((read.expires_at, visible_until(read.value.as_ref().unwrap())), (None, Some(start + SECOND * 2)));
     rig.run_for(SECOND * 4);
 
     // A client writes back what it has read, with another expiry.

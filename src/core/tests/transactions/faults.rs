@@ -9,6 +9,7 @@ use crate::tests::schedules::{A, B, C, MILLI, assert_written};
 use crate::transaction::{Abort, LEASE};
 use crate::value::{Kind, MutationOp, PutCondition};
 use crate::wire::peer::ReplicaState;
+use std::time::Duration;
 
 /// A transaction that moves 3 from "a", which has 10, to "b", which has 20.
 fn transfer(rig: &mut Rig, node: usize) -> Sender {
@@ -203,21 +204,23 @@ fn an_overdue_log_is_applied_without_a_strict_quorum() {
 }
 
 #[test]
-fn an_overdue_log_waits_on_the_smaller_side_of_a_network_partition() {
-    for (down, logs) in [(&[3, 4][..], 0), (&[3, 4, A], 1)] {
-        let namespaces = vec![Namespace { mode: Mode::Strict, ..Namespace::new("strict") }];
-        let mut rig = Rig::new(RigConfig { nodes: 5, namespaces, ..RigConfig::default() });
+fn an_effect_without_its_base_is_applied_last_and_only_while_most_members_are_up() {
+    for (down, logs_left) in [(&[3, 4][..], 0), (&[3, 4, A], 1)] {
+        let mut rig = Rig::new(RigConfig { nodes: 5, ..RigConfig::default() });
         rig.run_for(SETTLED);
-        let has_owners = |key: &String| {
-            let owners = rig.owners(&Call::get(key).within("strict"));
-            [B, 3, 4].iter().all(|node| owners.contains(node))
-        };
+        let has_owners = |key: &String| [C, 3, 4].iter().all(|node| rig.owners(&Call::get(key)).contains(node));
         let keys: Vec<String> = (0..1_000).map(|number| number.to_string()).filter(has_owners).take(2).collect();
-        let mut sender = Sender::within(&mut rig, A, "strict");
-        keys.iter().for_each(|key| sender.put(&mut rig, key, "1"));
+        let mut sender = Sender::new(&mut rig, A);
+        for key in &keys {
+            assert_written(&rig.call(C, &add(key, 10).w(3)));
+            sender.add(&mut rig, key, 1);
+        }
         sender.begin_commit(&rig).run_until(&mut rig, "write");
         down.iter().for_each(|node| crash(&mut rig, *node));
-        rig.run_for(LEASE * 50);
-        assert_eq!(locks_and_logs(&mut rig).1, logs, "{down:?}");
+        rig.wipe(C, ReplicaState::Ready);
+        rig.run_for(Duration::from_secs(530));
+        assert_eq!(locks_and_logs(&mut rig).1, 1, "{down:?}");
+        rig.run_for(Duration::from_secs(30));
+        assert_eq!(locks_and_logs(&mut rig).1, logs_left, "{down:?}");
     }
 }

@@ -5,7 +5,7 @@ use crate::id::{ActorId, NamespaceId};
 use crate::time::Wall;
 use crate::transaction::TransactionId;
 use crate::transaction::effect::Effect;
-use crate::transaction::step::{self, KeyState, LockRequest, LoggedWrite, Reservation, Revision, Rules, Step};
+use crate::transaction::step::{self, KeyState, LockRequest, LoggedWrite, Reservation, Revision, Rules, Step, Urgency};
 use crate::value::{Delta, Hlc, Kind, Mutation, MutationOp, Start, Version};
 
 const ID: TransactionId = TransactionId { born: Wall(1), nonce: u64::MAX, round: 3 };
@@ -42,8 +42,13 @@ fn steps() -> Vec<(Step<'static>, usize)> {
         let with_effect = [
             Step::Apply { base: Some(REVISION), floor: Hlc(2), effect },
             Step::Apply { base: None, floor: Hlc(0), effect },
-            Step::Write { id: ID, reservation: RESERVATION, effect, is_overdue: false },
-            Step::Write { id: ID, reservation: Reservation { run: None, ..RESERVATION }, effect, is_overdue: true },
+            Step::Write { id: ID, reservation: RESERVATION, effect, urgency: Urgency::Normal },
+            Step::Write {
+                id: ID,
+                reservation: Reservation { run: None, ..RESERVATION },
+                effect,
+                urgency: Urgency::LastChance,
+            },
         ];
         steps.extend(with_effect.map(|step| (step, effect.bytes())));
     }

@@ -6,7 +6,7 @@ use crate::rng::Rng;
 use crate::time::Wall;
 use crate::transaction::draft::Setting;
 use crate::transaction::effect::{Effect, Resolution, with_new_run};
-use crate::transaction::step::{Reservation, Revision, Rules, Step};
+use crate::transaction::step::{Reservation, Revision, Rules, Step, Urgency};
 use crate::transaction::{Draft, Stored};
 use crate::value::crdt::{counted, latest_run};
 use crate::value::join::{merged, newer_first};
@@ -115,9 +115,13 @@ fn every_owner_makes_the_same_bytes_of_an_effect_and_of_its_patch() {
     let mut patches = 0;
     for_random_effects(|case| {
         let Some(base) = case.base else { return };
-        let step =
-            Step::Write { id: super::born(1), reservation: case.reservation, effect: case.effect, is_overdue: false }
-                .encode();
+        let step = Step::Write {
+            id: super::born(1),
+            reservation: case.reservation,
+            effect: case.effect,
+            urgency: Urgency::Normal,
+        }
+        .encode();
         let Some(Step::Write { reservation, effect, .. }) = Step::decode(&step) else { panic!("{}", case.name) };
         // An owner that holds the lock reads no quorum, and so knows no other version.
         let resolution = effect.resolve(&reservation, Some(&base.as_entry()), Version::ZERO);

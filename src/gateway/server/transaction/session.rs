@@ -153,11 +153,12 @@ impl<'a> Session<'a> {
             let is_unchanged = match self.attempt.drafts {
                 Some(drafts) => {
                     let namespace = &self.attempt.transactions.namespaces[database];
-                    let compare =
-                        drafts.with(namespace, key, Access::Read, |it| Ok(!it.is_changed() && it.version() == watched));
+                    let compare = drafts.with(namespace, key, Access::Read, |it| {
+                        Ok(!it.is_changed() && it.version() == watched.version && !it.has_lost_a_field(watched.since))
+                    });
                     compare.await.map_err(|error| errors::from_mesh(&error))?
                 }
-                None => self.note_version(database, key).await? == watched,
+                None => self.note_version(database, key).await? == watched.version,
             };
             if !is_unchanged {
                 return Ok(false);
