@@ -1,11 +1,8 @@
 //! The expiry of hash fields. Debian's Redis is too old for a comparison, so the replies are those of Valkey 9.1.
 
 use super::checks::{self, Cluster, concurrently, numbers};
-use crate::support::{mesh::Plan, resp::port};
-use std::{
-    thread::sleep,
-    time::{Duration, Instant},
-};
+use crate::support::{mesh::Plan, resp::port, wait::wait_until};
+use std::time::{Duration, Instant};
 
 const WRONG_COUNT: &str = "-ERR numfields should be greater than 0 and match the provided number of fields";
 
@@ -105,9 +102,8 @@ fn expired_fields_are_gone_at_every_node(cluster: &Cluster) {
         ("HSETEX session PX 300 FIELDS 2 code 17 tries 5", ":1"),
         ("HSETEX brief PX 300 FIELDS 1 code 17", ":1"),
     ]);
-    sleep(Duration::from_millis(600));
     for mut client in cluster.clients(3) {
-        client.expect(&[
+        for (line, reply) in [
             ("HGETALL session", "[user ada]"),
             ("HLEN session", ":1"),
             ("HGET session code", "nil"),
@@ -115,7 +111,9 @@ fn expired_fields_are_gone_at_every_node(cluster: &Cluster) {
             ("EVAL `return redis.call('HKEYS', 'session')` 0", "[user]"),
             ("TYPE brief", "+none"),
             ("KEYS brief", "[]"),
-        ]);
+        ] {
+            client.wait_for_reply(line, reply);
+        }
         let left = numbers(&client.ask("HPTTL session FIELDS 1 user"))[0];
         assert!((900_000..1_000_000).contains(&left), "{left}");
     }
@@ -129,11 +127,11 @@ fn watch_sees_a_field_expire(cluster: &Cluster) {
     client.expect(&[("HSET watched a 1 b 2", ":2"), ("HPEXPIRE watched 2000 FIELDS 1 b", "[:1]")]);
     client.expect(&[("WATCH watched", "+OK")]);
     let was_there = client.ask("HEXISTS watched b") == ":1";
-    client.wait_for_reply("HEXISTS watched b", ":0");
-    sleep(Duration::from_millis(300));
+    client.wait_for_reply("EVAL `return redis.call('HEXISTS', 'watched', 'b')` 0", ":0");
     assert!(client.exec(&["HGET watched a"]) == "nil" || !was_there);
-    client.expect(&[("WATCH watched", "+OK")]);
-    assert_eq!(client.exec(&["HSET watched a 2"]), "[:0]");
+    wait_until("a later WATCH to ignore the expired field", || {
+        client.ask("WATCH watched") == "+OK" && client.exec(&["HGET watched a"]) == "[1]"
+    });
 }
 
 fn one_client_takes_each_field(cluster: &Cluster) {

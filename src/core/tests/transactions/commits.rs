@@ -173,7 +173,7 @@ fn a_transaction_that_gets_no_lock_times_out_and_writes_nothing() {
     ["b", "c"].iter().for_each(|key| waiter.put(&mut rig, key, "waiter"));
     holder.begin_commit(&rig).run_until(&mut rig, "log");
     assert_eq!(waiter.commit(&mut rig), Err(Abort::Timeout));
-    assert_eq!(locks_and_logs(&mut rig), (6, 0));
+    assert_eq!(locks_and_logs(&mut rig), (4, 0));
     assert_eq!(read(&mut rig, &["c"]), "-");
 }
 

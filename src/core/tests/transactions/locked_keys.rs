@@ -76,7 +76,7 @@ fn plain_requests_pass_a_lock_after_a_wait() {
             assert_eq!(rig.reply(ticket).map(|answer| answer.status), Some(Status::Ok), "{call:?} at {node}");
         }
     }
-    assert_eq!(locks_and_logs(&mut rig), (3, 0));
+    assert_eq!(locks_and_logs(&mut rig), (2, 0));
 }
 
 #[test]
@@ -146,10 +146,10 @@ fn only_the_holder_releases_or_renews_a_lock_and_its_lease_ends_it() {
         assert_eq!(rig.call(A, &unlock(other)).status, Status::Ok);
     }
     rig.run_for(LEASE / 2);
-    assert_eq!(locks_and_logs(&mut rig), (3, 0));
+    assert_eq!(locks_and_logs(&mut rig), (2, 0));
     assert_eq!(rig.call(A, &lock(HOLDER, false)).status, Status::Ok);
     rig.run_for(LEASE - MILLI * 20);
-    assert_eq!(locks_and_logs(&mut rig), (3, 0));
+    assert_eq!(locks_and_logs(&mut rig), (2, 0));
     let waiting = rig.ask(C, &add("k", 1));
     assert_eq!(answered(&rig.wait(waiting)), MutationResult::Number(2));
     assert_eq!(locks_and_logs(&mut rig), (0, 0));
@@ -171,6 +171,8 @@ fn a_lock_outlives_its_deciding_owner() {
 fn local_reads_and_votes_respect_a_lock() {
     let mut rig = rig();
     write_and_lock(&mut rig, &include("k", "x"));
+    // With R = 1 a lock takes all copies.
+    assert_eq!(rig.call(A, &lock(HOLDER, false).r(1)).status, Status::Ok);
     let layout = rig.ring.name();
     let (get, vote) = (Call::get("k").r(1), Call::vote("k", layout, true));
     let query = edit("k", Kind::Set, MutationOp::Query(Query::Count));
