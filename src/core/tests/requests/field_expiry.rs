@@ -1,5 +1,7 @@
 //! Hash fields that expire: against a model, across a network partition, and in plain reads.
 
+#![allow(clippy::cast_possible_truncation, reason = "numbers are drawn below 256")]
+
 use super::mutations::{answered, edit, members};
 use crate::features::{Feature, FeatureSet};
 use crate::input::ShardInput;
