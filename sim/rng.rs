@@ -46,6 +46,8 @@ pub enum Purpose {
     Transactions = 25,
     /// The sender and the keys of one operation of such a round.
     Programs = 26,
+    /// From which size a collection is large.
+    LargeCollections = 27,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

@@ -366,6 +366,8 @@ impl Observer {
             | PeerMessage::StreamRefused { .. }
             | PeerMessage::Lock { .. }
             | PeerMessage::Unlock { .. }
+            | PeerMessage::Pull { .. }
+            | PeerMessage::Pulled { .. }
             | PeerMessage::Read { .. } => Cause::Other,
         }
     }
@@ -430,6 +432,8 @@ impl Observer {
             }
             PeerMessage::StreamChunk { .. }
             | PeerMessage::Unlock { .. }
+            | PeerMessage::Pull { .. }
+            | PeerMessage::Pulled { .. }
             | PeerMessage::Replicated { .. }
             | PeerMessage::ReadReply { .. }
             | PeerMessage::Exchange { .. }

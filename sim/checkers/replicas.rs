@@ -20,6 +20,7 @@ use meshwork_core::id::{ActorId, KeyHash, NamespaceId, NodeId};
 use meshwork_core::input::PeerShard;
 use meshwork_core::limits;
 use meshwork_core::time::Wall;
+use meshwork_core::value::large::is_large;
 use meshwork_core::value::{Body, Entry, Hlc, Version};
 use meshwork_core::view::View;
 use meshwork_core::wire::anti_entropy::{Exchange, GcItem, Packed};
@@ -201,6 +202,8 @@ impl Replicas {
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
             | PeerMessage::Unlock { .. }
+            | PeerMessage::Pull { .. }
+            | PeerMessage::Pulled { .. }
             | PeerMessage::Unsupported { .. } => None,
         };
     }
@@ -239,9 +242,11 @@ impl Replicas {
             | PeerMessage::Read { header, .. }
             | PeerMessage::Lock { header, .. }
             | PeerMessage::Exchange { header, .. }
+            | PeerMessage::Pull { header, .. }
             | PeerMessage::StreamPull { header, .. } => header.hlc,
             PeerMessage::Replicated { hlc, .. }
             | PeerMessage::ReadReply { hlc, .. }
+            | PeerMessage::Pulled { hlc, .. }
             | PeerMessage::StreamChunk { hlc, .. } => *hlc,
             PeerMessage::StreamRefused { .. } | PeerMessage::Unlock { .. } => return None,
             PeerMessage::Forward { .. } => return None,
@@ -279,6 +284,8 @@ impl Replicas {
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
             | PeerMessage::Unlock { .. }
+            | PeerMessage::Pull { .. }
+            | PeerMessage::Pulled { .. }
             | PeerMessage::Unsupported { .. } => None,
         }
     }
@@ -356,6 +363,8 @@ impl Replicas {
         expires_at: Option<Wall>,
     ) -> Option<(Invariant, String)> {
         let value = match body {
+            // One version of a large collection travels as a header, with a delta or without.
+            Body::Value(value) if is_large(value) => return None,
             Body::Value(value) => Some(value),
             Body::Tombstone => None,
         };

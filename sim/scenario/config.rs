@@ -57,6 +57,9 @@ pub struct Config {
     /// Shards collect the garbage of namespaces without eviction early, however little there is.
     #[serde(default)]
     pub collects_early: bool,
+    /// Collections above this size live in trees, and their joins take tiny steps; `None`: they stay flat.
+    #[serde(default)]
+    pub large_from: Option<u16>,
     /// Mutations of sets and counters during the chaos.
     #[serde(default)]
     pub edits: u32,
@@ -239,6 +242,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         chaos_ms,
         silence_ms: 0,
         collects_early: Stream::new(seed, Purpose::EarlyCollection, 0).chance(300),
+        large_from: Stream::new(seed, Purpose::LargeCollections, 0).pick(&[None, None, Some(0), Some(200), Some(600)]),
         edits: 0,
         sessions: 0,
         transactions: Transactions::default(),

@@ -47,6 +47,7 @@ use crate::world::queue::Queue;
 use crate::world::sessions::Sessions;
 use crate::world::transactions::Senders;
 use bytes::BytesMut;
+use meshwork_core::value::large::Limits;
 use meshwork_core::{
     config::NodeConfig,
     id::{ActorId, ClusterId, KeyHasher, NamespaceId, NodeId},
@@ -538,6 +539,10 @@ impl<'p> Cluster<'p> {
         if config.collects_early {
             started.shards.iter_mut().for_each(|shard| shard.set_garbage_max(0));
         }
+        if let Some(large_from) = config.large_from {
+            let limits = Limits { large_from: large_from.into(), step_bytes: 200, step_names: 3, few_names: 2 };
+            started.shards.iter_mut().for_each(|shard| shard.set_large_limits(limits));
+        }
         let skipped = on.disk.restore(&mut started, config.partitions, now);
         self.processes.push(started);
         if skipped > 0 {
@@ -587,6 +592,8 @@ impl<'p> Cluster<'p> {
             | FrameType::StreamChunk
             | FrameType::Lock
             | FrameType::Unlock
+            | FrameType::Pull
+            | FrameType::Pulled
             | FrameType::Unsupported => {
                 let Some(message) = PeerMessage::decode(frame_type, id, &mut decoder)? else {
                     return Err(DecodeError::Malformed("a client's frame on a node's link"));

@@ -221,6 +221,9 @@ impl Cluster<'_> {
         if self.has_failed() {
             return;
         }
+        if self.plan.config.large_from.is_some() {
+            self.finalize();
+        }
         self.phase("chaos");
         self.chaos_from = self.at;
         for (index, fault) in self.plan.faults.iter().enumerate() {

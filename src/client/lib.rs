@@ -90,6 +90,7 @@ pub use api::watch::{Change, Watch};
 pub use codec::{Codec, Json, MsgPack, Raw};
 pub use collections::lists::Lists;
 pub use collections::mutation::EditCall;
+pub use collections::pages::CollectionPage;
 pub use collections::siblings::{SiblingValues, Siblings};
 pub use collections::sorted_sets::SortedSets;
 pub use collections::streams::{StreamEntry, Streams, Worker};

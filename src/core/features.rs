@@ -50,11 +50,13 @@ pub enum Feature {
     Transactions,
     /// Hash fields may expire. Other nodes take such a hash for a string, and keep the newest.
     FieldExpiry,
+    /// Large collections live in trees, and replicate by deltas. Other nodes take their headers for strings.
+    LargeCollections,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -64,6 +66,7 @@ impl Feature {
         Self::EarlyCollection,
         Self::Transactions,
         Self::FieldExpiry,
+        Self::LargeCollections,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -78,6 +81,7 @@ impl Feature {
             Self::EarlyCollection => "early-collection",
             Self::Transactions => "transactions",
             Self::FieldExpiry => "field-expiry",
+            Self::LargeCollections => "large-collections",
         }
     }
 

@@ -68,6 +68,7 @@ pub mod node;
 pub mod outbox;
 #[doc = include_str!("protocol.md")]
 pub mod protocol {}
+mod pull;
 mod replica;
 pub use replica::durable;
 pub mod retry;

@@ -70,6 +70,14 @@ stats! {
     stale_epochs,
     /// Replica writes applied.
     replica_writes,
+    /// Pulls of large collections begun.
+    pulls,
+    /// Pulls that found no source or no memory.
+    pulls_failed,
+    /// Bytes that pulls have received.
+    pulled_bytes,
+    /// Gauge: pulls that are running.
+    pulls_running,
     /// Replica reads answered.
     replica_reads,
     /// Rounds of comparisons begun.

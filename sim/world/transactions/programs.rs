@@ -7,6 +7,8 @@ use super::host::{Payload, SimHost};
 use crate::checkers::transactions::{Change, Class, KeyKind, OperationId, Outcome, Seen, TRANSFER_UNIT};
 use crate::rng::Stream;
 use bytes::Bytes;
+use meshwork_core::value::Query;
+use meshwork_core::value::large::{Page, PartQuery, is_large};
 use meshwork_core::{
     transaction::{Abort, Access, CallError, Draft, Host, Key, Transaction, Verdict},
     value::{End, Kind, ListChange, Mutation, MutationOp, MutationResult, PutCondition, Typed, Version},
@@ -285,7 +287,13 @@ impl Attempt<'_> {
     /// Returns the draft's value, and records it if this is the first use of the key.
     async fn read(&mut self, key: usize) -> Ran<Bytes> {
         let stored = self.draft(key, Access::Read).await?.get();
-        let (value, version) = stored.map_or((Bytes::new(), Version::ZERO), |stored| (stored.value, stored.version));
+        let (mut value, version) =
+            stored.map_or((Bytes::new(), Version::ZERO), |stored| (stored.value, stored.version));
+        if let Some(kind) = Kind::of_value(&value).filter(|_| is_large(&value)) {
+            let all = Query::Part(PartQuery::Page { from: &[], most: u32::MAX });
+            let page = Page::of(self.mutate(key, &Mutation { kind, change: MutationOp::Query(all) }).await?);
+            value = page.expect("a node sent a malformed page").value.into();
+        }
         if !self.has_written(key) && self.reads.iter().all(|(of, _)| *of != key) {
             self.reads.push((key, seen(KINDS[key], &value, version)));
         }
@@ -297,7 +305,20 @@ impl Attempt<'_> {
     }
 
     async fn mutate(&mut self, key: usize, mutation: &Mutation<'_>) -> Ran<MutationResult> {
-        Ok(self.draft(key, Access::Read).await?.mutate(mutation, Ttl::Never).expect(FITS))
+        let draft = self.draft(key, Access::Read).await?;
+        if !draft.needs_owner(mutation) {
+            return Ok(draft.mutate(mutation, Ttl::Never).expect(FITS));
+        }
+        for with_changes in [false, true] {
+            let step = self.draft(key, Access::Read).await?.try_step(mutation, with_changes);
+            let (response, _) =
+                self.run.host.call(&self.run.keys[key], Payload::Step(step.into()), self.deadline).await?;
+            if !response.is_conflict {
+                let tried = self.draft(key, Access::Read).await?.on_tried(mutation, Ttl::Never, &response.body);
+                return Ok(tried.expect("a node sent a malformed result").expect(FITS));
+            }
+        }
+        unreachable!("a node has asked for the changes that it was sent")
     }
 
     /// Reads a key, and adds the transaction's id unless it has done so before.

@@ -4,11 +4,12 @@
 //! them.
 //!
 //! One node at a time applies the changes of a key, so concurrent writers lose nothing and get exact counts. During a
-//! network partition each side continues, and the sides merge afterwards. An add wins over a concurrent remove. A set
-//! or map must fit the namespace's largest value.
+//! network partition each side continues, and the sides merge afterwards. An add wins over a concurrent remove. A collection
+//! may fill most of a shard's memory, and each element must fit the namespace's largest value.
 
 pub(crate) mod lists;
 pub(crate) mod mutation;
+pub(crate) mod pages;
 pub(crate) mod siblings;
 pub(crate) mod sorted_sets;
 pub(crate) mod streams;
@@ -167,7 +168,7 @@ impl Sets {
         self.0.change(key, Kind::Set, MutationOp::Remove(slices(&members)), removed)
     }
 
-    /// All members.
+    /// All members. [`scan`](Self::scan) reads a large set in bounded memory.
     pub fn members<K: ToKey<F>, F>(&self, key: K) -> EditCall<'static, BTreeSet<Bytes>> {
         self.0.whole(key, |value| {
             let set = collection(value.as_ref(), Kind::Set)?;
@@ -233,7 +234,7 @@ impl Maps {
         self.0.query(key, Kind::Hash, Query::Values(vec![field.as_ref()]), value)
     }
 
-    /// All fields with their values.
+    /// All fields with their values. [`scan`](Self::scan) reads a large map in bounded memory.
     pub fn all<K: ToKey<F>, F>(&self, key: K) -> EditCall<'static, BTreeMap<Bytes, Bytes>> {
         self.0.whole(key, |value| {
             let map = collection(value.as_ref(), Kind::Hash)?;

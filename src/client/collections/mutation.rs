@@ -11,7 +11,11 @@ use crate::engine::op::Payload;
 use crate::net::pending::Body;
 use crate::{Bytes, Error, ErrorKind, Key, Namespace, ToKey};
 use meshwork_core::{
-    value::{Kind, Mutation, MutationOp, MutationResult, Query, Typed},
+    value::{
+        Kind, Mutation, MutationOp, MutationResult, Query, Typed,
+        large::{Page, PartQuery, assemble, is_large},
+        mutation::is_query,
+    },
     wire::{QuorumInfo, Status, Ttl},
 };
 use std::{
@@ -20,6 +24,9 @@ use std::{
     task::{Context, Poll},
     time::Duration,
 };
+
+/// The most names that a read of a whole collection requests at a time.
+const PAGE_NAMES: u32 = 10_000;
 
 /// An encoded mutation.
 struct Message {
@@ -43,7 +50,8 @@ impl Message {
 }
 
 impl Namespace {
-    /// Applies a mutation to the counter or collection under a key, and returns its result.
+    /// Applies a mutation to the counter or collection under a key, and returns its result. For a long range of a
+    /// large collection that is `MutationResult::Partial`.
     ///
     /// # Errors
     /// `WrongKind`: the key has a value of another kind. `Unsupported`: some nodes are of an older version.
@@ -69,6 +77,49 @@ impl Namespace {
     ) -> Result<(MutationResult, QuorumInfo), Error> {
         let message = Message { new_ttl: ttl.map_or(Ttl::Never, millis), counted: 0, ..Message::new(edit) };
         self.send(key.as_ref(), &message, Options::default()).await
+    }
+
+    /// Reads the page of a collection that begins at `from`, which is empty for the first page.
+    ///
+    /// # Errors
+    /// As `edit`.
+    #[doc(hidden)]
+    pub async fn page<K: AsRef<[u8]>>(&self, key: K, kind: Kind, from: &[u8]) -> Result<Page, Error> {
+        self.page_with(key.as_ref(), kind, from, Options::default()).await
+    }
+
+    async fn page_with(&self, key: &[u8], kind: Kind, from: &[u8], options: Options<'_>) -> Result<Page, Error> {
+        let change = MutationOp::Query(Query::Part(PartQuery::Page { from, most: PAGE_NAMES }));
+        page(self.send(key, &Message::new(&Mutation { kind, change }), options).await?.0)
+    }
+
+    /// Reads all pages of a large collection, and returns them as one value.
+    async fn all_pages(&self, key: &[u8], kind: Kind, options: Options<'_>) -> Result<Option<Bytes>, Error> {
+        let (mut pages, mut from) = (Vec::new(), Vec::new());
+        while pages.is_empty() || !from.is_empty() {
+            let Page { value, next } = self.page_with(key, kind, &from, options).await?;
+            pages.push(value);
+            from = next;
+        }
+        assemble(&pages).map(|value| Some(value.into())).ok_or_else(malformed_page)
+    }
+
+    /// As `send`, and runs all turns of a long range.
+    async fn send_all(&self, key: &[u8], message: &Message, options: Options<'_>) -> Result<MutationResult, Error> {
+        let (mut result, mut rest) = self.send(key, message, options).await?.0.split();
+        while let Some(bytes) = rest {
+            let turn = Message { is_query: is_query(&bytes), bytes, new_ttl: Ttl::Default, counted: 0, if_full: None };
+            let later;
+            (later, rest) = match self.send(key, &turn, options).await {
+                Ok((later, _)) => later.split(),
+                Err(error) if turn.is_query => return Err(error),
+                // The elements that earlier turns have popped must reach the caller.
+                Err(_) if matches!(result, MutationResult::Taken(_)) => break,
+                Err(error) => return Err(error.with_maybe_applied(true)),
+            };
+            result.append(later);
+        }
+        Ok(result)
     }
 
     async fn send(
@@ -196,18 +247,23 @@ impl<'a, T> EditCall<'a, T> {
 async fn run<T>(namespace: Namespace, key: Key, operation: Operation<T>, options: Options<'_>) -> Result<T, Error> {
     let done = match operation {
         Operation::Edit(message, read) => {
-            let mut sent = namespace.send(key.as_ref(), &message, options).await;
+            let mut sent = namespace.send_all(key.as_ref(), &message, options).await;
             if let (Err(error), Some(instead)) = (&sent, &message.if_full)
                 && *error.kind() == ErrorKind::TooLarge
             {
-                sent = namespace.send(key.as_ref(), instead, options).await;
+                sent = namespace.send_all(key.as_ref(), instead, options).await;
             }
-            sent.and_then(|(answer, _)| read(answer))
+            sent.and_then(read)
         }
         Operation::Whole(read) => {
             let mut get = namespace.get_entry(&key);
             options.apply(&mut get.call);
-            get.await.and_then(|entry| read(entry.map(|entry| entry.value)))
+            let value = get.await.map(|entry| entry.map(|entry| entry.value));
+            match value.as_ref().ok().and_then(|value| Kind::of_value(value.as_ref().filter(|value| is_large(value))?))
+            {
+                Some(kind) => Box::pin(namespace.all_pages(key.as_ref(), kind, options)).await.and_then(read),
+                None => value.and_then(read),
+            }
         }
         Operation::Refused(error) => Err(error),
     };
@@ -236,6 +292,15 @@ impl<'a, T: 'a> Future for EditCall<'a, T> {
             }
         }
     }
+}
+
+fn malformed_page() -> Error {
+    Error::new(ErrorKind::Unsupported, "the node's answer is no page of a collection").with_hint("upgrade the client")
+}
+
+/// The page that a query returned.
+pub(crate) fn page(answer: MutationResult) -> Result<Page, Error> {
+    Page::of(answer).ok_or_else(malformed_page)
 }
 
 /// How many names were added.

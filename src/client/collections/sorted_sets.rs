@@ -1,7 +1,7 @@
 //! Sorted sets: members with scores, for leaderboards and priorities.
 //!
 //! One node at a time applies the changes of a sorted set. After a network partition it has the members of both sides,
-//! and the newer score of a member wins. A sorted set must fit the namespace's largest value.
+//! and the newer score of a member wins.
 
 use crate::collections::any_value;
 use crate::collections::mutation::{count, is_new, length, removed, unexpected_reply, value};

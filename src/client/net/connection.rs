@@ -579,6 +579,8 @@ impl State {
             | FrameType::StreamChunk
             | FrameType::Lock
             | FrameType::Unlock
+            | FrameType::Pull
+            | FrameType::Pulled
             | FrameType::Publish => {
                 return Err(DecodeError::Malformed("a node sends replies to its clients, nothing else"));
             }

@@ -14,6 +14,7 @@
 //! a winner. See `tests::requests::conditional_writes`.
 
 use super::derived::ReadProof;
+use super::large::{InTree, is_being_joined};
 use super::read_quorum::{ReadQuorum, ReadResponse};
 use super::timeouts::WRITE_BYTES;
 use super::write::{Expiry, NewWrite};
@@ -41,8 +42,8 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 /// How long nodes may disagree about the first live owner after a change. Gossip and layouts reach all nodes sooner.
 const SETTLES_AFTER: Duration = Duration::from_secs(5);
 /// Features that mutations need.
-const MUTATION_FEATURES: [Feature; 4] =
-    [Feature::TypedValues, Feature::Streams, Feature::Transactions, Feature::FieldExpiry];
+const MUTATION_FEATURES: [Feature; 5] =
+    [Feature::TypedValues, Feature::Streams, Feature::Transactions, Feature::FieldExpiry, Feature::LargeCollections];
 /// A restarted node has announced its features to all members within this time.
 const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
 /// The maximum number of times that a request is forwarded. The second and third hops come from nodes that cannot serve
@@ -293,6 +294,29 @@ impl Shard {
         if (!is_effect || result.quorum_info.sloppy) && self.reject_locked(origin, subject, conditional, out) {
             return;
         }
+        match self.with_tree(now, subject, conditional, &result) {
+            InTree::No => self.decide(now, task, conditional, result, out),
+            InTree::Yes(own) => {
+                let own = own.as_ref().map(OwnedEntry::as_entry);
+                self.decide(now, task, conditional, ReadResult { found: own.as_ref(), since: None, ..result }, out);
+            }
+            InTree::NotYet => {
+                conditional.change.lock().into_iter().for_each(|(id, _)| self.give_up_lock(subject, id, out));
+                self.on_begun(origin, Err(is_being_joined()), out);
+            }
+        }
+    }
+
+    /// Checks the condition of a write on the result of its read, and writes.
+    fn decide(
+        &mut self,
+        now: Now,
+        task: Task,
+        conditional: &ConditionalWrite,
+        result: ReadResult<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let (origin, subject) = (task.origin, &task.subject);
         if let ConditionalOp::Step { step, .. } = &conditional.change {
             return self.decide_step(now, task, conditional, step, result, out);
         }
@@ -431,18 +455,14 @@ impl Shard {
     pub(super) fn begin_again(
         &mut self,
         now: Now,
-        Task { origin, subject, deadline }: &Task,
+        task: &Task,
         conditional: &ConditionalWrite,
         decider: Option<NodeId>,
         read: u8,
         out: &mut dyn ShardOutbox,
     ) {
-        let origin = *origin;
         if let Some((id, _)) = conditional.change.lock() {
-            self.give_up_lock(subject, id, out);
-        }
-        if origin == Origin::Nobody {
-            return;
+            self.give_up_lock(&task.subject, id, out);
         }
         let op = match &conditional.change {
             ConditionalOp::Put { value, ttl } => Op::Put { value, ttl: *ttl, condition: conditional.condition },
@@ -451,6 +471,23 @@ impl Shard {
             ConditionalOp::Mutate { mutation, new_ttl } => Op::of_mutation(mutation, *new_ttl),
             ConditionalOp::Step { step, .. } => Op::Transact { step },
         };
+        self.restart(now, task, op, decider, read, out);
+    }
+
+    /// Starts a request again, at `decider` if it can be forwarded. `read` is R.
+    pub(super) fn restart(
+        &mut self,
+        now: Now,
+        Task { origin, subject, deadline }: &Task,
+        op: Op<'_>,
+        decider: Option<NodeId>,
+        read: u8,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let origin = *origin;
+        if origin == Origin::Nobody {
+            return;
+        }
         let request = Request {
             id: 0,
             deadline_ms: u32::try_from(deadline.since(now.mono).as_millis()).unwrap_or(u32::MAX),

@@ -130,9 +130,9 @@ fn dependence(change: &MutationOp<'_>) -> Dependence {
         | MutationOp::Remove(_)
         | MutationOp::RemoveScores { .. }
         | MutationOp::Take { .. }
-        | MutationOp::List(ListChange::Pop { .. } | ListChange::Remove { .. } | ListChange::Keep { .. }) => {
-            Dependence::Value
-        }
+        | MutationOp::List(
+            ListChange::Pop { .. } | ListChange::Remove { .. } | ListChange::Keep { .. } | ListChange::Cut(_),
+        ) => Dependence::Value,
         MutationOp::Put { .. }
         | MutationOp::Fields(_)
         | MutationOp::AddTo { .. }

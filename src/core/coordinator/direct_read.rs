@@ -61,6 +61,10 @@ impl Shard {
                 let body = ReplyBody::Written { version: entry.version };
                 deliver(origin, Reply { worth: quorum_info, body, ..Reply::status(0, Status::Ok) }, out);
             }
+            Some(entry) if entry.is_large() => {
+                self.stats.gets += 1;
+                return self.answer_large(now, origin, slot, &key, quorum_info, out);
+            }
             Some(_) => drop(deliver_read(origin, found, wall, quorum_info, out)),
         }
         if digest {

@@ -10,7 +10,7 @@ use crate::{
     shard::Shard,
     storage::Lookup,
     time::Now,
-    value::{Body, Entry, Version},
+    value::{Body, Entry, Version, large::size_of_value},
     wire::{
         client::{Reply, ReplyBody, Request, Status},
         inspect::{HeldHint, Inspection, ReplicaCopy, ReplicaStanding},
@@ -66,7 +66,7 @@ impl Shard {
             Lookup::Found(entry) => {
                 inspection.held = word(&entry);
                 inspection.version = Some(entry.version);
-                inspection.value_bytes = entry.body.len() as u64;
+                inspection.value_bytes = size_of_value(entry.value());
                 inspection.expires_at = entry.expires_at.map(|at| at.0);
             }
             Lookup::Ghost(version) => (inspection.held, inspection.version) = (ReplicaCopy::Ghost, Some(version)),

@@ -167,9 +167,15 @@ impl Shard {
         Some((entry, !is_popular && self.uses.own().note(hash)))
     }
 
-    /// The size of the local value of a key in bytes; 0 without one. It does not count as a read.
+    /// The size of the local value of a key in bytes; 0 without one. Of a large collection only as much counts as one
+    /// reply can have. It does not count as a read.
     pub fn value_size(&self, (namespace, hash): (NamespaceId, KeyHash), key: &[u8]) -> usize {
         match self.replica.slot(namespace).map(|slot| self.replica.peek(slot, hash, key)) {
+            Some(Lookup::Found(entry)) if entry.is_large() => {
+                let key = KeyRef { namespace, hash, key };
+                let large = self.replica.slot(namespace).and_then(|slot| self.replica.large(slot, &key));
+                large.map_or(0, |large| self.replica.reply_bytes(&key, large))
+            }
             Some(Lookup::Found(entry)) => entry.body.len(),
             Some(Lookup::Ghost(_) | Lookup::Absent) | None => 0,
         }

@@ -7,6 +7,7 @@
 //! - `read_repair`: updates stale replicas after a read
 //! - `conditional`, `mutation`, `derived`: writes that depend on the current value
 //! - `steps`: reads, locks and writes for transactions
+//! - `large`: requests for a large collection that the local copy may lack
 //! - `local_read`, `single_owner`: fast paths for reads and writes that need no other node
 //! - `direct_read`: this replica's vote, for a client that counts votes itself
 //! - `inspect`, `scan`: list local data
@@ -24,6 +25,7 @@ mod direct_read;
 mod forward;
 mod in_flight;
 mod inspect;
+mod large;
 mod local_read;
 mod mutation;
 mod quorum;
@@ -46,6 +48,7 @@ pub(crate) use conditional::PrimaryState;
 pub(crate) use in_flight::{InFlight, OperationId, Origin};
 pub(crate) use local_read::Uses;
 
+use crate::features::Feature;
 use crate::hints::Replay;
 use crate::id::{KeyHash, NamespaceId, NodeId};
 use crate::input::PeerShard;
@@ -57,7 +60,7 @@ use crate::shard::Shard;
 use crate::storage::{Full, RECORD_SHARE};
 use crate::time::{Mono, Now};
 use crate::transaction::step::{self, Step};
-use crate::value::mutation::{feature_of, is_delta};
+use crate::value::mutation::{feature_of, is_delta, is_for_collection};
 use crate::value::{Hlc, Version};
 use crate::view::View;
 use crate::wire::client::{Condition, Consistency, Op, Quorum, Reply, ReplyBody, Request, Status, Ttl};
@@ -282,6 +285,7 @@ impl Shard {
             // Any owner can end a lock that its copy has, so a commit need not wait for a dead owner.
             None if unfit.is_none() && self.ends_own_lock(hash, &request.op) => None,
             // A forwarding node considers this one the first live owner. Forwarding again could cause a loop.
+            None if conditional && let Some(ahead) = self.node_ahead(now, &subject, origin) => Some(ahead),
             None if conditional && (unfit.is_some() || !matches!(origin, Origin::Peer(_, _, 1..))) => self
                 .first_live(now, &view, owners, own_index, unfit.is_none())
                 .filter(|first| Some(*first) != own_index),
@@ -404,7 +408,16 @@ impl Shard {
         let rules = self.rules_of(request)?;
         let bytes = request.op.payload_bytes();
         // A draft has checked the size of its value.
-        if bytes > rules.value_max as usize && !matches!(request.op, Op::Transact { .. }) {
+        // A large collection limits each element instead.
+        let is_checked_later = || match request.op {
+            Op::Mutate { mutation, .. } => {
+                view.is_on(Feature::LargeCollections)
+                    && is_for_collection(mutation)
+                    && bytes <= limits::VALUE_BYTES_MAX as usize
+            }
+            op => matches!(op, Op::Transact { .. }),
+        };
+        if bytes > rules.value_max as usize && !is_checked_later() {
             return Err(Refused(
                 Status::TooLarge,
                 format!("the value has {bytes} bytes and may have {} (value_max)", rules.value_max).into(),

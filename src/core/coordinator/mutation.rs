@@ -6,6 +6,7 @@
 //! that this node has not seen merges both copies (`replica`). Its response counts as a vote, because it holds this
 //! mutation too. A mutation that changes nothing is answered at once.
 
+use super::large::rejected;
 use super::{
     Refused, RequestKey, Route, Task,
     derived::ReadProof,
@@ -21,6 +22,7 @@ use crate::time::{Now, Wall};
 use crate::value::crdt::{grows, latest_run};
 use crate::value::field_expiry::expires_within;
 use crate::value::join::newer_first;
+use crate::value::large::Rejection;
 use crate::value::mutation::{Base, WrongKind, is_query, run};
 use crate::value::patch::Patch;
 use crate::value::{Body, Entry, Hlc, Joined, Kind, Mutation, Version, join};
@@ -61,6 +63,7 @@ impl Shard {
             Feature::Streams => "streams",
             Feature::Transactions => "transactions",
             Feature::FieldExpiry => "the expiry of hash fields",
+            Feature::LargeCollections => "large collections",
             _ => "counters, hashes and sets",
         };
         let message = format!(
@@ -140,13 +143,16 @@ impl Shard {
             Err(_) if !has_value => Advance::Ticks(0),
             advance => advance?,
         };
-        let (at, own, forgotten) = self.replica.stamp_mutation(now, slot, key, known, has_value, advance);
+
+        let (at, has_own, forgotten) = self.replica.stamp_mutation(now, slot, key, known, has_value, advance);
+        let own = has_own.is_some().then(|| self.replica.held(slot, key)).flatten();
         let mut joined = Vec::new();
         let entry = match (own, found) {
             (Some(own), Some(found)) => {
                 let (newer, older) = newer_first(*found, own, |entry| entry.version);
                 match join(&newer, &older) {
-                    Joined::Newer => Some(newer),
+                    // `with_tree` has joined large copies already.
+                    Joined::Newer | Joined::NeedsElements => Some(newer),
                     Joined::Older => Some(older),
                     Joined::Both(bytes) => {
                         joined = bytes;
@@ -167,13 +173,23 @@ impl Shard {
             Body::Tombstone => None,
         });
         let base = Base { entry, wall, forgotten, ours, resumes, expires_at: new_key.of(Hlc::at(wall)) };
-        let (answer, typed) = run(&mutation, &base, at).map_err(|WrongKind| {
-            refused(
-                Status::WrongKind,
-                "the key has a value of another kind: use a command for that kind, or delete the key",
-            )
-        })?;
         let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
+        if self.needs_tree(key, entry.as_ref(), mutation_bytes)
+            && joined.is_empty()
+            && entry.map(|it| it.version) == own.map(|it| it.version)
+        {
+            let ran = self.replica.setting(key).run(self.replica.large(slot, key), &mutation, &base, at);
+            let (answer, new) = ran.map_err(|rejection| rejected(rejection, value_max))?;
+            let new = new.map(|(value, expires_at)| Mutated {
+                value,
+                patch: None,
+                expiry: expires_at.map_or(Expiry::Never, Expiry::At),
+                at,
+            });
+            return Ok((answer.encode(), version, new));
+        }
+        let (answer, typed) =
+            run(&mutation, &base, at).map_err(|WrongKind| rejected(Rejection::WrongKind, value_max))?;
         let Some(typed) = typed else { return Ok((answer.encode(), version, None)) };
         // A value that already exceeds the limit may still shrink.
         let grows = |after: &[u8]| match entry.map(|entry| entry.body) {

@@ -24,7 +24,7 @@ use crate::{
     view::View,
     wire::{
         carried_vote::CarriedVote,
-        client::{QuorumInfo, Status},
+        client::{Op, QuorumInfo, Status},
         peer::{Found, PeerMessage, Refusal, ReplicaState},
     },
 };
@@ -81,6 +81,10 @@ impl Shard {
             && !outcome.sloppy
         {
             let quorum_info = quorum_info(&outcome, &subject, view);
+            if own.found.is_ok_and(|entry| entry.is_large()) {
+                self.answer_large(now, origin, subject.slot, &subject.key_ref(), quorum_info, out);
+                return Ok(());
+            }
             let wall = own.served_until(now);
             let hit = deliver_read(origin, own.found.ok().as_ref(), wall, quorum_info, out);
             self.count_lookup(hit);
@@ -443,7 +447,7 @@ impl Shard {
         }
         let mut own = self.replica.read(self.hints.store(), subject.slot, &subject.key_ref());
         if let Some(entry) = own.found.ok().filter(|entry| covers(entry.version, version)) {
-            if conditional.is_some() {
+            if conditional.is_some() || entry.is_large() {
                 let held = OwnedEntry::from(&entry);
                 return self.end_read(now, id, Some(&CowEntry::Owned(held)), quorum_info, out);
             }
@@ -516,9 +520,33 @@ impl Shard {
         let is_divergent = matches!(votes.verdict(), Verdict::Decided(Outcome { divergent: true, .. }));
         self.stats.divergent_reads += u64::from(is_divergent);
         let entry = found.map(CowEntry::as_entry);
+        let large = entry.filter(|entry| entry.is_large() && entry.is_live(self.replica.wall(now)));
+        if let Some(large) = large.filter(|large| !self.catch_up(now, &subject, large)) {
+            let (holder, task) = (self.holder_ahead(&subject, &votes, &large), Task { origin, subject, deadline });
+            return match (holder.filter(|_| origin.may_be_forwarded()), &conditional) {
+                (Some(holder), Some(conditional)) => {
+                    self.begin_again(now, &task, conditional, Some(holder), votes.need(), out)
+                }
+                (Some(holder), None) => self.restart(now, &task, Op::Get, Some(holder), votes.need(), out),
+                (None, _) => {
+                    let lock = conditional.and_then(|conditional| conditional.change.lock());
+                    lock.into_iter().for_each(|(id, _)| self.give_up_lock(&task.subject, id, out));
+                    self.on_begun(origin, Err(super::large::is_being_joined()), out);
+                }
+            };
+        }
         match conditional {
             None => {
-                self.answer_read(now, origin, entry.as_ref(), quorum_info, out);
+                match large {
+                    Some(_) => self.answer_large(now, origin, subject.slot, &subject.key_ref(), quorum_info, out),
+                    None => self.answer_read(
+                        now,
+                        origin,
+                        entry.filter(|entry| !entry.is_large()).as_ref(),
+                        quorum_info,
+                        out,
+                    ),
+                }
                 if let Some(entry) = entry {
                     self.repair(now, &subject, &votes, &entry, out);
                 }

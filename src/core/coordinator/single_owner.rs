@@ -71,6 +71,7 @@ impl Shard {
         match request.op {
             Op::Transact { step } => match Step::decode(step) {
                 Some(Step::Peek { wants_value }) => self.peek_alone(now, origin, hash, request, wants_value, out),
+                Some(Step::Try(attempt)) => self.try_alone(now, origin, hash, request, &attempt, out),
                 _ => false,
             },
             _ if self.locks.contains(hash) => false,

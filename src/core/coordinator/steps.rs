@@ -31,7 +31,7 @@ use crate::value::join::wins;
 use crate::value::{Body, Entry, Hlc, Kind, OwnedEntry, Version};
 use crate::wire::carried_vote::CarriedVote;
 use crate::wire::client::{Condition, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
-use crate::wire::peer::{Found, KeyRef, PeerMessage};
+use crate::wire::peer::{Found, KeyRef, PeerMessage, Refusal, Replicated};
 use std::time::Duration;
 
 /// Clock ticks that a grant leaves free above the base, for `effect::with_new_run` and the first edit after a lease.
@@ -146,6 +146,10 @@ impl Shard {
             write_quorum: own.w,
             is_durable: own.ack.is_durable(),
             flushed: self.replica.flushed(own.slot).hlc,
+            large_from: self
+                .view
+                .is_on(Feature::LargeCollections)
+                .then(|| u32::try_from(self.replica.large_limits().large_from).unwrap_or(u32::MAX)),
         };
         let now = self.replica.served_until(now);
         KeyState { now, rules, revision: None, reservation: None, expires_at: None, value: None }
@@ -193,6 +197,9 @@ impl Shard {
                     NewWrite { value, expiry, stamp: Stamp::Newest, patch: None },
                     out,
                 );
+            }
+            Step::Try(attempt) => {
+                return self.run_try(now, task.origin, task.subject.slot, &task.subject.key_ref(), &attempt, out);
             }
             Step::Unlock(id) => {
                 self.give_up_lock(&task.subject, id, out);
@@ -242,7 +249,10 @@ impl Shard {
             0 => Ok(()),
             growth => self
                 .replica
-                .room_to_grow(subject.slot, u64::from(request.bytes) + key, u64::from(growth))
+                .may_grow(subject.slot, subject.hash, growth.into())
+                .and_then(|()| {
+                    self.replica.room_to_grow(subject.slot, u64::from(request.bytes) + key, u64::from(growth))
+                })
                 .map_err(|full| refused(Status::OutOfMemory, full.message())),
         }
     }
@@ -345,7 +355,7 @@ impl Shard {
             Step::Write { id, reservation, effect, .. } => {
                 self.write_effect(now, task, id, (&reservation, effect), known, out)
             }
-            Step::Peek { .. } | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_) => {
+            Step::Peek { .. } | Step::Try(_) | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_) => {
                 unreachable!("these steps read no quorum")
             }
         }
@@ -387,7 +397,13 @@ impl Shard {
         }
         let Found::Entry(entry) = found else { return Some(at) };
         let subject = subject.clone();
-        self.apply(now, subject.slot, &subject.key_ref(), entry);
+        if self.apply(now, subject.slot, &subject.key_ref(), entry) == Replicated::Refused(Refusal::Pulling)
+            && let Some(Operation { phase: Phase::Read { conditional: Some(conditional), .. }, .. }) =
+                self.in_flight.get_mut(id)
+        {
+            // The step must not decide without that copy, so it is refused like one at a locked key.
+            conditional.met_lock = true;
+        }
         None
     }
 
@@ -462,7 +478,19 @@ impl Shard {
         self.replica.raise_clock(reservation.at.hlc, now);
         let held = self.replica.read(self.hints.store(), slot, &key).found;
         let known = known.max(held.err().unwrap_or_default());
-        let Some(resolution) = effect.resolve(reservation, held.ok().as_ref(), known) else {
+        let resolution = match effect {
+            Effect::Delta(bytes) if self.is_for_tree(slot, &key, bytes) => {
+                let tree = Some((self.replica.setting(&key), self.replica.large(slot, &key)));
+                effect.resolve(reservation, self.replica.held(slot, &key).as_ref(), known, tree)
+            }
+            _ => effect.resolve(
+                reservation,
+                self.replica.read(self.hints.store(), slot, &key).found.ok().as_ref(),
+                known,
+                None,
+            ),
+        };
+        let Some(resolution) = resolution else {
             return self.on_begun(
                 origin,
                 Err(refused(Status::Invalid, "the effect of a transaction is malformed")),
@@ -476,6 +504,10 @@ impl Shard {
             Resolution::Rebased(entry) => self.replica.stamp_join(now, entry).map(|entry| (entry, None)),
             Resolution::Join(entry) => {
                 self.apply(now, slot, &key, &entry.as_entry());
+                if self.replica.large(slot, &key).is_some() && !self.replica.includes(slot, &key, &entry.as_entry()) {
+                    self.replica.lend_cache_reserve(false);
+                    return self.on_begun(origin, Err(super::large::is_being_joined()), out);
+                }
                 self.replicable_entry(&subject).map(|entry| (entry, None))
             }
             Resolution::Included => self.replicable_entry(&subject).map(|entry| (entry, None)),

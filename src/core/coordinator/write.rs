@@ -14,7 +14,7 @@ use crate::{
     features::Feature,
     hints::Replay,
     id::{NamespaceId, NodeId},
-    limits::WRITE_SOFT_TIMEOUT,
+    limits::{VALUE_BYTES_MAX, WRITE_SOFT_TIMEOUT},
     namespace::Ack,
     outbox::ShardOutbox,
     replica::Stamp,
@@ -128,12 +128,20 @@ impl Shard {
             self.answer_written(origin, subject.write_spec(), version, answer, &outcome, out);
             return Ok(());
         }
+        // Without its delta the replicas pull the change.
+        let entry = if entry.body.len() > VALUE_BYTES_MAX as usize { entry.without_deltas() } else { entry };
         let operation = Operation {
             origin,
             subject,
             started: now.mono,
             deadline,
-            phase: Phase::Write { votes, version, expiry, pin, kept: None },
+            phase: Phase::Write {
+                votes,
+                version,
+                expiry,
+                pin,
+                kept: entry.is_large().then(|| OwnedEntry::from(&entry)),
+            },
         };
         let id = self.in_flight.park(now.mono, operation);
         if let Some(ticket) = after {
@@ -144,7 +152,10 @@ impl Shard {
             None => (entry, ReplicationKind::Client),
         };
         self.send_to_owners(now, view, id, Payload { entry: &sent, kind }, me, out);
-        self.send_to_fallbacks(now, view, id, &entry, out);
+        // The deltas of a busy collection would fill the hints, so it asks fallbacks only if W needs them.
+        if !entry.is_large() {
+            self.send_to_fallbacks(now, view, id, &entry, out);
+        }
         self.advance_write(now, id, out);
         Ok(())
     }
@@ -223,7 +234,14 @@ impl Shard {
         let Phase::Write { votes, .. } = &mut operation.phase else { return };
         let Some(at) = votes.targets.position(member) else { return };
         self.peers.on_answer(member, started, now.mono);
-        if *outcome == Replicated::Refused(Refusal::NoBase) && votes.targets.answer(at) == WriteResponse::Pending {
+        if *outcome == Replicated::Refused(Refusal::Pulling) {
+            votes.on_pulling(at);
+            return self.advance_write(now, id, out);
+        }
+        if *outcome == Replicated::Refused(Refusal::NoBase)
+            && votes.targets.answer(at) == WriteResponse::Pending
+            && votes.targets.is_owner(at)
+        {
             return self.send_whole(now, id, at, out);
         }
         let answer = match outcome {
@@ -434,7 +452,7 @@ impl Shard {
             if is_full && self.hints.store().find_for(member.node, key.namespace, key.hash, key.key).is_none() {
                 continue;
             }
-            if !self.keep_hint(now, member.node, &subject.key_ref(), &held.as_entry()) {
+            if !self.keep_hint(now, member.node, &subject.key_ref(), &held.as_entry().without_deltas()) {
                 self.mark_urgent(subject.hash);
             }
         }

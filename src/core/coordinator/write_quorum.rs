@@ -90,11 +90,15 @@ pub(crate) struct WriteQuorum {
     lost: bool,
     /// A member that left the layouts may hold the write.
     gone: bool,
+    /// A bit for each pending member that has said that it pulls a large collection first.
+    pulling: u64,
     /// The highest version that a `Superseded` reported.
     pub(crate) reported: Version,
     /// The highest `hold_until` that a `Superseded` reported.
     pub(crate) hold_until: Option<Wall>,
 }
+
+const _: () = assert!(WRITE_TARGETS_MAX <= u64::BITS as usize);
 
 impl WriteQuorum {
     /// No member has been asked yet. `need` is W, at most the number of owners.
@@ -112,6 +116,7 @@ impl WriteQuorum {
             silent: 0,
             lost: false,
             gone: false,
+            pulling: 0,
             reported: Version::ZERO,
             hold_until: None,
         }
@@ -172,6 +177,15 @@ impl WriteQuorum {
         open
     }
 
+    /// The member at `position` votes after a pull. It does not count as silent, and only a waiting caller waits for it.
+    pub(crate) fn on_pulling(&mut self, position: usize) {
+        self.pulling |= 1 << position;
+    }
+
+    fn is_silent(&self, position: usize) -> bool {
+        self.targets.answer(position) == WriteResponse::Pending && self.pulling >> position & 1 == 0
+    }
+
     /// Downgrades the vote at `position` to at most `state`.
     pub(crate) fn lower(&mut self, position: usize, state: ReplicaState) {
         let answer = match self.targets.answer(position) {
@@ -202,8 +216,7 @@ impl WriteQuorum {
         self.soft_timed_out = true;
         let len = u8::try_from(self.targets.len()).expect("at most WRITE_TARGETS_MAX");
         let known = std::mem::replace(&mut self.silent, len);
-        let silent =
-            (usize::from(known)..usize::from(len)).filter(|at| self.targets.answer(*at) == WriteResponse::Pending);
+        let silent = (usize::from(known)..usize::from(len)).filter(|at| self.is_silent(*at));
         silent.map(|at| self.targets.member(at)).collect()
     }
 
@@ -263,7 +276,7 @@ impl WriteQuorum {
     /// Maps all members to their indexes in a new ring. A member that left loses its vote, but may still hold the
     /// write.
     pub(crate) fn remap(&mut self, new_index: impl Fn(u16) -> Option<u16>) {
-        self.gone |= self.applied() > 0 || self.is_waiting();
+        self.gone |= self.applied() > 0 || self.is_waiting() || self.pulling != 0;
         self.targets.remap(new_index, WriteResponse::Lost);
     }
 
@@ -289,7 +302,7 @@ impl WriteQuorum {
 
     /// Whether a member that was asked has not answered.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.targets.answers().contains(&WriteResponse::Pending)
+        (0..self.targets.len()).any(|at| self.is_silent(at))
     }
 
     fn eligible(&self, position: usize, state: ReplicaState) -> bool {

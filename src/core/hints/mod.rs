@@ -19,6 +19,8 @@ pub(crate) use store::is_dead;
 pub use store::{HintRefused, HintStore};
 
 use self::store::{HintKey, is_over};
+use crate::value::large::{Plan, has_deltas};
+use crate::value::{Joined, Version, join::newer_first};
 use crate::{
     anti_entropy::readiness,
     config::ShardConfig,
@@ -31,7 +33,7 @@ use crate::{
     shard::Shard,
     stats::ShardStats,
     time::{Mono, Now, Wall},
-    value::{Body, Entry, Hlc, Kind, OwnedEntry, join, join::merged},
+    value::{Entry, Hlc, Kind, OwnedEntry, join, join::merged},
     view::View,
     wire::peer::{KeyRef, PeerMessage, Refusal, Replicated, ReplicationKind},
 };
@@ -259,6 +261,7 @@ impl Hints {
             | Replicated::Superseded { .. }
             | Replicated::Refused(Refusal::NoDisk | Refusal::TooLarge) => ReplayOutcome::Replayed,
             Replicated::Refused(Refusal::Outlived) => ReplayOutcome::Outlived(sent.hint_key.0),
+            Replicated::Refused(Refusal::Pulling) => ReplayOutcome::Postponed,
             Replicated::Refused(refusal) => {
                 self.replay.disturb(from, now);
                 if *refusal == Refusal::NotOwner {
@@ -280,6 +283,32 @@ fn owners_of(replica: &Replica, partitions: u16, view: &View, (hash, namespace, 
     let tree = (replica.copies(*namespace), hash.partition(partitions));
     let Some(rings) = readiness::rings(view) else { return Vec::new() };
     readiness::owners_of(rings, tree).iter().map(|owner| rings.0.node(owner)).collect()
+}
+
+/// The hint that replaces `held` if either entry is large; `Ok(None)`: the newer of the two serves as it is.
+///
+/// A fallback has no tree, so its hint is the series of deltas since the owner was lost.
+///
+/// # Errors
+/// One hint cannot keep both writes.
+fn large_hint(held: &Entry<'_>, new: &Entry<'_>) -> Result<Option<OwnedEntry>, HintRefused> {
+    if join(held, new) != Joined::Newer {
+        return Err(HintRefused);
+    }
+    if held.version == new.version {
+        return Ok(None);
+    }
+    let (newer, older) = newer_first(new, held, |entry| entry.version);
+    let is_replaced =
+        || Plan::new(Some(older), newer, Version::ZERO).sides.is_none_or(|(older, _)| !older.has_elements);
+    if !has_deltas(newer.value()) || older.is_large() && !has_deltas(older.value()) || is_replaced() {
+        return Ok(None);
+    }
+    let deltas = [newer.value(), older.value()].concat();
+    if newer.version != new.version || !older.is_large() || deltas.len() > HINT_DELTAS_BYTES_MAX {
+        return Err(HintRefused);
+    }
+    Ok(Some(OwnedEntry { value: Some(deltas.into()), ..OwnedEntry::from(new) }))
 }
 
 impl Shard {
@@ -374,14 +403,17 @@ impl Shard {
     /// Stores `entry` as a hint for `target`. Returns whether it fits into the hint store and into memory.
     pub(crate) fn keep_hint(&mut self, now: Now, target: NodeId, key: &KeyRef<'_>, entry: &Entry<'_>) -> bool {
         let wall = self.replica.wall(now);
-        let held = match entry.body {
-            Body::Value(value) if Kind::of_value(value).is_some() => {
-                self.hints.store.find_for(target, key.namespace, key.hash, key.key).map(OwnedEntry::as_entry)
+        let held = self.hints.store.find_for(target, key.namespace, key.hash, key.key).map(OwnedEntry::as_entry);
+        let joined = match held {
+            Some(held) if held.is_large() || entry.is_large() => {
+                let Ok(joined) = large_hint(&held, entry) else { return false };
+                joined
             }
-            Body::Value(_) | Body::Tombstone => None,
+            Some(held) if Kind::of_value(entry.value()).is_some() => {
+                merged(&held, entry, join(&held, entry)).and_then(|joined| self.replica.stamp_join(now, joined))
+            }
+            Some(_) | None => None,
         };
-        let joined = held.and_then(|held| merged(&held, entry, join(&held, entry)));
-        let joined = joined.and_then(|joined| self.replica.stamp_join(now, joined));
         let entry = &joined.as_ref().map_or(*entry, OwnedEntry::as_entry);
         // The namespace was flushed or deleted while the request ran: every node would refuse the hint.
         let kept = !self.replica.is_void(key.namespace, entry.version)
@@ -470,6 +502,9 @@ impl Shard {
     }
 }
 
+/// The most bytes of deltas in one hint. Each write copies them.
+const HINT_DELTAS_BYTES_MAX: usize = 256 << 10;
+
 const _: () = assert!(STEP_EVERY.as_millis() < POLL_EVERY.as_millis());
 
 #[cfg(test)]
@@ -478,6 +513,7 @@ mod tests {
     use crate::{
         id::ActorId,
         limits::{HINT_AGE_MAX, HINT_WAIT_MIN},
+        value::Body,
         value::Version,
     };
 

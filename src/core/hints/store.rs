@@ -222,13 +222,14 @@ impl HintStore {
         newest(self.targets.values().filter_map(|target| target.hints.get(&hint_key)), |entry| entry.version)
     }
 
-    /// As `find`, if that entry wins over the write `known`.
+    /// As `find`, if that entry wins over the write `known`. The hint of a large collection has no elements to read.
     #[inline]
     pub(crate) fn find_newer(&self, key: &KeyRef<'_>, known: Version) -> Option<&OwnedEntry> {
         if self.is_empty() || covers(known, *self.newest.get(&key.hash)?) {
             return None;
         }
-        self.find(key.namespace, key.hash, key.key).filter(|hint| wins(hint.version, known))
+        self.find(key.namespace, key.hash, key.key)
+            .filter(|hint| wins(hint.version, known) && !hint.as_entry().is_large())
     }
 
     /// The nodes that have hints here.

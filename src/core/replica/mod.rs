@@ -4,6 +4,7 @@
 //! by its methods:
 //! - this file: the clock, memory accounting, and lookups
 //! - `write`: new writes, joins with writes from elsewhere, and dropping entries
+//! - `large`: the same for large collections
 //! - `namespaces`: the rules
 //! - `compare`: Merkle trees, watermarks and scans, for anti-entropy and range transfer
 //! - `garbage`: early collection, and the memory of namespaces without eviction
@@ -17,9 +18,11 @@
 mod compare;
 pub mod durable;
 mod garbage;
+mod large;
 mod namespaces;
 mod write;
 
+pub(crate) use large::{Join, Merged, may_outgrow};
 pub(crate) use namespaces::NamespaceRules;
 pub(crate) use write::{Advance, Stamp};
 
@@ -34,6 +37,7 @@ use crate::time::{Mono, Now, Wall};
 use crate::transfer::PendingCleanup;
 use crate::value::field_expiry::has_expiries;
 use crate::value::join::wins;
+use crate::value::large::{Limits, is_large};
 use crate::value::mutation::{Base, run};
 use crate::value::{Body, Entry, Hlc, Kind, Mutation, MutationResult, OwnedEntry, Version};
 use crate::wire::peer::KeyRef;
@@ -56,6 +60,7 @@ pub(crate) struct Replica {
     /// Void trees that wait to be dropped one at a time.
     leaving: PendingCleanup,
     durable: Durable,
+    large_limits: Limits,
 }
 
 /// The local copy of a key, and the clock that decides whether it has expired.
@@ -93,6 +98,7 @@ impl Replica {
             rules: SeededMap::with_hasher(foldhash::fast::FixedState::with_seed(config.seed)),
             spaces: Vec::new(),
             leaving: PendingCleanup::default(),
+            large_limits: Limits::default(),
             durable: Durable::new(room.saturating_sub(headroom)),
         }
     }
@@ -210,6 +216,21 @@ impl Replica {
         };
         let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
         let base = Base { entry, wall, forgotten: Version::ZERO, ours: false, resumes: None, expires_at: None };
+        if entry.is_some_and(|entry| entry.is_large()) {
+            let base = Base {
+                entry: self.held(slot, key),
+                wall,
+                forgotten: Version::ZERO,
+                ours: false,
+                resumes: None,
+                expires_at: None,
+            };
+            return self
+                .setting(key)
+                .run(self.large(slot, key), query, &base, version)
+                .ok()
+                .map(|(answer, _)| (version, answer));
+        }
         run(query, &base, version).ok().map(|(answer, _)| (version, answer))
     }
 
@@ -275,6 +296,12 @@ impl Replica {
         self.durable.bytes()
     }
 
+    /// Whether the accounted memory exceeds the limit, because snapshots keep pages that edits have replaced.
+    #[inline]
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.table.heap().bytes() > 0 && self.table.accounted() > self.table.limit()
+    }
+
     /// Sets the bytes that the shard holds outside the memtable.
     pub(crate) fn set_reserved(&mut self, bytes: u64) {
         self.table.set_reserved(bytes);
@@ -305,11 +332,13 @@ impl Replica {
     }
 }
 
-/// Whether an entry is live at `wall`, and can be sent as it is stored. A counter must first be converted to text, and
-/// a hash must lose its expiries.
+/// Whether an entry is live at `wall`, and can be sent as it is stored. A counter must first be converted to text,
+/// a hash must lose its expiries, and a large collection needs its elements.
 #[inline]
 fn is_served(entry: &Entry<'_>, wall: Wall) -> bool {
-    let is_converted = |value| Kind::of_value(value).is_some_and(|kind| kind == Kind::Counter || has_expiries(value));
+    let is_converted = |value| {
+        Kind::of_value(value).is_some_and(|kind| kind == Kind::Counter || has_expiries(value) || is_large(value))
+    };
     !matches!(entry.body, Body::Value(value) if is_converted(value)) && entry.is_live(wall)
 }
 

@@ -222,7 +222,12 @@ impl Replica {
         entry: &Entry<'_>,
         pin: bool,
     ) -> Put {
-        let put = self.table.put(self.clock.wall(now), slot, key.hash, key.key, entry, pin);
+        let wall = self.clock.wall(now);
+        let put = if entry.is_large() {
+            self.hold_large(wall, slot, key, entry, pin)
+        } else {
+            self.table.put(wall, slot, key.hash, key.key, entry, pin)
+        };
         if let (Put::Applied { .. }, Body::Value(value)) = (put, entry.body)
             && Kind::of_value(value).is_some()
             && latest_run(value, self.config.actor).is_some_and(|(first, _)| first == entry.version)
@@ -247,6 +252,9 @@ impl Replica {
         let (Lookup::Found(held), Body::Value(patch)) = (self.table.peek(slot, key.hash, key.key), entry.body) else {
             return None;
         };
+        if held.is_large() && held.version != entry.version {
+            return None;
+        }
         if held.version == entry.version {
             // A duplicate message.
             return Some(OwnedEntry::from(&held));

@@ -57,7 +57,9 @@ fn conduct(op: &Op<'_>, holder: TransactionId) -> Conduct {
                 Conduct::Waits(Class::Plain)
             }
             Some(Step::Read { .. } | Step::Apply { .. } | Step::Write { .. }) => Conduct::Waits(Class::Edit),
-            Some(Step::Peek { .. } | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_)) | None => Conduct::Passes,
+            Some(Step::Peek { .. } | Step::Try(_) | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_)) | None => {
+                Conduct::Passes
+            }
         },
     }
 }
@@ -77,7 +79,7 @@ impl Shard {
     #[inline]
     pub(crate) fn passes_alone(&self, hash: KeyHash, op: &Op<'_>) -> bool {
         self.locks.holder(hash).is_none_or(|(holder, _)| {
-            let is_peek = matches!(op, Op::Transact { step } if matches!(Step::decode(step), Some(Step::Peek { .. })));
+            let is_peek = matches!(op, Op::Transact { step } if matches!(Step::decode(step), Some(Step::Peek { .. } | Step::Try(_))));
             is_peek || matches!(conduct(op, holder), Conduct::Passes) && !self.locks.has_waiters(hash)
         })
     }

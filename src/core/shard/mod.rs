@@ -26,12 +26,14 @@ use crate::id::{ActorId, KeyHash, KeyHasher, NamespaceId, NodeId};
 use crate::input::{PeerShard, ShardInput};
 use crate::namespace::{Known, NamespaceTable};
 use crate::outbox::ShardOutbox;
+use crate::pull::{Answer, Pulls, Snapshots};
 use crate::replica::Replica;
 use crate::stats::ShardStats;
 use crate::striped::Striped;
 use crate::time::{Mono, Now, Wall};
 use crate::transaction::{batch_log::BatchLog, locks::Locks};
 use crate::transfer::{Ownership, ReceivedPart};
+use crate::value::large::Limits;
 use crate::value::{Hlc, Version};
 use crate::view::{MemberView, View};
 use crate::wire::peer::{PeerMessage, ReplicaState, Replicated};
@@ -61,6 +63,8 @@ pub struct Shard {
     pub(crate) precedence: PrimaryState,
     pub(crate) locks: Locks,
     pub(crate) batch_log: BatchLog,
+    pub(crate) pulls: Pulls,
+    pub(crate) snapshots: Snapshots,
     hasher: KeyHasher,
     pub(crate) stats: ShardStats,
     pub(crate) uses: Striped<Uses>,
@@ -88,6 +92,8 @@ impl Shard {
             precedence: PrimaryState::default(),
             locks: Locks::default(),
             batch_log: BatchLog::new(config.actor.0),
+            pulls: Pulls::new(config.actor.0),
+            snapshots: Snapshots::default(),
             hasher: KeyHasher::new(config.cluster),
             stats: ShardStats::default(),
             uses: Striped::default(),
@@ -117,14 +123,17 @@ impl Shard {
             ShardInput::Stored { through } => self.on_stored(now, through, out),
             ShardInput::StoreFailed { from } => self.on_store_failed(now, from, out),
         }
-        if self.locks.any_ready() {
-            self.resume_waiters(now, out);
-        }
         self.settle(now, out);
     }
 
     #[inline]
-    fn on_peer_message(&mut self, now: Now, from: PeerShard, message: PeerMessage<'_>, out: &mut dyn ShardOutbox) {
+    pub(crate) fn on_peer_message(
+        &mut self,
+        now: Now,
+        from: PeerShard,
+        message: PeerMessage<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
         if self.stop_message(now, from, &message, out) {
             return;
         }
@@ -152,6 +161,12 @@ impl Shard {
             }
             PeerMessage::ReadReply { id, hlc, state, found } => {
                 self.on_read_reply(now, from.node, OperationId(id), hlc, state, &found, out);
+            }
+            PeerMessage::Pull { id, header, key, round, question } => {
+                self.on_pull(now, from, id, &header, &key, round, question, out)
+            }
+            PeerMessage::Pulled { id, hlc, hash, round, found, answer } => {
+                self.on_pulled(now, from.node, &Answer { id, hlc, hash, round, found, body: answer }, out);
             }
             PeerMessage::Forward { id, hash, hops, request } => {
                 let origin = Origin::Peer(from, id, hops);
@@ -210,6 +225,7 @@ impl Shard {
         }
         self.replica.remove_next(now.mono);
         if now.mono >= self.maintain_at {
+            self.snapshots.expire(now.mono);
             let more = self.replica.expire(now, MAINTENANCE_RECORDS);
             let pause = if more { MAINTENANCE_EVERY / 50 } else { MAINTENANCE_EVERY };
             self.maintain_at = now.mono + pause;
@@ -225,6 +241,12 @@ impl Shard {
 
     /// Runs the steps that follow every input.
     pub(crate) fn settle(&mut self, now: Now, out: &mut dyn ShardOutbox) {
+        if self.pulls.len() > 0 {
+            self.run_pulls(now, out);
+        }
+        if self.locks.any_ready() {
+            self.resume_waiters(now, out);
+        }
         for tree in self.replica.take_filled() {
             self.anti_entropy.on_filled(tree);
         }
@@ -234,6 +256,18 @@ impl Shard {
         }
         self.hints.watch(now.mono);
         self.reserve();
+        self.keep_limit();
+    }
+
+    /// Drops snapshots and pulls if their pages keep the shard above its limit.
+    #[inline]
+    pub(crate) fn keep_limit(&mut self) {
+        if self.replica.is_over_limit() && !self.replica.free(0) {
+            self.snapshots = Snapshots::default();
+            self.drop_pulls();
+            self.reserve();
+            self.replica.free(0);
+        }
     }
 
     /// When `handle_timeout` is due next.
@@ -242,6 +276,7 @@ impl Shard {
             self.in_flight.next_due(),
             self.locks.next_due(),
             self.batch_log.next_due(),
+            self.pulls.next_due(),
             self.hints.next_due(),
             Some(self.maintain_at),
             self.pending_view.as_ref().map(|pending_view| pending_view.next_step),
@@ -262,6 +297,7 @@ impl Shard {
         let stats = ShardStats {
             partitions_missing: self.ownership.missing() as u64,
             in_flight: self.in_flight.len() as u64,
+            pulls_running: self.pulls.len() as u64,
             ..self.stats
         };
         let mut stats = self.anti_entropy.counted(self.view.state, self.hints.counted(stats));
@@ -278,6 +314,11 @@ impl Shard {
     /// and the simulator use this to trigger early collection with few keys.
     pub fn set_garbage_max(&mut self, bytes: u64) {
         self.replica.set_garbage_max(bytes);
+    }
+
+    /// Sets the sizes that govern large collections. Tests and the simulator lower them.
+    pub fn set_large_limits(&mut self, limits: Limits) {
+        self.replica.set_large_limits(limits);
     }
 
     /// Bytes that the entries of a namespace take.
@@ -329,9 +370,9 @@ impl Shard {
         !backoff::is_full(outcome) || self.make_room_in_background(backoff::PAUSE_BYTES)
     }
 
-    /// Bytes of the state of repair: hints in flight and anti-entropy.
+    /// Bytes of the state of repair: hints in flight, anti-entropy and pulls.
     fn background(&self) -> u64 {
-        self.hints.bytes_in_flight() + self.anti_entropy.bytes()
+        self.hints.bytes_in_flight() + self.anti_entropy.bytes() + self.pulls.bytes() + self.snapshots.bytes()
     }
 
     /// Bytes reserved for lists of partitions, which grow at moments when no memory can be requested.
@@ -383,6 +424,7 @@ impl Shard {
         let was_reset = self.view.resets > old.resets;
         if was_reset {
             self.replica.forget_records();
+            self.drop_pulls();
         }
         self.load_restored(now, usize::MAX, u64::MAX);
         let names = |view: &View| (view.newest().map(|ring| ring.name()), view.oldest().map(|ring| ring.name()));

@@ -13,7 +13,7 @@
 use super::Shard;
 use crate::{
     durable::{
-        RestoreError,
+        Loaded, RestoreError,
         record::{self, Record},
     },
     hints::{HintStore, is_dead},
@@ -60,7 +60,7 @@ impl Shard {
     pub(super) fn receive_view(&mut self, now: Now, view: &Arc<View>, out: &mut dyn ShardOutbox) {
         self.pending_view = None;
         let starts = self.view.ring.is_none() && view.ring.is_some() && view.resets == self.view.resets;
-        if starts && self.replica.records_waiting() > START_RECORDS {
+        if starts && (self.replica.records_waiting() > START_RECORDS || self.replica.has_logs_to_load()) {
             if let Some(time) = view.time {
                 self.replica.follow(time, now);
             }
@@ -91,7 +91,10 @@ impl Shard {
             let bytes = (key.len() + value.len()) as u64;
             (looked_at, moved) = (looked_at + bytes, moved + bytes);
             let Ok(read) = record::read(&key, &value) else { continue };
-            if !self.load_record(now, &key, &read) && self.replica.put_back(&read, &key, &value).is_err() {
+            let mut budget = bytes_max.saturating_sub(looked_at);
+            let is_loaded = self.load_record(now, &key, &read, &mut budget);
+            looked_at = bytes_max - budget;
+            if !is_loaded && self.replica.put_back(&read, &key, &value).is_err() {
                 self.stats.restore_errors += 1;
             }
             if moved >= MOVE_STEP {
@@ -105,14 +108,16 @@ impl Shard {
         if self.replica.has_records_to_hold() {
             return true;
         }
+        self.replica.remove_unused_logs();
         for partition in self.replica.forget_lost_records() {
             self.anti_entropy.fell_short(partition);
         }
         false
     }
 
-    /// Loads the record with the store key `stored`. `false`: its namespace is not known yet.
-    fn load_record(&mut self, now: Now, stored: &[u8], read: &Record<'_>) -> bool {
+    /// Loads the record with the store key `stored`. `false`: its namespace is not known yet, or it is a large
+    /// collection that needs more than `budget` bytes.
+    fn load_record(&mut self, now: Now, stored: &[u8], read: &Record<'_>, budget: &mut u64) -> bool {
         let wall = self.replica.wall(now);
         match *read {
             Record::Entry { namespace, hash, key, term, entry } => {
@@ -122,12 +127,25 @@ impl Shard {
                     return true;
                 }
                 let place = KeyRef { namespace, hash, key };
-                let held = if self.replica.lacks_mutations_of(rules.slot, &place, &entry) {
+                let held = if entry.is_large() {
+                    match self.replica.load_large(now, rules.slot, &place, &entry, budget) {
+                        Loaded::Partly => return false,
+                        Loaded::Stored(put) => Some(put),
+                        Loaded::ToJoin(entry, large) => {
+                            self.merge_large(now, rules.slot, &place, &entry.as_entry(), Some(*large))
+                        }
+                        Loaded::Damaged => {
+                            self.stats.restore_errors += 1;
+                            self.replica.remove_record(stored);
+                            None
+                        }
+                    }
+                } else if self.replica.lacks_mutations_of(rules.slot, &place, &entry) {
                     self.merge_entry(now, rules.slot, &place, &entry)
                 } else {
-                    self.replica.restore(now, rules.slot, &place, &entry)
+                    Some(self.replica.restore(now, rules.slot, &place, &entry))
                 };
-                if matches!(held, Put::OutOfMemory | Put::TooLarge) {
+                if matches!(held, Some(Put::OutOfMemory | Put::TooLarge)) {
                     self.stats.restore_errors += 1;
                     self.replica.lose_record(read);
                 }
@@ -154,7 +172,7 @@ impl Shard {
                     self.replica.restore_collection_watermark(now, partition, watermarks.tombstone.hlc);
                 }
             }
-            Record::Term { .. } | Record::Barrier => {}
+            Record::Term { .. } | Record::Barrier | Record::Piece { .. } => {}
         }
         true
     }

@@ -14,21 +14,30 @@ use crate::{
     anti_entropy::REPAIR_ID,
     clock::Skew,
     durable::Durability,
-    id::{NamespaceId, PartitionId},
+    id::{ActorId, NamespaceId, PartitionId},
     input::PeerShard,
     namespace::Ack,
     outbox::ShardOutbox,
+    replica::{Merged, Replica},
     shard::Shard,
     storage::{NamespaceSlot, Put},
     time::Now,
     transaction::TransactionId,
-    value::{Body, Entry, Hlc},
+    value::{
+        Body, Entry, Hlc, Kind, Version,
+        large::{Large, has_deltas},
+    },
     wire::peer::{Found, Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind},
 };
 
 impl Shard {
     /// Checks the clock, layout and namespace of a peer's request, and merges its clock.
-    fn admit_peer(&mut self, now: Now, header: &Header, key: &KeyRef<'_>) -> Result<(NamespaceSlot, Ack), Refusal> {
+    pub(crate) fn admit_peer(
+        &mut self,
+        now: Now,
+        header: &Header,
+        key: &KeyRef<'_>,
+    ) -> Result<(NamespaceSlot, Ack), Refusal> {
         match self.replica.receive(header.hlc, now) {
             Ok(()) => {}
             Err(Skew::Ahead | Skew::Behind) => {
@@ -96,6 +105,10 @@ impl Shard {
                 (Some(_), _) if self.is_behind_horizon(key.namespace, entry.version.hlc, header.hlc) => {
                     (ReplicaState::Fallback, Replicated::Refused(Refusal::Outlived))
                 }
+                // A header alone does not keep a write.
+                (Some(_), _) if entry.is_large() && !has_deltas(entry.value()) => {
+                    (ReplicaState::Fallback, Replicated::Refused(Refusal::NoBase))
+                }
                 (Some(target), _) => {
                     let kept = self.keep_hint(now, target, key, entry);
                     let outcome = if kept { Replicated::Applied } else { Replicated::Refused(Refusal::OutOfMemory) };
@@ -120,7 +133,22 @@ impl Shard {
                 }
             },
         };
-        if self.locks.contains(key.hash) && fallback_for.is_none() && outcome != Replicated::Refused(Refusal::NoBase) {
+        if outcome == Replicated::Refused(Refusal::Pulling) {
+            let is_write = matches!(kind, ReplicationKind::Client | ReplicationKind::Patch);
+            self.pulls.suggest(
+                key,
+                from.node,
+                is_write
+                    && self.replica.slot(key.namespace).is_some_and(|slot| self.replica.is_behind(slot, key, entry)),
+            );
+            let write = PeerMessage::Replicate { id, header: *header, key: *key, entry: *entry, fallback_for, kind };
+            if is_write && !self.wait_for_pull(from, key, &write) {
+                outcome = Replicated::Refused(Refusal::Overloaded);
+            }
+        } else if self.locks.contains(key.hash)
+            && fallback_for.is_none()
+            && outcome != Replicated::Refused(Refusal::NoBase)
+        {
             self.locks.on_written(key.hash, entry.version);
         }
         let is_late = matches!(kind, ReplicationKind::Repair { .. } | ReplicationKind::Hint);
@@ -172,7 +200,15 @@ impl Shard {
         if let Some(version) = self.replica.may_have_forgotten(slot, key, entry.version, watermark) {
             return Replicated::Superseded { version, hold_until: None };
         }
-        match self.merge_entry(now, slot, key, entry) {
+        let Some(put) = self.merge_entry(now, slot, key, entry) else {
+            // The held copy has a later mutation than this string or tombstone. With a new version it needs no join.
+            let held = self.replica.held(slot, key).filter(|_| Kind::of_value(entry.value()).is_none());
+            return held.map_or(Replicated::Refused(Refusal::Pulling), |held| Replicated::Superseded {
+                version: held.version,
+                hold_until: None,
+            });
+        };
+        match put {
             Put::Applied { .. } => Replicated::Applied,
             Put::Superseded { version, hold_until } => Replicated::Superseded { version, hold_until },
             // The rejection is no vote. But older entries must no longer be served, and this one must not be sent again
@@ -184,8 +220,76 @@ impl Shard {
         }
     }
 
-    /// Merges an entry from another node with the local one, and stores the result.
-    pub(crate) fn merge_entry(&mut self, now: Now, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>) -> Put {
+    /// Merges an entry from another node with the local one, and stores the result. `None`: that takes a pull, which has
+    /// been started if possible.
+    #[inline]
+    pub(crate) fn merge_entry(
+        &mut self,
+        now: Now,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        entry: &Entry<'_>,
+    ) -> Option<Put> {
+        if entry.is_large() || self.replica.large(slot, key).is_some() {
+            return self.merge_large(now, slot, key, entry, None);
+        }
+        Some(self.merge_by_value(now, slot, key, entry))
+    }
+
+    /// As `merge_entry`, if either copy is large. `elements` is the arriving copy, if it is here.
+    pub(crate) fn merge_large(
+        &mut self,
+        now: Now,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        entry: &Entry<'_>,
+        elements: Option<Large>,
+    ) -> Option<Put> {
+        let join = match self.merge_now(now, slot, key, entry, elements) {
+            Merged::Done { put, .. } => return Some(put),
+            Merged::Running(join) => Some(join),
+            Merged::ByHeaders | Merged::NeedsPull => None,
+        };
+        self.start_pull(now, slot, key, entry, join);
+        None
+    }
+
+    /// As `merge_large`, but starts no pull.
+    pub(crate) fn merge_now(
+        &mut self,
+        now: Now,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        entry: &Entry<'_>,
+        elements: Option<Large>,
+    ) -> Merged {
+        match self.merging(slot, key, |replica| replica.merge_large(now, slot, key, entry, elements)) {
+            Merged::ByHeaders => {
+                Merged::Done { put: self.merge_by_value(now, slot, key, &entry.without_deltas()), is_new: false }
+            }
+            merged => merged,
+        }
+    }
+
+    /// Runs `merge`, which may replace the entry of a large collection, with the steps that `merge_by_value` has.
+    pub(crate) fn merging(
+        &mut self,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        merge: impl FnOnce(&mut Replica) -> Merged,
+    ) -> Merged {
+        self.keep_displaced(slot, key, Version { hlc: Hlc(u64::MAX), actor: ActorId(u64::MAX) });
+        self.replica.lend_cache_reserve(self.anti_entropy.readiness().len() > 0);
+        let merged = merge(&mut self.replica);
+        self.replica.lend_cache_reserve(false);
+        if let Merged::Done { is_new: true, .. } = merged {
+            self.mark_urgent(key.hash);
+        }
+        merged
+    }
+
+    /// As `merge_entry`, if the two values are enough for it.
+    fn merge_by_value(&mut self, now: Now, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>) -> Put {
         let joining = self.replica.join(now, slot, key, entry);
         // A write in flight here may yet get a version above the entry that replaces it.
         self.keep_displaced(slot, key, joining.as_entry().version);

@@ -112,6 +112,9 @@ impl Memtable {
     pub(super) fn make_room(&mut self, need: u64) -> bool {
         let (mut cleaned, mut futile) = (0, 0);
         while self.accounted() + need > self.limit {
+            if self.free_large(1) {
+                continue;
+            }
             let cleaning = match cleaned / SEGMENTS_PER_LEVEL {
                 0 => Cleaning::Evict,
                 1 => Cleaning::Force,
@@ -157,6 +160,9 @@ impl Memtable {
                 return true;
             }
         }
+        if self.evict_large_in_turn() {
+            return true;
+        }
         // Fully pinned segments are skipped, so one round over both queues finds any other segment.
         let (small, main) = (self.log.count(Class::Small), self.log.count(Class::Main));
         let (mut small_left, mut main_left) = (small, main);
@@ -185,7 +191,7 @@ impl Memtable {
                 return true;
             }
         }
-        false
+        self.evict_large()
     }
 
     /// Reclaims the dead records of a segment. Evicts nothing.
@@ -316,7 +322,8 @@ impl Memtable {
             Class::Small => Class::Small,
             Class::Main | Class::Tombstones | Class::Held => Class::Main,
         };
-        if header.is_pinned() {
+        // A segment can hold the headers of gigabytes, so large collections have their own eviction.
+        if header.is_pinned() || header.is_large() {
             return CleanOutcome::Kept(stay, header.frequency());
         }
         let over = header.expires_at(record).is_some_and(|at| at <= self.wall);
@@ -507,7 +514,12 @@ impl Memtable {
     /// Unevictable entries and reserved bytes do not count as available. Otherwise a cache beside many unevictable
     /// entries would evict every write at once.
     pub(super) fn is_high(&self) -> bool {
-        let (all, held) = (self.log.segments_bytes(), self.log.class_bytes(Class::Held));
+        if self.large.has_garbage() {
+            return false;
+        }
+        let (evictable, unevictable) = (self.large_bytes(true), self.large_bytes(false));
+        let (all, held) =
+            (self.log.segments_bytes() + evictable + unevictable, self.log.class_bytes(Class::Held) + unevictable);
         let free = u128::from(self.limit.saturating_sub(self.accounted()));
         let rest = u128::from(self.limit.saturating_sub(self.reserved)) * u128::from(all - held);
         free * 100 * u128::from(all) < rest * (100 - HIGH_WATER)

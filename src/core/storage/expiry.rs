@@ -60,6 +60,7 @@ impl Memtable {
         self.forget_ended_ghosts(&mut budget);
         let released = self.release_expired_in_background(&mut budget);
         let trimmed = self.keep_quotas(records_max);
+        self.free_large(records_max / PASSED_PER_DROP);
         let mut stuck = false;
         while budget > 0 && self.is_high() {
             let before = (self.stats.evictions, self.stats.moved_bytes);
@@ -78,7 +79,12 @@ impl Memtable {
         self.make_room(0);
         self.shrink_one();
         self.settle();
-        swept || released || trimmed || self.ghosts.is_due(self.wall.0) || (!stuck && self.is_high())
+        swept
+            || released
+            || self.large.has_garbage()
+            || trimmed
+            || self.ghosts.is_due(self.wall.0)
+            || (!stuck && self.is_high())
     }
 
     fn sweep_step(&mut self, budget: &mut usize) -> bool {

@@ -14,6 +14,7 @@ use super::{
     garbage::CollectionWatermarks,
     ghosts::{Ghost, Ghosts},
     index::{Index, Placement, SEVERAL},
+    large::Collections,
     prefetch::Prefetched,
     quota::{NAMESPACE_BYTES, Namespace},
     record::{Header, RecordDraft, SLACK_MAX},
@@ -53,8 +54,9 @@ pub struct Memtable {
     pub(super) wall: Wall,
     pub(super) unevictable: Unevictable,
     pub(super) collected: CollectionWatermarks,
+    pub(super) large: Collections,
     /// The limit that the last put reached, if it was `OutOfMemory`.
-    full: Full,
+    pub(super) full: Full,
 }
 
 /// An entry that won the join, and must be stored.
@@ -92,6 +94,7 @@ impl Memtable {
             wall: Wall(0),
             unevictable: Unevictable::default(),
             collected: CollectionWatermarks::default(),
+            large: Collections::default(),
             full: Full::Memory,
         };
         made.settle();
@@ -172,7 +175,7 @@ impl Memtable {
 
     /// As `find`, without void records.
     #[inline]
-    fn find_valid(&self, slot: NamespaceSlot, hash: u64, key: &[u8]) -> Option<Handle> {
+    pub(super) fn find_valid(&self, slot: NamespaceSlot, hash: u64, key: &[u8]) -> Option<Handle> {
         self.find(slot, hash, key).filter(|handle| self.is_valid(slot, *handle))
     }
 
@@ -367,6 +370,9 @@ impl Memtable {
 
     /// Stores the entry in place of the record `found`. A new evictable record enters the queue `admitted`.
     fn store(&mut self, winner: &WinningPut<'_>, found: Option<Handle>, admitted: Class) -> Put {
+        if winner.entry.is_large() && !self.has_elements_of(winner.slot, winner.hash, winner.entry.value()) {
+            return Put::OutOfMemory;
+        }
         let writer = winner.entry.version.actor;
         let cleaned = self.stats.segments_cleaned;
         let growth = self.actors.growth(writer);
@@ -620,6 +626,9 @@ impl Memtable {
             if header.is_counter() {
                 step(&mut namespace.counters, size);
             }
+            if header.is_large() && !added {
+                self.large.note_gone(header);
+            }
             return step(&mut namespace.bytes, size);
         }
         step(&mut stats.tombstones, 1);
@@ -734,6 +743,7 @@ impl Memtable {
             + self.ghosts.bytes()
             + self.trees.bytes()
             + self.small_tables_bytes()
+            + self.large.bytes()
             + self.reserved
     }
 
@@ -754,6 +764,7 @@ impl Memtable {
 
     /// Brings the gauges up to date at the end of a call.
     pub(super) fn settle(&mut self) {
+        self.detach_large();
         self.stats.ghosts = self.ghosts.live();
         self.stats.segment_bytes = self.log.segments_bytes();
         self.stats.index_bytes = self.index.bytes() + self.log.tables_bytes();

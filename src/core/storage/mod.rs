@@ -7,6 +7,7 @@
 //! - `eviction`: frees memory; `quota`: memory limits of single namespaces; `expiry`: drops expired entries; `flush`:
 //!   voids flushed ones
 //! - `unevictable`: the memory of namespaces without eviction; `garbage`: drops their dead entries early
+//! - `large`: the trees of large collections, beside their records
 //! - `ghosts` and `watermarks`: remember the versions of dropped entries; `actors`: process ids in 16 bits
 //! - `changes`: records to store on disk; `tree`: Merkle trees for anti-entropy; `scan`: entries for range transfer
 //!
@@ -22,6 +23,7 @@ mod flush;
 mod garbage;
 mod ghosts;
 mod index;
+mod large;
 mod memtable;
 mod prefetch;
 mod quota;
@@ -37,6 +39,7 @@ mod watermarks;
 pub(crate) use changes::Changed;
 pub(crate) use flush::{FLUSHED, is_flushed};
 pub(crate) use garbage::CollectionWatermark;
+pub(crate) use large::{LargeChange, Unstored};
 pub use memtable::Memtable;
 pub(crate) use prefetch::{PREFETCH_BATCH, Prefetched};
 pub use record::NAMESPACE_SLOTS_MAX;
@@ -137,6 +140,8 @@ pub(crate) enum Full {
     Namespace,
     /// Either limit, with tombstones taking much of it.
     Tombstones,
+    /// The share of the shard that one large collection may take.
+    Collection,
 }
 
 impl Full {
@@ -146,6 +151,10 @@ impl Full {
             Self::Memory => "memory is full and nothing may be evicted: raise memory.limit, delete, or allow eviction",
             Self::Namespace => {
                 "the namespace has reached its memory_max and evicts nothing: raise memory_max, delete, or allow eviction"
+            }
+            Self::Collection => {
+                "the collection has reached three quarters of the memory of its shard, or its namespace's memory_max: \
+                 remove elements, spread them over several keys, or raise the limit"
             }
             Self::Tombstones => {
                 "the tombstones of deleted keys fill the memory, and stay until all nodes are up and in sync: \

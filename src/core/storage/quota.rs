@@ -39,6 +39,8 @@ pub(super) struct Namespace {
     pub(super) absent: u64,
     /// The part of `bytes` in counters.
     pub(super) counters: u64,
+    /// The part of `bytes` in the trees of large collections.
+    pub(super) large: u64,
     /// Entries evicted so far.
     pub(super) evictions: u64,
     pub(super) hand: ClockHand,
@@ -59,6 +61,7 @@ impl Namespace {
             buried: 0,
             absent: 0,
             counters: 0,
+            large: 0,
             evictions: 0,
             hand: ClockHand::default(),
         }
@@ -227,7 +230,8 @@ impl Memtable {
         let spares_counters = self.namespaces[usize::from(trim.namespace)].as_ref().is_some_and(spares_counters);
         let record = self.log.record_mut(handle);
         let mut header = Header::read(record);
-        let is_spared = trim.spared == Some(header.hash) || spares_counters && header.is_counter();
+        let is_spared =
+            trim.spared == Some(header.hash) || spares_counters && header.is_counter() || self.large.is_spared(&header);
         if header.namespace() != trim.namespace || is_spared || header.is_tombstone() || header.is_pinned() {
             return false;
         }
@@ -240,6 +244,7 @@ impl Memtable {
         self.index.remove(self.placement.local(header.hash), header.hash, handle);
         self.lose(&header, &record, &CleanOutcome::Evicted);
         self.log.kill(handle);
+        self.detach_large();
         trim.budget = trim.budget.saturating_sub(PASSED_PER_DROP);
         true
     }

@@ -3,7 +3,7 @@
 //! ```text
 //! hash 8 | hlc 8 | shape 8 | rest 8 | [hold 8] [wide expiry 8] [since 8] | key | value | pad to 4 | slack
 //! shape: value length 24, key length 11, slack units 8, frequency 2, flags 6, namespace slot 13
-//! rest:  expiry offset 40, interned actor 16, flags 3, reserved 5
+//! rest:  expiry offset 40, interned actor 16, flags 4, reserved 4
 //! ```
 //!
 //! A record keeps the whole key hash, so neither a rehash nor a new ghost hashes the key again. The expiry is a 40-bit
@@ -17,7 +17,7 @@ use crate::{
     anti_entropy::merkle::gone_at,
     id::ActorId,
     time::Wall,
-    value::{Body, Entry, Hlc, Kind, Version},
+    value::{Body, Entry, Hlc, Kind, Version, large::is_large},
 };
 
 /// Bytes of the fixed part.
@@ -42,6 +42,8 @@ const OWN_MUTATIONS: u64 = 1 << 58;
 const GARBAGE: u64 = 1 << 56;
 /// In `rest`: the record was written as a counter.
 const COUNTER: u64 = 1 << 57;
+/// In `rest`: the record was written as the header of a large collection.
+const LARGE: u64 = 1 << 59;
 const FREQUENCY_SHIFT: u32 = 43;
 const FREQUENCY: u64 = 3 << FREQUENCY_SHIFT;
 const SLACK_SHIFT: u32 = 35;
@@ -114,6 +116,11 @@ impl Header {
 
     pub(super) fn is_counter(&self) -> bool {
         self.rest & COUNTER != 0 && !self.is_tombstone()
+    }
+
+    #[inline]
+    pub(super) fn is_large(&self) -> bool {
+        self.rest & LARGE != 0 && !self.is_tombstone()
     }
 
     /// Marks the value as expired.
@@ -373,7 +380,7 @@ impl RecordDraft<'_> {
         let kind = match Kind::of_value(self.value) {
             None => 0,
             Some(Kind::Counter) => COUNTER,
-            Some(_) => flag(is_emptied(self.value), GARBAGE),
+            Some(_) => flag(is_emptied(self.value), GARBAGE) | flag(is_large(self.value), LARGE),
         };
         let rest = offset.unwrap_or(0) | u64::from(self.actor) << 40 | kind;
         let header = Header { hash: self.hash, hlc: self.hlc.0, shape, rest };

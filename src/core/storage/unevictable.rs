@@ -96,9 +96,9 @@ impl Memtable {
         if is_kept { self.limit / CACHE_RESERVE_SHARE } else { 0 }
     }
 
-    /// Bytes that the segments of namespaces without eviction may take.
-    fn unevictable_limit(&self) -> u64 {
-        let tables = self.accounted() - self.log.segments_bytes() - self.ghosts.bytes();
+    /// Bytes that the segments and trees of namespaces without eviction may take.
+    pub(super) fn unevictable_limit(&self) -> u64 {
+        let tables = self.accounted() - self.log.segments_bytes() - self.ghosts.bytes() - self.large.bytes();
         let spare = u64::from(self.log.segment_bytes());
         self.limit.saturating_sub(tables + spare + self.cache_reserve())
     }
@@ -117,7 +117,9 @@ impl Memtable {
             usage.quotas_nearly_full += u64::from(reaches(most, NEARLY_FULL_PERCENT, namespace.quota));
         }
         // Large values leave the ends of their segments unused.
-        usage.bytes = usage.bytes.max(self.log.class_bytes(Class::Held) - self.log.class_waste(Class::Held));
+        usage.bytes = usage
+            .bytes
+            .max(self.log.class_bytes(Class::Held) - self.log.class_waste(Class::Held) + self.large_bytes(false));
         usage
     }
 
@@ -156,7 +158,9 @@ impl Memtable {
     pub(super) fn fits_beside_cache(&mut self, needed: u32) -> bool {
         let fits = |table: &Self| match table.log.growth(Class::Held, needed) {
             Some(0) | None => true,
-            Some(growth) => table.log.class_bytes(Class::Held) + growth <= table.unevictable_limit(),
+            Some(growth) => {
+                table.log.class_bytes(Class::Held) + table.large_bytes(false) + growth <= table.unevictable_limit()
+            }
         };
         let compact = |table: &mut Self| {
             for _ in 0..table.log.count(Class::Held) {

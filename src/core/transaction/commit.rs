@@ -192,6 +192,11 @@ impl Transaction {
     }
 
     async fn try_commit<H: Host>(&mut self, host: &H, deadline: u64) -> Result<Verdict, Abort<H::Error>> {
+        // Only a lock keeps a large collection at one version until the program has read it.
+        for slot in self.slots.values_mut().filter(|slot| slot.draft.as_ref().is_some_and(Draft::is_stale)) {
+            slot.snapshot.iter_mut().for_each(|snapshot| snapshot.is_confirmed = false);
+            (slot.grant, self.conflicts) = (None, CONFLICTS_MAX);
+        }
         let effects = self.used().filter(|(.., draft)| draft.has_effect()).count();
         let is_optimistic = self.conflicts < CONFLICTS_MAX && self.slots.values().all(|slot| !slot.may_be_locked);
         if effects == 0 && (is_optimistic || self.used().count() <= 1 && self.is_confirmed()) {

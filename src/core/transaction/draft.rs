@@ -2,22 +2,33 @@
 //!
 //! A draft runs the same mutations as an owner, on its own copy, and gives the same results. It collects the changed
 //! names for its effect. Time stands still for a draft: a value that was live when it was read does not expire.
+//!
+//! The draft of a large collection has only its header, and an owner runs its mutations (`remote`).
 
 use super::effect::Effect;
-use super::step::{Revision, Rules};
+use super::remote::{Tried, Try};
+use super::step::{Revision, Rules, Step};
 use crate::id::ActorId;
 use crate::limits::EXPIRES_MS_MAX;
+use crate::replica::may_outgrow;
 use crate::time::Wall;
 use crate::value::crdt::{bytes_without_runs, counted, grows};
 use crate::value::field_expiry::{expires_within, has_expiries, key_expiry, visible_fields};
+use crate::value::large::is_large;
 use crate::value::mutation::{Base, WrongKind, run_noting};
-use crate::value::{Body, Delta, Entry, Hlc, Kind, Mutation, MutationOp, MutationResult, Start, Typed, Version};
+use crate::value::{Body, Delta, Entry, Hlc, Kind, Mutation, MutationOp, MutationResult, Start, Version};
 use crate::wire::Ttl;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// The memory of a changed name beside its bytes.
 const CHANGE_BYTES: usize = 64;
+
+/// A draft stays flat up to this multiple of `Rules::large_from`, because a mutation at an owner costs more.
+const FLAT_FACTOR: usize = 2;
+
+/// A changed name, with its new value and the expiry of that.
+pub(super) type Change = (Vec<u8>, Option<Vec<u8>>, Option<Wall>);
 
 /// A live value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,12 +87,16 @@ pub struct Draft {
     kind: Option<Kind>,
     start: Start,
     /// The changed names in the order of their mutations. Those before `changes_from` are void.
-    changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    changes: Vec<Change>,
     changes_from: usize,
     changes_bytes: usize,
     sum: i128,
     sets_expiry: bool,
     is_changed: bool,
+    /// Identifies the mutations so far, and so the snapshot that an owner keeps of a large draft. 0: none.
+    state: u64,
+    /// An owner ran a mutation on another version than the base.
+    is_stale: bool,
 }
 
 /// The size of a value without its runs. A draft adds a run that no owner stores, which can outweigh a removal.
@@ -92,7 +107,9 @@ fn content_bytes(stored: Option<&Stored>) -> usize {
 impl Draft {
     pub(super) fn new(mut setting: Setting, base: Option<Revision>, mut current: Option<Stored>) -> Self {
         let mut fields_at = setting.now;
-        if let Some(Stored { value, expires_at, .. }) = current.as_mut().filter(|stored| has_expiries(&stored.value)) {
+        if let Some(Stored { value, expires_at, .. }) =
+            current.as_mut().filter(|stored| has_expiries(&stored.value) || is_large(&stored.value))
+        {
             fields_at = expires_at.map_or(fields_at, |end| fields_at.min(Wall(end.0.saturating_sub(1))));
             *expires_at = key_expiry(value, *expires_at);
         }
@@ -116,6 +133,8 @@ impl Draft {
             sum: 0,
             sets_expiry: false,
             is_changed: false,
+            state: 0,
+            is_stale: false,
         }
     }
 
@@ -146,12 +165,18 @@ impl Draft {
 
     /// The memory that the draft takes beside its base.
     pub fn memory(&self) -> usize {
-        if self.is_changed { 1 + self.bytes() + self.changes_bytes } else { 0 }
+        if self.is_changed {
+            1 + self.current.as_ref().map_or(0, |stored| stored.value.len()) + self.changes_bytes
+        } else {
+            0
+        }
     }
 
-    /// The size of the value.
+    /// The size of the value; of a large collection only its header and its growth.
     pub(super) fn bytes(&self) -> usize {
-        self.current.as_ref().map_or(0, |stored| stored.value.len())
+        self.current
+            .as_ref()
+            .map_or(0, |stored| stored.value.len() + if is_large(&stored.value) { self.growth() } else { 0 })
     }
 
     /// Writes a string. A typed value that is written back as it was read keeps its type, and only gets the expiry.
@@ -196,15 +221,86 @@ impl Draft {
         Ok(self.current.is_some())
     }
 
+    /// Whether a mutation needs an owner, because the value is large or may become so. The host then sends `try_step`
+    /// and gives the reply to `on_tried`, in place of `mutate`.
+    pub fn needs_owner(&self, mutation: &Mutation<'_>) -> bool {
+        let (value, rules) = (self.current.as_ref().map_or(&[][..], |stored| &stored.value), self.setting.rules);
+        let is_edit = !matches!(mutation.change, MutationOp::Query(_))
+            && !matches!(mutation.kind, Kind::Counter | Kind::HyperLogLog);
+        let fits_kind = || Kind::of_value(value) == Some(mutation.kind);
+        let grows = |large_from: u32| {
+            value.len() > FLAT_FACTOR * large_from as usize
+                || may_outgrow(value.len(), mutation.encode().len(), rules.value_max)
+        };
+        is_large(value) && fits_kind()
+            || is_edit && (self.current.is_none() || fits_kind()) && rules.large_from.is_some_and(grows)
+    }
+
+    /// The step that runs a mutation at an owner. `with_changes`: the owner may lack this draft's earlier mutations.
+    pub fn try_step(&self, mutation: &Mutation<'_>, with_changes: bool) -> Vec<u8> {
+        let (kind, bytes) = (mutation.kind, mutation.encode());
+        let continues = self.start == Start::Continue && self.kind == Some(kind);
+        let changes =
+            (with_changes && self.state != 0 && self.kind == Some(kind)).then(|| self.delta(kind, Start::Continue, 0));
+        Step::Try(Try {
+            base: self.base.filter(|_| continues).map(|base| base.version),
+            states: [if self.kind == Some(kind) { self.state } else { 0 }, self.next_state(&bytes)],
+            before: Version { hlc: self.setting.clock, actor: self.setting.actor },
+            at: self.next_version(kind).hlc,
+            wall: self.fields_at,
+            changes: changes.as_deref(),
+            mutation: &bytes,
+        })
+        .encode()
+    }
+
+    /// Takes the body of the reply to `try_step`. `None`: it is malformed.
+    ///
+    /// # Errors
+    /// As for `mutate`.
+    pub fn on_tried(
+        &mut self,
+        mutation: &Mutation<'_>,
+        new_ttl: Ttl,
+        body: &[u8],
+    ) -> Option<Result<MutationResult, DraftError>> {
+        let Tried { is_stale, result, value, changes } = Tried::decode(body)?;
+        self.is_stale |= is_stale;
+        if changes.is_empty() {
+            return Some(Ok(result));
+        }
+        let version = self.next_version(mutation.kind);
+        Some(self.record(mutation, new_ttl, version, value.map(<[u8]>::to_vec), changes, 0).map(|()| result))
+    }
+
+    /// The version of the next mutation. Streams take the time from it. Lists name elements by it, which must stay below the
+    /// effect's.
+    fn next_version(&self, kind: Kind) -> Version {
+        let Setting { now, actor, clock, .. } = self.setting;
+        Version { hlc: if kind == Kind::List { clock.next() } else { clock.next().max(Hlc::at(now)) }, actor }
+    }
+
+    /// The state after a mutation. It follows from the mutations alone, so it stays right after a rollback.
+    fn next_state(&self, mutation: &[u8]) -> u64 {
+        let Setting { now, clock, .. } = self.setting;
+        let before = [self.state, now.0, clock.0].map(u64::to_be_bytes);
+        let hash = blake3::Hasher::new().update(before.as_flattened()).update(mutation).finalize();
+        hash.as_bytes().first_chunk().map_or(1, |bytes| u64::from_be_bytes(*bytes) | 1)
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.is_stale
+    }
+
     /// Runs a mutation or a query. A value that it creates gets `new_ttl`.
     ///
     /// # Errors
     /// The value is of another kind or would be too large, or the TTL is not allowed. The draft is unchanged.
     pub fn mutate(&mut self, mutation: &Mutation<'_>, new_ttl: Ttl) -> Result<MutationResult, DraftError> {
-        let Setting { rules, now, actor, clock } = self.setting;
-        // Streams take the time from the version. Lists name elements by it, which must stay below the effect's.
-        let hlc = if mutation.kind == Kind::List { clock.next() } else { clock.next().max(Hlc::at(now)) };
-        let version = Version { hlc, actor };
+        let (Setting { rules, actor, .. }, version) = (self.setting, self.next_version(mutation.kind));
+        if self.current.as_ref().is_some_and(|stored| is_large(&stored.value)) {
+            return Err(DraftError::WrongKind);
+        }
         let entry = self.current.as_ref().map(|Stored { value, version, .. }| Entry {
             version: *version,
             expires_at: None,
@@ -216,7 +312,9 @@ impl Draft {
             Base { entry, wall: self.fields_at, forgotten: Version::ZERO, ours, resumes: None, expires_at: None };
         let (mut changes, mut sum) = (Vec::new(), 0);
         let ran = run_noting(mutation, &base, version, |changed, added| {
-            changes.extend(changed.iter().map(|(name, value)| (name.to_vec(), value.as_deref().map(<[u8]>::to_vec))));
+            changes.extend(
+                changed.iter().map(|(name, value)| (name.to_vec(), value.as_deref().map(<[u8]>::to_vec), None)),
+            );
             sum = added;
         });
         let (result, typed) = ran.map_err(|WrongKind| DraftError::WrongKind)?;
@@ -228,6 +326,31 @@ impl Draft {
         };
         let value = typed.encode().filter(fits).ok_or(DraftError::TooLarge { most, value_max: rules.value_max })?;
         let is_emptied = typed.is_empty() && mutation.kind != Kind::Counter;
+        if has_expiries(&value) {
+            for (name, _, expires_at) in &mut changes {
+                *expires_at = typed.expiries_of(std::iter::once(&name[..])).pop().map(|(_, at)| at);
+            }
+        }
+        self.record(mutation, new_ttl, version, Some(value).filter(|_| !is_emptied), changes, sum)?;
+        Ok(result)
+    }
+
+    /// Records a mutation that has changed the value to `value`; `None` if it has emptied it.
+    fn record(
+        &mut self,
+        mutation: &Mutation<'_>,
+        new_ttl: Ttl,
+        version: Version,
+        value: Option<Vec<u8>>,
+        mut changes: Vec<Change>,
+        sum: i64,
+    ) -> Result<(), DraftError> {
+        // Only an owner needs the state, and counters never go there.
+        let state = if mutation.kind == Kind::Counter || self.setting.rules.large_from.is_none() {
+            1
+        } else {
+            self.next_state(&mutation.encode())
+        };
         let expires_at = match &self.current {
             Some(stored) => stored.expires_at,
             None => self.expiry(new_ttl)?,
@@ -238,13 +361,15 @@ impl Draft {
             }
             self.sets_expiry = self.start == Start::Continue;
         }
-        let bytes = changes.iter().map(|(name, value)| CHANGE_BYTES + name.len() + value.as_ref().map_or(0, Vec::len));
+        let bytes =
+            changes.iter().map(|(name, value, _)| CHANGE_BYTES + name.len() + value.as_ref().map_or(0, Vec::len));
         self.changes_bytes += bytes.sum::<usize>();
         self.changes.append(&mut changes);
         self.sum += i128::from(sum);
-        self.current = (!is_emptied).then(|| Stored { value: value.into(), version, expires_at });
-        (self.kind, self.setting.clock, self.is_changed) = (Some(mutation.kind), hlc, true);
-        Ok(result)
+        self.current = value.map(|value| Stored { value: value.into(), version, expires_at });
+        (self.kind, self.setting.clock, self.is_changed) = (Some(mutation.kind), version.hlc, true);
+        self.state = state;
+        Ok(())
     }
 
     /// The old value is gone as a whole, so the effect no longer builds on it.
@@ -253,7 +378,7 @@ impl Draft {
             self.start = Start::Replace;
         }
         self.changes_from = self.changes.len();
-        (self.kind, self.sum, self.sets_expiry) = (None, 0, false);
+        (self.kind, self.sum, self.sets_expiry, self.state) = (None, 0, false, 0);
     }
 
     fn set_expiry(&mut self, expires_at: Option<Wall>) {
@@ -288,7 +413,7 @@ impl Draft {
     /// Returns to a saved state.
     pub(super) fn restore(&mut self, (saved, changes): (Self, usize)) {
         self.changes.truncate(changes);
-        *self = Self { changes: std::mem::take(&mut self.changes), ..saved };
+        *self = Self { changes: std::mem::take(&mut self.changes), is_stale: self.is_stale, ..saved };
     }
 
     pub(super) fn base(&self) -> Option<Revision> {
@@ -336,19 +461,27 @@ impl Draft {
             (Start::Continue, Err(_)) => (Start::Replace, total),
             (start, _) => (start, total),
         };
-        let changes = self.changes[self.changes_from..].iter().map(|(name, value)| (&name[..], value.as_deref()));
+        with(Effect::Delta(&self.delta(kind, start, sum)))
+    }
+
+    /// The encoded mutation with the net result of all changes.
+    fn delta(&self, kind: Kind, start: Start, sum: i64) -> Vec<u8> {
+        let changes =
+            self.changes[self.changes_from..].iter().map(|(name, value, at)| (&name[..], (value.as_deref(), *at)));
         let changes = changes.collect::<BTreeMap<_, _>>();
-        let expiring = self.current.as_ref().map(|stored| &stored.value[..]).filter(|value| has_expiries(value));
-        let field_expiries = expiring.and_then(Typed::decode).map(|hash| hash.expiries_of(changes.keys().copied()));
         let delta = Delta {
             start,
             expires_at: self.current.as_ref().and_then(|stored| stored.expires_at),
             sets_expiry: self.sets_expiry,
             sum,
             drafter: self.setting.actor,
-            field_expiries: field_expiries.unwrap_or_default(),
-            changes: changes.into_iter().filter(|(_, value)| value.is_some() || start == Start::Continue).collect(),
+            field_expiries: changes.iter().filter_map(|(name, (_, at))| Some((*name, (*at)?))).collect(),
+            changes: changes
+                .into_iter()
+                .map(|(name, (value, _))| (name, value))
+                .filter(|(_, value)| value.is_some() || start == Start::Continue)
+                .collect(),
         };
-        with(Effect::Delta(&Mutation { kind, change: MutationOp::Delta(delta) }.encode()))
+        Mutation { kind, change: MutationOp::Delta(delta) }.encode()
     }
 }

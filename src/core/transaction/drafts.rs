@@ -204,7 +204,10 @@ impl Transaction {
     /// Whether an owner has reported another state than a draft began with.
     pub(super) fn is_stale(&self) -> bool {
         self.used().any(|(_, slot, draft)| {
-            draft.base().is_some_and(|base| slot.snapshot.as_ref().is_none_or(|snapshot| snapshot.revision != base))
+            draft.is_stale()
+                || draft
+                    .base()
+                    .is_some_and(|base| slot.snapshot.as_ref().is_none_or(|snapshot| snapshot.revision != base))
         })
     }
 }

@@ -5,9 +5,10 @@
 
 use super::step::{Reservation, Writer, optional};
 use crate::time::Wall;
-use crate::value::crdt::{Reader, Typed, has_seen, last_of_run};
+use crate::value::crdt::{Reader, has_seen, last_of_run};
 use crate::value::join::{covers, wins};
-use crate::value::mutation::{Base, run};
+use crate::value::large::{Large, Setting};
+use crate::value::mutation::{Base, run, with_empty_run};
 use crate::value::patch::Patch;
 use crate::value::{Body, Entry, Kind, Mutation, MutationOp, OwnedEntry, Start, Version};
 
@@ -84,12 +85,14 @@ impl<'a> Effect<'a> {
     }
 
     /// Resolves the effect against an owner's copy. `known` is the newest version that the owners hold or may have
-    /// forgotten. `None`: the effect is malformed.
+    /// forgotten. With `tree` the result is a large collection, and a large `held` has its elements there. `None`: the
+    /// effect is malformed.
     pub(crate) fn resolve(
         &self,
         reserved: &Reservation,
         held: Option<&Entry<'_>>,
         known: Version,
+        tree: Option<(Setting<'_>, Option<&Large>)>,
     ) -> Option<Resolution> {
         let at = reserved.at;
         let entry = |value, expires_at| OwnedEntry { version: at, expires_at, hold_until: None, value };
@@ -106,6 +109,10 @@ impl<'a> Effect<'a> {
             let ours = last.is_some() && last == held.map(|held| held.version);
             let (forgotten, resumes) = (reserved.forgotten, last.filter(|_| !ours));
             let base = Base { entry: held.copied(), wall: Wall(0), forgotten, ours, resumes, expires_at: None };
+            if let Some((setting, large)) = tree {
+                let (value, expires_at) = setting.run(large, &mutation, &base, at).ok()?.1?;
+                return Some((entry(Some(value.into()), expires_at), None));
+            }
             let typed = run(&mutation, &base, at).ok()?.1?;
             let value = typed.encode()?;
             let is_patchable = |held: &&Entry<'_>| kind_of(held) == Some(mutation.kind) && resumes.is_none();
@@ -168,6 +175,6 @@ fn replace(entry: OwnedEntry, held: Option<&Entry<'_>>, known: Version) -> Resol
 pub(crate) fn with_new_run(held: &Entry<'_>, actor: crate::id::ActorId) -> Option<OwnedEntry> {
     let Body::Value(value) = held.body else { return None };
     let version = Version { hlc: held.version.hlc.next(), actor };
-    let value = Typed::decode(value)?.with_empty_run(version).encode()?;
+    let value = with_empty_run(value, version)?;
     Some(OwnedEntry { version, value: Some(value.into()), ..OwnedEntry::from(held) })
 }

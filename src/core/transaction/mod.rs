@@ -17,6 +17,7 @@ mod draft;
 mod drafts;
 pub(crate) mod effect;
 pub(crate) mod locks;
+pub mod remote;
 pub mod step;
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@
 
 use super::TransactionId;
 use super::effect::Effect;
+use super::remote::Try;
 use crate::id::NamespaceId;
 use crate::time::Wall;
 use crate::value::crdt::Reader;
@@ -20,6 +21,7 @@ const UNLOCK: u8 = 6;
 const WRITE: u8 = 7;
 const LOG: u8 = 8;
 const FORGET: u8 = 9;
+const TRY: u8 = 10;
 
 /// The state of a key that a transaction depends on. Expiry changes it too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -82,6 +84,8 @@ pub enum Step<'a> {
         /// Without the value, any node answers with the rules of the namespace.
         wants_value: bool,
     },
+    /// Runs a mutation of a draft whose value is a large collection, on a snapshot at an owner. It changes no entry.
+    Try(Try<'a>),
     /// Reads a quorum at the deciding owner, once the key has no lock.
     Read {
         /// The reply carries the value only if the key has another state.
@@ -136,7 +140,7 @@ pub fn writes(step: &[u8]) -> bool {
 
 /// Whether an encoded step goes to the key's deciding owner.
 pub fn is_decided(step: &[u8]) -> bool {
-    matches!(step.first(), Some(&(READ | APPLY | LOCK | UNLOCK | WRITE)))
+    matches!(step.first(), Some(&(READ | APPLY | LOCK | UNLOCK | WRITE | TRY)))
 }
 
 /// Whether an encoded step may be sent again although an earlier attempt may have run.
@@ -190,7 +194,7 @@ impl Writer {
         self.raw(&number.to_be_bytes())
     }
 
-    fn u64(&mut self, number: u64) -> &mut Self {
+    pub(super) fn u64(&mut self, number: u64) -> &mut Self {
         self.raw(&number.to_be_bytes())
     }
 
@@ -204,7 +208,7 @@ impl Writer {
         self
     }
 
-    fn version(&mut self, version: Version) -> &mut Self {
+    pub(super) fn version(&mut self, version: Version) -> &mut Self {
         self.u64(version.hlc.0).u64(version.actor.0)
     }
 
@@ -272,6 +276,7 @@ impl<'a> Step<'a> {
                 out.u8(LOCK).id(id).u32(lease_ms).revision(known).u8(may_wait).u64(floor.0).u32(bytes).u32(growth)
             }
             Self::Unlock(id) => out.u8(UNLOCK).id(id),
+            Self::Try(ref attempt) => attempt.encode(out.u8(TRY)),
             Self::Write { id, reservation, effect, urgency } => {
                 effect.encode(out.u8(WRITE).id(id).reservation(reservation).u8(urgency as u8))
             }
@@ -304,6 +309,7 @@ impl<'a> Step<'a> {
                 growth: rest.u32()?,
             }),
             UNLOCK => Self::Unlock(id(rest)?),
+            TRY => Self::Try(Try::decode(rest)?),
             WRITE => Self::Write {
                 id: id(rest)?,
                 reservation: reservation(rest)?,
@@ -371,6 +377,8 @@ pub struct Rules {
     pub is_durable: bool,
     /// The flush timestamp that the node knows.
     pub flushed: Hlc,
+    /// The size above which a collection moves into a tree; `None` until the feature is on.
+    pub large_from: Option<u32>,
 }
 
 /// The body of the reply to `Peek`, `Read`, `Lock`, and an `Apply` that met a conflict.
@@ -394,9 +402,14 @@ impl<'a> KeyState<'a> {
     /// Encodes the state.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer(Vec::with_capacity(160 + self.value.map_or(0, <[u8]>::len)));
-        let Rules { value_max, ttl_default, ttl_max, write_quorum, is_durable, flushed } = self.rules;
+        let Rules { value_max, ttl_default, ttl_max, write_quorum, is_durable, flushed, large_from } = self.rules;
         out.u64(self.now.0).u32(value_max).optional(ttl_default).optional(ttl_max);
-        out.u8(write_quorum).u8(is_durable).u64(flushed.0).revision(self.revision).u8(self.reservation.is_some());
+        out.u8(write_quorum)
+            .u8(is_durable)
+            .u64(flushed.0)
+            .optional(large_from.map(u64::from))
+            .revision(self.revision)
+            .u8(self.reservation.is_some());
         if let Some(reservation) = self.reservation {
             out.reservation(reservation);
         }
@@ -416,6 +429,7 @@ impl<'a> KeyState<'a> {
                 write_quorum: rest.u8()?,
                 is_durable: flag(rest)?,
                 flushed: Hlc(rest.u64()?),
+                large_from: optional(rest)?.and_then(|bytes| bytes.try_into().ok()),
             },
             revision: revision(rest)?,
             reservation: if flag(rest)? { Some(reservation(rest)?) } else { None },

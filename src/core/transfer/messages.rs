@@ -61,6 +61,8 @@ struct PartMetadata {
     leaves: Vec<u8>,
     /// The keys that it lists in these leaves.
     listed: BTreeSet<(KeyHash, NamespaceId)>,
+    /// A large collection of the part needs a pull.
+    is_pulling: bool,
 }
 
 impl PartMetadata {
@@ -222,7 +224,11 @@ impl Shard {
             self.ownership.on_refused(now.mono, from, partition, part.number());
             return self.work_on_ownership(now, Some(partition), out);
         }
-        match self.apply_part(now, part) {
+        match self.apply_part(now, from, part) {
+            // The part comes again when the pulls of its large collections may have ended.
+            Some(metadata) if metadata.is_pulling => {
+                self.ownership.on_postponed(now.mono, from, partition, part.number())
+            }
             Some(metadata) => {
                 let progress = self.apply_metadata(from, part, metadata);
                 let bytes = part.body.len() as u64;
@@ -235,7 +241,7 @@ impl Shard {
     }
 
     /// Merges all entries of a part, and returns its metadata. `None`: the part does not fit now.
-    fn apply_part(&mut self, now: Now, part: &ReceivedPart<'_>) -> Option<PartMetadata> {
+    fn apply_part(&mut self, now: Now, from: NodeId, part: &ReceivedPart<'_>) -> Option<PartMetadata> {
         let (mut metadata, mut held) = (PartMetadata::default(), true);
         let read = transfer::decode(part.body, |item| match item {
             Item::Watermarks(namespace, forgotten) => {
@@ -244,7 +250,13 @@ impl Shard {
             }
             Item::Entry(key, entry, popular) => {
                 metadata.list(key.hash, key.namespace);
-                held &= self.apply_entry(now, part.partition, &key, &entry, popular);
+                match self.apply_entry(now, part.partition, &key, &entry, popular) {
+                    Some(is_held) => held &= is_held,
+                    None => {
+                        self.pulls.suggest(&key, from, false);
+                        metadata.is_pulling = true;
+                    }
+                }
             }
             Item::Ghost(namespace, ghost) => {
                 metadata.list(ghost.hash, namespace);
@@ -314,7 +326,7 @@ impl Shard {
         }
     }
 
-    /// Merges one entry. `false`: it could not be stored, so the part must be requested again.
+    /// Merges one entry. `false`: it could not be stored, so the part must be requested again. `None`: it needs a pull.
     fn apply_entry(
         &mut self,
         now: Now,
@@ -322,18 +334,18 @@ impl Shard {
         key: &KeyRef<'_>,
         entry: &Entry<'_>,
         popular: bool,
-    ) -> bool {
+    ) -> Option<bool> {
         if key.hash.partition(self.config.partitions) != partition {
-            return true;
+            return Some(true);
         }
         // A namespace that this node is about to learn: the part comes again.
-        let Some(slot) = self.replica.slot(key.namespace) else { return false };
+        let Some(slot) = self.replica.slot(key.namespace) else { return Some(false) };
         if entry.version <= self.replica.watermarks(slot, partition).tombstone
             && matches!(self.replica.peek(slot, key.hash, key.key), Lookup::Absent)
         {
-            return true;
+            return Some(true);
         }
-        match self.merge_entry(now, slot, key, entry) {
+        Some(match self.merge_entry(now, slot, key, entry)? {
             Put::Applied { .. } => {
                 self.stats.entries_moved += 1;
                 if popular {
@@ -351,7 +363,7 @@ impl Shard {
                 }
                 false
             }
-        }
+        })
     }
 
     /// Stores the ghost of an entry that a source evicted. `false`: that is not possible now.

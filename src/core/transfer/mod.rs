@@ -479,6 +479,13 @@ impl Ownership {
         }
     }
 
+    /// A part waits for the elements of large collections. That is no failure of its source.
+    pub(crate) fn on_postponed(&mut self, now: Mono, from: NodeId, partition: PartitionId, ask: u64) {
+        if let Some(transfer) = self.wanted.get_mut(&partition).filter(|it| it.is_from(from, ask)) {
+            transfer.postpone(now);
+        }
+    }
+
     /// A part did not fit into memory, so all pulls pause.
     pub(crate) fn on_full(&mut self, now: Mono) {
         self.free_at = self.free_at.max(now + FULL_PAUSE);

@@ -115,6 +115,11 @@ impl Transfer {
         self.not_before = now + RETRY_AFTER * (1 << self.failures.min(RETRY_DOUBLED_MAX));
         self.failures += 1;
     }
+
+    /// Requests the same part again soon.
+    pub(crate) fn postpone(&mut self, now: Mono) {
+        (self.asked, self.not_before) = (None, now + RETRY_AFTER);
+    }
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@
 //!
 //! In a hash, the highest bit of a value length says that an expiry of 8 bytes follows the value (`field_expiry`).
 
+use super::join::merge_runs;
+use super::large;
 use super::partial_read::UnparsedElements;
 use super::version::{Hlc, Version};
 use crate::{id::ActorId, time::Wall};
@@ -25,12 +27,14 @@ use std::{borrow::Cow, collections::BTreeMap, time::Duration};
 const MARK: [u8; 8] = [0xff, b'm', b'e', b's', b'h', 0xfe, 0xc0, 0x01];
 pub(super) const HEADER: usize = 56;
 pub(super) const FLAGS_AT: usize = 9;
-const ELEMENTS_AT: usize = 12;
+pub(super) const ELEMENTS_AT: usize = 12;
 pub(super) const EXPIRY_AT: usize = 48;
 /// Flag: an element has an expiry.
 pub(super) const HAS_EXPIRIES: u8 = 1;
 /// Flag: the value was made for a reply, and is never stored (`field_expiry::visible_fields`).
 pub(super) const HIDES_EXPIRIES: u8 = 2;
+/// Flag: the value is a header, and a tree has its elements (`large`).
+pub(super) const LARGE: u8 = 4;
 /// The bit of a value length that marks an element with an expiry.
 const EXPIRES: u32 = 1 << 31;
 /// The expiry of an element that has none.
@@ -180,6 +184,26 @@ impl Head {
         self.runs.iter().map(Run::last).max().unwrap_or_default().max(self.cleared).max(self.expiry.0)
     }
 
+    /// The head of the join with a copy of the same kind.
+    pub(super) fn joined(&self, other: &Self) -> Self {
+        let (cleared, mut runs) = (self.cleared.max(other.cleared), merge_runs(&self.runs, &other.runs));
+        runs.retain(|run| run.last() > cleared);
+        Self { kind: self.kind, elements: 0, cleared, expiry: self.expiry.max(other.expiry), runs }
+    }
+
+    /// Adds a mutation at `at` to the run that ended with the version `ours`, or starts a run. Returns the run's id.
+    pub(super) fn open_run(&mut self, ours: Option<Version>, at: Version, sum: i64) -> Version {
+        let ours = self.runs.iter_mut().find(|run| Some(run.last()) == ours);
+        // The total fits, but a single run's sum may overflow. A new run starts then.
+        if let Some((run, sum)) = ours.and_then(|run| run.sum.checked_add(sum).map(|sum| (run, sum))) {
+            (run.last, run.sum) = (at.hlc, sum);
+            return run.id;
+        }
+        let place = self.runs.partition_point(|run| run.id < at);
+        self.runs.insert(place, Run { id: at, last: at.hlc, sum });
+        at
+    }
+
     pub(super) fn total(&self) -> i64 {
         let total: i128 = self.runs.iter().map(|run| i128::from(run.sum)).sum();
         i64::try_from(total).unwrap_or(if total < 0 { i64::MIN } else { i64::MAX })
@@ -200,14 +224,14 @@ pub struct Typed<'a> {
 }
 
 impl<'a> Typed<'a> {
-    /// Reads a value; `None`: it is a string.
+    /// Reads a value; `None`: it is a string, or the header of a large collection.
     pub fn decode(value: &'a [u8]) -> Option<Self> {
         Self::decode_held(value).filter(|typed| typed.elements.is_sorted_by(|one, next| one.order() < next.order()))
     }
 
     /// As `decode`, for a value that this process made: its elements are in order.
     pub(super) fn decode_held(value: &'a [u8]) -> Option<Self> {
-        let (head, mut rest) = Head::decode(value)?;
+        let (head, mut rest) = Head::decode(value).filter(|_| !large::is_large(value))?;
         let elements = (0..head.elements).map(|_| Some(rest.element(&head.runs)?.1));
         let elements = elements.collect::<Option<Vec<Element<'a>>>>()?;
         (head.runs.is_sorted_by(|one, next| one.id < next.id) && rest.0.is_empty()).then_some(Self {
@@ -221,6 +245,13 @@ impl<'a> Typed<'a> {
     pub(super) fn new(kind: Kind, cleared: Version) -> Self {
         let head = Head { kind, elements: 0, cleared, expiry: (Version::ZERO, None), runs: Vec::new() };
         Self { head, elements: Vec::new(), unparsed: UnparsedElements::default() }
+    }
+
+    /// A value with these sorted elements, which counts `hidden` more. With hidden elements it cannot be encoded.
+    pub(super) fn of_parts(head: Head, elements: Vec<Element<'a>>, hidden: usize) -> Self {
+        let mut typed = Self { head, elements, unparsed: UnparsedElements::hidden(hidden) };
+        typed.count();
+        typed
     }
 
     /// The bytes of all elements.
@@ -436,6 +467,9 @@ pub fn grows(before: &[u8], after: &[u8]) -> bool {
 
 /// The size of a string, or of a typed value without its runs.
 pub(crate) fn bytes_without_runs(value: &[u8]) -> usize {
+    if large::is_large(value) {
+        return usize::try_from(large::size_of_value(value)).unwrap_or(usize::MAX);
+    }
     Head::decode(value).map_or(value.len(), |(_, elements)| HEADER + elements.0.len())
 }
 

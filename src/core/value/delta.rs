@@ -44,20 +44,13 @@ pub struct Delta<'a> {
 impl<'a> Delta<'a> {
     /// Applies the delta with the version `at`. `change` is the operation that holds it.
     pub(super) fn apply(&self, kind: Kind, change: &MutationOp<'_>, base: &Base<'a>, at: Version) -> Typed<'a> {
-        // Expiry must not depend on this node's clock, or two owners would get different results.
-        let wall = if self.start == Start::Create { at.hlc.wall() } else { Wall(0) };
-        let base = Base { wall, expires_at: self.expires_at, ..*base };
+        let base = self.base(base, at);
         let found = (self.start != Start::Replace).then(|| begin(kind, change, &base, at));
-        let mut typed = found.and_then(|found| found.ok()?.ok()).unwrap_or_else(|| {
-            let mut empty =
-                Typed::new(kind, Version { hlc: Hlc(at.hlc.0.saturating_sub(1)), actor: ActorId(u64::MAX) });
-            empty.head.expiry = (at, self.expires_at);
-            empty
-        });
+        let mut typed = found.and_then(|found| found.ok()?.ok()).unwrap_or_else(|| self.empty(kind, at));
         if self.sets_expiry {
             typed.head.expiry = (at, self.expires_at);
         }
-        let run = typed.open_run(base.continued_run(), at, self.sum);
+        let run = typed.head.open_run(base.continued_run(), at, self.sum);
         let value_of = |name: &[u8], value: &'a [u8]| {
             let rebound = (kind == Kind::Stream).then(|| rebind_cursor(name, value, self.drafter, run, at.hlc));
             rebound.flatten().map_or(Cow::Borrowed(value), Cow::Owned)
@@ -71,6 +64,20 @@ impl<'a> Delta<'a> {
             typed.set_expiries(self.field_expiries.iter().copied());
         }
         typed
+    }
+
+    /// The base as the delta sees it. Expiry must not depend on this node's clock, or two owners would get different
+    /// results.
+    pub(super) fn base<'b>(&self, base: &Base<'b>, at: Version) -> Base<'b> {
+        let wall = if self.start == Start::Create { at.hlc.wall() } else { Wall(0) };
+        Base { wall, expires_at: self.expires_at, ..*base }
+    }
+
+    /// The value to start from in place of the base. It clears all earlier mutations.
+    pub(super) fn empty<'e>(&self, kind: Kind, at: Version) -> Typed<'e> {
+        let mut empty = Typed::new(kind, Version { hlc: Hlc(at.hlc.0.saturating_sub(1)), actor: ActorId(u64::MAX) });
+        empty.head.expiry = (at, self.expires_at);
+        empty
     }
 
     /// Whether it writes an element.

@@ -12,6 +12,7 @@
 use super::crdt::{
     Changes, EXPIRY_AT, FLAGS_AT, HAS_EXPIRIES, HIDES_EXPIRIES, Head, Kind, NEVER, Reader, Typed, newest_of,
 };
+use super::large::{Header, is_large};
 use super::mutation::{MutationResult, put};
 use crate::time::Wall;
 use std::{
@@ -303,6 +304,16 @@ pub(super) fn all_fields(hash: &Typed<'_>) -> MutationResult {
     MutationResult::Taken(parts.flatten().collect())
 }
 
+/// The fields of a hash or of a page of one; `None` if none of them has an expiry.
+pub fn expiring_fields<'h>(hash: &'h Typed<'_>) -> Option<Vec<Field<'h>>> {
+    let field = |it: &'h super::crdt::Element<'_>| Field {
+        name: &it.name,
+        value: &it.value,
+        expires_at: Some(it.expires_at).filter(|at| *at != NEVER),
+    };
+    hash.newest().any(|it| it.expires_at != NEVER).then(|| hash.newest().map(field).collect())
+}
+
 /// Reads the result of `Query::Fields`; `None` for any other result.
 pub fn fields_of<'r>(result: &'r MutationResult) -> Option<Vec<Field<'r>>> {
     let MutationResult::Taken(parts) = result else { return None };
@@ -324,8 +335,12 @@ pub(crate) fn has_expiries(value: &[u8]) -> bool {
     has_flag(value, HAS_EXPIRIES)
 }
 
-/// Whether a stored value has a field that expires within these times.
+/// Whether a stored value has a field that expires within these times. Of a large hash only the first
+/// expiry is known.
 pub(crate) fn expires_within(value: &[u8], times: RangeInclusive<Wall>) -> bool {
+    if let Some(header) = Header::decode(value) {
+        return times.contains(&header.first_field_expiry);
+    }
     has_expiries(value)
         && Typed::decode(value).is_some_and(|hash| hash.newest().any(|it| times.contains(&it.expires_at)))
 }
@@ -333,12 +348,19 @@ pub(crate) fn expires_within(value: &[u8], times: RangeInclusive<Wall>) -> bool 
 /// The expiry that clients have set for a key. `of_entry` is that of its entry, which may end with the last field.
 #[inline]
 pub(crate) fn key_expiry(value: &[u8], of_entry: Option<Wall>) -> Option<Wall> {
-    if has_expiries(value) { Head::decode(value).and_then(|(head, _)| head.expiry.1) } else { of_entry }
+    if has_expiries(value) || is_large(value) {
+        Head::decode(value).and_then(|(head, _)| head.expiry.1)
+    } else {
+        of_entry
+    }
 }
 
 /// The expiry of the entry for a value whose key expires at `of_key`.
 #[inline]
 pub(crate) fn entry_expiry(value: &[u8], of_key: Option<Wall>) -> Option<Wall> {
+    if is_large(value) {
+        return Header::decode(value).and_then(|header| header.expires_at());
+    }
     if has_expiries(value) { Typed::decode(value).and_then(|hash| hash.expires_at()) } else { of_key }
 }
 
@@ -370,8 +392,8 @@ pub fn visible_until(value: &[u8]) -> Option<Wall> {
     if hides_expiries(value) { Reader(&value[EXPIRY_AT..]).u64().map(Wall).filter(|at| *at != NEVER) } else { None }
 }
 
-/// Whether `value` is the result of a read of the stored hash `held`, at any moment.
+/// Whether `value` is the result of a read of the stored hash or large collection `held`, at any moment.
 pub(crate) fn is_read_of(value: &[u8], held: &[u8]) -> bool {
     let mutations = |value| Head::decode(value).map(|(head, _)| (head.cleared, head.runs));
-    hides_expiries(value) && has_expiries(held) && mutations(value) == mutations(held)
+    (hides_expiries(value) && has_expiries(held) || is_large(held)) && mutations(value) == mutations(held)
 }

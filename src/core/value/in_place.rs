@@ -6,6 +6,7 @@
 
 use super::crdt::{ELEMENT, Element, HEADER, Head, Kind, RUN, Reader, Typed};
 use super::field_expiry::has_expiries;
+use super::large::is_large;
 use super::mutation::{Mutation, MutationOp, MutationResult, PutCondition, decide};
 use super::partial_read::UnparsedElements;
 use super::version::Version;
@@ -18,7 +19,7 @@ const LENGTHS: usize = 10;
 /// Applies `mutation` to a live value that this process wrote as version `held`. `None`: nothing was changed, so use
 /// `mutation::run`.
 pub(crate) fn run(mutation: &Mutation<'_>, value: &mut [u8], held: Version, at: Version) -> Option<MutationResult> {
-    if Kind::of_value(value) != Some(mutation.kind) || has_expiries(value) {
+    if Kind::of_value(value) != Some(mutation.kind) || has_expiries(value) || is_large(value) {
         return None;
     }
     match &mutation.change {

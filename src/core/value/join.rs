@@ -16,6 +16,7 @@
 //! content on every node.
 
 use super::crdt::{Head, Kind, Run, Typed};
+use super::large::{Plan, Stays};
 use super::partial_read::UnparsedElements;
 use super::register::{Body, Entry, OwnedEntry};
 use super::version::Version;
@@ -61,6 +62,8 @@ pub enum Joined {
     Older,
     /// The merged value, because each copy had mutations that the other lacked.
     Both(Vec<u8>),
+    /// As `Both`, but a copy is large, so only `large::Reconciliation` can merge them.
+    NeedsElements,
 }
 
 /// Joins two entries of one key.
@@ -71,6 +74,13 @@ pub fn join(one: &Entry<'_>, other: &Entry<'_>) -> Joined {
         return Joined::Newer;
     }
     let (newer, older) = newer_first(one, other, |entry| entry.version);
+    if newer.is_large() || older.is_large() {
+        return match Plan::new(Some(newer), older, Version::ZERO).stays {
+            Some(Stays::Ours) => Joined::Newer,
+            Some(Stays::Theirs) => Joined::Older,
+            None => Joined::NeedsElements,
+        };
+    }
     // An entry that had expired when the newer copy was written is gone, also where the sweep has not dropped it yet.
     if older.expires_at.is_some_and(|at| at <= newer.version.hlc.wall()) && matches!(older.body, Body::Value(_)) {
         let buried = Entry { body: Body::Tombstone, ..*older };
@@ -123,7 +133,7 @@ fn join_typed(newer: &Entry<'_>, older: &Entry<'_>) -> Joined {
 pub fn merged(held: &Entry<'_>, arriving: &Entry<'_>, joined: Joined) -> Option<OwnedEntry> {
     let (newer, older) = newer_first(held, arriving, |entry| entry.version);
     let mut made = match joined {
-        Joined::Newer => return None,
+        Joined::Newer | Joined::NeedsElements => return None,
         Joined::Older => OwnedEntry::from(older),
         Joined::Both(value) => {
             let expires_at = Typed::decode(&value).and_then(|typed| typed.expires_at());
@@ -140,7 +150,7 @@ pub fn merged(held: &Entry<'_>, arriving: &Entry<'_>, joined: Joined) -> Option<
 pub fn unseen(held: &Entry<'_>, newer: &Entry<'_>) -> Option<Vec<u8>> {
     match join(held, newer) {
         Joined::Both(value) => Some(value),
-        Joined::Newer | Joined::Older => None,
+        Joined::Newer | Joined::Older | Joined::NeedsElements => None,
     }
 }
 
@@ -189,7 +199,7 @@ pub(super) fn merge<'a>(one: Typed<'a>, other: Typed<'a>) -> Typed<'a> {
     joined
 }
 
-fn merge_runs(one: &[Run], other: &[Run]) -> Vec<Run> {
+pub(super) fn merge_runs(one: &[Run], other: &[Run]) -> Vec<Run> {
     let mut runs: Vec<Run> = one.iter().chain(other).copied().collect();
     // Within a run, the copy with the later last mutation sorts first, and survives the deduplication.
     runs.sort_by_key(|run| (run.id, std::cmp::Reverse(run.last)));

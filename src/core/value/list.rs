@@ -76,6 +76,8 @@ pub enum ListChange<'a> {
         /// As `first`.
         last: i64,
     },
+    /// The rest of a long `Keep`: removes the elements from the first name of each pair through the second.
+    Cut(Vec<(&'a [u8], &'a [u8])>),
     /// `LINSERT`: inserts a value beside the first `pivot`. Returns the new length, or -1 without a pivot, or 0 if
     /// there is no list.
     Insert {
@@ -200,6 +202,12 @@ impl<'a> ListChange<'a> {
                 gone.for_each(|(_, (name, _))| drop(remove(name)));
                 MutationResult::Names { added: 0, changed: changes.len() as u64 }
             }
+            Self::Cut(spans) => {
+                let gone =
+                    typed.iter().filter(|(name, _)| spans.iter().any(|(first, last)| (*first..=*last).contains(name)));
+                gone.for_each(|(name, _)| drop(remove(name)));
+                MutationResult::Names { added: 0, changed: changes.len() as u64 }
+            }
             Self::Insert { .. } if typed.is_empty() => length(0),
             Self::Insert { after, pivot, value } => {
                 let names: Vec<&[u8]> = typed.iter().map(|(name, _)| name).collect();
@@ -244,6 +252,10 @@ impl<'a> ListChange<'a> {
                 out.extend_from_slice(&first.to_be_bytes());
                 out.extend_from_slice(&last.to_be_bytes());
             }
+            Self::Cut(spans) => {
+                out.push(8);
+                spans.iter().flat_map(|(first, last)| [first, last]).for_each(|name| put(out, name));
+            }
             Self::Insert { after, pivot, value } => {
                 out.extend_from_slice(&[7, u8::from(*after)]);
                 put(out, pivot);
@@ -263,6 +275,7 @@ impl<'a> ListChange<'a> {
             4 => Self::Set { index: rest.u64()?.cast_signed(), value: rest.bytes()? },
             5 => Self::Remove { count: rest.u64()?.cast_signed(), value: rest.bytes()? },
             6 => Self::Keep { first: rest.u64()?.cast_signed(), last: rest.u64()?.cast_signed() },
+            8 => Self::Cut(rest.all_bytes()?.as_chunks().0.iter().map(|[first, last]| (*first, *last)).collect()),
             7 => Self::Insert { after: rest.u8()? == 1, pivot: rest.bytes()?, value: rest.bytes()? },
             _ => return None,
         })

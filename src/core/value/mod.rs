@@ -7,6 +7,7 @@
 //! - `mutation`: changes a typed value; `in_place` does so without copying
 //! - `delta`: the net result of several mutations, as one
 //! - `field_expiry`: hash fields that expire
+//! - `large`: keeps a large collection in a tree
 //! - `query`: reads from a typed value
 //! - `partial_read`: decodes only the elements that an operation needs
 //! - `join`: merges two copies that diverged
@@ -19,6 +20,7 @@ pub mod field_expiry;
 pub mod hyperloglog;
 pub(crate) mod in_place;
 pub mod join;
+pub mod large;
 #[cfg(test)]
 mod laws;
 pub mod list;

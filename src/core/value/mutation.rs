@@ -8,12 +8,13 @@
 mod codec;
 
 pub use codec::{feature_of, is_query};
-pub(crate) use codec::{is_delta, put};
+pub(crate) use codec::{is_delta, is_for_collection, put};
 
 use super::crdt::{Changes, Head, Kind, Run, Typed, is_emptied};
 use super::delta::Delta;
 use super::field_expiry::{Expiries, FieldChange, has_expiries};
 use super::hyperloglog::Registers;
+use super::large::{change_head, is_large};
 use super::list::ListChange;
 use super::query::{Query, select_sorted};
 use super::register::{Body, Entry};
@@ -219,6 +220,42 @@ pub enum MutationResult {
     Stream(State),
     /// Why a stream was not changed.
     Refused(Refusal),
+    /// One turn of a long range of a large collection. The caller runs `rest`, and adds its result with `append`.
+    Partial {
+        /// The result of this turn.
+        done: Box<Self>,
+        /// An encoded `Mutation`.
+        rest: Vec<u8>,
+    },
+}
+
+impl MutationResult {
+    /// The result of this turn, and the encoded mutation for the next one if there is one.
+    #[inline]
+    pub fn split(self) -> (Self, Option<Vec<u8>>) {
+        match self {
+            Self::Partial { done, rest } => (*done, Some(rest)),
+            whole => (whole, None),
+        }
+    }
+
+    /// Adds the result of a later turn.
+    pub fn append(&mut self, later: Self) {
+        match (self, later) {
+            (Self::Taken(items), Self::Taken(more)) => items.extend(more),
+            (Self::Names { changed, .. }, Self::Names { changed: more, .. }) => *changed += more,
+            (Self::Number(count), Self::Number(more)) => *count += more,
+            _ => {}
+        }
+    }
+
+    /// About the memory that its items take.
+    pub fn memory(&self) -> usize {
+        match self {
+            Self::Taken(items) => items.iter().map(|item| size_of::<Vec<u8>>() + item.len()).sum(),
+            _ => 0,
+        }
+    }
 }
 
 /// Encodes a score. Negative zero becomes zero, so that equal scores sort by name.
@@ -305,30 +342,42 @@ pub(crate) fn run_noting<'a>(
         Err(answer) => return Ok((answer, None)),
     };
     let expired = typed.drop_expired(base.wall);
-    let mut expiries = Expiries::new();
-    let (answer, changes, sum) = match change {
-        MutationOp::Fields(change) => {
-            let mut changes = Changes::new();
-            let answer = change.decide(&typed, base.wall, &mut changes, &mut expiries);
-            (answer, Some(changes).filter(|changes| !changes.is_empty()), 0)
-        }
-        change => decide(mutation.kind, change, &typed, at),
-    };
+    let (answer, changes, expiries, sum) = decide_on_fields(change, &typed, base.wall, at);
     let Some(mut changes) = changes else { return Ok((answer, None)) };
-    // A field that is computed from its old value keeps its expiry.
-    if let MutationOp::AddTo { name, .. } | MutationOp::Swap { name, .. } = change {
-        expiries.extend(typed.expiries_of(std::iter::once(*name)));
-    }
     for name in expired {
         changes.entry(name).or_insert(None);
     }
     note(&changes, sum);
-    let run = typed.open_run(base.continued_run(), at, sum);
+    let run = typed.head.open_run(base.continued_run(), at, sum);
     if mutation.kind != Kind::Counter {
         typed.replace(changes, at.hlc, run);
         typed.set_expiries(expiries);
     }
     Ok((answer, Some(typed)))
+}
+
+/// As `decide`, and also gives the expiries of the written fields. `typed` has no field that has expired at `wall`.
+#[inline]
+pub(super) fn decide_on_fields<'a>(
+    change: &'a MutationOp<'a>,
+    typed: &Typed<'_>,
+    wall: Wall,
+    at: Version,
+) -> (MutationResult, Option<Changes<'a>>, Expiries<'a>, i64) {
+    let mut expiries = Expiries::new();
+    let (answer, changes, sum) = match change {
+        MutationOp::Fields(change) => {
+            let mut changes = Changes::new();
+            let answer = change.decide(typed, wall, &mut changes, &mut expiries);
+            (answer, Some(changes).filter(|changes| !changes.is_empty()), 0)
+        }
+        change => decide(typed.kind(), change, typed, at),
+    };
+    // A field that is computed from its old value keeps its expiry.
+    if let MutationOp::AddTo { name, .. } | MutationOp::Swap { name, .. } = change {
+        expiries.extend(typed.expiries_of(std::iter::once(*name)));
+    }
+    (answer, changes, expiries, sum)
 }
 
 /// The typed value that a mutation starts from. The inner error is the result if there is no such value.
@@ -524,35 +573,30 @@ fn pick_names<'t>(typed: &'t Typed<'_>, draw: Draw, count: usize, at: Version) -
     names
 }
 
-impl Typed<'_> {
-    /// The same value with a run that begins at `at`, and has changed nothing.
-    pub(crate) fn with_empty_run(mut self, at: Version) -> Self {
-        self.open_run(None, at, 0);
-        self
+/// A typed value with a changed head; `None` for a string. A large collection gives a delta.
+fn with_head(value: &[u8], change: impl FnOnce(&mut Head)) -> Option<Vec<u8>> {
+    if is_large(value) {
+        return change_head(value, change);
     }
+    let mut typed = Typed::decode(value)?;
+    change(&mut typed.head);
+    typed.encode()
+}
 
-    /// Adds a mutation at `at` to the run that ended with the version `ours`, or starts a run. Returns the run's id.
-    pub(super) fn open_run(&mut self, ours: Option<Version>, at: Version, sum: i64) -> Version {
-        let runs = &mut self.head.runs;
-        let ours = runs.iter_mut().find(|run| Some(run.last()) == ours);
-        // The total fits, but a single run's sum may overflow. A new run starts then.
-        if let Some((run, sum)) = ours.and_then(|run| run.sum.checked_add(sum).map(|sum| (run, sum))) {
-            (run.last, run.sum) = (at.hlc, sum);
-            return run.id;
-        }
-        let place = runs.partition_point(|run| run.id < at);
-        runs.insert(place, Run { id: at, last: at.hlc, sum });
-        at
-    }
+/// A typed value with a run that begins at `at`, and has changed nothing; `None` for a string.
+pub(crate) fn with_empty_run(value: &[u8], at: Version) -> Option<Vec<u8>> {
+    with_head(value, |head| {
+        head.open_run(None, at, 0);
+    })
 }
 
 /// A typed value with a new expiry, set at `at`; `None` for a string. The change extends the run that ended with
 /// `ours`. So a counter that gets an expiry after each increment keeps one run.
 pub fn expiring(value: &[u8], ours: Option<Version>, at: Version, expires_at: Option<Wall>) -> Option<Vec<u8>> {
-    let mut typed = Typed::decode(value)?;
-    if let Some(run) = typed.head.runs.iter_mut().find(|run| Some(run.last()) == ours) {
-        run.last = at.hlc;
-    }
-    typed.head.expiry = (at, expires_at);
-    typed.encode()
+    with_head(value, |head| {
+        if let Some(run) = head.runs.iter_mut().find(|run| Some(run.last()) == ours) {
+            run.last = at.hlc;
+        }
+        head.expiry = (at, expires_at);
+    })
 }

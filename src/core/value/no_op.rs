@@ -79,6 +79,7 @@ impl NoOpAnswers {
                 | MutationResult::Count(None),
             )
             | (Self::OtherValue, MutationResult::Taken(_)) => true,
+            (_, MutationResult::Partial { .. }) => false,
             (Self::Empty, MutationResult::Taken(taken)) => taken.is_empty(),
             (Self::Empty, MutationResult::Values(values)) => values.is_empty(),
             (Self::Empty, MutationResult::Numbers(codes)) => codes.iter().all(|code| *code <= 0),

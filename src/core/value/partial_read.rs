@@ -4,6 +4,7 @@
 //! most copies the rest, and allocates no elements for it. The result equals that of a full decode, byte for byte.
 
 use super::crdt::{Head, Typed};
+use super::large::is_large;
 use super::version::Version;
 
 /// Elements that were validated but not decoded.
@@ -15,6 +16,11 @@ pub(super) struct UnparsedElements<'a> {
 }
 
 impl<'a> UnparsedElements<'a> {
+    /// Elements without bytes, which are only counted.
+    pub(super) fn hidden(elements: usize) -> Self {
+        Self { stretches: Vec::new(), elements }
+    }
+
     /// How many elements.
     pub(super) fn len(&self) -> usize {
         self.elements
@@ -46,7 +52,7 @@ impl<'a> Typed<'a> {
     /// As `decode`, for a caller that reads and writes only these sorted names. `held`: this process wrote the value,
     /// so the order of its elements needs no check.
     pub(super) fn decode_some(value: &'a [u8], names: &[&[u8]], held: bool) -> Option<Self> {
-        let (head, mut rest) = Head::decode(value)?;
+        let (head, mut rest) = Head::decode(value).filter(|_| !is_large(value))?;
         let (mut elements, mut unparsed) = (Vec::new(), UnparsedElements::default());
         let mut names = names.iter().copied().peekable();
         let mut stretch = None;

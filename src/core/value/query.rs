@@ -6,6 +6,7 @@
 
 use super::crdt::{Reader, Typed};
 use super::field_expiry::{all_fields, expiries};
+use super::large::PartQuery;
 use super::mutation::{MutationResult, put, score};
 use super::stream::StreamQuery;
 use std::{cmp::Ordering, collections::BTreeSet, ops::Range};
@@ -13,6 +14,8 @@ use std::{cmp::Ordering, collections::BTreeSet, ops::Range};
 /// The tags of `Query::Expiries` and `Query::Fields`.
 pub(super) const EXPIRIES: u8 = 8;
 pub(super) const FIELDS: u8 = 9;
+/// The tag of `Query::Part`.
+pub(super) const PART: u8 = 10;
 
 /// An inclusive range of the members of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -63,6 +66,8 @@ pub enum Query<'a> {
     Fields,
     /// A query on a stream.
     Stream(StreamQuery<'a>),
+    /// A page, a sample or a range of names.
+    Part(PartQuery<'a>),
 }
 
 /// A member with its score.
@@ -144,6 +149,7 @@ impl<'a> Query<'a> {
             Self::Expiries(names) => expiries(typed, names),
             Self::Fields => all_fields(typed),
             Self::Stream(query) => query.answer(typed),
+            Self::Part(query) => query.answer(typed),
             Self::Items(first, last) => {
                 let index_range = index_range(typed.len(), *first, *last);
                 let items = typed.iter().skip(index_range.start).take(index_range.len());
@@ -179,6 +185,10 @@ impl<'a> Query<'a> {
                 names.iter().for_each(|name| put(out, name));
             }
             Self::Fields => out.push(FIELDS),
+            Self::Part(query) => {
+                out.push(PART);
+                query.encode(out);
+            }
             Self::Count => out.push(2),
             Self::CountScores { least, most } => {
                 out.push(3);
@@ -228,6 +238,7 @@ impl<'a> Query<'a> {
             7 => Self::Stream(StreamQuery::decode(rest)?),
             EXPIRIES => Self::Expiries(rest.all_bytes()?),
             FIELDS => Self::Fields,
+            PART => Self::Part(PartQuery::decode(rest)?),
             _ => return None,
         })
     }

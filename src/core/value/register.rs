@@ -9,7 +9,7 @@
 //! `hold_until`.
 
 use super::version::Version;
-use super::{crdt, field_expiry};
+use super::{crdt, field_expiry, large};
 use crate::time::Wall;
 
 /// The content of an entry.
@@ -50,7 +50,24 @@ pub struct Entry<'a> {
     pub body: Body<'a>,
 }
 
-impl Entry<'_> {
+impl<'a> Entry<'a> {
+    /// Its value; empty for a tombstone.
+    #[inline]
+    pub(crate) fn value(&self) -> &'a [u8] {
+        if let Body::Value(value) = self.body { value } else { &[] }
+    }
+
+    /// Whether its value is the header of a large collection.
+    #[inline]
+    pub fn is_large(&self) -> bool {
+        large::is_large(self.value())
+    }
+
+    /// The entry as a replica stores it: a large collection has only its header.
+    pub(crate) fn without_deltas(&self) -> Self {
+        if self.is_large() { Self { body: Body::Value(large::without_deltas(self.value())), ..*self } } else { *self }
+    }
+
     /// Whether a client may see the value at `wall`. A hash or set without elements counts as absent.
     pub fn is_live(&self, wall: Wall) -> bool {
         matches!(self.body, Body::Value(value) if !crdt::is_emptied(value))

@@ -20,6 +20,7 @@ mod change;
 mod codec;
 #[cfg(test)]
 mod tests;
+pub(super) mod window;
 
 pub(crate) use change::PROCESSES;
 pub use change::{Claim, GroupChange, NewId, StreamChange, Trim, Which};
@@ -29,6 +30,11 @@ use super::mutation::{MutationResult, put};
 use super::version::{Hlc, Version};
 use crate::{id::ActorId, time::Wall};
 use std::{collections::BTreeSet, fmt, str::FromStr};
+
+/// The `from` of the page of a stream that begins with this entry. The consumer groups follow the last entry.
+pub fn page_from(id: StreamId) -> Vec<u8> {
+    entry_name(id)
+}
 
 /// The name of the summary.
 pub(super) const SUMMARY: &[u8] = &[0];

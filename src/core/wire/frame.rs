@@ -44,6 +44,10 @@ pub enum FrameType {
     Lock = 27,
     /// Releases that lock.
     Unlock = 28,
+    /// `PeerMessage::Pull`.
+    Pull = 29,
+    /// `PeerMessage::Pulled`.
+    Pulled = 30,
     /// A message of the control plane.
     Control = 32,
     /// The receiver does not know the message with this id.
@@ -53,7 +57,7 @@ pub enum FrameType {
 impl FrameType {
     #[inline]
     fn of(byte: u8) -> Option<Self> {
-        const ALL: [FrameType; 16] = [
+        const ALL: [FrameType; 18] = [
             FrameType::Request,
             FrameType::Reply,
             FrameType::Replicate,
@@ -68,6 +72,8 @@ impl FrameType {
             FrameType::Publish,
             FrameType::Lock,
             FrameType::Unlock,
+            FrameType::Pull,
+            FrameType::Pulled,
             FrameType::Control,
             FrameType::Unsupported,
         ];

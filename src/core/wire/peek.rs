@@ -43,6 +43,8 @@ impl<'a> PeerMessage<'a> {
             | FrameType::Reply
             | FrameType::Publish
             | FrameType::Unlock
+            | FrameType::Pull
+            | FrameType::Pulled
             | FrameType::Control => None,
         }
     }

@@ -86,10 +86,12 @@ pub enum Refusal {
     NoBase,
     /// A transaction holds the key by a lock of another deciding owner.
     Locked,
+    /// The replica must first fetch elements of a large collection. It answers a client's write again afterwards.
+    Pulling,
 }
 
 impl Refusal {
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const ALL: [Self; 15] = [
         Self::StaleEpoch,
         Self::ClockSkew,
         Self::OutOfMemory,
@@ -104,6 +106,7 @@ impl Refusal {
         Self::Undecided,
         Self::NoBase,
         Self::Locked,
+        Self::Pulling,
     ];
 
     fn code(self) -> u64 {
@@ -122,6 +125,7 @@ impl Refusal {
             Self::Undecided => 11,
             Self::NoBase => 12,
             Self::Locked => 13,
+            Self::Pulling => 14,
         }
     }
 
@@ -254,7 +258,36 @@ pub enum Found<'a> {
     Refused(Refusal),
 }
 
-impl Found<'_> {
+impl<'a> Found<'a> {
+    fn fields(&self) -> u32 {
+        match self {
+            Self::Entry(_) => 1 + ENTRY_FIELDS,
+            Self::Digest { .. } | Self::Absent { .. } => 3,
+            Self::Refused(_) => 2,
+        }
+    }
+
+    #[inline]
+    fn encode(&self, encoder: &mut Encoder<'_>) {
+        match self {
+            Self::Entry(entry) => encoder.uint(0).entry(entry),
+            Self::Digest { version } => encoder.uint(1).version(*version),
+            Self::Absent { forgotten } => encoder.uint(2).uint(forgotten.hlc.0).uint(forgotten.actor.0),
+            Self::Refused(refusal) => encoder.uint(3).uint(refusal.code()),
+        };
+    }
+
+    #[inline]
+    fn decode(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
+        Ok(match decoder.uint()? {
+            0 => Self::Entry(decoder.entry()?),
+            1 => Self::Digest { version: decoder.version()? },
+            2 => Self::Absent { forgotten: decoder.version()? },
+            3 => Self::Refused(Refusal::of(decoder.uint()?)),
+            _ => Self::Refused(Refusal::Unsupported),
+        })
+    }
+
     /// The version that is held.
     pub fn version(&self) -> Option<Version> {
         match self {
@@ -343,6 +376,34 @@ pub enum PeerMessage<'a> {
         state: ReplicaState,
         /// The answer.
         found: Found<'a>,
+    },
+    /// Asks a replica for ranges of a large collection (`pull`).
+    Pull {
+        /// The id of the pull.
+        id: u64,
+        /// Layout and clock.
+        header: Header,
+        /// The key.
+        key: KeyRef<'a>,
+        /// The number of the question. For number 0 the replica takes the snapshot that answers all others.
+        round: u32,
+        /// The question; empty to release the snapshot, which has no response.
+        question: &'a [u8],
+    },
+    /// The response to `Pull`.
+    Pulled {
+        /// The id of the pull.
+        id: u64,
+        /// The replica's clock.
+        hlc: Hlc,
+        /// The hash of the key.
+        hash: KeyHash,
+        /// As in the request.
+        round: u32,
+        /// In round 0 the entry of the snapshot, and later its version.
+        found: Found<'a>,
+        /// The answer, if the entry is large.
+        answer: &'a [u8],
     },
     /// A client's request, for an owner. Only a node that must not coordinate forwards a forwarded request.
     Forward {
@@ -490,19 +551,17 @@ impl<'a> PeerMessage<'a> {
                 encode_holder(&mut encoder, *holder);
             }
             Self::ReadReply { id, hlc, state, found } => {
-                let fields = match found {
-                    Found::Entry(_) => 3 + ENTRY_FIELDS,
-                    Found::Digest { .. } | Found::Absent { .. } => 5,
-                    Found::Refused(_) => 4,
-                };
-                let mut encoder = Encoder::start(out, FrameType::ReadReply, *id, fields);
-                encoder.fixed(hlc.0).uint(state.code());
-                match found {
-                    Found::Entry(entry) => encoder.uint(0).entry(entry),
-                    Found::Digest { version } => encoder.uint(1).version(*version),
-                    Found::Absent { forgotten } => encoder.uint(2).uint(forgotten.hlc.0).uint(forgotten.actor.0),
-                    Found::Refused(refusal) => encoder.uint(3).uint(refusal.code()),
-                };
+                let mut encoder = Encoder::start(out, FrameType::ReadReply, *id, 2 + found.fields());
+                found.encode(encoder.fixed(hlc.0).uint(state.code()));
+            }
+            Self::Pull { id, header, key, round, question } => {
+                let mut encoder = Encoder::start(out, FrameType::Pull, *id, HEADER_FIELDS + 2);
+                encode_header(&mut encoder, header, key);
+                encoder.uint(u64::from(*round)).bytes(question);
+            }
+            Self::Pulled { id, hlc, hash, round, found, answer } => {
+                let mut encoder = Encoder::start(out, FrameType::Pulled, *id, 4 + found.fields());
+                found.encode(encoder.fixed(hlc.0).fixed(hash.0).uint(u64::from(*round)).bytes(answer));
             }
             Self::Forward { id, hash, hops, request } => {
                 let mut nested = BytesMut::with_capacity(request.key.len() + 64);
@@ -572,14 +631,22 @@ impl<'a> PeerMessage<'a> {
             FrameType::ReadReply => {
                 let hlc = Hlc(decoder.uint()?);
                 let state = ReplicaState::of(decoder.uint()?)?;
-                let found = match decoder.uint()? {
-                    0 => Found::Entry(decoder.entry()?),
-                    1 => Found::Digest { version: decoder.version()? },
-                    2 => Found::Absent { forgotten: decoder.version()? },
-                    3 => Found::Refused(Refusal::of(decoder.uint()?)),
-                    _ => Found::Refused(Refusal::Unsupported),
-                };
-                Self::ReadReply { id, hlc, state, found }
+                Self::ReadReply { id, hlc, state, found: Found::decode(decoder)? }
+            }
+            FrameType::Pull => {
+                let (header, key) = decode_header(decoder)?;
+                Self::Pull { id, header, key, round: decoder.small()?, question: decoder.bytes()? }
+            }
+            FrameType::Pulled => {
+                let (hlc, hash) = (Hlc(decoder.uint()?), KeyHash(decoder.uint()?));
+                Self::Pulled {
+                    id,
+                    hlc,
+                    hash,
+                    round: decoder.small()?,
+                    answer: decoder.bytes()?,
+                    found: Found::decode(decoder)?,
+                }
             }
             FrameType::Forward => {
                 let hash = KeyHash(decoder.uint()?);

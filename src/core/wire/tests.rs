@@ -256,6 +256,8 @@ fn decode(frame: &[u8]) -> Result<(), DecodeError> {
         | FrameType::StreamChunk
         | FrameType::Lock
         | FrameType::Unlock
+        | FrameType::Pull
+        | FrameType::Pulled
         | FrameType::Unsupported => PeerMessage::decode(frame_type, id, &mut decoder).map(|_| ()),
         FrameType::Publish => Published::decode(frame).map(|_| ()),
     }
@@ -316,6 +318,8 @@ fn what_a_frame_is_about_is_known_before_it_is_decoded() {
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
             | PeerMessage::Unlock { .. }
+            | PeerMessage::Pull { .. }
+            | PeerMessage::Pulled { .. }
             | PeerMessage::Unsupported { .. } => None,
         };
         assert_eq!(PeerMessage::place(&frame), about, "{message:?}");

@@ -64,6 +64,8 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// The largest absolute value of a negative count in `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
 const REPEATED_MAX: usize = 1_000_000;
+/// A negative count draws from at least this many random names.
+const REPEATS_SAMPLE: u32 = 256;
 
 /// `HSET key field value …`
 pub(crate) fn hset(arguments: &[Bytes]) -> Result<SingleOp<'_>, Reply> {
@@ -207,10 +209,12 @@ pub(crate) async fn draw(
     count: Option<i64>,
     shown: Option<fn(&[u8]) -> Reply>,
 ) -> Result<Reply, Reply> {
-    let read = Collection::read(ctx, key, kind).await?;
+    let (hasher, wanted) = (RandomState::new(), u32::try_from(count.unwrap_or(1).unsigned_abs()).unwrap_or(u32::MAX));
+    // Repeats are drawn from a larger sample, so that they are about as rare as in the whole collection.
+    let sampled = if count.is_some_and(|count| count < -1) { wanted.max(REPEATS_SAMPLE) } else { wanted };
+    let read = Collection::sample(ctx, key, kind, sampled, hasher.hash_one(())).await?;
     let collection = read.get();
     let mut fields: Vec<(&[u8], &[u8])> = collection.iter().flat_map(|it| it.iter()).collect();
-    let hasher = RandomState::new();
     let random = |turn: usize, below: usize| (hasher.hash_one(turn) % below as u64) as usize;
     let Some(count) = count else {
         return Ok(if fields.is_empty() { Reply::Nil } else { bulk(fields[random(0, fields.len())].0) });

@@ -10,7 +10,7 @@ use crate::resp::reply::Reply;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::ErrorKind;
-use meshwork_core::value::Kind;
+use meshwork_core::value::{Kind, large::size_of_value};
 use std::{borrow::Borrow, collections::BTreeSet};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -88,7 +88,7 @@ async fn memory(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> 
     match arguments {
         [usage, key, options @ ..] if usage.eq_ignore_ascii_case(b"USAGE") && matches!(options.len(), 0 | 2) => {
             let value = bytes_of(ctx, key).await?;
-            Ok(value.map_or(Reply::Nil, |value| Reply::count(key.len() + value.len() + OVERHEAD)))
+            Ok(value.map_or(Reply::Nil, |value| Reply::number(size_of_value(&value) + (key.len() + OVERHEAD) as u64)))
         }
         [subcommand, ..] => Err(errors::subcommand("MEMORY", subcommand)),
         [] => Err(errors::arity("memory")),

@@ -6,13 +6,13 @@
 use crate::commands::events::{EventClass, KeyEvent};
 use crate::commands::row::{Command, Reads, TWO_KEYS, handler};
 use crate::exec::context::{Context, Expiry};
-use crate::exec::mutation::{mutate, mutate_with_ttl, query, unexpected_reply};
+use crate::exec::mutation::{mutate, mutate_with_ttl, query, unexpected_reply, with_elements};
 use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 
 use meshwork_client::Entry;
-use meshwork_core::value::field_expiry::{fields_of, hides_expiries};
+use meshwork_core::value::field_expiry::{expiring_fields, fields_of, hides_expiries};
 use meshwork_core::value::mutation::score_bytes;
 use meshwork_core::value::{
     End, FieldChange, Kind, ListChange, MutationOp, PutCondition, Query, Registers, Stream, StreamChange, Typed,
@@ -127,7 +127,8 @@ async fn move_value(ctx: &Context<'_>, from: &Bytes, to: &Bytes, absent: bool) -
 /// Writes a copy of the entry of `from` under `key`, with the same expiries.
 async fn put(ctx: &Context<'_>, from: &Bytes, key: &Bytes, entry: &Entry) -> Result<(), Reply> {
     let left = ctx.ttl_left(entry).map(|left| left.max(Duration::from_millis(1)));
-    let Some(typed) = Typed::decode(&entry.value) else {
+    let value = with_elements(ctx, from, entry.value.clone()).await?;
+    let Some(typed) = Typed::decode(&value) else {
         return ctx.write(key, &entry.value, left.map_or(Expiry::Never, Expiry::After)).await;
     };
     let parts = Stream::new(&typed).map(Stream::parts).unwrap_or_default();
@@ -139,6 +140,7 @@ async fn put(ctx: &Context<'_>, from: &Bytes, key: &Bytes, entry: &Entry) -> Res
         _ if let Some(answer) = &expiring => {
             MutationOp::Fields(FieldChange::fill(fields_of(answer).ok_or_else(|| unexpected_reply(answer))?))
         }
+        _ if let Some(fields) = expiring_fields(&typed) => MutationOp::Fields(FieldChange::fill(fields)),
         Kind::Counter => MutationOp::Add(typed.total()),
         Kind::Set | Kind::Hash | Kind::SortedSet => {
             MutationOp::Put { pairs: typed.iter().collect(), only: PutCondition::default() }

@@ -8,7 +8,7 @@ use crate::commands::multi_key;
 use crate::commands::row::{ALL_KEYS, Command, FIRST_KEY, MovableKeys, NO_KEYS, Reads, handler};
 use crate::commands::strings::counters;
 use crate::exec::context::Context;
-use crate::exec::mutation::bytes_of;
+use crate::exec::mutation::whole_of;
 use crate::exec::read_batches::Footprint;
 use crate::exec::reply_budget::Charge;
 use crate::exec::reply_builder::ReplyBuilder;
@@ -186,7 +186,7 @@ async fn combine(
 ) -> Result<Members, Reply> {
     let (mut members, mut batches, mut at) = (Members::new(), ctx.batches(keys, Footprint::Collection), 0);
     while let Some(batch) = batches.next().await {
-        for value in join_all(batch.iter().map(|key| bytes_of(ctx, key))).await {
+        for value in join_all(batch.iter().map(|key| whole_of(ctx, key))).await {
             let value = value?;
             let accepted = |typed: &Typed<'_>| typed.kind() == kind || typed.kind() == Kind::Set;
             let decode = |value| Typed::decode(value).filter(accepted).ok_or_else(errors::wrong_type);

@@ -7,7 +7,7 @@ use crate::commands::row::{Command, FIRST_KEY, MovableKeys, Reads, handler};
 use crate::commands::split_key;
 use crate::commands::strings::counters::decimal;
 use crate::exec::context::Context;
-use crate::exec::mutation::{bytes_of, values};
+use crate::exec::mutation::{bytes_of, values, whole_of};
 use crate::exec::read_batches::{BATCH_KEYS_MAX, Footprint};
 use crate::exec::reply_budget::Charge;
 use crate::exec::reply_builder::ReplyBuilder;
@@ -255,7 +255,7 @@ async fn sort_ro(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply>
 async fn run(ctx: &Context<'_>, stores: bool, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, options) = split_key(arguments);
     let options = SortOptions::new(options, stores)?;
-    let held = bytes_of(ctx, key).await?;
+    let held = whole_of(ctx, key).await?;
     let kind = held.as_ref().and_then(|value| Kind::of_value(value));
     if held.is_some() && !matches!(kind, Some(Kind::List | Kind::Set | Kind::SortedSet)) {
         return Err(errors::wrong_type());

@@ -7,11 +7,13 @@ use crate::commands::row::{Command, FIRST_KEY, Reads, TWO_KEYS, handler};
 use crate::commands::strings::counters;
 use crate::commands::{hashes, lists, multi_key, split_key};
 use crate::exec::context::Context;
-use crate::exec::mutation::{count, mutate, names, query, scan, unexpected_reply, values};
+use crate::exec::mutation::{count, counted, mutate, names, part, query, scan, unexpected_reply, values};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::{Reply, decimal};
 use bytes::Bytes;
+use meshwork_core::limits::VALUE_BYTES_DEFAULT;
+use meshwork_core::value::large::PartQuery;
 use meshwork_core::value::mutation::{Draw, score, score_bytes};
 use meshwork_core::value::query::By as Which;
 use meshwork_core::value::{Kind, MutationOp, MutationResult, PutCondition, Query};
@@ -97,6 +99,11 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::read("ZSCAN", -3, FIRST_KEY, handler!(zscan), "Return members that match a pattern"),
     Command::read("ZSCORE", 3, FIRST_KEY, handler!(zscore), "Return the score of a member").reads(Reads::Nothing),
 ];
+
+/// A range that exceeds the default `value_max` is removed in parts of this many members, so that it blocks no shard.
+const REMOVED_AT_ONCE: usize = 500;
+/// The stored size of a member beside its name.
+const MEMBER_BYTES: usize = 26;
 
 /// The order in which members are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -195,12 +202,15 @@ async fn zremrangebylex(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply,
 
 /// Reads the members of a range, then removes them by name.
 async fn remove_range(ctx: &Context<'_>, key: &Bytes, by: By) -> Result<Reply, Reply> {
-    let members = Range::plain(by).members(ctx, key).await?;
-    if members.is_empty() {
-        return Ok(Reply::Integer(0));
+    let (members, mut removed) = (Range::plain(by).members(ctx, key).await?, 0);
+    let bytes: usize = members.iter().map(|(name, _)| MEMBER_BYTES + name.len()).sum();
+    for members in
+        members.chunks(if bytes > VALUE_BYTES_DEFAULT as usize { REMOVED_AT_ONCE } else { members.len().max(1) })
+    {
+        let change = MutationOp::Remove(members.iter().map(|(name, _)| &**name).collect());
+        removed += names(&mutate(ctx, key, Kind::SortedSet, change).await?)?.1;
     }
-    let change = MutationOp::Remove(members.iter().map(|(name, _)| &**name).collect());
-    Ok(Reply::number(names(&mutate(ctx, key, Kind::SortedSet, change).await?)?.1))
+    Ok(Reply::number(removed))
 }
 
 /// `ZPOPMIN key [count]`
@@ -231,8 +241,11 @@ pub(crate) async fn zcount(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Rep
 /// `ZLEXCOUNT key min max`
 async fn zlexcount(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, rest) = split_key(arguments);
-    let range = Range::plain(By::Lex(LexRange::new(&rest[0], &rest[1])?));
-    Ok(Reply::count(range.members(ctx, key).await?.len()))
+    let names = LexRange::new(&rest[0], &rest[1])?;
+    match part(ctx, key, Kind::SortedSet, names.query(false, None)).await? {
+        Some(answer) => counted(answer),
+        None => Ok(Reply::count(Range::plain(By::Lex(names)).members(ctx, key).await?.len())),
+    }
 }
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
@@ -483,10 +496,16 @@ impl Range {
         let (skip, most) = self.limit.unwrap_or((0, -1));
         let [skip, most] = [skip, most].map(|count| u64::try_from(count).unwrap_or(u64::MAX));
         let down = self.order == Order::Descending;
+        if let By::Lex(names) = &self.by
+            && let Some(MutationResult::Taken(found)) =
+                part(ctx, key, Kind::SortedSet, names.query(down, Some([skip, most]))).await?
+        {
+            return Ok(pairs(found));
+        }
         let (range, names) = match &self.by {
             By::Ranks(first, last) => (Query::Range { by: Which::Ranks(*first, *last), down, skip, most }, None),
             By::Scores(least, last) => (Query::Range { by: Which::Scores(*least, *last), down, skip, most }, None),
-            // The owner sends all members, and the gateway filters them.
+            // An owner of an older version sends all members, and the gateway filters them.
             By::Lex(names) => (Query::Range { by: Which::Ranks(0, -1), down, skip: 0, most: u64::MAX }, Some(names)),
         };
         let found = match query(ctx, key, Kind::SortedSet, range).await? {
@@ -505,53 +524,37 @@ pub(crate) fn pairs(found: Vec<Vec<u8>>) -> Vec<(Vec<u8>, f64)> {
     std::iter::from_fn(|| Some((found.next()?, score(&found.next()?)))).collect()
 }
 
-/// A bound of a lexicographic range.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum LexBound {
-    /// `-`: before all names.
-    Lowest,
-    /// `+`: after all names.
-    Highest,
-    /// `[name` or `(name`.
-    At { name: Bytes, included: bool },
-}
-
-impl LexBound {
-    fn new(text: &Bytes) -> Result<Self, Reply> {
-        match text.first() {
-            Some(b'-') if text.len() == 1 => Ok(Self::Lowest),
-            Some(b'+') if text.len() == 1 => Ok(Self::Highest),
-            Some(first @ (b'[' | b'(')) => Ok(Self::At { name: text.slice(1..), included: *first == b'[' }),
-            _ => Err(Reply::err("min or max not valid string range item")),
-        }
-    }
-}
-
 /// A lexicographic range of members, as in `ZRANGEBYLEX`. It is meaningful only if all scores are equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LexRange {
-    least: LexBound,
-    most: LexBound,
+    /// The lowest name.
+    from: Vec<u8>,
+    /// The first name above the range; `None` for `+`.
+    until: Option<Vec<u8>>,
 }
 
 impl LexRange {
     fn new(least: &Bytes, most: &Bytes) -> Result<Self, Reply> {
-        Ok(Self { least: LexBound::new(least)?, most: LexBound::new(most)? })
+        // The first name that is not below a bound, or with `above` the first name above it.
+        let name = |bound: &[u8], above: u8| match bound {
+            b"-" => Ok(Some(Vec::new())),
+            b"+" => Ok(None),
+            [mark @ (b'[' | b'('), name @ ..] => Ok(Some([name, if *mark == above { &[0] } else { &[] }].concat())),
+            _ => Err(Reply::err("min or max not valid string range item")),
+        };
+        Ok(match (name(least, b'(')?, name(most, b'[')?) {
+            (Some(from), until) => Self { from, until },
+            (None, _) => Self { from: Vec::new(), until: Some(Vec::new()) },
+        })
+    }
+
+    fn query(&self, down: bool, limit: Option<[u64; 2]>) -> PartQuery<'_> {
+        PartQuery::Names { from: &self.from, until: self.until.as_deref(), down, limit }
     }
 
     /// Whether a name lies in the range.
     fn has(&self, name: &[u8]) -> bool {
-        let is_above = match &self.least {
-            LexBound::Lowest => true,
-            LexBound::Highest => false,
-            LexBound::At { name: least, included } => name > &least[..] || *included && name == least,
-        };
-        let is_below = match &self.most {
-            LexBound::Lowest => false,
-            LexBound::Highest => true,
-            LexBound::At { name: most, included } => name < &most[..] || *included && name == most,
-        };
-        is_above && is_below
+        *name >= *self.from && self.until.as_deref().is_none_or(|until| name < until)
     }
 }
 

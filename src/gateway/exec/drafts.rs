@@ -9,7 +9,9 @@ use bytes::Bytes;
 use meshwork_client::{Error, ErrorKind, Namespace, TransactionHost};
 use meshwork_core::id::NamespaceId;
 use meshwork_core::time::Wall;
-use meshwork_core::transaction::{Access, Call, Draft, DraftError, Host, Key, Transaction};
+use meshwork_core::transaction::{Access, Call, Draft, DraftError, Host, Key, Response, Transaction};
+use meshwork_core::value::{Mutation, MutationResult};
+use meshwork_core::wire::Ttl;
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 
@@ -70,6 +72,10 @@ fn error_of(refused: DraftError) -> Error {
     Error::new(kind, refused.to_string()).with_hint(hint)
 }
 
+fn malformed() -> Error {
+    Error::new(ErrorKind::Unsupported, "the node's answer does not fit the request")
+}
+
 /// The error of a step that wrote nothing, even if the client cannot tell whether it ran.
 pub(crate) fn without_effect(error: Error) -> Error {
     match error.kind() {
@@ -109,9 +115,7 @@ impl<'a> Drafts<'a> {
         let body = match self.host.peek_here(key, &step) {
             Some(body) => body,
             None => {
-                let deadline = self.host.millis() + u64::try_from(COMMAND_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
-                let call = Call { key: key.clone(), step: step.into(), node: None, deadline };
-                let opened = Box::pin(self.host.step(call)).await.map_err(|failed| without_effect(failed.error));
+                let opened = self.send(key, step).await;
                 if opened.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Unsupported) {
                     self.is_unsupported.set(true);
                 }
@@ -119,10 +123,50 @@ impl<'a> Drafts<'a> {
             }
         };
         if !self.borrow().open(key, &body) {
-            return Err(Error::new(ErrorKind::Unsupported, "the node's answer does not fit the request"));
+            return Err(malformed());
         }
         self.memory.kept.set(self.memory.kept.get() + KEY_BYTES + body.len());
         self.memory.add(0)
+    }
+
+    /// Sends a step that changes nothing to the key's owner.
+    async fn send(&self, key: &Key, step: Vec<u8>) -> Result<Response, Error> {
+        let deadline = self.host.millis() + u64::try_from(COMMAND_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
+        let call = Call { key: key.clone(), step: step.into(), node: None, deadline };
+        Box::pin(self.host.step(call)).await.map_err(|failed| without_effect(failed.error))
+    }
+
+    /// Runs a mutation or query on the draft of a key. A value that it creates gets `new_ttl`.
+    pub(crate) async fn mutate(
+        &self,
+        namespace: &Namespace,
+        key: &Bytes,
+        mutation: &Mutation<'_>,
+        new_ttl: Ttl,
+    ) -> Result<MutationResult, Error> {
+        let here = |draft: &mut Draft| match draft.needs_owner(mutation) {
+            true => Ok(Err(draft.try_step(mutation, false))),
+            false => draft.mutate(mutation, new_ttl).map(Ok),
+        };
+        let step = match self.with(namespace, key, Access::Read, here).await? {
+            Ok(result) => return Ok(result),
+            Err(step) => step,
+        };
+        let place = (namespace.id(), key.clone());
+        let body = match self.host.peek_here(&place, &step) {
+            Some(body) => body,
+            None => {
+                let mut response = self.send(&place, step).await?;
+                if response.is_conflict {
+                    let step =
+                        self.with(namespace, key, Access::Read, |draft| Ok(draft.try_step(mutation, true))).await?;
+                    response = self.send(&place, step).await?;
+                }
+                response.body
+            }
+        };
+        let tried = |draft: &mut Draft| draft.on_tried(mutation, new_ttl, &body).transpose();
+        self.with(namespace, key, Access::Read, tried).await?.ok_or_else(malformed)
     }
 
     /// Opens the draft of a key, and calls `with` on it.

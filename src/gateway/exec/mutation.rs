@@ -9,9 +9,14 @@ use crate::resp::reply::Reply;
 use crate::resp::{errors, glob};
 use bytes::Bytes;
 use meshwork_client::{Entry, Error, ErrorKind, QuorumInfo};
-use meshwork_core::transaction::Access;
+use meshwork_core::value::large::{Page, PartQuery, assemble, is_large};
 use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult, Query, Typed};
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+
+/// The default `COUNT` of `HSCAN`, `SSCAN` and `ZSCAN`, as in Redis.
+const SCAN_COUNT: u32 = 10;
+/// A whole read of a large collection takes this multiple of its pages: they, their assembly, and the reply.
+const PAGE_FOOTPRINT: usize = 4;
 
 /// A whole collection, read from the mesh.
 pub(crate) struct Collection {
@@ -19,16 +24,98 @@ pub(crate) struct Collection {
     kind: Kind,
 }
 
-/// Reads the stored bytes of a key of any type.
+/// Reads the stored bytes of a key of any type. Of a large collection that may be only its header.
 pub(crate) async fn bytes_of(ctx: &Context<'_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
     Ok(ctx.entry(key).await?.map(|entry| entry.value).inspect(|value| ctx.account.record_value(value.len())))
 }
 
+/// As `bytes_of`, with all elements of a large collection.
+pub(crate) async fn whole_of(ctx: &Context<'_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
+    match bytes_of(ctx, key).await? {
+        Some(value) => with_elements(ctx, key, value).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// A value that was read from `key`. For the header of a large collection it reads all pages.
+pub(crate) async fn with_elements(ctx: &Context<'_>, key: &Bytes, value: Bytes) -> Result<Bytes, Reply> {
+    let Some(kind) = Kind::of_value(&value).filter(|_| is_large(&value)) else { return Ok(value) };
+    let mut pages = Vec::new();
+    Box::pin(read_pages(ctx, key, kind, (Vec::new(), usize::MAX), &mut pages)).await?;
+    assembled(&pages)
+}
+
+/// Appends the pages of a collection from `from` on, until they have about `most` names.
+pub(crate) async fn read_pages(
+    ctx: &Context<'_>,
+    key: &Bytes,
+    kind: Kind,
+    (mut from, mut most): (Vec<u8>, usize),
+    pages: &mut Vec<Vec<u8>>,
+) -> Result<(), Reply> {
+    let mut charge = ctx.account.charge();
+    loop {
+        let asked = PartQuery::Page { from: &from, most: u32::try_from(most).unwrap_or(u32::MAX) };
+        let Page { value, next } = page(query(ctx, key, kind, Query::Part(asked)).await?)?;
+        charge.add(PAGE_FOOTPRINT * value.len()).await?;
+        most = most.saturating_sub(Typed::decode(&value).map_or(0, |page| page.len()));
+        pages.push(value);
+        if next.is_empty() || most == 0 {
+            return Ok(());
+        }
+        from = next;
+        ctx.account.yield_if_due().await;
+    }
+}
+
+fn malformed_page() -> Reply {
+    Reply::err("the node's answer is no page of a collection: upgrade the nodes")
+}
+
+fn page(answer: MutationResult) -> Result<Page, Reply> {
+    Page::of(answer).ok_or_else(malformed_page)
+}
+
+/// One value with the elements of these pages.
+pub(crate) fn assembled(pages: &[Vec<u8>]) -> Result<Bytes, Reply> {
+    assemble(pages).map(Bytes::from).ok_or_else(malformed_page)
+}
+
+/// Runs a query for a part of a collection; `None` while some nodes are of a version without it.
+pub(crate) async fn part(
+    ctx: &Context<'_>,
+    key: &Bytes,
+    kind: Kind,
+    asked: PartQuery<'_>,
+) -> Result<Option<MutationResult>, Reply> {
+    match send(ctx, key, &Mutation { kind, change: MutationOp::Query(Query::Part(asked)) }, Expiry::Default).await {
+        Ok((answer, _)) => Ok(Some(answer)),
+        Err(error) if *error.kind() == ErrorKind::Unsupported => Ok(None),
+        Err(error) => Err(errors::from_mesh(&error)),
+    }
+}
+
 impl Collection {
+    /// Reads at least `count` random elements of a collection, or all of them.
+    pub(crate) async fn sample(
+        ctx: &Context<'_>,
+        key: &Bytes,
+        kind: Kind,
+        count: u32,
+        seed: u64,
+    ) -> Result<Self, Reply> {
+        match part(ctx, key, kind, PartQuery::Sample { count, seed }).await?.map(page).transpose()? {
+            Some(Page { value, next }) if next.is_empty() => Ok(Self { value: value.into(), kind }),
+            _ => Self::read(ctx, key, kind).await,
+        }
+    }
+
     /// Reads the collection at `key`. A missing key gives an empty one.
     pub(crate) async fn read(ctx: &Context<'_>, key: &Bytes, kind: Kind) -> Result<Self, Reply> {
         match bytes_of(ctx, key).await? {
-            Some(value) if Kind::of_value(&value) == Some(kind) => Ok(Self { value, kind }),
+            Some(value) if Kind::of_value(&value) == Some(kind) => {
+                Ok(Self { value: with_elements(ctx, key, value).await?, kind })
+            }
             Some(_) => Err(errors::wrong_type()),
             None => Ok(Self { value: Bytes::new(), kind }),
         }
@@ -47,9 +134,57 @@ async fn send(
     mutation: &Mutation<'_>,
     expiry: Expiry,
 ) -> Result<(MutationResult, QuorumInfo), Error> {
+    match send_turn(ctx, key, mutation, expiry).await? {
+        (MutationResult::Partial { done, rest }, worth) => {
+            Ok((Box::pin(send_rest(ctx, key, *done, rest)).await?, worth))
+        }
+        whole => Ok(whole),
+    }
+}
+
+/// Runs the remaining turns of a long range of a large collection, and adds their results to `result`.
+async fn send_rest(
+    ctx: &Context<'_>,
+    key: &Bytes,
+    mut result: MutationResult,
+    rest: Vec<u8>,
+) -> Result<MutationResult, Error> {
+    let (mut rest, mut charge) = (Some(rest), ctx.account.charge());
+    while let Some(mutation) = rest.as_deref().and_then(Mutation::decode) {
+        ctx.account.yield_if_due().await;
+        let turn = async {
+            let (later, next) = send_turn(ctx, key, &mutation, Expiry::Default).await?.0.split();
+            let has_memory = charge.add(PAGE_FOOTPRINT * later.memory()).await.is_ok();
+            Ok::<_, Error>((later, next, has_memory))
+        };
+        let is_query = matches!(mutation.change, MutationOp::Query(_));
+        // The elements that earlier turns have popped must reach the client.
+        let has_popped = !is_query && ctx.drafts.is_none() && matches!(result, MutationResult::Taken(_));
+        let (later, next, has_memory) = match turn.await {
+            Err(_) if has_popped => break,
+            Err(error) if !is_query && ctx.drafts.is_none() => return Err(error.with_maybe_applied(true)),
+            turn => turn?,
+        };
+        if !has_memory && !has_popped {
+            let text = format!("the reply needs more than {} MiB of memory", ctx.account.reply_max() >> 20);
+            return Err(Error::new(ErrorKind::TooLarge, text).with_hint("ask for less at a time"));
+        }
+        result.append(later);
+        rest = next.filter(|_| has_memory);
+    }
+    Ok(result)
+}
+
+/// As `send`, for one turn.
+async fn send_turn(
+    ctx: &Context<'_>,
+    key: &Bytes,
+    mutation: &Mutation<'_>,
+    expiry: Expiry,
+) -> Result<(MutationResult, QuorumInfo), Error> {
     match (ctx.drafts, expiry) {
         (Some(drafts), _) => {
-            let done = ctx.with_draft(drafts, key, Access::Read, |draft| draft.mutate(mutation, expiry.ttl())).await;
+            let done = Box::pin(drafts.mutate(ctx.namespace, key, mutation, expiry.ttl())).await;
             done.map(|result| (result, QuorumInfo::default()))
         }
         (None, Expiry::After(left)) => Box::pin(ctx.namespace.edit_new(key, mutation, Some(left))).await,
@@ -192,8 +327,10 @@ pub(crate) fn bulk(bytes: &[u8]) -> Reply {
     Reply::Bulk(Bytes::copy_from_slice(bytes))
 }
 
-/// The options of `HSCAN`, `SSCAN` and `ZSCAN`. One reply has the whole collection, so `COUNT` has no effect.
+/// The options of `HSCAN`, `SSCAN` and `ZSCAN`. A collection that is not large comes in one reply.
 struct Scan<'a> {
+    cursor: u64,
+    count: u32,
     pattern: Option<&'a Bytes>,
     /// `NOVALUES` or `NOSCORES` was given.
     only_names: bool,
@@ -202,10 +339,10 @@ struct Scan<'a> {
 impl<'a> Scan<'a> {
     /// Parses the arguments after the key.
     fn new(kind: Kind, arguments: &'a [Bytes]) -> Result<Self, Reply> {
-        let is_cursor = arguments[0].iter().all(u8::is_ascii_digit) && !arguments[0].is_empty();
-        if !is_cursor {
-            return Err(Reply::err("invalid cursor"));
-        }
+        let digits =
+            std::str::from_utf8(&arguments[0]).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
+        let cursor = digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| Reply::err("invalid cursor"))?;
+        let mut count = SCAN_COUNT;
         let (mut pattern, mut only_names, mut options) = (None, false, arguments[1..].iter());
         while let Some(option) = options.next() {
             match (option.to_ascii_uppercase().as_slice(), kind) {
@@ -214,24 +351,31 @@ impl<'a> Scan<'a> {
                 (b"NOSCORES", _) => return Err(Reply::err("NOSCORES option can only be used in ZSCAN")),
                 (b"MATCH", _) => pattern = Some(options.next().ok_or_else(errors::syntax)?),
                 (b"COUNT", _) => match number(options.next().ok_or_else(errors::syntax)?) {
-                    Some(1..) => {}
+                    Some(given @ 1..) => count = u32::try_from(given).unwrap_or(u32::MAX),
                     Some(_) => return Err(errors::syntax()),
                     None => return Err(errors::not_an_integer()),
                 },
                 _ => return Err(errors::syntax()),
             }
         }
-        Ok(Self { pattern, only_names })
+        Ok(Self { cursor, count, pattern, only_names })
     }
 
-    /// Reads the collection, and replies with cursor 0 and the matching names. `shown` formats their values.
+    /// Reads a page, and replies with the next cursor and the matching names. `shown` formats their values.
     async fn run(self, ctx: &Context<'_>, key: &Bytes, kind: Kind, shown: Option<Shown>) -> Result<Reply, Reply> {
-        let (read, shown) = (Collection::read(ctx, key, kind).await?, shown.filter(|_| !self.only_names));
+        let asked = PartQuery::Page { from: &self.cursor.to_be_bytes(), most: self.count };
+        let (read, next) = match part(ctx, key, kind, asked).await?.map(page).transpose()? {
+            Some(Page { value, next }) => {
+                (Collection { value: value.into(), kind }, next.try_into().map_or(0, u64::from_be_bytes))
+            }
+            None => (Collection::read(ctx, key, kind).await?, 0),
+        };
+        let shown = shown.filter(|_| !self.only_names);
         let collection = read.get();
         let is_wanted = |name: &[u8]| self.pattern.is_none_or(|pattern| glob::matches(pattern, name));
         let wanted = collection.iter().flat_map(|it| it.iter()).filter(|(name, _)| is_wanted(name));
         let items = wanted.flat_map(|(name, value)| std::iter::once(bulk(name)).chain(shown.map(|it| it(value))));
-        Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(items.collect())]))
+        Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(items.collect())]))
     }
 }
 

@@ -151,6 +151,9 @@ table! {
     }
     "Replication" {
         REPLICA_WRITES: Counter "meshwork_replica_writes_total" [] "Replica writes applied for other coordinators.";
+        PULLS: Counter "meshwork_collection_pulls_total" [] "Times this node began to fetch the differences of a large collection.";
+        PULLS_FAILED: Counter "meshwork_collection_pulls_failed_total" [] "Pulls of large collections that found no source or no memory.";
+        PULLED_BYTES: Counter "meshwork_collection_pulled_bytes_total" [] "Bytes that pulls of large collections received.";
         REPLICA_READS: Counter "meshwork_replica_reads_total" [] "Replica reads answered for other coordinators.";
         HINTS_DROPPED: Counter "meshwork_hints_dropped_total" [] "Hints dropped by age or bound.";
         EFFECTS_REPLAYED: Counter "meshwork_transaction_replays_total" []

@@ -63,6 +63,9 @@ fn feed_stats(stats: &ShardStats) {
     table::HEDGES.counter(&[]).absolute(stats.hedges);
     table::SUPERSEDED.counter(&[]).absolute(stats.superseded);
     table::REPLICA_WRITES.counter(&[]).absolute(stats.replica_writes);
+    table::PULLS.counter(&[]).absolute(stats.pulls);
+    table::PULLS_FAILED.counter(&[]).absolute(stats.pulls_failed);
+    table::PULLED_BYTES.counter(&[]).absolute(stats.pulled_bytes);
     table::REPLICA_READS.counter(&[]).absolute(stats.replica_reads);
     table::EVICTIONS.counter(&[]).absolute(stats.evictions);
     table::COUNTERS_EVICTED.counter(&[]).absolute(stats.counters_evicted);

@@ -140,6 +140,8 @@ impl Worker {
             | FrameType::StreamChunk
             | FrameType::Lock
             | FrameType::Unlock
+            | FrameType::Pull
+            | FrameType::Pulled
             | FrameType::Publish => {
                 Err("a client may send requests only: nodes need a certificate with the role node".to_owned())
             }
@@ -295,6 +297,8 @@ impl Worker {
             | FrameType::StreamChunk
             | FrameType::Lock
             | FrameType::Unlock
+            | FrameType::Pull
+            | FrameType::Pulled
             | FrameType::Unsupported => match PeerMessage::decode(frame_type, id, &mut decoder) {
                 Ok(Some(PeerMessage::ForwardReply(_))) if StopNotice::of(id).is_some() => {
                     self.on_stop_notice(now, name, from.node, id);
@@ -323,10 +327,13 @@ impl Worker {
     fn on_peer_message(&mut self, now: Now, from: PeerShard, message: PeerMessage<'_>, frame: &[u8]) {
         let shards = self.out.shared.addresses.shards;
         let shard = match &message {
-            PeerMessage::Replicate { key, .. } | PeerMessage::Read { key, .. } | PeerMessage::Lock { key, .. } => {
-                self.shard_of(key.hash)
+            PeerMessage::Replicate { key, .. }
+            | PeerMessage::Read { key, .. }
+            | PeerMessage::Lock { key, .. }
+            | PeerMessage::Pull { key, .. } => self.shard_of(key.hash),
+            PeerMessage::Forward { hash, .. } | PeerMessage::Unlock { hash, .. } | PeerMessage::Pulled { hash, .. } => {
+                self.shard_of(*hash)
             }
-            PeerMessage::Forward { hash, .. } | PeerMessage::Unlock { hash, .. } => self.shard_of(*hash),
             PeerMessage::StreamPull { partition, .. } => partition.0 % shards,
             // Replies arrive at the shard that sent the request: it dialled the link, or the link's `Hello` names it.
             PeerMessage::Replicated { .. }

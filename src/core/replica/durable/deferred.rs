@@ -57,7 +57,7 @@ impl DeferredRecords {
                 self.set_term(*trees, *term);
                 return Ok(());
             }
-            Record::Barrier => return Ok(()),
+            Record::Barrier | Record::Piece { .. } => return Ok(()),
             Record::Watermarks { namespace, .. } => (*namespace, true),
             Record::Entry { namespace, .. } | Record::Hint { namespace, .. } => (*namespace, false),
         };

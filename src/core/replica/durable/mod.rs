@@ -10,6 +10,7 @@
 //! - `log`: after every input the shard writes the current state of those keys
 //! - `pending_acks`: votes that wait for these writes
 //! - `restore`, `deferred`: restored records wait for their namespaces, and then enter a Syncing replica
+//! - `large_log`, `large_restore`: a large collection is stored as a checkpoint and its changes since
 //! - `removals`: deletes obsolete records in batches
 //!
 //! Invariants:
@@ -20,12 +21,15 @@
 
 mod byte_queue;
 mod deferred;
+mod large_log;
+mod large_restore;
 pub(crate) mod log;
 pub(crate) mod pending_acks;
 pub(crate) mod record;
 mod removals;
 mod restore;
 
+pub(crate) use large_restore::Loaded;
 pub use record::{RestoreError, STORE_KEY_BYTES_MAX, STORE_VALUE_BYTES_MAX, SpaceEffect, space_effect, stored_shard};
 
 use super::Replica;
@@ -74,6 +78,8 @@ pub(crate) struct Durable {
     unsynced: bool,
     removals: Removals,
     resync_barrier: ResyncBarrier,
+    logs: large_log::Logs,
+    restored_logs: large_restore::RestoredLogs,
     /// A stored record could not be used: it may have been an acknowledged write.
     has_unusable_record: bool,
     /// Bytes reserved permanently once a namespace is stored, because changes are tracked where no memory can be
@@ -114,7 +120,10 @@ impl Durable {
 
     /// Bytes held beside the memtable.
     pub(super) fn bytes(&self) -> u64 {
-        self.deferred.bytes() + self.removals.bytes() + (self.log.bytes() + self.votes.bytes()).max(self.set_aside)
+        self.deferred.bytes()
+            + self.removals.bytes()
+            + self.logs.bytes()
+            + (self.log.bytes() + self.votes.bytes()).max(self.set_aside)
     }
 
     /// Reserves memory for the first stored namespace. `memory` is the shard's limit.
@@ -124,12 +133,17 @@ impl Durable {
 
     /// The number of unconfirmed writes, failed writes and pending removals.
     pub(super) fn waiting_stores(&self) -> u64 {
-        (self.log.out() + self.log.failed() + self.removals.len()) as u64
+        (self.log.out() + self.log.failed() + self.removals.len() + self.logs.waiting()) as u64
     }
 
     /// Whether all replicas have finished their last resync, and its data is synced to disk.
     pub(super) fn is_whole(&self) -> bool {
         self.resync_barrier == ResyncBarrier::Synced
+    }
+
+    /// Whether some entries are known to be missing on the disk.
+    fn is_incomplete(&self) -> bool {
+        self.log.failed() > 0 || self.logs.any_broken()
     }
 
     /// Whether any namespace's changes are stored.
@@ -159,7 +173,12 @@ impl Replica {
             return Durability::Now;
         }
         let slot = self.slot(key.namespace);
-        self.durability(disk, || Some(RecordKey::Entry(slot?, key.hash, key.key.into())))
+        let durability = self.durability(disk, || Some(RecordKey::Entry(slot?, key.hash, key.key.into())));
+        if slot.is_some_and(|slot| self.durable.logs.is_broken(slot, key.hash)) {
+            disk.stats.votes_not_stored += 1;
+            return Durability::Never(Refusal::NotStored);
+        }
+        durability
     }
 
     /// As `entry_durability`, for the hint held for `target`.
@@ -218,6 +237,7 @@ impl Replica {
     pub(crate) fn settle_disk(&mut self, now: Now, disk: &mut Disk<'_>) {
         if self.config.disk {
             self.store_changes(disk);
+            self.continue_logs(disk);
             if self.durable.removals.is_due(now.mono) {
                 self.remove_some(disk);
             }
@@ -256,7 +276,7 @@ impl Replica {
 
     /// Whether an entry or hint exists under the key of a record.
     fn is_taken(&self, key: &[u8], hints: &HintStore) -> bool {
-        let Some((target, namespace, hash, name)) = record::named(key) else { return true };
+        let Some((target, namespace, hash, name)) = record::named(key) else { return !record::is_piece(key) };
         if let Some(target) = target {
             return hints.find_for(target, namespace, hash, name).is_some();
         }
@@ -284,7 +304,7 @@ impl Replica {
         self.durable.resync_barrier = match self.durable.resync_barrier {
             _ if !all_vote => ResyncBarrier::No,
             ResyncBarrier::No if !self.durable.stores() => ResyncBarrier::Synced,
-            ResyncBarrier::No if self.durable.log.failed() > 0 => ResyncBarrier::No,
+            ResyncBarrier::No if self.durable.is_incomplete() => ResyncBarrier::No,
             ResyncBarrier::No => {
                 self.store_record(RecordKey::Barrier, disk);
                 ResyncBarrier::Once(self.durable.log.last())
@@ -295,9 +315,14 @@ impl Replica {
     }
 
     /// Writes the current state of a record.
-    fn store_record(&mut self, record_key: RecordKey, disk: &mut Disk<'_>) {
+    pub(super) fn store_record(&mut self, record_key: RecordKey, disk: &mut Disk<'_>) {
+        if let RecordKey::Entry(slot, hash, name) = &record_key
+            && self.store_large(*slot, *hash, name, disk)
+        {
+            return;
+        }
         let ack_of = |namespace| self.rules.get(&namespace).map_or(Ack::Mem, |rules| rules.ack);
-        let Durable { key, value, log, deferred, .. } = &mut self.durable;
+        let Durable { key, value, log, deferred, logs, .. } = &mut self.durable;
         let (mut sync, mut held, mut tombstone) = (false, true, None);
         match &record_key {
             RecordKey::Entry(slot, hash, name) => {
@@ -350,6 +375,9 @@ impl Replica {
         let sync = sync && held;
         disk.out.store(&StoreWrite { ticket, sync, key, value: held.then_some(value.as_slice()) });
         disk.stats.stored_writes += 1;
+        if let RecordKey::Entry(slot, hash, _) = &record_key {
+            logs.on_replaced(*slot, *hash, ticket);
+        }
         if held {
             let takes_space = space_effect(key, Some(value)) == SpaceEffect::Takes;
             log.follow(ticket, sync, takes_space, record_key);
@@ -363,6 +391,7 @@ impl Replica {
     pub(crate) fn on_stored(&mut self, through: u64) {
         self.durable.log.on_stored(through);
         self.durable.removals.on_stored(through);
+        self.durable.logs.on_stored(through);
     }
 
     /// The driver did not keep the writes from `from` on. Returns the votes that waited for them.
@@ -378,6 +407,7 @@ impl Replica {
         if let ResyncBarrier::Once(_) = self.durable.resync_barrier {
             self.durable.resync_barrier = ResyncBarrier::No;
         }
+        self.durable.logs.on_failed(from);
         self.durable.removals.on_failed(from, now.mono + RETRY_AFTER);
         self.durable.transfer_barrier = None;
         refused
@@ -434,7 +464,7 @@ impl Replica {
         if !self.durable.stores() || view.other_layout.is_none() {
             return true;
         }
-        if self.durable.log.failed() > 0 {
+        if self.durable.is_incomplete() {
             return false;
         }
         match self.durable.transfer_barrier {
@@ -452,7 +482,8 @@ impl Replica {
     /// all other failed writes.
     pub(crate) fn may_be_synced_now(&self) -> bool {
         let log = &self.durable.log;
-        let due = self.durable.transfer_barrier.map_or(log.failed() == 0, |(_, barrier)| log.is_synced(barrier));
+        let due =
+            self.durable.transfer_barrier.map_or(!self.durable.is_incomplete(), |(_, barrier)| log.is_synced(barrier));
         self.durable.unsynced && due
     }
 }

@@ -11,6 +11,8 @@
 //!             value: 1 | term 4
 //! barrier     key:   5 | shard 2
 //!             value: 1
+//! piece       key:   6 | hash 8 | namespace 4 | series 8 | number 8
+//!             value: 1 | bytes of a large collection (`large_log`)
 //! ```
 //!
 //! Integers are big-endian, so a scan finds the records of a partition together. A value starts with the format
@@ -38,6 +40,7 @@ const HINT: u8 = 2;
 const WATERMARKS: u8 = 3;
 const TERM: u8 = 4;
 const BARRIER: u8 = 5;
+const PIECE: u8 = 6;
 
 const TOMBSTONE: u8 = 1;
 const EXPIRES: u8 = 2;
@@ -79,6 +82,43 @@ pub(crate) enum Record<'a> {
     Term { trees: LowTrees, term: u32 },
     /// Written to prove that all earlier writes are synced.
     Barrier,
+    /// A piece of the log of a large collection.
+    Piece { id: PieceId, bytes: &'a [u8] },
+}
+
+/// Identifies a piece of the log of a large collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PieceId {
+    pub(super) hash: KeyHash,
+    pub(super) namespace: NamespaceId,
+    pub(super) series: u64,
+    pub(super) number: u64,
+}
+
+/// The key of a piece's record.
+pub(super) fn piece_key(out: &mut Vec<u8>, PieceId { hash, namespace, series, number }: PieceId) {
+    out.clear();
+    out.push(PIECE);
+    out.extend_from_slice(&hash.0.to_be_bytes());
+    out.extend_from_slice(&namespace.0.to_be_bytes());
+    out.extend([series, number].into_iter().flat_map(u64::to_be_bytes));
+}
+
+/// The value of a piece's record.
+pub(super) fn piece_value(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.clear();
+    out.push(FORMAT);
+    out.extend_from_slice(bytes);
+}
+
+/// Whether a record's key is that of a piece.
+pub(super) fn is_piece(key: &[u8]) -> bool {
+    key.first() == Some(&PIECE)
+}
+
+/// Reads the result of `entry_value`.
+pub(super) fn entry_of(value: &[u8]) -> Option<Entry<'_>> {
+    read_entry(Fields(value.get(1..)?)).ok().map(|(_, entry)| entry)
 }
 
 /// The key of an entry's record.
@@ -253,7 +293,7 @@ fn read_entry(mut fields: Fields<'_>) -> Result<(u32, Entry<'_>), RestoreError> 
 pub(crate) fn read<'a>(key: &'a [u8], value: &'a [u8]) -> Result<Record<'a>, RestoreError> {
     let (mut key, mut value) = (Fields(key), Fields(value));
     let kind = key.u8()?;
-    if !(ENTRY..=BARRIER).contains(&kind) {
+    if !(ENTRY..=PIECE).contains(&kind) {
         return Err(RestoreError::Kind(kind));
     }
     let format = value.u8()?;
@@ -278,6 +318,12 @@ pub(crate) fn read<'a>(key: &'a [u8], value: &'a [u8]) -> Result<Record<'a>, Res
             key.end().and(value.end())?;
             Ok(Record::Watermarks { namespace, partition, watermarks })
         }
+        PIECE => {
+            let (hash, namespace) = (KeyHash(key.u64()?), NamespaceId(key.u32()?));
+            let id = PieceId { hash, namespace, series: key.u64()?, number: key.u64()? };
+            key.end()?;
+            Ok(Record::Piece { id, bytes: value.0 })
+        }
         TERM => {
             let partition = PartitionId(key.u16()?);
             let copies = if key.0.is_empty() { ALL_COPIES } else { key.u8()? };
@@ -298,7 +344,7 @@ pub(crate) fn read<'a>(key: &'a [u8], value: &'a [u8]) -> Result<Record<'a>, Res
 pub fn stored_shard(key: &[u8], shards: u16, partitions: u16) -> Option<u16> {
     let mut fields = Fields(key);
     let partition = match fields.u8().ok()? {
-        ENTRY | HINT => KeyHash(fields.u64().ok()?).partition(partitions),
+        ENTRY | HINT | PIECE => KeyHash(fields.u64().ok()?).partition(partitions),
         WATERMARKS | TERM | BARRIER => PartitionId(fields.u16().ok()?),
         _ => return None,
     };
@@ -328,6 +374,7 @@ pub fn space_effect(key: &[u8], value: Option<&[u8]>) -> SpaceEffect {
             Some(flags) if flags & TOMBSTONE != 0 => SpaceEffect::Frees,
             Some(_) | None => SpaceEffect::Takes,
         },
+        (Some(&PIECE), Some(_)) => SpaceEffect::Takes,
         (Some(_) | None, Some(_)) => SpaceEffect::Spares,
     }
 }

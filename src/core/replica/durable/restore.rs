@@ -46,6 +46,9 @@ impl Replica {
             }
         }
         self.durable.log.distrust();
+        if let Record::Piece { id, bytes } = read {
+            self.durable.restored_logs.push(id, bytes);
+        }
         self.put_back(&read, key, value)
     }
 
@@ -113,6 +116,7 @@ impl Replica {
     /// Forgets the records that wait.
     pub(crate) fn forget_records(&mut self) {
         self.durable.deferred.forget();
+        self.durable.restored_logs = Default::default();
     }
 
     /// Whether the entry of a record is void: flushed, of a dropped tree, or of a namespace that the disk no longer

@@ -98,6 +98,7 @@ fn describe(calls: &[Call<usize>]) -> String {
     let name = match calls.first().and_then(|call| Step::decode(&call.step)) {
         Some(Step::Peek { .. }) => "peek",
         Some(Step::Read { .. }) => "read",
+        Some(Step::Try(_)) => "try",
         Some(Step::Apply { .. }) => "apply",
         Some(Step::Lock(_)) => "lock",
         Some(Step::Unlock(_)) => "unlock",

@@ -87,8 +87,15 @@ fn an_edit_with_the_tag_of_an_overwrite_is_rejected() {
 
 #[test]
 fn key_states_round_trip_and_truncated_ones_are_rejected() {
-    let rules =
-        Rules { value_max: 1, ttl_default: Some(2), ttl_max: None, write_quorum: 3, is_durable: true, flushed: Hlc(4) };
+    let rules = Rules {
+        value_max: 1,
+        ttl_default: Some(2),
+        ttl_max: None,
+        write_quorum: 3,
+        is_durable: true,
+        flushed: Hlc(4),
+        large_from: Some(5),
+    };
     let bare = KeyState { now: Wall(5), rules, revision: None, reservation: None, expires_at: None, value: None };
     let full = KeyState {
         revision: Some(REVISION),
@@ -150,6 +157,10 @@ fn an_effect_with_unsorted_names_or_another_operation_is_malformed() {
         Mutation { kind: Kind::Counter, change: MutationOp::Add(1) },
     ];
     for mutation in malformed {
-        assert_eq!(Effect::Delta(&mutation.encode()).resolve(&RESERVATION, None, Version::ZERO), None, "{mutation:?}");
+        assert_eq!(
+            Effect::Delta(&mutation.encode()).resolve(&RESERVATION, None, Version::ZERO, None),
+            None,
+            "{mutation:?}"
+        );
     }
 }

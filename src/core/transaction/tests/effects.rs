@@ -15,8 +15,15 @@ use crate::value::patch::Patch;
 use crate::value::{Hlc, Kind, Mutation, MutationOp, OwnedEntry, Version, join};
 
 const NOW: Wall = Wall(1_767_225_600_000);
-const RULES: Rules =
-    Rules { value_max: 1 << 20, ttl_default: None, ttl_max: None, write_quorum: 2, is_durable: false, flushed: Hlc(0) };
+const RULES: Rules = Rules {
+    value_max: 1 << 20,
+    ttl_default: None,
+    ttl_max: None,
+    write_quorum: 2,
+    is_durable: false,
+    flushed: Hlc(0),
+    large_from: None,
+};
 
 /// An effect, with the entry that its grant found and the entry that it gives there.
 struct Case<'a> {
@@ -32,7 +39,7 @@ struct Case<'a> {
 
 impl Case<'_> {
     fn resolve(&self, held: &OwnedEntry) -> Resolution {
-        self.effect.resolve(&self.reservation, Some(&held.as_entry()), held.version).unwrap()
+        self.effect.resolve(&self.reservation, Some(&held.as_entry()), held.version, None).unwrap()
     }
 
     /// The entry of an owner that held `held` and has received the effect.
@@ -98,7 +105,7 @@ fn for_random_effects(mut check: impl FnMut(&Case<'_>)) {
             let name = format!("seed {seed}, round {round}: {edits:?}");
             let written = draft.with_effect(|effect| {
                 let entry = held.as_ref().map(OwnedEntry::as_entry);
-                let resolution = effect.resolve(&reservation, entry.as_ref(), base);
+                let resolution = effect.resolve(&reservation, entry.as_ref(), base, None);
                 let Some(Resolution::Write { entry, patch }) = resolution else { panic!("{name}: {resolution:?}") };
                 assert_eq!((entry.version, content(live(&entry))), (at, content(draft.get())), "{name}");
                 let (edits, base) = (&edits[..], held.as_ref());
@@ -124,7 +131,7 @@ fn every_owner_makes_the_same_bytes_of_an_effect_and_of_its_patch() {
         .encode();
         let Some(Step::Write { reservation, effect, .. }) = Step::decode(&step) else { panic!("{}", case.name) };
         // An owner that holds the lock reads no quorum, and so knows no other version.
-        let resolution = effect.resolve(&reservation, Some(&base.as_entry()), Version::ZERO);
+        let resolution = effect.resolve(&reservation, Some(&base.as_entry()), Version::ZERO, None);
         let expected = Resolution::Write { entry: case.written.clone(), patch: case.patch.clone() };
         assert_eq!(resolution, Some(expected), "{}", case.name);
         if let Some(patch) = &case.patch {
@@ -195,7 +202,7 @@ fn a_replay_undoes_no_later_write() {
         let overwritten = OwnedEntry { value: Some(b"7"[..].into()), ..deleted.clone() };
         assert_eq!(case.resolve(&deleted), Resolution::Superseded, "{}", case.name);
         assert_eq!(case.resolve(&overwritten), Resolution::Superseded, "{}", case.name);
-        let after_collection = case.effect.resolve(&case.reservation, None, version);
+        let after_collection = case.effect.resolve(&case.reservation, None, version, None);
         assert_eq!(after_collection, Some(Resolution::Superseded), "{}", case.name);
         for edit in case.edits {
             let Edit::Mutate(mutation, _) = edit else { continue };
@@ -210,7 +217,7 @@ fn a_replay_undoes_no_later_write() {
 #[test]
 fn a_delta_is_dropped_if_its_base_was_evicted() {
     let mut dropped = 0;
-    for_random_effects(|case| match case.effect.resolve(&case.reservation, None, case.reservation.base) {
+    for_random_effects(|case| match case.effect.resolve(&case.reservation, None, case.reservation.base, None) {
         Some(Resolution::Write { entry, .. }) => {
             assert_eq!(content(live(&entry)), content(live(case.written)), "no part of a value: {}", case.name);
         }

@@ -7,7 +7,7 @@ use crate::value::delta::Delta;
 use crate::value::field_expiry::FieldChange;
 use crate::value::hyperloglog::Registers;
 use crate::value::list::ListChange;
-use crate::value::query::{EXPIRIES, FIELDS, Query};
+use crate::value::query::{EXPIRIES, FIELDS, PART, Query};
 use crate::value::stream::{Refusal, State, StreamChange, StreamId};
 use crate::value::version::Version;
 
@@ -34,6 +34,14 @@ pub fn is_query(mutation: &[u8]) -> bool {
     mutation.get(1) == Some(&QUERY)
 }
 
+/// Whether an encoded mutation or query is for a hash, set, sorted set, list or stream.
+pub(crate) fn is_for_collection(mutation: &[u8]) -> bool {
+    mutation
+        .first()
+        .and_then(|byte| Kind::of(*byte))
+        .is_some_and(|kind| !matches!(kind, Kind::Counter | Kind::HyperLogLog))
+}
+
 /// Whether an encoded mutation is a delta.
 pub(crate) fn is_delta(mutation: &[u8]) -> bool {
     mutation.get(1) == Some(&DELTA)
@@ -46,6 +54,7 @@ pub fn feature_of(mutation: &[u8]) -> Feature {
         _ => mutation.get(1..),
     };
     match operation.unwrap_or_default() {
+        [QUERY, PART, ..] => Feature::LargeCollections,
         _ if mutation.first() == Some(&Kind::Stream.byte()) => Feature::Streams,
         [FIELD_CHANGE, ..] | [QUERY, EXPIRIES | FIELDS, ..] => Feature::FieldExpiry,
         _ => Feature::TypedValues,
@@ -269,6 +278,11 @@ impl MutationResult {
                 out.extend_from_slice(&count.unwrap_or_default().to_be_bytes());
             }
             Self::OtherVersion => out.push(10),
+            Self::Partial { done, rest } => {
+                out.push(14);
+                put(&mut out, rest);
+                out.extend(done.encode());
+            }
             Self::Stream(State { last, length, waiting }) => {
                 out.extend_from_slice(&[11, u8::from(waiting.is_some())]);
                 out.extend_from_slice(&last.to_bytes());
@@ -308,6 +322,13 @@ impl MutationResult {
                 Self::Count(Some(rest.u64()?).filter(|_| is_there))
             }
             10 => Self::OtherVersion,
+            14 => {
+                let next = rest.bytes()?.to_vec();
+                Self::Partial {
+                    done: Box::new(Self::decode(Some(rest.0).filter(|done| done.first() != Some(&14))?)?),
+                    rest: next,
+                }
+            }
             11 => {
                 let has_group = rest.u8()? == 1;
                 let (last, length) = (StreamId::of(rest.take(16)?)?, rest.u64()?);

@@ -3,9 +3,9 @@
 use crate::commands::events::{EventClass, KeyEvent};
 use crate::commands::row::{Command, FIRST_KEY, KEY_AFTER_SUBCOMMAND, Reads, handler};
 use crate::commands::split_key;
-use crate::commands::streams::{change, count, end, entry, exactly, id_of};
+use crate::commands::streams::{change, count, end, entry, exactly, id_of, state};
 use crate::exec::context::Context;
-use crate::exec::mutation::{Collection, unexpected_reply};
+use crate::exec::mutation::{assembled, bytes_of, query, read_pages, unexpected_reply};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
@@ -13,8 +13,9 @@ use bytes::Bytes;
 use meshwork_core::{
     time::Wall,
     value::{
-        Kind, MutationResult, Stream, StreamChange, StreamId,
-        stream::{Claim, Consumer, Group, GroupChange, PendingEntry, Refusal, Which},
+        Kind, MutationResult, Query, Stream, StreamChange, StreamId, Typed,
+        large::is_large,
+        stream::{Claim, Consumer, Group, GroupChange, PendingEntry, Refusal, StreamQuery, Which, page_from},
     },
 };
 use std::collections::BTreeMap;
@@ -255,15 +256,49 @@ fn help(lines: &[&'static str]) -> Reply {
     Reply::Array(lines.iter().map(|line| Reply::Simple(line)).collect())
 }
 
-/// Reads a whole stream, for queries about its groups.
-async fn whole<T>(
+/// A stream with its groups. A large one has only some of its entries here, so its counts come from its owner.
+#[derive(Clone, Copy)]
+struct Outline<'t> {
+    stream: Stream<'t>,
+    length: u64,
+    /// The number of undelivered entries by group, if the stream is large.
+    waiting: &'t BTreeMap<Vec<u8>, u64>,
+}
+
+/// Reads a stream for queries about its groups: at least its first `entries` entries, its last one, and all groups.
+async fn outline<T>(
     ctx: &Context<'_>,
     key: &Bytes,
-    read: impl FnOnce(Option<Stream<'_>>) -> Result<T, Reply>,
+    entries: usize,
+    read: impl FnOnce(Option<Outline<'_>>) -> Result<T, Reply>,
 ) -> Result<T, Reply> {
-    let found = Collection::read(ctx, key, Kind::Stream).await?;
-    let typed = found.get();
-    read(typed.as_ref().and_then(Stream::new))
+    let Some(mut value) = bytes_of(ctx, key).await? else { return read(None) };
+    if Kind::of_value(&value) != Some(Kind::Stream) {
+        return Err(errors::wrong_type());
+    }
+    let (mut length, mut waiting) = (None, BTreeMap::new());
+    if is_large(&value) {
+        let last = StreamQuery::Entries { from: StreamId::ZERO, to: StreamId::MAX, down: true, most: 1 };
+        let last = match query(ctx, key, Kind::Stream, Query::Stream(last)).await? {
+            MutationResult::Taken(parts) => parts.first().and_then(|id| StreamId::of(id)).unwrap_or(StreamId::MAX),
+            other => return Err(unexpected_reply(&other)),
+        };
+        let mut pages = Vec::new();
+        // The first name is the summary.
+        read_pages(ctx, key, Kind::Stream, (Vec::new(), entries.saturating_add(1)), &mut pages).await?;
+        read_pages(ctx, key, Kind::Stream, (page_from(last), usize::MAX), &mut pages).await?;
+        value = assembled(&pages)?;
+        length = state(ctx, key, None).await?.map(|state| state.length);
+        let groups: Vec<Vec<u8>> =
+            Typed::decode(&value).iter().filter_map(Stream::new).flat_map(Stream::groups).map(<[u8]>::to_vec).collect();
+        for group in groups {
+            let count = state(ctx, key, Some(&group)).await?.and_then(|state| state.waiting);
+            waiting.insert(group, count.unwrap_or_default());
+        }
+    }
+    let typed = Typed::decode(&value).filter(|typed| !typed.is_empty());
+    let stream = typed.as_ref().and_then(Stream::new);
+    read(stream.map(|stream| Outline { stream, length: length.unwrap_or(stream.len() as u64), waiting: &waiting }))
 }
 
 /// `XPENDING key group [[IDLE min-idle] start end count [consumer]]`
@@ -285,8 +320,8 @@ async fn xpending(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply
         _ => return Err(errors::syntax()),
     };
     let (only, now) = (rest.get(3), now(ctx));
-    whole(ctx, key, |stream| {
-        let group = stream.and_then(|stream| stream.group(name)).ok_or_else(|| no_group(key, name))?;
+    outline(ctx, key, 0, |found| {
+        let group = found.and_then(|found| found.stream.group(name)).ok_or_else(|| no_group(key, name))?;
         let Some((from, to, count)) = range else { return Ok(summary(&group)) };
         let is_asked = |(id, given): &(StreamId, PendingEntry<'_>)| {
             (from..=to).contains(id)
@@ -341,7 +376,7 @@ async fn xinfo(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
             "GROUPS <key>",
             "STREAM <key> [FULL [COUNT <count>]]",
         ])),
-        (b"STREAM", [key]) => whole(ctx, key, |stream| Ok(about(stream.ok_or_else(no_key)?))).await,
+        (b"STREAM", [key]) => outline(ctx, key, 1, |found| Ok(about(found.ok_or_else(no_key)?))).await,
         (b"STREAM", [key, full, options @ ..]) if full.eq_ignore_ascii_case(b"FULL") => {
             let most = match options {
                 [] => INFO_COUNT,
@@ -352,21 +387,21 @@ async fn xinfo(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
                 },
                 _ => return Err(errors::syntax()),
             };
-            whole(ctx, key, |stream| Ok(all_about(stream.ok_or_else(no_key)?, most))).await
+            outline(ctx, key, most.max(1), |found| Ok(all_about(found.ok_or_else(no_key)?, most))).await
         }
         (b"GROUPS", [key]) => {
-            whole(ctx, key, |stream| {
-                let stream = stream.ok_or_else(no_key)?;
+            outline(ctx, key, 0, |found| {
+                let found @ Outline { stream, .. } = found.ok_or_else(no_key)?;
                 let groups = stream.groups().filter_map(|name| Some((name, stream.group(name)?)));
-                Ok(Reply::Array(groups.map(|(name, group)| map(about_group(stream, name, &group))).collect()))
+                Ok(Reply::Array(groups.map(|(name, group)| map(about_group(found, name, &group))).collect()))
             })
             .await
         }
         (b"CONSUMERS", [key, name]) => {
             let now = now(ctx);
             let idle = |since: Wall| Reply::number(now.saturating_sub(since.0));
-            whole(ctx, key, |stream| {
-                let group = stream.ok_or_else(no_key)?.group(name).ok_or_else(|| no_group_of(key, name))?;
+            outline(ctx, key, 0, |found| {
+                let group = found.ok_or_else(no_key)?.stream.group(name).ok_or_else(|| no_group_of(key, name))?;
                 let pending = counts(&group);
                 let one = |(name, consumer): (&[u8], Consumer)| {
                     let pending = pending.get(name).copied().unwrap_or_default();
@@ -386,11 +421,11 @@ async fn xinfo(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
 }
 
 /// The fields that both forms of `XINFO STREAM` share. The mesh has no radix tree, but tools expect those fields.
-fn beginning(stream: Stream<'_>) -> Vec<(&'static str, Reply)> {
-    let (summary, length) = (stream.summary(), stream.len());
+fn beginning(Outline { stream, length, .. }: Outline<'_>) -> Vec<(&'static str, Reply)> {
+    let summary = stream.summary();
     let first = stream.entries(StreamId::ZERO, StreamId::MAX).next().map_or(StreamId::ZERO, |(id, _)| id);
     vec![
-        ("length", Reply::count(length)),
+        ("length", Reply::number(length)),
         ("radix-tree-keys", Reply::Integer(1)),
         ("radix-tree-nodes", Reply::Integer(2)),
         ("last-generated-id", id_of(summary.last)),
@@ -404,8 +439,8 @@ fn shown(id: StreamId, fields: &[u8]) -> Reply {
     entry(&id.to_bytes(), Some(fields))
 }
 
-fn about(stream: Stream<'_>) -> Reply {
-    let mut pairs = beginning(stream);
+fn about(found @ Outline { stream, .. }: Outline<'_>) -> Reply {
+    let mut pairs = beginning(found);
     let mut all = stream.entries(StreamId::ZERO, StreamId::MAX);
     let first = all.next();
     let last = all.next_back().or(first);
@@ -417,8 +452,12 @@ fn about(stream: Stream<'_>) -> Reply {
     map(pairs)
 }
 
-fn about_group(stream: Stream<'_>, name: &[u8], group: &Group<'_>) -> Vec<(&'static str, Reply)> {
-    let waiting = group.waiting().count() as u64;
+fn about_group(
+    Outline { stream, waiting, .. }: Outline<'_>,
+    name: &[u8],
+    group: &Group<'_>,
+) -> Vec<(&'static str, Reply)> {
+    let waiting = waiting.get(name).copied().unwrap_or_else(|| group.waiting().count() as u64);
     vec![
         ("name", Reply::Bulk(Bytes::copy_from_slice(name))),
         ("consumers", Reply::count(group.consumers().count())),
@@ -429,9 +468,9 @@ fn about_group(stream: Stream<'_>, name: &[u8], group: &Group<'_>) -> Vec<(&'sta
     ]
 }
 
-fn all_about(stream: Stream<'_>, most: usize) -> Reply {
+fn all_about(found @ Outline { stream, .. }: Outline<'_>, most: usize) -> Reply {
     let group = |(name, group): (&[u8], Group<'_>)| {
-        let mut pairs = about_group(stream, name, &group);
+        let mut pairs = about_group(found, name, &group);
         let given = |(id, given): (StreamId, PendingEntry<'_>), with_name: bool| {
             let mut parts = vec![id_of(id)];
             parts.extend(with_name.then(|| Reply::Bulk(Bytes::copy_from_slice(given.consumer))));
@@ -459,7 +498,7 @@ fn all_about(stream: Stream<'_>, most: usize) -> Reply {
         ]);
         map(pairs)
     };
-    let mut pairs = beginning(stream);
+    let mut pairs = beginning(found);
     let groups = stream.groups().filter_map(|name| Some((name, stream.group(name)?)));
     pairs.extend([
         (

@@ -237,7 +237,8 @@ async fn xadd(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let is_full =
         |added: &Result<MutationResult, Error>| matches!(added, Err(error) if *error.kind() == ErrorKind::TooLarge);
     let mut added = add(trim).await;
-    // The write of a watched key has one attempt.
+    // A stream is full only until `upgrade finalize` allows large collections. The write of a watched key has one
+    // attempt.
     if is_full(&added) && ctx.expected.is_none() {
         let _lock = ctx.lock_key(key).await;
         // Another client may have trimmed the stream.

@@ -1,0 +1,165 @@
+//! Requests for a large collection. Its entries carry only a header, so the coordinator works on its own tree.
+//!
+//! Before it answers or decides, it joins the newest entry of the quorum into its copy. If that takes a pull, a node
+//! that has the elements serves the request. If no node has all of them, as after a network partition, the request is
+//! refused until the copies are joined, and its sender repeats it.
+
+mod drafts;
+
+use super::conditional::ReadResult;
+use super::read_quorum::ReadQuorum;
+use super::reply::deliver_read;
+use super::{ConditionalOp, ConditionalWrite, Origin, Refused, RequestKey, refused};
+use crate::features::Feature;
+use crate::id::NodeId;
+use crate::outbox::ShardOutbox;
+use crate::shard::Shard;
+use crate::storage::{NamespaceSlot, is_flushed};
+use crate::time::Now;
+use crate::transaction::{effect::Effect, step::Step};
+use crate::value::field_expiry::visible_fields;
+use crate::value::large::Rejection;
+use crate::value::{Body, Entry, OwnedEntry};
+use crate::wire::client::{QuorumInfo, Status};
+use crate::wire::peer::KeyRef;
+
+/// Whether a conditional write works on the local tree.
+pub(super) enum InTree {
+    No,
+    /// It does, and this local entry includes all that its read has found.
+    Yes(Option<OwnedEntry>),
+    /// The local copy lacks mutations that the read has found.
+    NotYet,
+}
+
+/// The refusal of a request that must wait for a join.
+pub(super) fn is_being_joined() -> Refused {
+    refused(
+        Status::Overloaded { retry_after_ms: 5 },
+        "the owners of this large collection are joining their copies: retry",
+    )
+}
+
+/// The refusal of a mutation.
+pub(super) fn rejected(rejection: Rejection, value_max: u32) -> Refused {
+    match rejection {
+        Rejection::WrongKind => refused(
+            Status::WrongKind,
+            "the key has a value of another kind: use a command for that kind, or delete the key",
+        ),
+        Rejection::TooLarge => Refused(
+            Status::TooLarge,
+            format!("an element may have {value_max} bytes with its name (value_max): split it, or raise value_max")
+                .into(),
+        ),
+    }
+}
+
+impl Shard {
+    /// Whether an encoded mutation of this entry runs on a tree.
+    #[inline]
+    pub(super) fn needs_tree(&self, key: &KeyRef<'_>, entry: Option<&Entry<'_>>, mutation: &[u8]) -> bool {
+        entry.is_some_and(Entry::is_large)
+            || self.view.is_on(Feature::LargeCollections)
+                && self.replica.moves_into_tree(key, entry.map_or(0, |entry| entry.body.len()), mutation)
+    }
+
+    /// As `needs_tree`, for the local entry.
+    pub(super) fn is_for_tree(&self, slot: NamespaceSlot, key: &KeyRef<'_>, mutation: &[u8]) -> bool {
+        self.needs_tree(key, self.replica.held(slot, key).as_ref(), mutation)
+    }
+
+    /// Joins an entry that a read has found into the local copy. Returns whether the copy includes it now.
+    pub(super) fn catch_up(&mut self, now: Now, subject: &RequestKey, found: &Entry<'_>) -> bool {
+        let (slot, key) = (subject.slot, subject.key_ref());
+        self.replica.includes(slot, &key, found)
+            && self.replica.held(slot, &key).is_some_and(|held| held.version >= found.version)
+            || self.merge_entry(now, slot, &key, found).is_some() && self.replica.includes(slot, &key, found)
+    }
+
+    /// Prepares the local copy for a conditional write that works on a tree.
+    #[inline]
+    pub(super) fn with_tree(
+        &mut self,
+        now: Now,
+        subject: &RequestKey,
+        conditional: &ConditionalWrite,
+        result: &ReadResult<'_>,
+    ) -> InTree {
+        let (slot, key) = (subject.slot, subject.key_ref());
+        let found = result.found.filter(|found| !is_flushed(found.version, result.known));
+        let mutation = match &conditional.change {
+            ConditionalOp::Mutate { mutation, .. } => &mutation[..],
+            ConditionalOp::Step { step, .. } => match Step::decode(step) {
+                Some(
+                    Step::Apply { effect: Effect::Delta(bytes), .. } | Step::Write { effect: Effect::Delta(bytes), .. },
+                ) => bytes,
+                _ => &[],
+            },
+            ConditionalOp::Put { .. } | ConditionalOp::Delete | ConditionalOp::Touch { .. } => &[],
+        };
+        let is_large = found.is_some_and(Entry::is_large) || self.replica.large(slot, &key).is_some();
+        if !is_large && !self.needs_tree(&key, result.since.or(found), mutation) {
+            return InTree::No;
+        }
+        // An expired collection needs no elements. As a tombstone it clears the same mutations.
+        let wall = self.replica.served_until(now);
+        let buried =
+            found.filter(|found| found.is_large() && !found.is_live(wall) && !self.replica.includes(slot, &key, found));
+        let buried = buried.map(|found| Entry { body: Body::Tombstone, ..*found });
+        if buried.as_ref().or(found).is_some_and(|found| !self.catch_up(now, subject, found)) {
+            return if is_large { InTree::NotYet } else { InTree::No };
+        }
+        let own = self.replica.held(slot, &key).filter(|own| !is_flushed(own.version, result.known));
+        InTree::Yes(own.map(|own| OwnedEntry::from(&own)))
+    }
+
+    /// A node that holds `found`, if that includes the local copy. The local pull asks that node first.
+    pub(super) fn holder_ahead(
+        &mut self,
+        subject: &RequestKey,
+        votes: &ReadQuorum,
+        found: &Entry<'_>,
+    ) -> Option<NodeId> {
+        let members =
+            votes.holders(found.version).filter_map(|at| self.view.members.get(usize::from(votes.targets.member(at))));
+        let holder = members.map(|member| member.node).find(|node| *node != self.view.me)?;
+        let is_ahead = self.replica.is_behind(subject.slot, &subject.key_ref(), found);
+        self.pulls.suggest(&subject.key_ref(), holder, is_ahead);
+        is_ahead.then_some(holder)
+    }
+
+    /// The member that decides on a key until the local pull of it has ended.
+    #[inline]
+    pub(super) fn node_ahead(&self, now: Now, subject: &RequestKey, origin: Origin) -> Option<u16> {
+        let node = self.pulls.node_ahead(subject.hash, subject.namespace).filter(|_| origin.may_be_forwarded())?;
+        self.view.ring.as_ref()?.index_of(node).filter(|member| self.reachable(now, &self.view, *member))
+    }
+
+    /// Answers a plain read from the local copy. A large collection that fits its `value_max` is sent as a flat value,
+    /// which every client can decode. Of a larger one only the header is sent.
+    #[cold]
+    pub(super) fn answer_large(
+        &mut self,
+        now: Now,
+        origin: Origin,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        quorum_info: QuorumInfo,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let wall = self.replica.served_until(now);
+        let (held, large) = (self.replica.held(slot, key), self.replica.large(slot, key));
+        let fits = large.filter(|large| large.bytes() <= u64::from(self.replica.setting(key).value_max));
+        let flat = fits.and_then(|large| large.flat().encode()).map(|flat| visible_fields(&flat, wall).unwrap_or(flat));
+        let entry = held.filter(|held| held.is_live(wall)).map(|held| match large {
+            Some(_) => {
+                let body = flat.as_deref().map_or(held.body, Body::Value);
+                Entry { body, expires_at: held.key_expires_at(), ..held }
+            }
+            None => held,
+        });
+        let hit = deliver_read(origin, entry.as_ref(), wall, quorum_info, out);
+        self.count_lookup(hit);
+    }
+}
