@@ -1,8 +1,9 @@
 //! Converts values to JSON. A hash, set, sorted set, list or stream is shown as its elements, not as its stored bytes.
 
-use meshwork_client::{Change, Entry};
+use meshwork_client::{Change, Entry, Error, ErrorKind, Namespace};
+use meshwork_core::value::large::{Page, is_large, size_of_value};
 use meshwork_core::value::mutation::score;
-use meshwork_core::value::stream::fields;
+use meshwork_core::value::stream::{fields, page_from};
 use meshwork_core::value::{Kind, Stream, StreamId, Typed};
 use serde_json::{Value, json};
 
@@ -16,40 +17,79 @@ pub struct ValueJson {
     pub elements: Value,
 }
 
-/// The elements of a value; `None`: it is a string, or the number of a counter.
+/// The kind of a collection of which a read returns only the header; `None` for any other value.
+#[must_use]
+pub fn large_kind(value: &[u8]) -> Option<Kind> {
+    Kind::of_value(value).filter(|_| is_large(value))
+}
+
+/// The name of a kind in JSON.
+#[must_use]
+pub fn kind_name(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Counter => "counter",
+        Kind::Hash => "hash",
+        Kind::Set => "set",
+        Kind::List => "list",
+        Kind::SortedSet => "sorted_set",
+        Kind::HyperLogLog => "hyperloglog",
+        Kind::Stream => "stream",
+    }
+}
+
+/// Reads the page of a collection that begins at `from`. Returns it with the start of the next page, which is empty
+/// after the last one.
+///
+/// # Errors
+/// The read failed, or the key has a value of another kind.
+pub async fn page(namespace: &Namespace, key: &[u8], kind: Kind, from: &[u8]) -> Result<(ValueJson, Vec<u8>), Error> {
+    let Page { value, mut next } = namespace.page(key, kind, from).await?;
+    // The consumer groups follow the entries, and are not shown.
+    if kind == Kind::Stream && next > page_from(StreamId::MAX) {
+        next.clear();
+    }
+    let malformed = || Error::new(ErrorKind::Unsupported, "a page of a collection is malformed");
+    Ok((decode_from(&value, from).ok_or_else(malformed)?, next))
+}
+
+/// The elements of a value; `None`: it is a string, the number of a counter, or the header of a large collection.
 #[must_use]
 pub fn decode_collection(value: &[u8]) -> Option<ValueJson> {
+    decode_from(value, &[])
+}
+
+/// A collection that has shrunk arrives as one page, so lists and streams drop their elements before `from`.
+fn decode_from(value: &[u8], from: &[u8]) -> Option<ValueJson> {
     let typed = Typed::decode(value)?;
     // Bytes that are not UTF-8 are escaped, so that different names stay different.
     let words =
         |bytes: &[u8]| std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned);
     let text = |bytes: &[u8]| Value::from(words(bytes));
-    let (kind, elements) = match typed.kind() {
+    let elements = match typed.kind() {
         Kind::Counter => return None,
         Kind::Hash => {
             let fields = typed.iter().map(|(name, value)| (words(name), text(value)));
-            ("hash", Value::Object(fields.collect()))
+            Value::Object(fields.collect())
         }
-        Kind::Set => ("set", typed.iter().map(|(name, _)| text(name)).collect()),
-        Kind::List => ("list", typed.iter().map(|(_, value)| text(value)).collect()),
+        Kind::Set => typed.iter().map(|(name, _)| text(name)).collect(),
+        Kind::List => typed.iter().filter(|(name, _)| *name >= from).map(|(_, value)| text(value)).collect(),
         Kind::SortedSet => {
             let mut members: Vec<(f64, &[u8])> = typed.iter().map(|(name, value)| (score(value), name)).collect();
             members.sort_by(|one, other| one.0.total_cmp(&other.0));
-            ("sorted_set", members.into_iter().map(|(score, name)| json!([text(name), number(score)])).collect())
+            members.into_iter().map(|(score, name)| json!([text(name), number(score)])).collect()
         }
-        Kind::HyperLogLog => ("hyperloglog", json!([])),
+        Kind::HyperLogLog => json!([]),
         Kind::Stream => {
             let entry = |(id, entry): (StreamId, &[u8])| {
                 let fields = fields(entry);
                 let pairs = fields.chunks_exact(2).map(|pair| (words(pair[0]), text(pair[1])));
                 json!([id.to_string(), Value::Object(pairs.collect())])
             };
-            let entries =
-                Stream::new(&typed).map(|stream| stream.entries(StreamId::ZERO, StreamId::MAX).map(entry).collect());
-            ("stream", entries.unwrap_or_default())
+            let entries = Stream::new(&typed)?.entries(StreamId::ZERO, StreamId::MAX);
+            entries.filter(|(id, _)| *page_from(*id) >= *from).map(entry).collect()
         }
     };
-    Some(ValueJson { kind, elements })
+    Some(ValueJson { kind: kind_name(typed.kind()), elements })
 }
 
 /// Adds bytes to an object. JSON has no byte strings, so bytes that are not UTF-8 go in hexadecimal under `NAME_hex`.
@@ -62,8 +102,13 @@ pub fn put(object: &mut Value, name: &str, bytes: &[u8]) {
     }
 }
 
-/// Adds a value to an object: its `value`, or its `kind` and `elements`.
+/// Adds a value to an object: its `value`, or its `kind` and `elements`. A large collection has `bytes` in place of
+/// `elements`.
 pub fn put_value(object: &mut Value, entry: &Entry) {
+    if let Some(kind) = large_kind(&entry.value) {
+        (object["kind"], object["bytes"]) = (kind_name(kind).into(), size_of_value(&entry.value).into());
+        return;
+    }
     match decode_collection(&entry.value) {
         Some(collection) => (object["kind"], object["elements"]) = (collection.kind.into(), collection.elements),
         None => put(object, "value", &entry.value),

@@ -1,9 +1,11 @@
 //! Writes the entries of `import` and `restore` into a namespace that clients may be using.
 //!
 //! An existing collection with different contents is deleted first, because the mesh would merge the two. An identical
-//! collection is not rewritten, so a second run does not disturb readers.
+//! collection is not rewritten, so a second run does not disturb readers. `bulk_parts` writes collections
+//! that exceed `value_max`.
 
 use meshwork_client::{Entry, Error, ErrorKind, Mesh, Namespace, NamespaceSettings};
+use meshwork_core::features::Feature;
 use meshwork_core::id::ActorId;
 use meshwork_core::time::Wall;
 use meshwork_core::value::field_expiry::hides_expiries;
@@ -37,15 +39,17 @@ pub(crate) enum Value<'a> {
 
 /// The namespace to write to, and the rules for writing.
 pub(crate) struct Target {
-    namespace: Namespace,
+    pub(crate) namespace: Namespace,
     /// Whether existing keys are kept.
-    keep: bool,
+    pub(crate) keep: bool,
     /// Whether to report the outcomes without writing.
-    dry_run: bool,
+    pub(crate) dry_run: bool,
     /// The longest expiry that the namespace allows.
     ttl_max: Option<Duration>,
     /// The longest value that the namespace allows.
     pub(crate) value_max: usize,
+    /// Whether a collection may exceed `value_max`.
+    pub(crate) takes_large: bool,
     /// No retry of a key starts after this time.
     retry_for: Duration,
 }
@@ -67,8 +71,34 @@ impl Target {
             dry_run,
             ttl_max: settings.ttl_max.map(Duration::from_millis),
             value_max: usize::try_from(settings.value_max).unwrap_or(usize::MAX),
+            takes_large: false,
             retry_for: Duration::MAX,
         }
+    }
+
+    /// Asks the mesh whether it takes large collections.
+    pub(crate) async fn with_features(self, mesh: &Mesh) -> Result<Self, meshwork_admin::Error> {
+        let on = meshwork_admin::rpc::status(mesh).await?.upgrade.map(|features| features.on).unwrap_or_default();
+        Ok(Self { takes_large: on.iter().any(|name| name == Feature::LargeCollections.name()), ..self })
+    }
+
+    /// Runs `attempt` until it succeeds or may not be retried. Its argument says whether it has run before.
+    pub(crate) async fn retried<T>(&self, mut attempt: impl AsyncFnMut(bool) -> Result<T, Error>) -> Result<T, Error> {
+        let (begun, mut number) = (Instant::now(), 1);
+        loop {
+            match attempt(number > 1).await {
+                Err(error) if error.is_retryable() && number < ATTEMPTS && begun.elapsed() < self.retry_for => {
+                    tokio::time::sleep(error.retry_after().unwrap_or_default().max(PAUSE * (1 << (number - 1)))).await;
+                    number += 1;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    /// The TTL of a key that is written now; zero if it has expired.
+    pub(crate) fn ttl(&self, expires: Option<Instant>) -> Option<Duration> {
+        expires.map(|at| at.saturating_duration_since(Instant::now())).into_iter().chain(self.ttl_max).min()
     }
 
     /// Limits the time in which retries start. With the batch profile, a single attempt may take 30 s.
@@ -84,24 +114,12 @@ impl Target {
         value: &Value<'_>,
         expires: Option<Instant>,
     ) -> Result<Outcome, Error> {
-        let (begun, mut attempt) = (Instant::now(), 1);
-        loop {
-            let ttl = match expires.map(|at| at.saturating_duration_since(Instant::now())) {
-                Some(Duration::ZERO) => return Ok(Outcome::Gone),
-                left => left.into_iter().chain(self.ttl_max).min(),
-            };
-            let written = match value {
-                Value::Text(text) => self.text(key, text, ttl).await,
-                Value::Collection { edit, is_same } => self.collection(key, edit, is_same, ttl, attempt > 1).await,
-            };
-            match written {
-                Err(error) if error.is_retryable() && attempt < ATTEMPTS && begun.elapsed() < self.retry_for => {
-                    tokio::time::sleep(error.retry_after().unwrap_or_default().max(PAUSE * (1 << (attempt - 1)))).await;
-                    attempt += 1;
-                }
-                written => return written,
-            }
-        }
+        self.retried(async |is_repeated| match (self.ttl(expires), value) {
+            (Some(Duration::ZERO), _) => Ok(Outcome::Gone),
+            (ttl, Value::Text(text)) => self.text(key, text, ttl).await,
+            (ttl, Value::Collection { edit, is_same }) => self.collection(key, edit, is_same, ttl, is_repeated).await,
+        })
+        .await
     }
 
     /// As `write`, for a hash in which fields expire.
@@ -147,7 +165,8 @@ impl Target {
         is_repeated: bool,
     ) -> Result<Outcome, Error> {
         let there = self.namespace.get_entry(key).await?;
-        if there.is_some() && self.keep {
+        // An existing large collection may be incomplete, so `Filling` decides whether it stays.
+        if there.is_some() && self.keep && !(self.takes_large && bytes_of(edit) > self.value_max) {
             return Ok(Outcome::Kept);
         }
         // Check the size before the existing value is deleted.

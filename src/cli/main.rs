@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 mod args;
+mod bulk_parts;
 mod bulk_write;
 mod commands;
 mod connect;

@@ -1,13 +1,13 @@
 //! Writes and reads backup files of format 1, which `docs/reference/backup-format.md` specifies.
 //!
 //! Each part ends with a checksum of itself and all earlier parts. So a truncated, modified or spliced file is always
-//! detected. Only one block is in memory at a time.
+//! detected. Only one block is in memory at a time. A large collection continues over consecutive entries.
 
 use meshwork_core::{
     limits::VALUE_BYTES_MAX,
     namespace::Namespace,
     time::Wall,
-    value::{Field, Kind, Registers, Stream, Typed},
+    value::{Field, Kind, Registers, Stream, Typed, field_expiry::expiring_fields},
 };
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
@@ -21,6 +21,8 @@ const BLOCK_MAX: u32 = 2 * VALUE_BYTES_MAX + (4 << 20);
 const HEADER_MAX: u32 = 1 << 20;
 /// The expiry of entries that have none.
 const NEVER: u64 = u64::MAX;
+/// The bit of the type byte for `Entry::continues`. Older versions reject a file with it, as for any unknown type.
+const CONTINUES: u8 = 0x80;
 
 /// The origin of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +48,8 @@ pub enum Content {
     Named(Kind, Vec<(Vec<u8>, Vec<u8>)>),
     /// A hash in which fields expire.
     Fields(Vec<OwnedField>),
+    /// Ends a collection that was deleted while it was read. Its earlier entries are void.
+    Deleted,
 }
 
 /// A field of a hash, with its value and expiry.
@@ -70,6 +74,24 @@ impl From<Field<'_>> for OwnedField {
 }
 
 impl Content {
+    /// Converts the page of a collection that begins at `from`. For a stream, `cursors` is as in `Stream::page_parts`.
+    pub(super) fn of_page(page: &Typed<'_>, from: &[u8], cursors: Option<Stream<'_>>) -> Self {
+        // A collection that has shrunk arrives whole, so lists and streams drop what earlier pages had.
+        let elements = match (page.kind(), Stream::new(page).zip(cursors)) {
+            (_, Some((stream, cursors))) => {
+                stream.page_parts(cursors).into_iter().filter(|(name, _)| **name >= *from).collect()
+            }
+            (Kind::List, _) => {
+                page.iter().filter(|(name, _)| *name >= from).map(|(_, value)| (Vec::new(), value.to_vec())).collect()
+            }
+            _ => match expiring_fields(page) {
+                Some(fields) => return Self::Fields(fields.into_iter().map(Into::into).collect()),
+                None => page.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect(),
+            },
+        };
+        Self::Named(page.kind(), elements)
+    }
+
     /// Converts a value as the client returns it.
     pub fn of(value: &[u8]) -> Self {
         if let Some(sketch) = Registers::of_value(value) {
@@ -100,6 +122,8 @@ pub struct Entry {
     pub expires_at: Option<u64>,
     /// Its value.
     pub content: Content,
+    /// Whether the next entry has more elements of this collection.
+    pub continues: bool,
 }
 
 fn put(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -109,7 +133,7 @@ fn put(out: &mut Vec<u8>, bytes: &[u8]) {
 
 impl Entry {
     fn encode(&self, out: &mut Vec<u8>) {
-        out.push(match &self.content {
+        let kind = match &self.content {
             Content::String(_) | Content::Named(Kind::Counter, _) => 1,
             Content::Named(Kind::Set, _) => 2,
             Content::Named(Kind::Hash, _) => 3,
@@ -118,11 +142,14 @@ impl Entry {
             Content::Named(Kind::HyperLogLog, _) => 6,
             Content::Named(Kind::Stream, _) => 7,
             Content::Fields(_) => 8,
-        });
+            Content::Deleted => 9,
+        };
+        out.push(if self.continues { kind | CONTINUES } else { kind });
         out.extend_from_slice(&self.expires_at.unwrap_or(NEVER).to_be_bytes());
         put(out, &self.key);
         match &self.content {
             Content::String(value) => put(out, value),
+            Content::Deleted => {}
             Content::Named(_, elements) => {
                 out.extend_from_slice(&u32::try_from(elements.len()).expect("as above").to_be_bytes());
                 for (name, value) in elements {
@@ -146,8 +173,12 @@ impl Entry {
         let kind = array::<1>(rest)?[0];
         let expires_at = expiry(rest)?;
         let key = bytes(rest)?;
-        let kind = match kind {
-            1 => return Some(Self { key, expires_at, content: Content::String(bytes(rest)?) }),
+        let continues = kind & CONTINUES != 0;
+        let kind = match kind & !CONTINUES {
+            1 if !continues => {
+                return Some(Self { key, expires_at, content: Content::String(bytes(rest)?), continues });
+            }
+            9 if !continues => return Some(Self { key, expires_at, content: Content::Deleted, continues }),
             2 => Kind::Set,
             3 => Kind::Hash,
             4 => Kind::SortedSet,
@@ -160,13 +191,13 @@ impl Entry {
                     Some(OwnedField { name: bytes(rest)?, value: bytes(rest)?, expires_at: expiry(rest)?.map(Wall) })
                 };
                 let content = Content::Fields((0..count).map(field).collect::<Option<_>>()?);
-                return Some(Self { key, expires_at, content });
+                return Some(Self { key, expires_at, content, continues });
             }
             _ => return None,
         };
         let count = u32::from_be_bytes(array(rest)?);
         let elements = (0..count).map(|_| Some((bytes(rest)?, bytes(rest)?))).collect::<Option<_>>()?;
-        Some(Self { key, expires_at, content: Content::Named(kind, elements) })
+        Some(Self { key, expires_at, content: Content::Named(kind, elements), continues })
     }
 }
 
@@ -195,7 +226,7 @@ pub struct Writer<W> {
     /// The checksum so far.
     sum: blake3::Hasher,
     block: Vec<u8>,
-    /// Entries so far.
+    /// Keys so far.
     pub entries: u64,
     /// Bytes so far.
     pub bytes: u64,
@@ -236,7 +267,7 @@ impl<W: Write> Writer<W> {
     /// Writing to `out` failed.
     pub fn add(&mut self, entry: &Entry) -> io::Result<()> {
         entry.encode(&mut self.block);
-        self.entries += 1;
+        self.entries += u64::from(!entry.continues);
         if self.block.len() < BLOCK { Ok(()) } else { self.flush() }
     }
 
@@ -281,6 +312,8 @@ pub struct Reader<R> {
     from: R,
     sum: blake3::Hasher,
     entries: u64,
+    /// The key that the next entry must continue.
+    unfinished: Option<Vec<u8>>,
     /// The number of bytes verified so far.
     pub bytes: u64,
     /// The file's header.
@@ -295,7 +328,7 @@ impl<R: Read> Reader<R> {
     pub fn new(from: R) -> Result<Self, FormatError> {
         let header =
             Header { namespace: Namespace::new(""), cluster: String::new(), created: 0, version: String::new() };
-        let mut reader = Self { from, sum: blake3::Hasher::new(), entries: 0, bytes: 0, header };
+        let mut reader = Self { from, sum: blake3::Hasher::new(), entries: 0, unfinished: None, bytes: 0, header };
         let is_backup = reader.read(MAGIC.len()).is_ok_and(|begin| begin == MAGIC);
         if !is_backup {
             return Err(FormatError::NoBackup);
@@ -353,14 +386,18 @@ impl<R: Read> Reader<R> {
         if block.is_empty() {
             let whole =
                 self.part(8)? == self.entries.to_be_bytes() && self.from.read(&mut [0]).is_ok_and(|more| more == 0);
-            return if whole { Ok(None) } else { Err(damaged) };
+            return if whole && self.unfinished.is_none() { Ok(None) } else { Err(damaged) };
         }
         let (mut entries, mut rest) = (Vec::new(), &block[..]);
         while !rest.is_empty() {
             let Some(entry) = Entry::decode(&mut rest) else { return Err(damaged) };
+            if self.unfinished.as_ref().is_some_and(|key| *key != entry.key) {
+                return Err(damaged);
+            }
+            self.unfinished = entry.continues.then(|| entry.key.clone());
+            self.entries += u64::from(!entry.continues);
             entries.push(entry);
         }
-        self.entries += entries.len() as u64;
         Ok(Some(entries))
     }
 }
@@ -371,7 +408,12 @@ mod tests {
 
     fn entries() -> Vec<Entry> {
         let pair = |name: &str, value: &[u8]| (name.as_bytes().to_vec(), value.to_vec());
-        let entry = |key: &str, expires_at, content| Entry { key: key.as_bytes().to_vec(), expires_at, content };
+        let entry = |key: &str, expires_at, content| Entry {
+            key: key.as_bytes().to_vec(),
+            expires_at,
+            content,
+            continues: false,
+        };
         vec![
             entry("text", None, Content::String(b"Ada".to_vec())),
             entry("empty", Some(7), Content::String(Vec::new())),
@@ -380,6 +422,8 @@ mod tests {
             entry("hash", Some(9), Content::Named(Kind::Hash, vec![pair("f", b"v")])),
             entry("board", None, Content::Named(Kind::SortedSet, vec![pair("m", &1.5f64.to_be_bytes())])),
             entry("queue", None, Content::Named(Kind::List, vec![pair("", b"2"), pair("", b"1")])),
+            Entry { continues: true, ..entry("large", None, Content::Named(Kind::Set, vec![pair("a", b"")])) },
+            entry("large", None, Content::Deleted),
             entry("seen", None, Content::Named(Kind::HyperLogLog, vec![pair("", &[1; 16])])),
             entry("log", None, Content::Named(Kind::Stream, vec![pair("\u{1}1", b"a")])),
         ]

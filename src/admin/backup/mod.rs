@@ -9,11 +9,14 @@
 pub mod format;
 
 use crate::manage::namespaces;
+use crate::value_json::large_kind;
 use crate::{Error, rpc};
 use format::{Content, Entry, Header};
 use meshwork_client::{BatchAnswer, Bytes, ErrorKind, Mesh, Namespace, Profile, Scan};
 use meshwork_core::value::field_expiry::{fields_of, hides_expiries};
-use meshwork_core::value::{Kind, Mutation, MutationOp, Query};
+use meshwork_core::value::large::Page;
+use meshwork_core::value::stream::page_from;
+use meshwork_core::value::{Kind, Mutation, MutationOp, Query, Stream, StreamId, Typed};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The maximum number of keys in a batch.
@@ -35,6 +38,44 @@ const RETRY_FOR: Duration = Duration::from_secs(60);
 const SECOND_READS_MAX: usize = 8;
 const PAUSE: Duration = Duration::from_millis(250);
 
+/// A collection that is read page by page.
+#[derive(Debug)]
+struct Large {
+    key: Vec<u8>,
+    kind: Kind,
+    expires_at: Option<u64>,
+    /// The start of the next page.
+    from: Vec<u8>,
+    /// The page of a stream with the cursors of its groups.
+    cursors: Option<Vec<u8>>,
+}
+
+impl Large {
+    /// Reads the next page. It may be repeated after an error.
+    async fn next(&mut self, namespace: &Namespace) -> Result<Entry, meshwork_client::Error> {
+        let (content, next) = match self.page(namespace).await {
+            Err(error) if *error.kind() == ErrorKind::WrongKind => (Content::Deleted, Vec::new()),
+            page => page?,
+        };
+        self.from = next;
+        Ok(Entry { key: self.key.clone(), expires_at: self.expires_at, content, continues: !self.from.is_empty() })
+    }
+
+    async fn page(&mut self, namespace: &Namespace) -> Result<(Content, Vec<u8>), meshwork_client::Error> {
+        if self.kind == Kind::Stream && self.cursors.is_none() {
+            self.cursors = Some(namespace.page(&self.key, self.kind, &page_from(StreamId::MAX)).await?.value);
+        }
+        let Page { value, next } = namespace.page(&self.key, self.kind, &self.from).await?;
+        let malformed = || meshwork_client::Error::new(ErrorKind::Unsupported, "a page of a collection is malformed");
+        let page = Typed::decode(&value).ok_or_else(malformed)?;
+        if page.is_empty() && next.is_empty() && namespace.get_entry(&self.key).await?.is_none() {
+            return Ok((Content::Deleted, next));
+        }
+        let cursors = self.cursors.as_deref().map(|page| Typed::decode(page).ok_or_else(malformed)).transpose()?;
+        Ok((Content::of_page(&page, &self.from, cursors.as_ref().and_then(Stream::new)), next))
+    }
+}
+
 /// Reads the entries of a namespace in batches.
 #[derive(Debug)]
 pub struct Source {
@@ -44,6 +85,8 @@ pub struct Source {
     keys: Scan,
     /// Keys that were scanned but not yet read.
     unread: Vec<Bytes>,
+    /// The large collections of the previous batch. The last one is being read.
+    large: Vec<Large>,
     /// The number of keys in the next batch.
     batch_size: usize,
     batch_size_max: usize,
@@ -82,6 +125,7 @@ impl Source {
             namespace,
             keys,
             unread: Vec::new(),
+            large: Vec::new(),
             batch_size,
             batch_size_max,
             longest,
@@ -96,6 +140,24 @@ impl Source {
     /// Too few nodes answer, or this client may not read the namespace. The backup is then incomplete: begin another
     /// one.
     pub async fn next(&mut self) -> Result<Option<Vec<Entry>>, meshwork_client::Error> {
+        let begun = Instant::now();
+        while let Some(large) = self.large.last_mut() {
+            let is_first = large.from.is_empty();
+            match large.next(&self.namespace).await {
+                Ok(entry) => {
+                    self.large.pop_if(|_| !entry.continues);
+                    return Ok(Some(if is_first && entry.content == Content::Deleted {
+                        Vec::new()
+                    } else {
+                        vec![entry]
+                    }));
+                }
+                Err(error) if may_succeed_smaller(&error) && begun.elapsed() < RETRY_FOR => {
+                    tokio::time::sleep(error.retry_after().unwrap_or_default().max(PAUSE)).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
         if self.unread.is_empty() {
             let Some(page) = self.keys.next_page().await? else { return Ok(None) };
             self.unread = page;
@@ -111,7 +173,8 @@ impl Source {
                 profile = profile.attempts_longer_by(extra_time);
             }
             match read(&self.namespace, keys, &profile).await {
-                Ok(entries) => {
+                Ok((entries, large)) => {
+                    self.large = large;
                     self.unread.truncate(rest);
                     let took = begun.elapsed();
                     // The last batch of a page is short, so its duration says little about the link.
@@ -145,29 +208,40 @@ fn may_succeed_smaller(error: &meshwork_client::Error) -> bool {
     error.is_retryable() && !is_away
 }
 
-/// Reads these keys as one batch.
-async fn read(namespace: &Namespace, keys: &[Bytes], profile: &Profile) -> Result<Vec<Entry>, meshwork_client::Error> {
+/// Reads these keys as one batch. Large collections are returned unread.
+async fn read(
+    namespace: &Namespace,
+    keys: &[Bytes],
+    profile: &Profile,
+) -> Result<(Vec<Entry>, Vec<Large>), meshwork_client::Error> {
     let reads = keys.iter().fold(namespace.batch().profile(profile), |batch, key| batch.get(key));
-    let mut entries = Vec::with_capacity(keys.len());
+    let (mut entries, mut large) = (Vec::with_capacity(keys.len()), Vec::new());
     for (key, answer) in keys.iter().zip(reads.send().await) {
         // A missing key was deleted, expired or evicted after the scan.
         if let BatchAnswer::Entry(found) = answer? {
-            entries.extend(entry_of(namespace, key, found).await?);
+            entries.extend(entry_of(namespace, key, found, &mut large).await?);
         }
     }
-    Ok(entries)
+    Ok((entries, large))
 }
 
-/// The backup's entry for a value that was read. A hash with expiring fields needs a second read.
+/// The backup's entry for a value that was read. A hash with expiring fields needs a second read. A large
+/// collection is added to `large` instead.
 async fn entry_of(
     namespace: &Namespace,
     key: &[u8],
     mut found: Option<meshwork_client::Entry>,
+    large: &mut Vec<Large>,
 ) -> Result<Option<Entry>, meshwork_client::Error> {
     let query = Mutation { kind: Kind::Hash, change: MutationOp::Query(Query::Fields) };
     for _ in 0..SECOND_READS_MAX {
         let Some(read) = found else { return Ok(None) };
-        let entry = |content| Some(Entry { key: key.to_vec(), expires_at: read.expires_at.map(|at| at.0), content });
+        let expires_at = read.expires_at.map(|at| at.0);
+        if let Some(kind) = large_kind(&read.value) {
+            large.push(Large { key: key.to_vec(), kind, expires_at, from: Vec::new(), cursors: None });
+            return Ok(None);
+        }
+        let entry = |content| Some(Entry { key: key.to_vec(), expires_at, content, continues: false });
         if !hides_expiries(&read.value) {
             return Ok(entry(Content::of(&read.value)));
         }
@@ -182,4 +256,10 @@ async fn entry_of(
     }
     let error = meshwork_client::Error::new(ErrorKind::Overloaded, "other clients keep changing the type of a key");
     Err(error.with_hint("run the backup again"))
+}
+
+/// The key that exists while `restore` or `import` fills the collection under `key`. The hash keeps it short.
+#[must_use]
+pub fn incomplete_marker(key: &[u8]) -> String {
+    format!("meshwork:incomplete:{}", blake3::hash(key))
 }

@@ -90,6 +90,26 @@ function value(context, namespace, key, again) {
   const remove = async () => {
     if (await confirmed({ title: `Delete ${key}?`, button: "Delete", method: "DELETE", path, done: `${key} is deleted` })) await again();
   };
+  // A large collection comes in pages. The button adds the next one above itself.
+  const more = (response) => {
+    const cursor = response.headers.get("meshwork-cursor");
+    const load = async () => {
+      button.disabled = true;
+      place.querySelectorAll(".note").forEach((note) => note.remove());
+      try {
+        const next = await ask("GET", path, { query: { cursor } });
+        const page = h("pre", { class: "mono", tabindex: 0 }, JSON.stringify(await next.json(), null, 2));
+        row.replaceWith(page, more(next));
+        page.focus();
+      } catch (error) {
+        button.disabled = false;
+        fail(error);
+      }
+    };
+    const button = h("button", { type: "button", onclick: load }, "Show more");
+    const row = h("div", { class: "buttons" }, button);
+    return cursor ? row : "";
+  };
   const reveal = async () => {
     try {
       const response = await ask("GET", path);
@@ -99,7 +119,7 @@ function value(context, namespace, key, again) {
         : readable(await response.arrayBuffer());
       const etag = response.headers.get("etag");
       const left = response.headers.get("meshwork-ttl");
-      place.replaceChildren(h("pre", { class: "mono", tabindex: 0 }, text || "(empty)"),
+      place.replaceChildren(h("pre", { class: "mono", tabindex: 0 }, text || "(empty)"), more(response),
         h("p", { class: "muted small" }, left ? `Expires in ${span(+left)}.` : "It does not expire."),
         fixed ? h("p", { class: "muted small" }, fixed) : "",
         h("div", { class: "buttons" }, !fixed && h("button", { type: "button", onclick: () => edit(text, etag, left) }, "Edit"),

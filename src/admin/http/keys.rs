@@ -5,7 +5,7 @@ use super::params::{KeyPath, flag, query_text};
 use super::problem::Problem;
 use crate::monitor::explain::{KeyReport, explain};
 use crate::units;
-use crate::value_json::{ValueJson, decode_collection};
+use crate::value_json::{ValueJson, decode_collection, large_kind, page};
 use axum::{
     Json,
     body::{Body, to_bytes},
@@ -14,7 +14,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use meshwork_client::{Mesh, QuorumInfo, SetOutcome, Version};
-use meshwork_core::{id::ActorId, limits::VALUE_BYTES_MAX, value::Hlc, wire::Consistency};
+use meshwork_core::{
+    id::ActorId,
+    limits::VALUE_BYTES_MAX,
+    value::{Hlc, Kind},
+    wire::Consistency,
+};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -24,6 +29,8 @@ const ACKS: HeaderName = HeaderName::from_static("meshwork-acks");
 const FLAGS: HeaderName = HeaderName::from_static("meshwork-flags");
 /// The type of a collection, whose elements are sent as JSON.
 const KIND: HeaderName = HeaderName::from_static("meshwork-kind");
+/// The cursor of the next page of a large collection.
+const CURSOR: HeaderName = HeaderName::from_static("meshwork-cursor");
 const TTL: HeaderName = HeaderName::from_static("meshwork-ttl");
 const CONSISTENCY: &str = "meshwork-consistency";
 const DEADLINE: &str = "meshwork-deadline";
@@ -58,8 +65,24 @@ macro_rules! with_options {
     }};
 }
 
-pub(super) async fn read(State(api): State<Api>, headers: HeaderMap, target: KeyPath) -> Result<Response, Problem> {
-    let (options, mesh) = (CallOptions::of(&headers)?, api.mesh()?);
+fn wrong_cursor(why: &str) -> Problem {
+    Problem::invalid(format!("cursor: {why}"), "send the header Meshwork-Cursor of the previous page, or no cursor")
+}
+
+/// The start of the page that a query asks for; empty for the first one.
+fn cursor(uri: &Uri) -> Result<Vec<u8>, Problem> {
+    let text = query_text(uri, "cursor")?.unwrap_or_default();
+    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    (0..text.len()).step_by(2).map(byte).collect::<Option<_>>().ok_or_else(|| wrong_cursor("it is not hexadecimal"))
+}
+
+pub(super) async fn read(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    uri: Uri,
+    target: KeyPath,
+) -> Result<Response, Problem> {
+    let (options, mesh, from) = (CallOptions::of(&headers)?, api.mesh()?, cursor(&uri)?);
     let namespace = mesh.namespace(&target.namespace);
     let found = with_options!(namespace.get_entry(&target.key), options).await;
     let Some(entry) = found.map_err(|error| Problem::in_namespace(error, &target.namespace))? else {
@@ -71,7 +94,21 @@ pub(super) async fn read(State(api): State<Api>, headers: HeaderMap, target: Key
             "it was never written, has expired, or was evicted: add /explain to the path to see its copies",
         ));
     };
-    let (form, body) = match decode_collection(&entry.value) {
+    let paged = if from.is_empty() {
+        large_kind(&entry.value)
+    } else {
+        let kind = Kind::of_value(&entry.value).filter(|kind| !matches!(kind, Kind::Counter | Kind::HyperLogLog));
+        Some(kind.ok_or_else(|| wrong_cursor("the value has no pages"))?)
+    };
+    let (collection, next) = match paged {
+        Some(kind) => {
+            let read = page(&namespace, &target.key, kind, &from).await;
+            let (collection, next) = read.map_err(|error| Problem::in_namespace(error, &target.namespace))?;
+            (Some(collection), next)
+        }
+        None => (decode_collection(&entry.value), Vec::new()),
+    };
+    let (form, body) = match collection {
         Some(ValueJson { kind, elements }) => (Some(kind), Body::from(elements.to_string())),
         None => (None, Body::from(entry.value.clone())),
     };
@@ -81,6 +118,9 @@ pub(super) async fn read(State(api): State<Api>, headers: HeaderMap, target: Key
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content));
     if let Some(kind) = form {
         headers.insert(KIND, HeaderValue::from_static(kind));
+    }
+    if !next.is_empty() {
+        headers.insert(CURSOR, words(next.iter().map(|byte| format!("{byte:02x}")).collect()));
     }
     set_quorum_headers(headers, Some(entry.version), entry.worth);
     if let Some(left) = entry.ttl_left() {

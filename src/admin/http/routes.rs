@@ -64,6 +64,7 @@ const VALUE: &[(&str, &str)] = &[
     QUORUM_HEADERS[3],
     ("Meshwork-TTL", "seconds until the value expires; missing: it does not"),
     ("Meshwork-Kind", "the kind of a value with elements, which are the body as JSON; missing: the body is the value"),
+    ("Meshwork-Cursor", "the cursor of the next page of a large collection; missing: no page follows"),
 ];
 
 const fn report(
@@ -251,6 +252,7 @@ pub(super) const ROUTES: &[Route] = &[
     Route {
         right: Some(Right::Data),
         headers: &[CONSISTENCY, DEADLINE],
+        query: &[("cursor", "for the next page of a large collection: the header Meshwork-Cursor of the previous one")],
         response_headers: VALUE,
         response_schema: None,
         ..report(KEY, "Read a value; headers give its version and how many nodes answered", "", || get(keys::read))

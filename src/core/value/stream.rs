@@ -301,6 +301,26 @@ impl<'t> Stream<'t> {
         parts
     }
 
+    /// As `parts`, for one page of a large stream. `cursors` is the page that begins at `StreamId::MAX`; it shows which
+    /// entries a group has missed.
+    pub fn page_parts(self, cursors: Stream<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let part = |element: &'t Element<'t>| {
+            let value = match &*element.name {
+                SUMMARY => self.summary().encode(),
+                [GROUP, name @ ..] => self.group(name)?.last().to_bytes().to_vec(),
+                _ => element.value.to_vec(),
+            };
+            Some((element.name.to_vec(), value))
+        };
+        let mut parts: Vec<_> = newest_of(&self.0.elements).filter_map(part).collect();
+        for group in cursors.groups().filter_map(|name| cursors.group(name)) {
+            let passed = self.elements(StreamId::ZERO, group.last());
+            let late = passed.filter(|(id, entry)| !group.cursors.iter().any(|cursor| cursor.covers(*id, entry)));
+            parts.extend(late.map(|(id, _)| (part_name(LATE, group.name, &id.to_bytes()), Vec::new())));
+        }
+        parts
+    }
+
     /// The names of its groups.
     pub fn groups(self) -> impl Iterator<Item = &'t [u8]> {
         newest_of(self.under(&[GROUP])).map(|element| &element.name[1..])

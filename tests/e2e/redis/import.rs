@@ -4,9 +4,10 @@
 
 use crate::support::{
     command::{CommandOutput, finish},
+    http,
     mesh::{Mesh, Plan, tcp_port},
-    resp::{Client, Redis},
-    wait::LIMIT,
+    resp::{self, Client, Redis},
+    wait::{LIMIT, wait_until},
 };
 use meshwork_transport::Authority;
 
@@ -59,7 +60,7 @@ fn every_type_comes_with_its_content_and_its_expiry() {
     put(&mut redis, &[b"SET", b"", b"nameless"]);
     put(&mut redis, &[b"SET", &[b'k'; 1025], b"long name"]);
     put(&mut redis, &[b"SET", b"long", &long]);
-    put(&mut redis, &[b"HSET", b"wide", b"a", &long[..1 << 19], b"b", &long[..1 << 19]]);
+    put(&mut redis, &[b"HSET", b"wide", b"a", &long]);
     put(&mut redis, &[b"SELECT", b"1"]);
     run(&mut redis, &["SET other 1"]);
 
@@ -138,6 +139,70 @@ fn every_type_comes_with_its_content_and_its_expiry() {
     let url = format!("{url}/1");
     mesh.cli(&["import", &url, "-n", "db1", "--match", "o*"]).done();
     assert_eq!(mesh.cli(&["get", "other", "-n", "db1"]).done().out, "1");
+}
+
+#[test]
+fn large_collections_are_imported_backed_up_restored_and_read_in_pages() {
+    const COUNT: usize = 3_000;
+    let sets = vec!["resp.listen=127.0.0.1:0", "http.open=read,data"];
+    let mesh = Mesh::start(Plan { nodes: 1, sets, ..Plan::default() });
+    let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
+    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
+    mesh.admin(&["namespace", "create", "small", "-n", "1", "-r", "1", "-w", "1", "--value-max", "8192"]).done();
+    let mut redis = Client::connect(server.port);
+    for n in 1..=COUNT {
+        let lines = [
+            format!("HSET hash f{n} {n}"),
+            format!("SADD set m{n}"),
+            format!("ZADD ranked {n} m{n}"),
+            format!("RPUSH list {n}"),
+            format!("XADD stream {n}-1 f {n}"),
+        ];
+        redis.try_pipeline(&lines.each_ref().map(String::as_str)).unwrap();
+    }
+    let read = "XREADGROUP GROUP workers one COUNT 1500 STREAMS stream >";
+    run(&mut redis, &["EXPIRE hash 2000", "XGROUP CREATE stream workers 0", read, "COPY list wide"]);
+    put(&mut redis, &[b"RPUSH", b"wide", &[b'x'; 9_000]]);
+
+    let url = format!("redis://127.0.0.1:{}", server.port);
+    let report = mesh.cli(&["import", &url, "-n", "small", "-o", "json"]).done().json();
+    assert_eq!(report["copied"], 5, "{report}");
+    assert!(report["skipped"].to_string().contains("wide"), "{report}");
+    // No part of `wide` and no marker is left.
+    let done = mesh.cli(&["backup", "small", "small.backup", "-o", "json"]).done().json();
+    assert_eq!(done["entries"], 5, "{done}");
+    let restore =
+        |more: &[&str]| mesh.admin(&[&["restore", "small.backup", "-o", "json"], more].concat()).done().json();
+    assert_eq!(restore(&["-n", "default"])["restored"], 5);
+    assert_eq!(restore(&[])["kept"], 5);
+    assert_eq!(restore(&["--replace"])["restored"], 5);
+
+    let list = serde_json::json!((1..=COUNT).map(|n| n.to_string()).collect::<Vec<_>>());
+    for namespace in ["small", "default"] {
+        let of = |key: &str| mesh.cli(&["get", key, "-n", namespace, "-o", "json"]).done().json();
+        assert_eq!(of("list")["elements"], list);
+        for key in ["set", "ranked", "stream"] {
+            assert_eq!(of(key)["elements"].as_array().map(Vec::len), Some(COUNT), "{key} in {namespace}");
+        }
+        let hash = of("hash");
+        assert_eq!(hash["elements"].as_object().map(serde_json::Map::len), Some(COUNT));
+        assert!((1000.0..=2000.0).contains(&hash["ttl_left"].as_f64().expect("it expires")));
+    }
+    let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
+    assert_eq!(ours.ask("XPENDING stream workers"), "[:1500 1-1 1500-1 [[one 1500]]]");
+    assert_eq!(ours.ask("XREADGROUP GROUP workers two COUNT 1 STREAMS stream >"), "[[stream [[1501-1 [f 1501]]]]]");
+
+    let (mut cursor, mut pages) = (Some(String::new()), Vec::new());
+    while let Some(from) = cursor {
+        let request = format!("GET /v1/ns/small/keys/list?cursor={from} HTTP/1.0\r\nHost: localhost\r\n\r\n");
+        let answer = String::from_utf8(http::exchange(mesh.nodes[0].http, request.as_bytes()).unwrap()).unwrap();
+        let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+        cursor = head.to_lowercase().lines().find_map(|line| line.strip_prefix("meshwork-cursor: ").map(str::to_owned));
+        pages.push(serde_json::from_str::<Vec<String>>(body).expect(&answer));
+    }
+    assert!(pages.len() > 1);
+    assert_eq!(serde_json::json!(pages.concat()), list);
+    assert_eq!(http::get(mesh.nodes[0].http, "/v1/ns/small/keys/list?cursor=x").unwrap().0, 400);
 }
 
 #[test]

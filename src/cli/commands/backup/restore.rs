@@ -4,6 +4,7 @@
 
 use super::{connect, counted, progress};
 use crate::args::ChangeArgs;
+use crate::bulk_parts::Filling;
 use crate::bulk_write::{Outcome, Target, Value};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
@@ -12,7 +13,7 @@ use futures_util::{StreamExt, stream};
 use meshwork_admin::backup::format::{Content, Entry, FormatError, Header, OwnedField, Reader};
 use meshwork_admin::manage::namespaces;
 use meshwork_client::{ClientControl, ControlReply, Error, ErrorKind, Mesh, NamespaceSettings};
-use meshwork_core::value::{End, Kind, ListChange, Mutation, MutationOp, PutCondition, Registers, StreamChange};
+use meshwork_core::value::{End, Field, Kind, ListChange, Mutation, MutationOp, PutCondition, Registers, StreamChange};
 use serde::Serialize;
 use std::{
     fs::File,
@@ -97,8 +98,11 @@ fn check(path: &Path, output: Output) -> Result<(Header, u64, u64), Failure> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let (mut entries, mut expired) = (0, 0);
     while let Some(block) = reader.block().map_err(|error| wrong(path, error))? {
-        entries += block.len() as u64;
-        expired += block.iter().filter(|entry| entry.expires_at.is_some_and(|at| u128::from(at) <= now)).count() as u64;
+        for entry in block.iter().filter(|entry| !entry.continues) {
+            entries += 1;
+            let is_over = entry.expires_at.is_some_and(|at| u128::from(at) <= now);
+            expired += u64::from(is_over || entry.content == Content::Deleted);
+        }
         bar.set_position(reader.bytes);
     }
     bar.finish_and_clear();
@@ -121,13 +125,29 @@ pub(crate) async fn restore(args: RestoreArgs, output: Output) -> Result<(), Fai
         Some(settings) => settings,
         None => create(&mesh, NamespaceSettings { name: done.namespace.clone(), ..header.namespace }, output).await?,
     };
-    let target = Target::new(&mesh, &settings, !args.replace, false).retry_for(RETRY_FOR);
+    let target = Target::new(&mesh, &settings, !args.replace, false).retry_for(RETRY_FOR).with_features(&mesh).await?;
     let clock_offset = clock_offset(&mesh).await;
     let bar = progress(output, entries, "{bar:30} {human_pos} of {human_len} entries, {per_sec}, {eta} left");
     let mut reader = open(&args.file)?;
-    let mut reason = None;
+    let (mut reason, mut unfinished) = (None, None::<Filling<'_>>);
     while let Some(block) = reader.block().map_err(|error| wrong(&args.file, error))? {
-        write(&target, clock_offset, &block, &mut done, &mut reason).await?;
+        // The parts of a large collection are written in order, and all other entries concurrently.
+        let mut whole = Vec::new();
+        for entry in block {
+            if unfinished.is_none() && !entry.continues {
+                whole.push(entry);
+                continue;
+            }
+            let begin = || Filling::new(&target, &entry.key, expiry(&entry, clock_offset));
+            let mut filling = unfinished.take().unwrap_or_else(begin);
+            add(&mut filling, &entry.content).await;
+            if entry.continues {
+                unfinished = Some(filling);
+            } else {
+                count(filling.finish().await, &mut done, &mut reason)?;
+            }
+        }
+        write(&target, clock_offset, &whole, &mut done, &mut reason).await?;
         bar.set_position(done.restored + done.kept + done.expired + done.refused);
     }
     bar.finish_and_clear();
@@ -178,7 +198,7 @@ async fn clock_offset(mesh: &Mesh) -> i64 {
     there.and_then(|there| i64::try_from(there - i128::try_from(here).ok()?).ok()).unwrap_or(0)
 }
 
-/// Writes the entries of a block concurrently. Counts the outcomes, and keeps the first reason for a rejection.
+/// Writes the entries of a block concurrently.
 async fn write(
     target: &Target,
     clock_offset: i64,
@@ -189,39 +209,71 @@ async fn write(
     let mut written =
         stream::iter(block).map(|entry| one(target, clock_offset, entry)).buffer_unordered(CONCURRENT_WRITES);
     while let Some(outcome) = written.next().await {
-        match outcome {
-            Ok(Outcome::Copied) => done.restored += 1,
-            Ok(Outcome::Kept) => done.kept += 1,
-            Ok(Outcome::Gone) => done.expired += 1,
-            // These errors affect only this entry.
-            Err(error) if matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::Invalid | ErrorKind::WrongKind) => {
-                done.refused += 1;
-                reason.get_or_insert(error);
-            }
-            Err(error) => {
-                let next = "see `meshwork status`, then restore the file again: what is there stays";
-                return Err(crate::connect::failure(error).next(next));
-            }
+        count(outcome, done, reason)?;
+    }
+    Ok(())
+}
+
+/// Counts the outcome of a key, and keeps the first reason for a rejection.
+fn count(outcome: Result<Outcome, Error>, done: &mut Restored, reason: &mut Option<Error>) -> Result<(), Failure> {
+    match outcome {
+        Ok(Outcome::Copied) => done.restored += 1,
+        Ok(Outcome::Kept) => done.kept += 1,
+        Ok(Outcome::Gone) => done.expired += 1,
+        // These errors affect only this entry.
+        Err(error) if matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::Invalid | ErrorKind::WrongKind) => {
+            done.refused += 1;
+            reason.get_or_insert(error);
+        }
+        Err(error) => {
+            let next = "see `meshwork status`, then restore the file again: what is there stays";
+            return Err(crate::connect::failure(error).next(next));
         }
     }
     Ok(())
 }
 
-/// Writes one entry. `clock_offset` is the mesh's time minus this machine's, in milliseconds.
-async fn one(target: &Target, clock_offset: i64, entry: &Entry) -> Result<Outcome, Error> {
+/// The expiry of an entry. `clock_offset` is the mesh's time minus this machine's, in milliseconds.
+fn expiry(entry: &Entry, clock_offset: i64) -> Option<Instant> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let now = u64::try_from(now).unwrap_or(u64::MAX).saturating_add_signed(clock_offset);
-    let expires = entry.expires_at.map(|at| Instant::now() + Duration::from_millis(at.saturating_sub(now)));
-    let edit = match &entry.content {
+    entry.expires_at.map(|at| Instant::now() + Duration::from_millis(at.saturating_sub(now)))
+}
+
+/// Writes a key that has one entry.
+async fn one(target: &Target, clock_offset: i64, entry: &Entry) -> Result<Outcome, Error> {
+    let expires = expiry(entry, clock_offset);
+    let is_same = |there: &meshwork_client::Entry| Content::of(&there.value) == entry.content;
+    let written = match &entry.content {
         Content::String(value) => return target.write(&entry.key, &Value::Text(value), expires).await,
-        Content::Named(kind, elements) => edit_of(*kind, elements),
+        Content::Deleted => return Ok(Outcome::Gone),
+        Content::Named(kind, elements) => {
+            let value = Value::Collection { edit: edit_of(*kind, elements), is_same: &is_same };
+            target.write(&entry.key, &value, expires).await
+        }
         Content::Fields(fields) => {
-            return target.write_fields(&entry.key, fields.iter().map(OwnedField::as_field).collect(), expires).await;
+            target.write_fields(&entry.key, fields.iter().map(OwnedField::as_field).collect(), expires).await
         }
     };
-    let is_same = |there: &meshwork_client::Entry| Content::of(&there.value) == entry.content;
-    let value = Value::Collection { edit, is_same: &is_same };
-    target.write(&entry.key, &value, expires).await
+    let is_too_large = written.as_ref().is_err_and(|error| *error.kind() == ErrorKind::TooLarge);
+    if !is_too_large || matches!(entry.content, Content::Named(Kind::HyperLogLog, _)) {
+        return written;
+    }
+    let mut filling = Filling::new(target, &entry.key, expires);
+    add(&mut filling, &entry.content).await;
+    filling.finish().await
+}
+
+/// Writes one part of a large collection.
+async fn add(filling: &mut Filling<'_>, content: &Content) {
+    match content {
+        Content::Named(kind, elements) => {
+            let elements = elements.iter().map(|(name, value)| Field { name, value, expires_at: None });
+            filling.add(*kind, elements.collect()).await;
+        }
+        Content::Fields(fields) => filling.add(Kind::Hash, fields.iter().map(OwnedField::as_field).collect()).await,
+        Content::String(_) | Content::Deleted => filling.abandon(),
+    }
 }
 
 /// The mutation that creates a set, hash, sorted set, list, HyperLogLog or stream with these elements.
@@ -259,7 +311,7 @@ mod tests {
         let set = Content::Named(Kind::Set, vec![(b"a".to_vec(), Vec::new())]);
         for (key, content) in [("text", Content::String(b"Ada".to_vec())), ("set", set)] {
             let (mut done, mut reason) = (Restored::default(), None);
-            let entry = Entry { key: key.as_bytes().to_vec(), expires_at: None, content };
+            let entry = Entry { key: key.as_bytes().to_vec(), expires_at: None, content, continues: false };
             mesh.faults().fail_next(Error::new(ErrorKind::Overloaded, "the node has too much to do"));
             let written = write(&target, 0, &[entry], &mut done, &mut reason).await;
             assert!(written.is_ok() && reason.is_none(), "{key}");

@@ -1,7 +1,8 @@
 //! `meshwork import`: copies the keys of a running Redis into a namespace, while both serve.
 //!
 //! `address` connects, `wire` parses RESP, `source` reads keys and values, and `value` writes them. The next batch is
-//! read while the current one is written, so at most two batches are in memory.
+//! read while the current one is written, so at most two batches are in memory. Collections that
+//! exceed `value_max` are copied between batches, page by page.
 
 mod address;
 mod source;
@@ -9,6 +10,7 @@ mod value;
 mod wire;
 
 use crate::args::ChangeArgs;
+use crate::bulk_parts::Filling;
 use crate::bulk_write::{Outcome, Target};
 use crate::connect;
 use crate::error::{Exit, Failure};
@@ -19,13 +21,15 @@ use clap::Args;
 use futures_util::{StreamExt, stream};
 use meshwork_client::{Error, ErrorKind};
 use serde::Serialize;
-use source::{Batch, KeyContent, Source};
+use source::{Batch, KeyContent, Source, Type};
 use std::{collections::BTreeMap, path::PathBuf, time::Instant};
 
 /// The number of writes in flight.
 const CONCURRENT_WRITES: usize = 256;
 /// The number of keys that the report names for each reason to skip.
 const EXAMPLE_KEYS: usize = 10;
+const NEEDS_FEATURE: &str =
+    "collections above value_max need the feature large-collections (`meshwork upgrade finalize`)";
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
@@ -86,7 +90,7 @@ pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure>
     }
     let mesh = connect::connect(&client).await?;
     let settings = meshwork_admin::manage::namespaces::one(&mesh, &namespace).await?;
-    let target = Target::new(&mesh, &settings, keep, client.dry_run);
+    let target = Target::new(&mesh, &settings, keep, client.dry_run).with_features(&mesh).await?;
     let failed = |error: std::io::Error| {
         let why = address.without_password(&error.to_string());
         let failure = Failure::new(Exit::Failed, format!("reading from Redis at {address}: {why}"));
@@ -106,8 +110,11 @@ pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure>
     while let Some(read) = batch {
         let keys = read.len() as u64;
         let (written, next) = tokio::join!(write(&target, read, &mut report), source.next());
-        written?;
+        let large = written?;
         batch = next.map_err(failed)?;
+        for (key, kind) in large {
+            copy_large(&mut source, &target, &key, kind, &mut report).await.map_err(failed)??;
+        }
         bar.inc(keys);
     }
     bar.finish_and_clear();
@@ -115,44 +122,84 @@ pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure>
     output.data(&report, text)
 }
 
-/// Writes one batch.
-async fn write(target: &Target, batch: Batch, report: &mut Report) -> Result<(), Failure> {
+fn write_failure(error: Error) -> Failure {
+    let next = format!("{}; then run the import again", error.hint());
+    connect::failure(error).next(next)
+}
+
+fn size(parts: &[Bytes]) -> u64 {
+    parts.iter().map(|part| part.len() as u64).sum()
+}
+
+/// Writes one batch. Returns the collections that are too large for that.
+async fn write(target: &Target, batch: Batch, report: &mut Report) -> Result<Vec<(Bytes, Type)>, Failure> {
     let one = |(key, found): (Bytes, KeyContent)| async move {
-        let outcome = match &found {
-            KeyContent::Value { kind, parts, expires, fields_expire } => {
-                match value::write(target, &key, *kind, parts, *expires, fields_expire).await {
-                    Err(error) if *error.kind() == ErrorKind::TooLarge => None,
-                    written => Some(written?),
-                }
-            }
-            KeyContent::Gone | KeyContent::Skipped(_) => Some(Outcome::Gone),
+        let KeyContent::Value { kind, parts, expires, fields_expire } = &found else {
+            return Ok((key, found, Outcome::Gone));
         };
-        Ok((key, found, outcome))
+        match value::write(target, &key, *kind, parts, *expires, fields_expire).await {
+            Err(error) if *error.kind() == ErrorKind::TooLarge => Ok((key, KeyContent::too_long(*kind), Outcome::Gone)),
+            written => written.map(|outcome| (key, found, outcome)),
+        }
     };
-    let mut written = stream::iter(batch).map(one).buffer_unordered(CONCURRENT_WRITES);
+    let (mut written, mut large) = (stream::iter(batch).map(one).buffer_unordered(CONCURRENT_WRITES), Vec::new());
     while let Some(done) = written.next().await {
-        let (key, found, outcome) = done.map_err(|error: Error| {
-            let next = format!("{}; then run the import again", error.hint());
-            connect::failure(error).next(next)
-        })?;
-        report.note(&key, &found, outcome);
+        let (key, found, outcome) = done.map_err(write_failure)?;
+        match found {
+            KeyContent::Value { kind, parts, .. } => report.note(kind, size(&parts), outcome),
+            KeyContent::Large(kind) if target.takes_large => large.push((key, kind)),
+            KeyContent::Large(_) => report.skip(NEEDS_FEATURE, &key),
+            KeyContent::Skipped(why) => report.skip(why, &key),
+            KeyContent::Gone => report.gone += 1,
+        }
     }
-    Ok(())
+    Ok(large)
+}
+
+/// Copies a collection page by page. The outer error is from Redis, and the inner one from the mesh.
+async fn copy_large(
+    source: &mut Source,
+    target: &Target,
+    key: &Bytes,
+    kind: Type,
+    report: &mut Report,
+) -> std::io::Result<Result<(), Failure>> {
+    let (mut pages, expires) = source.pages(key, kind).await?;
+    let (mut filling, mut bytes, mut skipped) = (Filling::new(target, key, expires), 0, Ok(None));
+    while !filling.is_over() {
+        match pages.next().await {
+            Ok(Some(KeyContent::Value { parts, fields_expire, .. })) => {
+                bytes += size(&parts);
+                value::add(target, &mut filling, kind, &parts, &fields_expire).await;
+            }
+            Ok(None) => break,
+            other => {
+                skipped = other.map(|page| if let Some(KeyContent::Skipped(why)) = page { Some(why) } else { None });
+                filling.abandon();
+            }
+        }
+    }
+    let written = filling.finish().await;
+    match (skipped?, written) {
+        (_, Err(error)) if *error.kind() == ErrorKind::TooLarge => report.skip(source::ELEMENT_TOO_LONG, key),
+        (_, Err(error)) => return Ok(Err(write_failure(error))),
+        (Some(why), Ok(_)) => report.skip(why, key),
+        (None, Ok(outcome)) => report.note(kind, bytes, outcome),
+    }
+    Ok(Ok(()))
 }
 
 impl Report {
-    /// Counts a key. `None` as the outcome means that its value is too long.
-    fn note(&mut self, key: &[u8], found: &KeyContent, outcome: Option<Outcome>) {
-        match (found, outcome) {
-            (KeyContent::Skipped(why), _) => self.skip(why, key),
-            (KeyContent::Value { .. }, None) => self.skip(source::TOO_LONG, key),
-            (KeyContent::Value { kind, parts, .. }, Some(Outcome::Copied)) => {
+    /// Counts a key whose value has this many bytes.
+    fn note(&mut self, kind: Type, bytes: u64, outcome: Outcome) {
+        match outcome {
+            Outcome::Copied => {
                 self.copied += 1;
                 *self.types.entry(kind.name()).or_default() += 1;
-                self.bytes += parts.iter().map(|part| part.len() as u64).sum::<u64>();
+                self.bytes += bytes;
             }
-            (KeyContent::Value { .. }, Some(Outcome::Kept)) => self.kept += 1,
-            (KeyContent::Gone, _) | (KeyContent::Value { .. }, Some(Outcome::Gone)) => self.gone += 1,
+            Outcome::Kept => self.kept += 1,
+            Outcome::Gone => self.gone += 1,
         }
     }
 

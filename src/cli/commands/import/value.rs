@@ -1,6 +1,7 @@
 //! Converts a Redis value to a value of the mesh, and writes it.
 
 use super::source::Type;
+use crate::bulk_parts::Filling;
 use crate::bulk_write::{Outcome, Target, Value};
 use bytes::Bytes;
 use meshwork_client::{Entry, Error};
@@ -44,6 +45,27 @@ pub(super) async fn write(
     let edit = Mutation { kind, change: MutationOp::Put { pairs, only: PutCondition::default() } };
     let is_same = |there: &Entry| is_same(there, kind, &content);
     target.write(key, &Value::Collection { edit, is_same: &is_same }, expires).await
+}
+
+/// Writes one page of a large collection. `parts` and `fields_expire` are as in `write`.
+pub(super) async fn add(
+    target: &Target,
+    filling: &mut Filling<'_>,
+    kind: Type,
+    parts: &[Bytes],
+    fields_expire: &[Option<Instant>],
+) {
+    let named = |value: fn(&Bytes) -> Bytes| parts.chunks_exact(2).map(|pair| (&*pair[0], value(&pair[1]))).collect();
+    let (kind, elements): (Kind, Vec<(&[u8], Bytes)>) = match kind {
+        Type::Text | Type::List => (Kind::List, parts.iter().map(|value| (&[][..], value.clone())).collect()),
+        Type::Set => (Kind::Set, parts.iter().map(|name| (&**name, Bytes::new())).collect()),
+        Type::Hash => (Kind::Hash, named(Bytes::clone)),
+        Type::SortedSet => (Kind::SortedSet, named(scored)),
+        Type::Stream => (Kind::Stream, named(Bytes::clone)),
+    };
+    let expiries = fields_expire.iter().map(|at| at.map(|at| target.wall(at))).chain(std::iter::repeat(None));
+    let fields = elements.iter().zip(expiries).map(|((name, value), expires_at)| Field { name, value, expires_at });
+    filling.add(kind, fields.collect()).await;
 }
 
 async fn list(target: &Target, key: &Bytes, items: &[Bytes], expires: Option<Instant>) -> Result<Outcome, Error> {

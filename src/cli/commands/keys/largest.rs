@@ -11,6 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use meshwork_admin::manage::namespaces;
 use meshwork_admin::value_json::put;
 use meshwork_client::{Bytes, Error, Namespace, ReplicaCopy};
+use meshwork_core::value::large;
 use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -38,7 +39,7 @@ async fn size_of_value(namespace: &Namespace, key: &Bytes) -> Result<Option<u64>
         return Ok(Some(copy.value_bytes));
     }
     // That node may have missed the write, or be no owner.
-    Ok(namespace.get_entry(key).await?.map(|entry| entry.value.len() as u64))
+    Ok(namespace.get_entry(key).await?.map(|entry| large::size_of_value(&entry.value)))
 }
 
 /// `meshwork largest`.

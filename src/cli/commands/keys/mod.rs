@@ -14,9 +14,10 @@ use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::{connect, units};
 use clap::Args;
-use meshwork_admin::value_json::{decode_collection, put_value};
+use meshwork_admin::value_json::{decode_collection, large_kind, page, put_value};
 use meshwork_client::{Entry, Error, ErrorKind, Namespace, QuorumInfo, SetOutcome};
 use meshwork_core::limits::VALUE_BYTES_MAX;
+use meshwork_core::value::Kind;
 use serde_json::{Value, json};
 use std::{
     io::{IsTerminal, Read},
@@ -70,7 +71,14 @@ async fn open(args: &KeyArgs) -> Result<(Namespace, Vec<u8>), Failure> {
 pub(crate) async fn get(args: KeyArgs, output: Output) -> Result<(), Failure> {
     let (namespace, key) = open(&args).await?;
     let entry = namespace.get_entry(&key).consistency(args.consistency.unwrap_or_default()).await;
-    match entry.map_err(|error| failure(&args, error))? {
+    let entry = entry.map_err(|error| failure(&args, error))?;
+    if let Some(entry) = &entry
+        && let Some(kind) = large_kind(&entry.value)
+    {
+        let object = output.is_json().then(|| of_entry(&args, entry).to_string());
+        return print_pages(&namespace, &key, kind, object.as_deref(), output).await;
+    }
+    match entry {
         Some(entry) if output.is_json() => output.data(&of_entry(&args, &entry), |_| String::new()),
         Some(entry) => match decode_collection(&entry.value) {
             Some(collection) => output.bytes(format!("{}\n", collection.elements).as_bytes()),
@@ -83,6 +91,37 @@ pub(crate) async fn get(args: KeyArgs, output: Output) -> Result<(), Failure> {
             }
             Err(missing(&args))
         }
+    }
+}
+
+/// Prints a large collection page by page as one JSON value, or as the field `elements` of `object`.
+async fn print_pages(
+    namespace: &Namespace,
+    key: &[u8],
+    kind: Kind,
+    object: Option<&str>,
+    output: Output,
+) -> Result<(), Failure> {
+    let (open, close) = if kind == Kind::Hash { ('{', '}') } else { ('[', ']') };
+    let (mut text, end) = match object.and_then(|object| object.strip_suffix('}')) {
+        Some(fields) => (format!("{fields},\"elements\":{open}"), format!("{close}}}\n")),
+        None => (open.to_string(), format!("{close}\n")),
+    };
+    let (mut from, mut comma) = (Vec::new(), "");
+    loop {
+        let (collection, next) = page(namespace, key, kind, &from).await.map_err(connect::failure)?;
+        let elements = collection.elements.to_string();
+        let inner = &elements[1..elements.len() - 1];
+        if !inner.is_empty() {
+            text.extend([comma, inner]);
+            comma = ",";
+        }
+        if next.is_empty() {
+            text.push_str(&end);
+            return output.bytes(text.as_bytes());
+        }
+        output.bytes(std::mem::take(&mut text).as_bytes())?;
+        from = next;
     }
 }
 

@@ -5,7 +5,7 @@ use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::{connect, terminal};
 use clap::Args;
-use meshwork_admin::value_json::{self, decode_collection};
+use meshwork_admin::value_json::{self, decode_collection, kind_name, large_kind};
 use meshwork_client::Change;
 use std::time::Duration;
 
@@ -26,9 +26,10 @@ pub(crate) struct WatchArgs {
 fn words(change: &Change) -> String {
     let text = String::from_utf8_lossy;
     match change {
-        Change::Set { key, entry } => match decode_collection(&entry.value) {
-            Some(collection) => format!("{} = {}", text(key), collection.elements),
-            None => format!("{} = {}", text(key), text(&entry.value)),
+        Change::Set { key, entry } => match (decode_collection(&entry.value), large_kind(&entry.value)) {
+            (_, Some(kind)) => format!("{} changed (a large {})", text(key), kind_name(kind).replace('_', " ")),
+            (Some(collection), _) => format!("{} = {}", text(key), collection.elements),
+            (None, None) => format!("{} = {}", text(key), text(&entry.value)),
         },
         Change::Deleted { key } => format!("{} deleted", text(key)),
         _ => String::new(),

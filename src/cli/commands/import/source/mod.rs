@@ -1,7 +1,10 @@
 //! Reads a running Redis: keys with `SCAN`, and their types, TTLs and values with pipelines.
 //!
 //! Keys may change or expire at any time, so a TTL and its value are requested back to back. One pipeline fetches about
-//! `BATCH_BYTES` of values, as `MEMORY USAGE` estimates them, which bounds the memory on both sides.
+//! `BATCH_BYTES` of values, as `MEMORY USAGE` estimates them, which bounds the memory on both sides. `pages`
+//! reads larger collections.
+
+mod pages;
 
 use super::{
     address::{Address, Stream},
@@ -30,12 +33,13 @@ const PAGE: &[u8] = b"500";
 const TEXT_MAX: usize = 1024;
 /// The total size of the values in one pipeline.
 const BATCH_BYTES: usize = 16 << 20;
-/// A value is skipped unread if its `MEMORY USAGE` exceeds `value_max` by this factor.
+/// A value is not read whole if its `MEMORY USAGE` exceeds `value_max` by this factor.
 const OVERHEAD: usize = 8;
 /// The overhead of a collection in a namespace: a fixed part, and a part per element.
 const COLLECTION_BYTES: usize = 128;
 const NAME_BYTES: usize = 18;
-pub(super) const TOO_LONG: &str = "the value is longer than the namespace allows (value_max)";
+pub(super) const ELEMENT_TOO_LONG: &str = "an element is longer than the namespace allows (value_max)";
+const TOO_LONG: &str = "the value is longer than the namespace allows (value_max)";
 /// A longer TTL is treated as no expiry.
 const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
@@ -81,6 +85,8 @@ pub(super) enum KeyContent {
     /// A value and its expiry. `parts` is one string, or the flattened elements of a collection or stream.
     /// `fields_expire` has the expiry of each field of a hash; it is empty if none has one.
     Value { kind: Type, parts: Vec<Bytes>, expires: Option<Instant>, fields_expire: Vec<Option<Instant>> },
+    /// A collection that exceeds `value_max`, and was not read.
+    Large(Type),
     /// It was deleted or has expired since it was listed.
     Gone,
     /// Why it cannot be copied.
@@ -88,6 +94,11 @@ pub(super) enum KeyContent {
 }
 
 impl KeyContent {
+    /// A value that exceeds `value_max`.
+    pub(super) fn too_long(kind: Type) -> Self {
+        if kind == Type::Text { Self::Skipped(TOO_LONG) } else { Self::Large(kind) }
+    }
+
     fn expiring(self, at: Option<Instant>) -> Self {
         match self {
             Self::Value { kind, parts, fields_expire, .. } => Self::Value { kind, parts, expires: at, fields_expire },
@@ -237,7 +248,7 @@ impl Source {
                 };
                 match Type::of(&kind) {
                     _ if *kind == b"none"[..] => batch.push((key, KeyContent::Gone)),
-                    Ok(_) if bytes / OVERHEAD > value_max => batch.push((key, KeyContent::Skipped(TOO_LONG))),
+                    Ok(kind) if bytes / OVERHEAD > value_max => batch.push((key, KeyContent::too_long(kind))),
                     Ok(kind) => listed.push(ScannedKey { key, kind, bytes }),
                     Err(why) => batch.push((key, KeyContent::Skipped(why))),
                 }
@@ -349,7 +360,7 @@ async fn value(replies: &mut ReplyReader<impl AsyncRead + Unpin>, kind: Type, mo
             Ok(stream) => found(parts_of(&stream).ok_or_else(|| unexpected_reply("XINFO"))?),
             Err(List::Refused(words)) if words.contains("no such key") => KeyContent::Gone,
             Err(List::Refused(words)) => changed("XINFO", &words)?,
-            Err(_) => KeyContent::Skipped(TOO_LONG),
+            Err(_) => KeyContent::Large(kind),
         });
     }
     Ok(match replies.list(most).await? {
@@ -357,9 +368,9 @@ async fn value(replies: &mut ReplyReader<impl AsyncRead + Unpin>, kind: Type, mo
         List::Items(parts) => {
             let names = if matches!(kind, Type::Set | Type::List) { parts.len() } else { parts.len() / 2 };
             let bytes = COLLECTION_BYTES + NAME_BYTES * names + parts.iter().map(Bytes::len).sum::<usize>();
-            if bytes > most { KeyContent::Skipped(TOO_LONG) } else { found(parts) }
+            if bytes > most { KeyContent::Large(kind) } else { found(parts) }
         }
-        List::Long(_) => KeyContent::Skipped(TOO_LONG),
+        List::Long(_) => KeyContent::Large(kind),
         List::Refused(words) => changed("a read", &words)?,
     })
 }
@@ -371,7 +382,11 @@ fn parts_of(stream: &Tree) -> Option<Vec<Bytes>> {
     let number = |tree: &Tree| text(tree)?.parse::<i64>().ok();
     let entries = stream.get("entries")?.branch();
     // Before version 7, Redis has no `entries-added`.
-    let added = stream.get("entries-added").and_then(number).and_then(|added| u64::try_from(added).ok());
+    let added = stream
+        .get("entries-added")
+        .or(stream.get("length"))
+        .and_then(number)
+        .and_then(|added| u64::try_from(added).ok());
     let mut parts = Parts::new(Summary {
         last: id(stream.get("last-generated-id")?)?,
         deleted: stream.get("max-deleted-entry-id").and_then(id).unwrap_or_default(),
@@ -396,7 +411,11 @@ fn parts_of(stream: &Tree) -> Option<Vec<Bytes>> {
         }
     }
     parts.0.sort_unstable();
-    Some(parts.0.into_iter().flat_map(|(name, value)| [Bytes::from(name), Bytes::from(value)]).collect())
+    Some(flattened(parts))
+}
+
+fn flattened(parts: Parts) -> Vec<Bytes> {
+    parts.0.into_iter().flat_map(|(name, value)| [Bytes::from(name), Bytes::from(value)]).collect()
 }
 
 /// Redis stores a HyperLogLog as a string. Its header is `HYLL`, one of two encodings, three zeros and a cached count.

@@ -1,0 +1,250 @@
+//! Writes a collection that exceeds `value_max`, in many small mutations.
+//!
+//! A marker key exists from before the first mutation until after the last one. So a run that keeps existing keys still
+//! replaces the incomplete collection of an interrupted run.
+
+use crate::bulk_write::{Outcome, Target};
+use meshwork_admin::backup::incomplete_marker;
+use meshwork_client::{Error, ErrorKind};
+use meshwork_core::time::Wall;
+use meshwork_core::value::{
+    End, Field, FieldChange, Kind, ListChange, Mutation, MutationOp, MutationResult, PutCondition, Query, StreamChange,
+};
+use std::time::{Duration, Instant};
+
+/// The limits of one mutation, so that it does not block a shard.
+const PART_ELEMENTS: usize = 1_000;
+const PART_BYTES: usize = 256 << 10;
+/// The overhead of an element in a mutation.
+const ELEMENT_BYTES: usize = 16;
+
+/// A collection that is being written. It must end with `finish`.
+pub(crate) struct Filling<'t> {
+    target: &'t Target,
+    key: Vec<u8>,
+    expires: Option<Instant>,
+    /// Whether the marker was set.
+    is_marked: bool,
+    /// Whether the key may have elements of this run, or of an interrupted one.
+    is_ours: bool,
+    /// The number of elements written; for a list, its length after the last push.
+    length: u64,
+    /// Whether a written field expires, so that the key may vanish between two parts.
+    has_expiries: bool,
+    /// Whether a push was retried, and so may be applied twice.
+    is_uncertain: bool,
+    /// The result, if it is known before the last part.
+    end: Option<Result<Outcome, Error>>,
+}
+
+fn mutation<'a>(kind: Kind, part: &[Field<'a>]) -> Mutation<'a> {
+    let pairs = || part.iter().map(|it| (it.name, it.value)).collect();
+    let change = match kind {
+        Kind::List => {
+            let values = part.iter().map(|it| it.value).collect();
+            MutationOp::List(ListChange::Push { end: End::Last, present: false, values })
+        }
+        Kind::Stream => MutationOp::Stream(StreamChange::Fill(pairs())),
+        _ if part.iter().any(|it| it.expires_at.is_some()) => MutationOp::Fields(FieldChange::fill(part.to_vec())),
+        _ => MutationOp::Put { pairs: pairs(), only: PutCondition::default() },
+    };
+    Mutation { kind, change }
+}
+
+/// The length of a list, from the result of a push or a count.
+fn length_of(result: &MutationResult) -> u64 {
+    match result {
+        MutationResult::Number(length) => length.cast_unsigned(),
+        MutationResult::Count(length) => length.unwrap_or_default(),
+        _ => 0,
+    }
+}
+
+impl<'t> Filling<'t> {
+    pub(crate) fn new(target: &'t Target, key: &[u8], expires: Option<Instant>) -> Self {
+        let (is_marked, is_ours, has_expiries, is_uncertain) = (false, false, false, false);
+        Self {
+            target,
+            key: key.to_vec(),
+            expires,
+            is_marked,
+            is_ours,
+            length: 0,
+            has_expiries,
+            is_uncertain,
+            end: None,
+        }
+    }
+
+    /// Whether further elements would be ignored.
+    pub(crate) fn is_over(&self) -> bool {
+        self.end.is_some()
+    }
+
+    /// Makes `finish` delete what was written, because the source has no more of the collection.
+    pub(crate) fn abandon(&mut self) {
+        self.end.get_or_insert(Ok(Outcome::Gone));
+    }
+
+    /// Writes the next elements. List elements have no name. `finish` returns any error.
+    pub(crate) async fn add(&mut self, kind: Kind, mut elements: Vec<Field<'_>>) {
+        let now = Wall(0) + self.target.namespace.now();
+        elements.retain(|it| it.expires_at.is_none_or(|at| at > now));
+        let (mut rest, most) = (&elements[..], PART_BYTES.min(self.target.value_max / 2));
+        while !rest.is_empty() && self.end.is_none() {
+            let mut bytes = 0;
+            let fitting = rest.iter().take(PART_ELEMENTS).take_while(|it| {
+                bytes += it.name.len() + it.value.len() + ELEMENT_BYTES;
+                bytes <= most
+            });
+            let part;
+            (part, rest) = rest.split_at(fitting.count().max(1));
+            let target = self.target;
+            self.end = target.retried(async |is_repeated| self.write(kind, part, is_repeated).await).await.transpose();
+        }
+    }
+
+    /// Deletes the collection if it is incomplete, and then the marker.
+    pub(crate) async fn finish(self) -> Result<Outcome, Error> {
+        let end = self.end.unwrap_or(Ok(if self.length > 0 { Outcome::Copied } else { Outcome::Gone }));
+        // After a failure of the mesh the marker stays, and the next run replaces the collection.
+        if !self.is_marked || end.as_ref().is_err_and(Error::is_retryable) {
+            return end;
+        }
+        // A key of another kind belongs to a client.
+        let is_replaced = end.as_ref().is_err_and(|error| *error.kind() == ErrorKind::WrongKind);
+        let is_incomplete = self.is_ours && !is_replaced && !matches!(end, Ok(Outcome::Copied));
+        let namespace = &self.target.namespace;
+        let cleaned = self.target.retried(async |_| {
+            if is_incomplete {
+                namespace.delete(&self.key).await?;
+            }
+            namespace.delete(incomplete_marker(&self.key)).await
+        });
+        let cleaned = cleaned.await;
+        end.and_then(|outcome| cleaned.map(|_| outcome))
+    }
+
+    /// One attempt to write a part. Returns the outcome if no further part is needed.
+    async fn write(&mut self, kind: Kind, part: &[Field<'_>], is_repeated: bool) -> Result<Option<Outcome>, Error> {
+        let (target, ttl) = (self.target, self.target.ttl(self.expires));
+        if ttl == Some(Duration::ZERO) {
+            return Ok(Some(Outcome::Gone));
+        }
+        if self.length == 0 && !self.is_ours && self.is_kept().await? {
+            return Ok(Some(Outcome::Kept));
+        }
+        let most = target.value_max;
+        if !target.takes_large {
+            let text = format!("the collection is longer than the {most} bytes that its namespace allows (value_max)");
+            let hint = "turn on large collections with `meshwork upgrade finalize`";
+            return Err(Error::new(ErrorKind::TooLarge, text).with_hint(hint));
+        }
+        if part.iter().any(|it| it.name.len() + it.value.len() > most) {
+            let text = format!("an element is longer than the {most} bytes that its namespace allows (value_max)");
+            return Err(Error::new(ErrorKind::TooLarge, text).with_hint("raise it with `meshwork namespace set`"));
+        }
+        let (edit, mut length) = (mutation(kind, part), self.length + part.len() as u64);
+        if target.dry_run {
+            // Only the checks run.
+        } else if self.length == 0 {
+            if !self.create(edit, ttl).await? {
+                return Ok(Some(Outcome::Kept));
+            }
+        } else if !self.has_expiries && target.namespace.get_entry(&self.key).await?.is_none() {
+            // The key was deleted or evicted. The remaining parts would create an incomplete collection.
+            self.is_ours = false;
+            return Ok(Some(Outcome::Gone));
+        } else if kind == Kind::List {
+            self.is_uncertain |= is_repeated;
+            length = self.push(&edit, ttl, length, is_repeated).await?;
+        } else {
+            target.namespace.edit_new(&self.key, &edit, ttl).await?;
+        }
+        self.length = length;
+        self.has_expiries |= part.iter().any(|it| it.expires_at.is_some());
+        Ok(None)
+    }
+
+    /// Whether the key has a value that must stay.
+    async fn is_kept(&mut self) -> Result<bool, Error> {
+        let namespace = &self.target.namespace;
+        if !self.target.keep || namespace.get_entry(&self.key).await?.is_none() {
+            return Ok(false);
+        }
+        self.is_ours = !self.is_marked && namespace.get_entry(incomplete_marker(&self.key)).await?.is_some();
+        Ok(!self.is_ours)
+    }
+
+    /// Writes the marker and the first part. Returns `false` if a client has created the key, and it must stay.
+    async fn create(&mut self, mut edit: Mutation<'_>, ttl: Option<Duration>) -> Result<bool, Error> {
+        let Target { namespace, keep, .. } = self.target;
+        let marker = namespace.set(incomplete_marker(&self.key), "");
+        self.is_marked = true;
+        if let Some(ttl) = ttl { marker.ttl(ttl) } else { marker.no_expiry() }.await?;
+        if self.is_ours || !keep {
+            namespace.delete(&self.key).await?;
+        }
+        edit.change = MutationOp::IfVersion { version: None, change: Box::new(edit.change) };
+        let created = namespace.edit_new(&self.key, &edit, ttl).await;
+        let is_taken = matches!(created, Ok((MutationResult::OtherVersion, _)));
+        if is_taken && (self.is_ours || !keep) {
+            return Err(Error::new(ErrorKind::Conflict, "another client changed the key at the same time"));
+        }
+        self.is_ours |= created.as_ref().map_or_else(Error::maybe_applied, |_| !is_taken);
+        created.map(|_| !is_taken)
+    }
+
+    /// Appends to a list, and returns its length. A push is not idempotent, so a retry checks the length first.
+    async fn push(
+        &self,
+        edit: &Mutation<'_>,
+        ttl: Option<Duration>,
+        expected: u64,
+        is_repeated: bool,
+    ) -> Result<u64, Error> {
+        let (namespace, mut length) = (&self.target.namespace, self.length);
+        if is_repeated {
+            let count = Mutation { kind: Kind::List, change: MutationOp::Query(Query::Count) };
+            length = length_of(&namespace.edit(&self.key, &count).await?.0);
+        }
+        if length == self.length {
+            length = length_of(&namespace.edit_new(&self.key, edit, ttl).await?.0);
+        }
+        if self.is_uncertain && length != expected {
+            let text = "a list has an unexpected length after a retried write";
+            return Err(Error::new(ErrorKind::Invalid, text).with_hint("stop the clients that change the list"));
+        }
+        Ok(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meshwork_client::{Mesh, NamespaceSettings};
+
+    const KEY: &str = "jobs";
+
+    async fn push(filling: &mut Filling<'_>, value: &str) {
+        filling.add(Kind::List, vec![Field { name: b"", value: value.as_bytes(), expires_at: None }]).await;
+    }
+
+    #[tokio::test]
+    async fn an_interrupted_collection_is_replaced_and_a_complete_one_is_kept() {
+        let mesh = Mesh::fake();
+        let mut target = Target::new(&mesh, &NamespaceSettings::new("copy"), true, false);
+        target.takes_large = true;
+        push(&mut Filling::new(&target, KEY.as_bytes(), None), "a").await;
+        for outcome in [Outcome::Copied, Outcome::Kept] {
+            let mut filling = Filling::new(&target, KEY.as_bytes(), None);
+            push(&mut filling, "a").await;
+            if outcome == Outcome::Copied {
+                mesh.faults().lose_next_reply();
+            }
+            push(&mut filling, "b").await;
+            assert_eq!(filling.finish().await.unwrap(), outcome);
+            assert_eq!(mesh.lists("copy").range(KEY, 0, -1).await.unwrap(), ["a", "b"]);
+        }
+    }
+}

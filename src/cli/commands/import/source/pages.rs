@@ -1,0 +1,194 @@
+//! Reads a large Redis collection page by page, with `HSCAN`, `SSCAN`, `ZSCAN`, `LRANGE`, `XRANGE` and `XPENDING`.
+
+use super::super::wire::{List, Reply, Tree, command};
+use super::{
+    BATCH_BYTES, ELEMENT_TOO_LONG, KeyContent, Source, Type, changed, expiry, flattened, parts_of, unexpected_reply,
+};
+use bytes::Bytes;
+use meshwork_core::time::Wall;
+use meshwork_core::value::StreamId;
+use meshwork_core::value::stream::{Parts, PendingEntry, page_from};
+use std::{
+    io::Result,
+    time::{Instant, SystemTime, UNIX_EPOCH},
+};
+
+/// The number of elements in a page. It shrinks if a page exceeds the memory limit.
+const PAGE_ELEMENTS: u64 = 1_000;
+
+/// A read that is still to do.
+#[derive(Clone)]
+enum Step {
+    /// The cursor of a scan.
+    Scan(Bytes),
+    /// The length of a list, which bounds its copy while clients push.
+    Length,
+    /// The rest of a list.
+    Items { first: u64, length: u64 },
+    /// The metadata of a stream.
+    Info,
+    /// The entries of a stream in an inclusive range, or the pending entries of a group.
+    Range { group: Option<Bytes>, first: StreamId, last: StreamId },
+    /// The groups and consumers of a stream, which must be written after its entries.
+    Groups(Vec<Bytes>),
+    /// Checks that the key still exists, because a deleted key reads like the end of the collection.
+    Exists,
+}
+
+/// The pages of one collection.
+pub(in super::super) struct Pages<'s> {
+    source: &'s mut Source,
+    key: Bytes,
+    kind: Type,
+    count: u64,
+    /// The last step runs first.
+    steps: Vec<Step>,
+}
+
+fn parsed<T: std::str::FromStr>(tree: &Tree) -> Option<T> {
+    std::str::from_utf8(tree.text()?).ok()?.parse().ok()
+}
+
+fn texts(tree: &Tree) -> Option<Vec<Bytes>> {
+    tree.branch().iter().map(|part| part.text().cloned()).collect()
+}
+
+impl Source {
+    /// Starts reading a collection. Returns its pages and its expiry.
+    pub(in super::super) async fn pages(&mut self, key: &Bytes, kind: Type) -> Result<(Pages<'_>, Option<Instant>)> {
+        let Reply::Number(left) = self.one(&[b"PTTL", key]).await? else { return Err(unexpected_reply("PTTL")) };
+        let first = match kind {
+            Type::List => Step::Length,
+            Type::Stream => Step::Info,
+            Type::Text | Type::Hash | Type::Set | Type::SortedSet => Step::Scan(Bytes::from_static(b"0")),
+        };
+        let steps = vec![Step::Exists, first];
+        Ok((Pages { source: self, key: key.clone(), kind, count: PAGE_ELEMENTS, steps }, expiry(left)))
+    }
+}
+
+impl Pages<'_> {
+    /// The next page, which may be empty; `None` after the last one. Anything but a `Value` ends the copy.
+    pub(in super::super) async fn next(&mut self) -> Result<Option<KeyContent>> {
+        let parts = loop {
+            let step = match self.steps.pop() {
+                None => return Ok(None),
+                Some(Step::Groups(parts)) => break parts,
+                Some(step) => step,
+            };
+            let (mut request, most) = (Vec::new(), BATCH_BYTES + 2 * self.source.value_max);
+            let name = self.request(&step, &mut request);
+            match self.source.ask(&request, async |replies| replies.tree(most).await).await? {
+                Ok(reply) if matches!(step, Step::Exists) && parsed(&reply) == Some(-2) => {
+                    return Ok(Some(KeyContent::Gone));
+                }
+                Ok(reply) => break self.read(step, &reply).ok_or_else(|| unexpected_reply(name))?,
+                Err(List::Refused(words)) if words.contains("no such key") => return Ok(Some(KeyContent::Gone)),
+                // The group was destroyed after `XINFO`.
+                Err(List::Refused(words)) if words.starts_with("NOGROUP") => {}
+                Err(List::Refused(words)) => return changed(name, &words).map(Some),
+                Err(_) if self.count == 1 => return Ok(Some(KeyContent::Skipped(ELEMENT_TOO_LONG))),
+                Err(_) => {
+                    self.count = (self.count / 4).max(1);
+                    self.steps.push(step);
+                }
+            }
+        };
+        let is_empty = parts.is_empty();
+        let page = KeyContent::Value { kind: self.kind, parts, expires: None, fields_expire: Vec::new() };
+        let mut batch = vec![(self.key.clone(), page)];
+        if self.source.has_field_expiry && self.kind == Type::Hash && !is_empty {
+            self.source.has_field_expiry = self.source.read_field_expiries(&mut batch).await?;
+        }
+        Ok(batch.pop().map(|(_, page)| page))
+    }
+
+    /// Encodes the command of a step, and returns its name.
+    fn request(&self, step: &Step, out: &mut Vec<u8>) -> &'static str {
+        let mut send = |name: &'static str, words: &[&[u8]]| {
+            command(out, &[&[name.as_bytes()], words].concat());
+            name
+        };
+        let (key, count) = (&self.key[..], self.count.to_string().into_bytes());
+        match step {
+            Step::Scan(cursor) => {
+                let name = match self.kind {
+                    Type::Hash => "HSCAN",
+                    Type::SortedSet => "ZSCAN",
+                    _ => "SSCAN",
+                };
+                send(name, &[key, cursor, b"COUNT", &count])
+            }
+            Step::Length => send("LLEN", &[key]),
+            Step::Items { first, length } => {
+                let [first, last] =
+                    [*first, (first + self.count).min(*length) - 1].map(|at| at.to_string().into_bytes());
+                send("LRANGE", &[key, &first, &last])
+            }
+            Step::Info => send("XINFO", &[b"STREAM", key, b"FULL", b"COUNT", b"1"]),
+            Step::Range { group, first, last } => {
+                let [first, last] = [first, last].map(|id| id.to_string().into_bytes());
+                match group {
+                    Some(group) => send("XPENDING", &[key, group, &first, &last, &count]),
+                    None => send("XRANGE", &[key, &first, &last, b"COUNT", &count]),
+                }
+            }
+            Step::Exists | Step::Groups(_) => send("PTTL", &[key]),
+        }
+    }
+
+    /// Returns the elements of a reply, and plans the steps that follow; `None` if the reply is malformed.
+    fn read(&mut self, step: Step, reply: &Tree) -> Option<Vec<Bytes>> {
+        let items = |first, length| (first < length).then_some(Step::Items { first, length });
+        match step {
+            Step::Scan(_) => {
+                let [cursor, elements] = reply.branch() else { return None };
+                self.steps.extend(Some(cursor.text()?.clone()).filter(|cursor| **cursor != b"0"[..]).map(Step::Scan));
+                texts(elements)
+            }
+            Step::Length => {
+                self.steps.extend(items(0, parsed(reply)?));
+                Some(Vec::new())
+            }
+            Step::Items { first, length } => {
+                self.steps.extend(items(first + self.count, length));
+                texts(reply)
+            }
+            Step::Info => {
+                let range = |group, last| Some(Step::Range { group, first: StreamId::ZERO, last: parsed(last)? });
+                for group in reply.get("groups")?.branch() {
+                    self.steps.push(range(Some(group.get("name")?.text()?.clone()), group.get("last-delivered-id")?)?);
+                }
+                // The parts are sorted: the summary, the first entry, and then the groups.
+                let (mut parts, last_entry) = (parts_of(reply)?, page_from(StreamId::MAX));
+                let before = parts.iter().step_by(2).take_while(|name| **name <= last_entry).count();
+                self.steps.push(Step::Groups(parts.split_off(2 * before)));
+                self.steps.push(range(None, reply.get("last-generated-id")?)?);
+                Some(parts)
+            }
+            Step::Range { group, last, .. } => {
+                let now = Wall(0) + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                let (mut parts, mut next) = (Parts(Vec::new()), None);
+                for item in reply.branch() {
+                    let id: StreamId = parsed(item.branch().first()?)?;
+                    match (&group, item.branch()) {
+                        (None, [_, fields]) => parts.entry(id, texts(fields)?.iter().map(|field| &**field)),
+                        (Some(group), [_, consumer, idle, times]) => {
+                            let at = Wall(now.0.saturating_sub(parsed(idle)?));
+                            parts.given(
+                                group,
+                                id,
+                                PendingEntry { consumer: consumer.text()?, at, times: parsed(times)? },
+                            );
+                        }
+                        _ => return None,
+                    }
+                    next = id.next().filter(|next| *next <= last);
+                }
+                self.steps.extend(next.map(|first| Step::Range { group, first, last }));
+                Some(flattened(parts))
+            }
+            Step::Exists | Step::Groups(_) => Some(Vec::new()),
+        }
+    }
+}
