@@ -607,6 +607,9 @@ impl Observer {
         if let Some(what) = self.hints.after(site, shard) {
             self.report_violation(Invariant::S25, at, what);
         }
+        if let Some(what) = self.replicas.after(shard) {
+            self.report_violation(Invariant::S9, at, what);
+        }
         if stats.expired > 0 {
             self.replicas.on_expired(site);
         }

@@ -19,6 +19,7 @@ use crate::time::{EPOCH_MS, MS, Time};
 use meshwork_core::id::{ActorId, KeyHash, NamespaceId, NodeId};
 use meshwork_core::input::PeerShard;
 use meshwork_core::limits;
+use meshwork_core::shard::Shard;
 use meshwork_core::time::Wall;
 use meshwork_core::value::large::is_large;
 use meshwork_core::value::{Body, Entry, Hlc, Version};
@@ -89,6 +90,8 @@ pub struct Replicas {
     kept: BTreeMap<(u32, Key), Kept>,
     /// Shards of one node have clocks of their own and share an actor: a version names one write of a key.
     dots: BTreeMap<(Version, Key), Dot>,
+    /// The digest of a large collection, by its key and the digest of its mutations.
+    elements: BTreeMap<(KeyHash, u64), u64>,
     clocks: BTreeMap<Site, Hlc>,
     stamps: BTreeMap<(NodeId, u16), (ActorId, Hlc)>,
     incoming: Option<Incoming>,
@@ -125,6 +128,7 @@ impl Replicas {
             nodes: Vec::new(),
             kept: BTreeMap::new(),
             dots: BTreeMap::new(),
+            elements: BTreeMap::new(),
             clocks: BTreeMap::new(),
             stamps: BTreeMap::new(),
             incoming: None,
@@ -296,6 +300,15 @@ impl Replicas {
             ReplyBody::Value { version, expires_at, value } => self.dot(key, version, Body::Value(value), expires_at),
             ReplyBody::Empty | ReplyBody::Written { .. } | ReplyBody::Text(_) => None,
         }
+    }
+
+    /// A call has ended. Copies of a large collection that have seen the same mutations must have the same elements.
+    pub fn after(&mut self, shard: &Shard) -> Option<String> {
+        let mut copies = shard.large_digests();
+        let (hash, _) = copies.find(|(hash, [context, elements])| {
+            *self.elements.entry((*hash, *context)).or_insert(*elements) != *elements
+        })?;
+        Some(format!("two copies of {hash:?} have seen the same mutations, and differ in their elements"))
     }
 
     fn clock(&mut self, at: Time, site: Site, hlc: Hlc) -> Option<(Invariant, String)> {

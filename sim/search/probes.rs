@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub const SEEDS_FOR_PROBES: u64 = 10_000;
 
 /// Events that must happen at least once.
-pub const MUST_HIT: [&str; 86] = [
+pub const MUST_HIT: [&str; 88] = [
     // Machines and faults.
     "a burst at the end",
     "a disk image runs twice",
@@ -95,6 +95,8 @@ pub const MUST_HIT: [&str; 86] = [
     "misses",
     "out of memory",
     "overloaded",
+    "pulled_bytes",
+    "pulls",
     "puts",
     "replica_reads",
     "replica_writes",

@@ -299,6 +299,7 @@ mod tests {
             "field-expiry",
             "forgotten-nodes",
             "from-the-future",
+            "large-collections",
             "namespace-limits",
             "namespace-settings",
             "streams",

@@ -87,6 +87,10 @@ impl Replica {
         self.large_limits = limits;
     }
 
+    pub(crate) fn large_digests(&self) -> impl Iterator<Item = (KeyHash, [u64; 2])> {
+        self.table.all_large().map(|(hash, large)| (hash, large.digests()))
+    }
+
     /// The elements of a key whose entry is large.
     #[inline]
     pub(crate) fn large(&self, slot: NamespaceSlot, key: &KeyRef<'_>) -> Option<&Large> {

@@ -321,6 +321,11 @@ impl Shard {
         self.replica.set_large_limits(limits);
     }
 
+    /// For each large collection, a digest of the mutations that it has seen, and one of its elements.
+    pub fn large_digests(&self) -> impl Iterator<Item = (KeyHash, [u64; 2])> {
+        self.replica.large_digests()
+    }
+
     /// Bytes that the entries of a namespace take.
     pub fn memory_of(&self, namespace: NamespaceId) -> u64 {
         self.replica.bytes_of(namespace)

@@ -146,6 +146,11 @@ impl Memtable {
         record::Header::read(self.log.record(handle)).is_large().then_some(&held.large)
     }
 
+    /// All trees, with the hashes of their keys.
+    pub(crate) fn all_large(&self) -> impl Iterator<Item = (KeyHash, &Large)> {
+        self.large.held.iter().map(|((hash, _), held)| (KeyHash(*hash), &held.large))
+    }
+
     /// Whether a put may store this header.
     pub(super) fn has_elements_of(&self, slot: NamespaceSlot, hash: u64, header: &[u8]) -> bool {
         let place = (hash, slot.0);

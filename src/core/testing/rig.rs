@@ -63,6 +63,8 @@ pub struct RigConfig {
     pub namespaces: Vec<Namespace>,
     /// Every draw comes from here.
     pub seed: u64,
+    /// The features that are on.
+    pub features: FeatureSet,
 }
 
 impl Default for RigConfig {
@@ -78,6 +80,7 @@ impl Default for RigConfig {
             disks: 0,
             namespaces: Vec::new(),
             seed: 1,
+            features: FeatureSet::all(),
         }
     }
 }
@@ -453,7 +456,7 @@ impl Rig {
             namespaces: Arc::clone(&known.namespaces),
             state: if is_member { known.state } else { ReplicaState::Fallback },
             fence: known.fence,
-            on: FeatureSet::all(),
+            on: self.config.features,
             time: Some(known.time),
         }
     }

@@ -161,7 +161,7 @@ fn render_namespace_key(key: &str) -> String {
         "value_max" => (
             "integer",
             number(defaults.value_max),
-            format!("Largest value in bytes, at most {}.", limits::VALUE_BYTES_MAX),
+            format!("Largest value or element of a collection in bytes, at most {}.", limits::VALUE_BYTES_MAX),
         ),
         "memory_max" => {
             ("integer", "no limit".into(), "Most bytes that the namespace uses on each node, at least 1 MiB.".into())

@@ -493,7 +493,7 @@ mod tests {
         for length in 0..30 {
             assert_eq!(read(&key, &value[..length]), Err(RestoreError::Malformed), "{length}");
         }
-        assert_eq!(read(&[6, 0], &value), Err(RestoreError::Kind(6)));
+        assert_eq!(read(&[7, 0], &value), Err(RestoreError::Kind(7)));
         assert_eq!(read(&[0], &value), Err(RestoreError::Kind(0)));
         let newer = [&[2], &value[1..]].concat();
         assert_eq!(read(&key, &newer), Err(RestoreError::Format(2)));

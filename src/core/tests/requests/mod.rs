@@ -7,6 +7,7 @@ mod conditional_writes;
 mod derived_writes;
 mod field_expiry;
 mod forwarding;
+mod large_collections;
 mod late_attempts;
 mod local_reads;
 pub(crate) mod mutations;

@@ -1,6 +1,7 @@
 //! Limits of a namespace, for values that were there before the limit, or that are gone.
 
 use super::mutations::{edit, include, members, push};
+use crate::features::Feature;
 use crate::testing::{Call, CallResult, Rig, RigConfig};
 use crate::tests::schedules::assert_written;
 use crate::{
@@ -13,7 +14,9 @@ use crate::{
 use std::time::Duration;
 
 fn rig(users: Namespace) -> Rig {
-    let mut rig = Rig::new(RigConfig { namespaces: vec![users], ..RigConfig::default() });
+    // Without that feature, `value_max` limits whole collections.
+    let features = Feature::ALL.into_iter().filter(|it| *it != Feature::LargeCollections).collect();
+    let mut rig = Rig::new(RigConfig { namespaces: vec![users], features, ..RigConfig::default() });
     rig.run_for(Duration::from_secs(6));
     rig
 }

@@ -163,6 +163,15 @@ impl Large {
         Header::decode(value).is_some_and(|header| header.head.covers(&self.head) && self.head.covers(&header.head))
     }
 
+    /// A digest of the mutations that it has seen, and one of its elements. The first determines the second.
+    pub(crate) fn digests(&self) -> [u64; 2] {
+        let runs = self.head.runs.iter().flat_map(|run| [run.id.hlc.0, run.id.actor.0, run.last.0]);
+        let words = [self.head.cleared.hlc.0, self.head.cleared.actor.0].into_iter().chain(runs);
+        let context =
+            words.fold(0, |digest: u64, word| (digest.rotate_left(23) ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15));
+        [context, self.names.total().hash]
+    }
+
     fn is_hashed(&self) -> bool {
         !matches!(self.head.kind, Kind::List | Kind::Stream)
     }

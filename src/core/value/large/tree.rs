@@ -188,6 +188,10 @@ impl Tree {
         self.sum.count
     }
 
+    pub(super) fn total(&self) -> Sum {
+        self.sum
+    }
+
     /// Writes an item, or with `None` removes it.
     pub(super) fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
         let pages = &self.pages;

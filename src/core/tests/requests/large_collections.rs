@@ -1,0 +1,190 @@
+//! Large collections on several nodes: deltas, pulls, network partitions, transfers, disks and memory.
+
+use super::mutations::{answered, edit, include, members};
+use crate::namespace::{Ack, Eviction, Namespace};
+use crate::testing::{Call, CallResult, Rig, RigConfig};
+use crate::tests::schedules::{A, B, C, MILLI};
+use crate::value::large::{Page, PartQuery, assemble};
+use crate::value::{Kind, MutationOp, MutationResult, PutCondition, Query};
+use crate::wire::client::{Status, Ttl};
+use crate::wire::peer::ReplicaState;
+use std::{collections::BTreeSet, ops::Range, time::Duration};
+
+const SPACE: &str = "sets";
+/// By then owners have compared and repaired their copies.
+const REPAIRED: Duration = Duration::from_secs(90);
+
+fn rig_with(config: RigConfig, namespace: Namespace) -> Rig {
+    let mut rig = Rig::new(RigConfig { namespaces: vec![Namespace { value_max: 64 << 10, ..namespace }], ..config });
+    rig.run_for(Duration::from_secs(6));
+    rig
+}
+
+fn rig() -> Rig {
+    rig_with(RigConfig::default(), Namespace::new(SPACE))
+}
+
+fn names(numbers: Range<u32>) -> BTreeSet<String> {
+    numbers.map(|number| format!("member-{number:07}")).collect()
+}
+
+fn adding(key: &str, numbers: Range<u32>) -> Call {
+    let names = names(numbers);
+    let pairs = names.iter().map(|name| (name.as_bytes(), &b""[..])).collect();
+    edit(key, Kind::Set, MutationOp::Put { pairs, only: PutCondition::default() }).within(SPACE)
+}
+
+fn removing(numbers: Range<u32>) -> Call {
+    edit("k", Kind::Set, MutationOp::Remove(names(numbers).iter().map(String::as_bytes).collect())).within(SPACE)
+}
+
+fn fill(rig: &mut Rig, node: usize, numbers: Range<u32>) {
+    for first in numbers.step_by(500) {
+        let result = answered(&rig.call(node, &adding("k", first..first + 500)));
+        assert_eq!(result, MutationResult::Names { added: 500, changed: 0 });
+    }
+}
+
+/// All members, read in pages with this quorum.
+fn scan(rig: &mut Rig, node: usize, r: u8) -> BTreeSet<String> {
+    let (mut pages, mut from) = (Vec::new(), Vec::new());
+    loop {
+        let query = Query::Part(PartQuery::Page { from: &from, most: 400 });
+        let answer = rig.call(node, &edit("k", Kind::Set, MutationOp::Query(query)).within(SPACE).r(r));
+        let page = Page::of(answered(&answer)).unwrap();
+        pages.push(page.value);
+        from = page.next;
+        if from.is_empty() {
+            return members(&CallResult { value: assemble(&pages), ..answer });
+        }
+    }
+}
+
+/// The members that a node holds itself.
+fn held(rig: &mut Rig, node: usize) -> BTreeSet<String> {
+    let others = || (0..3).filter(|other| *other != node);
+    others().for_each(|other| rig.believe_down(node, other, true));
+    let held = scan(rig, node, 1);
+    others().for_each(|other| rig.believe_down(node, other, false));
+    held
+}
+
+fn isolate(rig: &mut Rig, node: usize, is_isolated: bool) {
+    for other in (0..3).filter(|other| *other != node) {
+        rig.cut(node, other);
+        rig.believe_down(node, other, is_isolated);
+        rig.believe_down(other, node, is_isolated);
+    }
+    if !is_isolated {
+        rig.heal();
+    }
+}
+
+#[test]
+fn a_collection_outgrows_value_max_by_deltas_alone() {
+    let mut rig = rig();
+    fill(&mut rig, A, 0..20_000);
+    rig.run_for(MILLI * 10);
+    for node in [A, B, C] {
+        assert_eq!(held(&mut rig, node), names(0..20_000));
+        assert_eq!(rig.stats(node).pulls, 0);
+    }
+    let refused = rig.call(B, &include("k", &"x".repeat(65 << 10)).within(SPACE));
+    assert!(matches!(refused.status, Status::TooLarge { .. }) && !refused.maybe_applied, "{refused:?}");
+}
+
+#[test]
+fn both_sides_of_a_network_partition_keep_their_edits_and_send_only_the_difference() {
+    let mut rig = rig();
+    fill(&mut rig, A, 0..20_000);
+    rig.run_for(MILLI * 10);
+    isolate(&mut rig, C, true);
+    for (node, first) in [(A, 0), (C, 10)] {
+        answered(&rig.call(node, &adding("k", 20_000 + first..20_010 + first).r(1).w(1)));
+        answered(&rig.call(node, &removing(first..first + 10).r(1).w(1)));
+    }
+    isolate(&mut rig, C, false);
+    rig.run_for(REPAIRED);
+    for node in [A, B, C] {
+        assert_eq!(held(&mut rig, node), names(20..20_020));
+        assert!(rig.stats(node).pulled_bytes < 150_000, "{}", rig.stats(node).pulled_bytes);
+    }
+}
+
+#[test]
+fn a_wiped_owner_catches_up_while_the_collection_is_edited() {
+    for node in [A, B, C] {
+        let mut rig = rig();
+        fill(&mut rig, A, 0..20_000);
+        rig.wipe(node, ReplicaState::Syncing);
+        for number in 20_000..20_300 {
+            answered(&rig.call((node + 1) % 3, &adding("k", number..number + 1)));
+            rig.run_for(MILLI * 10);
+        }
+        rig.run_for(REPAIRED);
+        assert_eq!((held(&mut rig, node), rig.syncing(node)), (names(0..20_300), 0));
+    }
+}
+
+#[test]
+fn new_owners_receive_the_elements() {
+    let mut rig = rig_with(RigConfig { nodes: 6, ..RigConfig::default() }, Namespace::new(SPACE));
+    rig.relayout(&[0, 1, 2]);
+    fill(&mut rig, A, 0..10_000);
+    rig.transition(&[3, 4, 5]);
+    for node in [A, B, C] {
+        rig.kill(node);
+        rig.all_believe_down(node, true);
+    }
+    assert_eq!(scan(&mut rig, 4, 3), names(0..10_000));
+}
+
+#[test]
+fn acknowledged_edits_outlive_the_loss_of_all_processes() {
+    let config = RigConfig { disks: 3, ..RigConfig::default() };
+    let mut rig = rig_with(config, Namespace { ack: Ack::Fsync, ..Namespace::new(SPACE) });
+    for round in 0..3 {
+        fill(&mut rig, A, round * 5_000..(round + 1) * 5_000);
+        for number in round * 200..(round + 1) * 200 {
+            answered(&rig.call(B, &removing(number..number + 1).w(3)));
+        }
+        [A, B, C].into_iter().for_each(|node| rig.kill(node));
+        [A, B, C].into_iter().for_each(|node| rig.restart_complete(node, Ack::Fsync));
+        rig.run_for(Duration::from_secs(6));
+        assert_eq!(held(&mut rig, C), names((round + 1) * 200..(round + 1) * 5_000));
+        assert_eq!(rig.stats(C).pulls, 0, "the elements came from its own disk");
+    }
+}
+
+#[test]
+fn a_collection_that_outgrows_its_shard_is_refused_and_keeps_its_elements() {
+    for eviction in [Eviction::None, Namespace::new(SPACE).eviction] {
+        let config = RigConfig { memory: 4 << 20, ..RigConfig::default() };
+        let mut rig = rig_with(config, Namespace { eviction, ..Namespace::new(SPACE) });
+        let mut added = (0..200_000).step_by(500).map(|first| (first, rig.call(A, &adding("k", first..first + 500))));
+        let (count, refused) = added.find(|(_, answer)| answer.status != Status::Ok).expect("memory has a limit");
+        assert_eq!((refused.status, refused.maybe_applied), (Status::OutOfMemory, false));
+        assert!(count > 20_000, "only {count} members fit");
+        assert_eq!(scan(&mut rig, B, 2), names(0..count));
+        answered(&rig.call(A, &removing(0..1_000)));
+    }
+}
+
+#[test]
+fn a_deleted_or_expired_collection_frees_its_memory() {
+    for end in [Call::delete("k"), Call::touch("k", Ttl::Millis(1_000))] {
+        let mut rig = rig();
+        let [first, second] = [0; 2].map(|_| {
+            fill(&mut rig, A, 0..50_000);
+            let full = rig.stats(B).memory_bytes;
+            assert_eq!(rig.call(C, &end.clone().within(SPACE)).status, Status::Ok);
+            rig.run_for(REPAIRED);
+            let left = rig.stats(B).memory_bytes;
+            assert!(left + 1_500_000 < full, "{left} of {full} bytes");
+            left
+        });
+        assert!(second < first + 100_000, "{first} bytes, and then {second}");
+        fill(&mut rig, A, 7_000..9_000);
+        assert_eq!(scan(&mut rig, B, 3), names(7_000..9_000));
+    }
+}
