@@ -101,7 +101,7 @@ pub const ALL: &[Canary] = &[
     bug("K69", "an effect gives up its lock to one that was never granted", &[S28], Some(Mix::F22)),
     bug("K70", "a delta is applied to a copy that lacks earlier ones", &[S9], None),
     bug("K71", "equal counts pass for equal sums", &[S9], None),
-    bug("K72", "an answer that was cut short claims its whole range", &[S9], None),
+    bug("K72", "the rest of an answer that was cut short is never asked for", &[S9], None),
     bug("K73", "a pull overwrites the names that it joins", &[S9], None),
     bug("K74", "a restart skips the elements of the logged changes", &[S9], Some(Mix::F21)),
 ];

@@ -11,6 +11,7 @@ mod field_expiry;
 mod geo;
 mod histories;
 mod import;
+mod large_collections;
 mod lists;
 mod multi_key;
 mod no_ops;

@@ -3,6 +3,7 @@
 use super::{Client, Draw, lists::connect, mesh};
 use crate::support::{
     mesh::{Mesh, Plan},
+    resp::port,
     wait::{LIMIT, wait_for},
 };
 
@@ -249,10 +250,9 @@ fn readers_that_wait_hear_of_entries_that_came_through_any_node() {
 }
 
 #[test]
-fn a_full_stream_goes_on_without_what_nobody_needs() {
-    let home = tempfile::tempdir().expect("a temporary folder");
-    let (_dev, address) = mesh(home.path());
-    let mut client = Client::connect(&address).expect("the mesh listens");
+fn before_finalize_a_full_stream_goes_on_without_what_nobody_needs() {
+    let mesh = Mesh::start(Plan { nodes: 1, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
+    let mut client = Client::connect(&format!("127.0.0.1:{}", port(&mesh.nodes[0]))).expect("the mesh listens");
     let text = "x".repeat(10_000);
     // Three times as much as fits.
     let mut fill = |stream: &str, options: &str, groups: &[&str]| {

@@ -1,0 +1,90 @@
+//! Collections above `value_max`, through the Redis ports of three nodes.
+
+use super::checks::{self, Cluster, Connection, assert_each_once, concurrently, numbers};
+use crate::support::mesh::Plan;
+
+/// With names of 100 bytes, these exceed the default `value_max`.
+const COUNT: i64 = 12_000;
+
+fn name(number: i64) -> String {
+    format!("{number:0100}")
+}
+
+/// Sends `command` with the arguments of all numbers, in batches.
+fn fill(client: &mut Connection<'_>, command: &str, arguments: impl Fn(i64) -> String) {
+    for first in (0..COUNT).step_by(500) {
+        let batch: Vec<String> = (first..first + 500).map(&arguments).collect();
+        let reply = client.ask(&format!("{command} {}", batch.join(" ")));
+        assert!(reply.starts_with(':'), "{command}: {reply}");
+    }
+}
+
+fn scans_continue_at_any_node(cluster: &Cluster) {
+    let mut clients = cluster.clients(3);
+    fill(&mut clients[0], "HSET hash", |number| format!("{} v", name(number)));
+    let (mut cursor, mut found) = (0, Vec::new());
+    for turn in 0..1_000 {
+        let client = &mut clients[turn % 3];
+        let page = numbers(&client.ask(&format!("HSCAN hash {cursor} COUNT 200 MATCH 0* NOVALUES")));
+        assert!(page.len() < 500, "a page of {}", page.len());
+        client.expect(&[(&format!("HSET hash new{turn} v"), ":1")]);
+        found.extend(&page[1..]);
+        cursor = page[0];
+        if cursor == 0 {
+            break;
+        }
+    }
+    assert_each_once(found, COUNT);
+    let long = "x".repeat(1 << 20);
+    clients[1].expect(&[(&format!("HSET hash long {long}"), "-TOOLARGE"), ("HEXISTS hash long", ":0")]);
+}
+
+fn ranks_and_long_ranges_are_exact(cluster: &Cluster) {
+    let mut clients = cluster.clients(3);
+    fill(&mut clients[0], "ZADD board", |number| format!("{number} {}", name(number)));
+    assert_eq!(numbers(&clients[1].ask("ZRANGE board 0 -1")), (0..COUNT).collect::<Vec<_>>());
+    clients[2].expect(&[
+        (&format!("ZREVRANK board {}", name(2_000)), ":9999"),
+        ("ZREMRANGEBYSCORE board 100 1099", ":1000"),
+        (&format!("ZRANK board {}", name(2_000)), ":1000"),
+        ("ZCOUNT board 0 2000", ":1001"),
+    ]);
+}
+
+fn transactions_take_each_job_once(cluster: &Cluster) {
+    fill(&mut cluster.connect(0), "RPUSH jobs", name);
+    let taken = concurrently(&mut cluster.clients(6), |_, client| {
+        let batches = (0..8).map(|_| numbers(&client.exec(&["LRANGE jobs 0 249", "LTRIM jobs 250 -1"])));
+        batches.flatten().collect::<Vec<_>>()
+    });
+    assert_each_once(taken.concat(), COUNT);
+    cluster.connect(1).expect(&[("EXISTS jobs", ":0")]);
+}
+
+fn a_stream_keeps_its_entries(cluster: &Cluster) {
+    let (mut clients, text) = (cluster.clients(2), "x".repeat(10_000));
+    clients[0].expect(&[("XGROUP CREATE events workers 0 MKSTREAM", "+OK")]);
+    for id in (1..=250).map(|number| format!("{number}-1")) {
+        clients[0].expect(&[(&format!("XADD events MAXLEN ~ 1000 {id} text {text}"), &id)]);
+        let given = clients[1].ask("XREADGROUP GROUP workers one COUNT 1 STREAMS events >");
+        assert!(given.contains(&id), "{id}: {given:.100}");
+    }
+    clients[1].expect(&[
+        ("XLEN events", ":250"),
+        ("XACK events workers 1-1 2-1", ":2"),
+        ("XPENDING events workers", "[:248 3-1 250-1 [[one 248]]]"),
+    ]);
+}
+
+#[test]
+fn collections_outgrow_value_max() {
+    checks::run(
+        Plan::default,
+        &[
+            scans_continue_at_any_node,
+            ranks_and_long_ranges_are_exact,
+            transactions_take_each_job_once,
+            a_stream_keeps_its_entries,
+        ],
+    );
+}
