@@ -23,7 +23,7 @@ use meshwork_core::{
     time::Wall,
     value::Version,
     wire::{
-        WriteOptions,
+        RequestOptions,
         client::{Condition, Consistency, Op as WireOp, Quorum, Reply, ReplyBody, Request, Ttl},
         control::{self, ClientControl},
         frame::{Decoder, FrameType},
@@ -212,9 +212,13 @@ impl Cluster<'_> {
         let deadline = retry::deadline(self.mesh_time(process), Duration::from_millis(what.deadline_ms.into()));
         // Each fourth client is of an older version, and sends no options.
         let options = match what.act {
-            Action::Get => WriteOptions::default(),
-            _ if what.client % 4 == 3 => WriteOptions::default(),
-            act => WriteOptions { deadline: Some(deadline), derived: matches!(act, Action::Swap { .. }) },
+            Action::Get => RequestOptions::default(),
+            _ if what.client % 4 == 3 => RequestOptions::default(),
+            act => RequestOptions {
+                deadline: Some(deadline),
+                derived: matches!(act, Action::Swap { .. }),
+                takes_header: false,
+            },
         };
         let request = Request {
             id: op,

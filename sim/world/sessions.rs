@@ -15,7 +15,9 @@ use meshwork_core::{
     id::NamespaceId,
     retry,
     value::{Kind, Mutation, MutationOp, MutationResult, PutCondition, Typed, Version},
-    wire::{Condition, Consistency, Op, Quorum, Reply, ReplyBody, Request, Status, Ttl, WriteOptions, frame::Decoder},
+    wire::{
+        Condition, Consistency, Op, Quorum, Reply, ReplyBody, Request, RequestOptions, Status, Ttl, frame::Decoder,
+    },
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -148,8 +150,8 @@ impl Cluster<'_> {
         let namespace = NamespaceId::of(&self.plan.config.spaces[usize::from(session.space)].name);
         let (step, mut frame) = (session.step(), BytesMut::new());
         let (read, options) = match step {
-            Step::Read => (Quorum::All, WriteOptions::default()),
-            _ => (Quorum::Default, WriteOptions { deadline, derived: step == Step::Append }),
+            Step::Read => (Quorum::All, RequestOptions::default()),
+            _ => (Quorum::Default, RequestOptions { deadline, derived: step == Step::Append, takes_header: false }),
         };
         let (deadline_ms, consistency) = (TIMEOUT.as_millis() as u32, Consistency { read, ..Consistency::default() });
         session.with_op(|op| {

@@ -14,7 +14,7 @@ use meshwork_core::{
     retry,
     transaction::{CallError, RETRY_WHEN_UNLOCKED, Response, step},
     value::Version,
-    wire::{Consistency, Op, Quorum, Reply, ReplyBody, Request, Status, WriteOptions, frame::Decoder},
+    wire::{Consistency, Op, Quorum, Reply, ReplyBody, Request, RequestOptions, Status, frame::Decoder},
 };
 use std::time::Duration;
 
@@ -130,7 +130,7 @@ impl Cluster<'_> {
             key: &call.key.1,
             op,
             vote: None,
-            options: WriteOptions { deadline: Some(deadline).filter(|_| op != Op::Get), derived: false },
+            options: RequestOptions { deadline: Some(deadline).filter(|_| op != Op::Get), ..RequestOptions::default() },
         };
         if !self.network.is_blocked(from, to) && !self.network.is_blocked(to, from) {
             self.send_request(CLIENT, receiver, &request);

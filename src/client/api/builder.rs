@@ -95,6 +95,7 @@ pub struct Builder {
     profile: Profile,
     local: Option<Arc<dyn LocalLink>>,
     near_bytes: Option<usize>,
+    takes_headers: bool,
 }
 
 impl Builder {
@@ -131,6 +132,14 @@ impl Builder {
     #[must_use]
     pub fn near_bytes(mut self, most: usize) -> Self {
         self.near_bytes = Some(most);
+        self
+    }
+
+    /// Lets `get_entry` return only the header of any large collection, which takes constant time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn takes_headers(mut self) -> Self {
+        self.takes_headers = true;
         self
     }
 
@@ -190,6 +199,7 @@ impl Builder {
         let shared = Arc::new_cyclic(|me| {
             Shared::new(self.profile, self.seeds, self.zone.0, Arc::new(dialer), watch, me.clone())
         });
+        shared.takes_headers.store(self.takes_headers, std::sync::atomic::Ordering::Relaxed);
         if let Some(most) = self.near_bytes {
             shared.near.limit(most);
         }

@@ -4,8 +4,8 @@
 //! them.
 //!
 //! One node at a time applies the changes of a key, so concurrent writers lose nothing and get exact counts. During a
-//! network partition each side continues, and the sides merge afterwards. An add wins over a concurrent remove. A collection
-//! may fill most of a shard's memory, and each element must fit the namespace's largest value.
+//! network partition each side continues, and the sides merge afterwards. An add wins over a concurrent remove. A
+//! collection may fill most of a shard's memory, and each element must fit the namespace's largest value.
 
 pub(crate) mod lists;
 pub(crate) mod mutation;

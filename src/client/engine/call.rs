@@ -29,7 +29,7 @@ use meshwork_core::{
     limits::{DEADLINE_MAX, EXPIRES_MS_MAX, KEY_BYTES_MAX},
     retry,
     wire::{
-        CarriedVote, Condition, Consistency, Op, Request, Ttl, WriteOptions,
+        CarriedVote, Condition, Consistency, Op, Request, RequestOptions, Ttl,
         control::{self, ClientControl, ControlReply},
     },
 };
@@ -425,7 +425,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let (end, deadline_ms) = self.attempt_end(now);
         let (namespace, consistency, key) = (self.namespace, self.consistency, self.key.as_ref());
         let (payload, trace) = (&self.payload, &self.trace);
-        let (vote, options) = (self.own_vote(&link), self.write_options(now, deadline_ms));
+        let (vote, options) = (self.own_vote(&link), self.request_options(now, deadline_ms));
         let bytes = key.len() + payload.op().map_or(0, |op| op.payload_bytes());
         let encode = |out: &mut BytesMut, id: u64| {
             let Some(op) = payload.op() else {
@@ -466,15 +466,16 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
 
     /// The options of an attempt that begins now and ends after so many milliseconds.
     #[inline]
-    fn write_options(&self, now: u64, timeout_ms: u32) -> WriteOptions {
+    fn request_options(&self, now: u64, timeout_ms: u32) -> RequestOptions {
         let Some(op) = self.payload.op().filter(|op| op.writes() || matches!(op, Op::Transact { .. })) else {
-            return WriteOptions::default();
+            return self.mesh.read_options();
         };
         let dialer = &self.mesh.dialer;
         let timeout = Duration::from_millis(u64::from(timeout_ms));
-        WriteOptions {
+        RequestOptions {
             deadline: Some(retry::deadline(dialer.time.at(dialer.clock.uptime(now)), timeout)),
             derived: matches!(op, Op::Put { condition: Condition::IfVersion(_), .. }) && !self.is_loaded,
+            takes_header: false,
         }
     }
 

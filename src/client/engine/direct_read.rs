@@ -308,7 +308,7 @@ impl Shared {
             key,
             op: Op::Vote { layout, digest },
             vote: None,
-            options: Default::default(),
+            options: self.read_options(),
         };
         if let Some((shard, _)) = table.here(hash, self).filter(|_| !trace.is_on())
             && let Some(node) = &self.dialer.local

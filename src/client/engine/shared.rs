@@ -18,6 +18,7 @@ use crate::profile::Profile;
 use crate::{Error, ErrorKind, MeshState, MeshStats};
 use arc_swap::ArcSwap;
 use meshwork_core::striped::Striped;
+use meshwork_core::wire::request_options::RequestOptions;
 use meshwork_transport::IdentityWatch;
 use std::{
     collections::HashMap,
@@ -50,6 +51,8 @@ pub(crate) struct Shared {
     /// The epoch of the routing table. A response from a newer epoch triggers a refresh.
     pub(crate) epoch: AtomicU64,
     pub(crate) welcomed: AtomicBool,
+    /// See `Builder::takes_headers`.
+    pub(crate) takes_headers: AtomicBool,
     /// No node answers.
     disconnected: AtomicBool,
     /// The client was disconnected. It accepts the next layout even if its epoch is lower, because all nodes may have
@@ -132,6 +135,7 @@ impl Shared {
             table: ArcSwap::from_pointee(None),
             epoch: AtomicU64::new(0),
             welcomed: AtomicBool::new(false),
+            takes_headers: AtomicBool::new(false),
             disconnected: AtomicBool::new(false),
             cut_off: AtomicBool::new(false),
             value_max: AtomicUsize::new(meshwork_core::limits::VALUE_BYTES_MAX as usize),
@@ -165,6 +169,11 @@ impl Shared {
             me,
             files: files.map(|watch| Arc::new(Mutex::new(watch))),
         }
+    }
+
+    #[inline]
+    pub(crate) fn read_options(&self) -> RequestOptions {
+        RequestOptions { takes_header: self.takes_headers.load(Ordering::Relaxed), ..RequestOptions::default() }
     }
 
     /// Starts the tasks that every mesh has.

@@ -63,7 +63,7 @@ impl Shard {
             }
             Some(entry) if entry.is_large() => {
                 self.stats.gets += 1;
-                return self.answer_large(now, origin, slot, &key, quorum_info, out);
+                return self.answer_large(now, origin, (slot, &key), request.options, quorum_info, out);
             }
             Some(_) => drop(deliver_read(origin, found, wall, quorum_info, out)),
         }

@@ -20,7 +20,7 @@ use crate::value::OwnedEntry;
 use crate::value::mutation::is_query;
 use crate::wire::client::{Condition, Ttl};
 use crate::wire::peer::KeyRef;
-use crate::wire::write_options::WriteOptions;
+use crate::wire::request_options::RequestOptions;
 use std::time::Duration;
 
 const SLOT_BITS: u32 = 16;
@@ -70,8 +70,8 @@ pub(crate) struct RequestKey {
     pub(crate) write_least: u8,
     /// The new value depends on the previous one, so it must not replace a newer write.
     pub(crate) conditional: bool,
-    /// The options that the client sent with a write.
-    pub(crate) options: WriteOptions,
+    /// The options that the client sent.
+    pub(crate) options: RequestOptions,
     pub(crate) strict: bool,
     pub(crate) degraded: bool,
     /// The encoded result of a mutation, sent once the write is acknowledged.
@@ -553,7 +553,7 @@ mod tests {
                 write_asked: 1,
                 write_least: 0,
                 conditional: false,
-                options: WriteOptions::default(),
+                options: RequestOptions::default(),
                 strict: false,
                 degraded: false,
                 answer: None,

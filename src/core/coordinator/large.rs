@@ -22,6 +22,7 @@ use crate::value::large::Rejection;
 use crate::value::{Body, Entry, OwnedEntry};
 use crate::wire::client::{QuorumInfo, Status};
 use crate::wire::peer::KeyRef;
+use crate::wire::request_options::RequestOptions;
 
 /// Whether a conditional write works on the local tree.
 pub(super) enum InTree {
@@ -137,20 +138,21 @@ impl Shard {
     }
 
     /// Answers a plain read from the local copy. A large collection that fits its `value_max` is sent as a flat value,
-    /// which every client can decode. Of a larger one only the header is sent.
+    /// which every client can decode. Of a larger one, or with `takes_header`, only the header is sent.
     #[cold]
     pub(super) fn answer_large(
         &mut self,
         now: Now,
         origin: Origin,
-        slot: NamespaceSlot,
-        key: &KeyRef<'_>,
+        (slot, key): (NamespaceSlot, &KeyRef<'_>),
+        options: RequestOptions,
         quorum_info: QuorumInfo,
         out: &mut dyn ShardOutbox,
     ) {
         let wall = self.replica.served_until(now);
         let (held, large) = (self.replica.held(slot, key), self.replica.large(slot, key));
-        let fits = large.filter(|large| large.bytes() <= u64::from(self.replica.setting(key).value_max));
+        let fits = large
+            .filter(|large| !options.takes_header && large.bytes() <= u64::from(self.replica.setting(key).value_max));
         let flat = fits.and_then(|large| large.flat().encode()).map(|flat| visible_fields(&flat, wall).unwrap_or(flat));
         let entry = held.filter(|held| held.is_live(wall)).map(|held| match large {
             Some(_) => {

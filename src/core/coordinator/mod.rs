@@ -65,7 +65,7 @@ use crate::value::{Hlc, Version};
 use crate::view::View;
 use crate::wire::client::{Condition, Consistency, Op, Quorum, Reply, ReplyBody, Request, Status, Ttl};
 use crate::wire::peer::Header;
-use crate::wire::write_options::WriteOptions;
+use crate::wire::request_options::RequestOptions;
 use crate::{limits, retry};
 use direct_read::VoteRequest;
 use in_flight::{ConditionalOp, ConditionalWrite, Operation, Phase, RequestKey};
@@ -210,7 +210,7 @@ impl Shard {
     /// Rejects a write after its deadline, and returns `true` then. The reply carries this node's time, because the
     /// sender's estimate may be behind.
     #[inline]
-    fn reject_late(&mut self, now: Now, origin: Origin, options: WriteOptions, out: &mut dyn ShardOutbox) -> bool {
+    fn reject_late(&mut self, now: Now, origin: Origin, options: RequestOptions, out: &mut dyn ShardOutbox) -> bool {
         // A fenced node may have the wrong time, and it assigns no versions.
         if self.view.fence.is_some() || !retry::is_late(options.deadline, self.replica.wall(now)) {
             return false;

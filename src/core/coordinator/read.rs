@@ -82,7 +82,7 @@ impl Shard {
         {
             let quorum_info = quorum_info(&outcome, &subject, view);
             if own.found.is_ok_and(|entry| entry.is_large()) {
-                self.answer_large(now, origin, subject.slot, &subject.key_ref(), quorum_info, out);
+                self.answer_large(now, origin, (subject.slot, &subject.key_ref()), subject.options, quorum_info, out);
                 return Ok(());
             }
             let wall = own.served_until(now);
@@ -538,7 +538,14 @@ impl Shard {
         match conditional {
             None => {
                 match large {
-                    Some(_) => self.answer_large(now, origin, subject.slot, &subject.key_ref(), quorum_info, out),
+                    Some(_) => self.answer_large(
+                        now,
+                        origin,
+                        (subject.slot, &subject.key_ref()),
+                        subject.options,
+                        quorum_info,
+                        out,
+                    ),
                     None => self.answer_read(
                         now,
                         origin,

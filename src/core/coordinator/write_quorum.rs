@@ -177,7 +177,8 @@ impl WriteQuorum {
         open
     }
 
-    /// The member at `position` votes after a pull. It does not count as silent, and only a waiting caller waits for it.
+    /// The member at `position` votes after a pull. It does not count as silent, and only a waiting caller waits for
+    /// it.
     pub(crate) fn on_pulling(&mut self, position: usize) {
         self.pulling |= 1 << position;
     }

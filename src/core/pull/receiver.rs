@@ -54,7 +54,8 @@ impl Shard {
         let running = self.pulls.running.get(&place);
         let is_stuck = self.pulls.is_draining && running.is_some_and(|pull| matches!(pull.stage, Stage::Draining));
         let is_free = running.is_none() && self.pulls.len() < PULLS_MAX;
-        if !is_stuck && !(is_free && self.make_room_in_background((PULL_BYTES + key.key.len()) as u64)) {
+        let may_begin = is_stuck || is_free && self.make_room_in_background((PULL_BYTES + key.key.len()) as u64);
+        if !may_begin {
             return join.into_iter().for_each(|join| self.replica.abandon_join(slot, key.hash, &join));
         }
         let (writes, restarts) =

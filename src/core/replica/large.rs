@@ -204,7 +204,8 @@ impl Replica {
         self.table.largest_value().fetch_max(u32::try_from(bytes).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
-    /// Joins an entry with the held one, if either is large. `elements` is the arriving copy, if that is large and here.
+    /// Joins an entry with the held one, if either is large. `elements` is the arriving copy, if that is large and
+    /// here.
     pub(crate) fn merge_large(
         &mut self,
         now: Now,

@@ -220,8 +220,8 @@ impl Shard {
         }
     }
 
-    /// Merges an entry from another node with the local one, and stores the result. `None`: that takes a pull, which has
-    /// been started if possible.
+    /// Merges an entry from another node with the local one, and stores the result. `None`: that takes a pull, which
+    /// has been started if possible.
     #[inline]
     pub(crate) fn merge_entry(
         &mut self,

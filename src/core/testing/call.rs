@@ -2,7 +2,7 @@
 
 use super::rig::{Asked, Rig};
 use crate::value::Mutation;
-use crate::wire::WriteOptions;
+use crate::wire::RequestOptions;
 use crate::{
     id::{KeyHash, NamespaceId},
     input::{Caller, ShardInput},
@@ -34,7 +34,7 @@ pub struct Call {
     deadline_ms: u32,
     change: Change,
     vote: Option<[u8; BYTES]>,
-    options: WriteOptions,
+    options: RequestOptions,
 }
 
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ impl Call {
             deadline_ms: 1_000,
             change,
             vote: None,
-            options: WriteOptions::default(),
+            options: RequestOptions::default(),
         }
     }
 

@@ -273,8 +273,8 @@ impl Draft {
         Some(self.record(mutation, new_ttl, version, value.map(<[u8]>::to_vec), changes, 0).map(|()| result))
     }
 
-    /// The version of the next mutation. Streams take the time from it. Lists name elements by it, which must stay below the
-    /// effect's.
+    /// The version of the next mutation. Streams take the time from it. Lists name elements by it, which must stay
+    /// below the effect's.
     fn next_version(&self, kind: Kind) -> Version {
         let Setting { now, actor, clock, .. } = self.setting;
         Version { hlc: if kind == Kind::List { clock.next() } else { clock.next().max(Hlc::at(now)) }, actor }

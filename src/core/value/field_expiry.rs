@@ -389,7 +389,12 @@ pub fn hides_expiries(value: &[u8]) -> bool {
 
 /// When a field of a hash that was read expires next, or has just expired; `None` if none does.
 pub fn visible_until(value: &[u8]) -> Option<Wall> {
-    if hides_expiries(value) { Reader(&value[EXPIRY_AT..]).u64().map(Wall).filter(|at| *at != NEVER) } else { None }
+    let first = match Header::decode(value) {
+        Some(header) => Some(header.first_field_expiry),
+        None if hides_expiries(value) => Reader(&value[EXPIRY_AT..]).u64().map(Wall),
+        None => None,
+    };
+    first.filter(|at| *at != NEVER)
 }
 
 /// Whether `value` is the result of a read of the stored hash or large collection `held`, at any moment.

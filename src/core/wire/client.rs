@@ -5,10 +5,11 @@
 
 pub use super::consistency::{Consistency, Quorum};
 
+use super::request_options::TAKES_HEADER_BIT;
 use super::{
     carried_vote::CarriedVote,
     frame::{DecodeError, Decoder, Encoder, FrameType},
-    write_options::WriteOptions,
+    request_options::RequestOptions,
 };
 use crate::features::Feature;
 use crate::id::{ActorId, KeyHash, KeyHasher, NamespaceId};
@@ -185,8 +186,8 @@ pub struct Request<'a> {
     pub op: Op<'a>,
     /// For a conditional write: the vote of the node that the client runs in.
     pub vote: Option<CarriedVote<'a>>,
-    /// With a write: its deadline in mesh time, and whether its value derives from the old one.
-    pub options: WriteOptions,
+    /// The options of a write or a read.
+    pub options: RequestOptions,
 }
 
 /// The number of integer fields before a request's namespace and key.
@@ -284,7 +285,8 @@ impl<'a> Request<'a> {
             Op::List { .. } => LIST,
             Op::Vote { .. } => VOTE,
         };
-        encoder.uint(op).uint(u64::from(self.deadline_ms)).uint(self.sent).uint(self.consistency.pack());
+        let quorums = self.consistency.pack() | u64::from(self.options.takes_header) << TAKES_HEADER_BIT;
+        encoder.uint(op).uint(u64::from(self.deadline_ms)).uint(self.sent).uint(quorums);
         encoder.uint(u64::from(self.namespace.0)).bytes(self.key);
         match self.op {
             Op::Get | Op::Inspect => {}
@@ -321,7 +323,8 @@ impl<'a> Request<'a> {
         let op = decoder.uint()?;
         let deadline_ms = decoder.small()?;
         let sent = decoder.uint()?;
-        let consistency = Consistency::unpack(decoder.uint()?).ok_or_else(|| unknown.clone())?;
+        let quorums = decoder.uint()?;
+        let consistency = Consistency::unpack(quorums).ok_or_else(|| unknown.clone())?;
         let namespace = NamespaceId(decoder.small()?);
         let key = decoder.bytes()?;
         let has_options = matches!(op, PUT | DELETE | TOUCH | TRANSACT);
@@ -349,7 +352,8 @@ impl<'a> Request<'a> {
         };
         let op = op.ok_or(unknown)?;
         let vote = if has_options { CarriedVote::decode(decoder)? } else { None };
-        let options = if has_options { WriteOptions::decode(decoder)? } else { WriteOptions::default() };
+        let options = if has_options { RequestOptions::decode(decoder)? } else { RequestOptions::default() };
+        let options = RequestOptions { takes_header: quorums >> TAKES_HEADER_BIT & 1 == 1, ..options };
         Ok(Self { id, deadline_ms, sent, consistency, namespace, key, op, vote, options })
     }
 

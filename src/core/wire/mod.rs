@@ -1,7 +1,7 @@
 //! The wire format: frames, and the messages in them (protocol.md, "The wire").
 //!
 //! - `frame`: encodes and decodes a frame, one MessagePack array `[type, id, …]`
-//! - `client`: requests and replies; `consistency`, `carried_vote` and `write_options` are fields of a request
+//! - `client`: requests and replies; `consistency`, `carried_vote` and `request_options` are fields of a request
 //! - `inspect`, `scan`: the replies to `Op::Inspect` and `Op::List`
 //! - `peer`: data plane messages between nodes; `anti_entropy` and `transfer` are their larger payloads
 //! - `peek`: finds the key of a peer's frame, for prefetching
@@ -28,6 +28,7 @@ pub mod local;
 pub mod peek;
 pub mod peer;
 pub mod pubsub;
+pub mod request_options;
 pub mod scan;
 pub mod stop;
 #[cfg(test)]
@@ -35,7 +36,6 @@ mod tests;
 pub mod traffic;
 pub mod transfer;
 pub mod watch;
-pub mod write_options;
 
 pub use carried_vote::CarriedVote;
 pub use client::{Condition, Consistency, Op, Quorum, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
@@ -43,4 +43,4 @@ pub use frame::{DecodeError, FrameType};
 pub use hello::{Hello, HelloReply, NodeHello};
 pub use local::LocalLink;
 pub use peer::{Found, PeerMessage, ReplicaState, Replicated};
-pub use write_options::WriteOptions;
+pub use request_options::RequestOptions;

@@ -92,9 +92,16 @@ impl<'a> Draw<'a> {
             matches!(op, Op::Put { .. } | Op::Mutate { .. } | Op::Query { .. } | Op::Delete { .. } | Op::Touch { .. });
         let vote = self.pick(&[None, Some(CarriedVote(&[7; BYTES]))]).filter(|_| writes);
         let deadline = Some(Wall((self.number() >> 16).max(1)));
-        let options =
-            super::WriteOptions { deadline: self.pick(&[None, deadline]), derived: self.pick(&[false, true]) };
-        let options = if writes { options } else { super::WriteOptions::default() };
+        let options = super::RequestOptions {
+            deadline: self.pick(&[None, deadline]),
+            derived: self.pick(&[false, true]),
+            takes_header: false,
+        };
+        let options = if writes {
+            options
+        } else {
+            super::RequestOptions { takes_header: self.pick(&[false, true]), ..Default::default() }
+        };
         let (deadline_ms, sent) = (self.small(), self.number());
         Request { id, deadline_ms, sent, consistency, namespace, key: self.key, op, vote, options }
     }

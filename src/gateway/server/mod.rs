@@ -229,8 +229,9 @@ impl Gateway {
             // Connections stay on this thread, so their state need not be `Send`.
             LocalSet::new().block_on(&runtime, async move {
                 let opened = TcpListener::from_std(listener).map_err(|error| StartError::Listen(address, error));
-                let opened =
-                    opened.and_then(|listener| Ok((listener, builder.connect_lazy().map_err(StartError::Mesh)?)));
+                let opened = opened.and_then(|listener| {
+                    Ok((listener, builder.takes_headers().connect_lazy().map_err(StartError::Mesh)?))
+                });
                 match opened {
                     Ok((listener, mesh)) => {
                         // The caller waits for this result.

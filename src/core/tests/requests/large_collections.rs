@@ -90,7 +90,7 @@ fn a_collection_outgrows_value_max_by_deltas_alone() {
         assert_eq!(rig.stats(node).pulls, 0);
     }
     let refused = rig.call(B, &include("k", &"x".repeat(65 << 10)).within(SPACE));
-    assert!(matches!(refused.status, Status::TooLarge { .. }) && !refused.maybe_applied, "{refused:?}");
+    assert!(refused.status == Status::TooLarge && !refused.maybe_applied, "{refused:?}");
 }
 
 #[test]

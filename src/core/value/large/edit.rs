@@ -83,7 +83,8 @@ impl Setting<'_> {
         self.limits.large_from.min(self.value_max as usize / 2)
     }
 
-    /// The collection of this kind that `base` holds, as `mutation::begin` finds it. `held` has the elements of a large base.
+    /// The collection of this kind that `base` holds, as `mutation::begin` finds it. `held` has the elements of a large
+    /// base.
     pub(crate) fn base(
         &self,
         held: Option<&Large>,

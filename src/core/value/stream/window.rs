@@ -143,7 +143,8 @@ pub(in crate::value) fn change(stream: &Large, change: &StreamChange<'_>, at: Ve
     }
 }
 
-/// The parts that a mutation of a group needs beside its cursor. For `XAUTOCLAIM` also the first pending id behind them.
+/// The parts that a mutation of a group needs beside its cursor. For `XAUTOCLAIM` also the first pending id behind
+/// them.
 fn group_window<'t>(
     stream: &'t Large,
     group: &[u8],
