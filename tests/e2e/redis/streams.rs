@@ -1,6 +1,6 @@
 //! Commands on streams for the comparison with `redis-server`.
 
-use super::{Client, Draw, lists::connect, mesh};
+use super::{Client, Draw, lists::connect};
 use crate::support::{
     mesh::{Mesh, Plan},
     resp::port,
