@@ -81,7 +81,10 @@ def name(number: int) -> str:
 
 @contextlib.contextmanager
 def mesh_of(binary: str, nodes: int) -> Iterator[Nodes]:
-    with tempfile.TemporaryDirectory() as folder, contextlib.closing(Nodes(binary, pathlib.Path(folder, "m"), nodes)) as mesh:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        contextlib.closing(Nodes(binary, pathlib.Path(folder, "mesh"), nodes)) as mesh,
+    ):
         mesh.start()
         time.sleep(SETTLED)
         mesh.admin("upgrade", "finalize")
