@@ -166,7 +166,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
     let leans = stream.chance(250);
     let drawn = stream.pick(&Mix::ALL);
     let mix = mix.or(leans.then_some(drawn));
-    let size = stream.below(if mix == Some(Mix::F22) { 75 } else { 100 });
+    let size = stream.below(if matches!(mix, Some(Mix::F22 | Mix::F23)) { 75 } else { 100 });
     let nodes = match size {
         0..4 => 1,
         4..10 => 2,
@@ -251,6 +251,11 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         weights,
         mix,
     };
+    if mix == Some(Mix::F23) {
+        config.large_from = config.large_from.or(Some(0));
+        config.spaces.truncate(1);
+        (config.spaces[0].eviction, config.spaces[0].ttl_default_ms) = (false, None);
+    }
     make_durable(seed, &mut config);
     shrink_core(seed, &mut config);
     config
@@ -260,7 +265,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
 /// draw.
 fn make_durable(seed: u64, config: &mut Config) {
     let stream = &mut Stream::new(seed, Purpose::Durable, 0);
-    let leans = config.mix == Some(Mix::F21);
+    let leans = matches!(config.mix, Some(Mix::F21 | Mix::F23));
     config.disks |= leans;
     config.durable = config.disks && (leans || stream.chance(300));
     if config.durable {
@@ -338,6 +343,7 @@ fn weights(stream: &mut Stream, mix: Option<Mix>) -> Vec<u32> {
         Some(Mix::F17) => &[FaultClass::Isolate, FaultClass::Pause],
         Some(Mix::F20) => &[FaultClass::Cut],
         Some(Mix::F21) => &[FaultClass::Crash, FaultClass::DiskStall],
+        Some(Mix::F23) => &[FaultClass::Split, FaultClass::Isolate, FaultClass::Crash],
     };
     let classes = FaultClass::ALL.into_iter();
     classes

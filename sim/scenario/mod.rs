@@ -84,10 +84,12 @@ pub enum Mix {
     F21,
     /// F22: only the last rounds of transactions, on a new mesh. Such a seed is short.
     F22,
+    /// F23: many mutations of large collections, in durable namespaces, under network partitions and crashes.
+    F23,
 }
 
 impl Mix {
-    /// The mixes that seeds choose by themselves. F17, F21 and F22 have separate draws.
+    /// The mixes that seeds choose by themselves. F17 and F21 to F23 have separate draws.
     pub const ALL: [Self; 12] = [
         Self::F2,
         Self::F3,
@@ -108,7 +110,7 @@ impl Mix {
     /// # Errors
     /// There is no such mix. The message lists the valid names.
     pub fn parse(name: &str) -> Result<Self, String> {
-        let mixes = || Self::ALL.into_iter().chain([Self::F17, Self::F21, Self::F22]);
+        let mixes = || Self::ALL.into_iter().chain([Self::F17, Self::F21, Self::F22, Self::F23]);
         let all: Vec<String> = mixes().map(|mix| format!("{mix:?}")).collect();
         let found = mixes().find(|mix| format!("{mix:?}").eq_ignore_ascii_case(name));
         found.ok_or_else(|| format!("there is no mix {name:?}: the mixes built so far are {}", all.join(" ")))
@@ -126,12 +128,15 @@ impl Plan {
         }
         let mut faults = nemesis::draw(seed, &config);
         let mut ops = workload::draw(seed, &config);
+        if mix == Some(Mix::F23) {
+            ops.truncate(20);
+        }
         late_hints::append(seed, &mut config, &mut faults, &mut ops);
         // Known issue: a disk image from a few minutes ago resurrects data whose tombstones were collected early.
         config.collects_early &= !faults.iter().any(|fault| matches!(fault.kind, nemesis::FaultKind::CrashOld { .. }));
         config.silence_ms = tombstone_gc::draw(seed, &config);
         config.edits = mutations::draw(seed, &config, &faults);
-        config.sessions = config.edits / 2;
+        config.sessions = if mix == Some(Mix::F23) { 0 } else { config.edits / 2 };
         config.transactions = transactions::draw(seed, &config, &faults);
         Self { version: PLAN_VERSION, note: String::new(), seed, config, faults, ops }
     }

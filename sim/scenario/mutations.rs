@@ -3,6 +3,7 @@
 //! `world::mutations` sends the mutations and checks the results.
 
 use crate::rng::{Purpose, Stream};
+use crate::scenario::Mix;
 use crate::scenario::assumptions::Assumptions;
 use crate::scenario::config::{Config, NamespaceConfig};
 use crate::scenario::nemesis::Fault;
@@ -17,6 +18,9 @@ pub(crate) fn is_counter_key(key: &[u8]) -> bool {
 pub(crate) fn draw(seed: u64, config: &Config, faults: &[Fault]) -> u32 {
     let stream = &mut Stream::new(seed, Purpose::Edits, 0);
     let count = stream.between(20, 300) as u32;
+    if config.mix == Some(Mix::F23) {
+        return 1_000 + 3 * count;
+    }
     let drawn = stream.chance(250) || can_check_mutations(config, faults);
     if drawn && config.spaces.iter().any(is_lossless) { count } else { 0 }
 }

@@ -99,11 +99,11 @@ pub const ALL: &[Canary] = &[
     bug("K67", "a restarted node passes the locks of its earlier process", &[S28], Some(Mix::F22)),
     bug("K68", "a lock reads the newest copy, and does not join the others", &[S28], Some(Mix::F22)),
     bug("K69", "an effect gives up its lock to one that was never granted", &[S28], Some(Mix::F22)),
-    bug("K70", "a delta is applied to a copy that lacks earlier ones", &[S9], None),
-    bug("K71", "equal counts pass for equal sums", &[S9], None),
-    bug("K72", "the rest of an answer that was cut short is never asked for", &[S9], None),
-    bug("K73", "a pull overwrites the names that it joins", &[S9], None),
-    bug("K74", "a restart skips the elements of the logged changes", &[S9], Some(Mix::F21)),
+    bug("K70", "a delta is applied to a copy that lacks earlier ones", &[S9], Some(Mix::F23)),
+    bug("K71", "equal counts pass for equal sums", &[S9], Some(Mix::F23)),
+    bug("K72", "the rest of an answer that was cut short is never asked for", &[S9], Some(Mix::F23)),
+    bug("K73", "a pull overwrites the names that it joins", &[S9], Some(Mix::F23)),
+    bug("K74", "a restart skips the elements of the logged changes", &[S9], Some(Mix::F23)),
 ];
 
 /// The result of the hunt for one bug.
