@@ -31,6 +31,10 @@ use std::time::Duration;
 
 /// The most pulls of one shard at a time.
 const PULLS_MAX: usize = 64;
+/// A key counts as lost when its pulls have found no source for this long.
+const LOST_AFTER: Duration = Duration::from_secs(60);
+/// The most keys without a source that a shard remembers.
+const SOURCELESS_MAX: usize = 64;
 /// A pull may receive this many bytes before the rate limit applies to it. Most pulls repair a few edits.
 const UNPACED_BYTES: usize = 256 << 10;
 /// The memory of a pull and of a waiting write, beside their bytes.
@@ -96,6 +100,8 @@ impl Pull {
 /// The pulls of one shard.
 #[derive(Debug)]
 pub(crate) struct Pulls {
+    /// The first and the last time at which the pulls of a key found no source.
+    sourceless: BTreeMap<PullKey, [Mono; 2]>,
     running: BTreeMap<PullKey, Pull>,
     last_id: u64,
     /// The bytes of all waiting writes.
@@ -107,10 +113,31 @@ pub(crate) struct Pulls {
 }
 
 impl Pulls {
+    /// Notes that no owner could serve a pull.
+    fn note_sourceless(&mut self, now: Mono, place: PullKey) {
+        self.sourceless.retain(|_, [_, last]| now.since(*last) < LOST_AFTER);
+        if self.sourceless.len() < SOURCELESS_MAX || self.sourceless.contains_key(&place) {
+            self.sourceless.entry(place).or_insert([now; 2])[1] = now;
+        }
+    }
+
+    /// Whether no owner has the mutations that pulls of this key ask for. A hint that builds on them is useless.
+    pub(crate) fn is_lost(&self, now: Mono, key: &KeyRef<'_>) -> bool {
+        let failed = self.sourceless.get(&(key.hash, key.namespace));
+        failed.is_some_and(|[first, last]| last.since(*first) >= LOST_AFTER && now.since(*last) < LOST_AFTER)
+    }
+
     /// `process` makes the ids differ from those of an earlier process.
     pub(crate) fn new(process: u64) -> Self {
         let running = BTreeMap::new();
-        Self { running, last_id: process >> 8, waiting_bytes: 0, paced_until: Mono::default(), is_draining: false }
+        Self {
+            running,
+            sourceless: BTreeMap::new(),
+            last_id: process >> 8,
+            waiting_bytes: 0,
+            paced_until: Mono::default(),
+            is_draining: false,
+        }
     }
 
     #[inline]

@@ -196,8 +196,7 @@ impl Durable {
             let id = PieceId { hash: key.hash, namespace: key.namespace, series: series.id, number: series.pieces.end };
             series.pieces.end += 1;
             record::piece_key(&mut self.key, id);
-            record::piece_value(&mut self.value, &[u8::from(chunks.peek().is_some())]);
-            self.value.extend_from_slice(chunk);
+            record::piece_value(&mut self.value, chunks.peek().is_some(), chunk);
             self.write_for(slot, key, sync && chunks.peek().is_none(), disk);
         }
         self.log.last()

@@ -12,7 +12,7 @@
 //! barrier     key:   5 | shard 2
 //!             value: 1
 //! piece       key:   6 | hash 8 | namespace 4 | series 8 | number 8
-//!             value: 1 | bytes of a large collection (`large_log`)
+//!             value: 1 | length 4 | bytes of a large collection (`large_log`)
 //! ```
 //!
 //! Integers are big-endian, so a scan finds the records of a partition together. A value starts with the format
@@ -105,9 +105,11 @@ pub(super) fn piece_key(out: &mut Vec<u8>, PieceId { hash, namespace, series, nu
 }
 
 /// The value of a piece's record.
-pub(super) fn piece_value(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(super) fn piece_value(out: &mut Vec<u8>, is_continued: bool, bytes: &[u8]) {
     out.clear();
     out.push(FORMAT);
+    out.extend_from_slice(&u32::try_from(1 + bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
+    out.push(u8::from(is_continued));
     out.extend_from_slice(bytes);
 }
 
@@ -322,6 +324,9 @@ pub(crate) fn read<'a>(key: &'a [u8], value: &'a [u8]) -> Result<Record<'a>, Res
             let (hash, namespace) = (KeyHash(key.u64()?), NamespaceId(key.u32()?));
             let id = PieceId { hash, namespace, series: key.u64()?, number: key.u64()? };
             key.end()?;
+            if value.u32()? as usize != value.0.len() {
+                return Err(RestoreError::Malformed);
+            }
             Ok(Record::Piece { id, bytes: value.0 })
         }
         TERM => {
