@@ -1,8 +1,7 @@
 //! Streams: logs of events, read by any number of readers or shared by the workers of a group.
 //!
 //! One node at a time applies the changes of a stream. After a network partition it has the entries of both sides, and
-//! each group gets the entries that it missed. A stream must fit the namespace's largest value. A full stream drops the
-//! oldest entries that all groups have confirmed.
+//! each group gets the entries that it missed. A stream keeps its entries until it is trimmed.
 
 use crate::collections::any_value;
 use crate::collections::mutation::{number, unexpected_reply};
@@ -110,8 +109,9 @@ impl Streams {
 
     /// Adds an entry with these fields, and returns its id.
     ///
-    /// A full stream drops the oldest entries that all groups have confirmed. If there are none, the call fails with
-    /// `TooLarge`: `trim` the stream, or `remove_group` a group that has no workers any more.
+    /// The stream grows until you `trim` it. In a mesh without the feature `large-collections` it must fit `value_max`,
+    /// and then drops the oldest entries that all groups have confirmed. If there are none, the call fails with
+    /// `TooLarge`.
     pub fn add<K: ToKey<F>, F, N: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         key: K,

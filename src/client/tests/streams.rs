@@ -90,27 +90,21 @@ async fn what_a_dead_worker_left_goes_to_another() {
 }
 
 #[tokio::test]
-async fn a_full_stream_drops_what_all_groups_have_confirmed() {
+async fn a_stream_outgrows_value_max_and_refuses_only_an_oversized_entry() {
     let mesh = Mesh::fake();
     let streams = mesh.streams("s");
-    let text = "x".repeat(100_000);
-    let add = || streams.add(KEY, [("n", "1"), ("text", text.as_str())]);
-    let mut count = 0;
-    while add().await.is_ok() {
-        count += 1;
-        assert!(count < 100, "1 MiB has room for less");
+    let (text, oversized) = ("x".repeat(100_000), "x".repeat(1 << 20));
+    for _ in 0..30 {
+        streams.add(KEY, [("n", "1"), ("text", text.as_str())]).await.unwrap();
     }
-    assert_eq!((kind(add().await), streams.len(KEY).await.unwrap()), (ErrorKind::TooLarge, count));
-    let mut worker = streams.worker(KEY, "mail", "a");
-    let found = worker.next(u64::MAX).await.unwrap();
-    assert_eq!(found.len() as u64, count);
-    worker.confirm(found.iter().map(|entry| entry.id)).await.unwrap();
-    for _ in 0..2 * count {
-        add().await.unwrap();
-        let found = worker.next(9).await.unwrap();
+    let (mut worker, mut count) = (streams.worker(KEY, "mail", "a"), 0);
+    while count < 30 {
+        let found = worker.next(u64::MAX).await.unwrap();
+        count += found.len();
         worker.confirm(found.iter().map(|entry| entry.id)).await.unwrap();
     }
-    assert!(streams.len(KEY).await.unwrap() <= count);
+    assert_eq!(kind(streams.add(KEY, [("text", oversized.as_str())]).await), ErrorKind::TooLarge);
+    assert_eq!((count, streams.len(KEY).await.unwrap()), (30, 30));
 }
 
 #[tokio::test]

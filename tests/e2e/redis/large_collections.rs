@@ -54,7 +54,8 @@ fn ranks_and_long_ranges_are_exact(cluster: &Cluster) {
 fn transactions_take_each_job_once(cluster: &Cluster) {
     fill(&mut cluster.connect(0), "RPUSH jobs", name);
     let taken = concurrently(&mut cluster.clients(6), |_, client| {
-        let batches = (0..8).map(|_| numbers(&client.exec(&["LRANGE jobs 0 249", "LTRIM jobs 250 -1"])));
+        let batches =
+            (0..8).map(|_| numbers(&client.exec(&["LRANGE jobs 0 249", "LTRIM jobs 250 -1"]).replace("+OK", "")));
         batches.flatten().collect::<Vec<_>>()
     });
     assert_each_once(taken.concat(), COUNT);

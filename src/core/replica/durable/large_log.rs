@@ -4,7 +4,7 @@
 //! form one *series* each. The entry's own record is the *root*: it has the checkpoint's header, and names both series.
 //!
 //! ```text
-//! root     the entry, whose value is: header | checkpoint's series 8 | its pieces 8 | changes' series 8 | first piece 8
+//! root     the entry, with the value header | checkpoint's series 8 | its pieces 8 | changes' series 8 | first piece 8
 //! piece    whether the next piece continues it 1 | bytes
 //! part     names (`value::large`); a checkpoint is a sequence of parts
 //! change   length 4 | the entry, with its header as the value | names
