@@ -31,10 +31,10 @@ use std::time::Duration;
 
 /// The most pulls of one shard at a time.
 const PULLS_MAX: usize = 64;
-/// A key counts as lost when its pulls have found no source for this long.
-const LOST_AFTER: Duration = Duration::from_secs(60);
-/// The most keys without a source that a shard remembers.
-const SOURCELESS_MAX: usize = 64;
+/// A hint waits this long for the mutations that it builds on. Anti-entropy repairs the key without it.
+const HINT_PATIENCE: Duration = Duration::from_secs(60);
+/// The most waiting hints that a shard remembers.
+const WAITING_HINTS_MAX: usize = 64;
 /// A pull may receive this many bytes before the rate limit applies to it. Most pulls repair a few edits.
 const UNPACED_BYTES: usize = 256 << 10;
 /// The memory of a pull and of a waiting write, beside their bytes.
@@ -100,8 +100,8 @@ impl Pull {
 /// The pulls of one shard.
 #[derive(Debug)]
 pub(crate) struct Pulls {
-    /// The first and the last time at which the pulls of a key found no source.
-    sourceless: BTreeMap<PullKey, [Mono; 2]>,
+    /// When each hint that needs a pull first arrived.
+    waiting_hints: BTreeMap<(KeyHash, Version), Mono>,
     running: BTreeMap<PullKey, Pull>,
     last_id: u64,
     /// The bytes of all waiting writes.
@@ -113,18 +113,13 @@ pub(crate) struct Pulls {
 }
 
 impl Pulls {
-    /// Notes that no owner could serve a pull.
-    fn note_sourceless(&mut self, now: Mono, place: PullKey) {
-        self.sourceless.retain(|_, [_, last]| now.since(*last) < LOST_AFTER);
-        if self.sourceless.len() < SOURCELESS_MAX || self.sourceless.contains_key(&place) {
-            self.sourceless.entry(place).or_insert([now; 2])[1] = now;
-        }
-    }
-
-    /// Whether no owner has the mutations that pulls of this key ask for. A hint that builds on them is useless.
-    pub(crate) fn is_lost(&self, now: Mono, key: &KeyRef<'_>) -> bool {
-        let failed = self.sourceless.get(&(key.hash, key.namespace));
-        failed.is_some_and(|[first, last]| last.since(*first) >= LOST_AFTER && now.since(*last) < LOST_AFTER)
+    /// Notes that a hint cannot be applied yet. Returns whether pulls have not helped it for `HINT_PATIENCE`: no owner
+    /// may have the mutations that it builds on any more.
+    pub(crate) fn gives_up_hint(&mut self, now: Mono, hash: KeyHash, version: Version) -> bool {
+        self.waiting_hints.retain(|_, first| now.since(*first) < 2 * HINT_PATIENCE);
+        let is_noted =
+            self.waiting_hints.len() < WAITING_HINTS_MAX || self.waiting_hints.contains_key(&(hash, version));
+        is_noted && now.since(*self.waiting_hints.entry((hash, version)).or_insert(now)) >= HINT_PATIENCE
     }
 
     /// `process` makes the ids differ from those of an earlier process.
@@ -132,7 +127,7 @@ impl Pulls {
         let running = BTreeMap::new();
         Self {
             running,
-            sourceless: BTreeMap::new(),
+            waiting_hints: BTreeMap::new(),
             last_id: process >> 8,
             waiting_bytes: 0,
             paced_until: Mono::default(),

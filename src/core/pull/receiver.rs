@@ -221,7 +221,6 @@ impl Shard {
             Stage::Start => {
                 pull.source = self.next_source(place, pull);
                 if pull.source.is_none() {
-                    self.pulls.note_sourceless(now.mono, place);
                     return false;
                 }
                 self.pulls.last_id += 1;

@@ -144,7 +144,7 @@ impl Shard {
             let write = PeerMessage::Replicate { id, header: *header, key: *key, entry: *entry, fallback_for, kind };
             if is_write && !self.wait_for_pull(from, key, &write) {
                 outcome = Replicated::Refused(Refusal::Overloaded);
-            } else if kind == ReplicationKind::Hint && self.pulls.is_lost(now.mono, key) {
+            } else if kind == ReplicationKind::Hint && self.pulls.gives_up_hint(now.mono, key.hash, entry.version) {
                 outcome = Replicated::Refused(Refusal::Outlived);
             }
         } else if self.locks.contains(key.hash)
