@@ -17,7 +17,7 @@ pub struct ValueJson {
     pub elements: Value,
 }
 
-/// The kind of a collection of which a read returns only the header; `None` for any other value.
+/// The kind of a large collection, from its header; `None` for any other value.
 #[must_use]
 pub fn large_kind(value: &[u8]) -> Option<Kind> {
     Kind::of_value(value).filter(|_| is_large(value))

@@ -52,7 +52,9 @@ impl<V> Entry<V> {
 
     /// The time until the value expires, by the mesh's clock and not the local one. `None` if it never expires.
     pub fn ttl_left(&self) -> Option<Duration> {
-        self.expires_at.map(|at| Duration::from_millis(at.0).saturating_sub(self.time.now()))
+        // The estimate of the time lags, but the write has happened.
+        let now = self.time.now().max(Duration::from_millis(self.version.hlc.wall().0));
+        self.expires_at.map(|at| Duration::from_millis(at.0).saturating_sub(now))
     }
 
     /// Time since it was written, by the mesh's clock. A touch, an increment or an `if_version` write may keep the age

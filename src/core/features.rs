@@ -52,11 +52,14 @@ pub enum Feature {
     FieldExpiry,
     /// Large collections live in trees, and replicate by deltas. Other nodes take their headers for strings.
     LargeCollections,
+    /// A write may name its expiry as a point in time, and streams record the coordinator's time. Other nodes get a
+    /// TTL instead, and whole streams in place of patches.
+    ExactTimes,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -67,6 +70,7 @@ impl Feature {
         Self::Transactions,
         Self::FieldExpiry,
         Self::LargeCollections,
+        Self::ExactTimes,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -82,6 +86,7 @@ impl Feature {
             Self::Transactions => "transactions",
             Self::FieldExpiry => "field-expiry",
             Self::LargeCollections => "large-collections",
+            Self::ExactTimes => "exact-times",
         }
     }
 
@@ -296,6 +301,7 @@ mod tests {
         let newer = names(&[
             "channels",
             "early-collection",
+            "exact-times",
             "field-expiry",
             "forgotten-nodes",
             "from-the-future",

@@ -164,7 +164,13 @@ impl Namespace {
 
     /// Sets a value's TTL. Returns `false` if the key has no value.
     pub fn touch<K: AsRef<[u8]>>(&self, key: K, ttl: Duration) -> Touch<'static, K> {
-        Touch { call: self.call(key, Payload::Touch { ttl: operations::millis(ttl) }) }
+        self.touch_with_ttl(key, operations::millis(ttl))
+    }
+
+    /// As `touch`, with the expiry in its wire form.
+    #[doc(hidden)]
+    pub fn touch_with_ttl<K: AsRef<[u8]>>(&self, key: K, ttl: Ttl) -> Touch<'static, K> {
+        Touch { call: self.call(key, Payload::Touch { ttl }) }
     }
 
     /// Reads many values. Each key has its own result, in the order of the keys.

@@ -158,7 +158,9 @@ impl<K, V> Set<'_, K, V> {
         self.with(Some(Ttl::Keep), None)
     }
 
-    pub(crate) fn with_ttl(self, ttl: Ttl) -> Self {
+    /// Sets the expiry in its wire form.
+    #[doc(hidden)]
+    pub fn with_ttl(self, ttl: Ttl) -> Self {
         self.with(Some(ttl), None)
     }
 

@@ -75,7 +75,21 @@ impl Namespace {
         edit: &Mutation<'_>,
         ttl: Option<Duration>,
     ) -> Result<(MutationResult, QuorumInfo), Error> {
-        let message = Message { new_ttl: ttl.map_or(Ttl::Never, millis), counted: 0, ..Message::new(edit) };
+        self.edit_with_ttl(key, edit, ttl.map_or(Ttl::Never, millis)).await
+    }
+
+    /// As `edit_new`, with the expiry in its wire form.
+    ///
+    /// # Errors
+    /// As `edit`.
+    #[doc(hidden)]
+    pub async fn edit_with_ttl<K: AsRef<[u8]>>(
+        &self,
+        key: K,
+        edit: &Mutation<'_>,
+        new_ttl: Ttl,
+    ) -> Result<(MutationResult, QuorumInfo), Error> {
+        let message = Message { new_ttl, counted: 0, ..Message::new(edit) };
         self.send(key.as_ref(), &message, Options::default()).await
     }
 

@@ -42,8 +42,14 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 /// How long nodes may disagree about the first live owner after a change. Gossip and layouts reach all nodes sooner.
 const SETTLES_AFTER: Duration = Duration::from_secs(5);
 /// Features that mutations need.
-const MUTATION_FEATURES: [Feature; 5] =
-    [Feature::TypedValues, Feature::Streams, Feature::Transactions, Feature::FieldExpiry, Feature::LargeCollections];
+const MUTATION_FEATURES: [Feature; 6] = [
+    Feature::TypedValues,
+    Feature::Streams,
+    Feature::Transactions,
+    Feature::FieldExpiry,
+    Feature::LargeCollections,
+    Feature::ExactTimes,
+];
 /// A restarted node has announced its features to all members within this time.
 const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
 /// The maximum number of times that a request is forwarded. The second and third hops come from nodes that cannot serve

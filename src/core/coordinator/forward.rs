@@ -92,7 +92,12 @@ impl Shard {
         let id = self.in_flight.park(now.mono, operation);
         self.stats.forwarded += 1;
         let deadline_ms = u32::try_from(deadline.since(now.mono).as_millis()).unwrap_or(u32::MAX);
-        let request = Request { deadline_ms, sent: now.mono.millis(), options, ..*request };
+        let mut request = Request { deadline_ms, sent: now.mono.millis(), options, ..*request };
+        if let Op::Put { ttl, .. } | Op::Touch { ttl } | Op::Mutate { new_ttl: ttl, .. } = &mut request.op
+            && !self::knows(view, to, Some(Feature::ExactTimes))
+        {
+            *ttl = ttl.relative_to(self.replica.wall(now));
+        }
         out.send(peer, &PeerMessage::Forward { id: id.0, hash, hops: hops + 1, request });
         Ok(())
     }

@@ -458,6 +458,11 @@ impl Shard {
             Ttl::Default => rules.ttl_default,
             Ttl::Never => None,
             Ttl::Millis(millis) => Some(millis),
+            Ttl::At(at) => {
+                // A time that has passed on the way here expires at once.
+                let wall = self.replica.wall(now);
+                return Ok(self.expiry(now, namespace, Ttl::At(at).relative_to(wall))?.from(wall));
+            }
             Ttl::Keep => unreachable!("a kept expiry is known only after the read"),
         };
         let Some(millis) = millis else {

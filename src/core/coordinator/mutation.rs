@@ -64,6 +64,7 @@ impl Shard {
             Feature::Transactions => "transactions",
             Feature::FieldExpiry => "the expiry of hash fields",
             Feature::LargeCollections => "large collections",
+            Feature::ExactTimes => "the read counters of consumer groups",
             _ => "counters, hashes and sets",
         };
         let message = format!(
@@ -215,9 +216,11 @@ impl Shard {
         };
         let short = self.view.all_know(Feature::Streams).then_some(at);
         let has_others = copies > 1 || self.view.other_layout.is_some();
+        let time = (mutation.kind == Kind::Stream).then_some(wall);
+        let is_understood = time.is_none() || self.view.all_know(Feature::ExactTimes);
         let patch = entry
-            .filter(|entry| has_others && joined.is_empty() && resumes.is_none() && is_base(entry))
-            .and_then(|base| Patch::encode(base.version, ours, mutation_bytes, &typed, &value, short));
+            .filter(|entry| has_others && is_understood && joined.is_empty() && resumes.is_none() && is_base(entry))
+            .and_then(|base| Patch::encode(base.version, ours, mutation_bytes, &typed, &value, short, time));
         Ok((answer.encode(), version, Some(Mutated { value, patch, expiry, at })))
     }
 }

@@ -73,7 +73,7 @@ struct Pull {
     /// The node to ask first, and later the one that was asked.
     source: Option<NodeId>,
     failed: Vec<NodeId>,
-    /// A node whose copy includes the local one. It decides on the key until the pull ends.
+    /// A node that has all mutations of the local copy. It decides on the key until the pull ends.
     ahead: Option<NodeId>,
     stage: Stage,
     round: u32,

@@ -15,12 +15,12 @@ use std::time::Duration;
 
 /// The lease of a pull's snapshot. Each question renews it.
 const PULL_LEASE: Duration = Duration::from_secs(3);
-/// The most snapshots of one shard. Beyond it, the one whose lease ends first is dropped.
+/// The most snapshots of one shard. A further one replaces the snapshot that is next to expire.
 const SNAPSHOTS_MAX: usize = 512;
 /// The memory of a snapshot beside its pages.
 const SNAPSHOT_BYTES: u64 = 1 << 10;
 
-/// For whom a snapshot is kept.
+/// The user of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Holder {
     /// A node, and the id of its pull.
@@ -63,7 +63,7 @@ impl Snapshots {
         self.kept.remove(&(hash, holder))
     }
 
-    /// Drops the snapshots whose lease has ended at `now`.
+    /// Drops the expired snapshots.
     pub(crate) fn expire(&mut self, now: Mono) {
         self.kept.retain(|_, snapshot| snapshot.until > now);
     }

@@ -18,8 +18,8 @@ use crate::value::{Body, Entry, OwnedEntry, Version};
 use crate::wire::peer::KeyRef;
 use std::sync::atomic::Ordering;
 
-/// A join whose source is local tries this many steps at once. Most end there.
-const STEPS_AT_ONCE: usize = 4;
+/// A local join tries this many steps at once. Most end there.
+const STEPS_AT_ONCE: usize = 8;
 /// No mutation adds more than this multiple of its size to a flat value.
 const GROWTH_MAX: usize = 10;
 /// A reply of one turn has about this many bytes.
@@ -56,7 +56,7 @@ impl Join {
         self.source.is_some()
     }
 
-    /// Runs one step of a join whose source is local.
+    /// Runs one step of a local join.
     pub(crate) fn step(&mut self, limits: &Limits) {
         if let Some(source) = self.source.as_ref().filter(|_| !self.ranges.is_done()) {
             let answer = source.answer(&self.ranges.question(), limits);
@@ -91,7 +91,7 @@ impl Replica {
         self.table.all_large().map(|(hash, large)| (hash, large.digests()))
     }
 
-    /// The elements of a key whose entry is large.
+    /// The elements of a large collection.
     #[inline]
     pub(crate) fn large(&self, slot: NamespaceSlot, key: &KeyRef<'_>) -> Option<&Large> {
         self.table.large(slot, key.hash, key.key)

@@ -138,7 +138,7 @@ impl Memtable {
         &self.large.heap
     }
 
-    /// The tree of a key whose entry is large.
+    /// The tree of a large collection.
     #[inline]
     pub(crate) fn large(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Option<&Large> {
         let held = self.large.held.get(&(hash.0, slot.0))?;
@@ -264,7 +264,7 @@ impl Memtable {
         }
     }
 
-    /// Drops the trees whose header is gone.
+    /// Drops the trees that have no header any more.
     #[inline]
     pub(super) fn detach_large(&mut self) {
         while let Some(place) = self.large.gone.pop() {

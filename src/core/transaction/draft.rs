@@ -395,6 +395,7 @@ impl Draft {
             (Ttl::Keep | Ttl::Default, _) => rules.ttl_default,
             (Ttl::Never, _) => None,
             (Ttl::Millis(millis), _) => Some(millis),
+            (Ttl::At(at), _) => Some(at.0.saturating_sub(now.0).max(1)),
         };
         if millis.zip(rules.ttl_max).is_some_and(|(millis, most)| millis > most) {
             return Err(DraftError::Invalid("the ttl is above the namespace's ttl_max"));

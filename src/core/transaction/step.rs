@@ -84,7 +84,7 @@ pub enum Step<'a> {
         /// Without the value, any node answers with the rules of the namespace.
         wants_value: bool,
     },
-    /// Runs a mutation of a draft whose value is a large collection, on a snapshot at an owner. It changes no entry.
+    /// Runs a draft's mutation on an owner's snapshot of a large collection. It changes no entry.
     Try(Try<'a>),
     /// Reads a quorum at the deciding owner, once the key has no lock.
     Read {

@@ -371,6 +371,11 @@ pub(super) fn decide_on_fields<'a>(
             let answer = change.decide(typed, wall, &mut changes, &mut expiries);
             (answer, Some(changes).filter(|changes| !changes.is_empty()), 0)
         }
+        MutationOp::Stream(change) => {
+            let mut changes = Changes::new();
+            let answer = change.decide(typed, None, wall, at, &mut changes);
+            (answer, Some(changes).filter(|changes| !changes.is_empty()), 0)
+        }
         change => decide(typed.kind(), change, typed, at),
     };
     // A field that is computed from its old value keeps its expiry.
@@ -502,10 +507,10 @@ pub(super) fn decide<'a>(
             changes.extend(raised.map(|bytes| (Cow::default(), Some(Cow::Owned(bytes)))));
             MutationResult::Number(i64::from(is_news))
         }
-        MutationOp::Stream(change) => change.decide(typed, at, &mut changes),
+
         MutationOp::Query(query) => return (query.answer(typed), None, 0),
         // `run` handles these, and `IfVersion` is never nested.
-        MutationOp::IfVersion { .. } | MutationOp::Delta(_) | MutationOp::Fields(_) => {
+        MutationOp::IfVersion { .. } | MutationOp::Delta(_) | MutationOp::Fields(_) | MutationOp::Stream(_) => {
             return (MutationResult::OtherVersion, None, 0);
         }
     };

@@ -7,6 +7,8 @@
 //! A *short* checksum covers only the header, the written elements and the total length. That is enough because a
 //! version identifies its content, and it avoids hashing every byte. Nodes that support streams also support short
 //! checksums.
+//!
+//! A mutation of a stream records the time, so its patch carries the coordinator's (feature `exact-times`).
 
 use super::crdt::{Reader, Typed, first};
 use super::mutation::{Base, Mutation, run};
@@ -28,6 +30,8 @@ pub struct Patch<'a> {
     short: bool,
     /// The checksum of the resulting value.
     sum: u64,
+    /// The coordinator's time; zero unless the mutation reads it.
+    wall: Wall,
     mutation: &'a [u8],
 }
 
@@ -41,14 +45,16 @@ impl<'a> Patch<'a> {
         typed: &Typed<'_>,
         value: &[u8],
         short: Option<Version>,
+        wall: Option<Wall>,
     ) -> Option<Vec<u8>> {
         if value.len() < FROM_BYTES || mutation.len() > value.len() / 2 {
             return None;
         }
-        let mut out = vec![u8::from(ours) | u8::from(short.is_some()) << 1];
+        let mut out = vec![u8::from(ours) | u8::from(short.is_some()) << 1 | u8::from(wall.is_some()) << 2];
         for number in [base.hlc.0, base.actor.0, short.map_or_else(|| sum(value), |at| typed.sum_of(at))] {
             out.extend_from_slice(&number.to_be_bytes());
         }
+        out.extend(wall.into_iter().flat_map(|wall| wall.0.to_be_bytes()));
         out.extend_from_slice(mutation);
         Some(out)
     }
@@ -62,6 +68,7 @@ impl<'a> Patch<'a> {
             short: flags & 2 == 2,
             base: rest.version()?,
             sum: rest.u64()?,
+            wall: Wall(if flags & 4 == 4 { rest.u64()? } else { 0 }),
             mutation: rest.0,
         })
     }
@@ -72,10 +79,10 @@ impl<'a> Patch<'a> {
             return None;
         }
         let mutation = Mutation::decode(self.mutation)?;
-        // The coordinator found the value live, so expiry is not checked again.
+        // The coordinator found the value live at its time, so it does not expire here.
         let base = Base {
             entry: Some(*held),
-            wall: Wall(0),
+            wall: self.wall,
             forgotten: Version::ZERO,
             ours: self.ours,
             resumes: None,
@@ -129,7 +136,7 @@ mod tests {
         let other = run_on(None, &put(&fields[1..]), stamp(10));
         let typed = Typed::decode(&after).unwrap();
         for short in [None, Some(stamp(20))] {
-            let encode = |mutation: &[u8]| Patch::encode(held.version, true, mutation, &typed, &after, short);
+            let encode = |mutation: &[u8]| Patch::encode(held.version, true, mutation, &typed, &after, short, None);
             let bytes = encode(&mutation).expect("one field of a hundred is worth it");
             assert!(bytes.len() < 60, "{}", bytes.len());
             let patch = Patch::decode(&bytes).unwrap();

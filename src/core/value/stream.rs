@@ -13,17 +13,23 @@
 //! ```
 //!
 //! In 3 to 5 the group name is length-prefixed. A cursor records the runs that it has seen, because a merge may add
-//! entries below it. The group receives those entries afterwards. `change` has the mutations, and `codec` their
+//! entries below it. The group receives those entries afterwards. A run of version zero holds the group's `ReadCount`,
+//! so that older versions can read the cursor.
+//!
+//! `change` has the mutations, and `codec` their
 //! encoding.
 
 mod change;
 mod codec;
+mod read_count;
 #[cfg(test)]
 mod tests;
 pub(super) mod window;
 
 pub(crate) use change::PROCESSES;
 pub use change::{Claim, GroupChange, NewId, StreamChange, Trim, Which};
+pub(super) use codec::ENTRIES_READ;
+pub use read_count::{Extent, ReadCount};
 
 use super::crdt::{Element, Kind, Reader, Typed, newest_of};
 use super::mutation::{MutationResult, put};
@@ -188,6 +194,7 @@ fn imported_part(name: &[u8], value: &[u8]) -> Option<ImportedPart> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Cursor {
     last: StreamId,
+    read: ReadCount,
     seen: Vec<(Version, Hlc)>,
 }
 
@@ -195,21 +202,30 @@ impl Cursor {
     fn of(bytes: &[u8]) -> Option<Self> {
         let mut rest = Reader(bytes);
         let last = StreamId::of(rest.take(16)?)?;
-        let mut seen = Vec::new();
+        let (mut read, mut seen) = (ReadCount::Uncounted, Vec::new());
         while !rest.0.is_empty() {
-            seen.push((rest.version()?, Hlc(rest.u64()?)));
+            match (rest.version()?, rest.u64()?) {
+                (Version::ZERO, u64::MAX) => read = ReadCount::Unknown,
+                (Version::ZERO, count) => read = ReadCount::Known(count),
+                (run, last) => seen.push((run, Hlc(last))),
+            }
         }
-        Some(Self { last, seen })
+        Some(Self { last, read, seen })
     }
 
     /// Encodes a cursor at `last` that has seen all current runs.
-    fn at(last: StreamId, typed: &Typed<'_>) -> Vec<u8> {
-        Self { last, seen: typed.head.runs.iter().map(|run| (run.id, run.last)).collect() }.encode()
+    fn at(last: StreamId, read: ReadCount, typed: &Typed<'_>) -> Vec<u8> {
+        Self { last, read, seen: typed.head.runs.iter().map(|run| (run.id, run.last)).collect() }.encode()
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut bytes = self.last.to_bytes().to_vec();
-        for (run, last) in &self.seen {
+        let read = match self.read {
+            ReadCount::Uncounted => None,
+            ReadCount::Unknown => Some((Version::ZERO, Hlc(u64::MAX))),
+            ReadCount::Known(count) => Some((Version::ZERO, Hlc(count))),
+        };
+        for (run, last) in self.seen.iter().chain(&read) {
             for number in [run.hlc.0, run.actor.0, last.0] {
                 bytes.extend_from_slice(&number.to_be_bytes());
             }
@@ -276,6 +292,12 @@ impl<'t> Stream<'t> {
     /// How many entries there are.
     pub fn len(self) -> usize {
         self.elements(StreamId::ZERO, StreamId::MAX).count()
+    }
+
+    /// Its metadata, first id and length.
+    pub fn extent(self) -> Extent {
+        let first = self.elements(StreamId::ZERO, StreamId::MAX).next().map_or(StreamId::ZERO, |(id, _)| id);
+        Extent { summary: self.summary(), first, length: self.len() as u64 }
     }
 
     /// Whether it has no entries. It may still have groups.
@@ -390,6 +412,11 @@ impl<'t> Group<'t> {
     /// The last delivered id.
     pub fn last(&self) -> StreamId {
         self.cursors.iter().map(|cursor| cursor.last).max().unwrap_or_default()
+    }
+
+    /// The counter of delivered entries.
+    pub fn read_count(&self) -> ReadCount {
+        self.cursors.iter().max_by_key(|cursor| cursor.last).map_or(ReadCount::Uncounted, |cursor| cursor.read)
     }
 
     /// The group's elements of one kind, with the common prefix removed from their names.

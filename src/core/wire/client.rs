@@ -31,15 +31,29 @@ pub enum Ttl {
     Keep,
     /// After this many milliseconds; zero is refused.
     Millis(u64),
+    /// At this time. It needs the feature `exact-times`.
+    At(Wall),
 }
 
+/// `Ttl::At` is packed as this number minus its time.
+const PACKED_AT: i64 = -16;
+
 impl Ttl {
+    /// The same expiry as a TTL from `now`, if it is a point in time.
+    pub(crate) fn relative_to(self, now: Wall) -> Self {
+        match self {
+            Self::At(at) => Self::Millis(at.0.saturating_sub(now.0).max(1)),
+            other => other,
+        }
+    }
+
     fn pack(self) -> i64 {
         match self {
             Self::Default => -1,
             Self::Never => -2,
             Self::Keep => -3,
             Self::Millis(millis) => i64::try_from(millis).unwrap_or(i64::MAX),
+            Self::At(at) => PACKED_AT.saturating_sub_unsigned(at.0),
         }
     }
 
@@ -49,6 +63,7 @@ impl Ttl {
             -1 => Some(Self::Default),
             -2 => Some(Self::Never),
             -3 => Some(Self::Keep),
+            ..=PACKED_AT => Some(Self::At(Wall(packed.abs_diff(PACKED_AT)))),
             millis => u64::try_from(millis).ok().map(Self::Millis),
         }
     }

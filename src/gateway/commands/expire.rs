@@ -2,7 +2,7 @@
 
 use crate::commands::events::{EventClass, EventOn, TtlChange};
 use crate::commands::row::{Command, FIRST_KEY, handler};
-use crate::exec::context::{Change, Context, Expiry};
+use crate::exec::context::{CLOCK_LAG, Change, Context, Expiry};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
@@ -41,9 +41,6 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::read("TTL", 2, FIRST_KEY, handler!(ttl), "Return the time to live in seconds"),
 ];
 
-/// The gateway's estimate of the mesh time may lag by one round trip. Within this margin, `LT` does not treat the same
-/// expiry as an earlier one.
-const CLOCK_LAG_MS: i64 = 200;
 /// The margin below the latest possible expiry, because the clocks of the nodes may differ.
 const DAY_MS: u64 = 86_400_000;
 
@@ -67,19 +64,23 @@ impl TimeUnit {
         units.into_iter().find(|(name, _)| option.eq_ignore_ascii_case(name.as_bytes())).map(|(_, unit)| unit)
     }
 
-    /// Milliseconds from now until the time in `text`; negative if that time has passed.
-    fn left(self, text: &[u8], command: &str) -> Result<i64, Reply> {
+    /// The expiry that `text` names, capped at the latest one that the mesh can store.
+    fn parse(self, text: &[u8], command: &str) -> Result<Expiry, Reply> {
         let count = number(text).ok_or_else(errors::not_an_integer)?;
         let millis = match self {
             Self::Seconds | Self::SecondsAt => count.checked_mul(1000),
             Self::Millis | Self::MillisAt => Some(count),
         };
-        let left = match self {
-            // Redis adds the current time, and rejects a sum that overflows.
-            Self::Seconds | Self::Millis => millis.filter(|left| left.checked_add(now()).is_some()),
-            Self::SecondsAt | Self::MillisAt => millis.and_then(|at| at.checked_sub(now())),
-        };
-        left.ok_or_else(|| errors::expire_time(command))
+        let (now, is_relative) = (now(), matches!(self, Self::Seconds | Self::Millis));
+        // Redis adds the current time, and rejects a sum that overflows.
+        let at = millis.and_then(|millis| millis.checked_add(if is_relative { now } else { 0 }));
+        let at = at.ok_or_else(|| errors::expire_time(command))?;
+        let capped = at.unsigned_abs().min(EXPIRES_MS_MAX - DAY_MS);
+        Ok(match is_relative {
+            _ if at <= now => Expiry::Past,
+            true => Expiry::After(Duration::from_millis(capped - now.unsigned_abs())),
+            false => Expiry::At(Wall(capped)),
+        })
     }
 
     /// Parses the expiry option of a write. Zero and negative values are errors there.
@@ -88,7 +89,7 @@ impl TimeUnit {
         if count <= 0 {
             return Err(errors::expire_time(command));
         }
-        Ok(until(self.left(text, command)?))
+        self.parse(text, command)
     }
 
     /// Parses the expiry of a hash field into a time on the mesh's clock, which shows `now`.
@@ -108,13 +109,14 @@ impl TimeUnit {
 
     /// Whether an expiry that a command has accepted lies in the past.
     pub(super) fn has_passed(self, text: &[u8]) -> bool {
-        self.left(text, "").is_ok_and(|left| left <= 0)
+        self.parse(text, "") == Ok(Expiry::Past)
     }
 
     /// The TTL that a successful command has set with this argument.
     pub(super) fn ttl_change(self, text: &[u8]) -> TtlChange {
         match self.expiry(text, "") {
             Ok(Expiry::After(ttl)) => TtlChange::Set(ttl),
+            Ok(Expiry::At(at)) => TtlChange::Set(Duration::from_millis(at.0.saturating_sub(now().unsigned_abs()))),
             Ok(_) | Err(_) => TtlChange::Clear,
         }
     }
@@ -124,15 +126,6 @@ impl TimeUnit {
 fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
-}
-
-/// The expiry `left` milliseconds from now, capped at the latest expiry that the mesh can store.
-fn until(left: i64) -> Expiry {
-    let most = EXPIRES_MS_MAX.saturating_sub(u64::try_from(now()).unwrap_or_default() + DAY_MS);
-    match u64::try_from(left) {
-        Ok(left) if left > 0 => Expiry::After(Duration::from_millis(left.min(most))),
-        _ => Expiry::Past,
-    }
 }
 
 /// Parses the options `NX`, `XX`, `GT` and `LT` of `EXPIRE`, `HEXPIRE` and their variants.
@@ -154,11 +147,6 @@ pub(super) fn condition_of(options: &[Bytes]) -> Result<ExpireCondition, Reply> 
         return Err(Reply::err("GT and LT options at the same time are not compatible"));
     }
     Ok(only)
-}
-
-/// Whether a key's TTL `left` may replace the TTL `before`, which is `None` without an expiry.
-fn allows(only: ExpireCondition, before: Option<i64>, left: i64) -> bool {
-    only.allows(before, if only.earlier { left.saturating_add(CLOCK_LAG_MS) } else { left })
 }
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
@@ -183,18 +171,23 @@ async fn pexpireat(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Repl
 
 async fn set_expiry(ctx: &Context<'_>, name: &str, unit: TimeUnit, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let only = condition_of(&arguments[2..])?;
-    let left = unit.left(&arguments[1], name)?;
-    let expiry = until(left);
+    let expiry = unit.parse(&arguments[1], name)?;
     let is_expected = ctx.expected.is_some_and(|expected| expected.concerns(&arguments[0]));
-    if let (true, Expiry::After(ttl)) = (only == ExpireCondition::default() && !is_expected, expiry) {
-        let found = ctx.touch(&arguments[0], ttl).await?;
+    if only == ExpireCondition::default() && !is_expected && expiry != Expiry::Past {
+        let found = ctx.touch(&arguments[0], expiry).await?;
         ctx.record(&arguments[0], found);
         return Ok(Reply::Integer(i64::from(found)));
     }
     let decide = |entry: Option<&Entry>| {
         let Some(entry) = entry else { return Ok((Change::Nothing, Reply::Integer(0))) };
-        let before = ctx.ttl_left(entry).map(|left| i64::try_from(left.as_millis()).unwrap_or(i64::MAX));
-        if !allows(only, before, left) {
+        let at = match expiry {
+            Expiry::At(at) => at,
+            // The owner's clock may be ahead. Without the margin, `LT` would take the same TTL for a shorter one.
+            Expiry::After(ttl) if only.earlier && ctx.drafts.is_none() => Wall(0) + ctx.now() + ttl + CLOCK_LAG,
+            Expiry::After(ttl) => Wall(0) + ctx.now() + ttl,
+            Expiry::Past | Expiry::Default | Expiry::Never | Expiry::Keep => Wall(0),
+        };
+        if !only.allows(entry.expires_at, at) {
             return Ok((Change::Nothing, Reply::Integer(0)));
         }
         Ok((Change::Write(entry.value.clone(), expiry), Reply::Integer(1)))
@@ -254,25 +247,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_expiry_is_counted_from_now_whatever_its_unit() {
+    fn an_expiry_is_a_ttl_or_a_point_in_time() {
         assert_eq!(TimeUnit::Seconds.expiry(b"2", "SET"), Ok(Expiry::After(Duration::from_secs(2))));
         assert_eq!(TimeUnit::Millis.expiry(b"2", "SET"), Ok(Expiry::After(Duration::from_millis(2))));
         assert_eq!(TimeUnit::SecondsAt.expiry(b"1", "SET"), Ok(Expiry::Past));
-        let at = (now() + 60_000).to_string();
-        let Ok(Expiry::After(left)) = TimeUnit::MillisAt.expiry(at.as_bytes(), "SET") else {
-            panic!("a minute is left")
-        };
-        assert!(left <= Duration::from_secs(60) && left > Duration::from_secs(50));
+        let at = now() + 60_000;
+        assert_eq!(
+            TimeUnit::MillisAt.expiry(at.to_string().as_bytes(), "SET"),
+            Ok(Expiry::At(Wall(at.unsigned_abs())))
+        );
     }
 
     #[test]
     fn a_time_beyond_the_last_expiry_is_the_last_expiry() {
-        let year_3000 = "32503680000";
-        let Ok(Expiry::After(left)) = TimeUnit::SecondsAt.expiry(year_3000.as_bytes(), "SET") else {
-            panic!("it is ahead")
-        };
-        let end = u64::try_from(now()).unwrap() + u64::try_from(left.as_millis()).unwrap();
-        assert!((EXPIRES_MS_MAX - 2 * DAY_MS..EXPIRES_MS_MAX).contains(&end), "{end}");
+        let year_3000 = b"32503680000";
+        assert_eq!(TimeUnit::SecondsAt.expiry(year_3000, "SET"), Ok(Expiry::At(Wall(EXPIRES_MS_MAX - DAY_MS))));
     }
 
     #[test]

@@ -3,8 +3,10 @@
 //! A score interleaves 26 bits of latitude with 26 bits of longitude. The members in one cell of the map therefore have
 //! consecutive scores, and a search reads only the cells that its shape touches.
 
-use crate::commands::events::{EventClass, EventOn};
-use crate::commands::row::{Command, FIRST_KEY, Reads, TWO_KEYS, handler};
+use crate::commands::events::{EventClass, EventOn, KeyEvent};
+use crate::commands::row::{
+    Command, FIRST_KEY, KeyCommand, MovableKeys, Reads, TWO_KEYS, handler, is_geo_store as is_store,
+};
 use crate::commands::zsets::{self, float, pairs};
 use crate::commands::{multi_key, split_key};
 use crate::exec::context::Context;
@@ -30,9 +32,11 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::read("GEOPOS", -2, FIRST_KEY, handler!(geopos), "Return the positions of members")
         .reads(Reads::Collection),
     Command::read("GEORADIUS", -6, FIRST_KEY, handler!(georadius), "Return members near a position")
-        .reads(Reads::Collection),
+        .reads(Reads::Collection)
+        .storing_as(&GEORADIUS_STORE),
     Command::read("GEORADIUSBYMEMBER", -5, FIRST_KEY, handler!(georadiusbymember), "Return members near another one")
-        .reads(Reads::Collection),
+        .reads(Reads::Collection)
+        .storing_as(&GEORADIUSBYMEMBER_STORE),
     Command::read(
         "GEORADIUSBYMEMBER_RO",
         -5,
@@ -49,6 +53,24 @@ pub(super) const COMMANDS: &[Command] = &[
         .reads(Reads::Collection)
         .store_event(EventClass::SortedSet, "geosearchstore", 1),
 ];
+
+const GEORADIUS_STORE: Command = storing("GEORADIUS", -6, handler!(georadius_store));
+const GEORADIUSBYMEMBER_STORE: Command = storing("GEORADIUSBYMEMBER", -5, handler!(georadiusbymember_store));
+
+/// The row of a radius search with `STORE` or `STOREDIST`.
+const fn storing(name: &'static str, arity: i64, handler: KeyCommand) -> Command {
+    Command::write(name, arity, FIRST_KEY, handler, "Store the members in a circle")
+        .movable_keys(MovableKeys::AfterGeoStore { options_from: arity.unsigned_abs() as usize })
+        .reads(Reads::Collection)
+        .atomic()
+        .events(&["georadiusstore"], store_events)
+}
+
+fn store_events<'a>(arguments: &'a [Bytes], _reply: &'a Reply) -> Vec<KeyEvent<'a>> {
+    // A member may be called `STORE`, too. It comes before the options.
+    let option = arguments.windows(2).rfind(|pair| is_store(&pair[0]));
+    option.map(|pair| KeyEvent::new(EventClass::SortedSet, "georadiusstore", &pair[1])).into_iter().collect()
+}
 
 /// Bits of each coordinate.
 const BITS: u32 = 26;
@@ -226,6 +248,8 @@ struct Search {
     with_hash: bool,
     with_position: bool,
     stores_distance: bool,
+    /// The key after `STORE` or `STOREDIST` of a radius search.
+    destination: Option<Bytes>,
 }
 
 enum Center {
@@ -257,6 +281,7 @@ impl Search {
             with_hash: false,
             with_position: false,
             stores_distance: false,
+            destination: None,
         };
         let mut rest = arguments.iter();
         let searches = matches!(command, SearchCommand::Search | SearchCommand::SearchStore);
@@ -271,20 +296,22 @@ impl Search {
             search.shape = Some(Shape::Circle(radius * search.unit));
         }
 
+        // As in Redis, an option may be repeated, and its last value counts.
+        let mut any = false;
         while let Some(option) = rest.next() {
             match option.to_ascii_uppercase().as_slice() {
-                b"FROMMEMBER" if searches && search.center.is_none() => {
+                b"FROMMEMBER" if searches && !matches!(search.center, Some(Center::Point(_))) => {
                     search.center = Some(Center::Member(next(&mut rest)?.clone()));
                 }
-                b"FROMLONLAT" if searches && search.center.is_none() => {
+                b"FROMLONLAT" if searches && !matches!(search.center, Some(Center::Member(_))) => {
                     search.center = Some(Center::Point(Point::new(next(&mut rest)?, next(&mut rest)?)?));
                 }
-                b"BYRADIUS" if searches && search.shape.is_none() => {
+                b"BYRADIUS" if searches && !matches!(search.shape, Some(Shape::Box(..))) => {
                     let radius = length(next(&mut rest)?, "radius", "radius")?;
                     search.unit = unit(next(&mut rest)?)?;
                     search.shape = Some(Shape::Circle(radius * search.unit));
                 }
-                b"BYBOX" if searches && search.shape.is_none() => {
+                b"BYBOX" if searches && !matches!(search.shape, Some(Shape::Circle(_))) => {
                     let width = length(next(&mut rest)?, "width", "height or width")?;
                     let height = length(next(&mut rest)?, "height", "height or width")?;
                     search.unit = unit(next(&mut rest)?)?;
@@ -297,21 +324,29 @@ impl Search {
                     let Some(most) = usize::try_from(most).ok().filter(|most| *most > 0) else {
                         return Err(Reply::err("COUNT must be > 0"));
                     };
-                    let any = rest.as_slice().first().is_some_and(|word| word.eq_ignore_ascii_case(b"ANY"));
-                    if any {
-                        rest.next();
-                    }
-                    search.most = Some((most, any));
+                    search.most = Some((most, false));
                 }
+                b"ANY" => any = true,
                 b"WITHDIST" if command != SearchCommand::SearchStore => search.with_distance = true,
                 b"WITHHASH" if command != SearchCommand::SearchStore => search.with_hash = true,
                 b"WITHCOORD" if command != SearchCommand::SearchStore => search.with_position = true,
                 b"STOREDIST" if command == SearchCommand::SearchStore => search.stores_distance = true,
-                b"STORE" | b"STOREDIST" if !searches => {
-                    return Err(Reply::err("use GEOSEARCHSTORE to keep what a search finds"));
+                word @ (b"STORE" | b"STOREDIST") if !searches => {
+                    (search.destination, search.stores_distance) =
+                        (Some(next(&mut rest)?.clone()), word == b"STOREDIST");
                 }
                 _ => return Err(errors::syntax()),
             }
+        }
+        if search.destination.is_some() && (search.with_distance || search.with_hash || search.with_position) {
+            return Err(Reply::err(
+                "STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options",
+            ));
+        }
+        match &mut search.most {
+            Some((_, is_any)) => *is_any = any,
+            None if any => return Err(Reply::err("the ANY argument requires COUNT argument")),
+            None => {}
         }
         Ok(search)
     }
@@ -352,6 +387,11 @@ impl Search {
         // A member that moves during the search may be found twice.
         found.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         found.dedup_by(|one, other| one.name == other.name);
+        // Redis visits the members of a cell in the order of their scores. `ANY` takes the first ones.
+        found.sort_by(|one, other| one.score.total_cmp(&other.score));
+        if let Some((most, true)) = self.most {
+            found.truncate(most);
+        }
         let nearest_first = match (self.up, self.most) {
             (None, Some((_, false))) => Some(true),
             (up, _) => up,
@@ -451,6 +491,10 @@ async fn geosearch(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Repl
 async fn search(ctx: &Context<'_>, command: SearchCommand, name: &str, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, rest) = split_key(arguments);
     let search = Search::new(command, rest)?;
+    if search.destination.is_some() {
+        // The commands that end with `_RO` do not store.
+        return Err(errors::syntax());
+    }
     let found = search.run(ctx, key, name).await?;
     array(ctx, found.into_iter().map(|found| search.to_reply(found))).await
 }
@@ -459,7 +503,28 @@ async fn search(ctx: &Context<'_>, command: SearchCommand, name: &str, arguments
 async fn geosearchstore(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, rest) = split_key(arguments);
     let search = Search::new(SearchCommand::SearchStore, &rest[1..])?;
-    let found = search.run(ctx, &rest[0], "GEOSEARCHSTORE").await?.into_iter();
+    store(ctx, &search, &rest[0], key).await
+}
+
+/// `GEORADIUS key longitude latitude radius unit [option …] STORE|STOREDIST destination`
+async fn georadius_store(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    radius_store(ctx, SearchCommand::Radius, arguments).await
+}
+
+/// `GEORADIUSBYMEMBER key member radius unit [option …] STORE|STOREDIST destination`
+async fn georadiusbymember_store(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    radius_store(ctx, SearchCommand::RadiusByMember, arguments).await
+}
+
+async fn radius_store(ctx: &Context<'_>, command: SearchCommand, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    let (key, rest) = split_key(arguments);
+    let search = Search::new(command, rest)?;
+    store(ctx, &search, key, search.destination.as_ref().ok_or_else(errors::syntax)?).await
+}
+
+/// Replaces `key` with the members that a search finds in `source`.
+async fn store(ctx: &Context<'_>, search: &Search, source: &Bytes, key: &Bytes) -> Result<Reply, Reply> {
+    let found = search.run(ctx, source, "GEOSEARCHSTORE").await?.into_iter();
     let score = |found: &Found| if search.stores_distance { found.distance / search.unit } else { found.score };
     let members = found.map(|found| {
         let score = score(&found);

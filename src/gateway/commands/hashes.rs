@@ -246,6 +246,9 @@ pub(crate) async fn draw(
 async fn hincrbyfloat(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, field, amount) = (&arguments[0], &arguments[1], &arguments[2]);
     let more = decimal(amount).ok_or_else(|| Reply::err("value is not a valid float"))?;
+    if !more.is_finite() {
+        return Err(Reply::err("value is NaN or Infinity"));
+    }
     let read = values(ctx, key, Kind::Hash, std::slice::from_ref(field)).await?;
     let mut before = read.into_iter().next().flatten();
     loop {

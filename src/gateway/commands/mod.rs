@@ -19,6 +19,7 @@ pub(crate) mod keys;
 pub(crate) mod lists;
 mod multi_key;
 mod multi_pop;
+mod object;
 #[cfg(test)]
 mod reference;
 pub(crate) mod row;

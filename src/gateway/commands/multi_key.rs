@@ -8,6 +8,7 @@ use crate::commands::row::{Command, Reads, TWO_KEYS, handler};
 use crate::exec::context::{Context, Expiry};
 use crate::exec::mutation::{mutate, mutate_with_ttl, query, unexpected_reply, with_elements};
 use crate::resp::errors;
+use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 
@@ -17,7 +18,6 @@ use meshwork_core::value::mutation::score_bytes;
 use meshwork_core::value::{
     End, FieldChange, Kind, ListChange, MutationOp, PutCondition, Query, Registers, Stream, StreamChange, Typed,
 };
-use std::time::Duration;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("COPY", -3, TWO_KEYS, handler!(copy), "Copy a value to another key")
@@ -72,7 +72,8 @@ async fn copy(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let replaces = match options {
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"REPLACE") => true,
-        [option, ..] if option.eq_ignore_ascii_case(b"DB") => {
+        [option, database, ..] if option.eq_ignore_ascii_case(b"DB") => {
+            number(database).ok_or_else(errors::not_an_integer)?;
             return Err(Reply::err(
                 "meshwork copies within a database: read the value, SELECT the other one, and write it",
             ));
@@ -126,10 +127,10 @@ async fn move_value(ctx: &Context<'_>, from: &Bytes, to: &Bytes, absent: bool) -
 
 /// Writes a copy of the entry of `from` under `key`, with the same expiries.
 async fn put(ctx: &Context<'_>, from: &Bytes, key: &Bytes, entry: &Entry) -> Result<(), Reply> {
-    let left = ctx.ttl_left(entry).map(|left| left.max(Duration::from_millis(1)));
+    let expiry = entry.expires_at.map_or(Expiry::Never, Expiry::At);
     let value = with_elements(ctx, from, entry.value.clone()).await?;
     let Some(typed) = Typed::decode(&value) else {
-        return ctx.write(key, &entry.value, left.map_or(Expiry::Never, Expiry::After)).await;
+        return ctx.write(key, &entry.value, expiry).await;
     };
     let parts = Stream::new(&typed).map(Stream::parts).unwrap_or_default();
     let expiring = match hides_expiries(&entry.value) {
@@ -155,7 +156,7 @@ async fn put(ctx: &Context<'_>, from: &Bytes, key: &Bytes, entry: &Entry) -> Res
         }
     };
     ctx.delete(key).await?;
-    mutate_with_ttl(ctx, key, typed.kind(), change, left).await?;
+    mutate_with_ttl(ctx, key, typed.kind(), change, expiry).await?;
     ctx.wake(key);
     Ok(())
 }

@@ -85,6 +85,8 @@ pub(crate) enum MovableKeys {
     AfterStreams,
     /// The argument after the last `STORE` option of `SORT`.
     AfterStore,
+    /// The argument after the last `STORE` or `STOREDIST` option of `GEORADIUS`.
+    AfterGeoStore { options_from: usize },
 }
 
 /// How much of each key's value a command brings into the gateway. The server reserves memory for it.
@@ -122,6 +124,8 @@ pub(crate) struct Command {
     pub(crate) ttl: fn(&[Bytes]) -> TtlChange,
     reads: Reads,
     unbounded_if: Option<fn(&[Bytes]) -> bool>,
+    /// The row that takes this one's place if the request names a destination key.
+    storing: Option<&'static Self>,
 }
 
 impl Command {
@@ -141,6 +145,7 @@ impl Command {
             ttl: |_| TtlChange::Clear,
             reads: Reads::Value,
             unbounded_if: None,
+            storing: None,
         }
     }
 
@@ -216,6 +221,17 @@ impl Command {
     /// Declares when the reply can be far longer than the stored values and the arguments together.
     pub(super) const fn unbounded_if(self, test: fn(&[Bytes]) -> bool) -> Self {
         Self { unbounded_if: Some(test), ..self }
+    }
+
+    /// Gives a read command a second row, for requests that store their result. Other requests need no right to write.
+    pub(super) const fn storing_as(self, row: &'static Self) -> Self {
+        Self { storing: Some(row), ..self }
+    }
+
+    /// The row for this request.
+    #[inline]
+    pub(crate) fn for_request<T: AsRef<[u8]>>(&'static self, request: &[T]) -> &'static Self {
+        self.storing.filter(|row| row.keys_of(request).count() > 1).unwrap_or(self)
     }
 
     /// Gives the command the write class of another command.
@@ -301,6 +317,11 @@ impl Command {
     }
 }
 
+/// Whether a word is the option `STORE` or `STOREDIST`.
+pub(super) fn is_geo_store(word: &[u8]) -> bool {
+    word.eq_ignore_ascii_case(b"STORE") || word.eq_ignore_ascii_case(b"STOREDIST")
+}
+
 impl MovableKeys {
     fn find<T: AsRef<[u8]>>(self, arguments: &[T]) -> Option<&[T]> {
         match self {
@@ -317,6 +338,15 @@ impl MovableKeys {
                 let word = (first..arguments.len()).find(|at| is(*at, b"STREAMS"))?;
                 let behind = &arguments[word + 1..];
                 Some(&behind[..behind.len() / 2])
+            }
+            Self::AfterGeoStore { options_from } => {
+                let (mut rest, mut found) = (arguments.get(options_from..)?, None);
+                while let [word, _, ..] = rest {
+                    let stores = is_geo_store(word.as_ref());
+                    found = if stores { rest.get(1..2) } else { found };
+                    rest = &rest[1 + usize::from(stores)..];
+                }
+                found
             }
             Self::AfterStore => {
                 let (mut at, mut found) = (2, None);

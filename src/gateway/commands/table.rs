@@ -6,8 +6,8 @@ use crate::commands::row::Command;
 use crate::commands::streams::{self, groups, reads};
 use crate::commands::strings::{self, bitfield, bitmaps, counters, lcs};
 use crate::commands::{
-    blocking, connection, expire, geo, hash_expiry, hashes, hyperloglog, keys, lists, multi_key, multi_pop, scan,
-    set_algebra, sets, sort, zsets,
+    blocking, connection, expire, geo, hash_expiry, hashes, hyperloglog, keys, lists, multi_key, multi_pop, object,
+    scan, set_algebra, sets, sort, zsets,
 };
 
 /// The rows of each file, with the heading under which the reference page lists them.
@@ -18,6 +18,7 @@ pub(super) const GROUPS: &[(&str, &[Command])] = &[
     ("Bitmaps", bitmaps::COMMANDS),
     ("Bitmaps", bitfield::COMMANDS),
     ("Keys", keys::COMMANDS),
+    ("Keys", object::COMMANDS),
     ("Keys", expire::COMMANDS),
     ("Keys", multi_key::COMMANDS),
     ("Keys", scan::COMMANDS),
@@ -95,6 +96,12 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
     COMMANDS.binary_search_by(|command| command.name.as_bytes().cmp(capitals)).ok().map(|at| &COMMANDS[at])
 }
 
+/// Finds the row of a request. Argument 0 is the command's name.
+#[inline]
+pub(crate) fn find_for<T: AsRef<[u8]>>(request: &[T]) -> Option<&'static Command> {
+    find(request.first()?.as_ref()).map(|command| command.for_request(request))
+}
+
 /// The hint for a Redis command that the gateway does not support, if there is one.
 pub(crate) fn why_refused(name: &[u8]) -> Option<&'static str> {
     let known = |start: &str| name.len() >= start.len() && name[..start.len()].eq_ignore_ascii_case(start.as_bytes());
@@ -119,7 +126,6 @@ const REFUSED: &[(&str, &str)] = &[
     ("MIGRATE", "no Redis replication: use `meshwork backup`"),
     ("MONITOR", "run `meshwork watch` or `meshwork hot`"),
     ("MOVE", "read the value, SELECT the other database, and write it"),
-    ("OBJECT", "run `meshwork explain KEY`"),
     ("PFDEBUG", "it is for Redis' own tests"),
     ("PFSELFTEST", "it is for Redis' own tests"),
     ("PSYNC", "no Redis replication"),

@@ -17,6 +17,7 @@ use crate::resp::reply::{Protocol, Reply};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::{Entry, Error, ErrorKind, Namespace, QuorumInfo};
+use meshwork_core::time::Wall;
 use meshwork_core::transaction::{Access, Draft, DraftError, Stored};
 use meshwork_core::value::{Kind, Mutation, MutationResult, NoOpAnswers, Version};
 use meshwork_core::wire::Ttl;
@@ -24,7 +25,7 @@ use std::{
     borrow::Borrow,
     hash::{BuildHasher, RandomState},
     sync::atomic::{AtomicU8, Ordering},
-    time::Duration,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::{
     sync::{Mutex, MutexGuard},
@@ -36,6 +37,8 @@ use tokio::{
 const STRIPES: usize = 1024;
 /// A read-modify-write fails after it has lost to other writers for this long.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The estimate of the mesh time lags by the delay of one message, which is less than this.
+pub(crate) const CLOCK_LAG: Duration = Duration::from_millis(200);
 /// The longest backoff after a lost attempt.
 const PAUSE_MAX_MS: u64 = 16;
 
@@ -69,6 +72,8 @@ pub(crate) enum Expiry {
     Keep,
     /// After this long.
     After(Duration),
+    /// At this time.
+    At(Wall),
     /// The time has passed, so the key is deleted instead.
     Past,
 }
@@ -80,6 +85,7 @@ impl Expiry {
             Self::Default | Self::Past => Ttl::Default,
             Self::Never => Ttl::Never,
             Self::Keep => Ttl::Keep,
+            Self::At(at) => Ttl::At(at),
             Self::After(ttl) => Ttl::Millis(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
         }
     }
@@ -175,25 +181,31 @@ impl Context<'_> {
     }
 
     /// Sets the TTL of a value. Returns whether there is one.
-    pub(crate) async fn touch(&self, key: &Bytes, ttl: Duration) -> Result<bool, Reply> {
+    pub(crate) async fn touch(&self, key: &Bytes, expiry: Expiry) -> Result<bool, Reply> {
         let found = match self.drafts {
-            Some(drafts) => self.with_draft(drafts, key, Access::Read, |it| it.touch(Expiry::After(ttl).ttl())).await,
-            None => self.namespace.touch(key, ttl).await,
+            Some(drafts) => self.with_draft(drafts, key, Access::Read, |it| it.touch(expiry.ttl())).await,
+            None => self.namespace.touch_with_ttl(key, expiry.ttl()).await,
         };
         found.map_err(|error| errors::from_mesh(&error))
     }
 
     /// The mesh's time since 1970. It stands still inside a transaction.
     pub(crate) fn now(&self) -> Duration {
-        self.drafts.map_or_else(|| self.namespace.now(), |drafts| Duration::from_millis(drafts.now().0))
+        if let Some(drafts) = self.drafts {
+            return Duration::from_millis(drafts.now().0);
+        }
+        let estimate = self.namespace.now();
+        // The node's own clock is exact, unless it is wrong.
+        let own = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let own = Duration::new(own.as_secs(), own.subsec_millis() * 1_000_000);
+        if own.abs_diff(estimate) < CLOCK_LAG { own } else { estimate }
     }
 
     /// The time until a value expires; `None` if it never does.
     pub(crate) fn ttl_left(&self, entry: &Entry) -> Option<Duration> {
-        match self.drafts {
-            Some(_) => entry.expires_at.map(|at| Duration::from_millis(at.0).saturating_sub(self.now())),
-            None => entry.ttl_left(),
-        }
+        // The clock of the writer may be ahead of this one.
+        let written = Duration::from_millis(if self.drafts.is_some() { 0 } else { entry.version.hlc.wall().0 });
+        entry.expires_at.map(|at| Duration::from_millis(at.0).saturating_sub(self.now().max(written)))
     }
 
     /// Wakes the clients that are blocked on a key. A transaction does so after its commit.
@@ -250,13 +262,7 @@ impl Context<'_> {
             Some(Some(version)) => set.if_version(version),
             Some(None) => set.if_absent(),
         };
-        let set = match expiry {
-            Expiry::Default | Expiry::Past => set,
-            Expiry::Never => set.no_expiry(),
-            Expiry::Keep => set.keep_ttl(),
-            Expiry::After(ttl) => set.ttl(ttl),
-        };
-        let done = set.await.map_err(|error| errors::from_mesh(&error))?;
+        let done = set.with_ttl(expiry.ttl()).await.map_err(|error| errors::from_mesh(&error))?;
         if !done.applied {
             return Err(self.lost());
         }
@@ -373,12 +379,7 @@ impl Context<'_> {
                         Some(entry) => set.if_version(entry.version),
                         None => set.if_absent(),
                     };
-                    match expiry {
-                        Expiry::After(ttl) => set.ttl(ttl).await,
-                        Expiry::Keep if entry.is_some() => set.keep_ttl().await,
-                        Expiry::Never => set.no_expiry().await,
-                        Expiry::Default | Expiry::Keep | Expiry::Past => set.await,
-                    }
+                    if expiry == Expiry::Keep && entry.is_none() { set.await } else { set.with_ttl(expiry.ttl()).await }
                 }
             };
             self.record(key, written.as_ref().map_or_else(Error::maybe_applied, |done| done.applied));

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use meshwork_client::{Entry, Error, ErrorKind, QuorumInfo};
 use meshwork_core::value::large::{Page, PartQuery, assemble, is_large};
 use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult, Query, Typed};
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 /// The default `COUNT` of `HSCAN`, `SSCAN` and `ZSCAN`, as in Redis.
 const SCAN_COUNT: u32 = 10;
@@ -187,8 +187,9 @@ async fn send_turn(
             let done = Box::pin(drafts.mutate(ctx.namespace, key, mutation, expiry.ttl())).await;
             done.map(|result| (result, QuorumInfo::default()))
         }
-        (None, Expiry::After(left)) => Box::pin(ctx.namespace.edit_new(key, mutation, Some(left))).await,
-        (None, Expiry::Never) => Box::pin(ctx.namespace.edit_new(key, mutation, None)).await,
+        (None, Expiry::After(_) | Expiry::At(_) | Expiry::Never) => {
+            Box::pin(ctx.namespace.edit_with_ttl(key, mutation, expiry.ttl())).await
+        }
         (None, Expiry::Default | Expiry::Keep | Expiry::Past) => ctx.namespace.edit(key, mutation).await,
     }
 }
@@ -392,16 +393,16 @@ pub(crate) async fn scan(
     Scan::new(kind, &arguments[1..])?.run(ctx, &arguments[0], kind, shown).await
 }
 
-/// Applies a mutation. A value that it creates expires after `left`, or never. A separate call for the expiry could
+/// Applies a mutation. A value that it creates gets `expiry`. A separate call for the expiry could
 /// fail, or apply to another value.
 pub(crate) async fn mutate_with_ttl(
     ctx: &Context<'_>,
     key: &Bytes,
     kind: Kind,
     change: MutationOp<'_>,
-    left: Option<Duration>,
+    expiry: Expiry,
 ) -> Result<MutationResult, Reply> {
-    let done = send(ctx, key, &Mutation { kind, change }, left.map_or(Expiry::Never, Expiry::After)).await;
+    let done = send(ctx, key, &Mutation { kind, change }, expiry).await;
     let (answer, worth) = done.map_err(|error| errors::from_mesh(&error))?;
     ctx.acks.store(worth.acks, Ordering::Relaxed);
     Ok(answer)

@@ -61,6 +61,11 @@ pub(crate) fn reply_too_large(most: usize) -> Reply {
     Reply::Error(format!("TOOLARGE the reply needs more than {} MiB of memory: ask for less at a time", most >> 20))
 }
 
+/// A known subcommand has too few or too many arguments.
+pub(crate) fn subcommand_arity(of: &str, name: &[u8]) -> Reply {
+    arity(&format!("{of}|{}", String::from_utf8_lossy(name)))
+}
+
 /// A subcommand that is not known.
 pub(crate) fn subcommand(of: &str, name: &[u8]) -> Reply {
     Reply::err(format_args!("unknown subcommand '{}'. Try {of} HELP.", quoted(name)))

@@ -679,6 +679,7 @@ impl Connection {
             return Err(errors::unknown(arguments, why_refused(name)));
         };
         self.last.set(Some(command));
+        let command = command.for_request(arguments);
         let before_login = matches!(
             command.handler,
             Handler::Connection(

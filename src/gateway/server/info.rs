@@ -5,7 +5,7 @@
 
 use crate::commands::connection::SubscriptionKind;
 use crate::commands::row::{Command, KeyRange};
-use crate::commands::table::{COMMANDS, find};
+use crate::commands::table::{COMMANDS, find, find_for};
 use crate::exec::context::Context;
 use crate::exec::reply_builder::ReplyBuilder;
 use crate::exec::rights::Rights;
@@ -276,8 +276,7 @@ pub(crate) async fn command(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Re
             reply.finish()
         }
         b"GETKEYS" => {
-            let Some(command) = rest.first().and_then(|name| find(name)).filter(|command| command.takes(rest.len()))
-            else {
+            let Some(command) = find_for(rest).filter(|command| command.takes(rest.len())) else {
                 return Err(Reply::err("Invalid command specified"));
             };
             let keys: Vec<_> = command.keys_of(rest).cloned().map(Reply::Bulk).collect();

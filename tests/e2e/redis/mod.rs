@@ -7,6 +7,7 @@
 mod checks;
 mod client_quirks;
 mod collections;
+mod exact_answers;
 mod field_expiry;
 mod geo;
 mod histories;
@@ -262,6 +263,11 @@ fn alike(command: &[String], ours: &str, theirs: &str) -> bool {
     let comparable = |answer| streams::comparable(command, &collections::comparable(command, answer));
     if comparable(ours) == comparable(theirs) {
         return true;
+    }
+    // Redis 7.0 looks at the key before it parses the range.
+    if matches!(command[0].as_str(), "BITCOUNT" | "BITPOS") && command.iter().any(|word| word == "x" || word == "WORD")
+    {
+        return ours.starts_with("-ERR");
     }
     // The last digit of a distance depends on the library of functions.
     let is_near = |(ours, theirs): (&str, &str)| {

@@ -180,6 +180,10 @@ pub(crate) fn comparable(command: &[String], answer: &str) -> String {
     if command[0].starts_with('X') && answer.starts_with('-') && command.iter().any(is_wrong) {
         return "an error".to_owned();
     }
+    // The wording has changed since Redis 7.0.
+    if answer.starts_with("-ERR Unbalanced") {
+        return "unbalanced".to_owned();
+    }
     // Older versions add a consumer only once it gets something.
     if command.iter().any(|word| word == "CREATECONSUMER") {
         return answer.replace(":0", ":1");

@@ -262,7 +262,7 @@ impl Large {
         let read = |result| (result, Edits::new());
         match change {
             MutationOp::List(change) => self.change_list(change, at, turn),
-            MutationOp::Stream(change) => window::change(self, change, at, turn),
+            MutationOp::Stream(change) => window::change(self, change, wall, at, turn),
             MutationOp::RemoveScores { least, most } => self.remove_scores(*least, *most, turn),
             MutationOp::Take { count, draw: Draw::Random } => self.take_random(*count, at, turn),
             MutationOp::Take { count, draw } => self.take_by_score(*count, *draw, turn),

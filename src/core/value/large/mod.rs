@@ -59,7 +59,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { large_from: 16 << 10, step_bytes: 16 << 10, step_names: 512, few_names: 32 }
+        Self { large_from: 16 << 10, step_bytes: 6 << 10, step_names: 192, few_names: 32 }
     }
 }
 

@@ -14,7 +14,7 @@ pub(crate) enum Stays {
     Theirs,
 }
 
-/// What one copy contributes to a join.
+/// The input of a join from one copy.
 #[derive(Clone, Debug)]
 pub(crate) struct Side {
     pub(super) head: Head,

@@ -98,6 +98,7 @@ fn random_mutation(rng: &mut Rng, kind: Kind, wall: Wall, bulk: Option<u64>) -> 
             12 if b > 15 => group(GroupChange::Destroy),
             12 if b < -10 => group(GroupChange::RemoveConsumer(consumer)),
             12 if b > 10 => group(GroupChange::Set(Some(id(80)))),
+            12 if b > 7 => MutationOp::Stream(StreamChange::EntriesRead(b"g", 3)),
             12 | 13 => MutationOp::Query(Query::Stream(StreamQuery::State { group: down.then_some(b"g") })),
             _ => MutationOp::Query(Query::Stream(StreamQuery::Entries { from: id(90), to: id(9), down, most: 7 })),
         },

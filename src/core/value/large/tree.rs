@@ -269,7 +269,7 @@ impl Tree {
         self.range(rank..rank.saturating_add(1)).next()
     }
 
-    /// The items below the key `until` whose stamp exceeds `after`, in order. It skips older subtrees.
+    /// The items with a key below `until` and a stamp above `after`, in order. It skips older subtrees.
     pub(super) fn newer_than(&self, after: u64, until: &[u8]) -> Vec<Item<'_>> {
         let (mut found, mut open): (_, Vec<&Node>) = (Vec::new(), self.root.as_deref().into_iter().collect());
         while let Some(node) = open.pop() {

@@ -8,13 +8,15 @@ use crate::value::field_expiry::FieldChange;
 use crate::value::hyperloglog::Registers;
 use crate::value::list::ListChange;
 use crate::value::query::{EXPIRIES, FIELDS, PART, Query};
-use crate::value::stream::{Refusal, State, StreamChange, StreamId};
+use crate::value::stream::{ENTRIES_READ, Refusal, State, StreamChange, StreamId};
 use crate::value::version::Version;
 
 /// The tag of `MutationOp::Query`.
 const QUERY: u8 = 9;
 /// The tag of `MutationOp::IfVersion`. The version and the inner operation follow it.
 const IF_VERSION: u8 = 12;
+/// The tag of `MutationOp::Stream`.
+const STREAM: u8 = 14;
 /// The tag of `MutationOp::Delta`.
 const DELTA: u8 = 15;
 /// The tag of `MutationOp::Fields`.
@@ -55,6 +57,7 @@ pub fn feature_of(mutation: &[u8]) -> Feature {
     };
     match operation.unwrap_or_default() {
         [QUERY, PART, ..] => Feature::LargeCollections,
+        [STREAM, ENTRIES_READ, ..] => Feature::ExactTimes,
         _ if mutation.first() == Some(&Kind::Stream.byte()) => Feature::Streams,
         [FIELD_CHANGE, ..] | [QUERY, EXPIRIES | FIELDS, ..] => Feature::FieldExpiry,
         _ => Feature::TypedValues,
@@ -113,7 +116,7 @@ impl<'a> MutationOp<'a> {
                 out.extend_from_slice(&registers.encode());
             }
             MutationOp::Stream(change) => {
-                out.push(14);
+                out.push(STREAM);
                 change.encode(&mut out);
             }
             MutationOp::Replace { gone, name, value } => {
@@ -181,7 +184,7 @@ impl<'a> MutationOp<'a> {
                 let (name, value) = (rest.bytes()?, rest.bytes()?);
                 MutationOp::Replace { gone: rest.all_bytes()?, name, value }
             }
-            14 => MutationOp::Stream(StreamChange::decode(rest)?),
+            STREAM => MutationOp::Stream(StreamChange::decode(rest)?),
             FIELD_CHANGE => MutationOp::Fields(FieldChange::decode(rest)?),
             DELTA => MutationOp::Delta(Delta::decode(rest)?),
             _ => return None,

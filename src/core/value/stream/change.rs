@@ -4,8 +4,8 @@ use super::super::crdt::{Changes, Typed};
 use super::super::mutation::{MutationResult, put};
 use super::super::version::Version;
 use super::{
-    BEHIND_ENTRIES, CONSUMER, Consumer, Cursor, Group, ImportedPart, LATE, PENDING, PendingEntry, Refusal, SUMMARY,
-    Stream, StreamId, entry_name, group_name, imported_part, part_name,
+    BEHIND_ENTRIES, CONSUMER, Consumer, Cursor, Extent, Group, ImportedPart, LATE, PENDING, PendingEntry, ReadCount,
+    Refusal, SUMMARY, Stream, StreamId, entry_name, group_name, imported_part, part_name,
 };
 use crate::time::Wall;
 use std::{
@@ -76,6 +76,8 @@ pub enum StreamChange<'a> {
     Fill(Vec<(&'a [u8], &'a [u8])>),
     /// Mutates the consumer group of this name.
     Group(&'a [u8], GroupChange<'a>),
+    /// `ENTRIESREAD`: sets the counter of the consumer group of this name.
+    EntriesRead(&'a [u8], u64),
 }
 
 /// A mutation of a consumer group.
@@ -162,8 +164,7 @@ fn reply_items(id: StreamId, entry: Option<&[u8]>) -> [Option<Vec<u8>>; 2] {
 }
 
 impl NewId {
-    fn above(self, last: StreamId, at: Version) -> Result<StreamId, Refusal> {
-        let now = at.hlc.wall().0;
+    fn above(self, last: StreamId, at: Version, Wall(now): Wall) -> Result<StreamId, Refusal> {
         match self {
             Self::Now => {
                 // The lowest bits identify the process.
@@ -249,13 +250,23 @@ impl<'a> StreamChange<'a> {
     }
 
     /// Returns the result, and adds the changed names to `changes`.
-    pub(in crate::value) fn decide(&self, typed: &Typed<'_>, at: Version, changes: &mut Changes<'a>) -> MutationResult {
+    /// `extent` describes the whole stream, if `typed` is only a window of it.
+    pub(in crate::value) fn decide(
+        &self,
+        typed: &Typed<'_>,
+        extent: Option<Extent>,
+        wall: Wall,
+        at: Version,
+        changes: &mut Changes<'a>,
+    ) -> MutationResult {
+        // The version of a mutation may lag behind the clock (`Advance`), so it cannot serve as the time.
+        let now = wall.max(at.hlc.wall());
         let Some(stream) = Stream::new(typed) else { return MutationResult::Refused(Refusal::NoStream) };
         let (mut summary, mut writer) = (stream.summary(), ChangeWriter(changes));
         match self {
             Self::Add { present: true, .. } if typed.is_empty() => MutationResult::Taken(Vec::new()),
             Self::Add { id, trim, fields, .. } => {
-                let id = match id.above(summary.last, at) {
+                let id = match id.above(summary.last, at, now) {
                     Ok(id) => id,
                     Err(refusal) => return MutationResult::Refused(refusal),
                 };
@@ -338,12 +349,18 @@ impl<'a> StreamChange<'a> {
                     let left = stream.under(&part_name(part, name, &[]));
                     left.iter().for_each(|element| writer.remove(element.name.to_vec()));
                 }
-                writer.put(group_name(name), Cursor::at(after.unwrap_or(summary.last), typed));
+                writer.put(group_name(name), Cursor::at(after.unwrap_or(summary.last), ReadCount::Unknown, typed));
                 number(1)
             }
-            Self::Group(..) if typed.is_empty() => MutationResult::Refused(Refusal::NoStream),
+            Self::Group(..) | Self::EntriesRead(..) if typed.is_empty() => MutationResult::Refused(Refusal::NoStream),
+            Self::EntriesRead(name, count) => {
+                let Some(group) = stream.group(name) else { return MutationResult::Refused(Refusal::NoGroup) };
+                let read = ReadCount::Known(summary.added.min(*count));
+                group.advance(group.last(), read, group.waiting().map(|(id, _)| id), typed, &mut writer);
+                number(1)
+            }
             Self::Group(name, does) => match stream.group(name) {
-                Some(group) => does.decide(typed, &group, at.hlc.wall(), &mut writer),
+                Some(group) => does.decide(typed, &group, extent, now, &mut writer),
                 None if *does == GroupChange::Destroy => number(0),
                 None => MutationResult::Refused(Refusal::NoGroup),
             },
@@ -356,6 +373,7 @@ impl GroupChange<'_> {
         &self,
         typed: &Typed<'_>,
         group: &Group<'_>,
+        extent: Option<Extent>,
         now: Wall,
         writer: &mut ChangeWriter<'_, '_>,
     ) -> MutationResult {
@@ -366,7 +384,7 @@ impl GroupChange<'_> {
             Self::Create { .. } => MutationResult::Refused(Refusal::GroupExists),
             Self::Set(after) => {
                 let after = after.unwrap_or_else(|| group.stream.summary().last);
-                writer.put(group_name(name), Cursor::at(after, typed));
+                writer.put(group_name(name), Cursor::at(after, ReadCount::Unknown, typed));
                 group.late().into_iter().for_each(|id| writer.remove(part_name(LATE, name, &id.to_bytes())));
                 number(1)
             }
@@ -394,7 +412,18 @@ impl GroupChange<'_> {
                     writer.put(given(*id), PendingEntry { consumer, at: now, times: 1 }.encode());
                 }
                 if let Some((newest, _)) = waiting.last() {
-                    group.advance((*newest).max(group.last()), later.into_iter().map(|(id, _)| id), typed, writer);
+                    let extent = extent.unwrap_or_else(|| group.stream.extent());
+                    let (read, _) =
+                        waiting.iter().fold((group.read_count(), group.last()), |(read, cursor), (id, _)| {
+                            (read.after(cursor, *id, extent), cursor.max(*id))
+                        });
+                    group.advance(
+                        (*newest).max(group.last()),
+                        read,
+                        later.into_iter().map(|(id, _)| id),
+                        typed,
+                        writer,
+                    );
                 }
                 group.note(consumer, !waiting.is_empty(), now, writer);
                 MutationResult::Values(
@@ -469,7 +498,7 @@ impl Claim<'_> {
         }
         if let Some(last) = self.last.filter(|last| *last > group.last()) {
             let later = group.waiting().map(|(id, _)| id).filter(|id| *id <= group.last()).collect::<Vec<_>>();
-            group.advance(last, later.into_iter(), typed, writer);
+            group.advance(last, group.read_count(), later.into_iter(), typed, writer);
         }
         group.note(self.consumer, !claimed.is_empty(), now, writer);
         if let Which::From(..) = self.which {
@@ -500,6 +529,7 @@ impl Group<'_> {
     fn advance(
         &self,
         last: StreamId,
+        read: ReadCount,
         later: impl Iterator<Item = StreamId>,
         typed: &Typed<'_>,
         writer: &mut ChangeWriter<'_, '_>,
@@ -512,6 +542,6 @@ impl Group<'_> {
             }
         }
         later.into_iter().for_each(|id| writer.put(part_name(LATE, self.name, &id.to_bytes()), Vec::new()));
-        writer.put(group_name(self.name), Cursor::at(last, typed));
+        writer.put(group_name(self.name), Cursor::at(last, read, typed));
     }
 }

@@ -5,6 +5,9 @@ use super::super::mutation::put;
 use super::{Claim, GroupChange, NewId, StreamChange, StreamId, StreamQuery, Trim, Which};
 use crate::time::Wall;
 
+/// The tag of `StreamChange::EntriesRead`.
+pub(in crate::value) const ENTRIES_READ: u8 = 7;
+
 fn number(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(&number.to_be_bytes());
 }
@@ -107,6 +110,11 @@ impl<'a> StreamChange<'a> {
                 put(out, name);
                 does.encode(out);
             }
+            Self::EntriesRead(name, count) => {
+                out.push(ENTRIES_READ);
+                put(out, name);
+                number(out, *count);
+            }
         }
     }
 
@@ -130,6 +138,7 @@ impl<'a> StreamChange<'a> {
                 deleted: read_maybe(rest, read_id)?,
             },
             5 => Self::Group(rest.bytes()?, GroupChange::decode(rest)?),
+            ENTRIES_READ => Self::EntriesRead(rest.bytes()?, rest.u64()?),
             6 => {
                 let mut parts = Vec::new();
                 while !rest.0.is_empty() {

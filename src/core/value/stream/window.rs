@@ -2,10 +2,11 @@
 //! on them (`large::edit`).
 
 use super::{
-    CONSUMER, Claim, Cursor, ENTRY, GROUP, GroupChange, LATE, PENDING, PendingEntry, SUMMARY, Stream, StreamChange,
-    StreamId, StreamQuery, Trim, Which, entry_name, group_name, part_name,
+    CONSUMER, Claim, Cursor, ENTRY, Extent, GROUP, GroupChange, LATE, PENDING, PendingEntry, SUMMARY, Stream,
+    StreamChange, StreamId, StreamQuery, Trim, Which, entry_name, group_name, part_name,
 };
 use crate::time::Wall;
+use crate::value::crdt::{Changes, NEVER};
 use crate::value::large::{Decision, Item, Large, Turn, packed};
 use crate::value::mutation::{MutationOp, MutationResult};
 use crate::value::query::Query;
@@ -99,11 +100,31 @@ fn trim(
     (gone, (gone < wanted).then_some(trim))
 }
 
+/// The extent of the whole stream. `window` has its summary.
+fn extent(stream: &Large, window: Stream<'_>) -> Extent {
+    let ranks = entry_ranks(stream, StreamId::ZERO, StreamId::MAX);
+    let first = stream.items(ranks.clone()).next().map_or(StreamId::ZERO, |(name, _)| id_of(name));
+    Extent { summary: window.summary(), first, length: ranks.len() as u64 }
+}
+
 /// Runs a mutation.
-pub(in crate::value) fn change(stream: &Large, change: &StreamChange<'_>, at: Version, turn: Turn) -> Decision {
-    let on = |items: Vec<Item<'_>>, change: StreamChange<'_>| {
+pub(in crate::value) fn change(
+    stream: &Large,
+    change: &StreamChange<'_>,
+    wall: Wall,
+    at: Version,
+    turn: Turn,
+) -> Decision {
+    let on = |items: Vec<Item<'_>>, change: StreamChange<'_>| -> Decision {
         let window = stream.window(items.into_iter().chain(stream.item(SUMMARY)));
-        Large::decide_on(&window, &MutationOp::Stream(change), Wall(0), at)
+        let mut changes = Changes::new();
+        let delivers = matches!(change, StreamChange::Group(_, GroupChange::Give { .. }));
+        let extent = Stream::new(&window).filter(|_| delivers).map(|window| extent(stream, window));
+        let result = change.decide(&window, extent, wall, at, &mut changes);
+        let edits = changes
+            .into_iter()
+            .map(|(name, value)| (name.into_owned(), value.map(|value| (value.into_owned(), NEVER))));
+        (result, edits.collect())
     };
     let trim_on = |rest: Option<Trim>| rest.map(|rest| MutationOp::Stream(StreamChange::Trim(rest)));
     match change {
@@ -128,6 +149,11 @@ pub(in crate::value) fn change(stream: &Large, change: &StreamChange<'_>, at: Ve
             on(last.into_iter().collect(), change.clone())
         }
         StreamChange::Fill(_) => on(Vec::new(), change.clone()),
+        StreamChange::EntriesRead(group, _) => {
+            let (_, mut items) = undelivered_below(stream, group);
+            items.extend(stream.item(&group_name(group)));
+            on(items, change.clone())
+        }
         StreamChange::Group(group, does) => {
             let (mut items, next) = group_window(stream, group, does, turn);
             items.extend(stream.item(&group_name(group)));

@@ -5,17 +5,18 @@ use crate::commands::row::{Command, FIRST_KEY, KEY_AFTER_SUBCOMMAND, Reads, hand
 use crate::commands::split_key;
 use crate::commands::streams::{change, count, end, entry, exactly, id_of, state};
 use crate::exec::context::Context;
-use crate::exec::mutation::{assembled, bytes_of, query, read_pages, unexpected_reply};
+use crate::exec::mutation::{assembled, bytes_of, query, read_pages, try_mutate, unexpected_reply};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
+use meshwork_client::ErrorKind;
 use meshwork_core::{
     time::Wall,
     value::{
-        Kind, MutationResult, Query, Stream, StreamChange, StreamId, Typed,
+        Kind, MutationOp, MutationResult, Query, Stream, StreamChange, StreamId, Typed,
         large::is_large,
-        stream::{Claim, Consumer, Group, GroupChange, PendingEntry, Refusal, StreamQuery, Which, page_from},
+        stream::{Claim, Consumer, Extent, Group, GroupChange, PendingEntry, Refusal, StreamQuery, Which, page_from},
     },
 };
 use std::collections::BTreeMap;
@@ -54,6 +55,8 @@ pub(in crate::commands) const COMMANDS: &[Command] = &[
 
 /// The default `COUNT` of `XAUTOCLAIM`.
 const AUTOCLAIM_COUNT: u64 = 100;
+/// Redis accepts no higher `COUNT`.
+const AUTOCLAIM_COUNT_MAX: i64 = i64::MAX / 16;
 /// The default `COUNT` of `XINFO STREAM key FULL`.
 const INFO_COUNT: usize = 10;
 
@@ -161,7 +164,7 @@ async fn xautoclaim(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Rep
         if option.eq_ignore_ascii_case(b"COUNT")
             && let Some(count) = options.next()
         {
-            let count = number(count).filter(|count| *count > 0);
+            let count = number(count).filter(|count| (1..=AUTOCLAIM_COUNT_MAX).contains(count));
             most = count.ok_or_else(|| Reply::err("COUNT must be > 0"))?.cast_unsigned();
         } else if option.eq_ignore_ascii_case(b"JUSTID") {
             ids_only = true;
@@ -181,51 +184,77 @@ async fn xautoclaim(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Rep
     Ok(Reply::Array(vec![id_of(next), list(there, ids_only), list(deleted, true)]))
 }
 
+const XGROUP_SUBCOMMANDS: &[&str] = &["CREATE", "CREATECONSUMER", "DELCONSUMER", "DESTROY", "HELP", "SETID"];
+
+/// The error for a subcommand that is unknown, or is one of `known` with the wrong number of arguments.
+fn misused(command: &str, subcommand: &[u8], known: &[&str]) -> Reply {
+    if known.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(subcommand)) {
+        errors::subcommand_arity(command, subcommand)
+    } else {
+        errors::subcommand(command, subcommand)
+    }
+}
+
+/// Parses `[ENTRIESREAD count]`. A count of -1 means unknown, as no option does.
+fn entries_read(options: &[Bytes]) -> Result<Option<u64>, Reply> {
+    match options {
+        [] => Ok(None),
+        [word, count] if word.eq_ignore_ascii_case(b"ENTRIESREAD") => match number(count) {
+            None => Err(errors::not_an_integer()),
+            Some(..-1) => Err(Reply::err("value for ENTRIESREAD must be positive or -1")),
+            Some(count) => Ok(u64::try_from(count).ok()),
+        },
+        _ => Err(errors::syntax()),
+    }
+}
+
+/// Sets the read counter of a group. A mesh with older nodes has no such counters.
+async fn set_entries_read(ctx: &Context<'_>, key: &Bytes, group: &[u8], count: u64) -> Result<(), Reply> {
+    match try_mutate(ctx, key, Kind::Stream, MutationOp::Stream(StreamChange::EntriesRead(group, count))).await {
+        Err(error) if *error.kind() != ErrorKind::Unsupported => Err(errors::from_mesh(&error)),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 /// `XGROUP subcommand key group …`
 async fn xgroup(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let [subcommand, key, group, rest @ ..] = arguments else {
         return match arguments {
             [word] if word.eq_ignore_ascii_case(b"HELP") => Ok(help(&[
                 "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-                "CREATE <key> <groupname> <id|$> [MKSTREAM]",
+                "CREATE <key> <groupname> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
                 "CREATECONSUMER <key> <groupname> <consumer>",
                 "DELCONSUMER <key> <groupname> <consumer>",
                 "DESTROY <key> <groupname>",
-                "SETID <key> <groupname> <id|$>",
+                "SETID <key> <groupname> <id|$> [ENTRIESREAD <count>]",
             ])),
-            _ => Err(errors::subcommand("XGROUP", arguments.first().map_or(b"", |word| word))),
+            _ => Err(misused("XGROUP", &arguments[0], XGROUP_SUBCOMMANDS)),
         };
     };
     let after = |id: &Bytes| if **id == b"$"[..] { Ok(None) } else { end(id, true).map(Some) };
-    // `ENTRIESREAD` is validated and ignored, because the gateway computes that counter.
-    let read = |options: &[Bytes]| match options {
-        [] => Ok(()),
-        [word, count]
-            if word.eq_ignore_ascii_case(b"ENTRIESREAD") && number(count).is_some_and(|count| count >= -1) =>
-        {
-            Ok(())
-        }
-        _ => Err(errors::syntax()),
-    };
+    let mut read = None;
     let does = match (subcommand.to_ascii_uppercase().as_slice(), rest) {
         (b"CREATE", [id, options @ ..]) => {
             let make = options.iter().any(|option| option.eq_ignore_ascii_case(b"MKSTREAM"));
             let others: Vec<Bytes> =
                 options.iter().filter(|option| !option.eq_ignore_ascii_case(b"MKSTREAM")).cloned().collect();
-            read(&others)?;
+            read = entries_read(&others)?;
             GroupChange::Create { after: after(id)?, make }
         }
         (b"SETID", [id, options @ ..]) => {
-            read(options)?;
+            read = entries_read(options)?;
             GroupChange::Set(after(id)?)
         }
         (b"DESTROY", []) => GroupChange::Destroy,
         (b"CREATECONSUMER", [consumer]) => GroupChange::AddConsumer(consumer),
         (b"DELCONSUMER", [consumer]) => GroupChange::RemoveConsumer(consumer),
-        _ => return Err(errors::subcommand("XGROUP", subcommand)),
+        _ => return Err(misused("XGROUP", subcommand, XGROUP_SUBCOMMANDS)),
     };
     let answers_ok = matches!(does, GroupChange::Create { .. } | GroupChange::Set(_));
     match change(ctx, key, StreamChange::Group(group, does)).await? {
+        MutationResult::Number(_) if let Some(count) = read => {
+            set_entries_read(ctx, key, group, count).await.map(|()| Reply::OK)
+        }
         MutationResult::Number(_) if answers_ok => Ok(Reply::OK),
         MutationResult::Number(number) => Ok(Reply::Integer(number)),
         MutationResult::Refused(Refusal::GroupExists) => {
@@ -390,7 +419,7 @@ async fn xinfo(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
             outline(ctx, key, most.max(1), |found| Ok(all_about(found.ok_or_else(no_key)?, most))).await
         }
         (b"GROUPS", [key]) => {
-            outline(ctx, key, 0, |found| {
+            outline(ctx, key, 1, |found| {
                 let found @ Outline { stream, .. } = found.ok_or_else(no_key)?;
                 let groups = stream.groups().filter_map(|name| Some((name, stream.group(name)?)));
                 Ok(Reply::Array(groups.map(|(name, group)| map(about_group(found, name, &group))).collect()))
@@ -416,7 +445,7 @@ async fn xinfo(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
             })
             .await
         }
-        _ => Err(errors::subcommand("XINFO", subcommand)),
+        _ => Err(misused("XINFO", subcommand, &["CONSUMERS", "GROUPS", "HELP"])),
     }
 }
 
@@ -453,18 +482,19 @@ fn about(found @ Outline { stream, .. }: Outline<'_>) -> Reply {
 }
 
 fn about_group(
-    Outline { stream, waiting, .. }: Outline<'_>,
+    Outline { stream, waiting, length }: Outline<'_>,
     name: &[u8],
     group: &Group<'_>,
 ) -> Vec<(&'static str, Reply)> {
     let waiting = waiting.get(name).copied().unwrap_or_else(|| group.waiting().count() as u64);
+    let (read, lag) = group.read_count().report(group.last(), waiting, Extent { length, ..stream.extent() });
     vec![
         ("name", Reply::Bulk(Bytes::copy_from_slice(name))),
         ("consumers", Reply::count(group.consumers().count())),
         ("pending", Reply::count(group.given().count())),
         ("last-delivered-id", id_of(group.last())),
-        ("entries-read", Reply::number(stream.summary().added.saturating_sub(waiting))),
-        ("lag", Reply::number(waiting)),
+        ("entries-read", read.map_or(Reply::Nil, Reply::number)),
+        ("lag", lag.map_or(Reply::Nil, Reply::number)),
     ]
 }
 

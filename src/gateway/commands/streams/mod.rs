@@ -10,6 +10,7 @@ use crate::commands::row::{Command, FIRST_KEY, Reads, handler};
 use crate::commands::split_key;
 use crate::exec::context::Context;
 use crate::exec::mutation::{mutate, query, try_mutate, unexpected_reply};
+use crate::exec::read_batches::Footprint;
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
@@ -71,9 +72,8 @@ async fn xdel(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
 /// `XTRIM key MAXLEN|MINID [= | ~] threshold [LIMIT count]`
 async fn xtrim(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, rest) = split_key(arguments);
-    let (trim, rest) = trim_of(rest)?;
-    match (trim, rest) {
-        (Some(trim), []) => count(change(ctx, key, StreamChange::Trim(trim)).await?),
+    match trim_of(rest)? {
+        (Some(trim), []) => count(change(ctx, key, StreamChange::Trim(trim.bounded(ctx, key, 0).await?)).await?),
         _ => Err(errors::syntax()),
     }
 }
@@ -165,9 +165,40 @@ fn end(text: &[u8], is_first: bool) -> Result<StreamId, Reply> {
     }
 }
 
+/// A trim with its `LIMIT`.
+#[derive(Clone, Copy)]
+struct LimitedTrim {
+    trim: Trim,
+    /// The most entries to remove; 0 means no limit.
+    limit: u64,
+}
+
+impl LimitedTrim {
+    /// The trim that removes at most `limit` of the present entries, if the same command adds `added` entries.
+    async fn bounded(self, ctx: &Context<'_>, key: &Bytes, added: u64) -> Result<Trim, Reply> {
+        Ok(match self.trim {
+            Trim::Length(most) if self.limit > 0 => {
+                let length = state(ctx, key, None).await?.map_or(0, |state| state.length) + added;
+                Trim::Length(most.max(length.saturating_sub(self.limit)))
+            }
+            Trim::Below(least) if self.limit > 0 => {
+                let _reservation = ctx.reserve_read(key, Footprint::Value).await;
+                let oldest = StreamQuery::Entries { from: StreamId::ZERO, to: least, down: false, most: self.limit };
+                let parts = match query(ctx, key, Kind::Stream, Query::Stream(oldest)).await? {
+                    MutationResult::Taken(parts) => parts,
+                    other => return Err(unexpected_reply(&other)),
+                };
+                let last = parts.chunks_exact(2).next_back().filter(|_| parts.len() as u64 / 2 == self.limit);
+                Trim::Below(last.and_then(|pair| StreamId::of(&pair[0])?.next()).map_or(least, |next| next.min(least)))
+            }
+            trim => trim,
+        })
+    }
+}
+
 /// Parses `MAXLEN` or `MINID` with its arguments, and returns the remaining ones. `~` lets Redis keep extra entries;
 /// the mesh always trims exactly.
-fn trim_of(arguments: &[Bytes]) -> Result<(Option<Trim>, &[Bytes]), Reply> {
+fn trim_of(arguments: &[Bytes]) -> Result<(Option<LimitedTrim>, &[Bytes]), Reply> {
     let Some((word, rest)) = arguments.split_first() else { return Ok((None, arguments)) };
     let is_length = word.eq_ignore_ascii_case(b"MAXLEN");
     if !is_length && !word.eq_ignore_ascii_case(b"MINID") {
@@ -184,6 +215,7 @@ fn trim_of(arguments: &[Bytes]) -> Result<(Option<Trim>, &[Bytes]), Reply> {
     } else {
         Trim::Below(exactly(threshold)?)
     };
+    let mut trim = LimitedTrim { trim, limit: 0 };
     if let [word, limit, behind @ ..] = rest
         && word.eq_ignore_ascii_case(b"LIMIT")
     {
@@ -193,7 +225,7 @@ fn trim_of(arguments: &[Bytes]) -> Result<(Option<Trim>, &[Bytes]), Reply> {
             Some(_) if !roughly => {
                 return Err(Reply::err("syntax error, LIMIT cannot be used without the special ~ option"));
             }
-            Some(_) => rest = behind,
+            Some(limit) => (trim.limit, rest) = (limit.unsigned_abs(), behind),
         }
     }
     Ok((Some(trim), rest))
@@ -229,6 +261,10 @@ async fn xadd(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     if id == NewId::Exactly(StreamId::ZERO) {
         return Err(Reply::err("The ID specified in XADD must be greater than 0-0"));
     }
+    let trim = match trim {
+        Some(trim) => Some(Box::pin(trim.bounded(ctx, key, 1)).await?),
+        None => None,
+    };
     let fields: Vec<&[u8]> = fields.iter().map(|field| &**field).collect();
     let add = |trim| {
         let change = MutationOp::Stream(StreamChange::Add { id, present, trim, fields: fields.clone() });

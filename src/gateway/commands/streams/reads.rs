@@ -117,9 +117,12 @@ impl<'a> StreamRead<'a> {
             return Err(Reply::err("Missing GROUP option for XREADGROUP"));
         }
         if streams.len() % 2 == 1 {
-            return Err(Reply::err(
-                "Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
-            ));
+            return Err({
+                let (name, id) = if grouped { ("xreadgroup", '>') } else { ("xread", '$') };
+                Reply::err(format_args!(
+                    "Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified."
+                ))
+            });
         }
         let (keys, ids) = streams.split_at(streams.len() / 2);
         read.after = ids.iter().map(|id| Self::after(id, grouped)).collect::<Result<_, _>>()?;
@@ -264,8 +267,8 @@ impl<'a> StreamRead<'a> {
             (Some((group, _)), _) => match state(ctx, key, Some(group)).await {
                 Ok(Some(state)) => state.waiting != Some(0),
                 Ok(None) => true,
-                // Keep waiting, because the failure may end before the timeout.
-                Err(_) => false,
+                // Other failures may end before the timeout.
+                Err(error) => error == errors::wrong_type(),
             },
             (None, After::Id(after)) => match after.next() {
                 Some(from) => {

@@ -29,16 +29,11 @@ pub(in crate::commands) const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// `BITCOUNT key [start end [BYTE | BIT]]`
+/// `BITCOUNT key [start [end [BYTE | BIT]]]`
 async fn bitcount(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, rest) = split_key(arguments);
-    // Redis checks that the string exists before it parses the range.
+    let range = Ends::new(rest)?;
     let Some(value) = held(ctx, key).await? else { return Ok(Reply::Integer(0)) };
-    let range = match rest {
-        [] => None,
-        [_] => return Err(errors::syntax()),
-        ends => Some(Ends::new(ends)?),
-    };
     let bits = range.map_or(0..8 * value.len(), |range| range.of(&value));
     Ok(Reply::count(count(&value, bits)))
 }
@@ -51,11 +46,8 @@ async fn bitpos(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> 
         Some(_) => return Err(Reply::err("The bit argument must be 1 or 0.")),
         None => return Err(errors::not_an_integer()),
     };
+    let ends = Ends::new(&rest[1..])?;
     let Some(value) = held(ctx, key).await? else { return Ok(Reply::Integer(-i64::from(wanted))) };
-    let ends = match &rest[1..] {
-        [] => None,
-        ends => Some(Ends::new(ends)?),
-    };
     let bits = ends.as_ref().map_or(0..8 * value.len(), |ends| ends.of(&value));
     let (is_empty, end) = (bits.is_empty(), bits.end);
     let found = bits.into_iter().find(|at| bit(&value, *at) == wanted);
@@ -75,7 +67,7 @@ async fn getbit(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> 
     Ok(Reply::Integer(i64::from(bit(&value, at))))
 }
 
-/// `BITOP AND|OR|XOR|NOT destination key …`: not atomic, like the other commands on several keys.
+/// `BITOP AND|OR|XOR|NOT destination key …`
 async fn bitop(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (operation, to, sources) = (&arguments[0], &arguments[1], &arguments[2..]);
     let apply: fn(&mut [u8], &[u8]) = match operation.to_ascii_uppercase().as_slice() {
@@ -186,9 +178,11 @@ struct Ends {
 }
 
 impl Ends {
-    fn new(arguments: &[Bytes]) -> Result<Self, Reply> {
+    /// `None` without arguments.
+    fn new(arguments: &[Bytes]) -> Result<Option<Self>, Reply> {
         let at = |text: &Bytes| number(text).ok_or_else(errors::not_an_integer);
         let (first, last, unit) = match arguments {
+            [] => return Ok(None),
             [first] => (first, None, None),
             [first, last] => (first, Some(last), None),
             [first, last, unit] => (first, Some(last), Some(unit.to_ascii_uppercase())),
@@ -201,7 +195,7 @@ impl Ends {
             Some(b"BYTE") | None => false,
             Some(_) => return Err(errors::syntax()),
         };
-        Ok(Self { first, last: last_at, has_end: last.is_some(), in_bits })
+        Ok(Some(Self { first, last: last_at, has_end: last.is_some(), in_bits }))
     }
 
     /// The range of bits in this value.

@@ -4,7 +4,7 @@ use super::session::{Interrupt, Session};
 use super::{Transactions, runs_in_job};
 use crate::commands::connection::{ConnectionCommand, ScriptCall};
 use crate::commands::row::{Command, Handler, KeyCommand};
-use crate::commands::table::find;
+use crate::commands::table::find_for;
 use crate::exec::rights::Rights;
 use crate::pubsub;
 use crate::resp::errors;
@@ -44,7 +44,7 @@ struct Calls<'s, 'a> {
 impl Calls<'_, '_> {
     /// The command of a call, if a script may use it.
     fn lookup(&self, arguments: &[Bytes]) -> Result<&'static Command, Reply> {
-        let command = arguments.first().and_then(|name| find(name));
+        let command = find_for(arguments);
         let command = command.ok_or_else(|| Reply::err("Unknown Redis command called from script"))?;
         if !command.takes(arguments.len()) {
             return Err(Reply::err("Wrong number of args calling Redis command from script"));
@@ -111,7 +111,7 @@ impl Commands for Calls<'_, '_> {
     }
 
     fn may_call(&self, arguments: &[Bytes]) -> Option<bool> {
-        let (command, session) = (find(arguments.first()?)?, &self.session);
+        let (command, session) = (find_for(arguments)?, &self.session);
         let namespace = session.attempt.transactions.namespaces[session.database].id();
         let uses_keys = command.keys_of(arguments).next().is_some();
         Some(!uses_keys || session.job.rights.check(namespace, command.writes).is_ok())
