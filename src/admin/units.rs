@@ -7,23 +7,13 @@ use meshwork_core::{
     namespace::Mode,
     wire::client::{Consistency, Quorum},
 };
+use meshwork_transport::quantity;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A duration: `250ms`, `30s`, `5m`, `1.8h`, `14d`; a bare number counts seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let split = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let wrong = || format!("{text:?} is not a duration: write a number and a unit, as 250ms, 30s, 5m, 1.5h or 14d");
-    let number: f64 = number.parse().map_err(|_| wrong())?;
-    let seconds = match unit.trim() {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        _ => return Err(wrong()),
-    };
-    Duration::try_from_secs_f64(number * seconds).map_err(|_| wrong())
+    quantity::duration(text, Some(Duration::from_secs(1)))
+        .ok_or_else(|| format!("{text:?} is not a duration: write a number and a unit, as 250ms, 30s, 5m, 1.5h or 14d"))
 }
 
 /// A time to live: a duration above zero that ends before the year 2500.
@@ -45,26 +35,6 @@ pub fn span(text: &str) -> Result<Duration, String> {
         Duration::ZERO => Err("must be above zero".to_owned()),
         span => Ok(span),
     }
-}
-
-/// A size in bytes: `100`, `64KiB`, `256MiB`, `1GiB` (also `k`, `m`, `g`, which mean the same).
-pub fn size(text: &str) -> Result<u64, String> {
-    let split = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let wrong = || format!("{text:?} is not a size: write a number and a unit, as 100, 64KiB, 256MiB or 1GiB");
-    let number: f64 = number.parse().map_err(|_| wrong())?;
-    let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kb" | "kib" => 1 << 10,
-        "m" | "mb" | "mib" => 1 << 20,
-        "g" | "gb" | "gib" => 1 << 30,
-        _ => return Err(wrong()),
-    };
-    let bytes = number * factor as f64;
-    if !(0.0..=1e15).contains(&bytes) {
-        return Err(wrong());
-    }
-    Ok(bytes as u64)
 }
 
 /// Formats a size: `17 B`, `1.5 MiB`.
@@ -160,10 +130,6 @@ mod tests {
 
     #[test]
     fn sizes_are_binary() {
-        assert_eq!(size("256MiB").unwrap(), 256 << 20);
-        assert_eq!(size("1.5k").unwrap(), 1536);
-        assert_eq!(size("100").unwrap(), 100);
-        assert!(size("lots").unwrap_err().contains("256MiB"));
         assert_eq!(
             (bytes(17), bytes(1536), bytes(256 << 20)),
             ("17 B".to_owned(), "1.5 KiB".to_owned(), "256.0 MiB".to_owned())

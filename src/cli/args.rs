@@ -7,11 +7,25 @@ use crate::error::Failure;
 use crate::units;
 use clap::Args;
 use meshwork_core::wire::client::Consistency;
-use std::{path::PathBuf, time::Duration};
+use meshwork_transport::quantity::{self, Kilo};
+use std::{io::Write, path::PathBuf, time::Duration};
 
 /// The help heading of the flags in [`ClientArgs`].
 // Each flag names it: `next_help_heading` would also cover the flags that a command declares after these.
 pub(crate) const CONNECTION: &str = "Connection options";
+/// A larger size is a mistake.
+const SIZE_BYTES_MAX: u64 = 1_000_000_000_000_000;
+
+/// Parses a size, and warns about an ambiguous unit.
+pub(crate) fn size(text: &str) -> Result<u64, String> {
+    let size = quantity::size(text, Kilo::Binary).filter(|size| size.bytes <= SIZE_BYTES_MAX);
+    let size = size
+        .ok_or_else(|| format!("{text:?} is not a size: write a number and a unit, as 100, 64KiB, 256MiB or 1GiB"))?;
+    if let Some(warning) = size.warning {
+        let _ = writeln!(std::io::stderr(), "warning: {warning}");
+    }
+    Ok(size.bytes)
+}
 
 /// How a client connects to a mesh.
 #[derive(Clone, Debug, Default, Args)]

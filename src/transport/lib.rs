@@ -34,6 +34,8 @@ mod link;
 mod options;
 mod outbox;
 mod pem;
+#[doc(hidden)]
+pub mod quantity;
 mod refusal;
 mod reload;
 mod reset;

@@ -72,10 +72,10 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_parser = units::ttl, value_name = "DURATION")]
     ttl_max: Option<Duration>,
     /// Maximum size of a value
-    #[arg(long, value_parser = units::size, default_value = "1MiB", value_name = "SIZE")]
+    #[arg(long, value_parser = crate::args::size, default_value = "1MiB", value_name = "SIZE")]
     value_max: u64,
     /// Memory limit of the namespace on each node
-    #[arg(long, value_parser = units::size, value_name = "SIZE")]
+    #[arg(long, value_parser = crate::args::size, value_name = "SIZE")]
     memory_max: Option<u64>,
     /// When memory is full: evict the least-used entries, or reject writes (none)
     #[arg(long, value_parser = ["on", "none"], default_value = "on")]
@@ -114,7 +114,7 @@ pub(crate) struct SetArgs {
     #[arg(long, value_parser = ttl_or_never, value_name = "DURATION")]
     ttl_max: Option<Expiry>,
     /// Maximum size of a value
-    #[arg(long, value_parser = units::size, value_name = "SIZE")]
+    #[arg(long, value_parser = crate::args::size, value_name = "SIZE")]
     value_max: Option<u64>,
     /// Memory limit of the namespace on each node; none: only the node's limit applies
     #[arg(long, value_parser = size_or_none, value_name = "SIZE")]
@@ -145,7 +145,7 @@ fn ttl_or_never(text: &str) -> Result<Expiry, String> {
 struct Size(Option<u64>);
 
 fn size_or_none(text: &str) -> Result<Size, String> {
-    if text == "none" { Ok(Size(None)) } else { units::size(text).map(|bytes| Size(Some(bytes))) }
+    if text == "none" { Ok(Size(None)) } else { crate::args::size(text).map(|bytes| Size(Some(bytes))) }
 }
 
 /// `meshwork namespace`.

@@ -77,7 +77,8 @@ impl Config {
     pub fn warnings(&self) -> Vec<ConfigProblem> {
         let name = "node.shards";
         let what = too_few(self.node.shards, self.memory.bytes());
-        what.map(|what| ConfigProblem { name, origin: self.origin(name), what }).into_iter().collect()
+        let shards = what.map(|what| ConfigProblem { name, origin: self.origin(name), what });
+        shards.into_iter().chain(self.unit_warnings.iter().cloned()).collect()
     }
 
     /// All problems that would keep a node with this configuration from starting on this host. Reads files, but binds

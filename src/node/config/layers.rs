@@ -6,17 +6,21 @@
 
 use super::{
     error::ConfigError,
+    namespace_table,
     schema::{self, Kind, SETTINGS, Setting},
 };
 use meshwork_core::namespace::Namespace;
 use meshwork_transport::decode_text;
-use serde::{Deserialize, de::IntoDeserializer};
+
 use std::{
     collections::BTreeMap,
     fmt,
     path::{Path, PathBuf},
 };
-use toml::de::{DeTable, DeValue};
+use toml::{
+    Spanned,
+    de::{DeTable, DeValue},
+};
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,6 +82,7 @@ impl fmt::Display for Value {
 pub(crate) struct Layers {
     pub(crate) values: BTreeMap<&'static str, (Value, Origin)>,
     pub(crate) namespaces: Vec<(Namespace, Origin)>,
+    pub(crate) namespace_warnings: Vec<(Origin, String)>,
 }
 
 impl Layers {
@@ -179,13 +184,9 @@ impl Layers {
                     });
                 }
             }
-            let begin = at(entry.span().start);
-            let deserializer: toml::de::ValueDeserializer<'_> = entry.clone().into_deserializer();
-            let namespace = Namespace::deserialize(deserializer).map_err(|error| ConfigError::Namespace {
-                origin: error.span().map_or_else(|| begin.clone(), |span| at(span.start)),
-                message: error.message().to_owned(),
-            })?;
-            self.namespaces.push((namespace, begin));
+            let (namespace, warnings) = namespace_table::convert(Spanned::new(entry.span(), table), at)?;
+            self.namespaces.push((namespace, at(entry.span().start)));
+            self.namespace_warnings.extend(warnings);
         }
         Ok(())
     }

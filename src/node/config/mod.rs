@@ -13,6 +13,7 @@ mod error;
 mod layers;
 mod level;
 mod live;
+mod namespace_table;
 mod quantity;
 mod schema;
 
@@ -183,6 +184,8 @@ pub struct Config {
     /// Kubernetes.
     pub stay_when_superseded: bool,
     sources: BTreeMap<&'static str, Source>,
+    /// Sizes with an ambiguous unit.
+    unit_warnings: Vec<ConfigProblem>,
     /// Certificates that were given in code.
     pem: Option<code::Pem>,
 }
@@ -333,6 +336,7 @@ impl Config {
             namespaces: Vec::new(),
             stay_when_superseded: false,
             sources: BTreeMap::new(),
+            unit_warnings: unit_warnings(&layers),
             pem: None,
         };
         for (namespace, origin) in &layers.namespaces {
@@ -404,16 +408,31 @@ impl Config {
             };
         }
         text.push_str(
-            "\n# Namespaces to create where they are missing; \"default\" is always there.\n# [[namespace]]\n\
+            "\n# Namespaces to create where they are missing; a table named \"default\" applies to a new mesh.\n# [[namespace]]\n\
              # name = \"users\"\n# n = 3\n# r = 2\n# w = 2\n# mode = \"sloppy\"       # strict\n\
-             # ttl_default = 3600000  # milliseconds; absent: never\n# value_max = 1048576   # bytes\n\
+             # ttl_default = \"1h\"    # absent: never\n# value_max = \"1MiB\"\n\
              # eviction = \"on\"       # none: reject writes when memory is full\n\
-             # memory_max = 67108864  # most bytes on each node; absent: memory.limit\n\
+             # memory_max = \"64MiB\"  # on each node; absent: memory.limit\n\
              # readers = [\"shop\"]    # names of certificates and tokens; absent: all clients\n# writers = [\"shop\"]\n\
              # ack = \"mem\"           # log: also in the logs of w nodes before it is acknowledged; fsync: also synced there\n",
         );
         text
     }
+}
+
+fn unit_warnings(layers: &Layers) -> Vec<ConfigProblem> {
+    let of_setting = |name| match layers.values.get(name)? {
+        (Value::Text(text), origin) => {
+            Some(ConfigProblem { name, origin: origin.clone(), what: quantity::size_warning(text)? })
+        }
+        _ => None,
+    };
+    let of_namespaces = layers.namespace_warnings.iter().cloned().map(|(origin, what)| ConfigProblem {
+        name: "namespace",
+        origin,
+        what,
+    });
+    ["memory.limit", "storage.queue", "storage.cache"].into_iter().filter_map(of_setting).chain(of_namespaces).collect()
 }
 
 /// `doc` as lines of a TOML comment, 110 columns wide at most.

@@ -29,8 +29,10 @@ A node takes each setting from the first of these sources that has it:
 - A list from a higher source replaces the list from a lower one; lists are not merged.
 - An unknown setting is an error in every source. The error names the source and suggests the nearest name.
 - Relative paths start at the working directory of the process, not at the file.
-- A duration is a whole number with the unit `ms`, `s`, `m` or `h`, such as `"30s"`.
-- A size is a whole number of bytes, or has a unit: `KiB`, `MiB`, `GiB`, `TiB`, or the decimal `kB`, `MB`, `GB`, `TB`.
+- A duration is a number with the unit `ms`, `s`, `m`, `h` or `d`, such as `"30s"` or `"1.5h"`.
+- A size is a number of bytes, or has a unit: `KiB`, `MiB`, `GiB`, `TiB`, or Kubernetes' `Ki`, `Mi`, `Gi`, `Ti`. Commands
+  take the same forms, such as `1.5GiB`.
+- `kB`, `MB`, `GB`, `TB` and their first letters are decimal here, and binary in commands. They cause a warning.
 
 ## Reloading
 
@@ -42,18 +44,21 @@ with an error changes nothing. The node notices new contents in its certificate 
 const NAMESPACES: &str = r#"
 ## `[[namespace]]`
 
-Each `[[namespace]]` table names a namespace that the node creates if the mesh lacks it. The namespace `default` always
-exists. These tables can stand only in the file, not in variables or flags.
+Each `[[namespace]]` table names a namespace that the node creates if the mesh lacks it. These tables can stand only in
+the file, not in variables or flags.
 
 ```toml
 [[namespace]]
 name = "sessions"
 mode = "strict"
-ttl_default = 3600000
+ttl_default = "1h"
 ```
 
 A table never changes or deletes an existing namespace. If the mesh has the namespace with other settings, the node logs
 a warning. See [Namespaces](../operate/namespaces.md) for changing one.
+
+The namespace `default` always exists. A table of that name gives it its settings when the mesh is founded, except for
+`n` and `ack`. Later a difference causes a warning.
 
 | Key | Type | Default | Meaning |
 |---|---|---|---|
@@ -154,17 +159,17 @@ fn render_namespace_key(key: &str) -> String {
             "`sloppy`: fallback nodes may take writes for unreachable owners. `strict`: only ready owners count."
                 .into(),
         ),
-        "ttl_default" => ("integer", "no expiry".into(), "TTL of writes that set none, in milliseconds.".into()),
-        "ttl_max" => {
-            ("integer", "no limit".into(), "Longest TTL, in milliseconds. The node rejects a longer one.".into())
+        "ttl_default" => {
+            ("duration", "no expiry".into(), "TTL of writes that set none. An integer counts milliseconds.".into())
         }
+        "ttl_max" => ("duration", "no limit".into(), "Longest TTL. The node rejects a longer one.".into()),
         "value_max" => (
-            "integer",
+            "size",
             number(defaults.value_max),
             format!("Largest value or element of a collection in bytes, at most {}.", limits::VALUE_BYTES_MAX),
         ),
         "memory_max" => {
-            ("integer", "no limit".into(), "Most bytes that the namespace uses on each node, at least 1 MiB.".into())
+            ("size", "no limit".into(), "Most bytes that the namespace uses on each node, at least 1 MiB.".into())
         }
         "eviction" => (
             "string",

@@ -13,7 +13,7 @@ use crate::worker::Worker;
 use crate::worker::links::LinkId;
 use crate::worker::outbox::DialTarget;
 use meshwork_core::{
-    id::NodeId,
+    id::{NamespaceId, NodeId},
     input::{Caller, NodeInput, PeerShard},
     namespace::Namespace,
     node::Node,
@@ -72,6 +72,8 @@ pub(crate) struct ControlPlane {
     complained: bool,
     /// Whether the configured zone and weight were compared with those in the mesh.
     compared: bool,
+    /// The process started without a layout, and has not served yet.
+    may_found: bool,
     /// Completions from the threads that write to disk.
     stored: (UnboundedSender<Stored>, Option<UnboundedReceiver<Stored>>),
 }
@@ -126,6 +128,7 @@ impl ControlPlane {
         let (sender, receiver) = tokio::sync::mpsc::unbounded_channel();
         let meta = meta.map(Arc::new);
         Self {
+            may_found: node.view().ring.is_none(),
             node,
             effects: Effects::default(),
             news: false,
@@ -172,6 +175,8 @@ impl ControlPlane {
             self.config = config;
         }
         self.compare_zone_and_weight(shared);
+        let may_found = self.may_found;
+        self.may_found &= !shared.is_ready();
         if shared.is_ready() && !self.namespaces.is_empty() {
             let view = self.node.view();
             let waits = |namespace: &Namespace| namespace.feature().is_some_and(|feature| !view.is_on(feature));
@@ -186,7 +191,14 @@ impl ControlPlane {
             self.namespaces = waiting;
             for namespace in ready {
                 let caller = Caller { link: LinkId::INTERNAL.0, id: 0 };
-                let request = ClientControl::NamespaceCreate(Box::new(namespace));
+                let request = match view
+                    .namespaces
+                    .get(NamespaceId::of("default"))
+                    .filter(|default| default.name == namespace.name)
+                {
+                    Some(default) => configure_default(default, namespace, may_found && is_founder(&view)),
+                    None => ClientControl::NamespaceCreate(Box::new(namespace)),
+                };
                 self.node.handle(now, NodeInput::Client { caller, admin: true, request }, &mut self.effects);
             }
         }
@@ -339,7 +351,7 @@ impl Worker {
             Effect::Reply(caller, reply) if caller.link == LinkId::INTERNAL.0 => match reply {
                 ControlReply::Created(true) => tracing::info!("a namespace of the configuration was created"),
                 ControlReply::Refused { reason, .. } => {
-                    tracing::warn!(%reason, "a namespace of the configuration was not created: if the mesh has it with other settings, update [[namespace]] in this file");
+                    tracing::warn!(%reason, "a namespace of the configuration was not applied: if the mesh has it with other settings, update [[namespace]] in this file");
                 }
                 ControlReply::Created(false)
                 | ControlReply::Routing(_)
@@ -442,5 +454,27 @@ pub(crate) async fn run_stored(worker_ref: crate::worker::WorkerRef) {
         let now = worker.begin();
         worker.on_control_stored(now, &stored);
         worker.finish(now, &worker_ref);
+    }
+}
+
+/// Whether this node is a member of the mesh's first layout. A node that restarts without a disk has a new id.
+fn is_founder(view: &View) -> bool {
+    view.ring.as_ref().is_some_and(|ring| ring.name().epoch == 1 && ring.index_of(view.me).is_some())
+}
+
+/// The request for the table of the namespace `default`. In a mesh that is not new it changes nothing, and a difference
+/// is refused with a warning.
+fn configure_default(default: &Namespace, table: Namespace, is_new_mesh: bool) -> ClientControl {
+    if (table.n, table.ack) != (default.n, default.ack) {
+        tracing::warn!(
+            "n and ack of the namespace \"default\" are fixed: create another namespace, and name it in resp.databases"
+        );
+    }
+    let mut after = Box::new(table);
+    (after.n, after.ack) = (default.n, default.ack);
+    if is_new_mesh {
+        ClientControl::NamespaceChange { before: Box::new(default.clone()), after }
+    } else {
+        ClientControl::NamespaceCreate(after)
     }
 }

@@ -3,4 +3,5 @@
 mod backup;
 mod basics;
 mod inspect;
+mod settings;
 mod signals;

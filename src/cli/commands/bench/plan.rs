@@ -33,10 +33,10 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1 << 40), value_name = "N")]
     keys: Option<u64>,
     /// Length of a key
-    #[arg(long, value_parser = units::size, value_name = "SIZE")]
+    #[arg(long, value_parser = crate::args::size, value_name = "SIZE")]
     key_size: Option<u64>,
     /// Length of a value
-    #[arg(long, value_parser = units::size, value_name = "SIZE")]
+    #[arg(long, value_parser = crate::args::size, value_name = "SIZE")]
     value_size: Option<u64>,
     /// Zipf exponent of the keys' popularity; 0 is uniform
     #[arg(long, value_parser = exponent, value_name = "S")]
@@ -81,7 +81,7 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     pub(crate) embedded: bool,
     /// Memory limit of the embedded node
-    #[arg(long, default_value = "1GiB", value_parser = units::size, value_name = "SIZE")]
+    #[arg(long, default_value = "1GiB", value_parser = crate::args::size, value_name = "SIZE")]
     pub(crate) memory: u64,
     /// Shards (threads) of the embedded node
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64), value_name = "K")]

@@ -9,9 +9,9 @@ pub(super) mod nodes;
 use crate::commands::serve::{self, resp};
 use crate::context::{self, DevContext};
 use crate::error::Failure;
+use crate::log;
 use crate::output::{Output, paint};
 use crate::signals::Signals;
-use crate::{log, units};
 use clap::Args;
 use meshwork_node::config::LogFormat;
 use nodes::{MeshSize, Nodes};
@@ -27,7 +27,7 @@ pub(crate) struct DevArgs {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=8), value_name = "K")]
     shards: u16,
     /// Memory limit of each node
-    #[arg(long, default_value = "256MiB", value_parser = units::size, value_name = "SIZE")]
+    #[arg(long, default_value = "256MiB", value_parser = crate::args::size, value_name = "SIZE")]
     memory: u64,
     /// Keep certificates, node identities and durable namespaces in this directory for the next start
     #[arg(long, value_name = "DIR")]
