@@ -9,7 +9,7 @@ use crate::api::typed::{BoxCall, decode};
 use crate::engine::decode::plain;
 use crate::engine::single_flight::{Flight, FlightRole, Loaded};
 use crate::profile::Deadline;
-use crate::{Codec, Error, ErrorKind, Key, ToKey, Typed};
+use crate::{Codec, Error, ErrorKind, Key, Mesh, Namespace, Raw, ToKey, Typed};
 use bytes::Bytes;
 use meshwork_core::wire::Consistency;
 use std::{
@@ -108,6 +108,47 @@ impl<C: Codec> Typed<C> {
             refresh: None,
             form: PhantomData,
         }
+    }
+}
+
+impl Namespace {
+    /// Reads a value, and loads and stores it if it is missing. The loader returns `Bytes` or `Option<Bytes>`.
+    ///
+    /// This is [`Typed::get_or_load`] with the codec [`Raw`]. An empty value is a value here, so there is no
+    /// `negative_ttl`.
+    ///
+    /// ```no_run
+    /// use meshwork_client::{Bytes, Error, Mesh};
+    /// use std::time::Duration;
+    ///
+    /// # async fn render(_: &str) -> Result<Bytes, std::io::Error> { Ok(Bytes::new()) }
+    /// async fn page(mesh: &Mesh, path: &str) -> Result<Bytes, Error> {
+    ///     mesh.namespace("pages").get_or_load(path, || render(path)).ttl(Duration::from_secs(60)).await
+    /// }
+    /// ```
+    pub fn get_or_load<'a, K, F, L, R, T, E, M>(&self, key: K, load: L) -> GetOrLoad<'a, Raw, L, M>
+    where
+        K: ToKey<F>,
+        L: FnOnce() -> R,
+        R: Future<Output = Result<T, E>>,
+        T: FromSource<Bytes, M>,
+        E: Into<Cause>,
+    {
+        self.typed::<Raw>().get_or_load(key, load)
+    }
+}
+
+impl Mesh {
+    /// See [`Namespace::get_or_load`].
+    pub fn get_or_load<'a, K, F, L, R, T, E, M>(&self, key: K, load: L) -> GetOrLoad<'a, Raw, L, M>
+    where
+        K: ToKey<F>,
+        L: FnOnce() -> R,
+        R: Future<Output = Result<T, E>>,
+        T: FromSource<Bytes, M>,
+        E: Into<Cause>,
+    {
+        self.default_namespace().get_or_load(key, load)
     }
 }
 

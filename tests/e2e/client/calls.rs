@@ -7,7 +7,7 @@ use crate::support::{
     mesh::{Mesh as Nodes, Plan},
     wait::run,
 };
-use meshwork_client::{Consistency, Entry, Error, Json, Mesh, Mode, MsgPack, Profile, Quorum, SetOutcome, Tls};
+use meshwork_client::{Bytes, Consistency, Entry, Error, Json, Mesh, Mode, MsgPack, Profile, Quorum, SetOutcome, Tls};
 use std::{
     sync::{
         Arc,
@@ -161,4 +161,23 @@ fn a_thousand_callers_of_ten_clients_ask_the_source_once_for_a_missing_value() {
         assert!(callers.join_all().await.iter().all(|name| name.as_deref() == Some("Ada")));
     });
     assert_eq!(asked.load(Ordering::SeqCst), 1);
+}
+
+#[test]
+fn a_plain_namespace_loads_a_missing_value_once_and_stores_its_bytes() {
+    let nodes = Nodes::start(Plan { nodes: 1, ..Plan::default() });
+    run("the loads", async {
+        let (mesh, other) = (client(&nodes).await, client(&nodes).await);
+        let pages = mesh.namespace("default");
+        let render = |text: &'static str| async move { Ok::<_, Error>(Bytes::from(text)) };
+        assert_eq!(pages.get_or_load("page", || render("first")).ttl(LONG).await.unwrap(), "first");
+        assert_eq!(other.get_or_load("page", || render("second")).ttl(LONG).await.unwrap(), "first");
+        assert_eq!(other.get("page").await.unwrap().unwrap(), "first");
+        assert!(left(other.get_entry("page").await.unwrap()).is_some());
+        // An empty value is no miss.
+        pages.set("empty", "").await.unwrap();
+        assert_eq!(pages.get_or_load("empty", || render("loaded")).await.unwrap(), "");
+        let absent = pages.get_or_load("absent", || async { Ok::<_, Error>(None::<Bytes>) }).await.unwrap();
+        assert_eq!((absent, other.get("absent").await.unwrap()), (None, None));
+    });
 }
