@@ -27,6 +27,8 @@ mod runtime;
 mod secrets;
 mod signals;
 mod terminal;
+#[cfg(any(test, feature = "otlp"))]
+mod trace_sampling;
 #[cfg(feature = "otlp")]
 mod traces;
 

@@ -136,6 +136,17 @@ fn client_coordinator_and_replicas_of_a_request_are_in_one_trace() {
         finish(command, LIMIT)
     };
     traced(&["set", "unseen", "v"], Some("0")).done();
+    // A span of these writes would be a second one named `put`.
+    for variables in [
+        &[("OTEL_SDK_DISABLED", "true")][..],
+        &[("OTEL_TRACES_SAMPLER", "always_off")],
+        &[("OTEL_TRACES_SAMPLER", "parentbased_always_off"), ("OTEL_TRACES_SAMPLER_ARG", "1")],
+        &[("OTEL_TRACES_SAMPLER", "traceidratio"), ("OTEL_TRACES_SAMPLER_ARG", "1e-15")],
+    ] {
+        let mut command = mesh.command(&seed, &mesh.client, &["set", "unseen", "v", "--deadline", "20s"]);
+        command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint).envs(variables.iter().copied());
+        finish(command, LIMIT).done();
+    }
     traced(&["set", "k", "v"], None).done();
     traced(&["get", "k"], None).done();
     traced(&["get", "k"], Some("all")).ended(2).says(&["OTEL_TRACES_SAMPLER_ARG", "from 0 to 1"]);
