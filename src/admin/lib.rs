@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 pub mod backup;
+mod core_schemas;
 mod error;
 pub mod http;
 pub mod manage;

@@ -16,7 +16,9 @@ use axum::{
 };
 use meshwork_client::ErrorKind;
 use meshwork_core::namespace::Namespace;
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
 use std::{str::FromStr, time::Duration};
 
 /// The wait for live members to apply a flush, which takes seconds. The connection must not stay idle for longer.
@@ -147,12 +149,23 @@ pub(super) async fn set(
     Ok(Json(prepared.apply(&mesh, dry_run).await?))
 }
 
+/// The result of creating a namespace.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Created {
+    /// `false` if the namespace existed, and in a dry run.
+    created: bool,
+    #[serde(flatten)]
+    change: Changed,
+    #[schemars(with = "crate::core_schemas::Namespace")]
+    namespace: Value,
+}
+
 pub(super) async fn create(
     State(api): State<Api>,
     uri: Uri,
     target: KeyPath,
     body: Result<Bytes, BytesRejection>,
-) -> Result<Json<Value>, Problem> {
+) -> Result<Json<Created>, Problem> {
     let (dry_run, new, mesh) = (is_dry(&uri)?, new_namespace(&target.namespace, &whole(body)?)?, api.mesh()?);
     let namespace = match new {
         (namespace, true) => namespace,
@@ -164,10 +177,8 @@ pub(super) async fn create(
     } else {
         namespaces::create(&mesh, &namespace).await.map_err(refused)?
     };
-    Ok(Json(json!({
-        "created": created, "changed": created, "dry_run": dry_run, "effect": effect, "warnings": warnings,
-        "namespace": namespaces::object(&namespace),
-    })))
+    let change = Changed { changed: created, dry_run, effect, warnings };
+    Ok(Json(Created { created, change, namespace: namespaces::object(&namespace) }))
 }
 
 /// The node's reason already says what to do.
@@ -185,32 +196,29 @@ fn refused(error: Error) -> Error {
     }
 }
 
-pub(super) async fn flush(State(api): State<Api>, uri: Uri, target: KeyPath) -> Result<Json<Value>, Problem> {
+/// The result of flushing or deleting a namespace. A dry run has only the required fields.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Emptied")]
+pub(super) struct EmptiedView {
+    #[serde(flatten)]
+    change: Changed,
+    #[serde(flatten)]
+    applied: Option<Emptied>,
+}
+
+pub(super) async fn flush(State(api): State<Api>, uri: Uri, target: KeyPath) -> Result<Json<EmptiedView>, Problem> {
     empty(&api, &uri, &target.namespace, Emptying::Flush).await
 }
 
-pub(super) async fn delete(State(api): State<Api>, uri: Uri, target: KeyPath) -> Result<Json<Value>, Problem> {
+pub(super) async fn delete(State(api): State<Api>, uri: Uri, target: KeyPath) -> Result<Json<EmptiedView>, Problem> {
     empty(&api, &uri, &target.namespace, Emptying::Delete).await
 }
 
-async fn empty(api: &Api, uri: &Uri, name: &str, how: Emptying) -> Result<Json<Value>, Problem> {
+async fn empty(api: &Api, uri: &Uri, name: &str, how: Emptying) -> Result<Json<EmptiedView>, Problem> {
     let (dry_run, mesh) = (is_dry(uri)?, api.mesh()?);
     let effect = namespaces::effect_of_emptying(&mesh, name, how).await?;
-    let mut answer = json!({ "changed": !dry_run, "dry_run": dry_run, "effect": effect, "warnings": [] });
-    if !dry_run {
-        let Emptied { namespace, done, mark, holding, down } =
-            namespaces::empty(&mesh, name, how, APPLIED_WITHIN).await?;
-        for (field, value) in [
-            ("namespace", json!(namespace)),
-            ("done", json!(done)),
-            ("mark", json!(mark)),
-            ("holding", json!(holding)),
-            ("down", json!(down)),
-        ] {
-            answer[field] = value;
-        }
-    }
-    Ok(Json(answer))
+    let applied = if dry_run { None } else { Some(namespaces::empty(&mesh, name, how, APPLIED_WITHIN).await?) };
+    Ok(Json(EmptiedView { change: Changed { changed: !dry_run, dry_run, effect, warnings: Vec::new() }, applied }))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use crate::manage::settings;
 use crate::units;
 use meshwork_client::{MemberStatus, NodeStatus};
 use meshwork_core::namespace::Namespace;
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,7 +20,7 @@ const EVENTS_MAX: usize = 500;
 const NAMESPACE_POLL_MAX: Duration = Duration::from_secs(15);
 
 /// Something that changed.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub(super) struct Event {
     /// When this node noticed it, seconds since 1970.
     at: f64,

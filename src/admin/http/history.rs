@@ -2,6 +2,7 @@
 
 use crate::monitor::rates::{Activity, Point, Sample};
 use meshwork_client::NodeStatus;
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -41,7 +42,8 @@ impl NodeSample {
 }
 
 /// Rates by name.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+#[schemars(rename = "RatesByName")]
 pub(super) struct Rates {
     /// The rates of each node.
     nodes: BTreeMap<String, Series>,

@@ -1,8 +1,10 @@
 //! `/v1/ns/{ns}/keys/{key}`: reads and writes one entry. The body is the value; headers carry its version and quorum.
 
 use super::Api;
+use super::conditions::{Condition, Tags};
 use super::params::{KeyPath, flag, query_text};
 use super::problem::Problem;
+use crate::manage::changes::Changed;
 use crate::monitor::explain::{KeyReport, explain};
 use crate::units;
 use crate::value_json::{ValueJson, decode_collection, large_kind, page};
@@ -13,14 +15,10 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
-use meshwork_client::{Mesh, QuorumInfo, SetOutcome, Version};
-use meshwork_core::{
-    id::ActorId,
-    limits::VALUE_BYTES_MAX,
-    value::{Hlc, Kind},
-    wire::Consistency,
-};
-use serde_json::{Value, json};
+use meshwork_client::{Entry, Mesh, QuorumInfo, SetOutcome, Version};
+use meshwork_core::{limits::VALUE_BYTES_MAX, value::Kind, wire::Consistency};
+use schemars::JsonSchema;
+use serde::Serialize;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -83,9 +81,8 @@ pub(super) async fn read(
     target: KeyPath,
 ) -> Result<Response, Problem> {
     let (options, mesh, from) = (CallOptions::of(&headers)?, api.mesh()?, cursor(&uri)?);
-    let namespace = mesh.namespace(&target.namespace);
-    let found = with_options!(namespace.get_entry(&target.key), options).await;
-    let Some(entry) = found.map_err(|error| Problem::in_namespace(error, &target.namespace))? else {
+    let (namespace, required) = (mesh.namespace(&target.namespace), Tags::if_match(&headers)?);
+    let Some(entry) = current(&mesh, &target, &options).await? else {
         let key = String::from_utf8_lossy(&target.key);
         return Err(Problem::new(
             StatusCode::NOT_FOUND,
@@ -94,6 +91,16 @@ pub(super) async fn read(
             "it was never written, has expired, or was evicted: add /explain to the path to see its copies",
         ));
     };
+    if required.is_some_and(|tags| !tags.matches(Some(entry.version))) {
+        return Ok(unmet_by(Some(&entry)));
+    }
+    // A collection can change without a new version, when a field expires or replicas merge.
+    let is_reliable = |tags: &Tags| *tags == Tags::Any || Kind::of_value(&entry.value).is_none();
+    if Tags::if_none_match(&headers).is_some_and(|tags| is_reliable(&tags) && tags.matches(Some(entry.version))) {
+        let mut response = StatusCode::NOT_MODIFIED.into_response();
+        set_entry_headers(response.headers_mut(), &entry);
+        return Ok(response);
+    }
     let paged = if from.is_empty() {
         large_kind(&entry.value)
     } else {
@@ -122,11 +129,65 @@ pub(super) async fn read(
     if !next.is_empty() {
         headers.insert(CURSOR, words(next.iter().map(|byte| format!("{byte:02x}")).collect()));
     }
+    set_entry_headers(headers, &entry);
+    Ok(response)
+}
+
+async fn current(mesh: &Mesh, target: &KeyPath, options: &CallOptions) -> Result<Option<Entry>, Problem> {
+    let found = with_options!(mesh.namespace(&target.namespace).get_entry(&target.key), options).await;
+    found.map_err(|error| Problem::in_namespace(error, &target.namespace))
+}
+
+fn set_entry_headers(headers: &mut HeaderMap, entry: &Entry) {
     set_quorum_headers(headers, Some(entry.version), entry.worth);
     if let Some(left) = entry.ttl_left() {
         headers.insert(TTL, words(format!("{:.3}", left.as_secs_f64())));
     }
-    Ok(response)
+}
+
+/// The number of attempts of a change with `If-Match: *`, while other clients write the key.
+const ATTEMPTS_MAX: u32 = 32;
+
+/// The version that a change must replace.
+enum Base {
+    Known(Version),
+    /// No version meets the condition; this is the response.
+    Unmet(Response),
+}
+
+/// Resolves `If-Match` to one version, because the mesh compares only one. With `*` or a list it reads the key.
+async fn base(mesh: &Mesh, target: &KeyPath, options: &CallOptions, tags: &Tags) -> Result<Base, Problem> {
+    if let Tags::Versions(versions) = tags
+        && let [version] = versions[..]
+    {
+        return Ok(Base::Known(version));
+    }
+    Ok(match current(mesh, target, options).await? {
+        Some(entry) if tags.matches(Some(entry.version)) => Base::Known(entry.version),
+        other => Base::Unmet(unmet_by(other.as_ref())),
+    })
+}
+
+/// Runs a change that is conditional on a version. It is repeated if the version changed and the tags still match.
+async fn if_match<F: Future<Output = Result<SetOutcome, meshwork_client::Error>>>(
+    mesh: &Mesh,
+    target: &KeyPath,
+    options: &CallOptions,
+    tags: &Tags,
+    change: impl Fn(Version) -> F,
+) -> Result<Response, Problem> {
+    for _ in 0..ATTEMPTS_MAX {
+        let version = match base(mesh, target, options, tags).await? {
+            Base::Known(version) => version,
+            Base::Unmet(response) => return Ok(response),
+        };
+        let outcome = change(version).await.map_err(|error| Problem::in_namespace(error, &target.namespace))?;
+        if outcome.applied || outcome.current == Some(version) || !tags.matches(outcome.current) {
+            return Ok(written(outcome));
+        }
+    }
+    let what = format!("nothing was changed: other clients wrote the key during each of {ATTEMPTS_MAX} attempts");
+    Err(Problem::new(StatusCode::CONFLICT, "conflict", what, "send the request again"))
 }
 
 /// Values up to this size need no upload slot.
@@ -159,16 +220,18 @@ pub(super) async fn write(
         return dry(&mesh, &target, &options, condition, "gets another value", "gets a value").await;
     }
     let namespace = mesh.namespace(&target.namespace);
-    let mut set = with_options!(namespace.set(&target.key, &value), options);
-    if let Some(ttl) = ttl {
-        set = set.ttl(ttl);
-    }
-    let set = match condition {
-        Condition::None => set,
-        Condition::Absent => set.if_absent(),
-        Condition::Version(version) => set.if_version(version),
+    let set = || {
+        let set = with_options!(namespace.set(&target.key, &value), options);
+        if let Some(ttl) = ttl { set.ttl(ttl) } else { set }
     };
-    written(set.await.map_err(|error| Problem::in_namespace(error, &target.namespace))?)
+    let set = match &condition {
+        Condition::None => set(),
+        Condition::Absent => set().if_absent(),
+        Condition::Matches(tags) => {
+            return if_match(&mesh, &target, &options, tags, |version| set().if_version(version).into_future()).await;
+        }
+    };
+    Ok(written(set.await.map_err(|error| Problem::in_namespace(error, &target.namespace))?))
 }
 
 pub(super) async fn delete(
@@ -186,14 +249,14 @@ pub(super) async fn delete(
         return dry(&mesh, &target, &options, condition, "loses its value", "has no value: nothing is deleted").await;
     }
     let namespace = mesh.namespace(&target.namespace);
-    let mut delete = with_options!(namespace.delete(&target.key), options);
-    if let Condition::Version(version) = condition {
-        delete = delete.if_version(version);
+    let delete = || with_options!(namespace.delete(&target.key), options);
+    if let Condition::Matches(tags) = &condition {
+        return if_match(&mesh, &target, &options, tags, |version| delete().if_version(version).into_future()).await;
     }
-    let mut outcome = delete.await.map_err(|error| Problem::in_namespace(error, &target.namespace))?;
+    let mut outcome = delete().await.map_err(|error| Problem::in_namespace(error, &target.namespace))?;
     // Deleting a missing key succeeds.
-    outcome.applied |= matches!(condition, Condition::None);
-    written(outcome)
+    outcome.applied = true;
+    Ok(written(outcome))
 }
 
 pub(super) async fn touch(
@@ -221,7 +284,7 @@ pub(super) async fn touch(
     let namespace = mesh.namespace(&target.namespace);
     let touched = with_options!(namespace.touch(&target.key, ttl), options).await;
     let found = touched.map_err(|error| Problem::in_namespace(error, &target.namespace))?;
-    Ok(Json(json!({ "found": found })).into_response())
+    Ok(Json(Touched { found, write: None, change: None }).into_response())
 }
 
 /// A dry run: reports `on_value` if the key exists, and `on_none` otherwise. An unmet condition gets the same response
@@ -234,24 +297,17 @@ async fn dry(
     on_value: &str,
     on_none: &str,
 ) -> Result<Response, Problem> {
-    let found = with_options!(mesh.namespace(&target.namespace).get_entry(&target.key), options).await;
-    let found = found.map_err(|error| Problem::in_namespace(error, &target.namespace))?;
-    let current = found.as_ref().map(|entry| entry.version);
-    if !condition.is_met(current) {
-        let mut response = unmet(current);
-        if let Some(entry) = found {
-            set_quorum_headers(response.headers_mut(), current, entry.worth);
-        }
-        return Ok(response);
+    let entry = current(mesh, target, options).await?;
+    let version = entry.as_ref().map(|entry| entry.version);
+    if !condition.is_met(version) {
+        return Ok(unmet_by(entry.as_ref()));
     }
-    let key = String::from_utf8_lossy(&target.key);
-    let effect = if current.is_some() { on_value } else { on_none };
-    Ok(Json(json!({
-        "applied": false, "found": current.is_some(), "version": current.map(|version| version.to_string()), "worth": null,
-        "changed": false, "dry_run": true, "warnings": [],
-        "effect": format!("The key {key:?} in {} {effect}.", target.namespace),
-    }))
-    .into_response())
+    let (key, found) = (String::from_utf8_lossy(&target.key), entry.is_some());
+    let effect = format!("The key {key:?} in {} {}.", target.namespace, if found { on_value } else { on_none });
+    let change = Changed { changed: false, dry_run: true, effect, warnings: Vec::new() };
+    let write = WriteResult { applied: false, version: version.map(|version| version.to_string()), worth: None };
+    // `Touched` has the same fields in a dry run.
+    Ok(Json(Written { write, dry_run: Some(DryWrite { found, change }) }).into_response())
 }
 
 /// The time to live in a query.
@@ -264,47 +320,69 @@ pub(super) async fn explained(State(api): State<Api>, target: KeyPath) -> Result
     Ok(Json(explain(&api.mesh()?, &target.namespace, &target.key).await?))
 }
 
-/// The precondition of a write.
-#[derive(Clone, Copy)]
-enum Condition {
-    None,
-    /// `If-None-Match: *`
-    Absent,
-    /// `If-Match: "VERSION"`
-    Version(Version),
+/// The result of a write or a deletion. Only a dry run has the optional fields.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Written {
+    #[serde(flatten)]
+    write: WriteResult,
+    #[serde(flatten)]
+    dry_run: Option<DryWrite>,
 }
 
-impl Condition {
-    fn of(headers: &HeaderMap) -> Result<Self, Problem> {
-        let value = |name| headers.get(name).map(|value: &HeaderValue| value.to_str().unwrap_or_default().trim());
-        match (value(header::IF_NONE_MATCH), value(header::IF_MATCH)) {
-            (None, None) => Ok(Self::None),
-            (Some("*"), None) => Ok(Self::Absent),
-            (None, Some(text)) => version(text.trim_matches('"')).map(Self::Version).ok_or_else(|| {
-                let next = "send the header Meshwork-Version of an answer, in quotes";
-                Problem::invalid(format!("If-Match: {text:?} is no version"), next)
-            }),
-            _ => Err(Problem::invalid(
-                "these conditions are not supported",
-                "send If-None-Match: * or If-Match: \"VERSION\", not both",
-            )),
-        }
-    }
-
-    fn is_met(self, current: Option<Version>) -> bool {
-        match self {
-            Self::None => true,
-            Self::Absent => current.is_none(),
-            Self::Version(version) => current == Some(version),
-        }
-    }
+#[derive(Serialize, JsonSchema)]
+struct WriteResult {
+    /// `false` in a dry run.
+    applied: bool,
+    /// The written version; in a dry run, the current one.
+    version: Option<String>,
+    /// Null in a dry run.
+    worth: Option<Quorum>,
 }
 
-/// Parses a version as `Display` prints it.
-fn version(text: &str) -> Option<Version> {
-    let (hlc, actor) = text.split_once('.')?;
-    let number = |text: &str| u64::from_str_radix(text, 16).ok();
-    Some(Version { hlc: Hlc(number(hlc)?), actor: ActorId(number(actor)?) })
+#[derive(Serialize, JsonSchema)]
+struct DryWrite {
+    /// Whether the key has a value.
+    found: bool,
+    #[serde(flatten)]
+    change: Changed,
+}
+
+/// The result of a change of expiry. Only a dry run has the optional fields.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Touched {
+    /// Whether the key has a value.
+    found: bool,
+    #[serde(flatten)]
+    write: Option<WriteResult>,
+    #[serde(flatten)]
+    change: Option<Changed>,
+}
+
+/// The quorum behind a response.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Worth")]
+struct Quorum {
+    /// The number of replicas that answered.
+    acks: u8,
+    /// The number of fallback nodes among them.
+    fallbacks: u8,
+    /// The epoch of the layout.
+    epoch: u64,
+    sloppy: bool,
+    degraded: bool,
+    warming: bool,
+    stale: bool,
+    /// Whether a replica already held a newer version.
+    superseded: bool,
+}
+
+/// As `unmet`, with the headers of the current entry.
+fn unmet_by(entry: Option<&Entry>) -> Response {
+    let mut response = unmet(entry.map(|entry| entry.version));
+    if let Some(entry) = entry {
+        set_quorum_headers(response.headers_mut(), Some(entry.version), entry.worth);
+    }
+    response
 }
 
 /// The answer to an unmet condition.
@@ -314,18 +392,18 @@ fn unmet(current: Option<Version>) -> Response {
     Problem::new(StatusCode::PRECONDITION_FAILED, "unmet", what, next).into_response()
 }
 
-fn written(outcome: SetOutcome) -> Result<Response, Problem> {
+fn written(outcome: SetOutcome) -> Response {
     if !outcome.applied {
         let mut response = unmet(outcome.current);
         set_quorum_headers(response.headers_mut(), outcome.current, outcome.worth);
-        return Ok(response);
+        return response;
     }
-    let object = json!({
-        "applied": true, "version": outcome.version.map(|version| version.to_string()), "worth": quorum_json(outcome.worth),
-    });
-    let mut response = Json(object).into_response();
+    let QuorumInfo { acks, fallbacks, epoch, sloppy, degraded, warming, stale, superseded, .. } = outcome.worth;
+    let worth = Some(Quorum { acks, fallbacks, epoch, sloppy, degraded, warming, stale, superseded });
+    let write = WriteResult { applied: true, version: outcome.version.map(|version| version.to_string()), worth };
+    let mut response = Json(Written { write, dry_run: None }).into_response();
     set_quorum_headers(response.headers_mut(), outcome.version, outcome.worth);
-    Ok(response)
+    response
 }
 
 /// Adds the version and the quorum information as headers.
@@ -351,35 +429,4 @@ fn flags(worth: QuorumInfo) -> [(&'static str, bool); 5] {
 
 fn words(text: String) -> HeaderValue {
     HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""))
-}
-
-/// The quorum information, for the JSON field `worth`.
-fn quorum_json(worth: QuorumInfo) -> Value {
-    let mut object = json!({ "acks": worth.acks, "fallbacks": worth.fallbacks, "epoch": worth.epoch });
-    for (name, set) in flags(worth) {
-        object[name] = set.into();
-    }
-    object
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_version_is_read_as_it_is_shown() {
-        let shown = Version { hlc: Hlc(0x1234_5678_9abc), actor: ActorId(0xff) };
-        assert_eq!(version(&shown.to_string()), Some(shown));
-        assert_eq!(version("x.1"), None);
-        assert_eq!(version("12"), None);
-    }
-
-    #[test]
-    fn two_conditions_at_once_are_refused() {
-        let mut headers = HeaderMap::new();
-        headers.insert(header::IF_NONE_MATCH, HeaderValue::from_static("*"));
-        assert!(matches!(Condition::of(&headers), Ok(Condition::Absent)));
-        headers.insert(header::IF_MATCH, HeaderValue::from_static("\"1.2\""));
-        assert!(Condition::of(&headers).is_err());
-    }
 }

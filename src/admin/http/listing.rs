@@ -4,14 +4,33 @@ use super::Api;
 use super::params::{self, KeyPath};
 use super::problem::Problem;
 use axum::{Json, extract::State, http::Uri};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 use std::fmt::Write;
 
 /// The default page size.
 const KEYS: usize = 100;
 const KEYS_MAX: usize = 1_000;
 
-pub(super) async fn list(State(api): State<Api>, uri: Uri, target: KeyPath) -> Result<Json<Value>, Problem> {
+/// One page of keys.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Keys {
+    #[schemars(extend("const" = 1))]
+    schema_version: u32,
+    keys: Vec<ListedKey>,
+    /// The cursor of the next page; null after the last page.
+    cursor: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ListedKey {
+    /// The key, with replacement characters for bytes that are not UTF-8.
+    key: String,
+    /// The percent-encoded key, for use in a path.
+    path: String,
+}
+
+pub(super) async fn list(State(api): State<Api>, uri: Uri, target: KeyPath) -> Result<Json<Keys>, Problem> {
     let prefix = params::query(&uri, "prefix").unwrap_or_default();
     let limit = params::query_text(&uri, "limit")?.map_or(Ok(KEYS), |text| text.parse());
     let limit = limit.ok().filter(|limit| (1..=KEYS_MAX).contains(limit));
@@ -27,10 +46,10 @@ pub(super) async fn list(State(api): State<Api>, uri: Uri, target: KeyPath) -> R
     while keys.len() < limit {
         let page = scan.next_page().await.map_err(|error| Problem::in_namespace(error, &target.namespace))?;
         let Some(page) = page else { break };
-        keys.extend(page.iter().map(|key| json!({ "key": String::from_utf8_lossy(key), "path": encoded(key) })));
+        keys.extend(page.iter().map(|key| ListedKey { key: String::from_utf8_lossy(key).into(), path: encoded(key) }));
     }
     let cursor = scan.position().map(|position| format!("{position:016x}"));
-    Ok(Json(json!({ "schema_version": 1, "keys": keys, "cursor": cursor })))
+    Ok(Json(Keys { schema_version: 1, keys, cursor }))
 }
 
 /// Percent-encodes a key for a path.

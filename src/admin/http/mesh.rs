@@ -3,7 +3,7 @@
 use super::observer::{MeshSnapshot, Observer};
 use super::params::{self, KeyPath};
 use super::problem::Problem;
-use super::{Api, history, middleware};
+use super::{Api, event_log, history, middleware};
 use crate::manage::namespaces;
 use crate::manage::upgrade::Upgrade;
 use crate::monitor::check::CheckReport;
@@ -31,6 +31,7 @@ use meshwork_core::{
     wire::control::{DiskStatus, Plan},
 };
 use meshwork_transport::Caller;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{convert::Infallible, sync::Arc, time::Duration, time::UNIX_EPOCH};
@@ -39,9 +40,11 @@ use std::{convert::Infallible, sync::Arc, time::Duration, time::UNIX_EPOCH};
 const EVENT_EVERY: Duration = Duration::from_secs(2);
 
 /// A member as its peers see it, with the status that it reports itself.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Node")]
 pub(super) struct NodeView {
     #[serde(flatten)]
+    #[schemars(with = "crate::core_schemas::Member")]
     observed: MemberStatus,
     /// Whether it answered; `None`: it was not asked.
     answers: Option<bool>,
@@ -50,7 +53,9 @@ pub(super) struct NodeView {
     ready: Option<bool>,
     state: Option<String>,
     certificate_expires: Option<u64>,
+    #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     disk: Option<DiskStatus>,
+    #[schemars(with = "Option<std::collections::BTreeMap<String, u64>>")]
     stats: Option<ShardStats>,
     uptime_seconds: Option<u64>,
     /// `None`: not known yet.
@@ -77,9 +82,17 @@ fn views(observer: &Observer, snapshot: &MeshSnapshot) -> Vec<NodeView> {
     snapshot.mesh_status.first.members.iter().map(view).collect()
 }
 
-pub(super) async fn nodes(State(api): State<Api>) -> Result<Json<Value>, Problem> {
+/// All members.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Nodes {
+    #[schemars(extend("const" = 1))]
+    schema_version: u32,
+    nodes: Vec<NodeView>,
+}
+
+pub(super) async fn nodes(State(api): State<Api>) -> Result<Json<Nodes>, Problem> {
     let snapshot = api.snapshot().await?;
-    Ok(Json(json!({ "schema_version": 1, "nodes": views(api.observer(), &snapshot) })))
+    Ok(Json(Nodes { schema_version: 1, nodes: views(api.observer(), &snapshot) }))
 }
 
 pub(super) async fn node(State(api): State<Api>, uri: Uri) -> Result<Json<NodeView>, Problem> {
@@ -122,8 +135,9 @@ pub(super) async fn hints(State(api): State<Api>) -> Result<Json<Hints>, Problem
 }
 
 /// The rates of the last 15 minutes.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct History {
+    #[schemars(extend("const" = 1))]
     schema_version: u32,
     every_seconds: u64,
     #[serde(flatten)]
@@ -138,28 +152,49 @@ pub(super) async fn history(State(api): State<Api>, uri: Uri) -> Result<Json<His
     Ok(Json(History { schema_version: 1, every_seconds: history::EVERY.as_secs(), rates }))
 }
 
+/// Hot keys and slow requests.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Traffic {
+    #[schemars(extend("const" = 1))]
+    schema_version: u32,
+    hot: Vec<hot_and_slow::Hot>,
+    slow: Vec<hot_and_slow::Slow>,
+    /// The nodes that did not answer.
+    silent: Vec<String>,
+}
+
 /// Hot keys and slow requests, as `meshwork hot` and `meshwork slow` print them. A caller sees only the namespaces that
 /// it may read. Only administrators see keys of an unknown namespace.
 pub(super) async fn traffic(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
-) -> Result<Json<Value>, Problem> {
+) -> Result<Json<Traffic>, Problem> {
     let report = hot_and_slow::ask_all(&api.mesh()?).await?;
     let permissions = middleware::permissions(&api, &caller);
     let may_read = |namespace: &str| permissions.may_read(NamespaceId::of(namespace));
     let (mut hot, mut slow) = (report.hot(), report.slow());
     hot.retain(|key| may_read(&key.namespace));
     slow.retain(|request| may_read(&request.namespace));
-    Ok(Json(json!({ "schema_version": 1, "hot": hot, "slow": slow, "silent": report.silent })))
+    Ok(Json(Traffic { schema_version: 1, hot, slow, silent: report.silent }))
 }
 
 pub(super) async fn network(State(api): State<Api>) -> Result<Json<Network>, Problem> {
     Ok(Json(network::of(&api.snapshot().await?.mesh_status)))
 }
 
-pub(super) async fn past_events(State(api): State<Api>) -> Json<Value> {
+/// The changes that one node has noticed, the newest first.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Events {
+    #[schemars(extend("const" = 1))]
+    schema_version: u32,
+    /// The node that noticed them.
+    node: String,
+    events: Vec<event_log::Event>,
+}
+
+pub(super) async fn past_events(State(api): State<Api>) -> Json<Events> {
     let observer = api.observer();
-    Json(json!({ "schema_version": 1, "node": observer.own().name, "events": observer.past_events() }))
+    Json(Events { schema_version: 1, node: observer.own().name.clone(), events: observer.past_events() })
 }
 
 pub(super) async fn namespaces(State(api): State<Api>) -> Result<Json<Value>, Problem> {
@@ -172,12 +207,23 @@ pub(super) async fn namespace(State(api): State<Api>, target: KeyPath) -> Result
     Ok(Json(namespaces::object(&found)))
 }
 
-pub(super) async fn caller(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Json<Value> {
+/// The caller, and the node that answers.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Caller")]
+pub(super) struct CallerView {
+    name: String,
+    #[schemars(extend("items" = { "type": "string", "enum": ["read", "operate", "data"] }))]
+    rights: Vec<&'static str>,
+    cluster: String,
+    node: String,
+    /// The version of the node.
+    version: &'static str,
+}
+
+pub(super) async fn caller(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Json<CallerView> {
     let own = api.observer().own();
-    Json(json!({
-        "name": caller.name, "rights": caller.rights.names(), "cluster": own.cluster, "node": own.name,
-        "version": env!("CARGO_PKG_VERSION"),
-    }))
+    let (cluster, node, version) = (own.cluster.clone(), own.name.clone(), env!("CARGO_PKG_VERSION"));
+    Json(CallerView { rights: caller.rights.names(), name: caller.name, cluster, node, version })
 }
 
 /// A finding with the time when this node first saw it.

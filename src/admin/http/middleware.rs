@@ -1,6 +1,6 @@
 //! The checks that run before a route, the security headers of every response, and the audit log of changes.
 //!
-//! The node has already authenticated the caller; this file authorizes it. Changes whose `Origin` is another site are
+//! The node has already authenticated the caller; this file authorizes it. Changes from a page of another origin are
 //! rejected, which prevents cross-site request forgery even if the browser has credentials.
 
 use super::problem::Problem;
@@ -40,6 +40,10 @@ pub(super) async fn guard(request: Request, next: Next) -> Response {
     for (name, value) in HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
+    if headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream") {
+        // Without this header nginx holds the events back until its buffer is full.
+        headers.insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
+    }
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     response
 }
@@ -70,16 +74,24 @@ async fn change(request: Request, next: Next) -> Response {
 }
 
 /// Rejects a cross-origin request.
+///
+/// A reverse proxy may replace `Host`, so that it differs from `Origin`. So the browser's `Sec-Fetch-Site` decides
+/// first: no page can set it. Browsers send it only over HTTPS and to localhost, where DNS rebinding does not work.
 fn refusal(request: &Request) -> Option<Problem> {
     let headers = request.headers();
     let text = |name| headers.get(name).map(|value: &HeaderValue| value.to_str().unwrap_or_default());
     let host = text(header::HOST).or_else(|| request.uri().authority().map(|authority| authority.as_str()));
     let is_own = |origin: &str| origin.split_once("://").is_some_and(|(_, authority)| Some(authority) == host);
     let site = text(HeaderName::from_static("sec-fetch-site"));
-    let is_foreign = text(header::ORIGIN).is_some_and(|origin| !is_own(origin)) || site == Some("cross-site");
+    let is_foreign = match site {
+        Some("same-origin") => false,
+        Some("cross-site" | "same-site") => true,
+        Some(_) | None => text(header::ORIGIN).is_some_and(|origin| !is_own(origin)),
+    };
     is_foreign.then(|| {
         let what = "a page of another origin asked for a change: nothing was changed";
-        Problem::new(StatusCode::FORBIDDEN, "other_origin", what, "use the console of this node")
+        let next = "use the console of this node; a reverse proxy must serve it over HTTPS, or pass on the header Host";
+        Problem::new(StatusCode::FORBIDDEN, "other_origin", what, next)
     })
 }
 
@@ -142,7 +154,7 @@ pub(super) async fn check_query(State(route): State<&'static Route>, request: Re
 }
 
 fn query_problem(route: &Route, uri: &Uri) -> Option<Problem> {
-    let known = || route.query.iter().map(|(name, _)| name.trim_start_matches('!'));
+    let known = || route.query.iter().map(|parameter| parameter.name);
     let given: Vec<&str> = params::pairs(uri).map(|(name, _)| name).collect();
     let wrong = given.iter().enumerate().find_map(|(at, name)| {
         if !known().any(|known| known == *name) {
@@ -163,7 +175,7 @@ fn for_log(uri: &Uri) -> String {
         return path[..at + "/keys".len()].to_owned();
     }
     let parameters = || ROUTES.iter().filter(|route| route.method != "get").flat_map(|route| route.query);
-    let is_known = |name: &str| parameters().any(|(known, _)| known.trim_start_matches('!') == name);
+    let is_known = |name: &str| parameters().any(|known| known.name == name);
     let known = params::pairs(uri).filter(|(name, _)| is_known(name)).map(|(name, value)| format!("{name}={value}"));
     let query = known.collect::<Vec<_>>().join("&");
     redact_tokens(&if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }).into_owned()

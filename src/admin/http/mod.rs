@@ -6,9 +6,11 @@
 //! - `routes` is the table of routes and their rights; `openapi` generates the OpenAPI document from it.
 //! - `mesh`, `changes`, `keys`, `listing` and `streams` are the handlers; `console` serves the console's files.
 //! - `observer` polls the members, `history` keeps 15 minutes of rates, and `event_log` records changes.
-//! - `middleware` authorizes and audits requests, `params` parses URLs, and `problem` formats errors.
+//! - `middleware` authorizes and audits requests, and `problem` formats errors.
+//! - `params` parses URLs, and `conditions` the headers of conditional requests.
 
 mod changes;
+mod conditions;
 mod console;
 mod event_log;
 mod history;

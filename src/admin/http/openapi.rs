@@ -1,11 +1,15 @@
-//! `/v1/openapi.json`: the OpenAPI document, generated from the table of routes. Response schemas are in
-//! `schemas.json`.
+//! `/v1/openapi.json`: the OpenAPI document, generated from the table of routes. Response schemas are derived
+//! from the types of the responses; `core_schemas` has the exceptions.
 
-use super::routes::{EVENTS, IF_MATCH, KEY, LOCAL_PATHS, QUORUM_HEADERS, ROUTES, RequestBody, Route, WATCH};
+use super::problem::ProblemBody;
+use super::routes::{
+    EVENTS, IF_CHANGED, IF_MATCH, KEY, LOCAL_PATHS, Parameter, ParameterType, QUORUM_HEADERS, ROUTES, RequestBody,
+    Route, WATCH,
+};
+use crate::core_schemas::Settings;
 use axum::Json;
+use schemars::{SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
-
-const SCHEMAS: &str = include_str!("schemas.json");
 
 pub(super) async fn document() -> Json<Value> {
     Json(whole())
@@ -96,13 +100,14 @@ const FAILURES: [Failure; 15] = [
 ];
 
 fn whole() -> Value {
-    let mut paths = Map::new();
+    let mut settings = SchemaSettings::draft2020_12().for_serialize();
+    settings.definitions_path = "/components/schemas".into();
+    let (mut schemas, mut paths) = (settings.into_generator(), Map::new());
     for route in ROUTES {
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
-        path[route.method] = operation(route);
+        path[route.method] = operation(route, &mut schemas);
     }
-    let schemas: Value = serde_json::from_str(SCHEMAS).expect("a test reads them");
-    let content = json!({ "application/problem+json": { "schema": reference("Problem") } });
+    let content = json!({ "application/problem+json": { "schema": schemas.subschema_for::<ProblemBody>() } });
     let failed =
         |it: &Failure| json!({ "description": it.about, "headers": headers(it.response_headers), "content": content });
     let responses: Map<String, Value> = FAILURES.iter().map(|it| (it.name.to_owned(), failed(it))).collect();
@@ -115,7 +120,7 @@ fn whole() -> Value {
         },
         "paths": paths,
         "components": {
-            "schemas": schemas,
+            "schemas": schemas.take_definitions(true),
             "responses": responses,
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
         },
@@ -130,20 +135,27 @@ fn headers(response_headers: &[(&str, &str)]) -> Value {
     Value::Object(response_headers.iter().map(one).collect())
 }
 
-fn operation(route: &Route) -> Value {
+fn parameter(parameter: &Parameter, location: &str) -> Value {
+    let schema = match parameter.kind {
+        ParameterType::Text => json!({ "type": "string" }),
+        ParameterType::Boolean => json!({ "type": "boolean" }),
+        ParameterType::Integer(least, u64::MAX) => json!({ "type": "integer", "format": "int64", "minimum": least }),
+        ParameterType::Integer(least, most) => json!({ "type": "integer", "minimum": least, "maximum": most }),
+        ParameterType::Number => json!({ "type": "number", "format": "double" }),
+        ParameterType::Duration => json!({ "type": "string", "examples": ["250ms", "30s", "5m"] }),
+    };
+    let Parameter { name, is_required, about, .. } = parameter;
+    json!({ "name": name, "in": location, "required": is_required, "description": about, "schema": schema })
+}
+
+fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
     let in_path = route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_path =
         in_path.map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }));
-    let given = |location: &'static str| {
-        move |(name, about): &(&str, &str)| {
-            let needed = name.strip_prefix('!');
-            let (name, schema) = (needed.unwrap_or(name), json!({ "type": "string" }));
-            json!({ "name": name, "in": location, "required": needed.is_some(), "description": about, "schema": schema })
-        }
-    };
-    let others = route.query.iter().map(given("query")).chain(route.headers.iter().map(given("header")));
+    let in_query = route.query.iter().map(|it| parameter(it, "query"));
+    let others = in_query.chain(route.headers.iter().map(|it| parameter(it, "header")));
     let good = match (route.response_schema, route.path) {
-        (Some(schema), _) => json!({ "application/json": { "schema": reference(schema) } }),
+        (Some(schema), _) => json!({ "application/json": { "schema": schema(schemas) } }),
         (None, EVENTS | WATCH) => json!({ "text/event-stream": { "schema": { "type": "string" } } }),
         (None, _) => bytes(),
     };
@@ -160,7 +172,7 @@ fn operation(route: &Route) -> Value {
             "200": { "description": done, "headers": headers(route.response_headers), "content": good },
             "default": {
                 "description": "Not done, or not known to be",
-                "content": { "application/problem+json": { "schema": reference("Problem") } },
+                "content": { "application/problem+json": { "schema": schemas.subschema_for::<ProblemBody>() } },
             },
         },
         // Without a token, a caller has the rights of its certificate, or those granted to the local machine.
@@ -170,13 +182,17 @@ fn operation(route: &Route) -> Value {
         let response = json!({ "$ref": format!("#/components/responses/{}", failure.name) });
         operation["responses"][failure.status.to_string()] = response;
     }
+    if route.headers.contains(&IF_CHANGED) {
+        let about = "The value still has a version that If-None-Match names";
+        operation["responses"]["304"] = json!({ "description": about, "headers": headers(route.response_headers) });
+    }
     if let Some(right) = route.right {
         operation["description"] = format!("Needs the right {:?}.", right.name()).into();
     }
     match route.body {
         RequestBody::Nothing => {}
         RequestBody::Settings => {
-            let content = json!({ "application/json": { "schema": reference("Settings") } });
+            let content = json!({ "application/json": { "schema": schemas.subschema_for::<Settings>() } });
             operation["requestBody"] = json!({ "required": false, "content": content });
         }
         RequestBody::Value => {
@@ -189,10 +205,6 @@ fn operation(route: &Route) -> Value {
 /// The schema of a binary body. Code generators map it to bytes or a file, but cannot use an empty schema.
 fn bytes() -> Value {
     json!({ "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } })
-}
-
-fn reference(schema: &str) -> Value {
-    json!({ "$ref": format!("#/components/schemas/{schema}") })
 }
 
 /// An operation id such as `post_nodes_node_drain`: unique, and a valid identifier in any language.
@@ -257,6 +269,6 @@ mod tests {
             response_schema["200"]["headers"]["ETag"].is_object() && response_schema["412"].is_object(),
             "{response_schema}"
         );
-        assert!(document["paths"][KEY]["get"]["responses"]["412"].is_null());
+        assert!(document["paths"][KEY]["patch"]["responses"]["412"].is_null());
     }
 }

@@ -6,6 +6,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use meshwork_client::ErrorKind;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -94,13 +96,41 @@ impl From<Error> for Problem {
     }
 }
 
+/// An error, as `application/problem+json`.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Problem")]
+pub(super) struct ProblemBody {
+    r#type: &'static str,
+    title: &'static str,
+    status: u16,
+    /// The failure and its cause.
+    detail: String,
+    /// A stable identifier for programs.
+    kind: &'static str,
+    /// The advice to the caller.
+    next: String,
+    /// Whether the change may have been applied despite the error.
+    maybe_applied: bool,
+    /// The node that reported the error.
+    // The node's own rejections have no such field.
+    #[schemars(skip_serializing_if = "Option::is_none")]
+    node: Option<String>,
+}
+
 impl Problem {
     /// As JSON.
     pub(crate) fn object(&self) -> Value {
         let title = self.status.canonical_reason().unwrap_or("Error");
-        json!({
-            "type": "about:blank", "title": title, "status": self.status.as_u16(), "detail": self.what,
-            "kind": self.kind, "next": self.next, "maybe_applied": self.maybe_applied, "node": self.node,
+        let Self { status, kind, what: detail, next, maybe_applied, node, .. } = self.clone();
+        json!(ProblemBody {
+            r#type: "about:blank",
+            title,
+            status: status.as_u16(),
+            detail,
+            kind,
+            next,
+            maybe_applied,
+            node
         })
     }
 }

@@ -10,6 +10,7 @@ use meshwork_core::{
     ring::role::WEIGHT_MAX,
     wire::control::{LayoutChange, Plan},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// A change to one node.
@@ -46,7 +47,7 @@ pub struct Prepared {
 }
 
 /// The result of a change, and the response to every change over HTTP.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Changed {
     /// `false` if there was nothing to change, or in a dry run.
     pub changed: bool,

@@ -6,6 +6,7 @@
 use crate::{Error, rpc};
 use meshwork_client::{ClientControl, ControlReply, Mesh};
 use meshwork_core::{namespace::Namespace, value::Hlc};
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
@@ -170,11 +171,13 @@ pub(crate) async fn until_known(mesh: &Mesh, namespace: &Namespace, exactly: boo
 }
 
 /// The object of `namespace flush -o json` and `namespace delete -o json`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "Applied")]
 pub struct Emptied {
     /// The namespace's name.
     pub namespace: String,
     /// `flushed` or `deleted`.
+    #[schemars(extend("enum" = ["flushed", "deleted"]))]
     pub done: &'static str,
     /// The flush timestamp, formatted as `explain` shows versions. Versions at or below it are gone.
     pub mark: String,

@@ -4,17 +4,20 @@ use crate::Error;
 use crate::manage::changes::Prepared;
 use meshwork_client::NodeStatus;
 use meshwork_core::wire::control::{LayoutChange, UpgradeStatus};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// The object of `upgrade status -o json`, `upgrade finalize -o json` and `/v1/upgrade`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Upgrade {
     /// The version of this object's schema: 1.
+    #[schemars(extend("const" = 1))]
     pub schema_version: u32,
     /// Members and nodes that join, removed ones left out.
     pub members: Vec<Member>,
     /// Enabled and disabled features.
     #[serde(flatten)]
+    #[schemars(with = "crate::core_schemas::Features")]
     pub features: UpgradeStatus,
     /// The advice to the operator.
     pub next: String,
@@ -24,7 +27,8 @@ pub struct Upgrade {
 }
 
 /// A member and its version.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "MemberVersion")]
 pub struct Member {
     /// Its name.
     pub name: String,
@@ -33,6 +37,7 @@ pub struct Member {
     /// Empty: unknown.
     pub version: String,
     /// Whether it is alive.
+    #[schemars(extend("enum" = ["alive", "suspect", "down"]))]
     pub health: String,
 }
 

@@ -4,13 +4,16 @@ use crate::members::{self, MemberReport};
 use crate::monitor::findings::{self, Finding, MeshStatus, Severity};
 use crate::{Error, rpc};
 use meshwork_client::{MemberStatus, Mesh, NodeStatus};
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::SystemTime;
 
 /// The object of `check -o json` and of `/v1/check`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "Check")]
 pub struct CheckReport {
     /// `OK`, `WARNING` or `CRITICAL`: the worst finding decides.
+    #[schemars(extend("enum" = ["OK", "WARNING", "CRITICAL"]))]
     pub verdict: &'static str,
     /// A one-line description.
     pub why: String,

@@ -5,6 +5,7 @@
 
 use crate::{Error, rpc};
 use meshwork_client::{ErrorKind, Inspection, MemberStatus, Mesh, Namespace, Owners, ReplicaCopy, ReplicaStanding};
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Instant;
 
@@ -12,7 +13,7 @@ use std::time::Instant;
 const FALLBACKS_ASKED: usize = 5;
 
 /// The replica on one node.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct ReplicaReport {
     /// The node's name.
     pub name: String,
@@ -21,15 +22,18 @@ pub struct ReplicaReport {
     /// How long it took to answer, seconds.
     pub seconds: f64,
     /// `None`: it did not answer.
+    #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     pub copy: Option<Inspection>,
     /// The reason why it did not answer.
     pub error: Option<String>,
 }
 
 /// The object of `explain -o json` and of `/v1/ns/{ns}/keys/{key}/explain`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Explained")]
 pub struct KeyReport {
     /// The version of this object's schema: 1.
+    #[schemars(extend("const" = 1))]
     pub schema_version: u32,
     /// The key, with replacement characters for bytes that are not UTF-8.
     pub key: String,
@@ -37,6 +41,7 @@ pub struct KeyReport {
     pub namespace: String,
     /// Partition, owners and fallback nodes.
     #[serde(flatten)]
+    #[schemars(with = "crate::core_schemas::Owners")]
     pub place: Owners,
     /// The replicas on the owners, and on fallback nodes that hold something.
     pub copies: Vec<ReplicaReport>,

@@ -9,6 +9,7 @@ use crate::members::MemberReport;
 use meshwork_client::NodeStatus;
 use meshwork_core::wire::control::RoundTrip;
 use meshwork_transport::{RENEW_WITHIN, rfc3339};
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
@@ -16,7 +17,7 @@ use std::{
 };
 
 /// How bad a finding is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Severity {
     /// Clients are served. The operator should act before that changes.
@@ -26,7 +27,7 @@ pub enum Severity {
 }
 
 /// A problem that a rule found.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Finding {
     /// How bad it is.
     pub severity: Severity,

@@ -3,14 +3,16 @@
 use crate::members::{self, MemberReport};
 use crate::{Error, rpc};
 use meshwork_client::{MemberStatus, Mesh};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// One node's backlog, as a target and as a holder of hints.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Backlog {
     /// Its name.
     pub name: String,
     /// `alive`, `suspect` or `down`.
+    #[schemars(extend("enum" = ["alive", "suspect", "down"]))]
     pub health: String,
     /// Hints that other nodes hold for it. Older nodes do not report the targets of their hints.
     pub waiting: u64,
@@ -25,9 +27,10 @@ pub struct Backlog {
 }
 
 /// The object of `meshwork hints -o json`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Hints {
     /// The version of this object's schema: 1.
+    #[schemars(extend("const" = 1))]
     pub schema_version: u32,
     /// The total number of hints.
     pub hints: u64,

@@ -3,11 +3,12 @@
 use crate::{Error, rpc};
 use meshwork_client::{ClientControl, ControlReply, Mesh};
 use meshwork_core::wire::traffic::{HotKey, SlowCall, Traffic};
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::{cmp::Reverse, collections::BTreeMap};
 
 /// A key that is read often.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Hot {
     /// Its namespace; empty if the node has too many namespaces to track each.
     pub namespace: String,
@@ -18,7 +19,7 @@ pub struct Hot {
 }
 
 /// A slow request.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Slow {
     /// When it was answered, seconds since 1970.
     pub at: f64,

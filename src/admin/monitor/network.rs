@@ -2,12 +2,14 @@
 
 use crate::monitor::findings::MeshStatus;
 use meshwork_client::{NodeId, NodeStatus};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// Matrices of measurements. A row is the measuring node and a column is its peer, both in the order of `nodes`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Network {
     /// The version of this object's schema: 1.
+    #[schemars(extend("const" = 1))]
     pub schema_version: u32,
     /// Names of the members.
     pub nodes: Vec<String>,

@@ -2,6 +2,7 @@
 
 use meshwork_client::NodeStatus;
 use meshwork_core::wire::control::{Durations, NamespaceFigures};
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -145,7 +146,8 @@ impl Activity {
 }
 
 /// Rates over the time since the sample before.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "Rates")]
 pub struct Point {
     /// Seconds since 1970.
     pub at: f64,

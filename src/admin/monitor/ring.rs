@@ -3,14 +3,17 @@
 use crate::Error;
 use meshwork_client::NodeStatus;
 use meshwork_core::ring::LayoutName;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// The object of `ring show -o json` and of `/v1/ring`.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Ring {
     /// The version of this object's schema: 1.
+    #[schemars(extend("const" = 1))]
     pub schema_version: u32,
     /// The newest layout.
+    #[schemars(with = "crate::core_schemas::Layout")]
     pub layout: LayoutName,
     /// Whether every member acknowledged it.
     pub agreed: bool,
@@ -19,7 +22,7 @@ pub struct Ring {
 }
 
 /// One member's share.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Share {
     /// Its id.
     pub node: String,

@@ -16,6 +16,7 @@ use crate::monitor::findings::MeshStatus;
 use crate::{Error, members, rpc};
 use meshwork_client::{Mesh, NodeStatus};
 use meshwork_core::{namespace::Namespace, wire::control::MemberStatus};
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use std::time::Duration;
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The object of `check rollout -o json`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Rollout {
     /// Whether one node may go down now.
     pub safe: bool,

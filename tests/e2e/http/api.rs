@@ -370,6 +370,25 @@ fn a_page_of_another_origin_changes_nothing() {
 }
 
 #[test]
+fn behind_a_proxy_only_the_browser_can_vouch_for_an_origin() {
+    let mesh = open();
+    let change = |more: &str| {
+        let headers = format!("Origin: https://mesh.example\r\n{more}");
+        http::send(mesh.nodes[0].http, "PUT", "/v1/ns/default/keys/proxied", &headers, "v").unwrap().0
+    };
+    assert_eq!(change("Sec-Fetch-Site: same-origin\r\n"), 200);
+    for more in [
+        "",
+        "Sec-Fetch-Site: same-site\r\n",
+        "Sec-Fetch-Site: cross-site\r\n",
+        "Sec-Fetch-Site: none\r\n",
+        "X-Forwarded-Host: mesh.example\r\n",
+    ] {
+        assert_eq!(change(more), 403, "{more}");
+    }
+}
+
+#[test]
 fn in_tls_a_caller_needs_a_certificate_or_a_token() {
     let mesh = open();
     let at = mesh.nodes[0].http;
@@ -462,7 +481,8 @@ fn fits(document: &Value, schema: &Value, answer: &Value, place: &str) {
     }
     let parts = schema["allOf"].as_array().into_iter().flatten();
     // What may be null names its other form first.
-    for part in parts.chain(schema["oneOf"].as_array().and_then(|forms| forms.first())) {
+    let forms = ["oneOf", "anyOf"].into_iter().filter_map(|name| schema[name].as_array()?.first());
+    for part in parts.chain(forms) {
         fits(document, part, answer, place);
     }
     if let (Some(known), Some(fields)) = (schema["properties"].as_object(), answer.as_object()) {
@@ -508,6 +528,10 @@ fn the_openapi_document_is_true() {
     for (method, path, asked) in [
         ("put", "/v1/ns/{ns}", "/v1/ns/fresh?dry_run=true"),
         ("post", "/v1/ns/{ns}/flush", "/v1/ns/default/flush?dry_run=true"),
+        ("put", "/v1/ns/{ns}", "/v1/ns/flushed"),
+        ("post", "/v1/ns/{ns}/flush", "/v1/ns/flushed/flush"),
+        ("delete", "/v1/ns/{ns}", "/v1/ns/flushed"),
+        ("patch", "/v1/ns/{ns}/keys/{key}", "/v1/ns/default/keys/k?ttl=5m"),
         ("post", "/v1/nodes/{node}/drain", "/v1/nodes/node-0/drain?dry_run=true"),
         ("put", "/v1/ns/{ns}/keys/{key}", "/v1/ns/default/keys/k"),
         ("put", "/v1/ns/{ns}/keys/{key}", "/v1/ns/default/keys/k?dry_run=true"),
@@ -530,6 +554,8 @@ fn the_openapi_document_has_the_headers_and_statuses_of_entries() {
         ("PUT", "", "If-None-Match", "*", 412),
         ("PUT", "", "If-Match", "\"1.1\"", 412),
         ("GET", "", "Meshwork-Consistency", "r=1", 200),
+        ("GET", "", "If-None-Match", "*", 304),
+        ("GET", "", "If-Match", "\"1.1\"", 412),
         ("PATCH", "", "Meshwork-Deadline", "5s", 400),
         ("DELETE", "", "If-Match", "\"1.1\"", 412),
         ("DELETE", "", "Meshwork-Deadline", "5s", 200),
@@ -548,5 +574,63 @@ fn the_openapi_document_has_the_headers_and_statuses_of_entries() {
         for name in told.keys().filter(|name| *name == "etag" || name.starts_with("meshwork-")) {
             assert!(described.keys().any(|known| known.eq_ignore_ascii_case(name)), "{method}: {code} lacks {name}");
         }
+    }
+}
+
+#[test]
+fn a_conditional_read_answers_304_until_the_value_changes() {
+    let (mesh, path) = (open(), "/v1/ns/default/keys/revalidated");
+    let read = |tags: &str| http::send(mesh.nodes[0].http, "GET", path, &format!("If-None-Match: {tags}\r\n"), "");
+    assert_eq!(read("*").unwrap().0, 404);
+    ask(&mesh, "PUT", &format!("{path}?ttl=5m"), "ada");
+    let tag = head(&mesh, "GET", path, "").1["etag"].clone();
+    for tags in [tag.clone(), format!("W/{tag}"), format!("\"other\", {tag}"), "*".to_owned()] {
+        assert_eq!(read(&tags).unwrap(), (304, String::new()), "{tags}");
+    }
+    let (code, headers) = head(&mesh, "HEAD", path, &format!("If-None-Match: {tag}\r\n"));
+    assert!(code == 304 && headers["etag"] == tag && headers.contains_key("meshwork-ttl"), "{code} {headers:?}");
+    assert_eq!(read("\"other\"").unwrap(), (200, "ada".to_owned()));
+    ask(&mesh, "PUT", path, "eve");
+    assert_eq!(read(&tag).unwrap(), (200, "eve".to_owned()));
+}
+
+#[test]
+fn if_match_with_a_star_or_a_list_changes_only_an_existing_value() {
+    let (mesh, path) = (open(), "/v1/ns/default/keys/existing");
+    let at = mesh.nodes[0].http;
+    let send =
+        |method, tags: &str, body| http::send(at, method, path, &format!("If-Match: {tags}\r\n"), body).unwrap().0;
+    assert_eq!((send("PUT", "*", "early"), send("DELETE", "*", "")), (412, 412));
+    assert_eq!(http::get(at, path).unwrap().0, 404);
+    ask(&mesh, "PUT", path, "ada");
+    // Each writer meets the condition, whatever the others write at the same time.
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| assert_eq!(send("PUT", "*", "eve"), 200));
+        }
+    });
+    assert_eq!(http::get(at, path).unwrap().1, "eve");
+    let tags = format!("\"1.1\", {}", head(&mesh, "GET", path, "").1["etag"]);
+    assert_eq!((send("PUT", &tags, "grace"), send("PUT", &tags, "late")), (200, 412));
+    assert_eq!(http::get(at, path).unwrap().1, "grace");
+    assert_eq!((send("DELETE", "*", ""), http::get(at, path).unwrap().0), (200, 404));
+}
+
+#[test]
+fn the_openapi_document_gives_parameters_their_types_and_defines_what_it_refers_to() {
+    let document = ask(&open(), "GET", "/v1/openapi.json", "").1;
+    for (method, path, name, kind) in [
+        ("get", "/v1/ns/{ns}/keys", "limit", "integer"),
+        ("get", "/v1/history", "after", "number"),
+        ("post", "/v1/nodes/{node}/remove", "force", "boolean"),
+        ("post", "/v1/nodes/{node}/weight", "to", "integer"),
+        ("post", "/v1/nodes/{node}/zone", "to", "string"),
+        ("delete", "/v1/plan", "dry_run", "boolean"),
+    ] {
+        let parameters = document["paths"][path][method]["parameters"].as_array().unwrap();
+        assert_eq!(parameters.iter().find(|it| it["name"] == name).unwrap()["schema"]["type"], kind, "{path} {name}");
+    }
+    for target in document.to_string().split("\"#").skip(1).filter_map(|rest| rest.split('"').next()) {
+        assert!(document.pointer(target).is_some(), "{target}");
     }
 }

@@ -11,7 +11,10 @@ use crate::support::{
     wait::{LIMIT, wait_for, wait_until},
 };
 use serde_json::Value;
-use std::io::Write;
+use std::{
+    io::{BufRead, BufReader, Read, Write},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+};
 
 const VIEWS: [&str; 11] =
     ["overview", "checks", "nodes", "ring", "traffic", "hot", "hints", "network", "events", "namespaces", "keys"];
@@ -385,4 +388,57 @@ fn a_caller_without_rights_signs_in_with_a_token() {
     browser.press(ENTER);
     browser.until("the mesh", "document.querySelector('h1')?.textContent == 'All is well'");
     browser.until("who is signed in", "document.getElementById('account').textContent.includes('ada')");
+}
+
+/// Forwards one request as a reverse proxy does: it removes the prefix `/mesh` from the path, and replaces `Host`.
+fn forward(mut browser: TcpStream, node: SocketAddr) -> std::io::Result<()> {
+    let (mut request, mut head, mut length) = (BufReader::new(browser.try_clone()?), String::new(), 0);
+    for line in request.by_ref().lines() {
+        let line = line?;
+        match line.split_once(": ") {
+            _ if line.is_empty() => break,
+            None if line.contains(" /mesh/") => head += &format!("{}\r\n", line.replacen(" /mesh/", " /", 1)),
+            None => return browser.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"),
+            Some(("Host" | "Connection", _)) => {}
+            Some((name, value)) => {
+                length = if name == "Content-Length" { value.parse().expect("a length") } else { length };
+                head += &format!("{line}\r\n");
+            }
+        }
+    }
+    let mut upstream = TcpStream::connect(node)?;
+    write!(upstream, "{head}Host: {node}\r\nConnection: close\r\n\r\n")?;
+    std::io::copy(&mut request.take(length), &mut upstream)?;
+    std::io::copy(&mut upstream, &mut browser)?;
+    browser.shutdown(Shutdown::Both)
+}
+
+#[test]
+fn behind_a_reverse_proxy_with_a_path_prefix_the_console_changes_the_mesh_and_another_origin_cannot() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console behind a proxy", home.path()) else { return };
+    let mesh = open_mesh(1);
+    let (node, listener) = (mesh.nodes[0].http, TcpListener::bind("127.0.0.1:0").unwrap());
+    let base = format!("http://{}/mesh/", listener.local_addr().unwrap());
+    // The proxy ends with the test's process.
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            std::thread::spawn(move || drop(forward(stream, node)));
+        }
+    });
+    let is_drained = || mesh.nodes[0].status().unwrap()["members"][0]["drained"] == true;
+
+    // This page has another port than the proxy, so it has another origin.
+    browser.open(&format!("http://{node}/livez"));
+    browser.run(&format!("fetch('{base}v1/nodes/node-0/drain', {{ method: 'POST', mode: 'no-cors' }}).catch(() => 0)"));
+    mesh.nodes[0].says(&["POST /v1/nodes/node-0/drain", "403"]);
+    assert!(!is_drained());
+
+    browser.open(&format!("{base}#/nodes/node-0"));
+    browser.until("the node", "document.querySelector('h1')?.textContent == 'node-0'");
+    browser.run(&click("Drain"));
+    let confirm = "[...document.querySelectorAll('dialog button')].find((it) => it.textContent == 'Drain')";
+    browser.until("the effect", &format!("{confirm}?.disabled === false"));
+    browser.run(&format!("{confirm}.click()"));
+    wait_until("the drain", is_drained);
 }
