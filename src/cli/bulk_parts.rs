@@ -29,11 +29,13 @@ pub(crate) struct Filling<'t> {
     is_ours: bool,
     /// The number of elements written; for a list, its length after the last push.
     length: u64,
-    /// Whether a written field expires, so that the key may vanish between two parts.
-    has_expiries: bool,
+    /// Whether all written fields expire, so that the key may expire between two parts.
+    all_expire: bool,
+    /// Whether the mesh evicted the key between two parts, or a client deleted it.
+    has_vanished: bool,
     /// Whether a push was retried, and so may be applied twice.
     is_uncertain: bool,
-    /// The result, if it is known before the last part.
+    /// The result of a write that ended before the last part.
     end: Option<Result<Outcome, Error>>,
 }
 
@@ -62,16 +64,16 @@ fn length_of(result: &MutationResult) -> u64 {
 
 impl<'t> Filling<'t> {
     pub(crate) fn new(target: &'t Target, key: &[u8], expires: Option<Instant>) -> Self {
-        let (is_marked, is_ours, has_expiries, is_uncertain) = (false, false, false, false);
         Self {
             target,
             key: key.to_vec(),
             expires,
-            is_marked,
-            is_ours,
+            is_marked: false,
+            is_ours: false,
             length: 0,
-            has_expiries,
-            is_uncertain,
+            all_expire: true,
+            has_vanished: false,
+            is_uncertain: false,
             end: None,
         }
     }
@@ -81,7 +83,12 @@ impl<'t> Filling<'t> {
         self.end.is_some()
     }
 
-    /// Makes `finish` delete what was written, because the source has no more of the collection.
+    /// Whether the key was evicted or deleted before its last part. `finish` then returns `Outcome::Gone`.
+    pub(crate) fn has_vanished(&self) -> bool {
+        self.has_vanished
+    }
+
+    /// Makes `finish` delete the written elements. Call it if the source cannot deliver the rest.
     pub(crate) fn abandon(&mut self) {
         self.end.get_or_insert(Ok(Outcome::Gone));
     }
@@ -111,7 +118,7 @@ impl<'t> Filling<'t> {
         if !self.is_marked || end.as_ref().is_err_and(Error::is_retryable) {
             return end;
         }
-        // A key of another kind belongs to a client.
+        // A client has replaced the key with another type, so the key must stay.
         let is_replaced = end.as_ref().is_err_and(|error| *error.kind() == ErrorKind::WrongKind);
         let is_incomplete = self.is_ours && !is_replaced && !matches!(end, Ok(Outcome::Copied));
         let namespace = &self.target.namespace;
@@ -146,14 +153,15 @@ impl<'t> Filling<'t> {
         }
         let (edit, mut length) = (mutation(kind, part), self.length + part.len() as u64);
         if target.dry_run {
-            // Only the checks run.
+            // A dry run ends after the checks above.
         } else if self.length == 0 {
             if !self.create(edit, ttl).await? {
                 return Ok(Some(Outcome::Kept));
             }
-        } else if !self.has_expiries && target.namespace.get_entry(&self.key).await?.is_none() {
+        } else if !self.all_expire && target.namespace.get_entry(&self.key).await?.is_none() {
             // The key was deleted or evicted. The remaining parts would create an incomplete collection.
             self.is_ours = false;
+            self.has_vanished = target.ttl(self.expires) != Some(Duration::ZERO);
             return Ok(Some(Outcome::Gone));
         } else if kind == Kind::List {
             self.is_uncertain |= is_repeated;
@@ -162,7 +170,7 @@ impl<'t> Filling<'t> {
             target.namespace.edit_new(&self.key, &edit, ttl).await?;
         }
         self.length = length;
-        self.has_expiries |= part.iter().any(|it| it.expires_at.is_some());
+        self.all_expire &= part.iter().all(|it| it.expires_at.is_some());
         Ok(None)
     }
 

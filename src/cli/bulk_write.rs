@@ -164,7 +164,7 @@ impl Target {
         ttl: Option<Duration>,
         is_repeated: bool,
     ) -> Result<Outcome, Error> {
-        let there = self.namespace.get_entry(key).await?;
+        let there = if self.dry_run && !self.keep { None } else { self.namespace.get_entry(key).await? };
         // An existing large collection may be incomplete, so `Filling` decides whether it stays.
         if there.is_some() && self.keep && !(self.takes_large && bytes_of(edit) > self.value_max) {
             return Ok(Outcome::Kept);
@@ -199,8 +199,8 @@ impl Target {
             }
             (Some(_), None) => {}
             (None, _) => {
-                // The read may miss the write of an attempt whose reply was lost. A list would then get its elements
-                // twice.
+                // An earlier attempt may have written the key although the read misses it. Without the delete, a list
+                // would get its elements twice.
                 if there.is_some() || is_repeated {
                     self.namespace.delete(key).await?;
                 }

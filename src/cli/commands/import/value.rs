@@ -1,13 +1,13 @@
 //! Converts a Redis value to a value of the mesh, and writes it.
 
-use super::source::Type;
+use super::{hyperloglog, source::Type};
 use crate::bulk_parts::Filling;
 use crate::bulk_write::{Outcome, Target, Value};
 use bytes::Bytes;
 use meshwork_client::{Entry, Error};
 use meshwork_core::value::mutation::{score, score_bytes};
 use meshwork_core::value::{
-    End, Field, Kind, ListChange, Mutation, MutationOp, PutCondition, Stream, StreamChange, Typed,
+    End, Field, Kind, ListChange, Mutation, MutationOp, PutCondition, Registers, Stream, StreamChange, Typed,
 };
 use std::{collections::BTreeMap, time::Instant};
 
@@ -32,6 +32,12 @@ pub(super) async fn write(
     }
     let (kind, content) = match kind {
         Type::Text => return target.write(key, &Value::Text(&parts[0]), expires).await,
+        Type::HyperLogLog => {
+            let registers = hyperloglog::decode(&parts[0]).expect("the source has checked the encoding");
+            let is_same = |there: &Entry| Registers::of_value(&there.value).as_ref() == Some(&registers);
+            let edit = Mutation { kind: Kind::HyperLogLog, change: MutationOp::Count(registers.clone()) };
+            return target.write(key, &Value::Collection { edit, is_same: &is_same }, expires).await;
+        }
         Type::List => return list(target, key, parts, expires).await,
         Type::Stream => return stream(target, key, parts, expires).await,
         Type::Hash => (Kind::Hash, pairs(parts)),
@@ -57,7 +63,8 @@ pub(super) async fn add(
 ) {
     let named = |value: fn(&Bytes) -> Bytes| parts.chunks_exact(2).map(|pair| (&*pair[0], value(&pair[1]))).collect();
     let (kind, elements): (Kind, Vec<(&[u8], Bytes)>) = match kind {
-        Type::Text | Type::List => (Kind::List, parts.iter().map(|value| (&[][..], value.clone())).collect()),
+        Type::Text | Type::HyperLogLog => unreachable!("strings have no pages"),
+        Type::List => (Kind::List, parts.iter().map(|value| (&[][..], value.clone())).collect()),
         Type::Set => (Kind::Set, parts.iter().map(|name| (&**name, Bytes::new())).collect()),
         Type::Hash => (Kind::Hash, named(Bytes::clone)),
         Type::SortedSet => (Kind::SortedSet, named(scored)),

@@ -1,4 +1,6 @@
-//! Reads RESP2 replies with bounded memory. An oversized reply is consumed, but only its prefix is kept.
+//! Encodes pipelines, and reads RESP2 replies with bounded memory.
+//!
+//! An oversized reply is consumed, but only its prefix is kept.
 
 use bytes::Bytes;
 use std::{
@@ -52,6 +54,10 @@ impl Tree {
         if let Self::Leaf(text) = self { text.as_ref() } else { None }
     }
 
+    pub(super) fn parsed<T: std::str::FromStr>(&self) -> Option<T> {
+        std::str::from_utf8(self.text()?).ok()?.parse().ok()
+    }
+
     pub(super) fn branch(&self) -> &[Self] {
         if let Self::Branch(parts) = self { parts } else { &[] }
     }
@@ -63,24 +69,104 @@ impl Tree {
     }
 }
 
-/// Appends a command to a request.
-pub(super) fn command(out: &mut Vec<u8>, words: &[&[u8]]) {
-    out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
-        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
+/// Commands that are sent together.
+#[derive(Default)]
+pub(super) struct Pipeline {
+    bytes: Vec<u8>,
+    commands: u64,
+}
+
+impl Pipeline {
+    /// A pipeline with one command.
+    pub(super) fn of(words: &[&[u8]]) -> Self {
+        let mut pipeline = Self::default();
+        pipeline.add(words);
+        pipeline
+    }
+
+    pub(super) fn add(&mut self, words: &[&[u8]]) {
+        self.commands += 1;
+        self.bytes.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
+        for word in words {
+            self.bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+            self.bytes.extend_from_slice(word);
+            self.bytes.extend_from_slice(b"\r\n");
+        }
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub(super) fn commands(&self) -> u64 {
+        self.commands
     }
 }
+
+/// An error reply that ends a read. It travels inside an `io::Error`.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    command: String,
+    reason: String,
+}
+
+impl Refusal {
+    pub(super) fn error(command: &str, reason: &str) -> Error {
+        Error::other(Self { command: command.to_owned(), reason: reason.to_owned() })
+    }
+
+    pub(super) fn of(error: &Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    /// The first word of the reply, such as `NOAUTH`.
+    pub(super) fn code(&self) -> &str {
+        self.reason.split(' ').next().unwrap_or_default()
+    }
+
+    /// Whether the same command may succeed later.
+    pub(super) fn is_temporary(&self) -> bool {
+        ["BUSY", "LOADING", "TRYAGAIN", "CLUSTERDOWN", "MASTERDOWN"].contains(&self.code())
+    }
+}
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "it refused {}: {}", self.command, self.reason)
+    }
+}
+
+impl std::error::Error for Refusal {}
 
 /// Reads replies from a connection.
 pub(super) struct ReplyReader<R> {
     stream: BufReader<R>,
+    /// The number of replies that have begun. Elements of arrays do not count.
+    count: u64,
+    /// The number of unread elements in the arrays that have begun.
+    unread: usize,
 }
 
 impl<R: AsyncRead + Unpin> ReplyReader<R> {
     pub(super) fn new(stream: R) -> Self {
-        Self { stream: BufReader::with_capacity(64 * 1024, stream) }
+        Self { stream: BufReader::with_capacity(64 * 1024, stream), count: 0, unread: 0 }
+    }
+
+    /// The number of replies that were read completely or in part.
+    pub(super) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Discards replies until `count` commands are answered completely.
+    pub(super) async fn skip_until(&mut self, count: u64) -> Result<()> {
+        while self.count < count || self.unread > 0 {
+            if let Err(error) = self.next(0).await
+                && Refusal::of(&error).is_none()
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// The buffered input; waits for at least one byte.
@@ -127,9 +213,14 @@ impl<R: AsyncRead + Unpin> ReplyReader<R> {
         Ok(kept.into())
     }
 
-    /// Reads the next reply. A string longer than `most` bytes becomes `Reply::Long`.
+    /// Reads the next reply. A string longer than `most` bytes becomes `Reply::Long`. A temporary refusal such as
+    /// `BUSY` becomes an error, so that the connection can repeat the pipeline.
     pub(super) async fn next(&mut self, most: usize) -> Result<Reply> {
         let line = self.line().await?;
+        match self.unread.checked_sub(1) {
+            Some(unread) => self.unread = unread,
+            None => self.count += 1,
+        }
         let (kind, rest) = line.split_first().ok_or_else(|| unexpected_reply(&line))?;
         let number = || {
             std::str::from_utf8(rest)
@@ -139,11 +230,17 @@ impl<R: AsyncRead + Unpin> ReplyReader<R> {
         };
         match kind {
             b'+' => Ok(Reply::Text(Bytes::copy_from_slice(rest))),
-            b'-' => Ok(Reply::Refused(String::from_utf8_lossy(rest).into_owned())),
+            b'-' => {
+                let refusal = Refusal { command: "a command".to_owned(), reason: String::from_utf8_lossy(rest).into() };
+                if refusal.is_temporary() { Err(Error::other(refusal)) } else { Ok(Reply::Refused(refusal.reason)) }
+            }
             b':' => Ok(Reply::Number(number()?)),
             b'$' | b'*' => match (kind, usize::try_from(number()?)) {
                 (_, Err(_)) => Ok(Reply::Nil),
-                (b'*', Ok(length)) => Ok(Reply::List(length)),
+                (b'*', Ok(length)) => {
+                    self.unread = self.unread.saturating_add(length);
+                    Ok(Reply::List(length))
+                }
                 (_, Ok(length)) if length > most => Ok(Reply::Long(self.bytes(length, PREFIX_BYTES).await?, length)),
                 (_, Ok(length)) => Ok(Reply::Text(self.bytes(length, length).await?)),
             },
@@ -154,7 +251,7 @@ impl<R: AsyncRead + Unpin> ReplyReader<R> {
     /// Reads the next reply with its nested arrays. The inner error is an error reply, or a reply above `most` bytes,
     /// which is consumed and discarded.
     pub(super) async fn tree(&mut self, most: usize) -> Result<std::result::Result<Tree, List>> {
-        // Lists that are not complete yet, each with how many parts are missing.
+        // The incomplete arrays, each with the number of its unread elements.
         let (mut open, mut bytes): (Vec<(Vec<Tree>, usize)>, usize) = (Vec::new(), 0);
         loop {
             let part = match self.next(most.saturating_sub(bytes)).await? {
@@ -250,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_passed_over() {
+    fn an_oversized_reply_is_skipped() {
         let long = [&b"$200\r\n"[..], &[b'x'; 200], b"\r\n:1\r\n"].concat();
         let (first, next) =
             read(&long, async |replies| Ok((replies.next(199).await?, replies.next(0).await?))).unwrap();

@@ -2,14 +2,17 @@
 //!
 //! Keys may change or expire at any time, so a TTL and its value are requested back to back. One pipeline fetches about
 //! `BATCH_BYTES` of values, as `MEMORY USAGE` estimates them, which bounds the memory on both sides. `pages`
-//! reads larger collections.
+//! reads larger collections, because Redis serves no other client while it sends one whole.
 
 mod pages;
 
 use super::{
-    address::{Address, Stream},
-    wire::{List, Reply, ReplyReader, Tree, command},
+    connection::{Connection, Replies, malformed},
+    hyperloglog,
+    wire::{List, Pipeline, Refusal, Reply, Tree},
 };
+use crate::bulk_write::Target;
+use crate::error::Failure;
 use bytes::Bytes;
 use meshwork_core::{
     limits::KEY_BYTES_MAX,
@@ -22,10 +25,9 @@ use meshwork_core::{
 };
 use std::{
     collections::VecDeque,
-    io::{Error, ErrorKind, Result},
+    io,
     time::{Duration, Instant},
 };
-use tokio::io::{AsyncRead, AsyncWriteExt, ReadHalf, WriteHalf};
 
 /// The `COUNT` of each `SCAN`.
 const PAGE: &[u8] = b"500";
@@ -35,9 +37,14 @@ const TEXT_MAX: usize = 1024;
 const BATCH_BYTES: usize = 16 << 20;
 /// A value is not read whole if its `MEMORY USAGE` exceeds `value_max` by this factor.
 const OVERHEAD: usize = 8;
+/// Without `MEMORY USAGE`, a collection with more elements is read in pages.
+const UNSIZED_ELEMENTS_MAX: usize = 1_000;
 /// The overhead of a collection in a namespace: a fixed part, and a part per element.
 const COLLECTION_BYTES: usize = 128;
 const NAME_BYTES: usize = 18;
+/// The overhead of an element in a large collection.
+const LARGE_NAME_BYTES: usize = 47;
+pub(super) const MOVED: &str = "its slot is on another node of the cluster";
 pub(super) const ELEMENT_TOO_LONG: &str = "an element is longer than the namespace allows (value_max)";
 const TOO_LONG: &str = "the value is longer than the namespace allows (value_max)";
 /// A longer TTL is treated as no expiry.
@@ -47,6 +54,8 @@ const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Type {
     Text,
+    /// Redis reports it as a string.
+    HyperLogLog,
     Hash,
     Set,
     SortedSet,
@@ -56,7 +65,7 @@ pub(super) enum Type {
 
 impl Type {
     /// Parses the reply to `TYPE`. The error is the reason why the type cannot be copied.
-    fn of(name: &[u8]) -> std::result::Result<Self, &'static str> {
+    fn of(name: &[u8]) -> Result<Self, &'static str> {
         match name {
             b"string" => Ok(Self::Text),
             b"hash" => Ok(Self::Hash),
@@ -71,11 +80,50 @@ impl Type {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Text => "strings",
+            Self::HyperLogLog => "HyperLogLogs",
             Self::Hash => "hashes",
             Self::Set => "sets",
             Self::SortedSet => "sorted sets",
             Self::List => "lists",
             Self::Stream => "streams",
+        }
+    }
+
+    fn is_string(self) -> bool {
+        matches!(self, Self::Text | Self::HyperLogLog)
+    }
+
+    /// The command that returns the length of a string, or the number of elements of a collection.
+    fn length_command(self) -> &'static [u8] {
+        match self {
+            Self::Text | Self::HyperLogLog => b"STRLEN",
+            Self::Hash => b"HLEN",
+            Self::Set => b"SCARD",
+            Self::SortedSet => b"ZCARD",
+            Self::List => b"LLEN",
+            Self::Stream => b"XLEN",
+        }
+    }
+
+    /// The estimated size of a value in the mesh.
+    pub(super) fn encoded_bytes(self, parts: &[Bytes]) -> usize {
+        self.content_bytes(parts, NAME_BYTES) + if self == Self::Text { 0 } else { COLLECTION_BYTES }
+    }
+
+    /// The estimated memory of these elements in a large collection.
+    pub(super) fn large_bytes(self, parts: &[Bytes]) -> usize {
+        self.content_bytes(parts, LARGE_NAME_BYTES)
+    }
+
+    fn content_bytes(self, parts: &[Bytes], per_element: usize) -> usize {
+        let bytes = parts.iter().map(Bytes::len).sum::<usize>();
+        match self {
+            Self::Text | Self::HyperLogLog => bytes,
+            Self::Set => bytes + per_element * parts.len(),
+            // The mesh stores a position with each item of a list, and a score in eight bytes.
+            Self::List => bytes + (per_element + 8) * parts.len(),
+            Self::SortedSet => parts.iter().step_by(2).map(|name| name.len() + per_element + 8).sum(),
+            Self::Hash | Self::Stream => bytes + per_element * (parts.len() / 2),
         }
     }
 }
@@ -87,16 +135,16 @@ pub(super) enum KeyContent {
     Value { kind: Type, parts: Vec<Bytes>, expires: Option<Instant>, fields_expire: Vec<Option<Instant>> },
     /// A collection that exceeds `value_max`, and was not read.
     Large(Type),
-    /// It was deleted or has expired since it was listed.
+    /// The key was deleted or expired after the scan listed it.
     Gone,
-    /// Why it cannot be copied.
+    /// The reason why the key cannot be copied.
     Skipped(&'static str),
 }
 
 impl KeyContent {
     /// A value that exceeds `value_max`.
     pub(super) fn too_long(kind: Type) -> Self {
-        if kind == Type::Text { Self::Skipped(TOO_LONG) } else { Self::Large(kind) }
+        if kind.is_string() { Self::Skipped(TOO_LONG) } else { Self::Large(kind) }
     }
 
     fn expiring(self, at: Option<Instant>) -> Self {
@@ -114,12 +162,13 @@ struct ScannedKey {
     bytes: usize,
 }
 
-/// A connection to Redis, with the state of the scan.
+/// A connection to one database, with the state of the scan.
 pub(super) struct Source {
-    replies: ReplyReader<ReadHalf<Box<dyn Stream>>>,
-    requests: WriteHalf<Box<dyn Stream>>,
+    connection: Connection,
     pattern: Option<String>,
     value_max: usize,
+    /// Whether the mesh accepts a collection in pages.
+    takes_large: bool,
     /// The `SCAN` cursor; `None` after the last page.
     cursor: Option<Bytes>,
     listed: VecDeque<ScannedKey>,
@@ -131,66 +180,38 @@ pub(super) struct Source {
 pub(super) type Batch = Vec<(Bytes, KeyContent)>;
 
 impl Source {
-    /// Logs in and chooses the database.
+    /// Selects the database. `target` gives the size limits.
     pub(super) async fn open(
-        stream: Box<dyn Stream>,
-        address: &Address,
+        mut connection: Connection,
+        database: u32,
         pattern: Option<String>,
-        value_max: usize,
-    ) -> Result<Self> {
-        let (read, requests) = tokio::io::split(stream);
-        let cursor = Some(Bytes::from_static(b"0"));
-        let (replies, listed) = (ReplyReader::new(read), VecDeque::new());
-        let mut source = Self { replies, requests, pattern, value_max, cursor, listed, has_field_expiry: true };
-        if let Some(password) = &address.password {
-            let user = address.user.as_deref().map(str::as_bytes);
-            let words: Vec<&[u8]> =
-                [Some(&b"AUTH"[..]), user, Some(password.as_bytes())].into_iter().flatten().collect();
-            source.one(&words).await?;
+        target: &Target,
+    ) -> Result<Self, Failure> {
+        // An ACL may forbid `SELECT`, and a new connection starts in database 0.
+        if database != 0 {
+            connection.require(&["SELECT", &database.to_string()]).await?;
         }
-        // `SELECT` may be forbidden to users who only read, and a new connection uses database 0 anyway.
-        if address.database != 0 {
-            source.one(&[b"SELECT", address.database.to_string().as_bytes()]).await?;
-        }
-        Ok(source)
-    }
-
-    /// Sends a pipeline and reads its replies concurrently, so that full socket buffers cannot deadlock.
-    async fn ask<T>(
-        &mut self,
-        request: &[u8],
-        read: impl AsyncFnOnce(&mut ReplyReader<ReadHalf<Box<dyn Stream>>>) -> Result<T>,
-    ) -> Result<T> {
-        let send = async {
-            self.requests.write_all(request).await?;
-            self.requests.flush().await
-        };
-        tokio::try_join!(send, read(&mut self.replies)).map(|((), read)| read)
-    }
-
-    async fn one(&mut self, words: &[&[u8]]) -> Result<Reply> {
-        let mut request = Vec::new();
-        command(&mut request, words);
-        let reply = self.ask(&request, async |replies| replies.next(TEXT_MAX).await).await?;
-        unless_refused(words[0], reply)
+        let (cursor, listed) = (Some(Bytes::from_static(b"0")), VecDeque::new());
+        let Target { value_max, takes_large, .. } = *target;
+        Ok(Self { connection, pattern, value_max, takes_large, cursor, listed, has_field_expiry: true })
     }
 
     /// The number of keys to copy; `None` with a pattern, where `DBSIZE` does not give it.
-    pub(super) async fn count(&mut self) -> Result<Option<u64>> {
+    pub(super) async fn count(&mut self) -> Result<Option<u64>, Failure> {
         if self.pattern.is_some() {
             return Ok(None);
         }
-        let Reply::Number(count) = self.one(&[b"DBSIZE"]).await? else { return Err(unexpected_reply("DBSIZE")) };
-        Ok(u64::try_from(count).ok())
+        Ok(self.connection.query(&["DBSIZE"]).await?.ok().and_then(|count| count.parsed()))
     }
 
     /// The next batch; `None` at the end.
-    pub(super) async fn next(&mut self) -> Result<Option<Batch>> {
+    pub(super) async fn next(&mut self) -> Result<Option<Batch>, Failure> {
         let mut batch = Vec::new();
         while self.listed.is_empty() && batch.is_empty() {
             let Some(cursor) = self.cursor.take() else { return Ok(None) };
             let keys = self.list(&cursor, &mut batch).await?;
-            self.describe(keys, &mut batch).await?;
+            let keys = self.read_types(keys, &mut batch).await?;
+            self.read_sizes(keys, &mut batch).await?;
         }
         let (mut together, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.listed.front()
@@ -199,125 +220,183 @@ impl Source {
             bytes += next.bytes;
             together.extend(self.listed.pop_front());
         }
-        self.read(together, &mut batch).await?;
-        if self.has_field_expiry {
-            self.has_field_expiry = self.read_field_expiries(&mut batch).await?;
-        }
+        batch.extend(self.read(&together).await?);
+        self.read_field_expiries(&mut batch).await?;
         Ok(Some(batch))
     }
 
-    /// A page of keys.
-    async fn list(&mut self, cursor: &[u8], batch: &mut Batch) -> Result<Vec<Bytes>> {
-        let pattern = self.pattern.as_deref().unwrap_or("*").to_owned();
-        let Reply::List(2) = self.one(&[b"SCAN", cursor, b"MATCH", pattern.as_bytes(), b"COUNT", PAGE]).await? else {
-            return Err(unexpected_reply("SCAN"));
+    /// Scans one page of keys. Keys that the mesh cannot store go to `batch`.
+    async fn list(&mut self, cursor: &[u8], batch: &mut Batch) -> Result<Vec<Bytes>, Failure> {
+        let pattern = self.pattern.as_deref().unwrap_or("*").as_bytes();
+        let pipeline = Pipeline::of(&[b"SCAN", cursor, b"MATCH", pattern, b"COUNT", PAGE]);
+        let read = async |replies: &mut Replies| {
+            match replies.next(TEXT_MAX).await? {
+                Reply::List(2) => {}
+                Reply::Refused(reason) => return Err(Refusal::error("SCAN", &reason)),
+                _ => return Err(malformed("SCAN")),
+            }
+            let Reply::Text(next) = replies.next(TEXT_MAX).await? else { return Err(malformed("SCAN")) };
+            let Reply::List(length) = replies.next(0).await? else { return Err(malformed("SCAN")) };
+            let mut keys = Vec::new();
+            for _ in 0..length {
+                keys.push(match replies.next(KEY_BYTES_MAX).await? {
+                    Reply::Text(key) if key.is_empty() => (key, Some("a key must not be empty")),
+                    Reply::Text(key) => (key, None),
+                    Reply::Long(key, _) => (key, Some("a key may have 1,024 bytes")),
+                    _ => return Err(malformed("SCAN")),
+                });
+            }
+            Ok((next, keys))
         };
-        let Reply::Text(next) = self.replies.next(TEXT_MAX).await? else { return Err(unexpected_reply("SCAN")) };
+        let (next, listed) = self.connection.ask(&pipeline, read).await?;
         self.cursor = Some(next).filter(|next| **next != b"0"[..]);
-        let Reply::List(length) = self.replies.next(0).await? else { return Err(unexpected_reply("SCAN")) };
-        let mut keys = Vec::with_capacity(length);
-        for _ in 0..length {
-            match self.replies.next(KEY_BYTES_MAX).await? {
-                Reply::Text(key) if key.is_empty() => batch.push((key, KeyContent::Skipped("a key must not be empty"))),
-                Reply::Text(key) => keys.push(key),
-                Reply::Long(key, _) => batch.push((key, KeyContent::Skipped("a key may have 1,024 bytes"))),
-                _ => return Err(unexpected_reply("SCAN")),
+        let mut keys = Vec::with_capacity(listed.len());
+        for (key, fault) in listed {
+            match fault {
+                Some(why) => batch.push((key, KeyContent::Skipped(why))),
+                None => keys.push(key),
             }
         }
         Ok(keys)
     }
 
-    /// Asks for the types and sizes of keys.
-    async fn describe(&mut self, keys: Vec<Bytes>, batch: &mut Batch) -> Result<()> {
-        let mut request = Vec::new();
-        for key in &keys {
-            command(&mut request, &[b"TYPE", key]);
-            command(&mut request, &[b"MEMORY", b"USAGE", key]);
-        }
-        let value_max = self.value_max;
-        let read = async |replies: &mut ReplyReader<_>| {
-            let mut listed = Vec::with_capacity(keys.len());
-            for key in keys {
-                let Reply::Text(kind) = unless_refused(b"TYPE", replies.next(TEXT_MAX).await?)? else {
-                    return Err(unexpected_reply("TYPE"));
-                };
-                let bytes = match replies.next(TEXT_MAX).await? {
-                    Reply::Number(bytes) => usize::try_from(bytes).unwrap_or(value_max),
-                    // The server may lack `MEMORY USAGE`, or the key may be gone. Assume the maximum size.
-                    _ => value_max,
-                };
-                match Type::of(&kind) {
-                    _ if *kind == b"none"[..] => batch.push((key, KeyContent::Gone)),
-                    Ok(kind) if bytes / OVERHEAD > value_max => batch.push((key, KeyContent::too_long(kind))),
-                    Ok(kind) => listed.push(ScannedKey { key, kind, bytes }),
-                    Err(why) => batch.push((key, KeyContent::Skipped(why))),
+    /// Sends a pipeline. Each reply must be a number, a short string or an error.
+    async fn short_replies(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, Failure> {
+        let read = async |replies: &mut Replies| {
+            let mut all = Vec::new();
+            for _ in 0..pipeline.commands() {
+                match replies.next(TEXT_MAX).await? {
+                    Reply::List(_) => return Err(malformed("a question about a key")),
+                    reply => all.push(reply),
                 }
             }
-            Ok(listed)
+            Ok(all)
         };
-        let listed = self.ask(&request, read).await?;
-        self.listed.extend(listed);
+        self.connection.ask(pipeline, read).await
+    }
+
+    /// Returns the keys of supported types. The others go to `batch`.
+    async fn read_types(&mut self, keys: Vec<Bytes>, batch: &mut Batch) -> Result<Vec<(Bytes, Type)>, Failure> {
+        let (mut pipeline, mut typed) = (Pipeline::default(), Vec::with_capacity(keys.len()));
+        keys.iter().for_each(|key| pipeline.add(&[b"TYPE", key]));
+        for (key, reply) in keys.into_iter().zip(self.short_replies(&pipeline).await?) {
+            let content = match reply {
+                Reply::Text(name) if *name == b"none"[..] => Ok(KeyContent::Gone),
+                Reply::Text(name) => match Type::of(&name) {
+                    Ok(kind) => {
+                        typed.push((key, kind));
+                        continue;
+                    }
+                    Err(why) => Ok(KeyContent::Skipped(why)),
+                },
+                Reply::Refused(reason) => refused("TYPE", &reason),
+                _ => Err(malformed("TYPE")),
+            };
+            batch.push((key, content.map_err(|error| self.connection.failure(&error))?));
+        }
+        Ok(typed)
+    }
+
+    /// Queues the keys that are small enough to be read whole. The others go to `batch`.
+    async fn read_sizes(&mut self, keys: Vec<(Bytes, Type)>, batch: &mut Batch) -> Result<(), Failure> {
+        let mut pipeline = Pipeline::default();
+        for (key, kind) in &keys {
+            pipeline.add(&[kind.length_command(), key]);
+            pipeline.add(&[b"MEMORY", b"USAGE", key]);
+        }
+        let (replies, most) = (self.short_replies(&pipeline).await?, self.value_max);
+        // A server may lack `MEMORY USAGE`. The read of the value handles the other reasons for a refusal.
+        let number = |reply: &Reply| if let Reply::Number(it) = reply { usize::try_from(*it).ok() } else { None };
+        for ((key, kind), sizes) in keys.into_iter().zip(replies.chunks_exact(2)) {
+            let (length, memory) = (number(&sizes[0]), number(&sizes[1]));
+            let bytes = if kind.is_string() { length.or(memory) } else { memory };
+            let is_large = match (length.unwrap_or(0), bytes) {
+                (length, _) if kind.is_string() => length > most,
+                (length, _) if length.saturating_mul(NAME_BYTES) > most => true,
+                (_, Some(bytes)) => bytes / OVERHEAD > most,
+                (length, None) => self.takes_large && length > UNSIZED_ELEMENTS_MAX,
+            };
+            if is_large {
+                batch.push((key, KeyContent::too_long(kind)));
+            } else {
+                self.listed.push_back(ScannedKey { key, kind, bytes: bytes.unwrap_or(most) });
+            }
+        }
         Ok(())
     }
 
     /// Reads values with their expiry.
-    async fn read(&mut self, keys: Vec<ScannedKey>, batch: &mut Batch) -> Result<()> {
-        let mut request = Vec::new();
-        for ScannedKey { key, kind, .. } in &keys {
-            command(&mut request, &[b"PTTL", key]);
+    async fn read(&mut self, keys: &[ScannedKey]) -> Result<Batch, Failure> {
+        let mut pipeline = Pipeline::default();
+        for ScannedKey { key, kind, .. } in keys {
+            pipeline.add(&[b"PTTL", key]);
             match kind {
-                Type::Text => command(&mut request, &[b"GET", key]),
-                Type::Hash => command(&mut request, &[b"HGETALL", key]),
-                Type::Set => command(&mut request, &[b"SMEMBERS", key]),
-                Type::SortedSet => command(&mut request, &[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]),
-                Type::List => command(&mut request, &[b"LRANGE", key, b"0", b"-1"]),
+                Type::Text | Type::HyperLogLog => pipeline.add(&[b"GET", key]),
+                Type::Hash => pipeline.add(&[b"HGETALL", key]),
+                Type::Set => pipeline.add(&[b"SMEMBERS", key]),
+                Type::SortedSet => pipeline.add(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]),
+                Type::List => pipeline.add(&[b"LRANGE", key, b"0", b"-1"]),
                 // `COUNT 0` returns all entries and all pending entries.
-                Type::Stream => command(&mut request, &[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"]),
+                Type::Stream => pipeline.add(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"]),
             }
         }
         let value_max = self.value_max;
-        let read = async |replies: &mut ReplyReader<_>| {
+        let read = async |replies: &mut Replies| {
+            let mut batch = Vec::with_capacity(keys.len());
             for ScannedKey { key, kind, .. } in keys {
-                let Reply::Number(left) = unless_refused(b"PTTL", replies.next(TEXT_MAX).await?)? else {
-                    return Err(unexpected_reply("PTTL"));
+                let expires = match replies.next(TEXT_MAX).await? {
+                    // A negative TTL means no expiry or no key. The reply with the value shows which.
+                    Reply::Number(left) => Ok(expiry(left)),
+                    Reply::Refused(reason) => Err(refused("PTTL", &reason)?),
+                    _ => return Err(malformed("PTTL")),
                 };
-                // A negative TTL means no expiry or no key. The reply with the value shows which.
-                let expires = expiry(left);
-                batch.push((key, value(replies, kind, value_max).await?.expiring(expires)));
+                let content = value(replies, *kind, value_max).await?;
+                batch.push((key.clone(), expires.map_or_else(|skipped| skipped, |at| content.expiring(at))));
             }
-            Ok(())
+            Ok(batch)
         };
-        self.ask(&request, read).await
+        self.connection.ask(&pipeline, read).await
     }
 
-    /// Reads the expiries of the fields of the hashes in `batch`. Returns whether the server knows such expiries.
-    async fn read_field_expiries(&mut self, batch: &mut Batch) -> Result<bool> {
-        let (mut request, mut hashes) = (Vec::new(), Vec::new());
+    /// Adds the expiries of fields to the hashes in `batch`, if the server has such expiries.
+    async fn read_field_expiries(&mut self, batch: &mut Batch) -> Result<(), Failure> {
+        if !self.has_field_expiry {
+            return Ok(());
+        }
+        let (mut pipeline, mut hashes) = (Pipeline::default(), Vec::new());
         for (key, content) in batch {
             let KeyContent::Value { kind: Type::Hash, parts, .. } = &*content else { continue };
             let count = (parts.len() / 2).to_string();
             let (start, fields) = ([b"HPTTL", &key[..], b"FIELDS", count.as_bytes()], parts.iter().step_by(2));
-            command(&mut request, &start.into_iter().chain(fields.map(|field| &field[..])).collect::<Vec<_>>());
+            pipeline.add(&start.into_iter().chain(fields.map(|field| &field[..])).collect::<Vec<_>>());
             hashes.push(content);
         }
-        let read = async |replies: &mut ReplyReader<_>| {
-            let mut is_known = true;
-            for content in hashes {
-                let KeyContent::Value { parts, fields_expire, .. } = &mut *content else { continue };
-                match replies.next(TEXT_MAX).await? {
-                    Reply::List(length) if length == parts.len() / 2 => {
-                        *fields_expire = field_expiries(replies, length).await?;
-                    }
-                    // Early versions of Redis 7.4 answer so for a missing key.
-                    Reply::List(0) => *content = KeyContent::Gone,
-                    Reply::Refused(words) if words.contains("unknown command") => is_known = false,
-                    Reply::Refused(words) => *content = changed("HPTTL", &words)?,
-                    _ => return Err(unexpected_reply("HPTTL")),
-                }
+        let read = async |replies: &mut Replies| {
+            let mut all = Vec::new();
+            for _ in 0..pipeline.commands() {
+                all.push(match replies.next(TEXT_MAX).await? {
+                    Reply::List(length) => Ok(field_expiries(replies, length).await?),
+                    Reply::Refused(reason) => Err(reason),
+                    _ => return Err(malformed("HPTTL")),
+                });
             }
-            Ok(is_known)
+            Ok(all)
         };
-        self.ask(&request, read).await
+        for (content, reply) in hashes.into_iter().zip(self.connection.ask(&pipeline, read).await?) {
+            let KeyContent::Value { parts, fields_expire, .. } = &mut *content else { continue };
+            match reply {
+                // Early versions of Redis 7.4 return an empty array for a missing key.
+                Ok(expiries) if expiries.is_empty() => *content = KeyContent::Gone,
+                Ok(expiries) if expiries.len() != parts.len() / 2 => {
+                    return Err(self.connection.failure(&malformed("HPTTL")));
+                }
+                Ok(expiries) if expiries.iter().any(Option::is_some) => *fields_expire = expiries,
+                Ok(_) => {}
+                Err(reason) if reason.contains("unknown command") => self.has_field_expiry = false,
+                Err(reason) => *content = refused("HPTTL", &reason).map_err(|error| self.connection.failure(&error))?,
+            }
+        }
+        Ok(())
     }
 }
 
@@ -327,55 +406,47 @@ fn expiry(left: i64) -> Option<Instant> {
     Some(Instant::now() + left)
 }
 
-/// Reads the numbers of a reply to `HPTTL`. A field that is gone has expired now.
-async fn field_expiries(
-    replies: &mut ReplyReader<impl AsyncRead + Unpin>,
-    count: usize,
-) -> Result<Vec<Option<Instant>>> {
-    let mut all = Vec::with_capacity(count);
+/// Reads the numbers of a reply to `HPTTL`. A missing field counts as expired.
+async fn field_expiries(replies: &mut Replies, count: usize) -> io::Result<Vec<Option<Instant>>> {
+    let mut all = Vec::new();
     for _ in 0..count {
-        let Reply::Number(left) = replies.next(0).await? else { return Err(unexpected_reply("HPTTL")) };
+        let Reply::Number(left) = replies.next(0).await? else { return Err(malformed("HPTTL")) };
         all.push(expiry(if left == NO_FIELD { 0 } else { left }));
     }
-    Ok(if all.iter().any(Option::is_some) { all } else { Vec::new() })
+    Ok(all)
 }
 
 /// Reads the reply that holds a value.
-async fn value(replies: &mut ReplyReader<impl AsyncRead + Unpin>, kind: Type, most: usize) -> Result<KeyContent> {
-    let found = |parts| KeyContent::Value { kind, parts, expires: None, fields_expire: Vec::new() };
-    if kind == Type::Text {
+async fn value(replies: &mut Replies, kind: Type, most: usize) -> io::Result<KeyContent> {
+    let found = |kind, parts| KeyContent::Value { kind, parts, expires: None, fields_expire: Vec::new() };
+    if kind.is_string() {
         return Ok(match replies.next(most).await? {
-            Reply::Text(text) if is_hyper_log_log(&text) => {
-                KeyContent::Skipped("a HyperLogLog cannot be copied: count again with PFADD")
-            }
-            Reply::Text(text) => found(vec![text]),
+            Reply::Text(text) if hyperloglog::decode(&text).is_some() => found(Type::HyperLogLog, vec![text]),
+            Reply::Text(text) => found(kind, vec![text]),
             Reply::Long(..) => KeyContent::Skipped(TOO_LONG),
             Reply::Nil => KeyContent::Gone,
-            Reply::Refused(words) => changed("GET", &words)?,
-            Reply::Number(_) | Reply::List(_) => return Err(unexpected_reply("GET")),
+            Reply::Refused(words) => refused("GET", &words)?,
+            Reply::Number(_) | Reply::List(_) => return Err(malformed("GET")),
         });
     }
     if kind == Type::Stream {
         return Ok(match replies.tree(most).await? {
-            Ok(stream) => found(parts_of(&stream).ok_or_else(|| unexpected_reply("XINFO"))?),
+            Ok(stream) => found(kind, parts_of(&stream).ok_or_else(|| malformed("XINFO"))?),
             Err(List::Refused(words)) if words.contains("no such key") => KeyContent::Gone,
-            Err(List::Refused(words)) => changed("XINFO", &words)?,
+            Err(List::Refused(words)) => refused("XINFO", &words)?,
             Err(_) => KeyContent::Large(kind),
         });
     }
     Ok(match replies.list(most).await? {
         List::Items(parts) if parts.is_empty() => KeyContent::Gone,
-        List::Items(parts) => {
-            let names = if matches!(kind, Type::Set | Type::List) { parts.len() } else { parts.len() / 2 };
-            let bytes = COLLECTION_BYTES + NAME_BYTES * names + parts.iter().map(Bytes::len).sum::<usize>();
-            if bytes > most { KeyContent::Large(kind) } else { found(parts) }
-        }
+        // The write decides whether the encoded value exceeds `value_max`.
+        List::Items(parts) => found(kind, parts),
         List::Long(_) => KeyContent::Large(kind),
-        List::Refused(words) => changed("a read", &words)?,
+        List::Refused(words) => refused("a read", &words)?,
     })
 }
 
-/// The parts of a stream, from what `XINFO STREAM key FULL` says.
+/// Converts a reply to `XINFO STREAM key FULL` to the parts of a stream.
 fn parts_of(stream: &Tree) -> Option<Vec<Bytes>> {
     let text = |tree: &Tree| std::str::from_utf8(tree.text()?).ok().map(str::to_owned);
     let id = |tree: &Tree| text(tree)?.parse::<StreamId>().ok();
@@ -418,31 +489,12 @@ fn flattened(parts: Parts) -> Vec<Bytes> {
     parts.0.into_iter().flat_map(|(name, value)| [Bytes::from(name), Bytes::from(value)]).collect()
 }
 
-/// Redis stores a HyperLogLog as a string. Its header is `HYLL`, one of two encodings, three zeros and a cached count.
-fn is_hyper_log_log(text: &[u8]) -> bool {
-    text.len() >= 16 && text.starts_with(b"HYLL") && text[4] <= 1 && text[5..8] == [0; 3]
-}
-
-/// Skips a key whose type has changed since `TYPE`. Any other error reply ends the import.
-fn changed(what: &str, words: &str) -> Result<KeyContent> {
-    if words.starts_with("WRONGTYPE") {
-        return Ok(KeyContent::Skipped("its type changed while it was read: run the import again"));
+/// Handles an error reply about one key. The key is skipped if it changed its type or its node during the import. Any
+/// other error ends the import.
+fn refused(command: &str, reason: &str) -> io::Result<KeyContent> {
+    match reason.split(' ').next() {
+        Some("WRONGTYPE") => Ok(KeyContent::Skipped("its type changed while it was read: run the import again")),
+        Some("MOVED" | "ASK") => Ok(KeyContent::Skipped(MOVED)),
+        _ => Err(Refusal::error(command, reason)),
     }
-    Err(refusal(what, words))
-}
-
-fn unless_refused(what: &[u8], reply: Reply) -> Result<Reply> {
-    match reply {
-        Reply::Refused(words) => Err(refusal(&String::from_utf8_lossy(what), &words)),
-        reply => Ok(reply),
-    }
-}
-
-/// The error kind distinguishes an error reply from a lost connection.
-fn refusal(what: &str, words: &str) -> Error {
-    Error::new(ErrorKind::PermissionDenied, format!("it refused {what}: {words}"))
-}
-
-fn unexpected_reply(what: &str) -> Error {
-    Error::new(ErrorKind::InvalidData, format!("its answer to {what} is not that of a Redis server"))
 }

@@ -1,22 +1,19 @@
 //! Reads a large Redis collection page by page, with `HSCAN`, `SSCAN`, `ZSCAN`, `LRANGE`, `XRANGE` and `XPENDING`.
 
-use super::super::wire::{List, Reply, Tree, command};
-use super::{
-    BATCH_BYTES, ELEMENT_TOO_LONG, KeyContent, Source, Type, changed, expiry, flattened, parts_of, unexpected_reply,
-};
+use super::super::connection::malformed;
+use super::super::wire::{List, Pipeline, Reply, Tree};
+use super::{BATCH_BYTES, ELEMENT_TOO_LONG, KeyContent, Source, Type, expiry, flattened, parts_of, refused};
+use crate::error::Failure;
 use bytes::Bytes;
 use meshwork_core::time::Wall;
 use meshwork_core::value::StreamId;
 use meshwork_core::value::stream::{Parts, PendingEntry, page_from};
-use std::{
-    io::Result,
-    time::{Instant, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 /// The number of elements in a page. It shrinks if a page exceeds the memory limit.
 const PAGE_ELEMENTS: u64 = 1_000;
 
-/// A read that is still to do.
+/// A pending read.
 #[derive(Clone)]
 enum Step {
     /// The cursor of a scan.
@@ -45,48 +42,59 @@ pub(in super::super) struct Pages<'s> {
     steps: Vec<Step>,
 }
 
-fn parsed<T: std::str::FromStr>(tree: &Tree) -> Option<T> {
-    std::str::from_utf8(tree.text()?).ok()?.parse().ok()
-}
-
 fn texts(tree: &Tree) -> Option<Vec<Bytes>> {
     tree.branch().iter().map(|part| part.text().cloned()).collect()
 }
 
 impl Source {
     /// Starts reading a collection. Returns its pages and its expiry.
-    pub(in super::super) async fn pages(&mut self, key: &Bytes, kind: Type) -> Result<(Pages<'_>, Option<Instant>)> {
-        let Reply::Number(left) = self.one(&[b"PTTL", key]).await? else { return Err(unexpected_reply("PTTL")) };
+    pub(in super::super) async fn pages(
+        &mut self,
+        key: &Bytes,
+        kind: Type,
+    ) -> Result<(Pages<'_>, Option<Instant>), Failure> {
+        let expires = match self.short_replies(&Pipeline::of(&[b"PTTL", key])).await?.pop() {
+            Some(Reply::Number(left)) => expiry(left),
+            // The last step repeats the command, and handles a refusal.
+            _ => None,
+        };
         let first = match kind {
             Type::List => Step::Length,
             Type::Stream => Step::Info,
-            Type::Text | Type::Hash | Type::Set | Type::SortedSet => Step::Scan(Bytes::from_static(b"0")),
+            Type::Text | Type::HyperLogLog | Type::Hash | Type::Set | Type::SortedSet => {
+                Step::Scan(Bytes::from_static(b"0"))
+            }
         };
         let steps = vec![Step::Exists, first];
-        Ok((Pages { source: self, key: key.clone(), kind, count: PAGE_ELEMENTS, steps }, expiry(left)))
+        Ok((Pages { source: self, key: key.clone(), kind, count: PAGE_ELEMENTS, steps }, expires))
     }
 }
 
 impl Pages<'_> {
     /// The next page, which may be empty; `None` after the last one. Anything but a `Value` ends the copy.
-    pub(in super::super) async fn next(&mut self) -> Result<Option<KeyContent>> {
+    pub(in super::super) async fn next(&mut self) -> Result<Option<KeyContent>, Failure> {
         let parts = loop {
             let step = match self.steps.pop() {
                 None => return Ok(None),
                 Some(Step::Groups(parts)) => break parts,
                 Some(step) => step,
             };
-            let (mut request, most) = (Vec::new(), BATCH_BYTES + 2 * self.source.value_max);
+            let (mut request, most) = (Pipeline::default(), BATCH_BYTES + 2 * self.source.value_max);
             let name = self.request(&step, &mut request);
-            match self.source.ask(&request, async |replies| replies.tree(most).await).await? {
-                Ok(reply) if matches!(step, Step::Exists) && parsed(&reply) == Some(-2) => {
+            let reply = self.source.connection.ask(&request, async |replies| replies.tree(most).await).await?;
+            match reply {
+                Ok(reply) if matches!(step, Step::Exists) && reply.parsed() == Some(-2) => {
                     return Ok(Some(KeyContent::Gone));
                 }
-                Ok(reply) => break self.read(step, &reply).ok_or_else(|| unexpected_reply(name))?,
+                Ok(reply) => {
+                    break self.read(step, &reply).ok_or_else(|| self.source.connection.failure(&malformed(name)))?;
+                }
                 Err(List::Refused(words)) if words.contains("no such key") => return Ok(Some(KeyContent::Gone)),
                 // The group was destroyed after `XINFO`.
                 Err(List::Refused(words)) if words.starts_with("NOGROUP") => {}
-                Err(List::Refused(words)) => return changed(name, &words).map(Some),
+                Err(List::Refused(words)) => {
+                    return refused(name, &words).map(Some).map_err(|error| self.source.connection.failure(&error));
+                }
                 Err(_) if self.count == 1 => return Ok(Some(KeyContent::Skipped(ELEMENT_TOO_LONG))),
                 Err(_) => {
                     self.count = (self.count / 4).max(1);
@@ -97,16 +105,16 @@ impl Pages<'_> {
         let is_empty = parts.is_empty();
         let page = KeyContent::Value { kind: self.kind, parts, expires: None, fields_expire: Vec::new() };
         let mut batch = vec![(self.key.clone(), page)];
-        if self.source.has_field_expiry && self.kind == Type::Hash && !is_empty {
-            self.source.has_field_expiry = self.source.read_field_expiries(&mut batch).await?;
+        if !is_empty {
+            self.source.read_field_expiries(&mut batch).await?;
         }
         Ok(batch.pop().map(|(_, page)| page))
     }
 
     /// Encodes the command of a step, and returns its name.
-    fn request(&self, step: &Step, out: &mut Vec<u8>) -> &'static str {
+    fn request(&self, step: &Step, out: &mut Pipeline) -> &'static str {
         let mut send = |name: &'static str, words: &[&[u8]]| {
-            command(out, &[&[name.as_bytes()], words].concat());
+            out.add(&[&[name.as_bytes()], words].concat());
             name
         };
         let (key, count) = (&self.key[..], self.count.to_string().into_bytes());
@@ -147,7 +155,7 @@ impl Pages<'_> {
                 texts(elements)
             }
             Step::Length => {
-                self.steps.extend(items(0, parsed(reply)?));
+                self.steps.extend(items(0, reply.parsed()?));
                 Some(Vec::new())
             }
             Step::Items { first, length } => {
@@ -155,7 +163,8 @@ impl Pages<'_> {
                 texts(reply)
             }
             Step::Info => {
-                let range = |group, last| Some(Step::Range { group, first: StreamId::ZERO, last: parsed(last)? });
+                let range =
+                    |group, last: &Tree| Some(Step::Range { group, first: StreamId::ZERO, last: last.parsed()? });
                 for group in reply.get("groups")?.branch() {
                     self.steps.push(range(Some(group.get("name")?.text()?.clone()), group.get("last-delivered-id")?)?);
                 }
@@ -170,15 +179,15 @@ impl Pages<'_> {
                 let now = Wall(0) + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                 let (mut parts, mut next) = (Parts(Vec::new()), None);
                 for item in reply.branch() {
-                    let id: StreamId = parsed(item.branch().first()?)?;
+                    let id: StreamId = item.branch().first()?.parsed()?;
                     match (&group, item.branch()) {
                         (None, [_, fields]) => parts.entry(id, texts(fields)?.iter().map(|field| &**field)),
                         (Some(group), [_, consumer, idle, times]) => {
-                            let at = Wall(now.0.saturating_sub(parsed(idle)?));
+                            let at = Wall(now.0.saturating_sub(idle.parsed()?));
                             parts.given(
                                 group,
                                 id,
-                                PendingEntry { consumer: consumer.text()?, at, times: parsed(times)? },
+                                PendingEntry { consumer: consumer.text()?, at, times: times.parsed()? },
                             );
                         }
                         _ => return None,

@@ -2,6 +2,10 @@
 //!
 //! Needs `redis-server` (Debian's package redis-server); without it the tests name themselves as skipped.
 
+mod results;
+mod sources;
+mod tls;
+
 use crate::support::{
     command::{CommandOutput, finish},
     http,
@@ -10,6 +14,14 @@ use crate::support::{
     wait::{LIMIT, wait_until},
 };
 use meshwork_transport::Authority;
+
+fn one_node() -> Mesh {
+    Mesh::start(Plan { nodes: 1, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() })
+}
+
+fn url(server: &Redis) -> String {
+    format!("redis://127.0.0.1:{}", server.port)
+}
 
 /// Runs commands that must succeed.
 fn run(redis: &mut Client, lines: &[&str]) {
@@ -32,7 +44,7 @@ fn value(mesh: &Mesh, key: &str) -> String {
 
 #[test]
 fn every_type_comes_with_its_content_and_its_expiry() {
-    let mesh = Mesh::start(Plan { nodes: 1, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
+    let mesh = one_node();
     let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
     let mut redis = Client::connect(server.port);
     let long = vec![b'x'; (1 << 20) + 1];
@@ -69,19 +81,21 @@ fn every_type_comes_with_its_content_and_its_expiry() {
         mesh.cli(&[&["import", &url, "-o", "json"], arguments].concat()).done()
     };
     let planned = import(&["--dry-run"]).json();
-    assert_eq!((&planned["copied"], &planned["dry_run"]), (&10.into(), &true.into()), "{planned}");
+    assert_eq!((&planned["copied"], &planned["dry_run"]), (&11.into(), &true.into()), "{planned}");
     mesh.cli(&["get", "text"]).ended(1);
 
     let report = import(&[]).json();
-    assert_eq!((&report["copied"], &report["kept"]), (&10.into(), &0.into()), "{report}");
+    assert_eq!((&report["copied"], &report["kept"]), (&11.into(), &0.into()), "{report}");
     assert_eq!(
         report["types"],
-        serde_json::json!({"strings": 5, "hashes": 1, "sets": 1, "sorted sets": 1, "lists": 1, "streams": 1})
+        serde_json::json!({
+            "strings": 5, "hashes": 1, "sets": 1, "sorted sets": 1, "lists": 1, "streams": 1, "HyperLogLogs": 1,
+        })
     );
     let skipped = report["skipped"].as_object().expect("reasons");
     let named: Vec<&str> =
         skipped.values().flat_map(|it| it["named"].as_array().unwrap()).filter_map(|name| name.as_str()).collect();
-    for name in ["sketch", "long", "wide", "", &"k".repeat(64)] {
+    for name in ["long", "wide", "", &"k".repeat(64)] {
         assert!(named.contains(&name), "{name:?} is not named: {report}");
     }
     assert_eq!(
@@ -125,10 +139,10 @@ fn every_type_comes_with_its_content_and_its_expiry() {
         &["SELECT 0", "SET text changed", "SREM set x", "DEL ranked", "SET ranked text", "PERSIST hash", "SET fresh 1"],
     );
     let kept = import(&["--keep"]).json();
-    assert_eq!((&kept["copied"], &kept["kept"]), (&1.into(), &10.into()), "{kept}");
+    assert_eq!((&kept["copied"], &kept["kept"]), (&1.into(), &11.into()), "{kept}");
     assert_eq!((value(&mesh, "text"), value(&mesh, "fresh")), ("hello".into(), "1".into()));
     let again = mesh.cli(&["import", &url]).done().out;
-    assert!(again.contains("11 keys"), "{again}");
+    assert!(again.contains("12 keys"), "{again}");
     assert_eq!(
         (value(&mesh, "text"), value(&mesh, "ranked"), value(&mesh, "number")),
         ("changed".into(), "text".into(), "42".into())

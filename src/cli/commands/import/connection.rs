@@ -1,0 +1,217 @@
+//! A connection to the source: it logs in, sends pipelines, and turns errors into advice.
+//!
+//! A pipeline that meets `BUSY`, `LOADING` or a similar reply is sent again, until `--wait` has passed. The connection
+//! stays open during the wait, so the cursor of a scan stays valid.
+
+use super::address::{Address, Endpoint};
+use super::tls::{Tls, TlsArgs};
+use super::wire::{List, Pipeline, Refusal, ReplyReader, Tree};
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use std::{
+    io::{self, ErrorKind},
+    time::{Duration, Instant},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf},
+    net::{TcpStream, UnixStream},
+};
+
+/// The timeout for the TCP connection and the TLS handshake together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval between attempts while the server is busy.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The size limit of a reply that describes the server.
+const DESCRIPTION_MAX: usize = 16 << 20;
+
+/// A connection, with TLS or without.
+pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+pub(super) type Replies = ReplyReader<ReadHalf<Box<dyn Stream>>>;
+
+/// The settings that all connections to the source share.
+pub(super) struct Dialer {
+    tls: Option<Tls>,
+    user: Option<String>,
+    password: Option<String>,
+    wait: Duration,
+    output: Output,
+}
+
+impl Dialer {
+    /// Flags override the options of the URL. `wait` limits each wait for a busy server.
+    pub(super) fn new(address: &Address, flags: TlsArgs, wait: Duration, output: Output) -> Result<Self, Failure> {
+        let has_certificate = flags.source_cert.is_some();
+        let args = flags.or(address.tls.clone());
+        let tls = match &address.endpoint {
+            Endpoint::Tcp { host, .. } if address.uses_tls => Some(Tls::new(&args, host)?),
+            _ if has_certificate => {
+                return Err(Failure::usage("--source-cert needs TLS").next("write rediss:// in the URL"));
+            }
+            Endpoint::Tcp { .. } | Endpoint::Snapshot { .. } => None,
+        };
+        if tls.is_some() && args.insecure {
+            output.say("warning: the server's certificate is not verified");
+        }
+        Ok(Self { tls, user: address.user.clone(), password: address.password.clone(), wait, output })
+    }
+
+    /// Connects and logs in.
+    pub(super) async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, Failure> {
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, self.open(endpoint)).await.unwrap_or_else(|_| {
+            let next = "check the address and the firewall, and write rediss:// only for a port with TLS";
+            Err(unreachable(endpoint, format!("no answer within {CONNECT_TIMEOUT:?}")).next(next))
+        })?;
+        let (read, requests) = tokio::io::split(stream);
+        let (replies, endpoint) = (ReplyReader::new(read), endpoint.clone());
+        let mut connection = Connection { replies, requests, endpoint, wait: self.wait, output: self.output };
+        let error = match self.log_in(&mut connection).await {
+            Ok(()) => return Ok(connection),
+            Err(error) => error,
+        };
+        Err(match (&self.tls, error.kind()) {
+            _ if Refusal::of(&error).is_some() => connection.failure(&error),
+            (Some(tls), _) => unreachable(&connection.endpoint, &error).next(tls.advice(&error)),
+            (None, ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof) => {
+                connection.failure(&error).next("check the address, and write rediss:// if the server uses TLS")
+            }
+            (None, _) => connection.failure(&error),
+        })
+    }
+
+    async fn open(&self, endpoint: &Endpoint) -> Result<Box<dyn Stream>, Failure> {
+        let refused = |error: io::Error| {
+            unreachable(endpoint, error).next("check the address, and that the server listens there: `redis-cli PING`")
+        };
+        let (host, port) = match endpoint {
+            Endpoint::Tcp { host, port } => (host, *port),
+            Endpoint::Snapshot { socket, .. } => {
+                return Ok(Box::new(UnixStream::connect(socket).await.map_err(refused)?));
+            }
+        };
+        let tcp = TcpStream::connect((&**host, port)).await.map_err(refused)?;
+        // Each request is one write. If the option cannot be set, only speed is lost.
+        let _ = tcp.set_nodelay(true);
+        let Some(tls) = &self.tls else { return Ok(Box::new(tcp)) };
+        let stream = tls.connect(host, tcp).await;
+        Ok(Box::new(stream.map_err(|error| unreachable(endpoint, &error).next(tls.advice(&error)))?))
+    }
+
+    /// Sends the first command, which also shows whether the server has accepted the connection.
+    async fn log_in(&self, connection: &mut Connection) -> io::Result<()> {
+        let words: Vec<&str> = match &self.password {
+            Some(password) => [Some("AUTH"), self.user.as_deref(), Some(password)].into_iter().flatten().collect(),
+            None => vec!["PING"],
+        };
+        match connection.try_query(&words).await? {
+            Err(reason) if self.password.is_none() && reason.starts_with("NOPERM") => Ok(()),
+            // A server that does not know `AUTH` quotes the password after these words.
+            Err(reason) => Err(Refusal::error(words[0], reason.split(", with args").next().unwrap_or_default())),
+            Ok(_) => Ok(()),
+        }
+    }
+}
+
+fn unreachable(endpoint: &Endpoint, why: impl std::fmt::Display) -> Failure {
+    Failure::new(Exit::Unreachable, format!("cannot connect to Redis at {endpoint}: {why}"))
+}
+
+/// A connection that has logged in.
+pub(super) struct Connection {
+    replies: Replies,
+    requests: WriteHalf<Box<dyn Stream>>,
+    endpoint: Endpoint,
+    wait: Duration,
+    output: Output,
+}
+
+impl Connection {
+    /// Sends a pipeline, and parses its replies with `read`. `read` runs again for each attempt.
+    pub(super) async fn ask<T>(
+        &mut self,
+        pipeline: &Pipeline,
+        read: impl AsyncFn(&mut Replies) -> io::Result<T>,
+    ) -> Result<T, Failure> {
+        self.try_ask(pipeline, read).await.map_err(|error| self.failure(&error))
+    }
+
+    /// Sends a command that the server may refuse. The inner error is the server's reason.
+    pub(super) async fn query(&mut self, words: &[&str]) -> Result<Result<Tree, String>, Failure> {
+        self.try_query(words).await.map_err(|error| self.failure(&error))
+    }
+
+    /// Sends a command that must succeed.
+    pub(super) async fn require(&mut self, words: &[&str]) -> Result<Tree, Failure> {
+        let reply = self.query(words).await?;
+        reply.map_err(|reason| self.failure(&Refusal::error(words[0], &reason)))
+    }
+
+    async fn try_query(&mut self, words: &[&str]) -> io::Result<Result<Tree, String>> {
+        let pipeline = Pipeline::of(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>());
+        match self.try_ask(&pipeline, async |replies| replies.tree(DESCRIPTION_MAX).await).await? {
+            Ok(tree) => Ok(Ok(tree)),
+            Err(List::Refused(reason)) => Ok(Err(reason)),
+            Err(List::Items(_) | List::Long(_)) => Err(malformed(words[0])),
+        }
+    }
+
+    async fn try_ask<T>(
+        &mut self,
+        pipeline: &Pipeline,
+        read: impl AsyncFn(&mut Replies) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut refused_since = None;
+        loop {
+            let end = self.replies.count() + pipeline.commands();
+            let send = async {
+                self.requests.write_all(pipeline.bytes()).await?;
+                self.requests.flush().await
+            };
+            let receive = async {
+                match read(&mut self.replies).await {
+                    Err(error) if Refusal::of(&error).is_some_and(Refusal::is_temporary) => {
+                        self.replies.skip_until(end).await.map(|()| Err(error))
+                    }
+                    other => other.map(Ok),
+                }
+            };
+            // Sending and receiving run concurrently, so that full socket buffers cannot deadlock.
+            let error = match tokio::try_join!(send, receive)? {
+                ((), Ok(found)) => return Ok(found),
+                ((), Err(error)) => error,
+            };
+            let since = refused_since.get_or_insert_with(|| {
+                self.output.say(format!("waiting up to {:?} for Redis at {}: {error}", self.wait, self.endpoint));
+                Instant::now()
+            });
+            if since.elapsed() >= self.wait {
+                return Err(error);
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Describes an error of this connection, with advice.
+    pub(super) fn failure(&self, error: &io::Error) -> Failure {
+        let next = match Refusal::of(error).map(Refusal::code) {
+            Some("BUSY") => "wait for the script to end, or stop it with `SCRIPT KILL`; then run the import again",
+            Some("LOADING") => "run the import again when Redis has loaded its data, or raise --wait",
+            Some("CLUSTERDOWN" | "TRYAGAIN") => "repair the cluster (`redis-cli --cluster check`), then import again",
+            Some("MASTERDOWN") => "this replica has lost its primary: import from the primary",
+            Some("NOPERM") => "allow the user to read all keys: `ACL SETUSER NAME ~* +@read +@connection +info`",
+            Some("DENIED") => "set a password in Redis, or run the import on its machine",
+            Some(_) => "check the user, the password and the database in the address",
+            None if error.kind() == ErrorKind::InvalidData => {
+                "check the address: another kind of server may listen there"
+            }
+            None => "check that Redis runs, then run the import again; with --keep it skips the copied keys",
+        };
+        Failure::new(Exit::Failed, format!("reading from Redis at {}: {error}", self.endpoint)).next(next)
+    }
+}
+
+/// The error for a reply of an unexpected form.
+pub(super) fn malformed(command: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, format!("its answer to {command} is not that of a Redis server"))
+}

@@ -1,0 +1,210 @@
+//! Copies the keys of a database into one namespace, and accounts for each key.
+//!
+//! The next batch is read while the current one is written, so at most two batches are in memory. Collections that
+//! exceed `value_max` are copied between batches, page by page.
+
+use super::capacity::{Demand, stored_bytes};
+use super::ledger::Ledger;
+use super::report::{Keys, Report};
+use super::source::{self, Batch, KeyContent, Source, Type};
+use super::value;
+use crate::bulk_parts::Filling;
+use crate::bulk_write::{Outcome, Target};
+use crate::connect;
+use crate::error::Failure;
+use crate::output::Output;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use meshwork_admin::manage::namespaces;
+use meshwork_client::{Error, ErrorKind, Mesh, NamespaceSettings};
+use std::time::Instant;
+
+/// The number of writes in flight.
+const CONCURRENT_WRITES: usize = 256;
+const NEEDS_FEATURE: &str =
+    "collections above value_max need the feature large-collections (`meshwork upgrade finalize`)";
+
+/// The flags that decide how keys are written.
+#[derive(Clone, Copy)]
+pub(super) struct WriteMode {
+    pub(super) keep: bool,
+    pub(super) dry_run: bool,
+    /// Whether a missing namespace is created.
+    pub(super) creates: bool,
+}
+
+/// A namespace that keys are copied into.
+pub(super) struct Destination {
+    settings: NamespaceSettings,
+    is_new: bool,
+    target: Target,
+    ledger: Ledger,
+    /// The estimated memory of one copy of the copied keys.
+    bytes: u64,
+    /// The same for the largest collection that was copied in pages.
+    largest: u64,
+}
+
+fn write_failure(error: Error) -> Failure {
+    let next = format!("{}; then run the import again", error.hint());
+    connect::failure(error).next(next)
+}
+
+fn size(parts: &[Bytes]) -> u64 {
+    parts.iter().map(|part| part.len() as u64).sum()
+}
+
+/// The time when the last of these fields expires; `None` if one does not expire.
+fn last_expiry(fields: &[Option<Instant>]) -> Option<Instant> {
+    if fields.contains(&None) { None } else { fields.iter().flatten().max().copied() }
+}
+
+impl Destination {
+    pub(super) async fn open(mesh: &Mesh, name: &str, mode: WriteMode, report: &mut Report) -> Result<Self, Failure> {
+        let (settings, is_new) = match namespaces::one(mesh, name).await {
+            Err(meshwork_admin::Error::NotFound { .. }) if mode.creates => {
+                let settings = mesh.fitting(NamespaceSettings::new(name)).await.map_err(connect::failure)?;
+                if !mode.dry_run {
+                    namespaces::create(mesh, &settings).await.map_err(|error| {
+                        let failure = Failure::from(error);
+                        Failure::new(failure.exit, format!("cannot create the namespace {name}: {}", failure.what))
+                            .next(format!("run `meshwork namespace create {name}` as an administrator"))
+                    })?;
+                }
+                report.created.push(name.to_owned());
+                (settings, true)
+            }
+            found => (found?, false),
+        };
+        // A dry run cannot read from a namespace that it has not created.
+        let keep = mode.keep && !(is_new && mode.dry_run);
+        let target = Target::new(mesh, &settings, keep, mode.dry_run).with_features(mesh).await?;
+        Ok(Self { settings, is_new, target, ledger: Ledger::new(), bytes: 0, largest: 0 })
+    }
+
+    pub(super) fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// Copies all keys of `source`.
+    pub(super) async fn copy(
+        &mut self,
+        mut source: Source,
+        report: &mut Report,
+        output: Output,
+    ) -> Result<(), Failure> {
+        let bar = output.progress_of_keys(source.count().await?);
+        let mut batch = source.next().await?;
+        while let Some(read) = batch {
+            let keys = read.len() as u64;
+            let (large, next) = tokio::join!(self.write(read, report), source.next());
+            let large = large?;
+            batch = next?;
+            for (key, kind) in large {
+                self.copy_large(&mut source, &key, kind, report).await?;
+            }
+            bar.inc(keys);
+        }
+        bar.finish_and_clear();
+        Ok(())
+    }
+
+    /// Checks that the copied keys are in the mesh. A dry run subtracts the keys that it would replace.
+    pub(super) async fn finish(self, report: &mut Report, output: Output) -> Result<Demand, Failure> {
+        let replaced = match self.target.dry_run {
+            false => self.ledger.check(&self.target, &mut report.missing, output).await?,
+            true if self.is_new || self.target.keep => 0,
+            true => self.ledger.check(&self.target, &mut Keys::default(), output).await?,
+        };
+        Ok(Demand { settings: self.settings, bytes: self.bytes.saturating_sub(replaced), largest: self.largest })
+    }
+
+    /// Writes one batch. Returns the collections that must be copied in pages.
+    async fn write(&mut self, batch: Batch, report: &mut Report) -> Result<Vec<(Bytes, Type)>, Failure> {
+        let (target, longest) = (&self.target, self.longest_life());
+        let one = |(key, found): (Bytes, KeyContent)| async move {
+            let KeyContent::Value { kind, parts, expires, fields_expire } = &found else {
+                return Ok((key, found, Outcome::Gone));
+            };
+            match value::write(target, &key, *kind, parts, *expires, fields_expire).await {
+                Err(error) if *error.kind() == ErrorKind::TooLarge => {
+                    Ok((key, KeyContent::too_long(*kind), Outcome::Gone))
+                }
+                written => written.map(|outcome| (key, found, outcome)),
+            }
+        };
+        let (mut written, mut large) = (stream::iter(batch).map(one).buffer_unordered(CONCURRENT_WRITES), Vec::new());
+        while let Some(done) = written.next().await {
+            let (key, found, outcome) = done.map_err(write_failure)?;
+            match found {
+                KeyContent::Value { kind, parts, expires, fields_expire } => {
+                    report.note(kind, size(&parts), outcome);
+                    if outcome == Outcome::Copied {
+                        self.bytes += stored_bytes(&key, kind.encoded_bytes(&parts) as u64);
+                        let ends = [expires, last_expiry(&fields_expire), longest];
+                        self.ledger.add(&key, ends.into_iter().flatten().min())?;
+                    }
+                }
+                KeyContent::Large(kind) if target.takes_large => large.push((key, kind)),
+                KeyContent::Large(_) => report.skip(NEEDS_FEATURE, &key),
+                KeyContent::Skipped(why) => report.skip(why, &key),
+                KeyContent::Gone => report.gone += 1,
+            }
+        }
+        Ok(large)
+    }
+
+    /// The time when the namespace's `ttl_max` expires a key that is written now.
+    fn longest_life(&self) -> Option<Instant> {
+        Instant::now().checked_add(self.target.ttl(None)?)
+    }
+
+    /// Copies a collection page by page.
+    async fn copy_large(
+        &mut self,
+        source: &mut Source,
+        key: &Bytes,
+        kind: Type,
+        report: &mut Report,
+    ) -> Result<(), Failure> {
+        let (target, longest) = (&self.target, self.longest_life());
+        let (mut pages, expires) = source.pages(key, kind).await?;
+        let (mut filling, mut skipped) = (Filling::new(target, key, expires), Ok(None));
+        let (mut bytes, mut stored, mut pages_expire) = (0, 0, Vec::new());
+        while !filling.is_over() {
+            match pages.next().await {
+                Ok(Some(KeyContent::Value { parts, fields_expire, .. })) => {
+                    bytes += size(&parts);
+                    stored += kind.large_bytes(&parts) as u64;
+                    pages_expire.extend((!parts.is_empty()).then(|| last_expiry(&fields_expire)));
+                    value::add(target, &mut filling, kind, &parts, &fields_expire).await;
+                }
+                Ok(None) => break,
+                other => {
+                    skipped =
+                        other.map(|page| if let Some(KeyContent::Skipped(why)) = page { Some(why) } else { None });
+                    filling.abandon();
+                }
+            }
+        }
+        let has_vanished = filling.has_vanished();
+        let written = filling.finish().await;
+        let outcome = match (skipped?, written) {
+            (_, Err(error)) if *error.kind() == ErrorKind::TooLarge => Err(source::ELEMENT_TOO_LONG),
+            (_, Err(error)) => return Err(write_failure(error)),
+            (Some(why), Ok(_)) => Err(why),
+            (None, Ok(outcome)) => Ok(outcome),
+        };
+        match outcome {
+            Err(why) => report.skip(why, key),
+            Ok(_) if has_vanished => report.missing.add(key),
+            Ok(outcome) => report.note(kind, bytes, outcome),
+        }
+        if outcome == Ok(Outcome::Copied) {
+            self.bytes += stored_bytes(key, stored);
+            self.largest = self.largest.max(stored);
+            self.ledger.add(key, [expires, last_expiry(&pages_expire), longest].into_iter().flatten().min())?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,126 @@
+//! The result of an import is true: converted values, exit codes, and the estimate of a dry run.
+
+use super::{one_node, put, run, url};
+use crate::support::{
+    mesh::Mesh,
+    resp::{self, Client, Redis},
+    wait::wait_until,
+};
+use serde_json::{Value, json};
+use std::io::Write;
+
+/// A node that accepts large collections and memory limits.
+fn finalized() -> Mesh {
+    let mesh = one_node();
+    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
+    mesh
+}
+
+#[test]
+fn a_hyperloglog_keeps_its_count_and_knows_its_items() {
+    let mesh = one_node();
+    let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
+    let mut redis = Client::connect(server.port);
+    let fill = "EVAL `for i = 1, tonumber(ARGV[1]) do redis.call('PFADD', KEYS[1], i) end` 1";
+    run(
+        &mut redis,
+        &[&format!("{fill} sparse 300"), &format!("{fill} dense 50000"), "PFADD empty", "EXPIRE dense 900"],
+    );
+    assert_eq!(redis.ask("STRLEN dense"), ":12304");
+    put(&mut redis, &[b"SET", b"similar", b"HYLL\x01\0\0\0 is only text"]);
+    let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
+    run(&mut ours, &["PFADD sparse stale"]);
+    let report = mesh.cli(&["import", &url(&server), "--strict", "-o", "json"]).done().json();
+    assert_eq!(report["types"], json!({ "HyperLogLogs": 3, "strings": 1 }));
+    for line in [
+        "PFCOUNT sparse",
+        "PFCOUNT dense",
+        "PFCOUNT empty",
+        "EXISTS empty",
+        "PFADD sparse 1 150 300",
+        "PFADD dense 1 2 3 4 25000 50000",
+        "PFADD sparse new",
+        "PFCOUNT sparse dense",
+        "GET similar",
+    ] {
+        assert_eq!(ours.ask(line), redis.ask(line), "{line}");
+    }
+    assert_ne!(ours.ask("TTL dense"), ":-1");
+}
+
+#[test]
+fn a_skipped_key_fails_only_a_strict_import() {
+    let mesh = one_node();
+    let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
+    let (mut redis, url) = (Client::connect(server.port), url(&server));
+    run(&mut redis, &["SET short 1", "SETRANGE long 2000000 x"]);
+    mesh.cli(&["import", &url]).done();
+    let strict = mesh.cli(&["import", &url, "--strict", "-o", "json"]).ended(1).says(&["1 keys were skipped"]);
+    assert_eq!(strict.json()["copied"], 1);
+    mesh.cli(&["import", &url, "--strict", "--match", "short"]).done();
+}
+
+#[test]
+fn a_dry_run_predicts_evictions_and_an_import_fails_after_them() {
+    let mesh = finalized();
+    let Some(server) = Redis::start("import", mesh.home(), &["--enable-debug-command", "yes"]) else { return };
+    let (mut redis, url) = (Client::connect(server.port), url(&server));
+    let memory = |more: &[&str]| -> Value {
+        mesh.cli(&[&["import", &url, "--dry-run", "-o", "json"], more].concat()).done().json()["memory"].clone()
+    };
+    // The node has 64 MiB.
+    run(&mut redis, &["DEBUG POPULATE 3500 first 10000"]);
+    assert_eq!(memory(&[])["fits"], true);
+    mesh.admin(&["namespace", "create", "small", "--memory-max", "8MiB"]).done();
+    let limited = memory(&["-n", "small"]);
+    assert_eq!((&limited["fits"], &limited["limit"]), (&json!(false), &json!("memory_max of small")), "{limited}");
+    assert_eq!(mesh.cli(&["import", &url, "-o", "json"]).done().json()["missing"]["keys"], 0);
+    let again = memory(&[]);
+    assert_eq!((&again["fits"], &again["needed_bytes"]), (&json!(true), &json!(0)), "it replaces the same keys");
+
+    run(&mut redis, &["DEBUG POPULATE 6000 second 10000"]);
+    let planned = mesh.cli(&["import", &url, "--dry-run", "--strict"]).ended(1).says(&["memory.limit"]).out;
+    assert!(planned.contains("does not fit"), "{planned}");
+    let report = mesh.cli(&["import", &url, "-o", "json"]).ended(1).says(&["not in the mesh", "memory.limit"]).json();
+    assert!(report["missing"]["keys"].as_u64() > Some(2_000), "{report}");
+    mesh.cli(&["get", report["missing"]["named"][0].as_str().unwrap()]).ended(1);
+}
+
+#[test]
+fn a_huge_key_is_never_read_whole() {
+    let mesh = finalized();
+    // Some hosted servers have no `MEMORY USAGE`.
+    for settings in [&[][..], &["--rename-command", "MEMORY", ""]] {
+        let Some(server) = Redis::start("import", mesh.home(), settings) else { return };
+        let mut redis = Client::connect(server.port);
+        let fill = "EVAL `for i = 1, 60000 do redis.call('SADD', 'set', i) redis.call('HSET', 'hash', i, i) end` 0";
+        run(&mut redis, &[fill, "SETRANGE long 2000000 x"]);
+        let report = mesh.cli(&["import", &url(&server), "-o", "json"]).done().json();
+        assert_eq!(report["copied"], 2, "{report}");
+        let commands = redis.ask("INFO commandstats");
+        assert!(["smembers", "hgetall", "get:"].iter().all(|it| !commands.contains(&format!("_{it}"))), "{commands}");
+        let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
+        assert_eq!(ours.try_pipeline(&["SCARD set", "HLEN hash"]).unwrap(), [":60000", ":60000"]);
+    }
+}
+
+#[test]
+fn fields_keep_their_expiry_in_small_and_large_hashes() {
+    let mesh = finalized();
+    let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
+    let mut redis = Client::connect(server.port);
+    run(&mut redis, &["HSET small 1 a 2 b"]);
+    if redis.ask("HEXPIRE small 1000 FIELDS 1 1").contains("unknown command") {
+        writeln!(std::io::stderr(), "SKIPPED: import of expiring fields: needs Redis 7.4 or Valkey 9").unwrap();
+        return;
+    }
+    let fill = "EVAL `for i = 1, 3000 do redis.call('HSET', 'large', i, string.rep('x', 1000)) end` 0";
+    run(&mut redis, &[fill, "HEXPIRE large 1000 FIELDS 1 1"]);
+    mesh.cli(&["import", &url(&server), "--strict"]).done();
+    let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
+    for key in ["small", "large"] {
+        assert_eq!(ours.ask(&format!("HTTL {key} FIELDS 1 2")), "[:-1]");
+        let left: u64 = ours.ask(&format!("HTTL {key} FIELDS 1 1")).trim_matches(['[', ':', ']']).parse().unwrap();
+        assert!((800..=1_001).contains(&left), "{key}: {left}");
+    }
+}
