@@ -22,6 +22,7 @@ mod dry_run;
 mod error;
 mod local_http;
 mod log;
+mod open_files;
 mod output;
 mod runtime;
 mod secrets;

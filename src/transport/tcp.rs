@@ -3,9 +3,13 @@
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr, TcpListener},
-    os::fd::AsFd,
     time::Duration,
 };
+
+#[cfg(not(windows))]
+use std::os::fd::AsFd as AsSocket;
+#[cfg(windows)]
+use std::os::windows::io::AsSocket;
 
 /// Idle time before the first keepalive probe. Redis uses the same value.
 const KEEP_ALIVE_AFTER: Duration = Duration::from_secs(300);
@@ -29,7 +33,7 @@ pub fn listen_tcp(address: SocketAddr) -> io::Result<TcpListener> {
 ///
 /// # Errors
 /// The system rejects the option.
-pub fn keep_alive(stream: &impl AsFd) -> io::Result<()> {
+pub fn keep_alive(stream: &impl AsSocket) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(KEEP_ALIVE_AFTER))
 }
 

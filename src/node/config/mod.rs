@@ -10,6 +10,7 @@
 mod check;
 mod code;
 mod error;
+mod host;
 mod layers;
 mod level;
 mod live;
@@ -466,7 +467,7 @@ fn fill_from_host(layers: &mut Layers, zone: Option<String>) {
         let text = std::fs::read_to_string(path).ok()?.trim().to_owned();
         (!text.is_empty()).then_some(Value::Text(text))
     };
-    fill("node.name", file("/proc/sys/kernel/hostname").or_else(|| file("/etc/hostname")), "the host's name");
+    fill("node.name", host::name().map(Value::Text), "the host's name");
     fill("node.zone", zone.filter(|zone| !zone.is_empty()).map(Value::Text), "MESHWORK_ZONE");
     fill("node.zone", file("/etc/podinfo/zone"), "/etc/podinfo/zone");
     fill("node.zone", Some(Value::Text("unknown".to_owned())), "nothing: copies cannot be spread over zones");

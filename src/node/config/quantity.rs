@@ -99,17 +99,13 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "write a time with its unit, like 250ms, 30s, 10m or 1h".to_owned())
 }
 
-/// The assumed memory of a host whose size is unknown, because it is not Linux or `/proc` is hidden.
+/// The assumed memory of a host that does not report its RAM.
 const HOST_BYTES_GUESSED: u64 = 4 << 30;
 
 /// The memory that this process may use: the lowest of RAM and the limits of its cgroup and all ancestors. `None`:
 /// unknown.
 pub(super) fn host_memory() -> Option<u64> {
-    let ram = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| {
-        let line = text.lines().find(|line| line.starts_with("MemTotal:"))?;
-        line.split_ascii_whitespace().nth(1)?.parse::<u64>().ok()
-    });
-    cgroup_limit().into_iter().chain(ram.map(|kib| kib * 1024)).min()
+    cgroup_limit().into_iter().chain(super::host::ram_bytes()).min()
 }
 
 fn cgroup_limit() -> Option<u64> {

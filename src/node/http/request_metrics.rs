@@ -1,6 +1,8 @@
 //! Renders the per-namespace metrics: latency histograms, lookups, memory, evictions and errors.
 //!
 //! They bypass the recorder of the other metrics, which accepts only single observations and not finished buckets.
+//!
+//! Error and lookup counters start at 0, because `rate()` misses the increase with which a series appears.
 
 use super::metric_table as table;
 use crate::telemetry::request_stats::{BOUNDS, KINDS, NamespaceStats, OPS};
@@ -35,8 +37,7 @@ pub(super) fn write(namespace_stats: &[NamespaceStats], text: &mut String) {
 
     line(format_args!("{}", table::NAMESPACE_LOOKUPS.header()));
     for space in namespace_stats {
-        for (result, count) in [("hit", space.hits), ("miss", space.misses)].into_iter().filter(|(_, count)| *count > 0)
-        {
+        for (result, count) in [("hit", space.hits), ("miss", space.misses)] {
             let name = name(space);
             line(format_args!("meshwork_namespace_lookups_total{{namespace=\"{name}\",result=\"{result}\"}} {count}"));
         }
@@ -54,7 +55,7 @@ pub(super) fn write(namespace_stats: &[NamespaceStats], text: &mut String) {
 
     line(format_args!("{}", table::NAMESPACE_ERRORS.header()));
     for space in namespace_stats {
-        for (kind, count) in KINDS.iter().zip(space.errors).filter(|(_, count)| *count > 0) {
+        for (kind, count) in KINDS.iter().zip(space.errors) {
             let name = name(space);
             line(format_args!("meshwork_namespace_errors_total{{namespace=\"{name}\",kind=\"{kind}\"}} {count}"));
         }
@@ -89,6 +90,7 @@ mod tests {
         );
         assert!(text.contains(r#"meshwork_namespace_lookups_total{namespace="a\"b\\",result="hit"} 2"#), "{text}");
         assert!(text.contains(r#"kind="overloaded"} 5"#), "{text}");
-        assert!(!text.contains(r#"namespace="""#), "what is not there has no series: {text}");
+        assert!(text.contains(r#"meshwork_namespace_errors_total{namespace="",kind="timeout"} 0"#), "{text}");
+        assert!(!text.contains(r#"namespace="",op="#), "an unused histogram has no series: {text}");
     }
 }

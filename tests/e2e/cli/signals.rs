@@ -46,7 +46,7 @@ fn sigterm_ends_a_node_that_has_not_started_yet() {
     let mesh = Mesh::planned(Plan { nodes: 1, ..Plan::default() });
     // Reading a pipe takes until another process writes to it, as a slow disk does.
     let pipe = mesh.home().join("slow.pem");
-    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR).unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let mut command = mesh.serve(0);
     command.arg("--set").arg(format!("tls.ca={}", pipe.display()));
     let mut process = Process::start("slow", command, mesh.home().join("slow.log"));

@@ -13,6 +13,7 @@ use std::{
     os::{fd::FromRawFd, unix::fs::PermissionsExt},
     path::{Path, PathBuf},
     process::Command,
+    ptr::null_mut,
 };
 
 /// Clears the screen in two ways, and forges a line.
@@ -43,10 +44,10 @@ fn assert_is_private(path: &Path) {
 /// The output of a command on a terminal.
 #[allow(unsafe_code, reason = "std opens no terminal")]
 fn on_terminal(mut command: Command) -> String {
-    let (mut screen, mut terminal, none) = (0, 0, std::ptr::null_mut());
+    let (mut screen, mut terminal, none) = (0, 0, null_mut());
     // SAFETY: openpty(3) writes two new descriptors, and each gets one owner.
     let [mut screen, terminal] = unsafe {
-        assert_eq!(libc::openpty(&raw mut screen, &raw mut terminal, none, std::ptr::null(), std::ptr::null()), 0);
+        assert_eq!(libc::openpty(&raw mut screen, &raw mut terminal, none, null_mut(), null_mut()), 0);
         [screen, terminal].map(|descriptor| File::from_raw_fd(descriptor))
     };
     assert!(command.stdout(terminal).status().unwrap().success());

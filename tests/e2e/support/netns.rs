@@ -39,6 +39,12 @@ const CANNOT: [&str; 6] = [
 pub(crate) struct NetNamespace(File);
 
 impl NetNamespace {
+    #[cfg(not(target_os = "linux"))]
+    fn new() -> io::Result<Self> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "only Linux has them"))
+    }
+
+    #[cfg(target_os = "linux")]
     #[allow(unsafe_code, reason = "std knows no namespaces")]
     fn new() -> io::Result<Self> {
         let made = std::thread::spawn(|| {
@@ -51,14 +57,24 @@ impl NetNamespace {
         made.join().expect("it does not panic")
     }
 
-    /// Does `work` on a thread inside. Its threads and processes are inside too.
+    #[cfg(not(target_os = "linux"))]
+    fn enter(&self) {
+        unreachable!("`new` fails on this system, so {:?} is no namespace", self.0);
+    }
+
+    /// Moves the calling thread inside.
+    #[cfg(target_os = "linux")]
     #[allow(unsafe_code, reason = "std knows no namespaces")]
+    fn enter(&self) {
+        // SAFETY: setns(2) takes two integers; the file is open while `self` is borrowed.
+        let moved = unsafe { libc::setns(self.0.as_raw_fd(), libc::CLONE_NEWNET) };
+        assert_eq!(moved, 0, "setns: {}", io::Error::last_os_error());
+    }
+
+    /// Does `work` on a thread inside. Its threads and processes are inside too.
     pub(crate) fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        let descriptor = self.0.as_raw_fd();
         let inside = move || {
-            // SAFETY: setns(2) takes two integers; the file is open while `self` is borrowed.
-            let moved = unsafe { libc::setns(descriptor, libc::CLONE_NEWNET) };
-            assert_eq!(moved, 0, "setns: {}", io::Error::last_os_error());
+            self.enter();
             work()
         };
         let done = std::thread::scope(|scope| {

@@ -11,7 +11,7 @@ use crate::context::{self, DevContext};
 use crate::error::Failure;
 use crate::output::{Output, paint};
 use crate::signals::Signals;
-use crate::{log, units};
+use crate::{log, open_files, units};
 use clap::Args;
 use meshwork_node::config::LogFormat;
 use nodes::{MeshSize, Nodes};
@@ -46,6 +46,7 @@ pub(crate) async fn run(args: DevArgs, output: Output) -> Result<u8, Failure> {
     let level = std::env::var("MESHWORK_LOG__LEVEL").unwrap_or_else(|_| "error".to_owned());
     drop(log::start(&level, LogFormat::Auto)?);
     serve::refuse_huge_pages();
+    open_files::raise_to_portable_limit();
     let mut signals = Signals::new()?.and_hangup()?;
     let shape = MeshSize { nodes: args.nodes, shards: args.shards, memory: args.memory };
     let started = tokio::select! {

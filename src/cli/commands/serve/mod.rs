@@ -15,10 +15,7 @@ use crate::output::Output;
 use crate::signals::{Signals, listen};
 use meshwork_gateway::{Access, Options};
 use meshwork_node::{Node, NodeHandle, Reloaded, StartError, Stopped};
-use rustix::{
-    fs::Mode,
-    process::{Resource, Rlimit, getrlimit, setrlimit, umask},
-};
+use rustix::{fs::Mode, process::umask};
 use tokio::signal::unix::SignalKind;
 
 /// `meshwork serve`.
@@ -31,7 +28,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     if !config.huge_pages {
         refuse_huge_pages();
     }
-    open_many_files();
+    crate::open_files::raise_to_maximum();
     // The storage engine creates its files with the default mode.
     umask(Mode::RWXG | Mode::RWXO);
     let (resp, cluster, files) = (config.resp, config.resp_cluster, config.tls.files.clone());
@@ -109,14 +106,6 @@ fn reload(args: &NodeArgs, node: &NodeHandle, set_level: &SetLevel) {
     tracing::info!(applied, "configuration and certificate files read again");
     if let Err(failure) = set_level(&level) {
         tracing::error!(error = failure.what, "the log keeps its level");
-    }
-}
-
-/// Raises the limit on open files to the hard limit. Each client takes a descriptor, and the usual soft limit is 1,024.
-fn open_many_files() {
-    let files = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }) {
-        tracing::warn!("this node may open {:?} files only: {error}", files.current);
     }
 }
 
