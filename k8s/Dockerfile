@@ -23,6 +23,15 @@ RUN if [ "$PGO" = yes ]; then \
     else \
       cargo build --release --locked --bin meshwork; \
     fi
+# A panic still names its file and line. "no" keeps the names of functions, for backtraces and profilers.
+ARG STRIP=yes
+RUN [ "$STRIP" = no ] || strip target/release/meshwork
+
+# For the service `setup` of compose.yaml, which needs a shell.
+FROM debian:bookworm-slim AS setup
+COPY --from=build /build/target/release/meshwork /usr/local/bin/meshwork
+COPY k8s/compose/setup /usr/local/bin/setup
+CMD ["bash", "/usr/local/bin/setup"]
 
 # No shell, no package manager; libc, libgcc and libstdc++ only. `nonroot` is uid 65532.
 FROM gcr.io/distroless/cc-debian12:nonroot

@@ -75,6 +75,9 @@ def check(documents, settings, dockerfile):
         for constraint in pod.get("topologySpreadConstraints", []):
             if not selects(constraint["labelSelector"]["matchLabels"], labels):
                 fault(f"{name}: spread over {constraint['topologyKey']} does not match its pods")
+            copies = min(settings["cluster"].get("n", 3), spec["replicas"])
+            if constraint["whenUnsatisfiable"] == "DoNotSchedule" and constraint.get("minDomains", 1) < copies:
+                fault(f"{name}: spread over {constraint['topologyKey']} allows fewer than {copies} domains: set minDomains")
 
         service = services.get(spec["serviceName"])
         if service is None:
@@ -126,6 +129,8 @@ def check(documents, settings, dockerfile):
         stage = re.search(rf"\sAS\s+{re.escape(image)}$", dockerfile, re.M)
         if not stage and (":" not in image or image.endswith(":latest")):
             fault(f"Dockerfile: {image} names no version")
+    if not re.search(r"\bstrip (\S+)$.*^COPY --from=build /build/\1 ", dockerfile, re.M | re.S):
+        fault("Dockerfile: the binary of the image is not stripped")
     return faults
 
 
@@ -317,7 +322,8 @@ def self_test(complete):
         assert check(good, broken, dockerfile), f"nothing found wrong with {section}.{key} = {value}"
     durable = {**settings, "namespace": [{"name": "orders", "ack": "fsync"}]}
     assert check(good, durable, dockerfile), "nothing found wrong with a durable namespace without a disk"
-    assert check(good, settings, "FROM debian:latest\n"), "nothing found wrong with an image without version"
+    assert check(good, settings, dockerfile + "FROM debian:latest\n"), "nothing found wrong with an image without version"
+    assert check(good, settings, dockerfile.replace("strip ", "ls ")), "nothing found wrong with an image that is not stripped"
 
     sets = [(good, settings, planted)]
     if complete:
@@ -326,6 +332,7 @@ def self_test(complete):
         monitor, certificate = ("ServiceMonitor", "meshwork"), ("Certificate", "meshwork-node")
         sets.append((whole, settings_of(whole), [
             ((*nodes, "spec", "volumeClaimTemplates"), None),
+            ((*pod, "topologySpreadConstraints", 0, "minDomains"), None),
             ((*inside, "ports"), [port for port in container_of(whole)["ports"] if port["name"] != "redis"]),
             ((*pod, "volumes"), [volume for volume in pod_of(whole)["volumes"] if volume["name"] != "tokens"]),
             (("NetworkPolicy", "meshwork", "spec", "ingress", 0, "ports", 0, "endPort"), None),
@@ -339,7 +346,7 @@ def self_test(complete):
             broken = copy.deepcopy(documents)
             plant(broken, path, value)
             assert check(broken, settings, dockerfile), f"nothing found wrong with {path} = {value}"
-    count = sum(len(faults) for _, _, faults in sets) + len(planted_settings) + 2
+    count = sum(len(faults) for _, _, faults in sets) + len(planted_settings) + 3
     print(f"k8s: checks.py: each of {count} planted faults is found")
 
 

@@ -2,6 +2,7 @@
 
 All of that is made in the namespaces into which `isolate` moves this program, so the kernel removes it when the program ends.
 """
+import hashlib
 import os
 import pathlib
 import re
@@ -65,6 +66,7 @@ class Cluster:
         self.documents = [it for it in yaml.safe_load_all((self.folder / "manifests.yaml").read_text()) if it]
         self.set = next(it for it in self.documents if it["kind"] == "StatefulSet")
         self.pod = self.set["spec"]["template"]["spec"]
+        self.revision = hashlib.sha256((self.folder / "manifests.yaml").read_bytes()).hexdigest()[:10]
 
     def pids(self):
         return {int(path.stem): int(path.read_text()) for path in self.folder.glob("*.pid")}
@@ -128,6 +130,7 @@ class Cluster:
         with open(self.folder / f"{index}.log", "a", encoding="utf-8") as log:
             address, process = self.launch(name, self.pod, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
         (self.folder / f"{index}.pid").write_text(str(process.pid))
+        (self.folder / f"{name}.revision").write_text(self.revision)
         self.publish(name, f"{address} {name}.meshwork {name}\n")
 
     def publish(self, name, line=""):

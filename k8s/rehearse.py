@@ -2,7 +2,7 @@
 """Plays the life of the StatefulSet in rendered manifests, with a process for each pod.
 
 Usage: rehearse.py MESHWORK RENDERED.yaml...
-As `kubectl` (a link to this file in PATH) it answers the commands that k8s/admin and k8s/scale give.
+As `kubectl` (a link to this file in PATH) it answers the commands that k8s/admin, k8s/scale and k8s/rollout give.
 
 Each set grows from 1 pod to 3 and 5 and shrinks to 3. It gets new settings, loses a zone and a node, and all its pods are replaced at once.
 Clients read and write all the time, and the keys are counted after each step. A set of one pod is only replaced.
@@ -34,19 +34,29 @@ def kubectl(cluster, arguments):
     words = [word for word in arguments if not word.startswith("--")]
     flags = dict(word[2:].split("=", 1) for word in arguments if word.startswith("--") and "=" in word)
     if words[:2] == ["get", "statefulset"]:
-        print(len(cluster.pids()) if "replicas" in words[-1] else cluster.pod["containers"][0]["image"])
+        fields = {".spec.replicas": len(cluster.pids()), ".spec.updateStrategy.type": cluster.set["spec"]["updateStrategy"]["type"],
+                  ".spec.template.spec.containers[0].image": cluster.pod["containers"][0]["image"],
+                  ".metadata.generation": 1, ".status.updateRevision": cluster.revision}
+        print(fields[words[-1].removeprefix("jsonpath=").strip("{}")])
+    elif words[:2] == ["get", "pod"]:
+        print((cluster.folder / f"{words[2]}.revision").read_text())
+    elif words[:2] == ["delete", "pod"]:
+        index = int(words[2].rsplit("-", 1)[1])
+        cluster.stop(index)
+        cluster.start(index)
     elif words[:2] == ["get", "secret"]:
         files = sorted((cluster.folder / "secrets" / words[2]).iterdir())
         print(json.dumps({path.name: base64.b64encode(path.read_bytes()).decode() for path in files}))
     elif words[0] == "scale":
         assert int(flags.get("current-replicas", len(cluster.pids()))) == len(cluster.pids()), "the number of pods has changed"
         cluster.scale(int(flags["replicas"]))
-    elif words[0] == "wait":
+    elif words[0] == "wait" and flags["for"] == "delete":
         assert int(words[1].rsplit("-", 1)[1]) not in cluster.pids(), f"{words[1]} is still there"
+    elif words[0] == "wait":
+        if "observedGeneration" not in flags["for"]:
+            cluster.wait_ready()
     elif words[:2] == ["delete", "persistentvolumeclaim"]:
         shutil.rmtree(cluster.folder / "disks" / words[2].removeprefix("data-"), ignore_errors=True)
-    elif words[:2] == ["rollout", "status"]:
-        cluster.wait_ready()
     elif words[0] == "run":
         (cluster.folder / "admin.json").write_text(flags["overrides"])
         return cluster.launch(words[1], json.loads(flags["overrides"])["spec"])[1].wait()
@@ -207,6 +217,22 @@ class Rehearsal:
         assert read["hits"] == read["ops"] > 0, f"reads without a zone: {read}"
         self.come_back(5, "the zone is back")
 
+    def guarded_rollout(self):
+        self.configure(limit='"120MiB"')
+        # The controller of a StatefulSet would delete the last pod now.
+        os.kill(self.cluster.pids()[0], signal.SIGSTOP)
+        before = self.cluster.pids()
+        try:
+            self.script("rollout", "5s")
+        except SystemExit as stopped:
+            assert "The rollout has stopped" in str(stopped), stopped
+        assert self.cluster.pids() == before, "k8s/rollout deleted a pod while another one was down"
+        self.say("k8s/rollout deletes no pod while another one is down")
+        os.kill(before[0], signal.SIGCONT)
+        self.script("rollout")
+        assert not set(self.cluster.pids().values()) & set(before.values()), "k8s/rollout left an outdated pod"
+        self.holds("a guarded rollout")
+
     def update(self):
         self.configure(bootstrap_expect=3, limit='"128MiB"')
         self.cluster.update()
@@ -243,6 +269,8 @@ class Rehearsal:
             clients.start()
             self.scale(3)
             self.update()
+            if self.cluster.set["spec"]["updateStrategy"]["type"] == "OnDelete":
+                self.guarded_rollout()
             self.scale(5)
             self.lose_a_zone()
             self.scale(3)

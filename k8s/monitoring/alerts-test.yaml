@@ -98,14 +98,27 @@ tests:
       - {series: 'meshwork_namespace_lookups_total{job="m", namespace="users", result="miss"}', values: '0+6000x144 864000+30000x30'}
       - {series: 'meshwork_namespace_lookups_total{job="m", namespace="calm", result="hit"}', values: '0+54000x144 7776000+50000x30'}
       - {series: 'meshwork_namespace_lookups_total{job="m", namespace="calm", result="miss"}', values: '0+6000x144 864000+10000x30'}
+      # Two alerts in the Kubernetes namespace c, which differ only in the namespace of the mesh.
+      - {series: 'meshwork_namespace_lookups_total{job="c/meshwork", namespace="a", result="hit"}', values: '0+900x144 129600x30'}
+      - {series: 'meshwork_namespace_lookups_total{job="c/meshwork", namespace="a", result="miss"}', values: '0x144 0+900x30'}
+      - {series: 'meshwork_namespace_lookups_total{job="c/meshwork", namespace="b", result="hit"}', values: '0+900x144 129600x30'}
+      - {series: 'meshwork_namespace_lookups_total{job="c/meshwork", namespace="b", result="miss"}', values: '0x144 0+900x30'}
     alert_rule_test:
       - {alertname: MeshworkHitRatioFell, eval_time: 24h}
       - alertname: MeshworkHitRatioFell
         eval_time: 28h
         exp_alerts:
-          - exp_labels: {job: m, namespace: users, severity: warning}
+          - exp_labels: {job: m, namespace: users, mesh_namespace: users, severity: warning}
             exp_annotations:
               summary: "Only 50% of the reads of namespace users find a value"
+              action: "Look for a flush, a shorter expiry or more evictions than a day ago; add memory if entries are evicted."
+          - exp_labels: {job: c/meshwork, namespace: c, mesh_namespace: a, severity: warning}
+            exp_annotations:
+              summary: "Only 0% of the reads of namespace a find a value"
+              action: "Look for a flush, a shorter expiry or more evictions than a day ago; add memory if entries are evicted."
+          - exp_labels: {job: c/meshwork, namespace: c, mesh_namespace: b, severity: warning}
+            exp_annotations:
+              summary: "Only 0% of the reads of namespace b find a value"
               action: "Look for a flush, a shorter expiry or more evictions than a day ago; add memory if entries are evicted."
 
   - name: nodes and their machines
@@ -168,7 +181,7 @@ tests:
       - alertname: MeshworkNoMetrics
         eval_time: 1h
         exp_alerts:
-          - exp_labels: {job: prod/meshwork, instance: b, severity: warning}
+          - exp_labels: {job: prod/meshwork, namespace: prod, instance: b, severity: warning}
             exp_annotations:
               summary: "Prometheus cannot read the metrics of b"
               action: "Read the error on the page Targets of Prometheus; then check the node, http.listen and the token."

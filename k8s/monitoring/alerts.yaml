@@ -1,4 +1,7 @@
 # Alerts for Prometheus. `summary` says what is wrong, `action` what to do. All nodes of one mesh have the same `job`.
+#
+# On a metric, `namespace` is a namespace of the mesh. On an alert it is that of Kubernetes, by which Alertmanager routes:
+# the first part of a job called NAMESPACE/meshwork. With a job that has no slash, an alert keeps the label of its metric.
 groups:
   - name: meshwork-ratios
     rules:
@@ -23,6 +26,8 @@ groups:
         expr: job:meshwork_failures:ratio_rate5m > 0.01 and job:meshwork_failures:ratio_rate1h > 0.01
         labels:
           severity: critical
+          namespace: &kubernetes_namespace >-
+            {{ if match "/" $labels.job }}{{ reReplaceAll "/.*" "" $labels.job }}{{ else }}{{ $labels.namespace }}{{ end }}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail"
           action: "Run `meshwork check` and do what it says; the panel Errors shows the kind and the namespace."
@@ -31,6 +36,7 @@ groups:
         for: 10m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "1 of 100 {{ $labels.op }} requests to {{ $labels.job }} takes more than {{ $value | humanizeDuration }}"
           action: "Look at the CPU and the network of the nodes' machines; add nodes if all of them are busy."
@@ -38,6 +44,7 @@ groups:
         expr: increase(meshwork_out_of_memory_total[10m]) > 0
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "{{ $labels.instance }} refuses writes, because its memory is full of entries that it may not evict"
           action: "Raise memory.limit, add nodes, or delete entries of the namespaces with eviction = none."
@@ -46,6 +53,8 @@ groups:
         for: 30m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
+          mesh_namespace: "{{ $labels.namespace }}"
         annotations:
           summary: "Only {{ $value | humanizePercentage }} of the reads of namespace {{ $labels.namespace }} find a value"
           action: "Look for a flush, a shorter expiry or more evictions than a day ago; add memory if entries are evicted."
@@ -57,6 +66,7 @@ groups:
         for: 1m
         labels:
           severity: critical
+          namespace: *kubernetes_namespace
         annotations:
           summary: "{{ $labels.instance }} reaches no majority of the mesh"
           action: "Start the nodes that are down, or repair the network between them; `meshwork check` names them."
@@ -65,6 +75,7 @@ groups:
         for: 2m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "{{ $labels.peer }} is down"
           action: "Start it again; if it is lost, run `meshwork node remove {{ $labels.peer }} --wait`."
@@ -73,6 +84,7 @@ groups:
         for: 5m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "Some nodes do not reach {{ $labels.peer }}, and others do"
           action: "Let UDP pass between the addresses of all nodes, in both directions; `meshwork check` names the pairs."
@@ -81,6 +93,7 @@ groups:
         for: 5m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "{{ $labels.instance }} runs and does not serve clients"
           action: "Run `meshwork check --local` on it for the reason; `meshwork node undrain` ends a drain."
@@ -89,6 +102,7 @@ groups:
         for: 5m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "Prometheus cannot read the metrics of {{ $labels.instance }}"
           action: "Read the error on the page Targets of Prometheus; then check the node, http.listen and the token."
@@ -101,6 +115,7 @@ groups:
         for: 5m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "{{ $labels.peer }} answers the other nodes only after {{ $value | humanizeDuration }}"
           action: "Look at the CPU, the memory and the network of its machine: requests that need its copies wait for it."
@@ -109,6 +124,7 @@ groups:
         for: 10m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "The clock of {{ $labels.peer }}'s machine is {{ $value | humanizeDuration }} off"
           action: "Set it right, and check the time service (NTP) of that machine."
@@ -116,6 +132,7 @@ groups:
         expr: meshwork_tls_cert_expiry_timestamp_seconds - time() < 14 * 86400
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
           action: "Issue a new one with `meshwork cert node` and replace its file; no restart is needed."
@@ -123,6 +140,7 @@ groups:
         expr: meshwork_tls_cert_expiry_timestamp_seconds - time() < 3 * 86400
         labels:
           severity: critical
+          namespace: *kubernetes_namespace
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}; then no node talks to it"
           action: "Issue a new one with `meshwork cert node` and replace its file now; no restart is needed."
@@ -134,6 +152,7 @@ groups:
         for: 1h
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "A change of the layout of {{ $labels.job }} has not ended for an hour"
           action: "Run `meshwork plan show`: it says what the change waits for."
@@ -142,6 +161,7 @@ groups:
         for: 10m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "The nodes of {{ $labels.job }} have different layouts"
           action: "Run `meshwork check`: it names the nodes that are behind; let UDP pass between them and the others."
@@ -150,6 +170,7 @@ groups:
         for: 30m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} are not in sync and do not vote"
           action: "Run `meshwork check rollout`: it says what the node waits for. Stop no other node before it ends."
@@ -158,6 +179,7 @@ groups:
         for: 5m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "{{ $labels.instance }} has too little memory for {{ $value }} partitions of its disk"
           action: "Raise memory.limit of the node and restart it."
@@ -166,6 +188,7 @@ groups:
         for: 15m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "{{ $labels.instance }} keeps {{ $value }} writes for owners that do not take them"
           action: "Start the nodes that are down; if one is lost, run `meshwork node remove NAME --wait`."
@@ -174,6 +197,7 @@ groups:
         for: 1m
         labels:
           severity: warning
+          namespace: *kubernetes_namespace
         annotations:
           summary: "{{ $labels.instance }} stores no writes, so namespaces with ack = log or fsync lack its vote"
           action: "Free space on its disk, or repair the disk; the node tries again by itself."

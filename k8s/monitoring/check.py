@@ -35,12 +35,6 @@ def served(scrapes):
     return metrics
 
 
-def kinds():
-    """Kinds of errors: a scrape has only those that occurred."""
-    source = (HERE / "../../src/node/telemetry/request_stats.rs").read_text()
-    return set(re.findall(r'"(\w+)"', re.search(r"KINDS: \[&str; \d+\] = \[(.*?)\];", source, re.S)[1]))
-
-
 def uses(query):
     """The metrics of a query with their matchers, and the labels that it groups by."""
     grouping = {label.strip() for labels in GROUPING.findall(query) for label in labels.split(",") if label.strip()}
@@ -70,8 +64,7 @@ def query_faults(query, metrics, recorded):
                 yield f"{name} has no label {label}"
                 continue
             wanted = value.split("|") if operator in ("=~", "!~") else [value]
-            there = labels[label] | (kinds() if label == "kind" else set())
-            yield from (f'{name} never has {label}="{one}"' for one in wanted if one not in there)
+            yield from (f'{name} never has {label}="{one}"' for one in wanted if one not in labels[label])
     yield from (f"it groups by {label}, which none of its metrics has" for label in sorted(grouping - known))
 
 
@@ -101,6 +94,8 @@ def alert_faults(alerts, tests):
                 yield f"{name}: its annotation {note} must be one line"
         if rule.get("labels", {}).get("severity") not in ("warning", "critical"):
             yield f"{name}: its severity must be warning or critical"
+        if "$labels.job" not in rule.get("labels", {}).get("namespace", ""):
+            yield f"{name}: Alertmanager cannot route it: add the label `namespace: *kubernetes_namespace`"
         fires = {bool(case.get("exp_alerts")) for case in cases if case["alertname"] == name}
         yield from (f"{name}: alerts-test.yaml has no case that {what}"
                     for case, what in ((True, "fires"), (False, "is quiet")) if case not in fires)
@@ -144,10 +139,11 @@ def as_rules(dashboards):
 
 
 def self_test(alerts, tests, dashboards):
-    metrics = served(['meshwork_ready 1\nmeshwork_partitions{state="missing"} 0\nmeshwork_namespace_errors_total{kind="invalid"} 1'])
+    errors = [f'meshwork_namespace_errors_total{{kind="{kind}"}} 0' for kind in ("invalid", "timeout")]
+    metrics = served(['meshwork_ready 1\nmeshwork_partitions{state="missing"} 0', *errors])
     good = 'sum by (job, state) (meshwork_partitions{state="missing"}) > 0 and on (job) meshwork_ready == 1'
     assert list(query_faults(good, metrics, {})) == [], list(query_faults(good, metrics, {}))
-    assert list(query_faults('rate(meshwork_namespace_errors_total{kind=~"timeout|unknown"}[5m])', metrics, {})) == []
+    assert list(query_faults('rate(meshwork_namespace_errors_total{kind=~"timeout|invalid"}[5m])', metrics, {})) == []
     bad = [
         "meshwork_raedy == 0",
         "rate(meshwork_reday[5m])",
@@ -161,7 +157,7 @@ def self_test(alerts, tests, dashboards):
     assert list(alert_faults(alerts, tests)) == [], list(alert_faults(alerts, tests))
     at = next(i for i, rule in enumerate(alerts["groups"][-1]["rules"]) if "alert" in rule)
     planted = [("alert", "Other"), ("annotations", {"summary": "one line"}), ("annotations", {"summary": "a", "action": "b\nc"}),
-               ("labels", {})]
+               ("labels", {"namespace": "{{ $labels.job }}"}), ("labels", {"severity": "warning"})]
     for key, value in planted:
         broken = copy.deepcopy(alerts)
         broken["groups"][-1]["rules"][at][key] = value

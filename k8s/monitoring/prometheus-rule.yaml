@@ -30,6 +30,8 @@ spec:
           expr: job:meshwork_failures:ratio_rate5m > 0.01 and job:meshwork_failures:ratio_rate1h > 0.01
           labels:
             severity: critical
+            namespace: &kubernetes_namespace >-
+              {{ if match "/" $labels.job }}{{ reReplaceAll "/.*" "" $labels.job }}{{ else }}{{ $labels.namespace }}{{ end }}
           annotations:
             summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail"
             action: "Run `meshwork check` and do what it says; the panel Errors shows the kind and the namespace."
@@ -38,6 +40,7 @@ spec:
           for: 10m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "1 of 100 {{ $labels.op }} requests to {{ $labels.job }} takes more than {{ $value | humanizeDuration }}"
             action: "Look at the CPU and the network of the nodes' machines; add nodes if all of them are busy."
@@ -45,6 +48,7 @@ spec:
           expr: increase(meshwork_out_of_memory_total[10m]) > 0
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $labels.instance }} refuses writes, because its memory is full of entries that it may not evict"
             action: "Raise memory.limit, add nodes, or delete entries of the namespaces with eviction = none."
@@ -53,6 +57,8 @@ spec:
           for: 30m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
+            mesh_namespace: "{{ $labels.namespace }}"
           annotations:
             summary: "Only {{ $value | humanizePercentage }} of the reads of namespace {{ $labels.namespace }} find a value"
             action: "Look for a flush, a shorter expiry or more evictions than a day ago; add memory if entries are evicted."
@@ -64,6 +70,7 @@ spec:
           for: 1m
           labels:
             severity: critical
+            namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $labels.instance }} reaches no majority of the mesh"
             action: "Start the nodes that are down, or repair the network between them; `meshwork check` names them."
@@ -72,6 +79,7 @@ spec:
           for: 2m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $labels.peer }} is down"
             action: "Start it again; if it is lost, run `meshwork node remove {{ $labels.peer }} --wait`."
@@ -80,6 +88,7 @@ spec:
           for: 5m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "Some nodes do not reach {{ $labels.peer }}, and others do"
             action: "Let UDP pass between the addresses of all nodes, in both directions; `meshwork check` names the pairs."
@@ -88,6 +97,7 @@ spec:
           for: 5m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $labels.instance }} runs and does not serve clients"
             action: "Run `meshwork check --local` on it for the reason; `meshwork node undrain` ends a drain."
@@ -96,6 +106,7 @@ spec:
           for: 5m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "Prometheus cannot read the metrics of {{ $labels.instance }}"
             action: "Read the error on the page Targets of Prometheus; then check the node, http.listen and the token."
@@ -108,6 +119,7 @@ spec:
           for: 5m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $labels.peer }} answers the other nodes only after {{ $value | humanizeDuration }}"
             action: "Look at the CPU, the memory and the network of its machine: requests that need its copies wait for it."
@@ -116,6 +128,7 @@ spec:
           for: 10m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "The clock of {{ $labels.peer }}'s machine is {{ $value | humanizeDuration }} off"
             action: "Set it right, and check the time service (NTP) of that machine."
@@ -123,6 +136,7 @@ spec:
           expr: meshwork_tls_cert_expiry_timestamp_seconds - time() < 14 * 86400
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
             action: "Issue a new one with `meshwork cert node` and replace its file; no restart is needed."
@@ -130,6 +144,7 @@ spec:
           expr: meshwork_tls_cert_expiry_timestamp_seconds - time() < 3 * 86400
           labels:
             severity: critical
+            namespace: *kubernetes_namespace
           annotations:
             summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}; then no node talks to it"
             action: "Issue a new one with `meshwork cert node` and replace its file now; no restart is needed."
@@ -141,6 +156,7 @@ spec:
           for: 1h
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "A change of the layout of {{ $labels.job }} has not ended for an hour"
             action: "Run `meshwork plan show`: it says what the change waits for."
@@ -149,6 +165,7 @@ spec:
           for: 10m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "The nodes of {{ $labels.job }} have different layouts"
             action: "Run `meshwork check`: it names the nodes that are behind; let UDP pass between them and the others."
@@ -157,6 +174,7 @@ spec:
           for: 30m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $value }} partitions of {{ $labels.instance }} are not in sync and do not vote"
             action: "Run `meshwork check rollout`: it says what the node waits for. Stop no other node before it ends."
@@ -165,6 +183,7 @@ spec:
           for: 5m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $labels.instance }} has too little memory for {{ $value }} partitions of its disk"
             action: "Raise memory.limit of the node and restart it."
@@ -173,6 +192,7 @@ spec:
           for: 15m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $labels.instance }} keeps {{ $value }} writes for owners that do not take them"
             action: "Start the nodes that are down; if one is lost, run `meshwork node remove NAME --wait`."
@@ -181,6 +201,7 @@ spec:
           for: 1m
           labels:
             severity: warning
+            namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $labels.instance }} stores no writes, so namespaces with ack = log or fsync lack its vote"
             action: "Free space on its disk, or repair the disk; the node tries again by itself."

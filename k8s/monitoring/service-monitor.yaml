@@ -31,6 +31,6 @@ spec:
           replacement: $1/meshwork
         - sourceLabels: [pod]
           targetLabel: instance
-        # Here a namespace is one of the mesh.
+        # On a metric, a namespace is one of the mesh. The alerts take that of Kubernetes from the job.
         - action: labeldrop
           regex: namespace

@@ -42,6 +42,7 @@ const ROOT_FILES: &[&str] = &[
     "SECURITY.md",
     "THIRD-PARTY",
     "clippy.toml",
+    "compose.yaml",
     "deny.toml",
     "rust-toolchain.toml",
     "rustfmt.toml",

@@ -9,17 +9,21 @@ spec:
     whenScaled: Retain
   template:
     spec:
-      # A zone, or a machine, takes one copy with it and never two.
+      # A zone, or a machine, takes one copy with it and never two. Without minDomains the scheduler counts only the
+      # zones that have machines now, and may put all pods into one.
       topologySpreadConstraints:
+        - $patch: replace
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: DoNotSchedule
+          minDomains: 3
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: meshwork
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          minDomains: 3
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: meshwork

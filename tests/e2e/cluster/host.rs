@@ -1,4 +1,4 @@
-//! What a node needs of its host, under the conditions of a Mac: no `/proc`, and a low limit on open files.
+//! Nodes work under the conditions of a Mac: no `/proc`, and a low limit on open files.
 
 use crate::support::{
     command::finish,

@@ -1,0 +1,166 @@
+#!/usr/bin/env python3
+"""Checks that the Helm chart renders the same objects as the kustomize files, and that it rejects bad values.
+
+Usage: chart_checks.py FOLDER
+
+FOLDER has the overlays as k8s/validate renders them. This program adds chart.yaml, with all values changed.
+"""
+import http.server
+import json
+import os
+import pathlib
+import re
+import subprocess
+import sys
+import tempfile
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import yaml  # type: ignore[import-untyped]
+
+CHART = pathlib.Path(__file__).resolve().parent / "chart"
+Values = dict[str, Any]
+
+ON, OFF = {"enabled": True}, {"enabled": False}
+BASE: Values = {"memory": "1Gi", "persistence": OFF, "networkPolicy": OFF, "requireZones": False}
+OVERLAYS: dict[str, Values] = {
+    "production": {},
+    "base": BASE,
+    "development": {**BASE, "replicas": 1, "shards": 1, "memory": "512Mi"},
+}
+COMPONENTS: Values = {"redis": ON, "certManager": ON, "monitoring": ON, "guardedRollout": True}
+
+# Each value that no overlay sets, and a text that the output must contain.
+CUSTOM: list[tuple[Values, str]] = [
+    ({"image": {"repository": "r/mesh", "tag": "2", "pullPolicy": "Always"}}, '"image": "r/mesh:2", "imagePullPolicy"'),
+    ({"imagePullSecrets": [{"name": "pull"}]}, '"imagePullSecrets": [{"name": "pull"}]'),
+    ({"replicas": 2}, '"meshwork-0.meshwork:7400,meshwork-1.meshwork:7400"'),
+    ({"shards": 4}, '"targetPort": "mesh-3"'),
+    ({"persistence": {"size": "1Ti", "storageClass": "ssd"}}, '"ssd", "resources": {"requests": {"storage": "1Ti"'),
+    ({"certManager": {**ON, "dnsNames": ["redis.example"]}}, '"meshwork-http", "redis.example"]'),
+    ({"monitoring": {**ON, "labels": {"release": "stack"}}}, '"release": "stack"'),
+    ({"settings": {"cluster": {"name": "shop", "n": 4}, "resp": {"databases": ["a", "b"]}}}, 'resp.databases=a,b"'),
+    ({"namespaces": [{"name": "a", "ttl_default": 3600000}, {"name": "b", "ack": "log"}]}, "ttl_default = 3600000\\n"),
+    ({"podAnnotations": {"team": "web"}}, '"team": "web"'),
+    ({"nodeSelector": {"pool": "cache"}}, '"nodeSelector": {"pool": "cache"}'),
+    ({"tolerations": [{"operator": "Exists"}]}, '"tolerations": [{"operator": "Exists"}]'),
+    ({"priorityClassName": "high"}, '"priorityClassName": "high"'),
+]
+
+
+def helm(*arguments: str, values: Values) -> subprocess.CompletedProcess[str]:
+    """Runs helm without the user's clusters and caches."""
+    command = ["helm", *arguments, str(CHART), "--values", "-"]
+    with tempfile.TemporaryDirectory() as home:
+        environment = {"PATH": os.environ["PATH"], "HOME": home, "KUBECONFIG": os.devnull}
+        return subprocess.run(
+            command, input=json.dumps(values), env=environment, capture_output=True, text=True, check=False
+        )
+
+
+def render(values: Values) -> str:
+    done = helm("template", values=values)
+    if done.returncode:
+        raise SystemExit(f"k8s: helm template with {values}: {done.stderr}")
+    return done.stdout
+
+
+def documents(text: str) -> list[Values]:
+    return [it for it in yaml.load_all(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader)) if it]
+
+
+def objects(text: str) -> Values:
+    """The objects by kind and name. Each tool has its own way to replace pods when the configuration changes."""
+    text = re.sub(r"meshwork-config-\w{10}\b", "meshwork-config", text)
+    text = re.sub(r" +annotations:\n +checksum/config: \S+\n", "", text)
+    return {f"{it['kind']}/{it['metadata']['name']}": it for it in documents(text)}
+
+
+def differences(kustomize: Any, chart: Any, path: str = "") -> Iterator[str]:
+    if isinstance(kustomize, list) and isinstance(chart, list):
+        # The order of named items, such as ports and volumes, depends on the order of the patches.
+        kustomize, chart = (
+            {it.get("name", at) if isinstance(it, dict) else at: it for at, it in enumerate(items)}
+            for items in (kustomize, chart)
+        )
+    if isinstance(kustomize, dict) and isinstance(chart, dict):
+        for key in kustomize | chart:
+            yield from differences(kustomize.get(key), chart.get(key), f"{path} {key}")
+    elif kustomize != chart:
+        yield f"{path.strip()}: kustomize has {kustomize!r:.200}, the chart has {chart!r:.200}"
+
+
+def overlay_faults(folder: pathlib.Path) -> Iterator[str]:
+    for overlay, values in OVERLAYS.items():
+        for name, extra in ((overlay, {}), (f"{overlay}-complete", COMPONENTS)):
+            expected = objects((folder / f"{name}.yaml").read_text())
+            yield from (f"{name}: {it}" for it in differences(expected, objects(render(values | extra))))
+    if not any(differences(objects((folder / "production.yaml").read_text()), objects(render({"shards": 3})))):
+        yield "the comparison misses a planted difference"
+
+
+def value_faults(folder: pathlib.Path) -> Iterator[str]:
+    everything = COMPONENTS | {key: value for values, _ in CUSTOM for key, value in values.items()}
+    for key in yaml.safe_load((CHART / "values.yaml").read_text()).keys() - everything.keys() - BASE.keys():
+        yield f"no check sets the value {key}: add it to CUSTOM"
+    text = render(everything)
+    (folder / "chart.yaml").write_text(text)
+    output = json.dumps(documents(text))
+    yield from (f"{values} has no effect" for values, expected in CUSTOM if expected not in output)
+    if re.findall("checksum/config.*", text) == re.findall("checksum/config.*", render({})):
+        yield "a changed configuration replaces no pod"
+    bad: list[Values] = [{"replica": 3}, {"shards": 65}, {"memory": "4GB"}]
+    yield from (f"{values} is accepted" for values in bad if not helm("template", values=values).returncode)
+    linted = helm("lint", "--strict", values=everything)
+    if linted.returncode:
+        yield linted.stdout
+
+
+class FivePods(http.server.BaseHTTPRequestHandler):
+    """A Kubernetes API with one StatefulSet of five pods."""
+
+    def do_GET(self) -> None:
+        resource = {"name": "statefulsets", "kind": "StatefulSet", "namespaced": True}
+        answer = {
+            "/apis/apps/v1": {"kind": "APIResourceList", "groupVersion": "apps/v1", "resources": [resource]},
+            "/apis/apps/v1/namespaces/default/statefulsets/meshwork": {
+                "apiVersion": "apps/v1",
+                "kind": "StatefulSet",
+                "spec": {"replicas": 5},
+            },
+            "/version": {"major": "1", "minor": "32", "gitVersion": "v1.32.0"},
+        }.get(self.path.split("?")[0], {})
+        self.send_response(200)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(json.dumps(answer).encode())
+
+    def log_message(self, *_: Any) -> None:
+        pass
+
+
+def scale_faults() -> Iterator[str]:
+    with http.server.HTTPServer(("127.0.0.1", 0), FivePods) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        flags = ["--dry-run=server", f"--kube-apiserver=http://127.0.0.1:{server.server_port}"]
+        for replicas, is_rejected in ((4, True), (5, False)):
+            said = helm("template", *flags, values={"replicas": replicas}).stderr
+            if ("first run `k8s/scale" in said) != is_rejected:
+                yield f"replicas={replicas} with 5 running pods: {said}"
+        server.shutdown()
+
+
+def main(folder: pathlib.Path) -> int:
+    faults = [*overlay_faults(folder), *value_faults(folder), *scale_faults()]
+    for fault in faults:
+        print(f"k8s: chart: {fault}", file=sys.stderr)
+    if not faults:
+        print(f"k8s: chart: equal to {2 * len(OVERLAYS)} kustomizations; it rejects bad values and fewer replicas")
+    return int(bool(faults))
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 2:
+        sys.exit(__doc__)
+    sys.exit(main(pathlib.Path(sys.argv[1])))
