@@ -57,6 +57,13 @@ pub struct Options {
     /// `Some` presents the mesh as a Redis Cluster. The gateway announces this IP address if it listens on a wildcard
     /// address.
     pub cluster: Option<IpAddr>,
+    /// Whether each gateway of that cluster lists and counts only the keys of its own slots.
+    pub splits_keys: bool,
+    /// The host name under which cluster replies name this gateway. With `None` they use the name that a client asked
+    /// for with TLS, or the IP address.
+    pub hostname: Option<String>,
+    /// Whether clients may use TLS 1.2 beside TLS 1.3.
+    pub allows_tls12: bool,
     /// The memory limit of queued pub/sub messages and subscriptions, in bytes. The budget for replies is three times
     /// as large.
     pub messages_max: u64,
@@ -75,6 +82,9 @@ impl Default for Options {
             connections_max: CONNECTIONS_MAX,
             value_max: meshwork_core::limits::VALUE_BYTES_MAX as usize,
             cluster: None,
+            splits_keys: false,
+            hostname: None,
+            allows_tls12: false,
             messages_max: MESSAGES_BYTES_MAX,
             transaction_timeout: exec::COMMAND_TIMEOUT,
         }

@@ -82,6 +82,11 @@ impl NodeHandle {
         reloaded
     }
 
+    /// Makes `/readyz` fail, so that load balancers send new clients elsewhere. The node serves until [`Self::stop`].
+    pub fn announce_stop(&self) {
+        self.shared.announce_stop();
+    }
+
     /// Stops the node gracefully, and waits until all its threads have ended.
     ///
     /// The node rejects new requests, finishes those in flight within `node.drain`, and notifies its peers and clients.

@@ -1,4 +1,4 @@
-//! TLS for a node's HTTP server. Client certificates are optional; a valid one identifies the caller.
+//! TLS for a node's HTTP and Redis ports. Client certificates are optional; a valid one identifies the caller.
 //!
 //! CAs and names are verified as on links (`tls`). `tokens` defines the rights of callers.
 
@@ -31,6 +31,15 @@ impl HttpsAcceptor {
         Ok(Self(TlsAcceptor::from(Arc::new(config))))
     }
 
+    /// As [`Self::new`], and also accepts TLS 1.2.
+    ///
+    /// # Errors
+    /// TLS refuses the certificate.
+    pub fn with_tls12(identity: &Identity) -> Result<Self, EndpointError> {
+        let config = tls::web_config_with_tls12(identity).map_err(|error| EndpointError::Tls(error.to_string()))?;
+        Ok(Self(TlsAcceptor::from(Arc::new(config))))
+    }
+
     /// Begins the handshake. It has no timeout; drop it if it takes too long.
     #[must_use]
     pub fn accept(&self, tcp: TcpStream) -> HttpsHandshake {
@@ -41,6 +50,33 @@ impl HttpsAcceptor {
             let holder = chain.and_then(|chain| PeerIdentity::of(chain.first()?));
             Ok((stream, holder))
         })
+    }
+}
+
+/// Why a handshake of an [`HttpsAcceptor`] failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HandshakeFailure {
+    /// The client offers no version, cipher suite or key exchange that the acceptor allows.
+    Incompatible,
+    /// The client's certificate was rejected.
+    ClientCertificate,
+    /// The client ended the handshake, usually because it rejects the server's certificate.
+    ClientAborted,
+    /// The client sent something that is not TLS, or took too long.
+    Other,
+}
+
+impl HandshakeFailure {
+    /// Classifies the error of an [`HttpsHandshake`].
+    pub fn of(error: &io::Error) -> Self {
+        match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+            Some(rustls::Error::PeerIncompatible(_)) => Self::Incompatible,
+            Some(rustls::Error::InvalidCertificate(_)) => Self::ClientCertificate,
+            Some(rustls::Error::AlertReceived(_) | rustls::Error::DecryptError) => Self::ClientAborted,
+            None if error.kind() != io::ErrorKind::TimedOut => Self::ClientAborted,
+            Some(_) | None => Self::Other,
+        }
     }
 }
 

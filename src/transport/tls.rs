@@ -112,7 +112,27 @@ pub(crate) fn server_config(
 /// For HTTP. A caller without a certificate is accepted, and shows a token instead.
 #[cfg(feature = "web")]
 pub(crate) fn web_config(identity: &Identity) -> Result<rustls::ServerConfig, rustls::Error> {
-    let provider = provider(PostQuantum::Preferred.groups());
+    tcp_config(identity, provider(PostQuantum::Preferred.groups()), &[&rustls::version::TLS13])
+}
+
+/// As `web_config`, and also TLS 1.2 with its forward-secret AEAD suites. Such clients often lack X25519.
+#[cfg(feature = "web")]
+pub(crate) fn web_config_with_tls12(identity: &Identity) -> Result<rustls::ServerConfig, rustls::Error> {
+    let mut groups = PostQuantum::Preferred.groups();
+    groups.extend([aws_lc_rs::kx_group::SECP256R1, aws_lc_rs::kx_group::SECP384R1]);
+    let provider = Arc::new(CryptoProvider { kx_groups: groups, ..aws_lc_rs::default_provider() });
+    let mut config = tcp_config(identity, provider, &[&rustls::version::TLS13, &rustls::version::TLS12])?;
+    // TLS 1.2 would resume sessions by their ids.
+    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    Ok(config)
+}
+
+#[cfg(feature = "web")]
+fn tcp_config(
+    identity: &Identity,
+    provider: Arc<CryptoProvider>,
+    versions: &[&'static rustls::SupportedProtocolVersion],
+) -> Result<rustls::ServerConfig, rustls::Error> {
     // The server names its CAs, so that a browser offers no unrelated certificate.
     let chain_verifier = WebPkiClientVerifier::builder_with_provider(identity.roots(), provider.clone())
         .allow_unauthenticated()
@@ -122,7 +142,7 @@ pub(crate) fn web_config(identity: &Identity) -> Result<rustls::ServerConfig, ru
     let expected = Expected { cluster: identity.own().cluster.clone(), roles };
     let (chain, key) = identity.chain_and_key();
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_protocol_versions(versions)?
         .with_client_cert_verifier(Arc::new(DiallerVerifier { chain: chain_verifier, expected }))
         .with_single_cert(chain, key)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

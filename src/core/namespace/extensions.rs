@@ -96,6 +96,9 @@ impl Namespace {
         if let Some(most) = self.memory_max {
             added.insert("memory_max".to_owned(), Setting::Number(most));
         }
+        if !self.keyspace_events.is_empty() {
+            added.insert("keyspace_events".to_owned(), Setting::Text(self.keyspace_events.clone()));
+        }
         added
     }
 

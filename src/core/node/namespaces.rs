@@ -8,6 +8,7 @@
 use super::Node;
 use crate::{
     clock::ABOVE_EARLIER,
+    features::Feature,
     id::NamespaceId,
     namespace::{Namespace, NamespaceError, NamespaceTable},
     time::Now,
@@ -71,7 +72,10 @@ impl Node {
 
     /// Checks that the feature which these settings need is on.
     fn may_have(&self, namespace: &Namespace) -> Result<(), String> {
-        match namespace.feature().filter(|feature| !self.is_on(*feature)) {
+        // No node has to act on `keyspace_events`, so it is enough that all members keep it.
+        let keeping = Feature::NamespaceSettings;
+        let for_events = (!namespace.keyspace_events.is_empty() && !self.view.all_know(keeping)).then_some(keeping);
+        match namespace.feature().into_iter().chain(for_events).find(|feature| !self.is_on(*feature)) {
             None => Ok(()),
             Some(feature) => Err(format!(
                 "the mesh does not use {} yet, which this setting needs: run `meshwork upgrade finalize`",

@@ -7,10 +7,11 @@
 //! Each frame has a length prefix (4 bytes, big-endian). A request also has its key's hash before that (8 bytes, zero
 //! if unknown). Callers compute the hash on their many threads, because it is a fifth of a shard's work for a read.
 
-use super::hello::Routing;
+use super::{control::NodeStatus, hello::Routing};
 use crate::{
     id::{KeyHash, NamespaceId},
     limits::FRAME_BYTES_MAX,
+    namespace::NamespaceTable,
     ring::LayoutName,
     value::Entry,
     wire::client::{Consistency, QuorumInfo, Reply, Request},
@@ -161,9 +162,24 @@ pub trait LocalLink: Send + Sync {
         self.refusal(name, namespace, writes).map_or(Permission::Granted, Permission::Denied)
     }
 
+    /// The settings of all namespaces; `None` while the node has no layout.
+    fn namespaces(&self) -> Option<Arc<NamespaceTable>> {
+        None
+    }
+
+    /// The node's view of the mesh and of itself. It is at most half a second old, and costs no request.
+    fn status(&self) -> Option<Arc<NodeStatus>> {
+        None
+    }
+
     /// Sends `frame`, a [`Published`](super::pubsub::Published), to the subscribers at all other live nodes, at most
     /// once. Returns `false` if the queue is full and the message is lost.
     fn publish(&self, _frame: Bytes) -> bool {
+        false
+    }
+
+    /// As `publish`, to one node.
+    fn publish_to(&self, _node: crate::id::NodeId, _frame: Bytes) -> bool {
         false
     }
 

@@ -21,10 +21,24 @@ pub enum Purpose {
     Gateway,
     /// The sender has run `SCRIPT FLUSH`, so each gateway drops its compiled scripts.
     ScriptFlush,
+    /// Announces the host name of the sender's Redis port. The channel is the sender's id.
+    Hostname,
+    /// Reports subscriber counts at the sender's Redis port. The channel is the sender's id.
+    Subscribers,
+    /// Acknowledges `Subscribers`. The channel is the sender's id.
+    SubscribersAck,
 }
 
 impl Purpose {
-    const ALL: [Self; 4] = [Self::Channel, Self::Sharded, Self::Gateway, Self::ScriptFlush];
+    const ALL: [Self; 7] = [
+        Self::Channel,
+        Self::Sharded,
+        Self::Gateway,
+        Self::ScriptFlush,
+        Self::Hostname,
+        Self::Subscribers,
+        Self::SubscribersAck,
+    ];
 }
 
 /// A message on a channel.

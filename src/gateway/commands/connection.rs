@@ -4,11 +4,16 @@
 //! [`ConnectionCommand`], and `server::transaction` runs scripts.
 
 use crate::commands::blocking::BlockingCommand;
-use crate::commands::row::{ALL_KEYS, AsyncHandler, Command, KeyCommand, MovableKeys, NO_KEYS};
+use crate::commands::row::{ALL_KEYS, Command, KeyCommand, KeyspaceHandler, MovableKeys, NO_KEYS};
 
 pub(super) const CONNECTION: &[Command] = &[
     Command::connection("AUTH", -2, ConnectionCommand::Auth, "Authenticate the connection"),
-    Command::connection("CLIENT", -2, ConnectionCommand::Client, "Name and describe the connection"),
+    Command::connection(
+        "CLIENT",
+        -2,
+        ConnectionCommand::Client,
+        "Name, list, unblock and close connections of this node",
+    ),
     Command::connection("ECHO", 2, ConnectionCommand::Echo, "Return the argument"),
     Command::connection("HELLO", -1, ConnectionCommand::Hello, "Choose the protocol version"),
     Command::connection("PING", -1, ConnectionCommand::Ping, "Answer PONG or the argument"),
@@ -21,9 +26,14 @@ pub(super) const CONNECTION: &[Command] = &[
 ];
 
 pub(super) const SERVER: &[Command] = &[
-    Command::connection("CLUSTER", -2, ConnectionCommand::Cluster, "Refused: any node answers for any key"),
+    Command::connection("CLUSTER", -2, ConnectionCommand::Cluster, "Describe the mesh as a Redis Cluster"),
     Command::connection("COMMAND", -1, ConnectionCommand::Command, "Describe the commands"),
-    Command::connection("CONFIG", -2, ConnectionCommand::Config, "Read settings that clients ask for"),
+    Command::connection(
+        "CONFIG",
+        -2,
+        ConnectionCommand::Config,
+        "Read settings, set keyspace notifications, and reset statistics",
+    ),
     Command::connection("FLUSHALL", -1, ConnectionCommand::Flush, "Delete all entries of all databases"),
     Command::connection("FLUSHDB", -1, ConnectionCommand::Flush, "Delete all entries of the database"),
     Command::connection("INFO", -1, ConnectionCommand::Info, "Describe the node and the mesh"),
@@ -60,7 +70,7 @@ pub(super) const PUBSUB: &[Command] = &[
         ConnectionCommand::Publish { sharded: false },
         "Send a message to all who listen to a channel",
     ),
-    Command::connection("PUBSUB", -2, ConnectionCommand::PubSub, "Tell what clients of this node listen to"),
+    Command::connection("PUBSUB", -2, ConnectionCommand::PubSub, "List and count the subscriptions of the mesh"),
     Command::connection(
         "PUNSUBSCRIBE",
         -1,
@@ -138,7 +148,7 @@ pub(crate) enum ConnectionCommand {
     Ignored,
     Info,
     /// Reads the whole database, as `SCAN` does. The client needs the right to read it.
-    Keyspace(AsyncHandler),
+    Keyspace(KeyspaceHandler),
     Module,
     Multi,
     Ping,

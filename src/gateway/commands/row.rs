@@ -11,6 +11,7 @@ use crate::exec::read_batches::Footprint;
 use crate::exec::single_op::ParseOp;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
+use crate::resp::slots::Slots;
 use bytes::Bytes;
 use std::pin::Pin;
 
@@ -22,6 +23,9 @@ pub(crate) type BoxedReply<'a> = Pin<Box<dyn Future<Output = Result<Reply, Reply
 
 /// An `async` handler behind a function pointer.
 pub(crate) type AsyncHandler = for<'a> fn(&'a Context<'a>, &'a [Bytes]) -> BoxedReply<'a>;
+
+/// The handler of a command that reads all keys in some slots of a database.
+pub(crate) type KeyspaceHandler = for<'a> fn(&'a Context<'a>, Slots, &'a [Bytes]) -> BoxedReply<'a>;
 
 /// Makes a [`KeyCommand`] of an `async fn(&Context, &[Bytes]) -> Result<Reply, Reply>`.
 macro_rules! handler {

@@ -4,6 +4,8 @@
 //! also after a restart. The division keeps the cursor below 2^63, because some clients parse it as a signed 64-bit
 //! number and never finish a scan otherwise.
 //!
+//! Each command sees only the keys in `slots`: all keys, or the share of this node in a cluster.
+//!
 //! Inside a transaction these commands lock nothing, but see its own writes.
 
 use crate::commands::connection::ConnectionCommand;
@@ -16,10 +18,11 @@ use crate::exec::reply_budget::SHORT_BYTES;
 use crate::exec::reply_builder::ReplyBuilder;
 use crate::resp::parser::number;
 use crate::resp::reply::{Reply, Shape};
+use crate::resp::slots::Slots;
 use crate::resp::{errors, glob};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meshwork_client::Error;
+use meshwork_client::{Error, Namespace};
 use std::{
     hash::{BuildHasher, RandomState},
     time::{Duration, Instant},
@@ -29,25 +32,25 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::connection(
         "DBSIZE",
         1,
-        ConnectionCommand::Keyspace(|ctx, arguments| Box::pin(dbsize(ctx, arguments))),
+        ConnectionCommand::Keyspace(|ctx, slots, arguments| Box::pin(dbsize(ctx, slots, arguments))),
         "Count the keys of the database",
     ),
     Command::connection(
         "KEYS",
         2,
-        ConnectionCommand::Keyspace(|ctx, arguments| Box::pin(keys(ctx, arguments))),
+        ConnectionCommand::Keyspace(|ctx, slots, arguments| Box::pin(keys(ctx, slots, arguments))),
         "List the keys that a pattern matches",
     ),
     Command::connection(
         "RANDOMKEY",
         1,
-        ConnectionCommand::Keyspace(|ctx, arguments| Box::pin(randomkey(ctx, arguments))),
+        ConnectionCommand::Keyspace(|ctx, slots, arguments| Box::pin(randomkey(ctx, slots, arguments))),
         "Return one of the keys",
     ),
     Command::connection(
         "SCAN",
         -2,
-        ConnectionCommand::Keyspace(|ctx, arguments| Box::pin(scan(ctx, arguments))),
+        ConnectionCommand::Keyspace(|ctx, slots, arguments| Box::pin(scan(ctx, slots, arguments))),
         "List keys, a part at a time",
     ),
 ];
@@ -61,9 +64,11 @@ const PAGE: usize = 1_000;
 const FOUND_BYTES: usize = 1 << 20;
 /// `SCAN` replies after this time, even with few keys or none. The client decides when to continue.
 const ANSWER_WITHIN: Duration = Duration::from_millis(100);
+/// Up to this many keys, a node counts those of its slots exactly. That needs a list of all keys.
+const COUNTED_BY_SLOT_MAX: u64 = 100_000;
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-async fn scan(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
+async fn scan(ctx: &Context<'_>, slots: Slots, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let position = std::str::from_utf8(&arguments[0]).ok().and_then(|text| position_of(text.parse().ok()?));
     let Some(position) = position else { return Err(Reply::err("invalid cursor")) };
     let (mut pattern, mut count, mut only) = (Bytes::from_static(b"*"), COUNT, None);
@@ -79,9 +84,12 @@ async fn scan(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
             _ => return Err(errors::syntax()),
         }
     }
+    if slots == Slots::NONE {
+        return Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())]));
+    }
     let mut listed = ctx.namespace.scan(glob::prefix(&pattern)).from_position(position).page_size(count.max(PAGE));
     let (mut seen, mut found, mut bytes, began) = (0, Vec::new(), 0, Instant::now());
-    let (mut charge, written) = (ctx.account.charge(), ctx.written_keys());
+    let (mut charge, written) = (ctx.account.charge(), written_keys(ctx, slots));
     while seen < count && bytes < FOUND_BYTES && began.elapsed() < ANSWER_WITHIN {
         let _reservation = ctx.account.reserve(SHORT_BYTES).await;
         let page = match listed.next_page().await {
@@ -93,7 +101,7 @@ async fn scan(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
         };
         seen += page.len();
         for key in page {
-            if glob::matches(&pattern, &key) && !is_written(&written, &key) {
+            if glob::matches(&pattern, &key) && slots.contains(&key) && !is_written(&written, &key) {
                 bytes += key.len();
                 charge.add(size_of::<Reply>() + key.len()).await?;
                 found.push(key);
@@ -119,6 +127,11 @@ async fn scan(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     Ok(Reply::Array(vec![Reply::bulk(cursor), Reply::Array(found.into_iter().map(Reply::Bulk).collect())]))
 }
 
+/// The keys in `slots` that the running transaction has written, each with whether it has a value now.
+fn written_keys(ctx: &Context<'_>, slots: Slots) -> Vec<(Bytes, bool)> {
+    ctx.written_keys().into_iter().filter(|(key, _)| slots.contains(key)).collect()
+}
+
 /// Whether the running transaction has written a key. Its draft then counts, and not the mesh.
 fn is_written(written: &[(Bytes, bool)], key: &Bytes) -> bool {
     written.binary_search_by(|(other, _)| other.cmp(key)).is_ok()
@@ -140,19 +153,20 @@ fn cursor_at(position: u64) -> u64 {
 }
 
 /// `KEYS pattern`
-async fn keys(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
+async fn keys(ctx: &Context<'_>, slots: Slots, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let pattern = &arguments[0];
     let mut reply = ReplyBuilder::new(ctx, Shape::Array);
-    for_each_key(ctx, pattern, async |key| reply.push_bulk(&key).await).await?;
+    for_each_key(ctx, slots, pattern, async |key| reply.push_bulk(&key).await).await?;
     Ok(reply.finish())
 }
 
 async fn for_each_key(
     ctx: &Context<'_>,
+    slots: Slots,
     pattern: &Bytes,
     mut each: impl AsyncFnMut(Bytes) -> Result<(), Reply>,
 ) -> Result<(), Reply> {
-    let (mut keys, written) = (ctx.namespace.scan(glob::prefix(pattern)), ctx.written_keys());
+    let (mut keys, written) = (ctx.namespace.scan(glob::prefix(pattern)), written_keys(ctx, slots));
     for key in live_matches(&written, pattern) {
         each(key).await?;
     }
@@ -160,7 +174,7 @@ async fn for_each_key(
         let _reservation = ctx.account.reserve(SHORT_BYTES).await;
         let Some(page) = keys.next_page().await.map_err(|error| errors::from_mesh(&error))? else { return Ok(()) };
         for key in page {
-            if glob::matches(pattern, &key) && !is_written(&written, &key) {
+            if glob::matches(pattern, &key) && slots.contains(&key) && !is_written(&written, &key) {
                 each(key).await?;
             }
             ctx.account.yield_if_due().await;
@@ -168,24 +182,41 @@ async fn for_each_key(
     }
 }
 
+/// Counts the keys in `slots`. In a large database the result is their proportional share of all keys.
+pub(crate) async fn count_keys(namespace: &Namespace, slots: Slots) -> Result<u64, Error> {
+    let total = namespace.count().await?;
+    if matches!(slots, Slots::ALL | Slots::NONE) || total == 0 || total > COUNTED_BY_SLOT_MAX {
+        return Ok(slots.share_of(total));
+    }
+    let (mut keys, mut count) = (namespace.scan(""), 0);
+    while let Some(page) = keys.next_page().await? {
+        count += page.iter().filter(|key| slots.contains(key)).count() as u64;
+    }
+    Ok(count)
+}
+
 /// `DBSIZE`
-async fn dbsize(ctx: &Context<'_>, _arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let mut count = ctx.namespace.count().await.map_err(|error| errors::from_mesh(&error))?;
+async fn dbsize(ctx: &Context<'_>, slots: Slots, _arguments: &[Bytes]) -> Result<Reply, Reply> {
+    let mut count = count_keys(ctx.namespace, slots).await.map_err(|error| errors::from_mesh(&error))?;
     let mesh = Context { drafts: None, ..*ctx };
-    for (key, is_live) in ctx.written_keys() {
+    for (key, is_live) in written_keys(ctx, slots) {
         count = (count + u64::from(is_live)).saturating_sub(u64::from(mesh.entry(&key).await?.is_some()));
     }
     Ok(Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)))
 }
 
 /// `RANDOMKEY`
-async fn randomkey(ctx: &Context<'_>, _arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let (namespace, written) = (ctx.namespace, ctx.written_keys());
+async fn randomkey(ctx: &Context<'_>, slots: Slots, _arguments: &[Bytes]) -> Result<Reply, Reply> {
+    if slots == Slots::NONE {
+        return Ok(Reply::Nil);
+    }
+    let (namespace, written) = (ctx.namespace, written_keys(ctx, slots));
     let first = async |position: u64| -> Result<Option<Bytes>, Error> {
-        let mut keys = namespace.scan("").from_position(position).page_size(1 + written.len());
+        let page = if slots == Slots::ALL { 1 + written.len() } else { PAGE };
+        let mut keys = namespace.scan("").from_position(position).page_size(page);
         loop {
             match keys.next().await? {
-                Some(key) if written.binary_search(&(key.clone(), false)).is_ok() => {}
+                Some(key) if !slots.contains(&key) || written.binary_search(&(key.clone(), false)).is_ok() => {}
                 found => return Ok(found),
             }
         }

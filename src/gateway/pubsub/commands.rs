@@ -1,19 +1,22 @@
 //! The pub/sub commands, and the delivery of queued messages to a client's socket.
 //!
 //! A published message goes to the subscribers of this gateway at once, and through the node to all other gateways.
-//! `PUBLISH` replies with the number of deliveries at this gateway only.
+//! `PUBLISH` replies with the number of subscribers at all of them.
 
 use crate::commands::connection::SubscriptionKind;
 use crate::exec::buffer_budget::{BufferLease, SMALL};
 use crate::exec::rights::Rights;
+use crate::pubsub::remote_counts::Ack;
 use crate::pubsub::subscriptions::{Delivery, Subscriber, Subscriptions};
 use crate::pubsub::{Broker, tracking};
 use crate::resp::errors;
 use crate::resp::reply::{Protocol, Reply};
 use bytes::{BufMut, Bytes, BytesMut};
+use meshwork_client::NodeId;
 use meshwork_core::wire::local::{self, LocalLink, OnFrames};
 use meshwork_core::wire::pubsub::{PUBLISHED_BYTES_MAX, Published, Purpose};
 use std::{
+    collections::BTreeSet,
     io,
     sync::{
         Arc,
@@ -68,7 +71,8 @@ pub(crate) fn publish(broker: &Broker, sharded: bool, channel: &Bytes, text: &By
     }
     // Copy both, so that the message does not pin the receive buffer.
     let [channel, text] = [channel, text].map(|part| Bytes::copy_from_slice(part));
-    Reply::count(send(broker, sharded, channel, text))
+    let elsewhere = broker.remote_counts.recipients(sharded, &channel);
+    Reply::count(send(broker, sharded, channel, text) + elsewhere)
 }
 
 /// Rejects a message that does not fit a frame.
@@ -82,13 +86,32 @@ pub(crate) fn check_size(channel: &[u8], text: &[u8]) -> Result<(), Reply> {
 
 /// Sends a message to the gateways of the other nodes.
 pub(crate) fn send_to_other_nodes(broker: &Broker, purpose: Purpose, channel: &[u8], message: &[u8]) {
+    send_frame(broker, None, Published { purpose, channel, message });
+}
+
+/// Sends a message with this node's id as its channel, to the gateway of one node or of all others.
+pub(crate) fn send_from_node(broker: &Broker, to: Option<NodeId>, purpose: Purpose, message: &[u8]) {
     if let Some(node) = broker.mesh.local_node() {
-        let mut frame = BytesMut::with_capacity(channel.len() + message.len() + 32);
-        Published { purpose, channel, message }.encode(&mut frame);
-        // Delivery is at most once, so the message is dropped if the node is busy.
-        if !node.publish(frame.freeze()) {
-            tracing::debug!("a message did not reach the other nodes: this one has too much to do");
-        }
+        send_frame(broker, to, Published { purpose, channel: &node.node().0.to_be_bytes(), message });
+    }
+}
+
+/// The sender of a message of `send_from_node`.
+pub(crate) fn sender_of(published: &Published<'_>) -> Option<NodeId> {
+    published.channel.try_into().ok().map(|bytes| NodeId(u128::from_be_bytes(bytes)))
+}
+
+fn send_frame(broker: &Broker, to: Option<NodeId>, published: Published<'_>) {
+    let Some(node) = broker.mesh.local_node() else { return };
+    let mut frame = BytesMut::with_capacity(published.channel.len() + published.message.len() + 32);
+    published.encode(&mut frame);
+    let is_queued = match to {
+        Some(to) => node.publish_to(to, frame.freeze()),
+        None => node.publish(frame.freeze()),
+    };
+    // Delivery is at most once, so the message is dropped if the node is busy.
+    if !is_queued {
+        tracing::debug!("a message did not reach the other nodes: this one has too much to do");
     }
 }
 
@@ -98,18 +121,28 @@ pub(crate) fn send(broker: &Broker, sharded: bool, channel: Bytes, text: Bytes) 
     broker.subscriptions.publish(sharded, channel, text)
 }
 
-/// `PUBSUB`: the subscriptions at this gateway. Hides the notification channels of databases that the caller may not
-/// read.
-pub(crate) fn pubsub(subscriptions: &Subscriptions, rights: &Rights, arguments: &[Bytes]) -> Reply {
+/// How many deliveries all gateways would make of a message.
+pub(crate) fn recipients(broker: &Broker, sharded: bool, channel: &Bytes) -> usize {
+    broker.subscriptions.recipients(sharded, channel) + broker.remote_counts.recipients(sharded, channel)
+}
+
+/// `PUBSUB`: the subscriptions of the mesh, or with `only_here` those of this gateway. Hides the notification channels
+/// of databases that the caller may not read.
+pub(crate) fn pubsub(broker: &Broker, only_here: bool, rights: &Rights, arguments: &[Bytes]) -> Reply {
+    let (here, remote) = (&broker.subscriptions, (!only_here).then_some(&broker.remote_counts));
     let counts = |kind, names: &[Bytes]| {
         let count = |name: &Bytes| {
-            let subscribers = if rights.may_see_channel(name) { subscriptions.count(kind, name) } else { 0 };
-            [Reply::Bulk(name.clone()), Reply::count(subscribers)]
+            let subscribers = here.count(kind, name) + remote.map_or(0, |remote| remote.count(kind, name));
+            [Reply::Bulk(name.clone()), Reply::count(if rights.may_see_channel(name) { subscribers } else { 0 })]
         };
         Reply::Array(names.iter().flat_map(count).collect())
     };
+    let all_names = |kind, pattern: Option<&[u8]>| -> BTreeSet<Bytes> {
+        let elsewhere = remote.into_iter().flat_map(|remote| remote.names(kind, pattern));
+        here.names(kind, pattern).into_iter().chain(elsewhere).collect()
+    };
     let names = |kind, pattern: Option<&Bytes>| {
-        let names = subscriptions.names(kind, pattern.map(|pattern| &**pattern)).into_iter();
+        let names = all_names(kind, pattern.map(|pattern| &**pattern)).into_iter();
         Reply::Array(names.filter(|name| rights.may_see_channel(name)).map(Reply::Bulk).collect())
     };
     let (subcommand, rest) = arguments.split_first().expect("the table asks for a subcommand");
@@ -118,7 +151,7 @@ pub(crate) fn pubsub(subscriptions: &Subscriptions, rights: &Rights, arguments: 
         (b"SHARDCHANNELS", [] | [_]) => names(SubscriptionKind::Sharded, rest.first()),
         (b"NUMSUB", names) => counts(SubscriptionKind::Channel, names),
         (b"SHARDNUMSUB", names) => counts(SubscriptionKind::Sharded, names),
-        (b"NUMPAT", []) => Reply::count(subscriptions.names(SubscriptionKind::Pattern, None).len()),
+        (b"NUMPAT", []) => Reply::count(all_names(SubscriptionKind::Pattern, None).len()),
         (name @ (b"CHANNELS" | b"SHARDCHANNELS" | b"NUMPAT"), _) => {
             errors::arity(&format!("pubsub|{}", String::from_utf8_lossy(name)))
         }
@@ -147,10 +180,13 @@ pub(crate) async fn write_messages(
             SubscriptionKind::Channel => &[b"message", &message.channel],
             SubscriptionKind::Pattern => &[b"pmessage", &pattern, &message.channel],
             SubscriptionKind::Sharded => &[b"smessage", &message.channel],
-            // A client that has switched to RESP2 caches nothing.
-            SubscriptionKind::Key | SubscriptionKind::Prefix if protocol == Protocol::Resp2 => continue,
             SubscriptionKind::Key | SubscriptionKind::Prefix => {
-                tracking::invalidation_reply(subscriber, &message.channel).write(protocol, out);
+                // An invalidation must not overtake the value that it concerns on another connection.
+                if subscriber.redirect.is_some() && !out.is_empty() {
+                    buffers.send(stream, out, received, most).await?;
+                }
+                let reply = tracking::invalidation_reply(subscriber, protocol, Delivery { kind, pattern, message });
+                reply.iter().for_each(|reply| reply.write(protocol, out));
                 if out.len() > WRITTEN_TOGETHER {
                     buffers.deliver(stream, out, received, most).await?;
                 }
@@ -212,16 +248,26 @@ impl RemoteMessages {
             let mut rest = &batch[..];
             while let Some(frame) = local::next(&mut rest) {
                 match Published::decode(frame) {
-                    Ok(announcement @ Published { purpose: Purpose::Gateway | Purpose::ScriptFlush, .. }) => {
-                        on_announcement(announcement)
-                    }
-                    Ok(Published { purpose, channel, message }) => {
+                    Ok(Published { purpose: purpose @ (Purpose::Channel | Purpose::Sharded), channel, message }) => {
                         broker.subscriptions.publish(
                             purpose == Purpose::Sharded,
                             batch.slice_ref(channel),
                             batch.slice_ref(message),
                         );
                     }
+                    Ok(report @ Published { purpose: Purpose::Subscribers, message, .. }) => {
+                        if let Some(from) = sender_of(&report)
+                            && let Some(ack) = broker.remote_counts.record(from, message)
+                        {
+                            send_from_node(broker, Some(from), Purpose::SubscribersAck, &ack.encode());
+                        }
+                    }
+                    Ok(answer @ Published { purpose: Purpose::SubscribersAck, message, .. }) => {
+                        if let Some((from, ack)) = sender_of(&answer).zip(Ack::decode(message)) {
+                            broker.reporter.record_ack(from, &ack);
+                        }
+                    }
+                    Ok(announcement) => on_announcement(announcement),
                     Err(error) => tracing::debug!(%error, "a message of another node cannot be read"),
                 }
             }

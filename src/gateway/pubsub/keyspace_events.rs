@@ -29,6 +29,27 @@ fn bits(classes: &[u8]) -> u32 {
     CLASSES.iter().enumerate().filter(|(_, class)| classes.contains(class)).map(|(at, _)| 1 << at).sum()
 }
 
+fn parse(classes: &[u8]) -> u32 {
+    bits(classes) | if classes.contains(&b'A') { bits(ALL) } else { 0 }
+}
+
+fn show(wanted: u32) -> String {
+    let has_all = wanted & bits(ALL) == bits(ALL);
+    let shown = CLASSES.iter().filter(|class| wanted & bits(&[**class]) != 0 && !(has_all && ALL.contains(class)));
+    has_all.then_some('A').into_iter().chain(shown.map(|class| char::from(*class))).collect()
+}
+
+/// The union of the `kept` classes and those that `CONFIG SET` names, as `CONFIG GET` shows it.
+pub(crate) fn classes_after(kept: &str, named: &[u8]) -> Result<String, Reply> {
+    if !named.iter().all(|class| *class == b'A' || CLASSES.contains(class)) {
+        return Err(Reply::err(
+            "CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - Invalid event class character. Use \
+             'Ag$lshzxeKEtmdn'.",
+        ));
+    }
+    Ok(show(parse(kept.as_bytes()) | parse(named)))
+}
+
 /// The events that may leave a key empty, which deletes it.
 const REMOVALS: &[&str] = &["hdel", "lpop", "lrem", "ltrim", "rpop", "spop", "srem", "zpopmax", "zpopmin", "zrem"];
 
@@ -40,25 +61,14 @@ pub(crate) struct KeyspaceEvents {
 }
 
 impl KeyspaceEvents {
-    /// Sets the classes from the argument of `CONFIG SET`.
-    pub(crate) fn want(&self, classes: &[u8]) -> Result<(), Reply> {
-        if !classes.iter().all(|class| *class == b'A' || CLASSES.contains(class)) {
-            return Err(Reply::err(
-                "CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - Invalid event class character. Use \
-                 'Ag$lshzxeKEtmdn'.",
-            ));
-        }
-        let all = if classes.contains(&b'A') { bits(ALL) } else { 0 };
-        self.wanted.store(all | bits(classes), Ordering::Relaxed);
-        Ok(())
+    /// Sets the classes from a result of `classes_after`.
+    pub(crate) fn set_classes(&self, classes: &[u8]) {
+        self.wanted.store(parse(classes), Ordering::Relaxed);
     }
 
     /// The classes, as `CONFIG GET` shows them.
     pub(crate) fn wanted(&self) -> String {
-        let wanted = self.wanted.load(Ordering::Relaxed);
-        let has_all = wanted & bits(ALL) == bits(ALL);
-        let shown = CLASSES.iter().filter(|class| wanted & bits(&[**class]) != 0 && !(has_all && ALL.contains(class)));
-        has_all.then_some('A').into_iter().chain(shown.map(|class| char::from(*class))).collect()
+        show(self.wanted.load(Ordering::Relaxed))
     }
 
     fn wants(&self, class: EventClass) -> bool {
@@ -171,6 +181,7 @@ impl KeyspaceEvents {
     pub(crate) async fn publish_expired(&self, broker: &Broker) {
         loop {
             let (database, key) = self.expiring.next().await;
+            broker.refresh_event_classes();
             // After an error the event is dropped, because delivery is at most once.
             match broker.namespace(database).get_entry(&key).await {
                 Ok(None) => self.send(broker, database, EventClass::Expired, "expired", &key),
@@ -191,12 +202,10 @@ mod tests {
 
     #[test]
     fn classes_are_shown_as_redis_shows_them() {
-        let events = KeyspaceEvents::default();
         for (given, shown) in [("", ""), ("KEA", "AKE"), ("Ex", "xE"), ("xE", "xE"), ("g$lshzxetdK", "AK"), ("K", "K")]
         {
-            events.want(given.as_bytes()).unwrap();
-            assert_eq!(events.wanted(), shown, "{given}");
+            assert_eq!(classes_after("", given.as_bytes()).unwrap(), shown, "{given}");
         }
-        assert!(events.want(b"Q").is_err());
+        assert!(classes_after("", b"Q").is_err());
     }
 }

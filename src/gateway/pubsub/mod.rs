@@ -1,26 +1,37 @@
 //! Messages that the gateway pushes to clients: pub/sub, keyspace notifications and the invalidations of client-side
 //! caching.
 //!
-//! All three use the same per-connection queues (`subscriptions`). Delivery is at most once.
+//! All three use the same per-connection queues (`subscriptions`). Delivery is at most once. `reporter` and
+//! `remote_counts` tell each gateway how many subscribers the others have.
 
 pub(crate) mod commands;
 mod expiry_queue;
 pub(crate) mod keyspace_events;
+mod remote_counts;
+mod reporter;
 pub(crate) mod subscriptions;
 pub(crate) mod tracking;
 
 use crate::exec::reply_budget::ReplyBudget;
 use crate::pubsub::keyspace_events::KeyspaceEvents;
+use crate::pubsub::remote_counts::RemoteCounts;
+use crate::pubsub::reporter::Reporter;
 use crate::pubsub::subscriptions::Subscriptions;
 use crate::pubsub::tracking::Tracking;
-use meshwork_client::{Mesh, Namespace};
+use meshwork_client::{Mesh, Namespace, NamespaceId};
 use std::sync::Arc;
+
+/// The namespace whose settings hold `notify-keyspace-events`. Every mesh has it.
+pub(crate) const SETTINGS_NAMESPACE: &str = "default";
 
 /// The state of this layer, shared by all connections of one gateway.
 pub(crate) struct Broker {
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) events: KeyspaceEvents,
     pub(crate) tracking: Tracking,
+    pub(crate) reporter: Reporter,
+    remote_counts: RemoteCounts,
+    settings_id: NamespaceId,
     mesh: Mesh,
     /// The namespace of each database.
     databases: Vec<String>,
@@ -36,12 +47,23 @@ impl Broker {
         budget: Arc<ReplyBudget>,
     ) -> Self {
         Self {
+            reporter: Reporter::default(),
+            remote_counts: RemoteCounts::new(subscriptions.clone()),
+            settings_id: NamespaceId::of(SETTINGS_NAMESPACE),
             subscriptions,
             events: KeyspaceEvents::default(),
             tracking: Tracking::new(databases.len()),
             mesh,
             databases,
             budget,
+        }
+    }
+
+    /// Adopts the mesh's value of `notify-keyspace-events`. It costs no request.
+    pub(crate) fn refresh_event_classes(&self) {
+        let namespaces = self.mesh.local_node().and_then(|node| node.namespaces());
+        if let Some(settings) = namespaces.as_ref().and_then(|all| all.get(self.settings_id)) {
+            self.events.set_classes(settings.keyspace_events.as_bytes());
         }
     }
 

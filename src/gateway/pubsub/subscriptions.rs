@@ -11,7 +11,7 @@ use bytes::Bytes;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -23,6 +23,8 @@ const WAITING_BYTES_MAX: u64 = 32 << 20;
 const OVERHEAD: u64 = 128;
 /// The memory for tracking one key for one client, including its expiry timer.
 const KEY_OVERHEAD: u64 = 512;
+/// The channel on which a RESP2 client receives the invalidations of `CLIENT TRACKING … REDIRECT`.
+pub(crate) const REDIRECT_CHANNEL: &[u8] = b"__redis__:invalidate";
 
 impl SubscriptionKind {
     const ALL: [Self; 5] = [Self::Channel, Self::Pattern, Self::Sharded, Self::Key, Self::Prefix];
@@ -34,6 +36,11 @@ impl SubscriptionKind {
             Self::Sharded => "s",
             Self::Channel | Self::Key | Self::Prefix => "",
         }
+    }
+
+    /// Whether `PUBSUB` counts this kind.
+    fn is_pubsub(self) -> bool {
+        matches!(self, Self::Channel | Self::Pattern | Self::Sharded)
     }
 
     /// The memory of one subscription.
@@ -64,7 +71,7 @@ impl Drop for Message {
 /// A message for one client.
 pub(crate) struct Delivery {
     pub(crate) kind: SubscriptionKind,
-    /// The pattern that it matches; empty for other kinds.
+    /// The pattern that it matches, or `REDIRECT_CHANNEL` for the invalidation of another connection; else empty.
     pub(crate) pattern: Bytes,
     pub(crate) message: Arc<Message>,
 }
@@ -115,6 +122,38 @@ impl Inbox {
     }
 }
 
+/// A reference to the message queue of a client. It does not keep the queue alive.
+#[derive(Clone, Default)]
+pub(crate) struct InboxHandle(Weak<Inbox>);
+
+impl InboxHandle {
+    /// The number of queued messages, and their bytes.
+    pub(crate) fn backlog(&self) -> (usize, u64) {
+        self.0.upgrade().map_or((0, 0), |inbox| {
+            let waiting = inbox.lock();
+            (waiting.deliveries.len(), waiting.bytes)
+        })
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+
+    /// Passes on the invalidation of another connection. Returns `false` if this client has disconnected.
+    pub(crate) fn redirect(&self, message: Arc<Message>) -> bool {
+        let Some(inbox) = self.0.upgrade() else { return false };
+        inbox.push(Delivery { kind: SubscriptionKind::Key, pattern: Bytes::from_static(REDIRECT_CHANNEL), message });
+        true
+    }
+}
+
+/// The connection that receives the invalidations of another one.
+#[derive(Clone)]
+pub(crate) struct Redirect {
+    pub(crate) id: i64,
+    pub(crate) inbox: InboxHandle,
+}
+
 /// Clients by their connection ID.
 type Clients = BTreeMap<i64, Arc<Inbox>>;
 
@@ -136,11 +175,35 @@ pub(crate) struct Subscriptions {
     /// The part of `held` that belongs to request and reply buffers.
     beside: Arc<AtomicU64>,
     held_max: u64,
+    /// The names whose number of subscribers has changed since `take_changes`.
+    changes: Mutex<Vec<(SubscriptionKind, Bytes)>>,
+    changed: Notify,
 }
 
 impl Subscriptions {
     pub(crate) fn new(held_max: u64) -> Self {
-        Self { lists: Mutex::default(), held: Arc::default(), beside: Arc::default(), held_max }
+        let (changes, changed) = Default::default();
+        Self { lists: Mutex::default(), held: Arc::default(), beside: Arc::default(), held_max, changes, changed }
+    }
+
+    /// The memory limit of messages and subscriptions.
+    pub(crate) fn held_max(&self) -> u64 {
+        self.held_max
+    }
+
+    fn record_change(&self, kind: SubscriptionKind, name: Bytes) {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner).push((kind, name));
+        self.changed.notify_one();
+    }
+
+    /// The channels and patterns whose number of subscribers has changed since the last call.
+    pub(crate) fn take_changes(&self) -> Vec<(SubscriptionKind, Bytes)> {
+        std::mem::take(&mut self.changes.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Waits until `take_changes` may have something. Safe to cancel.
+    pub(crate) async fn has_changes(&self) {
+        self.changed.notified().await;
     }
 
     /// The counter of all bytes that the gateway holds.
@@ -272,6 +335,11 @@ impl Subscriptions {
         names.cloned().collect()
     }
 
+    /// The number of names that have subscribers.
+    pub(crate) fn name_count(&self, kind: SubscriptionKind) -> usize {
+        self.lock().of(kind).len()
+    }
+
     /// The number of subscribers of a name.
     pub(crate) fn count(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
         self.lock().of(kind).get(name).map_or(0, Clients::len)
@@ -287,6 +355,9 @@ pub(crate) struct Subscriber {
     names: [BTreeSet<Bytes>; SubscriptionKind::ALL.len()],
     /// Checked when a message leaves, because the client may have lost a right since it subscribed.
     rights: Rights,
+    /// `None`: the client receives its invalidations itself.
+    pub(crate) redirect: Option<Redirect>,
+    has_changed: bool,
 }
 
 impl Subscriber {
@@ -297,7 +368,30 @@ impl Subscriber {
             inbox: Arc::default(),
             names: Default::default(),
             rights: Rights::default(),
+            redirect: None,
+            has_changed: false,
         }
+    }
+
+    pub(crate) fn inbox(&self) -> InboxHandle {
+        InboxHandle(Arc::downgrade(&self.inbox))
+    }
+
+    /// Whether its channels or patterns have changed since the last call.
+    pub(crate) fn take_has_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    fn record_change(&mut self, kind: SubscriptionKind, name: &Bytes) {
+        if kind.is_pubsub() {
+            self.has_changed = true;
+            self.subscriptions.record_change(kind, name.clone());
+        }
+    }
+
+    /// The number of subscribed names of one kind.
+    pub(crate) fn name_count(&self, kind: SubscriptionKind) -> usize {
+        self.names[kind as usize].len()
     }
 
     /// The rights of its connection.
@@ -315,7 +409,7 @@ impl Subscriber {
 
     /// The number of subscriptions, as the reply to `SUBSCRIBE` or its variant counts them.
     pub(crate) fn count(&self, kind: SubscriptionKind) -> usize {
-        let of = |kind: SubscriptionKind| self.names[kind as usize].len();
+        let of = |kind| self.name_count(kind);
         match kind {
             SubscriptionKind::Channel | SubscriptionKind::Pattern => {
                 of(SubscriptionKind::Channel) + of(SubscriptionKind::Pattern)
@@ -348,15 +442,15 @@ impl Subscriber {
         // Copy the name, so that it does not pin the receive buffer.
         let name = Bytes::copy_from_slice(name);
         self.subscriptions.lock().of(kind).entry(name.clone()).or_default().insert(self.id, self.inbox.clone());
+        self.record_change(kind, &name);
         self.of(kind).insert(name);
         true
     }
 
     /// Ends a subscription, if there is one.
     pub(crate) fn leave(&mut self, kind: SubscriptionKind, name: &[u8]) {
-        if !self.of(kind).remove(name) {
-            return;
-        }
+        let Some(left) = self.of(kind).take(name) else { return };
+        self.record_change(kind, &left);
         self.subscriptions.held.fetch_sub(kind.cost(name), Ordering::Relaxed);
         let mut lists = self.subscriptions.lock();
         let list = lists.of(kind);

@@ -12,8 +12,8 @@ use crate::exec::read_batches::{Batches, Footprint};
 use crate::exec::reply_budget::Account;
 use crate::pubsub::Broker;
 use crate::pubsub::expiry_queue::ExpiryQueue;
-use crate::pubsub::subscriptions::Subscriber;
-use crate::resp::reply::Reply;
+use crate::pubsub::subscriptions::{Delivery, Redirect, Subscriber};
+use crate::resp::reply::{Protocol, Reply};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::{Namespace, WatchEvent};
@@ -51,17 +51,34 @@ pub(crate) fn database_of(name: &[u8]) -> Option<usize> {
     name.first_chunk().copied().map(usize::from_be_bytes)
 }
 
-/// The push message that invalidates one key, or all keys if the name is empty. It also ends their tracking, because
-/// the client drops the values.
-pub(crate) fn invalidation_reply(subscriber: &mut Subscriber, name: &Bytes) -> Reply {
-    let keys = if name.is_empty() {
-        subscriber.leave_kind(SubscriptionKind::Key);
-        Reply::Nil
-    } else {
-        subscriber.leave(SubscriptionKind::Key, name);
-        Reply::Array(vec![Reply::Bulk(name.slice(size_of::<usize>()..))])
-    };
-    Reply::Push(vec![Reply::bulk("invalidate"), keys])
+/// The keys of an invalidation message: one key, or nil for all keys if the name is empty.
+fn keys_of(name: &Bytes) -> Reply {
+    if name.is_empty() { Reply::Nil } else { Reply::Array(vec![Reply::Bulk(name.slice(size_of::<usize>()..))]) }
+}
+
+/// Handles an invalidation from a client's queue, and returns the message for that client, if there is one.
+///
+/// The client's own invalidation ends the tracking of its keys, because the client drops the values.
+pub(crate) fn invalidation_reply(subscriber: &mut Subscriber, protocol: Protocol, delivery: Delivery) -> Option<Reply> {
+    let (name, is_own) = (&delivery.message.channel, delivery.pattern.is_empty());
+    let keys = keys_of(name);
+    if is_own {
+        match name.is_empty() {
+            true => subscriber.leave_kind(SubscriptionKind::Key),
+            false => subscriber.leave(SubscriptionKind::Key, name),
+        }
+        if let Some(Redirect { id, inbox }) = &subscriber.redirect {
+            let is_broken = !inbox.redirect(delivery.message);
+            let notice = || Reply::Push(vec![Reply::bulk("tracking-redir-broken"), Reply::Integer(*id)]);
+            return (is_broken && protocol == Protocol::Resp3).then(notice);
+        }
+    }
+    match protocol {
+        Protocol::Resp3 => Some(Reply::Push(vec![Reply::bulk("invalidate"), keys])),
+        // In RESP2 only a subscribed client can tell a message from a reply.
+        Protocol::Resp2 => (!is_own && subscriber.is_subscribed())
+            .then(|| Reply::Push(vec![Reply::bulk("message"), Reply::Bulk(delivery.pattern), keys])),
+    }
 }
 
 /// The state of the change feed of one database.
@@ -91,6 +108,11 @@ impl Tracking {
     /// Counts a client with tracking on, until the result is dropped.
     pub(crate) fn client(&self) -> Arc<()> {
         self.clients.clone()
+    }
+
+    /// The number of clients with tracking on.
+    pub(crate) fn client_count(&self) -> usize {
+        Arc::strong_count(&self.clients) - 1
     }
 
     /// Whether any client has tracking on.

@@ -80,7 +80,8 @@ pub(crate) fn unknown(arguments: &[Bytes], reason: Option<&str>) -> Reply {
     Reply::err(format_args!("unknown command '{name}', with args beginning with: {with}{why}"))
 }
 
-fn quoted(text: &[u8]) -> String {
+/// The start of a client's text, for an error.
+pub(crate) fn quoted(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(QUOTED_BYTES_MAX)]).replace(['\r', '\n'], " ")
 }
 
@@ -113,6 +114,21 @@ pub(crate) fn from_mesh(error: &Error) -> Reply {
         _ => format!("ERR {message}; {hint}"),
     };
     Reply::Error(words)
+}
+
+/// The node has no layout yet. Clients retry this code, and health checks fail on it.
+pub(crate) fn loading() -> Reply {
+    Reply::Error("LOADING this node has no layout yet: `meshwork status` says what it waits for".to_owned())
+}
+
+/// Whether an error says that the mesh could not be reached, and that nothing was written.
+pub(crate) fn is_unreachable(words: &str) -> bool {
+    ["UNAVAILABLE ", "TRYAGAIN ", "TIMEOUT "].iter().any(|code| words.starts_with(code))
+}
+
+/// The client lacks the right `operate`.
+pub(crate) fn needs_operate(action: &str) -> Reply {
+    Reply::Error(format!("NOPERM this client may not {action}: log in with a token of `--rights data,operate`"))
 }
 
 /// Replaces the code `UNAVAILABLE` with `TRYAGAIN`, which makes Redis Cluster clients retry.

@@ -7,3 +7,4 @@ pub(crate) mod errors;
 pub(crate) mod glob;
 pub(crate) mod parser;
 pub(crate) mod reply;
+pub(crate) mod slots;

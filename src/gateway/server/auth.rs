@@ -13,12 +13,14 @@ use crate::server::Shared;
 use crate::server::logins::{Login, Logins};
 use meshwork_client::Bytes;
 use meshwork_transport::{
-    Caller, HttpsAcceptor, HttpsStream, Identity, IdentityWatch, Right, Rights, TlsFiles, TokenFile, WATCH_EVERY,
+    Caller, HandshakeFailure, HttpsAcceptor, HttpsStream, Identity, IdentityWatch, Right, Rights, TlsFiles, TokenFile,
+    WATCH_EVERY,
 };
 use std::{
     io,
     net::SocketAddr,
     path::PathBuf,
+    rc::Rc,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
@@ -77,7 +79,20 @@ impl AuthState {
         }
     }
 
-    pub(crate) fn may_flush(&self) -> bool {
+    /// The name of the client's token or certificate; `None` without a login.
+    pub(crate) fn user(&self) -> Option<&str> {
+        match self {
+            Self::Open | Self::Unauthenticated => None,
+            Self::Authenticated { caller } => Some(&caller.name),
+        }
+    }
+
+    /// Whether the client may turn events off and reset statistics. Where no login is required, every client may.
+    pub(crate) fn may_configure(&self) -> bool {
+        *self == Self::Open || self.may_operate()
+    }
+
+    pub(crate) fn may_operate(&self) -> bool {
         matches!(self, Self::Authenticated { caller } if caller.rights.has(Right::Operate))
     }
 }
@@ -88,34 +103,65 @@ pub(crate) enum ClientStream {
     Tls(Box<HttpsStream>),
 }
 
+impl ClientStream {
+    /// The host name that the client asked for with TLS.
+    pub(crate) fn server_name(&self) -> Option<Rc<str>> {
+        match self {
+            Self::Plain(_) => None,
+            Self::Tls(stream) => stream.get_ref().1.server_name().map(Rc::from),
+        }
+    }
+}
+
+/// Limits a log line that any client can cause to one in `LOG_INTERVAL`.
+#[derive(Debug, Default)]
+struct LogLimit(Mutex<Option<Instant>>);
+
+impl LogLimit {
+    fn allows(&self) -> bool {
+        let mut last_logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = last_logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
+        if is_due {
+            *last_logged = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
+fn acceptor_of(identity: &Identity, allows_tls12: bool) -> Result<HttpsAcceptor, String> {
+    let acceptor = if allows_tls12 { HttpsAcceptor::with_tls12(identity) } else { HttpsAcceptor::new(identity) };
+    acceptor.map_err(|error| error.to_string())
+}
+
 /// Checks clients against the files of [`Access`].
 #[derive(Debug)]
 pub(crate) struct Authenticator {
     tokens: Option<TokenFile>,
     logins: Logins,
     acceptor: Mutex<HttpsAcceptor>,
-    last_logged: Mutex<Option<Instant>>,
+    allows_tls12: bool,
+    wrong_passwords: LogLimit,
+    /// One limit for each cause, so that a frequent one does not hide the others.
+    failed_handshakes: [LogLimit; 4],
 }
 
 impl Authenticator {
     /// Loads the certificates, and checks that the token file can be read.
-    pub(crate) fn new(access: Access) -> Result<(Self, IdentityWatch), String> {
+    pub(crate) fn new(access: Access, allows_tls12: bool) -> Result<(Self, IdentityWatch), String> {
         // Start watching before the files are read, so that no change in between is missed.
         let watch = IdentityWatch::new(access.certificates.clone(), WATCH_EVERY);
         let identity = Identity::load(&access.certificates).map_err(|error| error.to_string())?;
-        let acceptor = HttpsAcceptor::new(&identity).map_err(|error| error.to_string())?;
+        let acceptor = Mutex::new(acceptor_of(&identity, allows_tls12)?);
         let tokens = access.tokens.map(TokenFile::new);
         tokens.iter().try_for_each(TokenFile::reload).map_err(|error| error.to_string())?;
-        Ok((
-            Self { tokens, logins: Logins::default(), acceptor: Mutex::new(acceptor), last_logged: Mutex::default() },
-            watch,
-        ))
+        let (logins, wrong_passwords, failed_handshakes) = Default::default();
+        Ok((Self { tokens, logins, acceptor, allows_tls12, wrong_passwords, failed_handshakes }, watch))
     }
 
     /// Uses renewed certificates for new connections, until the gateway stops.
     pub(crate) async fn renew(&self, mut watch: IdentityWatch) {
         loop {
-            match HttpsAcceptor::new(&watch.changed().await) {
+            match acceptor_of(&watch.changed().await, self.allows_tls12) {
                 Ok(acceptor) => *self.acceptor.lock().unwrap_or_else(PoisonError::into_inner) = acceptor,
                 Err(error) => tracing::warn!(%error, "the Redis protocol goes on with the old certificate"),
             }
@@ -147,9 +193,7 @@ impl Authenticator {
         let caller = tokens.find(token).filter(|_| !token.is_empty());
         let named = |caller: &&Caller| user.is_empty() || **user == b"default"[..] || **user == *caller.name.as_bytes();
         let Some(caller) = caller.filter(named) else {
-            let mut last_logged = self.last_logged.lock().unwrap_or_else(PoisonError::into_inner);
-            if last_logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-                *last_logged = Some(Instant::now());
+            if self.wrong_passwords.allows() {
                 tracing::warn!(target: "meshwork::audit", %peer, "a password for the Redis protocol was refused");
             }
             return Err(Reply::Error("WRONGPASS invalid username-password pair or user is disabled.".to_owned()));
@@ -162,6 +206,29 @@ impl Authenticator {
         })?;
         self.logins.add(login, token, caller);
         Ok(auth_state)
+    }
+
+    fn log_failed_handshake(&self, peer: SocketAddr, error: &io::Error) {
+        let (cause, advice) = match HandshakeFailure::of(error) {
+            HandshakeFailure::Incompatible if self.allows_tls12 => {
+                (0, "it offers neither TLS 1.3 nor TLS 1.2 with ECDHE and AES-GCM or ChaCha20; upgrade the client")
+            }
+            HandshakeFailure::Incompatible => {
+                (0, "it offers no TLS 1.3 with X25519; upgrade the client, or set resp.tls_min_version = \"1.2\"")
+            }
+            HandshakeFailure::ClientCertificate => {
+                (1, "its certificate is not valid in this mesh; make one with `meshwork cert client`, or send none")
+            }
+            HandshakeFailure::ClientAborted => (
+                2,
+                "it ended the handshake, and may distrust this node's certificate; give it ca.pem, and add the name \
+                 that it connects to with `meshwork cert node --host`",
+            ),
+            _ => (3, "it sent no valid handshake in time; check its TLS settings, and any proxy in between"),
+        };
+        if self.failed_handshakes[cause].allows() {
+            tracing::warn!(%peer, %error, "the TLS handshake of a Redis client failed: {advice}");
+        }
     }
 
     /// Finishes the TLS handshake of a client that began one.
@@ -205,7 +272,11 @@ pub(crate) async fn admit(
     }
     if first[0] == HANDSHAKE {
         let admitted = tokio::time::timeout(LOGIN_WITHIN, authenticator.handshake(stream)).await;
-        let (stream, auth_state) = admitted.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        let admitted = admitted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let Ok((stream, auth_state)) = admitted.inspect_err(|error| authenticator.log_failed_handshake(peer, error))
+        else {
+            return Ok(None);
+        };
         let auth_state = if auth_state == AuthState::Unauthenticated { newcomer() } else { auth_state };
         return Ok(Some((stream, auth_state)));
     }

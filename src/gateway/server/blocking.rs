@@ -11,6 +11,7 @@ use crate::exec::read_batches::BATCH_KEYS_MAX;
 use crate::pubsub::commands;
 use crate::pubsub::subscriptions::Subscriber;
 use crate::resp::reply::{Protocol, Reply};
+use crate::server::clients::{Client, Unblock};
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use meshwork_core::id::NamespaceId;
@@ -61,10 +62,11 @@ impl MessageWriter<'_> {
     }
 }
 
-/// Runs a blocking command. Returns `None`, and no reply, if the client has disconnected or the gateway stops.
+/// Runs a blocking command. Returns `None`, and no reply, if the connection must close.
 pub(crate) async fn run(
     ctx: &Context<'_>,
     Blocked { command, arguments, run_atomically }: Blocked<'_, impl AsyncFn() -> Reply>,
+    client: &Client,
     mut stopping: watch::Receiver<bool>,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     received: &mut BytesMut,
@@ -98,7 +100,7 @@ pub(crate) async fn run(
         Ok(None) => {}
         Ok(Some(BlockingResult { reply, .. })) | Err(reply) => return Ok(Some(reply)),
     }
-    let reads = Semaphore::new(BATCH_KEYS_MAX);
+    let (reads, _blocked) = (Semaphore::new(BATCH_KEYS_MAX), client.block());
     loop {
         let mut turns: FuturesUnordered<_> = (0..op.keys.len()).map(|at| turn(ctx, &op, at, &reads)).collect();
         let over = async {
@@ -108,11 +110,18 @@ pub(crate) async fn run(
             }
         };
         let turn = tokio::select! {
+            // `CLIENT KILL` and `CLIENT UNBLOCK` have replied already, so the client must take nothing after them.
+            biased;
+            () = client.killed() => return Ok(None),
+            how = client.unblocked() => return Ok(Some(match how {
+                Unblock::AsTimeout => op.timeout_reply(),
+                Unblock::WithError => Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".to_owned()),
+            })),
+            () = disconnected(stream, received) => return Ok(None),
             Some(turn) = turns.next() => Some(turn),
             () = over => return Ok(Some(op.timeout_reply())),
             // Close without a reply, so that the client retries on another node. It would take a nil for a timeout.
             _ = stopping.wait_for(|stopping| *stopping) => return Ok(None),
-            () = disconnected(stream, received) => return Ok(None),
             refused = rights.lost(namespace, writes) => return Ok(Some(refused)),
             () = writer.subscriber.arrived() => None,
         };
@@ -130,7 +139,7 @@ pub(crate) async fn run(
                 ctx.account.set_unsent(found.reply.memory());
                 // Let the runtime poll its sockets, so that a disconnect is noticed.
                 tokio::task::yield_now().await;
-                if disconnected(stream, received).now_or_never().is_some() {
+                if client.is_killed() || disconnected(stream, received).now_or_never().is_some() {
                     op.push_back(ctx, &op.keys[turn.at], found).await;
                     return Ok(None);
                 }

@@ -4,6 +4,7 @@
 //! receive buffer (`exec::buffer_budget`). A failed or unknown command leaves the connection open; a protocol error
 //! closes it.
 
+mod client;
 mod dispatch;
 mod exec;
 mod tracking;
@@ -11,6 +12,7 @@ mod tracking;
 use crate::commands::connection::ConnectionCommand;
 use crate::commands::row::{Command, Handler, Request};
 use crate::commands::table::{find, why_refused};
+use crate::exec::COMMAND_TIMEOUT;
 use crate::exec::buffer_budget::{ALONE_MAX, BufferLease, OUTPUT_BYTES, READ_BYTES, SMALL};
 use crate::exec::context::Context;
 use crate::exec::reply_budget::Account;
@@ -22,17 +24,17 @@ use crate::resp::parser::{Limits, Parser, number};
 use crate::resp::reply::{Protocol, Reply};
 use crate::server::auth::{AuthState, LOGIN_WITHIN};
 use crate::server::blocking::{self, Blocked, MessageWriter};
+use crate::server::clients::Client;
 use crate::server::logins::Login;
 use crate::server::multi::{Queue, Watches};
 use crate::server::pipeline::CONCURRENT_MAX;
 use crate::server::transaction::{Job, JobKind, Transactions};
-use crate::server::{Shared, flush, info};
+use crate::server::{Shared, config, flush, info};
 use bytes::{Bytes, BytesMut};
 use meshwork_client::Namespace;
 use meshwork_core::id::NamespaceId;
 use std::{
     cell::Cell,
-    net::SocketAddr,
     rc::Rc,
     sync::{
         Arc,
@@ -63,12 +65,18 @@ fn is_http(arguments: &[Bytes]) -> bool {
     arguments.first().is_some_and(|name| name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:"))
 }
 
+fn nanos_since(begun: Instant) -> u64 {
+    u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX)
+}
+
 /// The state of a connection.
 pub(crate) struct Connection {
     shared: Arc<Shared>,
     transactions: Rc<Transactions>,
-    id: i64,
-    peer: SocketAddr,
+    /// The part that other connections see.
+    client: Arc<Client>,
+    /// The host name that the client asked for with TLS.
+    server_name: Option<Rc<str>>,
     /// The state after the handshake, which `RESET` restores.
     admitted: AuthState,
     auth_state: AuthState,
@@ -79,7 +87,7 @@ pub(crate) struct Connection {
     database: usize,
     namespace: Namespace,
     namespace_id: NamespaceId,
-    name: Bytes,
+    reply_mode: client::ReplyMode,
     acks: AtomicU8,
     queue: Option<Queue>,
     watches: Watches,
@@ -93,6 +101,8 @@ pub(crate) struct Connection {
     concurrent: usize,
     /// The last command, which saves the table lookup when a client repeats it.
     last: Cell<Option<&'static Command>>,
+    /// The last subcommand of `CLIENT`.
+    subcommand: Option<&'static str>,
     over: bool,
 }
 
@@ -100,13 +110,14 @@ impl Connection {
     pub(crate) fn new(
         shared: Arc<Shared>,
         transactions: Rc<Transactions>,
-        id: i64,
-        peer: SocketAddr,
+        client: Arc<Client>,
         admitted: AuthState,
+        server_name: Option<Rc<str>>,
     ) -> Self {
         let namespace = shared.namespace(0);
-        let mut subscriber = Subscriber::new(&shared.broker.subscriptions, id);
+        let mut subscriber = Subscriber::new(&shared.broker.subscriptions, client.id);
         subscriber.set_rights(shared.rights_of(&admitted));
+        client.state().user = admitted.user().map(str::to_owned);
         let buffers = BufferLease::new(&shared.buffer_budget);
         Self {
             subscriber,
@@ -116,8 +127,8 @@ impl Connection {
             buffers,
             shared,
             transactions,
-            id,
-            peer,
+            client,
+            server_name,
             auth_state: admitted.clone(),
             admitted,
             login_by: Instant::now() + LOGIN_WITHIN,
@@ -125,12 +136,13 @@ impl Connection {
             database: 0,
             namespace_id: NamespaceId::of(namespace.name()),
             namespace,
-            name: Bytes::new(),
+            reply_mode: client::ReplyMode::On,
             acks: AtomicU8::new(0),
             queue: None,
             watches: Watches::default(),
             concurrent: CONCURRENT_FIRST,
             last: Cell::new(None),
+            subcommand: None,
             over: false,
         }
     }
@@ -138,10 +150,18 @@ impl Connection {
     /// Serves requests until the client disconnects, a protocol error occurs, or the gateway stops. Requests that were
     /// already parsed get their replies.
     pub(crate) async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
-        let (peer, over, login) = (self.peer, self.subscriber.over(), self.login.clone());
+        let (client, over, login) = (self.client.clone(), self.subscriber.over(), self.login.clone());
+        let peer = client.peer;
+        client.state().inbox = self.subscriber.inbox();
+        // A killed client may finish its running command.
+        let killed = async {
+            client.killed().await;
+            tokio::time::sleep(COMMAND_TIMEOUT).await;
+        };
         tokio::select! {
             served = self.serve_requests(stream) => served,
             // These branches also interrupt a write that waits for the client to read.
+            () = killed => Ok(()),
             why = over => {
                 tracing::warn!(%peer, "a subscriber of the Redis protocol was disconnected, because {why}: let it read faster");
                 Ok(())
@@ -162,7 +182,7 @@ impl Connection {
         let mut stopping = self.shared.stopping.subscribe();
         // Whether unparsed bytes arrived while replies were written.
         let mut has_more = false;
-        while !self.over {
+        while !self.over && !self.client.is_killed() {
             // Release the buffer of a large request before the connection goes idle.
             if received.is_empty() {
                 received = BytesMut::new();
@@ -183,6 +203,7 @@ impl Connection {
                 }
                 () = tokio::time::sleep_until(self.login_by), if self.auth_state == AuthState::Unauthenticated => break,
                 _ = stopping.wait_for(|stopping| *stopping) => break,
+                () = self.client.killed() => break,
             };
             if read == 0 {
                 break;
@@ -203,7 +224,10 @@ impl Connection {
                     }
                 };
                 let (full, unread) = (requests.len() >= read_ahead, received.len());
-                self.answer(requests, &mut stream, &mut received, &mut out).await?;
+                if !requests.is_empty() {
+                    self.answer(requests, &mut stream, &mut received, &mut out).await?;
+                    self.publish_activity(received.len());
+                }
                 if let Some(words) = broken.filter(|_| !self.over) {
                     Reply::err(words).write(self.protocol, &mut out);
                     self.over = true;
@@ -214,6 +238,10 @@ impl Connection {
                 }
             }
             let unread = received.len();
+            if self.subscriber.take_has_changed() {
+                // After the reply to `SUBSCRIBE`, every node counts the subscriber.
+                Box::pin(self.shared.broker.reporter.flush(&self.shared.broker)).await;
+            }
             if self.tracking_mode.is_some() {
                 // The invalidations for a client's own writes follow right after the replies.
                 let (most, subscriber) = (self.read_ahead_max(), &mut self.subscriber);
@@ -266,15 +294,16 @@ impl Connection {
         received: &mut BytesMut,
         out: &mut BytesMut,
     ) -> std::io::Result<()> {
-        self.shared.commands.fetch_add(requests.len() as u64, Ordering::Relaxed);
+        self.shared.stats.commands.add(requests.len() as u64);
+        self.shared.broker.refresh_event_classes();
         let mut ready: Vec<Request> = Vec::new();
         for arguments in requests {
-            if self.over {
+            if self.over || self.client.is_killed() {
                 return Ok(());
             }
             if is_http(&arguments) {
                 self.run_ready(&mut ready, stream, received, out).await?;
-                tracing::warn!(peer = %self.peer, "HTTP came to the port for Redis clients, and was not answered: a web page may have sent it");
+                tracing::warn!(peer = %self.client.peer, "HTTP came to the port for Redis clients, and was not answered: a web page may have sent it");
                 self.over = true;
                 return Ok(());
             }
@@ -293,11 +322,14 @@ impl Connection {
                 .await?;
             let is_client =
                 matches!(lookup, Ok(Command { handler: Handler::Connection(ConnectionCommand::Client), .. }));
-            let reply = match lookup {
+            let (was_queueing, begun) = (self.queue.is_some(), Instant::now());
+            let known = lookup.as_ref().ok().copied();
+            let mut reply = match lookup {
                 Ok(command @ Command { handler: Handler::Connection(ConnectionCommand::Blocking(wait)), .. })
                     if self.queue.is_none() =>
                 {
                     self.buffers.send(stream, out, received, self.read_ahead_max()).await?;
+                    self.publish_activity(received.len());
                     let stopping = self.shared.stopping.subscribe();
                     let (protocol, most, Shared { locks, blocked, .. }) =
                         (self.protocol, self.read_ahead_max(), &*self.shared);
@@ -317,7 +349,8 @@ impl Connection {
                     let (job, is_published) = (self.job(JobKind::Atomic, Vec::new()), Cell::new(false));
                     let run_atomically = async || {
                         let requests = vec![(command, arguments.clone())];
-                        let job = Job { requests, watches: Watches::default(), rights: job.rights.clone(), ..job };
+                        let (rights, server_name) = (job.rights.clone(), job.server_name.clone());
+                        let job = Job { requests, watches: Watches::default(), rights, server_name, ..job };
                         is_published.set(true);
                         self.transactions.run(vec![job]).await.pop().expect("an outcome for each job").into_reply()
                     };
@@ -329,12 +362,14 @@ impl Connection {
                         out,
                         most,
                     };
-                    let Some(reply) = blocking::run(&ctx, blocked, stopping, stream, received, &mut writer).await?
+                    let Some(reply) =
+                        blocking::run(&ctx, blocked, &self.client, stopping, stream, received, &mut writer).await?
                     else {
                         self.over = true;
                         return Ok(());
                     };
                     if !is_published.get() {
+                        self.shared.broker.refresh_event_classes();
                         self.publish_events(command, &arguments, &reply).await;
                     }
                     reply
@@ -347,11 +382,22 @@ impl Connection {
                     refused
                 }
             };
+            match known {
+                // A queued command counts when `EXEC` runs it.
+                Some(_) if was_queueing && reply == Reply::Simple("QUEUED") => {}
+                // As in Redis, the time of a command excludes its wait for data.
+                Some(command @ Command { handler: Handler::Connection(ConnectionCommand::Blocking(_)), .. }) => {
+                    self.record_call(command, 0, &mut reply);
+                }
+                Some(command) => self.record_call(command, nanos_since(begun), &mut reply),
+                None => drop(self.shared.stats.record_reply(&reply)),
+            }
             if !is_client && self.queue.is_none() {
                 self.tracking_mode.iter_mut().for_each(tracking::TrackingMode::reset_caching);
             }
-            let most = self.read_ahead_max();
-            self.buffers.write_replies(vec![reply], self.protocol, stream, out, received, most).await?;
+            let (most, mut replies) = (self.read_ahead_max(), vec![reply]);
+            self.reply_mode.filter(&mut replies);
+            self.buffers.write_replies(replies, self.protocol, stream, out, received, most).await?;
             self.account.yield_if_due().await;
         }
         self.run_ready(&mut ready, stream, received, out).await
@@ -365,9 +411,15 @@ impl Connection {
         out: &mut BytesMut,
     ) -> std::io::Result<()> {
         let mut rest = &ready[..];
-        while !rest.is_empty() {
-            let replies = self.run(&rest[..rest.len().min(self.concurrent)]).await;
+        while !rest.is_empty() && !self.client.is_killed() {
+            let begun = Instant::now();
+            let mut replies = self.run(&rest[..rest.len().min(self.concurrent)]).await;
             let (answered, most) = (replies.len(), self.read_ahead_max());
+            let nanos = nanos_since(begun) / answered.max(1) as u64;
+            for ((command, _), reply) in rest.iter().zip(&mut replies) {
+                self.record_call(command, nanos, reply);
+            }
+            self.reply_mode.filter(&mut replies);
             let bytes = self.buffers.write_replies(replies, self.protocol, stream, out, received, most).await?;
             let fitting = answered * OUTPUT_BYTES / bytes.max(1);
             self.concurrent = fitting.clamp(1, CONCURRENT_MAX.min(2 * self.concurrent));
@@ -378,6 +430,16 @@ impl Connection {
         }
         ready.clear();
         Ok(())
+    }
+
+    /// Counts a command that has run. If it failed because the node has no layout, its error becomes `LOADING`.
+    #[inline]
+    fn record_call(&self, command: &'static Command, nanos: u64, reply: &mut Reply) {
+        if matches!(reply, Reply::Error(words) if errors::is_unreachable(words)) && self.shared.is_loading() {
+            *reply = errors::loading();
+        }
+        let stats = &self.shared.stats;
+        stats.record_call(command, nanos, stats.record_reply(reply));
     }
 
     fn ctx(&self) -> Context<'_> {
@@ -415,6 +477,11 @@ impl Connection {
             )
         );
         if let Some(queue) = self.queue.as_mut().filter(|_| !runs_in_multi) {
+            // The reply to `EXEC` must have an element for each command.
+            if command.name == "CLIENT" && arguments[1].eq_ignore_ascii_case(b"REPLY") {
+                queue.failed = true;
+                return Reply::err("Command not allowed inside a transaction");
+            }
             return queue.push((command, arguments));
         }
         match command.handler {
@@ -444,13 +511,13 @@ impl Connection {
                 _ => errors::syntax(),
             },
             ConnectionCommand::Blocking(_) => unreachable!("`answer` or a job runs blocking commands"),
-            ConnectionCommand::Client => self.client(arguments),
+            ConnectionCommand::Client => self.client(arguments).unwrap_or_else(|refused| refused),
             ConnectionCommand::Cluster => match &self.shared.cluster {
-                Some(cluster) => cluster.run(arguments),
+                Some(cluster) => cluster.run(self.server_name.as_deref(), arguments),
                 None => Reply::err("This instance has cluster support disabled"),
             },
             ConnectionCommand::Command => info::command(&self.ctx(), arguments).await.unwrap_or_else(|refused| refused),
-            ConnectionCommand::Config => self.config(arguments).await,
+            ConnectionCommand::Config => Box::pin(self.config(arguments)).await.unwrap_or_else(|refused| refused),
             ConnectionCommand::Discard => match self.queue.take() {
                 Some(_) => {
                     self.watches = Watches::default();
@@ -462,9 +529,13 @@ impl Connection {
             ConnectionCommand::Exec => Reply::err("EXEC without MULTI"),
             ConnectionCommand::Flush => self.flush(name, arguments).await,
             ConnectionCommand::Hello => self.hello(arguments),
-            ConnectionCommand::Info => info::info(&self.shared, self.rights(), arguments).await,
+            ConnectionCommand::Info => {
+                let slots = self.shared.listed_slots(self.server_name.as_deref());
+                Box::pin(info::info(&self.shared, self.rights(), self.database, slots, arguments)).await
+            }
             ConnectionCommand::Keyspace(handler) => {
-                handler(&self.ctx(), arguments).await.unwrap_or_else(|refused| refused)
+                let slots = self.shared.listed_slots(self.server_name.as_deref());
+                handler(&self.ctx(), slots, arguments).await.unwrap_or_else(|refused| refused)
             }
             ConnectionCommand::Module => match arguments {
                 [list] if list.eq_ignore_ascii_case(b"LIST") => Reply::Array(Vec::new()),
@@ -476,6 +547,7 @@ impl Connection {
                 Reply::OK
             }
             ConnectionCommand::Ignored => Reply::OK,
+            ConnectionCommand::Ping if self.shared.is_loading() => errors::loading(),
             ConnectionCommand::Ping if self.protocol == Protocol::Resp2 && self.subscriber.is_subscribed() => {
                 match arguments {
                     [] => Reply::Array(vec![Reply::bulk("pong"), Reply::bulk("")]),
@@ -486,9 +558,7 @@ impl Connection {
             ConnectionCommand::Publish { sharded } => {
                 pubsub::commands::publish(&self.shared.broker, sharded, &arguments[0], &arguments[1])
             }
-            ConnectionCommand::PubSub => {
-                pubsub::commands::pubsub(&self.shared.broker.subscriptions, self.rights(), arguments)
-            }
+            ConnectionCommand::PubSub => self.shared.pubsub(self.server_name.as_deref(), self.rights(), arguments),
             ConnectionCommand::Ping => info::ping(arguments),
             ConnectionCommand::Quit => {
                 self.over = true;
@@ -499,10 +569,12 @@ impl Connection {
                 let mut fresh = Self::new(
                     self.shared.clone(),
                     self.transactions.clone(),
-                    self.id,
-                    self.peer,
+                    self.client.clone(),
                     self.admitted.clone(),
+                    self.server_name.clone(),
                 );
+                self.client.state().name = Bytes::new();
+                self.stop_tracking();
                 // Keep the subscriber, because `serve` watches its queue for overflow.
                 self.subscriber.leave_all();
                 self.subscriber.set_rights(fresh.rights().clone());
@@ -561,9 +633,10 @@ impl Connection {
                  Are you sure your configuration is correct?",
             );
         };
-        match authenticator.login(&self.login, self.peer, user, password) {
+        match authenticator.login(&self.login, self.client.peer, user, password) {
             Ok(auth_state) => {
                 self.subscriber.set_rights(self.shared.rights_of(&auth_state));
+                self.client.state().user = auth_state.user().map(str::to_owned);
                 self.auth_state = auth_state;
                 Reply::OK
             }
@@ -578,7 +651,7 @@ impl Connection {
             (connection.auth_state == AuthState::Unauthenticated).then(|| Reply::Error(words.to_owned()))
         };
         let Some((version, options)) = arguments.split_first() else {
-            return needs_login(self).unwrap_or_else(|| info::hello(&self.shared, self.protocol, self.id));
+            return needs_login(self).unwrap_or_else(|| info::hello(&self.shared, self.protocol, self.client.id));
         };
         let protocol = match number(version) {
             Some(2) => Protocol::Resp2,
@@ -590,7 +663,11 @@ impl Connection {
         while let Some(option) = options.next() {
             match option.to_ascii_uppercase().as_slice() {
                 b"SETNAME" => match options.next() {
-                    Some(name) => self.name = name.clone(),
+                    Some(name) => {
+                        if let Err(refused) = self.set_name(name) {
+                            return refused;
+                        }
+                    }
                     None => return errors::syntax(),
                 },
                 // Without an authenticator the default user accepts any password, as in Redis.
@@ -611,11 +688,11 @@ impl Connection {
         if let Some(refused) = needs_login(self) {
             return refused;
         }
-        if protocol == Protocol::Resp2 {
+        if protocol == Protocol::Resp2 && self.subscriber.redirect.is_none() {
             self.stop_tracking();
         }
         self.protocol = protocol;
-        info::hello(&self.shared, protocol, self.id)
+        info::hello(&self.shared, protocol, self.client.id)
     }
 
     async fn select(&mut self, database: &Bytes) -> Reply {
@@ -629,48 +706,6 @@ impl Connection {
         Reply::OK
     }
 
-    fn client(&mut self, arguments: &[Bytes]) -> Reply {
-        let described = || {
-            format!(
-                "id={} addr={} laddr={} name={} db={} resp={}",
-                self.id,
-                self.peer,
-                self.shared.address,
-                String::from_utf8_lossy(&self.name),
-                self.database,
-                if self.protocol == Protocol::Resp3 { 3 } else { 2 },
-            )
-        };
-        match (arguments[0].to_ascii_uppercase().as_slice(), &arguments[1..]) {
-            (b"ID", []) => Reply::Integer(self.id),
-            (b"GETNAME", []) if self.name.is_empty() => Reply::Nil,
-            (b"GETNAME", []) => Reply::Bulk(self.name.clone()),
-            (b"SETNAME", [name]) => {
-                if name.iter().any(|byte| !byte.is_ascii_graphic()) {
-                    return Reply::err("Client names cannot contain spaces, newlines or special characters.");
-                }
-                self.name = name.clone();
-                Reply::OK
-            }
-            (b"INFO", []) => Reply::Text(described() + "\n"),
-            (b"LIST", wanted) => match info::is_listed(self.id, self.subscriber.is_subscribed(), wanted) {
-                Some(true) => Reply::Text(described() + "\n"),
-                Some(false) => Reply::Text(String::new()),
-                None => errors::syntax(),
-            },
-            (b"KILL" | b"PAUSE" | b"UNPAUSE" | b"UNBLOCK", _) => {
-                Reply::err("no connection can act on others: the node ends those that break its limits")
-            }
-            (b"REPLY", _) => Reply::err("each command is answered: a program may ignore the answers"),
-            (b"TRACKING", options) => self.track(options),
-            (b"CACHING", [answer]) => self.client_caching(answer),
-            (b"TRACKINGINFO", []) => self.describe_tracking(),
-            (b"GETREDIR", []) => self.client_getredir(),
-            (b"SETINFO", [_, _]) | (b"NO-EVICT" | b"NO-TOUCH", [_]) => Reply::OK,
-            _ => errors::subcommand("CLIENT", &arguments[0]),
-        }
-    }
-
     /// Finds the command of a request, and checks its arity and that the client may send it now.
     fn lookup(&self, arguments: &[Bytes]) -> Result<&'static Command, Reply> {
         let Some(name) = arguments.first() else { return Err(errors::long_argument(self.shared.options.value_max)) };
@@ -679,6 +714,12 @@ impl Connection {
             return Err(errors::unknown(arguments, why_refused(name)));
         };
         self.last.set(Some(command));
+        self.check(command, arguments).inspect_err(|_| self.shared.stats.record_rejection(command))?;
+        Ok(command)
+    }
+
+    #[inline]
+    fn check(&self, command: &Command, arguments: &[Bytes]) -> Result<(), Reply> {
         let before_login = matches!(
             command.handler,
             Handler::Connection(
@@ -707,7 +748,7 @@ impl Connection {
                 command.name.to_lowercase()
             )));
         }
-        Ok(command)
+        Ok(())
     }
 
     /// `FLUSHDB` and `FLUSHALL`. Each leaves a line in the audit log, even if it is rejected.
@@ -718,7 +759,7 @@ impl Connection {
         }
         let all = command == "FLUSHALL";
         let names = if all { self.shared.options.databases.clone() } else { vec![self.namespace.name().to_owned()] };
-        let may_flush = self.shared.options.may_flush || self.auth_state.may_flush();
+        let may_flush = self.shared.options.may_flush || self.auth_state.may_operate();
         // Even if every client may flush, a namespace with a list of writers is closed to all others.
         let refusals = names.iter().filter_map(|name| self.rights().denial(NamespaceId::of(name), true));
         let refusal = refusals.take(1).find(|_| may_flush);
@@ -730,20 +771,34 @@ impl Connection {
         }
     }
 
-    /// `CONFIG`. A change of the setting leaves a line in the audit log.
-    async fn config(&self, arguments: &[Bytes]) -> Reply {
-        let before = self.shared.broker.events.wanted();
-        let reply = info::config(&self.shared, arguments).await;
-        let after = self.shared.broker.events.wanted();
-        // Some libraries send the same setting on each connection.
-        if after != before && arguments[0].eq_ignore_ascii_case(b"SET") {
-            self.audit(&format!("CONFIG SET notify-keyspace-events {after}"), true);
+    /// `CONFIG`. Each change leaves a line in the audit log.
+    async fn config(&self, arguments: &[Bytes]) -> Result<Reply, Reply> {
+        let may_configure = self.auth_state.may_configure();
+        match (arguments[0].to_ascii_uppercase().as_slice(), &arguments[1..]) {
+            (b"GET", []) => Err(errors::arity("config|get")),
+            (b"GET", patterns) => Ok(config::get(&self.shared, self.database, patterns).await),
+            (b"SET", [name, classes]) if name.eq_ignore_ascii_case(b"notify-keyspace-events") => {
+                // Some libraries send the same setting on each connection.
+                if let Some(changed) = config::set_events(&self.shared, classes, may_configure).await? {
+                    self.audit(&format!("CONFIG SET notify-keyspace-events {changed}"), true);
+                }
+                Ok(Reply::OK)
+            }
+            (b"SET", _) => Err(Reply::err("settings are those of the node: change its configuration file")),
+            (b"RESETSTAT", []) => {
+                self.audit("CONFIG RESETSTAT", may_configure);
+                if !may_configure {
+                    return Err(errors::needs_operate("reset the statistics"));
+                }
+                self.shared.stats.reset(self.shared.status().await.map(|status| status.stats).unwrap_or_default());
+                Ok(Reply::OK)
+            }
+            _ => Err(errors::subcommand("CONFIG", &arguments[0])),
         }
-        reply
     }
 
     fn audit(&self, action: &str, allowed: bool) {
-        let (caller, peer) = (self.auth_state.audit_name(), self.peer);
+        let (caller, peer) = (self.auth_state.audit_name(), self.client.peer);
         tracing::info!(target: "meshwork::audit", caller, %peer, action, allowed, "change asked for by a Redis client");
     }
 }

@@ -1,4 +1,4 @@
-//! Commands that describe the server: `INFO`, `COMMAND`, `CONFIG`, `SLOWLOG` and the reply to `HELLO`.
+//! Commands that describe the server: `INFO`, `COMMAND`, `SLOWLOG` and the reply to `HELLO`.
 //!
 //! Many clients read `redis_version`, `loading` or `role` when they connect, and fail without them. The gateway reports
 //! the Redis version whose commands it offers.
@@ -11,17 +11,21 @@ use crate::exec::reply_builder::ReplyBuilder;
 use crate::exec::rights::Rights;
 use crate::resp::parser::number;
 use crate::resp::reply::{Protocol, Reply, Shape};
+use crate::resp::slots::Slots;
 use crate::resp::{errors, glob};
-use crate::server::Shared;
+use crate::server::key_counts::{self, KeyCount};
+use crate::server::{Shared, config};
 use bytes::Bytes;
-use meshwork_client::{ClientControl, ControlReply, Namespace, NodeStatus};
-use std::{fmt::Write, sync::atomic::Ordering};
+use futures_util::future::join_all;
+use meshwork_client::{ClientControl, ControlReply, NamespaceSettings, NodeStatus};
+use meshwork_core::stats::ShardStats;
+use std::{
+    fmt::{Display, Write},
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 /// The reported Redis version. redis-py enables client-side caching only from 7.4 on.
 const REDIS_VERSION: &str = "7.4.0";
-
-/// The Redis eviction policy that is closest to the mesh's.
-const POLICY: &str = "allkeys-lfu";
 
 /// The reported server mode.
 fn mode(shared: &Shared) -> &'static str {
@@ -45,148 +49,178 @@ pub(crate) fn hello(shared: &Shared, protocol: Protocol, id: i64) -> Reply {
     ])
 }
 
-async fn status(shared: &Shared) -> Option<Box<NodeStatus>> {
-    match shared.mesh.control(ClientControl::Status).await {
-        Ok(ControlReply::Status(status)) => Some(status),
-        Ok(_) | Err(_) => None,
-    }
+/// The text of `INFO`.
+struct Sections<'a> {
+    asked: &'a [Bytes],
+    text: String,
 }
 
-/// The key count of each non-empty database, as `DBSIZE` gives it. A database that the client may not read is `None`.
-async fn keyspace(databases: &[Option<Namespace>]) -> String {
-    let mut text = "# Keyspace\r\n".to_owned();
-    for (number, namespace) in databases.iter().enumerate() {
-        if let Some(namespace) = namespace
-            && let Ok(keys @ 1..) = namespace.count().await
-        {
-            let _ = write!(text, "db{number}:keys={keys},expires=0,avg_ttl=0\r\n");
-        }
+impl Sections<'_> {
+    fn names(&self, name: &str) -> bool {
+        self.asked.iter().any(|asked| asked.eq_ignore_ascii_case(name.as_bytes()))
     }
-    text
-}
 
-/// `INFO [section …]`. Keys are counted only if `keyspace` is named, because the count scans all nodes.
-pub(crate) async fn info(shared: &Shared, rights: &Rights, sections: &[Bytes]) -> Reply {
-    let databases = (0..shared.options.databases.len()).map(|database| shared.namespace(database));
-    let databases: Vec<_> = databases.map(|space| Some(space).filter(|space| rights.may_read(space.name()))).collect();
-    let wanted = |name: &str| {
-        let all = [&b"all"[..], b"everything", b"default"];
-        let names = |section: &Bytes| {
-            section.eq_ignore_ascii_case(name.as_bytes()) || all.iter().any(|all| section.eq_ignore_ascii_case(all))
-        };
-        sections.is_empty() || sections.iter().any(names)
-    };
-    let status = status(shared).await;
-    let stats = status.as_ref().map(|status| status.stats).unwrap_or_default();
-    let uptime = shared.started.elapsed().as_secs();
-    let mut text = String::new();
-    let mut section = |name: &str, fields: &[(&str, String)]| {
-        if wanted(name) {
-            let _ = write!(text, "# {name}\r\n");
+    fn wants(&self, name: &str) -> bool {
+        let is_default = name != "Commandstats" && (self.asked.is_empty() || self.names("default"));
+        is_default || [name, "all", "everything"].iter().any(|name| self.names(name))
+    }
+
+    fn add(&mut self, name: &str, fields: impl IntoIterator<Item = (impl Display, impl Display)>) {
+        if self.wants(name) {
+            let _ = write!(self.text, "# {name}\r\n");
             for (field, value) in fields {
-                let _ = write!(text, "{field}:{value}\r\n");
+                let _ = write!(self.text, "{field}:{value}\r\n");
             }
-            text.push_str("\r\n");
+            self.text.push_str("\r\n");
         }
-    };
-    section(
-        "Server",
-        &[
-            ("redis_version", REDIS_VERSION.to_owned()),
-            ("redis_mode", mode(shared).to_owned()),
-            ("meshwork_version", env!("CARGO_PKG_VERSION").to_owned()),
-            ("os", std::env::consts::OS.to_owned()),
-            ("arch_bits", usize::BITS.to_string()),
-            ("process_id", std::process::id().to_string()),
-            ("run_id", status.as_ref().map_or_else(String::new, |status| format!("{:040x}", status.node.0))),
-            ("tcp_port", shared.address.port().to_string()),
-            ("uptime_in_seconds", uptime.to_string()),
-            ("uptime_in_days", (uptime / 86_400).to_string()),
-        ],
-    );
-    let clients = shared.connections.load(Ordering::Relaxed);
-    section("Clients", &[("connected_clients", clients.to_string()), ("blocked_clients", "0".to_owned())]);
-    section(
-        "Memory",
-        &[
-            ("used_memory", stats.memory_bytes.to_string()),
-            ("maxmemory", stats.memory_limit_bytes.to_string()),
-            ("maxmemory_policy", POLICY.to_owned()),
-        ],
-    );
-    // Redis reports 0 once its data is loaded, and clients wait for that.
-    let loading = u8::from(status.as_ref().is_none_or(|status| status.layout.is_none()));
-    section("Persistence", &[("loading", loading.to_string())]);
-    section(
-        "Stats",
-        &[
-            ("total_connections_received", shared.accepted.load(Ordering::Relaxed).to_string()),
-            ("total_commands_processed", shared.commands.load(Ordering::Relaxed).to_string()),
-            ("keyspace_hits", stats.hits.to_string()),
-            ("keyspace_misses", stats.misses.to_string()),
-            ("evicted_keys", stats.evictions.to_string()),
-            ("expired_keys", stats.expired.to_string()),
-            ("pubsub_channels", shared.broker.subscriptions.names(SubscriptionKind::Channel, None).len().to_string()),
-            ("pubsub_patterns", shared.broker.subscriptions.names(SubscriptionKind::Pattern, None).len().to_string()),
-        ],
-    );
-    section("Cluster", &[("cluster_enabled", u8::from(shared.cluster.is_some()).to_string())]);
-    section("Replication", &[("role", "master".to_owned()), ("connected_slaves", "0".to_owned())]);
-    if let Some(status) = &status {
-        let alive = status.members.iter().filter(|member| member.health == "alive").count();
-        section(
-            "Mesh",
-            &[
-                ("mesh_name", status.cluster.clone()),
-                ("mesh_node", status.name.clone()),
-                ("mesh_state", status.state.clone()),
-                ("mesh_members", status.members.len().to_string()),
-                ("mesh_members_alive", alive.to_string()),
-            ],
-        );
     }
-    if sections.iter().any(|section| section.eq_ignore_ascii_case(b"keyspace")) {
-        text.push_str(&keyspace(&databases).await);
-    }
-    Reply::Text(text)
 }
 
-/// `CONFIG`: reports the settings that clients ask for. Only `notify-keyspace-events` can be set.
-pub(crate) async fn config(shared: &Shared, arguments: &[Bytes]) -> Reply {
-    let names = match arguments {
-        [get, names @ ..] if get.eq_ignore_ascii_case(b"GET") && !names.is_empty() => names,
-        [set, name, classes]
-            if set.eq_ignore_ascii_case(b"SET") && name.eq_ignore_ascii_case(b"notify-keyspace-events") =>
-        {
-            return shared.broker.events.want(classes).map_or_else(|refused| refused, |()| Reply::OK);
-        }
-        [set, ..] if set.eq_ignore_ascii_case(b"SET") => {
-            return Reply::err("settings are those of the node: change its configuration file");
-        }
-        [get] if get.eq_ignore_ascii_case(b"GET") => return errors::arity("config|get"),
-        // Nothing is reset, because the node's metrics use the same counters.
-        [reset] if reset.eq_ignore_ascii_case(b"RESETSTAT") => return Reply::OK,
-        [subcommand, ..] => return errors::subcommand("CONFIG", subcommand),
-        [] => return errors::arity("config"),
+/// A size as Redis shows it to people, such as `1.50M`.
+fn human(bytes: u64) -> String {
+    let units = [(40, 'T'), (30, 'G'), (20, 'M'), (10, 'K')];
+    let unit = units.into_iter().find(|(shift, _)| bytes >> shift > 0);
+    unit.map_or_else(
+        || format!("{bytes}B"),
+        |(shift, unit)| format!("{:.2}{unit}", bytes as f64 / (1u64 << shift) as f64),
+    )
+}
+
+/// The resident memory of this process in bytes; `None` without Linux' `/proc`.
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
+/// The fields of `INFO cpu`; `None` without Linux' `/proc`.
+fn cpu_fields() -> Option<[(&'static str, String); 2]> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // Fields 14 and 15 of proc_pid_stat(5), in hundredths of a second. Field 2 ends with a parenthesis.
+    let mut ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let mut seconds = || Some(format!("{:.6}", ticks.next()?.parse::<f64>().ok()? / 100.0));
+    let (user, system) = (seconds()?, seconds()?);
+    Some([("used_cpu_sys", system), ("used_cpu_user", user)])
+}
+
+/// The fields of `INFO keyspace`, for the non-empty databases that the client may read.
+async fn keyspace(shared: &Shared, rights: &Rights, slots: Slots, is_fresh: bool) -> Vec<(String, String)> {
+    let known = shared.mesh.local_node().map(|node| node.namespaces().unwrap_or_default());
+    let exists = |database: usize| known.as_ref().is_none_or(|all| all.get(shared.namespace_ids[database]).is_some());
+    let databases = (0..shared.options.databases.len()).filter(|it| exists(*it) && rights.may_read_database(*it));
+    let field = async |database: usize| {
+        let namespace = shared.namespace(database);
+        let count = match is_fresh {
+            true => key_counts::count(&namespace, slots).await.ok(),
+            false => shared.key_counts.recent(database, namespace, slots).await,
+        };
+        let KeyCount { keys, expires, average_ttl_ms } = count.filter(|count| count.keys > 0)?;
+        Some((format!("db{database}"), format!("keys={keys},expires={expires},avg_ttl={average_ttl_ms}")))
     };
-    let asked = |name: &str| names.iter().any(|asked| glob::matches(&asked.to_ascii_lowercase(), name.as_bytes()));
-    let memory =
-        if asked("maxmemory") { status(shared).await.map(|status| status.stats.memory_limit_bytes) } else { None };
-    let known = [
-        ("maxmemory", memory.unwrap_or_default().to_string()),
-        ("maxmemory-policy", POLICY.to_owned()),
-        ("save", String::new()),
-        ("notify-keyspace-events", shared.broker.events.wanted()),
-        ("appendonly", "no".to_owned()),
-        ("databases", shared.options.databases.len().to_string()),
-        ("timeout", "0".to_owned()),
-        ("maxclients", shared.options.connections_max.to_string()),
-        ("replica-read-only", "no".to_owned()),
-        ("slave-read-only", "no".to_owned()),
-        ("proto-max-bulk-len", shared.options.value_max.to_string()),
+    join_all(databases.map(field)).await.into_iter().flatten().collect()
+}
+
+fn server_fields(shared: &Shared, status: Option<&NodeStatus>) -> [(&'static str, String); 11] {
+    let uptime = shared.started.elapsed().as_secs();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    [
+        ("redis_version", REDIS_VERSION.to_owned()),
+        ("redis_mode", mode(shared).to_owned()),
+        ("meshwork_version", env!("CARGO_PKG_VERSION").to_owned()),
+        ("os", std::env::consts::OS.to_owned()),
+        ("arch_bits", usize::BITS.to_string()),
+        ("process_id", std::process::id().to_string()),
+        ("run_id", status.map_or_else(String::new, |status| format!("{:040x}", status.node.0))),
+        ("tcp_port", shared.address.port().to_string()),
+        ("server_time_usec", now.as_micros().to_string()),
+        ("uptime_in_seconds", uptime.to_string()),
+        ("uptime_in_days", (uptime / 86_400).to_string()),
+    ]
+}
+
+fn client_fields(shared: &Shared) -> [(&'static str, usize); 5] {
+    let clients = shared.clients.all();
+    [
+        ("connected_clients", clients.len()),
+        ("maxclients", shared.options.connections_max),
+        ("blocked_clients", clients.iter().filter(|client| client.is_blocked()).count()),
+        ("tracking_clients", shared.broker.tracking.client_count()),
+        ("pubsub_clients", clients.iter().filter(|client| client.is_subscribed()).count()),
+    ]
+}
+
+fn memory_fields(node: &ShardStats, settings: Option<&NamespaceSettings>) -> Vec<(&'static str, String)> {
+    let mut fields = vec![
+        ("used_memory", node.memory_bytes.to_string()),
+        ("used_memory_human", human(node.memory_bytes)),
+        ("maxmemory", node.memory_limit_bytes.to_string()),
+        ("maxmemory_human", human(node.memory_limit_bytes)),
+        ("maxmemory_policy", config::eviction_policy(settings).to_owned()),
     ];
-    let found = known.into_iter().filter(|(name, _)| asked(name));
-    Reply::Map(found.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))).collect())
+    if let Some(resident) = resident_bytes() {
+        fields.extend([("used_memory_rss", resident.to_string()), ("used_memory_rss_human", human(resident))]);
+    }
+    fields
+}
+
+fn stats_fields(shared: &Shared, node: &ShardStats) -> [(&'static str, u64); 14] {
+    let stats = &shared.stats;
+    let names = |kind| shared.broker.subscriptions.name_count(kind) as u64;
+    [
+        ("total_connections_received", stats.accepted.get()),
+        ("total_commands_processed", stats.commands.get()),
+        ("instantaneous_ops_per_sec", stats.commands_per_second.get()),
+        ("total_net_input_bytes", stats.input_bytes.get()),
+        ("total_net_output_bytes", stats.output_bytes.get()),
+        ("rejected_connections", stats.rejected_connections.get()),
+        ("keyspace_hits", stats.since_reset(node, |it| it.hits)),
+        ("keyspace_misses", stats.since_reset(node, |it| it.misses)),
+        ("evicted_keys", stats.since_reset(node, |it| it.evictions)),
+        ("expired_keys", stats.since_reset(node, |it| it.expired)),
+        ("pubsub_channels", names(SubscriptionKind::Channel)),
+        ("pubsub_patterns", names(SubscriptionKind::Pattern)),
+        ("pubsubshard_channels", names(SubscriptionKind::Sharded)),
+        ("total_error_replies", stats.error_replies.get()),
+    ]
+}
+
+fn mesh_fields(status: &NodeStatus) -> [(&'static str, String); 5] {
+    let alive = status.members.iter().filter(|member| member.health == "alive").count();
+    [
+        ("mesh_name", status.cluster.clone()),
+        ("mesh_node", status.name.clone()),
+        ("mesh_state", status.state.clone()),
+        ("mesh_members", status.members.len().to_string()),
+        ("mesh_members_alive", alive.to_string()),
+    ]
+}
+
+/// `INFO [section …]`, for a client of this database that sees the keys in `slots`.
+pub(crate) async fn info(shared: &Shared, rights: &Rights, database: usize, slots: Slots, asked: &[Bytes]) -> Reply {
+    let (status, settings) = (shared.status().await, shared.settings(&shared.options.databases[database]).await);
+    let node = status.as_ref().map(|status| status.stats).unwrap_or_default();
+    let mut sections = Sections { asked, text: String::new() };
+    sections.add("Server", server_fields(shared, status.as_deref()));
+    sections.add("Clients", client_fields(shared));
+    sections.add("Memory", memory_fields(&node, settings.as_ref()));
+    // Redis reports 0 once its data is loaded, and clients wait for that.
+    let is_loading = shared.is_loading() || status.as_ref().is_none_or(|status| status.layout.is_none());
+    let is_durable = settings.is_some_and(|settings| settings.ack.is_durable());
+    sections.add("Persistence", [("loading", u8::from(is_loading)), ("aof_enabled", u8::from(is_durable))]);
+    sections.add("Stats", stats_fields(shared, &node));
+    sections.add("Replication", [("role", "master"), ("connected_slaves", "0")]);
+    sections.add("CPU", cpu_fields().into_iter().flatten());
+    sections.add("Commandstats", shared.stats.command_fields());
+    sections.add("Errorstats", shared.stats.error_fields());
+    sections.add("Cluster", [("cluster_enabled", u8::from(shared.cluster.is_some()))]);
+    if let Some(status) = &status {
+        sections.add("Mesh", mesh_fields(status));
+    }
+    if sections.wants("Keyspace") {
+        let fields = keyspace(shared, rights, slots, sections.names("keyspace")).await;
+        sections.add("Keyspace", fields);
+    }
+    Reply::Text(sections.text)
 }
 
 /// `SLOWLOG GET [count]` and `SLOWLOG LEN`: the slowest requests at this node, in namespaces that the client may read.
@@ -217,24 +251,6 @@ pub(crate) async fn slowlog(shared: &Shared, may_read: impl Fn(&str) -> bool, ar
         Reply::Array(vec![Reply::number(call.at.0), at, took, Reply::Array(words), Reply::bulk(""), Reply::bulk("")])
     });
     Reply::Array(told.collect())
-}
-
-/// Whether `CLIENT LIST` with these filters shows a connection; `None` if the filters are invalid.
-pub(crate) fn is_listed(id: i64, subscribes: bool, filters: &[Bytes]) -> Option<bool> {
-    match filters {
-        [] => Some(true),
-        [by, kind] if by.eq_ignore_ascii_case(b"TYPE") => match kind.to_ascii_lowercase().as_slice() {
-            b"normal" => Some(!subscribes),
-            b"pubsub" => Some(subscribes),
-            b"master" | b"replica" | b"slave" => Some(false),
-            _ => None,
-        },
-        [by, ids @ ..] if by.eq_ignore_ascii_case(b"ID") && !ids.is_empty() => {
-            let ids: Vec<i64> = ids.iter().map(|id| number(id)).collect::<Option<_>>()?;
-            Some(ids.contains(&id))
-        }
-        _ => None,
-    }
 }
 
 /// `COMMAND [COUNT | LIST | INFO name … | DOCS name … | GETKEYS command …]`.

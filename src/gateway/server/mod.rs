@@ -3,17 +3,22 @@
 //! All connections run on one thread. `auth` admits a client, and `connection` parses its requests and writes the
 //! replies. `pipeline` decides which commands run concurrently, and `inline` is its fast path. `multi` has the
 //! state of `MULTI` and `WATCH`, `transaction` runs `EXEC` and scripts, and `blocking` has the wait of `BLPOP`.
+//! `clients` lists the connections, and `stats` and `key_counts` have the figures of `info`.
 
 pub(crate) mod auth;
 mod blocking;
+mod clients;
 mod cluster;
+mod config;
 mod connection;
 mod flush;
 mod info;
 mod inline;
+mod key_counts;
 mod logins;
 mod multi;
 mod pipeline;
+mod stats;
 mod transaction;
 
 use crate::Options;
@@ -23,15 +28,21 @@ use crate::exec::buffer_budget::BufferBudget;
 use crate::exec::context::KeyLocks;
 use crate::exec::rights::Rights;
 use crate::pubsub::Broker;
-use crate::pubsub::commands::RemoteMessages;
+use crate::pubsub::commands::{self, RemoteMessages};
 use crate::pubsub::subscriptions::Subscriptions;
-use crate::resp::{parser::number, reply::Reply};
+use crate::resp::{parser::number, reply::Reply, slots::Slots};
 use crate::scripting::interpreters::STACK_BYTES;
 use crate::server::auth::{AuthState, Authenticator, ClientStream, LOG_INTERVAL};
+use crate::server::clients::{Client, Clients};
 use crate::server::cluster::Cluster;
 use crate::server::connection::Connection;
+use crate::server::key_counts::KeyCounts;
+use crate::server::stats::{Metered, Stats};
 use crate::server::transaction::Transactions;
-use meshwork_client::{Builder, ClientControl, Error, Mesh, Namespace, NamespaceId, NamespaceSettings, Profile};
+use bytes::Bytes;
+use meshwork_client::{
+    Builder, ClientControl, ControlReply, Error, Mesh, Namespace, NamespaceId, NamespaceSettings, NodeStatus, Profile,
+};
 use meshwork_core::wire::local::{LocalLink, Permission};
 use meshwork_core::wire::pubsub::{Published, Purpose};
 use meshwork_transport::IdentityWatch;
@@ -40,14 +51,14 @@ use std::{
     rc::Rc,
     sync::{
         Arc,
-        atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
         mpsc,
     },
     thread::JoinHandle,
     time::{Duration, Instant},
 };
 use tokio::{
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
     sync::watch,
     task::{LocalSet, spawn_local},
 };
@@ -80,9 +91,9 @@ pub(crate) struct Shared {
     pub(crate) authenticator: Option<Authenticator>,
     pub(crate) stopping: watch::Sender<bool>,
     pub(crate) connections: AtomicUsize,
-    pub(crate) accepted: AtomicU64,
-    pub(crate) commands: AtomicU64,
-    next: AtomicI64,
+    pub(crate) clients: Clients,
+    pub(crate) stats: Stats,
+    pub(crate) key_counts: KeyCounts,
 }
 
 impl Shared {
@@ -93,10 +104,9 @@ impl Shared {
         address: SocketAddr,
         stopping: watch::Sender<bool>,
     ) -> Self {
-        let node = mesh.local_node().map(|node| node.node());
-        let cluster = options.cluster.zip(node).map(|(machine, node)| {
+        let cluster = options.cluster.zip(mesh.local_node()).map(|(machine, node)| {
             let ip = if address.ip().is_unspecified() { machine } else { address.ip() };
-            Cluster::new(node, SocketAddr::new(ip, address.port()))
+            Cluster::new(node.clone(), SocketAddr::new(ip, address.port()), &options)
         });
         let subscriptions = Arc::new(Subscriptions::new(options.messages_max));
         let buffer_budget = Arc::new(BufferBudget::new(
@@ -120,10 +130,44 @@ impl Shared {
             blocked: BlockedClients::default(),
             stopping,
             connections: AtomicUsize::new(0),
-            accepted: AtomicU64::new(0),
-            commands: AtomicU64::new(0),
-            next: AtomicI64::new(1),
+            clients: Clients::default(),
+            stats: Stats::default(),
+            key_counts: KeyCounts::default(),
         }
+    }
+
+    /// Whether the node in this process has no layout yet, and so serves no key.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.mesh.local_node().is_some_and(|node| node.namespaces().is_none())
+    }
+
+    pub(crate) async fn status(&self) -> Option<Box<NodeStatus>> {
+        match self.mesh.control(ClientControl::Status).await {
+            Ok(ControlReply::Status(status)) => Some(status),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    /// The settings of a namespace; `None` if it does not exist, or the node has no layout.
+    pub(crate) async fn settings(&self, name: &str) -> Option<NamespaceSettings> {
+        if let Some(node) = self.mesh.local_node() {
+            return node.namespaces()?.get(NamespaceId::of(name)).cloned();
+        }
+        let Ok(ControlReply::Namespaces(all)) = self.mesh.control(ClientControl::NamespaceList).await else {
+            return None;
+        };
+        all.into_iter().find(|settings| settings.name == name)
+    }
+
+    /// The slots whose keys are listed and counted for a client that asked for `server_name` with TLS.
+    pub(crate) fn listed_slots(&self, server_name: Option<&str>) -> Slots {
+        self.cluster.as_ref().and_then(|cluster| cluster.share(server_name)).unwrap_or(Slots::ALL)
+    }
+
+    /// `PUBSUB`. Where each node lists a share of the keys, clients also add up the subscribers of all nodes.
+    pub(crate) fn pubsub(&self, server_name: Option<&str>, rights: &Rights, arguments: &[Bytes]) -> Reply {
+        let only_here = self.cluster.as_ref().is_some_and(|cluster| cluster.share(server_name).is_some());
+        commands::pubsub(&self.broker, only_here, rights, arguments)
     }
 
     /// The rights of a connection in this state.
@@ -201,7 +245,8 @@ impl Gateway {
         if !address.ip().is_loopback() && options.access.is_none() {
             return Err(StartError::Exposed(address));
         }
-        let authenticator = options.access.clone().map(Authenticator::new).transpose().map_err(StartError::Access)?;
+        let authenticator = options.access.clone().map(|access| Authenticator::new(access, options.allows_tls12));
+        let authenticator = authenticator.transpose().map_err(StartError::Access)?;
         let (authenticator, watch) = authenticator.unzip();
         let failed = |error| StartError::Listen(address, error);
         let listener = meshwork_transport::listen_tcp(address).map_err(failed)?;
@@ -292,6 +337,25 @@ pub enum StartError {
     Thread(std::io::Error),
 }
 
+/// Admits a client, and serves it until its connection closes.
+async fn serve(
+    shared: &Arc<Shared>,
+    transactions: Rc<Transactions>,
+    client: &Arc<Client>,
+    stream: TcpStream,
+) -> std::io::Result<()> {
+    let admitted = tokio::select! {
+        admitted = auth::admit(shared, stream, client.peer) => admitted?,
+        () = client.killed() => None,
+    };
+    let Some((stream, auth_state)) = admitted else { return Ok(()) };
+    let connection = Connection::new(shared.clone(), transactions, client.clone(), auth_state, stream.server_name());
+    match stream {
+        ClientStream::Plain(stream) => connection.serve(Metered { stream, stats: &shared.stats }).await,
+        ClientStream::Tls(stream) => connection.serve(Metered { stream, stats: &shared.stats }).await,
+    }
+}
+
 async fn accept(listener: TcpListener, shared: Arc<Shared>, watch: Option<IdentityWatch>) {
     if let Some(watch) = watch {
         let shared = shared.clone();
@@ -302,25 +366,31 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, watch: Option<Identi
             }
         });
     }
-    let (broker, transactions) = (shared.broker.clone(), Rc::new(Transactions::new(shared.clone())));
+    let (background, transactions) = (shared.clone(), Rc::new(Transactions::new(shared.clone())));
     spawn_local(async move {
-        tokio::join!(broker.events.publish_expired(&broker), broker.tracking.invalidate_when_due(&broker));
+        let Shared { broker, stats, .. } = &*background;
+        tokio::join!(
+            broker.events.publish_expired(broker),
+            broker.tracking.invalidate_when_due(broker),
+            broker.reporter.run(broker),
+            stats.measure_rate(),
+        );
     });
     if let Some(node) = shared.mesh.local_node() {
         let (arrivals, receiver) = (RemoteMessages::new(&**node, &shared.broker.subscriptions), shared.clone());
         let transactions = transactions.clone();
         spawn_local(async move {
-            let on_announcement = |Published { purpose, channel, message }: Published<'_>| match &receiver.cluster {
-                _ if purpose == Purpose::ScriptFlush => transactions.scripts.clear(),
-                Some(cluster) => cluster.record_announcement(channel, message),
+            let on_announcement = |announcement: Published<'_>| match &receiver.cluster {
+                _ if announcement.purpose == Purpose::ScriptFlush => transactions.scripts.clear(),
+                Some(cluster) => cluster.record_announcement(&announcement),
                 None => {}
             };
             arrivals.forward(&receiver.broker, on_announcement).await;
         });
-        let (shared, node) = (shared.clone(), node.clone());
+        let shared = shared.clone();
         spawn_local(async move {
             if let Some(cluster) = &shared.cluster {
-                cluster.announce(&*node).await;
+                cluster.announce(&shared.broker).await;
             }
         });
     }
@@ -343,8 +413,9 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, watch: Option<Identi
                 continue;
             }
         };
-        shared.accepted.fetch_add(1, Ordering::Relaxed);
+        shared.stats.accepted.add(1);
         let Some(slot) = ConnectionSlot::take(&shared) else {
+            shared.stats.rejected_connections.add(1);
             // The client may be gone already.
             let _ = stream.try_write(b"-ERR max number of clients reached\r\n");
             continue;
@@ -354,16 +425,12 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, watch: Option<Identi
         let _ = meshwork_transport::keep_alive(&stream);
         let (shared, transactions) = (shared.clone(), transactions.clone());
         spawn_local(async move {
-            let served = async {
-                let Some((stream, auth_state)) = auth::admit(&shared, stream, peer).await? else { return Ok(()) };
-                let id = shared.next.fetch_add(1, Ordering::Relaxed);
-                let connection = Connection::new(shared, transactions, id, peer, auth_state);
-                match stream {
-                    ClientStream::Plain(stream) => connection.serve(stream).await,
-                    ClientStream::Tls(stream) => connection.serve(stream).await,
-                }
-            };
-            if let Err(error) = served.await {
+            let status = shared.mesh.local_node().and_then(|node| node.status());
+            let client = shared.clients.add(&stream, peer, status.as_deref());
+            drop(status);
+            let served = serve(&shared, transactions, &client, stream).await;
+            shared.clients.remove(&client);
+            if let Err(error) = served {
                 if error.kind() == std::io::ErrorKind::TimedOut {
                     tracing::warn!(%peer, "a client of the Redis protocol was disconnected: {error}");
                 }

@@ -171,6 +171,14 @@ pub struct Config {
     pub resp_databases: Vec<String>,
     /// Whether the Redis port emulates Redis Cluster.
     pub resp_cluster: bool,
+    /// Whether each node of that cluster lists and counts only the keys of its own slots.
+    pub resp_splits_keys: bool,
+    /// The host name under which cluster replies name this node.
+    pub resp_hostname: Option<String>,
+    /// Whether Redis clients may use TLS 1.2.
+    pub resp_allows_tls12: bool,
+    /// How long the Redis port keeps serving after SIGTERM.
+    pub resp_stop_delay: Duration,
     /// The time limit of a script or transaction at the Redis port.
     pub resp_transaction_timeout: Duration,
     /// Logging, for the binary.
@@ -312,8 +320,19 @@ impl Config {
             })?,
             resp_cluster: read.parsed("resp.cluster_mode", |text| match text {
                 "off" => Ok(false),
-                "emulated" => Ok(true),
-                _ => Err("take \"off\" or \"emulated\"".to_owned()),
+                "cluster" | "emulated" => Ok(true),
+                _ => Err("take \"off\", \"cluster\" or \"emulated\"".to_owned()),
+            })?,
+            resp_splits_keys: read.text("resp.cluster_mode").is_some_and(|mode| mode == "cluster"),
+            resp_hostname: read.parsed("resp.announce_hostname", hostname)?,
+            resp_allows_tls12: read.parsed("resp.tls_min_version", |text| match text {
+                "1.2" => Ok(true),
+                "1.3" => Ok(false),
+                _ => Err("take \"1.3\" or \"1.2\"".to_owned()),
+            })?,
+            resp_stop_delay: read.parsed("resp.stop_delay", |text| match quantity::parse_duration(text)? {
+                delay if delay > Duration::from_secs(300) => Err("take a time from \"0s\" to \"5m\"".to_owned()),
+                delay => Ok(delay),
             })?,
             resp_transaction_timeout: read.parsed("resp.transaction_timeout", |text| {
                 let timeout = quantity::parse_duration(text)?;
@@ -447,6 +466,14 @@ fn size_within(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
 
 fn address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| "write an IP address and a port, like 0.0.0.0:7400 or [::]:7400".to_owned())
+}
+
+/// A DNS name; `None` for the empty text.
+fn hostname(text: &str) -> Result<Option<String>, String> {
+    if text.len() > 253 || !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
+        return Err("write a host name without a port, like mesh-0.mesh.example.com".to_owned());
+    }
+    Ok((!text.is_empty()).then(|| text.to_owned()))
 }
 
 fn host_and_port(text: &str) -> Result<String, String> {

@@ -292,8 +292,31 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Kind::Text,
         Some("\"off\""),
         "",
-        "\"emulated\": clients of a Redis Cluster find one here, and spread their requests over all nodes. Set it on every node; \"off\": there is \
-         none.",
+        "\"cluster\": clients of a Redis Cluster find one here, and each node lists and counts the keys of its own slots. \
+         \"emulated\": the same, but each node lists all keys. \"off\": a standalone server. Set the same on every node.",
+    ),
+    setting(
+        "resp.announce_hostname",
+        Kind::Text,
+        None,
+        "\"mesh-0.mesh.example.com\"",
+        "Host name at which cluster clients reach this node; its certificate must have it. Default: the name that a client \
+         asked for with TLS, else the IP address.",
+    ),
+    setting(
+        "resp.tls_min_version",
+        Kind::Text,
+        Some("\"1.3\""),
+        "",
+        "Oldest TLS version for Redis clients: \"1.3\", or \"1.2\" for clients that lack it. All other ports take only 1.3.",
+    ),
+    setting(
+        "resp.stop_delay",
+        Kind::Text,
+        Some("\"3s\""),
+        "",
+        "How long the Redis port keeps serving after SIGTERM, while /readyz fails and load balancers drop the node. SIGINT \
+         does not wait.",
     ),
     setting(
         "resp.transaction_timeout",

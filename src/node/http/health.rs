@@ -32,7 +32,7 @@ pub(super) async fn live(State(server): State<HttpServer>) -> Response {
 
 pub(super) async fn ready(State(server): State<HttpServer>) -> Response {
     let shared = &server.shared;
-    if shared.is_ready() {
+    if shared.is_ready() && !shared.is_about_to_stop() {
         // A failing disk only affects durable writes. The node stays ready, because it still serves entries from
         // memory.
         let trouble = shared.store.as_ref().and_then(|store| store.disk.trouble());
@@ -40,6 +40,7 @@ pub(super) async fn ready(State(server): State<HttpServer>) -> Response {
     }
     let words = match shared.stopping() {
         Some(why) => format!("stopping: {why}\n"),
+        None if shared.is_about_to_stop() => "stopping: clients are served for a few more seconds\n".to_owned(),
         None => format!("{}\n", shared.status().state),
     };
     (StatusCode::SERVICE_UNAVAILABLE, words).into_response()

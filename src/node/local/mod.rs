@@ -20,10 +20,12 @@ use bytes::Bytes;
 use meshwork_core::{
     id::{KeyHash, NamespaceId, NodeId},
     limits::FRAME_BYTES_MAX,
+    namespace::NamespaceTable,
     shard::Shard,
     value::Entry,
     wire::{
         client::{Consistency, QuorumInfo, Reply, Request},
+        control::NodeStatus,
         hello::Routing,
         local::{InlineMode, LocalLink, LocalSender, OnFrames, Permission, ValueSize, Wanted},
     },
@@ -45,6 +47,10 @@ pub(crate) struct NodeLink {
 impl NodeLink {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self { shared }
+    }
+
+    fn send_published(&self, to: Option<NodeId>, frame: Bytes) -> bool {
+        frame.len() <= FRAME_BYTES_MAX && self.shared.mailboxes[0].send(WorkerMessage::Publish { to, frame }).is_ok()
     }
 
     /// Calls `work` once for each shard in `wanted` that is not busy, with the shard's number.
@@ -172,8 +178,20 @@ impl LocalLink for NodeLink {
         self.shared.access.load().permission(name, namespace, writes)
     }
 
+    fn namespaces(&self) -> Option<Arc<NamespaceTable>> {
+        self.shared.access.load().namespaces()
+    }
+
+    fn status(&self) -> Option<Arc<NodeStatus>> {
+        Some(self.shared.status())
+    }
+
     fn publish(&self, frame: Bytes) -> bool {
-        frame.len() <= FRAME_BYTES_MAX && self.shared.mailboxes[0].send(WorkerMessage::Publish { frame }).is_ok()
+        self.send_published(None, frame)
+    }
+
+    fn publish_to(&self, node: NodeId, frame: Bytes) -> bool {
+        self.send_published(Some(node), frame)
     }
 
     fn listen(&self, on_frames: &OnFrames, held: Arc<AtomicU64>) {

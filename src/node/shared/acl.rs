@@ -16,6 +16,10 @@ impl NamespaceAcl {
         Self(view.ring.as_ref().map(|_| view.namespaces.clone()))
     }
 
+    pub(crate) fn namespaces(&self) -> Option<Arc<NamespaceTable>> {
+        self.0.clone()
+    }
+
     pub(crate) fn is_starting(&self) -> bool {
         self.0.is_none()
     }

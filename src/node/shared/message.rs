@@ -62,8 +62,8 @@ pub(crate) enum WorkerMessage {
     PeerHello { hello: NodeHello, wall: Wall },
     /// For shard 0's thread: a shard's progress with the layouts.
     Report(ShardReport),
-    /// For shard 0's thread: a program in this process published this frame.
-    Publish { frame: Bytes },
+    /// For shard 0's thread: a program in this process published this frame, to one node or to all.
+    Publish { to: Option<NodeId>, frame: Bytes },
     /// For shard 0's thread: watched keys have changed.
     KeysChanged,
     /// This shard's writes up to this ticket are in the log.
@@ -83,7 +83,7 @@ impl Weighted for WorkerMessage {
             Self::Peer { frame, .. }
             | Self::PeerControl { frame, .. }
             | Self::ClientControl { frame, .. }
-            | Self::Publish { frame } => frame.len() + 64,
+            | Self::Publish { frame, .. } => frame.len() + 64,
             // Replies need no bound, because their requests were admitted.
             Self::Replies(_)
             | Self::CallerLost { .. }

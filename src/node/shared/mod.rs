@@ -147,6 +147,8 @@ pub(crate) struct Shared {
     phase: watch::Sender<Phase>,
     /// Shutdown has begun, and the node admits no new requests.
     closed: AtomicBool,
+    /// The node still serves, but will stop soon.
+    is_about_to_stop: AtomicBool,
     panicked: AtomicBool,
     /// During shutdown, the number of shards that have stopped coordinating.
     resigned: AtomicUsize,
@@ -194,6 +196,7 @@ impl Shared {
             ready: watch::Sender::new(false),
             phase: watch::Sender::new(Phase::Running),
             closed: AtomicBool::new(false),
+            is_about_to_stop: AtomicBool::new(false),
             panicked: AtomicBool::new(false),
             resigned: AtomicUsize::new(0),
             drained: AtomicUsize::new(0),
@@ -337,6 +340,14 @@ impl Shared {
             }
             running
         });
+    }
+
+    pub(crate) fn announce_stop(&self) {
+        self.is_about_to_stop.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_about_to_stop(&self) -> bool {
+        self.is_about_to_stop.load(Ordering::Relaxed)
     }
 
     /// Whether the stop has begun.

@@ -325,7 +325,7 @@ impl Worker {
             WorkerMessage::Message { to, frame } => {
                 self.out.send_to_peer(to, None, |buffer| buffer.extend_from_slice(&frame))
             }
-            WorkerMessage::Publish { frame } => self.send_published(&frame),
+            WorkerMessage::Publish { to, frame } => self.send_published(to, &frame),
             WorkerMessage::KeysChanged => self.on_keys_changed(now.mono),
             WorkerMessage::Stored { through } => self.shard.handle(now, ShardInput::Stored { through }, &mut self.out),
             WorkerMessage::StoreFailed { from } => {

@@ -5,17 +5,17 @@
 
 use crate::worker::Worker;
 use bytes::{Bytes, BytesMut};
-use meshwork_core::{features::Feature, input::PeerShard};
+use meshwork_core::{features::Feature, id::NodeId, input::PeerShard};
 /// Bytes of a link's queue that pub/sub messages leave free for replication.
 const RESERVE: usize = 1 << 20;
 
 impl Worker {
-    /// Sends a published message to the other nodes. It always travels from shard 0 to shard 0, so messages keep their
-    /// order.
-    pub(crate) fn send_published(&mut self, frame: &Bytes) {
+    /// Sends a published message to the other nodes, or to `only` one. It always travels from shard 0 to shard 0, so
+    /// messages keep their order.
+    pub(crate) fn send_published(&mut self, only: Option<NodeId>, frame: &Bytes) {
         let Some(view) = self.control.as_ref().map(|control| control.view()) else { return };
         let others = view.members.iter().filter(|it| it.up && it.node != view.me && it.knows(Feature::Channels));
-        for member in others {
+        for member in others.filter(|it| only.is_none_or(|only| only == it.node)) {
             let to = PeerShard { node: member.node, shard: 0 };
             let write = |buffer: &mut BytesMut| buffer.extend_from_slice(frame);
             match self.out.links.of_peer(to) {

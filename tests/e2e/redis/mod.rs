@@ -6,18 +6,23 @@
 
 mod checks;
 mod client_quirks;
+mod clients;
+mod cluster_mode;
 mod collections;
 mod field_expiry;
 mod geo;
 mod histories;
 mod import;
+mod info;
 mod large_collections;
+mod lifecycle;
 mod lists;
 mod multi_key;
 mod no_ops;
 mod pubsub;
 mod scripts;
 mod streams;
+mod tls;
 mod tracking;
 mod transactions;
 
@@ -478,7 +483,7 @@ fn each_caller_gets_its_own_number_and_transactions_run_in_order() {
         ("CLIENT TRACKING off", "+OK"),
         (
             "CLIENT TRACKING ON OPTIN",
-            "-ERR changes are told in RESP3 alone: send HELLO 3 first, or turn client-side caching off",
+            "-ERR a RESP2 connection cannot receive its invalidations: send HELLO 3 first, or use REDIRECT",
         ),
         ("SADD tags a", ":1"),
         ("EXISTS tags a", ":2"),

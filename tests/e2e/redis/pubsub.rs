@@ -212,8 +212,9 @@ fn messages_reach_clients_at_every_node_in_their_order() {
     for client in &mut clients {
         client.ask("SUBSCRIBE news");
     }
+    speaker.ask_until("PUBSUB NUMSUB news", ":3");
     for number in 0..500 {
-        assert_eq!(speaker.ask(&format!("PUBLISH news {number}")), ":1", "it counts the clients of its node");
+        assert_eq!(speaker.ask(&format!("PUBLISH news {number}")), ":3");
     }
     for client in &mut clients {
         for number in 0..500 {
@@ -222,7 +223,8 @@ fn messages_reach_clients_at_every_node_in_their_order() {
     }
     // A node that is down costs the others nothing, and hears again once it is back.
     mesh.kill(2);
-    assert_eq!(speaker.ask("PUBLISH news alone"), ":1");
+    speaker.ask_until("PUBSUB NUMSUB news", ":2");
+    assert_eq!(speaker.ask("PUBLISH news alone"), ":2");
     assert_eq!(clients[1].read(), "[message news alone]");
     mesh.revive(2);
     let mut returned = Client::connect(port(&mesh.nodes[2]));
@@ -231,6 +233,62 @@ fn messages_reach_clients_at_every_node_in_their_order() {
         speaker.ask("PUBLISH back x");
         returned.ask("PING") != "[pong ]"
     });
+}
+
+#[test]
+fn subscribers_are_counted_at_every_node_also_at_a_new_one() {
+    let mut mesh = mesh(2);
+    let mut listeners = [0, 1].map(|node| Client::connect(port(&mesh.nodes[node])));
+    for (number, listener) in listeners.iter_mut().enumerate() {
+        for line in ["SUBSCRIBE news", &format!("SUBSCRIBE own:{number}"), "PSUBSCRIBE n*", "SSUBSCRIBE shard"] {
+            listener.ask(line);
+        }
+    }
+    let new = mesh.add("node-2");
+    mesh.revive(new);
+    for node in &mesh.nodes {
+        let mut client = Client::connect(port(node));
+        for (line, answer) in [
+            ("PUBSUB NUMSUB news own:1 none", "[news :2 own:1 :1 none :0]"),
+            ("PUBSUB CHANNELS", "[news own:0 own:1]"),
+            ("PUBSUB CHANNELS own*", "[own:0 own:1]"),
+            ("PUBSUB NUMPAT", ":1"),
+            ("PUBSUB SHARDCHANNELS", "[shard]"),
+            ("PUBSUB SHARDNUMSUB shard", "[shard :2]"),
+            ("PUBLISH news x", ":4"),
+            ("SPUBLISH shard x", ":2"),
+            ("EVAL `return redis.call('PUBLISH', 'nuts', 'x')` 0", ":2"),
+        ] {
+            client.ask_until(line, answer);
+        }
+    }
+    drop(listeners);
+    Client::connect(port(&mesh.nodes[new])).ask_until("PUBSUB CHANNELS", "[]");
+}
+
+#[test]
+fn the_setting_for_notifications_reaches_all_nodes_and_survives_their_restart() {
+    let sets = vec!["resp.listen=127.0.0.1:0"];
+    let mut mesh = Mesh::start(Plan { nodes: 2, kept: true, sets, ..Plan::default() });
+    let assert_notifies = |mesh: &Mesh, node: usize| {
+        let [mut listener, mut writer] = [(); 2].map(|()| Client::connect(port(&mesh.nodes[node])));
+        writer.ask_until("CONFIG GET notify-keyspace-events", "$E]");
+        listener.ask("SUBSCRIBE __keyevent@0__:set");
+        writer.ask_until("SET a 1", "+OK");
+        assert_eq!(listener.read(), "[message __keyevent@0__:set a]");
+    };
+    assert_eq!(Client::connect(port(&mesh.nodes[0])).ask("CONFIG SET notify-keyspace-events E$"), "+OK");
+    assert_notifies(&mesh, 1);
+    for node in &mut mesh.nodes {
+        node.process().signal(libc::SIGINT);
+        node.process.take().expect("it was started").wait(LIMIT);
+    }
+    let new = mesh.add("node-2");
+    (0..3).for_each(|node| mesh.launch(node));
+    mesh.settle();
+    [0, new].into_iter().for_each(|node| assert_notifies(&mesh, node));
+    assert_eq!(Client::connect(port(&mesh.nodes[new])).ask("CONFIG SET notify-keyspace-events ``"), "+OK");
+    Client::connect(port(&mesh.nodes[0])).ask_until("CONFIG GET notify-keyspace-events", "events ]");
 }
 
 #[test]

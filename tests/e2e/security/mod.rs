@@ -5,5 +5,6 @@ mod every_path;
 mod guarded;
 mod malformed_input;
 mod outputs;
+mod redis_operations;
 mod rights;
 mod tls;

@@ -89,6 +89,14 @@ impl Client {
         self.try_ask(line).unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
+    /// Repeats a command until its answer contains `words`, and returns that answer.
+    pub(crate) fn ask_until(&mut self, line: &str, words: &str) -> String {
+        wait_for(LIMIT, &format!("{line} to answer {words}"), || {
+            let answer = self.ask(line);
+            if answer.contains(words) { Ok(answer) } else { Err(answer) }
+        })
+    }
+
     /// As `ask`, for a server that may close the connection.
     pub(crate) fn try_ask(&mut self, line: &str) -> io::Result<String> {
         self.try_send(&words_of(line))?;

@@ -1,11 +1,12 @@
 //! `meshwork serve`: runs a node as a process, with its Redis port and its HTTP API.
 //!
 //! The node itself is `meshwork_node`; this file handles logging, signals, process limits and the exit code. The first
-//! SIGINT or SIGTERM stops gracefully, and a second one exits at once. SIGHUP reloads the configuration and the
-//! certificates.
+//! SIGINT or SIGTERM stops gracefully, and a second one exits at once. After SIGTERM the Redis port first serves for
+//! `resp.stop_delay`. SIGHUP reloads the configuration and the certificates.
 
 pub(super) mod http;
 pub(super) mod resp;
+mod systemd;
 
 use crate::args::NodeArgs;
 use crate::commands::config::load;
@@ -38,6 +39,9 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     let mut options = Options::default();
     options.messages_max = resp::messages_max(config.memory.bytes());
     options.transaction_timeout = config.resp_transaction_timeout;
+    (options.splits_keys, options.allows_tls12) = (config.resp_splits_keys, config.resp_allows_tls12);
+    options.hostname.clone_from(&config.resp_hostname);
+    let stop_delay = config.resp_stop_delay;
     options.access = Some(Access { certificates: files.clone(), tokens: config.resp_tokens.clone() });
     for (number, name) in config.resp_databases.iter().enumerate() {
         match options.databases.get_mut(number) {
@@ -66,16 +70,30 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
         "listening on {} ({} shards){http}{resp}; waiting for the mesh",
         addresses.listen, addresses.shards
     ));
+    // A new mesh needs several started nodes, so readiness must not wait for the layout.
+    systemd::notify("READY=1");
+    let ended_at_once = |signal| Failure::new(Exit::Failed, format!("{signal} again: ended at once"));
     let ended = loop {
         tokio::select! {
             why = node.stopped() => break why,
             _ = hangup.recv() => reload(&args, &node, &set_level),
             signal = signals.next() => {
                 output.say(format!("{signal}: stopping"));
+                systemd::notify("STOPPING=1");
+                // Load balancers and Kubernetes send new clients here for a moment after SIGTERM.
+                if signal == "SIGTERM" && gateway.is_some() && !stop_delay.is_zero() {
+                    node.announce_stop();
+                    output.say(format!("the Redis port serves for another {stop_delay:?} (resp.stop_delay)"));
+                    tokio::select! {
+                        () = tokio::time::sleep(stop_delay) => {}
+                        why = node.stopped() => break why,
+                        signal = signals.next() => return Err(ended_at_once(signal)),
+                    }
+                }
                 drop(gateway);
                 tokio::select! {
                     stopped = node.stop() => break stopped.err().unwrap_or(Stopped::Requested),
-                    signal = signals.next() => return Err(Failure::new(Exit::Failed, format!("{signal} again: ended at once"))),
+                    signal = signals.next() => return Err(ended_at_once(signal)),
                 }
             }
         }

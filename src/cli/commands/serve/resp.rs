@@ -24,7 +24,10 @@ pub(crate) fn serve(
     options: Options,
 ) -> Result<Gateway, Failure> {
     let builder = Mesh::builder().local(link).tls(Tls::files(&files.ca, &files.cert, &files.key));
-    Gateway::start(address, builder, options).map_err(|error| Failure::new(Exit::Failed, error))
+    Gateway::start(address, builder, options).map_err(|error| {
+        let is_misconfigured = matches!(error, StartError::Exposed(_) | StartError::Access(_));
+        Failure::new(if is_misconfigured { Exit::Usage } else { Exit::Failed }, error)
+    })
 }
 
 /// The part of a node's memory limit that messages queued for subscribers may use.

@@ -18,7 +18,8 @@ impl Connection {
     pub(super) fn job(&self, kind: JobKind, requests: Vec<Request>) -> Job {
         let (database, protocol, rights) = (self.database, self.protocol, self.rights().clone());
         let is_tracked = self.tracking_mode.is_some();
-        Job { kind, requests, watches: Watches::default(), database, protocol, rights, is_tracked }
+        let server_name = self.server_name.clone();
+        Job { kind, requests, watches: Watches::default(), database, protocol, rights, server_name, is_tracked }
     }
 
     /// Runs jobs, and records their acknowledgements and the memory of their replies.
@@ -114,6 +115,10 @@ impl Connection {
                 }
             }
             replies.append(&mut done);
+        }
+        // The time counts for `EXEC`.
+        for ((command, _), reply) in requests.iter().zip(&mut replies) {
+            self.record_call(command, 0, reply);
         }
         Reply::Array(replies)
     }

@@ -6,6 +6,7 @@
 use super::Connection;
 use crate::commands::connection::SubscriptionKind;
 use crate::commands::row::{Handler, KeyCommand, Request};
+use crate::pubsub::subscriptions::Redirect;
 use crate::pubsub::tracking::name_of;
 use crate::resp::errors;
 use crate::resp::parser::number;
@@ -48,6 +49,10 @@ pub(super) struct TrackingMode {
 }
 
 impl TrackingMode {
+    pub(super) fn is_broadcast(&self) -> bool {
+        self.scope == Scope::Broadcast
+    }
+
     /// Whether the client caches the result of the next command.
     fn next(&mut self) -> bool {
         let caching_given = self.caching_given;
@@ -192,6 +197,7 @@ impl Connection {
     /// Turns tracking off.
     pub(super) fn stop_tracking(&mut self) {
         if self.tracking_mode.take().is_some() {
+            self.subscriber.redirect = None;
             self.subscriber.leave_kind(SubscriptionKind::Key);
             self.subscriber.leave_kind(SubscriptionKind::Prefix);
         }
@@ -201,7 +207,7 @@ impl Connection {
     pub(super) fn track(&mut self, arguments: &[Bytes]) -> Reply {
         let Some((switch, options)) = arguments.split_first() else { return errors::arity("client|tracking") };
         let (mut scope, mut broadcasts, mut no_loop, mut prefixes) = (Scope::All, false, false, Vec::new());
-        let mut options = options.iter();
+        let (mut options, mut redirect) = (options.iter(), None);
         while let Some(option) = options.next() {
             match (option.to_ascii_uppercase().as_slice(), scope) {
                 (b"BCAST", _) => broadcasts = true,
@@ -218,9 +224,14 @@ impl Connection {
                 (b"REDIRECT", _) => match options.next().map(|id| number(id)) {
                     // ID 0 means no redirect.
                     Some(Some(0)) => {}
-                    Some(Some(_)) => {
-                        return Reply::err("no connection hears for another one: use RESP3 (HELLO 3) without REDIRECT");
+                    Some(Some(_)) if redirect.is_some() => {
+                        return Reply::err("A client can only redirect to a single other client");
                     }
+                    Some(Some(id)) => match self.find_client(id) {
+                        Ok(Some(client)) => redirect = Some(Redirect { id, inbox: client.state().inbox.clone() }),
+                        Ok(None) => return Reply::err("The client ID you want redirect to does not exist"),
+                        Err(refused) => return refused,
+                    },
                     Some(None) => return errors::not_an_integer(),
                     None => return errors::syntax(),
                 },
@@ -241,8 +252,10 @@ impl Connection {
         if broadcasts && scope != Scope::All {
             return Reply::err("OPTIN and OPTOUT are not compatible with BCAST");
         }
-        if self.protocol == Protocol::Resp2 {
-            return Reply::err("changes are told in RESP3 alone: send HELLO 3 first, or turn client-side caching off");
+        if self.protocol == Protocol::Resp2 && redirect.is_none() {
+            return Reply::err(
+                "a RESP2 connection cannot receive its invalidations: send HELLO 3 first, or use REDIRECT",
+            );
         }
         if broadcasts {
             scope = Scope::Broadcast;
@@ -280,6 +293,7 @@ impl Connection {
                 ));
             }
         }
+        self.subscriber.redirect = redirect;
         let (follows, _client) = (!broadcasts, self.shared.broker.tracking.client());
         self.tracking_mode = Some(TrackingMode {
             scope,
@@ -331,6 +345,8 @@ impl Connection {
                 Scope::OptOut => &["optout", "caching-no"][..1 + usize::from(tracking_mode.caching_given)],
             });
             flags.extend(tracking_mode.no_loop.then_some("noloop"));
+            let is_broken = self.subscriber.redirect.as_ref().is_some_and(|redirect| redirect.inbox.is_closed());
+            flags.extend(is_broken.then_some("broken_redirect"));
             prefixes = &tracking_mode.prefixes;
         }
         Reply::Map(vec![
@@ -342,6 +358,11 @@ impl Connection {
 
     /// `CLIENT GETREDIR`.
     pub(super) fn client_getredir(&self) -> Reply {
-        Reply::Integer(if self.tracking_mode.is_some() { 0 } else { -1 })
+        Reply::Integer(self.redirect_id().unwrap_or(-1))
+    }
+
+    /// The id of the connection that receives the invalidations, or 0 for this one; `None` while tracking is off.
+    pub(super) fn redirect_id(&self) -> Option<i64> {
+        self.tracking_mode.as_ref().map(|_| self.subscriber.redirect.as_ref().map_or(0, |redirect| redirect.id))
     }
 }

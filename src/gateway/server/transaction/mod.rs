@@ -29,6 +29,7 @@ use meshwork_client::{Namespace, TransactionHost};
 use std::{
     cell::{Cell, RefCell},
     hash::{BuildHasher, RandomState},
+    rc::Rc,
     sync::Arc,
     time::Duration,
 };
@@ -53,6 +54,8 @@ pub(crate) struct Job {
     pub(crate) database: usize,
     pub(crate) protocol: Protocol,
     pub(crate) rights: Rights,
+    /// The host name that the client asked for with TLS.
+    pub(crate) server_name: Option<Rc<str>>,
     /// Whether the client caches what it reads, and so needs `Outcome::Done::script_reads`.
     pub(crate) is_tracked: bool,
 }

@@ -77,10 +77,11 @@ impl Calls<'_, '_> {
             // The script's writes have not reached any replica yet.
             Handler::Connection(ConnectionCommand::Wait) => Reply::Integer(0),
             Handler::Connection(ConnectionCommand::Info) => {
-                Box::pin(info::info(&transactions.shared, rights, rest)).await
+                let slots = transactions.shared.listed_slots(session.job.server_name.as_deref());
+                Box::pin(info::info(&transactions.shared, rights, session.database, slots, rest)).await
             }
             Handler::Connection(ConnectionCommand::PubSub) => {
-                pubsub::commands::pubsub(&transactions.shared.broker.subscriptions, rights, rest)
+                transactions.shared.pubsub(session.job.server_name.as_deref(), rights, rest)
             }
             Handler::Connection(ConnectionCommand::Flush) => {
                 Reply::err("FLUSHDB and FLUSHALL are not allowed from script: send them as commands")

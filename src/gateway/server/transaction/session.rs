@@ -212,7 +212,7 @@ impl<'a> Session<'a> {
                 let (channel, text) = (arguments[1].clone(), arguments[2].clone());
                 pubsub::commands::check_size(&channel, &text)?;
                 self.hold(size_of::<Notice>() + channel.len() + text.len())?;
-                let count = self.attempt.transactions.shared.broker.subscriptions.recipients(sharded, &channel);
+                let count = pubsub::commands::recipients(&self.attempt.transactions.shared.broker, sharded, &channel);
                 self.notices.push(Notice::Message { sharded, channel, text });
                 Reply::count(count)
             }
@@ -264,7 +264,9 @@ impl<'a> Session<'a> {
                 Box::pin(blocking::run_without_waiting(&ctx, wait, &arguments[1..])).await
             }
             Handler::Connection(ConnectionCommand::Keyspace(handler)) => {
-                handler(&ctx, &arguments[1..]).await.unwrap_or_else(|refused| refused)
+                handler(&ctx, shared.listed_slots(self.job.server_name.as_deref()), &arguments[1..])
+                    .await
+                    .unwrap_or_else(|refused| refused)
             }
             Handler::Connection(_) => unreachable!("a job does not run {}", command.name),
         };

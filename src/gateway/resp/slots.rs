@@ -1,0 +1,66 @@
+//! The hash slots of Redis Cluster: the slot of a key, and ranges of slots.
+
+use std::ops::Range;
+
+/// The number of slots.
+pub(crate) const SLOTS: usize = 16_384;
+
+/// A range of slots, which may be empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Slots {
+    start: usize,
+    end: usize,
+}
+
+impl Slots {
+    pub(crate) const ALL: Self = Self { start: 0, end: SLOTS };
+    pub(crate) const NONE: Self = Self { start: 0, end: 0 };
+
+    /// One of `count` equal parts of all slots.
+    pub(crate) fn part(index: usize, count: usize) -> Self {
+        Self { start: index * SLOTS / count, end: (index + 1) * SLOTS / count }
+    }
+
+    pub(crate) fn range(self) -> Range<usize> {
+        self.start..self.end
+    }
+
+    pub(crate) fn contains(self, key: &[u8]) -> bool {
+        self == Self::ALL || self.range().contains(&slot(key))
+    }
+
+    /// The part of `total` that is proportional to this range. The parts of all ranges add up to `total`.
+    pub(crate) fn share_of(self, total: u64) -> u64 {
+        let below = |slot: usize| total.saturating_mul(slot as u64) / SLOTS as u64;
+        below(self.end) - below(self.start)
+    }
+}
+
+/// The hash slot of a key, by CRC-16/XMODEM. If the key has a non-empty hash tag in `{}`, only the tag counts.
+pub(crate) fn slot(key: &[u8]) -> usize {
+    let tag = key.iter().position(|byte| *byte == b'{').and_then(|from| {
+        let rest = &key[from + 1..];
+        rest.iter().position(|byte| *byte == b'}').filter(|length| *length > 0).map(|length| &rest[..length])
+    });
+    let sum = tag.unwrap_or(key).iter().fold(0u16, |sum, byte| {
+        (0..8).fold(sum ^ u16::from(*byte) << 8, |sum, _| if sum & 0x8000 == 0 { sum << 1 } else { sum << 1 ^ 0x1021 })
+    });
+    usize::from(sum) % SLOTS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_have_the_slots_of_redis() {
+        for (key, expected) in [("123456789", 12_739), ("foo", 12_182), ("{foo}.bar", 12_182)] {
+            assert_eq!(slot(key.as_bytes()), expected, "{key}");
+        }
+    }
+
+    #[test]
+    fn the_shares_of_all_parts_add_up() {
+        assert_eq!((0..7).map(|index| Slots::part(index, 7).share_of(1_000_003)).sum::<u64>(), 1_000_003);
+    }
+}

@@ -1,0 +1,106 @@
+//! `resp.cluster_mode = "cluster"`: each master lists the keys of its slots, and replies name reachable endpoints.
+
+use crate::support::{
+    mesh::{Mesh, Plan, tcp_port},
+    resp::{Client, port},
+    wait::{LIMIT, wait_for},
+};
+use std::{
+    io::{Read, Write},
+    net::{Ipv6Addr, TcpListener, TcpStream},
+    ops::RangeInclusive,
+};
+
+const KEYS: usize = 60;
+
+fn keys_in(answer: &str) -> Vec<String> {
+    answer.split([' ', '[', ']']).filter(|word| word.starts_with('{')).map(str::to_owned).collect()
+}
+
+/// The slots of this master, once it counts `size` masters with slots.
+fn own_slots(client: &mut Client, size: usize) -> Option<RangeInclusive<usize>> {
+    client.ask_until("CLUSTER INFO", &format!(r"cluster_known_nodes:3\r\ncluster_size:{size}"));
+    let nodes = client.ask("CLUSTER NODES");
+    let own = nodes.split(r"\n").find(|line| line.contains("myself")).expect("its own line");
+    let (first, last) = own.split_once("connected ")?.1.split_once('-')?;
+    Some(first.parse().expect("a slot")..=last.parse().expect("a slot"))
+}
+
+/// Checks that each master lists and counts the keys of its slots, and that all keys appear once.
+fn assert_each_key_once(clients: &mut [Client], size: usize) {
+    let mut all = Vec::new();
+    for client in clients {
+        let slots = own_slots(client, size);
+        let (mut listed, mut cursor) = (Vec::new(), "0".to_owned());
+        loop {
+            let answer = client.ask(&format!("SCAN {cursor}"));
+            listed.extend(keys_in(&answer));
+            cursor = answer[1..].split(' ').next().expect("a cursor").to_owned();
+            if cursor == "0" {
+                break;
+            }
+        }
+        assert_eq!(keys_in(&client.ask("KEYS *")), listed);
+        assert_eq!(client.ask("DBSIZE"), format!(":{}", listed.len()));
+        assert_eq!(client.ask("INFO keyspace").contains(&format!("db0:keys={},", listed.len())), slots.is_some());
+        for key in listed.iter().chain(&keys_in(&client.ask("RANDOMKEY"))) {
+            let slot = client.ask(&format!("CLUSTER KEYSLOT {key}"))[1..].parse().expect("a slot");
+            assert!(slots.as_ref().is_some_and(|slots| slots.contains(&slot)), "{key} is not in {slots:?}");
+        }
+        all.extend(listed);
+    }
+    assert_eq!(all.len(), KEYS, "{all:?}");
+}
+
+#[test]
+fn each_key_appears_once_and_a_drained_node_has_no_slots() {
+    let sets = vec!["resp.listen=127.0.0.1:0", "resp.cluster_mode=cluster"];
+    let mesh = Mesh::start(Plan { sets, ..Plan::default() });
+    let mut clients: Vec<Client> = mesh.nodes.iter().map(|node| Client::connect(port(node))).collect();
+    for number in 0..KEYS {
+        clients[0].ask_until(&format!("SET {{user:{}}}:{number} x", number % 20), "+OK");
+    }
+    assert_each_key_once(&mut clients, 3);
+    let mut listener = Client::connect(port(&mesh.nodes[1]));
+    listener.ask("SUBSCRIBE news");
+    clients[0].ask_until("PUBLISH news x", ":1");
+    let counts: Vec<String> = clients.iter_mut().map(|client| client.ask("PUBSUB NUMSUB news")).collect();
+    assert_eq!(counts, ["[news :0]", "[news :1]", "[news :0]"], "cluster clients add them up");
+
+    mesh.admin(&["node", "drain", "node-2"]).done();
+    assert_each_key_once(&mut clients, 2);
+    assert_eq!(own_slots(&mut clients[2], 2), None);
+    assert!(!clients[0].ask("CLUSTER SLOTS").contains(&format!(" :{} ", port(&mesh.nodes[2]))));
+}
+
+#[test]
+fn replies_have_the_host_name_that_each_node_announces() {
+    let sets = vec!["resp.listen=127.0.0.1:0", "resp.cluster_mode=cluster"];
+    let mut mesh = Mesh::planned(Plan { nodes: 2, sets, ..Plan::default() });
+    mesh.launch(0);
+    let mut serve = mesh.serve(1);
+    serve.args(["--set", "resp.announce_hostname=one.example.com"]);
+    mesh.launch_as(1, serve);
+    let [first, second] = [0, 1].map(|node| port(&mesh.nodes[node]));
+    let mut client = Client::connect(first);
+    let slots = client.ask_until("CLUSTER SLOTS", &format!("[one.example.com :{second} "));
+    assert!(slots.contains("[ip 127.0.0.1]") && slots.contains(&format!("[127.0.0.1 :{first} ")), "{slots}");
+    assert!(client.ask("CLUSTER NODES").contains(&format!(" 127.0.0.1:{second}@{second},one.example.com master ")));
+    assert!(client.ask("CLUSTER SHARDS").contains("endpoint one.example.com hostname one.example.com"));
+}
+
+#[test]
+fn ipv6_addresses_have_no_brackets() {
+    if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
+        return writeln!(std::io::stderr(), "SKIPPED: ipv6_addresses_have_no_brackets: no IPv6").expect("it is open");
+    }
+    let mut mesh = Mesh::planned(Plan { nodes: 1, sets: vec!["resp.cluster_mode=emulated"], ..Plan::default() });
+    let (mut serve, port) = (mesh.serve(0), tcp_port());
+    serve.args(["--set", &format!("resp.listen=[::1]:{port}")]);
+    mesh.launch_as(0, serve);
+    let connect = || TcpStream::connect((Ipv6Addr::LOCALHOST, port)).map_err(|error| error.to_string());
+    let (mut stream, mut answer) = (wait_for(LIMIT, "a connection", connect), String::new());
+    stream.write_all(b"CLUSTER NODES\r\nQUIT\r\n").expect("the server reads");
+    stream.read_to_string(&mut answer).expect("the server answers");
+    assert!(answer.contains(&format!(" ::1:{port}@{port} myself")), "{answer}");
+}
