@@ -156,6 +156,8 @@ fn memory_fields(node: &ShardStats, settings: Option<&NamespaceSettings>) -> Vec
         ("maxmemory", node.memory_limit_bytes.to_string()),
         ("maxmemory_human", human(node.memory_limit_bytes)),
         ("maxmemory_policy", config::eviction_policy(settings).to_owned()),
+        // Tools wait for 0 after an asynchronous flush. A flush here is complete when it replies.
+        ("lazyfree_pending_objects", "0".to_owned()),
     ];
     if let Some(resident) = resident_bytes() {
         fields.extend([("used_memory_rss", resident.to_string()), ("used_memory_rss_human", human(resident))]);
@@ -163,7 +165,7 @@ fn memory_fields(node: &ShardStats, settings: Option<&NamespaceSettings>) -> Vec
     fields
 }
 
-fn stats_fields(shared: &Shared, node: &ShardStats) -> [(&'static str, u64); 14] {
+fn stats_fields(shared: &Shared, node: &ShardStats) -> [(&'static str, u64); 16] {
     let stats = &shared.stats;
     let names = |kind| shared.broker.subscriptions.name_count(kind) as u64;
     [
@@ -180,6 +182,8 @@ fn stats_fields(shared: &Shared, node: &ShardStats) -> [(&'static str, u64); 14]
         ("pubsub_channels", names(SubscriptionKind::Channel)),
         ("pubsub_patterns", names(SubscriptionKind::Pattern)),
         ("pubsubshard_channels", names(SubscriptionKind::Sharded)),
+        ("tracking_total_keys", names(SubscriptionKind::Key)),
+        ("tracking_total_prefixes", names(SubscriptionKind::Prefix)),
         ("total_error_replies", stats.error_replies.get()),
     ]
 }

@@ -1,7 +1,10 @@
 //! `CLIENT LIST`, `KILL`, `UNBLOCK`, `REPLY` and tracking with `REDIRECT`: as in Redis, within one node.
 
 use super::pubsub::mesh;
-use crate::support::resp::{Client, Redis, port, words_of};
+use crate::support::{
+    resp::{Client, Redis, port, words_of},
+    wait::wait_until,
+};
 
 fn id(client: &mut Client) -> String {
     client.ask("CLIENT ID")[1..].to_owned()
@@ -77,7 +80,12 @@ fn invalidations_are_redirected_as_by_redis() {
         said.extend(std::iter::repeat_with(|| listener.read()).find(|message| !message.ends_with(" nil]")));
         said.push(reader.ask("PING"));
         drop(listener);
-        reader.ask_until("CLIENT TRACKINGINFO", "broken_redirect");
+        // Redis notices the closed connection at the next invalidation.
+        wait_until("the redirect to be broken", || {
+            reader.ask("GET a");
+            writer.ask("INCR a");
+            reader.ask("CLIENT TRACKINGINFO").contains("broken_redirect")
+        });
         said
     });
 }
