@@ -32,7 +32,7 @@ fn redact_urls(mut rest: &str) -> String {
         clean.push_str(before);
         clean.push_str("://");
         rest = after;
-        let is_redis = before.ends_with("redis") || before.ends_with("rediss");
+        let is_redis = ["redis", "rediss", "valkey", "valkeys"].iter().any(|scheme| before.ends_with(scheme));
         // Help texts show the form of a URL.
         let is_example = url.starts_with("USER:PASSWORD@");
         let secret = match url.rfind('@') {

@@ -122,7 +122,7 @@ fn new_namespace(name: &str, body: &[u8]) -> Result<(Namespace, bool), Problem> 
     }
     let says_copies = ["n", "r", "w"].iter().any(|setting| fields.contains_key(*setting));
     let namespace: Namespace = serde_json::from_value(fields.into()).map_err(|error| invalid(error.to_string()))?;
-    if let Some(unknown) = namespace.later.keys().next() {
+    if let Some((unknown, _)) = namespace.unknown_settings().next() {
         return Err(invalid(format!("there is no setting {unknown:?}")));
     }
     // The node checks the settings against the cluster's own N.

@@ -4,14 +4,16 @@
 //! versions hold the same state. Every version must therefore write the same bytes. The settings of the first release
 //! come first, in its encoding, and all later ones follow by name in alphabetical order.
 //!
-//! To add a setting, add a field with a default to [`Namespace`]. Leave it out of `Released`, and list it in
-//! `Namespace::added` unless it has the default. Gate it by its own feature (`Namespace::feature`). Its type is a
+//! A new field of [`Namespace`] would break programs that build one. So keep a new setting in `Namespace::later`, give
+//! it accessors, and leave it out of `unknown_settings`. Gate it by a feature (`Namespace::feature`). Its type is a
 //! boolean, an integer, a string, or a list or map of those.
 
 use super::{Ack, Eviction, Mode, Namespace, NamespaceKind};
 use crate::features::Feature;
 use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeMap;
+
+const KEYSPACE_EVENTS: &str = "keyspace_events";
 
 /// Settings by name.
 pub type ExtraSettings = BTreeMap<String, Setting>;
@@ -96,10 +98,30 @@ impl Namespace {
         if let Some(most) = self.memory_max {
             added.insert("memory_max".to_owned(), Setting::Number(most));
         }
-        if !self.keyspace_events.is_empty() {
-            added.insert("keyspace_events".to_owned(), Setting::Text(self.keyspace_events.clone()));
-        }
+
         added
+    }
+
+    /// The value of `notify-keyspace-events`. The Redis ports read it from the namespace `default`; shards ignore it.
+    #[doc(hidden)]
+    pub fn keyspace_events(&self) -> &str {
+        if let Some(Setting::Text(classes)) = self.later.get(KEYSPACE_EVENTS) { classes } else { "" }
+    }
+
+    /// The same settings with another value of `keyspace_events`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_keyspace_events(mut self, classes: &str) -> Self {
+        self.later.remove(KEYSPACE_EVENTS);
+        self.later
+            .extend((!classes.is_empty()).then(|| (KEYSPACE_EVENTS.to_owned(), Setting::Text(classes.to_owned()))));
+        self
+    }
+
+    /// The settings that only a newer version knows.
+    #[doc(hidden)]
+    pub fn unknown_settings(&self) -> impl Iterator<Item = (&String, &Setting)> {
+        self.later.iter().filter(|(name, _)| *name != KEYSPACE_EVENTS)
     }
 
     /// The feature that has to be on before a namespace may have these settings; `None`: every version acts on them.

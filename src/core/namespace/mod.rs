@@ -132,10 +132,9 @@ pub struct Namespace {
     /// Most memory that its entries take on each node, bytes; `None`: the node's own limit counts.
     #[serde(default)]
     pub memory_max: Option<u64>,
-    /// The value of `notify-keyspace-events` at the mesh's Redis ports. They read it from `default`; shards ignore it.
-    #[serde(default)]
-    pub keyspace_events: String,
-    /// Settings that this version does not know. Clients cannot set them here; nodes of a newer version act on them.
+
+    /// Settings that have no field. Clients cannot set those that this version does not know; nodes of a newer version
+    /// act on them.
     #[serde(flatten)]
     pub later: ExtraSettings,
 }
@@ -234,7 +233,7 @@ impl Namespace {
             readers: Vec::new(),
             writers: Vec::new(),
             memory_max: None,
-            keyspace_events: String::new(),
+
             later: ExtraSettings::new(),
         }
     }

@@ -36,7 +36,7 @@ impl Node {
         if namespace.ack.is_durable() && !self.config.disk {
             return Err(namespace.diskless(&self.config.name));
         }
-        if let Some(setting) = namespace.later.keys().next() {
+        if let Some((setting, _)) = namespace.unknown_settings().next() {
             return Err(format!(
                 "this node runs a version without the namespace setting {setting:?}: upgrade the nodes, or leave the setting out"
             ));
@@ -56,7 +56,7 @@ impl Node {
     /// A message for the operator. Nothing was changed.
     pub(super) fn change_namespace(&mut self, now: Now, before: &Namespace, after: Namespace) -> Result<bool, String> {
         self.may_change(now)?;
-        if after.later != before.later {
+        if after.unknown_settings().ne(before.unknown_settings()) {
             return Err(
                 "a setting that this node's version does not know would change: upgrade the nodes first".to_owned()
             );
@@ -74,7 +74,7 @@ impl Node {
     fn may_have(&self, namespace: &Namespace) -> Result<(), String> {
         // No node has to act on `keyspace_events`, so it is enough that all members keep it.
         let keeping = Feature::NamespaceSettings;
-        let for_events = (!namespace.keyspace_events.is_empty() && !self.view.all_know(keeping)).then_some(keeping);
+        let for_events = (!namespace.keyspace_events().is_empty() && !self.view.all_know(keeping)).then_some(keeping);
         match namespace.feature().into_iter().chain(for_events).find(|feature| !self.is_on(*feature)) {
             None => Ok(()),
             Some(feature) => Err(format!(

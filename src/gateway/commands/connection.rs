@@ -23,6 +23,12 @@ pub(super) const CONNECTION: &[Command] = &[
     Command::connection("RESET", 1, ConnectionCommand::Reset, "Return the connection to its first state"),
     Command::connection("SELECT", 2, ConnectionCommand::Select, "Choose the database"),
     Command::connection("WAIT", 3, ConnectionCommand::Wait, "Return how many replicas confirmed the last write"),
+    Command::connection(
+        "WAITAOF",
+        4,
+        ConnectionCommand::WaitAof,
+        "Return how many copies of the last write are synced to disk",
+    ),
 ];
 
 pub(super) const SERVER: &[Command] = &[
@@ -167,6 +173,7 @@ pub(crate) enum ConnectionCommand {
     Unsubscribe(SubscriptionKind),
     Unwatch,
     Wait,
+    WaitAof,
     Watch,
 }
 

@@ -18,6 +18,7 @@ pub(crate) enum EventClass {
     SortedSet = b'z',
     Stream = b't',
     Expired = b'x',
+    New = b'n',
 }
 
 /// The replies which show that a command has changed its keys.

@@ -58,7 +58,7 @@ fn keys(command: &Command) -> String {
     let movable = command.movable_keys.map(|movable| match movable {
         MovableKeys::CountAt(at) => format!("`numkeys` keys from {}", at + 1),
         MovableKeys::AfterStreams => "after `STREAMS`".to_owned(),
-        MovableKeys::AfterStore => "after `STORE`".to_owned(),
+        MovableKeys::AfterStore | MovableKeys::AfterGeoStore { .. } => "after `STORE`".to_owned(),
     });
     fixed.into_iter().chain(movable).collect::<Vec<_>>().join("; ")
 }

@@ -81,6 +81,16 @@ impl KeyspaceEvents {
         self.wanted.load(Ordering::Relaxed) & CHANNELS != 0
     }
 
+    /// Whether the event `new` is on.
+    pub(crate) fn wants_new_keys(&self) -> bool {
+        self.are_wanted() && self.wants(EventClass::New)
+    }
+
+    /// Publishes `new`. It precedes the events of the command that has created the key.
+    pub(crate) fn publish_new(&self, broker: &Broker, database: usize, keys: &[Bytes]) {
+        keys.iter().for_each(|key| self.send(broker, database, EventClass::New, "new", key));
+    }
+
     /// Publishes the events of a command, for the keys that `is_changed` accepts.
     pub(crate) async fn publish_events(
         &self,

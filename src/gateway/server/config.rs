@@ -81,10 +81,10 @@ pub(crate) async fn set_events(shared: &Shared, named: &[u8], may_remove: bool) 
             sleep(ASK_EVERY).await;
             continue;
         };
-        let classes = after(&before.keyspace_events)?;
+        let classes = after(before.keyspace_events())?;
         // The later of two concurrent changes wins, so classes that were added may have to be added again.
-        if classes != before.keyspace_events && (written.is_none() || !may_remove && !is_late) {
-            let changed = Box::new(NamespaceSettings { keyspace_events: classes.clone(), ..before.clone() });
+        if classes != before.keyspace_events() && (written.is_none() || !may_remove && !is_late) {
+            let changed = Box::new(before.clone().with_keyspace_events(&classes));
             let change = ClientControl::NamespaceChange { before: Box::new(before), after: changed };
             match shared.mesh.control(change).await {
                 Ok(_) => written = Some(classes),
@@ -105,7 +105,7 @@ async fn all_members(shared: &Shared, test: impl Fn(&str) -> bool) -> bool {
     let passes = async |member: &MemberStatus| {
         let asked = shared.mesh.control_at(member.address, ClientControl::NamespaceList);
         let Ok(Ok(ControlReply::Namespaces(all))) = timeout(MEMBER_TIMEOUT, asked).await else { return true };
-        all.iter().filter(|settings| settings.name == SETTINGS_NAMESPACE).all(|it| test(&it.keyspace_events))
+        all.iter().filter(|settings| settings.name == SETTINGS_NAMESPACE).all(|it| test(it.keyspace_events()))
     };
     let live = status.members.iter().filter(|member| member.role != "removed" && member.health != "down");
     join_all(live.map(passes)).await.into_iter().all(|passes| passes)

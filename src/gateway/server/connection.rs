@@ -8,6 +8,7 @@ mod client;
 mod dispatch;
 mod exec;
 mod tracking;
+mod wait;
 
 use crate::commands::connection::ConnectionCommand;
 use crate::commands::row::{Command, Handler, Request};
@@ -610,13 +611,8 @@ impl Connection {
             ConnectionCommand::Watch => {
                 self.watches.add(&self.account, self.database, &self.namespace, arguments).await
             }
-            ConnectionCommand::Wait => match (number(&arguments[0]), number(&arguments[1])) {
-                // The acknowledgements include one from the coordinator's node, which Redis would count as the primary.
-                (Some(_), Some(_)) => {
-                    Reply::Integer(i64::from(self.acks.load(Ordering::Relaxed)).saturating_sub(1).max(0))
-                }
-                _ => errors::not_an_integer(),
-            },
+            ConnectionCommand::Wait => self.wait(arguments),
+            ConnectionCommand::WaitAof => Box::pin(self.wait_aof(arguments)).await,
         }
     }
 

@@ -92,7 +92,9 @@ impl Default for Stats {
 impl Stats {
     #[inline]
     fn of(&self, command: &'static Command) -> &CommandStats {
-        &self.by_command[COMMANDS.element_offset(command).expect("requests name rows of the table")]
+        // The second row of a command is not in the table (`Command::storing_as`).
+        let by_name = || COMMANDS.partition_point(|row| row.name < command.name);
+        &self.by_command[COMMANDS.element_offset(command).unwrap_or_else(by_name)]
     }
 
     /// Counts a command that has run.

@@ -470,7 +470,7 @@ fn configure_default(default: &Namespace, table: Namespace, is_new_mesh: bool) -
             "n and ack of the namespace \"default\" are fixed: create another namespace, and name it in resp.databases"
         );
     }
-    let mut after = Box::new(table);
+    let mut after = Box::new(table.with_keyspace_events(default.keyspace_events()));
     (after.n, after.ack) = (default.n, default.ack);
     if is_new_mesh {
         ClientControl::NamespaceChange { before: Box::new(default.clone()), after }

@@ -132,6 +132,33 @@ fn objects_and_searches_answer_as_in_redis(client: &mut Client) {
     );
 }
 
+fn only_a_write_that_creates_a_key_sends_the_event_new(client: &mut Client, subscriber: &mut Client) {
+    expect(client, &[("CONFIG SET notify-keyspace-events En", "+OK")]);
+    expect(subscriber, &[("SUBSCRIBE __keyevent@0__:new", ":1")]);
+    for line in
+        ["SET one 1", "SET one 2", "SET none 1 XX", "DEL none", "RPUSH two a", "RPUSH two b", "RENAME two three"]
+    {
+        client.ask(line);
+    }
+    for key in ["one", "two", "three"] {
+        assert_eq!(subscriber.read(), format!(r#"["message" "__keyevent@0__:new" "{key}"]"#));
+    }
+}
+
+#[test]
+fn waitaof_counts_only_copies_that_are_synced() {
+    let tables = "[[namespace]]\nname = \"db1\"\nack = \"fsync\"\nw = 3\n";
+    let mesh = Mesh::start(Plan { sets: vec!["resp.listen=127.0.0.1:0"], kept: true, tables, ..Plan::default() });
+    let mut client = connect(&mesh, 0);
+    wait_until("a write", || client.ask("SET key value") == "+OK");
+    expect(
+        &mut client,
+        &[("WAITAOF 0 1 0", "[:0 :0]"), ("WAITAOF 1 0 0", "--ack fsync"), ("WAITAOF 0 x 0", "integer")],
+    );
+    wait_until("a durable write", || client.ask("SELECT 1") == "+OK" && client.ask("SET key value") == "+OK");
+    expect(&mut client, &[("WAITAOF 1 2 0", "[:1 :2]")]);
+}
+
 #[test]
 fn times_counters_and_options_are_those_of_redis() {
     let mesh = Mesh::start(Plan { sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
@@ -144,4 +171,5 @@ fn times_counters_and_options_are_those_of_redis() {
     an_entry_is_claimed_after_its_idle_time(&mut client);
     a_blocked_group_read_ends_when_the_type_changes(&mut client, &mut other);
     objects_and_searches_answer_as_in_redis(&mut client);
+    only_a_write_that_creates_a_key_sends_the_event_new(&mut client, &mut connect(&mesh, 0));
 }

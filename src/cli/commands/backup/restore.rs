@@ -144,7 +144,7 @@ pub(crate) async fn restore(args: RestoreArgs, output: Output) -> Result<(), Fai
             if entry.continues {
                 unfinished = Some(filling);
             } else {
-                count(filling.finish().await, &mut done, &mut reason)?;
+                count(finish(filling).await, &mut done, &mut reason)?;
             }
         }
         write(&target, clock_offset, &whole, &mut done, &mut reason).await?;
@@ -261,6 +261,15 @@ async fn one(target: &Target, clock_offset: i64, entry: &Entry) -> Result<Outcom
     }
     let mut filling = Filling::new(target, &entry.key, expires);
     add(&mut filling, &entry.content).await;
+    finish(filling).await
+}
+
+/// Ends the write of a large collection. It is an error if the mesh has lost its earlier parts.
+async fn finish(filling: Filling<'_>) -> Result<Outcome, Error> {
+    if filling.has_vanished() {
+        let text = "a collection was evicted or deleted while it was written";
+        return Err(Error::new(ErrorKind::TooLarge, text).with_hint("give the namespace more memory"));
+    }
     filling.finish().await
 }
 

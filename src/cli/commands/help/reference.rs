@@ -30,6 +30,8 @@ const OTHER_VARIABLES: [(&str, &str); 6] = [
     ("NO_COLOR", "Turns colours off, unless it is empty"),
     ("REDISCLI_AUTH", "The password for `import`, if the URL has none"),
     ("OTEL_EXPORTER_OTLP_ENDPOINT", "The collector to send traces to, in builds with the feature `otlp`"),
+    ("OTEL_SDK_DISABLED", "`true` turns traces off"),
+    ("OTEL_TRACES_SAMPLER", "`always_on`, `always_off` or `traceidratio`, each also after `parentbased_`"),
     ("OTEL_TRACES_SAMPLER_ARG", "The fraction of requests to trace, from 0 to 1"),
 ];
 

@@ -5,6 +5,7 @@ use super::Connection;
 use crate::commands::row::{Command, Request};
 use crate::exec::context::Context;
 use crate::exec::no_ops::NoOps;
+use crate::pubsub::new_keys::NewKeys;
 use crate::resp::errors;
 use crate::resp::reply::{REPLY_BYTES_MAX, Reply};
 use crate::server::pipeline;
@@ -71,6 +72,13 @@ impl Connection {
         let group =
             if self.shared.broker.events.are_wanted() { &group[..pipeline::independent_prefix(group)] } else { group };
         let writes = group.iter().any(|(command, _)| command.writes);
+        let new_keys = match writes && self.shared.broker.events.wants_new_keys() {
+            true => {
+                Box::pin(NewKeys::before(&ctx, group.iter().map(|(command, words)| (*command, &words[..])).collect()))
+                    .await
+            }
+            false => NewKeys::default(),
+        };
         let guarded = {
             // Pinned here, so that the large future is not moved.
             let running = pin!(pipeline::run(&ctx, group, only_inline));
@@ -106,6 +114,7 @@ impl Connection {
             }
         }
         if self.shared.broker.events.are_wanted() {
+            self.shared.broker.events.publish_new(&self.shared.broker, self.database, &new_keys.after(&ctx).await);
             for ((command, arguments), reply) in group.iter().zip(&replies) {
                 self.shared
                     .broker

@@ -256,7 +256,7 @@ impl Transactions {
                 Notice::Message { sharded, channel, text } => {
                     drop(pubsub::commands::publish(broker, sharded, &channel, &text))
                 }
-                Notice::Write { database, request: (command, arguments), reply, no_ops } => {
+                Notice::Write { database, request: (command, arguments), reply, no_ops, created } => {
                     let is_changed = |key: &Bytes| !no_ops.is_unchanged(key);
                     if broker.tracking.has_clients() {
                         for key in command.keys_of(&arguments).filter(|key| is_changed(key)) {
@@ -264,6 +264,7 @@ impl Transactions {
                         }
                     }
                     if broker.events.are_wanted() {
+                        broker.events.publish_new(broker, database, &created);
                         broker.events.publish_events(broker, database, command, &arguments, &reply, is_changed).await;
                     }
                 }

@@ -76,6 +76,7 @@ impl Calls<'_, '_> {
             Handler::Connection(ConnectionCommand::Echo) => Reply::Bulk(rest[0].clone()),
             // The script's writes have not reached any replica yet.
             Handler::Connection(ConnectionCommand::Wait) => Reply::Integer(0),
+            Handler::Connection(ConnectionCommand::WaitAof) => Reply::Array(vec![Reply::Integer(0); 2]),
             Handler::Connection(ConnectionCommand::Info) => {
                 let slots = transactions.shared.listed_slots(session.job.server_name.as_deref());
                 Box::pin(info::info(&transactions.shared, rights, session.database, slots, rest)).await

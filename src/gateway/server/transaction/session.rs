@@ -15,6 +15,7 @@ use crate::exec::no_ops::NoOps;
 use crate::exec::reply_budget::Account;
 use crate::exec::watched_version::WatchedVersion;
 use crate::pubsub;
+use crate::pubsub::new_keys::NewKeys;
 use crate::resp::errors;
 use crate::resp::reply::{Protocol, REPLY_BYTES_MAX, Reply};
 use bytes::Bytes;
@@ -67,6 +68,8 @@ pub(super) enum Notice {
         request: Request,
         reply: Reply,
         no_ops: NoOps,
+        /// The keys that the command has created, if the event `new` is on.
+        created: Vec<Bytes>,
     },
 }
 
@@ -258,6 +261,10 @@ impl<'a> Session<'a> {
             protocol,
             value_max: shared.options.value_max,
         };
+        let new_keys = match command.writes && shared.broker.events.wants_new_keys() {
+            true => Box::pin(NewKeys::before(&ctx, vec![(command, arguments)])).await,
+            false => NewKeys::default(),
+        };
         let reply = match command.handler {
             Handler::Key(handler) => run_command(&ctx, command, handler, arguments).await,
             Handler::Connection(ConnectionCommand::Blocking(wait)) => {
@@ -273,6 +280,7 @@ impl<'a> Session<'a> {
         if expected.as_ref().is_some_and(WatchedVersion::is_lost) {
             return Err(Interrupt::Conflict);
         }
+        let created = new_keys.after(&ctx).await;
         self.has_written |= command.writes;
         if let Some(no_ops) = no_ops {
             let is_unwritten = |key: &&Bytes| drafts.is_some_and(|it| !it.has_written(namespace.id(), key));
@@ -280,7 +288,13 @@ impl<'a> Session<'a> {
             let bytes = arguments.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
             self.hold(size_of::<Notice>() + bytes + reply.memory())?;
             let request = (command, arguments.to_vec());
-            self.notices.push(Notice::Write { database: self.database, request, reply: reply.clone(), no_ops });
+            self.notices.push(Notice::Write {
+                database: self.database,
+                request,
+                reply: reply.clone(),
+                no_ops,
+                created,
+            });
         }
         Ok(reply)
     }

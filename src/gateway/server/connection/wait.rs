@@ -1,0 +1,41 @@
+//! `WAIT` and `WAITAOF`. A write is acknowledged only after its quorum, so both answer at once.
+
+use super::Connection;
+use crate::resp::errors;
+use crate::resp::parser::number;
+use crate::resp::reply::Reply;
+use bytes::Bytes;
+use meshwork_client::Ack;
+use std::sync::atomic::Ordering;
+
+impl Connection {
+    /// The copies that acknowledged the last write, as Redis counts them: the primary, and its replicas.
+    fn acknowledged(&self) -> [i64; 2] {
+        let acks = i64::from(self.acks.load(Ordering::Relaxed));
+        [acks.min(1), (acks - 1).max(0)]
+    }
+
+    /// `WAIT replicas timeout`
+    pub(super) fn wait(&self, arguments: &[Bytes]) -> Reply {
+        if arguments.iter().any(|argument| number(argument).is_none()) {
+            return errors::not_an_integer();
+        }
+        Reply::Integer(self.acknowledged()[1])
+    }
+
+    /// `WAITAOF local replicas timeout`
+    pub(super) async fn wait_aof(&self, arguments: &[Bytes]) -> Reply {
+        let Some(numbers) = arguments.iter().map(|argument| number(argument)).collect::<Option<Vec<i64>>>() else {
+            return errors::not_an_integer();
+        };
+        let settings = self.shared.settings(self.namespace.name()).await;
+        match settings.map(|settings| settings.ack) {
+            None => errors::loading(),
+            Some(Ack::Fsync) => Reply::Array(self.acknowledged().map(Reply::Integer).into()),
+            Some(Ack::Mem | Ack::Log) if numbers[0] > 0 => Reply::err(
+                "WAITAOF cannot be used when numlocal is set but writes are not synced: use a namespace with --ack fsync",
+            ),
+            Some(Ack::Mem | Ack::Log) => Reply::Array(vec![Reply::Integer(0); 2]),
+        }
+    }
+}
