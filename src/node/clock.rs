@@ -54,8 +54,8 @@ impl Clocks {
     /// Converts `mono` to tokio's clock.
     pub(crate) fn instant(self, mono: Mono) -> tokio::time::Instant {
         // Distant deadlines are capped at one day. The timer is set again when it fires.
-        let after = std::time::Duration::from_nanos(mono.0);
-        let limit = self.start.elapsed() + std::time::Duration::from_secs(86_400);
+        let after = Duration::from_nanos(mono.0);
+        let limit = self.start.elapsed() + Duration::from_secs(86_400);
         tokio::time::Instant::from_std(self.start + after.min(limit))
     }
 }
