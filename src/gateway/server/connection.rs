@@ -37,10 +37,7 @@ use meshwork_core::id::NamespaceId;
 use std::{
     cell::Cell,
     rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicU8, Ordering},
-    },
+    sync::{Arc, atomic::AtomicU8},
     time::{SystemTime, UNIX_EPOCH},
 };
 use tokio::{

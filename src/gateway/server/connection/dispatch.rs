@@ -84,6 +84,7 @@ impl Connection {
             let running = pin!(pipeline::run(&ctx, group, only_inline));
             self.rights().guard(self.namespace_id, writes, running).await
         };
+        let created = new_keys.after(&ctx).await;
         let mut replies = guarded.unwrap_or_else(|refusal| vec![refusal; group.len()]);
         let (most, mut memory, mut longest) = (self.account.reply_max().min(REPLY_BYTES_MAX), 0, 0);
         for (reply, (command, _)) in replies.iter_mut().zip(group) {
@@ -114,7 +115,7 @@ impl Connection {
             }
         }
         if self.shared.broker.events.are_wanted() {
-            self.shared.broker.events.publish_new(&self.shared.broker, self.database, &new_keys.after(&ctx).await);
+            self.shared.broker.events.publish_new(&self.shared.broker, self.database, &created);
             for ((command, arguments), reply) in group.iter().zip(&replies) {
                 self.shared
                     .broker
