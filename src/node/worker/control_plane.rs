@@ -31,6 +31,9 @@ use meshwork_core::{
 use std::{net::SocketAddr, sync::Arc};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
+/// The namespace that every mesh has.
+const DEFAULT: &str = "default";
+
 /// Id of control frames between nodes. No request has it, so an `Unsupported` for it can be ignored.
 const NO_REQUEST: u64 = u64::MAX;
 
@@ -72,7 +75,7 @@ pub(crate) struct ControlPlane {
     complained: bool,
     /// Whether the configured zone and weight were compared with those in the mesh.
     compared: bool,
-    /// The process started without a layout, and has not served yet.
+    /// The process started without a layout, so it may be a founder that must apply the table `default`.
     may_found: bool,
     /// Completions from the threads that write to disk.
     stored: (UnboundedSender<Stored>, Option<UnboundedReceiver<Stored>>),
@@ -173,10 +176,12 @@ impl ControlPlane {
             self.namespaces.retain(|namespace| config.namespaces.contains(namespace));
             self.namespaces.extend(added.cloned());
             self.config = config;
+            self.may_found &= !shared.is_ready();
         }
         self.compare_zone_and_weight(shared);
         let may_found = self.may_found;
-        self.may_found &= !shared.is_ready();
+        // The table may have to wait for a feature.
+        self.may_found &= !shared.is_ready() || self.namespaces.iter().any(|namespace| namespace.name == DEFAULT);
         if shared.is_ready() && !self.namespaces.is_empty() {
             let view = self.node.view();
             let waits = |namespace: &Namespace| namespace.feature().is_some_and(|feature| !view.is_on(feature));
@@ -191,11 +196,8 @@ impl ControlPlane {
             self.namespaces = waiting;
             for namespace in ready {
                 let caller = Caller { link: LinkId::INTERNAL.0, id: 0 };
-                let request = match view
-                    .namespaces
-                    .get(NamespaceId::of("default"))
-                    .filter(|default| default.name == namespace.name)
-                {
+                let default = view.namespaces.get(NamespaceId::of(DEFAULT)).filter(|_| namespace.name == DEFAULT);
+                let request = match default {
                     Some(default) => configure_default(default, namespace, may_found && is_founder(&view)),
                     None => ClientControl::NamespaceCreate(Box::new(namespace)),
                 };

@@ -7,9 +7,11 @@ use crate::support::{
 
 #[test]
 fn the_table_default_applies_to_a_new_mesh_only_and_takes_units() {
-    let tables = "[[namespace]]\nname = \"default\"\nttl_default = \"1.5h\"\nvalue_max = \"2MB\"\n";
+    let tables =
+        "[[namespace]]\nname = \"default\"\nttl_default = \"1.5h\"\nvalue_max = \"2MB\"\nmemory_max = \"32Mi\"\n";
     let mut mesh = Mesh::start(Plan { kept: true, tables, ..Plan::default() });
-    let has = |mesh: &Mesh, number: &str| mesh.admin(&["namespace", "list", "--json"]).out.contains(number);
+    let has =
+        |mesh: &Mesh, number: &str| mesh.admin(&["namespace", "list", "--output", "json"]).done().out.contains(number);
     wait_until("the settings of the table", || has(&mesh, "5400000") && has(&mesh, "2000000"));
     mesh.nodes[0].says(&["value_max = 2MB is read as 2000000 bytes", "use MiB"]);
 
