@@ -21,7 +21,7 @@ Commands that connect to a mesh take these flags. A flag overrides its environme
 the current context.";
 
 /// Variables that the program reads and that no flag declares.
-const OTHER_VARIABLES: [(&str, &str); 6] = [
+const OTHER_VARIABLES: [(&str, &str); 8] = [
     (
         "MESHWORK_<SECTION>__<KEY>",
         "Overrides a setting of the node's configuration file, as `MESHWORK_LOG__LEVEL` does",
