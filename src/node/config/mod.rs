@@ -356,7 +356,7 @@ impl Config {
             namespaces: Vec::new(),
             stay_when_superseded: false,
             sources: BTreeMap::new(),
-            unit_warnings: unit_warnings(&layers),
+            unit_warnings: unit_warnings(layers),
             pem: None,
         };
         for (namespace, origin) in &layers.namespaces {
