@@ -22,7 +22,7 @@ use crate::pubsub::tracking::Tracking;
 use meshwork_client::{Mesh, Namespace, NamespaceId};
 use std::sync::Arc;
 
-/// The namespace whose settings hold `notify-keyspace-events`. Every mesh has it.
+/// The namespace that stores `notify-keyspace-events` in its settings. Every mesh has it.
 pub(crate) const SETTINGS_NAMESPACE: &str = "default";
 
 /// The state of this layer, shared by all connections of one gateway.

@@ -189,7 +189,7 @@ impl RemoteCounts {
         }
     }
 
-    /// Drops the counts of the gateways that are silent, or whose node `is_down`.
+    /// Drops the counts of silent gateways, and of nodes that are down.
     pub(super) fn expire(&self, is_down: impl Fn(NodeId) -> bool) {
         let mut peers = self.lock();
         let gone = peers.extract_if(|node, peer| is_down(*node) || peer.heard.elapsed() >= SILENCE_MAX);

@@ -175,7 +175,7 @@ pub(crate) struct Subscriptions {
     /// The part of `held` that belongs to request and reply buffers.
     beside: Arc<AtomicU64>,
     held_max: u64,
-    /// The names whose number of subscribers has changed since `take_changes`.
+    /// The names with a new subscriber count since `take_changes`.
     changes: Mutex<Vec<(SubscriptionKind, Bytes)>>,
     changed: Notify,
 }
@@ -196,7 +196,7 @@ impl Subscriptions {
         self.changed.notify_one();
     }
 
-    /// The channels and patterns whose number of subscribers has changed since the last call.
+    /// The channels and patterns with a new subscriber count since the last call.
     pub(crate) fn take_changes(&self) -> Vec<(SubscriptionKind, Bytes)> {
         std::mem::take(&mut self.changes.lock().unwrap_or_else(PoisonError::into_inner))
     }

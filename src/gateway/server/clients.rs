@@ -34,7 +34,7 @@ fn prefix_of(node: NodeId, status: &NodeStatus) -> i64 {
     i64::try_from(prefix + 1).expect("a prefix has 21 bits")
 }
 
-/// The name of the other member whose client has this id, if there is one.
+/// The name of the other member that has issued this client id, if there is one.
 pub(crate) fn foreign_owner(id: i64, status: &NodeStatus) -> Option<&str> {
     let mut others = status.members.iter().filter(|member| member.node != status.node);
     others.find(|member| prefix_of(member.node, status) == id >> COUNTER_BITS).map(|member| member.name.as_str())

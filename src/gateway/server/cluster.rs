@@ -157,7 +157,7 @@ impl Cluster {
         all
     }
 
-    /// The slots whose keys this gateway lists for a client; `None` if it stands for the whole mesh.
+    /// The slots that this gateway lists for a client; `None` if it stands for the whole mesh.
     pub(crate) fn share(&self, server_name: Option<&str>) -> Option<Slots> {
         let masters = self.splits_keys.then(|| self.masters(server_name)).filter(|masters| masters.len() > 1)?;
         masters.iter().find(|master| master.node == self.node.node()).map(|master| master.slots)

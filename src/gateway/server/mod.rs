@@ -159,7 +159,7 @@ impl Shared {
         all.into_iter().find(|settings| settings.name == name)
     }
 
-    /// The slots whose keys are listed and counted for a client that asked for `server_name` with TLS.
+    /// The slots to list and count for a client that asked for `server_name` with TLS.
     pub(crate) fn listed_slots(&self, server_name: Option<&str>) -> Slots {
         self.cluster.as_ref().and_then(|cluster| cluster.share(server_name)).unwrap_or(Slots::ALL)
     }

@@ -8,7 +8,7 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
-/// The keys whose value is an integer, or a string with a unit.
+/// These keys take an integer, or a string with a unit.
 const WITH_UNITS: [&str; 4] = ["ttl_default", "ttl_max", "value_max", "memory_max"];
 
 /// Returns the namespace and the warnings about its units. `at` gives the origin of a position in the file.
