@@ -177,8 +177,9 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     if let Some(listener) = http {
         HttpServer::spawn(shared.clone(), listener, &certificate)?;
     }
+    let is_new = disk.as_ref().is_none_or(|disk| disk.restored.is_none());
     let (meta, restoring) = disk.map_or((None, None), |disk| (Some(disk.meta), Some((disk.store, disk.recovery))));
-    let control = ControlPlane::new(node, identity.clone(), meta, config.clone());
+    let control = ControlPlane::new(node, identity.clone(), meta, config.clone(), is_new);
     let mut first = Some(FirstShardStart { control, seeds, certificates });
     let (fed, results) = mpsc::channel();
     let mut feeds = Vec::new();

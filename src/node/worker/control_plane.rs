@@ -75,7 +75,7 @@ pub(crate) struct ControlPlane {
     complained: bool,
     /// Whether the configured zone and weight were compared with those in the mesh.
     compared: bool,
-    /// The process started without a layout, so it may be a founder that must apply the table `default`.
+    /// The node started without stored state, so it may be a founder that must apply the table `default`.
     may_found: bool,
     /// Completions from the threads that write to disk.
     stored: (UnboundedSender<Stored>, Option<UnboundedReceiver<Stored>>),
@@ -127,11 +127,18 @@ impl NodeOutbox for Effects {
 }
 
 impl ControlPlane {
-    pub(crate) fn new(node: Node, identity: Arc<NodeIdentity>, meta: Option<MetaFile>, config: Arc<Config>) -> Self {
+    /// `is_new`: the node has no stored state of a mesh.
+    pub(crate) fn new(
+        node: Node,
+        identity: Arc<NodeIdentity>,
+        meta: Option<MetaFile>,
+        config: Arc<Config>,
+        is_new: bool,
+    ) -> Self {
         let (sender, receiver) = tokio::sync::mpsc::unbounded_channel();
         let meta = meta.map(Arc::new);
         Self {
-            may_found: node.view().ring.is_none(),
+            may_found: is_new,
             node,
             effects: Effects::default(),
             news: false,

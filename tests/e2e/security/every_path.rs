@@ -199,7 +199,7 @@ fn commands(guarded: &Guarded) {
         assert_eq!([is_denied(&mut other, &line), is_denied(&mut viewer, &line)], [true, true], "{line}");
     }
     for line in READS_THAT_STORE {
-        assert!(viewer.ask(line).starts_with("-ERR"), "{line}");
+        assert!(viewer.ask(line).starts_with(if line.starts_with("GEO") { "-NOPERM" } else { "-ERR" }), "{line}");
     }
     for line in OPEN {
         let answer = guarded.redis(0, "other", 1).ask(line);
