@@ -133,8 +133,7 @@ pub struct Namespace {
     #[serde(default)]
     pub memory_max: Option<u64>,
 
-    /// Settings that have no field. Clients cannot set those that this version does not know; nodes of a newer version
-    /// act on them.
+    /// Settings without a field. This version keeps unknown settings for newer nodes, and rejects changes to them.
     #[serde(flatten)]
     pub later: ExtraSettings,
 }

@@ -39,7 +39,7 @@ fn show(wanted: u32) -> String {
     has_all.then_some('A').into_iter().chain(shown.map(|class| char::from(*class))).collect()
 }
 
-/// The union of the `kept` classes and those that `CONFIG SET` names, as `CONFIG GET` shows it.
+/// The union of the `kept` and the `named` classes, in the format of `CONFIG GET`.
 pub(crate) fn classes_after(kept: &str, named: &[u8]) -> Result<String, Reply> {
     if !named.iter().all(|class| *class == b'A' || CLASSES.contains(class)) {
         return Err(Reply::err(

@@ -17,7 +17,7 @@ fn portable(line: &str) -> String {
     line.trim_end_matches(r"\n").split(' ').filter(is_portable).collect::<Vec<_>>().join(" ")
 }
 
-/// Runs a conversation against a node and against Redis, and compares what it returns.
+/// Runs a conversation against a node and against Redis, and compares the results.
 fn compare(test: &str, talk: fn(u16) -> Vec<String>) {
     let mesh = mesh(1);
     let Some(redis) = Redis::start(test, mesh.home(), &[]) else { return };

@@ -1,4 +1,4 @@
-//! `INFO` and `CONFIG`: the values that job queues check, and those that redis_exporter shows.
+//! `INFO` and `CONFIG`: the values for job queues and for redis_exporter.
 
 use super::pubsub::mesh;
 use crate::support::resp::{Client, Redis, port};

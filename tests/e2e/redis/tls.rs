@@ -18,7 +18,7 @@ use std::{
     sync::Arc,
 };
 
-/// Two nodes whose certificate has the name `localhost`. They are not started.
+/// Two nodes with a certificate for `localhost`. They are not started.
 fn planned(sets: Vec<&'static str>) -> Mesh {
     let mut mesh = Mesh::planned(Plan { nodes: 2, sets, ..Plan::default() });
     alone(mesh.home(), &["cert", "node", "*", "--host", "localhost", "--dir", "pki", "--out", "named"]).done();
