@@ -151,8 +151,7 @@ pub use api::embedded::InlineBatch;
 pub use api::permissions::Permissions;
 #[doc(hidden)]
 pub use api::transaction::{LogHolder, TransactionHost};
-#[doc(hidden)]
-pub use engine::inline::set_inline_budget;
+
 #[doc(hidden)]
 pub use engine::subscription::{Listener, WatchEvent};
 

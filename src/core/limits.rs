@@ -24,6 +24,8 @@ pub const NAMESPACES_MAX: usize = 1024;
 pub const NAMESPACES_JOINED_MAX: usize = 2 * NAMESPACES_MAX;
 /// Most shards of a node: its UDP port range.
 pub const SHARDS_MAX: u16 = 64;
+/// The stack of a shard's thread. The Lua scripts of the Redis port need this much.
+pub const SHARD_STACK_BYTES: usize = 8 << 20;
 /// Most partitions of a cluster.
 pub const PARTITIONS_MAX: u16 = 1 << 14;
 

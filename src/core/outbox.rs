@@ -59,6 +59,15 @@ pub trait ShardOutbox {
     /// Sends a message of the data plane to a peer's shard.
     fn send(&mut self, to: PeerShard, message: &PeerMessage<'_>);
 
+    /// As `send`, for the copy of a new write to one of its owners. `end_copies` follows the last one.
+    fn send_copy(&mut self, to: PeerShard, message: &PeerMessage<'_>) {
+        self.send(to, message);
+    }
+
+    /// The reply waits for any `needed` of the copies since the last call. The driver may hold the others back for
+    /// about a millisecond, so that they share a packet with later ones. Messages to one peer keep their order.
+    fn end_copies(&mut self, _needed: u8) {}
+
     /// Replies to a caller. Each caller gets exactly one reply.
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>);
 

@@ -25,6 +25,7 @@ use crate::worker::{self, Worker, cert_reload, discovery, handshake, link_memory
 use meshwork_core::{
     config::{ClusterConfig, NodeConfig, ShardConfig},
     id::{NodeId, ShardId},
+    limits::SHARD_STACK_BYTES,
     shard::Shard,
 };
 use meshwork_transport::{
@@ -39,9 +40,9 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{
-    runtime::Builder,
+    runtime::{Builder, LocalOptions},
     sync::oneshot,
-    task::{LocalSet, spawn_local},
+    task::spawn_local,
 };
 
 /// With port 0, the number of attempts to find a block of free ports.
@@ -308,9 +309,10 @@ fn open(config: &Config, certificate: &Identity, number: u16, address: SocketAdd
     let (sender, receiver) = mpsc::channel();
     let (go, goes) = oneshot::channel::<ShardStart>();
     let subscriber = tracing::dispatcher::get_default(Clone::clone);
-    thread::Builder::new().name(format!("meshwork-{number}")).spawn(move || {
+    thread::Builder::new().name(format!("meshwork-{number}")).stack_size(SHARD_STACK_BYTES).spawn(move || {
         let _subscriber = tracing::dispatcher::set_default(&subscriber);
-        let runtime = match Builder::new_current_thread().enable_all().build() {
+        // One queue holds all tasks. Beside a `LocalSet`, each step between quinn's tasks and ours would poll the sockets.
+        let runtime = match Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
             Ok(runtime) => runtime,
             Err(error) => {
                 // The starting thread waits for exactly one message.
@@ -332,7 +334,7 @@ fn open(config: &Config, certificate: &Identity, number: u16, address: SocketAdd
         let _ = sender.send(Ok((endpoint.local_address(), endpoint.sockets())));
         let mut count = None;
         let counted = &mut count;
-        LocalSet::new().block_on(&runtime, async move {
+        runtime.block_on(async move {
             // An error means that the start was aborted.
             if let Ok(go) = goes.await {
                 *counted = Some(CountGuard(go.shared.clone()));
@@ -395,6 +397,7 @@ async fn run(go: ShardStart, endpoint: Endpoint) {
     let worker_ref = Rc::new(RefCell::new(worker));
     worker::spawn(&worker_ref, worker::run_timer(worker_ref.clone()));
     worker::spawn(&worker_ref, worker::run_mailbox(worker_ref.clone()));
+    worker::spawn(&worker_ref, worker::run_deferred(worker_ref.clone()));
     worker::spawn(&worker_ref, handshake::run_accept(worker_ref.clone()));
     if let Some((seeds, watch)) = rest {
         worker::spawn(&worker_ref, crate::worker::control_plane::run_stored(worker_ref.clone()));

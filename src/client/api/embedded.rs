@@ -7,8 +7,7 @@
 //! write is rejected.
 
 use crate::clock::millis;
-use crate::engine::inline::local_request;
-use crate::engine::prefetch;
+use crate::engine::inline::{PREFETCH_MAX, local_request};
 use crate::engine::shortcut::Shortcut;
 use crate::{Error, ErrorKind, Namespace};
 use meshwork_core::{
@@ -68,7 +67,7 @@ impl Namespace {
         };
         let locations: Vec<_> = keys.map(|key| locate(key).unwrap_or((ELSEWHERE, KeyHash::default()))).collect();
         if locations.len() > 1 {
-            locations.chunks(prefetch::MOST).for_each(|locations| node.warm_to_write(locations));
+            locations.chunks(PREFETCH_MAX).for_each(|locations| node.warm_to_write(locations));
         }
         Some(InlineBatch { namespace: self, node, locations, buffer: Cell::default() })
     }

@@ -7,10 +7,10 @@ use crate::clock::millis;
 use crate::engine::call::check_key;
 use crate::engine::decode;
 use crate::engine::direct_read::{DirectRead, KeyRead};
-use crate::engine::inline::local_request;
+use crate::engine::inline::{PREFETCH_MAX, local_request};
 use crate::engine::shared::Shared;
 use crate::engine::shortcut::Shortcut;
-use crate::engine::{prefetch, traces};
+use crate::engine::traces;
 use crate::net::connection::answer;
 use crate::profile::Deadline;
 use crate::{Entry, Error, Namespace};
@@ -130,8 +130,8 @@ impl Namespace {
         let (trace, deadline) = (traces::Trace::default(), mesh.profile.deadline);
         let end = if let Deadline::After(after) = deadline { now.saturating_add(millis(after)) } else { u64::MAX };
         let mut open = Vec::with_capacity(keys.len());
-        let mut wanted: Vec<(u16, KeyHash)> = Vec::with_capacity(keys.len().min(prefetch::MOST));
-        for (part, keys) in keys.chunks(prefetch::MOST).enumerate() {
+        let mut wanted: Vec<(u16, KeyHash)> = Vec::with_capacity(keys.len().min(PREFETCH_MAX));
+        for (part, keys) in keys.chunks(PREFETCH_MAX).enumerate() {
             wanted.clear();
             // An invalid key, or one that this node does not own, gets the default hash.
             let place = |key: &[u8]| check_key(key).ok().and_then(|()| table.locate_here(self.id, key));
@@ -142,7 +142,7 @@ impl Namespace {
                     KeyRead { namespace: self.id, hash: *hash, key: key.as_ref(), query: None, end, trace: &trace };
                 let is_here = *hash != KeyHash::default();
                 if let Some(direct) = is_here.then(|| mesh.start_direct_read(table, &read, now, waker)).flatten() {
-                    open.push((part * prefetch::MOST + at, direct));
+                    open.push((part * PREFETCH_MAX + at, direct));
                 }
             }
         }

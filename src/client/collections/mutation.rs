@@ -4,11 +4,13 @@
 //! be repeated. A query travels as a mutation that changes nothing. The handles in this folder return these calls as
 //! `EditCall`s.
 
+use crate::api::batch::Join;
 use crate::api::operations::{Options, common_options, millis};
 use crate::api::typed::BoxCall;
 use crate::engine::call::Call;
 use crate::engine::op::Payload;
-use crate::net::pending::Body;
+use crate::net::connection::Connection;
+use crate::net::pending::{Body, Response};
 use crate::{Bytes, Error, ErrorKind, Key, Namespace, ToKey};
 use meshwork_core::{
     value::{
@@ -21,6 +23,7 @@ use meshwork_core::{
 use std::{
     future::Future,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -44,14 +47,64 @@ struct Message {
 impl Message {
     fn new(edit: &Mutation<'_>) -> Self {
         let is_query = matches!(edit.change, MutationOp::Query(_));
-        let counted = if let MutationOp::Remove(names) = &edit.change { names.len() } else { 0 };
-        Self { bytes: edit.encode(), new_ttl: Ttl::Default, counted: counted as u64, is_query, if_full: None }
+        Self { bytes: edit.encode(), new_ttl: Ttl::Default, counted: removed_names(edit), is_query, if_full: None }
+    }
+}
+
+fn removed_names(edit: &Mutation<'_>) -> u64 {
+    if let MutationOp::Remove(names) = &edit.change { names.len() as u64 } else { 0 }
+}
+
+/// The call of one mutation, and the decoding of its result. The other fields are as in `Message`.
+struct MutationFuture<'a> {
+    call: Call<'a, &'a [u8], &'a [u8]>,
+    counted: u64,
+    is_query: bool,
+}
+
+impl Future for MutationFuture<'_> {
+    type Output = Result<(MutationResult, QuorumInfo), Error>;
+
+    #[inline]
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.call).poll(context).map(|outcome| self.decode(outcome))
+    }
+}
+
+impl MutationFuture<'_> {
+    fn decode(&self, outcome: Result<(Response, Arc<Connection>), Error>) -> <Self as Future>::Output {
+        let (answer, link) = outcome.map_err(|error| {
+            if self.is_query && error.maybe_applied() {
+                Error::new(ErrorKind::Timeout, error.message()).with_hint(error.hint())
+            } else {
+                error
+            }
+        })?;
+        let known = match &answer.body {
+            Body::Value { value, .. } if answer.status == Status::Ok => MutationResult::decode(value),
+            Body::Value { .. } | Body::Empty | Body::Written { .. } | Body::Text(_) | Body::Control(_) => None,
+        };
+        // An earlier attempt may have removed the names. The count would then wrongly say that another caller removed
+        // them.
+        if self.call.maybe_applied
+            && matches!(known, Some(MutationResult::Names { changed, .. }) if changed < self.counted)
+        {
+            let text = "the elements are gone, but their count is unknown: an attempt before got no reply";
+            return Err(self
+                .call
+                .about(Error::new(ErrorKind::Unknown, text).at(link.address).with_maybe_applied(true)));
+        }
+        known.map(|known| (known, answer.worth)).ok_or_else(|| {
+            let text = "the node does not know counters and collections, and changed nothing";
+            let hint = "upgrade all nodes, then run `meshwork upgrade finalize`";
+            Error::new(ErrorKind::Unsupported, text).at(link.address).with_hint(hint)
+        })
     }
 }
 
 impl Namespace {
     /// Applies a mutation to the counter or collection under a key, and returns its result. For a long range of a
-    /// large collection that is `MutationResult::Partial`.
+    /// large collection that is `MutationResult::Partial`. Concurrent calls on one key run in any order.
     ///
     /// # Errors
     /// `WrongKind`: the key has a value of another kind. `Unsupported`: some nodes are of an older version.
@@ -61,7 +114,33 @@ impl Namespace {
         key: K,
         edit: &Mutation<'_>,
     ) -> Result<(MutationResult, QuorumInfo), Error> {
-        self.send(key.as_ref(), &Message::new(edit), Options::default()).await
+        self.mutation_future(key.as_ref(), edit, &edit.encode()).await
+    }
+
+    /// As `edit`, for several keys at once. The mutations share one buffer and one future.
+    #[doc(hidden)]
+    pub async fn edit_many(&self, edits: &[(&[u8], Mutation<'_>)]) -> Vec<Result<(MutationResult, QuorumInfo), Error>> {
+        let (mut encoded, mut one, mut ends) = (Vec::new(), Vec::new(), Vec::with_capacity(edits.len()));
+        for (_, edit) in edits {
+            one = edit.encode_in(one);
+            encoded.extend_from_slice(&one);
+            ends.push(encoded.len());
+        }
+        let mut start = 0;
+        let futures = edits.iter().zip(ends).map(|((key, edit), end)| {
+            let bytes = &encoded[std::mem::replace(&mut start, end)..end];
+            self.mutation_future(key, edit, bytes)
+        });
+        Join::new(futures.collect()).await
+    }
+
+    /// `bytes` are the encoding of `edit`.
+    #[inline]
+    fn mutation_future<'a>(&self, key: &'a [u8], edit: &Mutation<'_>, bytes: &'a [u8]) -> MutationFuture<'a> {
+        let is_query = matches!(edit.change, MutationOp::Query(_));
+        let mut call = self.mutation_call(key, bytes, Ttl::Default, is_query);
+        call.may_be_forwarded = true;
+        MutationFuture { call, counted: removed_names(edit), is_query }
     }
 
     /// As `edit`. A value that it creates expires after `ttl`, or never, whatever the namespace says.
@@ -136,40 +215,27 @@ impl Namespace {
         Ok(result)
     }
 
+    #[inline]
+    fn mutation_call<'a>(
+        &self,
+        key: &'a [u8],
+        bytes: &'a [u8],
+        new_ttl: Ttl,
+        is_query: bool,
+    ) -> Call<'a, &'a [u8], &'a [u8]> {
+        let payload = Payload::Mutation { bytes, new_ttl };
+        if is_query { Call::new(&self.shared, self.id, key, payload) } else { self.call(key, payload) }
+    }
+
     async fn send(
         &self,
         key: &[u8],
         message: &Message,
         options: Options<'_>,
     ) -> Result<(MutationResult, QuorumInfo), Error> {
-        let payload = Payload::Mutation { bytes: &message.bytes, new_ttl: message.new_ttl };
-        let mut call =
-            if message.is_query { Call::new(&self.shared, self.id, key, payload) } else { self.call(key, payload) };
+        let mut call = self.mutation_call(key, &message.bytes, message.new_ttl, message.is_query);
         options.apply(&mut call);
-        let (answer, link) = (&mut call).await.map_err(|error| {
-            if message.is_query && error.maybe_applied() {
-                Error::new(ErrorKind::Timeout, error.message()).with_hint(error.hint())
-            } else {
-                error
-            }
-        })?;
-        let known = match &answer.body {
-            Body::Value { value, .. } if answer.status == Status::Ok => MutationResult::decode(value),
-            Body::Value { .. } | Body::Empty | Body::Written { .. } | Body::Text(_) | Body::Control(_) => None,
-        };
-        // An earlier attempt may have removed the names. The count would then wrongly say that another caller removed
-        // them.
-        if call.maybe_applied
-            && matches!(known, Some(MutationResult::Names { changed, .. }) if changed < message.counted)
-        {
-            let text = "the elements are gone, but their count is unknown: an attempt before got no reply";
-            return Err(call.about(Error::new(ErrorKind::Unknown, text).at(link.address).with_maybe_applied(true)));
-        }
-        known.map(|known| (known, answer.worth)).ok_or_else(|| {
-            let text = "the node does not know counters and collections, and changed nothing";
-            let hint = "upgrade all nodes, then run `meshwork upgrade finalize`";
-            Error::new(ErrorKind::Unsupported, text).at(link.address).with_hint(hint)
-        })
+        MutationFuture { call, counted: message.counted, is_query: message.is_query }.await
     }
 
     /// A call that changes a value of this kind.

@@ -13,7 +13,7 @@ use crate::clock::millis;
 use crate::engine::direct_read::DirectRead;
 use crate::engine::near_cache::NearCacheState;
 use crate::engine::op::Payload;
-use crate::engine::prefetch::GroupId;
+
 use crate::engine::router::{Order, Tried};
 use crate::engine::session::SessionVersions;
 use crate::engine::shared::Shared;
@@ -50,6 +50,8 @@ const LAYOUT_POLL: Duration = Duration::from_millis(2);
 const QUEUE_POLL: Duration = Duration::from_millis(10);
 /// Shorter deadlines use the precise clock. Longer ones use the coarse clock, and may end one kernel tick early.
 const PRECISE_BELOW: Duration = Duration::from_millis(100);
+/// Up to this many calls in flight, packets cost more than the work of forwarding.
+const FORWARDED_IN_FLIGHT_MAX: usize = 64;
 /// No deadline.
 pub(super) const FOREVER: u64 = u64::MAX;
 
@@ -60,7 +62,6 @@ pub(super) enum Stage {
     Local {
         shard: u16,
         link: Arc<Connection>,
-        group: Option<GroupId>,
     },
     /// Too many calls are in flight, and the profile lets this one wait.
     Queued(Pin<Box<Sleep>>),
@@ -103,6 +104,8 @@ pub(crate) struct Call<'a, K, V> {
     pub(super) pinned: Option<Arc<Connection>>,
     /// The call waits for a free slot even if the profile would fail it. Calls of a batch do so.
     pub(crate) always_queues: bool,
+    /// The call needs no order among concurrent calls on its key, so it may take either way to the deciding owner.
+    pub(crate) may_be_forwarded: bool,
     pub(crate) key: K,
     pub(crate) payload: Payload<V>,
     pub(super) stage: Stage,
@@ -158,6 +161,7 @@ impl<'a, K, V> Call<'a, K, V> {
             deadline: None,
             pinned: None,
             always_queues: false,
+            may_be_forwarded: false,
             key,
             payload,
             stage: Stage::New,
@@ -251,7 +255,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
                 Stage::New => {
                     call.check().map_err(|error| call.about(error))?;
                     match call.try_local() {
-                        Some((shard, link)) => call.stage = Stage::Local { shard, link, group: None },
+                        Some((shard, link)) => call.stage = Stage::Local { shard, link },
                         None => call.enter().map_err(|error| call.about(error))?,
                     }
                 }
@@ -426,6 +430,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let (namespace, consistency, key) = (self.namespace, self.consistency, self.key.as_ref());
         let (payload, trace) = (&self.payload, &self.trace);
         let (vote, options) = (self.own_vote(&link), self.request_options(now, deadline_ms));
+        let link = self.forwarding_link().unwrap_or(link);
         let bytes = key.len() + payload.op().map_or(0, |op| op.payload_bytes());
         let encode = |out: &mut BytesMut, id: u64| {
             let Some(op) = payload.op() else {
@@ -522,6 +527,19 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             None if self.mesh.is_closed() => Err(Error::new(ErrorKind::Closed, "this program closed the mesh")),
             None => Ok(None),
         }
+    }
+
+    /// The link to the embedded node, if that node should forward this attempt to the deciding owner. The request and
+    /// its reply then share packets with the replication between the two nodes.
+    #[inline]
+    fn forwarding_link(&self) -> Option<Arc<Connection>> {
+        let is_forwarded = self.may_be_forwarded
+            && self.attempts == 0
+            && self.mesh.in_flight.load(Ordering::Relaxed) <= FORWARDED_IN_FLIGHT_MAX;
+        let hash = self.hash.filter(|_| is_forwarded)?;
+        let table = self.mesh.table.load();
+        let (_, link) = table.as_ref().as_ref()?.here(hash, &*self.mesh)?;
+        (!link.avoided()).then(|| link.clone())
     }
 
     /// Ends the call with an error.

@@ -3,7 +3,7 @@
 //! `shortcut` says when this is allowed. If the node declines, nothing has happened, and the call uses a link.
 
 use crate::engine::call::{Call, Stage};
-use crate::engine::prefetch;
+
 use crate::engine::shortcut::Shortcut;
 use crate::net::connection::{Connection, answer};
 use crate::net::pending::{Body, Response};
@@ -14,27 +14,13 @@ use meshwork_core::{
     wire::{Consistency, Op, Request, Status, local::InlineMode},
 };
 use std::{
-    cell::Cell,
     sync::{Arc, atomic::Ordering},
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
-thread_local! {
-    /// How many more writes this thread may run itself; `u32::MAX`: any number.
-    static INLINE_BUDGET: Cell<u32> = const { Cell::new(u32::MAX) };
-}
-
-/// Lets this thread run the next `count` writes inline. Later writes go to the node's threads. A thread that serves
-/// many clients sets a budget, so that all cores get work.
-pub fn set_inline_budget(count: u32) {
-    INLINE_BUDGET.set(count);
-}
-
-/// Whether this thread may run another write inline.
-#[inline]
-pub(super) fn has_budget() -> bool {
-    INLINE_BUDGET.get() > 0
-}
+/// The most keys that a batch prefetches together. 64 entries of a few hundred bytes stay in the processor's caches
+/// until they are read.
+pub(crate) const PREFETCH_MAX: usize = 64;
 
 /// A request that is handed to the embedded node as a function argument. It crosses no link, so it has no id and no
 /// send time.
@@ -67,28 +53,12 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// Reads the embedded node's replica on this thread. No message is sent, and no other thread wakes up.
     pub(crate) fn read_here(&mut self, context: &mut Context<'_>) -> Poll<Option<Response>> {
         let mesh = &self.mesh;
-        let (Stage::Local { shard, group, .. }, Some(node), Some(hash)) =
-            (&mut self.stage, &mesh.dialer.local, self.hash)
+        let (Stage::Local { shard, .. }, Some(node), Some(hash)) = (&mut self.stage, &mesh.dialer.local, self.hash)
         else {
             return Poll::Ready(None);
         };
-        let mut turn = None;
-        match *group {
-            Some(group) => group.fetch(&**node),
-            None if prefetch::is_busy() => {
-                *group = Some(prefetch::join(mesh.number, &**node, *shard, hash));
-                context.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            // A task that reads in a loop never waits, but must still yield to other tasks.
-            None => match tokio::task::coop::poll_proceed(context) {
-                Poll::Ready(proceeds) => turn = Some(proceeds),
-                Poll::Pending => {
-                    *group = Some(prefetch::join(mesh.number, &**node, *shard, hash));
-                    return Poll::Pending;
-                }
-            },
-        }
+        // A task that reads in a loop never waits, but must still yield to other tasks.
+        let turn = ready!(tokio::task::coop::poll_proceed(context));
         let mut found = None;
         node.hit(*shard, (self.namespace, hash), self.key.as_ref(), self.consistency, &mut |entry, worth| {
             if let Value::Value(value) = entry.body {
@@ -98,9 +68,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             }
         });
         if let Some(answer) = &found {
-            if let Some(turn) = turn {
-                turn.made_progress();
-            }
+            turn.made_progress();
             mesh.hits_here.own().fetch_add(1, Ordering::Relaxed);
             mesh.observe_epoch(answer.worth.epoch);
         }
@@ -136,8 +104,6 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             if let Poll::Ready(turn) = turn {
                 turn.made_progress();
             }
-            let left = INLINE_BUDGET.get();
-            INLINE_BUDGET.set(if left == u32::MAX { left } else { left - 1 });
             self.mesh.hot.write(hash);
             self.attempts += 1;
         }

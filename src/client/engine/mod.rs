@@ -3,8 +3,8 @@
 //!
 //! - One call: `call` is its state machine, and the place to start reading. `op` is its operation, `router` and
 //!   `hot_keys` choose its link, `retry` handles failed attempts, and `decode` reads its response.
-//! - Shortcuts: `shortcut` says when one is allowed. `inline` and `prefetch` use the embedded node, and `direct_read`
-//!   reads a quorum without a coordinator.
+//! - Shortcuts: `shortcut` says when one is allowed. `inline` uses the embedded node, and `direct_read` reads a
+//!   quorum without a coordinator.
 //! - Around a call: `near_cache`, `session`, `single_flight` and `traces`.
 //! - For all calls: `shared` is the client's state. `refresh` and `health` are its background tasks, and `subscription`
 //!   polls nodes for changed keys.
@@ -17,7 +17,7 @@ mod hot_keys;
 pub(crate) mod inline;
 mod near_cache;
 pub(crate) mod op;
-pub(crate) mod prefetch;
+
 mod refresh;
 mod retry;
 pub(crate) mod router;

@@ -41,6 +41,8 @@ const RETRY_SELDOM: Duration = Duration::from_secs(2);
 const REFRESH_PAUSE: Duration = Duration::from_millis(50);
 /// Up to this many members, the client dials all of them eagerly.
 const EAGER_NODES_MAX: usize = 16;
+/// A process with an embedded node may have a client for each shard. They dial at most about so many links eagerly.
+const EAGER_LINKS_MAX: usize = 256;
 /// The most seed addresses that are dialed at a time.
 const SEED_LINKS_MAX: usize = 16;
 
@@ -159,7 +161,8 @@ impl Shared {
     /// Dials all members before the first calls need them: a handshake costs milliseconds. Large meshes are dialled on
     /// demand.
     pub(crate) fn dial_all(&self, table: &RoutingTable) {
-        if table.len() <= EAGER_NODES_MAX {
+        let shards = self.dialer.local.as_ref().map_or(0, |node| usize::from(node.shards()));
+        if table.len() <= EAGER_NODES_MAX && shards * shards * table.len().saturating_sub(1) <= EAGER_LINKS_MAX {
             table.links(self).for_each(|link| link.want());
         }
     }

@@ -37,9 +37,6 @@ use tokio::{
     time::Sleep,
 };
 
-/// The number of the next mesh.
-static NEXT: AtomicU64 = AtomicU64::new(1);
-
 /// The state behind a `Mesh`.
 pub(crate) struct Shared {
     pub(crate) profile: Profile,
@@ -68,8 +65,7 @@ pub(crate) struct Shared {
     pub(crate) in_memory: std::sync::OnceLock<Arc<crate::testing::in_memory::Nodes>>,
     pub(crate) calls: AtomicU64,
     pub(crate) hits_here: Striped<AtomicU64>,
-    /// Identifies this client among all clients of the process.
-    pub(crate) number: u64,
+
     pub(crate) retries: AtomicU64,
     pub(crate) in_flight: AtomicUsize,
     /// Whether the task that times out attempts is running.
@@ -148,7 +144,7 @@ impl Shared {
             in_memory: std::sync::OnceLock::new(),
             calls: AtomicU64::new(0),
             hits_here: Striped::default(),
-            number: NEXT.fetch_add(1, Ordering::Relaxed),
+
             retries: AtomicU64::new(0),
             in_flight: AtomicUsize::new(0),
             // The sweep begins awake.

@@ -6,7 +6,7 @@
 //! | shortcut | quorum | ruled out for a call by | ruled out for a batch by |
 //! |---|---|---|---|
 //! | local read | 1 | a closed mesh | a session, a near view, a closed mesh |
-//! | inline write | 1 | a retry, a trace, no inline budget | a session, any near view, tracing, a closed mesh |
+//! | inline write | 1 | a retry, a trace | a session, any near view, tracing, a closed mesh |
 //! | direct read | 2 | a retry, an earlier direct read | a session, a near view, tracing |
 //!
 //! A call that is pinned to one link takes no shortcut. A batch has no `Call`, so it cannot update a session, the near
@@ -18,7 +18,7 @@
 use crate::engine::call::Call;
 use crate::engine::op::Payload;
 use crate::engine::shared::Shared;
-use crate::engine::{inline, traces};
+use crate::engine::traces;
 use meshwork_core::{id::NamespaceId, wire::Consistency};
 
 /// A faster path than a request to a coordinator.
@@ -50,9 +50,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         self.pinned.is_none()
             && match shortcut {
                 Shortcut::LocalRead => matches!(self.payload, Payload::Get) && may_be_local() && !mesh.is_closed(),
-                Shortcut::InlineWrite => {
-                    self.payload.is_write() && is_first && may_be_local() && !self.trace.is_on() && inline::has_budget()
-                }
+                Shortcut::InlineWrite => self.payload.is_write() && is_first && may_be_local() && !self.trace.is_on(),
                 Shortcut::DirectRead { now } => {
                     is_first
                         && !self.voted

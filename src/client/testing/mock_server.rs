@@ -368,8 +368,6 @@ pub(crate) struct FakeLocal {
     alone: bool,
     /// The next so many writes find it busy, and are sent as requests.
     pub(crate) busy: AtomicU64,
-    /// The keys of each prefetch.
-    pub(crate) warmed: Mutex<Vec<Vec<(u16, KeyHash)>>>,
 }
 
 impl FakeLocal {
@@ -378,9 +376,9 @@ impl FakeLocal {
     }
 
     fn of(alone: bool) -> Self {
-        let (busy, warmed) = (AtomicU64::new(u64::MAX), Mutex::default());
+        let busy = AtomicU64::new(u64::MAX);
         let routing = routing(meshwork_core::id::ClusterId(7), &[([127, 0, 0, 1], 9).into()]);
-        Self { store: Store::new(), routing, batches: Arc::default(), alone, busy, warmed }
+        Self { store: Store::new(), routing, batches: Arc::default(), alone, busy }
     }
 
     pub(crate) fn batches(&self) -> u64 {
@@ -435,9 +433,7 @@ impl LocalLink for FakeLocal {
         true
     }
 
-    fn warm(&self, wanted: &[(u16, KeyHash)]) {
-        self.warmed.lock().unwrap().push(wanted.to_vec());
-    }
+    fn warm(&self, _: &[(u16, KeyHash)]) {}
 
     fn open(&self, _: u16, on_frames: OnFrames) -> Box<dyn LocalSender> {
         Box::new(FakeSender { store: self.store.clone(), batches: self.batches.clone(), on_frames })

@@ -499,31 +499,16 @@ async fn read(mesh: &Mesh, times: usize) {
     }
 }
 
-/// So many tasks of one thread read so often each; what the node was told to fetch.
-async fn read_side_by_side(mesh: &Mesh, local: &FakeLocal, tasks: usize, times: usize) -> Vec<usize> {
-    let task = |_| {
-        let mesh = mesh.clone();
-        tokio::spawn(async move { read(&mesh, times).await })
-    };
-    for task in (0..tasks).map(task).collect::<Vec<_>>() {
-        task.await.unwrap();
-    }
-    let warmed = std::mem::take(&mut *local.warmed.lock().unwrap());
-    warmed.iter().map(Vec::len).collect()
-}
-
 #[tokio::test]
-async fn calls_on_one_thread_are_fetched_together() {
+async fn local_reads_send_nothing_and_share_their_thread() {
     let (mesh, local) = with_a_value_here().await;
-    let sent = local.batches();
-    for (tasks, most) in [(8, 8), (200, 64)] {
-        let groups = read_side_by_side(&mesh, &local, tasks, 1_000).await;
-        let (calls, grouped) = (tasks * 1_000, groups.iter().sum::<usize>());
-        assert!(grouped > calls / 2, "{grouped} of {calls}");
-        assert!(groups.len() * most / 2 < grouped, "{} groups of {grouped} calls", groups.len());
-        assert!(groups.iter().all(|group| (2..=most).contains(group)), "{groups:?}");
-    }
-    assert_eq!((local.batches(), mesh.stats().hits_here), (sent, 208_000), "none is sent, none counted twice");
+    let (sent, other_ran) = (local.batches(), Cell::new(false));
+    let reads = async {
+        read(&mesh, 1_000).await;
+        assert!(other_ran.get());
+    };
+    tokio::join!(biased; reads, async { other_ran.set(true) });
+    assert_eq!((local.batches(), mesh.stats().hits_here), (sent, 1_000));
 }
 
 #[tokio::test]
@@ -552,32 +537,4 @@ async fn a_read_of_many_keys_makes_calls_only_for_those_that_are_not_here() {
     };
     tokio::join!(reads, others);
     assert!(turns.get() >= 3, "{} turns", turns.get());
-}
-
-#[tokio::test]
-async fn a_call_alone_on_its_thread_waits_for_no_group() {
-    let (mesh, local) = with_a_value_here().await;
-    assert_eq!(read_side_by_side(&mesh, &local, 1, 1_000).await, [0; 0]);
-    assert_ne!(read_side_by_side(&mesh, &local, 3, 1_000).await, [0; 0]);
-    assert_eq!(read_side_by_side(&mesh, &local, 1, 1_000).await, [0; 0], "nor when the others are done");
-    let second = FakeLocal::new(true);
-    let other = Mesh::builder().local(second.clone()).connect().await.unwrap();
-    other.set("k", "v").await.unwrap();
-    tokio::join!(read(&mesh, 1_000), read(&other, 1_000));
-    let (of_one, of_other) = (local.warmed.lock().unwrap().len(), second.warmed.lock().unwrap().len());
-    assert_eq!((of_one, of_other), (0, 0), "calls to two nodes make no group");
-}
-
-#[tokio::test]
-async fn a_call_that_is_dropped_leaves_its_group_to_the_others() {
-    let (mesh, local) = with_a_value_here().await;
-    let stops = async {
-        for _ in 0..1_000 {
-            tokio::select! { biased; _ = mesh.get("k").into_future() => {}, () = std::future::ready(()) => {} }
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::join!(stops, read(&mesh, 1_000), read(&mesh, 1_000));
-    assert!(!local.warmed.lock().unwrap().is_empty());
-    assert_eq!(mesh.stats().in_flight, 0);
 }

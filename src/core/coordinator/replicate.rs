@@ -33,6 +33,7 @@ pub(super) struct Payload<'a> {
 }
 
 impl Shard {
+    /// Sends a new write to its reachable owners. The caller then calls `ShardOutbox::end_copies`.
     pub(super) fn send_to_owners(
         &mut self,
         now: Now,
@@ -61,7 +62,8 @@ impl Shard {
             let subject = &operation.subject;
             let key = subject.key_ref();
             let to = Self::shard_of(view, member, subject);
-            out.send(to, &PeerMessage::Replicate { id: id.0, header, key, entry: *entry, fallback_for: None, kind });
+            let message = PeerMessage::Replicate { id: id.0, header, key, entry: *entry, fallback_for: None, kind };
+            out.send_copy(to, &message);
         }
     }
 

@@ -128,6 +128,7 @@ impl Shard {
             self.answer_written(origin, subject.write_spec(), version, answer, &outcome, out);
             return Ok(());
         }
+        let copies_needed = votes.acks_missing(me);
         // Without its delta the replicas pull the change.
         let entry = if entry.body.len() > VALUE_BYTES_MAX as usize { entry.without_deltas() } else { entry };
         let operation = Operation {
@@ -152,6 +153,7 @@ impl Shard {
             None => (entry, ReplicationKind::Client),
         };
         self.send_to_owners(now, view, id, Payload { entry: &sent, kind }, me, out);
+        out.end_copies(copies_needed);
         // The deltas of a busy collection would fill the hints, so it asks fallbacks only if W needs them.
         if !entry.is_large() {
             self.send_to_fallbacks(now, view, id, &entry, out);

@@ -131,6 +131,18 @@ impl WriteQuorum {
         self
     }
 
+    /// How many other owners must acknowledge a new write before its reply. It is `u8::MAX` unless any of them will do
+    /// and the own vote is regular.
+    pub(crate) fn acks_missing(&self, me: u16) -> u8 {
+        let own = self.targets.position(me).filter(|at| self.targets.is_owner(*at)).map(|at| self.targets.answer(at));
+        match own {
+            Some(WriteResponse::Applied(ReplicaState::Ready) | WriteResponse::Pending) if self.need_in_other == 0 => {
+                self.need - 1
+            }
+            _ => u8::MAX,
+        }
+    }
+
     /// Marks the write as derived from an old value: W owners that applied it are enough, even if another reports
     /// `Superseded`.
     pub(crate) fn derived(self, derived: bool) -> Self {

@@ -41,8 +41,10 @@ use std::{sync::Arc, time::Duration};
 
 /// How often the memtable is searched for expired entries.
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(100);
-/// Records that one round of background work may visit: about a millisecond.
-const MAINTENANCE_RECORDS: usize = 2_000;
+/// Records that one slice of expiry and eviction may visit: about 0.3 ms.
+const SLICE_RECORDS: usize = 200;
+/// The interval of slices while there is work. It leaves about half of the time to requests.
+const SLICE_EVERY: Duration = Duration::from_micros(600);
 /// Memory outside the memtable is accounted in multiples of this many bytes.
 const RESERVE_STEP: u64 = 16 * 1024;
 /// The memory limit divided by this is reserved for requests in flight.
@@ -72,6 +74,8 @@ pub struct Shard {
     /// Bytes that the driver holds for this shard's links.
     links_bytes: u64,
     maintain_at: Mono,
+    /// When the next slice of expiry and eviction is due.
+    slice_at: Mono,
     /// The first view with a layout, while it waits for the stored records to be loaded.
     pending_view: Option<restore::PendingView>,
 }
@@ -100,6 +104,7 @@ impl Shard {
             reserved: 0,
             links_bytes: 0,
             maintain_at: Mono::default(),
+            slice_at: Mono::default(),
             pending_view: None,
             config,
         }
@@ -224,11 +229,13 @@ impl Shard {
             self.work_on_ownership(now, None, out);
         }
         self.replica.remove_next(now.mono);
+        if now.mono >= self.slice_at {
+            let more = self.replica.expire(now, SLICE_RECORDS);
+            self.slice_at = now.mono + if more { SLICE_EVERY } else { MAINTENANCE_EVERY };
+        }
         if now.mono >= self.maintain_at {
             self.snapshots.expire(now.mono);
-            let more = self.replica.expire(now, MAINTENANCE_RECORDS);
-            let pause = if more { MAINTENANCE_EVERY / 50 } else { MAINTENANCE_EVERY };
-            self.maintain_at = now.mono + pause;
+            self.maintain_at = now.mono + MAINTENANCE_EVERY;
             self.expire_hints(now);
             let all_vote = self.view.state == ReplicaState::Ready && self.anti_entropy.readiness().len() == 0;
             if self.pending_view.is_none() {
@@ -278,7 +285,7 @@ impl Shard {
             self.batch_log.next_due(),
             self.pulls.next_due(),
             self.hints.next_due(),
-            Some(self.maintain_at),
+            Some(self.maintain_at.min(self.slice_at)),
             self.pending_view.as_ref().map(|pending_view| pending_view.next_step),
             Some(self.anti_entropy.next_due()),
             self.ownership.poll_timeout(),

@@ -2,7 +2,8 @@
 //!
 //! New values are on probation in a small queue of about 10 % of the bytes. When their segment is cleaned, used values
 //! move to the main queue, and the others become ghosts. A key that still has a ghost goes straight to the main queue.
-//! That queue gives a value one more round for each counted use (at most 3). The unit of work is one segment.
+//! That queue gives a value one more round for each counted use (at most 3). The unit of work is one segment. In
+//! the background it is cleaned in slices, because a whole one takes milliseconds.
 //!
 //! Counters enter the main queue with the highest use count, used or not. An evicted counter restarts at 0, and no
 //! client is notified.
@@ -27,7 +28,7 @@
 //!
 //! Invariants:
 //! - Tombstones, pinned entries and entries of namespaces that never evict survive every cleaning.
-//! - Cleaning allocates no segment: the log's spare one takes the survivors.
+//! - Cleaning needs no free memory: the log's spare segment takes the survivors. Slices allocate only within the limit.
 //! - Eviction terminates. Each cleaned segment evicts an entry, reclaims bytes or lowers a use count. After
 //!   [`SEGMENTS_PER_LEVEL`] segments use counts are ignored.
 
@@ -36,7 +37,7 @@ use super::{
     ghosts::Ghost,
     memtable::Memtable,
     record::Header,
-    segments::{CLASSES, Class, handle},
+    segments::{CLASSES, Class, Handle, Log, handle, slot_of},
 };
 use crate::{
     anti_entropy::merkle::{entry_hash, gone_at},
@@ -60,6 +61,12 @@ const GHOST_SHARE: u64 = 20;
 pub(super) const TOMBSTONE_SHARE: u64 = 20;
 /// Background eviction starts at this percentage of the memory available to evictable entries.
 const HIGH_WATER: u128 = 85;
+
+/// Copying so many bytes costs as much as the bookkeeping for one record.
+const COPIED_PER_RECORD: usize = 2 << 10;
+
+/// Finds space in the log for a record of a class and size.
+type Append = fn(&mut Log, Class, u32) -> Handle;
 
 /// Why a segment is cleaned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +101,7 @@ impl Memtable {
                 Some(growth) => {
                     growth + self.index.growth(self.placement.local(hash), hash) + self.trees.leaves_bytes()
                 }
-                None => match self.clean_one(Cleaning::All) {
+                None => match self.clean_one(Cleaning::All, None) {
                     true => continue,
                     false => return false,
                 },
@@ -121,7 +128,7 @@ impl Memtable {
                 _ => Cleaning::All,
             };
             let before = self.accounted();
-            if futile == FUTILE_MAX || !self.clean_one(cleaning) {
+            if futile == FUTILE_MAX || !self.clean_one(cleaning, None) {
                 return self.make_room_of_ghosts(need);
             }
             cleaned += 1;
@@ -147,8 +154,9 @@ impl Memtable {
         self.accounted() + need <= self.limit
     }
 
-    /// Cleans the next segment. Returns `false` if no segment can free memory.
-    fn clean_one(&mut self, cleaning: Cleaning) -> bool {
+    /// Cleans the next segment. With a `budget` of records it may stop early. Returns `false` if no segment can free
+    /// memory.
+    fn clean_one(&mut self, cleaning: Cleaning, mut budget: Option<&mut usize>) -> bool {
         // Segments with many dead records come first, because they free memory without an eviction.
         for class in CLASSES {
             let waste = self.log.class_waste(class);
@@ -156,7 +164,7 @@ impl Memtable {
                 && waste >= u64::from(self.log.segment_bytes())
                 && let Some(slot) = self.log.most_fragmented(class)
             {
-                self.clean(slot, Cleaning::Compact);
+                self.clean_within(slot, Cleaning::Compact, budget);
                 return true;
             }
         }
@@ -181,17 +189,56 @@ impl Memtable {
                 self.log.requeue(slot, class);
                 continue;
             }
-            if self.clean(slot, cleaning) {
+            if self.clean_within(slot, cleaning, budget.as_deref_mut()) {
                 return true;
             }
         }
         for class in CLASSES {
             if let Some(slot) = self.log.most_fragmented(class) {
-                self.clean(slot, Cleaning::Compact);
+                self.clean_within(slot, Cleaning::Compact, budget);
                 return true;
             }
         }
         self.evict_large()
+    }
+
+    /// As `clean`, but stops when it has used up a `budget`. The records that it has handled are dead, so the next call
+    /// continues after them, and the last one frees the segment.
+    fn clean_within(&mut self, slot: u16, cleaning: Cleaning, budget: Option<&mut usize>) -> bool {
+        let Some(budget) = budget.filter(|_| self.log.is_closed(slot) && !self.log.stands_alone(handle(slot, 0)))
+        else {
+            return self.clean(slot, cleaning);
+        };
+        let segment = *self.log.segment(slot);
+        let (mut at, mut progress, mut record) = (0, segment.dead > 0, Vec::new());
+        while self.log.segment(slot).generation == segment.generation {
+            if at == segment.used {
+                return self.clean(slot, cleaning);
+            }
+            let old = handle(slot, at);
+            let header = Header::read(self.log.record(old));
+            at += header.capacity();
+            if header.is_dead() {
+                continue;
+            }
+            if *budget == 0 {
+                return true;
+            }
+            *budget = budget.saturating_sub(1 + header.needed() as usize / COPIED_PER_RECORD);
+            record.clear();
+            record.extend_from_slice(&self.log.record(old)[..header.needed() as usize]);
+            let outcome = self.clean_outcome(&header, &record, segment.class, cleaning);
+            let class = if let CleanOutcome::Kept(class, _) = outcome { class } else { Class::Tombstones };
+            let survives = matches!(outcome, CleanOutcome::Kept(..) | CleanOutcome::Tombstoned);
+            let fits = |growth| self.accounted() + growth <= self.limit;
+            if survives && !self.log.growth(class, header.needed()).is_some_and(fits) {
+                return self.clean(slot, cleaning) || progress;
+            }
+            progress |= self.clean_record(&header, &record, old, outcome, Log::append);
+            self.log.kill(old);
+        }
+        self.stats.segments_cleaned += 1;
+        progress
     }
 
     /// Reclaims the dead records of a segment. Evicts nothing.
@@ -218,26 +265,43 @@ impl Memtable {
                 continue;
             }
             let old = handle(slot, at - header.capacity());
-            match self.clean_outcome(&header, record, segment.class, cleaning) {
-                CleanOutcome::Kept(class, frequency) => {
-                    progress |= frequency != header.frequency() || class != segment.class;
-                    self.move_record(&header, record, old, class, frequency);
-                }
-                CleanOutcome::Tombstoned => {
-                    progress = true;
-                    let mut copy = record[..header.needed() as usize].to_vec();
-                    self.make_tombstone(&header, &mut copy);
-                    self.move_record(&Header::read(&copy), &copy, old, Class::Tombstones, 0);
-                }
-                gone @ (CleanOutcome::Expired | CleanOutcome::Evicted | CleanOutcome::Dropped) => {
-                    progress = true;
-                    self.index.remove(self.placement.local(header.hash), header.hash, old);
-                    self.lose(&header, record, &gone);
-                }
-            }
+            let outcome = self.clean_outcome(&header, record, segment.class, cleaning);
+            progress |= self.clean_record(&header, record, old, outcome, Log::append_survivor);
         }
         self.log.release(slot, data);
         progress
+    }
+
+    /// Moves or drops the record at `old`. Returns whether that is progress.
+    #[inline]
+    fn clean_record(
+        &mut self,
+        header: &Header,
+        record: &[u8],
+        old: Handle,
+        outcome: CleanOutcome,
+        append: Append,
+    ) -> bool {
+        match outcome {
+            CleanOutcome::Kept(class, frequency) => {
+                let new = append(&mut self.log, class, header.needed());
+                self.move_record(header, record, old, new, frequency);
+                frequency != header.frequency() || class != self.log.segment(slot_of(old)).class
+            }
+            CleanOutcome::Tombstoned => {
+                let mut copy = record[..header.needed() as usize].to_vec();
+                self.make_tombstone(header, &mut copy);
+                let header = Header::read(&copy);
+                let new = append(&mut self.log, Class::Tombstones, header.needed());
+                self.move_record(&header, &copy, old, new, 0);
+                true
+            }
+            gone @ (CleanOutcome::Expired | CleanOutcome::Evicted | CleanOutcome::Dropped) => {
+                self.index.remove(self.placement.local(header.hash), header.hash, old);
+                self.lose(header, record, &gone);
+                true
+            }
+        }
     }
 
     /// Cleans a segment that holds one large record. The record is never copied; the segment is requeued instead.
@@ -277,9 +341,8 @@ impl Memtable {
         }
     }
 
-    fn move_record(&mut self, header: &Header, record: &[u8], old: u32, class: Class, frequency: u8) {
+    fn move_record(&mut self, header: &Header, record: &[u8], old: Handle, new: Handle, frequency: u8) {
         let needed = header.needed();
-        let new = self.log.append_survivor(class, needed);
         let into = self.log.record_mut(new);
         into[..needed as usize].copy_from_slice(&record[..needed as usize]);
         let mut header = *header;
@@ -525,8 +588,8 @@ impl Memtable {
         free * 100 * u128::from(all) < rest * (100 - HIGH_WATER)
     }
 
-    /// One step of background eviction; false when there is nothing to evict.
-    pub(super) fn evict_in_background(&mut self) -> bool {
-        self.clean_one(Cleaning::Evict)
+    /// One step of background eviction, which takes its records off `budget`; false when there is nothing to evict.
+    pub(super) fn evict_in_background(&mut self, budget: &mut usize) -> bool {
+        self.clean_one(Cleaning::Evict, Some(budget))
     }
 }

@@ -18,6 +18,9 @@ const PASS_MS: u64 = 1_000;
 /// same, a large pass would outlast a time step of the trees, and they could never be compared.
 pub(super) const PASSED_PER_DROP: usize = 16;
 
+/// A step of eviction counts as at least so many records, whatever it has freed.
+const STEP_RECORDS_MIN: usize = 16;
+
 /// The progress of the sweep.
 pub(super) struct Sweep {
     /// No segment is due before this wall time, in milliseconds.
@@ -51,8 +54,7 @@ impl Sweep {
 
 impl Memtable {
     /// Does background work: drops expired entries, evicts above a quota or 85 % of the limit, and shrinks empty
-    /// tables. It drops about `records_max` records, but always finishes a segment. Returns whether more work is due
-    /// now.
+    /// tables. It drops about `records_max` records. Returns whether more work is due now.
     pub fn work(&mut self, now: Wall, records_max: usize) -> bool {
         self.wall = now;
         let mut budget = records_max;
@@ -63,14 +65,12 @@ impl Memtable {
         self.free_large(records_max / PASSED_PER_DROP);
         let mut stuck = false;
         while budget > 0 && self.is_high() {
-            let before = (self.stats.evictions, self.stats.moved_bytes);
-            if !self.evict_in_background() {
+            let before = budget;
+            if !self.evict_in_background(&mut budget) {
                 stuck = true;
                 break;
             }
-            let moved = (self.stats.moved_bytes - before.1) / 64;
-            let walked = usize::try_from(self.stats.evictions - before.0 + moved).unwrap_or(usize::MAX);
-            budget = budget.saturating_sub(walked.max(64));
+            budget = budget.min(before.saturating_sub(STEP_RECORDS_MIN));
         }
         // Eviction leaves tombstones of expired values, for example of counters that got their expiry after they were
         // created.
@@ -99,11 +99,10 @@ impl Memtable {
                 self.sweep.pass = Some((slot, earliest));
                 return true;
             }
-            *budget -= 1;
-            if self.log.segment(slot).due <= now {
-                let walked = self.sweep_segment(slot);
-                *budget = budget.saturating_sub(walked);
+            if self.log.segment(slot).due <= now && !self.sweep_segment(slot, budget) {
+                continue;
             }
+            *budget = budget.saturating_sub(1);
             earliest = earliest.min(self.log.segment(slot).due);
             slot += 1;
         }
@@ -121,10 +120,10 @@ impl Memtable {
         }
     }
 
-    /// Drops the expired records of a segment. Returns the work done, in units of dropped records.
-    fn sweep_segment(&mut self, slot: u16) -> usize {
+    /// Drops the expired records of a segment. Returns `false` if `budget` has ended first.
+    fn sweep_segment(&mut self, slot: u16, budget: &mut usize) -> bool {
         let generation = self.log.segment(slot).generation;
-        let (mut at, mut passed, mut dropped, mut earliest) = (0, 0, 0, u64::MAX);
+        let (mut at, mut passed, mut earliest) = (0, 0, u64::MAX);
         while self.log.segment(slot).generation == generation && at < self.log.segment(slot).used {
             let handle = handle(slot, at);
             let record = self.log.record(handle);
@@ -139,7 +138,10 @@ impl Memtable {
                 earliest = earliest.min(due);
                 continue;
             }
-            dropped += 1;
+            if *budget == 0 {
+                return false;
+            }
+            *budget -= 1;
             if self.needs_tombstone(&header, record) {
                 self.make_tombstone_in_place(&header, handle);
                 let record = self.log.record(handle);
@@ -152,7 +154,8 @@ impl Memtable {
         if self.log.segment(slot).generation == generation {
             self.log.segment_mut(slot).due = earliest;
         }
-        dropped + passed / PASSED_PER_DROP
+        *budget = budget.saturating_sub(passed / PASSED_PER_DROP);
+        true
     }
 
     pub(super) fn make_tombstone_in_place(&mut self, header: &Header, handle: Handle) {

@@ -361,6 +361,11 @@ impl Log {
         self.change_slack(slot, old.slack(), slack);
     }
 
+    /// Whether nothing more is appended to a segment.
+    pub(super) fn is_closed(&self, slot: u16) -> bool {
+        !self.open.contains(&Some(slot))
+    }
+
     /// Whether the record at `handle` has a segment of its own.
     pub(super) fn stands_alone(&self, handle: Handle) -> bool {
         self.data[split(handle).0].len() != self.segment_bytes as usize

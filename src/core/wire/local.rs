@@ -87,6 +87,16 @@ pub trait LocalLink: Send + Sync {
     /// Number of shards of the node.
     fn shards(&self) -> u16;
 
+    /// Calls `start` on the thread of a shard, where it may spawn local tokio tasks. They share the thread with the
+    /// shard, so they must yield often. The thread has a stack of `SHARD_STACK_BYTES`. A node that lends no thread, or
+    /// has stopped, drops `start`.
+    #[doc(hidden)]
+    fn start_on_shard(&self, _shard: u16, _start: Box<dyn FnOnce() + Send>) {}
+
+    /// Reports for how long such tasks have kept a shard's thread busy without a break.
+    #[doc(hidden)]
+    fn record_turn(&self, _shard: u16, _took: std::time::Duration) {}
+
     /// The layout and the members' addresses; `None` until there is a layout.
     fn routing(&self) -> Option<Routing>;
 

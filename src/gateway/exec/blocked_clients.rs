@@ -7,7 +7,10 @@
 use bytes::Bytes;
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
 use tokio::sync::{Notify, OwnedMutexGuard};
@@ -29,17 +32,15 @@ pub(crate) enum QueueKind {
     StreamReader,
 }
 
-/// The queues of each key, and their total number.
-#[derive(Debug, Default)]
-struct Queues {
-    by_key: HashMap<Vec<u8>, Vec<(QueueKind, Arc<Queue>)>>,
-    count: u32,
-}
+/// The queues of each key.
+type Queues = HashMap<Vec<u8>, Vec<(QueueKind, Arc<Queue>)>>;
 
 /// The blocked clients of this gateway.
 #[derive(Debug, Default)]
 pub(crate) struct BlockedClients {
     queues: Mutex<Queues>,
+    /// The number of queues. A push reads it without the lock.
+    count: AtomicU32,
 }
 
 /// The clients of one kind that are blocked on one key.
@@ -48,6 +49,8 @@ struct Queue {
     /// Held by the first client, which may poll and pop. The lock is fair, so clients are served in order of arrival.
     turn: Arc<tokio::sync::Mutex<()>>,
     pushed: Notify,
+    /// Changes only under the lock of all queues.
+    members: AtomicU32,
 }
 
 /// A client's membership in a queue. Dropping the last one removes the queue.
@@ -69,14 +72,13 @@ impl BlockedClients {
 
     /// Whether no client is blocked.
     pub(crate) fn is_empty(&self) -> bool {
-        self.queues().count == 0
+        self.count.load(Ordering::SeqCst) == 0
     }
 
     /// Wakes the first client of each queue at this key, after a push.
     pub(crate) fn wake(&self, namespace: &str, key: &[u8]) {
-        let queues = self.queues();
-        if queues.count > 0
-            && let Some(here) = queues.by_key.get(&Self::name(namespace, key))
+        if !self.is_empty()
+            && let Some(here) = self.queues().get(&Self::name(namespace, key))
         {
             here.iter().for_each(|(_, queue)| queue.pushed.notify_one());
         }
@@ -85,37 +87,37 @@ impl BlockedClients {
     pub(crate) fn join(&self, namespace: &str, key: &[u8], kind: QueueKind) -> QueueSlot<'_> {
         let name = Self::name(namespace, key);
         let mut queues = self.queues();
-        let here = queues.by_key.entry(name.clone()).or_default();
+        let here = queues.entry(name.clone()).or_default();
         let queue = match here.iter().find(|(known, _)| *known == kind && kind != QueueKind::StreamReader) {
             Some((_, queue)) => queue.clone(),
             None => {
                 let queue = Arc::<Queue>::default();
                 here.push((kind, queue.clone()));
-                queues.count += 1;
+                self.count.fetch_add(1, Ordering::SeqCst);
                 queue
             }
         };
+        queue.members.fetch_add(1, Ordering::Relaxed);
         QueueSlot { blocked: self, name, queue }
     }
 
     fn poll_interval(&self) -> Duration {
-        POLL_INTERVAL.max(POLL_INTERVAL_PER_QUEUE * self.queues().count)
+        POLL_INTERVAL.max(POLL_INTERVAL_PER_QUEUE * self.count.load(Ordering::Relaxed))
     }
 }
 
 impl Drop for QueueSlot<'_> {
     fn drop(&mut self) {
         let mut queues = self.blocked.queues();
-        // The table and this slot hold one reference each.
-        if Arc::strong_count(&self.queue) > 2 {
+        if self.queue.members.fetch_sub(1, Ordering::Relaxed) > 1 {
             return;
         }
-        if let Some(here) = queues.by_key.get_mut(&self.name) {
+        if let Some(here) = queues.get_mut(&self.name) {
             here.retain(|(_, queue)| !Arc::ptr_eq(queue, &self.queue));
             if here.is_empty() {
-                queues.by_key.remove(&self.name);
+                queues.remove(&self.name);
             }
-            queues.count -= 1;
+            self.blocked.count.fetch_sub(1, Ordering::SeqCst);
         }
     }
 }

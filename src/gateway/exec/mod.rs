@@ -1,4 +1,4 @@
-//! The services for command handlers: reads and writes of keys, locks, and the memory budgets.
+//! The services for command handlers: reads and writes of keys, locks, the memory budgets, and the scheduler.
 //!
 //! A handler receives a [`context::Context`]. It writes strings through the context, and typed values through
 //! `mutation`. Inside a transaction both use its `drafts`, so a handler is the same there.
@@ -14,6 +14,7 @@ pub(crate) mod read_batches;
 pub(crate) mod reply_budget;
 pub(crate) mod reply_builder;
 pub(crate) mod rights;
+pub(crate) mod scheduler;
 pub(crate) mod single_op;
 pub(crate) mod watched_version;
 

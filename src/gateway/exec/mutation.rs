@@ -134,7 +134,16 @@ async fn send(
     mutation: &Mutation<'_>,
     expiry: Expiry,
 ) -> Result<(MutationResult, QuorumInfo), Error> {
-    match send_turn(ctx, key, mutation, expiry).await? {
+    complete(ctx, key, send_turn(ctx, key, mutation, expiry).await?).await
+}
+
+/// The whole result of a mutation, given that of its first turn.
+pub(crate) async fn complete(
+    ctx: &Context<'_>,
+    key: &Bytes,
+    first: (MutationResult, QuorumInfo),
+) -> Result<(MutationResult, QuorumInfo), Error> {
+    match first {
         (MutationResult::Partial { done, rest }, worth) => {
             Ok((Box::pin(send_rest(ctx, key, *done, rest)).await?, worth))
         }

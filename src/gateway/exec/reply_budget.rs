@@ -13,6 +13,7 @@
 //! - A connection that has unsent replies does not wait for the budget.
 //! - A command that holds the lock of a key does not wait for the budget.
 
+use crate::exec::scheduler::TIME_SLICE;
 use crate::resp::errors;
 use crate::resp::reply::Reply;
 use std::{
@@ -22,7 +23,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
+    time::Instant,
 };
 use tokio::{sync::Notify, task::yield_now};
 
@@ -37,8 +38,7 @@ const WINDOW_MAX: usize = 8 << 20;
 const SHARED_MIN: usize = 2 << 20;
 /// Smallest `reply_max`: the longest value must fit.
 const REPLY_MIN: usize = 10 << 20;
-/// A connection yields to the others after it has run for this long.
-const TIME_SLICE: Duration = Duration::from_millis(1);
+
 /// [`Account::tick`] reads the clock once in so many calls.
 const TICKS: u8 = 64;
 
@@ -200,7 +200,11 @@ impl Account {
     /// Records the size of the longest value among some that were read together.
     pub(crate) fn record_value(&self, bytes: usize) {
         let recent = self.recent_value();
-        self.budget.recent_value.store(bytes.max(recent - recent / 8), Ordering::Relaxed);
+        // Other threads read it for each command, so an unchanged value is not stored.
+        let now = bytes.max(recent - recent / 8);
+        if now != recent {
+            self.budget.recent_value.store(now, Ordering::Relaxed);
+        }
     }
 
     /// Reserves memory for values that are about to be read. Waits until there is some.
@@ -251,10 +255,15 @@ impl Account {
                 if !may_overdraw || !fits_total && totals.unsent - own.unsent > self.budget.shared_max / 4 {
                     return None;
                 }
-                totals.overdraft = Some(own.building);
                 self.has_overdraft.set(true);
-                self.budget.refresh(&totals);
             }
+            // Counted under the same lock, so that another thread cannot be granted the same bytes.
+            self.share.set(Share { building: own.building + more, ..own });
+            totals.building += more;
+            if self.has_overdraft.get() {
+                totals.overdraft = Some(own.building + more);
+            }
+            self.budget.refresh(&totals);
         }
         self.reserved.set(self.reserved.get() + bytes);
         self.publish();

@@ -8,7 +8,7 @@ use crate::exec::mutation::{mutate, query};
 use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use meshwork_client::InlineBatch;
+use meshwork_client::{Error, InlineBatch, QuorumInfo};
 use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult};
 use std::sync::atomic::Ordering;
 
@@ -44,20 +44,27 @@ impl SingleOp<'_> {
         key: &Bytes,
     ) -> Option<Result<Reply, Reply>> {
         let Self { kind, op, to_reply } = self;
-        let writes = !matches!(op, MutationOp::Query(_));
         let mutation = Mutation { kind, change: op };
         let done = batch.edit(number, key, &mutation)?;
-        ctx.record_mutation(key, &mutation, &done);
-        Some(match done {
-            Ok((answer, worth)) => {
-                if writes {
-                    ctx.acks.store(worth.acks, Ordering::Relaxed);
-                }
-                to_reply(answer)
-            }
-            Err(error) => Err(errors::from_mesh(&error)),
-        })
+        Some(reply_to(ctx, key, &mutation, to_reply, done))
     }
+}
+
+/// Records the outcome of an operation, and converts it.
+#[inline]
+pub(crate) fn reply_to(
+    ctx: &Context<'_>,
+    key: &Bytes,
+    mutation: &Mutation<'_>,
+    to_reply: ToReply,
+    done: Result<(MutationResult, QuorumInfo), Error>,
+) -> Result<Reply, Reply> {
+    ctx.record_mutation(key, mutation, &done);
+    let (answer, worth) = done.map_err(|error| errors::from_mesh(&error))?;
+    if !matches!(mutation.change, MutationOp::Query(_)) {
+        ctx.acks.store(worth.acks, Ordering::Relaxed);
+    }
+    to_reply(answer)
 }
 
 /// Parses a command, and runs it as a call to the mesh.

@@ -63,7 +63,11 @@ pub(crate) struct KeyspaceEvents {
 impl KeyspaceEvents {
     /// Sets the classes from a result of `classes_after`.
     pub(crate) fn set_classes(&self, classes: &[u8]) {
-        self.wanted.store(parse(classes), Ordering::Relaxed);
+        // All threads call this for each batch, so an unchanged value is not stored.
+        let wanted = if classes.is_empty() { 0 } else { parse(classes) };
+        if self.wanted.load(Ordering::Relaxed) != wanted {
+            self.wanted.store(wanted, Ordering::Relaxed);
+        }
     }
 
     /// The classes, as `CONFIG GET` shows them.

@@ -25,13 +25,14 @@ use std::sync::Arc;
 /// The namespace that stores `notify-keyspace-events` in its settings. Every mesh has it.
 pub(crate) const SETTINGS_NAMESPACE: &str = "default";
 
-/// The state of this layer, shared by all connections of one gateway.
+/// The state of this layer. Each thread has a copy with its own client of the mesh, and all copies share the rest.
+#[derive(Clone)]
 pub(crate) struct Broker {
     pub(crate) subscriptions: Arc<Subscriptions>,
-    pub(crate) events: KeyspaceEvents,
-    pub(crate) tracking: Tracking,
-    pub(crate) reporter: Reporter,
-    remote_counts: RemoteCounts,
+    pub(crate) events: Arc<KeyspaceEvents>,
+    pub(crate) tracking: Arc<Tracking>,
+    pub(crate) reporter: Arc<Reporter>,
+    remote_counts: Arc<RemoteCounts>,
     settings_id: NamespaceId,
     mesh: Mesh,
     /// The namespace of each database.
@@ -48,16 +49,21 @@ impl Broker {
         budget: Arc<ReplyBudget>,
     ) -> Self {
         Self {
-            reporter: Reporter::default(),
-            remote_counts: RemoteCounts::new(subscriptions.clone()),
+            reporter: Arc::default(),
+            remote_counts: Arc::new(RemoteCounts::new(subscriptions.clone())),
             settings_id: NamespaceId::of(SETTINGS_NAMESPACE),
             subscriptions,
-            events: KeyspaceEvents::default(),
-            tracking: Tracking::new(databases.len()),
+            events: Arc::default(),
+            tracking: Arc::new(Tracking::new(databases.len())),
             mesh,
             databases,
             budget,
         }
+    }
+
+    /// The copy for a thread with this client.
+    pub(crate) fn with_mesh(&self, mesh: Mesh) -> Self {
+        Self { mesh, ..self.clone() }
     }
 
     /// Adopts the mesh's value of `notify-keyspace-events`. It costs no request.

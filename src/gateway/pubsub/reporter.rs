@@ -12,7 +12,10 @@ use meshwork_client::NodeId;
 use meshwork_core::wire::pubsub::Purpose;
 use std::{
     collections::HashMap,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::{
@@ -32,7 +35,8 @@ const SILENT: u64 = u64::MAX;
 /// See the module.
 pub(crate) struct Reporter {
     first: u64,
-    next: AtomicU64,
+    /// The number of the next report. A thread holds the lock while it counts and sends, so reports leave in order.
+    next: Mutex<u64>,
     /// The number of the last report with changes.
     last_change: AtomicU64,
     /// The last report that each node has acknowledged.
@@ -47,7 +51,7 @@ impl Default for Reporter {
         let first = u64::try_from(now.as_micros()).unwrap_or(0).max(1);
         Self {
             first,
-            next: AtomicU64::new(first),
+            next: Mutex::new(first),
             last_change: AtomicU64::new(0),
             acked: watch::Sender::default(),
             is_snapshot_due: AtomicBool::new(false),
@@ -74,34 +78,41 @@ fn live_nodes(broker: &Broker) -> Vec<NodeId> {
 }
 
 impl Reporter {
-    fn send(&self, broker: &Broker, counts: &[u8], snapshot_from: u64) -> u64 {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+    fn next(&self) -> MutexGuard<'_, u64> {
+        self.next.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn send(&self, broker: &Broker, next: &mut u64, counts: &[u8], snapshot_from: u64) -> u64 {
+        let number = std::mem::replace(next, *next + 1);
         let snapshot_from = if number == self.first { number } else { snapshot_from };
         commands::send_from_node(broker, None, Purpose::Subscribers, &Header { number, snapshot_from }.encode(counts));
         number
     }
 
     fn send_changes(&self, broker: &Broker) {
+        let mut next = self.next();
         let mut names = broker.subscriptions.take_changes().into_iter();
         while let counts = next_counts(&broker.subscriptions, &mut names)
             && !counts.is_empty()
         {
-            self.last_change.store(self.send(broker, &counts, 0), Ordering::Relaxed);
+            self.last_change.store(self.send(broker, &mut next, &counts, 0), Ordering::Relaxed);
         }
     }
 
     async fn send_snapshot(&self, broker: &Broker) {
-        let from = self.next.load(Ordering::Relaxed);
+        let from = *self.next();
         let of_kind = |kind| broker.subscriptions.names(kind, None).into_iter().map(move |name| (kind, name));
         let mut names = KINDS.map(of_kind).into_iter().flatten();
-        while let counts = next_counts(&broker.subscriptions, &mut names)
-            && !counts.is_empty()
-        {
-            self.send(broker, &counts, 0);
+        let mut send_part = || {
+            let mut next = self.next();
+            let counts = next_counts(&broker.subscriptions, &mut names);
+            (!counts.is_empty()).then(|| self.send(broker, &mut next, &counts, 0))
+        };
+        while send_part().is_some() {
             // A burst would overflow the queues of the links.
             sleep(Duration::from_millis(1)).await;
         }
-        self.send(broker, &[], from);
+        self.send(broker, &mut self.next(), &[], from);
     }
 
     /// Reports the pending changes, and waits until the other gateways count them.
@@ -145,7 +156,7 @@ impl Reporter {
             if self.is_snapshot_due.swap(false, Ordering::Relaxed) {
                 self.send_snapshot(broker).await;
             } else if KINDS.iter().any(|kind| broker.subscriptions.name_count(*kind) > 0) {
-                self.send(broker, &[], 0);
+                self.send(broker, &mut self.next(), &[], 0);
             }
         }
     }

@@ -450,7 +450,6 @@ impl Subscriber {
     /// Ends a subscription, if there is one.
     pub(crate) fn leave(&mut self, kind: SubscriptionKind, name: &[u8]) {
         let Some(left) = self.of(kind).take(name) else { return };
-        self.record_change(kind, &left);
         self.subscriptions.held.fetch_sub(kind.cost(name), Ordering::Relaxed);
         let mut lists = self.subscriptions.lock();
         let list = lists.of(kind);
@@ -460,6 +459,9 @@ impl Subscriber {
                 list.remove(name);
             }
         }
+        drop(lists);
+        // After the change, because another thread may report the count at once.
+        self.record_change(kind, &left);
     }
 
     /// The subscribed names of one kind.

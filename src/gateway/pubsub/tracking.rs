@@ -10,6 +10,7 @@
 use crate::commands::connection::SubscriptionKind;
 use crate::exec::read_batches::{Batches, Footprint};
 use crate::exec::reply_budget::Account;
+use crate::exec::scheduler;
 use crate::pubsub::Broker;
 use crate::pubsub::expiry_queue::ExpiryQueue;
 use crate::pubsub::subscriptions::{Delivery, Redirect, Subscriber};
@@ -26,10 +27,7 @@ use std::{
     },
     time::Duration,
 };
-use tokio::{
-    task::spawn_local,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 /// The longest time for which a client caches a value.
 const CACHE_TTL_MAX: Duration = Duration::from_secs(60);
@@ -124,7 +122,7 @@ impl Tracking {
     pub(crate) fn ensure_following(&self, broker: &Arc<Broker>, database: usize) -> bool {
         let it = &self.databases[database];
         if !it.is_followed.swap(true, Ordering::Relaxed) {
-            spawn_local(listen(broker.clone(), database));
+            scheduler::spawn(listen(broker.clone(), database));
         }
         it.is_complete.load(Ordering::Relaxed)
     }
@@ -211,4 +209,6 @@ async fn listen(broker: Arc<Broker>, database: usize) {
     }
     it.is_complete.store(false, Ordering::Relaxed);
     it.is_followed.store(false, Ordering::Relaxed);
+    // A client of another thread may just have begun to rely on this feed.
+    broker.subscriptions.invalidate_database(&name_of(database, b""));
 }

@@ -9,9 +9,8 @@ use bytes::Bytes;
 use meshwork_client::{ClientControl, ControlReply, Error, ErrorKind, Mesh, NamespaceSettings};
 use meshwork_lua::{Script, TEXT_BYTES_MAX, sha1_hex};
 use std::{
-    cell::RefCell,
     collections::{HashMap, VecDeque},
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 use tokio::task::{spawn_blocking, spawn_local};
@@ -41,15 +40,29 @@ struct Compiled {
     bytes: usize,
 }
 
-/// See the module.
+/// The compiled scripts, which all threads share.
+#[derive(Clone, Default)]
+pub(crate) struct CompiledScripts(Arc<Mutex<Compiled>>);
+
+impl CompiledScripts {
+    fn lock(&self) -> MutexGuard<'_, Compiled> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn clear(&self) {
+        *self.lock() = Compiled::default();
+    }
+}
+
+/// The cache, as one thread uses it.
 pub(crate) struct ScriptCache {
     mesh: Mesh,
-    compiled: RefCell<Compiled>,
+    compiled: CompiledScripts,
 }
 
 impl ScriptCache {
-    pub(crate) fn new(mesh: Mesh) -> Self {
-        Self { mesh, compiled: RefCell::default() }
+    pub(crate) fn new(mesh: Mesh, compiled: CompiledScripts) -> Self {
+        Self { mesh, compiled }
     }
 
     /// The script with this text. A new one is compiled, and stored in the mesh.
@@ -91,13 +104,8 @@ impl ScriptCache {
         if sha1_hex(&text) == sha1 { self.compile(&text).await.ok() } else { None }
     }
 
-    /// Drops the compiled scripts.
-    pub(crate) fn clear(&self) {
-        self.compiled.take();
-    }
-
     fn cached(&self, sha1: &str) -> Option<Arc<Script>> {
-        self.compiled.borrow().by_sha1.get(sha1).cloned()
+        self.compiled.lock().by_sha1.get(sha1).cloned()
     }
 
     async fn compile(&self, text: &Bytes) -> Result<Arc<Script>, Reply> {
@@ -109,7 +117,7 @@ impl ScriptCache {
             compiled.unwrap_or_else(|_| Err("ERR the compiler of scripts has failed".to_owned()))
         };
         let script = Arc::new(script.map_err(Reply::Error)?);
-        let compiled = &mut *self.compiled.borrow_mut();
+        let compiled = &mut *self.compiled.lock();
         if compiled.by_sha1.insert(script.sha1().to_owned(), script.clone()).is_none() {
             compiled.bytes += ENTRY_BYTES + script.bytes();
             compiled.order.push_back(script.clone());

@@ -1,4 +1,4 @@
-//! Runs a script: first on the gateway's thread, and if that does not end at once, on a thread of its own.
+//! Runs a script: first on the connection's thread, and if that does not end at once, on a thread of its own.
 //!
 //! Most scripts take microseconds, and their commands find their drafts in memory. Two thread switches for each command
 //! would cost more than the script. So a script first gets a millisecond and a small state, and its commands must not
@@ -15,16 +15,16 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::{Semaphore, mpsc::unbounded_channel};
-use tokio::task::{coop::unconstrained, spawn_blocking};
+use tokio::{runtime::Handle, task::coop::unconstrained};
 
 /// The stack of a thread that runs scripts.
-pub(crate) const STACK_BYTES: usize = 8 << 20;
+pub(crate) const STACK_BYTES: usize = meshwork_core::limits::SHARD_STACK_BYTES;
 /// The most threads that run scripts in a small state, and in a large one.
 const SMALL_THREADS_MAX: usize = 16;
 const LARGE_THREADS_MAX: usize = 2;
 /// The memory of a small state.
 const SMALL_MEMORY: usize = 4 << 20;
-/// The time of a script on the gateway's thread.
+/// The time of a script on the connection's thread, for which the shard on that thread waits.
 const INLINE_TIME: Duration = Duration::from_millis(1);
 /// A command may yield to other connections once, which is no wait.
 const INLINE_POLLS: usize = 2;
@@ -68,7 +68,7 @@ pub(crate) trait Commands {
     fn may_call(&self, arguments: &[Bytes]) -> Option<bool>;
 }
 
-/// The `Server` of a script on the gateway's thread. A command that would wait aborts the script.
+/// The `Server` of a script on the connection's thread. A command that would wait aborts the script.
 struct Inline<'a, C>(&'a mut C);
 
 impl<C: Commands> Server for Inline<'_, C> {
@@ -87,7 +87,7 @@ impl<C: Commands> Server for Inline<'_, C> {
     }
 }
 
-/// What a script thread asks of the gateway's thread.
+/// What a script thread asks of the connection's thread.
 enum Question {
     Call { arguments: Vec<Bytes>, resp3: bool },
     MayCall(Vec<Bytes>),
@@ -124,29 +124,43 @@ impl Server for Remote {
     }
 }
 
-/// The interpreters of one gateway.
-pub(crate) struct Interpreters {
-    /// Made at the first script.
-    inline: RefCell<Option<Interpreter>>,
-    small_threads: Arc<Semaphore>,
-    large_threads: Arc<Semaphore>,
+/// The threads that run the longer scripts of one gateway.
+#[derive(Clone)]
+pub(crate) struct ScriptThreads {
+    /// Its blocking threads have a stack of `STACK_BYTES`, and do no work of the node.
+    runtime: Handle,
+    small: Arc<Semaphore>,
+    large: Arc<Semaphore>,
     memory_max: usize,
 }
 
-impl Interpreters {
-    /// `memory` is the wanted limit of one script, in bytes.
+impl ScriptThreads {
+    /// Uses the blocking threads of the current runtime. `memory` is the wanted limit of one script, in bytes.
     pub(crate) fn new(memory: usize) -> Self {
         Self {
-            inline: RefCell::default(),
-            small_threads: Arc::new(Semaphore::new(SMALL_THREADS_MAX)),
-            large_threads: Arc::new(Semaphore::new(LARGE_THREADS_MAX)),
+            runtime: Handle::current(),
+            small: Arc::new(Semaphore::new(SMALL_THREADS_MAX)),
+            large: Arc::new(Semaphore::new(LARGE_THREADS_MAX)),
             memory_max: memory.clamp(MEMORY_MIN, MEMORY_MAX),
         }
+    }
+}
+
+/// The interpreters that the connections of one thread use.
+pub(crate) struct Interpreters {
+    /// Made at the first script.
+    inline: RefCell<Option<Interpreter>>,
+    threads: ScriptThreads,
+}
+
+impl Interpreters {
+    pub(crate) fn new(threads: ScriptThreads) -> Self {
+        Self { inline: RefCell::default(), threads }
     }
 
     /// The most memory of one script, in bytes.
     pub(crate) fn memory_max(&self, tier: Tier) -> usize {
-        if tier == Tier::LargeThread { self.memory_max } else { SMALL_MEMORY }
+        if tier == Tier::LargeThread { self.threads.memory_max } else { SMALL_MEMORY }
     }
 
     /// Runs a script. Its commands run on this thread.
@@ -161,7 +175,7 @@ impl Interpreters {
         let (invocation, large_memory) = match tier {
             Tier::Inline => return self.run_inline(script, &small, commands),
             Tier::SmallThread => (&small, None),
-            Tier::LargeThread => (invocation, Some(self.memory_max)),
+            Tier::LargeThread => (invocation, Some(self.threads.memory_max)),
         };
         Box::pin(self.run_on_thread(script.clone(), invocation, large_memory, commands)).await
     }
@@ -187,12 +201,12 @@ impl Interpreters {
         commands: &mut impl Commands,
     ) -> Result<Bytes, Stop> {
         let Invocation { resp3, deadline, reply_max, .. } = *invocation;
-        let threads = if large_memory.is_some() { &self.large_threads } else { &self.small_threads };
+        let threads = if large_memory.is_some() { &self.threads.large } else { &self.threads.small };
         let permit = tokio::time::timeout_at(deadline.into(), threads.clone().acquire_owned()).await;
         let permit = permit.map_err(|_| Stop::Timeout)?;
         let (keys, arguments) = (invocation.keys.to_vec(), invocation.arguments.to_vec());
         let ((questions, mut asked), (answer, answers)) = (unbounded_channel(), sync_channel(1));
-        let running = spawn_blocking(move || {
+        let running = self.threads.runtime.spawn_blocking(move || {
             // On Linux the niceness belongs to the thread. A failure only keeps the old one.
             #[cfg(target_os = "linux")]
             let _ = rustix::process::setpriority_process(None, NICENESS);

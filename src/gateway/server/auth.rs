@@ -20,7 +20,6 @@ use std::{
     io,
     net::SocketAddr,
     path::PathBuf,
-    rc::Rc,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
@@ -105,10 +104,10 @@ pub(crate) enum ClientStream {
 
 impl ClientStream {
     /// The host name that the client asked for with TLS.
-    pub(crate) fn server_name(&self) -> Option<Rc<str>> {
+    pub(crate) fn server_name(&self) -> Option<Arc<str>> {
         match self {
             Self::Plain(_) => None,
-            Self::Tls(stream) => stream.get_ref().1.server_name().map(Rc::from),
+            Self::Tls(stream) => stream.get_ref().1.server_name().map(Arc::from),
         }
     }
 }

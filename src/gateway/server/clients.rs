@@ -9,7 +9,7 @@ use bytes::Bytes;
 use meshwork_client::{NodeId, NodeStatus};
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
+    net::{SocketAddr, TcpStream},
     os::fd::AsRawFd,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -17,7 +17,7 @@ use std::{
     },
     time::Instant,
 };
-use tokio::{net::TcpStream, sync::Notify};
+use tokio::sync::Notify;
 
 /// The low bits of an id, which count the connections of one node.
 const COUNTER_BITS: u32 = 32;

@@ -18,6 +18,7 @@ use crate::exec::buffer_budget::{ALONE_MAX, BufferLease, OUTPUT_BYTES, READ_BYTE
 use crate::exec::context::Context;
 use crate::exec::reply_budget::Account;
 use crate::exec::rights::Rights;
+use crate::exec::scheduler::seldom;
 use crate::pubsub;
 use crate::pubsub::subscriptions::Subscriber;
 use crate::resp::errors;
@@ -36,13 +37,14 @@ use meshwork_client::Namespace;
 use meshwork_core::id::NamespaceId;
 use std::{
     cell::Cell,
+    pin::pin,
     rc::Rc,
     sync::{Arc, atomic::AtomicU8},
     time::{SystemTime, UNIX_EPOCH},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    time::Instant,
+    time::{Instant, sleep_until},
 };
 
 /// The most commands that are parsed before they run.
@@ -74,7 +76,7 @@ pub(crate) struct Connection {
     /// The part that other connections see.
     client: Arc<Client>,
     /// The host name that the client asked for with TLS.
-    server_name: Option<Rc<str>>,
+    server_name: Option<Arc<str>>,
     /// The state after the handshake, which `RESET` restores.
     admitted: AuthState,
     auth_state: AuthState,
@@ -110,7 +112,7 @@ impl Connection {
         transactions: Rc<Transactions>,
         client: Arc<Client>,
         admitted: AuthState,
-        server_name: Option<Rc<str>>,
+        server_name: Option<Arc<str>>,
     ) -> Self {
         let namespace = shared.namespace(0);
         let mut subscriber = Subscriber::new(&shared.broker.subscriptions, client.id);
@@ -156,33 +158,44 @@ impl Connection {
             client.killed().await;
             tokio::time::sleep(COMMAND_TIMEOUT).await;
         };
+        // This also interrupts a write that waits for the client to read.
+        let interrupted = seldom(async {
+            tokio::select! {
+                () = killed => {}
+                why = over => {
+                    tracing::warn!(%peer, "a subscriber of the Redis protocol was disconnected, because {why}: let it read faster");
+                }
+                () = login.revoked() => {
+                    tracing::warn!(
+                        target: "meshwork::audit",
+                        %peer,
+                        "a Redis client was disconnected: its token was revoked"
+                    );
+                }
+            }
+        });
         tokio::select! {
+            biased;
+            () = interrupted => Ok(()),
             served = self.serve_requests(stream) => served,
-            // These branches also interrupt a write that waits for the client to read.
-            () = killed => Ok(()),
-            why = over => {
-                tracing::warn!(%peer, "a subscriber of the Redis protocol was disconnected, because {why}: let it read faster");
-                Ok(())
-            }
-            () = login.revoked() => {
-                tracing::warn!(
-                    target: "meshwork::audit",
-                    %peer,
-                    "a Redis client was disconnected: its token was revoked"
-                );
-                Ok(())
-            }
         }
     }
 
     async fn serve_requests(mut self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
         let (mut parser, mut received, mut out) = (Parser::default(), BytesMut::new(), BytesMut::new());
-        let mut stopping = self.shared.stopping.subscribe();
+        let (stopping, client) = (self.shared.stopping.subscribe(), self.client.clone());
+        let mut ended = pin!(seldom(async {
+            let mut stopping = stopping.clone();
+            tokio::select! {
+                _ = stopping.wait_for(|stopping| *stopping) => {}
+                () = client.killed() => {}
+            }
+        }));
         // Whether unparsed bytes arrived while replies were written.
         let mut has_more = false;
         while !self.over && !self.client.is_killed() {
             // Release the buffer of a large request before the connection goes idle.
-            if received.is_empty() {
+            if received.is_empty() && !(received.try_reclaim(READ_BYTES) && received.capacity() == READ_BYTES) {
                 received = BytesMut::new();
             }
             received.reserve(READ_BYTES);
@@ -199,9 +212,9 @@ impl Connection {
                         .await?;
                     1
                 }
-                () = tokio::time::sleep_until(self.login_by), if self.auth_state == AuthState::Unauthenticated => break,
-                _ = stopping.wait_for(|stopping| *stopping) => break,
-                () = self.client.killed() => break,
+                // The block builds the timer only if the branch is enabled.
+                () = async { Box::pin(sleep_until(self.login_by)).await }, if self.auth_state == AuthState::Unauthenticated => break,
+                () = &mut ended => break,
             };
             if read == 0 {
                 break;
@@ -292,7 +305,7 @@ impl Connection {
         received: &mut BytesMut,
         out: &mut BytesMut,
     ) -> std::io::Result<()> {
-        self.shared.stats.commands.add(requests.len() as u64);
+        self.shared.thread_stats.commands.add(requests.len() as u64);
         self.shared.broker.refresh_event_classes();
         let mut ready: Vec<Request> = Vec::new();
         for arguments in requests {
@@ -436,8 +449,7 @@ impl Connection {
         if matches!(reply, Reply::Error(words) if errors::is_unreachable(words)) && self.shared.is_loading() {
             *reply = errors::loading();
         }
-        let stats = &self.shared.stats;
-        stats.record_call(command, nanos, stats.record_reply(reply));
+        self.shared.thread_stats.record_call(command, nanos, self.shared.stats.record_reply(reply));
     }
 
     fn ctx(&self) -> Context<'_> {
@@ -708,7 +720,7 @@ impl Connection {
         };
         self.last.set(Some(command));
         let command = command.for_request(arguments);
-        self.check(command, arguments).inspect_err(|_| self.shared.stats.record_rejection(command))?;
+        self.check(command, arguments).inspect_err(|_| self.shared.thread_stats.record_rejection(command))?;
         Ok(command)
     }
 

@@ -170,10 +170,10 @@ fn stats_fields(shared: &Shared, node: &ShardStats) -> [(&'static str, u64); 16]
     let names = |kind| shared.broker.subscriptions.name_count(kind) as u64;
     [
         ("total_connections_received", stats.accepted.get()),
-        ("total_commands_processed", stats.commands.get()),
-        ("instantaneous_ops_per_sec", stats.commands_per_second.get()),
-        ("total_net_input_bytes", stats.input_bytes.get()),
-        ("total_net_output_bytes", stats.output_bytes.get()),
+        ("total_commands_processed", stats.sum(|it| &it.commands)),
+        ("instantaneous_ops_per_sec", stats.commands_per_second()),
+        ("total_net_input_bytes", stats.sum(|it| &it.input_bytes)),
+        ("total_net_output_bytes", stats.sum(|it| &it.output_bytes)),
         ("rejected_connections", stats.rejected_connections.get()),
         ("keyspace_hits", stats.since_reset(node, |it| it.hits)),
         ("keyspace_misses", stats.since_reset(node, |it| it.misses)),
@@ -184,7 +184,7 @@ fn stats_fields(shared: &Shared, node: &ShardStats) -> [(&'static str, u64); 16]
         ("pubsubshard_channels", names(SubscriptionKind::Sharded)),
         ("tracking_total_keys", names(SubscriptionKind::Key)),
         ("tracking_total_prefixes", names(SubscriptionKind::Prefix)),
-        ("total_error_replies", stats.error_replies.get()),
+        ("total_error_replies", stats.error_replies()),
     ]
 }
 

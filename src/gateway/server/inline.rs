@@ -1,4 +1,4 @@
-//! The fast path for simple commands: runs them on the gateway's thread, without a future or a message to a shard.
+//! The fast path for simple commands: runs them on the connection's thread, without a future or a message to a shard.
 //!
 //! It applies if the node in this process decides alone, as on a one-node mesh or in a namespace with one replica. The
 //! commands are plain `SET`, the counters, and those that parse into a `SingleOp`. `pipeline` tries this path first. A
@@ -8,20 +8,17 @@ use crate::commands::row::{Handler, KeyCommand, Request};
 use crate::commands::strings::counters;
 use crate::exec::context::{Context, yield_budget};
 use crate::exec::reply_budget::SHORT_BYTES as REPLIES_BYTES;
+use crate::exec::scheduler::TIME_SLICE;
 use crate::resp::errors;
 use crate::resp::reply::Reply;
 use meshwork_client::InlineBatch;
 
-use std::{
-    sync::atomic::Ordering,
-    time::{Duration, Instant},
-};
+use std::{sync::atomic::Ordering, time::Instant};
 use tokio::task::yield_now;
 
 /// The size of the second batch. Each later batch is four times as large.
 const GROUP: usize = 16;
-/// No further command starts inline after this time, so that other connections can run.
-const TURN: Duration = Duration::from_micros(500);
+
 /// A string of at most this size takes about a microsecond to copy.
 const SHORT_BYTES: usize = 4 << 10;
 
@@ -30,14 +27,14 @@ pub(crate) async fn run(ctx: &Context<'_>, requests: &[Request]) -> Vec<Reply> {
     let (begun, mut rest, mut size) = (Instant::now(), requests, 1);
     let (mut replies, mut memory) = (Vec::new(), 0);
     // The first batch has one command, because this node may turn out not to decide alone.
-    while !rest.is_empty() && begun.elapsed() < TURN {
+    while !rest.is_empty() && begun.elapsed() < TIME_SLICE {
         let (group, later) = rest.split_at(rest.len().min(size));
         let keys = group.iter().map(|(_, arguments)| arguments.get(1).map_or(&[][..], |key| &**key));
         let Some(batch) = ctx.namespace.at_once(keys) else { break };
         let before = replies.len();
         let mut may_be_late = false;
         for (number, request) in group.iter().enumerate() {
-            let is_late = may_be_late && begun.elapsed() >= TURN;
+            let is_late = may_be_late && begun.elapsed() >= TIME_SLICE;
             let reply = if is_late || memory > REPLIES_BYTES { None } else { run_one(ctx, &batch, number, request) };
             let Some(reply) = reply else { break };
             may_be_late = !is_short(request) || number % GROUP == GROUP - 1;
@@ -51,7 +48,7 @@ pub(crate) async fn run(ctx: &Context<'_>, requests: &[Request]) -> Vec<Reply> {
     }
     ctx.account.set_unsent(memory);
     // Nothing has waited, so yield to other connections.
-    if begun.elapsed() >= TURN / 4 {
+    if begun.elapsed() >= TIME_SLICE {
         yield_now().await;
     } else if !replies.is_empty() {
         yield_budget(replies.len()).await;

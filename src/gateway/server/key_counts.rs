@@ -4,6 +4,7 @@
 //! multiple of the time that it took, and is renewed in the background. Expiries are estimated from a sample.
 
 use crate::commands::scan::count_keys;
+use crate::exec::scheduler;
 use crate::resp::slots::Slots;
 use meshwork_client::{Error, Namespace};
 use std::{
@@ -12,11 +13,7 @@ use std::{
     sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
-use tokio::{
-    sync::watch,
-    task::{spawn_local, yield_now},
-    time::timeout,
-};
+use tokio::{sync::watch, task::yield_now, time::timeout};
 
 /// A count is reused for this many times its duration.
 const REUSE_FACTOR: u32 = 20;
@@ -66,7 +63,7 @@ impl KeyCounts {
         });
         let has_count = latest.borrow().count.is_some();
         if is_due {
-            spawn_local(async move {
+            scheduler::spawn(async move {
                 let begun = Instant::now();
                 let counted = count(&namespace, slots).await.ok();
                 let fresh_until = Some(Instant::now() + (begun.elapsed() * REUSE_FACTOR).min(REUSE_MAX));

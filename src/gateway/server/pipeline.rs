@@ -10,15 +10,20 @@
 //! sends the key's owner one change (`same_key_prefix`).
 
 use crate::commands::row::{Handler, KeyCommand, Request};
+use crate::commands::strings::counters;
 use crate::commands::{run, strings};
 use crate::exec::context::{Context, Expiry};
+use crate::exec::mutation::complete;
 use crate::exec::read_batches::{self, ELEMENT_BYTES, Footprint, Sizes};
 use crate::exec::reply_budget::Reservation;
+use crate::exec::single_op::{SingleOp, reply_to};
 use crate::resp::reply::Reply;
 use crate::server::inline;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use futures_util::future::join_all;
+use meshwork_client::ErrorKind;
+use meshwork_core::value::{Mutation, MutationResult};
 use std::collections::HashMap;
 
 /// The most commands that run concurrently.
@@ -126,8 +131,41 @@ pub(crate) async fn run(ctx: &Context<'_>, requests: &[Request], only_inline: bo
             let done = join_all(writes).await.into_iter();
             done.map(|done| done.map_or_else(|refused| refused, |()| Reply::OK)).collect()
         }
-        all => join_all(all.iter().map(|request| run_command(ctx, request))).await,
+        all => match Box::pin(run_single_ops(ctx, all)).await {
+            Some(replies) => replies,
+            None => join_all(all.iter().map(|request| run_command(ctx, request))).await,
+        },
     }
+}
+
+/// Runs the commands as one batch of the client, without a future for each. `None`: not all are a valid `SingleOp`, and
+/// none has run.
+async fn run_single_ops(ctx: &Context<'_>, requests: &[Request]) -> Option<Vec<Reply>> {
+    let (mut edits, mut conversions) = (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
+    for (command, arguments) in requests {
+        let SingleOp { kind, op, to_reply } = match command.handler {
+            Handler::Key(KeyCommand::Counter(amount)) => counters::increment(amount(&arguments[1..]).ok()?),
+            Handler::Key(KeyCommand::Single(parse)) => parse(&arguments[1..]).ok()?,
+            _ => return None,
+        };
+        edits.push((&arguments[1][..], Mutation { kind, change: op }));
+        conversions.push(to_reply);
+    }
+    let (results, mut replies) = (ctx.namespace.edit_many(&edits).await, Vec::with_capacity(requests.len()));
+    for (at, done) in results.into_iter().enumerate() {
+        let (request, key) = (&requests[at], &requests[at].1[1]);
+        let done = match done {
+            Ok(first @ (MutationResult::Partial { .. }, _)) => Box::pin(complete(ctx, key, first)).await,
+            // Nothing has changed, and the command may have a way for older nodes.
+            Err(error) if *error.kind() == ErrorKind::Unsupported && !error.maybe_applied() => {
+                replies.push(Box::pin(run_command(ctx, request)).await);
+                continue;
+            }
+            done => done,
+        };
+        replies.push(reply_to(ctx, key, &edits[at].1, conversions[at], done).unwrap_or_else(|refused| refused));
+    }
+    Some(replies)
 }
 
 /// Reserves memory for the first of these commands, one or more, and returns how many may run concurrently.

@@ -1,6 +1,6 @@
 //! The statistics of `INFO`: calls and time of each command, errors by code, and network traffic.
 //!
-//! Only the gateway's thread writes them, so a counter needs no atomic addition. The clock is read twice for each group
+//! Each thread has counters of its own, so they need no atomic addition. The clock is read twice for each group
 //! of commands, which share the time equally.
 
 use crate::commands::row::Command;
@@ -12,7 +12,7 @@ use std::{
     io,
     pin::Pin,
     sync::{
-        Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
@@ -27,23 +27,25 @@ const ERROR_CODE_BYTES_MAX: usize = 32;
 /// The interval over which the rate of commands is measured.
 const RATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A counter with one writing thread.
+/// A counter that one thread raises, and any thread reads or resets.
 #[derive(Default)]
-pub(crate) struct Counter(AtomicU64);
+pub(crate) struct Counter {
+    total: AtomicU64,
+    at_reset: AtomicU64,
+}
 
 impl Counter {
     #[inline]
     pub(crate) fn add(&self, amount: u64) {
-        self.0.store(self.get().wrapping_add(amount), Ordering::Relaxed);
+        self.total.store(self.total.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
     }
 
-    #[inline]
     pub(crate) fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.total.load(Ordering::Relaxed).saturating_sub(self.at_reset.load(Ordering::Relaxed))
     }
 
-    fn set(&self, value: u64) {
-        self.0.store(value, Ordering::Relaxed);
+    fn reset(&self) {
+        self.at_reset.store(self.total.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 }
 
@@ -56,40 +58,17 @@ struct CommandStats {
     failed: Counter,
 }
 
-/// See the module.
-pub(crate) struct Stats {
-    pub(crate) accepted: Counter,
-    pub(crate) rejected_connections: Counter,
+/// The counters of one thread.
+#[repr(align(64))]
+pub(crate) struct ThreadStats {
     pub(crate) commands: Counter,
-    pub(crate) commands_per_second: Counter,
-    pub(crate) error_replies: Counter,
     pub(crate) input_bytes: Counter,
     pub(crate) output_bytes: Counter,
     /// Parallel to `COMMANDS`.
     by_command: Box<[CommandStats]>,
-    errors: Mutex<BTreeMap<String, u64>>,
-    /// The node's counters at the last reset. They keep rising, because the node's metrics use them.
-    node_at_reset: Mutex<ShardStats>,
 }
 
-impl Default for Stats {
-    fn default() -> Self {
-        Self {
-            accepted: Counter::default(),
-            rejected_connections: Counter::default(),
-            commands: Counter::default(),
-            commands_per_second: Counter::default(),
-            error_replies: Counter::default(),
-            input_bytes: Counter::default(),
-            output_bytes: Counter::default(),
-            by_command: COMMANDS.iter().map(|_| CommandStats::default()).collect(),
-            errors: Mutex::default(),
-            node_at_reset: Mutex::default(),
-        }
-    }
-}
-
-impl Stats {
+impl ThreadStats {
     #[inline]
     fn of(&self, command: &'static Command) -> &CommandStats {
         // The second row of a command is not in the table (`Command::storing_as`).
@@ -109,6 +88,46 @@ impl Stats {
     pub(crate) fn record_rejection(&self, command: &'static Command) {
         self.of(command).rejected.add(1);
     }
+}
+
+/// The statistics of a gateway.
+#[derive(Default)]
+pub(crate) struct Stats {
+    pub(crate) accepted: Counter,
+    pub(crate) rejected_connections: Counter,
+    commands_per_second: AtomicU64,
+    threads: Mutex<Vec<Arc<ThreadStats>>>,
+    errors: Mutex<BTreeMap<String, u64>>,
+    /// The node's counters at the last reset. They keep rising, because the node's metrics use them.
+    node_at_reset: Mutex<ShardStats>,
+}
+
+impl Stats {
+    fn threads(&self) -> MutexGuard<'_, Vec<Arc<ThreadStats>>> {
+        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// New counters for a thread.
+    pub(crate) fn add_thread(&self) -> Arc<ThreadStats> {
+        let (commands, input_bytes, output_bytes) = Default::default();
+        let by_command = COMMANDS.iter().map(|_| CommandStats::default()).collect();
+        let thread = Arc::new(ThreadStats { commands, input_bytes, output_bytes, by_command });
+        self.threads().push(thread.clone());
+        thread
+    }
+
+    /// The sum of one counter over all threads.
+    pub(crate) fn sum(&self, counter: impl Fn(&ThreadStats) -> &Counter) -> u64 {
+        self.threads().iter().map(|thread| counter(thread).get()).sum()
+    }
+
+    pub(crate) fn commands_per_second(&self) -> u64 {
+        self.commands_per_second.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn error_replies(&self) -> u64 {
+        self.errors.lock().unwrap_or_else(PoisonError::into_inner).values().sum()
+    }
 
     /// Counts a reply if it is an error, and returns whether it is.
     #[inline]
@@ -120,7 +139,6 @@ impl Stats {
 
     #[cold]
     fn record_error(&self, words: &str) {
-        self.error_replies.add(1);
         let is_code = |word: &&str| {
             (1..=ERROR_CODE_BYTES_MAX).contains(&word.len())
                 && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
@@ -133,10 +151,12 @@ impl Stats {
 
     /// `CONFIG RESETSTAT`. `node` has the node's counters now.
     pub(crate) fn reset(&self, node: ShardStats) {
-        let Self { accepted, rejected_connections, commands, error_replies, input_bytes, output_bytes, .. } = self;
-        let by_command = self.by_command.iter().flat_map(|it| [&it.calls, &it.nanos, &it.rejected, &it.failed]);
-        let totals = [accepted, rejected_connections, commands, error_replies, input_bytes, output_bytes];
-        by_command.chain(totals).for_each(|counter| counter.set(0));
+        for thread in &*self.threads() {
+            let by_command = thread.by_command.iter().flat_map(|it| [&it.calls, &it.nanos, &it.rejected, &it.failed]);
+            by_command.chain([&thread.commands, &thread.input_bytes, &thread.output_bytes]).for_each(Counter::reset);
+        }
+        self.accepted.reset();
+        self.rejected_connections.reset();
         self.errors.lock().unwrap_or_else(PoisonError::into_inner).clear();
         *self.node_at_reset.lock().unwrap_or_else(PoisonError::into_inner) = node;
     }
@@ -148,10 +168,15 @@ impl Stats {
 
     /// The fields of `INFO commandstats`.
     pub(crate) fn command_fields(&self) -> Vec<(String, String)> {
-        let used = COMMANDS.iter().zip(&self.by_command).filter(|(_, it)| it.calls.get() + it.rejected.get() > 0);
-        let field = |(command, stats): (&Command, &CommandStats)| {
-            let [calls, nanos, rejected, failed] =
-                [&stats.calls, &stats.nanos, &stats.rejected, &stats.failed].map(Counter::get);
+        let threads = self.threads();
+        let sums = (0..COMMANDS.len()).map(|at| {
+            let counts = threads.iter().map(|thread| &thread.by_command[at]);
+            counts.fold([0; 4], |[calls, nanos, rejected, failed], it| {
+                [calls + it.calls.get(), nanos + it.nanos.get(), rejected + it.rejected.get(), failed + it.failed.get()]
+            })
+        });
+        let used = COMMANDS.iter().zip(sums).filter(|(_, [calls, _, rejected, _])| calls + rejected > 0);
+        let field = |(command, [calls, nanos, rejected, failed]): (&Command, [u64; 4])| {
             let (micros, each) = (nanos / 1_000, nanos as f64 / 1_000.0 / calls.max(1) as f64);
             (
                 format!("cmdstat_{}", command.name.to_lowercase()),
@@ -172,10 +197,11 @@ impl Stats {
     /// Updates `commands_per_second` until the gateway stops.
     pub(crate) async fn measure_rate(&self) {
         loop {
-            let (before, begun) = (self.commands.get(), Instant::now());
+            let (before, begun) = (self.sum(|it| &it.commands), Instant::now());
             tokio::time::sleep(RATE_INTERVAL).await;
-            let commands = self.commands.get().saturating_sub(before);
-            self.commands_per_second.set((commands as f64 / begun.elapsed().as_secs_f64()).round() as u64);
+            let commands = self.sum(|it| &it.commands).saturating_sub(before);
+            let rate = (commands as f64 / begun.elapsed().as_secs_f64()).round() as u64;
+            self.commands_per_second.store(rate, Ordering::Relaxed);
         }
     }
 }
@@ -183,7 +209,7 @@ impl Stats {
 /// A socket that counts its bytes.
 pub(crate) struct Metered<'a, S> {
     pub(crate) stream: S,
-    pub(crate) stats: &'a Stats,
+    pub(crate) stats: &'a ThreadStats,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Metered<'_, S> {

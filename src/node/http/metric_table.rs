@@ -115,6 +115,12 @@ table! {
         HTTP_REFUSALS: Counter "meshwork_http_refusals_total" []
             "Requests over HTTP refused for their host, token, rights, origin or size.";
         IN_FLIGHT: Gauge "meshwork_in_flight" [] "Requests in flight.";
+        /// A turn is work that the shard's thread does without a break, for the node or for Redis clients. New requests
+        /// wait for it. Time in which the system preempts the thread counts too, so long turns on all shards mean too
+        /// few cores or a CPU limit.
+        LONGEST_TURN: Gauge "meshwork_shard_longest_turn_seconds" ["shard"]
+            "The longest turn of a shard in the last 30 to 60 seconds.";
+        SLOW_TURNS: Counter "meshwork_shard_slow_turns_total" ["shard"] "Turns of a shard that took over 0.5 ms.";
     }
     "Namespaces" {
         /// `op` is `get`, `put`, `delete` or `touch`. Reads that a client in the node's process serves from the local

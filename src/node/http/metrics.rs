@@ -7,6 +7,7 @@ use super::{HttpServer, metric_table as table, request_metrics};
 use crate::shared::Shared;
 use crate::storage::{Disk, get};
 use crate::telemetry::rejections::Rejections;
+use crate::telemetry::turns::Turns;
 use axum::{
     extract::State,
     http::header,
@@ -27,6 +28,7 @@ fn render(shared: &Shared, refused: u64) -> String {
         feed_stats(&shared.stats());
         feed_status(&shared.status(), &shared.round_trips());
         feed_host(shared);
+        feed_turns(&shared.turns);
         table::HTTP_REFUSALS.counter(&[]).absolute(refused);
         feed_refusals(&shared.rejections);
         if let Some(store) = &shared.store {
@@ -96,6 +98,14 @@ fn feed_stats(stats: &ShardStats) {
         ("short", stats.partitions_short),
     ] {
         table::PARTITIONS.gauge(&[state]).set(float(count));
+    }
+}
+
+fn feed_turns(shards: &[Turns]) {
+    for (shard, turns) in shards.iter().enumerate() {
+        let shard = shard.to_string();
+        table::LONGEST_TURN.gauge(&[&shard]).set(turns.longest().as_secs_f64());
+        table::SLOW_TURNS.counter(&[&shard]).absolute(turns.slow());
     }
 }
 

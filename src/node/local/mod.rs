@@ -30,9 +30,12 @@ use meshwork_core::{
         local::{InlineMode, LocalLink, LocalSender, OnFrames, Permission, ValueSize, Wanted},
     },
 };
-use std::sync::{
-    Arc,
-    atomic::{AtomicU32, AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 /// Numbers the local links of all nodes in this process; wraps after 2^32 links. Number 0 stands for all inline
@@ -85,6 +88,18 @@ impl LocalLink for NodeLink {
 
     fn node(&self) -> NodeId {
         self.shared.hello.node
+    }
+
+    fn start_on_shard(&self, shard: u16, start: Box<dyn FnOnce() + Send>) {
+        if shard < self.shards() {
+            self.shared.send_to(shard, WorkerMessage::Start(start));
+        }
+    }
+
+    fn record_turn(&self, shard: u16, took: Duration) {
+        if let Some(turns) = self.shared.turns.get(usize::from(shard)) {
+            turns.record(took);
+        }
     }
 
     fn hit(

@@ -70,6 +70,8 @@ pub(crate) enum WorkerMessage {
     Stored { through: u64 },
     /// This shard's writes from this ticket on were not stored.
     StoreFailed { from: u64 },
+    /// See `LocalLink::start_on_shard`.
+    Start(Box<dyn FnOnce() + Send>),
     /// Panic, as a bug would.
     #[cfg(test)]
     Panic,
@@ -96,6 +98,7 @@ impl Weighted for WorkerMessage {
             | Self::Message { .. }
             | Self::Stored { .. }
             | Self::StoreFailed { .. }
+            | Self::Start(_)
             | Self::KeysChanged => 0,
             #[cfg(test)]
             Self::Panic => 0,
@@ -122,6 +125,7 @@ impl fmt::Debug for WorkerMessage {
             Self::Report(_) => "Report",
             Self::Publish { .. } => "Publish",
             Self::KeysChanged => "KeysChanged",
+            Self::Start(_) => "Start",
             Self::Stored { .. } => "Stored",
             Self::StoreFailed { .. } => "StoreFailed",
             #[cfg(test)]

@@ -24,6 +24,7 @@ use crate::storage::Store;
 use crate::telemetry::hot_and_slow;
 use crate::telemetry::rejections::Rejections;
 use crate::telemetry::request_stats::{self, LocalHits, NamespaceStats};
+use crate::telemetry::turns::Turns;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use meshwork_core::{
     id::{ClusterId, NodeId},
@@ -119,6 +120,8 @@ pub(crate) struct Shared {
     /// One per shard: the cache hits of those callers.
     pub(crate) local_hits: Vec<LocalHits>,
     /// One per shard.
+    pub(crate) turns: Vec<Turns>,
+    /// One per shard.
     pub(crate) mailboxes: Vec<Mailbox<WorkerMessage>>,
     pub(crate) routing: ArcSwapOption<Routing>,
     /// For callers in this process. Each worker has its own copy.
@@ -177,6 +180,7 @@ impl Shared {
             clocks,
             shards: (0..shards).map(|_| ShardLock::default()).collect(),
             local_hits: (0..shards).map(|_| LocalHits::default()).collect(),
+            turns: (0..shards).map(|_| Turns::default()).collect(),
             mailboxes: (0..shards).map(|_| Mailbox::new(crate::shared::mailbox::MAILBOX_BYTES_MAX)).collect(),
             routing: ArcSwapOption::empty(),
             access: ArcSwap::default(),

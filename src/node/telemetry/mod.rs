@@ -8,3 +8,4 @@ pub(crate) mod rejections;
 pub(crate) mod request_stats;
 #[cfg_attr(not(feature = "otlp"), path = "traces_noop.rs")]
 pub(crate) mod traces;
+pub(crate) mod turns;

@@ -195,7 +195,9 @@ impl Worker {
             self.out.watched_writes.begin(caller, &request);
         }
         self.out.traces.coordinates(now.mono, caller, &request);
+        self.out.set_caller(Some(LinkId(caller.link)));
         self.shard.handle(now, ShardInput::Client { caller, hash, request }, &mut self.out);
+        self.out.set_caller(None);
         self.out.traces.pauses();
         self.out.request_stats.settle(request.key);
     }
@@ -304,6 +306,7 @@ impl Worker {
                     self.on_stop_notice(now, name, from.node, id);
                     Ok(())
                 }
+
                 Ok(Some(message)) => {
                     self.out.traces.arrived(&mut decoder);
                     let message = self.on_time(now, name, message);

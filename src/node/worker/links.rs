@@ -4,14 +4,20 @@
 //! slot's next link. If two nodes dial each other at once, several links to one peer shard exist, and the oldest is
 //! used. Callers in this process have ids too, but no slots.
 
+use crate::worker::coalescer::LinkPace;
 use crate::worker::outbox::DialTarget;
 use crate::worker::request_age::RequestAge;
 use bytes::BytesMut;
 use meshwork_core::{
     id::NodeId, input::PeerShard, limits::WRITE_TIMEOUT, time::Mono, value::Hlc, wire::local::OnFrames,
 };
-use meshwork_transport::Link;
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use meshwork_transport::{Link, Role};
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    net::SocketAddr,
+    time::Duration,
+};
 
 /// A link's id. It is unique within its node for longer than any request lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -71,6 +77,7 @@ pub(crate) struct LinkEntry {
     pub(crate) in_flight: usize,
     /// Written to since the last flush.
     pub(crate) touched: bool,
+    pub(crate) pace: LinkPace,
     /// Bytes that it may still queue. The first write of each batch recomputes this.
     pub(crate) queue_allowance: usize,
     /// Bytes queued for it, as counted in the thread's budget.
@@ -92,6 +99,13 @@ impl LinkEntry {
     pub(crate) fn on_reply_lost(&mut self, now: Mono) {
         self.replies_lost_until = now + WRITE_TIMEOUT;
     }
+}
+
+/// See `LinkPace::node_tag`. Where nodes share a certificate, their addresses tell them apart.
+fn node_tag(link: &Link) -> Option<u64> {
+    let peer = Some(link.peer()).filter(|peer| peer.role == Role::Node)?;
+    let address = (peer.name == "*").then(|| link.remote_address().ip());
+    Some(BuildHasherDefault::<DefaultHasher>::new().hash_one((&peer.name, address)))
 }
 
 /// A caller in this process.
@@ -132,6 +146,8 @@ impl Links {
         let place = &mut self.slots[slot as usize];
         place.generation += 1;
         let name = LinkId::slot(self.shard, place.generation, slot);
+        let mut pace = LinkPace::default();
+        pace.node_tag = node_tag(&link);
         place.entry = Some(LinkEntry {
             name,
             link,
@@ -139,6 +155,7 @@ impl Links {
             request_age: RequestAge::default(),
             in_flight: 0,
             touched: false,
+            pace,
             queue_allowance: 0,
             queued: 0,
             taken: 0,
@@ -192,13 +209,16 @@ impl Links {
         })
     }
 
-    /// The round trip of each link to another node.
-    pub(crate) fn round_trips(&self) -> Vec<(NodeId, Duration)> {
-        let trip = |entry: &LinkEntry| match entry.kind {
-            LinkKind::Node { peer, .. } => Some((peer.node, entry.link.rtt())),
+    /// The round trip of each link to another node. The link remembers it.
+    pub(crate) fn update_round_trips(&mut self) -> Vec<(NodeId, Duration)> {
+        let trip = |entry: &mut LinkEntry| match entry.kind {
+            LinkKind::Node { peer, .. } => {
+                entry.pace.round_trip = entry.link.rtt();
+                Some((peer.node, entry.pace.round_trip))
+            }
             LinkKind::Client { .. } => None,
         };
-        self.iter().filter_map(trip).collect()
+        self.iter_mut().filter_map(trip).collect()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &LinkEntry> {

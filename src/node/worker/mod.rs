@@ -6,13 +6,14 @@
 //!
 //! - A request's path: `inbound` (decoding, admission), `acl`, `request_age`, the core, `outbox` (replies, peer
 //!   messages).
-//! - Links: `handshake`, `links` (the table), `link_memory` (queue limits).
+//! - Links: `handshake`, `links` (the table), `link_memory` (queue limits), `coalescer` (when to flush).
 //! - Notifications: `watch` (changed keys), `pubsub` (channels).
 //! - Node-wide tasks, run by shard 0: `control_plane`, `discovery`, `cert_reload`.
 //! - The graceful stop: `shutdown`.
 
 mod acl;
 pub(crate) mod cert_reload;
+mod coalescer;
 pub(crate) mod control_plane;
 pub(crate) mod discovery;
 pub(crate) mod handshake;
@@ -47,7 +48,15 @@ use meshwork_core::wire::local;
 use meshwork_core::wire::peek::Ahead;
 use meshwork_core::wire::peer::PeerMessage;
 use meshwork_transport::{Endpoint, FrameReader, Frames, Link, LinkError, Role};
-use std::{cell::RefCell, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    future::poll_fn,
+    rc::Rc,
+    sync::Arc,
+    task::{Poll, Waker},
+    time::Duration,
+};
 use tokio::{sync::Notify, task::JoinHandle};
 
 /// The worker checks a client's send queue after this many frames.
@@ -103,6 +112,8 @@ pub(crate) struct Worker {
     /// The hits of local callers that the shard's statistics already include.
     hits_counted: u64,
     rearm: Rc<Notify>,
+    /// Wakes `run_deferred`; `None` while that task is awake.
+    flush_later: Option<Waker>,
 }
 
 /// The reference through which a thread's tasks share its worker.
@@ -144,6 +155,7 @@ impl Worker {
             ticked: Mono::default(),
             hits_counted: 0,
             rearm: Rc::new(Notify::new()),
+            flush_later: None,
         }
     }
 
@@ -254,6 +266,11 @@ impl Worker {
         if self.due < self.armed {
             self.rearm.notify_one();
         }
+        if let Some(waker) = self.flush_later.take_if(|_| self.out.is_holding()) {
+            waker.wake();
+        }
+        let shared = &self.out.shared;
+        shared.turns[usize::from(self.out.shard)].record(shared.clocks.mono().since(now.mono));
     }
 
     /// Runs the shard's timeouts, and publishes its statistics once per `TICK`.
@@ -262,6 +279,7 @@ impl Worker {
         if now.mono.since(self.ticked) >= TICK {
             self.ticked = now.mono;
             self.note_late(now.mono);
+            self.out.shared.turns[usize::from(self.out.shard)].age(now.mono);
             self.out.traces.sweep(now.mono);
             if self.control.is_some() {
                 let shared = &self.out.shared;
@@ -277,7 +295,7 @@ impl Worker {
             let held = |namespace| (self.shard.memory_of(namespace), self.shard.evictions_of(namespace));
             let mut namespace_stats = self.out.request_stats.namespace_stats(held);
             namespace_stats.extend(self.shard.request_stats().namespace_stats(|_| (0, 0)));
-            let round_trips = self.out.links.round_trips();
+            let round_trips = self.out.links.update_round_trips();
             self.out.shared.publish_stats(self.out.shard, namespace_stats, hints, round_trips);
             self.out.shared.publish_traffic(self.out.shard, self.out.request_stats.traffic(now.mono));
             if let Some(control) = &mut self.control {
@@ -349,6 +367,7 @@ impl Worker {
                 }
             }
             WorkerMessage::PeerHello { hello, wall } => self.on_peer_hello(now, hello, wall),
+            WorkerMessage::Start(start) => start(),
             #[cfg(test)]
             WorkerMessage::Panic => panic!("as a bug would"),
         }
@@ -546,6 +565,26 @@ pub(crate) async fn run_timer(worker_ref: WorkerRef) {
             }
             () = rearm.notified() => {}
         }
+    }
+}
+
+/// Flushes the links that hold spare copies, at the next tick of the timer.
+pub(crate) async fn run_deferred(worker_ref: WorkerRef) {
+    loop {
+        let is_holding = poll_fn(|context| {
+            let worker = &mut *worker_ref.borrow_mut();
+            if worker.out.is_holding() {
+                return Poll::Ready(());
+            }
+            worker.flush_later = Some(context.waker().clone());
+            Poll::Pending
+        });
+        is_holding.await;
+        // tokio rounds this up to its next millisecond.
+        tokio::time::sleep(Duration::from_micros(1)).await;
+        let worker = &mut *worker_ref.borrow_mut();
+        let now = worker.shared().clocks.mono();
+        worker.out.flush_held(now);
     }
 }
 

@@ -1,4 +1,5 @@
-//! Encodes the core's effects as frames, directly into the send buffers of links. Each link is flushed once per batch.
+//! Encodes the core's effects as frames, directly into the send buffers of links. Each link is flushed once per batch,
+//! unless it has only copies that no reply waits for (`coalescer`).
 //!
 //! Every queue is bounded (`link_memory`). A full link to a peer drops further messages, and the core's timeouts handle
 //! the loss. A client with a full link gets `Overloaded` instead of a value. Messages for a peer without a link wait in
@@ -10,6 +11,7 @@ use crate::shared::message::{AddressBook, CrossShardRequest, LinkFrames, WorkerM
 use crate::storage::{self, Writes};
 use crate::telemetry::request_stats::RequestStats;
 use crate::telemetry::traces::Traces;
+use crate::worker::coalescer::Coalescer;
 use crate::worker::link_memory::LinkBudget;
 use crate::worker::links::{LinkId, Links, StoppedNodes};
 use crate::worker::watch;
@@ -82,6 +84,7 @@ pub(crate) struct Outbox {
     pub(crate) traces: Traces,
     touched: Vec<LinkId>,
     touched_locals: Vec<LinkId>,
+    coalescer: Coalescer,
     /// For other threads, by thread.
     replies: Vec<Vec<LinkFrames>>,
     requests: Vec<Vec<CrossShardRequest>>,
@@ -110,6 +113,7 @@ impl Outbox {
             now: Mono::default(),
             touched: Vec::new(),
             touched_locals: Vec::new(),
+            coalescer: Coalescer::default(),
             replies: (0..shards).map(|_| Vec::new()).collect(),
             requests: (0..shards).map(|_| Vec::new()).collect(),
             touched_workers: Vec::new(),
@@ -120,6 +124,12 @@ impl Outbox {
     /// Appends a frame to a link's queue. Returns `false` if the link is closed, or may queue fewer than `least` bytes.
     #[inline]
     pub(crate) fn frame(&mut self, name: LinkId, least: usize, encode: impl FnOnce(&mut BytesMut)) -> bool {
+        self.queue(name, least, false, encode)
+    }
+
+    /// As `frame`. `is_copy`: the frame is a copy of the current write.
+    #[inline]
+    fn queue(&mut self, name: LinkId, least: usize, is_copy: bool, encode: impl FnOnce(&mut BytesMut)) -> bool {
         let Some(entry) = self.links.get(name) else { return false };
         if !entry.touched {
             entry.touched = true;
@@ -138,6 +148,10 @@ impl Outbox {
             encode(buffer);
             length = buffer.len() - before;
         });
+        entry.pace.on_frame(length, is_copy);
+        if is_copy && sent.is_ok() {
+            self.coalescer.on_copy(name, &mut entry.pace);
+        }
         entry.queue_allowance = entry.queue_allowance.saturating_sub(length);
         self.budget.recount(entry.queued + length, entry);
         sent.is_ok()
@@ -240,6 +254,25 @@ impl Outbox {
         }
     }
 
+    #[inline]
+    fn send_message(&mut self, to: PeerShard, is_copy: bool, message: &PeerMessage<'_>) {
+        let trace = self.traces.sends(to, message);
+        let encode = |buffer: &mut BytesMut| match trace {
+            None => message.encode(buffer),
+            Some(trace) => trace.encode(buffer, |buffer| message.encode(buffer)),
+        };
+        match self.links.of_peer(to) {
+            Some(name) => drop(self.queue(name, 1, is_copy, encode)),
+            None => self.send_to_peer(to, None, encode),
+        }
+    }
+
+    /// Names the link of the client whose request runs next; `None` after it.
+    #[inline]
+    pub(crate) fn set_caller(&mut self, name: Option<LinkId>) {
+        self.coalescer.caller = name.and_then(|name| self.links.get(name)?.pace.node_tag);
+    }
+
     /// Passes a message to a shard of this node, as the replay of a batch log does. A full mailbox drops it.
     #[cold]
     fn send_to_own_shard(&mut self, shard: u16, encode: impl FnOnce(&mut BytesMut)) {
@@ -330,12 +363,30 @@ impl Outbox {
         while let Some(name) = self.touched.pop() {
             if let Some(entry) = self.links.get(name) {
                 entry.touched = false;
-                entry.link.flush();
+                if self.coalescer.is_due(self.now, name, &mut entry.pace) {
+                    entry.link.flush();
+                }
             }
         }
         self.flush_locals();
         while let Some(shard) = self.touched_workers.pop() {
             self.send_to_worker(shard);
+        }
+    }
+
+    /// Whether copies wait for `flush_held`.
+    pub(crate) fn is_holding(&self) -> bool {
+        self.coalescer.is_holding()
+    }
+
+    /// Sends the copies that have waited for the timer.
+    pub(crate) fn flush_held(&mut self, now: Mono) {
+        for name in self.coalescer.take_held() {
+            if let Some(entry) = self.links.get(name)
+                && entry.pace.release(now)
+            {
+                entry.link.flush();
+            }
         }
     }
 
@@ -379,9 +430,20 @@ impl Outbox {
 impl ShardOutbox for Outbox {
     #[inline]
     fn send(&mut self, to: PeerShard, message: &PeerMessage<'_>) {
-        match self.traces.sends(to, message) {
-            None => self.send_to_peer(to, None, |buffer| message.encode(buffer)),
-            Some(trace) => self.send_to_peer(to, None, |buffer| trace.encode(buffer, |buffer| message.encode(buffer))),
+        self.send_message(to, false, message);
+    }
+
+    #[inline]
+    fn send_copy(&mut self, to: PeerShard, message: &PeerMessage<'_>) {
+        self.send_message(to, true, message);
+    }
+
+    #[inline]
+    fn end_copies(&mut self, needed: u8) {
+        for name in self.coalescer.end_copies(needed) {
+            if let Some(entry) = self.links.get(name) {
+                entry.pace.hurry();
+            }
         }
     }
 

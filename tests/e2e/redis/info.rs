@@ -2,6 +2,7 @@
 
 use super::pubsub::mesh;
 use crate::support::resp::{Client, Redis, port};
+use crate::support::wait::{LIMIT, wait_for};
 
 /// The value of a field in an answer to `INFO`.
 fn field<'a>(info: &'a str, name: &str) -> &'a str {
@@ -26,8 +27,12 @@ fn the_eviction_policy_and_the_keys_are_those_of_each_database() {
     let average: u64 = field(&info, "db0").rsplit('=').next().and_then(|it| it.parse().ok()).expect("a number");
     assert!((800_000..=1_001_000).contains(&average), "{info}");
     assert!(!info.contains("db1:") && !info.contains("cmdstat_"), "{info}");
+    // The node publishes its memory figures twice a second.
     for name in ["used_memory", "maxmemory", "total_net_input_bytes", "total_net_output_bytes", "maxclients"] {
-        assert!(field(&info, name).parse::<u64>().is_ok_and(|value| value > 0), "{name}: {info}");
+        wait_for(LIMIT, &format!("{name} to be above 0"), || {
+            let info = client.ask("INFO");
+            if field(&info, name).parse::<u64>().is_ok_and(|value| value > 0) { Ok(()) } else { Err(info) }
+        });
     }
 }
 

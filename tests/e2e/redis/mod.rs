@@ -23,6 +23,7 @@ mod no_ops;
 mod pubsub;
 mod scripts;
 mod streams;
+mod threads;
 mod tls;
 mod tracking;
 mod transactions;

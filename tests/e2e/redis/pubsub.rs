@@ -8,8 +8,9 @@ use crate::support::{
     wait::{LIMIT, wait_for, wait_until},
 };
 
+/// With two shards, the clients of a test are on different threads.
 pub(super) fn mesh(nodes: usize) -> Mesh {
-    Mesh::start(Plan { nodes, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() })
+    Mesh::start(Plan { nodes, shards: 2, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() })
 }
 
 /// Commands, each with how many answers and messages follow it.

@@ -493,8 +493,10 @@ fn background_work_comes_down_to_the_low_side_of_85_percent_and_then_rests() {
     let mut table = memtable(4 << 20);
     fill(&mut table, 0, 60_000, 100);
     assert!(table.accounted() * 100 > table.limit() * 95);
-    let mut calls = 0;
+    let (mut calls, mut evicted) = (0, table.stats().evictions);
     while table.work(Wall(2), 100) {
+        let before = std::mem::replace(&mut evicted, table.stats().evictions);
+        assert!(evicted - before <= 100, "a segment has over 200 records, and takes several calls");
         calls += 1;
         assert!(calls < 1_000);
     }
@@ -503,6 +505,21 @@ fn background_work_comes_down_to_the_low_side_of_85_percent_and_then_rests() {
     let before = *table.stats();
     assert!(!table.work(Wall(3), 100));
     assert_eq!(*table.stats(), before);
+}
+
+#[test]
+fn the_expiry_sweep_stops_inside_a_segment() {
+    let mut table = memtable(4 << 20);
+    for number in 0..1_000u64 {
+        let entry = Entry { expires_at: Some(Wall(10)), ..value(1, b"short") };
+        assert_eq!(put(&mut table, 1, EVICTABLE, &number.to_be_bytes(), &entry), Put::Applied { pin: None });
+    }
+    let mut left = 1_000;
+    for _ in 0..100 {
+        table.work(Wall(100_000), 50);
+        assert!(std::mem::replace(&mut left, table.stats().entries) <= left + 50);
+    }
+    assert_eq!(left, 0);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 use super::Connection;
 use crate::commands::connection::SubscriptionKind;
 use crate::commands::row::{Handler, KeyCommand, Request};
+use crate::exec::scheduler;
 use crate::pubsub::subscriptions::Redirect;
 use crate::pubsub::tracking::name_of;
 use crate::resp::errors;
@@ -13,7 +14,6 @@ use crate::resp::parser::number;
 use crate::resp::reply::{Protocol, Reply};
 use bytes::Bytes;
 use std::{collections::HashSet, sync::Arc};
-use tokio::task::spawn_local;
 
 /// The most prefixes of one client. Each change is compared with all of them.
 const PREFIXES_MAX: usize = 100;
@@ -151,7 +151,9 @@ impl Connection {
         let new: Vec<_> = new.collect();
         if !new.is_empty() {
             let (shared, database, namespace) = (self.shared.clone(), self.database, self.namespace.clone());
-            spawn_local(async move { shared.broker.tracking.expire(&shared.broker, database, namespace, new).await });
+            scheduler::spawn(
+                async move { shared.broker.tracking.expire(&shared.broker, database, namespace, new).await },
+            );
         }
     }
 

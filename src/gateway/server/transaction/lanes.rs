@@ -5,14 +5,16 @@
 //! the commit.
 
 use super::{GROUP_MAX, Job, Outcome, Transactions};
+use crate::exec::scheduler;
 use crate::resp::reply::Reply;
 use foldhash::fast::RandomState;
 use std::{
     collections::{HashMap, VecDeque},
     hash::BuildHasher,
     rc::Rc,
+    sync::{MutexGuard, PoisonError},
 };
-use tokio::{sync::oneshot, task::spawn_local};
+use tokio::sync::oneshot;
 
 /// Only so many keys of one submission choose its lane.
 const KEYS_MAX: usize = 64;
@@ -25,7 +27,7 @@ struct Submission {
     outcomes: oneshot::Sender<Vec<Outcome>>,
 }
 
-/// The lanes of one gateway. Each has a task while it has work.
+/// The lanes of one gateway. Each has a task while it has work, on the thread of its first job.
 #[derive(Default)]
 pub(super) struct Lanes {
     hasher: RandomState,
@@ -84,12 +86,16 @@ impl Lanes {
 }
 
 impl Transactions {
+    fn lanes(&self) -> MutexGuard<'_, Lanes> {
+        self.shared.transactions.lanes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Runs jobs in order, and returns their outcomes. They run to their end even if the caller stops waiting.
     pub(crate) async fn run(self: &Rc<Self>, jobs: Vec<Job>) -> Vec<Outcome> {
         let (count, (sender, outcomes)) = (jobs.len(), oneshot::channel());
-        let new_lane = self.lanes.borrow_mut().push(jobs, sender);
+        let new_lane = self.lanes().push(jobs, sender);
         if let Some(lane) = new_lane {
-            spawn_local(self.clone().serve_lane(lane));
+            scheduler::spawn(self.clone().serve_lane(lane));
         }
         let lost = || Outcome::Unknown(Reply::Error("UNKNOWN the node stopped during the transaction".to_owned()));
         outcomes.await.unwrap_or_else(|_| std::iter::repeat_with(lost).take(count).collect())
@@ -97,14 +103,14 @@ impl Transactions {
 
     async fn serve_lane(self: Rc<Self>, lane: u64) {
         loop {
-            let group = self.lanes.borrow_mut().take_group(lane);
+            let group = self.lanes().take_group(lane);
             if group.is_empty() {
                 return;
             }
             let jobs: Vec<&Job> = group.iter().flat_map(|submission| &submission.jobs).collect();
             let mut outcomes = self.run_group(&jobs).await.into_iter();
             for submission in group {
-                self.lanes.borrow_mut().leave(&submission.keys);
+                self.lanes().leave(&submission.keys);
                 // The connection may have closed.
                 let _ = submission.outcomes.send(outcomes.by_ref().take(submission.jobs.len()).collect());
             }

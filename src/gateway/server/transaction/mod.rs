@@ -16,21 +16,23 @@ mod lanes;
 mod script;
 mod session;
 
+use crate::Options;
 use crate::commands::connection::ConnectionCommand;
 use crate::commands::row::{Command, Handler, Request};
 use crate::exec::rights::Rights;
 use crate::resp::reply::{Protocol, Reply};
-use crate::scripting::cache::ScriptCache;
-use crate::scripting::interpreters::Interpreters;
+use crate::scripting::cache::{CompiledScripts, ScriptCache};
+use crate::scripting::interpreters::{Interpreters, ScriptThreads};
 use crate::server::Shared;
 use crate::server::multi::Watches;
 use bytes::Bytes;
 use meshwork_client::{Namespace, TransactionHost};
 use std::{
-    cell::{Cell, RefCell},
     hash::{BuildHasher, RandomState},
-    rc::Rc,
-    sync::Arc,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -55,7 +57,7 @@ pub(crate) struct Job {
     pub(crate) protocol: Protocol,
     pub(crate) rights: Rights,
     /// The host name that the client asked for with TLS.
-    pub(crate) server_name: Option<Rc<str>>,
+    pub(crate) server_name: Option<Arc<str>>,
     /// Whether the client caches what it reads, and so needs `Outcome::Done::script_reads`.
     pub(crate) is_tracked: bool,
 }
@@ -98,40 +100,55 @@ pub(crate) fn runs_in_job(command: &Command) -> bool {
     )
 }
 
-/// The transactions and scripts of one gateway.
+/// The state of transactions and scripts that all threads of a gateway share.
+pub(crate) struct TransactionState {
+    lanes: Mutex<lanes::Lanes>,
+    pub(crate) compiled: CompiledScripts,
+    script_threads: ScriptThreads,
+    /// The source of random numbers, and how many it has given.
+    random: (RandomState, AtomicU64),
+    /// The last answer to `TIME` in a script.
+    script_time: Mutex<Duration>,
+}
+
+impl TransactionState {
+    /// Long scripts run on the blocking threads of the current runtime.
+    pub(crate) fn new(options: &Options) -> Self {
+        let script_memory = usize::try_from(options.messages_max.saturating_mul(2)).unwrap_or(usize::MAX);
+        Self {
+            lanes: Mutex::default(),
+            compiled: CompiledScripts::default(),
+            script_threads: ScriptThreads::new(script_memory),
+            random: Default::default(),
+            script_time: Mutex::default(),
+        }
+    }
+}
+
+/// Runs the transactions and scripts of one thread.
 pub(crate) struct Transactions {
     shared: Arc<Shared>,
     /// The namespace of each database.
     namespaces: Vec<Namespace>,
     host: TransactionHost,
-    lanes: RefCell<lanes::Lanes>,
-    pub(crate) scripts: ScriptCache,
+    scripts: ScriptCache,
     interpreters: Interpreters,
-    /// The source of random numbers, and how many it has given.
-    random: (RandomState, Cell<u64>),
-    /// The last answer to `TIME` in a script.
-    script_time: Cell<Duration>,
 }
 
 impl Transactions {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        let script_memory = usize::try_from(shared.options.messages_max.saturating_mul(2)).unwrap_or(usize::MAX);
         Self {
             namespaces: (0..shared.options.databases.len()).map(|database| shared.namespace(database)).collect(),
             host: shared.mesh.transaction_host(),
-            lanes: RefCell::default(),
-            scripts: ScriptCache::new(shared.mesh.clone()),
-            interpreters: Interpreters::new(script_memory),
-            random: Default::default(),
-            script_time: Cell::default(),
+            scripts: ScriptCache::new(shared.mesh.clone(), shared.transactions.compiled.clone()),
+            interpreters: Interpreters::new(shared.transactions.script_threads.clone()),
             shared,
         }
     }
 
     /// A random number for a new transaction, and the one that all of them share.
     fn random_numbers(&self) -> (u64, u64) {
-        let (hasher, count) = &self.random;
-        count.set(count.get() + 1);
-        (hasher.hash_one(count.get()), hasher.hash_one(0u64))
+        let (hasher, count) = &self.shared.transactions.random;
+        (hasher.hash_one(count.fetch_add(1, Ordering::Relaxed) + 1), hasher.hash_one(0u64))
     }
 }

@@ -15,6 +15,7 @@ use crate::server::{flush, info};
 use bytes::{Bytes, BytesMut};
 use meshwork_core::{time::Wall, wire::pubsub::Purpose};
 use meshwork_lua::{Aborted, Invocation, Stop, is_nesting_error};
+use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 /// A script with more bytes of code and arguments runs on a thread at once, because loading them cannot be interrupted.
@@ -217,9 +218,10 @@ impl Transactions {
     fn next_script_time(&self, now: Wall) -> Duration {
         // A random offset keeps the scripts of different nodes apart.
         let wanted = Duration::from_millis(now.0) + Duration::from_micros(self.random_numbers().0 % 1_000);
-        let next = self.script_time.get() + Duration::from_micros(1);
+        let mut last = self.shared.transactions.script_time.lock().unwrap_or_else(PoisonError::into_inner);
+        let next = *last + Duration::from_micros(1);
         let time = if next.saturating_sub(wanted) < TIME_AHEAD_MAX { next.max(wanted) } else { wanted };
-        self.script_time.set(time);
+        *last = time;
         time
     }
 
@@ -241,7 +243,7 @@ impl Transactions {
                     return refusal;
                 }
                 let reply = flush::run(&self.shared, true, &[cache::NAMESPACE.to_owned()], true).await;
-                self.scripts.clear();
+                self.shared.transactions.compiled.clear();
                 pubsub::commands::send_to_other_nodes(&self.shared.broker, Purpose::ScriptFlush, &[], &[]);
                 reply
             }

@@ -1,0 +1,177 @@
+//! The state that connections share, and the lookups on it that several commands need.
+
+use crate::Options;
+use crate::exec::COMMAND_TIMEOUT;
+use crate::exec::blocked_clients::BlockedClients;
+use crate::exec::buffer_budget::BufferBudget;
+use crate::exec::context::KeyLocks;
+use crate::exec::rights::Rights;
+use crate::pubsub::subscriptions::Subscriptions;
+use crate::pubsub::{Broker, commands};
+use crate::resp::{parser::number, reply::Reply, slots::Slots};
+use crate::server::auth::{AuthState, Authenticator};
+use crate::server::clients::Clients;
+use crate::server::cluster::Cluster;
+use crate::server::key_counts::KeyCounts;
+use crate::server::stats::{Stats, ThreadStats};
+use crate::server::transaction::TransactionState;
+use bytes::Bytes;
+use meshwork_client::{ClientControl, ControlReply, Mesh, Namespace, NamespaceId, NamespaceSettings, NodeStatus};
+use meshwork_core::wire::local::{LocalLink, Permission};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::AtomicUsize},
+    time::{Duration, Instant},
+};
+use tokio::sync::watch;
+
+/// Each thread has a copy with its own `mesh` and `thread_stats`. All copies share the rest.
+#[derive(Clone)]
+pub(crate) struct Shared {
+    /// A client is fastest on the thread that has built it.
+    pub(crate) mesh: Mesh,
+    pub(crate) thread_stats: Arc<ThreadStats>,
+    pub(crate) options: Options,
+    /// The namespace of each database.
+    pub(crate) namespace_ids: Arc<[NamespaceId]>,
+    pub(crate) address: SocketAddr,
+    pub(crate) started: Instant,
+    pub(crate) locks: Arc<KeyLocks>,
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) buffer_budget: Arc<BufferBudget>,
+    /// `None`: the gateway presents itself as a standalone server.
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) blocked: Arc<BlockedClients>,
+    /// `None`: only this machine can connect.
+    pub(crate) authenticator: Option<Arc<Authenticator>>,
+    pub(crate) stopping: watch::Sender<bool>,
+    pub(crate) connections: Arc<AtomicUsize>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) stats: Arc<Stats>,
+    pub(crate) key_counts: Arc<KeyCounts>,
+    pub(crate) transactions: Arc<TransactionState>,
+}
+
+impl Shared {
+    /// The state for the current thread. Long scripts run on the blocking threads of its runtime.
+    pub(super) fn new(
+        mesh: Mesh,
+        options: Options,
+        authenticator: Option<Authenticator>,
+        address: SocketAddr,
+        stopping: watch::Sender<bool>,
+    ) -> Self {
+        let cluster = options.cluster.zip(mesh.local_node()).map(|(machine, node)| {
+            let ip = if address.ip().is_unspecified() { machine } else { address.ip() };
+            Arc::new(Cluster::new(node.clone(), SocketAddr::new(ip, address.port()), &options))
+        });
+        let subscriptions = Arc::new(Subscriptions::new(options.messages_max));
+        let buffer_budget = Arc::new(BufferBudget::new(
+            subscriptions.beside().clone(),
+            subscriptions.held().clone(),
+            options.messages_max,
+        ));
+        let broker =
+            Arc::new(Broker::new(mesh.clone(), options.databases.clone(), subscriptions, buffer_budget.budget.clone()));
+        let stats = Arc::new(Stats::default());
+        Self {
+            cluster,
+            authenticator: authenticator.map(Arc::new),
+            mesh,
+            buffer_budget,
+            broker,
+            namespace_ids: options.databases.iter().map(|name| NamespaceId::of(name)).collect(),
+            transactions: Arc::new(TransactionState::new(&options)),
+            options,
+            address,
+            started: Instant::now(),
+            locks: Arc::default(),
+            blocked: Arc::default(),
+            stopping,
+            connections: Arc::default(),
+            clients: Arc::default(),
+            thread_stats: stats.add_thread(),
+            stats,
+            key_counts: Arc::default(),
+        }
+    }
+
+    /// The copy for another thread, whose runtime has built `mesh`.
+    pub(super) fn for_thread(&self, mesh: Mesh) -> Self {
+        let broker = Arc::new(self.broker.with_mesh(mesh.clone()));
+        Self { mesh, broker, thread_stats: self.stats.add_thread(), ..self.clone() }
+    }
+
+    /// Whether the node in this process has no layout yet, and so serves no key.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.mesh.local_node().is_some_and(|node| node.namespaces().is_none())
+    }
+
+    pub(crate) async fn status(&self) -> Option<Box<NodeStatus>> {
+        match self.mesh.control(ClientControl::Status).await {
+            Ok(ControlReply::Status(status)) => Some(status),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    /// The settings of a namespace; `None` if it does not exist, or the node has no layout.
+    pub(crate) async fn settings(&self, name: &str) -> Option<NamespaceSettings> {
+        if let Some(node) = self.mesh.local_node() {
+            return node.namespaces()?.get(NamespaceId::of(name)).cloned();
+        }
+        let Ok(ControlReply::Namespaces(all)) = self.mesh.control(ClientControl::NamespaceList).await else {
+            return None;
+        };
+        all.into_iter().find(|settings| settings.name == name)
+    }
+
+    /// The slots to list and count for a client that asked for `server_name` with TLS.
+    pub(crate) fn listed_slots(&self, server_name: Option<&str>) -> Slots {
+        self.cluster.as_ref().and_then(|cluster| cluster.share(server_name)).unwrap_or(Slots::ALL)
+    }
+
+    /// `PUBSUB`. Where each node lists a share of the keys, clients also add up the subscribers of all nodes.
+    pub(crate) fn pubsub(&self, server_name: Option<&str>, rights: &Rights, arguments: &[Bytes]) -> Reply {
+        let only_here = self.cluster.as_ref().is_some_and(|cluster| cluster.share(server_name).is_some());
+        commands::pubsub(&self.broker, only_here, rights, arguments)
+    }
+
+    /// The rights of a connection in this state.
+    pub(super) fn rights_of(&self, auth_state: &AuthState) -> Rights {
+        Rights::new(&self.mesh, auth_state.name(), &self.namespace_ids)
+    }
+
+    /// The namespace of a database.
+    pub(crate) fn namespace(&self, database: usize) -> Namespace {
+        self.mesh.namespace(&self.options.databases[database])
+    }
+
+    /// The database that `SELECT` names.
+    pub(crate) async fn select(&self, database: &[u8]) -> Result<usize, Reply> {
+        let index = number(database).ok_or_else(|| Reply::err("invalid DB index"))?;
+        let known = usize::try_from(index).ok().filter(|index| *index < self.options.databases.len());
+        let index = known.ok_or_else(|| Reply::err("DB index is out of range"))?;
+        self.create(index).await;
+        Ok(index)
+    }
+
+    /// Creates the namespace of a selected database, if the options allow it. A failure shows at the first command.
+    async fn create(&self, database: usize) {
+        if self.options.may_create && database > 0 {
+            let create = async {
+                let settings = self.mesh.fitting(NamespaceSettings::new(&self.options.databases[database])).await?;
+                self.mesh.control(ClientControl::NamespaceCreate(Box::new(settings))).await
+            };
+            if let Err(error) = create.await {
+                return tracing::debug!("namespace of database {database}: {error}");
+            }
+            // Wait until this node knows the namespace, which another node may have created. Commands would fail before
+            // that.
+            let (id, begun) = (self.namespace_ids[database], Instant::now());
+            let is_unknown = |node: &Arc<dyn LocalLink>| node.permission("", id, false) == Permission::NoSuchNamespace;
+            while self.mesh.local_node().is_some_and(is_unknown) && begun.elapsed() < COMMAND_TIMEOUT {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        }
+    }
+}
