@@ -5,7 +5,8 @@
 name: meshwork
 
 x-image: &image
-  build: {context: ., dockerfile: k8s/Dockerfile}
+  # Profile-guided optimization would double the time of the first start.
+  build: {context: ., dockerfile: k8s/Dockerfile, args: {PGO: "no"}}
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -37,7 +38,7 @@ x-node: &node
 services:
   # Makes the certificates and passwords at the first start, and gives the volumes to the user of the nodes.
   setup:
-    build: {context: ., dockerfile: k8s/Dockerfile, target: setup}
+    build: {context: ., dockerfile: k8s/Dockerfile, target: setup, args: {PGO: "no"}}
     network_mode: none
     volumes:
       - authority:/authority

@@ -1,6 +1,6 @@
 # The image of one meshwork node. From the root of the repository:
-#   docker buildx build -f k8s/Dockerfile --platform linux/amd64,linux/arm64 -t REGISTRY/meshwork:0.1.0 .
-# The dependencies are a layer of their own (cargo-chef): a change of our code compiles our code only.
+#   docker buildx build -f k8s/Dockerfile -t REGISTRY/meshwork:0.1.0 .
+# With PGO=no the dependencies are a layer of their own (cargo-chef): a change of our code compiles our code only.
 FROM rust:1.95-slim-bookworm AS chef
 # Luau, which runs Redis scripts, is written in C++. Debian removes old versions, so the package is not pinned.
 # hadolint ignore=DL3008
@@ -14,12 +14,12 @@ RUN cargo chef prepare --recipe-path recipe.json
 
 FROM chef AS build
 COPY --from=plan /build/recipe.json recipe.json
-RUN cargo chef cook --release --locked --bin meshwork --recipe-path recipe.json
+# Profile-guided optimization (docs/operate/deploy.md). "no" builds in less than half the time.
+ARG PGO=yes
+RUN [ "$PGO" = yes ] || cargo chef cook --release --locked --bin meshwork --recipe-path recipe.json
 COPY . .
-# "yes": profile-guided optimization (docs/operate/deploy.md).
-ARG PGO=no
 RUN if [ "$PGO" = yes ]; then \
-      rustup component add llvm-tools && cp "$(bash src/cli/build-with-pgo)" target/release/meshwork; \
+      rustup component add llvm-tools && binary=$(bash src/cli/build-with-pgo) && install -D "$binary" target/release/meshwork; \
     else \
       cargo build --release --locked --bin meshwork; \
     fi

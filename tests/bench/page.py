@@ -2,8 +2,8 @@
 """Measures this commit, and writes docs/design/benchmarks.md and the figures of README.md.
 
 It measures the binary of `cargo build --release`, or the one in MESHWORK_BIN. It needs redis-server, redis-tools and
-openssl. Rows of Valkey appear if valkey-server or VALKEY_SERVER exists, and those of distant hosts if it runs as root.
-All samples are kept in target/bench/page.json. If a measurement fails, no page changes.
+openssl. Rows of Valkey appear if valkey-server or VALKEY_SERVER exists, those of memcached if it is installed, and
+those of distant hosts if it runs as root. All samples are kept in target/bench/page.json. If a measurement fails, no page changes.
 """
 import argparse
 import json
@@ -15,9 +15,10 @@ import subprocess
 import sys
 import tempfile
 
+import cost
 import distant
 from results import build
-from sides import ROOT, Failed, Meshwork, Missing
+from sides import ROOT, Failed, Meshwork, Missing, run
 
 SAMPLES = ROOT / "target/bench/page.json"
 TEMPLATE = ROOT / "tests/bench/page.md.in"
@@ -59,6 +60,15 @@ def distant_hosts(binary: str, folder: pathlib.Path, seconds: int) -> tuple[floa
     return distant.measure(binary, folder, PACKET_DELAY, 1, seconds)
 
 
+def local_reads() -> dict[str, float]:
+    """Reads a second of a near cache, and of the maps and caches that reads in a program are compared with."""
+    print("bench: near cache and plain maps", file=sys.stderr, flush=True)
+    cargo = ["cargo", "run", "--quiet", "--release", "--manifest-path", str(ROOT / "tests/bench/near/Cargo.toml")]
+    caches, maps = (run([*cargo, "--bin", name], 3600).splitlines() for name in ("near", "map"))
+    rates = {line.split()[0]: float(line.split()[1]) for line in caches[1:]}
+    return rates | {"hash map": float(maps[1].split()[0])}
+
+
 def measure(runs: int, seconds: int) -> dict:
     binary = os.environ["MESHWORK_BIN"] = str(os.environ.get("MESHWORK_BIN") or build())
     speed = report("run", "--sides", "redis,valkey,meshwork", "--runs", runs, "--seconds", seconds)
@@ -66,7 +76,8 @@ def measure(runs: int, seconds: int) -> dict:
     with tempfile.TemporaryDirectory(dir=SAMPLES.parent) as folder:
         durable = durable_writes(binary, pathlib.Path(folder), runs, seconds)
         hosts = distant_hosts(binary, pathlib.Path(folder), seconds)
-    return {"runs": runs, "seconds": seconds, "speed": speed, "faults": faults, "durable": durable, "distant": hosts}
+    samples = {"runs": runs, "seconds": seconds, "speed": speed, "faults": faults, "durable": durable, "distant": hosts}
+    return samples | {"cost": cost.measure(os.path.realpath(binary), runs + 2), "local": local_reads()}
 
 
 def number(value: float) -> str:
@@ -122,6 +133,37 @@ def redis_port(figures: Figures) -> str:
     return table(["", *(f"{way.replace('plain', 'TCP')} `-P {depth}`" for way, depth in loads)], rows)
 
 
+def cost_table(costs: dict) -> str:
+    names = list(next(iter(costs.values())))
+    rows = [
+        [f"`{load.removesuffix(' -P 1')}`", *(number(found[name]["us"]) if name in found else "–" for name in names)]
+        for load, found in costs.items()
+    ]
+    return table(["µs", *names], rows)
+
+
+def cost_ratios(costs: dict) -> str:
+    pairs = [("1 node", peer) for peer in ("Redis", "Valkey", "memcached")]
+    pairs += [("1 node, 4 shards", "1 node"), *((f"3 nodes, R = W = {it}", cost.REPLICATED) for it in (1, 2))]
+    rows = []
+    for ours, theirs in pairs:
+        ratios = {load: found[ours]["us"] / found[theirs]["us"] for load, found in costs.items() if theirs in found}
+        of_strings = [ratio for load, ratio in ratios.items() if load.startswith(("GET", "SET"))]
+        if ratios:
+            means = (statistics.geometric_mean(some) for some in (ratios.values(), of_strings))
+            rows.append([f"{ours} against {theirs}", *(f"{it:.2f}" for it in (*means, max(ratios.values())))])
+    return table(["ratio of processor time", "all loads", "`GET` and `SET`", "worst load"], rows)
+
+
+def rate_table(rates: dict) -> str:
+    names = {cost.REPLICATED: "Redis with two replicas and `WAIT 1`"}
+    rows = [
+        [names.get(side, f"three nodes, {side}"), number(it["rate"]) if it["rate"] else "none", number(it["p99_us"])]
+        for side, it in rates.items()
+    ]
+    return table(["", "requests/s", "p99 (µs)"], rows)
+
+
 def distant_table(hosts: tuple[float, dict] | None) -> str:
     if hosts is None:
         return "This run did not measure it, because it needs root."
@@ -141,7 +183,8 @@ def page(samples: dict, figures: Figures) -> str:
     durable, stores = samples["durable"], ["meshwork", "Redis", "ratio", "Valkey", "ratio"]
     embedded = {"T7": "one thread, 256 in flight", "T7 two threads": "two threads"}
     embedded["T7 get_many"] = "one thread, 256 keys in each `get_many`"
-    machine = samples["speed"]["machine"]
+    machine, costs, local = samples["speed"]["machine"], samples["cost"]["costs"], samples["local"]
+    of_map = {target: figures.rows[target]["ours"]["median"] / local["hash map"] for target in embedded}
     return TEMPLATE.read_text().format(
         **machine,
         stores=" and ".join(re.findall(r"(?:Redis|Valkey) [\d.]+", machine["redis"])),
@@ -158,7 +201,17 @@ def page(samples: dict, figures: Figures) -> str:
         redis_port=redis_port(figures),
         replicated=table(["", "meshwork", "Redis", "ratio"], [figures.pair("requests/s", "T5R")]),
         memory=table(["", *stores], [figures.beside_stores("bytes for each entry", "T6")]),
-        embedded=table(["", "keys/s"], [[name, figures.side(target)] for target, name in embedded.items()]),
+        rounds=samples["cost"]["rounds"],
+        costs=cost_table(costs),
+        cost_ratios=cost_ratios(costs),
+        busiest=round(100 * statistics.median(found["1 node, 4 shards"]["busiest"] for found in costs.values())),
+        rates=rate_table(samples["cost"]["rates"]),
+        embedded=table(["", "keys/s", "against the hash map"], [
+            [name, figures.side(target), f"{of_map[target]:.2f}"] for target, name in embedded.items()
+        ]),
+        near=number(local["meshwork"]),
+        near_of_quick_cache=f"{local['meshwork'] / local['quick_cache']:.2f}",
+        near_of_moka=f"{local['meshwork'] / local['moka']:.2f}",
         durable=table(["`ack`", "writes/s", "against `mem`"], [
             [f"`{ack}`", number(durable[ack]), f"{durable[ack] / durable['mem']:.2f}"] for ack in ACKS
         ]),
