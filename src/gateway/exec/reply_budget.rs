@@ -38,7 +38,6 @@ const WINDOW_MAX: usize = 8 << 20;
 const SHARED_MIN: usize = 2 << 20;
 /// Smallest `reply_max`: the longest value must fit.
 const REPLY_MIN: usize = 10 << 20;
-
 /// [`Account::tick`] reads the clock once in so many calls.
 const TICKS: u8 = 64;
 

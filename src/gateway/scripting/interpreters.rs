@@ -87,7 +87,7 @@ impl<C: Commands> Server for Inline<'_, C> {
     }
 }
 
-/// What a script thread asks of the connection's thread.
+/// A request from a script thread to the connection's thread.
 enum Question {
     Call { arguments: Vec<Bytes>, resp3: bool },
     MayCall(Vec<Bytes>),

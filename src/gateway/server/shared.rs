@@ -96,7 +96,7 @@ impl Shared {
         }
     }
 
-    /// The copy for another thread, whose runtime has built `mesh`.
+    /// The copy for another thread. That thread must have built `mesh`.
     pub(super) fn for_thread(&self, mesh: Mesh) -> Self {
         let broker = Arc::new(self.broker.with_mesh(mesh.clone()));
         Self { mesh, broker, thread_stats: self.stats.add_thread(), ..self.clone() }

@@ -65,7 +65,7 @@ impl LinkPace {
 pub(crate) struct Coalescer {
     /// The links that carry the current write, each with its round trip.
     copies: Vec<(Duration, LinkId)>,
-    /// The `LinkPace::node_tag` of the client whose request runs.
+    /// The `LinkPace::node_tag` of the current request's link.
     pub(crate) caller: Option<u64>,
     /// The links that wait for the timer.
     held: Vec<LinkId>,

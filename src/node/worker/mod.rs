@@ -112,7 +112,7 @@ pub(crate) struct Worker {
     /// The hits of local callers that the shard's statistics already include.
     hits_counted: u64,
     rearm: Rc<Notify>,
-    /// Wakes `run_deferred`; `None` while that task is awake.
+    /// Wakes `run_held_copies`; `None` while that task is awake.
     flush_later: Option<Waker>,
 }
 
@@ -569,7 +569,7 @@ pub(crate) async fn run_timer(worker_ref: WorkerRef) {
 }
 
 /// Flushes the links that hold spare copies, at the next tick of the timer.
-pub(crate) async fn run_deferred(worker_ref: WorkerRef) {
+pub(crate) async fn run_held_copies(worker_ref: WorkerRef) {
     loop {
         let is_holding = poll_fn(|context| {
             let worker = &mut *worker_ref.borrow_mut();

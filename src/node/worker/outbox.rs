@@ -267,7 +267,7 @@ impl Outbox {
         }
     }
 
-    /// Names the link of the client whose request runs next; `None` after it.
+    /// Sets the link of the current request, or `None` between requests.
     #[inline]
     pub(crate) fn set_caller(&mut self, name: Option<LinkId>) {
         self.coalescer.caller = name.and_then(|name| self.links.get(name)?.pace.node_tag);
