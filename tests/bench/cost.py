@@ -31,7 +31,12 @@ from sides import KEY_BYTES, KEYS, REDIS_SERVER, SETTLED, VALKEY_SERVER, VALUE_B
 
 REPLICATED = "Redis + 2 replicas"
 # Nodes, shards, and R = W.
-MESHES = {"1 node": (1, 1, 1), "1 node, 4 shards": (1, 4, 1), "3 nodes, R = W = 1": (3, 1, 1), "3 nodes, R = W = 2": (3, 1, 2)}
+MESHES = {
+    "1 node": (1, 1, 1),
+    "1 node, 4 shards": (1, 4, 1),
+    "3 nodes, R = W = 1": (3, 1, 1),
+    "3 nodes, R = W = 2": (3, 1, 2),
+}
 # The number of requests in one sample, by the depth of the pipelines.
 REQUESTS = {1: 8_000, 16: 48_000}
 RATES = (1_000, 2_000, 4_000, 6_000, 8_000, 12_000, 16_000, 24_000, 32_000, 48_000, 64_000, 96_000, 128_000)
@@ -106,7 +111,10 @@ class Servers:
 
     def all(self, binary: str) -> dict[str, Server]:
         servers = {"Redis": self.redis(REDIS_SERVER)}
-        optional = {"Valkey": (VALKEY_SERVER, lambda: self.redis(VALKEY_SERVER)), "memcached": ("memcached", self.memcached)}
+        optional = {
+            "Valkey": (VALKEY_SERVER, lambda: self.redis(VALKEY_SERVER)),
+            "memcached": ("memcached", self.memcached),
+        }
         for name, (program, start) in optional.items():
             if shutil.which(program):
                 servers[name] = start()
@@ -128,8 +136,9 @@ def costs(servers: dict[str, Server], name: str, depth: int, rounds: int) -> dic
     samples = {server_name: [] for server_name in able}
     for _ in range(rounds):
         for server_name, server in able.items():
+            requests = itertools.islice(loads[server.commands[name]], REQUESTS[depth] // depth)
             before = server.thread_times()
-            line_client.closed_loop(server.port, itertools.islice(loads[server.commands[name]], REQUESTS[depth] // depth))
+            line_client.closed_loop(server.port, requests)
             used = [nanos - before.get(thread, 0) for thread, nanos in server.thread_times().items()]
             samples[server_name].append((sum(used) / REQUESTS[depth] / 1e3, max(used) / sum(used)))
     medians = {server_name: map(statistics.median, zip(*found, strict=True)) for server_name, found in samples.items()}

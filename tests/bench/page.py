@@ -3,7 +3,8 @@
 
 It measures the binary of `cargo build --release`, or the one in MESHWORK_BIN. It needs redis-server, redis-tools and
 openssl. Rows of Valkey appear if valkey-server or VALKEY_SERVER exists, those of memcached if it is installed, and
-those of distant hosts if it runs as root. All samples are kept in target/bench/page.json. If a measurement fails, no page changes.
+those of distant hosts if it runs as root.
+All samples are kept in target/bench/page.json. If a measurement fails, no page changes.
 """
 import argparse
 import json
