@@ -182,7 +182,8 @@ mod tests {
             seldom(is_done).await.unwrap();
         };
         let shard = async {
-            let mut seen = Vec::new();
+            // The first turn has run before this future is polled.
+            let mut seen = vec![ran.get()];
             while ran.get() < 20 {
                 yield_now().await;
                 seen.push(ran.get());
