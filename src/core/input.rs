@@ -2,6 +2,7 @@
 
 use crate::{
     id::{KeyHash, NodeId},
+    tier::TierEvent,
     view::View,
     wire::{
         client::Request,
@@ -69,6 +70,8 @@ pub enum ShardInput<'a> {
         /// This ticket and all later ones given out so far.
         from: u64,
     },
+    /// The driver's answer to `ShardOutbox::tier`.
+    Tier(TierEvent<'a>),
 }
 
 /// One input of the control plane.

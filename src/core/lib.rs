@@ -82,6 +82,7 @@ pub mod striped;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+pub mod tier;
 pub mod time;
 pub mod timers;
 pub mod transaction;

@@ -8,6 +8,7 @@ use crate::{
     id::NodeId,
     input::{Caller, PeerShard},
     ring::LayoutName,
+    tier::TierCommand,
     value::Hlc,
     view::View,
     wire::{
@@ -77,6 +78,10 @@ pub trait ShardOutbox {
     /// Stores a change. The driver answers in order with `ShardInput::Stored` or `ShardInput::StoreFailed`. Never
     /// called without `ShardConfig.disk`.
     fn store(&mut self, write: &StoreWrite<'_>);
+
+    /// Appends or loads a cold value. The driver answers with `ShardInput::Tier`. Never called before
+    /// `Shard::open_tier`.
+    fn tier(&mut self, _command: &TierCommand<'_>) {}
 }
 
 /// An event for operators. The driver logs it.

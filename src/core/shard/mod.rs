@@ -110,6 +110,20 @@ impl Shard {
         }
     }
 
+    /// Gives the shard an SSD tier. Call it before `restore` and before any input.
+    pub fn open_tier(&mut self, _config: crate::tier::TierConfig) {}
+
+    /// Takes a directory of an earlier process's ring, and returns the one before it, if the shard wants that too. Call
+    /// it after `open_tier` and before any input, first with the last `TierCommand::Directory`.
+    pub fn restore_directory(&mut self, _record: &[u8]) -> Option<crate::tier::Place> {
+        None
+    }
+
+    /// The counters and gauges of the tier; `None` without one.
+    pub fn tier_stats(&self) -> Option<crate::tier::TierStats> {
+        None
+    }
+
     /// Takes one input.
     pub fn handle(&mut self, now: Now, input: ShardInput<'_>, out: &mut dyn ShardOutbox) {
         self.replica.observe(now);
@@ -127,6 +141,7 @@ impl Shard {
             ShardInput::CallerLost { link } => self.on_caller_lost(link),
             ShardInput::Stored { through } => self.on_stored(now, through, out),
             ShardInput::StoreFailed { from } => self.on_store_failed(now, from, out),
+            ShardInput::Tier(_event) => {}
         }
         self.settle(now, out);
     }
