@@ -55,7 +55,7 @@ pub const HEDGE_PERCENT_MAX: u64 = 5;
 /// Re-stamps of one write after `Superseded`.
 pub const RESTAMPS_MAX: u8 = 2;
 
-/// Rate limit of range transfer into one node, bytes per second.
+/// Default rate limit of range transfer into one node, bytes per second (`node.transfer_rate`).
 pub const TRANSFER_BYTES_PER_SECOND: u64 = 16 << 20;
 /// Approximate size of one part of a range transfer, bytes. A larger entry travels alone.
 pub const TRANSFER_PART_BYTES: usize = 64 << 10;
@@ -102,8 +102,8 @@ pub const EXCHANGE_EVERY: Duration = Duration::from_secs(10);
 pub const EXCHANGE_LEAVES_MAX: usize = 64;
 /// Most bytes of keys, or of entries, in one step of a comparison.
 pub const EXCHANGE_BYTES_MAX: usize = 1 << 20;
-/// Bytes of repair that a node may send a second, and request while it syncs.
-pub const REPAIR_BYTES_PER_SECOND: u64 = 16 << 20;
+/// Default for the bytes of repair that a node may send or request a second (`node.transfer_rate`).
+pub const REPAIR_BYTES_PER_SECOND: u64 = TRANSFER_BYTES_PER_SECOND;
 
 /// Requests in flight that a shard admits from one caller's link.
 pub const IN_FLIGHT_PER_LINK: usize = 4096;

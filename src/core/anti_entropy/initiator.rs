@@ -9,8 +9,9 @@ mod keys;
 use super::backoff::{ComparisonEnd, DiffSummary};
 use super::readiness::{self, TreeName};
 use super::{AntiEntropy, MEMO_BYTES, REPEAT_AFTER, merkle};
-use crate::id::NodeId;
+use crate::id::{NodeId, PartitionId};
 use crate::input::PeerShard;
+use crate::limits::EXCHANGE_BYTES_MAX;
 use crate::outbox::ShardOutbox;
 use crate::ring::Ring;
 use crate::shard::Shard;
@@ -64,7 +65,18 @@ enum Phase {
     /// Leaves of the first tree were sent, from this hash on, or are to be.
     Leaves { from: u64, asked: bool },
     /// Entries were asked for; the next range begins at `next`, if there is one.
-    Pulling { next: Option<u64>, wanted: Vec<PendingPull>, pulled: bool },
+    Pulling { next: Option<u64>, wanted: Vec<PendingPull>, step: PullStep },
+}
+
+/// The state of a request for entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PullStep {
+    /// The request waits for the repair budget.
+    Throttled,
+    /// The request was sent.
+    Asked,
+    /// The peer has answered. Its entries may still be in flight.
+    Answered,
 }
 
 /// The outcome for a tree's differences. If several variants apply, the last one counts.
@@ -87,6 +99,8 @@ pub(super) struct Session {
     phase: Phase,
     work: VecDeque<DifferingTree>,
     tries: u8,
+    /// The entries that arrived since the last request for entries, and their bytes.
+    arrived: (usize, usize),
     /// Differences of the current tree.
     differences: Differences,
     /// Decides the backoff of the current tree.
@@ -116,6 +130,25 @@ impl Session {
         if self.work.front().is_some_and(|work| work.tree == tree) {
             self.differences = Differences::Changed;
         }
+    }
+
+    /// Counts a repair that arrived, and returns whether this session waits for it.
+    pub(super) fn on_repair(&mut self, now: Mono, from: PeerShard, partition: PartitionId, bytes: usize) -> bool {
+        let Phase::Pulling { wanted, step, .. } = &self.phase else { return false };
+        let is_current = self.work.front().is_some_and(|work| work.tree.1 == partition);
+        if self.peer != from || !is_current || *step == PullStep::Throttled {
+            return false;
+        }
+        self.arrived = (self.arrived.0 + 1, self.arrived.1 + bytes);
+        if *step == PullStep::Answered && (self.arrived.0 == wanted.len() || self.has_full_response()) {
+            self.due = now;
+        }
+        true
+    }
+
+    /// Whether as many bytes arrived as one response has. The peer sends no more until it is asked again.
+    fn has_full_response(&self) -> bool {
+        self.arrived.1 >= EXCHANGE_BYTES_MAX
     }
 
     fn note(&mut self, differences: Differences) {
@@ -156,6 +189,7 @@ impl Shard {
             phase: Phase::Roots { asked: false },
             work: VecDeque::new(),
             tries: 0,
+            arrived: (0, 0),
             differences: Differences::None,
             found: DiffSummary::default(),
             complete: true,
@@ -200,8 +234,11 @@ impl Shard {
         match &session.phase {
             Phase::Roots { asked: false } => self.ask_roots(now, &view, id, out),
             Phase::Leaves { asked: false, .. } => self.ask_leaves(now, id, out),
-            Phase::Pulling { pulled: true, .. } => self.check_pulled(now, id, out),
-            Phase::Roots { asked: true } | Phase::Leaves { asked: true, .. } | Phase::Pulling { pulled: false, .. } => {
+            Phase::Pulling { step: PullStep::Throttled, .. } => self.pull(now, id, out),
+            Phase::Pulling { step: PullStep::Answered, .. } => self.check_pulled(now, id, out),
+            Phase::Roots { asked: true }
+            | Phase::Leaves { asked: true, .. }
+            | Phase::Pulling { step: PullStep::Asked, .. } => {
                 self.end_session(id);
             }
         }
@@ -238,8 +275,8 @@ impl Shard {
                 }
                 self.on_keys(now, id, *from, *until, leaves, watermarks, items, out);
             }
-            (Exchange::Pulled { .. }, Phase::Pulling { pulled, .. }) => {
-                *pulled = true;
+            (Exchange::Pulled { .. }, Phase::Pulling { step: step @ (PullStep::Asked | PullStep::Answered), .. }) => {
+                *step = PullStep::Answered;
                 self.check_pulled(now, id, out);
             }
             // The response is late, a duplicate, or for another phase.
@@ -342,7 +379,7 @@ impl Shard {
 
     fn ask_leaves(&mut self, now: Now, id: u64, out: &mut dyn ShardOutbox) {
         let Some(at) = self.replica.trees_at(now) else { return self.retry_later(now, id) };
-        let throttled = self.anti_entropy.credit < 0;
+        let throttled = self.anti_entropy.budget.is_used_up();
         let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
         let Phase::Leaves { from, asked } = &mut session.phase else { return };
         let Some(work) = session.work.front() else { return self.end_session(id) };
@@ -355,7 +392,7 @@ impl Shard {
         session.due = now.mono + RESPONSE_TIMEOUT;
         let leaves = merkle::to_bytes(&self.replica.leaves(tree, u32::MAX));
         let (copies, partition) = tree;
-        self.anti_entropy.charge(leaves.len());
+        self.anti_entropy.budget.charge(leaves.len());
         self.send_exchange(now, peer, id, Exchange::Leaves { at, copies, partition, from, leaves: &leaves }, out);
     }
 
@@ -374,8 +411,12 @@ impl Shard {
     fn pull(&mut self, now: Now, id: u64, out: &mut dyn ShardOutbox) {
         let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
         let Some(partition) = session.work.front().map(|work| work.tree.1) else { return };
-        let Phase::Pulling { wanted, pulled, .. } = &mut session.phase else { return };
-        *pulled = false;
+        let Phase::Pulling { wanted, step, .. } = &mut session.phase else { return };
+        if self.anti_entropy.budget.is_used_up() {
+            (*step, session.due) = (PullStep::Throttled, now.mono + THROTTLE_DELAY);
+            return;
+        }
+        (*step, session.arrived) = (PullStep::Asked, (0, 0));
         session.due = now.mono + RESPONSE_TIMEOUT;
         let items: Vec<PullItem> = wanted.iter().map(|wanted| wanted.item).collect();
         let (items, peer) = (pack(&items), session.peer);
@@ -402,8 +443,12 @@ impl Shard {
         let first_look = session.due > now.mono;
         let Phase::Pulling { wanted, .. } = &mut session.phase else { return };
         *wanted = left;
+        session.arrived.0 = 0;
         if came {
             session.tries = 0;
+        }
+        if came && session.has_full_response() {
+            return self.pull(now, id, out);
         }
         if came || first_look {
             // Links may reorder, so entries can arrive after `Pulled`.

@@ -1,12 +1,13 @@
 //! Anti-entropy: owners of a partition compare their copies and repair differences (protocol.md, "Comparison").
 //!
-//! This file holds the state of all comparisons and their rate limit.
+//! This file holds the state of all comparisons.
 //!
 //! - `merkle`: the trees
 //! - `rounds`: starts comparisons, and dispatches their messages
 //! - `initiator`, `responder`: the two sides of a comparison
 //! - `delta`: how one differing key is repaired
 //! - `backoff`: which trees and repairs are skipped for a while
+//! - `budget`: the rate limit
 //! - `readiness`: which copies vote
 //! - `tombstone_gc`, `early_gc`: drop tombstones, normally or early when memory is short
 //!
@@ -19,6 +20,7 @@
 //! Entries change only by the joins of `replica`.
 
 pub(crate) mod backoff;
+mod budget;
 mod delta;
 mod early_gc;
 mod initiator;
@@ -45,6 +47,7 @@ use crate::{
     wire::peer::{ReplicaState, Replicated, ReplicationKind},
 };
 use backoff::RepairBackoff;
+use budget::RepairBudget;
 use initiator::Session;
 use readiness::{Readiness, SYNCING_BYTES, TreeName};
 use std::{
@@ -114,11 +117,7 @@ pub(crate) struct AntiEntropy {
     backoff: RepairBackoff,
     memo_max: usize,
     rng: Rng,
-    /// Token bucket for repairs, in bytes sent and received. It is negative while repairs are ahead of the rate.
-    credit: i64,
-    /// Bytes that repairs may take in a second.
-    rate: i64,
-    credited_at: Mono,
+    budget: RepairBudget,
     audited: u16,
     collections: tombstone_gc::Collections,
     early: early_gc::EarlyCollection,
@@ -141,14 +140,17 @@ impl AntiEntropy {
             backoff: RepairBackoff::default(),
             memo_max: usize::try_from(config.memory / MEMO_SHARE).unwrap_or(usize::MAX),
             rng,
-            credit: 0,
-            rate: 0,
-            credited_at: Mono::default(),
+            budget: RepairBudget::default(),
             audited: 0,
             collections: tombstone_gc::Collections::default(),
             early: early_gc::EarlyCollection::default(),
             owned: 0,
         }
+    }
+
+    /// Sets the bytes a second that this shard's repairs may take.
+    pub(crate) fn set_rate(&mut self, rate: u64) {
+        self.budget.set_rate(rate);
     }
 
     /// When something is due.
@@ -318,43 +320,28 @@ impl AntiEntropy {
         self.backoff.on_answer(peer, outcome, now);
     }
 
-    /// An entry of `bytes` bytes arrived late, as a repair or hint. Other owners may lack it, too.
+    /// An entry of `bytes` bytes arrived late from a peer, as a repair or hint. Other owners may lack it, too.
     pub(crate) fn on_arrived(
         &mut self,
         now: Mono,
-        partition: PartitionId,
+        (from, partition): (PeerShard, PartitionId),
         namespace: NamespaceId,
         kind: ReplicationKind,
         bytes: usize,
         outcome: &Replicated,
     ) {
         if matches!(kind, ReplicationKind::Repair { .. }) {
-            // Peers may send more than this shard would request. Its comparisons must not wait for long after that.
-            let least = self.credit.min(-self.rate);
-            self.charge(bytes + REPAIR_BYTES);
-            self.credit = self.credit.max(least);
+            let bytes = bytes + REPAIR_BYTES;
+            if self.sessions.values_mut().any(|session| session.on_repair(now, from, partition, bytes)) {
+                self.budget.charge(bytes);
+            } else {
+                self.budget.charge_unrequested(bytes);
+            }
         }
         if *outcome == Replicated::Applied {
             self.backoff.end_in(partition, false);
         }
         self.backoff.on_answered(namespace, outcome, now);
-    }
-
-    fn charge(&mut self, bytes: usize) {
-        self.credit -= i64::try_from(bytes).unwrap_or(i64::MAX / 2);
-    }
-
-    /// Adds the credit for the time since the last call, up to that of a second.
-    fn earn(&mut self, now: Mono) {
-        let since = now.since(self.credited_at);
-        if since >= UNSETTLED {
-            let rate =
-                i64::try_from(limits::REPAIR_BYTES_PER_SECOND).unwrap_or(i64::MAX) / i64::from(self.shard.1.max(1));
-            let millis = i64::try_from(since.as_millis().min(1_000)).expect("at most a thousand");
-            self.credit = (self.credit + rate * millis / 1_000).min(rate);
-            self.rate = rate;
-            self.credited_at = now;
-        }
     }
 
     /// Draws the time of the next round.

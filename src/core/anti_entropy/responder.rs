@@ -117,7 +117,7 @@ impl Shard {
             watermarks: &watermarks,
             items: &items,
         };
-        self.anti_entropy.charge(items.len());
+        self.anti_entropy.budget.charge(items.len());
         self.send_exchange(now, from, id, keys, out);
     }
 

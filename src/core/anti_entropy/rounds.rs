@@ -22,7 +22,7 @@ const SESSIONS_MAX: usize = 4;
 impl Shard {
     /// Runs all comparisons that are due.
     pub(crate) fn run_anti_entropy(&mut self, now: Now, out: &mut dyn ShardOutbox) {
-        self.anti_entropy.earn(now.mono);
+        self.anti_entropy.budget.earn(now.mono);
         let due = self.anti_entropy.sessions.iter().filter(|(_, session)| session.due <= now.mono);
         let due: Vec<u64> = due.map(|(id, _)| *id).collect();
         for id in due {
@@ -168,7 +168,7 @@ impl Shard {
         let bytes = key.key.len() + entry.body.len() + REPAIR_BYTES;
         let (fallback_for, kind) = (None, ReplicationKind::Repair { popular });
         out.send(to, &PeerMessage::Replicate { id: REPAIR_ID, header, key, entry, fallback_for, kind });
-        self.anti_entropy.charge(bytes);
+        self.anti_entropy.budget.charge(bytes);
         self.stats.repairs_sent += 1;
         self.stats.repair_bytes += bytes as u64;
         Some(bytes)

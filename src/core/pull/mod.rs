@@ -106,6 +106,8 @@ pub(crate) struct Pulls {
     last_id: u64,
     /// The bytes of all waiting writes.
     waiting_bytes: usize,
+    /// Bytes a second that long pulls of this shard may receive.
+    rate: u64,
     /// Long pulls ask again at this time.
     paced_until: Mono,
     /// A waiting write is being applied.
@@ -130,6 +132,7 @@ impl Pulls {
             waiting_hints: BTreeMap::new(),
             last_id: process >> 8,
             waiting_bytes: 0,
+            rate: REPAIR_BYTES_PER_SECOND,
             paced_until: Mono::default(),
             is_draining: false,
         }
@@ -169,13 +172,18 @@ impl Pulls {
         }
     }
 
-    /// When a pull that has received `bytes` more may ask again. `shards` share the node's rate.
-    fn pace(&mut self, now: Mono, pull: &mut Pull, bytes: usize, shards: u16) -> Mono {
+    /// Sets the bytes a second of this shard, which are not zero.
+    pub(crate) fn set_rate(&mut self, rate: u64) {
+        self.rate = rate;
+    }
+
+    /// When a pull that has received `bytes` more may ask again.
+    fn pace(&mut self, now: Mono, pull: &mut Pull, bytes: usize) -> Mono {
         pull.received += bytes;
         if pull.received <= UNPACED_BYTES {
             return now;
         }
-        let nanos = bytes as u64 * u64::from(shards) * 1_000_000_000 / REPAIR_BYTES_PER_SECOND;
+        let nanos = bytes as u64 * 1_000_000_000 / self.rate;
         // Timers are coarse, so a pull may catch up on the last milliseconds.
         let earliest = Mono(now.0.saturating_sub(2_000_000));
         self.paced_until = self.paced_until.max(earliest) + Duration::from_nanos(nanos);

@@ -248,7 +248,7 @@ impl Shard {
         self.stats.pulled_bytes += answer.body.len() as u64;
         self.with_pull(now, place, out, |shard, slot, pull, out| {
             (pull.round, pull.attempts) = (pull.round + 1, 0);
-            pull.due = shard.pulls.pace(now.mono, pull, answer.body.len(), shard.config.shards);
+            pull.due = shard.pulls.pace(now.mono, pull, answer.body.len());
             if let (Stage::Opening, Found::Entry(entry)) = (&pull.stage, &answer.found)
                 && covers(entry.version, pull.wanted.version)
                 && !shard.open_join(now, slot, place, pull, entry, answer.hlc)

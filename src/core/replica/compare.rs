@@ -108,6 +108,16 @@ impl Replica {
         self.table.scan_partition(partition, visit);
     }
 
+    /// The entries of all keys with this hash, in any namespace.
+    pub(crate) fn scan_hash(&self, hash: KeyHash) -> impl Iterator<Item = Scanned<'_>> {
+        self.table.scan_hash(hash)
+    }
+
+    /// The ghost of a key hash, with its namespace.
+    pub(crate) fn ghost_of(&self, hash: KeyHash) -> Option<(NamespaceSlot, Evicted)> {
+        self.table.ghost_of(hash)
+    }
+
     /// Calls `visit` with all ghosts of a partition, in no meaningful order.
     pub(crate) fn scan_ghosts(&self, partition: PartitionId, visit: impl FnMut(NamespaceSlot, Evicted)) {
         self.table.scan_ghosts(partition, visit);

@@ -32,7 +32,7 @@ use crate::stats::ShardStats;
 use crate::striped::Striped;
 use crate::time::{Mono, Now, Wall};
 use crate::transaction::{batch_log::BatchLog, locks::Locks};
-use crate::transfer::{Ownership, ReceivedPart};
+use crate::transfer::{HashLists, Ownership, PartPull, ReceivedPart};
 use crate::value::large::Limits;
 use crate::value::{Hlc, Version};
 use crate::view::{MemberView, View};
@@ -60,6 +60,7 @@ pub struct Shard {
     pub(crate) hints: Hints,
     pub(crate) anti_entropy: AntiEntropy,
     pub(crate) ownership: Ownership,
+    pub(crate) hash_lists: HashLists,
     pub(crate) in_flight: InFlight,
     pub(crate) peers: Peers,
     pub(crate) precedence: PrimaryState,
@@ -85,12 +86,13 @@ impl Shard {
     pub fn new(config: ShardConfig) -> Self {
         let replica = Replica::new(&config);
         let view = View::empty(config.node, Arc::new(NamespaceTable::default()));
-        Self {
+        let mut shard = Self {
             view: Arc::new(view),
             replica,
             anti_entropy: AntiEntropy::new(&config),
             hints: Hints::new(&config),
             ownership: Ownership::default(),
+            hash_lists: HashLists::default(),
             in_flight: InFlight::new(&config),
             peers: Peers::default(),
             precedence: PrimaryState::default(),
@@ -107,7 +109,9 @@ impl Shard {
             slice_at: Mono::default(),
             pending_view: None,
             config,
-        }
+        };
+        shard.set_transfer_rate(crate::limits::TRANSFER_BYTES_PER_SECOND);
+        shard
     }
 
     /// Gives the shard an SSD tier. Call it before `restore` and before any input.
@@ -195,7 +199,7 @@ impl Shard {
                 }
             }
             PeerMessage::StreamPull { id, header, partition, after, leaves } => {
-                self.on_stream_pull(now, from, id, &header, partition, after, leaves, out);
+                self.on_stream_pull(now, &PartPull { from, id, header, partition, after, leaves }, out);
             }
             PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body } => {
                 let part = ReceivedPart { id, hlc, state, epoch, partition, after, last, body };
@@ -250,6 +254,7 @@ impl Shard {
         }
         if now.mono >= self.maintain_at {
             self.snapshots.expire(now.mono);
+            self.hash_lists.expire(now.mono);
             self.maintain_at = now.mono + MAINTENANCE_EVERY;
             self.expire_hints(now);
             let all_vote = self.view.state == ReplicaState::Ready && self.anti_entropy.readiness().len() == 0;
@@ -332,6 +337,15 @@ impl Shard {
         self.replica.set_cache_reserve(is_on);
     }
 
+    /// Sets the node's rate limit of range transfer, and that of repair, in bytes a second. The shards share it evenly.
+    /// It may change at any time.
+    pub fn set_transfer_rate(&mut self, bytes_per_second: u64) {
+        let rate = (bytes_per_second / u64::from(self.config.shards.max(1))).max(1 << 10);
+        self.ownership.set_rate(rate, &self.config);
+        self.anti_entropy.set_rate(rate);
+        self.pulls.set_rate(rate);
+    }
+
     /// Releases expired values at once, and collects early above `bytes` of garbage, however much memory is free. Tests
     /// and the simulator use this to trigger early collection with few keys.
     pub fn set_garbage_max(&mut self, bytes: u64) {
@@ -397,9 +411,10 @@ impl Shard {
         !backoff::is_full(outcome) || self.make_room_in_background(backoff::PAUSE_BYTES)
     }
 
-    /// Bytes of the state of repair: hints in flight, anti-entropy and pulls.
+    /// Bytes of the state of repair: hints in flight, anti-entropy, pulls and range transfer.
     fn background(&self) -> u64 {
-        self.hints.bytes_in_flight() + self.anti_entropy.bytes() + self.pulls.bytes() + self.snapshots.bytes()
+        let pulls = self.pulls.bytes() + self.snapshots.bytes();
+        self.hints.bytes_in_flight() + self.anti_entropy.bytes() + pulls + self.hash_lists.bytes()
     }
 
     /// Bytes reserved for lists of partitions, which grow at moments when no memory can be requested.

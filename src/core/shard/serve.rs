@@ -157,7 +157,7 @@ impl Shard {
         if fallback_for.is_none() && is_late && self.has_room_to_note(&outcome) {
             let partition = key.hash.partition(self.config.partitions);
             let bytes = key.key.len() + entry.body.len();
-            self.anti_entropy.on_arrived(now.mono, partition, key.namespace, kind, bytes, &outcome);
+            self.anti_entropy.on_arrived(now.mono, (from, partition), key.namespace, kind, bytes, &outcome);
         }
         // No request waits for the answer to a repair.
         if ack.is_durable() && id != REPAIR_ID && !matches!(outcome, Replicated::Refused(_)) {

@@ -262,13 +262,23 @@ impl Ghosts {
 impl Memtable {
     /// Calls `visit` with every ghost of a partition, in an arbitrary but deterministic order.
     pub(crate) fn scan_ghosts(&self, partition: PartitionId, mut visit: impl FnMut(NamespaceSlot, Evicted)) {
-        for ghost in self.ghosts.of_partition(self.placement.local_partition(partition)) {
-            let (version, gone_at) = (self.ghost_version(ghost), Wall(ghost.gone_at()));
-            let evicted = Evicted { hash: KeyHash(ghost.hash), version, entry_hash: ghost.entry_hash, gone_at };
-            if !self.flushing || !self.is_void(ghost.namespace, ghost.hlc) {
-                visit(NamespaceSlot(ghost.namespace), evicted);
-            }
+        let ghosts = self.ghosts.of_partition(self.placement.local_partition(partition));
+        for (slot, evicted) in ghosts.filter_map(|ghost| self.scanned_ghost(ghost)) {
+            visit(slot, evicted);
         }
+    }
+
+    /// The ghost of a key hash, with its namespace.
+    pub(crate) fn ghost_of(&self, hash: KeyHash) -> Option<(NamespaceSlot, Evicted)> {
+        self.scanned_ghost(self.ghosts.lookup(hash.0)?)
+    }
+
+    /// `None`: the ghost was flushed.
+    fn scanned_ghost(&self, ghost: &Ghost) -> Option<(NamespaceSlot, Evicted)> {
+        let (version, gone_at) = (self.ghost_version(ghost), Wall(ghost.gone_at()));
+        let evicted = Evicted { hash: KeyHash(ghost.hash), version, entry_hash: ghost.entry_hash, gone_at };
+        let is_void = self.flushing && self.is_void(ghost.namespace, ghost.hlc);
+        (!is_void).then_some((NamespaceSlot(ghost.namespace), evicted))
     }
 
     /// Records that a ghost got back the value of its own version. The tree's hashes stay the same, but this replica

@@ -103,6 +103,12 @@ impl<const EACH: usize> Index<EACH> {
         self.tables[table_of::<EACH>(local, hash)].find(hash, |found| is_match(*found)).copied()
     }
 
+    /// All values that may have this hash.
+    pub(super) fn candidates(&self, local: usize, hash: u64) -> impl Iterator<Item = u32> + '_ {
+        let hash = spread(hash);
+        self.tables[table_of::<EACH>(local, hash)].iter_hash(hash).copied()
+    }
+
     /// An upper bound of the bytes that an insert may add; zero if its table has spare capacity. The old table is not
     /// subtracted, because it lives until the rehash ends.
     pub(super) fn growth(&self, local: usize, hash: u64) -> u64 {

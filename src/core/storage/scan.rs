@@ -19,7 +19,7 @@
 //! zipf 1.2, eighth          72.37       74.93   78.48         81.03
 //! ```
 
-use super::{NamespaceSlot, memtable::Memtable, record::Header};
+use super::{NamespaceSlot, memtable::Memtable, record::Header, segments::Handle};
 use crate::{
     id::{KeyHash, PartitionId},
     value::Entry,
@@ -46,19 +46,29 @@ pub struct Scanned<'a> {
 impl Memtable {
     /// Calls `visit` with every entry of a partition, in an arbitrary but deterministic order.
     pub fn scan_partition<'a>(&'a self, partition: PartitionId, mut visit: impl FnMut(Scanned<'a>)) {
-        for handle in self.walk(self.placement.local_partition(partition)) {
-            let record = self.log.record(handle);
-            let header = Header::read(record);
-            if !self.flushing || !self.is_void(header.namespace(), header.hlc) {
-                visit(Scanned {
-                    slot: NamespaceSlot(header.namespace()),
-                    hash: KeyHash(header.hash),
-                    key: header.key(record),
-                    entry: self.entry(handle),
-                    popular: header.frequency() >= POPULAR_USES,
-                });
-            }
+        for held in self.walk(self.placement.local_partition(partition)).filter_map(|handle| self.scanned(handle)) {
+            visit(held);
         }
+    }
+
+    /// The entries of all keys with this hash, in any namespace.
+    pub(crate) fn scan_hash(&self, hash: KeyHash) -> impl Iterator<Item = Scanned<'_>> {
+        let candidates = self.index.candidates(self.placement.local(hash.0), hash.0);
+        candidates.filter_map(|handle| self.scanned(handle)).filter(move |held| held.hash == hash)
+    }
+
+    /// `None`: the record was flushed.
+    #[inline]
+    fn scanned(&self, handle: Handle) -> Option<Scanned<'_>> {
+        let record = self.log.record(handle);
+        let header = Header::read(record);
+        (!self.flushing || !self.is_void(header.namespace(), header.hlc)).then(|| Scanned {
+            slot: NamespaceSlot(header.namespace()),
+            hash: KeyHash(header.hash),
+            key: header.key(record),
+            entry: self.entry(handle),
+            popular: header.frequency() >= POPULAR_USES,
+        })
     }
 
     /// Whether the entry with this key hash is popular.

@@ -15,5 +15,5 @@ pub(crate) mod schedules;
 mod shrinking;
 mod soak;
 pub(crate) mod transactions;
-mod transitions;
+pub(crate) mod transitions;
 mod watermarks;

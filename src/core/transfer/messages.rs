@@ -11,7 +11,9 @@
 //! the same (`anti_entropy::delta`). Writes from after this node became an owner stay. Once T is known, the copy
 //! accepts no such entry from any other source, and requests the first part again.
 
+use super::hash_lists::{HashList, TransferName};
 use super::progress::{PartProgress, Transfer};
+use super::source::{MissingEntries, PartPull};
 use super::{PartRequest, source};
 use crate::anti_entropy::{merkle, readiness};
 use crate::coordinator;
@@ -97,7 +99,7 @@ impl Shard {
         }
         let peers = &self.peers;
         let reachable = |member: u16| coordinator::is_up(&view, member) && peers.may_ask(member, now.mono);
-        let asks = self.ownership.due(now.mono, &view, self.config.shards, reachable);
+        let asks = self.ownership.due(now.mono, &view, reachable);
         // The clock is read only for messages, because reading it ticks it.
         if let Some(newest) = view.newest().map(|ring| ring.name()).filter(|_| !asks.is_empty()) {
             let deadline_ms = u32::try_from(WRITE_TIMEOUT.as_millis()).expect("half a second");
@@ -147,29 +149,37 @@ impl Shard {
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "the fields of the message")]
-    pub(crate) fn on_stream_pull(
-        &mut self,
-        now: Now,
-        from: PeerShard,
-        id: u64,
-        header: &Header,
-        partition: PartitionId,
-        after: Option<u64>,
-        leaves: &[u8],
-        out: &mut dyn ShardOutbox,
-    ) {
+    pub(crate) fn on_stream_pull(&mut self, now: Now, pull: &PartPull<'_>, out: &mut dyn ShardOutbox) {
+        let PartPull { from, id, ref header, partition, after, leaves } = *pull;
         let state = match self.admit_pull(now, header, partition) {
             Ok(state) => state,
             Err(refusal) => return out.send(from, &PeerMessage::StreamRefused { id, refusal }),
         };
         self.ownership.on_served(header.layout.epoch);
-        self.stats.parts_sent += 1;
+        let name = (from.node, partition);
         let trees = (partition, super::copies_from(&self.view, from.node, partition));
+        let missing = MissingEntries::new(&self.replica, trees, after, leaves);
+        if after.is_none() || missing.is_empty() {
+            self.hash_lists.remove(name);
+        }
+        let basis = source::basis(&self.replica, &self.view, header.layout, partition, state);
+        // The first source has sent nearly every partition whole. The next ones need not read it.
+        let list = (!missing.is_empty()).then(|| self.hash_lists.take(&self.replica, name, basis, after));
         let most = source::part_bytes(self.config.memory);
-        let (body, last) = source::part(&self.replica, &self.view, trees, after, leaves, most);
+        let (body, last) = missing.part(&self.replica, &self.view, list.as_ref(), most);
         let (hlc, epoch) = (self.replica.reading(now), header.layout.epoch);
+        self.stats.parts_sent += 1;
         out.send(from, &PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body: &body });
+        self.keep_list(now, name, list.filter(|_| last.is_some()));
+    }
+
+    /// Keeps as much of a list as fits into memory.
+    fn keep_list(&mut self, now: Now, name: TransferName, list: Option<HashList>) {
+        if let Some(list) = list.and_then(|list| self.hash_lists.fitted(list, self.config.memory))
+            && self.make_room_in_background(list.bytes())
+        {
+            self.hash_lists.keep(now.mono, name, list);
+        }
     }
 
     /// Checks whether this node may serve a pull, and returns the state of its copy.
@@ -233,7 +243,7 @@ impl Shard {
                 let progress = self.apply_metadata(from, part, metadata);
                 let bytes = part.body.len() as u64;
                 self.stats.moved_bytes += bytes;
-                self.ownership.on_part(partition, part.state, progress, bytes, self.config.shards);
+                self.ownership.on_part(now.mono, partition, part.state, progress, bytes);
             }
             None => self.ownership.on_refused(now.mono, from, partition, part.number()),
         }

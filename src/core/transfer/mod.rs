@@ -31,18 +31,23 @@
 //! Not here: comparison of replicas that differ for other reasons (`anti_entropy`).
 
 mod cleanup;
+mod hash_lists;
 mod messages;
+mod pacer;
 mod progress;
 mod source;
 
 pub(crate) use cleanup::PendingCleanup;
+pub(crate) use hash_lists::HashLists;
 pub(crate) use messages::ReceivedPart;
+pub(crate) use source::PartPull;
 
+use crate::transfer::pacer::Pacer;
 use crate::transfer::progress::{PartProgress, RETRY_AFTER, Transfer};
 use crate::{
     anti_entropy::readiness::{self, Readiness},
+    config::ShardConfig,
     id::{NamespaceId, NodeId, PartitionId},
-    limits::{TRANSFER_BYTES_PER_SECOND, TRANSFER_PART_BYTES},
     outbox::ShardReport,
     ring::{LayoutName, Ring},
     storage::{ALL_COPIES, LowTrees},
@@ -56,8 +61,6 @@ use std::{
     time::Duration,
 };
 
-/// Partitions pulled at once by a shard.
-const WINDOW: usize = 4;
 /// A part that does not come within this is asked for again, perhaps elsewhere.
 const PART_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause of all pulls after a part did not fit into memory.
@@ -66,11 +69,6 @@ const FULL_PAUSE: Duration = Duration::from_secs(5);
 const START_OVER_AFTER: Duration = Duration::from_secs(5);
 /// Poll interval while requests of an older layout are in flight.
 const DRAIN_EVERY: Duration = Duration::from_millis(20);
-
-/// Nanoseconds that one of `shards` shards needs for `bytes` bytes at the node's rate limit.
-fn pace(bytes: u64, shards: u16) -> u64 {
-    bytes.saturating_mul(1_000_000_000 * u64::from(shards)) / TRANSFER_BYTES_PER_SECOND
-}
 
 /// This shard's partitions in the active layouts.
 #[derive(Debug, Default)]
@@ -93,7 +91,7 @@ pub(crate) struct Ownership {
     owned: u32,
     /// Copies and W of all namespaces, each pair once.
     quorums: BTreeSet<(u8, u8)>,
-    free_at: Mono,
+    pacer: Pacer,
     next_at: Option<Mono>,
     /// Coordinators of older epochs are refused.
     floor: u64,
@@ -150,6 +148,11 @@ pub(crate) struct Cleanup {
 }
 
 impl Ownership {
+    /// Sets the bytes a second that this shard pulls.
+    pub(crate) fn set_rate(&mut self, rate: u64, config: &ShardConfig) {
+        self.pacer.set_rate(rate, config);
+    }
+
     /// Whether a partition came from too few Ready owners, and was not compared with enough since.
     #[inline]
     pub(crate) fn is_unsure(&self, partition: PartitionId) -> bool {
@@ -343,25 +346,19 @@ impl Ownership {
         (enough, sure, next)
     }
 
-    /// The parts to request now. `reachable` says which members can be asked. Each request is charged to the rate limit
-    /// as a full part, so that parts arrive evenly and not in bursts.
-    pub(crate) fn due(
-        &mut self,
-        now: Mono,
-        view: &View,
-        shards: u16,
-        reachable: impl Fn(u16) -> bool,
-    ) -> Vec<PartRequest> {
+    /// The parts to request now. `reachable` says which members can be asked.
+    pub(crate) fn due(&mut self, now: Mono, view: &View, reachable: impl Fn(u16) -> bool) -> Vec<PartRequest> {
         let mut asks = Vec::new();
         self.next_at = None;
         if !view.moving || self.wanted.is_empty() {
             return asks;
         }
         let Some(ring) = view.newest() else { return asks };
-        let (mut wake, pace) = (now + PART_TIMEOUT, pace(TRANSFER_PART_BYTES as u64, shards));
+        let mut wake = now + PART_TIMEOUT;
         let mut under_way = 0;
         for transfer in self.wanted.values_mut() {
             if transfer.asked.is_some_and(|at| now.since(at) >= PART_TIMEOUT) {
+                self.pacer.on_timeout();
                 transfer.fail(now);
             }
             under_way += usize::from(transfer.asked.is_some());
@@ -376,11 +373,11 @@ impl Ownership {
                 wake = wake.min(transfer.not_before);
                 continue;
             }
-            if under_way >= WINDOW {
+            if !self.pacer.has_room(under_way) {
                 break;
             }
-            if self.free_at > now {
-                wake = wake.min(self.free_at);
+            if self.pacer.free_at() > now {
+                wake = wake.min(self.pacer.free_at());
                 break;
             }
             let (_, _, next) = self.coverage(view, partition, transfer);
@@ -401,8 +398,7 @@ impl Ownership {
                     self.asks += 1;
                     transfer.ask = self.asks;
                     under_way += 1;
-                    // A late timer may be made up for by one part.
-                    self.free_at = self.free_at.max(Mono(now.0.saturating_sub(pace))) + Duration::from_nanos(pace);
+                    self.pacer.on_pull(now);
                     asks.push(PartRequest { partition, member, after: transfer.after, number: transfer.ask });
                 }
                 None if next.is_empty() => {
@@ -448,16 +444,14 @@ impl Ownership {
     /// A part was applied.
     pub(crate) fn on_part(
         &mut self,
+        now: Mono,
         partition: PartitionId,
         state: ReplicaState,
         progress: PartProgress,
         bytes: u64,
-        shards: u16,
     ) {
-        // A whole part was charged when it was asked for.
-        let (asked, came) = (pace(TRANSFER_PART_BYTES as u64, shards), pace(bytes, shards));
-        self.free_at = Mono((self.free_at.0 + came).saturating_sub(asked));
         let Some(transfer) = self.wanted.get_mut(&partition) else { return };
+        self.pacer.on_part(bytes, now.since(transfer.asked.unwrap_or(now)));
         (transfer.asked, transfer.failures) = (None, 0);
         transfer.source_ready &= state == ReplicaState::Ready;
         match progress {
@@ -488,7 +482,7 @@ impl Ownership {
 
     /// A part did not fit into memory, so all pulls pause.
     pub(crate) fn on_full(&mut self, now: Mono) {
-        self.free_at = self.free_at.max(now + FULL_PAUSE);
+        self.pacer.pause_until(now + FULL_PAUSE);
     }
 
     /// Fails all pulls in flight to `node`, so that they go to other sources.

@@ -1,5 +1,7 @@
 //! Node 4 joins nodes 1 to 3: which partitions it pulls from which of them, and when they are complete.
 
+mod rates;
+
 use super::*;
 use crate::namespace::NamespaceTable;
 use std::sync::Arc;
@@ -21,8 +23,8 @@ fn joining() -> (View, Ownership) {
 fn pull(ownership: &mut Ownership, view: &View, state: ReplicaState) -> BTreeMap<PartitionId, bool> {
     let mut complete = BTreeMap::new();
     for now in (0..2_000).map(|millis| NOW + Duration::from_millis(millis)) {
-        for ask in ownership.due(now, view, 1, |_| true) {
-            ownership.on_part(ask.partition, state, PartProgress::All, 0, 1);
+        for ask in ownership.due(now, view, |_| true) {
+            ownership.on_part(now, ask.partition, state, PartProgress::All, 0);
         }
         let came = ownership.take_complete(view, None).into_iter();
         complete.extend(came.map(|(partition, _, sure)| (partition, sure)));
@@ -51,8 +53,8 @@ fn partitions_from_syncing_owners_are_complete_and_unsure() {
 #[test]
 fn a_pull_without_an_answer_goes_to_another_owner() {
     let (view, mut ownership) = joining();
-    let silent = ownership.due(NOW, &view, 1, |_| true)[0];
-    ownership.due(NOW + PART_TIMEOUT, &view, 1, |_| true);
-    let next = ownership.due(NOW + PART_TIMEOUT + RETRY_AFTER, &view, 1, |_| true);
+    let silent = ownership.due(NOW, &view, |_| true)[0];
+    ownership.due(NOW + PART_TIMEOUT, &view, |_| true);
+    let next = ownership.due(NOW + PART_TIMEOUT + RETRY_AFTER, &view, |_| true);
     assert!(next[0].partition == silent.partition && next[0].member != silent.member, "{silent:?} {next:?}");
 }

@@ -3,7 +3,8 @@
 use super::{Config, SETTINGS};
 
 /// The reloadable settings. The surrounding program applies `log.level`.
-pub(super) const LIVE: [&str; 5] = ["tls.ca", "tls.cert", "tls.key", "transport.seeds", "log.level"];
+pub(super) const LIVE: [&str; 6] =
+    ["node.transfer_rate", "tls.ca", "tls.cert", "tls.key", "transport.seeds", "log.level"];
 
 /// The result of reloading a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,6 +37,7 @@ impl Config {
         }
         let added = new.namespaces.iter().filter(|namespace| !self.namespaces.contains(namespace));
         reloaded.applied.extend(added.map(|namespace| format!("[[namespace]] {}", namespace.name)));
+        self.transfer_rate = new.transfer_rate;
         self.tls.files = new.tls.files;
         self.transport.seeds = new.transport.seeds;
         self.log.level = new.log.level;

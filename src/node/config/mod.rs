@@ -149,6 +149,8 @@ pub struct Config {
     pub cluster: ClusterSection,
     /// This node.
     pub node: NodeSection,
+    /// Bytes a second for range transfer to this node, and as many for its repair.
+    pub transfer_rate: u64,
     /// Sockets.
     pub transport: TransportSection,
     /// Certificates.
@@ -273,6 +275,9 @@ impl Config {
                 warming_max: read.parsed("node.warming_max", quantity::parse_duration)?,
                 drain: read.parsed("node.drain", quantity::parse_duration)?,
             },
+            transfer_rate: read.parsed("node.transfer_rate", |text| {
+                size_within(text.strip_suffix("/s").unwrap_or(text), TRANSFER_RATE)
+            })?,
             transport: TransportSection {
                 listen: read.parsed("transport.listen", address)?,
                 advertise: match read.text("transport.advertise") {
@@ -452,7 +457,11 @@ fn unit_warnings(layers: &Layers) -> Vec<ConfigProblem> {
         origin,
         what,
     });
-    ["memory.limit", "storage.queue", "storage.cache"].into_iter().filter_map(of_setting).chain(of_namespaces).collect()
+    ["node.transfer_rate", "memory.limit", "storage.queue", "storage.cache"]
+        .into_iter()
+        .filter_map(of_setting)
+        .chain(of_namespaces)
+        .collect()
 }
 
 /// `doc` as lines of a TOML comment, 110 columns wide at most.
@@ -475,6 +484,8 @@ pub(crate) const SYNC_EVERY_MIN: Duration = Duration::from_millis(200);
 /// Bounds of `storage.queue` and `storage.cache`.
 const QUEUE_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 30;
 const CACHE_BYTES: RangeInclusive<u64> = 1 << 20..=16 << 30;
+/// Bounds of `node.transfer_rate`.
+const TRANSFER_RATE: RangeInclusive<u64> = 1 << 20..=64 << 30;
 
 const TLS_FIX: &str = "every link is encrypted; `meshwork cert init` and `meshwork cert node` write the three files";
 

@@ -88,6 +88,7 @@ const DETAILS: &[(&str, &str)] = &[
         "node.warming_max",
         "In other words, this duration limits how long sloppy quorums ignore a replica that is still syncing.",
     ),
+    ("node.transfer_rate", "Set the same rate on every node. See [Transfer rate](../operate/sizing.md#transfer-rate)."),
     ("transport.listen", "Nodes and Rust clients connect here, over QUIC. For IPv6, use `[::]:7400`."),
     ("transport.advertise", "The value is `host:port`. The node resolves it once, when it starts."),
     ("transport.seeds", "The node resolves the names again every 10 seconds while it knows no other live node."),

@@ -161,6 +161,14 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "How long a stopping node waits for requests in flight. They rarely need more than a second.",
     ),
     setting(
+        "node.transfer_rate",
+        Kind::Text,
+        Some("\"16MiB\""),
+        "",
+        "Bytes a second for range transfer to this node, and as many for its repair and resync; 1MiB to 64GiB. 200 GiB take \
+         3.6 hours at 16MiB, and 13 minutes at 256MiB. A higher rate leaves less network and CPU to requests.",
+    ),
+    setting(
         "transport.listen",
         Kind::Text,
         Some("\"0.0.0.0:7400\""),

@@ -75,6 +75,7 @@ fn a_bad_value_is_named_with_its_line_and_what_would_do() {
             "FILE:2: transport.listen = \"7400\": write an IP address and a port, like 0.0.0.0:7400 or [::]:7400",
         ),
         ("[storage]\nqueue = \"1KiB\"", "FILE:2: storage.queue = \"1KiB\": take 1MiB to 1GiB"),
+        ("[node]\ntransfer_rate = 0", "FILE:2: node.transfer_rate = \"0\": take 1MiB to 64GiB"),
         ("[storage]\ncache = \"much\"", "FILE:2: storage.cache = \"much\": write a size like 256MiB or 2GiB"),
         ("[tls]\npq = \"yes\"", "FILE:2: tls.pq = \"yes\": take \"preferred\" or \"required\""),
     ] {

@@ -287,6 +287,8 @@ impl Worker {
             }
             let links = self.out.budget.rebalance(&mut self.out.links);
             self.shard.hold_for_links(links);
+            let transfer_rate = self.out.shared.config.borrow().transfer_rate;
+            self.shard.set_transfer_rate(transfer_rate);
             let hits = self.out.shared.local_hits[usize::from(self.out.shard)].hits().map(|(_, hits)| hits).sum();
             self.shard.count_hits(hits - std::mem::replace(&mut self.hits_counted, hits));
             let stats = self.shard.stats();

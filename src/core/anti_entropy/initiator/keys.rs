@@ -1,6 +1,6 @@
 //! Compares one range of a tree key by key. Sends the entries that the peer lacks, and lists the entries to request.
 
-use super::{Differences, PendingPull, Phase};
+use super::{Differences, PendingPull, Phase, PullStep};
 use crate::anti_entropy::backoff::DiffSummary;
 use crate::anti_entropy::delta::{Action, DiffContext, ReplicaSide, watermarks_of};
 use crate::anti_entropy::readiness::TreeName;
@@ -99,7 +99,7 @@ impl Shard {
             session.complete &= wanted.is_empty();
             return self.advance(now, id, next, out);
         }
-        session.phase = Phase::Pulling { next, wanted, pulled: false };
+        session.phase = Phase::Pulling { next, wanted, step: PullStep::Throttled };
         self.pull(now, id, out);
     }
 
