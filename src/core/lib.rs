@@ -29,6 +29,7 @@
 //! |---|---|
 //! | quorum reads and writes, read repair | `coordinator` |
 //! | the local copy: entries, eviction, disk records | `replica`, [`storage`], [`durable`] |
+//! | cold values on an SSD | [`tier`] |
 //! | drafts, locks and the batch log | [`transaction`] |
 //! | hinted handoff | [`hints`] |
 //! | Merkle trees, resync, tombstone collection | [`anti_entropy`] |

@@ -47,7 +47,10 @@ impl Shard {
         };
         let wall = self.replica.served_until(now);
         let key = KeyRef { namespace: request.namespace, hash, key: request.key };
-        let held = self.replica.read(self.hints.store(), slot, &key).found;
+        let held = match digest {
+            true => self.replica.read_version(self.hints.store(), slot, &key),
+            false => self.replica.read(self.hints.store(), slot, &key).found,
+        };
         let found = held.as_ref().ok().filter(|entry| entry.is_live(wall));
         let hit = found.is_some();
         match found {

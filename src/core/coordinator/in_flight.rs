@@ -14,6 +14,7 @@ use crate::input::{Caller, PeerShard};
 use crate::limits::IN_FLIGHT_PER_SHARD;
 use crate::rng::Rng;
 use crate::storage::{NamespaceSlot, Pin};
+use crate::tier::in_use::InUse;
 use crate::time::Mono;
 use crate::transaction::TransactionId;
 use crate::value::OwnedEntry;
@@ -219,6 +220,7 @@ pub(crate) struct InFlight {
     /// take the same memory.
     reserved: u64,
     repairs: RepairBudget,
+    in_use: InUse,
 }
 
 /// The table and the heap bytes of requests may each take 1/`SHARE` of the memory.
@@ -251,7 +253,13 @@ impl InFlight {
             owned_max: bytes,
             reserved: 0,
             repairs: RepairBudget::default(),
+            in_use: InUse::default(),
         }
+    }
+
+    /// Reports the keys of later requests to `in_use`.
+    pub(crate) fn set_in_use(&mut self, in_use: InUse) {
+        self.in_use = in_use;
     }
 
     /// Whether a write to a key with this hash may be in flight. There are no false negatives.
@@ -360,6 +368,7 @@ impl InFlight {
         assert!(self.len < self.most, "admission refuses requests beyond the table");
         self.sequence += 1;
         self.len += 1;
+        self.in_use.enter(operation.subject.hash);
         if self.free.is_empty() && self.slots.len() == self.slots.capacity() {
             let step = self.step();
             self.slots.reserve_exact(step);
@@ -446,6 +455,7 @@ impl InFlight {
         self.unlink(index, &operation);
         self.free.push(u16::try_from(index).expect("16 bits"));
         self.len -= 1;
+        self.in_use.leave(operation.subject.hash);
         self.owned -= operation.heap_bytes();
         Some(operation)
     }

@@ -156,7 +156,7 @@ impl Shard {
         key: &[u8],
         prefetched: Prefetched<'_>,
     ) -> Option<(Entry<'_>, bool)> {
-        if !self.votes_on(context, hash) || self.locks.contains(hash) {
+        if !self.votes_on(context, hash) || self.locks.contains(hash) || self.waits_for_load(hash) {
             return None;
         }
         let (entry, is_popular) =
@@ -177,7 +177,12 @@ impl Shard {
                 large.map_or(0, |large| self.replica.reply_bytes(&key, large))
             }
             Some(Lookup::Found(entry)) => entry.body.len(),
-            Some(Lookup::Ghost(_) | Lookup::Absent) | None => 0,
+            Some(Lookup::Ghost(_)) => {
+                let key = KeyRef { namespace, hash, key };
+                let stub = self.replica.slot(namespace).and_then(|slot| self.replica.stub(slot, &key));
+                stub.map_or(0, |(_, stub)| stub.value_len() as usize)
+            }
+            Some(Lookup::Absent) | None => 0,
         }
     }
 

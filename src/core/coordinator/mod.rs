@@ -178,7 +178,7 @@ impl Shard {
         self.start(now, origin, hash, request, out);
     }
 
-    /// As `begin`, also for a request that has waited for a lock, and is counted already.
+    /// As `begin`, also for a request that has waited for a lock or a cold value, and is counted already.
     #[inline]
     pub(crate) fn start(
         &mut self,
@@ -188,6 +188,9 @@ impl Shard {
         request: &Request<'_>,
         out: &mut dyn ShardOutbox,
     ) {
+        if self.stop_cold_request(now, origin, hash, request, out) {
+            return;
+        }
         let begun = match request.op {
             Op::Vote { .. } if self.stop_request(now, origin, hash, request, out) => return,
             Op::Vote { layout, digest } => {

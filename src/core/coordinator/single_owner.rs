@@ -38,7 +38,7 @@ impl Shard {
         out: &mut dyn ShardOutbox,
     ) -> bool {
         self.replica.observe(now);
-        if !self.passes_alone(hash, &request.op) {
+        if !self.passes_alone(hash, &request.op) || !self.runs_without_load(hash, request) {
             return false;
         }
         if let InlineMode::Query(layout) = what {
@@ -68,6 +68,14 @@ impl Shard {
         request: &Request<'_>,
         out: &mut dyn ShardOutbox,
     ) -> bool {
+        // A hit needs no second lookup: a cold value is no hit.
+        let waits = match request.op {
+            Op::Get => self.waits_for_load(hash),
+            _ => !self.runs_without_load(hash, request),
+        };
+        if waits {
+            return false;
+        }
         match request.op {
             Op::Transact { step } => match Step::decode(step) {
                 Some(Step::Peek { wants_value }) => self.peek_alone(now, origin, hash, request, wants_value, out),

@@ -113,10 +113,11 @@ impl Replica {
         self.table.scan_ghosts(partition, visit);
     }
 
-    /// Key and entry under a key hash, and whether the entry is popular.
+    /// Key and entry under a key hash, and whether the entry is popular. `None` also for a stub.
     pub(crate) fn by_hash(&self, slot: NamespaceSlot, hash: KeyHash) -> Option<(KeyRef<'_>, Entry<'_>, bool)> {
         let namespace = self.namespace_in(slot)?;
-        let (key, entry, _) = self.table.by_hash(slot, hash)?;
+        let (key, entry, _) =
+            self.table.by_hash(slot, hash).filter(|_| self.table.stub_by_hash(slot, hash).is_none())?;
         Some((KeyRef { namespace, hash, key }, entry, self.table.is_popular(slot, hash)))
     }
 

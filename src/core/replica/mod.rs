@@ -8,6 +8,7 @@
 //! - `namespaces`: the rules
 //! - `compare`: Merkle trees, watermarks and scans, for anti-entropy and range transfer
 //! - `garbage`: early collection, and the memory of namespaces without eviction
+//! - `cold`: the values in the SSD tier
 //! - `durable`: the records on the disk
 //!
 //! Invariants:
@@ -15,6 +16,7 @@
 //! - No method asks another node or another part of the shard. Callers pass the hints where they matter.
 //! - The clock is read only when the time is needed, because a reading may raise the next version.
 
+mod cold;
 mod compare;
 pub mod durable;
 mod garbage;
@@ -22,6 +24,7 @@ mod large;
 mod namespaces;
 mod write;
 
+pub(crate) use cold::LoadResult;
 pub(crate) use large::{Join, Merged, may_outgrow};
 pub(crate) use namespaces::NamespaceRules;
 pub(crate) use write::{Advance, Stamp};
@@ -33,6 +36,7 @@ use crate::id::{KeyHash, NamespaceId};
 use crate::rng::SeededMap;
 use crate::stats::ShardStats;
 use crate::storage::{Full, Lookup, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Prefetched};
+use crate::tier::loads::Loads;
 use crate::time::{Mono, Now, Wall};
 use crate::transfer::PendingCleanup;
 use crate::value::field_expiry::has_expiries;
@@ -61,6 +65,8 @@ pub(crate) struct Replica {
     leaving: PendingCleanup,
     durable: Durable,
     large_limits: Limits,
+    /// `None`: there is no SSD tier.
+    loads: Option<Box<Loads>>,
 }
 
 /// The local copy of a key, and the clock that decides whether it has expired.
@@ -99,6 +105,7 @@ impl Replica {
             spaces: Vec::new(),
             leaving: PendingCleanup::default(),
             large_limits: Limits::default(),
+            loads: None,
             durable: Durable::new(room.saturating_sub(headroom)),
         }
     }
@@ -156,6 +163,22 @@ impl Replica {
         let known = own.map_or_else(|forgotten| forgotten, |entry| entry.version);
         let found = hints.find_newer(key, known).map_or(own, |hint| Ok(hint.as_entry()));
         OwnCopy { found, clock }
+    }
+
+    /// As `read`, for a caller that needs only the version and the expiry. The entry of a stub has an empty value.
+    #[inline]
+    pub(crate) fn read_version<'a>(
+        &'a mut self,
+        hints: &'a HintStore,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+    ) -> Result<Entry<'a>, Version> {
+        if self.stub(slot, key).is_none() {
+            return self.read(hints, slot, key).found;
+        }
+        self.table.count_version_read(slot, key.hash);
+        let (entry, _) = self.stub(slot, key).expect("it was just found");
+        Ok(hints.find_newer(key, entry.version).map_or(entry, |hint| hint.as_entry()))
     }
 
     /// The entry of a key, if it needs no conversion and stays live for `expiry_margin`. Counts the use.
@@ -260,6 +283,12 @@ impl Replica {
         self.table.prefetch_trees(hashes)
     }
 
+    /// The bytes of other data that count against the limit.
+    #[inline]
+    pub(crate) fn reserved(&self) -> u64 {
+        self.table.reserved()
+    }
+
     /// Bytes of the limit that the memtable leaves for other data. `reserved` is the current reservation.
     pub(crate) fn room_beside(&self, reserved: u64) -> u64 {
         self.table.limit().saturating_sub(self.table.accounted() - reserved)
@@ -283,7 +312,7 @@ impl Replica {
     /// Whether changes wait to be written to disk.
     #[inline]
     pub(crate) fn has_changes(&self) -> bool {
-        self.config.disk && !self.table.is_unchanged()
+        self.config.disk && !self.table.is_unchanged() || self.has_tier_work()
     }
 
     /// The limit that the last entry reached, if it was refused as `OutOfMemory`.

@@ -149,7 +149,8 @@ impl Replica {
         let is_joined = joined.is_some();
         let value = joined.map(Cow::Owned).or(value);
         let expires_at = value.as_ref().filter(|_| !is_mutation).map_or(expires_at, |it| entry_expiry(it, expires_at));
-        let hold_until = hold.filter(|_| value.is_some()).and_then(|old| old.hold_for_successor(expires_at));
+        let replaced = hold.or_else(|| self.stub(slot, key).map(|(entry, _)| entry));
+        let hold_until = replaced.filter(|_| value.is_some()).and_then(|old| old.hold_for_successor(expires_at));
         Some(Stamped { version, expires_at, hold_until, value, is_joined })
     }
 
@@ -281,6 +282,7 @@ impl Replica {
         }
         match self.table.peek(slot, key.hash, key.key) {
             Lookup::Found(_) => None,
+            Lookup::Ghost(_) if self.stub(slot, key).is_some() => None,
             Lookup::Ghost(version) => Some(version.max(watermark)),
             Lookup::Absent => Some(watermark),
         }

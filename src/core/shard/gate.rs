@@ -198,17 +198,31 @@ impl Shard {
     #[cold]
     pub(super) fn resume_waiters(&mut self, now: Now, out: &mut dyn ShardOutbox) {
         while let Some(Waiter { hash, sender, frame, .. }) = self.locks.resume_next() {
-            let (frame_type, id, mut decoder) = Decoder::start(&frame).expect("this shard encoded the frame");
-            match sender {
-                Sender::Client(origin, deadline) => {
-                    let request = Request::decode(id, &mut decoder).expect("this shard encoded the request");
-                    let deadline_ms = u32::try_from(deadline.since(now.mono).as_millis()).unwrap_or(u32::MAX);
-                    self.start(now, origin, hash, &Request { deadline_ms, ..request }, out);
-                }
-                Sender::Peer(from) => {
-                    let message = PeerMessage::decode(frame_type, id, &mut decoder).ok().flatten();
-                    self.on_peer_message(now, from, message.expect("this shard encoded the message"), out);
-                }
+            self.resume(now, hash, sender, &frame, out);
+        }
+    }
+
+    /// Starts a request again from its frame. Returns the operation of a client's request.
+    pub(super) fn resume<'a>(
+        &mut self,
+        now: Now,
+        hash: KeyHash,
+        sender: Sender,
+        frame: &'a [u8],
+        out: &mut dyn ShardOutbox,
+    ) -> Option<Op<'a>> {
+        let (frame_type, id, mut decoder) = Decoder::start(frame).expect("this shard encoded the frame");
+        match sender {
+            Sender::Client(origin, deadline) => {
+                let request = Request::decode(id, &mut decoder).expect("this shard encoded the request");
+                let deadline_ms = u32::try_from(deadline.since(now.mono).as_millis()).unwrap_or(u32::MAX);
+                self.start(now, origin, hash, &Request { deadline_ms, ..request }, out);
+                Some(request.op)
+            }
+            Sender::Peer(from) => {
+                let message = PeerMessage::decode(frame_type, id, &mut decoder).ok().flatten();
+                self.on_peer_message(now, from, message.expect("this shard encoded the message"), out);
+                None
             }
         }
     }

@@ -11,6 +11,7 @@
 //!
 //! Not here: membership, layouts and clocks of other nodes. They arrive as a `View`.
 
+mod cold;
 mod disk;
 mod gate;
 mod restore;
@@ -30,6 +31,7 @@ use crate::pull::{Answer, Pulls, Snapshots};
 use crate::replica::Replica;
 use crate::stats::ShardStats;
 use crate::striped::Striped;
+use crate::tier::in_use::InUse;
 use crate::time::{Mono, Now, Wall};
 use crate::transaction::{batch_log::BatchLog, locks::Locks};
 use crate::transfer::{Ownership, ReceivedPart};
@@ -70,7 +72,8 @@ pub struct Shard {
     hasher: KeyHasher,
     pub(crate) stats: ShardStats,
     pub(crate) uses: Striped<Uses>,
-    reserved: u64,
+    in_use: InUse,
+    resumed: Option<cold::Resumed>,
     /// Bytes that the driver holds for this shard's links.
     links_bytes: u64,
     maintain_at: Mono,
@@ -101,27 +104,14 @@ impl Shard {
             hasher: KeyHasher::new(config.cluster),
             stats: ShardStats::default(),
             uses: Striped::default(),
-            reserved: 0,
+            in_use: InUse::default(),
+            resumed: None,
             links_bytes: 0,
             maintain_at: Mono::default(),
             slice_at: Mono::default(),
             pending_view: None,
             config,
         }
-    }
-
-    /// Gives the shard an SSD tier. Call it before `restore` and before any input.
-    pub fn open_tier(&mut self, _config: crate::tier::TierConfig) {}
-
-    /// Takes a directory of an earlier process's ring, and returns the one before it, if the shard wants that too. Call
-    /// it after `open_tier` and before any input, first with the last `TierCommand::Directory`.
-    pub fn restore_directory(&mut self, _record: &[u8]) -> Option<crate::tier::Place> {
-        None
-    }
-
-    /// The counters and gauges of the tier; `None` without one.
-    pub fn tier_stats(&self) -> Option<crate::tier::TierStats> {
-        None
     }
 
     /// Takes one input.
@@ -138,10 +128,13 @@ impl Shard {
             ShardInput::Peer { from, message } => self.on_peer_message(now, from, message, out),
             ShardInput::View(view) => self.receive_view(now, &view, out),
             ShardInput::PeerLost(node) => self.on_peer_lost(now, node, out),
-            ShardInput::CallerLost { link } => self.on_caller_lost(link),
+            ShardInput::CallerLost { link } => {
+                self.forget_cold_caller(link);
+                self.on_caller_lost(link);
+            }
             ShardInput::Stored { through } => self.on_stored(now, through, out),
             ShardInput::StoreFailed { from } => self.on_store_failed(now, from, out),
-            ShardInput::Tier(_event) => {}
+            ShardInput::Tier(event) => self.on_tier_event(now, event, out),
         }
         self.settle(now, out);
     }
@@ -154,7 +147,7 @@ impl Shard {
         message: PeerMessage<'_>,
         out: &mut dyn ShardOutbox,
     ) {
-        if self.stop_message(now, from, &message, out) {
+        if self.stop_cold_message(now, from, &message, out) || self.stop_message(now, from, &message, out) {
             return;
         }
         match message {
@@ -236,6 +229,7 @@ impl Shard {
         self.take_uses();
         self.continue_restore(now, out);
         self.run_due(now, out);
+        self.on_loads_due(now, out);
         self.on_transactions_due(now, out);
         self.resume_waiters(now, out);
         self.on_hints_due(now, out);
@@ -250,6 +244,7 @@ impl Shard {
         }
         if now.mono >= self.maintain_at {
             self.snapshots.expire(now.mono);
+            self.replica.maintain_tier(now.mono);
             self.maintain_at = now.mono + MAINTENANCE_EVERY;
             self.expire_hints(now);
             let all_vote = self.view.state == ReplicaState::Ready && self.anti_entropy.readiness().len() == 0;
@@ -279,6 +274,9 @@ impl Shard {
         self.hints.watch(now.mono);
         self.reserve();
         self.keep_limit();
+        if self.replica.has_tier_work() {
+            self.settle_tier(now, out);
+        }
     }
 
     /// Drops snapshots and pulls if their pages keep the shard above its limit.
@@ -305,6 +303,7 @@ impl Shard {
             Some(self.anti_entropy.next_due()),
             self.ownership.poll_timeout(),
             self.replica.next_removal(),
+            self.replica.loads().and_then(|loads| loads.next_limit()).map(|(until, _)| until),
         ];
         queues.into_iter().flatten().min()
     }
@@ -318,7 +317,7 @@ impl Shard {
     pub fn stats(&self) -> ShardStats {
         let stats = ShardStats {
             partitions_missing: self.ownership.missing() as u64,
-            in_flight: self.in_flight.len() as u64,
+            in_flight: (self.in_flight.len() + self.replica.loads().map_or(0, |loads| loads.waiting())) as u64,
             pulls_running: self.pulls.len() as u64,
             ..self.stats
         };
@@ -361,10 +360,10 @@ impl Shard {
     /// Reserves `bytes` outside the memtable, evicting entries if necessary. Returns whether they fit.
     pub(crate) fn make_room_for(&mut self, bytes: u64) -> bool {
         let held = self.held() + bytes;
-        if held <= self.reserved {
+        if held <= self.replica.reserved() {
             return true;
         }
-        if !self.replica.room_for(held - self.reserved) {
+        if !self.replica.room_for(held - self.replica.reserved()) {
             return false;
         }
         self.set_aside(held);
@@ -375,7 +374,7 @@ impl Shard {
     /// necessary. If too little can be evicted, the earlier charge stays.
     pub fn hold_for_links(&mut self, bytes: u64) {
         let held = self.held() - self.links_bytes + bytes;
-        if held <= self.reserved || self.replica.free(held - self.reserved) {
+        if held <= self.replica.reserved() || self.replica.free(held - self.replica.reserved()) {
             self.links_bytes = bytes;
             self.reserve();
         }
@@ -383,7 +382,7 @@ impl Shard {
 
     /// Whether the data outside the memtable leaves too little free memory for a few more inputs.
     pub(crate) fn is_tight(&self) -> bool {
-        let more = self.held().saturating_sub(self.reserved) + RESERVE_STEP;
+        let more = self.held().saturating_sub(self.replica.reserved()) + RESERVE_STEP;
         more > self.replica.room_beside(0)
     }
 
@@ -417,7 +416,8 @@ impl Shard {
     fn held(&self) -> u64 {
         let background = self.background().max(self.config.memory / BACKGROUND_SHARE) + self.listed_partitions();
         let requests = self.in_flight.bytes() + self.locks.bytes() + self.batch_log.bytes();
-        self.hints.store().bytes() + self.links_bytes + self.replica.disk_bytes() + background + requests
+        let disks = self.replica.disk_bytes() + self.replica.tier_bytes();
+        self.hints.store().bytes() + self.links_bytes + disks + background + requests
     }
 
     /// Tells the memtable what the shard holds beside it, so that one limit covers all.
@@ -428,13 +428,12 @@ impl Shard {
     /// Charges `held` bytes to the memtable. It rounds up, unless the rounding would exceed the limit.
     fn set_aside(&mut self, held: u64) {
         let rounded = self.rounded(held);
-        if rounded == self.reserved {
+        if rounded == self.replica.reserved() {
             return;
         }
-        let room = self.replica.room_beside(self.reserved);
+        let room = self.replica.room_beside(self.replica.reserved());
         let reserved = rounded.min(room.max(held));
-        if reserved != self.reserved {
-            self.reserved = reserved;
+        if reserved != self.replica.reserved() {
             self.replica.set_reserved(reserved);
         }
     }

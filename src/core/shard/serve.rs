@@ -328,11 +328,16 @@ impl Shard {
             Ok(_) if lock.is_some_and(|(id, lease_ms)| !self.lock_for_peer(now, from.node, key, id, lease_ms)) => {
                 Found::Refused(Refusal::Overloaded)
             }
-            Ok((slot, _)) => match self.replica.read(self.hints.store(), slot, key).found {
-                Ok(entry) if full => Found::Entry(entry),
-                Ok(entry) => Found::Digest { version: entry.version },
-                Err(forgotten) => Found::Absent { forgotten },
-            },
+            Ok((slot, _)) => {
+                let found = match full {
+                    true => self.replica.read(self.hints.store(), slot, key).found.map(Found::Entry),
+                    false => {
+                        let found = self.replica.read_version(self.hints.store(), slot, key);
+                        found.map(|entry| Found::Digest { version: entry.version })
+                    }
+                };
+                found.unwrap_or_else(|forgotten| Found::Absent { forgotten })
+            }
         };
         out.send(from, &PeerMessage::ReadReply { id, hlc, state, found });
     }

@@ -66,10 +66,14 @@ impl Memtable {
     /// Notes a new record.
     #[inline]
     pub(super) fn note_held(&mut self, header: &Header, handle: super::segments::Handle) {
-        if header.value_len() > self.changes.largest_value.load(Ordering::Relaxed) {
-            self.changes.largest_value.store(header.value_len(), Ordering::Relaxed);
+        if header.cold_len() > self.changes.largest_value.load(Ordering::Relaxed) {
+            self.changes.largest_value.store(header.cold_len(), Ordering::Relaxed);
         }
-        if self.is_stored(header.namespace()) && !self.changes.quiet {
+        let is_stored = self.is_stored(header.namespace());
+        if self.cold.is_some() {
+            Header::set_in_store(self.log.record_mut(handle), is_stored);
+        }
+        if is_stored && !self.changes.quiet {
             let key = header.key(self.log.record(handle)).into();
             self.note_change(header, key);
         }
@@ -96,6 +100,7 @@ impl Memtable {
     fn note_change(&mut self, header: &Header, key: Box<[u8]>) {
         let (slot, hash) = (NamespaceSlot(header.namespace()), KeyHash(header.hash));
         let changed = Changed { slot, hash, key };
+        self.note_unstored(header.hash);
         if self.changes.entries.last() != Some(&changed) {
             self.changes.entries.push(changed);
         }
@@ -123,6 +128,7 @@ impl Memtable {
 
     /// The keys that changed, in order; some of them twice.
     pub(crate) fn take_changes(&mut self) -> Vec<Changed> {
+        self.forget_unstored();
         std::mem::take(&mut self.changes.entries)
     }
 

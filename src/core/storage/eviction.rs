@@ -34,6 +34,7 @@
 
 use super::{
     Evicted, NamespaceSlot,
+    demotion::{Demotable, Target},
     ghosts::Ghost,
     memtable::Memtable,
     record::Header,
@@ -81,6 +82,8 @@ enum Cleaning {
     Compact,
     /// Drop the oldest tombstones.
     Shed,
+    /// Evict the oldest stubs.
+    Stubs,
 }
 
 /// The result of segment cleaning for one record.
@@ -89,6 +92,10 @@ pub(super) enum CleanOutcome {
     Evicted,
     Dropped,
     Tombstoned,
+    /// It becomes a stub.
+    Demoted(Target),
+    /// It is evicted, because the ring has no room for it.
+    Skipped,
     Kept(Class, u8),
 }
 
@@ -160,7 +167,9 @@ impl Memtable {
         // Segments with many dead records come first, because they free memory without an eviction.
         for class in CLASSES {
             let waste = self.log.class_waste(class);
-            if waste * 4 >= self.log.class_bytes(class)
+            // Most of the memory may be stubs, and each promotion leaves a dead one.
+            let share = if class == Class::Stubs { 16 } else { 4 };
+            if waste * share >= self.log.class_bytes(class)
                 && waste >= u64::from(self.log.segment_bytes())
                 && let Some(slot) = self.log.most_fragmented(class)
             {
@@ -169,6 +178,9 @@ impl Memtable {
             }
         }
         if self.evict_large_in_turn() {
+            return true;
+        }
+        if self.has_many_stubs() && self.evict_stubs(budget.as_deref_mut()) {
             return true;
         }
         // Fully pinned segments are skipped, so one round over both queues finds any other segment.
@@ -199,7 +211,12 @@ impl Memtable {
                 return true;
             }
         }
-        self.evict_large()
+        self.demote_for_write() || self.evict_stubs(budget) || self.evict_large()
+    }
+
+    /// Evicts the oldest segment of stubs. Returns whether that made progress.
+    fn evict_stubs(&mut self, budget: Option<&mut usize>) -> bool {
+        self.log.oldest(Class::Stubs).is_some_and(|slot| self.clean_within(slot, Cleaning::Stubs, budget))
     }
 
     /// As `clean`, but stops when it has used up a `budget`. The records that it has handled are dead, so the next call
@@ -228,8 +245,13 @@ impl Memtable {
             record.clear();
             record.extend_from_slice(&self.log.record(old)[..header.needed() as usize]);
             let outcome = self.clean_outcome(&header, &record, segment.class, cleaning);
-            let class = if let CleanOutcome::Kept(class, _) = outcome { class } else { Class::Tombstones };
-            let survives = matches!(outcome, CleanOutcome::Kept(..) | CleanOutcome::Tombstoned);
+            let class = match outcome {
+                CleanOutcome::Kept(class, _) => class,
+                CleanOutcome::Demoted(_) => Class::Stubs,
+                _ => Class::Tombstones,
+            };
+            let survives =
+                matches!(outcome, CleanOutcome::Kept(..) | CleanOutcome::Tombstoned | CleanOutcome::Demoted(_));
             let fits = |growth| self.accounted() + growth <= self.limit;
             if survives && !self.log.growth(class, header.needed()).is_some_and(fits) {
                 return self.clean(slot, cleaning) || progress;
@@ -296,7 +318,14 @@ impl Memtable {
                 self.move_record(&header, &copy, old, new, 0);
                 true
             }
-            gone @ (CleanOutcome::Expired | CleanOutcome::Evicted | CleanOutcome::Dropped) => {
+            CleanOutcome::Demoted(target) => {
+                let stub = self.demote(header, record, target);
+                let header = Header::read(&stub);
+                let new = append(&mut self.log, Class::Stubs, header.needed());
+                self.move_record(&header, &stub, old, new, 0);
+                true
+            }
+            gone @ (CleanOutcome::Expired | CleanOutcome::Evicted | CleanOutcome::Skipped | CleanOutcome::Dropped) => {
                 self.index.remove(self.placement.local(header.hash), header.hash, old);
                 self.lose(header, record, &gone);
                 true
@@ -332,7 +361,13 @@ impl Memtable {
                 self.log.requeue(slot, Class::Tombstones);
                 true
             }
-            CleanOutcome::Expired | CleanOutcome::Evicted | CleanOutcome::Dropped => {
+            CleanOutcome::Demoted(target) => {
+                let stub = self.demote(&header, &data, target);
+                self.log.release(slot, data);
+                self.append_lone_stub(&stub, handle);
+                true
+            }
+            CleanOutcome::Expired | CleanOutcome::Evicted | CleanOutcome::Skipped | CleanOutcome::Dropped => {
                 self.index.remove(self.placement.local(header.hash), header.hash, handle);
                 self.lose(&header, &data, &clean_outcome);
                 self.log.release(slot, data);
@@ -341,7 +376,7 @@ impl Memtable {
         }
     }
 
-    fn move_record(&mut self, header: &Header, record: &[u8], old: Handle, new: Handle, frequency: u8) {
+    pub(super) fn move_record(&mut self, header: &Header, record: &[u8], old: Handle, new: Handle, frequency: u8) {
         let needed = header.needed();
         let into = self.log.record_mut(new);
         into[..needed as usize].copy_from_slice(&record[..needed as usize]);
@@ -362,7 +397,26 @@ impl Memtable {
         self.stats.expired += 1;
     }
 
+    /// The outcome for one record. With a tier, a live value is demoted instead of evicted.
+    #[inline]
     fn clean_outcome(&self, header: &Header, record: &[u8], class: Class, cleaning: Cleaning) -> CleanOutcome {
+        let outcome = self.policy_outcome(header, record, class, cleaning);
+        if self.cold.is_none() || !matches!(outcome, CleanOutcome::Evicted) || header.live_until(record) <= self.wall.0
+        {
+            return outcome;
+        }
+        let can_wait = cleaning != Cleaning::All;
+        let stays = CleanOutcome::Kept(if class == Class::Small { class } else { Class::Main }, header.frequency());
+        match self.demotable(header, record, class == Class::Main || header.frequency() > 0) {
+            Demotable::Never => outcome,
+            Demotable::NoRoom => CleanOutcome::Skipped,
+            Demotable::Now(target) if !can_wait || !self.is_in_use(header.hash) => CleanOutcome::Demoted(target),
+            Demotable::Now(_) | Demotable::Soon if can_wait => stays,
+            Demotable::Now(_) | Demotable::Soon => outcome,
+        }
+    }
+
+    fn policy_outcome(&self, header: &Header, record: &[u8], class: Class, cleaning: Cleaning) -> CleanOutcome {
         let evictable = self.is_evictable(header.namespace());
         if self.flushing && self.is_void(header.namespace(), header.hlc) {
             return CleanOutcome::Expired;
@@ -381,9 +435,17 @@ impl Memtable {
         if !evictable {
             return CleanOutcome::Kept(Class::Held, header.frequency());
         }
+        if header.is_stub() {
+            let is_evicted = cleaning == Cleaning::Stubs || self.is_overwritten(header, record);
+            return match (is_evicted, header.live_until(record) <= self.wall.0) {
+                (true, true) if self.needs_tombstone(header, record) => CleanOutcome::Tombstoned,
+                (true, _) => CleanOutcome::Evicted,
+                (false, _) => CleanOutcome::Kept(Class::Stubs, header.frequency()),
+            };
+        }
         let stay = match class {
             Class::Small => Class::Small,
-            Class::Main | Class::Tombstones | Class::Held => Class::Main,
+            Class::Main | Class::Tombstones | Class::Held | Class::Stubs => Class::Main,
         };
         // A segment can hold the headers of gigabytes, so large collections have their own eviction.
         if header.is_pinned() || header.is_large() {
@@ -391,7 +453,7 @@ impl Memtable {
         }
         let over = header.expires_at(record).is_some_and(|at| at <= self.wall);
         match cleaning {
-            Cleaning::Compact | Cleaning::Shed => CleanOutcome::Kept(stay, header.frequency()),
+            Cleaning::Compact | Cleaning::Shed | Cleaning::Stubs => CleanOutcome::Kept(stay, header.frequency()),
             Cleaning::Evict | Cleaning::Force | Cleaning::All if over && self.needs_tombstone(header, record) => {
                 CleanOutcome::Tombstoned
             }
@@ -424,7 +486,10 @@ impl Memtable {
         let gone = self.entry_hash(header, record);
         let version = Version { hlc: Hlc(header.hlc), actor: self.actors.resolve(header.actor()) };
         match clean_outcome {
-            CleanOutcome::Evicted => {
+            CleanOutcome::Evicted | CleanOutcome::Skipped => {
+                if matches!(clean_outcome, CleanOutcome::Skipped) {
+                    self.count_skipped();
+                }
                 self.count_eviction(header.namespace());
                 self.stats.counters_evicted += u64::from(header.is_counter());
                 self.make_ghost(header, record, gone);
@@ -440,7 +505,7 @@ impl Memtable {
                 }
             }
             CleanOutcome::Expired => self.stats.expired += 1,
-            CleanOutcome::Tombstoned | CleanOutcome::Kept(..) => unreachable!("those stay"),
+            CleanOutcome::Tombstoned | CleanOutcome::Demoted(_) | CleanOutcome::Kept(..) => unreachable!("those stay"),
         }
         self.tree_remove(header.namespace(), header.hash, gone);
         self.actors.release(header.actor());
@@ -574,15 +639,15 @@ impl Memtable {
     }
 
     /// Whether background eviction is due: less than 15 % of the memory available to evictable entries is free.
-    /// Unevictable entries and reserved bytes do not count as available. Otherwise a cache beside many unevictable
-    /// entries would evict every write at once.
+    /// Unevictable entries, stubs and reserved bytes do not count as available. Otherwise a cache beside many
+    /// unevictable entries would evict every write at once.
     pub(super) fn is_high(&self) -> bool {
         if self.large.has_garbage() {
             return false;
         }
         let (evictable, unevictable) = (self.large_bytes(true), self.large_bytes(false));
-        let (all, held) =
-            (self.log.segments_bytes() + evictable + unevictable, self.log.class_bytes(Class::Held) + unevictable);
+        let all = self.log.segments_bytes() + evictable + unevictable;
+        let held = self.log.class_bytes(Class::Held) + self.log.class_bytes(Class::Stubs) + unevictable;
         let free = u128::from(self.limit.saturating_sub(self.accounted()));
         let rest = u128::from(self.limit.saturating_sub(self.reserved)) * u128::from(all - held);
         free * 100 * u128::from(all) < rest * (100 - HIGH_WATER)

@@ -61,6 +61,7 @@ impl Memtable {
         let swept = self.sweep_flushed(&mut budget) | self.sweep_step(&mut budget);
         self.forget_ended_ghosts(&mut budget);
         let released = self.release_expired_in_background(&mut budget);
+        let demoted = self.work_on_tier(&mut budget);
         let trimmed = self.keep_quotas(records_max);
         self.free_large(records_max / PASSED_PER_DROP);
         let mut stuck = false;
@@ -81,6 +82,7 @@ impl Memtable {
         self.settle();
         swept
             || released
+            || demoted
             || self.large.has_garbage()
             || trimmed
             || self.ghosts.is_due(self.wall.0)

@@ -9,6 +9,7 @@ use super::{
     RECORD_SHARE, VALUE_BYTES_MAX,
     actors::Actors,
     changes::Changes,
+    demotion::Cold,
     eviction::TOMBSTONE_SHARE,
     expiry::Sweep,
     garbage::CollectionWatermarks,
@@ -25,6 +26,7 @@ use super::{
 use crate::{
     anti_entropy::merkle::Trees,
     id::KeyHash,
+    tier::Stub,
     time::Wall,
     value::{
         Body, Entry, Hlc, Version,
@@ -57,6 +59,10 @@ pub struct Memtable {
     pub(super) large: Collections,
     /// The limit that the last put reached, if it was `OutOfMemory`.
     pub(super) full: Full,
+    /// `None`: there is no SSD tier.
+    pub(super) cold: Option<Box<Cold>>,
+    /// The current put stores this stub instead of a value.
+    pub(super) restoring: Option<Stub>,
 }
 
 /// An entry that won the join, and must be stored.
@@ -96,6 +102,8 @@ impl Memtable {
             collected: CollectionWatermarks::default(),
             large: Collections::default(),
             full: Full::Memory,
+            cold: None,
+            restoring: None,
         };
         made.settle();
         made
@@ -180,7 +188,7 @@ impl Memtable {
     }
 
     #[inline]
-    fn is_valid(&self, slot: NamespaceSlot, handle: Handle) -> bool {
+    pub(super) fn is_valid(&self, slot: NamespaceSlot, handle: Handle) -> bool {
         !self.flushing || !self.is_void(slot.0, Header::read(self.log.record(handle)).hlc)
     }
 
@@ -191,12 +199,21 @@ impl Memtable {
         header.entry(record, self.actors.resolve(header.actor()))
     }
 
-    /// Returns an entry, and counts its use.
+    /// The entry at `handle`. The error is the version of a stub.
     #[inline]
-    fn used(&mut self, handle: Handle) -> Entry<'_> {
+    fn resident(&self, handle: Handle) -> Result<Entry<'_>, Version> {
+        let record = self.log.record(handle);
+        let header = Header::read(record);
+        let entry = header.entry(record, self.actors.resolve(header.actor()));
+        if header.is_stub() { Err(entry.version) } else { Ok(entry) }
+    }
+
+    /// As `resident`, and counts the use.
+    #[inline]
+    fn used(&mut self, handle: Handle) -> Result<Entry<'_>, Version> {
         let record = self.log.record_mut(handle);
         Header::read(record).touch(record);
-        self.entry(handle)
+        self.resident(handle)
     }
 
     pub(super) fn ghost_version(&self, ghost: &Ghost) -> Version {
@@ -213,7 +230,7 @@ impl Memtable {
     /// Looks a key up and counts the use.
     pub fn get(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Lookup<'_> {
         let Some(handle) = self.find_valid(slot, hash.0, key) else { return self.lookup_absent(hash.0) };
-        Lookup::Found(self.used(handle))
+        self.used(handle).map_or_else(Lookup::Ghost, Lookup::Found)
     }
 
     /// The entry of a key, and whether its use count is at its maximum. Several threads may call this at once. A
@@ -231,7 +248,7 @@ impl Memtable {
             from_prefetch.or_else(|| self.find(slot, hash.0, key)).filter(|handle| self.is_valid(slot, *handle))?;
         let record = self.log.record(handle);
         let header = Header::read(record);
-        Some((header.entry(record, self.actors.resolve(header.actor())), header.is_popular()))
+        (!header.is_stub()).then(|| (header.entry(record, self.actors.resolve(header.actor())), header.is_popular()))
     }
 
     /// Counts a use of the entry of this hash, if it is still here.
@@ -257,13 +274,13 @@ impl Memtable {
                 Lookup::Found(_) | Lookup::Absent => watermark,
             });
         };
-        Ok(self.used(handle))
+        self.used(handle)
     }
 
     /// Looks a key up without counting a use.
     pub fn peek(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Lookup<'_> {
         match self.find_valid(slot, hash.0, key) {
-            Some(handle) => Lookup::Found(self.entry(handle)),
+            Some(handle) => self.resident(handle).map_or_else(Lookup::Ghost, Lookup::Found),
             None => self.lookup_absent(hash.0),
         }
     }
@@ -291,7 +308,7 @@ impl Memtable {
         }
         let answer = self.join(slot, hash.0, key, entry, pin);
         match answer {
-            Put::OutOfMemory => self.stats.out_of_memory += 1,
+            Put::OutOfMemory => self.stats.out_of_memory += u64::from(self.full != Full::Cold),
             Put::Applied { .. } if self.exceeds_quota(slot.0, 0) && self.is_evictable(slot.0) => {
                 self.keep_quota_after_write(slot.0, hash.0, (key.len() + entry.body.len()) as u64);
             }
@@ -324,8 +341,20 @@ impl Memtable {
             }
             return stored;
         };
+        let is_stub = Header::read(self.log.record(handle)).is_stub();
+        if is_stub && self.refuse_without_value(slot, handle, entry) {
+            return Put::OutOfMemory;
+        }
         let old = self.entry(handle);
         match order(entry.version, old.version) {
+            // A stub takes the value only if it must change. Otherwise repairs would undo demotion.
+            Ordering::Equal
+                if is_stub && entry.body != Body::Tombstone && (pin || entry.hold_until > old.hold_until) =>
+            {
+                let entry = &Entry { hold_until: entry.hold_until.max(old.hold_until), ..*entry };
+                self.store(&WinningPut { slot, hash, key, entry, pin }, Some(handle), Class::Small)
+            }
+            Ordering::Equal if is_stub => Put::Applied { pin: None },
             Ordering::Greater => {
                 let hold_until = entry.hold_until.max(old.hold_for_successor(entry.expires_at));
                 let entry = &Entry { hold_until, ..*entry };
@@ -416,6 +445,7 @@ impl Memtable {
             frequency: 0,
             key,
             value,
+            stub: self.restoring,
         };
         let needed = draft.needed();
         if u64::from(needed) > self.limit / RECORD_SHARE {
@@ -446,6 +476,7 @@ impl Memtable {
         }
         let class = match (evictable, tombstone) {
             (false, _) => Class::Held,
+            (true, _) if draft.stub.is_some() => Class::Stubs,
             (true, true) => Class::Tombstones,
             (true, false) => admitted,
         };
@@ -539,7 +570,7 @@ impl Memtable {
             return None;
         }
         let handle = self.find_valid(slot, hash.0, key)?;
-        let entry = self.entry(handle);
+        let entry = self.resident(handle).ok()?;
         let (held, hlc) = (entry.version, stamp(&entry)?);
         let old = Header::read(self.log.record(handle));
         if old.is_garbage() || old.is_pinned() || hlc <= held.hlc || self.is_void(slot.0, hlc.0) {
@@ -551,6 +582,7 @@ impl Memtable {
         let done = change(new.value_mut(record), [held, version])?;
         new.write_stamp(record);
         new.touch(record);
+        new.forget_position(record);
         let came = self.entry_hash(&new, self.log.record(handle));
         self.trees.replace(self.copies_of(slot.0), self.placement.local(hash.0), hash.0, [gone, came]);
         self.note_held(&new, handle);
@@ -572,7 +604,8 @@ impl Memtable {
     /// dropped record loses it: the copy that comes back from another owner may lack this process's last mutation.
     pub(crate) fn has_own_mutations(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> bool {
         self.find_valid(slot, hash.0, key)
-            .is_some_and(|handle| Header::read(self.log.record(handle)).has_own_mutations())
+            .map(|handle| Header::read(self.log.record(handle)))
+            .is_some_and(|header| header.has_own_mutations() && !header.is_stub())
     }
 
     /// The record at `new` replaces `old`.
@@ -596,7 +629,7 @@ impl Memtable {
 
     /// See `Replica::uncount_refusal`.
     pub(crate) fn uncount_refusal(&mut self) {
-        self.stats.out_of_memory -= 1;
+        self.stats.out_of_memory -= u64::from(self.full != Full::Cold);
     }
 
     /// Updates a segment's summary for a new record: its namespace, its expiry and sweep times, and its pin.
@@ -610,6 +643,7 @@ impl Memtable {
         segment.live_until = segment.live_until.min(live_until);
         segment.namespaces |= namespace_bit(header.namespace());
         self.log.note(handle, due, if header.is_pinned() { header.capacity() } else { 0 });
+        self.note_suited(&header, handle);
     }
 
     /// Adds a record to the statistics, or subtracts it.
@@ -622,6 +656,10 @@ impl Memtable {
             step(&mut stats.entries, 1);
             if header.is_garbage() {
                 step(&mut namespace.absent, size);
+            }
+            if header.is_stub() {
+                step(&mut stats.stubs, 1);
+                step(&mut stats.stub_value_bytes, u64::from(header.cold_len()));
             }
             if header.is_counter() {
                 step(&mut namespace.counters, size);
@@ -711,6 +749,19 @@ impl Memtable {
         self.reserved = bytes;
         self.make_room(0);
         self.settle();
+    }
+
+    /// Adds `bytes` to the reserved ones until the next `set_reserved`, if eviction can free them.
+    pub(crate) fn reserve_more(&mut self, bytes: u64) -> bool {
+        let fits = self.free(bytes);
+        self.reserved += if fits { bytes } else { 0 };
+        fits
+    }
+
+    /// The bytes outside the memtable that count against its limit.
+    #[inline]
+    pub(crate) fn reserved(&self) -> u64 {
+        self.reserved
     }
 
     /// Evicts entries until `bytes` more fit. Returns whether they do.

@@ -8,6 +8,7 @@
 //!   voids flushed ones
 //! - `unevictable`: the memory of namespaces without eviction; `garbage`: drops their dead entries early
 //! - `large`: the trees of large collections, beside their records
+//! - `demotion`: moves cold values to the SSD tier; `stubs`: the records that they leave
 //! - `ghosts` and `watermarks`: remember the versions of dropped entries; `actors`: process ids in 16 bits
 //! - `changes`: records to store on disk; `tree`: Merkle trees for anti-entropy; `scan`: entries for range transfer
 //!
@@ -17,6 +18,7 @@
 
 mod actors;
 mod changes;
+mod demotion;
 mod eviction;
 mod expiry;
 mod flush;
@@ -30,6 +32,7 @@ mod quota;
 mod record;
 mod scan;
 mod segments;
+mod stubs;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -90,7 +93,7 @@ pub struct MemtableConfig {
 pub enum Lookup<'a> {
     /// The held entry, which may be a tombstone or expired.
     Found(Entry<'a>),
-    /// The entry of this version was evicted.
+    /// The entry of this version was evicted, or its value is cold: see [`Memtable::stub`].
     Ghost(Version),
     /// The key is unknown, or was forgotten: see [`Watermarks`].
     Absent,
@@ -142,6 +145,8 @@ pub(crate) enum Full {
     Tombstones,
     /// The share of the shard that one large collection may take.
     Collection,
+    /// No limit: the put needs a value that is on the disk.
+    Cold,
 }
 
 impl Full {
@@ -156,6 +161,7 @@ impl Full {
                 "the collection has reached three quarters of the memory of its shard, or its namespace's memory_max: \
                  remove elements, spread them over several keys, or raise the limit"
             }
+            Self::Cold => "the old value is being read from the node's disk: retry",
             Self::Tombstones => {
                 "the tombstones of deleted keys fill the memory, and stay until all nodes are up and in sync: \
                  run `meshwork check`, or raise memory.limit and the namespace's memory_max"
@@ -179,6 +185,10 @@ pub struct MemtableStats {
     pub entries: u64,
     /// Tombstones held now.
     pub tombstones: u64,
+    /// Values among `entries` that are only on the disk.
+    pub stubs: u64,
+    /// Bytes of these values.
+    pub stub_value_bytes: u64,
     /// Ghosts held now.
     pub ghosts: u64,
     /// Bytes of segments, including their unused space.

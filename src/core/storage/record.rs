@@ -1,9 +1,9 @@
 //! The in-memory format of an entry: a record with a 32-byte header, then the key and the value.
 //!
 //! ```text
-//! hash 8 | hlc 8 | shape 8 | rest 8 | [hold 8] [wide expiry 8] [since 8] | key | value | pad to 4 | slack
+//! hash 8 | hlc 8 | shape 8 | rest 8 | [hold 8] [wide expiry 8] [since 8] [position 8] | key | value | pad to 4 | slack
 //! shape: value length 24, key length 11, slack units 8, frequency 2, flags 6, namespace slot 13
-//! rest:  expiry offset 40, interned actor 16, flags 4, reserved 4
+//! rest:  expiry offset 40, interned actor 16, flags 8
 //! ```
 //!
 //! A record keeps the whole key hash, so neither a rehash nor a new ghost hashes the key again. The expiry is a 40-bit
@@ -11,11 +11,14 @@
 //! round-trips. The tombstone of a delete keeps its arrival time in the expiry field, so it is never longer than the
 //! value that it replaces.
 //!
+//! A stub keeps the length of its value, but not the bytes. `position` is the place of the value in the SSD tier's ring.
+//!
 //! Invariant: the header's `capacity` is the distance to the next record, even after an overwrite in place.
 
 use crate::{
     anti_entropy::merkle::gone_at,
     id::ActorId,
+    tier::Stub,
     time::Wall,
     value::{Body, Entry, Hlc, Kind, Version, large::is_large},
 };
@@ -44,6 +47,15 @@ const GARBAGE: u64 = 1 << 56;
 const COUNTER: u64 = 1 << 57;
 /// In `rest`: the record was written as the header of a large collection.
 const LARGE: u64 = 1 << 59;
+/// In `rest`: the record has the field `position`.
+const POSITION: u64 = 1 << 60;
+/// In `rest`: the value is only on the disk. `TYPED` then says whether it is a typed value.
+const STUB: u64 = 1 << 61;
+const TYPED: u64 = 1 << 62;
+/// In `rest`: the store has got this entry, or is about to. Only a memtable with a tier sets it.
+const IN_STORE: u64 = 1 << 63;
+/// The `position` of a value that has changed since it was loaded.
+const POSITION_NONE: u64 = u64::MAX;
 const FREQUENCY_SHIFT: u32 = 43;
 const FREQUENCY: u64 = 3 << FREQUENCY_SHIFT;
 const SLACK_SHIFT: u32 = 35;
@@ -69,8 +81,91 @@ impl Header {
         Self { hash: word(fixed, 0), hlc: word(fixed, 8), shape: word(fixed, 16), rest: word(fixed, 24) }
     }
 
+    /// Bytes of the value in this record.
+    #[inline]
     pub(super) fn value_len(&self) -> u32 {
+        if self.is_stub() { 0 } else { self.cold_len() }
+    }
+
+    /// Bytes of the value, also if it is on the disk.
+    #[inline]
+    pub(super) fn cold_len(&self) -> u32 {
         (self.shape & 0xff_ffff) as u32
+    }
+
+    #[inline]
+    pub(super) fn is_stub(&self) -> bool {
+        self.rest & STUB != 0
+    }
+
+    pub(super) fn is_typed_stub(&self) -> bool {
+        self.rest & TYPED != 0
+    }
+
+    /// Whether the value is typed, in memory or on the disk.
+    pub(super) fn is_typed(&self, record: &[u8]) -> bool {
+        self.is_typed_stub() || Kind::of_value(self.value(record)).is_some()
+    }
+
+    pub(super) fn is_in_store(&self) -> bool {
+        self.rest & IN_STORE != 0
+    }
+
+    pub(super) fn set_in_store(record: &mut [u8], is_in_store: bool) {
+        let mut header = Self::read(record);
+        header.rest = if is_in_store { header.rest | IN_STORE } else { header.rest & !IN_STORE };
+        header.write_stamp(record);
+    }
+
+    /// Where the ring has the value.
+    pub(super) fn position(&self, record: &[u8]) -> Option<u64> {
+        let position = (self.rest & POSITION != 0).then(|| word(record, (HEADER + self.extras() - 8) as usize));
+        position.filter(|position| *position != POSITION_NONE)
+    }
+
+    /// The value has changed in place, so its copy in the ring is outdated.
+    #[inline]
+    pub(super) fn forget_position(&self, record: &mut [u8]) {
+        if self.rest & POSITION != 0 {
+            let at = (HEADER + self.extras() - 8) as usize;
+            record[at..at + 8].copy_from_slice(&POSITION_NONE.to_le_bytes());
+        }
+    }
+
+    /// The stub of `record`, without slack and uses. Without a `position` the value is in the store. The stub is no
+    /// longer than a record with a value of 8 bytes.
+    pub(super) fn to_stub(self, record: &[u8], position: Option<u64>) -> Vec<u8> {
+        let typed = if self.is_typed(record) { TYPED } else { 0 };
+        let rest = self.rest & !POSITION | STUB | typed | position.map_or(0, |_| POSITION);
+        let header = Self { shape: self.shape & !(0xff << SLACK_SHIFT | FREQUENCY), rest, ..self };
+        let times = (HEADER + Self { rest: 0, ..self }.extras()) as usize;
+        let mut stub = Vec::with_capacity(header.needed() as usize);
+        stub.extend_from_slice(&record[..times]);
+        stub.extend(position.into_iter().flat_map(u64::to_le_bytes));
+        stub.extend_from_slice(self.key(record));
+        stub.resize(header.needed() as usize, 0);
+        header.write_shape(&mut stub);
+        header.write_stamp(&mut stub);
+        stub
+    }
+
+    fn promoted(&self) -> Self {
+        Self { shape: self.shape & !(0xff << SLACK_SHIFT | FREQUENCY), rest: self.rest & !(STUB | TYPED), ..*self }
+    }
+
+    /// Bytes that this stub needs with its value.
+    pub(super) fn needed_with_value(&self) -> u32 {
+        self.promoted().needed()
+    }
+
+    /// Writes the record of `stub` with its value over the start of `into`.
+    pub(super) fn write_promoted(&self, stub: &[u8], value: &[u8], into: &mut [u8]) -> Self {
+        let (header, kept) = (self.promoted(), (HEADER + self.extras() + self.key_len()) as usize);
+        into[..kept].copy_from_slice(&stub[..kept]);
+        header.write_shape(into);
+        header.write_stamp(into);
+        header.value_mut(into).copy_from_slice(value);
+        header
     }
 
     pub(super) fn key_len(&self) -> u32 {
@@ -135,7 +230,7 @@ impl Header {
     }
 
     fn extras(&self) -> u32 {
-        (self.shape & (HOLD | WIDE | SINCE)).count_ones() * 8
+        (self.shape & (HOLD | WIDE | SINCE) | self.rest & POSITION).count_ones() * 8
     }
 
     /// Bytes in use, padded.
@@ -300,6 +395,7 @@ impl Header {
     /// Drops the value and makes the record a tombstone. The caller accounts for the freed bytes.
     pub(super) fn make_tombstone(&mut self, record: &mut [u8]) {
         self.shape = (self.shape & !0xff_ffff & !(0xff << SLACK_SHIFT)) | TOMBSTONE;
+        self.rest &= !(STUB | TYPED);
         self.write_shape(record);
         self.set_garbage(record);
     }
@@ -332,6 +428,8 @@ pub(super) struct RecordDraft<'a> {
     pub(super) frequency: u8,
     pub(super) key: &'a [u8],
     pub(super) value: &'a [u8],
+    /// The value is on the disk, and `value` is empty.
+    pub(super) stub: Option<Stub>,
 }
 
 impl RecordDraft<'_> {
@@ -361,14 +459,15 @@ impl RecordDraft<'_> {
         let extras = [self.hold_until.is_some(), self.offset().is_none(), self.long_since().is_some()];
         let extras = extras.into_iter().map(u32::from).sum::<u32>();
         let lengths = u32::try_from(self.key.len() + self.value.len()).expect("lengths were checked");
-        (HEADER + extras * 8 + lengths).next_multiple_of(UNIT)
+        let position = self.stub.and_then(|stub| stub.position).map_or(0, |_| 8);
+        (HEADER + extras * 8 + position + lengths).next_multiple_of(UNIT)
     }
 
     /// Writes the record over the start of `into`, with no slack.
     pub(super) fn write(&self, into: &mut [u8]) -> Header {
         let offset = self.offset();
         let flag = |set: bool, bit: u64| if set { bit } else { 0 };
-        let shape = self.value.len() as u64
+        let shape = self.stub.map_or(self.value.len() as u64, |stub| u64::from(stub.value_len))
             | (self.key.len() as u64) << 24
             | u64::from(self.frequency.min(3)) << FREQUENCY_SHIFT
             | flag(self.tombstone, TOMBSTONE)
@@ -382,14 +481,18 @@ impl RecordDraft<'_> {
             Some(Kind::Counter) => COUNTER,
             Some(_) => flag(is_emptied(self.value), GARBAGE) | flag(is_large(self.value), LARGE),
         };
-        let rest = offset.unwrap_or(0) | u64::from(self.actor) << 40 | kind;
+        let cold = self.stub.map_or(0, |stub| {
+            STUB | flag(stub.is_typed, TYPED) | flag(stub.is_counter, COUNTER) | flag(stub.position.is_some(), POSITION)
+        });
+        let rest = offset.unwrap_or(0) | u64::from(self.actor) << 40 | kind | cold;
         let header = Header { hash: self.hash, hlc: self.hlc.0, shape, rest };
         let (fixed, mut tail) = into.split_at_mut(HEADER as usize);
         for (at, word) in [header.hash, header.hlc, shape, rest].into_iter().enumerate() {
             fixed[at * 8..at * 8 + 8].copy_from_slice(&word.to_le_bytes());
         }
         let wide = if offset.is_none() { self.expires_at } else { None };
-        for extra in [self.hold_until, wide, self.long_since()].into_iter().flatten() {
+        let position = self.stub.and_then(|stub| stub.position).map(Wall);
+        for extra in [self.hold_until, wide, self.long_since(), position].into_iter().flatten() {
             let (field, rest) = tail.split_at_mut(8);
             field.copy_from_slice(&extra.0.to_le_bytes());
             tail = rest;
@@ -422,6 +525,7 @@ mod tests {
                 frequency: 0,
                 key: b"key",
                 value: b"value",
+                stub: None,
             };
             let mut bytes = vec![0; draft.needed() as usize];
             let mut header = draft.write(&mut bytes);
@@ -449,6 +553,7 @@ mod tests {
                 frequency: 0,
                 key: b"key",
                 value: b"",
+                stub: None,
             };
             let mut bytes = vec![0; draft.needed() as usize];
             let header = draft.write(&mut bytes);
@@ -475,6 +580,7 @@ mod tests {
                     frequency: 2,
                     key: b"key",
                     value: b"value",
+                    stub: None,
                 };
                 let mut bytes = vec![0xff; draft.needed() as usize + 8];
                 draft.write(&mut bytes);

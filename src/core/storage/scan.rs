@@ -22,6 +22,7 @@
 use super::{NamespaceSlot, memtable::Memtable, record::Header};
 use crate::{
     id::{KeyHash, PartitionId},
+    tier::Stub,
     value::Entry,
 };
 
@@ -37,8 +38,10 @@ pub struct Scanned<'a> {
     pub hash: KeyHash,
     /// The key.
     pub key: &'a [u8],
-    /// The entry.
+    /// The entry. With a `stub` its value is empty.
     pub entry: Entry<'a>,
+    /// The value is only on the disk.
+    pub stub: Option<Stub>,
     /// Whether it is popular.
     pub popular: bool,
 }
@@ -55,6 +58,7 @@ impl Memtable {
                     hash: KeyHash(header.hash),
                     key: header.key(record),
                     entry: self.entry(handle),
+                    stub: self.stub_at(handle),
                     popular: header.frequency() >= POPULAR_USES,
                 });
             }

@@ -1,4 +1,4 @@
-//! The log: records are appended to segments, and segments form four FIFO queues.
+//! The log: records are appended to segments, and segments form five FIFO queues.
 //!
 //! A handle is a segment's slot (16 bits) and an offset in 4-byte units (16 bits). Segments have 256 KiB, or less under
 //! a small limit, so that a queue still has many. A longer record gets a segment of its own. All other segments have
@@ -28,9 +28,11 @@ pub(super) enum Class {
     Tombstones = 2,
     /// All records of namespaces without eviction.
     Held = 3,
+    /// Stubs of evictable namespaces, oldest first.
+    Stubs = 4,
 }
 
-pub(super) const CLASSES: [Class; 4] = [Class::Small, Class::Main, Class::Tombstones, Class::Held];
+pub(super) const CLASSES: [Class; 5] = [Class::Small, Class::Main, Class::Tombstones, Class::Held, Class::Stubs];
 
 /// The location of a record.
 pub(super) type Handle = u32;
@@ -52,6 +54,8 @@ pub(super) struct Segment {
     pub(super) live_until: u64,
     /// The `namespace_bit` of each namespace that may have records here.
     pub(super) namespaces: u64,
+    /// It may have values that suit the SSD tier.
+    pub(super) has_values: bool,
     pub(super) class: Class,
 }
 
@@ -66,6 +70,7 @@ impl Segment {
             due: u64::MAX,
             live_until: u64::MAX,
             namespaces: 0,
+            has_values: false,
             class,
         }
     }
@@ -82,13 +87,15 @@ pub(super) struct Log {
     data: Vec<Box<[u8]>>,
     segments: Vec<Segment>,
     free: Vec<u16>,
-    queues: [VecDeque<u16>; 4],
-    open: [Option<u16>; 4],
+    queues: [VecDeque<u16>; CLASSES.len()],
+    open: [Option<u16>; CLASSES.len()],
     spare: Option<Box<[u8]>>,
-    class_bytes: [u64; 4],
-    class_dead: [u64; 4],
-    class_slack: [u64; 4],
+    class_bytes: [u64; CLASSES.len()],
+    class_dead: [u64; CLASSES.len()],
+    class_slack: [u64; CLASSES.len()],
     allocated: u64,
+    /// The number of queues in use. Only a tier needs the last one.
+    classes: usize,
 }
 
 /// The handle of the record `offset` bytes into a segment.
@@ -115,9 +122,9 @@ pub const SHARD_BYTES_MAX: u64 = 1 << 34;
 const SLOTS_STEP: usize = 64;
 /// Free slots an append needs: its own and one for the spare segment.
 const SLOTS_LEFT: usize = 2;
-/// Table bytes per slot: its descriptors, a cell of the free list, and a cell in every queue. So queues never grow on
-/// their own.
-const SLOT_BYTES: u64 = 16 + size_of::<Segment>() as u64 + 10;
+/// Table bytes per slot: its descriptors, and a cell of the free list. A cell in every queue comes on top, so queues
+/// never grow on their own.
+const SLOT_BYTES: u64 = 16 + size_of::<Segment>() as u64 + 2;
 
 impl Log {
     /// An empty log with segments that suit a limit of `limit` bytes.
@@ -130,13 +137,19 @@ impl Log {
             segments: Vec::new(),
             free: Vec::new(),
             queues: Default::default(),
-            open: [None; 4],
+            open: [None; CLASSES.len()],
             spare: None,
-            class_bytes: [0; 4],
-            class_dead: [0; 4],
-            class_slack: [0; 4],
+            class_bytes: [0; CLASSES.len()],
+            class_dead: [0; CLASSES.len()],
+            class_slack: [0; CLASSES.len()],
             allocated: 0,
+            classes: Class::Stubs as usize,
         }
+    }
+
+    /// Allows `Class::Stubs`, before the first append.
+    pub(super) fn add_stub_queue(&mut self) {
+        self.classes = CLASSES.len();
     }
 
     fn is_jumbo(&self, needed: u32) -> bool {
@@ -156,7 +169,7 @@ impl Log {
         if self.free.len() + usize::from(u16::MAX) < self.data.len() + SLOTS_LEFT {
             return None;
         }
-        let slots = if self.lacks_slots() { SLOTS_STEP as u64 * SLOT_BYTES } else { 0 };
+        let slots = if self.lacks_slots() { SLOTS_STEP as u64 * (SLOT_BYTES + 2 * self.classes as u64) } else { 0 };
         let spare = if self.spare.is_none() { u64::from(self.segment_bytes) } else { 0 };
         Some(slots + spare + u64::from(if jumbo { needed } else { self.segment_bytes }))
     }
@@ -227,7 +240,7 @@ impl Log {
         self.data.reserve_exact(SLOTS_STEP);
         self.segments.reserve_exact(SLOTS_STEP);
         self.free.reserve_exact(slots - self.free.len());
-        for queue in &mut self.queues {
+        for queue in &mut self.queues[..self.classes] {
             queue.reserve_exact(slots - queue.len());
         }
     }

@@ -204,7 +204,7 @@ impl Memtable {
         self.index.find(self.placement.local(hash.0), hash.0, is_match)
     }
 
-    /// Key and entry under a key hash, with the entry's hash in the tree.
+    /// Key and entry under a key hash, with the entry's hash in the tree. The entry of a stub has an empty value.
     pub(crate) fn by_hash(&self, slot: NamespaceSlot, hash: KeyHash) -> Option<(&[u8], Entry<'_>, u64)> {
         let handle = self.find_by_hash(slot, hash)?;
         let record = self.log.record(handle);

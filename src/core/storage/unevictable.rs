@@ -16,7 +16,7 @@ use super::{
     record::Header,
     segments::{Class, handle, namespace_bit},
 };
-use crate::{time::Wall, value::Kind};
+use crate::time::Wall;
 
 /// The cache reserve is 1/`CACHE_RESERVE_SHARE` of the limit.
 const CACHE_RESERVE_SHARE: u64 = 10;
@@ -176,6 +176,9 @@ impl Memtable {
             self.release_expired_for_write(None);
             compact(self);
         }
+        while !fits(self) && self.demote_for_write() {
+            compact(self);
+        }
         self.cache_reserve() == 0 || fits(self)
     }
 
@@ -241,7 +244,7 @@ impl Memtable {
                 continue;
             }
             released += 1;
-            if Kind::of_value(header.value(record)).is_some() {
+            if header.is_typed(record) {
                 let mut marked = header;
                 marked.set_garbage(self.log.record_mut(handle));
                 self.count(&header, false);

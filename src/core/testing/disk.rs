@@ -68,6 +68,14 @@ impl Disk {
         }
     }
 
+    /// The value of one record.
+    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        match self.unsynced.iter().rfind(|(changed, _)| changed == key) {
+            Some((_, value)) => value.as_deref(),
+            None => self.synced.get(key).map(Vec::as_slice),
+        }
+    }
+
     /// The records that a process finds here.
     pub fn content(&self) -> Content {
         let mut content = self.synced.clone();

@@ -4,6 +4,7 @@
 //! - `call`: client requests for that rig, and their replies.
 //! - `faults`: the faults and layout changes that a test can cause in that rig.
 //! - `disk`: a simulated disk, which can lose power.
+//! - `tier`: a simulated SSD tier.
 //! - `control_rig`: a few control planes, without shards.
 //!
 //! Nothing here is part of a node. It is behind the feature `testing`, which only tests turn on.
@@ -13,6 +14,7 @@ pub mod control_rig;
 pub mod disk;
 mod faults;
 pub(crate) mod rig;
+pub mod tier;
 
 pub use call::{Call, CallResult, Ticket};
 pub use rig::{Fate, Rig, RigConfig};

@@ -11,6 +11,7 @@
 use super::{
     call::{Call, CallResult},
     disk::{Content, NodeDisk},
+    tier::{Command, NodeTier},
 };
 use crate::{
     clock::MeshTime,
@@ -25,6 +26,7 @@ use crate::{
     rng::Rng,
     shard::Shard,
     stats::ShardStats,
+    tier::{TierCommand, TierConfig},
     time::{Mono, Now, Wall},
     value::{Hlc, Version},
     view::{Fence, MemberView, View},
@@ -59,6 +61,8 @@ pub struct RigConfig {
     pub latency: (Duration, Duration),
     /// Nodes that have a disk, from the first on.
     pub disks: usize,
+    /// The SSD tier of every node.
+    pub tier: Option<TierConfig>,
     /// Namespaces beside `default`.
     pub namespaces: Vec<Namespace>,
     /// Every draw comes from here.
@@ -78,6 +82,7 @@ impl Default for RigConfig {
             memory,
             latency: (latency, latency),
             disks: 0,
+            tier: None,
             namespaces: Vec::new(),
             seed: 1,
             features: FeatureSet::all(),
@@ -135,6 +140,7 @@ pub(crate) struct Effects {
     replies: Vec<(Caller, Vec<u8>)>,
     report: Option<ShardReport>,
     stores: Vec<Stored>,
+    tier: Vec<Command>,
 }
 
 /// A `StoreWrite` that owns its bytes.
@@ -165,6 +171,10 @@ impl ShardOutbox for Effects {
     fn store(&mut self, write: &StoreWrite<'_>) {
         let (key, value) = (write.key.to_vec(), write.value.map(<[u8]>::to_vec));
         self.stores.push(Stored { ticket: write.ticket, sync: write.sync, key, value });
+    }
+
+    fn tier(&mut self, command: &TierCommand<'_>) {
+        self.tier.push(Command::from(command));
     }
 }
 
@@ -201,6 +211,7 @@ pub struct Rig {
     pub(crate) held: Vec<Flight>,
     /// Parallel to the nodes.
     pub(crate) disks: Vec<NodeDisk>,
+    pub(crate) tiers: Vec<NodeTier>,
     /// The number of data resets of each node.
     pub(crate) resets: Vec<u64>,
     /// The `ack` for which the disks of complete copies kept every write, if any.
@@ -256,6 +267,7 @@ impl Rig {
             down: BTreeSet::new(),
             held: Vec::new(),
             disks: (0..config.nodes).map(|_| NodeDisk::default()).collect(),
+            tiers: (0..config.nodes).map(|_| NodeTier::default()).collect(),
             resets: vec![0; config.nodes],
             kept: vec![None; config.nodes],
             restored: vec![None; config.nodes],
@@ -298,6 +310,9 @@ impl Rig {
         let content = self.restored.get_mut(node).and_then(Option::take).unwrap_or_default();
         let now = Now { mono: Mono(0), wall: self.true_wall() };
         let mut shard = self.empty_shard(node, life);
+        if let Some(config) = self.config.tier {
+            self.tiers[node].open(&mut shard, config);
+        }
         for (key, value) in content {
             // The shard counts unusable records.
             let _ = shard.restore(now, &key, &value);
@@ -475,6 +490,13 @@ impl Rig {
         let arrival = self.flights.first_key_value().map(|(key, _)| key.0);
         let timer = (0..self.nodes.len()).filter_map(|node| Some((self.due(node)?, node))).min();
         let disk = self.disks.iter().enumerate().filter_map(|(node, disk)| Some((disk.due()?, node))).min();
+        let tier = self.tiers.iter().enumerate().filter_map(|(node, tier)| Some((tier.due()?, node))).min();
+        let others = [arrival, timer.map(|(at, _)| at), disk.map(|(at, _)| at), Some(until)];
+        if let Some((at, node)) = tier.filter(|(at, _)| others.into_iter().flatten().all(|other| *at <= other)) {
+            self.now = self.now.max(at);
+            self.run_tier(node);
+            return true;
+        }
         if let Some((at, node)) = disk
             && at <= until
             && arrival.is_none_or(|arrival| at <= arrival)
@@ -552,6 +574,9 @@ impl Rig {
         for Stored { ticket, sync, key, value } in effects.stores {
             let write = StoreWrite { ticket, sync, key: &key, value: value.as_deref() };
             self.disks[node].give(self.now, &write);
+        }
+        for command in effects.tier {
+            self.tiers[node].give(self.now, command);
         }
         for (to, frame) in effects.sends {
             self.note(node, &frame);

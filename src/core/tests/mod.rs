@@ -14,6 +14,7 @@ pub(crate) mod requests;
 pub(crate) mod schedules;
 mod shrinking;
 mod soak;
+mod tier;
 pub(crate) mod transactions;
 mod transitions;
 mod watermarks;

@@ -1,8 +1,22 @@
 //! The SSD tier: keys and versions stay in memory, and cold values go to the disk (protocol.md, "SSD tier").
+//!
+//! - `interface`: the commands and events between a shard and its driver
+//! - `stub`: the place of a cold value
+//! - `ring`: positions, write buffers and the write budget
+//! - `loads`: loads under way, the requests that wait for them, and values for repair
+//! - `in_use`: the keys that must stay in memory
+//!
+//! `storage::demotion` chooses the values that leave memory, and `shard::cold` makes requests wait for theirs.
 
+pub(crate) mod in_use;
 mod interface;
+pub(crate) mod loads;
+pub(crate) mod ring;
+mod stub;
 
 pub use interface::{
     ALIGNMENT, Place, Source, TRAILER_BYTES, TierCommand, TierConfig, TierEvent, TierStats, VALUE_BYTES_MIN,
     buffer_bytes, extent,
 };
+pub use stub::Stub;
+pub(crate) use stub::fingerprint;

@@ -12,6 +12,7 @@ use super::TransactionId;
 use crate::coordinator::Origin;
 use crate::id::{KeyHash, NamespaceId, NodeId};
 use crate::input::PeerShard;
+use crate::tier::in_use::InUse;
 use crate::time::Mono;
 use crate::value::Version;
 use std::collections::{BTreeMap, VecDeque};
@@ -92,9 +93,15 @@ pub(crate) struct Locks {
     due: Option<Mono>,
     /// The bytes of waiters and keys.
     bytes: u64,
+    in_use: InUse,
 }
 
 impl Locks {
+    /// Reports the keys of later locks to `in_use`.
+    pub(crate) fn set_in_use(&mut self, in_use: InUse) {
+        self.in_use = in_use;
+    }
+
     /// Whether the key is locked.
     #[inline]
     pub(crate) fn contains(&self, hash: KeyHash) -> bool {
@@ -140,6 +147,9 @@ impl Locks {
             ends_with: None,
             waiters: Vec::new(),
         };
+        if !self.contains(hash) {
+            self.in_use.enter(hash);
+        }
         let lock = self.locks.entry(hash).or_insert_with(new);
         lock.is_granted &= lock.id == id;
         (lock.id, lock.decider, lock.ends, lock.ends_with) = (id, decider, ends, None);
@@ -179,6 +189,7 @@ impl Locks {
 
     fn remove(&mut self, hash: KeyHash) -> Option<Lapsed> {
         let Lock { mut waiters, reserved_in_run, .. } = self.locks.remove(&hash)?;
+        self.in_use.leave(hash);
         waiters.sort_by_key(|waiter| waiter.class);
         self.ready.extend(waiters);
         if self.locks.is_empty() {

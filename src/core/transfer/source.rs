@@ -121,7 +121,7 @@ impl<'a> MissingEntries<'a> {
         let namespace_of = |slot| replica.namespace_in(slot).expect("every slot has its namespace");
         let is_in_part = |slot, hash| last.is_none_or(|last| hash <= last) && self.has(slot, hash);
         let mut found: Vec<KeyedItem<'a>> = Vec::new();
-        replica.scan(self.trees.0, |Scanned { slot, hash, key, entry, popular }| {
+        replica.scan(self.trees.0, |Scanned { slot, hash, key, entry, popular, .. }| {
             if is_in_part(slot, hash) {
                 let namespace = namespace_of(slot);
                 found.push(((hash, namespace, key), Item::Entry(KeyRef { namespace, hash, key }, entry, popular)));

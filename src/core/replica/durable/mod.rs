@@ -280,7 +280,9 @@ impl Replica {
         if let Some(target) = target {
             return hints.find_for(target, namespace, hash, name).is_some();
         }
-        self.slot(namespace).is_some_and(|slot| matches!(self.table.peek(slot, hash, name), Lookup::Found(_)))
+        self.slot(namespace).is_some_and(|slot| {
+            matches!(self.table.peek(slot, hash, name), Lookup::Found(_)) || self.table.stub(slot, hash, name).is_some()
+        })
     }
 
     /// Periodic work: writes raised watermarks, and retries failed writes. `all_vote`: no replica of this shard is
@@ -316,10 +318,13 @@ impl Replica {
 
     /// Writes the current state of a record.
     pub(super) fn store_record(&mut self, record_key: RecordKey, disk: &mut Disk<'_>) {
-        if let RecordKey::Entry(slot, hash, name) = &record_key
-            && self.store_large(*slot, *hash, name, disk)
-        {
-            return;
+        if let RecordKey::Entry(slot, hash, name) = &record_key {
+            self.table.on_storing(*hash, None);
+            // The store has the only copy of such a value.
+            let is_in_store = self.table.stub(*slot, *hash, name).is_some_and(|(_, stub)| stub.place().is_none());
+            if is_in_store || self.store_large(*slot, *hash, name, disk) {
+                return;
+            }
         }
         let ack_of = |namespace| self.rules.get(&namespace).map_or(Ack::Mem, |rules| rules.ack);
         let Durable { key, value, log, deferred, logs, .. } = &mut self.durable;
@@ -377,6 +382,7 @@ impl Replica {
         disk.stats.stored_writes += 1;
         if let RecordKey::Entry(slot, hash, _) = &record_key {
             logs.on_replaced(*slot, *hash, ticket);
+            self.table.on_storing(*hash, held.then_some(ticket));
         }
         if held {
             let takes_space = space_effect(key, Some(value)) == SpaceEffect::Takes;
@@ -390,6 +396,7 @@ impl Replica {
     /// The driver has stored all tickets up to `through`.
     pub(crate) fn on_stored(&mut self, through: u64) {
         self.durable.log.on_stored(through);
+        self.table.on_stored(through);
         self.durable.removals.on_stored(through);
         self.durable.logs.on_stored(through);
     }
@@ -408,6 +415,7 @@ impl Replica {
             self.durable.resync_barrier = ResyncBarrier::No;
         }
         self.durable.logs.on_failed(from);
+        self.table.on_store_failed(from);
         self.durable.removals.on_failed(from, now.mono + RETRY_AFTER);
         self.durable.transfer_barrier = None;
         refused

@@ -209,6 +209,13 @@ pub(crate) fn entry_value(out: &mut Vec<u8>, term: u32, entry: &Entry<'_>) {
     out.extend_from_slice(value);
 }
 
+/// The entry in the value of an entry's record; `None` if that is damaged.
+pub(crate) fn read_entry_value(value: &[u8]) -> Option<Entry<'_>> {
+    let mut value = Fields(value);
+    value.u8().ok().filter(|format| *format == FORMAT)?;
+    read_entry(value).ok().map(|(_, entry)| entry)
+}
+
 /// The value of the watermarks' record.
 pub(crate) fn watermarks_value(out: &mut Vec<u8>, watermarks: Watermarks) {
     out.clear();

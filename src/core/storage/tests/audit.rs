@@ -19,7 +19,7 @@ pub(in crate::storage) fn audit(table: &Memtable) {
     let (mut live, mut entries, mut tombstone_bytes) = (0, 0, [0, 0]);
     let mut by_namespace: BTreeMap<u16, u64> = BTreeMap::new();
     let mut garbage: BTreeMap<u16, u64> = BTreeMap::new();
-    let (mut bytes, mut dead, mut slack) = ([0; 4], [0; 4], [0; 4]);
+    let (mut bytes, mut dead, mut slack) = ([0; 5], [0; 5], [0; 5]);
     for (class, slots) in CLASSES.into_iter().map(|class| (class, log.queued(class))) {
         for slot in slots {
             let segment = *log.segment(slot);

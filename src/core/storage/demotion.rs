@@ -1,0 +1,410 @@
+//! Demotion: chooses the values that leave memory for the disk, and leaves stubs of them (protocol.md, "SSD tier").
+//!
+//! - With eviction, a value is demoted when S3-FIFO would evict it. Stubs have a queue of their own, and are evicted
+//!   from it when they crowd out the values.
+//! - Without eviction, a hand (CLOCK) demotes values in place, once their memory is filling up.
+//!
+//! Invariants:
+//! - A value of a durable namespace is demoted only after the store has confirmed it. Its stub points to the store.
+//! - A value of a namespace without eviction never goes to the ring, which may lose it.
+
+use super::{
+    NamespaceSlot,
+    expiry::PASSED_PER_DROP,
+    memtable::Memtable,
+    record::Header,
+    segments::{Class, Handle, handle},
+};
+use crate::{
+    id::KeyHash,
+    rng::SeededMap,
+    tier::{
+        TierConfig, TierStats,
+        in_use::InUse,
+        ring::{Demoted, Ring},
+    },
+    time::Wall,
+};
+use foldhash::fast::FixedState;
+
+/// Stubs are evicted when they take this many times the memory of the values.
+const STUBS_PER_VALUE_BYTE: u64 = 5;
+/// Above this percentage of their memory, namespaces without eviction are demoted in the background.
+const DEMOTE_PERCENT: u64 = 60;
+/// The pause between two rounds of the hand, in milliseconds. It gives hot values the time to be used.
+const ROUND_PAUSE_MS: u64 = 200;
+/// The most segments that the hand passes for one write.
+const WRITE_SEGMENTS_MAX: usize = 8;
+/// Stubs are checked for overwritten values whenever the tail has moved by 1/`TAIL_STEPS` of the ring.
+const TAIL_STEPS: u64 = 32;
+/// The ticket of a write that has failed.
+const FAILED: u64 = u64::MAX;
+
+/// The memtable's state for the tier.
+pub(super) struct Cold {
+    ring: Ring,
+    in_use: InUse,
+    /// Every node can restore a store that is larger than memory.
+    demotes_stored: bool,
+    /// Key hashes with a change that the store has not got yet.
+    changed: SeededMap<u64, ()>,
+    /// Key hashes with a write that the store has not confirmed, and its ticket.
+    storing: SeededMap<u64, u64>,
+    /// See `Memtable::take_wanted`.
+    pub(super) wanted: Vec<(NamespaceSlot, KeyHash)>,
+    /// The next segment of the hand, and when its next round may begin.
+    hand: u16,
+    next_round_at: Wall,
+    /// The tail at the start of the last check of stubs, and the next segment while that check runs.
+    checked_tail: u64,
+    tail_check: Option<u16>,
+    demotions: u64,
+    skipped: u64,
+}
+
+/// Where a value can go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    /// It is appended to the ring.
+    Ring,
+    /// The ring still has it at this position.
+    Position(u64),
+    /// The store has it.
+    Store,
+}
+
+/// Whether a value can be demoted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Demotable {
+    Now(Target),
+    /// The store has not confirmed it yet.
+    Soon,
+    /// The ring is behind, or its budget is used up.
+    NoRoom,
+    Never,
+}
+
+impl Memtable {
+    /// Turns the tier on, before the first put.
+    pub(crate) fn open_tier(&mut self, config: TierConfig, in_use: InUse, seed: u64) {
+        self.log.add_stub_queue();
+        self.cold = Some(Box::new(Cold {
+            ring: Ring::new(config, self.limit),
+            in_use,
+            demotes_stored: false,
+            changed: SeededMap::with_hasher(FixedState::with_seed(seed)),
+            storing: SeededMap::with_hasher(FixedState::with_seed(seed)),
+            wanted: Vec::new(),
+            hand: 0,
+            next_round_at: Wall(0),
+            checked_tail: 0,
+            tail_check: None,
+            demotions: 0,
+            skipped: 0,
+        }));
+    }
+
+    /// The ring, if the tier is on.
+    #[inline]
+    pub(crate) fn ring(&self) -> Option<&Ring> {
+        self.cold.as_ref().map(|cold| &cold.ring)
+    }
+
+    /// As `ring`.
+    pub(crate) fn ring_mut(&mut self) -> Option<&mut Ring> {
+        self.cold.as_mut().map(|cold| &mut cold.ring)
+    }
+
+    /// Sets whether values of durable namespaces are demoted. Their store may then exceed the memory.
+    pub(crate) fn set_demotes_stored(&mut self, demotes: bool) {
+        if let Some(cold) = &mut self.cold {
+            cold.demotes_stored = demotes;
+        }
+    }
+
+    /// `stats` with the figures of stubs and of the ring.
+    pub(crate) fn tier_counted(&self, stats: TierStats) -> TierStats {
+        let Some(cold) = &self.cold else { return stats };
+        let (cold_entries, cold_bytes) = (self.stats.stubs, self.stats.stub_value_bytes);
+        let (demotions, demotions_skipped) = (cold.demotions, cold.skipped);
+        cold.ring.counted(TierStats { cold_entries, cold_bytes, demotions, demotions_skipped, ..stats })
+    }
+
+    /// A key's record has changed, and must be stored.
+    #[inline]
+    pub(super) fn note_unstored(&mut self, hash: u64) {
+        if let Some(cold) = &mut self.cold {
+            cold.changed.insert(hash, ());
+        }
+    }
+
+    /// All changes were taken for the store.
+    pub(super) fn forget_unstored(&mut self) {
+        if let Some(cold) = &mut self.cold {
+            cold.changed.clear();
+            cold.changed.shrink_to(64);
+        }
+    }
+
+    /// The store has got the record of a key under this ticket. `None`: the key has no such record any more.
+    pub(crate) fn on_storing(&mut self, hash: KeyHash, ticket: Option<u64>) {
+        let Some(cold) = &mut self.cold else { return };
+        match ticket {
+            Some(ticket) => cold.storing.insert(hash.0, ticket),
+            None => cold.storing.remove(&hash.0),
+        };
+    }
+
+    /// The store has confirmed all writes up to this ticket, except those that have failed.
+    pub(crate) fn on_stored(&mut self, through: u64) {
+        if let Some(cold) = &mut self.cold {
+            cold.storing.retain(|_, ticket| *ticket > through);
+            cold.storing.shrink_to(64.max(4 * cold.storing.len()));
+        }
+    }
+
+    /// The writes from this ticket on have failed.
+    pub(crate) fn on_store_failed(&mut self, from: u64) {
+        let tickets = self.cold.iter_mut().flat_map(|cold| cold.storing.values_mut());
+        tickets.filter(|ticket| **ticket >= from).for_each(|ticket| *ticket = FAILED);
+    }
+
+    /// Whether a running request or a lock may need the record of this key hash.
+    pub(super) fn is_in_use(&self, hash: u64) -> bool {
+        self.cold.as_ref().is_some_and(|cold| cold.in_use.contains(KeyHash(hash)))
+    }
+
+    /// Whether a record is a value that is large enough for the tier.
+    #[inline]
+    pub(super) fn suits_tier(&self, header: &Header) -> bool {
+        self.cold.as_ref().is_some_and(|cold| header.value_len() >= cold.ring.value_min())
+            && !header.is_garbage()
+            && !header.is_large()
+    }
+
+    /// Whether the value of a record can be demoted. `was_read`: it has left its probation.
+    pub(super) fn demotable(&self, header: &Header, record: &[u8], was_read: bool) -> Demotable {
+        let Some(cold) = self.cold.as_ref().filter(|_| self.suits_tier(header)) else { return Demotable::Never };
+        if self.is_stored(header.namespace()) {
+            let is_unconfirmed = cold.changed.contains_key(&header.hash) || cold.storing.contains_key(&header.hash);
+            return match (cold.demotes_stored && header.is_in_store(), is_unconfirmed) {
+                (false, _) => Demotable::Never,
+                (true, true) => Demotable::Soon,
+                (true, false) => Demotable::Now(Target::Store),
+            };
+        }
+        if !self.is_evictable(header.namespace()) {
+            return Demotable::Never;
+        }
+        let position = header.position(record).filter(|position| cold.ring.is_readable(*position));
+        let is_taken = cold.ring.takes(header.value_len(), was_read || position.is_some());
+        match position {
+            Some(position) if cold.ring.is_fresh(position) || !is_taken => Demotable::Now(Target::Position(position)),
+            _ if is_taken => Demotable::Now(Target::Ring),
+            _ => Demotable::NoRoom,
+        }
+    }
+
+    /// Counts a value that is evicted, because the ring has no room for it.
+    pub(super) fn count_skipped(&mut self) {
+        self.cold.iter_mut().for_each(|cold| cold.skipped += 1);
+    }
+
+    /// Sends the value of a record to `target`, and returns the record of its stub. The caller puts the stub in its
+    /// place.
+    pub(super) fn demote(&mut self, header: &Header, record: &[u8], target: Target) -> Vec<u8> {
+        let entry = header.entry(record, self.actors.resolve(header.actor()));
+        let cold = self.cold.as_mut().expect("only a tier has targets");
+        let position = match target {
+            Target::Ring => {
+                let (slot, hash) = (NamespaceSlot(header.namespace()), KeyHash(header.hash));
+                let place = cold.ring.append_value(hash, entry.version, entry.value());
+                cold.ring.on_demoted(&Demoted { slot, hash, key: header.key(record), entry, place });
+                Some(place.position)
+            }
+            Target::Position(position) => Some(position),
+            Target::Store => None,
+        };
+        cold.demotions += 1;
+        let stub = header.to_stub(record, position);
+        self.count(header, false);
+        self.count(&Header::read(&stub), true);
+        stub
+    }
+
+    /// Appends the stub of a record whose own segment was just freed. That has left a slot and the memory for it.
+    pub(super) fn append_lone_stub(&mut self, stub: &[u8], old: Handle) {
+        let header = Header::read(stub);
+        let new = self.log.append(self.class_of_stubs(header.namespace()), header.needed());
+        self.move_record(&header, stub, old, new, 0);
+    }
+
+    /// Whether the queue of stubs should give up memory before the values do.
+    pub(super) fn has_many_stubs(&self) -> bool {
+        let values = self.log.class_bytes(Class::Small) + self.log.class_bytes(Class::Main) + self.large_bytes(true);
+        self.log.class_bytes(Class::Stubs) > STUBS_PER_VALUE_BYTE * values.max(u64::from(self.log.segment_bytes()))
+    }
+
+    /// Whether the ring has overwritten the value of this stub.
+    pub(super) fn is_overwritten(&self, header: &Header, record: &[u8]) -> bool {
+        let is_gone = |(position, ring): (u64, &Ring)| !ring.is_readable(position);
+        header.is_stub() && header.position(record).zip(self.ring()).is_some_and(is_gone)
+    }
+
+    /// Does the tier's background work within `budget`. Returns whether more is due now.
+    pub(super) fn work_on_tier(&mut self, budget: &mut usize) -> bool {
+        self.cold.is_some() && (self.evict_overwritten(budget) | self.demote_unevictable(budget))
+    }
+
+    /// Evicts the stubs behind the ring's tail.
+    fn evict_overwritten(&mut self, budget: &mut usize) -> bool {
+        let Some(cold) = &mut self.cold else { return false };
+        if cold.tail_check.is_none() && cold.ring.tail() > cold.checked_tail + cold.ring.capacity() / TAIL_STEPS {
+            (cold.checked_tail, cold.tail_check) = (cold.ring.tail(), Some(0));
+        }
+        let mut next = cold.tail_check;
+        while let Some(slot) = next.filter(|_| *budget > 0) {
+            let is_done = slot >= self.log.slots()
+                || self.log.segment(slot).class != Class::Stubs
+                || self.visit_segment(slot, budget, |table, handle| {
+                    let record = table.log.record(handle);
+                    let header = Header::read(record);
+                    let is_lost = table.is_overwritten(&header, record) && table.is_evictable(header.namespace());
+                    if is_lost {
+                        table.evict_stub(handle);
+                    }
+                    is_lost
+                });
+            if is_done {
+                next = (slot + 1 < self.log.slots()).then_some(slot + 1);
+            }
+        }
+        self.cold.iter_mut().for_each(|cold| cold.tail_check = next);
+        next.is_some()
+    }
+
+    /// Calls `visit` with the live records of a segment. Each `true` takes one off `budget`. Returns `false` if the
+    /// budget has ended first.
+    fn visit_segment(
+        &mut self,
+        slot: u16,
+        budget: &mut usize,
+        mut visit: impl FnMut(&mut Self, Handle) -> bool,
+    ) -> bool {
+        let generation = self.log.segment(slot).generation;
+        let (mut at, mut passed) = (0, 0);
+        while self.log.segment(slot).generation == generation && at < self.log.segment(slot).used {
+            if *budget == 0 {
+                return false;
+            }
+            let handle = handle(slot, at);
+            let header = Header::read(self.log.record(handle));
+            at += header.capacity();
+            passed += 1;
+            if !header.is_dead() && visit(self, handle) {
+                *budget -= 1;
+            }
+        }
+        *budget = budget.saturating_sub(passed / PASSED_PER_DROP);
+        true
+    }
+
+    /// Moves the hand while namespaces without eviction are above their threshold.
+    fn demote_unevictable(&mut self, budget: &mut usize) -> bool {
+        let is_due = |table: &Self| {
+            let used = table.log.class_bytes(Class::Held) - table.log.class_waste(Class::Held);
+            table.cold.as_ref().is_some_and(|cold| cold.demotes_stored && cold.next_round_at <= table.wall)
+                && used + table.large_bytes(false) > table.unevictable_limit() / 100 * DEMOTE_PERCENT
+        };
+        while *budget > 0 && is_due(self) {
+            let slot = self.advance_hand();
+            let (demoted, passed) = self.demote_segment(slot, false);
+            *budget = budget.saturating_sub(demoted + passed / PASSED_PER_DROP);
+            if let Some(cold) = self.cold.as_mut().filter(|cold| cold.hand == 0) {
+                cold.next_round_at = Wall(self.wall.0 + ROUND_PAUSE_MS);
+            }
+        }
+        is_due(self)
+    }
+
+    /// Demotes values of namespaces without eviction for a write that lacks memory, however often they were used.
+    /// Returns whether it demoted any. Moves only records with a segment of their own.
+    #[cold]
+    pub(super) fn demote_for_write(&mut self) -> bool {
+        if !self.cold.as_ref().is_some_and(|cold| cold.demotes_stored) {
+            return false;
+        }
+        let (mut freeing, mut visited) = (0, 0);
+        for _ in 0..self.log.slots() {
+            let slot = self.advance_hand();
+            let (demoted, passed) = self.demote_segment(slot, true);
+            (freeing, visited) = (freeing + usize::from(demoted > 0), visited + usize::from(passed > 0));
+            if freeing == 2 || freeing > 0 && visited >= WRITE_SEGMENTS_MAX {
+                break;
+            }
+        }
+        freeing > 0
+    }
+
+    /// Returns the hand's segment, and moves it to the next.
+    fn advance_hand(&mut self) -> u16 {
+        let slots = self.log.slots().max(1);
+        let Some(cold) = &mut self.cold else { return 0 };
+        let slot = cold.hand % slots;
+        cold.hand = (slot + 1) % slots;
+        slot
+    }
+
+    /// Demotes the unused values of a segment without eviction, or all with `is_forced`. Returns how many records it
+    /// demoted, and how many it passed.
+    fn demote_segment(&mut self, slot: u16, is_forced: bool) -> (usize, usize) {
+        let has_values =
+            |table: &Self| table.log.segment(slot).class == Class::Held && table.log.segment(slot).has_values;
+        if slot >= self.log.slots() || !has_values(self) {
+            return (0, 0);
+        }
+        self.log.segment_mut(slot).has_values = false;
+        let (mut demoted, mut passed, mut unlimited) = (0, 0, usize::MAX);
+        self.visit_segment(slot, &mut unlimited, |table, handle| {
+            passed += 1;
+            demoted += usize::from(table.demote_in_place(handle, is_forced));
+            false
+        });
+        (demoted, passed)
+    }
+
+    /// Visits one record with the hand. Returns whether it was demoted.
+    fn demote_in_place(&mut self, handle: Handle, is_forced: bool) -> bool {
+        let mut header = Header::read(self.log.record(handle));
+        let demotable = self.demotable(&header, self.log.record(handle), true);
+        if demotable == Demotable::Never || self.is_evictable(header.namespace()) {
+            return false;
+        }
+        let is_used = header.frequency() > 0 && !is_forced;
+        if is_used || demotable == Demotable::Soon || header.is_pinned() || self.is_in_use(header.hash) {
+            header.set_frequency(self.log.record_mut(handle), header.frequency().saturating_sub(1));
+            self.note_suited(&header, handle);
+            return false;
+        }
+        let record = self.log.record(handle)[..header.needed() as usize].to_vec();
+        let stub = self.demote(&header, &record, Target::Store);
+        if self.log.stands_alone(handle) {
+            self.log.kill(handle);
+            self.append_lone_stub(&stub, handle);
+            // Callers that hold handles look them up again.
+            self.stats.segments_cleaned += 1;
+        } else {
+            self.log.record_mut(handle)[..stub.len()].copy_from_slice(&stub);
+            self.log.trim(handle, &header);
+        }
+        true
+    }
+
+    /// Marks the segment of a record for the hand, if the record suits the tier.
+    #[inline]
+    pub(super) fn note_suited(&mut self, header: &Header, handle: Handle) {
+        if self.suits_tier(header) {
+            self.log.segment_mut(super::segments::slot_of(handle)).has_values = true;
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Stubs: records whose value is only on the disk (protocol.md, "SSD tier").
+//!
+//! A stub has the key, version and times of its entry, so trees, expiry and flushes treat it as any record. Lookups of
+//! values report it as a ghost. Code that knows nothing of the tier therefore sees an evicted entry, and never a wrong
+//! value.
+//!
+//! Invariant: a put never replaces a stub whose value the join needs. It is refused, and the value is wanted.
+
+use super::{
+    Full, NamespaceSlot, Put,
+    eviction::CleanOutcome,
+    memtable::Memtable,
+    record::Header,
+    segments::{Class, Handle},
+};
+use crate::{
+    id::KeyHash,
+    tier::{Stub, fingerprint},
+    time::Wall,
+    value::{Body, Entry, Kind, join::order},
+};
+use std::cmp::Ordering;
+
+/// The most stubs that wait for `take_wanted`.
+const WANTED_MAX: usize = 256;
+
+impl Memtable {
+    /// The stub at `handle`; `None` for any other record.
+    pub(super) fn stub_at(&self, handle: Handle) -> Option<Stub> {
+        let record = self.log.record(handle);
+        let header = Header::read(record);
+        header.is_stub().then(|| Stub {
+            position: header.position(record),
+            value_len: header.cold_len(),
+            is_typed: header.is_typed_stub(),
+            is_counter: header.is_counter(),
+            fingerprint: fingerprint(KeyHash(header.hash), self.entry(handle).version),
+        })
+    }
+
+    /// The entry of a key with an empty value, and its stub, if the value is cold.
+    #[inline]
+    pub fn stub(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Option<(Entry<'_>, Stub)> {
+        if self.stats.stubs == 0 {
+            return None;
+        }
+        let handle = self.find_valid(slot, hash.0, key)?;
+        self.stub_at(handle).map(|stub| (self.entry(handle), stub))
+    }
+
+    /// As `stub`, by the key's hash alone, and with the key.
+    pub(crate) fn stub_by_hash(&self, slot: NamespaceSlot, hash: KeyHash) -> Option<(&[u8], Entry<'_>, Stub)> {
+        let handle = self.find_by_hash(slot, hash).filter(|handle| self.is_valid(slot, *handle))?;
+        let record = self.log.record(handle);
+        self.stub_at(handle).map(|stub| (Header::read(record).key(record), self.entry(handle), stub))
+    }
+
+    /// Whether a put of `entry` needs the cold value of its key.
+    pub(crate) fn put_needs_load(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8], entry: &Entry<'_>) -> bool {
+        self.stub(slot, hash, key).is_some_and(|(held, stub)| join_needs_value(&held, &stub, entry))
+    }
+
+    /// Refuses a put of `entry` that needs the cold value at `handle`.
+    #[cold]
+    pub(super) fn refuse_without_value(&mut self, slot: NamespaceSlot, handle: Handle, entry: &Entry<'_>) -> bool {
+        let is_refused = self.stub_at(handle).is_some_and(|stub| join_needs_value(&self.entry(handle), &stub, entry));
+        if is_refused {
+            self.full = Full::Cold;
+            self.want(slot, KeyHash(Header::read(self.log.record(handle)).hash));
+        }
+        is_refused
+    }
+
+    fn want(&mut self, slot: NamespaceSlot, hash: KeyHash) {
+        if let Some(cold) = self.cold.as_mut().filter(|cold| cold.wanted.len() < WANTED_MAX) {
+            cold.wanted.push((slot, hash));
+        }
+    }
+
+    /// Counts a read of a stub's version. From the second one on the value is wanted. Otherwise only the owner that
+    /// sends the value of a hot key would keep it.
+    pub(crate) fn count_version_read(&mut self, slot: NamespaceSlot, hash: KeyHash) {
+        let Some(handle) = self.find_by_hash(slot, hash) else { return };
+        let record = self.log.record_mut(handle);
+        let header = Header::read(record);
+        header.touch(record);
+        if header.frequency() > 0 {
+            self.want(slot, hash);
+        }
+    }
+
+    /// Whether `take_wanted` has work.
+    #[inline]
+    pub(crate) fn has_wanted(&self) -> bool {
+        self.cold.as_ref().is_some_and(|cold| !cold.wanted.is_empty())
+    }
+
+    /// The keys whose values should be loaded, although no request waits for them.
+    pub(crate) fn take_wanted(&mut self) -> Vec<(NamespaceSlot, KeyHash)> {
+        self.cold.as_mut().map(|cold| std::mem::take(&mut cold.wanted)).unwrap_or_default()
+    }
+
+    /// The record of a key, if it is still this stub. A write may have overtaken the load.
+    fn find_stub(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8], stub: &Stub) -> Option<Handle> {
+        let is_same = |held: Stub| (held.fingerprint, held.position) == (stub.fingerprint, stub.position);
+        self.find_valid(slot, hash.0, key).filter(|handle| self.stub_at(*handle).is_some_and(is_same))
+    }
+
+    /// Gives a stub its value back. The value is on probation, and keeps its place on the disk. Returns `false` if the
+    /// stub is gone, or there is no memory.
+    pub(crate) fn promote(
+        &mut self,
+        slot: NamespaceSlot,
+        hash: KeyHash,
+        key: &[u8],
+        stub: &Stub,
+        value: &[u8],
+    ) -> bool {
+        let Some(handle) = self.find_stub(slot, hash, key, stub) else { return false };
+        let needed = Header::read(self.log.record(handle)).needed_with_value();
+        let class = if self.is_evictable(slot.0) { Class::Small } else { Class::Held };
+        if class == Class::Held {
+            // A full namespace must stay readable, so the value may take the cache reserve.
+            self.fits_beside_cache(needed);
+        }
+        let has_room = self.room_to_append(class, needed, hash.0);
+        let found = self.find_stub(slot, hash, key, stub).filter(|_| has_room);
+        if let Some(old) = found {
+            let header = Header::read(self.log.record(old));
+            let bytes = self.log.record(old)[..header.needed() as usize].to_vec();
+            let new = self.log.append(class, needed);
+            let promoted = header.write_promoted(&bytes, value, self.log.record_mut(new));
+            self.index.replace(self.placement.local(hash.0), hash.0, old, new);
+            self.count(&header, false);
+            self.count(&promoted, true);
+            self.log.kill(old);
+            self.note(new);
+        }
+        self.settle();
+        found.is_some()
+    }
+
+    /// Forgets the uses of a value, so that the read that loaded it does not end its probation.
+    pub(crate) fn forget_uses(&mut self, slot: NamespaceSlot, hash: KeyHash) {
+        if let Some(handle) = self.find_by_hash(slot, hash) {
+            let record = self.log.record_mut(handle);
+            Header::read(record).set_frequency(record, 0);
+        }
+    }
+
+    /// Drops a stub whose value is lost. With eviction it becomes a ghost. Returns `false` if the stub is gone.
+    pub(crate) fn lose_stub(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8], stub: &Stub) -> bool {
+        let Some(handle) = self.find_stub(slot, hash, key, stub) else { return false };
+        if self.is_evictable(slot.0) {
+            self.evict_stub(handle);
+            self.make_room(0);
+        } else {
+            self.drop_record(handle);
+        }
+        self.settle();
+        true
+    }
+
+    /// Makes a ghost of a stub. The caller frees memory for it afterwards.
+    pub(super) fn evict_stub(&mut self, handle: Handle) {
+        let header = Header::read(self.log.record(handle));
+        let record = self.log.record(handle)[..header.needed() as usize].to_vec();
+        self.index.remove(self.placement.local(header.hash), header.hash, handle);
+        self.lose(&header, &record, &CleanOutcome::Evicted);
+        self.log.kill(handle);
+    }
+
+    /// Adds an entry whose value an earlier process left on the disk. The value of `entry` is ignored. The result is
+    /// `Superseded` if the key has a record of any version, or a newer ghost.
+    pub(crate) fn put_stub(
+        &mut self,
+        now: Wall,
+        slot: NamespaceSlot,
+        hash: KeyHash,
+        key: &[u8],
+        entry: &Entry<'_>,
+        stub: Stub,
+    ) -> Put {
+        if let Some(handle) = self.find_valid(slot, hash.0, key) {
+            let held = self.entry(handle);
+            return Put::Superseded { version: held.version, hold_until: held.hold_until };
+        }
+        self.restoring = Some(stub);
+        let put = self.put(now, slot, hash, key, &Entry { body: Body::Value(&[]), ..*entry }, false);
+        self.restoring = None;
+        put
+    }
+
+    /// The queue for the stubs of a namespace.
+    pub(super) fn class_of_stubs(&self, namespace: u16) -> Class {
+        if self.is_evictable(namespace) { Class::Stubs } else { Class::Held }
+    }
+}
+
+/// Whether the join of `arriving` with a stub needs the stub's value. A newer string or tombstone replaces any value,
+/// and a copy of the same version brings the value along.
+fn join_needs_value(held: &Entry<'_>, stub: &Stub, arriving: &Entry<'_>) -> bool {
+    let is_typed = Kind::of_value(arriving.value()).is_some();
+    match order(arriving.version, held.version) {
+        Ordering::Greater => is_typed,
+        Ordering::Equal if arriving.body == Body::Tombstone => arriving.hold_until > held.hold_until,
+        Ordering::Equal => arriving.is_large(),
+        Ordering::Less => is_typed || stub.is_typed || arriving.hold_for_successor(held.expires_at) > held.hold_until,
+    }
+}

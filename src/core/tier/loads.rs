@@ -1,0 +1,266 @@
+//! Loads of cold values that are under way, the requests that wait for them, and the values that were staged for repair.
+//!
+//! Invariants:
+//! - A value has one load at a time. A load stays here until the driver answers it, so a stalled disk is asked for a
+//!   bounded number of bytes.
+//! - The requests of a key resume in their order. Each has a time limit, however long its load takes.
+
+use super::{Stub, TierStats};
+use crate::{
+    id::{KeyHash, NamespaceId},
+    rng::SeededMap,
+    time::Mono,
+    transaction::locks::Sender,
+};
+use foldhash::fast::FixedState;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+/// The most loads under way. Repair and range transfer may have a quarter.
+const LOADS_MAX: usize = 1_024;
+const BACKGROUND_LOADS_MAX: usize = LOADS_MAX / 4;
+/// The most requests that wait.
+const WAITERS_MAX: usize = 4_096;
+/// Loads and requests of clients may take 1/`FOREGROUND_SHARE` of the memory, and staged values 1/`STAGING_SHARE`. One
+/// value is allowed whatever its size.
+const FOREGROUND_SHARE: u64 = 16;
+const STAGING_SHARE: u64 = 32;
+const STAGING_BYTES_MAX: u64 = 16 << 20;
+/// Bytes of the bookkeeping of a load, a waiting request or a staged value.
+const ITEM_BYTES: u64 = 192;
+/// A staged value is dropped after this time.
+const STAGED_FOR: Duration = Duration::from_secs(2);
+
+/// A load under way.
+#[derive(Debug)]
+pub(crate) struct Load {
+    pub(crate) namespace: NamespaceId,
+    pub(crate) hash: KeyHash,
+    pub(crate) key: Box<[u8]>,
+    pub(crate) stub: Stub,
+    /// Repair or range transfer has started it. The value is then staged.
+    pub(crate) is_background: bool,
+    /// The value returns to the memtable.
+    pub(crate) promotes: bool,
+    pub(crate) began: Mono,
+}
+
+impl Load {
+    /// The memory of a load and its value.
+    pub(crate) fn bytes_for(key: &[u8], stub: &Stub) -> u64 {
+        ITEM_BYTES + key.len() as u64 + u64::from(stub.value_len)
+    }
+
+    fn bytes(&self) -> u64 {
+        Self::bytes_for(&self.key, &self.stub)
+    }
+}
+
+/// A request that waits, as its frame.
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    pub(crate) sender: Sender,
+    pub(crate) frame: Box<[u8]>,
+    pub(crate) until: Mono,
+}
+
+impl Waiter {
+    pub(crate) fn bytes(&self) -> u64 {
+        ITEM_BYTES + self.frame.len() as u64
+    }
+}
+
+/// The state of a cold value that repair or range transfer wants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Staged {
+    /// `Replica::staged` has it.
+    Ready,
+    /// Its load is under way.
+    Loading,
+    /// Too many values are staged or being loaded: ask again later.
+    Busy,
+    /// The stub has become a ghost, or the value of a namespace without eviction cannot be read now.
+    Lost,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Loads {
+    memory: u64,
+    /// By the fingerprint of the value, which is also the id of the load.
+    running: SeededMap<u64, Load>,
+    background_loads: usize,
+    /// The loads that the driver has not got yet.
+    unsent: Vec<u64>,
+    waiters: SeededMap<KeyHash, VecDeque<Waiter>>,
+    waiting: usize,
+    /// The time limit of each key's first waiter.
+    limits: BTreeSet<(Mono, KeyHash)>,
+    /// By fingerprint. `None`: the load has failed.
+    staged: BTreeMap<u64, (Mono, Option<Box<[u8]>>)>,
+    foreground_bytes: u64,
+    staging_bytes: u64,
+    pub(crate) stats: TierStats,
+}
+
+impl Loads {
+    /// The loads of a shard with this memory limit.
+    pub(crate) fn new(memory: u64, seed: u64) -> Self {
+        Self {
+            memory,
+            running: SeededMap::with_hasher(FixedState::with_seed(seed)),
+            background_loads: 0,
+            unsent: Vec::new(),
+            waiters: SeededMap::with_hasher(FixedState::with_seed(seed)),
+            waiting: 0,
+            limits: BTreeSet::new(),
+            staged: BTreeMap::new(),
+            foreground_bytes: 0,
+            staging_bytes: 0,
+            stats: TierStats::default(),
+        }
+    }
+
+    /// Bytes of memory to reserve. They include values that the driver is reading.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.foreground_bytes + self.staging_bytes
+    }
+
+    /// The most bytes of staged values and their loads.
+    pub(crate) fn staging_max(&self) -> u64 {
+        (self.memory / STAGING_SHARE).min(STAGING_BYTES_MAX)
+    }
+
+    /// Whether another load of `bytes` may start.
+    pub(crate) fn may_start(&self, bytes: u64, is_background: bool) -> bool {
+        let fits = |used: u64, most: u64| used == 0 || used + bytes <= most;
+        self.running.len() < LOADS_MAX
+            && match is_background {
+                true => self.background_loads < BACKGROUND_LOADS_MAX && fits(self.staging_bytes, self.staging_max()),
+                false => fits(self.foreground_bytes, self.memory / FOREGROUND_SHARE),
+            }
+    }
+
+    /// The load of this value, if one is under way.
+    pub(crate) fn running(&mut self, stub: &Stub) -> Option<&mut Load> {
+        self.running.get_mut(&stub.fingerprint)
+    }
+
+    /// Adds a load. The caller has checked `running` and `may_start`.
+    pub(crate) fn start(&mut self, load: Load) {
+        *self.bytes_of(&load) += load.bytes();
+        self.background_loads += usize::from(load.is_background);
+        self.stats.loads += 1;
+        self.unsent.push(load.stub.fingerprint);
+        self.running.insert(load.stub.fingerprint, load);
+    }
+
+    fn bytes_of(&mut self, load: &Load) -> &mut u64 {
+        if load.is_background { &mut self.staging_bytes } else { &mut self.foreground_bytes }
+    }
+
+    /// Whether `send_new` has work.
+    #[inline]
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    /// Calls `send` with the id of each new load, and the load.
+    pub(crate) fn send_new(&mut self, mut send: impl FnMut(u64, &Load)) {
+        for id in self.unsent.drain(..) {
+            send(id, &self.running[&id]);
+        }
+    }
+
+    /// Removes a load that the driver has answered.
+    pub(crate) fn end(&mut self, id: u64) -> Option<Load> {
+        let load = self.running.remove(&id)?;
+        self.unsent.retain(|unsent| *unsent != id);
+        *self.bytes_of(&load) -= load.bytes();
+        self.background_loads -= usize::from(load.is_background);
+        Some(load)
+    }
+
+    /// Whether no background load is under way.
+    pub(crate) fn is_background_idle(&self) -> bool {
+        self.background_loads == 0
+    }
+
+    /// Keeps the result of a background load. It takes no more memory than the load did.
+    pub(crate) fn stage(&mut self, now: Mono, stub: &Stub, value: Option<&[u8]>) {
+        self.unstage(stub);
+        self.staging_bytes += ITEM_BYTES + value.map_or(0, |value| value.len() as u64);
+        self.staged.insert(stub.fingerprint, (now + STAGED_FOR, value.map(Box::from)));
+    }
+
+    /// The result of a background load: the value, or `None` if the load has failed.
+    pub(crate) fn staged(&self, stub: &Stub) -> Option<Option<&[u8]>> {
+        self.staged.get(&stub.fingerprint).map(|(_, value)| value.as_deref())
+    }
+
+    /// Drops a staged value.
+    pub(crate) fn unstage(&mut self, stub: &Stub) {
+        if let Some((_, value)) = self.staged.remove(&stub.fingerprint) {
+            self.staging_bytes -= ITEM_BYTES + value.map_or(0, |value| value.len() as u64);
+        }
+    }
+
+    /// Drops the staged values that were not taken in time.
+    pub(crate) fn expire_staged(&mut self, now: Mono) {
+        for (_, (_, value)) in self.staged.extract_if(.., |_, (until, _)| *until <= now) {
+            self.staging_bytes -= ITEM_BYTES + value.map_or(0, |value| value.len() as u64);
+        }
+    }
+
+    /// The number of requests that wait.
+    pub(crate) fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    /// Whether requests wait at this key.
+    #[inline]
+    pub(crate) fn has_waiters(&self, hash: KeyHash) -> bool {
+        self.waiting > 0 && self.waiters.contains_key(&hash)
+    }
+
+    /// Whether another request may wait.
+    pub(crate) fn may_wait(&self, waiter: &Waiter) -> bool {
+        self.waiting == 0
+            || self.waiting < WAITERS_MAX && self.foreground_bytes + waiter.bytes() <= self.memory / FOREGROUND_SHARE
+    }
+
+    /// Queues a request behind the others of its key. It waits at least as long as they do.
+    pub(crate) fn wait(&mut self, hash: KeyHash, mut waiter: Waiter) {
+        self.foreground_bytes += waiter.bytes();
+        self.waiting += 1;
+        let queue = self.waiters.entry(hash).or_default();
+        match queue.back() {
+            Some(last) => waiter.until = waiter.until.max(last.until),
+            None => drop(self.limits.insert((waiter.until, hash))),
+        }
+        queue.push_back(waiter);
+    }
+
+    /// Takes the requests of a key, in their order.
+    pub(crate) fn take_waiters(&mut self, hash: KeyHash) -> VecDeque<Waiter> {
+        let queue = self.waiters.remove(&hash).unwrap_or_default();
+        if let Some(first) = queue.front() {
+            self.limits.remove(&(first.until, hash));
+        }
+        self.foreground_bytes -= queue.iter().map(Waiter::bytes).sum::<u64>();
+        self.waiting -= queue.len();
+        queue
+    }
+
+    /// The earliest time limit of a request, and its key.
+    pub(crate) fn next_limit(&self) -> Option<(Mono, KeyHash)> {
+        self.limits.first().copied()
+    }
+
+    /// The senders of all requests that wait, in no meaningful order.
+    pub(crate) fn senders(&mut self) -> impl Iterator<Item = &mut Sender> {
+        self.waiters.values_mut().flatten().map(|waiter| &mut waiter.sender)
+    }
+}

@@ -1,0 +1,172 @@
+//! The core's side of the ring: assigns positions, buffers records for the driver, and bounds wear.
+//!
+//! Invariants:
+//! - Appended bytes stay within a token bucket of one day's budget.
+//! - At most `buffer_bytes` are appended beyond the position that the driver has written.
+
+use super::{Place, TierCommand, TierConfig, TierStats, buffer_bytes, extent, fingerprint, stub::FINGERPRINT_BYTES};
+use crate::{
+    id::KeyHash,
+    outbox::ShardOutbox,
+    storage::NamespaceSlot,
+    time::Mono,
+    value::{Entry, Version},
+};
+
+const DAY_MS: u128 = 24 * 60 * 60 * 1_000;
+/// The last 1/`READ_SHARE` of the budget is kept for values that were read.
+const READ_SHARE: u64 = 10;
+/// The outgoing buffer keeps at most this capacity between inputs.
+const OUTGOING_KEPT: usize = 16 << 10;
+
+/// A value that was appended to the ring.
+pub(crate) struct Demoted<'a> {
+    pub(crate) slot: NamespaceSlot,
+    pub(crate) hash: KeyHash,
+    pub(crate) key: &'a [u8],
+    pub(crate) entry: Entry<'a>,
+    pub(crate) place: Place,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Ring {
+    config: TierConfig,
+    buffer_bytes: u64,
+    /// The position of the next record.
+    head: u64,
+    written: u64,
+    is_writable: bool,
+    budget: u64,
+    refilled_at: Option<Mono>,
+    /// The records that the driver has not got yet, and their places.
+    outgoing: Vec<u8>,
+    places: Vec<Place>,
+    demoted_bytes: u64,
+}
+
+impl Ring {
+    /// The ring of a shard with this memory limit.
+    pub(crate) fn new(config: TierConfig, memory: u64) -> Self {
+        Self {
+            config,
+            buffer_bytes: buffer_bytes(memory),
+            head: config.head,
+            written: config.head,
+            is_writable: true,
+            budget: config.write_per_day,
+            refilled_at: None,
+            outgoing: Vec::new(),
+            places: Vec::new(),
+            demoted_bytes: 0,
+        }
+    }
+
+    /// Smaller values stay in memory.
+    pub(crate) fn value_min(&self) -> u32 {
+        self.config.value_min
+    }
+
+    /// Bytes of memory to reserve.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.buffer_bytes
+    }
+
+    /// Bytes of the ring.
+    pub(crate) fn capacity(&self) -> u64 {
+        self.config.capacity
+    }
+
+    /// Records below this position are overwritten.
+    pub(crate) fn tail(&self) -> u64 {
+        self.head.saturating_sub(self.config.capacity)
+    }
+
+    /// Whether the record at `position` is still in the ring.
+    pub(crate) fn is_readable(&self, position: u64) -> bool {
+        (self.tail()..self.head).contains(&position)
+    }
+
+    /// Whether the record at `position` is in the newer half of the ring, so that its value need not be written again.
+    pub(crate) fn is_fresh(&self, position: u64) -> bool {
+        position < self.head && self.head - position <= self.config.capacity / 2
+    }
+
+    /// Whether a record of `length` bytes may be appended now.
+    pub(crate) fn has_room(&self, length: usize) -> bool {
+        let extent = extent(length);
+        self.is_writable
+            && extent <= self.budget.min(self.config.capacity / 2)
+            && self.head - self.written + extent <= self.buffer_bytes
+    }
+
+    /// Whether a value may be appended now. `was_read`: it may use the last part of the budget.
+    pub(crate) fn takes(&self, value_len: u32, was_read: bool) -> bool {
+        self.has_room((FINGERPRINT_BYTES + value_len) as usize)
+            && (was_read || self.budget >= self.config.write_per_day / READ_SHARE)
+    }
+
+    /// Appends a record. The caller has checked `has_room`.
+    pub(crate) fn append(&mut self, parts: &[&[u8]]) -> Place {
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        parts.iter().for_each(|part| self.outgoing.extend_from_slice(part));
+        let place = Place { position: self.head, length: u32::try_from(length).expect("it fits the buffer") };
+        self.places.push(place);
+        self.head += extent(length);
+        self.budget -= extent(length);
+        place
+    }
+
+    /// Appends a value. The caller has checked `takes`.
+    pub(crate) fn append_value(&mut self, hash: KeyHash, version: Version, value: &[u8]) -> Place {
+        self.append(&[&fingerprint(hash, version).to_le_bytes(), value])
+    }
+
+    /// Follows each `append_value`.
+    pub(crate) fn on_demoted(&mut self, demoted: &Demoted<'_>) {
+        self.demoted_bytes += (demoted.key.len() + demoted.entry.body.len()) as u64;
+    }
+
+    /// Whether `flush` has work.
+    #[inline]
+    pub(crate) fn has_outgoing(&self) -> bool {
+        !self.places.is_empty()
+    }
+
+    /// Gives the new records to the driver.
+    pub(crate) fn flush(&mut self, out: &mut dyn ShardOutbox) {
+        let mut rest = self.outgoing.as_slice();
+        for Place { position, length } in self.places.drain(..) {
+            let record = rest.split_off(..length as usize).expect("each place has its bytes");
+            out.tier(&TierCommand::Append { position, record });
+        }
+        self.outgoing.clear();
+        self.outgoing.shrink_to(OUTGOING_KEPT);
+    }
+
+    /// See `TierEvent::Written`.
+    pub(crate) fn on_written(&mut self, through: u64) {
+        self.written = through.clamp(self.written, self.head);
+    }
+
+    /// See `TierEvent::Writable`.
+    pub(crate) fn set_writable(&mut self, is_writable: bool) {
+        self.is_writable = is_writable;
+    }
+
+    /// Adds the budget of the time since the last refill.
+    pub(crate) fn refill(&mut self, now: Mono) {
+        let elapsed = now.since(*self.refilled_at.get_or_insert(now)).as_millis();
+        let earned = u64::try_from(elapsed * u128::from(self.config.write_per_day) / DAY_MS).unwrap_or(u64::MAX);
+        if earned > 0 {
+            self.budget = self.budget.saturating_add(earned).min(self.config.write_per_day);
+            self.refilled_at = Some(now);
+        }
+    }
+
+    /// `stats` with the figures of the ring.
+    pub(crate) fn counted(&self, stats: TierStats) -> TierStats {
+        let appended_bytes = self.head - self.config.head;
+        TierStats { demoted_bytes: self.demoted_bytes, appended_bytes, budget_left: self.budget, ..stats }
+    }
+}
