@@ -8,7 +8,7 @@ mod keys;
 
 use super::backoff::{ComparisonEnd, DiffSummary};
 use super::readiness::{self, TreeName};
-use super::{AntiEntropy, MEMO_BYTES, REPEAT_AFTER, merkle};
+use super::{AntiEntropy, MEMO_BYTES, REPEAT_AFTER, cold_repairs, merkle};
 use crate::id::{NodeId, PartitionId};
 use crate::input::PeerShard;
 use crate::limits::EXCHANGE_BYTES_MAX;
@@ -385,6 +385,10 @@ impl Shard {
         let Some(work) = session.work.front() else { return self.end_session(id) };
         if throttled {
             session.due = now.mono + THROTTLE_DELAY;
+            return;
+        }
+        if self.anti_entropy.cold.is_behind() {
+            session.due = now.mono + cold_repairs::RETRY_EVERY;
             return;
         }
         *asked = true;

@@ -8,6 +8,7 @@
 //! - `delta`: how one differing key is repaired
 //! - `backoff`: which trees and repairs are skipped for a while
 //! - `budget`: the rate limit
+//! - `cold_repairs`: repairs that wait for the disk
 //! - `readiness`: which copies vote
 //! - `tombstone_gc`, `early_gc`: drop tombstones, normally or early when memory is short
 //!
@@ -21,6 +22,7 @@
 
 pub(crate) mod backoff;
 mod budget;
+mod cold_repairs;
 mod delta;
 mod early_gc;
 mod initiator;
@@ -48,6 +50,7 @@ use crate::{
 };
 use backoff::RepairBackoff;
 use budget::RepairBudget;
+use cold_repairs::ColdRepairs;
 use initiator::Session;
 use readiness::{Readiness, SYNCING_BYTES, TreeName};
 use std::{
@@ -118,6 +121,7 @@ pub(crate) struct AntiEntropy {
     memo_max: usize,
     rng: Rng,
     budget: RepairBudget,
+    cold: ColdRepairs,
     audited: u16,
     collections: tombstone_gc::Collections,
     early: early_gc::EarlyCollection,
@@ -141,6 +145,7 @@ impl AntiEntropy {
             memo_max: usize::try_from(config.memory / MEMO_SHARE).unwrap_or(usize::MAX),
             rng,
             budget: RepairBudget::default(),
+            cold: ColdRepairs::default(),
             audited: 0,
             collections: tombstone_gc::Collections::default(),
             early: early_gc::EarlyCollection::default(),
@@ -155,13 +160,13 @@ impl AntiEntropy {
 
     /// When something is due.
     pub(crate) fn next_due(&self) -> Mono {
-        let sessions = self.sessions.values().map(|session| session.due);
+        let sessions = self.sessions.values().map(|session| session.due).chain(self.cold.next_due());
         sessions.chain(self.collections.next_due()).chain(self.early.next_due()).fold(self.round_at, Mono::min)
     }
 
     /// Bytes held beside the lists of partitions.
     pub(crate) fn bytes(&self) -> u64 {
-        let sessions: u64 = self.sessions.values().map(Session::bytes).sum();
+        let sessions: u64 = self.sessions.values().map(Session::bytes).sum::<u64>() + self.cold.bytes();
         let collections = self.collections.bytes() + self.early.bytes();
         sessions + collections + self.backoff.bytes() + QUEUED_BYTES * self.queue.len() as u64
     }
@@ -296,6 +301,7 @@ impl AntiEntropy {
     /// Running comparisons and their results do not hold for another ring, or after a data reset.
     fn forget(&mut self) {
         self.sessions.clear();
+        self.cold = ColdRepairs::default();
         self.queue.clear();
         self.backoff.forget();
         self.collections.clear();

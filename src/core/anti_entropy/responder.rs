@@ -4,7 +4,7 @@
 //! `merkle`). Responses are bounded, and the initiator continues where one ends. The bounds are the partition count for
 //! roots, `EXCHANGE_LEAVES_MAX` and `ITEMS_MAX` for keys, and `EXCHANGE_BYTES_MAX` for entries.
 
-use super::{merkle, readiness::TreeName};
+use super::{cold_repairs::ColdKeys, merkle, readiness::TreeName};
 use crate::id::{KeyHash, PartitionId};
 use crate::input::PeerShard;
 use crate::limits;
@@ -165,19 +165,19 @@ impl Shard {
         items: &[u8],
         out: &mut dyn ShardOutbox,
     ) {
-        let mut bytes = 0;
+        let (mut bytes, mut cold) = (0, ColdKeys::default());
         for PullItem { namespace, hash } in PullItem::list(items).take(PULLS_MAX) {
             let Some(rules) = self.replica.live_rules(namespace).copied() else { continue };
             let tree = (rules.n, partition);
             if !self.is_shared(view, from.node, tree) || hash.partition(self.config.partitions) != partition {
                 continue;
             }
-            bytes += self.send_repair(now, from, (rules.slot, KeyHash(hash.0)), out).unwrap_or(0);
+            bytes += self.send_repair(now, from, (rules.slot, KeyHash(hash.0)), &mut cold, out).unwrap_or(0);
             if bytes >= limits::EXCHANGE_BYTES_MAX {
                 break;
             }
         }
-        self.send_exchange(now, from, id, Exchange::Pulled { partition }, out);
+        self.end_repairs(now, from, Some((id, partition)), cold, out);
     }
 }
 

@@ -1,19 +1,20 @@
 //! Starts a round of comparisons with all peers, and dispatches their messages to `initiator` and `responder`.
 
 use super::{
-    QUEUED_BYTES, REPAIR_BYTES, REPAIR_ID, UNSETTLED, merkle,
+    QUEUED_BYTES, REPAIR_BYTES, REPAIR_ID, UNSETTLED,
+    cold_repairs::{ColdKeys, ColdStep, KeyPlace},
+    merkle,
     readiness::{self, TreeName},
 };
-use crate::id::{KeyHash, NodeId};
+use crate::id::{NodeId, PartitionId};
 use crate::input::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::ring::Ring;
 use crate::shard::Shard;
-use crate::storage::NamespaceSlot;
 use crate::time::Now;
 use crate::view::View;
 use crate::wire::anti_entropy::Exchange;
-use crate::wire::peer::{Header, PeerMessage, ReplicaState, ReplicationKind};
+use crate::wire::peer::{Header, KeyRef, PeerMessage, ReplicaState, ReplicationKind};
 use std::sync::Arc;
 
 /// Comparisons that a shard runs at once.
@@ -23,6 +24,9 @@ impl Shard {
     /// Runs all comparisons that are due.
     pub(crate) fn run_anti_entropy(&mut self, now: Now, out: &mut dyn ShardOutbox) {
         self.anti_entropy.budget.earn(now.mono);
+        if self.anti_entropy.cold.next_due().is_some_and(|at| at <= now.mono) {
+            self.send_cold_repairs(now, out);
+        }
         let due = self.anti_entropy.sessions.iter().filter(|(_, session)| session.due <= now.mono);
         let due: Vec<u64> = due.map(|(id, _)| *id).collect();
         for id in due {
@@ -155,23 +159,78 @@ impl Shard {
         }
     }
 
-    /// Sends the entry under a key hash as a repair. Returns its bytes, or `None` if there is no such entry.
+    /// Sends the entry under a key hash as a repair, or adds it to `cold` if its value is on the disk. Charges and
+    /// returns its bytes; `None` if there is no such entry.
     pub(super) fn send_repair(
         &mut self,
         now: Now,
         to: PeerShard,
-        place: (NamespaceSlot, KeyHash),
+        place: KeyPlace,
+        cold: &mut ColdKeys,
+        out: &mut dyn ShardOutbox,
+    ) -> Option<usize> {
+        let bytes = match self.replica.stub_by_hash(place.0, place.1) {
+            Some((key, _, stub)) => {
+                let bytes = key.key.len() + stub.value_len() as usize + REPAIR_BYTES;
+                cold.push(place, bytes);
+                bytes
+            }
+            None => self.send_entry(now, to, place, out)?,
+        };
+        self.anti_entropy.budget.charge(bytes);
+        Some(bytes)
+    }
+
+    /// Sends an entry whose value is in memory or staged, and returns its bytes.
+    fn send_entry(
+        &mut self,
+        now: Now,
+        to: PeerShard,
+        (slot, hash): KeyPlace,
         out: &mut dyn ShardOutbox,
     ) -> Option<usize> {
         let header = self.exchange_header(now)?;
-        let (key, entry, popular) = self.replica.by_hash(place.0, place.1)?;
+        let held = self.replica.scan_hash(hash).find(|held| held.slot == slot)?;
+        let key = KeyRef { namespace: self.replica.namespace_in(slot)?, hash, key: held.key };
+        let (entry, stub) = (self.replica.with_value(&held)?, held.stub);
         let bytes = key.key.len() + entry.body.len() + REPAIR_BYTES;
-        let (fallback_for, kind) = (None, ReplicationKind::Repair { popular });
+        let (fallback_for, kind) = (None, ReplicationKind::Repair { popular: held.popular });
         out.send(to, &PeerMessage::Replicate { id: REPAIR_ID, header, key, entry, fallback_for, kind });
-        self.anti_entropy.budget.charge(bytes);
+        if let Some(stub) = stub {
+            self.replica.unstage(&stub);
+        }
         self.stats.repairs_sent += 1;
         self.stats.repair_bytes += bytes as u64;
         Some(bytes)
+    }
+
+    /// Ends a step that has sent repairs. Queues its cold keys, and answers the peer's `request` after them.
+    pub(super) fn end_repairs(
+        &mut self,
+        now: Now,
+        to: PeerShard,
+        request: Option<(u64, PartitionId)>,
+        cold: ColdKeys,
+        out: &mut dyn ShardOutbox,
+    ) {
+        if !cold.is_empty() && self.make_room_in_background(cold.bytes()) {
+            self.anti_entropy.cold.add(now.mono, to, request, cold);
+            self.send_cold_repairs(now, out);
+        } else if let Some((id, partition)) = request {
+            self.send_exchange(now, to, id, Exchange::Pulled { partition }, out);
+        }
+    }
+
+    /// Sends the repairs whose cold values have been loaded, and loads the next ones.
+    pub(crate) fn send_cold_repairs(&mut self, now: Now, out: &mut dyn ShardOutbox) {
+        while let Some(step) = self.anti_entropy.cold.next_step(now.mono, &mut self.replica) {
+            match step {
+                ColdStep::Send(to, place) => drop(self.send_entry(now, to, place, out)),
+                ColdStep::Answer(to, id, partition) => {
+                    self.send_exchange(now, to, id, Exchange::Pulled { partition }, out);
+                }
+            }
+        }
     }
 
     /// Whether `node` owns `tree` in an active layout, and this shard has it.

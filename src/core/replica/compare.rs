@@ -5,7 +5,8 @@ use crate::{
     anti_entropy::{merkle, readiness::TreeName},
     id::{KeyHash, NamespaceId, PartitionId},
     storage::{Evicted, LowTrees, NamespaceSlot, Scanned, TreeItem, Watermarks},
-    time::{Now, Wall},
+    tier::{Stub, loads::Staged},
+    time::{Mono, Now, Wall},
     value::{Body, Entry},
     wire::peer::KeyRef,
 };
@@ -113,6 +114,25 @@ impl Replica {
         self.table.scan_hash(hash)
     }
 
+    /// A scanned entry with its value; `None` if the value is cold and not staged.
+    pub(crate) fn with_value<'a>(&'a self, held: &Scanned<'a>) -> Option<Entry<'a>> {
+        let Some(stub) = &held.stub else { return Some(held.entry) };
+        Some(Entry { body: Body::Value(self.staged(stub)?), ..held.entry })
+    }
+
+    /// As `stage`, for a scanned key.
+    pub(crate) fn stage_key(
+        &mut self,
+        now: Mono,
+        slot: NamespaceSlot,
+        hash: KeyHash,
+        key: &[u8],
+        stub: &Stub,
+    ) -> Staged {
+        let namespace = self.namespace_in(slot).expect("every slot has its namespace");
+        self.stage(now, slot, &KeyRef { namespace, hash, key }, stub)
+    }
+
     /// The ghost of a key hash, with its namespace.
     pub(crate) fn ghost_of(&self, hash: KeyHash) -> Option<(NamespaceSlot, Evicted)> {
         self.table.ghost_of(hash)
@@ -121,13 +141,6 @@ impl Replica {
     /// Calls `visit` with all ghosts of a partition, in no meaningful order.
     pub(crate) fn scan_ghosts(&self, partition: PartitionId, visit: impl FnMut(NamespaceSlot, Evicted)) {
         self.table.scan_ghosts(partition, visit);
-    }
-
-    /// Key and entry under a key hash, and whether the entry is popular.
-    pub(crate) fn by_hash(&self, slot: NamespaceSlot, hash: KeyHash) -> Option<(KeyRef<'_>, Entry<'_>, bool)> {
-        let namespace = self.namespace_in(slot)?;
-        let (key, entry, _) = self.table.by_hash(slot, hash)?;
-        Some((KeyRef { namespace, hash, key }, entry, self.table.is_popular(slot, hash)))
     }
 
     /// Whether the entry under a key hash is a tombstone.

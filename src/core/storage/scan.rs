@@ -22,6 +22,7 @@
 use super::{NamespaceSlot, memtable::Memtable, record::Header, segments::Handle};
 use crate::{
     id::{KeyHash, PartitionId},
+    tier::Stub,
     value::Entry,
 };
 
@@ -37,8 +38,10 @@ pub struct Scanned<'a> {
     pub hash: KeyHash,
     /// The key.
     pub key: &'a [u8],
-    /// The entry.
+    /// The entry. With a `stub` its value is empty.
     pub entry: Entry<'a>,
+    /// The value is only on the disk.
+    pub stub: Option<Stub>,
     /// Whether it is popular.
     pub popular: bool,
 }
@@ -67,14 +70,9 @@ impl Memtable {
             hash: KeyHash(header.hash),
             key: header.key(record),
             entry: self.entry(handle),
+            stub: self.stub_at(handle),
             popular: header.frequency() >= POPULAR_USES,
         })
-    }
-
-    /// Whether the entry with this key hash is popular.
-    pub(crate) fn is_popular(&self, slot: NamespaceSlot, hash: KeyHash) -> bool {
-        let uses = |handle| Header::read(self.log.record(handle)).frequency();
-        self.find_by_hash(slot, hash).is_some_and(|handle| uses(handle) >= POPULAR_USES)
     }
 
     /// Marks an entry as popular, because it was popular at its sender. Popularity thus survives a rolling restart.
@@ -155,7 +153,7 @@ mod tests {
         let popular = |table: &Memtable| {
             let mut found = Vec::new();
             (0..4).for_each(|at| table.scan_partition(PartitionId(at), |held| found.push(held.popular)));
-            assert_eq!(found, [table.is_popular(SLOT, hash(1))]);
+            assert!(table.scan_hash(hash(1)).map(|held| held.popular).eq(found.iter().copied()));
             found[0]
         };
         table.credit(SLOT, hash(2), &2u64.to_be_bytes());

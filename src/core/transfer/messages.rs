@@ -11,9 +11,10 @@
 //! the same (`anti_entropy::delta`). Writes from after this node became an owner stay. Once T is known, the copy
 //! accepts no such entry from any other source, and requests the first part again.
 
+use super::cold_pulls::{ParkedPull, REFUSALS_BYTES};
 use super::hash_lists::{HashList, TransferName};
 use super::progress::{PartProgress, Transfer};
-use super::source::{MissingEntries, PartPull};
+use super::source::{MissingEntries, Part, PartPull};
 use super::{PartRequest, source};
 use crate::anti_entropy::{merkle, readiness};
 use crate::coordinator;
@@ -22,8 +23,8 @@ use crate::input::PeerShard;
 use crate::limits::{CLOCK_OFFSET_MAX, WRITE_TIMEOUT};
 use crate::outbox::ShardOutbox;
 use crate::shard::Shard;
-use crate::storage::{Evicted, Lookup, Put, Watermarks};
-use crate::time::Now;
+use crate::storage::{Evicted, Full, Lookup, Put, Watermarks};
+use crate::time::{Mono, Now};
 use crate::value::{Entry, Hlc, Version};
 use crate::view::View;
 use crate::wire::peer::{Header, KeyRef, PeerMessage, Refusal, ReplicaState};
@@ -63,7 +64,7 @@ struct PartMetadata {
     leaves: Vec<u8>,
     /// The keys that it lists in these leaves.
     listed: BTreeSet<(KeyHash, NamespaceId)>,
-    /// A large collection of the part needs a pull.
+    /// A large collection of the part needs a pull, or a cold value here needs a load.
     is_pulling: bool,
 }
 
@@ -150,6 +151,23 @@ impl Shard {
     }
 
     pub(crate) fn on_stream_pull(&mut self, now: Now, pull: &PartPull<'_>, out: &mut dyn ShardOutbox) {
+        let name = (pull.from.node, pull.partition);
+        if pull.after.is_none() {
+            self.hash_lists.remove(name);
+        }
+        let deadline = self.cold_pulls.deadline(now.mono, name);
+        self.serve_pull(now, pull, deadline, out);
+    }
+
+    /// Runs the pulls again that wait for cold values.
+    pub(crate) fn resume_stream_pulls(&mut self, now: Now, out: &mut dyn ShardOutbox) {
+        for parked in self.cold_pulls.take() {
+            self.serve_pull(now, &parked.pull(), parked.deadline, out);
+        }
+    }
+
+    /// Answers a pull, or parks it while cold values are missing and `deadline` has not passed.
+    fn serve_pull(&mut self, now: Now, pull: &PartPull<'_>, deadline: Mono, out: &mut dyn ShardOutbox) {
         let PartPull { from, id, ref header, partition, after, leaves } = *pull;
         let state = match self.admit_pull(now, header, partition) {
             Ok(state) => state,
@@ -159,18 +177,47 @@ impl Shard {
         let name = (from.node, partition);
         let trees = (partition, super::copies_from(&self.view, from.node, partition));
         let missing = MissingEntries::new(&self.replica, trees, after, leaves);
-        if after.is_none() || missing.is_empty() {
+        if missing.is_empty() {
             self.hash_lists.remove(name);
         }
-        let basis = source::basis(&self.replica, &self.view, header.layout, partition, state);
+        let basis_of = |shard: &Self| source::basis(&shard.replica, &shard.view, header.layout, partition, state);
+        let basis = basis_of(self);
         // The first source has sent nearly every partition whole. The next ones need not read it.
-        let list = (!missing.is_empty()).then(|| self.hash_lists.take(&self.replica, name, basis, after));
+        let list = (!missing.is_empty()).then(|| self.hash_lists.take(&self.replica, name, basis.clone(), after));
         let most = source::part_bytes(self.config.memory);
-        let (body, last) = missing.part(&self.replica, &self.view, list.as_ref(), most);
+        let is_late = now.mono >= deadline;
+        let is_loading =
+            !is_late && list.as_ref().is_some_and(|list| missing.stage(now.mono, &mut self.replica, list, most));
+        // Staging may evict tombstones, and the list does not hold for a higher watermark.
+        let is_stale = self.replica.staging_bytes() > 0 && basis != basis_of(self);
+        let as_ghosts = is_late && self.cold_pulls.sends_ghosts(name);
+        let part =
+            (!is_loading && !is_stale).then(|| missing.part(&self.replica, &self.view, list.as_ref(), most, as_ghosts));
+        let Some(Part { body, last, staged }) = part.flatten() else {
+            self.keep_list(now, name, list);
+            return self.park_pull(now, pull, deadline, out);
+        };
         let (hlc, epoch) = (self.replica.reading(now), header.layout.epoch);
         self.stats.parts_sent += 1;
         out.send(from, &PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body: &body });
+        if !staged.is_empty() {
+            staged.iter().for_each(|stub| self.replica.unstage(stub));
+            self.cold_pulls.on_loaded(name);
+        }
         self.keep_list(now, name, list.filter(|_| last.is_some()));
+    }
+
+    /// Makes a pull wait for its cold values. Refuses it after its deadline, or without memory.
+    fn park_pull(&mut self, now: Now, pull: &PartPull<'_>, deadline: Mono, out: &mut dyn ShardOutbox) {
+        if now.mono < deadline {
+            let parked = ParkedPull::new(pull, deadline);
+            if !self.cold_pulls.is_full() && self.make_room_in_background(parked.bytes()) {
+                return self.cold_pulls.park(now.mono, parked);
+            }
+        } else if self.make_room_in_background(REFUSALS_BYTES) {
+            self.cold_pulls.on_refused(now.mono, (pull.from.node, pull.partition));
+        }
+        out.send(pull.from, &PeerMessage::StreamRefused { id: pull.id, refusal: Refusal::Overloaded });
     }
 
     /// Keeps as much of a list as fits into memory.
@@ -336,7 +383,8 @@ impl Shard {
         }
     }
 
-    /// Merges one entry. `false`: it could not be stored, so the part must be requested again. `None`: it needs a pull.
+    /// Merges one entry. `false`: it could not be stored, so the part must be requested again. `None`: it needs a pull,
+    /// or the cold value that it joins.
     fn apply_entry(
         &mut self,
         now: Now,
@@ -364,6 +412,7 @@ impl Shard {
                 true
             }
             Put::Superseded { .. } => true,
+            Put::OutOfMemory if self.replica.full() == Full::Cold => return None,
             Put::TooLarge if self.replica.evict_on_arrival(slot, key.hash, entry) => true,
             refused @ (Put::OutOfMemory | Put::TooLarge) => {
                 self.stats.entries_too_large += u64::from(refused == Put::TooLarge);

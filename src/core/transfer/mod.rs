@@ -31,6 +31,7 @@
 //! Not here: comparison of replicas that differ for other reasons (`anti_entropy`).
 
 mod cleanup;
+mod cold_pulls;
 mod hash_lists;
 mod messages;
 mod pacer;
@@ -38,6 +39,7 @@ mod progress;
 mod source;
 
 pub(crate) use cleanup::PendingCleanup;
+pub(crate) use cold_pulls::ColdPulls;
 pub(crate) use hash_lists::HashLists;
 pub(crate) use messages::ReceivedPart;
 pub(crate) use source::PartPull;

@@ -5,6 +5,7 @@
 //! - Ghosts travel with the entries. The new owner remembers an evicted version in place of any older entry, whatever
 //!   source that came from.
 //! - Each entry says whether it is popular, so that it stays if not all entries fit (`storage::scan`).
+//! - A part ends before a cold value that is not staged. It never skips one (`cold_pulls`).
 //!
 //! This file keeps no state. Each pull carries the cursor and the leaves of the new owner's tree, and `hash_lists` has
 //! the order of the partition.
@@ -16,7 +17,9 @@ use crate::input::PeerShard;
 use crate::limits::TRANSFER_PART_BYTES;
 use crate::replica::{NamespaceRules, Replica};
 use crate::ring::LayoutName;
-use crate::storage::{LowTrees, Scanned, Watermarks};
+use crate::storage::{Evicted, LowTrees, Scanned, Watermarks};
+use crate::tier::{Stub, loads::Staged};
+use crate::time::Mono;
 use crate::value::Version;
 use crate::view::View;
 use crate::wire::peer::{Header, KeyRef, ReplicaState};
@@ -35,6 +38,23 @@ pub(crate) struct PartPull<'a> {
     pub(crate) leaves: &'a [u8],
 }
 
+/// A part to send.
+pub(super) struct Part {
+    pub(super) body: bytes::BytesMut,
+    /// Its last hash, unless the partition ends with it.
+    pub(super) last: Option<u64>,
+    /// The stubs whose staged values it has.
+    pub(super) staged: Vec<Stub>,
+}
+
+/// The entries and ghosts of a part.
+#[derive(Default)]
+struct PartItems<'a> {
+    items: Vec<Item<'a>>,
+    last: Option<u64>,
+    staged: Vec<Stub>,
+}
+
 /// Bytes of an entry or ghost in a part, beside key and value.
 const ITEM_BYTES: usize = 64;
 
@@ -42,6 +62,11 @@ const ITEM_BYTES: usize = 64;
 /// bytes that come.
 pub(crate) fn part_bytes(memory: u64) -> usize {
     usize::try_from(memory / 1_024).unwrap_or(usize::MAX).clamp(TRANSFER_PART_BYTES, 4 * TRANSFER_PART_BYTES)
+}
+
+/// The bytes of an entry in a part.
+fn bytes_of(held: &Scanned<'_>) -> usize {
+    ITEM_BYTES + held.key.len() + held.stub.map_or(held.entry.body.len(), |stub| stub.value_len() as usize)
 }
 
 /// Whether the oldest layout assigns a tree to this node.
@@ -88,16 +113,41 @@ impl MissingEntries {
         self.differing.as_ref().is_some_and(|differing| !differing.contains(&true))
     }
 
-    /// The next part of about `most` bytes, and its last hash unless the partition ends with it. Without a list, the
-    /// part has no entries and is the last.
+    /// Starts to load the cold values of the next part of `most` bytes, as far as the staging area allows. Returns
+    /// whether a load is under way.
+    pub(super) fn stage(&self, now: Mono, replica: &mut Replica, list: &HashList, most: usize) -> bool {
+        if replica.staging_bytes() == 0 {
+            return false;
+        }
+        let (mut cold, mut bytes) = (Vec::new(), 0);
+        for hash in self.hashes(replica, list) {
+            if bytes >= most {
+                break;
+            }
+            bytes += replica.ghost_of(hash).map_or(0, |_| ITEM_BYTES);
+            for held in replica.scan_hash(hash).filter(|held| replica.copies_in(held.slot) >= self.trees.1) {
+                bytes += bytes_of(&held);
+                cold.extend(held.stub.map(|stub| (held.slot, hash, held.key.to_vec(), stub)));
+            }
+        }
+        let states = cold.iter().map(|(slot, hash, key, stub)| replica.stage_key(now, *slot, *hash, key, stub));
+        states.take_while(|state| *state != Staged::Busy).filter(|state| *state == Staged::Loading).count() > 0
+    }
+
+    /// The next part of about `most` bytes; `None` if its first value is cold and not staged. With `as_ghosts`, such
+    /// values of namespaces with eviction are sent as ghosts. Without a list, the part has no entries and is the last.
     pub(super) fn part(
         &self,
         replica: &Replica,
         view: &View,
         list: Option<&HashList>,
         most: usize,
-    ) -> (bytes::BytesMut, Option<u64>) {
-        let (found, last) = list.map_or((Vec::new(), None), |list| self.items(replica, list, most));
+        as_ghosts: bool,
+    ) -> Option<Part> {
+        let PartItems { items: found, last, staged } = match list {
+            Some(list) => self.items(replica, list, most, as_ghosts)?,
+            None => PartItems::default(),
+        };
         let watermarks = self.watermarks(replica, view, last.is_none());
         let dropped_tombstones = watermarks.iter().any(|(_, watermarks)| watermarks.tombstone > Version::ZERO);
         let marks = |differing: &Vec<bool>| differing.iter().copied().map(u8::from).collect();
@@ -105,7 +155,7 @@ impl MissingEntries {
         let leaves = dropped_tombstones.then_some(Item::Leaves(&leaves));
         let watermarks = watermarks.into_iter().map(|(namespace, watermarks)| Item::Watermarks(namespace, watermarks));
         let items: Vec<Item<'_>> = leaves.into_iter().chain(found).chain(watermarks).collect();
-        (transfer::encode(&items), last)
+        Some(Part { body: transfer::encode(&items), last, staged })
     }
 
     /// The listed hashes after the cursor that lie in differing leaves.
@@ -116,27 +166,38 @@ impl MissingEntries {
         list.after(self.after).iter().copied().map(KeyHash).filter(differs)
     }
 
-    /// The entries and ghosts of the next part, and its last hash. Keys of one hash travel together, because the cursor
-    /// is a hash.
-    fn items<'a>(&self, replica: &'a Replica, list: &HashList, most: usize) -> (Vec<Item<'a>>, Option<u64>) {
+    /// The entries and ghosts for `part`. Keys of one hash travel together, because the cursor is a hash.
+    fn items<'a>(&self, replica: &'a Replica, list: &HashList, most: usize, as_ghosts: bool) -> Option<PartItems<'a>> {
         let namespace_of = |slot| replica.namespace_in(slot).expect("every slot has its namespace");
         let is_owned = |slot| replica.copies_in(slot) >= self.trees.1;
-        let (mut items, mut bytes, mut last) = (Vec::new(), 0, None);
+        let (mut part, mut bytes) = (PartItems::default(), 0);
         for hash in self.hashes(replica, list) {
             if bytes >= most {
-                return (items, last);
+                return Some(part);
             }
+            let before = (part.items.len(), part.staged.len());
             if let Some((slot, ghost)) = replica.ghost_of(hash).filter(|(slot, _)| is_owned(*slot)) {
                 bytes += ITEM_BYTES;
-                items.push(Item::Ghost(namespace_of(slot), ghost));
+                part.items.push(Item::Ghost(namespace_of(slot), ghost));
             }
-            for Scanned { slot, key, entry, popular, .. } in replica.scan_hash(hash).filter(|it| is_owned(it.slot)) {
-                bytes += ITEM_BYTES + key.len() + entry.body.len();
-                items.push(Item::Entry(KeyRef { namespace: namespace_of(slot), hash, key }, entry, popular));
+            for held in replica.scan_hash(hash).filter(|held| is_owned(held.slot)) {
+                let namespace = namespace_of(held.slot);
+                if let Some(entry) = replica.with_value(&held) {
+                    bytes += bytes_of(&held);
+                    part.items.push(Item::Entry(KeyRef { namespace, hash, key: held.key }, entry, held.popular));
+                    part.staged.extend(held.stub);
+                } else if as_ghosts && replica.rules(namespace).is_some_and(|rules| rules.evictable) {
+                    bytes += ITEM_BYTES;
+                    part.items.push(Item::Ghost(namespace, Evicted::of(hash, &held.entry)));
+                } else {
+                    part.items.truncate(before.0);
+                    part.staged.truncate(before.1);
+                    return part.last.is_some().then_some(part);
+                }
             }
-            last = Some(hash.0);
+            part.last = Some(hash.0);
         }
-        (items, list.end())
+        Some(PartItems { last: list.end(), ..part })
     }
 
     /// The watermarks to send. Every part has the non-zero tombstone watermarks, and the last part has all.

@@ -1,5 +1,6 @@
 //! Node 4 joins nodes 1 to 3: which partitions it pulls from which of them, and when they are complete.
 
+mod cold;
 mod rates;
 
 use super::*;

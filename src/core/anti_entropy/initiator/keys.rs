@@ -2,6 +2,7 @@
 
 use super::{Differences, PendingPull, Phase, PullStep};
 use crate::anti_entropy::backoff::DiffSummary;
+use crate::anti_entropy::cold_repairs::ColdKeys;
 use crate::anti_entropy::delta::{Action, DiffContext, ReplicaSide, watermarks_of};
 use crate::anti_entropy::readiness::TreeName;
 use crate::id::{KeyHash, NamespaceId};
@@ -39,6 +40,8 @@ struct RangeDiff {
     /// This copy lacks nothing but the wanted entries.
     complete: bool,
     wanted: Vec<PendingPull>,
+    /// The entries to send whose values are on the disk.
+    cold: ColdKeys,
 }
 
 impl Shard {
@@ -73,6 +76,7 @@ impl Shard {
             summary: DiffSummary::default(),
             complete: true,
             wanted: Vec::new(),
+            cold: ColdKeys::default(),
         };
         let (mut sent, mut next) = (0, until.checked_add(1));
         for (key, items) in self.paired(tree, leaves, from, until, items) {
@@ -82,7 +86,8 @@ impl Shard {
             }
             sent += self.compare_key(now, &theirs, key, items, &mut found, out);
         }
-        let RangeDiff { differences, mut summary, complete, mut wanted } = found;
+        let RangeDiff { differences, mut summary, complete, mut wanted, cold } = found;
+        self.end_repairs(now, peer, None, cold, out);
         summary.repaired |= sent > 0 || !wanted.is_empty();
         wanted.shrink_to_fit();
         let tombstone_watermarks = self.tombstone_watermarks_of(tree, &theirs.watermarks);
@@ -170,7 +175,7 @@ impl Shard {
         let pause = of.refuses_until.filter(|_| !self.replica.is_deleted(rules.slot, hash));
         let mut sent = 0;
         if matches!(action, Action::Push | Action::Both) && !found.summary.pauses(pause) {
-            sent = self.send_repair(now, of.peer, (rules.slot, hash), out).unwrap_or(0);
+            sent = self.send_repair(now, of.peer, (rules.slot, hash), &mut found.cold, out).unwrap_or(0);
         }
         found.summary.repaired |= matches!(action, Action::Forget | Action::Adopt);
         if let (Action::Forget, Some(KeyItem { hash, version, entry_hash, .. })) = (action, mine) {

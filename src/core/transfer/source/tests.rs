@@ -6,8 +6,8 @@ use crate::{
     config::ShardConfig,
     id::{ActorId, NodeId},
     namespace::{Known, Namespace, NamespaceTable},
-    storage::{Evicted, NamespaceSlot, Put},
-    time::{Mono, Now, Wall},
+    storage::{NamespaceSlot, Put},
+    time::{Now, Wall},
     transfer::HashLists,
     value::{Body, Entry, Hlc},
 };
@@ -27,7 +27,7 @@ fn version(millis: u64) -> Version {
 }
 
 /// The contents of one part.
-struct Part {
+struct Received {
     entries: Vec<(KeyHash, Version)>,
     ghosts: Vec<KeyHash>,
     last: Option<u64>,
@@ -59,18 +59,19 @@ impl Source {
         assert!(matches!(self.replica.hold(NOW, SLOT, &key, &entry, false), Put::Applied { .. }));
     }
 
-    fn pull(&mut self, after: Option<u64>, leaves: &[u8]) -> Part {
+    fn pull(&mut self, after: Option<u64>, leaves: &[u8]) -> Received {
         let (view, name) = (View::empty(NodeId(1), Arc::new(NamespaceTable::default())), (NodeId(2), PARTITION));
         let basis = basis(&self.replica, &view, LayoutName { epoch: 1, hash: 1 }, PARTITION, self.state);
         let list = self.lists.take(&self.replica, name, basis, after);
         let missing = MissingEntries::new(&self.replica, TREES, after, leaves);
-        let (body, last) = missing.part(&self.replica, &view, Some(&list), TRANSFER_PART_BYTES);
+        let Part { body, last, .. } =
+            missing.part(&self.replica, &view, Some(&list), TRANSFER_PART_BYTES, false).unwrap();
         assert!(body.len() < TRANSFER_PART_BYTES + 4096, "{}", body.len());
         if let Some(list) = self.lists.fitted(list, self.memory) {
             self.lists.keep(NOW.mono, name, list);
         }
         assert!(self.lists.bytes() <= self.memory / 128);
-        let mut part = Part { entries: Vec::new(), ghosts: Vec::new(), last };
+        let mut part = Received { entries: Vec::new(), ghosts: Vec::new(), last };
         let read = transfer::decode(&body, |item| match item {
             Item::Entry(key, entry, _) => part.entries.push((key.hash, entry.version)),
             Item::Ghost(_, ghost) => part.ghosts.push(ghost.hash),
@@ -81,7 +82,7 @@ impl Source {
     }
 
     /// All parts after `after`, joined.
-    fn pull_rest(&mut self, after: Option<u64>) -> Part {
+    fn pull_rest(&mut self, after: Option<u64>) -> Received {
         let mut all = self.pull(after, &[]);
         while all.last.is_some() {
             let part = self.pull(all.last, &[]);
