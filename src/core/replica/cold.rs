@@ -205,7 +205,7 @@ impl Replica {
     /// Periodic work: refills the write budget, and drops old staged values.
     pub(crate) fn maintain_tier(&mut self, now: Mono) {
         if let Some((ring, loads)) = self.table.ring_mut().zip(self.loads.as_mut()) {
-            ring.refill(now);
+            ring.maintain(now);
             loads.expire_staged(now);
         }
     }

@@ -65,7 +65,7 @@ impl Memtable {
         let trimmed = self.keep_quotas(records_max);
         self.free_large(records_max / PASSED_PER_DROP);
         let mut stuck = false;
-        while budget > 0 && self.is_high() {
+        while budget > 0 && self.is_high() && !self.ring().is_some_and(|ring| ring.is_catching_up()) {
             let before = budget;
             if !self.evict_in_background(&mut budget) {
                 stuck = true;

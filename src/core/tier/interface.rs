@@ -21,7 +21,8 @@ pub fn extent(length: usize) -> u64 {
 }
 
 /// The most bytes that a shard with this memory limit appends beyond `TierEvent::Written`. The shard reserves them for
-/// the driver's write buffers. Beyond them it evicts.
+/// the driver's write buffers. Beyond them it evicts. From half of them on it slows down, so the driver's blocks should
+/// be at most a quarter.
 pub fn buffer_bytes(memory: u64) -> u64 {
     (memory / 32).clamp(4 << 10, 8 << 20)
 }

@@ -16,6 +16,8 @@ use crate::{
 const DAY_MS: u128 = 24 * 60 * 60 * 1_000;
 /// The last 1/`READ_SHARE` of the budget is kept for values that were read.
 const READ_SHARE: u64 = 10;
+/// The disk counts as stalled after this many calls of `maintain` without progress: about half a second.
+const STALLED_TICKS: u32 = 5;
 /// The outgoing buffer keeps at most this capacity between inputs.
 const OUTGOING_KEPT: usize = 16 << 10;
 
@@ -36,6 +38,8 @@ pub(crate) struct Ring {
     /// The position of the next record.
     head: u64,
     written: u64,
+    /// The calls of `maintain` since the driver last made progress, while half of the buffer is taken.
+    idle_ticks: u32,
     is_writable: bool,
     budget: u64,
     refilled_at: Option<Mono>,
@@ -53,6 +57,7 @@ impl Ring {
             buffer_bytes: buffer_bytes(memory),
             head: config.head,
             written: config.head,
+            idle_ticks: 0,
             is_writable: true,
             budget: config.write_per_day,
             refilled_at: None,
@@ -98,6 +103,16 @@ impl Ring {
         self.is_writable
             && extent <= self.budget.min(self.config.capacity / 2)
             && self.head - self.written + extent <= self.buffer_bytes
+    }
+
+    /// Whether background eviction should wait for the disk, because half of the buffer is taken. It does not wait for
+    /// a stalled disk.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.is_writable && self.is_half_full() && self.idle_ticks < STALLED_TICKS
+    }
+
+    fn is_half_full(&self) -> bool {
+        self.head - self.written > self.buffer_bytes / 2
     }
 
     /// Whether a value may be appended now. `was_read`: it may use the last part of the budget.
@@ -146,7 +161,7 @@ impl Ring {
 
     /// See `TierEvent::Written`.
     pub(crate) fn on_written(&mut self, through: u64) {
-        self.written = through.clamp(self.written, self.head);
+        (self.written, self.idle_ticks) = (through.clamp(self.written, self.head), 0);
     }
 
     /// See `TierEvent::Writable`.
@@ -154,8 +169,9 @@ impl Ring {
         self.is_writable = is_writable;
     }
 
-    /// Adds the budget of the time since the last refill.
-    pub(crate) fn refill(&mut self, now: Mono) {
+    /// Periodic work: adds the budget of the time that has passed, and notices a stalled disk.
+    pub(crate) fn maintain(&mut self, now: Mono) {
+        self.idle_ticks = if self.is_half_full() { self.idle_ticks.saturating_add(1) } else { 0 };
         let elapsed = now.since(*self.refilled_at.get_or_insert(now)).as_millis();
         let earned = u64::try_from(elapsed * u128::from(self.config.write_per_day) / DAY_MS).unwrap_or(u64::MAX);
         if earned > 0 {
