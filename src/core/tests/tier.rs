@@ -157,6 +157,7 @@ fn a_stalled_or_failing_disk_refuses_edits_and_loses_nothing_that_it_has() {
             assert!(matches!(rig.call(A, &call).status, Status::Overloaded { .. }), "{mode:?}");
         }
         rig.set_tier(A, TierMode::Good);
+        rig.run_for(Duration::from_millis(1));
         assert_eq!((hits(&mut rig, A, "default", 0..9), hits(&mut rig, A, "orders", 0..9)), (9, 9));
     }
 }
