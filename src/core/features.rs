@@ -55,11 +55,13 @@ pub enum Feature {
     /// A write may name its expiry as a point in time, and streams record the coordinator's time. Other nodes get a
     /// TTL instead, and whole streams in place of patches.
     ExactTimes,
+    /// With an SSD tier, a durable namespace may be larger than memory. An older version could not restore its store.
+    LargeStores,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -71,6 +73,7 @@ impl Feature {
         Self::FieldExpiry,
         Self::LargeCollections,
         Self::ExactTimes,
+        Self::LargeStores,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -87,6 +90,7 @@ impl Feature {
             Self::FieldExpiry => "field-expiry",
             Self::LargeCollections => "large-collections",
             Self::ExactTimes => "exact-times",
+            Self::LargeStores => "large-stores",
         }
     }
 
@@ -306,6 +310,7 @@ mod tests {
             "forgotten-nodes",
             "from-the-future",
             "large-collections",
+            "large-stores",
             "namespace-limits",
             "namespace-settings",
             "streams",

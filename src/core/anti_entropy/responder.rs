@@ -145,10 +145,16 @@ impl Shard {
     }
 
     /// The watermarks of all namespaces of a tree that have risen.
+    ///
+    /// The eviction watermark also covers hidden stubs, so that the initiator does not send their values. It uses that
+    /// watermark for nothing else, and this syncing copy requests the entries that it lacks itself.
     pub(super) fn watermark_items(&self, (copies, partition): TreeName) -> Vec<WatermarkItem> {
+        let hidden =
+            self.hidden.newest(partition).filter(|_| self.anti_entropy.readiness.is_syncing((copies, partition)));
         let of_tree = self.replica.namespaces().filter(|(_, rules)| rules.n == copies);
         let items = of_tree.map(|(namespace, rules)| {
             let Watermarks { evicted, tombstone } = self.replica.watermarks(rules.slot, partition);
+            let evicted = evicted.max(hidden.filter(|_| rules.uses_ring()).unwrap_or_default());
             WatermarkItem { namespace, evicted, tombstone }
         });
         items.filter(|item| item.evicted.max(item.tombstone) > Version::ZERO).collect()

@@ -6,13 +6,15 @@ use super::{Replica, durable::record};
 use crate::{
     id::KeyHash,
     outbox::ShardOutbox,
-    storage::NamespaceSlot,
+    storage::{NamespaceSlot, Put},
     tier::{
-        Source, Stub, TierCommand, TierConfig, TierStats, fingerprint,
+        Place, Source, Stub, TierCommand, TierConfig, TierStats,
+        directory::Item,
+        fingerprint,
         in_use::InUse,
         loads::{Load, Loads, Staged},
     },
-    time::Mono,
+    time::{Mono, Now},
     value::{Body, Entry},
     wire::peer::KeyRef,
 };
@@ -35,6 +37,34 @@ impl Replica {
     pub(crate) fn open_tier(&mut self, config: TierConfig, in_use: InUse) {
         self.table.open_tier(config, in_use, self.config.seed);
         self.loads = Some(Box::new(Loads::new(self.config.memory, self.config.seed)));
+        self.durable.open_tier(config.value_min, self.tier_bytes());
+    }
+
+    /// The ring continues after this directory of an earlier process. Returns `false` if the ring does not have it.
+    pub(crate) fn continue_ring(&mut self, directory: Place) -> bool {
+        let ring = self.table.ring_mut().filter(|ring| ring.is_readable(directory.position));
+        ring.map(|ring| ring.continue_after(directory)).is_some()
+    }
+
+    /// Whether the ring still has a record.
+    pub(crate) fn is_in_ring(&self, place: Place) -> bool {
+        self.table.ring().is_some_and(|ring| ring.is_readable(place.position))
+    }
+
+    /// Adds the stub of a value that an earlier process left in the ring. Returns whether it did.
+    pub(crate) fn restore_stub(&mut self, now: Now, slot: NamespaceSlot, hash: KeyHash, item: &Item<'_>) -> bool {
+        let (wall, stub) = (self.clock.wall(now), Stub::in_ring(item.place, item.kind));
+        let is_added = self.is_in_ring(item.place)
+            && matches!(self.table.put_stub(wall, slot, hash, item.key, &item.entry(), stub), Put::Applied { .. });
+        self.loads_mut().into_iter().for_each(|loads| loads.stats.restored += u64::from(is_added));
+        is_added
+    }
+
+    /// The most bytes that hidden stubs may take. Entries that cannot be evicted come first, also those that wait to be
+    /// restored and then grow by up to a half.
+    pub(crate) fn hidden_bytes_max(&self) -> u64 {
+        let (memory, needed) = (self.config.memory, self.table.unevictable_usage().bytes + self.disk_bytes() * 3 / 2);
+        (memory / 4 * 3).saturating_sub(needed).min(memory / 2)
     }
 
     /// The loads, if the tier is on.
@@ -202,10 +232,11 @@ impl Replica {
         self.table.ring_mut().into_iter().for_each(|ring| ring.set_writable(is_writable));
     }
 
-    /// Periodic work: refills the write budget, and drops old staged values.
+    /// Periodic work: refills the write budget, appends the directory, and drops old staged values.
     pub(crate) fn maintain_tier(&mut self, now: Mono) {
         if let Some((ring, loads)) = self.table.ring_mut().zip(self.loads.as_mut()) {
             ring.refill(now);
+            ring.append_due_directory(now);
             loads.expire_staged(now);
         }
     }

@@ -32,6 +32,13 @@ pub(crate) struct NamespaceRules {
     pub(crate) overlooked: Hlc,
 }
 
+impl NamespaceRules {
+    /// Whether the cold values of the namespace are in the ring of the SSD tier.
+    pub(crate) fn uses_ring(&self) -> bool {
+        self.evictable && !self.ack.is_durable()
+    }
+}
+
 impl Replica {
     /// The rules of a known namespace, even a deleted one.
     #[inline]
@@ -122,6 +129,7 @@ impl Replica {
         }
         if usize::from(slot.0) == self.spaces.len() {
             self.spaces.push(id);
+            self.table.ring_mut().into_iter().for_each(|ring| ring.add_namespace(id));
         }
         self.rules.insert(id, rules);
     }

@@ -18,7 +18,7 @@ use crate::replica::LoadResult;
 use crate::storage::NamespaceSlot;
 use crate::tier::in_use::InUse;
 use crate::tier::loads::{Load, Waiter};
-use crate::tier::{Place, Stub, TierConfig, TierEvent, TierStats};
+use crate::tier::{Stub, TierConfig, TierEvent, TierStats};
 use crate::time::{Mono, Now};
 use crate::transaction::locks::Sender;
 use crate::transaction::step::Step;
@@ -79,13 +79,6 @@ impl Shard {
         self.in_flight.set_in_use(self.in_use.clone());
         self.locks.set_in_use(self.in_use.clone());
         self.replica.open_tier(config, self.in_use.clone());
-        self.replica.set_demotes_stored(true);
-    }
-
-    /// Takes a directory of an earlier process's ring, and returns the one before it, if the shard wants that too. Call
-    /// it after `open_tier` and before any input, first with the last `TierCommand::Directory`.
-    pub fn restore_directory(&mut self, _record: &[u8]) -> Option<Place> {
-        None
     }
 
     /// The counters and gauges of the tier; `None` without one.

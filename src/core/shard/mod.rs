@@ -22,6 +22,7 @@ pub(crate) use gate::locked_reply;
 use crate::anti_entropy::{AntiEntropy, REPAIR_ID, backoff};
 use crate::config::ShardConfig;
 use crate::coordinator::{InFlight, OperationId, Origin, Peers, PrimaryState, Uses};
+use crate::features::Feature;
 use crate::hints::Hints;
 use crate::id::{ActorId, KeyHash, KeyHasher, NamespaceId, NodeId};
 use crate::input::{PeerShard, ShardInput};
@@ -31,7 +32,7 @@ use crate::pull::{Answer, Pulls, Snapshots};
 use crate::replica::Replica;
 use crate::stats::ShardStats;
 use crate::striped::Striped;
-use crate::tier::in_use::InUse;
+use crate::tier::{hidden::HiddenStubs, in_use::InUse};
 use crate::time::{Mono, Now, Wall};
 use crate::transaction::{batch_log::BatchLog, locks::Locks};
 use crate::transfer::{Ownership, ReceivedPart};
@@ -73,6 +74,7 @@ pub struct Shard {
     pub(crate) stats: ShardStats,
     pub(crate) uses: Striped<Uses>,
     in_use: InUse,
+    pub(crate) hidden: HiddenStubs,
     resumed: Option<cold::Resumed>,
     /// Bytes that the driver holds for this shard's links.
     links_bytes: u64,
@@ -105,6 +107,7 @@ impl Shard {
             stats: ShardStats::default(),
             uses: Striped::default(),
             in_use: InUse::default(),
+            hidden: HiddenStubs::default(),
             resumed: None,
             links_bytes: 0,
             maintain_at: Mono::default(),
@@ -245,6 +248,7 @@ impl Shard {
         if now.mono >= self.maintain_at {
             self.snapshots.expire(now.mono);
             self.replica.maintain_tier(now.mono);
+            self.drop_unneeded_hidden(now.mono);
             self.maintain_at = now.mono + MAINTENANCE_EVERY;
             self.expire_hints(now);
             let all_vote = self.view.state == ReplicaState::Ready && self.anti_entropy.readiness().len() == 0;
@@ -416,7 +420,7 @@ impl Shard {
     fn held(&self) -> u64 {
         let background = self.background().max(self.config.memory / BACKGROUND_SHARE) + self.listed_partitions();
         let requests = self.in_flight.bytes() + self.locks.bytes() + self.batch_log.bytes();
-        let disks = self.replica.disk_bytes() + self.replica.tier_bytes();
+        let disks = self.replica.disk_bytes() + self.replica.tier_bytes() + self.hidden.bytes();
         self.hints.store().bytes() + self.links_bytes + disks + background + requests
     }
 
@@ -450,6 +454,7 @@ impl Shard {
         let was_reset = self.view.resets > old.resets;
         if was_reset {
             self.replica.forget_records();
+            self.hidden.shrink_to(0);
             self.drop_pulls();
         }
         self.load_restored(now, usize::MAX, u64::MAX);
@@ -489,6 +494,7 @@ impl Shard {
     }
 
     fn learn_namespaces(&mut self, now: Now, view: &View) {
+        self.replica.set_demotes_stored(view.is_on(Feature::LargeStores));
         for known in view.namespaces.all() {
             let Known { id, namespace, live, mark } = known;
             let before = self.replica.rules(id).copied();

@@ -9,20 +9,26 @@
 //!
 //! A restored replica is Syncing like an empty one, but its peers have less to send. If all owners restart together, no
 //! acknowledged write is lost. Unusable records are counted, and void or useless ones are removed from the disk.
+//!
+//! The directories of the SSD tier become hidden stubs, which resync confirms (protocol.md, "SSD tier").
 
 use super::Shard;
 use crate::{
     durable::{
-        Loaded, RestoreError,
+        ColdValue, Loaded, RestoreError,
         record::{self, Record},
     },
     hints::{HintStore, is_dead},
     id::KeyHasher,
     outbox::ShardOutbox,
     storage::Put,
+    tier::{Place, directory::Directory},
     time::{Mono, Now},
     view::View,
-    wire::peer::KeyRef,
+    wire::{
+        anti_entropy::KeyItem,
+        peer::{KeyRef, ReplicaState},
+    },
 };
 use std::{sync::Arc, time::Duration};
 
@@ -53,7 +59,60 @@ impl Shard {
             Ok(()) => self.stats.restored += 1,
             Err(_) => self.stats.restore_errors += 1,
         }
+        if !self.hidden.is_empty() {
+            self.hidden.shrink_to(self.replica.hidden_bytes_max());
+        }
         restored
+    }
+
+    /// Takes a directory of an earlier process's ring, and returns the one before it, if the shard wants that too. Call
+    /// it after `open_tier` and before any input, first with the last `TierCommand::Directory`.
+    ///
+    /// Stored records take memory from directories, so a large store should be restored first.
+    pub fn restore_directory(&mut self, record: &[u8]) -> Option<Place> {
+        let directory = Directory::read(record).filter(|directory| self.replica.continue_ring(directory.place))?;
+        // The rest is for the last growth step of a buffer.
+        let bytes_max = self.replica.hidden_bytes_max() / 16 * 15;
+        for item in directory.items.iter().rev().take_while(|item| self.replica.is_in_ring(item.place)) {
+            let hash = self.hasher.hash(item.namespace, item.key);
+            let partition = hash.partition(self.config.partitions);
+            let is_own = partition.0 % self.config.shards == self.config.shard.0;
+            if is_own && !self.hidden.push(partition, hash, item, bytes_max) {
+                return None;
+            }
+        }
+        directory.previous.filter(|previous| self.replica.is_in_ring(*previous))
+    }
+
+    /// A peer lists an entry or ghost that this copy lacks. Returns whether a hidden stub has supplied it. The checks
+    /// are those for an entry that arrives.
+    pub(crate) fn confirm_hidden(&mut self, now: Now, listed: &KeyItem) -> bool {
+        let KeyItem { namespace, hash, version, .. } = *listed;
+        let partition = hash.partition(self.config.partitions);
+        let rules = self.replica.live_rules(namespace).filter(|rules| rules.uses_ring() && !listed.gone);
+        let Some(slot) = rules.map(|rules| rules.slot) else { return false };
+        let Some(confirmed) = self.hidden.take(partition, listed) else { return false };
+        let Some(item) = confirmed.item() else { return false };
+        let watermark = self.ownership.tombstone_watermark(partition, namespace);
+        let key = KeyRef { namespace, hash, key: item.key };
+        // The stub may need the memory that was just freed.
+        self.reserve();
+        !self.locks.contains(hash)
+            && self.replica.may_have_forgotten(slot, &key, version, watermark).is_none()
+            && self.replica.restore_stub(now, slot, hash, &item)
+    }
+
+    /// Drops the hidden stubs that no resync will confirm, and those whose memory is needed.
+    pub(super) fn drop_unneeded_hidden(&mut self, now: Mono) {
+        if self.hidden.is_empty() {
+            return;
+        }
+        if self.view.ring.is_some() && self.view.state != ReplicaState::Fallback {
+            let (readiness, copies) = (self.anti_entropy.readiness(), 1..=self.replica.copies_max());
+            self.hidden.retain(|partition| copies.clone().any(|copies| readiness.is_syncing((copies, partition))));
+        }
+        self.hidden.shrink_to(self.replica.hidden_bytes_max());
+        self.hidden.expire(now);
     }
 
     /// Applies a view, at once or after the stored records are loaded.
@@ -87,14 +146,14 @@ impl Shard {
         let hasher = KeyHasher::new(self.config.cluster);
         let (mut looked_at, mut moved) = (0, 0);
         for _ in 0..waiting.min(records_max) {
-            let Some((key, value)) = self.replica.next_record(&hasher) else { break };
+            let Some((key, value, cold)) = self.replica.next_record(&hasher) else { break };
             let bytes = (key.len() + value.len()) as u64;
             (looked_at, moved) = (looked_at + bytes, moved + bytes);
             let Ok(read) = record::read(&key, &value) else { continue };
             let mut budget = bytes_max.saturating_sub(looked_at);
-            let is_loaded = self.load_record(now, &key, &read, &mut budget);
+            let is_loaded = self.load_record(now, &key, &read, cold, &mut budget);
             looked_at = bytes_max - budget;
-            if !is_loaded && self.replica.put_back(&read, &key, &value).is_err() {
+            if !is_loaded && self.replica.put_back(&read, &key, &value, cold).is_err() {
                 self.stats.restore_errors += 1;
             }
             if moved >= MOVE_STEP {
@@ -117,7 +176,14 @@ impl Shard {
 
     /// Loads the record with the store key `stored`. `false`: its namespace is not known yet, or it is a large
     /// collection that needs more than `budget` bytes.
-    fn load_record(&mut self, now: Now, stored: &[u8], read: &Record<'_>, budget: &mut u64) -> bool {
+    fn load_record(
+        &mut self,
+        now: Now,
+        stored: &[u8],
+        read: &Record<'_>,
+        cold: Option<ColdValue>,
+        budget: &mut u64,
+    ) -> bool {
         let wall = self.replica.wall(now);
         match *read {
             Record::Entry { namespace, hash, key, term, entry } => {
@@ -127,7 +193,9 @@ impl Shard {
                     return true;
                 }
                 let place = KeyRef { namespace, hash, key };
-                let held = if entry.is_large() {
+                let held = if let Some(cold) = cold {
+                    Some(self.replica.restore_cold(now, rules.slot, &place, &entry, cold))
+                } else if entry.is_large() {
                     match self.replica.load_large(now, rules.slot, &place, &entry, budget) {
                         Loaded::Partly => return false,
                         Loaded::Stored(put) => Some(put),

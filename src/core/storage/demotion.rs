@@ -122,6 +122,11 @@ impl Memtable {
         }
     }
 
+    /// The smallest value of a durable namespace that is demoted; `None`: none is.
+    pub(crate) fn stored_value_min(&self) -> Option<u32> {
+        self.cold.as_ref().filter(|cold| cold.demotes_stored).map(|cold| cold.ring.value_min())
+    }
+
     /// `stats` with the figures of stubs and of the ring.
     pub(crate) fn tier_counted(&self, stats: TierStats) -> TierStats {
         let Some(cold) = &self.cold else { return stats };
@@ -219,7 +224,7 @@ impl Memtable {
             Target::Ring => {
                 let (slot, hash) = (NamespaceSlot(header.namespace()), KeyHash(header.hash));
                 let place = cold.ring.append_value(hash, entry.version, entry.value());
-                cold.ring.on_demoted(&Demoted { slot, hash, key: header.key(record), entry, place });
+                cold.ring.on_demoted(&Demoted { slot, key: header.key(record), entry, place });
                 Some(place.position)
             }
             Target::Position(position) => Some(position),

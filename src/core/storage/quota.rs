@@ -132,6 +132,11 @@ impl Memtable {
         }
     }
 
+    /// Whether a namespace has a quota.
+    pub(crate) fn has_quota(&self, slot: NamespaceSlot) -> bool {
+        self.namespaces[usize::from(slot.0)].is_some_and(|space| space.quota < u64::MAX)
+    }
+
     /// Whether `more` bytes would exceed the namespace's quota.
     pub(super) fn exceeds_quota(&self, namespace: u16, more: u64) -> bool {
         self.namespaces[usize::from(namespace)].is_some_and(|space| space.bytes + more > space.quota)

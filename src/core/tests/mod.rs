@@ -17,4 +17,5 @@ mod soak;
 mod tier;
 pub(crate) mod transactions;
 mod transitions;
+mod warm_restart;
 mod watermarks;

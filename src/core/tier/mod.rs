@@ -3,11 +3,14 @@
 //! - `interface`: the commands and events between a shard and its driver
 //! - `stub`: the place of a cold value
 //! - `ring`: positions, write buffers and the write budget
+//! - `directory`, `hidden`: the list of the ring's values, and their stubs after a restart
 //! - `loads`: loads under way, the requests that wait for them, and values for repair
 //! - `in_use`: the keys that must stay in memory
 //!
 //! `storage::demotion` chooses the values that leave memory, and `shard::cold` makes requests wait for theirs.
 
+pub(crate) mod directory;
+pub(crate) mod hidden;
 pub(crate) mod in_use;
 mod interface;
 pub(crate) mod loads;

@@ -4,9 +4,10 @@
 //! - Appended bytes stay within a token bucket of one day's budget.
 //! - At most `buffer_bytes` are appended beyond the position that the driver has written.
 
+use super::directory::{DirectoryWriter, Item};
 use super::{Place, TierCommand, TierConfig, TierStats, buffer_bytes, extent, fingerprint, stub::FINGERPRINT_BYTES};
 use crate::{
-    id::KeyHash,
+    id::{KeyHash, NamespaceId},
     outbox::ShardOutbox,
     storage::NamespaceSlot,
     time::Mono,
@@ -22,7 +23,6 @@ const OUTGOING_KEPT: usize = 16 << 10;
 /// A value that was appended to the ring.
 pub(crate) struct Demoted<'a> {
     pub(crate) slot: NamespaceSlot,
-    pub(crate) hash: KeyHash,
     pub(crate) key: &'a [u8],
     pub(crate) entry: Entry<'a>,
     pub(crate) place: Place,
@@ -43,6 +43,11 @@ pub(crate) struct Ring {
     outgoing: Vec<u8>,
     places: Vec<Place>,
     demoted_bytes: u64,
+    directory: DirectoryWriter,
+    /// The newest directory among `places`.
+    new_directory: Option<Place>,
+    /// The namespace of each slot.
+    namespaces: Vec<NamespaceId>,
 }
 
 impl Ring {
@@ -59,6 +64,9 @@ impl Ring {
             outgoing: Vec::new(),
             places: Vec::new(),
             demoted_bytes: 0,
+            directory: DirectoryWriter::new(memory),
+            new_directory: None,
+            namespaces: Vec::new(),
         }
     }
 
@@ -69,7 +77,17 @@ impl Ring {
 
     /// Bytes of memory to reserve.
     pub(crate) fn bytes(&self) -> u64 {
-        self.buffer_bytes
+        self.buffer_bytes + self.directory.bytes()
+    }
+
+    /// Names the namespace of the next slot.
+    pub(crate) fn add_namespace(&mut self, namespace: NamespaceId) {
+        self.namespaces.push(namespace);
+    }
+
+    /// See `DirectoryWriter::continue_after`.
+    pub(crate) fn continue_after(&mut self, directory: Place) {
+        self.directory.continue_after(directory);
     }
 
     /// Bytes of the ring.
@@ -102,7 +120,8 @@ impl Ring {
 
     /// Whether a value may be appended now. `was_read`: it may use the last part of the budget.
     pub(crate) fn takes(&self, value_len: u32, was_read: bool) -> bool {
-        self.has_room((FINGERPRINT_BYTES + value_len) as usize)
+        // Values leave room for their directory, which would otherwise wait as long as the disk is behind.
+        self.has_room((FINGERPRINT_BYTES + value_len) as usize + self.directory.length_with_next())
             && (was_read || self.budget >= self.config.write_per_day / READ_SHARE)
     }
 
@@ -125,6 +144,26 @@ impl Ring {
     /// Follows each `append_value`.
     pub(crate) fn on_demoted(&mut self, demoted: &Demoted<'_>) {
         self.demoted_bytes += (demoted.key.len() + demoted.entry.body.len()) as u64;
+        if let Some(namespace) = self.namespaces.get(usize::from(demoted.slot.0)) {
+            self.directory.push(&Item::new(*namespace, demoted.key, &demoted.entry, demoted.place));
+        }
+        if self.directory.is_full() {
+            self.append_directory();
+        }
+    }
+
+    /// Appends the directory if it is due. Call it periodically.
+    pub(crate) fn append_due_directory(&mut self, now: Mono) {
+        if self.directory.is_due(now) {
+            self.append_directory();
+        }
+    }
+
+    fn append_directory(&mut self) {
+        if self.has_room(self.directory.length()) {
+            let record = self.directory.finish(self.head);
+            self.new_directory = Some(self.append(&[&record]));
+        }
     }
 
     /// Whether `flush` has work.
@@ -139,6 +178,9 @@ impl Ring {
         for Place { position, length } in self.places.drain(..) {
             let record = rest.split_off(..length as usize).expect("each place has its bytes");
             out.tier(&TierCommand::Append { position, record });
+            if let Some(place) = self.new_directory.take_if(|place| place.position == position) {
+                out.tier(&TierCommand::Directory(place));
+            }
         }
         self.outgoing.clear();
         self.outgoing.shrink_to(OUTGOING_KEPT);

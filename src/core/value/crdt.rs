@@ -66,7 +66,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub(super) fn byte(self) -> u8 {
+    pub(crate) fn byte(self) -> u8 {
         match self {
             Self::Counter => 1,
             Self::Set => 2,
@@ -78,7 +78,7 @@ impl Kind {
         }
     }
 
-    pub(super) fn of(byte: u8) -> Option<Self> {
+    pub(crate) fn of(byte: u8) -> Option<Self> {
         let all = [Self::Counter, Self::Set, Self::Hash, Self::SortedSet, Self::List, Self::HyperLogLog, Self::Stream];
         all.into_iter().find(|kind| kind.byte() == byte)
     }

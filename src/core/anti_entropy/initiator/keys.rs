@@ -173,6 +173,13 @@ impl Shard {
             sent = self.send_repair(now, of.peer, (rules.slot, hash), out).unwrap_or(0);
         }
         found.summary.repaired |= matches!(action, Action::Forget | Action::Adopt);
+        if let (Action::Pull | Action::Adopt, None, Some(theirs)) = (action, mine, theirs)
+            && !self.hidden.is_empty()
+            && self.confirm_hidden(now, &theirs)
+        {
+            found.summary.repaired = true;
+            return sent;
+        }
         if let (Action::Forget, Some(KeyItem { hash, version, entry_hash, .. })) = (action, mine) {
             self.replica.forget(rules.slot, hash, version, entry_hash);
         }

@@ -7,13 +7,16 @@
 //! The buffer is bounded, except for watermarks and generations (`term`), which are few. For a dropped partition only
 //! the generation is kept, because its older records are void. For records that do not fit, only the newest version is
 //! kept.
+//!
+//! With an SSD tier, a full buffer drops all values that may stay in the store, and those of later records too.
 
 use super::byte_queue::{ByteQueue, LENGTH_MAX};
 use super::record::{self, Record, RestoreError};
 use crate::{
     id::{KeyHasher, NamespaceId, PartitionId},
     storage::{ALL_COPIES, LowTrees, Watermarks},
-    value::{Body, Version},
+    time::Wall,
+    value::{Body, Entry, Kind, Version},
 };
 use std::collections::BTreeMap;
 
@@ -21,8 +24,40 @@ use std::collections::BTreeMap;
 const TERM_OVERHEAD: u64 = 32;
 const LOST_OVERHEAD: u64 = 96;
 
-/// A record's key and value.
-pub(crate) type StoredRecord = (Vec<u8>, Vec<u8>);
+/// Starts a buffered value that has a `ColdValue` before it: `COLD | kind 1 | length 4`. No record has this format.
+const COLD: u8 = 0;
+
+/// A record's key and value. With a `ColdValue`, the value of its entry is left out.
+pub(crate) type StoredRecord = (Vec<u8>, Vec<u8>, Option<ColdValue>);
+
+/// The value of an entry that stays in the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ColdValue {
+    pub(crate) length: u32,
+    pub(crate) kind: Option<Kind>,
+}
+
+impl ColdValue {
+    /// `None`: the entry must be in memory. It is small, a tombstone, or an emptied or large collection.
+    pub(super) fn of(entry: &Entry<'_>, value_min: u32) -> Option<Self> {
+        let length = u32::try_from(entry.body.len()).ok()?;
+        let is_live = Entry { expires_at: None, ..*entry }.is_live(Wall(0));
+        (length >= value_min && is_live && !entry.is_large())
+            .then(|| Self { length, kind: Kind::of_value(entry.value()) })
+    }
+
+    /// The buffered form of a record's value that lacks this one.
+    fn pack(self, rest: &[u8]) -> Vec<u8> {
+        [&[COLD, self.kind.map_or(0, Kind::byte)], &self.length.to_le_bytes()[..], rest].concat()
+    }
+
+    /// Splits the result of `pack`.
+    fn unpack(packed: &[u8]) -> Option<(Self, &[u8])> {
+        let [COLD, kind, rest @ ..] = packed else { return None };
+        let (length, rest) = rest.split_first_chunk()?;
+        Some((Self { length: u32::from_le_bytes(*length), kind: Kind::of(*kind) }, rest))
+    }
+}
 
 /// The namespace, partition and generation of lost records.
 pub(super) type LossKey = (NamespaceId, PartitionId, u32);
@@ -39,6 +74,10 @@ pub(super) struct DeferredRecords {
     /// the partition.
     terms: BTreeMap<LowTrees, u32>,
     bytes_max: u64,
+    /// With an SSD tier: the smallest value that may stay in the store.
+    value_min: Option<u32>,
+    /// The buffer was full, so such values are left out.
+    is_short: bool,
 }
 
 impl DeferredRecords {
@@ -47,11 +86,22 @@ impl DeferredRecords {
         Self { bytes_max, ..Self::default() }
     }
 
-    /// Buffers a record. `record` is its decoded form.
+    /// Lets values of at least `value_min` bytes stay in the store. The tier takes `bytes` of the memory.
+    pub(super) fn open_tier(&mut self, value_min: u32, bytes: u64) {
+        (self.value_min, self.bytes_max) = (Some(value_min), self.bytes_max.saturating_sub(bytes));
+    }
+
+    /// Buffers a record. `record` is its decoded form. `cold`: `pop` returned the record with it.
     ///
     /// # Errors
     /// The buffer is full.
-    pub(super) fn push(&mut self, record: &Record<'_>, key: &[u8], value: &[u8]) -> Result<(), RestoreError> {
+    pub(super) fn push(
+        &mut self,
+        record: &Record<'_>,
+        key: &[u8],
+        value: &[u8],
+        cold: Option<ColdValue>,
+    ) -> Result<(), RestoreError> {
         let (namespace, few) = match record {
             Record::Term { trees, term } => {
                 self.set_term(*trees, *term);
@@ -62,15 +112,48 @@ impl DeferredRecords {
             Record::Entry { namespace, .. } | Record::Hint { namespace, .. } => (*namespace, false),
         };
         let (kind, rest) = record::without_hash(key);
-        let more = 2 * LENGTH_MAX + kind.len() + rest.len() + value.len();
-        if !few && self.records.bytes_with(more) > self.bytes_max {
+        let fits = |buffer: &Self, value: &[u8]| {
+            few || buffer.records.bytes_with(2 * LENGTH_MAX + kind.len() + rest.len() + value.len()) <= buffer.bytes_max
+        };
+        if self.value_min.is_some() && !self.is_short && !fits(self, value) {
+            self.drop_cold_values();
+        }
+        let packed = cold.map(|cold| cold.pack(value)).or_else(|| self.without_cold_value(key, value));
+        let value = packed.as_deref().unwrap_or(value);
+        if !fits(self, value) {
             return Err(RestoreError::Memory);
         }
+        self.put([kind, rest], value);
+        *self.namespaces.entry(namespace).or_default() += 1;
+        Ok(())
+    }
+
+    fn put(&mut self, [kind, rest]: [&[u8]; 2], value: &[u8]) {
         self.records.put_length(kind.len() + rest.len());
         self.records.put_length(value.len());
         [kind, rest, value].into_iter().for_each(|bytes| self.records.put(bytes));
-        *self.namespaces.entry(namespace).or_default() += 1;
-        Ok(())
+    }
+
+    /// The oldest record, as it is buffered.
+    fn take(&mut self) -> (Vec<u8>, Vec<u8>) {
+        let (key_length, value_length) = (self.records.take_length(), self.records.take_length());
+        (self.records.take(key_length), self.records.take(value_length))
+    }
+
+    /// The buffered form of a whole record's value, if memory is short and its entry's value may stay in the store.
+    fn without_cold_value(&self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+        let value_min = self.value_min.filter(|_| self.is_short && record::is_entry(key))?;
+        let cold = ColdValue::of(&record::entry_of(value)?, value_min)?;
+        Some(cold.pack(&value[..value.len() - cold.length as usize]))
+    }
+
+    /// Drops all values that may stay in the store. The number of records to come is unknown, so none is spared.
+    fn drop_cold_values(&mut self) {
+        self.is_short = true;
+        for _ in 0..self.len() {
+            let (key, value) = self.take();
+            self.put([&key, &[]], &self.without_cold_value(&key, &value).unwrap_or(value));
+        }
     }
 
     /// The current generation of a partition's records. 0: the partition was never dropped.
@@ -129,9 +212,12 @@ impl DeferredRecords {
         if self.namespaces.is_empty() {
             return None;
         }
-        let (key_length, value_length) = (self.records.take_length(), self.records.take_length());
-        let key = record::with_hash(&self.records.take(key_length), hasher);
-        let value = self.records.take(value_length);
+        let (key, value) = self.take();
+        let key = record::with_hash(&key, hasher);
+        let (cold, value) = match ColdValue::unpack(&value) {
+            Some((cold, rest)) => (Some(cold), rest.to_vec()),
+            None => (None, value),
+        };
         if let Ok(
             Record::Entry { namespace, .. } | Record::Hint { namespace, .. } | Record::Watermarks { namespace, .. },
         ) = record::read(&key, &value)
@@ -145,7 +231,7 @@ impl DeferredRecords {
         if self.namespaces.is_empty() {
             self.records = ByteQueue::default();
         }
-        Some((key, value))
+        Some((key, value, cold))
     }
 
     /// Whether a record waits for one of these namespaces.
@@ -162,11 +248,7 @@ impl DeferredRecords {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        id::ClusterId,
-        time::Wall,
-        value::{Entry, Hlc},
-    };
+    use crate::{id::ClusterId, value::Hlc};
 
     #[test]
     fn records_come_out_as_they_went_in_over_the_edges_of_chunks() {
@@ -182,8 +264,8 @@ mod tests {
                 0 => record::hint_key(&mut key, crate::id::NodeId(9), space, hasher.hash(space, &name), &name),
                 _ => record::entry_key(&mut key, space, hasher.hash(space, &name), &name),
             }
-            waiting.push(&record::read(&key, &value).unwrap(), &key, &value).unwrap();
-            given.push((key.clone(), value.clone()));
+            waiting.push(&record::read(&key, &value).unwrap(), &key, &value, None).unwrap();
+            given.push((key.clone(), value.clone(), None));
         }
         assert!(waiting.len() == 200 && waiting.awaits(|known| known == space) && !waiting.awaits(|_| false));
         for expected in given {
@@ -193,16 +275,46 @@ mod tests {
     }
 
     #[test]
+    fn with_a_tier_a_full_buffer_drops_the_large_values_of_entries_and_keeps_all_records() {
+        let (hasher, space) = (KeyHasher::new(ClusterId(7)), NamespaceId(3));
+        let mut waiting = DeferredRecords::new(128 << 10);
+        waiting.open_tier(512, 0);
+        let (mut key, mut value, mut expected) = (Vec::new(), Vec::new(), Vec::new());
+        for number in 0..500u32 {
+            let (name, is_hint, length) =
+                (number.to_le_bytes(), number % 50 == 0, if number % 10 == 1 { 511 } else { 512 });
+            let body = vec![7; length as usize];
+            let entry = Entry { version: Version::ZERO, expires_at: None, hold_until: None, body: Body::Value(&body) };
+            record::entry_value(&mut value, 2, &entry);
+            match is_hint {
+                true => record::hint_key(&mut key, crate::id::NodeId(9), space, hasher.hash(space, &name), &name),
+                false => record::entry_key(&mut key, space, hasher.hash(space, &name), &name),
+            }
+            waiting.push(&record::read(&key, &value).unwrap(), &key, &value, None).unwrap();
+            let cold = (!is_hint && length == 512).then_some(ColdValue { length, kind: None });
+            value.truncate(value.len() - cold.map_or(0, |_| body.len()));
+            expected.push((key.clone(), value.clone(), cold));
+        }
+        // Their namespace is still unknown.
+        for _ in 0..3 {
+            let (key, value, cold) = waiting.pop(&hasher).unwrap();
+            waiting.push(&record::read(&key, &value).unwrap(), &key, &value, cold).unwrap();
+        }
+        expected.rotate_left(3);
+        assert_eq!(std::iter::from_fn(|| waiting.pop(&hasher)).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
     fn floors_wait_whatever_room_there_is_and_entries_do_not() {
         let (mut waiting, space) = (DeferredRecords::new(0), NamespaceId(3));
         let (mut key, mut value) = (Vec::new(), Vec::new());
         record::watermarks_key(&mut key, space, PartitionId(1));
         record::watermarks_value(&mut value, Watermarks::default());
-        assert_eq!(waiting.push(&record::read(&key, &value).unwrap(), &key, &value), Ok(()));
+        assert_eq!(waiting.push(&record::read(&key, &value).unwrap(), &key, &value, None), Ok(()));
         let entry = Entry { version: Version::ZERO, expires_at: None, hold_until: None, body: Body::Tombstone };
         record::entry_key(&mut key, space, crate::id::KeyHash(1), b"k");
         record::entry_value(&mut value, 0, &entry);
-        assert_eq!(waiting.push(&record::read(&key, &value).unwrap(), &key, &value), Err(RestoreError::Memory));
+        assert_eq!(waiting.push(&record::read(&key, &value).unwrap(), &key, &value, None), Err(RestoreError::Memory));
         assert_eq!(waiting.len(), 1);
     }
 

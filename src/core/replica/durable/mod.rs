@@ -29,6 +29,7 @@ pub(crate) mod record;
 mod removals;
 mod restore;
 
+pub(crate) use deferred::ColdValue;
 pub(crate) use large_restore::Loaded;
 pub use record::{RestoreError, STORE_KEY_BYTES_MAX, STORE_VALUE_BYTES_MAX, SpaceEffect, space_effect, stored_shard};
 
@@ -116,6 +117,11 @@ impl Durable {
     /// The initial state. Restored records may take up to `bytes_max`.
     pub(super) fn new(bytes_max: u64) -> Self {
         Self { deferred: DeferredRecords::new(bytes_max), ..Self::default() }
+    }
+
+    /// See `DeferredRecords::open_tier`.
+    pub(super) fn open_tier(&mut self, value_min: u32, bytes: u64) {
+        self.deferred.open_tier(value_min, bytes);
     }
 
     /// Bytes held beside the memtable.

@@ -113,6 +113,11 @@ pub(super) fn piece_value(out: &mut Vec<u8>, is_continued: bool, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// Whether a record's key is that of an entry, with or without its hash.
+pub(super) fn is_entry(key: &[u8]) -> bool {
+    key.first() == Some(&ENTRY)
+}
+
 /// Whether a record's key is that of a piece.
 pub(super) fn is_piece(key: &[u8]) -> bool {
     key.first() == Some(&PIECE)

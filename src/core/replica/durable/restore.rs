@@ -3,15 +3,16 @@
 //! Each record is validated when the driver passes it in, and waits until the view knows its namespace. The shard then
 //! loads it into the memtable (`shard::restore`).
 
-use super::deferred::StoredRecord;
+use super::deferred::{ColdValue, StoredRecord};
 use super::record::{self, Record, RestoreError};
 use super::{Replica, stored_shard};
 use crate::{
     id::{KeyHash, KeyHasher, PartitionId},
     replica::NamespaceRules,
-    storage::{Lookup, NamespaceSlot, Put, Watermarks},
+    storage::{Lookup, NamespaceSlot, Put, RECORD_SHARE, Watermarks},
+    tier::Stub,
     time::Now,
-    value::{Entry, Joined, Version, join},
+    value::{Entry, Joined, Version, join, join::covers},
     wire::peer::KeyRef,
 };
 
@@ -49,15 +50,21 @@ impl Replica {
         if let Record::Piece { id, bytes } = read {
             self.durable.restored_logs.push(id, bytes);
         }
-        self.put_back(&read, key, value)
+        self.put_back(&read, key, value, None)
     }
 
     /// Buffers a record until its namespace is known.
     ///
     /// # Errors
     /// The record does not fit in memory, and is lost to this process.
-    pub(crate) fn put_back(&mut self, read: &Record<'_>, key: &[u8], value: &[u8]) -> Result<(), RestoreError> {
-        let kept = self.durable.deferred.push(read, key, value);
+    pub(crate) fn put_back(
+        &mut self,
+        read: &Record<'_>,
+        key: &[u8],
+        value: &[u8],
+        cold: Option<ColdValue>,
+    ) -> Result<(), RestoreError> {
+        let kept = self.durable.deferred.push(read, key, value, cold);
         if kept.is_err() {
             self.lose_record(read);
         }
@@ -143,8 +150,36 @@ impl Replica {
 
     /// Loads an entry from the disk without writing it back.
     pub(crate) fn restore(&mut self, now: Now, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>) -> Put {
+        // The values of a namespace may exceed its quota, because stubs count only with their own size.
+        let value_min = self.table.stored_value_min().filter(|_| self.table.has_quota(slot));
+        if let Some(cold) = value_min.and_then(|value_min| ColdValue::of(entry, value_min)) {
+            return self.restore_cold(now, slot, key, entry, cold);
+        }
         let wall = self.clock.wall(now);
         self.table.quietly(|table| table.put(wall, slot, key.hash, key.key, entry, false))
+    }
+
+    /// As `restore`, but leaves the value in the store. The value of `entry` is ignored.
+    pub(crate) fn restore_cold(
+        &mut self,
+        now: Now,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        entry: &Entry<'_>,
+        cold: ColdValue,
+    ) -> Put {
+        // No load could bring this value into memory.
+        if u64::from(cold.length) > self.config.memory / RECORD_SHARE {
+            return Put::TooLarge;
+        }
+        let (wall, stub) = (self.clock.wall(now), Stub::in_store(cold.length, cold.kind));
+        match self.table.quietly(|table| table.put_stub(wall, slot, key.hash, key.key, entry, stub)) {
+            // A write since the start has replaced the record, so no join is possible. The record counts as lost.
+            Put::Superseded { version, .. } if cold.kind.is_some() || !covers(version, entry.version) => {
+                Put::OutOfMemory
+            }
+            put => put,
+        }
     }
 
     /// Loads watermarks from the disk.
