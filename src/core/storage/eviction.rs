@@ -655,6 +655,11 @@ impl Memtable {
 
     /// One step of background eviction, which takes its records off `budget`; false when there is nothing to evict.
     pub(super) fn evict_in_background(&mut self, budget: &mut usize) -> bool {
+        // The driver must write these records first, or the rest of the slice would be evicted.
+        if self.ring().is_some_and(|ring| ring.has_outgoing()) {
+            *budget = 0;
+            return true;
+        }
         self.clean_one(Cleaning::Evict, Some(budget))
     }
 }
