@@ -27,7 +27,7 @@ fn config(nodes: u8) -> RigConfig {
     let namespaces = vec![
         named("logged"),
         Namespace { eviction: Eviction::None, ..named("orders") },
-        Namespace { eviction: Eviction::None, memory_max: Some(MEMORY / 4), ..named("limited") },
+        Namespace { eviction: Eviction::None, memory_max: Some(1 << 20), ..named("limited") },
     ];
     let (n, nodes) = (nodes, usize::from(nodes));
     RigConfig { nodes, n, memory: MEMORY, disks: nodes, tier: Some(TIER), namespaces, ..RigConfig::default() }
@@ -227,13 +227,13 @@ fn a_store_of_six_times_the_memory_restores_whole() {
 
 #[test]
 fn a_store_that_fits_restores_into_memory_unless_a_quota_may_be_too_small() {
-    let mut rig = Rig::new(config(1));
+    let mut rig = Rig::new(RigConfig { memory: 8 << 20, ..config(1) });
     fill(&mut rig, "orders", 0..40);
-    fill(&mut rig, "limited", 0..40);
+    fill(&mut rig, "limited", 0..400);
     assert_restores(&mut rig, "orders", 0..40);
-    assert_eq!((rig.tier_stats(A).cold_entries, rig.tier_stats(A).loads), (40, 0));
-    fill(&mut rig, "limited", 40..80);
-    assert_restores(&mut rig, "limited", 0..80);
+    assert_eq!((rig.tier_stats(A).cold_entries, rig.tier_stats(A).loads), (400, 0));
+    fill(&mut rig, "limited", 400..800);
+    assert_restores(&mut rig, "limited", 0..800);
 }
 
 #[test]
