@@ -9,6 +9,7 @@ use crate::{
     tier::{TierConfig, directory::Directory},
     value::{Kind, Mutation, MutationOp, PutCondition},
     wire::{
+        anti_entropy::Exchange,
         client::{Status, Ttl},
         peer::{PeerMessage, ReplicaState},
     },
@@ -117,14 +118,12 @@ fn a_restart_fetches_at_most_a_fifth_of_the_data_and_so_does_the_next() {
 }
 
 #[test]
-fn peers_that_compare_first_send_no_cold_values_and_hidden_stubs_serve_no_read() {
+fn peers_that_compare_first_send_no_cold_values_and_confirm_no_stub() {
     let mut rig = filled();
     rig.kill(C);
     // Only the comparisons of the peers get past their roots.
     rig.set_fate(|from, _, message| match message {
-        PeerMessage::Exchange { exchange: crate::wire::anti_entropy::Exchange::Leaves { .. }, .. } if from == C => {
-            Fate::Drop
-        }
+        PeerMessage::Exchange { exchange: Exchange::Leaves { .. }, .. } if from == C => Fate::Drop,
         _ => Fate::Deliver,
     });
     rig.restart_from_disk(C);
