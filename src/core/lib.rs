@@ -29,6 +29,7 @@
 //! |---|---|
 //! | quorum reads and writes, read repair | `coordinator` |
 //! | the local copy: entries, eviction, disk records | `replica`, [`storage`], [`durable`] |
+//! | hit ratios with more or less memory | [`prediction`] |
 //! | drafts, locks and the batch log | [`transaction`] |
 //! | hinted handoff | [`hints`] |
 //! | Merkle trees, resync, tombstone collection | [`anti_entropy`] |
@@ -68,6 +69,7 @@ pub mod node;
 pub mod outbox;
 #[doc = include_str!("protocol.md")]
 pub mod protocol {}
+pub mod prediction;
 mod pull;
 mod replica;
 pub use replica::durable;

@@ -165,6 +165,26 @@ stats! {
     resp_tokens_broken,
     /// Gauge of the node: the line of that error; 0 if the file cannot be read.
     resp_tokens_bad_line,
+    /// Gauge of the node: the reads of the last 15 minutes; 0 while it predicts no hit ratios.
+    recent_reads,
+    /// Gauge of the node: the hits among them.
+    recent_hits,
+    /// Gauge of the node: the predicted hits among them with half the memory.
+    hits_with_half,
+    /// Gauge of the node: the same with twice the memory.
+    hits_with_twice,
+    /// Gauge of the node: the same with four times the memory.
+    hits_with_four_times,
+    /// Gauge of the node: the nodes that the mesh needs if all are loaded like this one; 0 without a layout.
+    nodes_wanted,
+    /// Gauge of the node: the nodes that its CPU load calls for.
+    nodes_for_cpu,
+    /// Gauge of the node: the nodes that its namespaces without eviction call for.
+    nodes_for_unevictable,
+    /// Gauge of the node: the nodes that keep all current entries in memory.
+    nodes_for_cache,
+    /// Gauge of the node: the nodes that the `hit_target` of a namespace calls for.
+    nodes_for_hit_target,
     /// Gauge: requests in flight now.
     in_flight,
     /// Gauge: live and expired entries held, tombstones included.

@@ -391,6 +391,7 @@ async fn run(go: ShardStart, endpoint: Endpoint) {
     let alive = |shard: &Shard| shared.tick(number, shared.clocks.mono(), shard.stats());
     let mut shard = storage::fill(&config, &records, &fed, || shared.clocks.now(), alive);
     shard.set_cache_reserve(shared.config.borrow().cache_reserve);
+    shard.start_predictions();
     drop(fed);
     let (partitions, memory) = (config.partitions, config.memory);
     let worker = Worker::new(shared.clone(), shard, number, partitions, memory, endpoint.clone(), control);

@@ -16,6 +16,7 @@ function limits(it) {
   const names = (all) => (all.length > NAMES_SHOWN + 1 ? [...all.slice(0, NAMES_SHOWN), `${all.length - NAMES_SHOWN} more`] : all);
   return [
     it.memory_max && `At most ${bytes(it.memory_max)} a node`,
+    it.hit_target && `Hit target: ${it.hit_target} %`,
     it.readers.length > 0 && `Readers: ${list(names(it.readers))}`,
     it.writers.length > 0 && `Writers: ${list(names(it.writers))}`,
   ].filter(Boolean);

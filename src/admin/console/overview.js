@@ -4,6 +4,7 @@ import { meter } from "./chart.js";
 import { figures } from "./figures.js";
 import { current, health, used } from "./member.js";
 import { h, icon, panel, prose, show, table } from "./page.js";
+import { predictions } from "./predictions.js";
 import { bytes, count, percent, some, span } from "./words.js";
 
 export const title = "Overview";
@@ -58,7 +59,8 @@ export function view() {
     const columns = [["Node"], ["State"], ["Requests/s", "number"], ["Hit ratio", "number mid"], ["Memory", "number"]];
     show(rest,
       h("div", { class: "columns" }, rollout(mesh), layout(mesh)),
-      panel("Nodes", h("span", { class: "muted small" }, some(nodes.length, "node")), table("Nodes", columns, nodes.map(row))));
+      panel("Nodes", h("span", { class: "muted small" }, some(nodes.length, "node")), table("Nodes", columns, nodes.map(row))),
+      predictions(mesh));
   };
   return { element: h("div", { class: "view" }, top, figureRow, rest), update };
 }

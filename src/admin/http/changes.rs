@@ -127,7 +127,7 @@ fn new_namespace(name: &str, body: &[u8]) -> Result<(Namespace, bool), Problem> 
     }
     // The node checks the settings against the cluster's own N.
     namespace.check(u8::MAX).map_err(|error| invalid(error.to_string()))?;
-    Ok((namespace, says_copies))
+    Ok((namespace.normalized(), says_copies))
 }
 
 fn whole(body: Result<Bytes, BytesRejection>) -> Result<Bytes, Problem> {

@@ -37,6 +37,7 @@ const FILES: &[(&str, &str)] = files![
     "overview.js",
     "page.js",
     "plot.js",
+    "predictions.js",
     "ring.js",
     "traffic.js",
     "words.js",

@@ -12,7 +12,7 @@ use crate::monitor::hints::{self, Hints};
 use crate::monitor::network::{self, Network};
 use crate::monitor::ring::{self, Ring};
 use crate::monitor::rollout::Rollout;
-use crate::monitor::{hot_and_slow, node_stats, rates};
+use crate::monitor::{hot_and_slow, node_stats, predictions, rates};
 use crate::{Error, members, rpc};
 use axum::{
     Extension, Json,
@@ -251,6 +251,7 @@ fn overview(api: &Api, snapshot: &MeshSnapshot) -> Value {
         "transition": first.transition,
         "plan": snapshot.plan,
         "upgrade": first.upgrade,
+        "predictions": predictions::of(&snapshot.mesh_status.asked),
         "nodes": views(api.observer(), snapshot),
         "namespaces": snapshot.namespaces.iter().map(namespaces::object).collect::<Vec<_>>(),
     })

@@ -57,6 +57,7 @@ pub fn object(namespace: &Namespace) -> Value {
     let mut fields = json!(namespace);
     fields["ack"] = namespace.ack.name().into();
     fields["memory_max"] = json!(namespace.memory_max);
+    fields["hit_target"] = json!(namespace.hit_target());
     fields["readers"] = json!(namespace.readers);
     fields["writers"] = json!(namespace.writers);
     fields

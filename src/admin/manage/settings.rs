@@ -10,8 +10,19 @@ use meshwork_core::namespace::Namespace;
 use serde_json::{Map, Value};
 
 /// The settings that can change, in display order.
-const SETTINGS: [&str; 10] =
-    ["r", "w", "mode", "ttl_default", "ttl_max", "value_max", "memory_max", "eviction", "readers", "writers"];
+const SETTINGS: [&str; 11] = [
+    "r",
+    "w",
+    "mode",
+    "ttl_default",
+    "ttl_max",
+    "value_max",
+    "memory_max",
+    "hit_target",
+    "eviction",
+    "readers",
+    "writers",
+];
 const FIXED: [&str; 4] = ["name", "kind", "n", "ack"];
 
 /// A change with a description of its effect.
@@ -42,7 +53,7 @@ fn judge(before: Namespace, settings: Map<String, Value>) -> Result<Prepared, Er
         if !known && !FIXED.contains(&setting.as_str()) {
             return Err(invalid(
                 format!("there is no setting {setting:?}"),
-                "name one of r, w, mode, ttl_default, ttl_max, value_max, memory_max, eviction, readers, writers",
+                "name one of r, w, mode, ttl_default, ttl_max, value_max, memory_max, hit_target, eviction, readers, writers",
             ));
         }
         if !known && fields[&setting] != value {
@@ -53,7 +64,7 @@ fn judge(before: Namespace, settings: Map<String, Value>) -> Result<Prepared, Er
         fields[&setting] = value;
     }
     let wrong = |what: String| invalid(what, "correct the value; `meshwork namespace set --help` shows the forms");
-    let after: Namespace = serde_json::from_value(fields).map_err(|error| wrong(error.to_string()))?;
+    let after = serde_json::from_value::<Namespace>(fields).map_err(|error| wrong(error.to_string()))?.normalized();
     // The cluster's own N limits only n, which cannot change.
     after.check(u8::MAX).map_err(|error| wrong(error.to_string()))?;
     let effect = effect(&before, &after);
@@ -91,6 +102,7 @@ fn words(setting: &str, value: &Value) -> String {
         Value::Number(size) if matches!(setting, "memory_max" | "value_max") => {
             units::bytes(size.as_u64().unwrap_or_default())
         }
+        Value::Number(percent) if setting == "hit_target" => format!("{} %", percent.as_f64().unwrap_or_default()),
         other => other.to_string(),
     }
 }

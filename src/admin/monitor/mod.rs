@@ -3,6 +3,7 @@
 //! - [`check`] applies the rules in [`findings`]; [`rollout`] decides whether it is safe to stop a node.
 //! - [`top`] and [`rates`] compute request rates and latency; [`hot_and_slow`] lists hot keys and slow requests.
 //! - [`node_stats`], [`hints`], [`network`] and [`ring`] describe the members; [`explain`] describes one key.
+//! - [`predictions`] combines the hit ratios that the members predict, and the nodes that they want.
 
 pub mod check;
 pub mod explain;
@@ -11,6 +12,7 @@ pub mod hints;
 pub mod hot_and_slow;
 pub mod network;
 pub mod node_stats;
+pub mod predictions;
 pub mod rates;
 pub mod ring;
 pub mod rollout;

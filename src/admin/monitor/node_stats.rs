@@ -54,8 +54,17 @@ pub fn uptime(member: &MemberStatus, now: SystemTime) -> Option<Duration> {
 
 /// The figures of all members of `status`, in their order.
 pub async fn ask(mesh: &Mesh, status: &NodeStatus) -> Vec<NodeStats> {
-    let up = status.members.iter().filter(|member| member.health != "down").cloned().collect();
-    let asked = members::ask(mesh, up).await;
+    of(status, &ask_live(mesh, status).await)
+}
+
+/// The own status of each member that is not down.
+pub async fn ask_live(mesh: &Mesh, status: &NodeStatus) -> Vec<MemberReport> {
+    members::ask(mesh, status.members.iter().filter(|member| member.health != "down").cloned().collect()).await
+}
+
+/// As `ask`, from the answers of `ask_live`.
+#[must_use]
+pub fn of(status: &NodeStatus, asked: &[MemberReport]) -> Vec<NodeStats> {
     let now = SystemTime::now();
     let figures = |member: &MemberStatus| {
         NodeStats::of(member, asked.iter().find(|asked| asked.observed.node == member.node), now)

@@ -77,6 +77,9 @@ pub(crate) struct CreateArgs {
     /// Memory limit of the namespace on each node
     #[arg(long, value_parser = crate::args::size, value_name = "SIZE")]
     memory_max: Option<u64>,
+    /// Hit ratio for which the metric meshwork_nodes_wanted asks for more nodes, such as 95
+    #[arg(long, value_parser = percent, value_name = "PERCENT")]
+    hit_target: Option<f64>,
     /// When memory is full: evict the least-used entries, or reject writes (none)
     #[arg(long, value_parser = ["on", "none"], default_value = "on")]
     eviction: String,
@@ -119,6 +122,9 @@ pub(crate) struct SetArgs {
     /// Memory limit of the namespace on each node; none: only the node's limit applies
     #[arg(long, value_parser = size_or_none, value_name = "SIZE")]
     memory_max: Option<Size>,
+    /// Hit ratio for which the metric meshwork_nodes_wanted asks for more nodes, such as 95; none: no target
+    #[arg(long, value_parser = percent_or_none, value_name = "PERCENT")]
+    hit_target: Option<Target>,
     /// When memory is full: evict the least-used entries, or reject writes (none)
     #[arg(long, value_parser = ["on", "none"])]
     eviction: Option<String>,
@@ -146,6 +152,19 @@ struct Size(Option<u64>);
 
 fn size_or_none(text: &str) -> Result<Size, String> {
     if text == "none" { Ok(Size(None)) } else { crate::args::size(text).map(|bytes| Size(Some(bytes))) }
+}
+
+/// A hit ratio in percent; `None`: there is no target.
+#[derive(Clone, Copy, Debug)]
+struct Target(Option<f64>);
+
+fn percent(text: &str) -> Result<f64, String> {
+    let number = text.trim_end_matches('%').trim().parse().ok().filter(|number: &f64| number.is_finite());
+    number.ok_or_else(|| "this is no percentage: give a number such as 95".to_owned())
+}
+
+fn percent_or_none(text: &str) -> Result<Target, String> {
+    if text == "none" { Ok(Target(None)) } else { percent(text).map(|percent| Target(Some(percent))) }
 }
 
 /// `meshwork namespace`.
@@ -201,6 +220,7 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
         ("ttl_max", expiry(args.ttl_max)),
         ("value_max", args.value_max.map(|bytes| json!(bytes))),
         ("memory_max", args.memory_max.map(|Size(bytes)| json!(bytes))),
+        ("hit_target", args.hit_target.map(|Target(percent)| json!(percent))),
         ("eviction", args.eviction.as_ref().map(|eviction| json!(eviction))),
         ("readers", args.readers.as_deref().map(|list| json!(names(list)))),
         ("writers", args.writers.as_deref().map(|list| json!(names(list)))),
@@ -221,7 +241,7 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
 }
 
 async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
-    let mut namespace = Namespace::new(&args.name);
+    let mut namespace = Namespace::new(&args.name).with_hit_target(args.hit_target);
     namespace.n = args.n.unwrap_or(namespace.n);
     namespace.r = args.r.unwrap_or(namespace.r.min(namespace.n));
     namespace.w = args.w.unwrap_or(namespace.w.min(namespace.n));
@@ -278,6 +298,7 @@ fn table_of(all: &[Namespace]) -> String {
         "ack",
         "readers",
         "writers",
+        "hit target",
     ]);
     let list = |names: &[String]| if names.is_empty() { "*".to_owned() } else { names.join(",") };
     let millis = |ttl: Option<u64>| ttl.map_or_else(|| "never".to_owned(), |ms| format!("{} s", ms as f64 / 1000.0));
@@ -297,6 +318,7 @@ fn table_of(all: &[Namespace]) -> String {
             namespace.ack.name().to_owned(),
             list(&namespace.readers),
             list(&namespace.writers),
+            namespace.hit_target().map_or_else(|| "none".to_owned(), |percent| format!("{percent} %")),
         ]);
     }
     output::text(&table)

@@ -8,6 +8,7 @@ use crate::output::{self, Output};
 use crate::{connect, units};
 use clap::Subcommand;
 use meshwork_admin::monitor::node_stats::{self, NodeStats};
+use meshwork_admin::monitor::predictions::{self, Predictions};
 use meshwork_admin::monitor::ring;
 use meshwork_admin::rpc;
 use meshwork_client::{ClientControl, ControlReply, NodeStatus};
@@ -25,8 +26,11 @@ pub(crate) enum RingCommand {
 pub(crate) async fn status(args: ClientArgs, output: Output) -> Result<(), Failure> {
     let mesh = connect::connect(&args).await?;
     let status = rpc::status(&mesh).await?;
-    let figures = node_stats::ask(&mesh, &status).await;
-    output.data(&node_stats::object(&status, &figures), |_| text_of(&status, &figures, output.is_wide()))
+    let asked = node_stats::ask_live(&mesh, &status).await;
+    let (figures, predictions) = (node_stats::of(&status, &asked), predictions::of(&asked));
+    let mut object = node_stats::object(&status, &figures);
+    object["predictions"] = serde_json::json!(predictions);
+    output.data(&object, |_| text_of(&status, &figures, &predictions, output.is_wide()))
 }
 
 async fn fetch(args: &ClientArgs) -> Result<NodeStatus, Failure> {
@@ -52,7 +56,7 @@ pub(crate) fn status_of(reply: ControlReply) -> Result<NodeStatus, Failure> {
     }
 }
 
-fn text_of(status: &NodeStatus, figures: &[NodeStats], wide: bool) -> String {
+fn text_of(status: &NodeStatus, figures: &[NodeStats], predictions: &Predictions, wide: bool) -> String {
     let layout = status.layout.as_ref().map_or_else(|| "none yet".to_owned(), ToString::to_string);
     let agreed = if status.layout_agreed || status.layout.is_none() { "" } else { " (not yet agreed by all)" };
     let mut rows = vec![
@@ -79,6 +83,7 @@ fn text_of(status: &NodeStatus, figures: &[NodeStats], wide: bool) -> String {
             rows.push(("found", disk.found.clone()));
         }
     }
+    rows.extend(predictions.lines());
     format!("{}\n\n{}", output::pairs(&rows), table_of(status, figures, wide))
 }
 

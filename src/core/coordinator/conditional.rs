@@ -25,6 +25,7 @@ use crate::features::Feature;
 use crate::id::NodeId;
 use crate::namespace::Mode;
 use crate::outbox::ShardOutbox;
+use crate::prediction::ReadKind;
 use crate::replica::{Advance, Stamp};
 use crate::shard::{Shard, locked_reply};
 use crate::storage::is_flushed;
@@ -336,6 +337,9 @@ impl Shard {
             Condition::IfAbsent => live.is_none(),
             Condition::IfVersion(version) => live.is_some_and(|entry| entry.version == version),
         };
+        if matches!(conditional.condition, Condition::IfAbsent) {
+            self.replica.sample_read(subject.hash, ReadKind::Internal, live.is_some());
+        }
         if !met {
             let reply = match live {
                 Some(entry) => Reply {

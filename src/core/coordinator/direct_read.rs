@@ -14,6 +14,7 @@ use super::{Origin, QuorumSpec};
 use crate::id::KeyHash;
 use crate::input::Caller;
 use crate::outbox::ShardOutbox;
+use crate::prediction::ReadKind;
 use crate::ring::LayoutName;
 use crate::shard::Shard;
 use crate::storage::{Lookup, NamespaceSlot};
@@ -69,9 +70,10 @@ impl Shard {
         }
         if digest {
             self.stats.replica_reads += 1;
+            self.replica.sample_read(hash, ReadKind::Internal, hit);
         } else {
             self.stats.gets += 1;
-            self.count_lookup(hit);
+            self.count_lookup(hash, ReadKind::Get, hit);
         }
     }
 
@@ -107,7 +109,7 @@ impl Shard {
         let body = ReplyBody::Value { version: held, expires_at: None, value: &answer.encode() };
         deliver(Origin::Caller(caller), Reply { worth: quorum_info, body, ..Reply::status(0, status) }, out);
         self.stats.gets += 1;
-        self.count_lookup(is_there);
+        self.count_lookup(hash, ReadKind::Query, is_there);
         true
     }
 

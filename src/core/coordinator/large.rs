@@ -13,6 +13,7 @@ use super::{ConditionalOp, ConditionalWrite, Origin, Refused, RequestKey, refuse
 use crate::features::Feature;
 use crate::id::NodeId;
 use crate::outbox::ShardOutbox;
+use crate::prediction::ReadKind;
 use crate::shard::Shard;
 use crate::storage::{NamespaceSlot, is_flushed};
 use crate::time::Now;
@@ -162,6 +163,6 @@ impl Shard {
             None => held,
         });
         let hit = deliver_read(origin, entry.as_ref(), wall, quorum_info, out);
-        self.count_lookup(hit);
+        self.count_lookup(key.hash, ReadKind::Get, hit);
     }
 }

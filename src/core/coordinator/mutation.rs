@@ -15,6 +15,7 @@ use super::{
 };
 use crate::features::Feature;
 use crate::outbox::ShardOutbox;
+use crate::prediction::ReadKind;
 use crate::replica::{Advance, Stamp};
 use crate::shard::Shard;
 use crate::storage::NamespaceSlot;
@@ -114,7 +115,7 @@ impl Shard {
             }
             None => {
                 if is_query(input.bytes) {
-                    self.count_lookup(version != Version::ZERO);
+                    self.count_lookup(task.subject.hash, ReadKind::Query, version != Version::ZERO);
                 }
                 let body = ReplyBody::Value { version, expires_at: None, value: &answer };
                 self.answer(origin, Reply { worth: quorum_info, body, ..Reply::status(0, Status::Ok) }, out);

@@ -12,6 +12,7 @@ use super::reply::{CowEntry, deliver_read};
 use super::{
     ConditionalWrite, Operation, OperationId, Phase, Refused, RequestKey, Route, Task, conditional::ReadResult,
 };
+use crate::prediction::ReadKind;
 use crate::{
     id::NodeId,
     outbox::ShardOutbox,
@@ -87,7 +88,7 @@ impl Shard {
             }
             let wall = own.served_until(now);
             let hit = deliver_read(origin, own.found.ok().as_ref(), wall, quorum_info, out);
-            self.count_lookup(hit);
+            self.count_lookup(subject.hash, ReadKind::Get, hit);
             return Ok(());
         }
         // Without a local copy a mutation would start from an empty value, so it asks all other owners.
@@ -456,7 +457,8 @@ impl Shard {
             let hit = deliver_read(operation.origin, Some(&entry), wall, quorum_info, out);
             // Copy the entry only if a replica needs repair.
             let stale = Self::found_stale(votes, entry.version).then(|| OwnedEntry::from(&entry));
-            self.count_lookup(hit);
+            let hash = subject.hash;
+            self.count_lookup(hash, ReadKind::Get, hit);
             self.stats.divergent_reads += u64::from(outcome.divergent);
             let Some(operation) = self.in_flight.take(id) else { return };
             if let (Some(entry), Phase::Read { votes, .. }) = (stale, &operation.phase) {
@@ -549,6 +551,7 @@ impl Shard {
                     None => self.answer_read(
                         now,
                         origin,
+                        subject.hash,
                         entry.filter(|entry| !entry.is_large()).as_ref(),
                         quorum_info,
                         out,

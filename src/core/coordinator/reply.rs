@@ -4,7 +4,9 @@
 //! expired value. An error has a message if its status is not specific enough.
 
 use super::in_flight::Origin;
+use crate::id::KeyHash;
 use crate::outbox::ShardOutbox;
+use crate::prediction::ReadKind;
 use crate::shard::Shard;
 use crate::time::{Now, Wall};
 use crate::value::crdt::counted;
@@ -23,16 +25,18 @@ impl Shard {
         &mut self,
         now: Now,
         origin: Origin,
+        hash: KeyHash,
         found: Option<&Entry<'_>>,
         quorum_info: QuorumInfo,
         out: &mut dyn ShardOutbox,
     ) {
         let wall = self.replica.served_until(now);
         let hit = deliver_read(origin, found, wall, quorum_info, out);
-        self.count_lookup(hit);
+        self.count_lookup(hash, ReadKind::Get, hit);
     }
 
-    pub(super) fn count_lookup(&mut self, hit: bool) {
+    pub(super) fn count_lookup(&mut self, hash: KeyHash, kind: ReadKind, hit: bool) {
+        self.replica.sample_read(hash, kind, hit);
         if hit {
             self.stats.hits += 1;
         } else {

@@ -13,6 +13,7 @@ use super::{Origin, check_key, direct_read::VoteRequest};
 use crate::id::KeyHash;
 use crate::input::Caller;
 use crate::outbox::ShardOutbox;
+use crate::prediction::ReadKind;
 use crate::replica::Stamp;
 use crate::retry;
 use crate::shard::Shard;
@@ -209,7 +210,7 @@ impl Shard {
         if is_query(bytes) {
             let (version, answer) = self.replica.run_query(now, slot, key, &mutation)?;
             self.stats.gets += 1;
-            self.count_lookup(version != Version::ZERO);
+            self.count_lookup(key.hash, ReadKind::Query, version != Version::ZERO);
             return Some((version, answer.encode()));
         }
         let done = match self.replica.mutate_in_place(now, slot, key, &mutation) {

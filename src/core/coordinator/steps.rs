@@ -17,6 +17,7 @@ use crate::clock::OFFSETS;
 use crate::features::Feature;
 use crate::id::KeyHash;
 use crate::outbox::ShardOutbox;
+use crate::prediction::ReadKind;
 use crate::replica::{Advance, Stamp};
 use crate::shard::Shard;
 use crate::storage::{Lookup, RECORD_SHARE, is_flushed};
@@ -313,7 +314,7 @@ impl Shard {
         let revision = revision_of(current, state.now);
         match step {
             Step::Read { known } => {
-                self.count_lookup(revision.is_live);
+                self.count_lookup(subject.hash, ReadKind::Query, revision.is_live);
                 self.answer_state(origin, Status::Ok, &with_entry(state, current, Some(known)), quorum_info, out);
             }
             Step::Apply { base: Some(base), .. } if base != revision => {

@@ -8,11 +8,12 @@
 //! it accessors, and leave it out of `unknown_settings`. Gate it by a feature (`Namespace::feature`). Its type is a
 //! boolean, an integer, a string, or a list or map of those.
 
-use super::{Ack, Eviction, Mode, Namespace, NamespaceKind};
+use super::{Ack, Eviction, Mode, Namespace, NamespaceError, NamespaceKind};
 use crate::features::Feature;
 use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeMap;
 
+const HIT_TARGET: &str = "hit_target";
 const KEYSPACE_EVENTS: &str = "keyspace_events";
 
 /// Settings by name.
@@ -118,15 +119,48 @@ impl Namespace {
         self
     }
 
+    /// The hit ratio in percent for which `meshwork_nodes_wanted` asks for more nodes.
+    pub fn hit_target(&self) -> Option<f64> {
+        match self.later.get(HIT_TARGET)? {
+            Setting::Number(percent) => Some(*percent as f64),
+            Setting::Real(percent) => Some(f64::from(*percent)),
+            _ => None,
+        }
+    }
+
+    /// The same settings with another `hit_target`.
+    #[must_use]
+    pub fn with_hit_target(mut self, percent: Option<f64>) -> Self {
+        self.later.remove(HIT_TARGET);
+        self.later.extend(percent.map(|percent| (HIT_TARGET.to_owned(), Setting::Real(percent.into()))));
+        self
+    }
+
+    /// The same settings in their one encoding. JSON and TOML may give `hit_target` as an integer, or as null.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn normalized(self) -> Self {
+        let percent = self.hit_target();
+        if self.check_hit_target().is_ok() { self.with_hit_target(percent) } else { self }
+    }
+
+    pub(super) fn check_hit_target(&self) -> Result<(), NamespaceError> {
+        let is_unset = matches!(self.later.get(HIT_TARGET), None | Some(Setting::None(())));
+        // A value up to 1 is most likely meant as a ratio.
+        let is_percent = self.hit_target().is_some_and(|percent| percent > 1.0 && percent < 100.0);
+        if is_unset || is_percent { Ok(()) } else { Err(NamespaceError::HitTarget) }
+    }
+
     /// The settings that only a newer version knows.
     #[doc(hidden)]
     pub fn unknown_settings(&self) -> impl Iterator<Item = (&String, &Setting)> {
-        self.later.iter().filter(|(name, _)| *name != KEYSPACE_EVENTS)
+        self.later.iter().filter(|(name, _)| ![HIT_TARGET, KEYSPACE_EVENTS].contains(&name.as_str()))
     }
 
     /// The feature that has to be on before a namespace may have these settings; `None`: every version acts on them.
     pub fn feature(&self) -> Option<Feature> {
-        (!self.is_open() || self.memory_max.is_some()).then_some(Feature::NamespaceLimits)
+        let for_limits = (!self.is_open() || self.memory_max.is_some()).then_some(Feature::NamespaceLimits);
+        for_limits.or(self.hit_target().map(|_| Feature::NamespaceSettings))
     }
 }
 

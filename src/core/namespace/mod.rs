@@ -203,6 +203,9 @@ pub enum NamespaceError {
     /// `default` is always there.
     #[error("the namespace \"default\" cannot be deleted: flush it instead")]
     Default,
+    /// `hit_target` is no percentage.
+    #[error("hit_target must be a percentage above 1 and below 100: give a number such as 95, or leave it out")]
+    HitTarget,
 }
 
 impl Namespace {
@@ -285,6 +288,7 @@ impl Namespace {
         if self.memory_max.is_some_and(|most| most < MEMORY_MIN) {
             return Err(NamespaceError::Memory);
         }
+        self.check_hit_target()?;
         self.check_access()
     }
 }

@@ -30,6 +30,7 @@ use crate::clock::{Clock, MeshTime, Skew};
 use crate::config::ShardConfig;
 use crate::hints::HintStore;
 use crate::id::{KeyHash, NamespaceId};
+use crate::prediction::{ReadKind, ShardPrediction};
 use crate::rng::SeededMap;
 use crate::stats::ShardStats;
 use crate::storage::{Full, Lookup, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Prefetched};
@@ -169,11 +170,15 @@ impl Replica {
         expiry_margin: Duration,
     ) -> Option<Entry<'_>> {
         let Self { table, clock, .. } = self;
+        let mut is_hit = |entry: &Entry<'_>| is_served(entry, clock.reading_at(mono).wall() + expiry_margin);
+        if table.is_sampled(hash) && matches!(table.peek(slot, hash, key), Lookup::Found(entry) if is_hit(&entry)) {
+            table.sample_read(hash, ReadKind::Get, true);
+        }
         let Lookup::Found(entry) = table.get(slot, hash, key) else { return None };
-        is_served(&entry, clock.reading_at(mono).wall() + expiry_margin).then_some(entry)
+        is_hit(&entry).then_some(entry)
     }
 
-    /// As `hit`, through a shared reference. Also returns whether the entry's use count is at its maximum.
+    /// As `hit`, through a shared reference. Also returns whether `touch` would change nothing.
     #[inline]
     pub(crate) fn get_shared(
         &self,
@@ -185,6 +190,7 @@ impl Replica {
         expiry_margin: Duration,
     ) -> Option<(Entry<'_>, bool)> {
         let (entry, is_popular) = self.table.get_shared(slot, hash, key, prefetched)?;
+        let is_popular = is_popular && !(self.table.is_sampled(hash) && self.table.models_need_hit(slot, hash));
         is_served(&entry, self.clock.shown_at(mono).wall() + expiry_margin).then_some((entry, is_popular))
     }
 
@@ -197,7 +203,36 @@ impl Replica {
     /// Counts a use of each entry of these hashes.
     #[inline]
     pub(crate) fn touch(&mut self, hashes: impl Iterator<Item = KeyHash>) {
-        hashes.for_each(|hash| self.table.touch(hash));
+        for hash in hashes {
+            self.table.touch(hash);
+            self.sample_read(hash, ReadKind::Get, true);
+        }
+    }
+
+    /// Reports a read and its result to the models of `prediction`.
+    #[inline]
+    pub(crate) fn sample_read(&mut self, hash: KeyHash, kind: ReadKind, is_hit: bool) {
+        if self.table.is_sampled(hash) {
+            self.table.sample_read(hash, kind, is_hit);
+        }
+    }
+
+    /// As `sample_read`, for a read that only this replica has answered and that counts for no hit ratio.
+    #[inline]
+    pub(crate) fn sample_use(&mut self, hash: KeyHash) {
+        if self.table.is_sampled(hash) {
+            self.table.sample_use(hash);
+        }
+    }
+
+    /// See `Shard::start_predictions`.
+    pub(crate) fn start_predictions(&mut self) {
+        self.table.start_models();
+    }
+
+    /// See `Shard::prediction`.
+    pub(crate) fn prediction(&self) -> Option<ShardPrediction> {
+        self.table.prediction(&self.spaces)
     }
 
     /// Runs a query on the local value, and counts the use. Returns the value's version (`ZERO`: no value) and the

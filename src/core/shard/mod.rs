@@ -26,6 +26,7 @@ use crate::id::{ActorId, KeyHash, KeyHasher, NamespaceId, NodeId};
 use crate::input::{PeerShard, ShardInput};
 use crate::namespace::{Known, NamespaceTable};
 use crate::outbox::ShardOutbox;
+use crate::prediction::ShardPrediction;
 use crate::pull::{Answer, Pulls, Snapshots};
 use crate::replica::Replica;
 use crate::stats::ShardStats;
@@ -315,6 +316,16 @@ impl Shard {
     /// Whether namespaces without eviction must leave a tenth of the memory to the others. On by default.
     pub fn set_cache_reserve(&mut self, is_on: bool) {
         self.replica.set_cache_reserve(is_on);
+    }
+
+    /// Starts the models that predict hit ratios. They take up to 1/64 of the memory. Off by default.
+    pub fn start_predictions(&mut self) {
+        self.replica.start_predictions();
+    }
+
+    /// The results of those models; `None` if they are off, or have no memory.
+    pub fn prediction(&self) -> Option<ShardPrediction> {
+        self.replica.prediction()
     }
 
     /// Releases expired values at once, and collects early above `bytes` of garbage, however much memory is free. Tests

@@ -334,6 +334,10 @@ impl Shard {
                 Err(forgotten) => Found::Absent { forgotten },
             },
         };
+        let was_read = !matches!(found, Found::Refused(_));
         out.send(from, &PeerMessage::ReadReply { id, hlc, state, found });
+        if was_read {
+            self.replica.sample_use(key.hash);
+        }
     }
 }

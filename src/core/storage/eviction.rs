@@ -56,11 +56,11 @@ const SEGMENTS_PER_LEVEL: u32 = 8;
 /// evictable, while unevictable entries of other namespaces share its queue.
 const FUTILE_MAX: u32 = 128;
 /// Ghosts take at most 1/`GHOST_SHARE` of the limit (5 %).
-const GHOST_SHARE: u64 = 20;
+pub(super) const GHOST_SHARE: u64 = 20;
 /// Above 1/`TOMBSTONE_SHARE` of the limit (5 %), tombstones are dropped or collected early.
 pub(super) const TOMBSTONE_SHARE: u64 = 20;
 /// Background eviction starts at this percentage of the memory available to evictable entries.
-const HIGH_WATER: u128 = 85;
+pub(super) const HIGH_WATER: u128 = 85;
 
 /// Copying so many bytes costs as much as the bookkeeping for one record.
 const COPIED_PER_RECORD: usize = 2 << 10;
@@ -129,7 +129,7 @@ impl Memtable {
             };
             let before = self.accounted();
             if futile == FUTILE_MAX || !self.clean_one(cleaning, None) {
-                return self.make_room_of_ghosts(need);
+                return self.make_room_of_ghosts(need) || self.sampling.release() && self.make_room_of_ghosts(need);
             }
             cleaned += 1;
             futile = if self.accounted() < before { 0 } else { futile + 1 };

@@ -78,6 +78,7 @@ impl Memtable {
         // The ghosts of small values may temporarily take more memory than their eviction freed.
         self.make_room(0);
         self.shrink_one();
+        self.maintain_models();
         self.settle();
         swept
             || released

@@ -38,6 +38,7 @@ impl Memtable {
         }
         (namespace.flush_timestamp, namespace.swept) = (flush_timestamp, Some(0));
         self.flushing = true;
+        self.sample_flush(slot);
         true
     }
 

@@ -18,6 +18,7 @@ use super::{
     prefetch::Prefetched,
     quota::{NAMESPACE_BYTES, Namespace},
     record::{Header, RecordDraft, SLACK_MAX},
+    sampling::Sampling,
     segments::{Class, Handle, Log, namespace_bit, slot_of},
     unevictable::Unevictable,
     watermarks::{WatermarkTable, Watermarks},
@@ -55,6 +56,7 @@ pub struct Memtable {
     pub(super) unevictable: Unevictable,
     pub(super) collected: CollectionWatermarks,
     pub(super) large: Collections,
+    pub(super) sampling: Sampling,
     /// The limit that the last put reached, if it was `OutOfMemory`.
     pub(super) full: Full,
 }
@@ -95,6 +97,7 @@ impl Memtable {
             unevictable: Unevictable::default(),
             collected: CollectionWatermarks::default(),
             large: Collections::default(),
+            sampling: Sampling::default(),
             full: Full::Memory,
         };
         made.settle();
@@ -384,6 +387,7 @@ impl Memtable {
         let Some(actor) = self.actors.acquire(writer) else { return Put::OutOfMemory };
         let answer = self.store_stamped(winner, actor, found, admitted);
         match answer {
+            Put::Applied { .. } if self.is_sampled(KeyHash(winner.hash)) => self.sample_write(winner.hash),
             Put::Applied { .. } => {}
             Put::Superseded { .. } | Put::OutOfMemory | Put::TooLarge => self.actors.release(actor),
         }
@@ -555,6 +559,9 @@ impl Memtable {
         self.trees.replace(self.copies_of(slot.0), self.placement.local(hash.0), hash.0, [gone, came]);
         self.note_held(&new, handle);
         self.stats.in_place += 1;
+        if self.is_sampled(hash) {
+            self.sample_write(hash.0);
+        }
         Some((version, done))
     }
 
@@ -744,6 +751,7 @@ impl Memtable {
             + self.trees.bytes()
             + self.small_tables_bytes()
             + self.large.bytes()
+            + self.sampling.bytes()
             + self.reserved
     }
 

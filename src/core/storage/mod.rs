@@ -10,6 +10,7 @@
 //! - `large`: the trees of large collections, beside their records
 //! - `ghosts` and `watermarks`: remember the versions of dropped entries; `actors`: process ids in 16 bits
 //! - `changes`: records to store on disk; `tree`: Merkle trees for anti-entropy; `scan`: entries for range transfer
+//! - `sampling`: feeds the models that predict hit ratios
 //!
 //! Invariant: after every call the accounted bytes are within the limit. The exception is a new limit or reservation
 //! that eviction cannot meet. The memtable reads no clock, so the caller checks [`Entry::is_live`]. It sends nothing,
@@ -28,6 +29,7 @@ mod memtable;
 mod prefetch;
 mod quota;
 mod record;
+mod sampling;
 mod scan;
 mod segments;
 #[cfg(test)]

@@ -120,12 +120,15 @@ const SLOTS_LEFT: usize = 2;
 const SLOT_BYTES: u64 = 16 + size_of::<Segment>() as u64 + 10;
 
 impl Log {
+    /// The size of segments that suits a limit of `limit` bytes.
+    pub(super) fn segment_bytes_for(limit: u64) -> u32 {
+        1 << (limit / 128).clamp(4 << 10, 256 << 10).ilog2()
+    }
+
     /// An empty log with segments that suit a limit of `limit` bytes.
     pub(super) fn new(limit: u64) -> Self {
-        let fitting = (limit / 128).clamp(4 << 10, 256 << 10);
-        let segment_bytes = 1 << fitting.ilog2();
         Self {
-            segment_bytes,
+            segment_bytes: Self::segment_bytes_for(limit),
             data: Vec::new(),
             segments: Vec::new(),
             free: Vec::new(),

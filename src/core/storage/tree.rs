@@ -253,6 +253,7 @@ impl Memtable {
     pub(crate) fn remove_trees(&mut self, (partition, copies): LowTrees, noted: bool) {
         let changed = self.changes.len();
         let local = self.placement.local_partition(partition);
+        self.sample_removal(local, copies);
         if self.copies_max() <= copies {
             for handle in self.index.take(local) {
                 self.note_gone_at(handle);

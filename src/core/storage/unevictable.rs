@@ -98,7 +98,8 @@ impl Memtable {
 
     /// Bytes that the segments and trees of namespaces without eviction may take.
     pub(super) fn unevictable_limit(&self) -> u64 {
-        let tables = self.accounted() - self.log.segments_bytes() - self.ghosts.bytes() - self.large.bytes();
+        let droppable = self.ghosts.bytes() + self.sampling.bytes();
+        let tables = self.accounted() - self.log.segments_bytes() - droppable - self.large.bytes();
         let spare = u64::from(self.log.segment_bytes());
         self.limit.saturating_sub(tables + spare + self.cache_reserve())
     }

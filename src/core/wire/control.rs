@@ -7,6 +7,7 @@
 use super::{
     frame::{DecodeError, Decoder, Encoder, FrameType},
     hello::Routing,
+    prediction::{FullIn, PredictedHits},
     traffic::Traffic,
     watch::{Changes, Watch},
 };
@@ -338,6 +339,10 @@ pub struct NamespaceFigures {
     pub reads: Vec<u64>,
     /// Writes, deletes and expiry changes per bucket.
     pub writes: Vec<u64>,
+    /// Its recent hits with more or less memory; `None` without enough reads.
+    pub predicted: Option<PredictedHits>,
+    /// When it will reject writes on this node; `None`: not within 30 days, or not known yet.
+    pub full_in: Option<FullIn>,
 }
 
 /// The round trip time to another node.

@@ -10,6 +10,7 @@
 //! - `watch`: change notifications for clients
 //! - `stop`: the notices of a stopping node
 //! - `control`: rare messages (metadata sync, namespaces, status) as serde structs; `traffic` is one of the replies
+//! - `prediction`: the predictions in a node's status
 //! - `local`: the link between a client and a node in the same process
 //!
 //! Mixed versions must work. A receiver skips unknown trailing fields, and answers an unknown type with `Unsupported`
@@ -27,6 +28,7 @@ pub mod inspect;
 pub mod local;
 pub mod peek;
 pub mod peer;
+pub mod prediction;
 pub mod pubsub;
 pub mod request_options;
 pub mod scan;

@@ -45,5 +45,5 @@ pub(super) fn convert(
             warnings.extend(quantity::size_warning(text).map(|warning| (origin, format!("{name} = {warning}"))));
         }
     }
-    Ok((namespace, warnings))
+    Ok((namespace.normalized(), warnings))
 }

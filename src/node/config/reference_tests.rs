@@ -171,6 +171,11 @@ fn render_namespace_key(key: &str) -> String {
         "memory_max" => {
             ("size", "no limit".into(), "Most bytes that the namespace uses on each node, at least 1 MiB.".into())
         }
+        "hit_target" => (
+            "number",
+            "none".into(),
+            "The hit ratio in percent for which `meshwork_nodes_wanted` asks for more nodes.".into(),
+        ),
         "eviction" => (
             "string",
             word(&defaults.eviction),

@@ -354,6 +354,7 @@ pub(crate) const NAMESPACE_KEYS: &[&str] = &[
     "ttl_max",
     "value_max",
     "memory_max",
+    "hit_target",
     "eviction",
     "ack",
     "readers",

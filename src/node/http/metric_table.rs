@@ -155,6 +155,18 @@ table! {
         UNEVICTABLE_LIMIT_BYTES: Gauge "meshwork_unevictable_limit_bytes" []
             "Bytes that namespaces without eviction may take.";
     }
+    "Predictions" {
+        /// `memory` is `0.5`, `1`, `2` or `4`. The value for `1` is measured. It appears after enough reads.
+        PREDICTED_HIT_RATIO: Gauge "meshwork_predicted_hit_ratio" ["memory"]
+            "The hit ratio of the last 15 minutes, with this multiple of the memory on every node.";
+        NAMESPACE_PREDICTED_HIT_RATIO: Gauge "meshwork_namespace_predicted_hit_ratio" ["namespace", "memory"]
+            "The same for the gets of one namespace.";
+        /// `limit` is `memory.limit`, `memory_max` or `disk`. It appears only while the time is under 30 days.
+        NAMESPACE_FULL_IN_SECONDS: Gauge "meshwork_namespace_full_in_seconds" ["namespace", "limit"]
+            "The time until a namespace rejects writes, if it keeps growing.";
+        /// An autoscaler takes the maximum over all nodes. See [sizing](../operate/sizing.md#nodes-wanted).
+        NODES_WANTED: Gauge "meshwork_nodes_wanted" [] "Nodes that the mesh needs if all are loaded like this one.";
+    }
     "Replication" {
         REPLICA_WRITES: Counter "meshwork_replica_writes_total" [] "Replica writes applied for other coordinators.";
         PULLS: Counter "meshwork_collection_pulls_total" [] "Times this node began to fetch the differences of a large collection.";

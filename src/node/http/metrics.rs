@@ -6,6 +6,7 @@
 use super::{HttpServer, metric_table as table, request_metrics};
 use crate::shared::Shared;
 use crate::storage::{Disk, get};
+use crate::telemetry::predictions::Predictions;
 use crate::telemetry::rejections::Rejections;
 use crate::telemetry::turns::Turns;
 use axum::{
@@ -14,6 +15,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use meshwork_core::{
+    prediction::SIZES,
     stats::ShardStats,
     wire::control::{MemberStatus, NodeStatus, RoundTrip},
 };
@@ -29,6 +31,7 @@ fn render(shared: &Shared, refused: u64) -> String {
         feed_status(&shared.status(), &shared.round_trips());
         feed_host(shared);
         feed_turns(&shared.turns);
+        feed_predictions(&shared.predictions.load());
         table::HTTP_REFUSALS.counter(&[]).absolute(refused);
         feed_refusals(&shared.rejections);
         if let Some(store) = &shared.store {
@@ -89,6 +92,9 @@ fn feed_stats(stats: &ShardStats) {
     table::MEMORY_BYTES.gauge(&["garbage"]).set(float(stats.garbage_bytes));
     table::UNEVICTABLE_LIMIT_BYTES.gauge(&[]).set(float(stats.unevictable_limit_bytes));
     table::MEMORY_LIMIT_BYTES.gauge(&[]).set(float(stats.memory_limit_bytes));
+    if stats.nodes_wanted > 0 {
+        table::NODES_WANTED.gauge(&[]).set(float(stats.nodes_wanted));
+    }
     table::HINTS_PENDING.gauge(&[]).set(float(stats.hints));
     table::VOTES_NOT_STORED.counter(&[]).absolute(stats.votes_not_stored);
     for (state, count) in [
@@ -98,6 +104,21 @@ fn feed_stats(stats: &ShardStats) {
         ("short", stats.partitions_short),
     ] {
         table::PARTITIONS.gauge(&[state]).set(float(count));
+    }
+}
+
+fn feed_predictions(predictions: &Predictions) {
+    let sizes = SIZES.map(|size| size.to_string());
+    for (size, ratio) in sizes.iter().zip(predictions.hits.iter().flat_map(|hits| hits.ratios())) {
+        table::PREDICTED_HIT_RATIO.gauge(&[size]).set(ratio);
+    }
+    for (name, predicted) in &predictions.namespaces {
+        for (size, ratio) in sizes.iter().zip(predicted.hits.iter().flat_map(|hits| hits.ratios())) {
+            table::NAMESPACE_PREDICTED_HIT_RATIO.gauge(&[name, size]).set(ratio);
+        }
+        if let Some(full) = &predicted.full_in {
+            table::NAMESPACE_FULL_IN_SECONDS.gauge(&[name, &full.limit]).set(float(full.seconds));
+        }
     }
 }
 

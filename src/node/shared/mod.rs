@@ -22,12 +22,14 @@ use crate::shared::shard_lock::ShardLock;
 use crate::shared::tokens::TokenFiles;
 use crate::storage::Store;
 use crate::telemetry::hot_and_slow;
+use crate::telemetry::predictions::Predictions;
 use crate::telemetry::rejections::Rejections;
 use crate::telemetry::request_stats::{self, LocalHits, NamespaceStats};
 use crate::telemetry::turns::Turns;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use meshwork_core::{
     id::{ClusterId, NodeId},
+    prediction::ShardPrediction,
     stats::ShardStats,
     time::Mono,
     wire::{
@@ -103,6 +105,7 @@ pub(crate) struct ShardHeartbeat {
     /// Round-trip times of its links to other nodes.
     round_trips: Mutex<Vec<(NodeId, Duration)>>,
     traffic: Mutex<Traffic>,
+    prediction: Mutex<Option<ShardPrediction>>,
     /// `Mono` of its last tick.
     ticked: AtomicU64,
 }
@@ -142,6 +145,8 @@ pub(crate) struct Shared {
     pub(crate) pubsub: PubSubListeners,
     pub(crate) change_log: ChangeLog,
     pub(crate) rejections: Rejections,
+    /// The control plane renews them at each tick.
+    pub(crate) predictions: ArcSwap<Predictions>,
     heartbeats: Vec<ShardHeartbeat>,
     /// The shortest round trip to each node since the start.
     min_round_trips: Mutex<BTreeMap<NodeId, Duration>>,
@@ -194,6 +199,7 @@ impl Shared {
             pubsub: PubSubListeners::default(),
             change_log: ChangeLog::default(),
             rejections: Rejections::default(),
+            predictions: ArcSwap::default(),
             heartbeats: (0..shards).map(|_| ShardHeartbeat::default()).collect(),
             min_round_trips: Mutex::default(),
             status: ArcSwap::from_pointee(status),
@@ -235,7 +241,7 @@ impl Shared {
             certificate_expires: Some(self.certificate_expires.load(Ordering::Relaxed)),
             durations: Some(request_stats::durations(&namespace_stats)),
             hints_for: Some(self.hints_for()),
-            namespaces: Some(request_stats::figures(&namespace_stats)),
+            namespaces: Some(request_stats::figures(&namespace_stats, &self.predictions.load())),
             round_trips: Some(self.round_trips()),
             ..status
         }
@@ -275,6 +281,16 @@ impl Shared {
     /// Publishes the hot keys and slow requests of a shard's thread.
     pub(crate) fn publish_traffic(&self, shard: u16, traffic: Traffic) {
         *self.heartbeats[usize::from(shard)].traffic.lock().unwrap_or_else(PoisonError::into_inner) = traffic;
+    }
+
+    /// Publishes the results of a shard's models.
+    pub(crate) fn publish_prediction(&self, shard: u16, prediction: Option<ShardPrediction>) {
+        *self.heartbeats[usize::from(shard)].prediction.lock().unwrap_or_else(PoisonError::into_inner) = prediction;
+    }
+
+    /// The results of each shard's models.
+    pub(crate) fn shard_predictions(&self) -> Vec<Option<ShardPrediction>> {
+        self.heartbeats.iter().map(|it| it.prediction.lock().unwrap_or_else(PoisonError::into_inner).clone()).collect()
     }
 
     /// The hot keys and slow requests of all threads.
@@ -331,6 +347,7 @@ impl Shared {
         let mut sum = ShardStats::default();
         self.heartbeats().for_each(|(_, stats)| sum.add(&stats));
         self.tokens.report(&mut sum);
+        self.predictions.load().report(&mut sum);
         sum
     }
 

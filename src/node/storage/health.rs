@@ -85,12 +85,23 @@ pub(crate) struct Disk {
     found: Mutex<String>,
     /// When the running write or sync began.
     busy: Mutex<Option<Instant>>,
+    /// The free bytes above the reserve; `None` if they are not known.
+    room: Mutex<Option<u64>>,
 }
 
 /// A write or sync that takes longer is reported as a hung disk.
 const HANGS_AFTER: Duration = Duration::from_secs(5);
 
 impl Disk {
+    pub(super) fn set_room(&self, room: Option<u64>) {
+        *self.room.lock().unwrap_or_else(PoisonError::into_inner) = room;
+    }
+
+    /// The bytes that the store may still take before it rejects values.
+    pub(crate) fn room(&self) -> Option<u64> {
+        *self.room.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn set_trouble(&self, trouble: Option<String>) {
         *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
     }

@@ -282,6 +282,8 @@ impl Writer {
             self.tables = self.recovery.log.as_ref().map_or(self.tables, Engine::table_bytes);
             let space =
                 DiskSpace::of(&self.recovery.location.data_dir).unwrap_or(DiskSpace { free: u64::MAX, all: u64::MAX });
+            let room = space.free.saturating_sub(space.reserve(self.tables));
+            self.store.disk.set_room((space.all != u64::MAX).then_some(room));
             // A compaction may use the reserve when space is low.
             let (spared, least) = if self.state == State::LowSpace {
                 (FREE_BYTES_MIN, compaction::DISK_BYTES_MIN_LOW)

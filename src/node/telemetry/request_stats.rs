@@ -5,6 +5,7 @@
 //! timed. The number of series is bounded: namespaces beyond `NAMESPACES_MAX` are counted together.
 
 use crate::telemetry::hot_and_slow::{self, KeyPrefix, SLOW, TrafficSampler};
+use crate::telemetry::predictions::Predictions;
 use foldhash::fast::RandomState;
 use meshwork_core::id::NamespaceId;
 use meshwork_core::input::Caller;
@@ -407,12 +408,13 @@ pub(crate) fn durations(namespace_stats: &[NamespaceStats]) -> control::Duration
 }
 
 /// The statistics of each namespace, for the node's status. Unused namespaces are left out.
-pub(crate) fn figures(namespace_stats: &[NamespaceStats]) -> Vec<control::NamespaceFigures> {
+pub(crate) fn figures(namespace_stats: &[NamespaceStats], predictions: &Predictions) -> Vec<control::NamespaceFigures> {
     let figures = |space: &NamespaceStats| {
         let one = std::slice::from_ref(space);
         let (reads, writes) = (classes(one, 0..1), classes(one, 1..OPS.len()));
         // Hits of callers in this process have no duration.
         let found = space.hits + space.misses;
+        let predicted = predictions.namespaces.get(&space.name()).cloned().unwrap_or_default();
         control::NamespaceFigures {
             name: space.name(),
             requests: found.max(reads.iter().sum()) + writes.iter().sum::<u64>(),
@@ -423,6 +425,8 @@ pub(crate) fn figures(namespace_stats: &[NamespaceStats]) -> Vec<control::Namesp
             evictions: space.evictions,
             reads,
             writes,
+            predicted: predicted.hits,
+            full_in: predicted.full_in,
         }
     };
     namespace_stats.iter().map(figures).filter(|figures| figures.requests + figures.memory_bytes > 0).collect()
@@ -486,7 +490,7 @@ mod tests {
         assert!(request_stats.open.is_empty());
         let control::Durations { bounds_us, reads, writes } = durations(&request_stats.namespace_stats(|_| (0, 0)));
         assert_eq!((bounds_us.len() + 1, reads.iter().sum::<u64>(), writes.iter().sum::<u64>()), (reads.len(), 3, 0));
-        let [others, users] = &figures(&request_stats.namespace_stats(|_| (0, 0)))[..] else {
+        let [others, users] = &figures(&request_stats.namespace_stats(|_| (0, 0)), &Predictions::default())[..] else {
             panic!("{request_stats:?}")
         };
         assert_eq!((others.name.as_str(), others.requests, others.errors), ("", 1, 1));

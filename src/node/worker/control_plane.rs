@@ -59,6 +59,7 @@ pub(crate) enum Stored {
 pub(crate) struct ControlPlane {
     node: Node,
     effects: Effects,
+    predicting: super::predictions::Predicting,
     /// The status must be published to the other threads.
     news: bool,
     identity: Arc<NodeIdentity>,
@@ -141,6 +142,7 @@ impl ControlPlane {
             may_found: is_new,
             node,
             effects: Effects::default(),
+            predicting: Default::default(),
             news: false,
             identity,
             meta,
@@ -171,6 +173,7 @@ impl ControlPlane {
     /// Passes the shards' statistics to the control plane, and creates configured namespaces. The status is published
     /// after the resulting effects.
     pub(crate) fn tick(&mut self, now: Now, shared: &Shared) {
+        self.predicting.tick(now.mono, &self.node.view(), shared);
         self.node.handle(now, NodeInput::Stats(shared.stats()), &mut self.effects);
         self.news = true;
         if let Some(store) = shared.store.as_ref().filter(|_| self.node.has_resynced()) {

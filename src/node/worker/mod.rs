@@ -21,6 +21,7 @@ pub(crate) mod inbound;
 pub(crate) mod link_memory;
 pub(crate) mod links;
 pub(crate) mod outbox;
+mod predictions;
 mod pubsub;
 mod request_age;
 pub(crate) mod shutdown;
@@ -297,6 +298,7 @@ impl Worker {
             namespace_stats.extend(self.shard.request_stats().namespace_stats(|_| (0, 0)));
             let round_trips = self.out.links.update_round_trips();
             self.out.shared.publish_stats(self.out.shard, namespace_stats, hints, round_trips);
+            self.out.shared.publish_prediction(self.out.shard, self.shard.prediction());
             self.out.shared.publish_traffic(self.out.shard, self.out.request_stats.traffic(now.mono));
             if let Some(control) = &mut self.control {
                 control.tick(now, &self.out.shared);

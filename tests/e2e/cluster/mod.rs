@@ -11,5 +11,6 @@ mod membership;
 mod memory;
 mod metrics;
 mod network;
+mod predictions;
 mod rolling_restart;
 mod upgrade;

@@ -1,0 +1,32 @@
+# An example for KEDA: adds nodes when meshwork_nodes_wanted rises, and never removes one (README.md, "Autoscaling").
+apiVersion: keda.sh/v1alpha1
+kind: ScaledObject
+metadata:
+  name: meshwork
+  labels:
+    app.kubernetes.io/name: meshwork
+spec:
+  scaleTargetRef:
+    kind: StatefulSet
+    name: meshwork
+  minReplicaCount: 3
+  # Never set it below the running number: Kubernetes would delete the other pods, with their data.
+  maxReplicaCount: 9
+  advanced:
+    horizontalPodAutoscalerConfig:
+      behavior:
+        # A node must hand over its data before its pod ends, so only k8s/scale removes nodes.
+        scaleDown:
+          selectPolicy: Disabled
+        scaleUp:
+          stabilizationWindowSeconds: 120
+          policies:
+            - {type: Pods, value: 3, periodSeconds: 600}
+  triggers:
+    - type: prometheus
+      # With the threshold 1, the number of pods is the result of the query.
+      metricType: AverageValue
+      metadata:
+        serverAddress: http://prometheus-operated.monitoring:9090
+        query: max(meshwork_nodes_wanted{job="cache/meshwork"})
+        threshold: "1"
