@@ -258,7 +258,8 @@ fn run(workload: &Workload, keys: &[u32], memory: u64) -> Outcome {
     let ((before, old), after, new) = (warm.unwrap(), shard.stats(), shard.prediction().unwrap());
     let hits = (after.hits - before.hits) as f64;
     let percent = |hits: f64| hits * 100.0 / ((after.hits + after.misses - before.hits - before.misses) as f64);
-    let predicted = std::array::from_fn(|at| percent(hits + new.all_reads[at] - old.all_reads[at]).clamp(0.0, 100.0));
+    let predicted =
+        std::array::from_fn(|at| percent(hits + new.all_reads.hits[at] - old.all_reads.hits[at]).clamp(0.0, 100.0));
     Outcome { hits: percent(hits), predicted: new.is_reliable.then_some(predicted), has_evicted: after.evictions > 0 }
 }
 

@@ -73,7 +73,7 @@ impl Shard {
             self.replica.sample_read(hash, ReadKind::Internal, hit);
         } else {
             self.stats.gets += 1;
-            self.count_lookup(hash, ReadKind::Get, hit);
+            self.count_lookup(hash, ReadKind::Vote, hit);
         }
     }
 

@@ -458,7 +458,7 @@ impl Shard {
             // Copy the entry only if a replica needs repair.
             let stale = Self::found_stale(votes, entry.version).then(|| OwnedEntry::from(&entry));
             let hash = subject.hash;
-            self.count_lookup(hash, ReadKind::Get, hit);
+            self.count_lookup(hash, ReadKind::QuorumGet, hit);
             self.stats.divergent_reads += u64::from(outcome.divergent);
             let Some(operation) = self.in_flight.take(id) else { return };
             if let (Some(entry), Phase::Read { votes, .. }) = (stale, &operation.phase) {

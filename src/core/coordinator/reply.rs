@@ -32,7 +32,7 @@ impl Shard {
     ) {
         let wall = self.replica.served_until(now);
         let hit = deliver_read(origin, found, wall, quorum_info, out);
-        self.count_lookup(hash, ReadKind::Get, hit);
+        self.count_lookup(hash, ReadKind::QuorumGet, hit);
     }
 
     pub(super) fn count_lookup(&mut self, hash: KeyHash, kind: ReadKind, hit: bool) {

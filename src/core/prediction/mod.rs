@@ -26,8 +26,23 @@ pub const SIZES: [f64; 4] = [0.5, 1.0, 2.0, 4.0];
 /// The position of the real size in [`SIZES`].
 pub const REAL_SIZE: usize = 1;
 
-/// For each of [`SIZES`], the estimated hits beyond the real ones. Less memory gives a negative number.
-pub type ExtraHits = [f64; SIZES.len()];
+/// Estimates that are added to a shard's counters of hits and reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Correction {
+    /// The further hits with each of [`SIZES`]. Less memory gives a negative number.
+    pub hits: [f64; SIZES.len()],
+    /// Negative: the counters have a direct read twice if its owners disagreed, and the client asked again.
+    pub reads: f64,
+}
+
+impl Correction {
+    /// Adds `other`, multiplied by `weight`.
+    pub fn add(&mut self, other: &Self, weight: f64) {
+        self.hits.iter_mut().zip(other.hits).for_each(|(sum, hits)| *sum += hits * weight);
+        self.reads += other.reads * weight;
+    }
+}
 
 /// The results of a shard's models, summed since they started.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -40,9 +55,9 @@ pub struct ShardPrediction {
     /// Whether the models hold enough keys for a prediction. With few and large values they do not.
     pub is_reliable: bool,
     /// Of all reads that `ShardStats::hits` and `ShardStats::misses` count.
-    pub all_reads: ExtraHits,
+    pub all_reads: Correction,
     /// Of the gets in each namespace, without queries of collections and reads of transactions.
-    pub gets: Vec<(NamespaceId, ExtraHits)>,
+    pub gets: Vec<(NamespaceId, Correction)>,
 }
 
 /// Which hit ratios a read counts for.
@@ -50,6 +65,10 @@ pub struct ShardPrediction {
 pub(crate) enum ReadKind {
     /// A client's get: it counts for the node and for its namespace.
     Get,
+    /// As `Get`, for the full vote of a direct read.
+    Vote,
+    /// As `Get`, after other owners have answered. It may repeat a `Vote`.
+    QuorumGet,
     /// A query of a collection, or a read of a transaction: it counts for the node.
     Query,
     /// A read for another node, or before a conditional write: it only marks the entry as used.

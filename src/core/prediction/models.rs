@@ -6,11 +6,14 @@
 //! Most applications write a key after a miss. The shard sees these *fills* only for its real misses. So a model that
 //! misses a real hit adds the key itself, and a model that hits ignores the real fill. Namespaces whose clients do not
 //! fill are recognized, and replayed as they are.
+//!
+//! Replicas evict different keys, so a quorum has more hits than one replica. The models show one replica. The hits
+//! that only other owners had are scaled to the other sizes by a rule of thumb (`quorum_gains`).
 
 #![expect(clippy::cast_possible_truncation, reason = "estimates are floats, and become sizes")]
 
 use super::{
-    ExtraHits, REAL_SIZE, ReadKind, SIZES,
+    Correction, REAL_SIZE, ReadKind, SIZES,
     policy::{Item, KeyNumber, Policy, low_bits, spread},
 };
 use crate::{
@@ -43,6 +46,11 @@ const SWEPT_KEYS: usize = 512;
 const GRACE_SECONDS: u32 = ((GRACE_MS + STEP_MS / 2) / 1_000) as u32;
 /// The evidence of fills is halved at this many misses, so that it follows the application.
 const EVIDENCE_MAX: u32 = 256;
+/// A quorum read repeats a vote on its key within `REPEAT_TICKS` ticks of `TICK_MS`.
+const TICK_MS: u64 = 128;
+const REPEAT_TICKS: u8 = 2;
+/// Recent counts keep this share at each `maintain`, so they halve in about 7 minutes.
+const DECAY: f64 = 1.0 - 1.0 / 6_000.0;
 const NEVER: u32 = u32::MAX;
 
 /// A live value in the memtable.
@@ -82,12 +90,26 @@ struct SampledKey {
     slot: NamespaceSlot,
     is_counter: bool,
     missed: Missed,
+    /// The tick and the result of the last vote, until a quorum read follows.
+    vote: Option<(u8, bool)>,
+}
+
+impl SampledKey {
+    /// Remembers a vote. If this read repeats one, returns whether that was a hit.
+    fn note_vote(&mut self, now: Wall, kind: ReadKind, is_hit: bool) -> Option<bool> {
+        let tick = (now.0 / TICK_MS) as u8;
+        if kind == ReadKind::Vote {
+            self.vote = Some((tick, is_hit));
+        }
+        let (at, was_hit) = self.vote.take_if(|_| kind == ReadKind::QuorumGet)?;
+        (tick.wrapping_sub(at) <= REPEAT_TICKS).then_some(was_hit)
+    }
 }
 
 /// The results of one namespace, and the evidence that its clients fill.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
-    gets: ExtraHits,
+    gets: Correction,
     misses: u32,
     fills: u32,
     /// The models may hold keys of the namespace.
@@ -112,7 +134,9 @@ pub(crate) struct Models {
     rooms: Option<[Room; SIZES.len()]>,
     /// The evictions of a whole shard of each size, estimated.
     evictions: [f64; SIZES.len()],
-    all_reads: ExtraHits,
+    recent_evictions: [f64; SIZES.len()],
+    recent_hits: [f64; SIZES.len()],
+    all_reads: Correction,
     tallies: BTreeMap<NamespaceSlot, Tally>,
     /// In seconds since 1970, like all times here.
     now: u32,
@@ -162,7 +186,9 @@ impl Models {
             policies: SIZES.map(|size| Policy::new(keys, ghost_places(keys, size))),
             rooms: None,
             evictions: [0.0; SIZES.len()],
-            all_reads: ExtraHits::default(),
+            recent_evictions: [0.0; SIZES.len()],
+            recent_hits: [0.0; SIZES.len()],
+            all_reads: Correction::default(),
             tallies: BTreeMap::new(),
             now: 0,
             dense_at: 0,
@@ -195,11 +221,11 @@ impl Models {
         self.evictions
     }
 
-    pub(crate) fn all_reads(&self) -> ExtraHits {
+    pub(crate) fn all_reads(&self) -> Correction {
         self.all_reads
     }
 
-    pub(crate) fn gets(&self) -> impl Iterator<Item = (NamespaceSlot, ExtraHits)> {
+    pub(crate) fn gets(&self) -> impl Iterator<Item = (NamespaceSlot, Correction)> {
         self.tallies.iter().map(|(slot, tally)| (*slot, tally.gets))
     }
 
@@ -224,14 +250,21 @@ impl Models {
     }
 
     /// Replays a read. `is_hit` is its real result.
-    pub(crate) fn read(&mut self, now: Wall, hash: u64, kind: ReadKind, is_hit: bool) {
-        self.now = seconds(now);
+    pub(crate) fn read(&mut self, wall: Wall, hash: u64, kind: ReadKind, is_hit: bool) {
+        self.now = seconds(wall);
         let Some(number) = self.find(hash) else { return };
         let (now, weight) = (self.now, 1.0 / self.rate());
         let hits: [bool; SIZES.len()] = std::array::from_fn(|at| self.policies[at].is_live(number, now));
         self.policies.iter_mut().for_each(|policy| policy.touch(number));
-        let is_evidence = !is_hit && kind != ReadKind::Internal && hits.contains(&true);
         let key = self.key(number);
+        let repeated = key.note_vote(wall, kind, is_hit);
+        let correction = match repeated {
+            // The models have counted the vote. The real result replaces the vote's.
+            Some(was_hit) => Correction { hits: [-f64::from(was_hit); SIZES.len()], reads: -1.0 },
+            None => Correction { hits: hits.map(|hit| f64::from(hit) - f64::from(hits[REAL_SIZE])), reads: 0.0 },
+        };
+        let is_evidence = !is_hit && kind != ReadKind::Internal && repeated.is_none() && hits.contains(&true);
+        let was_no_miss = is_hit && repeated.is_some() && key.missed == Missed::ByClient;
         key.missed = match (is_hit, is_evidence) {
             (true, _) => Missed::No,
             (false, true) => Missed::ByClient,
@@ -241,18 +274,35 @@ impl Models {
         };
         let SampledKey { slot, ttl_seconds, .. } = *key;
         let tally = self.tallies.entry(slot).or_default();
-        tally.misses += u32::from(is_evidence);
+        tally.misses = (tally.misses + u32::from(is_evidence)).saturating_sub(u32::from(was_no_miss));
         if tally.misses == EVIDENCE_MAX {
             (tally.misses, tally.fills) = (tally.misses / 2, tally.fills / 2);
         }
-        for (at, hit) in hits.iter().enumerate().filter(|_| kind != ReadKind::Internal) {
-            let extra = weight * f64::from(i8::from(*hit) - i8::from(hits[REAL_SIZE]));
-            self.all_reads[at] += extra;
-            tally.gets[at] += if kind == ReadKind::Get { extra } else { 0.0 };
+        if kind != ReadKind::Internal {
+            self.recent_hits.iter_mut().zip(hits).for_each(|(sum, hit)| *sum += weight * f64::from(hit));
+            self.all_reads.add(&correction, weight);
+            tally.gets.add(&correction, if kind == ReadKind::Query { 0.0 } else { weight });
         }
         if is_hit && hits.contains(&false) && tally.is_filled_by_clients() {
             self.store(number, now.saturating_add(ttl_seconds), true);
         }
+    }
+
+    /// Counts a hit that only another owner had. Call it before `read`.
+    pub(crate) fn count_remote_hit(&mut self, hash: u64) {
+        let Some(number) = self.find(hash) else { return };
+        let correction = Correction { hits: self.quorum_gains().map(|gain| gain - 1.0), reads: 0.0 };
+        let (slot, weight) = (self.key(number).slot, 1.0 / self.rate());
+        self.all_reads.add(&correction, weight);
+        self.tallies.entry(slot).or_default().gets.add(&correction, weight);
+    }
+
+    /// The hits that only other owners would have at each size, for one such hit at the real size. Replicas differ
+    /// only if they both hold and evict keys, so the estimate is the geometric mean of hits and evictions.
+    fn quorum_gains(&self) -> [f64; SIZES.len()] {
+        let product = |at: usize| self.recent_hits[at] * self.recent_evictions[at];
+        let real = product(REAL_SIZE);
+        std::array::from_fn(|at| if real > 0.0 { (product(at) / real).sqrt().min(2.0) } else { 1.0 })
     }
 
     /// Replays a real hit on a key that no model holds.
@@ -267,9 +317,11 @@ impl Models {
         self.now = seconds(now);
         let Observed { slot, bytes, written_at, expires_at, is_counter } = *value;
         let ttl_seconds = expires_at.map_or(NEVER, |at| seconds(at).saturating_sub(seconds(written_at)));
-        let written = SampledKey { hash, bytes, ttl_seconds, slot, is_counter, missed: Missed::No };
+        let written = SampledKey { hash, bytes, ttl_seconds, slot, is_counter, missed: Missed::No, vote: None };
         let Some(number) = self.find(hash).or_else(|| self.insert(written)) else { return };
-        let old = std::mem::replace(self.key(number), written);
+        let old = *self.key(number);
+        // Read repair writes between a vote and the end of the read that repeats it.
+        *self.key(number) = SampledKey { vote: old.vote, ..written };
         self.policies.iter_mut().for_each(|policy| policy.resize(Item { number, hash, bytes: old.bytes }, bytes));
         let tally = self.tallies.entry(slot).or_default();
         tally.has_keys = true;
@@ -291,6 +343,7 @@ impl Models {
         for at in 0..SIZES.len() {
             while let Some(number) = self.policies[at].evict(self.now, |number| item(&self.keys, number)) {
                 self.evictions[at] += 1.0 / self.rate();
+                self.recent_evictions[at] += 1.0 / self.rate();
                 self.release_if_unused(number);
             }
         }
@@ -374,6 +427,7 @@ impl Models {
         if self.rooms.replace(rooms).is_none() || self.index.len() >= self.keys.len() / SPARSE_SHARE {
             self.dense_at = self.now;
         }
+        self.recent_hits.iter_mut().chain(&mut self.recent_evictions).for_each(|count| *count *= DECAY);
         let mut threshold = self.threshold;
         if self.now.saturating_sub(self.dense_at) >= SPARSE_SECONDS {
             (threshold, self.dense_at) = (threshold.saturating_mul(2).min(self.threshold_max), self.now);

@@ -58,7 +58,7 @@ impl Cache {
 
     /// Reads `count` keys below `keys`, and returns the hit ratios at each size in percent.
     fn read_skewed(&mut self, keys: u64, count: u32) -> [f64; 4] {
-        let extra = |cache: &Self| cache.prediction().unwrap_or_default().all_reads;
+        let extra = |cache: &Self| cache.prediction().unwrap_or_default().all_reads.hits;
         let (before, mut hits) = (extra(self), 0.0);
         for _ in 0..count {
             let most = self.rng.below(keys) + 1;
@@ -109,7 +109,7 @@ fn more_memory_gains_nothing_for_deleted_or_flushed_keys_or_at_a_quota() {
         (0..4_000).for_each(|key| _ = cache.read(key));
         lose(&mut cache);
         (0..100).for_each(|key| _ = cache.read(key));
-        cache.prediction().unwrap().gets[0].1[3]
+        cache.prediction().unwrap().gets[0].1.hits[3]
     };
     assert!(gain(|_| {}) > 30.0, "four times the memory holds the first keys");
     assert_eq!(loses.map(gain), [0.0; 4]);
@@ -166,4 +166,20 @@ fn the_sampling_rate_follows_the_number_of_keys_and_the_tables_never_grow() {
     // All keys expire.
     (1..100).for_each(|minute| models.maintain(Wall(minute * 60_000), rooms));
     assert_eq!(models.rate(), rate);
+}
+
+#[test]
+fn a_direct_read_that_the_client_repeats_counts_once() {
+    let mut cache = Cache::new(LIMIT, true);
+    let key = (0..).find(|key| cache.table.is_sampled(hash(*key))).unwrap();
+    cache.read(key);
+    let mut corrected = |reads: &[(ReadKind, bool)]| {
+        reads.iter().for_each(|(kind, is_hit)| cache.table.sample_read(hash(key), *kind, *is_hit));
+        let ShardPrediction { all_reads, sampling_rate, .. } = cache.prediction().unwrap();
+        [all_reads.reads, all_reads.hits[REAL_SIZE]].map(|sum| (sum * sampling_rate).round())
+    };
+    assert_eq!(corrected(&[(ReadKind::QuorumGet, true), (ReadKind::Vote, true), (ReadKind::Get, true)]), [0.0, 0.0]);
+    assert_eq!(corrected(&[(ReadKind::Vote, false), (ReadKind::QuorumGet, true)]), [-1.0, 0.0]);
+    assert_eq!(corrected(&[(ReadKind::Vote, true), (ReadKind::QuorumGet, true)]), [-2.0, -1.0]);
+    assert_eq!(corrected(&[(ReadKind::QuorumGet, true)]), [-2.0, -1.0]);
 }

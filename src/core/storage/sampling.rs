@@ -126,6 +126,9 @@ impl Memtable {
     pub(crate) fn sample_read(&mut self, hash: KeyHash, kind: ReadKind, is_hit: bool) {
         let wall = self.wall;
         if self.sampling.models.as_ref().is_some_and(|models| models.contains(hash.0)) {
+            if kind == ReadKind::QuorumGet && is_hit && self.observe(hash.0).is_none() {
+                self.sampling.update(|models| models.count_remote_hit(hash.0));
+            }
             self.sampling.update(|models| models.read(wall, hash.0, kind, is_hit));
         } else if is_hit && let Some(value) = self.observe(hash.0) {
             self.sampling.update(|models| models.read_unknown(wall, hash.0, &value));

@@ -5,10 +5,11 @@ use crate::support::{
     http,
     mesh::{Mesh, Plan},
     resp::{self, Client},
-    wait::{LIMIT, wait_for},
+    wait::{LIMIT, wait_for, wait_until},
 };
 use meshwork_core::rng::Rng;
 use serde_json::Value;
+use std::time::Instant;
 
 const READS: usize = 20_000;
 const BATCH: usize = 20;
@@ -70,14 +71,20 @@ fn metric(mesh: &Mesh, series: &str) -> f64 {
 /// Compares the predictions of a mesh with real runs on `others`. Returns that mesh, and its predicted hit ratios.
 fn compare(nodes: usize, memory: &'static str, value_bytes: usize, others: &[(&str, &'static str)]) -> (Mesh, Value) {
     let mesh = start(nodes, memory);
-    predictions(&mesh, "the first tick", |it| !it["nodes_wanted"].is_null());
+    for node in &mesh.nodes {
+        wait_until("its first prediction", || node.status().is_ok_and(|it| it["stats"]["nodes_wanted"] != 0));
+    }
     let hits = read_and_fill(&mesh, value_bytes);
-    let has_all_reads = |it: &Value| it["hit_ratio"]["reads"].as_u64() >= Some(READS as u64 * 99 / 100);
+    // The nodes publish their counts twice a second.
+    let read_at = Instant::now();
+    let has_all_reads = |it: &Value| {
+        it["hit_ratio"]["reads"].as_u64() >= Some(READS as u64 * 95 / 100) && read_at.elapsed().as_millis() > 1_500
+    };
     let predicted = predictions(&mesh, "hit ratios", has_all_reads)["hit_ratio"].take();
     assert!((predicted["now"].as_f64().unwrap() - hits).abs() < 0.02, "{hits} {predicted}");
-    for (size, memory) in others {
-        let real = read_and_fill(&start(nodes, memory), value_bytes);
-        println!("{nodes} x {memory}: {real:.4}; the run with {hits:.4} predicted {predicted}");
+    let reals: Vec<f64> = others.iter().map(|(_, memory)| read_and_fill(&start(nodes, memory), value_bytes)).collect();
+    println!("{nodes} x {memory}: {hits}, predicted {predicted}; real runs on {others:?}: {reals:?}");
+    for ((size, memory), real) in others.iter().zip(reals) {
         assert!((real - hits).abs() > 0.05, "the memory must matter: {real} and {hits}");
         assert!((predicted[size].as_f64().unwrap() - real).abs() <= 0.02, "{memory}: {real}, predicted {predicted}");
     }
@@ -93,6 +100,7 @@ fn the_predicted_hit_ratio_is_within_two_points_of_a_run_with_twice_the_memory()
     assert!((metric(&mesh, of_default) - twice).abs() < 0.01);
     assert_eq!(metric(&mesh, "meshwork_nodes_wanted"), 1.0);
 
+    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     mesh.admin(&["namespace", "set", "default", "--hit-target", "0.9"]).ended(2).says(&["percentage", "such as 95"]);
     mesh.admin(&["namespace", "set", "default", "--hit-target", &format!("{:.0}", twice * 100.0 - 2.0)]).done();
     let wanted = predictions(&mesh, "more nodes", |it| it["nodes_wanted"]["reason"] == "hit_target");
@@ -119,7 +127,7 @@ fn three_replicas_predict_all_sizes_within_two_points() {
 
 #[test]
 fn a_growing_namespace_without_eviction_is_announced_before_it_rejects_writes() {
-    let tables = "[[namespace]]\nname = \"default\"\neviction = \"none\"\nn = 1\nr = 1\nw = 1\n";
+    let tables = "[[namespace]]\nname = \"default\"\neviction = \"none\"\n";
     let sets = vec!["resp.listen=127.0.0.1:0"];
     let mesh = Mesh::start(Plan { nodes: 1, memory: "16MiB", sets, tables, ..Plan::default() });
     wait_for(LIMIT, "the table", || {
@@ -130,13 +138,13 @@ fn a_growing_namespace_without_eviction_is_announced_before_it_rejects_writes() 
     let mut write =
         || pipeline(&mut client, &[vec![b"SET", keys.next().unwrap().to_string().as_bytes(), &value]]).remove(0);
     // The writes follow the clock, so that a busy machine fills the memory as fast: in about a minute.
-    let (begun, mut written) = (std::time::Instant::now(), 0);
+    let (begun, mut written) = (Instant::now(), 0);
     let full = wait_for(LIMIT, "a forecast", || {
         while written < begun.elapsed().as_millis() / 40 {
             assert!(write().contains("OK"));
             written += 1;
         }
-        let full = mesh.nodes[0].status()?["namespaces"][0]["full_in"].take();
+        let full = mesh.nodes[0].status()?["namespaces"][0]["full_in"].clone();
         if full.is_null() { Err("none yet".to_owned()) } else { Ok(full) }
     });
     assert!(full["limit"] == "memory.limit" && full["seconds"].as_u64() > Some(0), "{full}");

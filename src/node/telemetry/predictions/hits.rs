@@ -1,9 +1,9 @@
-//! Predicted hit ratios of the last 15 minutes: the real hits, plus the extra hits of the shards' models.
+//! Predicted hit ratios of the last 15 minutes: the real hits, corrected by the shards' models.
 
 use super::NodeSample;
 use meshwork_core::{
     id::NamespaceId,
-    prediction::{ExtraHits, REAL_SIZE, SIZES},
+    prediction::{Correction, REAL_SIZE, SIZES},
     time::Mono,
     wire::prediction::PredictedHits,
 };
@@ -23,7 +23,7 @@ const GAIN_MIN: f64 = 0.01;
 struct Counts {
     hits: u64,
     misses: u64,
-    extra: ExtraHits,
+    correction: Correction,
 }
 
 /// Counters by namespace. `None` stands for the whole node.
@@ -44,8 +44,9 @@ fn totals(sample: &NodeSample<'_>) -> Totals {
         totals.extend(stats.namespace.as_ref().map(|(id, _)| (Some(*id), counts(stats.hits, stats.misses))));
     }
     for shard in sample.shards.iter().flatten() {
-        for (id, extra) in shard.gets.iter().map(|(id, extra)| (Some(*id), extra)).chain([(None, &shard.all_reads)]) {
-            totals.entry(id).or_default().extra.iter_mut().zip(extra).for_each(|(sum, extra)| *sum += extra);
+        let gets = shard.gets.iter().map(|(id, correction)| (Some(*id), correction));
+        for (id, correction) in gets.chain([(None, &shard.all_reads)]) {
+            totals.entry(id).or_default().correction.add(correction, 1.0);
         }
     }
     totals
@@ -71,9 +72,9 @@ impl HitWindow {
             let before = self.steps[0].1.get(&id).copied().unwrap_or_default();
             let hits = now.hits.checked_sub(before.hits)?;
             let reads = hits + now.misses.checked_sub(before.misses)?;
-            let extra = std::array::from_fn(|at| now.extra[at] - before.extra[at]);
-            (reads as f64 * rate >= SAMPLED_READS_MIN)
-                .then(|| (id, PredictedHits::new(reads, with(extra, hits, reads))))
+            let mut correction = now.correction;
+            correction.add(&before.correction, -1.0);
+            (reads as f64 * rate >= SAMPLED_READS_MIN).then(|| (id, corrected(hits, reads, &correction)))
         };
         totals.into_iter().filter_map(predict).collect()
     }
@@ -81,13 +82,15 @@ impl HitWindow {
 
 /// The hits at each size. Chance in the sample must not show fewer hits for more memory, or more hits than reads.
 #[expect(clippy::cast_possible_truncation, reason = "an estimate within the number of reads")]
-fn with(extra: ExtraHits, hits: u64, reads: u64) -> [u64; SIZES.len()] {
-    let mut least = 0;
-    std::array::from_fn(|at| {
-        let most = if at <= REAL_SIZE { hits } else { reads };
-        least = ((hits as f64 + extra[at]).round() as u64).clamp(least, most);
+fn corrected(hits: u64, reads: u64, correction: &Correction) -> PredictedHits {
+    let sum = |count: u64, more: f64| (count as f64 + more).round() as u64;
+    let reads = sum(reads, correction.reads);
+    let (real, mut least) = (sum(hits, correction.hits[REAL_SIZE]).min(reads), 0);
+    let at_size = |at: usize| {
+        least = sum(hits, correction.hits[at]).clamp(least, if at <= REAL_SIZE { real } else { reads });
         least
-    })
+    };
+    PredictedHits::new(reads, std::array::from_fn(at_size))
 }
 
 /// The multiple of today's memory that reaches the hit ratio `target`; 0 if today's does. For a target out of reach it

@@ -29,7 +29,7 @@ impl Node {
         let (mut namespaces, id) = (NamespaceTable::default(), orders.id());
         namespaces.create(orders, 3, Version { hlc: Hlc(1), actor: ActorId(1) }).unwrap();
         let mut shard = ShardPrediction::default();
-        (shard.sampling_rate, shard.is_reliable, shard.gets) = (0.1, true, vec![(id, [0.0; 4])]);
+        (shard.sampling_rate, shard.is_reliable, shard.gets) = (0.1, true, vec![(id, Default::default())]);
         Self {
             predictor: Predictor::default(),
             seconds: 0,
@@ -89,7 +89,12 @@ impl Node {
         self.stats.hits += u64::from(hits[1]);
         self.stats.misses += u64::from(1_000 - hits[1]);
         (self.own.hits, self.own.misses) = (self.stats.hits, self.stats.misses);
-        self.shard.all_reads.iter_mut().zip(hits).for_each(|(sum, own)| *sum += f64::from(own) - f64::from(hits[1]));
+        self.shard
+            .all_reads
+            .hits
+            .iter_mut()
+            .zip(hits)
+            .for_each(|(sum, own)| *sum += f64::from(own) - f64::from(hits[1]));
         self.shard.gets[0].1 = self.shard.all_reads;
     }
 }
