@@ -11,6 +11,7 @@
 //! - `demotion`: moves cold values to the SSD tier; `stubs`: the records that they leave
 //! - `ghosts` and `watermarks`: remember the versions of dropped entries; `actors`: process ids in 16 bits
 //! - `changes`: records to store on disk; `tree`: Merkle trees for anti-entropy; `scan`: entries for range transfer
+//! - `sampling`: feeds the models that predict hit ratios
 //!
 //! Invariant: after every call the accounted bytes are within the limit. The exception is a new limit or reservation
 //! that eviction cannot meet. The memtable reads no clock, so the caller checks [`Entry::is_live`]. It sends nothing,
@@ -30,6 +31,7 @@ mod memtable;
 mod prefetch;
 mod quota;
 mod record;
+mod sampling;
 mod scan;
 mod segments;
 mod stubs;
