@@ -73,11 +73,14 @@ impl NodeHandle {
         self.shared.hello.node
     }
 
-    /// Applies the reloadable settings of `config`, and checks the certificate files again. The caller applies
-    /// `log.level`. Other changed settings keep their old values, and the result lists them.
+    /// Applies the reloadable settings of `config`, and reads the certificate and key files again. The caller
+    /// applies `log.level`. Other changed settings keep their old values, and the result lists them.
     pub fn reload(&self, config: Config) -> Reloaded {
         let mut used = (**self.shared.config.borrow()).clone();
         let reloaded = used.apply_reload(config);
+        if let (Some(keyring), Some(path)) = (&self.shared.keyring, &used.encryption_keys) {
+            keyring.reload(path);
+        }
         self.shared.config.send_replace(Arc::new(used));
         reloaded
     }

@@ -37,6 +37,7 @@ pub mod config;
 mod error;
 mod handle;
 mod http;
+mod keyring;
 mod local;
 mod shared;
 mod start;

@@ -10,10 +10,11 @@
 //! A failed start ends all its threads and closes all its sockets. A damaged store does not fail the start.
 
 use crate::clock::Clocks;
-use crate::config::{Config, format_bytes};
+use crate::config::{Config, ConfigProblem, format_bytes};
 use crate::error::{IdentityError, StartError};
 use crate::handle::NodeHandle;
 use crate::http::HttpServer;
+use crate::keyring::Keyring;
 use crate::shared::{Addresses, Shared, Stopped};
 use crate::storage::identity::{self, NodeIdentity};
 use crate::storage::{
@@ -111,6 +112,8 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     // The watch starts before the files are read, so that it misses no change.
     let certificates = IdentityWatch::new(config.tls.files.clone(), WATCH_EVERY);
     let certificate = config.identity()?;
+    let keyring = config.encryption_keys.as_deref().map(Keyring::open).transpose();
+    let keyring = keyring.map_err(|error| key_problem(&config, error.to_string()))?.map(Arc::new);
     // A data directory keeps its cluster id, even if the order of the CAs in the file has changed.
     let known = config.node.data_dir.as_deref().and_then(identity::cluster_of);
     let cluster_id = known.filter(|known| certificate.is_of(*known)).unwrap_or_else(|| certificate.cluster_id());
@@ -167,7 +170,8 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     };
     let store = disk.as_ref().map(|disk| disk.store.clone());
     let status = node.status(now);
-    let shared = Arc::new(Shared::new(cluster.id, config.clone(), node.hello(), addresses, clocks, status, store));
+    let shared = Shared::new(cluster.id, config.clone(), node.hello(), addresses, clocks, status, store);
+    let shared = Arc::new(shared.with_keyring(keyring));
     shared.set_certificate_expiry(certificate.expires_at());
     let memory = config.memory.bytes();
     let warning = opened.iter().find_map(|opened| opened.sockets.warning());
@@ -220,6 +224,11 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     }
     log_started(identity.node, &config.node.name, &config.node.zone, addresses, memory, warning);
     Ok(handle)
+}
+
+fn key_problem(config: &Config, what: String) -> StartError {
+    let name = "encryption.keys";
+    StartError::Config(vec![ConfigProblem { name, origin: config.origin(name), what }])
 }
 
 /// Logs the start of the node, and warnings about its setup.

@@ -14,12 +14,15 @@
 //! - Links: `endpoint` (sockets), `options`, `link` (connections), `frames` (reading), `outbox` (writing), `activity`
 //!   (idle time), `reset` (after a restart), `trace` (trace context).
 //! - For the HTTP and Redis ports: `tcp` (listeners), `https`, `http3`, `tokens` (rights and tokens).
+//! - For files: `at_rest` (the key file, and encryption at rest).
 //!
 //! Payloads are opaque here; `meshwork_core` defines the messages. This crate never retries or reconnects.
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
 mod activity;
+#[doc(hidden)]
+pub mod at_rest;
 #[cfg(feature = "authority")]
 mod certificate;
 mod endpoint;

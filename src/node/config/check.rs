@@ -5,7 +5,7 @@
 
 use super::{Config, Origin, quantity};
 use meshwork_core::{limits::SHARDS_MAX, storage::SHARD_BYTES_MAX};
-use meshwork_transport::{IdentityError, Role, Tokens};
+use meshwork_transport::{IdentityError, Role, Tokens, at_rest::Keys};
 use rustix::fs::Access;
 use std::{fmt, path::Path};
 
@@ -146,6 +146,9 @@ impl Config {
             && let Err(what) = Tokens::read(tokens)
         {
             add("resp.tokens", what);
+        }
+        if let Some(Err(error)) = self.encryption_keys.as_deref().map(Keys::read) {
+            add("encryption.keys", error.to_string());
         }
         if let Some(dir) = &self.node.data_dir
             && let Some(what) = unusable(dir)

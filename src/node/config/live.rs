@@ -3,7 +3,7 @@
 use super::{Config, SETTINGS};
 
 /// The reloadable settings. The surrounding program applies `log.level`.
-pub(super) const LIVE: [&str; 5] = ["tls.ca", "tls.cert", "tls.key", "transport.seeds", "log.level"];
+pub(super) const LIVE: [&str; 6] = ["tls.ca", "tls.cert", "tls.key", "transport.seeds", "encryption.keys", "log.level"];
 
 /// The result of reloading a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,12 +19,14 @@ impl Config {
     /// Takes the reloadable settings from `new`, and keeps all others.
     pub(crate) fn apply_reload(&mut self, new: Self) -> Reloaded {
         let mut reloaded = Reloaded::default();
+        // The key file may move, but turning encryption on or off needs a restart.
+        let toggles_encryption = self.encryption_keys.is_some() != new.encryption_keys.is_some();
         for setting in SETTINGS {
             let value = |config: &Self| config.sources.get(setting.name).map(|source| source.value.clone());
             if value(self) == value(&new) {
                 continue;
             }
-            if !LIVE.contains(&setting.name) {
+            if !LIVE.contains(&setting.name) || (setting.name == "encryption.keys" && toggles_encryption) {
                 reloaded.restart.push(setting.name);
                 continue;
             }
@@ -36,6 +38,9 @@ impl Config {
         }
         let added = new.namespaces.iter().filter(|namespace| !self.namespaces.contains(namespace));
         reloaded.applied.extend(added.map(|namespace| format!("[[namespace]] {}", namespace.name)));
+        if !toggles_encryption {
+            self.encryption_keys = new.encryption_keys;
+        }
         self.tls.files = new.tls.files;
         self.transport.seeds = new.transport.seeds;
         self.log.level = new.log.level;

@@ -161,6 +161,8 @@ pub struct Config {
     pub huge_pages: bool,
     /// How the disk is used.
     pub storage: StorageSection,
+    /// The key file for encryption at rest; `None`: files hold plain text.
+    pub encryption_keys: Option<PathBuf>,
     /// Address of the HTTP server; `None`: it is off. With port 0 the node picks a free port.
     pub http: Option<SocketAddr>,
     /// Rights of callers there.
@@ -306,6 +308,7 @@ impl Config {
                 queue: read.parsed("storage.queue", |text| size_within(text, QUEUE_BYTES))?,
                 cache: read.parsed("storage.cache", |text| size_within(text, CACHE_BYTES))?,
             },
+            encryption_keys: read.text("encryption.keys").filter(|path| !path.is_empty()).map(PathBuf::from),
             http: read.parsed("http.listen", |text| match text {
                 "off" => Ok(None),
                 text => address(text).map(Some),

@@ -241,6 +241,14 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "Memory for recently read blocks of the store. Allow 128MiB for the whole store, beside memory.limit.",
     ),
     setting(
+        "encryption.keys",
+        Kind::Text,
+        None,
+        "\"/etc/meshwork/keys\"",
+        "File with the keys that encrypt entries on disk; `meshwork key add` writes it. A reload reads it again. Turning \
+         encryption on needs a restart.",
+    ),
+    setting(
         "http.listen",
         Kind::Text,
         Some("\"127.0.0.1:7480\""),

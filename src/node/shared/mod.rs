@@ -12,6 +12,7 @@ pub(crate) mod shard_lock;
 pub(crate) mod tokens;
 
 use crate::config::Config;
+use crate::keyring::Keyring;
 use crate::shared::acl::NamespaceAcl;
 use crate::shared::change_log::ChangeLog;
 use crate::shared::extra_routes::ExtraRoutes;
@@ -137,6 +138,8 @@ pub(crate) struct Shared {
     pub(crate) udp_receive_buffer: AtomicU64,
     /// The disk; `None`: this node has none.
     pub(crate) store: Option<Arc<Store>>,
+    /// The keys for encryption at rest; `None`: it is off.
+    pub(crate) keyring: Option<Arc<Keyring>>,
     /// Routes on their way to the HTTP thread.
     pub(crate) extra_routes: ExtraRoutes,
     pub(crate) pubsub: PubSubListeners,
@@ -190,6 +193,7 @@ impl Shared {
             certificate_expires: AtomicU64::new(0),
             udp_receive_buffer: AtomicU64::new(0),
             store,
+            keyring: None,
             extra_routes: ExtraRoutes::default(),
             pubsub: PubSubListeners::default(),
             change_log: ChangeLog::default(),
@@ -206,6 +210,10 @@ impl Shared {
             drained: AtomicUsize::new(0),
             threads: AtomicUsize::new(shards),
         }
+    }
+
+    pub(crate) fn with_keyring(self, keyring: Option<Arc<Keyring>>) -> Self {
+        Self { keyring, ..self }
     }
 
     /// Sends a message to a shard's thread. It is dropped only if the thread has ended, or if it has a weight and the
