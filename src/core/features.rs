@@ -55,11 +55,13 @@ pub enum Feature {
     /// A write may name its expiry as a point in time, and streams record the coordinator's time. Other nodes get a
     /// TTL instead, and whole streams in place of patches.
     ExactTimes,
+    /// A node with `encryption.keys` rewrites its plain store. An older version would set the result aside as damaged.
+    EncryptedStore,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -71,6 +73,7 @@ impl Feature {
         Self::FieldExpiry,
         Self::LargeCollections,
         Self::ExactTimes,
+        Self::EncryptedStore,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -87,6 +90,7 @@ impl Feature {
             Self::FieldExpiry => "field-expiry",
             Self::LargeCollections => "large-collections",
             Self::ExactTimes => "exact-times",
+            Self::EncryptedStore => "encrypted-store",
         }
     }
 
@@ -301,6 +305,7 @@ mod tests {
         let newer = names(&[
             "channels",
             "early-collection",
+            "encrypted-store",
             "exact-times",
             "field-expiry",
             "forgotten-nodes",

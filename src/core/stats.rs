@@ -165,6 +165,24 @@ stats! {
     resp_tokens_broken,
     /// Gauge of the node: the line of that error; 0 if the file cannot be read.
     resp_tokens_bad_line,
+    /// Gauge of the node: keys in the file of `encryption.keys`; 0 without encryption at rest.
+    encryption_keys,
+    /// Gauge of the node: the id of the first key.
+    encryption_active_key,
+    /// Gauge of the node: other keys that its files still need.
+    encryption_old_keys_used,
+    /// Gauge of the node: 1 if the last reload rejected the key file.
+    encryption_keys_broken,
+    /// Gauge of the node: 1 while its store stays plain until `upgrade finalize`.
+    encryption_awaits_finalize,
+    /// Gauge of the node: 1 while it rewrites its plain store.
+    encryption_rewriting,
+    /// Gauge of the node: the progress of that rewrite.
+    encryption_rewritten_percent,
+    /// Gauge of the node: 1 while it fails to rewrite its store, or to rewrap the store's data key.
+    encryption_failing,
+    /// Gauge of the node: other stores in its data directory that hold plain text.
+    encryption_plain_copies,
     /// Gauge: requests in flight now.
     in_flight,
     /// Gauge: live and expired entries held, tombstones included.

@@ -3,12 +3,30 @@
 //! Each part that encrypts (the store, the tier) polls [`Keyring::keys`]. After a reload it rewraps its data keys if
 //! the active key has changed, and then calls [`Keyring::set_used`]. A reload never drops a key that a part needs.
 
+use meshwork_core::stats::ShardStats;
 use meshwork_transport::at_rest::{KeyError, KeyId, Keys};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
+
+/// The name under which the store records its keys.
+pub(crate) const STORE: &str = "store";
+
+/// How far the store is encrypted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum StoreState {
+    /// The store is encrypted, or the node has none.
+    #[default]
+    Encrypted,
+    /// The store is plain until the feature `encrypted-store` is on.
+    AwaitsFinalize,
+    /// The store is plain, and its encrypted copy is being written.
+    Rewriting { percent: u64 },
+    /// The last attempt to rewrite the store or to rewrap its data key failed.
+    Failing,
+}
 
 /// The keys of a node with encryption at rest.
 #[derive(Debug)]
@@ -19,12 +37,26 @@ struct State {
     keys: Arc<Keys>,
     /// The keys that wrap each part's data keys on disk.
     used: BTreeMap<&'static str, BTreeSet<KeyId>>,
+    /// Whether the last reload rejected the file.
+    is_broken: bool,
+    /// Whether the feature `encrypted-store` is on; `None` until the control plane runs.
+    may_rewrite: Option<bool>,
+    store: StoreState,
+    /// Other stores in the data directory that hold plain text.
+    plain_copies: u64,
 }
 
 impl Keyring {
     /// Reads the key file.
     pub(crate) fn open(path: &Path) -> Result<Self, KeyError> {
-        Ok(Self(Mutex::new(State { keys: Arc::new(Keys::read(path)?), used: BTreeMap::new() })))
+        Ok(Self(Mutex::new(State {
+            keys: Arc::new(Keys::read(path)?),
+            used: BTreeMap::new(),
+            is_broken: false,
+            may_rewrite: None,
+            store: StoreState::default(),
+            plain_copies: 0,
+        })))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -41,11 +73,51 @@ impl Keyring {
         self.state().used.insert(part, ids.into_iter().collect());
     }
 
+    /// Records a key that `part` is about to write with.
+    pub(crate) fn add_used(&self, part: &'static str, id: KeyId) {
+        self.state().used.entry(part).or_default().insert(id);
+    }
+
+    /// Whether a plain store may be rewritten; `None`: it is not known yet.
+    pub(crate) fn may_rewrite(&self) -> Option<bool> {
+        self.state().may_rewrite
+    }
+
+    pub(crate) fn set_may_rewrite(&self, may_rewrite: bool) {
+        self.state().may_rewrite = Some(may_rewrite);
+    }
+
+    pub(crate) fn set_store(&self, store: StoreState, plain_copies: u64) {
+        let mut state = self.state();
+        (state.store, state.plain_copies) = (store, plain_copies);
+    }
+
+    /// Adds the state of encryption to the node's statistics.
+    pub(crate) fn report(&self, stats: &mut ShardStats) {
+        let state = self.state();
+        let is_used = |id: &KeyId| state.used.values().any(|ids| ids.contains(id));
+        stats.encryption_keys = state.keys.ids().count() as u64;
+        stats.encryption_active_key = u32::from(state.keys.active()).into();
+        stats.encryption_old_keys_used = state.keys.ids().skip(1).filter(is_used).count() as u64;
+        stats.encryption_keys_broken = state.is_broken.into();
+        stats.encryption_plain_copies = state.plain_copies;
+        match state.store {
+            StoreState::Encrypted => {}
+            StoreState::AwaitsFinalize => stats.encryption_awaits_finalize = 1,
+            StoreState::Rewriting { percent } => {
+                (stats.encryption_rewriting, stats.encryption_rewritten_percent) = (1, percent);
+            }
+            StoreState::Failing => stats.encryption_failing = 1,
+        }
+    }
+
     /// Reads the key file again. An unusable file is logged, and the old keys stay in use.
     pub(crate) fn reload(&self, path: &Path) {
         let read = Keys::read(path).map_err(|error| error.to_string());
         let mut state = self.state();
-        match read.and_then(|keys| state.check(&keys, path).map(|()| keys)) {
+        let checked = read.and_then(|keys| state.check(&keys, path).map(|()| keys));
+        state.is_broken = checked.is_err();
+        match checked {
             Ok(keys) => state.keys = Arc::new(keys),
             Err(error) => tracing::error!(error, "the key file cannot be used; the old keys stay in use"),
         }

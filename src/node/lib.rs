@@ -30,7 +30,8 @@
 //! - `worker`: a shard's thread, with its links. Begin here to follow a request.
 //! - `storage`: the store on disk, and the node's identity.
 //! - `shared`: the state that threads share, their mailboxes, and the shard lock.
-//! - `telemetry` (statistics, logs, traces), [`config`], `clock` and `error`.
+//! - `telemetry` (statistics, logs, traces), [`config`], `keyring` and `store_key` (encryption at rest), `clock` and
+//!   `error`.
 
 mod clock;
 pub mod config;
@@ -42,6 +43,7 @@ mod local;
 mod shared;
 mod start;
 mod storage;
+mod store_key;
 mod telemetry;
 #[cfg(test)]
 mod tests;

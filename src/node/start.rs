@@ -131,7 +131,7 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     let advertise = discovery::advertised(&config, listen, &seeds)?;
     let seeds = discovery::to_dial(seeds, listen);
 
-    let disk = open_disk(&config, StoreOwner { cluster: cluster_id, node: identity.node })?;
+    let disk = open_disk(&config, StoreOwner { cluster: cluster_id, node: identity.node }, keyring.clone())?;
     let cluster = ClusterConfig {
         id: cluster_id,
         name: config.cluster.name.clone(),
@@ -254,7 +254,7 @@ struct Disk {
     restored: Option<Vec<u8>>,
 }
 
-fn open_disk(config: &Config, owner: StoreOwner) -> Result<Option<Disk>, StartError> {
+fn open_disk(config: &Config, owner: StoreOwner, keyring: Option<Arc<Keyring>>) -> Result<Option<Disk>, StartError> {
     let Some(data_dir) = config.node.data_dir.clone() else { return Ok(None) };
     let path = data_dir.join("mesh.meta");
     let (meta, found) = MetaFile::open(&data_dir).map_err(|source| IdentityError::File { path, source })?;
@@ -271,7 +271,7 @@ fn open_disk(config: &Config, owner: StoreOwner) -> Result<Option<Disk>, StartEr
         // The file says which process wrote the store last. Without it the age of the store is unknown.
         MetaState::Damaged(reason) => (None, Some(format!("mesh.meta beside it is damaged: {reason}"))),
     };
-    let location = StoreLocation { data_dir, options, owner };
+    let location = StoreLocation { data_dir, options, owner, keyring };
     if let Some(path) = location.inaccessible_file() {
         return Err(IdentityError::File { path, source: std::io::ErrorKind::PermissionDenied.into() }.into());
     }

@@ -53,9 +53,15 @@ impl KeyId {
     }
 }
 
+impl From<KeyId> for u32 {
+    fn from(id: KeyId) -> Self {
+        Self::from_be_bytes(id.0)
+    }
+}
+
 impl fmt::Display for KeyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:08x}", u32::from_be_bytes(self.0))
+        write!(f, "{:08x}", u32::from(*self))
     }
 }
 

@@ -21,7 +21,6 @@
 #![warn(missing_docs)]
 
 mod activity;
-#[doc(hidden)]
 pub mod at_rest;
 #[cfg(feature = "authority")]
 mod certificate;

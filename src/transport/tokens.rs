@@ -4,6 +4,7 @@
 //! holds only BLAKE3 hashes, so a leaked file gives no access. A caller with a certificate gets its rights from its
 //! role instead.
 
+use crate::at_rest::KEY_PREFIX;
 use crate::{PeerIdentity, Role, decode_text};
 use rustls::crypto::aws_lc_rs;
 use std::{
@@ -25,7 +26,8 @@ pub fn redact_tokens(text: &str) -> Cow<'_, str> {
     const DIGITS_MIN: usize = 16;
     let (mut clean, mut copied) = (String::new(), 0);
     for (start, _) in text.match_indices(PREFIX) {
-        let secret = start + PREFIX.len();
+        // A key of `encryption.keys` is a secret, too.
+        let secret = start + if text[start..].starts_with(KEY_PREFIX) { KEY_PREFIX.len() } else { PREFIX.len() };
         let digits = text[secret..].bytes().take_while(u8::is_ascii_hexdigit).count();
         if digits >= DIGITS_MIN {
             clean.push_str(&text[copied..start]);

@@ -12,7 +12,7 @@ use meshwork_core::{
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 
-const MAGIC: &[u8; 8] = b"mwbackup";
+pub(super) const MAGIC: &[u8; 8] = b"mwbackup";
 const FORMAT: u32 = 1;
 /// A block is written once it reaches this size.
 const BLOCK: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! Reads all entries of a namespace for a backup, while the mesh serves. `format` defines the file.
+//! Reads all entries of a namespace for a backup, while the mesh serves. `format` and `encrypted` define the file.
 //!
 //! A backup is not a snapshot: each entry is read at some moment of the run. Concurrent writes and deletes may or may
 //! not be included. Restoring is part of the command line.
@@ -6,6 +6,7 @@
 //! Values are read in batches, whose replies queue up on a slow link. So the first batch is small, and the batch size
 //! then adapts to the speed of the links.
 
+pub mod encrypted;
 pub mod format;
 
 use crate::manage::namespaces;

@@ -85,8 +85,14 @@ type NodeRule = fn(&NodeStatus, SystemTime) -> Option<Finding>;
 type MeshRule = fn(&MeshStatus) -> Vec<Finding>;
 
 /// Rules for one node's own status.
-const NODE_RULES: [(&str, NodeRule); 5] =
-    [("certificate", certificate), ("disk", disk), ("memory", memory), ("memory", nearly_full), ("tokens", tokens)];
+const NODE_RULES: [(&str, NodeRule); 6] = [
+    ("certificate", certificate),
+    ("disk", disk),
+    ("memory", memory),
+    ("memory", nearly_full),
+    ("tokens", tokens),
+    ("encryption", encryption),
+];
 
 /// Rules that compare what several nodes say.
 const MESH_RULES: [(&str, MeshRule); 9] = [
@@ -152,6 +158,11 @@ fn tokens(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
         let fix = "correct the file before the node restarts; the node's log has the path and the reason";
         Finding::warning(what, fix.to_owned())
     })
+}
+
+fn encryption(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
+    let (what, fix) = super::encryption::problems(&status.stats).next()?;
+    Some(Finding::warning(format!("on {}, {what}", status.name), fix.to_owned()))
 }
 
 fn disk(status: &NodeStatus, _: SystemTime) -> Option<Finding> {

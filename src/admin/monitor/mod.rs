@@ -2,9 +2,11 @@
 //!
 //! - [`check`] applies the rules in [`findings`]; [`rollout`] decides whether it is safe to stop a node.
 //! - [`top`] and [`rates`] compute request rates and latency; [`hot_and_slow`] lists hot keys and slow requests.
-//! - [`node_stats`], [`hints`], [`network`] and [`ring`] describe the members; [`explain`] describes one key.
+//! - [`node_stats`], [`encryption`], [`hints`], [`network`] and [`ring`] describe the members.
+//! - [`explain`] describes one key.
 
 pub mod check;
+pub mod encryption;
 pub mod explain;
 pub mod findings;
 pub mod hints;

@@ -54,8 +54,18 @@ pub fn uptime(member: &MemberStatus, now: SystemTime) -> Option<Duration> {
 
 /// The figures of all members of `status`, in their order.
 pub async fn ask(mesh: &Mesh, status: &NodeStatus) -> Vec<NodeStats> {
+    of_reports(status, &reports(mesh, status).await)
+}
+
+/// The own status of each member of `status` that is not down.
+pub async fn reports(mesh: &Mesh, status: &NodeStatus) -> Vec<MemberReport> {
     let up = status.members.iter().filter(|member| member.health != "down").cloned().collect();
-    let asked = members::ask(mesh, up).await;
+    members::ask(mesh, up).await
+}
+
+/// As [`ask`], from the result of [`reports`].
+#[must_use]
+pub fn of_reports(status: &NodeStatus, asked: &[MemberReport]) -> Vec<NodeStats> {
     let now = SystemTime::now();
     let figures = |member: &MemberStatus| {
         NodeStats::of(member, asked.iter().find(|asked| asked.observed.node == member.node), now)

@@ -14,6 +14,7 @@ mod help;
 mod hints;
 mod hot_and_slow;
 mod import;
+mod key;
 mod keys;
 mod layout;
 mod namespace;
@@ -129,6 +130,9 @@ pub(crate) enum Command {
     /// Create tokens for the HTTP API, the console and Redis clients
     #[command(subcommand)]
     Token(token::TokenCommand),
+    /// Create keys that encrypt the files of nodes, and backups
+    #[command(subcommand)]
+    Key(key::KeyCommand),
     /// Choose the mesh that commands connect to by default
     #[command(subcommand)]
     Context(context::ContextCommand),
@@ -174,6 +178,7 @@ impl Command {
             Self::Upgrade(command) => block_on(upgrade::run(command, output)),
             Self::Cert(command) => cert::run(command, output),
             Self::Token(command) => token::run(command, output),
+            Self::Key(command) => key::run(command, output),
             Self::Context(command) => context::run(command, output),
             Self::Completions(args) => help::completions::completions(&args, output),
             Self::Man(args) => help::completions::man(&args, output),

@@ -7,6 +7,8 @@ use crate::error::Failure;
 use crate::output::{self, Output};
 use crate::{connect, units};
 use clap::Subcommand;
+use meshwork_admin::members::MemberReport;
+use meshwork_admin::monitor::encryption;
 use meshwork_admin::monitor::node_stats::{self, NodeStats};
 use meshwork_admin::monitor::ring;
 use meshwork_admin::rpc;
@@ -25,8 +27,11 @@ pub(crate) enum RingCommand {
 pub(crate) async fn status(args: ClientArgs, output: Output) -> Result<(), Failure> {
     let mesh = connect::connect(&args).await?;
     let status = rpc::status(&mesh).await?;
-    let figures = node_stats::ask(&mesh, &status).await;
-    output.data(&node_stats::object(&status, &figures), |_| text_of(&status, &figures, output.is_wide()))
+    let reports = node_stats::reports(&mesh, &status).await;
+    let figures = node_stats::of_reports(&status, &reports);
+    let mut object = node_stats::object(&status, &figures);
+    encryption::add_to(&mut object, &status, &reports);
+    output.data(&object, |_| text_of(&status, &figures, &reports, output.is_wide()))
 }
 
 async fn fetch(args: &ClientArgs) -> Result<NodeStatus, Failure> {
@@ -52,7 +57,7 @@ pub(crate) fn status_of(reply: ControlReply) -> Result<NodeStatus, Failure> {
     }
 }
 
-fn text_of(status: &NodeStatus, figures: &[NodeStats], wide: bool) -> String {
+fn text_of(status: &NodeStatus, figures: &[NodeStats], reports: &[MemberReport], wide: bool) -> String {
     let layout = status.layout.as_ref().map_or_else(|| "none yet".to_owned(), ToString::to_string);
     let agreed = if status.layout_agreed || status.layout.is_none() { "" } else { " (not yet agreed by all)" };
     let mut rows = vec![
@@ -79,6 +84,7 @@ fn text_of(status: &NodeStatus, figures: &[NodeStats], wide: bool) -> String {
             rows.push(("found", disk.found.clone()));
         }
     }
+    rows.extend(encryption::lines(status, reports).into_iter().map(|line| ("encryption", line)));
     format!("{}\n\n{}", output::pairs(&rows), table_of(status, figures, wide))
 }
 

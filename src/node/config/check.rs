@@ -4,6 +4,7 @@
 //! write no file.
 
 use super::{Config, Origin, quantity};
+use crate::store_key;
 use meshwork_core::{limits::SHARDS_MAX, storage::SHARD_BYTES_MAX};
 use meshwork_transport::{IdentityError, Role, Tokens, at_rest::Keys};
 use rustix::fs::Access;
@@ -81,6 +82,14 @@ impl Config {
         shards.into_iter().chain(self.unit_warnings.iter().cloned()).collect()
     }
 
+    /// Why the key file cannot be used, or does not open the store.
+    fn key_problem(&self) -> Option<String> {
+        match self.encryption_keys.as_deref().map(Keys::read).transpose() {
+            Ok(keys) => store_key::problem(&self.node.data_dir.as_ref()?.join("store"), keys.as_ref()),
+            Err(error) => Some(error.to_string()),
+        }
+    }
+
     /// All problems that would keep a node with this configuration from starting on this host. Reads files, but binds
     /// no socket.
     pub fn check(&self) -> Vec<ConfigProblem> {
@@ -147,8 +156,8 @@ impl Config {
         {
             add("resp.tokens", what);
         }
-        if let Some(Err(error)) = self.encryption_keys.as_deref().map(Keys::read) {
-            add("encryption.keys", error.to_string());
+        if let Some(what) = self.key_problem() {
+            add("encryption.keys", what);
         }
         if let Some(dir) = &self.node.data_dir
             && let Some(what) = unusable(dir)

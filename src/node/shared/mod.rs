@@ -339,6 +339,9 @@ impl Shared {
         let mut sum = ShardStats::default();
         self.heartbeats().for_each(|(_, stats)| sum.add(&stats));
         self.tokens.report(&mut sum);
+        if let Some(keyring) = &self.keyring {
+            keyring.report(&mut sum);
+        }
         sum
     }
 

@@ -8,6 +8,7 @@
 //! - A store whose sealed journals were shortened counts as damaged too. fjall silently truncates a journal at the
 //!   first unreadable byte. If fjall rejects the newest journal instead, `truncate` shortens it.
 //! - A store belongs to one node of one cluster. The record with the batch number names both.
+//! - A store is plain or encrypted as a whole (`encryption`). Callers see plain keys and values either way.
 //!
 //! fjall panics on some damaged files, so opening and reading catch panics. After an I/O error fjall is poisoned, and
 //! fails every call until `writer` reopens it.
@@ -15,15 +16,18 @@
 use super::StoreOptions;
 use super::checkpoint::{self, NumberFile};
 use super::compaction::Compaction;
+use super::encryption::RecordCipher;
 use super::health::DiskSpace;
 use super::throttle::WriteThrottle;
 use super::truncate::{self, Cut};
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Slice, compaction::Leveled, config};
 use meshwork_core::id::{ClusterId, NodeId};
+use meshwork_transport::at_rest::Keys;
 use std::{
     cell::Cell,
     fs::File,
     io,
+    ops::Bound,
     os::unix::fs::FileExt,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
@@ -61,6 +65,8 @@ const RECORD: u8 = b'r';
 /// The key of the record with the batch number and the store's owner.
 const MARK: &[u8] = b"m";
 const MARK_FORMAT: u8 = 1;
+/// The format of that record in an encrypted store. An older version rejects it, and does not take the store for empty.
+const MARK_FORMAT_ENCRYPTED: u8 = 2;
 
 /// The owner of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +105,8 @@ pub(crate) fn value(value: &[u8]) -> Slice {
 /// The open store. Dropping it closes the store.
 pub(crate) struct Engine {
     records: Keyspace,
+    /// `None`: the store is plain.
+    cipher: Option<Arc<RecordCipher>>,
     owner: StoreOwner,
     /// The number of the last committed batch.
     number: u64,
@@ -118,15 +126,26 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Opens the store in `directory`, or creates one.
-    pub(crate) fn open(directory: &Path, options: &StoreOptions, owner: StoreOwner) -> Result<Self, EngineError> {
-        guarded(|| Self::open_unguarded(directory, options, owner))
+    /// Opens the store in `directory`, or creates one. With `keys` a new store is encrypted, and a plain one stays plain.
+    pub(crate) fn open(
+        directory: &Path,
+        options: &StoreOptions,
+        owner: StoreOwner,
+        keys: Option<&Keys>,
+    ) -> Result<Self, EngineError> {
+        let cipher = RecordCipher::of_store(directory, keys)?.map(Arc::new);
+        guarded(|| Self::open_unguarded(directory, options, owner, cipher.as_ref()))
     }
 
-    fn open_unguarded(directory: &Path, options: &StoreOptions, owner: StoreOwner) -> Result<Self, EngineError> {
+    fn open_unguarded(
+        directory: &Path,
+        options: &StoreOptions,
+        owner: StoreOwner,
+        cipher: Option<&Arc<RecordCipher>>,
+    ) -> Result<Self, EngineError> {
         truncate::forget(directory).map_err(|error| system(&error))?;
         let journals = Journals::look(directory).map_err(|error| system(&error))?;
-        let error = match Self::open_database(directory, options, owner, &journals) {
+        let error = match Self::open_database(directory, options, owner, &journals, cipher) {
             Err(error @ EngineError::Damaged(_)) => error,
             opened => return opened,
         };
@@ -134,7 +153,7 @@ impl Engine {
         else {
             return Err(error);
         };
-        match Self::open_database(directory, options, owner, &journals) {
+        match Self::open_database(directory, options, owner, &journals, cipher) {
             Ok(mut log) => {
                 log.cut = cut.bytes;
                 cut.keep();
@@ -152,8 +171,9 @@ impl Engine {
         options: &StoreOptions,
         owner: StoreOwner,
         journals: &Journals,
+        cipher: Option<&Arc<RecordCipher>>,
     ) -> Result<Self, EngineError> {
-        guarded(|| Self::open_database_unguarded(directory, options, owner, journals))
+        guarded(|| Self::open_database_unguarded(directory, options, owner, journals, cipher))
     }
 
     fn open_database_unguarded(
@@ -161,6 +181,7 @@ impl Engine {
         options: &StoreOptions,
         owner: StoreOwner,
         journals: &Journals,
+        cipher: Option<&Arc<RecordCipher>>,
     ) -> Result<Self, EngineError> {
         let mark = NumberFile::open(&checkpoint::synced(directory)).map_err(|error| system(&error))?;
         let database = Database::builder(directory)
@@ -174,6 +195,7 @@ impl Engine {
         let records = database.keyspace("records", || settings(directory)).map_err(failure)?;
         let mut log = Self {
             records,
+            cipher: cipher.cloned(),
             owner,
             number: 0,
             synced: 0,
@@ -187,7 +209,7 @@ impl Engine {
         };
         match log.records.get(MARK).map_err(failure)? {
             Some(stored) => {
-                let (number, stored) = read_mark(&stored)?;
+                let (number, stored) = read_mark(&stored, log.mark_format())?;
                 if stored != owner {
                     return Err(EngineError::Foreign(format!(
                         "node {} of cluster {:032x}",
@@ -214,6 +236,15 @@ impl Engine {
         log.database.persist(PersistMode::SyncAll).map_err(failure)?;
         log.note_synced();
         Ok(log)
+    }
+
+    fn mark_format(&self) -> u8 {
+        if self.cipher.is_some() { MARK_FORMAT_ENCRYPTED } else { MARK_FORMAT }
+    }
+
+    /// The cipher of an encrypted store.
+    pub(super) fn cipher(&self) -> Option<&RecordCipher> {
+        self.cipher.as_deref()
     }
 
     /// Bytes of damaged, unsynced writes that were cut off when this was opened.
@@ -261,6 +292,10 @@ impl Engine {
                 batch = batch.durability(Some(PersistMode::SyncData));
             }
             for (key, value) in writes {
+                let (key, value) = match &self.cipher {
+                    Some(cipher) => cipher.seal(&key, value.as_deref()),
+                    None => (key, value),
+                };
                 length += (key.len() + value.as_ref().map_or(0, |value| value.len()) + ENTRY_BYTES) as u64;
                 match value {
                     Some(value) => batch.insert(&self.records, key, value),
@@ -270,7 +305,7 @@ impl Engine {
                     }
                 }
             }
-            batch.insert(&self.records, MARK, mark_bytes(number, self.owner));
+            batch.insert(&self.records, MARK, mark_bytes(self.mark_format(), number, self.owner));
             batch.commit().map_err(failure)?;
             self.number = number;
             self.filled += length;
@@ -280,6 +315,12 @@ impl Engine {
             }
             Ok(())
         })
+    }
+
+    /// Commits and syncs an empty batch with a number above `number`, so that this store can replace another one.
+    pub(super) fn continue_after(&mut self, number: u64) -> Result<(), EngineError> {
+        self.number = self.number.max(number);
+        self.commit(std::iter::empty(), true)
     }
 
     /// Syncs all committed batches, and updates the checkpoint.
@@ -320,6 +361,16 @@ impl Engine {
     /// Size of the tables on disk, without the journals.
     pub(crate) fn table_bytes(&self) -> u64 {
         self.records.disk_space()
+    }
+
+    /// The number of records, including overwritten and removed ones that no merge has dropped yet.
+    pub(super) fn approximate_len(&self) -> u64 {
+        self.records.approximate_len() as u64
+    }
+
+    /// Whether a major compaction is running.
+    pub(super) fn is_merging(&self) -> bool {
+        self.reclaim.is_merging()
     }
 
     /// Reclaims the disk space of removed records; see `compaction`. Call it periodically under a light write load. The
@@ -366,9 +417,27 @@ impl Engine {
         self.reclaim.replaced(count);
     }
 
-    /// A snapshot of all records in key order. Writes may continue during the scan.
+    /// A snapshot of all records by kind; in a plain store, in key order. Writes may continue during the scan.
     pub(crate) fn scan(&self) -> Scan {
-        Scan(self.records.iter())
+        Scan(self.records.iter(), self.cipher.clone())
+    }
+
+    /// As `scan`, for the records of a plain store whose keys are above `last`.
+    pub(super) fn scan_after(&self, last: Option<&Slice>) -> Scan {
+        let from = last.cloned().map_or(Bound::Unbounded, Bound::Excluded);
+        Scan(self.records.range::<Slice, _>((from, Bound::Unbounded)), self.cipher.clone())
+    }
+
+    /// The value of one record, by the core's key.
+    #[cfg(test)]
+    pub(super) fn get(&self, core_key: &[u8]) -> Result<Option<Slice>, EngineError> {
+        guarded(|| {
+            let key = key(core_key);
+            let Some(cipher) = &self.cipher else { return self.records.get(key).map_err(failure) };
+            let stored_key = cipher.stored_key(&key);
+            let Some(stored) = self.records.get(&stored_key).map_err(failure)? else { return Ok(None) };
+            Ok(cipher.open(&stored_key, &stored)?.map(|(_, value)| value))
+        })
     }
 
     /// Waits until all sealed buffers are flushed to tables.
@@ -405,7 +474,7 @@ impl std::fmt::Debug for Engine {
 }
 
 /// An iterator over all records. It verifies the checksum of every block.
-pub(crate) struct Scan(fjall::Iter);
+pub(crate) struct Scan(fjall::Iter, Option<Arc<RecordCipher>>);
 
 impl Scan {
     /// The next records, of about `bytes` in total. An empty result ends the scan.
@@ -417,7 +486,11 @@ impl Scan {
             {
                 let (key, value) = record.into_inner().map_err(failure)?;
                 // Skips the owner's record, and any metadata that a newer version adds.
-                if key.first() == Some(&RECORD) {
+                let record = match &self.1 {
+                    Some(cipher) => cipher.open(&key, &value)?,
+                    None => (key.first() == Some(&RECORD)).then_some((key, value)),
+                };
+                if let Some((key, value)) = record {
                     length += key.len() + value.len();
                     records.push((key, value));
                 }
@@ -507,21 +580,24 @@ pub(super) fn system(error: &io::Error) -> EngineError {
     }
 }
 
-fn mark_bytes(number: u64, owner: StoreOwner) -> [u8; 41] {
-    let mut bytes = [MARK_FORMAT; 41];
+fn mark_bytes(format: u8, number: u64, owner: StoreOwner) -> [u8; 41] {
+    let mut bytes = [format; 41];
     bytes[1..17].copy_from_slice(&owner.cluster.0.to_be_bytes());
     bytes[17..33].copy_from_slice(&owner.node.0.to_be_bytes());
     bytes[33..].copy_from_slice(&number.to_be_bytes());
     bytes
 }
 
-fn read_mark(bytes: &[u8]) -> Result<(u64, StoreOwner), EngineError> {
+fn read_mark(bytes: &[u8], expected_format: u8) -> Result<(u64, StoreOwner), EngineError> {
     let unknown = || EngineError::Damaged("the mark of its owner is not known to this version".to_owned());
     let (format, rest) = bytes.split_first().ok_or_else(unknown)?;
     let (cluster, rest) = rest.split_first_chunk().ok_or_else(unknown)?;
     let (node, rest) = rest.split_first_chunk().ok_or_else(unknown)?;
     let number = rest.try_into().map_err(|_| unknown())?;
-    if *format != MARK_FORMAT {
+    if (*format, expected_format) == (MARK_FORMAT_ENCRYPTED, MARK_FORMAT) {
+        return Err(EngineError::Damaged("it is encrypted, and the file with its data key is missing".to_owned()));
+    }
+    if *format != expected_format {
         return Err(unknown());
     }
     let owner =

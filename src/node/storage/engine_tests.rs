@@ -7,7 +7,7 @@ const OWNER: StoreOwner = StoreOwner { cluster: ClusterId(3), node: NodeId(5) };
 const OPTIONS: StoreOptions = StoreOptions { cache: 1 << 20, queue: 1 << 20, sync_every: Duration::from_secs(1) };
 
 fn open(dir: &Path) -> Result<Engine, EngineError> {
-    Engine::open(&dir.join("store"), &OPTIONS, OWNER)
+    Engine::open(&dir.join("store"), &OPTIONS, OWNER, None)
 }
 
 fn put(log: &mut Engine, name: &str, bytes: &[u8]) {
@@ -84,7 +84,7 @@ fn the_store_of_another_node_is_not_taken() {
     put(&mut log, "a", b"1");
     close(log);
     let other = StoreOwner { node: NodeId(6), ..OWNER };
-    let error = Engine::open(&dir.path().join("store"), &OPTIONS, other).unwrap_err();
+    let error = Engine::open(&dir.path().join("store"), &OPTIONS, other, None).unwrap_err();
     assert!(matches!(error, EngineError::Foreign(_)), "{error}");
 }
 

@@ -21,6 +21,7 @@ mod atomic_file;
 mod checkpoint;
 mod coalesce;
 mod compaction;
+mod encryption;
 mod engine;
 mod health;
 pub(crate) mod identity;
@@ -42,6 +43,7 @@ pub(crate) use queue::Writes;
 pub(crate) use recovery::{Recovery, RecoveryMessage, RecoveryResult, fill};
 pub(crate) use writer::Writer;
 
+use crate::keyring::Keyring;
 use crate::shared::{Shared, message::WorkerMessage};
 use meshwork_core::wire::control::DiskStatus;
 use queue::{Queue, ShardBatch};
@@ -49,7 +51,10 @@ use rustix::{fs::Access, io::Errno};
 use shutdown::WriterShutdown;
 use std::{
     path::PathBuf,
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -64,12 +69,14 @@ pub(crate) struct StoreOptions {
     pub(crate) sync_every: Duration,
 }
 
-/// The directory, options and owner of the store.
+/// The directory, options, owner and keys of the store.
 #[derive(Clone, Debug)]
 pub(crate) struct StoreLocation {
     pub(crate) data_dir: PathBuf,
     pub(crate) options: StoreOptions,
     pub(crate) owner: StoreOwner,
+    /// `None`: the store is not encrypted.
+    pub(crate) keyring: Option<Arc<Keyring>>,
 }
 
 impl StoreLocation {

@@ -1,4 +1,4 @@
-//! Keeps the data directory private to the node's user: the store holds values in plain text.
+//! Keeps the data directory private to the node's user: the store may hold values in plain text.
 
 use std::{
     fs::{self, DirBuilder, Permissions},

@@ -14,7 +14,8 @@
 use super::engine::{self, Engine, EngineError, core_key};
 use super::health::{add, get, set};
 use super::meta::aside;
-use super::{Disk, StoreLocation, checkpoint};
+use super::{Disk, StoreLocation, checkpoint, encryption};
+use crate::{keyring::STORE, store_key};
 use fjall::Slice;
 use meshwork_core::{
     config::ShardConfig,
@@ -22,6 +23,7 @@ use meshwork_core::{
     namespace::Ack,
     shard::Shard,
 };
+use meshwork_transport::at_rest::KeyId;
 use std::{
     io,
     path::PathBuf,
@@ -106,7 +108,18 @@ pub(crate) fn fill(
 
 impl StoreLocation {
     pub(super) fn open(&self) -> Result<Engine, EngineError> {
-        Engine::open(&self.store(), &self.options, self.owner)
+        encryption::roll_back(self).map_err(|error| EngineError::Refused(error.to_string()))?;
+        let keys = self.keyring.as_ref().map(|keyring| keyring.keys());
+        let opened = Engine::open(&self.store(), &self.options, self.owner, keys.as_deref());
+        if let (Some(keyring), Ok(wrapped)) = (&self.keyring, store_key::read(&self.store())) {
+            keyring.set_used(STORE, wrapped.as_ref().map(KeyId::of));
+        }
+        if opened.is_ok()
+            && let Err(error) = encryption::remove_staging(&self.data_dir)
+        {
+            tracing::warn!(%error, "store.encrypting in node.data_dir cannot be deleted; delete it by hand");
+        }
+        opened
     }
 
     /// Renames the store, so that an operator can inspect it later. Returns its new path.

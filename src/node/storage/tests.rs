@@ -16,7 +16,12 @@ const NOW: Now = Now { mono: Mono(0), wall: Wall(1_700_000_000_000) };
 
 fn location(dir: &Path) -> StoreLocation {
     let options = StoreOptions { cache: 1 << 20, queue: 1 << 20, sync_every: Duration::from_secs(1) };
-    StoreLocation { data_dir: dir.to_owned(), options, owner: StoreOwner { cluster: CLUSTER, node: NodeId(5) } }
+    StoreLocation {
+        data_dir: dir.to_owned(),
+        options,
+        owner: StoreOwner { cluster: CLUSTER, node: NodeId(5) },
+        keyring: None,
+    }
 }
 
 /// An entry as core stores it, and the shard of two that it belongs to.

@@ -9,6 +9,7 @@
 //! before it deletes its input. So part of the disk is a reserve (`DiskSpace::reserve`). While only the reserve is
 //! left, the thread stores just removals, tombstones, and the watermarks that removals rely on.
 
+use super::encryption::StoreEncryption;
 use super::engine::{self, Engine, EngineError};
 use super::health::{DiskSpace, StoreStats, add, get, set};
 use super::queue::{self, DeferredRemovals, ShardBatch};
@@ -86,6 +87,8 @@ pub(crate) struct Writer {
     /// Bytes of the store's tables.
     tables: u64,
     deferred: DeferredRemovals,
+    /// `None`: the node has no keys.
+    encryption: Option<StoreEncryption>,
     /// Holds the lock of the directory. It must drop last, so that the store is closed before another start can open
     /// it.
     identity: Arc<NodeIdentity>,
@@ -114,6 +117,7 @@ impl Writer {
             number: recovery.log.as_ref().map_or(0, Engine::number),
             state: if recovery.log.is_some() { State::Healthy } else { State::Broken { again: Some(now + BACKOFF.0) } },
             tables: recovery.log.as_ref().map_or(0, Engine::table_bytes),
+            encryption: StoreEncryption::of(&recovery.location),
             recovery,
             pause: BACKOFF.0,
             failed: None,
@@ -150,9 +154,14 @@ impl Writer {
             {
                 thread::sleep(pause);
             }
-            let (taken, over) = self.store.queue.take(BATCH_BYTES, MAINTAIN_EVERY);
+            let (taken, over) = self.store.queue.take(BATCH_BYTES, self.next_rewrite_step().unwrap_or(MAINTAIN_EVERY));
             if !taken.is_empty() {
                 self.keep(taken);
+            }
+            if self.next_rewrite_step().is_some()
+                && self.encryption.as_mut().is_some_and(|encryption| encryption.step(&mut self.recovery.log))
+            {
+                self.reopen();
             }
             if self.maintained.elapsed() >= MAINTAIN_EVERY {
                 self.maintain();
@@ -176,8 +185,20 @@ impl Writer {
         self.store.synced.store(true, Ordering::Release);
         // Closing waits for running merges. The process may exit before they end.
         if let Some(log) = self.recovery.log.take() {
-            engine::close(log);
+            self.close(log);
         }
+    }
+
+    fn close(&mut self, log: Engine) {
+        if let Some(encryption) = &mut self.encryption {
+            encryption.on_closed();
+        }
+        engine::close(log);
+    }
+
+    /// When the rewrite of a plain store continues; `None`: none is running, or the node stops.
+    fn next_rewrite_step(&self) -> Option<Duration> {
+        self.encryption.as_ref()?.next_step_in().filter(|_| !self.shared.is_closed())
     }
 
     /// Commits the taken writes, and reports success or failure to their shards.
@@ -209,6 +230,9 @@ impl Writer {
                 // A merge may use the last free space at any time. If the batch fails, its removals wait for the next
                 // one.
                 let again = if is_low { merged.clone() } else { queue::freeing(&merged) };
+                if let Some(encryption) = &mut self.encryption {
+                    encryption.mirror(&merged);
+                }
                 let begun = Instant::now();
                 let kept = self.store.disk.watched(|| log.commit(merged.into_iter(), sync));
                 let figures = &self.store.disk.figures;
@@ -274,6 +298,11 @@ impl Writer {
                 }
             }
         }
+        if let Some(encryption) = &mut self.encryption {
+            let space = DiskSpace::of(&self.recovery.location.data_dir);
+            let room = space.map_or(u64::MAX, |space| space.free.saturating_sub(space.enough(self.tables)));
+            encryption.maintain(self.recovery.log.as_ref(), room);
+        }
         if self.sized.is_none_or(|sized| sized.elapsed() >= SIZE_EVERY) {
             self.sized = Some(self.maintained);
             let figures = &self.store.disk.figures;
@@ -288,8 +317,9 @@ impl Writer {
             } else {
                 (space.enough(self.tables), compaction::DISK_BYTES_MIN)
             };
+            let is_rewriting = self.encryption.as_ref().and_then(StoreEncryption::next_step_in).is_some();
             let reclaimed = match &mut self.recovery.log {
-                Some(log) if is_quiet && space.free >= FREE_BYTES_MIN => {
+                Some(log) if is_quiet && !is_rewriting && space.free >= FREE_BYTES_MIN => {
                     log.reclaim(space.free.saturating_sub(spared), least, &self.identity)
                 }
                 Some(_) | None => Ok(()),
@@ -362,7 +392,7 @@ impl Writer {
         }
         self.failed = Some(now);
         if let Some(log) = self.recovery.log.take() {
-            engine::close(log);
+            self.close(log);
         }
         self.break_until(error, true);
     }
@@ -398,10 +428,12 @@ impl Writer {
                 self.number = log.number();
                 self.tables = log.table_bytes();
                 self.recovery.log = Some(log);
-                self.state = State::Healthy;
+                // The end of a rewrite also reopens the store.
+                if matches!(std::mem::replace(&mut self.state, State::Healthy), State::Broken { .. }) {
+                    add(self.store.disk.figures.reopened(), 1);
+                    tracing::info!("the store is open again: durable writes are taken");
+                }
                 self.store.disk.set_trouble(None);
-                add(self.store.disk.figures.reopened(), 1);
-                tracing::info!("the store is open again: durable writes are taken");
                 self.check_free_space();
                 self.store_late_removals();
             }

@@ -13,6 +13,7 @@ use crate::worker::Worker;
 use crate::worker::links::LinkId;
 use crate::worker::outbox::DialTarget;
 use meshwork_core::{
+    features::Feature,
     id::{NamespaceId, NodeId},
     input::{Caller, NodeInput, PeerShard},
     namespace::Namespace,
@@ -175,6 +176,9 @@ impl ControlPlane {
         self.news = true;
         if let Some(store) = shared.store.as_ref().filter(|_| self.node.has_resynced()) {
             store.on_resynced();
+        }
+        if let Some(keyring) = &shared.keyring {
+            keyring.set_may_rewrite(self.node.is_on(Feature::EncryptedStore));
         }
         let config = shared.config.borrow().clone();
         if !Arc::ptr_eq(&config, &self.config) {

@@ -1,5 +1,6 @@
-//! Certificates, rights, secrets and malformed input.
+//! Certificates, rights, secrets, encryption at rest and malformed input.
 
+mod at_rest;
 mod ca_rotation;
 mod every_path;
 mod guarded;

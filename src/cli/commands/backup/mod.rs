@@ -11,8 +11,9 @@ use crate::output::Output;
 use crate::{connect, units};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use meshwork_admin::backup::{Source, format::Writer};
+use meshwork_admin::backup::{Source, encrypted::FileWriter, format::Writer};
 use meshwork_client::{Mesh, Profile};
+use meshwork_transport::at_rest::Keys;
 pub(crate) use restore::{RestoreArgs, restore};
 use serde::Serialize;
 use std::{
@@ -31,6 +32,9 @@ pub(crate) struct BackupArgs {
     namespace: String,
     /// The file to write; an existing backup is replaced only when the new one is complete
     file: PathBuf,
+    /// Encrypt the backup with the first key of this key file, which `meshwork key add` writes
+    #[arg(long, value_name = "FILE")]
+    keys: Option<PathBuf>,
     /// Count the entries, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -47,12 +51,19 @@ struct Done {
     entries: u64,
     /// The size of the file.
     bytes: u64,
+    /// The id of the key that encrypts the file.
+    key: Option<String>,
     dry_run: bool,
 }
 
 /// Connects with the batch profile, whose calls outlast the restart of a node.
 async fn connect(args: &ClientArgs) -> Result<Mesh, Failure> {
     connect::Connector::new(args, Profile::batch())?.connect().await
+}
+
+/// Reads the file of `--keys`.
+fn read_keys(file: Option<&Path>) -> Result<Option<Keys>, Failure> {
+    file.map(Keys::read).transpose().map_err(Failure::usage)
 }
 
 /// A progress bar on stderr; hidden without a terminal.
@@ -67,6 +78,10 @@ fn progress(output: Output, total: u64, template: &str) -> ProgressBar {
 /// `meshwork backup`.
 pub(crate) async fn backup(args: BackupArgs, output: Output) -> Result<(), Failure> {
     let target = target(&args.file)?;
+    let keys = read_keys(args.keys.as_deref())?;
+    if args.keys.as_ref().is_some_and(|keys| std::fs::canonicalize(keys).is_ok_and(|keys| keys == target)) {
+        return Err(Failure::usage("the backup would overwrite its own key file").next("name another file"));
+    }
     let mesh = connect(&args.client).await?;
     let source = Source::open(&mesh, &args.namespace, READ_BYTES_MAX).await?;
     let total = mesh.namespace(&args.namespace).count().await.map_err(connect::failure)?;
@@ -74,11 +89,12 @@ pub(crate) async fn backup(args: BackupArgs, output: Output) -> Result<(), Failu
         (total, 0)
     } else {
         let bar = progress(output, total, "{bar:30} {human_pos} of about {human_len} entries, {per_sec}, {eta} left");
-        let written = write(source, &target, &bar).await;
+        let written = write(source, &target, keys.as_ref(), &bar).await;
         bar.finish_and_clear();
         written?
     };
-    let done = Done { namespace: args.namespace, file: args.file, entries, bytes, dry_run: args.dry_run };
+    let key = keys.map(|keys| keys.active().to_string());
+    let done = Done { namespace: args.namespace, file: args.file, entries, bytes, key, dry_run: args.dry_run };
     if output.is_json() {
         return output.data(&done, |_| String::new());
     }
@@ -86,7 +102,8 @@ pub(crate) async fn backup(args: BackupArgs, output: Output) -> Result<(), Failu
     output.say(if done.dry_run {
         format!("{name} has about {}, which would be written to {file}", counted(entries))
     } else {
-        format!("wrote {} of {name} to {file} ({})", counted(entries), units::bytes(bytes))
+        let encrypted = done.key.as_ref().map_or_else(String::new, |key| format!(", encrypted with the key {key}"));
+        format!("wrote {} of {name} to {file} ({}{encrypted})", counted(entries), units::bytes(bytes))
     });
     Ok(())
 }
@@ -127,20 +144,24 @@ fn open(path: &Path) -> Result<File, Failure> {
     Ok(file)
 }
 
-async fn write(mut source: Source, file: &Path, bar: &ProgressBar) -> Result<(u64, u64), Failure> {
+async fn write(mut source: Source, file: &Path, keys: Option<&Keys>, bar: &ProgressBar) -> Result<(u64, u64), Failure> {
     let path = partial(file);
     let failed = |error: io::Error| {
         Failure::file(&path, &error).next("free some room or choose another disk, then start the backup again")
     };
     let out = open(&path)?;
     let written = async {
-        let mut writer = Writer::new(BufWriter::new(out), &source.header).map_err(failed)?;
+        let out = FileWriter::new(BufWriter::new(out), keys).map_err(failed)?;
+        let mut writer = Writer::new(out, &source.header).map_err(failed)?;
         while let Some(entries) = source.next().await.map_err(connect::failure)? {
             entries.iter().try_for_each(|entry| writer.add(entry)).map_err(failed)?;
             bar.set_position(writer.entries);
         }
         let entries = writer.entries;
-        let out = writer.end().and_then(|out| out.into_inner().map_err(io::IntoInnerError::into_error));
+        let out = writer
+            .end()
+            .and_then(FileWriter::end)
+            .and_then(|out| out.into_inner().map_err(io::IntoInnerError::into_error));
         let out = out.map_err(failed)?;
         out.sync_all().map_err(failed)?;
         let bytes = out.metadata().map_err(failed)?.len();

@@ -2,7 +2,7 @@
 //!
 //! It is safe to run again after an interruption: existing keys are kept, unless `--replace` is given.
 
-use super::{connect, counted, progress};
+use super::{connect, counted, progress, read_keys};
 use crate::args::ChangeArgs;
 use crate::bulk_parts::Filling;
 use crate::bulk_write::{Outcome, Target, Value};
@@ -10,10 +10,12 @@ use crate::error::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
 use futures_util::{StreamExt, stream};
+use meshwork_admin::backup::encrypted::{self, FileReader, OpenError};
 use meshwork_admin::backup::format::{Content, Entry, FormatError, Header, OwnedField, Reader};
 use meshwork_admin::manage::namespaces;
 use meshwork_client::{ClientControl, ControlReply, Error, ErrorKind, Mesh, NamespaceSettings};
 use meshwork_core::value::{End, Field, Kind, ListChange, Mutation, MutationOp, PutCondition, Registers, StreamChange};
+use meshwork_transport::at_rest::Keys;
 use serde::Serialize;
 use std::{
     fs::File,
@@ -38,6 +40,9 @@ pub(crate) struct RestoreArgs {
     /// Overwrite existing keys instead of keeping them
     #[arg(long)]
     replace: bool,
+    /// The key file for an encrypted backup; any of its keys may fit
+    #[arg(long, value_name = "FILE")]
+    keys: Option<PathBuf>,
     #[command(flatten)]
     client: ChangeArgs,
 }
@@ -67,10 +72,11 @@ fn wrong(path: &Path, wrong: FormatError) -> Failure {
         FormatError::NoBackup => {
             Failure::usage(format!("{file} is no backup")).next("name a file that `meshwork backup` wrote")
         }
-        FormatError::Newer(format) => {
-            Failure::usage(format!("{file} has the format {format}, and this version reads 1"))
-                .next("restore it with the version that wrote it")
-        }
+        FormatError::Newer(format) => Failure::usage(format!(
+            "{file} has the format {format}, and this version reads up to {}",
+            encrypted::FORMAT
+        ))
+        .next("restore it with the version that wrote it"),
         FormatError::Damaged(good) => Failure::new(
             Exit::Failed,
             format!("{file} is damaged or was cut off after {good} bytes: nothing was restored"),
@@ -80,19 +86,32 @@ fn wrong(path: &Path, wrong: FormatError) -> Failure {
     }
 }
 
-fn open(path: &Path) -> Result<Reader<BufReader<File>>, Failure> {
+/// Opens the file, and returns whether it is encrypted.
+fn open(path: &Path, keys: Option<&Keys>) -> Result<(Reader<FileReader<BufReader<File>>>, bool), Failure> {
     let file = File::open(path).map_err(|error| Failure::file(path, &error).next("check the name of the file"))?;
-    Reader::new(BufReader::new(file)).map_err(|error| wrong(path, error))
+    let file = FileReader::new(BufReader::new(file), keys).map_err(|error| match error {
+        OpenError::Format(error) => wrong(path, error),
+        OpenError::NeedsKey(id) => {
+            let lacks = if keys.is_some() { ", which the key file lacks" } else { "" };
+            Failure::usage(format!("{} is encrypted with the key {id}{lacks}: nothing was restored", path.display()))
+                .next("pass --keys with a key file that has this key")
+        }
+    })?;
+    let is_encrypted = file.is_encrypted();
+    Ok((Reader::new(file).map_err(|error| wrong(path, error))?, is_encrypted))
 }
 
 /// Verifies the file. Returns its header, the number of entries, and the number of expired entries.
-fn check(path: &Path, output: Output) -> Result<(Header, u64, u64), Failure> {
+fn check(path: &Path, keys: Option<&Keys>, output: Output) -> Result<(Header, u64, u64), Failure> {
     // The file is read twice, so that a damaged one is not restored in part. A pipe can be read only once.
     if std::fs::metadata(path).is_ok_and(|file| !file.is_file()) {
         return Err(Failure::usage(format!("{} is not a regular file", path.display()))
             .next("write the backup into a file first: gunzip -c users.gz > users.backup"));
     }
-    let mut reader = open(path)?;
+    let (mut reader, is_encrypted) = open(path, keys)?;
+    if keys.is_some() && !is_encrypted {
+        output.say(format!("warning: {} is not encrypted, so the keys do not prove its origin", path.display()));
+    }
     let length = std::fs::metadata(path).map_or(0, |file| file.len());
     let bar = progress(output, length, "{bar:30} {bytes} of {total_bytes} checked");
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
@@ -111,7 +130,8 @@ fn check(path: &Path, output: Output) -> Result<(Header, u64, u64), Failure> {
 
 /// `meshwork restore`.
 pub(crate) async fn restore(args: RestoreArgs, output: Output) -> Result<(), Failure> {
-    let (header, entries, expired) = check(&args.file, output)?;
+    let keys = read_keys(args.keys.as_deref())?;
+    let (header, entries, expired) = check(&args.file, keys.as_ref(), output)?;
     let name = args.namespace.unwrap_or_else(|| header.namespace.name.clone());
     let mesh = connect(&args.client).await?;
     let there = namespaces::all(&mesh).await?.into_iter().find(|namespace| namespace.name == name);
@@ -128,7 +148,7 @@ pub(crate) async fn restore(args: RestoreArgs, output: Output) -> Result<(), Fai
     let target = Target::new(&mesh, &settings, !args.replace, false).retry_for(RETRY_FOR).with_features(&mesh).await?;
     let clock_offset = clock_offset(&mesh).await;
     let bar = progress(output, entries, "{bar:30} {human_pos} of {human_len} entries, {per_sec}, {eta} left");
-    let mut reader = open(&args.file)?;
+    let (mut reader, _) = open(&args.file, keys.as_ref())?;
     let (mut reason, mut unfinished) = (None, None::<Filling<'_>>);
     while let Some(block) = reader.block().map_err(|error| wrong(&args.file, error))? {
         // The parts of a large collection are written in order, and all other entries concurrently.

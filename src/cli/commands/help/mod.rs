@@ -23,7 +23,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         &["status", "check", "top", "hot", "slow", "largest", "hints", "explain", "support-bundle", "bench"],
     ),
     ("Manage nodes", &["node", "ring", "plan", "layout", "upgrade"]),
-    ("Set up access", &["cert", "token", "context"]),
+    ("Set up access", &["cert", "token", "key", "context"]),
     ("About this program", &["completions", "man", "version"]),
 ];
 
