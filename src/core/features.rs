@@ -55,11 +55,15 @@ pub enum Feature {
     /// A write may name its expiry as a point in time, and streams record the coordinator's time. Other nodes get a
     /// TTL instead, and whole streams in place of patches.
     ExactTimes,
+    /// With an SSD tier, a durable namespace may be larger than memory. An older version could not restore its store.
+    LargeStores,
+    /// A node with `encryption.keys` rewrites its plain store. An older version would set the result aside as damaged.
+    EncryptedStore,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -71,6 +75,8 @@ impl Feature {
         Self::FieldExpiry,
         Self::LargeCollections,
         Self::ExactTimes,
+        Self::LargeStores,
+        Self::EncryptedStore,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -87,6 +93,8 @@ impl Feature {
             Self::FieldExpiry => "field-expiry",
             Self::LargeCollections => "large-collections",
             Self::ExactTimes => "exact-times",
+            Self::LargeStores => "large-stores",
+            Self::EncryptedStore => "encrypted-store",
         }
     }
 
@@ -301,11 +309,13 @@ mod tests {
         let newer = names(&[
             "channels",
             "early-collection",
+            "encrypted-store",
             "exact-times",
             "field-expiry",
             "forgotten-nodes",
             "from-the-future",
             "large-collections",
+            "large-stores",
             "namespace-limits",
             "namespace-settings",
             "streams",

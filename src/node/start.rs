@@ -10,10 +10,11 @@
 //! A failed start ends all its threads and closes all its sockets. A damaged store does not fail the start.
 
 use crate::clock::Clocks;
-use crate::config::{Config, format_bytes};
+use crate::config::{Config, ConfigProblem, format_bytes};
 use crate::error::{IdentityError, StartError};
 use crate::handle::NodeHandle;
 use crate::http::HttpServer;
+use crate::keyring::Keyring;
 use crate::shared::{Addresses, Shared, Stopped};
 use crate::storage::identity::{self, NodeIdentity};
 use crate::storage::{
@@ -111,6 +112,8 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     // The watch starts before the files are read, so that it misses no change.
     let certificates = IdentityWatch::new(config.tls.files.clone(), WATCH_EVERY);
     let certificate = config.identity()?;
+    let keyring = config.encryption_keys.as_deref().map(Keyring::open).transpose();
+    let keyring = keyring.map_err(|error| key_problem(&config, error.to_string()))?.map(Arc::new);
     // A data directory keeps its cluster id, even if the order of the CAs in the file has changed.
     let known = config.node.data_dir.as_deref().and_then(identity::cluster_of);
     let cluster_id = known.filter(|known| certificate.is_of(*known)).unwrap_or_else(|| certificate.cluster_id());
@@ -128,7 +131,7 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     let advertise = discovery::advertised(&config, listen, &seeds)?;
     let seeds = discovery::to_dial(seeds, listen);
 
-    let disk = open_disk(&config, StoreOwner { cluster: cluster_id, node: identity.node })?;
+    let disk = open_disk(&config, StoreOwner { cluster: cluster_id, node: identity.node }, keyring.clone())?;
     let cluster = ClusterConfig {
         id: cluster_id,
         name: config.cluster.name.clone(),
@@ -167,7 +170,8 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     };
     let store = disk.as_ref().map(|disk| disk.store.clone());
     let status = node.status(now);
-    let shared = Arc::new(Shared::new(cluster.id, config.clone(), node.hello(), addresses, clocks, status, store));
+    let shared = Shared::new(cluster.id, config.clone(), node.hello(), addresses, clocks, status, store);
+    let shared = Arc::new(shared.with_keyring(keyring));
     shared.set_certificate_expiry(certificate.expires_at());
     let memory = config.memory.bytes();
     let warning = opened.iter().find_map(|opened| opened.sockets.warning());
@@ -222,6 +226,11 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     Ok(handle)
 }
 
+fn key_problem(config: &Config, what: String) -> StartError {
+    let name = "encryption.keys";
+    StartError::Config(vec![ConfigProblem { name, origin: config.origin(name), what }])
+}
+
 /// Logs the start of the node, and warnings about its setup.
 fn log_started(node: NodeId, name: &str, zone: &str, addresses: Addresses, memory: u64, sockets: Option<String>) {
     let http = addresses.http.map_or_else(|| "off".to_owned(), |http| http.to_string());
@@ -245,7 +254,7 @@ struct Disk {
     restored: Option<Vec<u8>>,
 }
 
-fn open_disk(config: &Config, owner: StoreOwner) -> Result<Option<Disk>, StartError> {
+fn open_disk(config: &Config, owner: StoreOwner, keyring: Option<Arc<Keyring>>) -> Result<Option<Disk>, StartError> {
     let Some(data_dir) = config.node.data_dir.clone() else { return Ok(None) };
     let path = data_dir.join("mesh.meta");
     let (meta, found) = MetaFile::open(&data_dir).map_err(|source| IdentityError::File { path, source })?;
@@ -262,7 +271,7 @@ fn open_disk(config: &Config, owner: StoreOwner) -> Result<Option<Disk>, StartEr
         // The file says which process wrote the store last. Without it the age of the store is unknown.
         MetaState::Damaged(reason) => (None, Some(format!("mesh.meta beside it is damaged: {reason}"))),
     };
-    let location = StoreLocation { data_dir, options, owner };
+    let location = StoreLocation { data_dir, options, owner, keyring };
     if let Some(path) = location.inaccessible_file() {
         return Err(IdentityError::File { path, source: std::io::ErrorKind::PermissionDenied.into() }.into());
     }
@@ -392,6 +401,7 @@ async fn run(go: ShardStart, endpoint: Endpoint) {
     let mut shard = storage::fill(&config, &records, &fed, || shared.clocks.now(), alive);
     shard.set_cache_reserve(shared.config.borrow().cache_reserve);
     shard.set_transfer_rate(shared.config.borrow().transfer_rate);
+    shard.start_predictions();
     drop(fed);
     let (partitions, memory) = (config.partitions, config.memory);
     let worker = Worker::new(shared.clone(), shard, number, partitions, memory, endpoint.clone(), control);

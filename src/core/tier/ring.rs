@@ -4,9 +4,10 @@
 //! - Appended bytes stay within a token bucket of one day's budget.
 //! - At most `buffer_bytes` are appended beyond the position that the driver has written.
 
+use super::directory::{DirectoryWriter, Item};
 use super::{Place, TierCommand, TierConfig, TierStats, buffer_bytes, extent, fingerprint, stub::FINGERPRINT_BYTES};
 use crate::{
-    id::KeyHash,
+    id::{KeyHash, NamespaceId},
     outbox::ShardOutbox,
     storage::NamespaceSlot,
     time::Mono,
@@ -16,13 +17,14 @@ use crate::{
 const DAY_MS: u128 = 24 * 60 * 60 * 1_000;
 /// The last 1/`READ_SHARE` of the budget is kept for values that were read.
 const READ_SHARE: u64 = 10;
+/// The disk counts as stalled after this many calls of `maintain` without progress: about half a second.
+const STALLED_TICKS: u32 = 5;
 /// The outgoing buffer keeps at most this capacity between inputs.
 const OUTGOING_KEPT: usize = 16 << 10;
 
 /// A value that was appended to the ring.
 pub(crate) struct Demoted<'a> {
     pub(crate) slot: NamespaceSlot,
-    pub(crate) hash: KeyHash,
     pub(crate) key: &'a [u8],
     pub(crate) entry: Entry<'a>,
     pub(crate) place: Place,
@@ -36,6 +38,8 @@ pub(crate) struct Ring {
     /// The position of the next record.
     head: u64,
     written: u64,
+    /// The calls of `maintain` since the driver last made progress, while half of the buffer is taken.
+    idle_ticks: u32,
     is_writable: bool,
     budget: u64,
     refilled_at: Option<Mono>,
@@ -43,6 +47,11 @@ pub(crate) struct Ring {
     outgoing: Vec<u8>,
     places: Vec<Place>,
     demoted_bytes: u64,
+    directory: DirectoryWriter,
+    /// The newest directory among `places`.
+    new_directory: Option<Place>,
+    /// The namespace of each slot.
+    namespaces: Vec<NamespaceId>,
 }
 
 impl Ring {
@@ -53,12 +62,16 @@ impl Ring {
             buffer_bytes: buffer_bytes(memory),
             head: config.head,
             written: config.head,
+            idle_ticks: 0,
             is_writable: true,
             budget: config.write_per_day,
             refilled_at: None,
             outgoing: Vec::new(),
             places: Vec::new(),
             demoted_bytes: 0,
+            directory: DirectoryWriter::new(memory),
+            new_directory: None,
+            namespaces: Vec::new(),
         }
     }
 
@@ -69,7 +82,17 @@ impl Ring {
 
     /// Bytes of memory to reserve.
     pub(crate) fn bytes(&self) -> u64 {
-        self.buffer_bytes
+        self.buffer_bytes + self.directory.bytes()
+    }
+
+    /// Names the namespace of the next slot.
+    pub(crate) fn add_namespace(&mut self, namespace: NamespaceId) {
+        self.namespaces.push(namespace);
+    }
+
+    /// See `DirectoryWriter::continue_after`.
+    pub(crate) fn continue_after(&mut self, directory: Place) {
+        self.directory.continue_after(directory);
     }
 
     /// Bytes of the ring.
@@ -100,9 +123,20 @@ impl Ring {
             && self.head - self.written + extent <= self.buffer_bytes
     }
 
+    /// Whether background eviction should wait for the disk, because half of the buffer is taken. It does not wait for
+    /// a stalled disk.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.is_writable && self.is_half_full() && self.idle_ticks < STALLED_TICKS
+    }
+
+    fn is_half_full(&self) -> bool {
+        self.head - self.written > self.buffer_bytes / 2
+    }
+
     /// Whether a value may be appended now. `was_read`: it may use the last part of the budget.
     pub(crate) fn takes(&self, value_len: u32, was_read: bool) -> bool {
-        self.has_room((FINGERPRINT_BYTES + value_len) as usize)
+        // Values leave room for their directory, which would otherwise wait as long as the disk is behind.
+        self.has_room((FINGERPRINT_BYTES + value_len) as usize + self.directory.length_with_next())
             && (was_read || self.budget >= self.config.write_per_day / READ_SHARE)
     }
 
@@ -125,6 +159,26 @@ impl Ring {
     /// Follows each `append_value`.
     pub(crate) fn on_demoted(&mut self, demoted: &Demoted<'_>) {
         self.demoted_bytes += (demoted.key.len() + demoted.entry.body.len()) as u64;
+        if let Some(namespace) = self.namespaces.get(usize::from(demoted.slot.0)) {
+            self.directory.push(&Item::new(*namespace, demoted.key, &demoted.entry, demoted.place));
+        }
+        if self.directory.is_full() {
+            self.append_directory();
+        }
+    }
+
+    /// Appends the directory if it is due. Call it periodically.
+    pub(crate) fn append_due_directory(&mut self, now: Mono) {
+        if self.directory.is_due(now) {
+            self.append_directory();
+        }
+    }
+
+    fn append_directory(&mut self) {
+        if self.has_room(self.directory.length()) {
+            let record = self.directory.finish(self.head);
+            self.new_directory = Some(self.append(&[&record]));
+        }
     }
 
     /// Whether `flush` has work.
@@ -139,6 +193,9 @@ impl Ring {
         for Place { position, length } in self.places.drain(..) {
             let record = rest.split_off(..length as usize).expect("each place has its bytes");
             out.tier(&TierCommand::Append { position, record });
+            if let Some(place) = self.new_directory.take_if(|place| place.position == position) {
+                out.tier(&TierCommand::Directory(place));
+            }
         }
         self.outgoing.clear();
         self.outgoing.shrink_to(OUTGOING_KEPT);
@@ -146,7 +203,7 @@ impl Ring {
 
     /// See `TierEvent::Written`.
     pub(crate) fn on_written(&mut self, through: u64) {
-        self.written = through.clamp(self.written, self.head);
+        (self.written, self.idle_ticks) = (through.clamp(self.written, self.head), 0);
     }
 
     /// See `TierEvent::Writable`.
@@ -154,8 +211,9 @@ impl Ring {
         self.is_writable = is_writable;
     }
 
-    /// Adds the budget of the time since the last refill.
-    pub(crate) fn refill(&mut self, now: Mono) {
+    /// Periodic work: adds the budget of the time that has passed, and notices a stalled disk.
+    pub(crate) fn maintain(&mut self, now: Mono) {
+        self.idle_ticks = if self.is_half_full() { self.idle_ticks.saturating_add(1) } else { 0 };
         let elapsed = now.since(*self.refilled_at.get_or_insert(now)).as_millis();
         let earned = u64::try_from(elapsed * u128::from(self.config.write_per_day) / DAY_MS).unwrap_or(u64::MAX);
         if earned > 0 {

@@ -11,6 +11,7 @@ mod membership;
 mod memory;
 mod metrics;
 mod network;
+mod predictions;
 mod rolling_restart;
 mod transfer_rate;
 mod upgrade;

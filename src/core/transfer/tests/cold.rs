@@ -11,11 +11,11 @@ use crate::wire::peer::{PeerMessage, ReplicaState};
 use std::time::Duration;
 
 const TIER: TierConfig = TierConfig { capacity: 64 << 20, head: 0, write_per_day: 1 << 30, value_min: 512 };
-const MEMORY: u64 = 1 << 20;
+const MEMORY: u64 = 4 << 20;
 const VALUE_BYTES: u32 = 4_096;
 /// Keys with ten times the memory, and with twice the memory.
-const MANY: u32 = 2_560;
-const FEW: u32 = 512;
+const MANY: u32 = 10_240;
+const FEW: u32 = 2_048;
 
 fn value(key: u32) -> Vec<u8> {
     key.to_be_bytes().repeat(VALUE_BYTES as usize / 4)
@@ -33,7 +33,8 @@ fn filled(owners: &[usize], namespace: &str, keys: u32) -> Rig {
         rig.run_for(Duration::from_micros(200));
     }
     rig.run_for(Duration::from_secs(2));
-    assert!(rig.tier_stats(A).cold_entries > u64::from(keys) / 2 && rig.stats(A).evictions == 0);
+    let stats = rig.tier_stats(A);
+    assert!(stats.cold_entries > u64::from(keys) / 2 && rig.stats(A).evictions == 0, "{stats:?}");
     rig
 }
 
@@ -68,11 +69,11 @@ fn a_join_moves_every_cold_value_at_the_rate_and_promotes_none() {
     for namespace in ["default", "orders"] {
         let mut rig = filled(&[A], namespace, MANY);
         let before = rig.tier_stats(A);
-        set_rate(&mut rig, B, 4 << 20);
+        set_rate(&mut rig, B, 64 << 20);
         rig.begin_transition(&[B]);
         rig.begin_moving();
         let took = time_to_fill(&mut rig, B, MANY.into());
-        assert!(took < due(4 << 20) * 5 / 4, "{namespace}: {took:?}");
+        assert!(took < due(64 << 20) * 5 / 4, "{namespace}: {took:?}");
         let after = rig.tier_stats(A);
         assert!(after.loads <= MANY.into() && after.cold_entries >= before.cold_entries, "{after:?}");
         assert_eq!(rig.nodes[A].shard.as_ref().unwrap().hash_lists.reads, 4);
