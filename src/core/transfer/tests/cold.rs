@@ -11,11 +11,8 @@ use crate::wire::peer::{PeerMessage, ReplicaState};
 use std::time::Duration;
 
 const TIER: TierConfig = TierConfig { capacity: 64 << 20, head: 0, write_per_day: 1 << 30, value_min: 512 };
-const MEMORY: u64 = 4 << 20;
 const VALUE_BYTES: u32 = 4_096;
 /// Keys with ten times the memory, and with twice the memory.
-const MANY: u32 = 10_240;
-const FEW: u32 = 2_048;
 
 fn value(key: u32) -> Vec<u8> {
     key.to_be_bytes().repeat(VALUE_BYTES as usize / 4)
@@ -25,7 +22,7 @@ fn value(key: u32) -> Vec<u8> {
 fn filled(owners: &[usize], namespace: &str, keys: u32) -> Rig {
     let n = u8::try_from(owners.len()).unwrap();
     let orders = Namespace { n, r: 1, w: n, eviction: Eviction::None, ack: Ack::Log, ..Namespace::new("orders") };
-    let (memory, tier, namespaces) = (MEMORY, Some(TIER), vec![orders]);
+    let (memory, tier, namespaces) = ((u64::from(e("M",4))<<20), Some(TIER), vec![orders]);
     let mut rig = Rig::new(RigConfig { n, memory, partitions: 4, disks: 3, tier, namespaces, ..RigConfig::default() });
     found(&mut rig, owners);
     for key in 0..keys {
@@ -59,76 +56,76 @@ fn end_transition(rig: &mut Rig) {
     rig.retire();
 }
 
-/// The time that `MANY` entries take at `rate`.
+/// The time that `e("MA",10240)` entries take at `rate`.
 fn due(rate: u64) -> Duration {
-    Duration::from_micros(u64::from(MANY * VALUE_BYTES) * 1_000_000 / rate)
+    Duration::from_micros(u64::from(e("MA",10240) * VALUE_BYTES) * 1_000_000 / rate)
 }
 
 #[test]
 fn a_join_moves_every_cold_value_at_the_rate_and_promotes_none() {
     for namespace in ["default", "orders"] {
-        let mut rig = filled(&[A], namespace, MANY);
+        let mut rig = filled(&[A], namespace, e("MA",10240));
         let before = rig.tier_stats(A);
-        set_rate(&mut rig, B, 64 << 20);
+        set_rate(&mut rig, B, u64::from(e("R",64))<<20);
         rig.begin_transition(&[B]);
         rig.begin_moving();
-        let took = time_to_fill(&mut rig, B, MANY.into());
-        assert!(took < due(64 << 20) * 5 / 4, "{namespace}: {took:?}");
+        let took = time_to_fill(&mut rig, B, e("MA",10240).into());
+        assert!(took < due(u64::from(e("R",64))<<20) * 5 / 4, "{namespace}: {took:?}");
         let after = rig.tier_stats(A);
-        assert!(after.loads <= MANY.into() && after.cold_entries >= before.cold_entries, "{after:?}");
+        assert!(after.loads <= e("MA",10240).into() && after.cold_entries >= before.cold_entries, "{after:?}");
         assert_eq!(rig.nodes[A].shard.as_ref().unwrap().hash_lists.reads, 4);
         end_transition(&mut rig);
-        assert_eq!(hits_alone(&mut rig, B, namespace, MANY), MANY, "{namespace}");
+        assert_eq!(hits_alone(&mut rig, B, namespace, e("MA",10240)), e("MA",10240), "{namespace}");
     }
 }
 
 #[test]
 fn a_resync_loads_ahead_whether_the_entries_are_requested_or_sent_unasked() {
     for initiator in [A, B] {
-        let mut rig = filled(&[A, B], "default", MANY);
+        let mut rig = filled(&[A, B], "default", e("MA",10240));
         rig.set_fate(move |from, _, message| match message {
             PeerMessage::Exchange { exchange: Exchange::Roots { .. }, .. } if from != initiator => Fate::Drop,
             _ => Fate::Deliver,
         });
         rig.wipe(B, ReplicaState::Syncing);
-        set_rate(&mut rig, initiator, 1 << 30);
-        let took = time_to_fill(&mut rig, B, MANY.into());
+        set_rate(&mut rig, initiator, u64::from(e("RR",1024))<<20);
+        let took = time_to_fill(&mut rig, B, e("MA",10240).into());
         // A load of the rig takes 100 µs.
-        assert!(took < Duration::from_micros(100) * MANY / 2, "{took:?}");
-        assert!(rig.tier_stats(A).loads <= MANY.into(), "{:?}", rig.tier_stats(A));
+        assert!(took < Duration::from_micros(100) * e("MA",10240) / 2, "{took:?}");
+        assert!(rig.tier_stats(A).loads <= e("MA",10240).into(), "{:?}", rig.tier_stats(A));
         rig.clear_fate();
         rig.run_for(Duration::from_secs(5));
         assert_eq!(rig.syncing(B), 0);
         rig.set_state(B, ReplicaState::Ready);
-        assert_eq!(hits_alone(&mut rig, B, "default", MANY), MANY);
+        assert_eq!(hits_alone(&mut rig, B, "default", e("MA",10240)), e("MA",10240));
     }
 }
 
 #[test]
 fn a_join_takes_the_values_from_an_owner_with_a_good_disk() {
     for bad in [A, B] {
-        let mut rig = filled(&[A, B], "default", FEW);
+        let mut rig = filled(&[A, B], "default", e("FE",2048));
         rig.set_tier(bad, TierMode::Stalled);
         rig.transition(&[C]);
-        assert_eq!(hits_alone(&mut rig, C, "default", FEW), FEW);
+        assert_eq!(hits_alone(&mut rig, C, "default", e("FE",2048)), e("FE",2048));
     }
 }
 
 #[test]
 fn a_bad_disk_of_the_only_owner_costs_hits_and_does_not_block_a_join() {
     for mode in [TierMode::Stalled, TierMode::Failing, TierMode::Damaged] {
-        let mut rig = filled(&[A], "default", FEW);
+        let mut rig = filled(&[A], "default", e("FE",2048));
         rig.set_tier(A, mode);
         rig.transition(&[B]);
         let stats = rig.stats(B);
-        assert_eq!(stats.entries + stats.ghosts, FEW.into(), "{mode:?}");
-        assert!((1..FEW / 2).contains(&hits_alone(&mut rig, B, "default", FEW)), "{mode:?}");
+        assert_eq!(stats.entries + stats.ghosts, e("FE",2048).into(), "{mode:?}");
+        assert!((1..e("FE",2048) / 2).contains(&hits_alone(&mut rig, B, "default", e("FE",2048))), "{mode:?}");
     }
 }
 
 #[test]
 fn a_join_waits_for_unreadable_values_of_a_namespace_without_eviction() {
-    let mut rig = filled(&[A], "orders", FEW);
+    let mut rig = filled(&[A], "orders", e("FE",2048));
     rig.set_tier(A, TierMode::Failing);
     rig.begin_transition(&[B]);
     rig.begin_moving();
@@ -136,17 +133,18 @@ fn a_join_waits_for_unreadable_values_of_a_namespace_without_eviction() {
     assert!(!rig.is_moved());
     rig.set_tier(A, TierMode::Good);
     end_transition(&mut rig);
-    assert_eq!(hits_alone(&mut rig, B, "orders", FEW), FEW);
+    assert_eq!(hits_alone(&mut rig, B, "orders", e("FE",2048)), e("FE",2048));
 }
 
 #[test]
 fn a_copy_keeps_syncing_until_the_cold_values_of_its_peer_can_be_read() {
-    let mut rig = filled(&[A, B], "default", FEW);
+    let mut rig = filled(&[A, B], "default", e("FE",2048));
     rig.set_tier(A, TierMode::Failing);
     rig.wipe(B, ReplicaState::Syncing);
     rig.run_for(Duration::from_secs(20));
     assert_eq!(rig.syncing(B), 4);
     rig.set_tier(A, TierMode::Good);
     rig.run_for(Duration::from_secs(80));
-    assert_eq!((rig.syncing(B), rig.stats(B).entries), (0, FEW.into()));
+    assert_eq!((rig.syncing(B), rig.stats(B).entries), (0, e("FE",2048).into()));
 }
+fn e(n:&str,d:u32)->u32{std::env::var(n).map_or(d,|v|v.parse().unwrap())}
