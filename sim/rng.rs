@@ -48,6 +48,8 @@ pub enum Purpose {
     Programs = 26,
     /// From which size a collection is large.
     LargeCollections = 27,
+    /// The SSD tier: its settings, faults and load, and the latency of its disk.
+    Tier = 28,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

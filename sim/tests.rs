@@ -57,7 +57,7 @@ const FOUND: [(u64, &str); 36] = [
 #[test]
 fn seeds_that_found_a_bug_stay_clean() {
     for (seed, what) in FOUND {
-        let outcome = run(&Plan::of_seed(seed, None), &Recording::default());
+        let outcome = run(&Plan::without_tier(seed, None), &Recording::default());
         assert_eq!(outcome.findings, [], "{seed:x} {what}");
         assert!(outcome.events > 1_000 && outcome.history.events.len() > 100, "{seed:x}");
     }
@@ -119,7 +119,7 @@ fn watching_a_run_does_not_change_it() {
 
 #[test]
 fn a_plan_without_operations_leaves_the_checkers_with_nothing_to_judge() {
-    let mut plan = Plan::of_seed(3, None);
+    let mut plan = Plan::without_tier(3, None);
     plan.ops.clear();
     let outcome = run(&plan, &Recording::default());
     assert_eq!(outcome.findings, []);

@@ -37,10 +37,10 @@ enum LossSubject<'a> {
 }
 
 impl LossExemptions {
-    /// Counts every process start as a loss.
+    /// Counts every process start as a loss, and damage to the store of a running process.
     pub(super) fn of(history: &History) -> Self {
         Self::collect(history, |words| match words {
-            ["start", "of", process, ..] => Some(LossSubject::Process(process)),
+            ["start", "of", process, ..] | ["values", "of", process, ..] => Some(LossSubject::Process(process)),
             _ => None,
         })
     }
@@ -50,6 +50,7 @@ impl LossExemptions {
     pub(super) fn of_disks(history: &History, power: bool) -> Self {
         Self::collect(history, |words| match words {
             ["power", ..] if !power => None,
+            ["values", "of", process, ..] => Some(LossSubject::Process(process)),
             ["disk" | "power", "of", "machine", _, "is", "lost", "by", process] => Some(LossSubject::Process(process)),
             ["disk" | "power", "of", "machine", machine, "is", "lost", ..] => Some(LossSubject::Machine(machine)),
             _ => None,

@@ -3,7 +3,7 @@
 //! - History checkers judge any history, simulated or from real processes: `quorum`, `durability`, `expiry`,
 //!   `deadline`, `resurrection`, `writable`, `overload`, `acks`.
 //! - The `observer` sees every input and output of the simulated shards. It feeds `votes`, `sync_state`, `replicas`,
-//!   `flushes`, `bounds`, `hints` and `layout`.
+//!   `flushes`, `bounds`, `hints`, `layout` and `tier`.
 //! - `convergence` and `tombstone_gc` compare the contents of replicas.
 //! - `transactions` judges the record of a round of transactions.
 //!
@@ -30,6 +30,7 @@ pub mod resurrection;
 #[cfg(test)]
 pub mod sample;
 mod sync_state;
+pub mod tier;
 pub mod tombstone_gc;
 pub mod transactions;
 mod votes;
@@ -89,6 +90,10 @@ pub enum Invariant {
     S29,
     /// Without faults, a plain reader sees no half of a transaction.
     S30,
+    /// A healthy SSD tier with room loses no entry, also in a range transfer.
+    S31,
+    /// The SSD tier stays within its write budget, and neither writes nor loads a value needlessly.
+    S32,
     /// All live owners of a key get the newest version.
     L1,
     /// Repairs and hints stop once the owners agree.
@@ -139,6 +144,8 @@ impl Invariant {
             Self::S28 => "S28 serializable",
             Self::S29 => "S29 all-or-nothing",
             Self::S30 => "S30 no-half-read",
+            Self::S31 => "S31 tier-keeps",
+            Self::S32 => "S32 tier-frugal",
             Self::L1 => "L1 converges",
             Self::L2 => "L2 quiesces",
             Self::L3 => "L3 garbage-goes",
@@ -180,7 +187,9 @@ impl Invariant {
             | Self::S27
             | Self::S28
             | Self::S29
-            | Self::S30 => 11,
+            | Self::S30
+            | Self::S31
+            | Self::S32 => 11,
         }
     }
 }

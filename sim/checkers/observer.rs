@@ -1,7 +1,7 @@
 //! The observer sees every message, view and reply of every shard, and passes them to the checkers.
 //!
 //! The run reports each input of a shard, the shard's outputs, and the end of the call. The observer feeds `votes` (S6,
-//! S7), `replicas`, `flushes`, `bounds`, `hints` and `layout`, and checks L5 itself. It never acts on the cluster.
+//! S7), `replicas`, `flushes`, `bounds`, `hints`, `layout` and `tier`, and checks L5. It never acts on the cluster.
 //!
 //! For `votes`, it tracks each request at its coordinator from arrival to reply, with one response per node. A reply
 //! may claim only those responses and the coordinator's own replica. Ambiguous cases are not judged, such as a timer
@@ -13,6 +13,7 @@ use super::hints::Hints;
 use super::layout::Layouts;
 use super::replicas::Replicas;
 use super::sync_state::{SyncState, Tree};
+use super::tier::Tiers;
 use super::votes::{judge, misses_newer_quorum};
 use super::writable::REPLICA_OUT_OF_MEMORY;
 use super::{Finding, Invariant};
@@ -128,6 +129,8 @@ pub struct Observer {
     pub hints: Hints,
     /// Layouts and fences.
     pub layouts: Layouts,
+    /// SSD tiers.
+    pub tiers: Tiers,
     /// Members that do not yet coordinate with the layout of the range transfer just requested. Some may be removed
     /// nodes.
     pub behind: Vec<NodeId>,
@@ -149,6 +152,7 @@ impl Observer {
             flushes: Flushes::default(),
             hints: Hints::default(),
             layouts: Layouts::default(),
+            tiers: Tiers::default(),
             behind: Vec::new(),
             nodes: Vec::new(),
             observed: BTreeMap::new(),
@@ -596,8 +600,13 @@ impl Observer {
 
     /// A call has ended.
     pub fn after(&mut self, at: Time, site: Site, shard: &Shard, stats: &ShardStats) {
-        // A request without messages may wait for a lock. It then resumes during the input of another request.
-        if let (Cause::Request(origin), (1.., _)) = (self.cause, shard.open_transactions())
+        let tier = shard.tier_stats();
+        if let Some(tier) = tier {
+            self.tiers.after(site, tier, stats);
+        }
+        // A request without messages may wait for a lock or a load. It then resumes during another input.
+        if let Cause::Request(origin) = self.cause
+            && (shard.open_transactions().0 > 0 || tier.is_some())
             && let Some(observed) = self.observed.get_mut(&site)
             && let Some(tracked) = observed.requests.get_mut(&origin)
         {

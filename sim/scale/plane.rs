@@ -350,6 +350,7 @@ impl Plane {
                 | Effect::ControlReply(_)
                 | Effect::Reply { .. }
                 | Effect::Report(_)
+                | Effect::Tier { .. }
                 | Effect::Peer { .. } => {}
             }
         }

@@ -67,6 +67,7 @@ fn loses_memory(kind: &FaultKind) -> bool {
         | FaultKind::PowerCut
         | FaultKind::CrashAll
         | FaultKind::Damage { .. }
+        | FaultKind::StoreDamage { .. }
         | FaultKind::Rolling { .. }
         | FaultKind::Zone { .. } => true,
         FaultKind::Cut { .. }
@@ -84,6 +85,9 @@ fn loses_memory(kind: &FaultKind) -> bool {
         | FaultKind::ClockStep { .. }
         | FaultKind::DiskStall { .. }
         | FaultKind::DiskFull { .. }
+        | FaultKind::TierStall { .. }
+        | FaultKind::TierErrors { .. }
+        | FaultKind::TierDamage { .. }
         | FaultKind::Weight { .. }
         | FaultKind::Leave { .. }
         | FaultKind::Flush { .. }

@@ -6,6 +6,7 @@
 
 use crate::rng::{Purpose, Stream};
 use crate::scenario::Mix;
+use crate::scenario::tier::Tier;
 use crate::scenario::transactions::Transactions;
 use meshwork_core::namespace::Ack;
 use serde::{Deserialize, Serialize};
@@ -60,6 +61,9 @@ pub struct Config {
     /// Collections above this size live in trees, and their joins take tiny steps; `None`: they stay flat.
     #[serde(default)]
     pub large_from: Option<u16>,
+    /// The SSD tier of every shard; `None`: there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tier: Option<Tier>,
     /// Mutations of sets and counters during the chaos.
     #[serde(default)]
     pub edits: u32,
@@ -166,7 +170,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
     let leans = stream.chance(250);
     let drawn = stream.pick(&Mix::ALL);
     let mix = mix.or(leans.then_some(drawn));
-    let size = stream.below(if matches!(mix, Some(Mix::F22 | Mix::F23)) { 75 } else { 100 });
+    let size = stream.below(if matches!(mix, Some(Mix::F22 | Mix::F23 | Mix::F24)) { 75 } else { 100 });
     let nodes = match size {
         0..4 => 1,
         4..10 => 2,
@@ -243,6 +247,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         silence_ms: 0,
         collects_early: Stream::new(seed, Purpose::EarlyCollection, 0).chance(300),
         large_from: Stream::new(seed, Purpose::LargeCollections, 0).pick(&[None, None, Some(0), Some(200), Some(600)]),
+        tier: None,
         edits: 0,
         sessions: 0,
         transactions: Transactions::default(),
@@ -329,7 +334,7 @@ fn clock(stream: &mut Stream, perfect: bool, beyond: bool) -> ClockOptions {
 fn weights(stream: &mut Stream, mix: Option<Mix>) -> Vec<u32> {
     use crate::scenario::nemesis::FaultClass;
     let lean: &[FaultClass] = match mix {
-        None | Some(Mix::F22) => &[],
+        None | Some(Mix::F22 | Mix::F24) => &[],
         Some(Mix::F2) => &[FaultClass::Crash],
         Some(Mix::F3) => &[FaultClass::Clone, FaultClass::CrashOld],
         Some(Mix::F4) => &[FaultClass::Cut, FaultClass::Isolate],
@@ -398,6 +403,9 @@ impl Config {
         }
         if self.memory < 256 << 10 {
             return bad("memory must be at least 256 KiB a shard");
+        }
+        if self.tier.as_ref().is_some_and(|tier| tier.value_min < 8 || tier.capacity == 0) {
+            return bad("a tier needs a capacity, and a value_min of at least 8");
         }
         match self.spaces.iter().find(|space| {
             space.n == 0 || space.n > self.n || space.r == 0 || space.r > space.n || space.w == 0 || space.w > space.n

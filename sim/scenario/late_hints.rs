@@ -88,7 +88,7 @@ mod tests {
         let mut with = 0;
         for seed in 0..400 {
             let mix = (seed % 4 == 0).then_some(Mix::F4);
-            let (plan, config) = (Plan::of_seed(seed, mix), config::draw(seed, mix));
+            let (plan, config) = (Plan::without_tier(seed, mix), config::draw(seed, mix));
             let (faults, ops) = (nemesis::draw(seed, &config), workload::draw(seed, &config));
             assert_eq!(plan.faults[..faults.len()], faults);
             assert_eq!(plan.ops[..ops.len()], ops);

@@ -1,6 +1,6 @@
 //! A plan holds all inputs of a run, and is complete before the first event.
 //!
-//! A seed expands to a `config`, faults (`nemesis`) and operations (`workload`). `late_hints`, `mutations`,
+//! A seed expands to a `config`, faults (`nemesis`) and operations (`workload`). `late_hints`, `mutations`, `tier`,
 //! `tombstone_gc` and `transactions` add special scenarios, and `assumptions` derives the guarantees that apply.
 //!
 //! A plan is plain data, saved as JSON, so it outlives changes to the generator. A run is a function of its plan and of
@@ -11,6 +11,7 @@ pub mod config;
 mod late_hints;
 pub(crate) mod mutations;
 pub mod nemesis;
+pub mod tier;
 pub(crate) mod tombstone_gc;
 pub mod transactions;
 pub mod workload;
@@ -86,10 +87,12 @@ pub enum Mix {
     F22,
     /// F23: many mutations of large collections, in durable namespaces, under network partitions and crashes.
     F23,
+    /// F24: an SSD tier, and several times more data than memory.
+    F24,
 }
 
 impl Mix {
-    /// The mixes that seeds choose by themselves. F17 and F21 to F23 have separate draws.
+    /// The mixes that seeds choose by themselves. F17 and F21 to F24 have separate draws.
     pub const ALL: [Self; 12] = [
         Self::F2,
         Self::F3,
@@ -110,7 +113,7 @@ impl Mix {
     /// # Errors
     /// There is no such mix. The message lists the valid names.
     pub fn parse(name: &str) -> Result<Self, String> {
-        let mixes = || Self::ALL.into_iter().chain([Self::F17, Self::F21, Self::F22, Self::F23]);
+        let mixes = || Self::ALL.into_iter().chain([Self::F17, Self::F21, Self::F22, Self::F23, Self::F24]);
         let all: Vec<String> = mixes().map(|mix| format!("{mix:?}")).collect();
         let found = mixes().find(|mix| format!("{mix:?}").eq_ignore_ascii_case(name));
         found.ok_or_else(|| format!("there is no mix {name:?}: the mixes built so far are {}", all.join(" ")))
@@ -121,6 +124,16 @@ impl Plan {
     /// The plan of `seed`. Without `mix`, one seed in four draws its own.
     pub fn of_seed(seed: u64, mix: Option<Mix>) -> Self {
         let mut config = config::draw(seed, mix);
+        tier::configure(seed, mix, &mut config);
+        Self::of_config(seed, mix, config)
+    }
+
+    /// The plan that `seed` has if it draws no SSD tier.
+    pub fn without_tier(seed: u64, mix: Option<Mix>) -> Self {
+        Self::of_config(seed, mix, config::draw(seed, mix))
+    }
+
+    fn of_config(seed: u64, mix: Option<Mix>, mut config: Config) -> Self {
         if mix == Some(Mix::F22) {
             transactions::without_chaos(&mut config);
             config.transactions = transactions::draw(seed, &config, &[]);
@@ -131,6 +144,7 @@ impl Plan {
         if mix == Some(Mix::F23) {
             ops.truncate(20);
         }
+        tier::extend(seed, &config, &mut faults, &mut ops);
         late_hints::append(seed, &mut config, &mut faults, &mut ops);
         // Known issue: a disk image from a few minutes ago resurrects data whose tombstones were collected early.
         config.collects_early &= !faults.iter().any(|fault| matches!(fault.kind, nemesis::FaultKind::CrashOld { .. }));

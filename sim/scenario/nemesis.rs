@@ -158,6 +158,26 @@ pub enum FaultKind {
         /// The machine.
         machine: u16,
     },
+    /// Loads and writes of the SSD tier wait.
+    TierStall {
+        /// The machine.
+        machine: u16,
+    },
+    /// Loads and writes of the SSD tier fail.
+    TierErrors {
+        /// The machine.
+        machine: u16,
+    },
+    /// Records of the SSD tier are damaged.
+    TierDamage {
+        /// The machine.
+        machine: u16,
+    },
+    /// Large values in the store are damaged, while the process runs.
+    StoreDamage {
+        /// The machine.
+        machine: u16,
+    },
     /// An administrator gives a node another share of the ring: partitions move.
     Weight {
         /// The machine.
@@ -227,6 +247,10 @@ pub enum FaultClass {
     Flush,
     Delete,
     ClockStep,
+    TierStall,
+    TierErrors,
+    TierDamage,
+    StoreDamage,
 }
 
 impl FaultClass {
@@ -293,6 +317,10 @@ impl FaultKind {
             Self::Flush { .. } => FaultClass::Flush,
             Self::Delete { .. } => FaultClass::Delete,
             Self::ClockStep { .. } => FaultClass::ClockStep,
+            Self::TierStall { .. } => FaultClass::TierStall,
+            Self::TierErrors { .. } => FaultClass::TierErrors,
+            Self::TierDamage { .. } => FaultClass::TierDamage,
+            Self::StoreDamage { .. } => FaultClass::StoreDamage,
         }
     }
 
@@ -319,6 +347,10 @@ impl FaultKind {
             | Self::PowerLoss { machine }
             | Self::DiskFull { machine }
             | Self::Damage { machine }
+            | Self::TierStall { machine }
+            | Self::TierErrors { machine }
+            | Self::TierDamage { machine }
+            | Self::StoreDamage { machine }
             | Self::DiskStall { machine } => (Some(*machine), None, &[]),
             Self::Loss { .. }
             | Self::Rolling { .. }
@@ -491,6 +523,9 @@ fn one(stream: &mut Stream, class: FaultClass, config: &Config) -> Fault {
         }
         FaultClass::Flush | FaultClass::Delete | FaultClass::ClockStep => {
             unreachable!("those have no weights: see `flushes`, `deletion` and `steps`")
+        }
+        FaultClass::TierStall | FaultClass::TierErrors | FaultClass::TierDamage | FaultClass::StoreDamage => {
+            unreachable!("those have no weights: see `tier`")
         }
     };
     Fault { at_ms, for_ms, kind }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub const SEEDS_FOR_PROBES: u64 = 10_000;
 
 /// Events that must happen at least once.
-pub const MUST_HIT: [&str; 88] = [
+pub const MUST_HIT: [&str; 101] = [
     // Machines and faults.
     "a burst at the end",
     "a disk image runs twice",
@@ -76,6 +76,20 @@ pub const MUST_HIT: [&str; 88] = [
     "transactions with one isolated machine were judged",
     "transactions with one pause were judged",
     "transactions without a fault were judged",
+    // The SSD tier.
+    "a demotion was skipped",
+    "a directory of the tier was restored",
+    "a hit in the tier",
+    "a load from the ring",
+    "a load from the store",
+    "a load met an I/O error",
+    "a load timed out",
+    "a restored stub was confirmed",
+    "a value was demoted",
+    "reads of a healthy tier were judged",
+    "the ring had lost a value",
+    "the store had lost a value",
+    "the tier failed to write",
     // Data and refusals of shards.
     "clock_refusals",
     "collected_early",

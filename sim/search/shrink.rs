@@ -8,6 +8,7 @@ use crate::checkers::{Finding, Invariant};
 use crate::scenario::Plan;
 use crate::scenario::config::Config;
 use crate::scenario::nemesis::FaultKind;
+use crate::scenario::tier::Tier;
 use crate::scenario::workload::{Action, Op};
 use crate::search::runner;
 
@@ -122,7 +123,7 @@ impl Shrinker<'_> {
     }
 
     fn settings(&mut self) {
-        let changes: [fn(&mut Config); 14] = [
+        let changes: [fn(&mut Config); 16] = [
             |config| config.transactions.in_chaos = 0,
             |config| config.transactions.fault = None,
             |config| (config.transactions.in_rounds, config.transactions.fault) = (0, None),
@@ -138,6 +139,8 @@ impl Shrinker<'_> {
             |config| config.shuffle = false,
             |config| config.zones = 1,
             |config| config.silence_ms = 0,
+            |config| config.tier = None,
+            |config| config.tier.iter_mut().for_each(Tier::make_healthy),
             |config| config.memory = 16 << 20,
             |config| {
                 for clock in &mut config.clocks {

@@ -10,6 +10,7 @@ use crate::rng::{Purpose, below, draw};
 use crate::scenario::Site;
 use crate::time::MS;
 use crate::world::process::Process;
+use crate::world::tier::Ring;
 use crate::world::{Cluster, Event};
 use meshwork_core::{
     durable::stored_shard,
@@ -21,6 +22,11 @@ use meshwork_core::{
     value::Hlc,
 };
 use std::collections::{BTreeMap, VecDeque};
+
+/// The bytes that a damaged record keeps.
+const DAMAGED_BYTES: usize = 12;
+/// Records of this size are entries or hints with their values.
+const LARGE_BYTES: usize = 1_024;
 
 /// Keys and values.
 type Content = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -66,6 +72,13 @@ impl Log {
         }
     }
 
+    /// The value of a key, unless it is damaged.
+    pub(crate) fn read(&self, key: &[u8]) -> Option<&Vec<u8>> {
+        let newest = self.unsynced.iter().rev().find(|(written, _)| written == key);
+        let value = newest.map_or_else(|| self.synced.get(key), |(_, value)| value.as_ref());
+        value.filter(|value| value.len() > DAMAGED_BYTES)
+    }
+
     /// All content as a new process finds it: the log applied to the map.
     fn content(&mut self) -> &mut Content {
         self.keep(usize::MAX);
@@ -84,6 +97,8 @@ pub struct Disk {
     pub meta: Option<Vec<u8>>,
     /// The stored data, by shard.
     pub logs: Vec<Log>,
+    /// The SSD tier, by shard.
+    pub rings: Vec<Ring>,
     /// The store id that the driver reports to the core; 0 until a process assigns one. A copy gets a new id.
     pub store: u64,
     /// Power was lost, and no process has resynced since: unsynced writes may be missing.
@@ -209,7 +224,18 @@ impl Cluster<'_> {
         if lost > 0 {
             self.observer.probe("writes that were not synced were lost");
         }
+        self.damage_rings(machine, fault);
         self.record_fault(format!("power of machine {machine} is lost"));
+    }
+
+    /// Damages every tenth large record in the logs of a machine. Its process learns that only from a load.
+    pub(crate) fn damage_values(&mut self, machine: u16) {
+        let on = &mut self.machines[usize::from(machine)];
+        let Some(process) = on.process else { return };
+        let values = on.disk.logs.iter_mut().flat_map(|log| log.content().values_mut());
+        values.filter(|value| value.len() >= LARGE_BYTES).step_by(10).for_each(|value| value.truncate(DAMAGED_BYTES));
+        self.observer.tiers.on_loss();
+        self.record_fault(format!("values of p{process} are damaged"));
     }
 
     /// Damages one record in each log of a machine. Its process must be dead.
@@ -220,7 +246,7 @@ impl Cluster<'_> {
             let key = [u64::MAX - 1, u64::from(machine), shard as u64, fault as u64];
             let at = below(draw(seed, Purpose::Durable, &key), content.len() as u64) as usize;
             if let Some(value) = content.values_mut().nth(at) {
-                value.truncate(value.len().min(12));
+                value.truncate(DAMAGED_BYTES);
             }
         }
         self.record_fault(format!("disk of machine {machine} is lost"));

@@ -195,6 +195,16 @@ impl Cluster<'_> {
                 let full = &mut self.machines[usize::from(*machine)].full;
                 *full = full.saturating_sub(1);
             }
+            (FaultKind::TierStall { machine }, Step::Begin | Step::End) => {
+                let stalled = &mut self.machines[usize::from(*machine)].tier_stalled;
+                *stalled = if begins { *stalled + 1 } else { stalled.saturating_sub(1) };
+            }
+            (FaultKind::TierErrors { machine }, Step::Begin | Step::End) => {
+                let failing = &mut self.machines[usize::from(*machine)].tier_failing;
+                *failing = if begins { *failing + 1 } else { failing.saturating_sub(1) };
+            }
+            (FaultKind::TierDamage { machine }, Step::Begin) => self.damage_rings(*machine, index),
+            (FaultKind::StoreDamage { machine }, Step::Begin) => self.damage_values(*machine),
             (FaultKind::Weight { machine, weight }, Step::Begin) => {
                 if let Some(node) = self.machines[usize::from(*machine)].disk.node {
                     self.command(LayoutChange::Weight(node, *weight));

@@ -3,7 +3,7 @@
 //! The queue is keyed by `(time, order)`. `order` counts pushes; some seeds hash that count to break ties differently.
 //! Every message between nodes and with clients travels as encoded bytes.
 //!
-//! - Environment: `clock`, `network`, `disk`, `process`, `queue`.
+//! - Environment: `clock`, `network`, `disk`, `tier`, `process`, `queue`.
 //! - Driver: `links` (connections), `control_output` (views and node events), `sync_state`.
 //! - Load and faults: `clients`, `direct_reads`, `mutations`, `sessions`, `transactions`, `inject`.
 //! - Course of a run: `phases`, `after_heal`, `tombstone_gc`, and `replica_state`, which compares replicas.
@@ -24,6 +24,7 @@ pub(crate) mod queue;
 mod replica_state;
 mod sessions;
 mod sync_state;
+pub mod tier;
 mod tombstone_gc;
 mod transactions;
 
@@ -101,6 +102,10 @@ pub(crate) enum Event {
     ClockStored { process: u32, machine: u16, bound: Hlc },
     /// The disk completes the oldest pending write of a shard.
     Written { site: Site },
+    /// The SSD tier writes the buffer of a shard.
+    TierWrite { site: Site },
+    /// The SSD tier completes a load.
+    TierLoad { site: Site, load: tier::Load },
     /// The control plane's state is durable.
     MetaStored { process: u32, number: u64, bytes: Vec<u8> },
     /// A client starts the operation with this number.
@@ -134,6 +139,9 @@ pub(crate) struct Machine {
     pub(crate) stalled: u32,
     /// The number of active faults that fill its disk.
     pub(crate) full: u32,
+    /// The number of active faults that stall its SSD tier, and of those that fail it.
+    pub(crate) tier_stalled: u32,
+    pub(crate) tier_failing: u32,
     /// The machine whose node runs here: the original for a clone, otherwise this machine.
     pub(crate) of: u16,
 }
@@ -142,7 +150,7 @@ impl Machine {
     /// Ends the faults of its clock and disk.
     pub(crate) fn repair(&mut self) {
         self.clock.repair();
-        (self.stalled, self.full) = (0, 0);
+        (self.stalled, self.full, self.tier_stalled, self.tier_failing) = (0, 0, 0, 0);
     }
 }
 
@@ -195,6 +203,8 @@ impl<'p> Cluster<'p> {
             disk_intact: true,
             stalled: 0,
             full: 0,
+            tier_stalled: 0,
+            tier_failing: 0,
             of: *of,
         });
         let machines: Vec<Machine> = machines.collect();
@@ -268,6 +278,7 @@ impl<'p> Cluster<'p> {
             Event::DuplicateFrame { to, .. } | Event::OwnFrame { to, .. } => Some(to.process),
             Event::Transaction { sender, .. } => *sender,
             Event::View { site, .. } | Event::Written { site } => Some(site.process),
+            Event::TierWrite { site } | Event::TierLoad { site, .. } => Some(site.process),
             Event::MetaStored { process, .. } => Some(*process),
             Event::ClockStored { .. }
             | Event::DialFailed { .. }
@@ -336,6 +347,8 @@ impl<'p> Cluster<'p> {
                 }
             }
             Event::Written { site } => self.on_written(site),
+            Event::TierWrite { site } => self.on_tier_write(site),
+            Event::TierLoad { site, load } => self.on_tier_load(site, load),
             Event::MetaStored { process, number, bytes } => self.on_meta_stored(process, number, bytes),
             Event::Reply { op, frame } if op >= direct_reads::VOTE => self.on_vote(op, frame),
             Event::ClientTimeout { op } if op >= direct_reads::VOTE => self.ask_coordinator(op & !direct_reads::VOTE),
@@ -478,6 +491,7 @@ impl<'p> Cluster<'p> {
                 Effect::Publish(view) => self.publish(process, view),
                 Effect::Store(bound) => self.store(process, bound),
                 Effect::Write { shard, write } => self.write(Site { process, shard }, write),
+                Effect::Tier { shard, command } => self.on_tier_command(Site { process, shard }, command),
                 Effect::StoreMeta { number, bytes } => self.store_meta(process, number, bytes),
                 Effect::Event(event) => self.on_node_event(process, &event),
             }
@@ -543,8 +557,10 @@ impl<'p> Cluster<'p> {
             let limits = Limits { large_from: large_from.into(), step_bytes: 200, step_names: 3, few_names: 2 };
             started.shards.iter_mut().for_each(|shard| shard.set_large_limits(limits));
         }
-        let skipped = on.disk.restore(&mut started, config.partitions, now);
         self.processes.push(started);
+        self.open_tier(process);
+        let disk = &mut self.machines[usize::from(machine)].disk;
+        let skipped = disk.restore(&mut self.processes[process as usize], config.partitions, now);
         if skipped > 0 {
             self.observer.probe("a damaged record was skipped");
         }

@@ -3,7 +3,7 @@
 //! Each phase has a limit of virtual time. This file checks the conditions at the end of a phase (L2, L6, L8). The
 //! `Observer` checks every event as it happens. A run ends at its first finding.
 
-use crate::checkers::{CHECKERS, Finding, Invariant, Verdict, layout};
+use crate::checkers::{CHECKERS, Finding, Invariant, Verdict, layout, tier};
 use crate::record::history::{Event as Recorded, HISTORY_VERSION, Header, History, SpaceRules};
 use crate::record::timeline::Timeline;
 use crate::rng::{Purpose, below, draw};
@@ -99,6 +99,7 @@ pub fn run(plan: &Plan, recording: &Recording) -> RunOutcome {
         cluster.read_mutated_keys();
     }
     cluster.judge_chaos_transactions();
+    cluster.find_needless_ghost();
     if !cluster.has_failed() {
         cluster.write_everywhere();
     }
@@ -221,7 +222,7 @@ impl Cluster<'_> {
         if self.has_failed() {
             return;
         }
-        if self.plan.config.large_from.is_some() {
+        if self.plan.config.large_from.is_some() || self.plan.config.tier.is_some() {
             self.finalize();
         }
         self.phase("chaos");
@@ -526,6 +527,14 @@ impl Cluster<'_> {
                 Verdict::Valid => {}
                 Verdict::Invalid(finding) => findings.push(finding),
                 Verdict::Unknown(why) => unknown.push((name, why)),
+            }
+        }
+        self.observer.probes.extend(self.observer.tiers.probes());
+        if self.observer.tiers.must_keep_all() {
+            match tier::check_reads(&history) {
+                Verdict::Valid => drop(self.observer.probes.insert("reads of a healthy tier were judged", 1)),
+                Verdict::Invalid(finding) => findings.push(finding),
+                Verdict::Unknown(_) => {}
             }
         }
         RunOutcome {

@@ -4,10 +4,12 @@
 //! `Observer` sees it as it was sent. A restart creates a new process on the same machine, with a new actor and with
 //! the disk that the fault left.
 
+use crate::checkers::Invariant;
 use crate::checkers::observer::Observer;
 use crate::scenario::Site;
 use crate::time::Time;
 use crate::world::disk::Write;
+use crate::world::tier::{Command, Driver};
 use bytes::BytesMut;
 use meshwork_core::{
     config::{NodeConfig, ShardConfig},
@@ -17,6 +19,7 @@ use meshwork_core::{
     node::Node,
     outbox::{NodeEvent, NodeOutbox, ShardOutbox, ShardReport, StoreWrite},
     shard::Shard,
+    tier::TierCommand,
     time::Now,
     value::Hlc,
     view::View,
@@ -40,6 +43,8 @@ pub struct Process {
     pub node: Node,
     /// The data plane.
     pub shards: Vec<Shard>,
+    /// The tier's driver of each shard; empty without a tier.
+    pub tiers: Vec<Driver>,
     /// When it started.
     pub started: Time,
     /// Whether it still runs.
@@ -116,6 +121,13 @@ pub enum Effect {
         /// The change.
         write: Write,
     },
+    /// A command for a shard's SSD tier.
+    Tier {
+        /// Which shard.
+        shard: u16,
+        /// The command.
+        command: Command,
+    },
     /// The control plane's state for the disk.
     StoreMeta {
         /// Its number.
@@ -161,6 +173,13 @@ impl ShardOutbox for ShardOut<'_> {
     fn store(&mut self, write: &StoreWrite<'_>) {
         let shard = self.site.shard;
         self.effects.push(Effect::Write { shard, write: Write::from(write) });
+    }
+
+    fn tier(&mut self, command: &TierCommand<'_>) {
+        if let Some(what) = self.observer.tiers.on_command(self.at, self.site, command) {
+            self.observer.report_violation(Invariant::S32, self.at, what);
+        }
+        self.effects.push(Effect::Tier { shard: self.site.shard, command: command.into() });
     }
 }
 
@@ -255,6 +274,7 @@ impl Process {
             actor,
             node,
             shards,
+            tiers: Vec::new(),
             started,
             alive: true,
             paused_until: 0,
