@@ -70,6 +70,14 @@ impl Waiter {
     pub(crate) fn bytes(&self) -> u64 {
         ITEM_BYTES + self.frame.len() as u64
     }
+
+    /// When it resumes at the latest. A client's deadline also ends the wait behind other requests.
+    fn limit(&self) -> Mono {
+        match self.sender {
+            Sender::Client(_, deadline) => self.until.min(deadline),
+            Sender::Peer(_) => self.until,
+        }
+    }
 }
 
 /// The state of a cold value that repair or range transfer wants.
@@ -96,7 +104,7 @@ pub(crate) struct Loads {
     unsent: Vec<u64>,
     waiters: SeededMap<KeyHash, VecDeque<Waiter>>,
     waiting: usize,
-    /// The time limit of each key's first waiter.
+    /// The time limits of the waiters, with their keys.
     limits: BTreeSet<(Mono, KeyHash)>,
     /// By fingerprint. `None`: the load has failed.
     staged: BTreeMap<u64, (Mono, Option<Box<[u8]>>)>,
@@ -231,23 +239,21 @@ impl Loads {
             || self.waiting < WAITERS_MAX && self.foreground_bytes + waiter.bytes() <= self.memory / FOREGROUND_SHARE
     }
 
-    /// Queues a request behind the others of its key. It waits at least as long as they do.
+    /// Queues a request behind the others of its key. It waits as long as they do, or until its deadline.
     pub(crate) fn wait(&mut self, hash: KeyHash, mut waiter: Waiter) {
         self.foreground_bytes += waiter.bytes();
         self.waiting += 1;
         let queue = self.waiters.entry(hash).or_default();
-        match queue.back() {
-            Some(last) => waiter.until = waiter.until.max(last.until),
-            None => drop(self.limits.insert((waiter.until, hash))),
-        }
+        waiter.until = queue.back().map_or(waiter.until, |last| waiter.until.max(last.until));
+        self.limits.insert((waiter.limit(), hash));
         queue.push_back(waiter);
     }
 
     /// Takes the requests of a key, in their order.
     pub(crate) fn take_waiters(&mut self, hash: KeyHash) -> VecDeque<Waiter> {
         let queue = self.waiters.remove(&hash).unwrap_or_default();
-        if let Some(first) = queue.front() {
-            self.limits.remove(&(first.until, hash));
+        for waiter in &queue {
+            self.limits.remove(&(waiter.limit(), hash));
         }
         self.foreground_bytes -= queue.iter().map(Waiter::bytes).sum::<u64>();
         self.waiting -= queue.len();
