@@ -32,7 +32,7 @@ use meshwork_core::{
     value::{Hlc, Version},
     view::View,
     wire::{
-        client::{Op, Quorum, Reply, ReplyBody, Request, Status},
+        client::{Condition, Op, Quorum, Reply, ReplyBody, Request, Status},
         peer::{PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind},
     },
 };
@@ -84,6 +84,8 @@ pub(super) struct TrackedRequest {
     pub(super) tree: Tree,
     /// Whether the value is a counter, which replies show as text.
     is_counter: bool,
+    /// Bytes of the value of a conditional put, which the shard must keep until it has decided the condition.
+    value_bytes: u64,
     /// Whether the coordinator's own replica voted when the request arrived. That vote stays valid if the replica
     /// starts syncing afterwards.
     pub(super) own_ready: bool,
@@ -103,6 +105,15 @@ pub(super) struct ShardObservation {
     requests: BTreeMap<Origin, TrackedRequest>,
     tallies: BTreeMap<u64, VoteTally>,
     pub(super) sync_state: SyncState,
+}
+
+impl ShardObservation {
+    /// Bytes of the values in open requests for which the shard has sent no message.
+    fn waiting_bytes(&self) -> u64 {
+        let has_sent = |origin: &Origin| self.tallies.values().any(|tally| tally.origin == *origin);
+        let waiting = self.requests.iter().filter(|(origin, tracked)| !tracked.forwarded && !has_sent(origin));
+        waiting.map(|(_, tracked)| tracked.value_bytes).sum()
+    }
 }
 
 /// The input that caused the outputs of the current call.
@@ -280,7 +291,7 @@ impl Observer {
             key: (request.namespace, hash),
             kind: match request.op {
                 Op::Get => "get",
-                Op::Put { condition: meshwork_core::wire::Condition::Always, .. } => "put",
+                Op::Put { condition: Condition::Always, .. } => "put",
                 Op::Mutate { .. } | Op::Query { .. } => "edit",
                 Op::Put { .. } => "guarded put",
                 Op::Delete { .. } => "delete",
@@ -306,6 +317,10 @@ impl Observer {
             reads: BTreeMap::new(),
             tree: (0, PartitionId(0)),
             is_counter: mutations::is_counter_key(request.key),
+            value_bytes: match request.op {
+                Op::Put { value, condition, .. } if condition != Condition::Always => value.len() as u64,
+                _ => 0,
+            },
             own_ready: false,
         };
         if let Some(view) = &observed.view
@@ -601,8 +616,15 @@ impl Observer {
     /// A call has ended.
     pub fn after(&mut self, at: Time, site: Site, shard: &Shard, stats: &ShardStats) {
         let tier = shard.tier_stats();
-        if let Some(tier) = tier {
-            self.tiers.after(site, tier, stats);
+        if let Some(what) = tier.and_then(|tier| self.tiers.after(site, tier, stats, self.peer.is_some())) {
+            self.report_violation(Invariant::S14, at, what);
+        }
+        if let (Some(_), Cause::Request(_), Some(observed)) = (tier, self.cause, self.observed.get(&site))
+            && let waiting = observed.waiting_bytes()
+            && waiting > stats.memory_bytes
+        {
+            let what = format!("{site:?} accounts {} bytes, and has {waiting} of waiting requests", stats.memory_bytes);
+            self.report_violation(Invariant::S23, at, what);
         }
         // A request without messages may wait for a lock or a load. It then resumes during another input.
         if let Cause::Request(origin) = self.cause

@@ -5,6 +5,8 @@
 //!   wrapped, skipped a demotion or let a request time out.
 //! - S32: a shard appends no more than its write budget and its write buffer allow. It does not append a loaded record
 //!   again while that is in the ring's newer half. It does not load a value again that is still in memory.
+//! - S14: the stubs of an earlier process count only in answer to a peer. Histories cannot show that, because they excuse
+//!   a key whose owners all lost their memory.
 
 use super::loss_exemptions::LossExemptions;
 use super::{Invariant, Verdict, quorum};
@@ -136,14 +138,18 @@ impl Tiers {
         }
     }
 
-    /// A call has ended, and the shard has these figures.
-    pub fn after(&mut self, site: Site, stats: TierStats, shard: &ShardStats) {
-        let Some(tier) = self.shards.get_mut(&site) else { return };
+    /// A call has ended, and the shard has these figures. `is_from_peer`: its input was a peer's message. Describes a
+    /// violation of S14.
+    pub fn after(&mut self, site: Site, stats: TierStats, shard: &ShardStats, is_from_peer: bool) -> Option<String> {
+        let tier = self.shards.get_mut(&site)?;
+        let is_unconfirmed = stats.restored > tier.stats.restored && !is_from_peer;
         if stats.demotions > tier.stats.demotions {
             tier.warm.clear();
         }
         tier.stats = stats;
         self.has_loss |= shard.out_of_memory > 0;
+        is_unconfirmed
+            .then(|| format!("{site:?} has restored stubs that no peer has confirmed, so deleted keys may return"))
     }
 
     /// Whether values were demoted, and S31 applies.
@@ -258,7 +264,7 @@ mod tests {
     fn a_value_is_loaded_again_only_after_a_demotion() {
         let tiers = &mut open(1 << 20, 1 << 20);
         assert!(!load_first(tiers) && load_first(tiers));
-        tiers.after(SITE, TierStats { demotions: 1, ..TierStats::default() }, &ShardStats::default());
+        tiers.after(SITE, TierStats { demotions: 1, ..TierStats::default() }, &ShardStats::default(), false);
         assert!(!load_first(tiers));
     }
 
@@ -269,9 +275,16 @@ mod tests {
         for (stats, must) in
             [(TierStats::default(), false), (used, true), (TierStats { load_failures: 1, ..used }, false)]
         {
-            tiers.after(SITE, stats, &ShardStats::default());
+            tiers.after(SITE, stats, &ShardStats::default(), false);
             assert_eq!(tiers.must_keep_all(), must);
         }
+    }
+
+    #[test]
+    fn only_a_peer_confirms_a_restored_stub() {
+        let (stats, shard) = (TierStats { restored: 1, ..TierStats::default() }, ShardStats::default());
+        assert!(open(1 << 20, 1 << 20).after(SITE, stats, &shard, false).is_some());
+        assert_eq!(open(1 << 20, 1 << 20).after(SITE, stats, &shard, true), None);
     }
 
     #[test]

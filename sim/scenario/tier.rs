@@ -20,6 +20,8 @@ const NODES_MAX: u16 = 6;
 const FIRST_KEY: u32 = 600_000;
 /// The most writes of all waves.
 const WRITES_MAX: u64 = 1_200;
+/// The ordinary workload is thinned out to this many operations, so that a seed takes no longer than others.
+const OTHER_OPS_MAX: usize = 600;
 /// A ring and a write budget that no run uses up.
 const AMPLE: u64 = 1 << 40;
 
@@ -68,7 +70,7 @@ pub(crate) fn configure(seed: u64, mix: Option<Mix>, config: &mut Config) {
     };
     if is_healthy(seed) {
         tier.make_healthy();
-        (tier.value_min, tier.latency_us) = (8, tier.latency_us.min(300));
+        (tier.value_min, tier.latency_us) = (8, 100);
     }
     config.tier = Some(tier);
     if stream.chance(600) {
@@ -110,6 +112,8 @@ pub(crate) fn extend(seed: u64, config: &Config, faults: &mut Vec<Fault>, ops: &
         faults.retain(|fault| can_check_mutations(config, std::slice::from_ref(fault)));
     }
     faults.sort_by_key(|fault| fault.at_ms);
+    let every = ops.len().div_ceil(OTHER_OPS_MAX).max(1);
+    *ops = std::mem::take(ops).into_iter().step_by(every).collect();
     let writes = draw_waves(seed, config);
     ops.extend(draw_uses(seed, config, &writes, faults));
     ops.extend(writes);

@@ -8,7 +8,7 @@
 
 use crate::checkers::Invariant::{
     self, L2, L3, L4, L5, L6, L8, L9, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21, S22, S23,
-    S24, S25, S26, S27, S28, S29, S30,
+    S24, S25, S26, S27, S28, S29, S30, S31, S32,
 };
 use crate::scenario::{Mix, Plan};
 use crate::search::runner;
@@ -104,6 +104,15 @@ pub const ALL: &[Canary] = &[
     bug("K72", "the rest of an answer that was cut short is never asked for", &[S9], Some(Mix::F23)),
     bug("K73", "a pull overwrites the names that it joins", &[S9], Some(Mix::F23)),
     bug("K74", "a restart skips the elements of the logged changes", &[S9], Some(Mix::F23)),
+    bug("K75", "a late load replaces the value of a newer entry", &[S9, S1, S14], Some(Mix::F24)),
+    bug("K76", "a restored stub counts before a peer confirms it", &[S14], Some(Mix::F24)),
+    bug("K77", "a lost value leaves no ghost", &[S15, S1], Some(Mix::F24)),
+    bug("K78", "an edit or join treats a stub as empty", &[S26, S27, S29], Some(Mix::F24)),
+    bug("K79", "a durable entry is demoted before it is stored", &[S4, S1, S15], Some(Mix::F24)),
+    bug("K80", "a load has no deadline", &[L5], Some(Mix::F24)),
+    bug("K81", "requests that wait for a load are not accounted", &[S23], Some(Mix::F24)),
+    bug("K82", "range transfer skips stubs", &[S31, S1], Some(Mix::F24)),
+    bug("K83", "a clean value is written to the ring again", &[S32], Some(Mix::F24)),
 ];
 
 /// The result of the hunt for one bug.
