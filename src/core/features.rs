@@ -57,6 +57,8 @@ pub enum Feature {
     ExactTimes,
     /// With an SSD tier, a durable namespace may be larger than memory. An older version could not restore its store.
     LargeStores,
+    /// A node with `encryption.keys` rewrites its plain store. An older version would set the result aside as damaged.
+    EncryptedStore,
 }
 
 impl Feature {
@@ -74,6 +76,7 @@ impl Feature {
         Self::LargeCollections,
         Self::ExactTimes,
         Self::LargeStores,
+        Self::EncryptedStore,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -91,6 +94,7 @@ impl Feature {
             Self::LargeCollections => "large-collections",
             Self::ExactTimes => "exact-times",
             Self::LargeStores => "large-stores",
+            Self::EncryptedStore => "encrypted-store",
         }
     }
 
@@ -305,6 +309,7 @@ mod tests {
         let newer = names(&[
             "channels",
             "early-collection",
+            "encrypted-store",
             "exact-times",
             "field-expiry",
             "forgotten-nodes",

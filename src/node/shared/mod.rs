@@ -12,6 +12,7 @@ pub(crate) mod shard_lock;
 pub(crate) mod tokens;
 
 use crate::config::Config;
+use crate::keyring::Keyring;
 use crate::shared::acl::NamespaceAcl;
 use crate::shared::change_log::ChangeLog;
 use crate::shared::extra_routes::ExtraRoutes;
@@ -22,12 +23,14 @@ use crate::shared::shard_lock::ShardLock;
 use crate::shared::tokens::TokenFiles;
 use crate::storage::Store;
 use crate::telemetry::hot_and_slow;
+use crate::telemetry::predictions::Predictions;
 use crate::telemetry::rejections::Rejections;
 use crate::telemetry::request_stats::{self, LocalHits, NamespaceStats};
 use crate::telemetry::turns::Turns;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use meshwork_core::{
     id::{ClusterId, NodeId},
+    prediction::ShardPrediction,
     stats::ShardStats,
     time::Mono,
     wire::{
@@ -103,6 +106,7 @@ pub(crate) struct ShardHeartbeat {
     /// Round-trip times of its links to other nodes.
     round_trips: Mutex<Vec<(NodeId, Duration)>>,
     traffic: Mutex<Traffic>,
+    prediction: Mutex<Option<ShardPrediction>>,
     /// `Mono` of its last tick.
     ticked: AtomicU64,
 }
@@ -137,11 +141,15 @@ pub(crate) struct Shared {
     pub(crate) udp_receive_buffer: AtomicU64,
     /// The disk; `None`: this node has none.
     pub(crate) store: Option<Arc<Store>>,
+    /// The keys for encryption at rest; `None`: it is off.
+    pub(crate) keyring: Option<Arc<Keyring>>,
     /// Routes on their way to the HTTP thread.
     pub(crate) extra_routes: ExtraRoutes,
     pub(crate) pubsub: PubSubListeners,
     pub(crate) change_log: ChangeLog,
     pub(crate) rejections: Rejections,
+    /// The control plane renews them at each tick.
+    pub(crate) predictions: ArcSwap<Predictions>,
     heartbeats: Vec<ShardHeartbeat>,
     /// The shortest round trip to each node since the start.
     min_round_trips: Mutex<BTreeMap<NodeId, Duration>>,
@@ -190,10 +198,12 @@ impl Shared {
             certificate_expires: AtomicU64::new(0),
             udp_receive_buffer: AtomicU64::new(0),
             store,
+            keyring: None,
             extra_routes: ExtraRoutes::default(),
             pubsub: PubSubListeners::default(),
             change_log: ChangeLog::default(),
             rejections: Rejections::default(),
+            predictions: ArcSwap::default(),
             heartbeats: (0..shards).map(|_| ShardHeartbeat::default()).collect(),
             min_round_trips: Mutex::default(),
             status: ArcSwap::from_pointee(status),
@@ -206,6 +216,10 @@ impl Shared {
             drained: AtomicUsize::new(0),
             threads: AtomicUsize::new(shards),
         }
+    }
+
+    pub(crate) fn with_keyring(self, keyring: Option<Arc<Keyring>>) -> Self {
+        Self { keyring, ..self }
     }
 
     /// Sends a message to a shard's thread. It is dropped only if the thread has ended, or if it has a weight and the
@@ -235,7 +249,7 @@ impl Shared {
             certificate_expires: Some(self.certificate_expires.load(Ordering::Relaxed)),
             durations: Some(request_stats::durations(&namespace_stats)),
             hints_for: Some(self.hints_for()),
-            namespaces: Some(request_stats::figures(&namespace_stats)),
+            namespaces: Some(request_stats::figures(&namespace_stats, &self.predictions.load())),
             round_trips: Some(self.round_trips()),
             ..status
         }
@@ -275,6 +289,16 @@ impl Shared {
     /// Publishes the hot keys and slow requests of a shard's thread.
     pub(crate) fn publish_traffic(&self, shard: u16, traffic: Traffic) {
         *self.heartbeats[usize::from(shard)].traffic.lock().unwrap_or_else(PoisonError::into_inner) = traffic;
+    }
+
+    /// Publishes the results of a shard's models.
+    pub(crate) fn publish_prediction(&self, shard: u16, prediction: Option<ShardPrediction>) {
+        *self.heartbeats[usize::from(shard)].prediction.lock().unwrap_or_else(PoisonError::into_inner) = prediction;
+    }
+
+    /// The results of each shard's models.
+    pub(crate) fn shard_predictions(&self) -> Vec<Option<ShardPrediction>> {
+        self.heartbeats.iter().map(|it| it.prediction.lock().unwrap_or_else(PoisonError::into_inner).clone()).collect()
     }
 
     /// The hot keys and slow requests of all threads.
@@ -331,6 +355,10 @@ impl Shared {
         let mut sum = ShardStats::default();
         self.heartbeats().for_each(|(_, stats)| sum.add(&stats));
         self.tokens.report(&mut sum);
+        self.predictions.load().report(&mut sum);
+        if let Some(keyring) = &self.keyring {
+            keyring.report(&mut sum);
+        }
         sum
     }
 
