@@ -60,8 +60,8 @@ impl Replica {
         is_added
     }
 
-    /// The most bytes that hidden stubs may take. Entries that cannot be evicted come first, also those that wait to be
-    /// restored and then grow by up to a half.
+    /// The most bytes that hidden stubs may take. Unevictable entries and buffered records come first. The records
+    /// grow by up to a half when they are loaded.
     pub(crate) fn hidden_bytes_max(&self) -> u64 {
         let (memory, needed) = (self.config.memory, self.table.unevictable_usage().bytes + self.disk_bytes() * 3 / 2);
         (memory / 4 * 3).saturating_sub(needed).min(memory / 2)

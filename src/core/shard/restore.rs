@@ -102,7 +102,7 @@ impl Shard {
             && self.replica.restore_stub(now, slot, hash, &item)
     }
 
-    /// Drops the hidden stubs that no resync will confirm, and those whose memory is needed.
+    /// Drops hidden stubs when their partition is ready, when memory is short, or after the time limit.
     pub(super) fn drop_unneeded_hidden(&mut self, now: Mono) {
         if self.hidden.is_empty() {
             return;
