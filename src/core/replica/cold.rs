@@ -235,7 +235,7 @@ impl Replica {
     /// Periodic work: refills the write budget, appends the directory, and drops old staged values.
     pub(crate) fn maintain_tier(&mut self, now: Mono) {
         if let Some((ring, loads)) = self.table.ring_mut().zip(self.loads.as_mut()) {
-            ring.refill(now);
+            ring.maintain(now);
             ring.append_due_directory(now);
             loads.expire_staged(now);
         }

@@ -13,6 +13,7 @@ use crate::worker::Worker;
 use crate::worker::links::LinkId;
 use crate::worker::outbox::DialTarget;
 use meshwork_core::{
+    features::Feature,
     id::{NamespaceId, NodeId},
     input::{Caller, NodeInput, PeerShard},
     namespace::Namespace,
@@ -59,6 +60,7 @@ pub(crate) enum Stored {
 pub(crate) struct ControlPlane {
     node: Node,
     effects: Effects,
+    predicting: super::predictions::Predicting,
     /// The status must be published to the other threads.
     news: bool,
     identity: Arc<NodeIdentity>,
@@ -141,6 +143,7 @@ impl ControlPlane {
             may_found: is_new,
             node,
             effects: Effects::default(),
+            predicting: Default::default(),
             news: false,
             identity,
             meta,
@@ -171,10 +174,14 @@ impl ControlPlane {
     /// Passes the shards' statistics to the control plane, and creates configured namespaces. The status is published
     /// after the resulting effects.
     pub(crate) fn tick(&mut self, now: Now, shared: &Shared) {
+        self.predicting.tick(now.mono, &self.node.view(), shared);
         self.node.handle(now, NodeInput::Stats(shared.stats()), &mut self.effects);
         self.news = true;
         if let Some(store) = shared.store.as_ref().filter(|_| self.node.has_resynced()) {
             store.on_resynced();
+        }
+        if let Some(keyring) = &shared.keyring {
+            keyring.set_may_rewrite(self.node.is_on(Feature::EncryptedStore));
         }
         let config = shared.config.borrow().clone();
         if !Arc::ptr_eq(&config, &self.config) {
