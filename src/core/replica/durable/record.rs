@@ -113,6 +113,11 @@ pub(super) fn piece_value(out: &mut Vec<u8>, is_continued: bool, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// Whether a record's key is that of an entry, with or without its hash.
+pub(super) fn is_entry(key: &[u8]) -> bool {
+    key.first() == Some(&ENTRY)
+}
+
 /// Whether a record's key is that of a piece.
 pub(super) fn is_piece(key: &[u8]) -> bool {
     key.first() == Some(&PIECE)
@@ -207,6 +212,13 @@ pub(crate) fn entry_value(out: &mut Vec<u8>, term: u32, entry: &Entry<'_>) {
         out.extend_from_slice(&wall.0.to_be_bytes());
     }
     out.extend_from_slice(value);
+}
+
+/// The entry in the value of an entry's record; `None` if that is damaged.
+pub(crate) fn read_entry_value(value: &[u8]) -> Option<Entry<'_>> {
+    let mut value = Fields(value);
+    value.u8().ok().filter(|format| *format == FORMAT)?;
+    read_entry(value).ok().map(|(_, entry)| entry)
 }
 
 /// The value of the watermarks' record.
