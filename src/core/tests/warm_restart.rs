@@ -9,6 +9,7 @@ use crate::{
     tier::{TierConfig, directory::Directory},
     value::{Kind, Mutation, MutationOp, PutCondition},
     wire::{
+        anti_entropy::Exchange,
         client::{Status, Ttl},
         peer::{PeerMessage, ReplicaState},
     },
@@ -27,7 +28,7 @@ fn config(nodes: u8) -> RigConfig {
     let namespaces = vec![
         named("logged"),
         Namespace { eviction: Eviction::None, ..named("orders") },
-        Namespace { eviction: Eviction::None, memory_max: Some(MEMORY / 4), ..named("limited") },
+        Namespace { eviction: Eviction::None, memory_max: Some(1 << 20), ..named("limited") },
     ];
     let (n, nodes) = (nodes, usize::from(nodes));
     RigConfig { nodes, n, memory: MEMORY, disks: nodes, tier: Some(TIER), namespaces, ..RigConfig::default() }
@@ -117,14 +118,12 @@ fn a_restart_fetches_at_most_a_fifth_of_the_data_and_so_does_the_next() {
 }
 
 #[test]
-fn peers_that_compare_first_send_no_cold_values_and_hidden_stubs_serve_no_read() {
+fn peers_that_compare_first_send_no_cold_values_and_confirm_no_stub() {
     let mut rig = filled();
     rig.kill(C);
     // Only the comparisons of the peers get past their roots.
     rig.set_fate(|from, _, message| match message {
-        PeerMessage::Exchange { exchange: crate::wire::anti_entropy::Exchange::Leaves { .. }, .. } if from == C => {
-            Fate::Drop
-        }
+        PeerMessage::Exchange { exchange: Exchange::Leaves { .. }, .. } if from == C => Fate::Drop,
         _ => Fate::Deliver,
     });
     rig.restart_from_disk(C);
@@ -227,13 +226,13 @@ fn a_store_of_six_times_the_memory_restores_whole() {
 
 #[test]
 fn a_store_that_fits_restores_into_memory_unless_a_quota_may_be_too_small() {
-    let mut rig = Rig::new(config(1));
+    let mut rig = Rig::new(RigConfig { memory: 8 << 20, ..config(1) });
     fill(&mut rig, "orders", 0..40);
-    fill(&mut rig, "limited", 0..40);
+    fill(&mut rig, "limited", 0..400);
     assert_restores(&mut rig, "orders", 0..40);
-    assert_eq!((rig.tier_stats(A).cold_entries, rig.tier_stats(A).loads), (40, 0));
-    fill(&mut rig, "limited", 40..80);
-    assert_restores(&mut rig, "limited", 0..80);
+    assert_eq!((rig.tier_stats(A).cold_entries, rig.tier_stats(A).loads), (400, 0));
+    fill(&mut rig, "limited", 400..800);
+    assert_restores(&mut rig, "limited", 0..800);
 }
 
 #[test]
