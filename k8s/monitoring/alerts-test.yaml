@@ -22,6 +22,7 @@ tests:
       - {series: 'meshwork_partitions{job="meshwork", instance="a", state="missing"}', values: '0x60 _x1 900x10 0x110'}
       - {series: 'meshwork_partitions{job="meshwork", instance="a", state="short"}', values: '0x180'}
       - {series: 'meshwork_hints_pending{job="meshwork", instance="b"}', values: '0x60 800x5 0x115'}
+      - {series: 'meshwork_tier_rings_down{job="meshwork", instance="b", reason="stalled"}', values: '0x60 1 0x119'}
       - {series: 'meshwork_store_up{job="meshwork", instance="b"}', values: '1x180'}
       - {series: 'meshwork_out_of_memory_total{job="meshwork", instance="b"}', values: '7x180'}
       - {series: 'meshwork_clock_offset_seconds{job="meshwork", instance="a", peer="b"}', values: '0.002x180'}
@@ -38,6 +39,7 @@ tests:
       - {alertname: MeshworkRequestsFail, eval_time: 62m}
       - {alertname: MeshworkRequestsSlow, eval_time: 62m}
       - {alertname: MeshworkOutOfMemory, eval_time: 62m}
+      - {alertname: MeshworkTierDown, eval_time: 61m}
       - {alertname: MeshworkMajorityDown, eval_time: 62m}
       - {alertname: MeshworkNodeDown, eval_time: 62m}
       - {alertname: MeshworkNodeUnreachable, eval_time: 62m}
@@ -232,6 +234,7 @@ tests:
       - {series: 'meshwork_partitions{job="meshwork", instance="a", state="short"}', values: '0x90'}
       - {series: 'meshwork_hints_pending{job="meshwork", instance="b"}', values: '800x90'}
       - {series: 'meshwork_hints_pending{job="meshwork", instance="a"}', values: '0x90'}
+      - {series: 'meshwork_tier_rings_down{job="meshwork", instance="b", reason="failed"}', values: '2x90'}
       - {series: 'meshwork_store_up{job="meshwork", instance="b"}', values: '0x90'}
       - {series: 'meshwork_store_up{job="meshwork", instance="a"}', values: '1x90'}
     alert_rule_test:
@@ -270,6 +273,13 @@ tests:
             exp_annotations:
               summary: "b keeps 800 writes for owners that do not take them"
               action: "Start the nodes that are down; if one is lost, run `meshwork node remove NAME --wait`."
+      - alertname: MeshworkTierDown
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {job: meshwork, instance: b, reason: failed, severity: warning}
+            exp_annotations:
+              summary: "b moves no values to its SSD tier (failed), and evicts them"
+              action: "Run `meshwork check`: it names the fault. Free space on the disk, or repair it; the node tries again every minute."
       - alertname: MeshworkStoreDown
         eval_time: 61m
         exp_alerts:

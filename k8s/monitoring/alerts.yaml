@@ -192,6 +192,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps {{ $value }} writes for owners that do not take them"
           action: "Start the nodes that are down; if one is lost, run `meshwork node remove NAME --wait`."
+      - alert: MeshworkTierDown
+        expr: meshwork_tier_rings_down > 0
+        for: 2m
+        labels:
+          severity: warning
+          namespace: *kubernetes_namespace
+        annotations:
+          summary: "{{ $labels.instance }} moves no values to its SSD tier ({{ $labels.reason }}), and evicts them"
+          action: "Run `meshwork check`: it names the fault. Free space on the disk, or repair it; the node tries again every minute."
       - alert: MeshworkStoreDown
         expr: meshwork_store_up == 0
         for: 1m

@@ -213,6 +213,44 @@ stats! {
     shards_nearly_full,
     /// Gauge: namespaces without eviction above 80 % of their `memory_max`, counted once for each shard.
     quotas_nearly_full,
+    /// Gauge: bytes of the SSD tier; 0 without one.
+    tier_size_bytes,
+    /// Gauge: entries whose value is only on the disk.
+    tier_entries,
+    /// Gauge: bytes of those values.
+    tier_value_bytes,
+    /// Reads of clients that got a value from the disk.
+    tier_hits,
+    /// Values that left memory for the disk.
+    tier_demotions,
+    /// Values that were evicted, because the write budget was used up or the disk was behind.
+    tier_demotions_skipped,
+    /// Bytes of the keys and values that were appended to the tier.
+    tier_demoted_bytes,
+    /// Bytes written to the files of the tier.
+    tier_written_bytes,
+    /// Gauge: bytes that wait to be written there.
+    tier_waiting_bytes,
+    /// Gauge: the write budget of one day, bytes.
+    tier_budget_bytes,
+    /// Gauge: bytes that are left of it.
+    tier_budget_left_bytes,
+    /// Loads of cold values.
+    tier_loads,
+    /// Loads that failed.
+    tier_load_failures,
+    /// Requests that stopped waiting for a load.
+    tier_load_timeouts,
+    /// Cold values of an earlier process that a peer has confirmed.
+    tier_restored,
+    /// Failed reads and writes of the tier.
+    tier_io_errors,
+    /// Gauge: shards whose tier is closed, because the disk has too little space.
+    tier_rings_without_space,
+    /// Gauge: shards whose tier is closed, because the disk fails.
+    tier_rings_failed,
+    /// Gauge: shards with a write to the tier that has not ended for seconds.
+    tier_rings_stalled,
 }
 
 #[cfg(test)]

@@ -23,11 +23,12 @@
 //! # Modules
 //!
 //! The modules are layers: each imports only from itself and from the lines below it. The exception is that `Shared`
-//! holds the store.
+//! holds the store and the tier.
 //!
 //! - `start` and `handle`: starting a node, and the handle of a running one.
 //! - `http`: probes, metrics and status. `local`: the link to clients in this process. Neither imports the other.
 //! - `worker`: a shard's thread, with its links. Begin here to follow a request.
+//! - `tier`: the ring files of the SSD tier, and the threads that write and read them.
 //! - `storage`: the store on disk, and the node's identity.
 //! - `shared`: the state that threads share, their mailboxes, and the shard lock.
 //! - `telemetry` (statistics, logs, traces), [`config`], `keyring` and `store_key` (encryption at rest), `clock` and
@@ -47,6 +48,8 @@ mod store_key;
 mod telemetry;
 #[cfg(test)]
 mod tests;
+mod tier;
+mod tier_header;
 mod worker;
 
 pub use config::{Config, ConfigError, ConfigProblem, MemoryLimit, Reloaded};

@@ -3,9 +3,9 @@
 //! The steps, in order:
 //! - Check the configuration, and load the certificate and the node's identity.
 //! - Start one thread per shard and bind its socket, so that a port in use is reported at once.
-//! - Find the advertised address, and open the store on disk.
+//! - Find the advertised address, and open the tier and the store on disk.
 //! - Create the control plane and start the HTTP server.
-//! - Release the shard threads, which first restore their entries from the store.
+//! - Release the shard threads, which first restore their entries from the store and the tier.
 //!
 //! A failed start ends all its threads and closes all its sockets. A damaged store does not fail the start.
 
@@ -21,6 +21,7 @@ use crate::storage::{
     self, MetaFile, MetaState, Recovery, RecoveryMessage, RecoveryResult, Store, StoreLocation, StoreOptions,
     StoreOwner, Writer,
 };
+use crate::tier::{self, Tier, TierGuard};
 use crate::worker::control_plane::ControlPlane;
 use crate::worker::{self, Worker, cert_reload, discovery, handshake, link_memory, shutdown};
 use meshwork_core::{
@@ -84,6 +85,7 @@ struct ShardStart {
     /// Only for shard 0, whose thread also runs the node-wide tasks.
     first: Option<FirstShardStart>,
     drain: Duration,
+    tier_guard: TierGuard,
 }
 
 struct FirstShardStart {
@@ -131,7 +133,9 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     let advertise = discovery::advertised(&config, listen, &seeds)?;
     let seeds = discovery::to_dial(seeds, listen);
 
-    let disk = open_disk(&config, StoreOwner { cluster: cluster_id, node: identity.node }, keyring.clone())?;
+    let owner = StoreOwner { cluster: cluster_id, node: identity.node };
+    let tier = Tier::open(&config, owner, keyring.as_deref())?;
+    let disk = open_disk(&config, owner, keyring.clone())?;
     let cluster = ClusterConfig {
         id: cluster_id,
         name: config.cluster.name.clone(),
@@ -171,7 +175,7 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     let store = disk.as_ref().map(|disk| disk.store.clone());
     let status = node.status(now);
     let shared = Shared::new(cluster.id, config.clone(), node.hello(), addresses, clocks, status, store);
-    let shared = Arc::new(shared.with_keyring(keyring));
+    let shared = Arc::new(shared.with_keyring(keyring).with_tier(tier));
     shared.set_certificate_expiry(certificate.expires_at());
     let memory = config.memory.bytes();
     let warning = opened.iter().find_map(|opened| opened.sockets.warning());
@@ -182,6 +186,7 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     if let Some(listener) = http {
         HttpServer::spawn(shared.clone(), listener, &certificate)?;
     }
+    let tier_guard = tier::start(&shared)?;
     let is_new = disk.as_ref().is_none_or(|disk| disk.restored.is_none());
     let (meta, restoring) = disk.map_or((None, None), |disk| (Some(disk.meta), Some((disk.store, disk.recovery))));
     let control = ControlPlane::new(node, identity.clone(), meta, config.clone(), is_new);
@@ -210,6 +215,7 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
             records: (fill, fed.clone()),
             first: first.take(),
             drain: config.node.drain,
+            tier_guard: tier_guard.clone(),
         };
         opened.go.send(go).map_err(|_| StartError::Thread)?;
     }
@@ -393,15 +399,19 @@ impl Drop for EndGuard {
 
 /// The main task of a shard's thread: restores the shard, starts its tasks, and waits for the shutdown.
 async fn run(go: ShardStart, endpoint: Endpoint) {
-    let ShardStart { shared, shard: config, records: (records, fed), first, drain } = go;
+    let ShardStart { shared, shard: config, records: (records, fed), first, drain, tier_guard: _tier_guard } = go;
     let number = config.shard.0;
     let mut end = EndGuard { shared: shared.clone(), shard: number, limit: None };
     let (control, rest) = first.map_or((None, None), |it| (Some(it.control), Some((it.seeds, it.certificates))));
     let alive = |shard: &Shard| shared.tick(number, shared.clocks.mono(), shard.stats());
-    let mut shard = storage::fill(&config, &records, &fed, || shared.clocks.now(), alive);
+    let tier = shared.tier.as_ref().map(|tier| tier.config(number));
+    let mut shard = storage::fill(&config, tier, &records, &fed, || shared.clocks.now(), alive);
     shard.set_cache_reserve(shared.config.borrow().cache_reserve);
     drop(fed);
     let (partitions, memory) = (config.partitions, config.memory);
+    if let Some(tier) = &shared.tier {
+        tier.restore(&shared, number, &mut shard, alive);
+    }
     let worker = Worker::new(shared.clone(), shard, number, partitions, memory, endpoint.clone(), control);
     let worker_ref = Rc::new(RefCell::new(worker));
     worker::spawn(&worker_ref, worker::run_timer(worker_ref.clone()));

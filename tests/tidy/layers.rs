@@ -33,6 +33,7 @@ const CRATES: &[Crate] = &[
             &["start.rs", "handle.rs"],
             &["http/", "local/"],
             &["worker/"],
+            &["tier/"],
             &["storage/"],
             &["shared/"],
             &["telemetry/", "config/", "*.rs"],
@@ -68,6 +69,7 @@ const INDEPENDENT: &[[&str; 2]] = &[["src/node/http/", "src/node/local/"]];
 /// File, the higher layer that it may import, reason.
 const UPWARD_IMPORTS: &[(&str, &str, &str)] = &[
     ("src/node/shared/mod.rs", "storage/", "all threads reach the store through the node's shared state"),
+    ("src/node/shared/mod.rs", "tier/", "all threads reach the tier through the node's shared state"),
     ("src/client/engine/shared.rs", "testing/", "in test builds, the client's shared state owns the in-memory mesh"),
 ];
 

@@ -12,6 +12,14 @@ function figure(title, now, unit, values, more = {}) {
     h("p", { class: "now" }, now, unit && h("small", {}, ` ${unit}`)), line(values, { label, ...more }));
 }
 
+/** The shares of memory and SSD tier in all hits since the start; empty without a tier. */
+function tiers(nodes) {
+  const sum = (name) => nodes.reduce((all, node) => all + (node.stats?.[name] ?? 0), 0);
+  if (sum("tier_size_bytes") === 0 || sum("hits") === 0) return "";
+  const cold = Math.min(1, sum("tier_hits") / sum("hits"));
+  return `hits so far: ${percent(1 - cold)} memory, ${percent(cold)} SSD tier`;
+}
+
 /** Of these nodes together, with their rates of the last 15 minutes. */
 export function figures(nodes, points = []) {
   const rates = nodes.map((node) => node.rates).filter(Boolean);
@@ -25,7 +33,7 @@ export function figures(nodes, points = []) {
   const part = nodes.length === 1 ? used(nodes[0]) : memory / (limit || 1);
   return h("div", { class: "figures" },
     figure("Requests", count(sum("requests")), "a second", points.map((point) => point.requests)),
-    figure("Hit ratio", percent(ratio), ratio === null ? "no reads now" : "", points.map((point) => point.hit_ratio), { top: 1 }),
+    figure("Hit ratio", percent(ratio), tiers(nodes) || (ratio === null ? "no reads now" : ""), points.map((point) => point.hit_ratio), { top: 1 }),
     figure("Errors", count(errors), "a second", points.map((point) => point.errors), { top: 1, kind: errors > 0 ? "bad" : "" }),
     figure("Memory", bytes(memory), `${Math.round(part * 100)} % used`, points.map((point) => point.memory_bytes), { top: limit }));
 }

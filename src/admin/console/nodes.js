@@ -77,6 +77,14 @@ function actions(context, node, all) {
     gone && act(context, "Remove it", () => ({ title: `Remove ${name} permanently?`, button: "Remove", path: path("remove"), name }), "danger"));
 }
 
+function tier(stats) {
+  if (stats.tier_rings_without_space) return "closed: its disk has too little space";
+  if (stats.tier_rings_failed) return "closed: its disk fails";
+  if (stats.tier_rings_stalled) return "its disk does not answer";
+  const budget = percent(stats.tier_budget_left_bytes / stats.tier_budget_bytes);
+  return `${bytes(stats.tier_value_bytes)} of ${bytes(stats.tier_size_bytes)}, ${count(stats.tier_hits)} hits, ${budget} of the write budget left`;
+}
+
 function facts(node, at) {
   const pairs = [
     ["Address", h("span", { class: "mono" }, `${node.address}${node.shards > 1 ? ` and ${some(node.shards - 1, "port")} above` : ""}`)],
@@ -89,6 +97,7 @@ function facts(node, at) {
     node.stats && ["Hints for other nodes", count(node.stats.hints)],
     node.certificate_expires && ["Certificate", `ends in ${span(node.certificate_expires - at)}`],
     node.disk && ["Disk", node.disk.trouble ?? `${bytes(node.disk.disk_bytes)}, stores writes`],
+    node.stats?.tier_size_bytes > 0 && ["SSD tier", tier(node.stats)],
     node.clock_wrong_by_ms !== null && ["Clock", `${Math.abs(node.clock_wrong_by_ms)} ms ${node.clock_wrong_by_ms < 0 ? "behind" : "ahead of"} the mesh's time`],
   ].filter(Boolean);
   return h("dl", { class: "facts" }, pairs.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));

@@ -57,11 +57,12 @@ pub async fn explain(mesh: &Mesh, namespace: &str, key: &[u8]) -> Result<KeyRepo
     let status = rpc::status(mesh).await?;
     let place = rpc::owners(mesh, namespace, key).await?;
     let view = mesh.namespace(namespace);
-    let mut copies = Vec::new();
+    let (mut copies, mut cold) = (Vec::new(), Vec::new());
     let owners = place.owners.iter().map(|name| (name, true));
     for (name, owner) in owners.chain(place.fallbacks.iter().take(FALLBACKS_ASKED).map(|name| (name, false))) {
         let member = status.members.iter().find(|member| member.name == *name && member.role == "member");
-        let replica = inspect(&view, name, member, place.partition, key).await?;
+        let (replica, is_cold) = inspect(&view, name, member, place.partition, key).await?;
+        cold.extend(is_cold.then_some(name));
         // A fallback node is listed only if it holds a replica or a hint.
         let keeps =
             replica.copy.as_ref().is_some_and(|copy| copy.held != ReplicaCopy::Absent || !copy.hints.is_empty());
@@ -69,40 +70,42 @@ pub async fn explain(mesh: &Mesh, namespace: &str, key: &[u8]) -> Result<KeyRepo
             copies.push(ReplicaReport { owner, ..replica });
         }
     }
-    let verdict = judge(&copies, &|node| {
+    let mut verdict = judge(&copies, &|node| {
         let found = status.members.iter().find(|member| member.node == node);
         found.map_or_else(|| node.to_string(), |member| member.name.clone())
     });
+    verdict
+        .extend(cold.iter().map(|name| format!("{name} has the value in its SSD tier: the next read there loads it")));
     let key = String::from_utf8_lossy(key).into_owned();
     Ok(KeyReport { schema_version: 1, key, namespace: namespace.to_owned(), place, copies, verdict })
 }
 
-/// Inspects one node's replica. Fails only if the caller may not read the namespace.
+/// Inspects one node's replica, and whether its value is cold. Fails only if the caller may not read the namespace.
 async fn inspect(
     namespace: &Namespace,
     name: &str,
     member: Option<&MemberStatus>,
     partition: u16,
     key: &[u8],
-) -> Result<ReplicaReport, Error> {
+) -> Result<(ReplicaReport, bool), Error> {
     let begun = Instant::now();
     let answer = match member {
         None => Err("this node's list of members lacks it".to_owned()),
         Some(member) => {
             let mut address = member.address;
             address.set_port(address.port().saturating_add(partition % member.shards.max(1)));
-            match namespace.inspect_at(address, key).await {
+            match namespace.inspect_tier_at(address, key).await {
                 Err(error) if *error.kind() == ErrorKind::Denied => return Err(Error::Mesh(error)),
                 answer => answer.map_err(|error| error.message().to_owned()),
             }
         }
     };
     let seconds = begun.elapsed().as_secs_f64();
-    let (copy, error) = match answer {
-        Ok(copy) => (Some(copy), None),
-        Err(error) => (None, Some(error)),
+    let (copy, is_cold, error) = match answer {
+        Ok((copy, is_cold)) => (Some(copy), is_cold, None),
+        Err(error) => (None, false, Some(error)),
     };
-    Ok(ReplicaReport { name: name.to_owned(), owner: true, seconds, copy, error })
+    Ok((ReplicaReport { name: name.to_owned(), owner: true, seconds, copy, error }, is_cold))
 }
 
 /// Draws the conclusions from the replicas.

@@ -85,9 +85,10 @@ type NodeRule = fn(&NodeStatus, SystemTime) -> Option<Finding>;
 type MeshRule = fn(&MeshStatus) -> Vec<Finding>;
 
 /// Rules for one node's own status.
-const NODE_RULES: [(&str, NodeRule); 6] = [
+const NODE_RULES: [(&str, NodeRule); 7] = [
     ("certificate", certificate),
     ("disk", disk),
+    ("tier", tier),
     ("memory", memory),
     ("memory", nearly_full),
     ("tokens", tokens),
@@ -169,6 +170,11 @@ fn disk(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
     let trouble = status.disk.as_ref()?.trouble.as_ref()?;
     let fix = "make room on the disk, or repair it; the node tries again by itself".to_owned();
     Some(Finding::warning(format!("{} does not store writes: {trouble}", status.name), fix))
+}
+
+fn tier(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
+    let (what, fix) = super::tier::problems(&status.stats).next()?;
+    Some(Finding::warning(format!("on {}, {what}", status.name), fix.to_owned()))
 }
 
 fn memory(status: &NodeStatus, _: SystemTime) -> Option<Finding> {

@@ -3,7 +3,7 @@
 //! - [`check`] applies the rules in [`findings`]; [`rollout`] decides whether it is safe to stop a node.
 //! - [`top`] and [`rates`] compute request rates and latency; [`hot_and_slow`] lists hot keys and slow requests.
 //! - [`node_stats`], [`encryption`], [`hints`], [`network`] and [`ring`] describe the members.
-//! - [`explain`] describes one key.
+//! - [`tier`] describes their SSD tiers, and [`explain`] one key.
 
 pub mod check;
 pub mod encryption;
@@ -16,4 +16,5 @@ pub mod node_stats;
 pub mod rates;
 pub mod ring;
 pub mod rollout;
+pub mod tier;
 pub mod top;

@@ -11,6 +11,7 @@ use meshwork_admin::members::MemberReport;
 use meshwork_admin::monitor::encryption;
 use meshwork_admin::monitor::node_stats::{self, NodeStats};
 use meshwork_admin::monitor::ring;
+use meshwork_admin::monitor::tier;
 use meshwork_admin::rpc;
 use meshwork_client::{ClientControl, ControlReply, NodeStatus};
 use meshwork_core::wire::control::DiskStatus;
@@ -31,6 +32,7 @@ pub(crate) async fn status(args: ClientArgs, output: Output) -> Result<(), Failu
     let figures = node_stats::of_reports(&status, &reports);
     let mut object = node_stats::object(&status, &figures);
     encryption::add_to(&mut object, &status, &reports);
+    object["tier"] = tier::object(&reports);
     output.data(&object, |_| text_of(&status, &figures, &reports, output.is_wide()))
 }
 
@@ -84,6 +86,7 @@ fn text_of(status: &NodeStatus, figures: &[NodeStats], reports: &[MemberReport],
             rows.push(("found", disk.found.clone()));
         }
     }
+    rows.extend(tier::lines(reports).into_iter().map(|line| ("tier", line)));
     rows.extend(encryption::lines(status, reports).into_iter().map(|line| ("encryption", line)));
     format!("{}\n\n{}", output::pairs(&rows), table_of(status, figures, wide))
 }

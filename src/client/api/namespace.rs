@@ -198,9 +198,23 @@ impl Namespace {
     /// # Errors
     /// The node does not answer, or is too old for this request (`Unsupported`).
     pub async fn inspect_at<K: AsRef<[u8]>>(&self, address: SocketAddr, key: K) -> Result<Inspection, Error> {
+        Ok(self.inspect_tier_at(address, key).await?.0)
+    }
+
+    /// As `inspect_at`, and whether the value is only on the node's disk.
+    ///
+    /// # Errors
+    /// As `inspect_at`.
+    #[doc(hidden)]
+    pub async fn inspect_tier_at<K: AsRef<[u8]>>(
+        &self,
+        address: SocketAddr,
+        key: K,
+    ) -> Result<(Inspection, bool), Error> {
         let call: Call<'static, K, NoValue> = self.call(key, Payload::Inspect);
         let (answer, link) = call.over_link(self.shared.wanted(address)).await?;
-        decode::inspection(answer, &link)
+        let is_cold = decode::is_cold(&answer);
+        Ok((decode::inspection(answer, &link)?, is_cold))
     }
 
     /// As `inspect_at`, for the node that a read of the key would ask.

@@ -69,6 +69,11 @@ pub(crate) fn inspection(answer: Response, link: &Connection) -> Result<Inspecti
     }
 }
 
+/// Whether the value that an inspection describes is only on the disk.
+pub(crate) fn is_cold(answer: &Response) -> bool {
+    matches!(&answer.body, Body::Value { value, .. } if value.ends_with(meshwork_core::wire::inspect::COLD_SUFFIX))
+}
+
 /// A node's list of keys, as bytes.
 pub(crate) fn listing(answer: Response, link: Arc<Connection>) -> Result<Bytes, Error> {
     match answer.body {

@@ -13,7 +13,7 @@ use crate::{
     value::{Body, Entry, Version, large::size_of_value},
     wire::{
         client::{Reply, ReplyBody, Request, Status},
-        inspect::{HeldHint, Inspection, ReplicaCopy, ReplicaStanding},
+        inspect::{COLD_SUFFIX, HeldHint, Inspection, ReplicaCopy, ReplicaStanding},
         peer::{KeyRef, ReplicaState},
     },
 };
@@ -27,14 +27,18 @@ impl Shard {
         request: &Request<'_>,
         out: &mut dyn ShardOutbox,
     ) -> Result<(), Refused> {
-        let inspection = self.inspection(now, hash, request)?;
-        let (version, value) = (inspection.version.unwrap_or(Version::ZERO), inspection.encode());
+        let (inspection, is_cold) = self.inspection(now, hash, request)?;
+        let (version, mut value) = (inspection.version.unwrap_or(Version::ZERO), inspection.encode());
+        if is_cold {
+            value.extend_from_slice(COLD_SUFFIX);
+        }
         let body = ReplyBody::Value { version, expires_at: None, value: &value };
         self.answer(origin, Reply { body, ..Reply::status(0, Status::Ok) }, out);
         Ok(())
     }
 
-    fn inspection(&self, now: Now, hash: KeyHash, request: &Request<'_>) -> Result<Inspection, Refused> {
+    /// The local copy, and whether its value is only on the disk.
+    fn inspection(&self, now: Now, hash: KeyHash, request: &Request<'_>) -> Result<(Inspection, bool), Refused> {
         let slot = self.rules_of(request)?.slot;
         let (namespace, key) = (request.namespace, request.key);
         let partition = hash.partition(self.config.partitions);
@@ -62,11 +66,14 @@ impl Shard {
             hints: Vec::new(),
             urgent: self.anti_entropy.is_urgent(partition),
         };
-        match self.replica.peek(slot, hash, key) {
+        let cold = self.replica.stub(slot, &KeyRef { namespace, hash, key });
+        let cold = cold.filter(|(_, stub)| !self.replica.is_overwritten(stub));
+        match cold.map_or_else(|| self.replica.peek(slot, hash, key), |(entry, _)| Lookup::Found(entry)) {
             Lookup::Found(entry) => {
                 inspection.held = word(&entry);
                 inspection.version = Some(entry.version);
-                inspection.value_bytes = size_of_value(entry.value());
+                inspection.value_bytes =
+                    cold.map_or_else(|| size_of_value(entry.value()), |(_, stub)| stub.value_len().into());
                 inspection.expires_at = entry.expires_at.map(|at| at.0);
             }
             Lookup::Ghost(version) => (inspection.held, inspection.version) = (ReplicaCopy::Ghost, Some(version)),
@@ -77,7 +84,7 @@ impl Shard {
                 inspection.hints.push(HeldHint { target, version });
             }
         }
-        Ok(inspection)
+        Ok((inspection, cold.is_some()))
     }
 }
 

@@ -6,6 +6,9 @@
 use crate::{id::NodeId, ring::LayoutName, value::Version};
 use serde::{Deserialize, Serialize};
 
+/// Follows an encoded [`Inspection`] whose value is only on the disk. Older clients ignore it.
+pub const COLD_SUFFIX: &[u8] = b"cold";
+
 /// A shard's copy of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

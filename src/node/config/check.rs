@@ -34,17 +34,14 @@ impl fmt::Display for ConfigProblem {
 }
 
 /// Why a node could not write to `dir`. A missing directory is fine if the node can create it.
-fn unusable(dir: &Path) -> Option<String> {
+pub(super) fn write_problem(dir: &Path) -> Option<String> {
     let there = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     if !there.is_dir() {
         return Some(format!("{} is not a directory", there.display()));
     }
     let writable = rustix::fs::access(there, Access::WRITE_OK | Access::EXEC_OK);
     let error = writable.err()?;
-    Some(format!(
-        "{} cannot be written by this user: {error}; the node keeps its identity and store there",
-        there.display()
-    ))
+    Some(format!("{} cannot be written by this user: {error}", there.display()))
 }
 
 /// Reports a limit of `memory` bytes that, with the store's overhead, exceeds the host's `host` bytes. Such a node
@@ -160,9 +157,12 @@ impl Config {
             add("encryption.keys", what);
         }
         if let Some(dir) = &self.node.data_dir
-            && let Some(what) = unusable(dir)
+            && let Some(what) = write_problem(dir)
         {
-            add("node.data_dir", what);
+            add("node.data_dir", format!("{what}; the node keeps its identity and store there"));
+        }
+        if let Some((name, what)) = self.tier_problem() {
+            add(name, what);
         }
         if self.transport.listen.ip().is_unspecified()
             && self.transport.advertise.is_none()

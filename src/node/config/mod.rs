@@ -17,6 +17,7 @@ mod live;
 mod namespace_table;
 mod quantity;
 mod schema;
+mod tier;
 
 pub use check::ConfigProblem;
 pub use error::ConfigError;
@@ -25,6 +26,7 @@ pub use level::parse as parse_level;
 pub use live::Reloaded;
 pub use quantity::MemoryLimit;
 pub(crate) use quantity::format_bytes;
+pub use tier::TierSection;
 
 use layers::{Layers, Value};
 use meshwork_core::{
@@ -161,6 +163,8 @@ pub struct Config {
     pub huge_pages: bool,
     /// How the disk is used.
     pub storage: StorageSection,
+    /// The SSD tier; `None`: evicted values are dropped.
+    pub tier: Option<TierSection>,
     /// The key file for encryption at rest; `None`: files hold plain text.
     pub encryption_keys: Option<PathBuf>,
     /// Address of the HTTP server; `None`: it is off. With port 0 the node picks a free port.
@@ -308,6 +312,7 @@ impl Config {
                 queue: read.parsed("storage.queue", |text| size_within(text, QUEUE_BYTES))?,
                 cache: read.parsed("storage.cache", |text| size_within(text, CACHE_BYTES))?,
             },
+            tier: TierSection::read(&read)?,
             encryption_keys: read.text("encryption.keys").filter(|path| !path.is_empty()).map(PathBuf::from),
             http: read.parsed("http.listen", |text| match text {
                 "off" => Ok(None),
@@ -455,7 +460,11 @@ fn unit_warnings(layers: &Layers) -> Vec<ConfigProblem> {
         origin,
         what,
     });
-    ["memory.limit", "storage.queue", "storage.cache"].into_iter().filter_map(of_setting).chain(of_namespaces).collect()
+    ["memory.limit", "storage.queue", "storage.cache", "tier.size", "tier.write_per_day"]
+        .into_iter()
+        .filter_map(of_setting)
+        .chain(of_namespaces)
+        .collect()
 }
 
 /// `doc` as lines of a TOML comment, 110 columns wide at most.

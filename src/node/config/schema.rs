@@ -241,6 +241,29 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "Memory for recently read blocks of the store. Allow 128MiB for the whole store, beside memory.limit.",
     ),
     setting(
+        "tier.size",
+        Kind::Text,
+        None,
+        "\"200GiB\"",
+        "Disk space for cold values, allocated at the start; at least 4MiB for each shard. Without it the node has no SSD \
+         tier, and evicts them.",
+    ),
+    setting(
+        "tier.dir",
+        Kind::Text,
+        None,
+        "\"/mnt/ssd/meshwork\"",
+        "Directory for the tier's files, another one for each node. Default: tier in node.data_dir.",
+    ),
+    setting(
+        "tier.write_per_day",
+        Kind::Text,
+        None,
+        "\"200GiB\"",
+        "Most bytes written to the tier in a day, which bounds the wear of the SSD. Beyond it the node evicts values. \
+         Default: tier.size.",
+    ),
+    setting(
         "encryption.keys",
         Kind::Text,
         None,

@@ -220,6 +220,38 @@ table! {
         STORE_UP: Gauge "meshwork_store_up" []
             "Whether the store takes writes; without it durable votes are refused here.";
     }
+    "SSD tier" {
+        TIER_SIZE_BYTES: Gauge "meshwork_tier_size_bytes" [] "Size of the tier; 0 without one.";
+        TIER_ENTRIES: Gauge "meshwork_tier_entries" [] "Entries whose value is only on the disk.";
+        TIER_VALUE_BYTES: Gauge "meshwork_tier_value_bytes" []
+            "Bytes of the values that are only on the disk.";
+        /// The owner that loads the value counts the read. Over a whole mesh, the other hits came from memory.
+        TIER_HITS: Counter "meshwork_tier_hits_total" [] "Reads answered with a value from the disk.";
+        TIER_DEMOTIONS: Counter "meshwork_tier_demotions_total" [] "Values that left memory for the disk.";
+        TIER_DEMOTIONS_SKIPPED: Counter "meshwork_tier_demotions_skipped_total" []
+            "Values evicted because the write budget was used up or the disk was behind.";
+        TIER_DEMOTED_BYTES: Counter "meshwork_tier_demoted_bytes_total" []
+            "Bytes of keys and values appended to the tier.";
+        TIER_WRITTEN_BYTES: Counter "meshwork_tier_written_bytes_total" []
+            "Bytes written to the files of the tier.";
+        TIER_WAITING_BYTES: Gauge "meshwork_tier_waiting_bytes" []
+            "Bytes that wait to be written to the tier.";
+        TIER_BUDGET_BYTES: Gauge "meshwork_tier_budget_bytes" []
+            "Bytes that may be written to the tier in a day.";
+        TIER_BUDGET_LEFT_BYTES: Gauge "meshwork_tier_budget_left_bytes" []
+            "Bytes that are left of that budget.";
+        TIER_LOADS: Counter "meshwork_tier_loads_total" []
+            "Loads of cold values, also for repair and range transfer.";
+        TIER_LOAD_FAILURES: Counter "meshwork_tier_load_failures_total" []
+            "Loads that found their value overwritten, damaged or unreadable.";
+        TIER_LOAD_TIMEOUTS: Counter "meshwork_tier_load_timeouts_total" []
+            "Requests that stopped waiting for a load.";
+        TIER_RESTORED: Counter "meshwork_tier_restored_total" []
+            "Cold values that were kept over the last restart.";
+        TIER_IO_ERRORS: Counter "meshwork_tier_io_errors_total" [] "Failed reads and writes of the tier.";
+        /// `reason` is `no_space`, `failed` or `stalled`.
+        TIER_RINGS_DOWN: Gauge "meshwork_tier_rings_down" ["reason"] "Shards whose tier takes no values, by reason.";
+    }
     "Process" {
         PROCESS_CPU_SECONDS: Counter "process_cpu_seconds_total" [] "Processor time of the process, whole seconds.";
         PROCESS_START_TIME_SECONDS: Gauge "process_start_time_seconds" []

@@ -26,6 +26,7 @@ fn render(shared: &Shared, refused: u64) -> String {
     metrics::with_local_recorder(&recorder, || {
         table::describe_all();
         feed_stats(&shared.stats());
+        feed_tier(&shared.stats());
         feed_status(&shared.status(), &shared.round_trips());
         feed_host(shared);
         feed_turns(&shared.turns);
@@ -99,6 +100,28 @@ fn feed_stats(stats: &ShardStats) {
     ] {
         table::PARTITIONS.gauge(&[state]).set(float(count));
     }
+}
+
+fn feed_tier(stats: &ShardStats) {
+    table::TIER_SIZE_BYTES.gauge(&[]).set(float(stats.tier_size_bytes));
+    table::TIER_ENTRIES.gauge(&[]).set(float(stats.tier_entries));
+    table::TIER_VALUE_BYTES.gauge(&[]).set(float(stats.tier_value_bytes));
+    table::TIER_HITS.counter(&[]).absolute(stats.tier_hits);
+    table::TIER_DEMOTIONS.counter(&[]).absolute(stats.tier_demotions);
+    table::TIER_DEMOTIONS_SKIPPED.counter(&[]).absolute(stats.tier_demotions_skipped);
+    table::TIER_DEMOTED_BYTES.counter(&[]).absolute(stats.tier_demoted_bytes);
+    table::TIER_WRITTEN_BYTES.counter(&[]).absolute(stats.tier_written_bytes);
+    table::TIER_WAITING_BYTES.gauge(&[]).set(float(stats.tier_waiting_bytes));
+    table::TIER_BUDGET_BYTES.gauge(&[]).set(float(stats.tier_budget_bytes));
+    table::TIER_BUDGET_LEFT_BYTES.gauge(&[]).set(float(stats.tier_budget_left_bytes));
+    table::TIER_LOADS.counter(&[]).absolute(stats.tier_loads);
+    table::TIER_LOAD_FAILURES.counter(&[]).absolute(stats.tier_load_failures);
+    table::TIER_LOAD_TIMEOUTS.counter(&[]).absolute(stats.tier_load_timeouts);
+    table::TIER_RESTORED.counter(&[]).absolute(stats.tier_restored);
+    table::TIER_IO_ERRORS.counter(&[]).absolute(stats.tier_io_errors);
+    table::TIER_RINGS_DOWN.gauge(&["no_space"]).set(float(stats.tier_rings_without_space));
+    table::TIER_RINGS_DOWN.gauge(&["failed"]).set(float(stats.tier_rings_failed));
+    table::TIER_RINGS_DOWN.gauge(&["stalled"]).set(float(stats.tier_rings_stalled));
 }
 
 fn feed_turns(shards: &[Turns]) {

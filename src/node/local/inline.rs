@@ -9,12 +9,14 @@ use crate::shared::message::{LinkFrames, WorkerMessage};
 use crate::shared::shard_lock::LockedShard;
 use crate::storage::{self, Writes};
 use crate::telemetry::request_stats::RequestStats;
+use crate::tier::TierOutbox;
 use crate::worker::links::LinkId;
 use bytes::BytesMut;
 use meshwork_core::{
     id::KeyHash,
     input::{Caller, PeerShard},
     outbox::{ShardOutbox, ShardReport, StoreWrite},
+    tier::TierCommand,
     wire::{
         client::{Reply, Request, Status},
         local::{self, InlineMode},
@@ -90,5 +92,11 @@ impl ShardOutbox for Here<'_> {
 
     fn store(&mut self, write: &StoreWrite<'_>) {
         self.writes.push(write);
+    }
+
+    fn tier(&mut self, command: &TierCommand<'_>) {
+        let mut tier = TierOutbox::default();
+        tier.push(self.shared, self.shard, command);
+        tier.flush(self.shared);
     }
 }

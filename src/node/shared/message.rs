@@ -70,6 +70,8 @@ pub(crate) enum WorkerMessage {
     Stored { through: u64 },
     /// This shard's writes from this ticket on were not stored.
     StoreFailed { from: u64 },
+    /// The tier has answers for this shard.
+    TierAnswers,
     /// See `LocalLink::start_on_shard`.
     Start(Box<dyn FnOnce() + Send>),
     /// Panic, as a bug would.
@@ -98,6 +100,7 @@ impl Weighted for WorkerMessage {
             | Self::Message { .. }
             | Self::Stored { .. }
             | Self::StoreFailed { .. }
+            | Self::TierAnswers
             | Self::Start(_)
             | Self::KeysChanged => 0,
             #[cfg(test)]
@@ -126,6 +129,7 @@ impl fmt::Debug for WorkerMessage {
             Self::Publish { .. } => "Publish",
             Self::KeysChanged => "KeysChanged",
             Self::Start(_) => "Start",
+            Self::TierAnswers => "TierAnswers",
             Self::Stored { .. } => "Stored",
             Self::StoreFailed { .. } => "StoreFailed",
             #[cfg(test)]

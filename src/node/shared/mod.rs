@@ -26,6 +26,7 @@ use crate::telemetry::hot_and_slow;
 use crate::telemetry::rejections::Rejections;
 use crate::telemetry::request_stats::{self, LocalHits, NamespaceStats};
 use crate::telemetry::turns::Turns;
+use crate::tier::Tier;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use meshwork_core::{
     id::{ClusterId, NodeId},
@@ -138,6 +139,8 @@ pub(crate) struct Shared {
     pub(crate) udp_receive_buffer: AtomicU64,
     /// The disk; `None`: this node has none.
     pub(crate) store: Option<Arc<Store>>,
+    /// The SSD tier; `None`: this node has none.
+    pub(crate) tier: Option<Tier>,
     /// The keys for encryption at rest; `None`: it is off.
     pub(crate) keyring: Option<Arc<Keyring>>,
     /// Routes on their way to the HTTP thread.
@@ -193,6 +196,7 @@ impl Shared {
             certificate_expires: AtomicU64::new(0),
             udp_receive_buffer: AtomicU64::new(0),
             store,
+            tier: None,
             keyring: None,
             extra_routes: ExtraRoutes::default(),
             pubsub: PubSubListeners::default(),
@@ -214,6 +218,10 @@ impl Shared {
 
     pub(crate) fn with_keyring(self, keyring: Option<Arc<Keyring>>) -> Self {
         Self { keyring, ..self }
+    }
+
+    pub(crate) fn with_tier(self, tier: Option<Tier>) -> Self {
+        Self { tier, ..self }
     }
 
     /// Sends a message to a shard's thread. It is dropped only if the thread has ended, or if it has a weight and the

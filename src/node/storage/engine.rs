@@ -18,6 +18,7 @@ use super::checkpoint::{self, NumberFile};
 use super::compaction::Compaction;
 use super::encryption::RecordCipher;
 use super::health::DiskSpace;
+use super::point_read::RecordReader;
 use super::throttle::WriteThrottle;
 use super::truncate::{self, Cut};
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Slice, compaction::Leveled, config};
@@ -104,7 +105,7 @@ pub(crate) fn value(value: &[u8]) -> Slice {
 
 /// The open store. Dropping it closes the store.
 pub(crate) struct Engine {
-    records: Keyspace,
+    records: Arc<Keyspace>,
     /// `None`: the store is plain.
     cipher: Option<Arc<RecordCipher>>,
     owner: StoreOwner,
@@ -194,7 +195,7 @@ impl Engine {
         journals.check()?;
         let records = database.keyspace("records", || settings(directory)).map_err(failure)?;
         let mut log = Self {
-            records,
+            records: Arc::new(records),
             cipher: cipher.cloned(),
             owner,
             number: 0,
@@ -428,16 +429,9 @@ impl Engine {
         Scan(self.records.range::<Slice, _>((from, Bound::Unbounded)), self.cipher.clone())
     }
 
-    /// The value of one record, by the core's key.
-    #[cfg(test)]
-    pub(super) fn get(&self, core_key: &[u8]) -> Result<Option<Slice>, EngineError> {
-        guarded(|| {
-            let key = key(core_key);
-            let Some(cipher) = &self.cipher else { return self.records.get(key).map_err(failure) };
-            let stored_key = cipher.stored_key(&key);
-            let Some(stored) = self.records.get(&stored_key).map_err(failure)? else { return Ok(None) };
-            Ok(cipher.open(&stored_key, &stored)?.map(|(_, value)| value))
-        })
+    /// Reads single records until this engine is closed.
+    pub(super) fn reader(&self) -> RecordReader {
+        RecordReader { records: Arc::downgrade(&self.records), cipher: self.cipher.clone() }
     }
 
     /// Waits until all sealed buffers are flushed to tables.
@@ -516,7 +510,7 @@ fn table_bytes(all: u64) -> u64 {
     (all / TABLE_SHARE).clamp(TABLE_BYTES.0, TABLE_BYTES.1)
 }
 
-/// Values may be large and are only scanned, so tables have plain blocks and no filters. A store keeps the table size
+/// Values may be large and most reads are scans, so tables have plain blocks and no filters. A store keeps the table size
 /// that it was created with.
 fn settings(directory: &Path) -> KeyspaceCreateOptions {
     let all = DiskSpace::of(directory).map_or(u64::MAX, |space| space.all);

@@ -27,6 +27,7 @@ mod health;
 pub(crate) mod identity;
 mod meta;
 mod permissions;
+mod point_read;
 mod queue;
 mod recovery;
 mod shutdown;
@@ -39,13 +40,16 @@ pub(crate) use engine::StoreOwner;
 pub use engine::contains_panics;
 pub(crate) use health::{Disk, add, get};
 pub(crate) use meta::{MetaFile, MetaState};
+pub(crate) use point_read::RecordUnavailable;
 pub(crate) use queue::Writes;
 pub(crate) use recovery::{Recovery, RecoveryMessage, RecoveryResult, fill};
 pub(crate) use writer::Writer;
 
 use crate::keyring::Keyring;
 use crate::shared::{Shared, message::WorkerMessage};
+use arc_swap::ArcSwap;
 use meshwork_core::wire::control::DiskStatus;
+use point_read::RecordReader;
 use queue::{Queue, ShardBatch};
 use rustix::{fs::Access, io::Errno};
 use shutdown::WriterShutdown;
@@ -103,6 +107,8 @@ impl StoreLocation {
 pub(crate) struct Store {
     pub(crate) disk: Disk,
     queue: Queue,
+    /// The writer renews it whenever it opens the store.
+    reader: ArcSwap<RecordReader>,
     /// Shards that may still queue writes.
     shards: AtomicUsize,
     /// Whether the store's thread has ended.
@@ -122,6 +128,7 @@ impl Store {
         Self {
             disk: Disk::default(),
             queue: Queue::new(options.queue),
+            reader: ArcSwap::default(),
             shards: AtomicUsize::new(shards.into()),
             ending: WriterShutdown::default(),
             synced: AtomicBool::new(false),

@@ -22,6 +22,7 @@ use meshwork_core::{
     durable::{RestoreError, stored_shard},
     namespace::Ack,
     shard::Shard,
+    tier::TierConfig,
 };
 use meshwork_transport::at_rest::KeyId;
 use std::{
@@ -64,12 +65,20 @@ pub(crate) struct RecoveryResult {
 /// Builds a shard from the records that `feed` delivers. Runs on the shard's thread, and calls `alive` periodically.
 pub(crate) fn fill(
     config: &ShardConfig,
+    tier: Option<TierConfig>,
     feed: &Receiver<RecoveryMessage>,
     fed: &Sender<RecoveryResult>,
     now: impl Fn() -> meshwork_core::time::Now,
     alive: impl Fn(&Shard),
 ) -> Shard {
-    let mut shard = Shard::new(config.clone());
+    let empty = |config| {
+        let mut shard = Shard::new(config);
+        if let Some(tier) = tier {
+            shard.open_tier(tier);
+        }
+        shard
+    };
+    let mut shard = empty(config.clone());
     loop {
         let message = match feed.recv_timeout(ALIVE_EVERY) {
             Ok(message) => message,
@@ -100,7 +109,7 @@ pub(crate) fn fill(
                 // The receiver is gone if the start was aborted.
                 let _ = fed.send(result);
             }
-            RecoveryMessage::Abandon => shard = Shard::new(ShardConfig { kept: None, ..config.clone() }),
+            RecoveryMessage::Abandon => shard = empty(ShardConfig { kept: None, ..config.clone() }),
         }
         alive(&shard);
     }

@@ -62,7 +62,7 @@ fn restore_into(memory: u64, recovery: &mut Recovery, disk: &Disk) -> [u64; 2] {
             let (feed, records) = mpsc::sync_channel(2);
             let fed = fed.clone();
             let filled = std::thread::spawn(move || {
-                let shard = fill(&ShardConfig { memory, ..shard(number) }, &records, &fed, || NOW, |_| ());
+                let shard = fill(&ShardConfig { memory, ..shard(number) }, None, &records, &fed, || NOW, |_| ());
                 shard.stats().restored
             });
             (feed, filled)

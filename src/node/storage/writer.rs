@@ -111,6 +111,7 @@ impl Writer {
                 format_bytes(DISK_BYTES_MIN)
             );
         }
+        store.reader.store(Arc::new(recovery.log.as_ref().map(Engine::reader).unwrap_or_default()));
         let writer = Self {
             shared: shared.clone(),
             store: store.clone(),
@@ -427,6 +428,7 @@ impl Writer {
                 self.recovery.unread = false;
                 self.number = log.number();
                 self.tables = log.table_bytes();
+                self.store.reader.store(Arc::new(log.reader()));
                 self.recovery.log = Some(log);
                 // The end of a rewrite also reopens the store.
                 if matches!(std::mem::replace(&mut self.state, State::Healthy), State::Broken { .. }) {

@@ -289,7 +289,10 @@ impl Worker {
             self.shard.hold_for_links(links);
             let hits = self.out.shared.local_hits[usize::from(self.out.shard)].hits().map(|(_, hits)| hits).sum();
             self.shard.count_hits(hits - std::mem::replace(&mut self.hits_counted, hits));
-            let stats = self.shard.stats();
+            let mut stats = self.shard.stats();
+            if let Some((tier, of_core)) = self.out.shared.tier.as_ref().zip(self.shard.tier_stats()) {
+                tier.report(self.out.shard, of_core, &mut stats);
+            }
             self.out.shared.tick(self.out.shard, now.mono, stats);
             let hints = self.shard.hints_by_target();
             let held = |namespace| (self.shard.memory_of(namespace), self.shard.evictions_of(namespace));
@@ -348,6 +351,12 @@ impl Worker {
             WorkerMessage::Stored { through } => self.shard.handle(now, ShardInput::Stored { through }, &mut self.out),
             WorkerMessage::StoreFailed { from } => {
                 self.shard.handle(now, ShardInput::StoreFailed { from }, &mut self.out)
+            }
+            WorkerMessage::TierAnswers => {
+                let answers = self.out.shared.tier.as_ref().map(|tier| tier.take_answers(self.out.shard));
+                for answer in answers.into_iter().flatten() {
+                    self.shard.handle(now, ShardInput::Tier(answer.event()), &mut self.out);
+                }
             }
             WorkerMessage::PeerControl { from, frame } => {
                 let Ok((_, id, mut decoder)) = Decoder::start(&frame) else { return };

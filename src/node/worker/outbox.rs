@@ -11,6 +11,7 @@ use crate::shared::message::{AddressBook, CrossShardRequest, LinkFrames, WorkerM
 use crate::storage::{self, Writes};
 use crate::telemetry::request_stats::RequestStats;
 use crate::telemetry::traces::Traces;
+use crate::tier::TierOutbox;
 use crate::worker::coalescer::Coalescer;
 use crate::worker::link_memory::LinkBudget;
 use crate::worker::links::{LinkId, Links, StoppedNodes};
@@ -20,6 +21,7 @@ use meshwork_core::{
     id::NodeId,
     input::{Caller, PeerShard},
     outbox::{ShardOutbox, ShardReport, StoreWrite},
+    tier::TierCommand,
     time::Mono,
     wire::{
         client::{Reply, ReplyBody, Status},
@@ -91,6 +93,7 @@ pub(crate) struct Outbox {
     touched_workers: Vec<u16>,
     /// For the disk.
     writes: Writes,
+    tier: TierOutbox,
 }
 
 impl Outbox {
@@ -118,6 +121,7 @@ impl Outbox {
             requests: (0..shards).map(|_| Vec::new()).collect(),
             touched_workers: Vec::new(),
             writes: Writes::default(),
+            tier: TierOutbox::default(),
         }
     }
 
@@ -360,6 +364,7 @@ impl Outbox {
 
     /// Sends this batch's output: one wake-up per link, one batch per thread, and one callback per local caller.
     pub(crate) fn flush(&mut self) {
+        self.tier.flush(&self.shared);
         while let Some(name) = self.touched.pop() {
             if let Some(entry) = self.links.get(name) {
                 entry.touched = false;
@@ -475,6 +480,10 @@ impl ShardOutbox for Outbox {
 
     fn store(&mut self, write: &StoreWrite<'_>) {
         self.writes.push(write);
+    }
+
+    fn tier(&mut self, command: &TierCommand<'_>) {
+        self.tier.push(&self.shared, self.shard, command);
     }
 }
 

@@ -12,4 +12,5 @@ mod memory;
 mod metrics;
 mod network;
 mod rolling_restart;
+mod tier;
 mod upgrade;

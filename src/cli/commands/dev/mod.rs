@@ -29,6 +29,9 @@ pub(crate) struct DevArgs {
     /// Memory limit of each node
     #[arg(long, default_value = "256MiB", value_parser = crate::args::size, value_name = "SIZE")]
     memory: u64,
+    /// Give each node an SSD tier of this size for its cold values
+    #[arg(long, value_parser = crate::args::size, value_name = "SIZE")]
+    tier: Option<u64>,
     /// Keep certificates, node identities and durable namespaces in this directory for the next start
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -48,7 +51,7 @@ pub(crate) async fn run(args: DevArgs, output: Output) -> Result<u8, Failure> {
     serve::refuse_huge_pages();
     open_files::raise_to_portable_limit();
     let mut signals = Signals::new()?.and_hangup()?;
-    let shape = MeshSize { nodes: args.nodes, shards: args.shards, memory: args.memory };
+    let shape = MeshSize { nodes: args.nodes, shards: args.shards, memory: args.memory, tier: args.tier };
     let started = tokio::select! {
         started = Nodes::start(shape, args.dir.as_deref()) => started,
         signal = signals.next() => {

@@ -45,6 +45,8 @@ pub(crate) struct MeshSize {
     pub(crate) shards: u16,
     /// Memory limit per node, in bytes.
     pub(crate) memory: u64,
+    /// Size of each node's SSD tier, in bytes.
+    pub(crate) tier: Option<u64>,
 }
 
 /// A directory that is deleted on drop, unless the user named it.
@@ -175,7 +177,7 @@ impl Nodes {
     fn config(&self, node: u16, block: u16, shape: MeshSize) -> Result<Config, Failure> {
         let files = self.directory.tls("node");
         let name = format!("dev-{}", node + 1);
-        let sets = [
+        let mut sets = vec![
             format!("cluster.name={CLUSTER}"),
             format!("cluster.n={}", shape.nodes.min(3)),
             format!("cluster.bootstrap_expect={}", shape.nodes),
@@ -189,6 +191,7 @@ impl Nodes {
             format!("tls.key={}", files.key.display()),
             format!("http.listen={}", http(block, node)),
         ];
+        sets.extend(shape.tier.map(|bytes| format!("tier.size={bytes}")));
         // No environment: a dev mesh is the same in every shell.
         let mut config = Config::load(None, [], &sets).map_err(|error| Failure::new(Exit::Failed, error))?;
         config.tls.files = files;
@@ -300,7 +303,7 @@ const _: () = assert!(16 * UDP_PER_NODE <= BLOCK && UDP + BLOCKS * BLOCK < 32_76
 mod tests {
     use super::*;
 
-    const SHAPE: MeshSize = MeshSize { nodes: 2, shards: 2, memory: 64 << 20 };
+    const SHAPE: MeshSize = MeshSize { nodes: 2, shards: 2, memory: 64 << 20, tier: None };
 
     #[test]
     fn a_block_with_a_taken_port_is_not_free() {

@@ -76,7 +76,7 @@ fn encrypted_records_are_scanned_and_read_by_key_after_several_starts() {
     assert!(log.cipher().is_some());
     assert_eq!(all(&log), records);
     for name in (0..500).map(|number| format!("secret-{number:03}").into_bytes()) {
-        assert_eq!(log.get(&name).unwrap().as_deref(), records.get(&name).map(Vec::as_slice));
+        assert_eq!(log.reader().get(&name).unwrap().as_deref(), records.get(&name).map(Vec::as_slice));
     }
 }
 
