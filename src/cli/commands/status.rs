@@ -12,6 +12,7 @@ use meshwork_admin::monitor::encryption;
 use meshwork_admin::monitor::node_stats::{self, NodeStats};
 use meshwork_admin::monitor::predictions;
 use meshwork_admin::monitor::ring;
+use meshwork_admin::monitor::tier;
 use meshwork_admin::rpc;
 use meshwork_client::{ClientControl, ControlReply, NodeStatus};
 use meshwork_core::wire::control::DiskStatus;
@@ -33,6 +34,7 @@ pub(crate) async fn status(args: ClientArgs, output: Output) -> Result<(), Failu
     let mut object = node_stats::object(&status, &figures);
     object["predictions"] = serde_json::json!(predictions::of(&reports));
     encryption::add_to(&mut object, &status, &reports);
+    object["tier"] = tier::object(&reports);
     output.data(&object, |_| text_of(&status, &figures, &reports, output.is_wide()))
 }
 
@@ -86,6 +88,7 @@ fn text_of(status: &NodeStatus, figures: &[NodeStats], reports: &[MemberReport],
             rows.push(("found", disk.found.clone()));
         }
     }
+    rows.extend(tier::lines(reports).into_iter().map(|line| ("tier", line)));
     rows.extend(predictions::of(reports).lines());
     rows.extend(encryption::lines(status, reports).into_iter().map(|line| ("encryption", line)));
     format!("{}\n\n{}", output::pairs(&rows), table_of(status, figures, wide))

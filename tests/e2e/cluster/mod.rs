@@ -13,5 +13,6 @@ mod metrics;
 mod network;
 mod predictions;
 mod rolling_restart;
+mod tier;
 mod transfer_rate;
 mod upgrade;
