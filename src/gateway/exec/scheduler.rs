@@ -175,7 +175,10 @@ mod tests {
             for _ in 0..20 {
                 let counted = counted.clone();
                 spawn(async move {
-                    std::thread::sleep(TURN);
+                    let started = Instant::now();
+                    while started.elapsed() < TURN {
+                        std::hint::spin_loop();
+                    }
                     counted.set(counted.get() + 1);
                 });
             }

@@ -1,9 +1,9 @@
 //! Decides which links to peers are flushed after a batch, so that replicated writes share packets.
 //!
-//! A write waits for only some of its copies: none with W = 1, and one of two with W = 2. Those go at once, to the peers
-//! with the shortest round trips. The *spare* copies stay in their link's buffer until the next tick of the timer, at
-//! most about a millisecond. They leave earlier with any other message to that peer, or when they fill a burst of
-//! packets. A link that has been quiet sends them at once, because nothing would join them.
+//! A write waits for only some of its copies: none with W = 1, and one of two with W = 2. Those go at once, to the
+//! peers with the shortest round trips. The *spare* copies stay in their link's buffer until the next tick of the
+//! timer, at most about a millisecond. They leave earlier with any other message to that peer, or when they fill a
+//! burst of packets. A link that has been quiet sends them at once, because nothing would join them.
 //!
 //! A client in the process of another owner reads that owner's replica next, so the copy for it is never spare.
 //!
