@@ -236,7 +236,10 @@ impl Shared {
     }
 
     /// Adds the current statistics of the process to the control plane's `status`.
-    pub(crate) fn complete(&self, status: NodeStatus) -> NodeStatus {
+    pub(crate) fn complete(&self, mut status: NodeStatus) -> NodeStatus {
+        if let Some(keyring) = &self.keyring {
+            keyring.report(&mut status.stats);
+        }
         let namespace_stats = self.namespace_stats();
         NodeStatus {
             disk: self.store.as_ref().map(|store| store.status()),
@@ -339,9 +342,6 @@ impl Shared {
         let mut sum = ShardStats::default();
         self.heartbeats().for_each(|(_, stats)| sum.add(&stats));
         self.tokens.report(&mut sum);
-        if let Some(keyring) = &self.keyring {
-            keyring.report(&mut sum);
-        }
         sum
     }
 

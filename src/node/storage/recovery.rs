@@ -15,7 +15,10 @@ use super::engine::{self, Engine, EngineError, core_key};
 use super::health::{add, get, set};
 use super::meta::aside;
 use super::{Disk, StoreLocation, checkpoint, encryption};
-use crate::{keyring::STORE, store_key};
+use crate::{
+    keyring::{STORE, StoreState},
+    store_key,
+};
 use fjall::Slice;
 use meshwork_core::{
     config::ShardConfig,
@@ -113,6 +116,10 @@ impl StoreLocation {
         let opened = Engine::open(&self.store(), &self.options, self.owner, keys.as_deref());
         if let (Some(keyring), Ok(wrapped)) = (&self.keyring, store_key::read(&self.store())) {
             keyring.set_used(STORE, wrapped.as_ref().map(KeyId::of));
+            if wrapped.is_none() {
+                // `status` must not call a plain store encrypted before the store's thread has looked at it.
+                keyring.set_store(StoreState::Rewriting { percent: 0 }, 0);
+            }
         }
         if opened.is_ok()
             && let Err(error) = encryption::remove_staging(&self.data_dir)

@@ -192,7 +192,7 @@ fn no_file_has_a_key_or_value_and_a_wrong_key_changes_no_file() {
     check(&mesh, "small", written);
 
     let restore = |more: &[&str]| mesh.admin(&[&["restore", "vault.backup"], more].concat());
-    mesh.admin(&["namespace", "flush", "vault", "--yes"]).done();
+    mesh.admin(&["namespace", "flush", "vault"]).done();
     restore(&[]).ended(2).says(&["is encrypted with the key", &id, "--keys"]);
     restore(&["--keys", "other"]).ended(2).says(&[&id, "the key file lacks"]);
     let (path, key) = (mesh.home().join("vault.backup"), entry("large", 0).0);
@@ -274,7 +274,7 @@ fn a_plain_store_is_encrypted_after_finalize_even_if_the_node_is_killed_in_the_r
     assert!(!staging.exists() && !data_key.exists(), "an older version can still read the store");
     let written = kill_during_writes(&mut mesh, "small", |mesh| {
         // The node may die before it answers, so the test does not wait for the command.
-        let finalize = mesh.command(&mesh.seeds(), &mesh.admin, &["upgrade", "finalize", "--yes"]);
+        let finalize = mesh.command(&mesh.seeds(), &mesh.admin, &["upgrade", "finalize"]);
         let _finalize = Process::start("finalize", finalize, mesh.home().join("finalize.log"));
         spin_until("the rewrite", || staging.join("store/version").exists() || data_key.exists());
     });
@@ -282,7 +282,7 @@ fn a_plain_store_is_encrypted_after_finalize_even_if_the_node_is_killed_in_the_r
 
     start(&mut mesh, Some("keys"));
     // The kill may have come before the node stored the first `finalize`.
-    mesh.admin(&["upgrade", "finalize", "--yes"]).done();
+    mesh.admin(&["upgrade", "finalize"]).done();
     let later = kill_during_writes(&mut mesh, "later", |mesh| {
         wait_until("the rewrite to end", || encryption(mesh)["has_plain_text"] == false);
     });

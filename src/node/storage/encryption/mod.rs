@@ -62,7 +62,10 @@ impl StoreEncryption {
             logged: Instant::now(),
             retry_at: None,
             backoff: BACKOFF.0,
-            state: StoreState::Encrypted,
+            state: match store_key::read(&location.store()) {
+                Ok(Some(_)) => StoreState::Encrypted,
+                Ok(None) | Err(_) => StoreState::Rewriting { percent: 0 },
+            },
         })
     }
 
