@@ -30,7 +30,7 @@ pub const REAL_SIZE: usize = 1;
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Correction {
-    /// The further hits with each of [`SIZES`]. Less memory gives a negative number.
+    /// The further hits from memory with each of [`SIZES`]. Less memory gives a negative number.
     pub hits: [f64; SIZES.len()],
     /// Negative: the counters have a direct read twice if its owners disagreed, and the client asked again.
     pub reads: f64,

@@ -7,6 +7,8 @@
 //! misses a real hit adds the key itself, and a model that hits ignores the real fill. Namespaces whose clients do not
 //! fill are recognized, and replayed as they are.
 //!
+//! With an SSD tier, a real hit that the model of the real size misses came from the disk. It is no hit from memory.
+//!
 //! Replicas evict different keys, so a quorum has more hits than one replica. The models show one replica. The hits
 //! that only other owners had are scaled to the other sizes by a rule of thumb (`quorum_gains`).
 
@@ -24,10 +26,12 @@ use crate::{
 use hashbrown::HashTable;
 use std::collections::BTreeMap;
 
-/// The models take about 1/`MEMORY_SHARE` of the shard's limit, up to `KEYS_MAX` keys.
+/// The models take about 1/`MEMORY_SHARE` of the shard's limit, up to `KEYS_MAX` keys. A small shard gives them up to
+/// twice that, to reach `KEYS_ENOUGH`.
 const MEMORY_SHARE: u64 = 64;
+const KEYS_ENOUGH: usize = 12 << 10;
 const KEYS_MAX: usize = 28 << 10;
-/// A shard whose share has places for fewer keys runs no models. That is below about 3 MiB.
+/// A shard whose share has places for fewer keys runs no models. That is below about 1.3 MiB.
 const KEYS_MIN: usize = 512;
 /// The sampling rate is at most `RATE_MAX`, and covers at most `SAMPLED_BYTES_MAX` of the real memory. That bounds the
 /// cost for small data sets, which never fill the sample.
@@ -62,6 +66,8 @@ pub(crate) struct Observed {
     pub(crate) written_at: Wall,
     pub(crate) expires_at: Option<Wall>,
     pub(crate) is_counter: bool,
+    /// The shard has an SSD tier, and the value is large enough for it.
+    pub(crate) suits_tier: bool,
 }
 
 /// The capacity of a whole shard with one of `SIZES`.
@@ -164,7 +170,8 @@ fn bytes_of(keys: usize) -> usize {
 /// The places of the sample in a shard with this limit.
 fn places(limit: u64) -> usize {
     let fitting = limit / MEMORY_SHARE / (bytes_of(KEYS_MAX) / KEYS_MAX) as u64;
-    usize::try_from(fitting).unwrap_or(usize::MAX).min(KEYS_MAX)
+    let fitting = usize::try_from(fitting).unwrap_or(usize::MAX).min(KEYS_MAX);
+    fitting.max(KEYS_ENOUGH.min(2 * fitting))
 }
 
 impl Models {
@@ -249,8 +256,19 @@ impl Models {
         self.find(hash).is_some()
     }
 
-    /// Replays a read. `is_hit` is its real result.
-    pub(crate) fn read(&mut self, wall: Wall, hash: u64, kind: ReadKind, is_hit: bool) {
+    /// Takes a real hit off the hits at all sizes, if the model of the real size misses it. Call it before `read`.
+    pub(crate) fn discount_tier_hit(&mut self, hash: u64, slot: NamespaceSlot, kind: ReadKind) {
+        let is_warm = self.find(hash).is_some_and(|number| self.policies[REAL_SIZE].is_live(number, self.now));
+        if !is_warm && kind != ReadKind::Internal {
+            let (correction, weight) = (Correction { hits: [-1.0; SIZES.len()], reads: 0.0 }, 1.0 / self.rate());
+            self.all_reads.add(&correction, weight);
+            let tally = self.tallies.entry(slot).or_default();
+            tally.gets.add(&correction, if kind == ReadKind::Query { 0.0 } else { weight });
+        }
+    }
+
+    /// Replays a read. `is_hit` is its real result. `promotes`: a tier brings the value of a hit into memory.
+    pub(crate) fn read(&mut self, wall: Wall, hash: u64, kind: ReadKind, is_hit: bool, promotes: bool) {
         self.now = seconds(wall);
         let Some(number) = self.find(hash) else { return };
         let (now, weight) = (self.now, 1.0 / self.rate());
@@ -283,7 +301,7 @@ impl Models {
             self.all_reads.add(&correction, weight);
             tally.gets.add(&correction, if kind == ReadKind::Query { 0.0 } else { weight });
         }
-        if is_hit && hits.contains(&false) && tally.is_filled_by_clients() {
+        if is_hit && hits.contains(&false) && (promotes || tally.is_filled_by_clients()) {
             self.store(number, now.saturating_add(ttl_seconds), true);
         }
     }
@@ -306,8 +324,8 @@ impl Models {
     }
 
     /// Replays a real hit on a key that no model holds.
-    pub(crate) fn read_unknown(&mut self, now: Wall, hash: u64, value: &Observed) {
-        if self.tallies.get(&value.slot).is_none_or(Tally::is_filled_by_clients) {
+    pub(crate) fn read_unknown(&mut self, now: Wall, hash: u64, value: &Observed, promotes: bool) {
+        if promotes || self.tallies.get(&value.slot).is_none_or(Tally::is_filled_by_clients) {
             self.write(now, hash, value);
         }
     }

@@ -119,7 +119,7 @@ fn more_memory_gains_nothing_for_deleted_or_flushed_keys_or_at_a_quota() {
 fn the_models_count_against_the_limit_and_give_way_to_entries_without_eviction() {
     let [mut with, mut without] = [true, false].map(|has_models| Cache::new(LIMIT, has_models));
     let bytes = with.table.accounted() - without.table.accounted();
-    assert!((LIMIT / 80..LIMIT / 56).contains(&bytes), "{bytes}");
+    assert!((LIMIT / 40..LIMIT / 28).contains(&bytes), "{bytes}");
     [&mut with, &mut without].into_iter().for_each(|cache| cache.table.set_cache_reserve(false));
     assert_eq!(with.fill_kept(), without.fill_kept());
     assert!(with.prediction().is_none() && with.table.accounted() <= LIMIT);
@@ -153,15 +153,21 @@ fn hits_on_a_hot_sampled_key_stop_reaching_the_models() {
 fn the_sampling_rate_follows_the_number_of_keys_and_the_tables_never_grow() {
     let (mut models, rooms) = (Models::new(LIMIT), [super::Room { bytes: 1e12, ghosts: 0.0 }; 4]);
     let (rate, index_bytes) = (models.rate(), models.index_bytes());
-    let value =
-        Observed { slot: CACHE, bytes: 64, written_at: Wall(0), expires_at: Some(Wall(1_000)), is_counter: false };
+    let value = Observed {
+        slot: CACHE,
+        bytes: 64,
+        written_at: Wall(0),
+        expires_at: Some(Wall(1_000)),
+        is_counter: false,
+        suits_tier: false,
+    };
     models.maintain(Wall(0), rooms);
     for hash in (0..200_000).map(|key| hash(key).0) {
         if Models::samples(models.threshold(), hash) {
             models.write(Wall(0), hash, &value);
         }
     }
-    assert!(models.rate() < rate / 50.0, "{}", models.rate());
+    assert!(models.rate() < rate / 20.0, "{}", models.rate());
     assert_eq!(models.index_bytes(), index_bytes);
     // All keys expire.
     (1..100).for_each(|minute| models.maintain(Wall(minute * 60_000), rooms));
@@ -182,4 +188,23 @@ fn a_direct_read_that_the_client_repeats_counts_once() {
     assert_eq!(corrected(&[(ReadKind::Vote, false), (ReadKind::QuorumGet, true)]), [-1.0, 0.0]);
     assert_eq!(corrected(&[(ReadKind::Vote, true), (ReadKind::QuorumGet, true)]), [-2.0, -1.0]);
     assert_eq!(corrected(&[(ReadKind::QuorumGet, true)]), [-2.0, -1.0]);
+}
+
+#[test]
+fn hits_from_a_tier_do_not_count_as_hits_from_memory() {
+    let mut models = Models::new(LIMIT);
+    let value = Observed {
+        slot: CACHE,
+        bytes: 999,
+        written_at: Wall(0),
+        expires_at: None,
+        is_counter: false,
+        suits_tier: true,
+    };
+    models.discount_tier_hit(1, CACHE, ReadKind::Get);
+    models.read_unknown(Wall(0), 1, &value, true);
+    // The first read has promoted the value.
+    models.discount_tier_hit(1, CACHE, ReadKind::Get);
+    models.read(Wall(0), 1, ReadKind::Get, true, true);
+    assert_eq!(models.all_reads().hits.map(|hits| (hits * models.rate()).round()), [-1.0; 4]);
 }

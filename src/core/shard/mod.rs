@@ -336,7 +336,7 @@ impl Shard {
         self.replica.set_cache_reserve(is_on);
     }
 
-    /// Starts the models that predict hit ratios. They take up to 1/64 of the memory. Off by default.
+    /// Starts the models that predict hit ratios. They take 1/32 of the memory at most. Off by default.
     pub fn start_predictions(&mut self) {
         self.replica.start_predictions();
     }

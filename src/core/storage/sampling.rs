@@ -1,7 +1,7 @@
 //! Feeds the memtable's sampled keys to the models of `prediction`, and computes the capacity of each model.
 //!
 //! The models cover the entries whose number depends on the shard's limit. All other memory counts as fixed: namespaces
-//! without eviction, namespaces at their `memory_max`, and large collections.
+//! without eviction, namespaces at their `memory_max`, large collections, and the stubs of an SSD tier.
 //!
 //! Invariants:
 //! - A request for a key outside the sample costs one comparison.
@@ -18,6 +18,7 @@ use super::{
     segments::{Class, Log},
 };
 use crate::{
+    anti_entropy::merkle::Trees,
     id::{KeyHash, NamespaceId},
     prediction::{Models, Observed, ReadKind, Room, SIZES, ShardPrediction},
     time::Wall,
@@ -30,8 +31,8 @@ const MAINTAIN_MS: u64 = 100;
 const GHOST_BYTES: f64 = 40.0;
 /// The bytes of records in a byte of segments and index, until the cache is large enough to measure that.
 const DENSITY_DEFAULT: f64 = 0.9;
-/// Segments that hold few records: the spare one, and half of each open one.
-const IDLE_SEGMENTS: f64 = 2.0;
+/// Segments that hold few records: the spare one, half of each open one, and half of the one that is being cleaned.
+const IDLE_SEGMENTS: f64 = 2.5;
 
 /// The models of a memtable.
 #[derive(Default)]
@@ -114,7 +115,8 @@ impl Memtable {
         let is_covered = !header.is_tombstone() && !header.is_large() && self.is_modelled(header.namespace());
         is_covered.then(|| Observed {
             slot: NamespaceSlot(header.namespace()),
-            bytes: header.needed(),
+            bytes: if header.is_stub() { header.needed_with_value() } else { header.needed() },
+            suits_tier: header.is_stub() || self.suits_tier(&header),
             written_at: Hlc(header.hlc).wall(),
             expires_at: header.expires_at(record),
             is_counter: header.is_counter(),
@@ -124,15 +126,20 @@ impl Memtable {
     /// Replays a read of a sampled key on the models.
     #[cold]
     pub(crate) fn sample_read(&mut self, hash: KeyHash, kind: ReadKind, is_hit: bool) {
-        let wall = self.wall;
-        if self.sampling.models.as_ref().is_some_and(|models| models.contains(hash.0)) {
-            if kind == ReadKind::QuorumGet && is_hit && self.observe(hash.0).is_none() {
-                self.sampling.update(|models| models.count_remote_hit(hash.0));
+        let is_known = self.sampling.models.as_ref().is_some_and(|models| models.contains(hash.0));
+        let (wall, value) = (self.wall, is_hit.then(|| self.observe(hash.0)).flatten());
+        let is_tiered = value.is_some_and(|value| value.suits_tier);
+        self.sampling.update(|models| {
+            match value {
+                Some(value) if is_tiered => models.discount_tier_hit(hash.0, value.slot, kind),
+                None if is_hit && kind == ReadKind::QuorumGet => models.count_remote_hit(hash.0),
+                Some(_) | None => {}
             }
-            self.sampling.update(|models| models.read(wall, hash.0, kind, is_hit));
-        } else if is_hit && let Some(value) = self.observe(hash.0) {
-            self.sampling.update(|models| models.read_unknown(wall, hash.0, &value));
-        }
+            match value.filter(|_| !is_known) {
+                Some(value) => models.read_unknown(wall, hash.0, &value, is_tiered),
+                None => models.read(wall, hash.0, kind, is_hit, is_tiered),
+            }
+        });
     }
 
     /// Replays a read that counts for no hit ratio. It is a hit if this memtable has a live value.
@@ -194,16 +201,21 @@ impl Memtable {
         };
         let idle = |limit: u64| IDLE_SEGMENTS * f64::from(Log::segment_bytes_for(limit));
         let (limit, segments) = (float(self.limit), float(self.log.segments_bytes()));
-        let held = float(self.log.class_bytes(Class::Held) + self.large_bytes(false));
+        let kept = self.log.class_bytes(Class::Held) + self.log.class_bytes(Class::Stubs);
+        let held = float(kept + self.large_bytes(false));
+        let stubs = float(self.log.class_bytes(Class::Stubs) - self.log.class_waste(Class::Stubs));
         // The segments of namespaces that evict, with their part of the index.
-        let evictable = segments - float(self.log.class_bytes(Class::Held));
-        let cache = evictable * (1.0 + float(self.index.bytes()) / segments.max(1.0));
+        let evictable = segments - float(kept);
+        let entries = float(self.stats.entries + self.stats.tombstones);
+        let index = float(self.index.bytes()) * (1.0 - float(self.stats.stubs) / entries.max(1.0));
+        let cache = evictable * (1.0 + index / (segments - float(self.log.class_bytes(Class::Stubs))).max(1.0));
         let density = match cache > limit / 8.0 {
-            true => (records(|namespace| namespace.evictable) / (cache - idle(self.limit))).clamp(0.5, 1.0),
+            true => ((records(|namespace| namespace.evictable) - stubs) / (cache - idle(self.limit))).clamp(0.5, 1.0),
             false => DENSITY_DEFAULT,
         };
         let at_quota = records(|namespace| namespace.evictable && !is_modelled(namespace));
-        let proportional = float(self.reserved + self.trees.bytes());
+        let proportional = float(self.reserved);
+        let leaves = |limit: u64| float(Trees::new(limit, 1, self.placement.count()).leaves_bytes());
         let fixed = float(self.accounted() - self.ghosts.bytes() - self.sampling.bytes) - proportional - cache;
         // Background eviction keeps these bytes free, in proportion to the cache's share of the entries.
         let headroom = float(self.limit.saturating_sub(self.reserved)) * (1.0 - HIGH_WATER as f64 / 100.0);
@@ -212,7 +224,8 @@ impl Memtable {
             let (size, other) = (SIZES[at], (limit * SIZES[at]) as u64);
             let ghosts = float(other / GHOST_SHARE) / GHOST_BYTES;
             let overheads = ghosts.min(evictions[at]) * GHOST_BYTES + float(Models::bytes_for(other).unwrap_or(0));
-            let most = ((limit - proportional) * size - fixed - overheads).max(0.0);
+            let more_trees = float(self.trees.bytes()) * (leaves(other) / leaves(self.limit) - 1.0);
+            let most = ((limit - proportional) * size - fixed - more_trees - overheads).max(0.0);
             let cache = (0..4).fold(most, |cache, _| (most - headroom * size * cache_share(cache)).max(0.0));
             Room { bytes: ((cache - idle(other)) * density - at_quota).max(0.0), ghosts }
         })

@@ -156,7 +156,7 @@ table! {
             "Bytes that namespaces without eviction may take.";
     }
     "Predictions" {
-        /// `memory` is `0.5`, `1`, `2` or `4`. The value for `1` is measured. It appears after enough reads.
+        /// `memory` is `0.5`, `1`, `2` or `4`. Hits from an SSD tier do not count. It appears after enough reads.
         PREDICTED_HIT_RATIO: Gauge "meshwork_predicted_hit_ratio" ["memory"]
             "The hit ratio of the last 15 minutes, with this multiple of the memory on every node.";
         NAMESPACE_PREDICTED_HIT_RATIO: Gauge "meshwork_namespace_predicted_hit_ratio" ["namespace", "memory"]

@@ -42,7 +42,7 @@ fn read_and_fill(mesh: &Mesh, value_bytes: usize) -> f64 {
     let (mut rng, value, mut misses) = (Rng::new(1), vec![b'v'; value_bytes], 0);
     for batch in 0..READS / BATCH {
         let client = &mut clients[batch % mesh.nodes.len()];
-        let key = |_| (0..3).fold(20_000, |most, _| rng.below(most) + 1).to_string();
+        let key = |_| (0..5).fold(60_000, |most, _| rng.below(most) + 1).to_string();
         let keys: Vec<String> = (0..BATCH).map(key).collect();
         let reads: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![b"STRLEN", key.as_bytes()]).collect();
         let answers = pipeline(client, &reads);
