@@ -63,7 +63,7 @@ pub enum Feature {
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,

@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 const MEMORY_SHARE: u64 = 64;
 const KEYS_ENOUGH: usize = 12 << 10;
 const KEYS_MAX: usize = 28 << 10;
-/// A shard whose share has places for fewer keys runs no models. That is below about 1.3 MiB.
+/// Models need this many places, which takes a limit of about 1.3 MiB.
 const KEYS_MIN: usize = 512;
 /// The sampling rate is at most `RATE_MAX`, and covers at most `SAMPLED_BYTES_MAX` of the real memory. That bounds the
 /// cost for small data sets, which never fill the sample.
@@ -333,7 +333,7 @@ impl Models {
     /// Replays a write.
     pub(crate) fn write(&mut self, now: Wall, hash: u64, value: &Observed) {
         self.now = seconds(now);
-        let Observed { slot, bytes, written_at, expires_at, is_counter } = *value;
+        let Observed { slot, bytes, written_at, expires_at, is_counter, .. } = *value;
         let ttl_seconds = expires_at.map_or(NEVER, |at| seconds(at).saturating_sub(seconds(written_at)));
         let written = SampledKey { hash, bytes, ttl_seconds, slot, is_counter, missed: Missed::No, vote: None };
         let Some(number) = self.find(hash).or_else(|| self.insert(written)) else { return };
