@@ -357,7 +357,7 @@ impl Shard {
         self.pulls.set_rate(rate);
     }
 
-    /// Starts the models that predict hit ratios. They take up to 1/64 of the memory. Off by default.
+    /// Starts the models that predict hit ratios. They take 1/32 of the memory at most. Off by default.
     pub fn start_predictions(&mut self) {
         self.replica.start_predictions();
     }
