@@ -5,8 +5,8 @@
 //!   wrapped, skipped a demotion or let a request time out.
 //! - S32: a shard appends no more than its write budget and its write buffer allow. It does not append a loaded record
 //!   again while that is in the ring's newer half. It does not load a value again that is still in memory.
-//! - S14: the stubs of an earlier process count only in answer to a peer. Histories cannot show that, because they excuse
-//!   a key whose owners all lost their memory.
+//! - S14: the stubs of an earlier process count only in answer to a peer. Histories cannot show that, because they
+//!   excuse a key whose owners all lost their memory.
 
 use super::loss_exemptions::LossExemptions;
 use super::{Invariant, Verdict, quorum};

@@ -11,7 +11,7 @@
 //! round-trips. The tombstone of a delete keeps its arrival time in the expiry field, so it is never longer than the
 //! value that it replaces.
 //!
-//! A stub keeps the length of its value, but not the bytes. `position` is the place of the value in the SSD tier's ring.
+//! A stub keeps the length of its value, but not the bytes. `position` is the value's place in the SSD tier's ring.
 //!
 //! Invariant: the header's `capacity` is the distance to the next record, even after an overwrite in place.
 

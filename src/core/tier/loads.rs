@@ -1,4 +1,4 @@
-//! Loads of cold values that are under way, the requests that wait for them, and the values that were staged for repair.
+//! Running loads of cold values, the requests that wait for them, and the values that were staged for repair.
 //!
 //! Invariants:
 //! - A value has one load at a time. A load stays here until the driver answers it, so a stalled disk is asked for a

@@ -127,7 +127,7 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Opens the store in `directory`, or creates one. With `keys` a new store is encrypted, and a plain one stays plain.
+    /// Opens the store in `directory`, or creates one. With `keys` a new store is encrypted; a plain one stays plain.
     pub(crate) fn open(
         directory: &Path,
         options: &StoreOptions,
@@ -510,8 +510,8 @@ fn table_bytes(all: u64) -> u64 {
     (all / TABLE_SHARE).clamp(TABLE_BYTES.0, TABLE_BYTES.1)
 }
 
-/// Values may be large and most reads are scans, so tables have plain blocks and no filters. A store keeps the table size
-/// that it was created with.
+/// Values may be large and most reads are scans, so tables have plain blocks and no filters. A store keeps the table
+/// size that it was created with.
 fn settings(directory: &Path) -> KeyspaceCreateOptions {
     let all = DiskSpace::of(directory).map_or(u64::MAX, |space| space.all);
     KeyspaceCreateOptions::default()

@@ -86,7 +86,7 @@ impl WriteBuffer {
         Some(state.records[index].1.clone())
     }
 
-    /// Waits until the records reach `block_end`, or are due. Then adds those between `from` and `block_end` to `taken`.
+    /// Waits until the records reach `block_end`, or are due. Adds those between `from` and `block_end` to `taken`.
     pub(super) fn take(&self, from: u64, block_end: u64, taken: &mut Vec<Record>) -> Due {
         let mut state = self.state.lock();
         state.wake_at = block_end;

@@ -67,7 +67,7 @@ impl RingFile {
         (open.dev(), open.ino(), open.len()) == (named.dev(), named.ino(), HEADERS_BYTES + self.data_bytes)
     }
 
-    /// Splits `length` bytes at `position` where the ring wraps. Returns the file offset, and the bytes before the wrap.
+    /// Splits `length` bytes at `position` where the ring wraps. Returns the offset, and the bytes before the wrap.
     fn locate(&self, position: u64, length: usize) -> (u64, usize) {
         let offset = position % self.data_bytes;
         (HEADERS_BYTES + offset, length.min(usize::try_from(self.data_bytes - offset).unwrap_or(length)))

@@ -1,4 +1,4 @@
-//! Encryption at rest with real nodes: a search of all files, wrong keys, and kills during writes, rotation and rewrite.
+//! Encryption at rest with real nodes: a search of all files, wrong keys, and kills in writes, rotation and rewrite.
 //!
 //! Every key and value contains `SECRET`. Most tests have one node, so that no peer can repair a lost entry.
 

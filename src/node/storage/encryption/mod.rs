@@ -143,7 +143,7 @@ impl StoreEncryption {
         }
     }
 
-    /// Continues a running rewrite. At its end this closes `log`, and returns true: the caller must open the store again.
+    /// Continues a running rewrite. At its end this closes `log`, and returns true: the caller must reopen the store.
     pub(super) fn step(&mut self, log: &mut Option<Engine>) -> bool {
         let (Some(rewrite), Some(plain)) = (&mut self.rewrite, log.as_ref()) else { return false };
         if rewrite.is_throttled() && self.stepped.elapsed() < STEP_EVERY {
