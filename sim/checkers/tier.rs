@@ -66,13 +66,15 @@ struct ShardTier {
     /// The position of each record that was loaded from the ring, by its digest.
     clean: BTreeMap<u128, u64>,
     stats: TierStats,
+    /// The shard's evictions and dropped partitions.
+    drops: u64,
 }
 
 /// The tiers of all shards that ever ran.
 #[derive(Debug, Default)]
 pub struct Tiers {
     shards: BTreeMap<Site, ShardTier>,
-    /// A tier has lost a record, or a shard was out of memory.
+    /// A tier has lost a record, a store has refused one, or a shard was out of memory.
     has_loss: bool,
 }
 
@@ -95,6 +97,7 @@ impl Tiers {
             warm: BTreeSet::new(),
             clean: BTreeMap::new(),
             stats: TierStats::default(),
+            drops: 0,
         };
         self.shards.insert(site, tier);
     }
@@ -146,8 +149,13 @@ impl Tiers {
         if stats.demotions > tier.stats.demotions {
             tier.warm.clear();
         }
-        tier.stats = stats;
-        self.has_loss |= shard.out_of_memory > 0;
+        // A peer may send a dropped entry again, which is then new to the ring.
+        let drops = shard.evictions + shard.partitions_dropped;
+        if drops > tier.drops {
+            tier.clean.clear();
+        }
+        (tier.stats, tier.drops) = (stats, drops);
+        self.has_loss |= shard.out_of_memory + shard.stored_failures > 0;
         is_unconfirmed
             .then(|| format!("{site:?} has restored stubs that no peer has confirmed, so deleted keys may return"))
     }

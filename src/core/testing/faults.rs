@@ -4,6 +4,7 @@
 //! membership would. Changed views are published at once.
 
 use super::rig::{Asked, Fate, Flight, Rig, index_of, node_id};
+use super::tier::NodeTier;
 use crate::{
     clock::MeshTime,
     id::NodeId,
@@ -73,6 +74,7 @@ impl Rig {
     /// An empty process replaces this one, so quickly that no link breaks.
     pub fn wipe(&mut self, node: usize, state: ReplicaState) {
         self.nodes[node].shard = None;
+        self.tiers[node] = NodeTier::default();
         for asked in &mut self.asked {
             if matches!(asked, Asked::At(at) if *at == node) {
                 *asked = Asked::Gone;

@@ -193,7 +193,11 @@ fn a_damaged_directory_ends_the_chain_and_peers_send_the_older_values() {
     resync(&mut rig, &[C]);
     assert!((1..u64::from(KEYS) / 2).contains(&rig.tier_stats(C).restored));
     rig.run_for(Duration::from_secs(12));
-    assert_holds(&mut rig, C, 0..KEYS);
+    // The values of a few partitions arrive at once, which is more than the write buffer of so small a shard takes.
+    let (stats, skipped) = (rig.stats(C), rig.tier_stats(C).demotions_skipped);
+    assert!(stats.entries + stats.ghosts == KEYS.into() && skipped * 20 <= KEYS.into(), "{stats:?}");
+    let held = (0..KEYS).filter(|key| own_value(&mut rig, C, *key) == Some(value(*key))).count();
+    assert_eq!(held as u64, u64::from(KEYS) - skipped);
 }
 
 fn assert_restores(rig: &mut Rig, namespace: &str, keys: Range<u32>) {

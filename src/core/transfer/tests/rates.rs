@@ -25,11 +25,11 @@ pub(super) fn set_rate(rig: &mut Rig, node: usize, rate: u64) {
     rig.nodes[node].shard.as_mut().unwrap().set_transfer_rate(rate);
 }
 
-/// The time from the first entry of `node` until it has `count`.
+/// The time from the first entry of `node` until `count` have arrived.
 pub(super) fn time_to_fill(rig: &mut Rig, node: usize, count: u64) -> Duration {
     let limit = rig.now() + Duration::from_secs(120);
     let mut wait_for = |count| {
-        while rig.stats(node).entries < count {
+        while rig.stats(node).entries + rig.stats(node).ghosts < count {
             assert!(rig.step(limit), "{:?}", rig.stats(node));
         }
         rig.now()

@@ -115,7 +115,8 @@ fn cold_values_can_be_edited(mesh: &Mesh, client: &mut Client, count: usize) {
 
 #[test]
 fn a_node_holds_several_times_its_memory_and_says_which_tier_answered() {
-    let mesh = Mesh::start(plan(1));
+    // The ring must not wrap, or it would overwrite the two values that are never read.
+    let mesh = Mesh::start(Plan { sets: [plan(1).sets, vec!["tier.size=256MiB"]].concat(), ..plan(1) });
     let (node, count) = (&mesh.nodes[0], 4 * MEMORY_VALUES);
     cold_values_can_be_edited(&mesh, &mut connect(node), count);
     reaches(node, "tier_hits", 2 * MEMORY_VALUES as u64);
