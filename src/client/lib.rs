@@ -46,7 +46,7 @@
 //! | layer | job |
 //! |---|---|
 //! | `testing` | the in-memory mesh, its faults, and the mock server of this crate's tests |
-//! | `collections` | counters, sets, maps, lists, sorted sets, streams and siblings |
+//! | `collections` | counters, sets, maps, lists, sorted sets, streams, siblings and local-first replicas |
 //! | `api` | [`Mesh`], [`Namespace`], call builders, typed views, `get_or_load`, scans and watches |
 //! | `engine` | runs a call: routing, retries, shortcuts and the near cache; start reading at `engine/call.rs` |
 //! | `net` | links and their pending requests |
@@ -91,6 +91,8 @@ pub use codec::{Codec, Json, MsgPack, Raw};
 pub use collections::lists::Lists;
 pub use collections::mutation::EditCall;
 pub use collections::pages::CollectionPage;
+#[cfg(feature = "crdts")]
+pub use collections::replica::{Mergeable, Replica};
 pub use collections::siblings::{SiblingValues, Siblings};
 pub use collections::sorted_sets::SortedSets;
 pub use collections::streams::{StreamEntry, Streams, Worker};
@@ -104,6 +106,10 @@ pub use profile::{Deadline, Profile};
 pub use stats::{MeshState, MeshStats};
 #[cfg(any(test, feature = "testing"))]
 pub use testing::faults::Faults;
+
+/// The crate of mergeable types for a [`Replica`].
+#[cfg(feature = "crdts")]
+pub use crdts;
 
 /// The type of values that reads return.
 pub use bytes::Bytes;
@@ -156,6 +162,6 @@ pub use api::transaction::{LogHolder, TransactionHost};
 pub use engine::subscription::{Listener, WatchEvent};
 
 /// Runs the examples of the crate's manual as doc tests. Some need the in-memory mesh.
-#[cfg(all(doctest, feature = "testing"))]
+#[cfg(all(doctest, feature = "crdts", feature = "testing"))]
 #[doc = include_str!("README.md")]
 struct Manual;

@@ -10,6 +10,8 @@
 pub(crate) mod lists;
 pub(crate) mod mutation;
 pub(crate) mod pages;
+#[cfg(feature = "crdts")]
+pub(crate) mod replica;
 pub(crate) mod siblings;
 pub(crate) mod sorted_sets;
 pub(crate) mod streams;

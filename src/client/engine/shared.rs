@@ -255,6 +255,12 @@ impl Shared {
         runtime.spawn(task)
     }
 
+    /// The runtime that `spawn` uses now.
+    #[cfg(feature = "crdts")]
+    pub(crate) fn runtime_id(&self) -> tokio::runtime::Id {
+        self.registry().runtime.id()
+    }
+
     fn registry(&self) -> std::sync::MutexGuard<'_, Registry> {
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -24,6 +24,8 @@ mod former_names;
 mod get_or_load;
 mod links;
 mod near_cache;
+#[cfg(feature = "crdts")]
+mod replicas;
 mod runtimes;
 mod sessions;
 mod streams;

@@ -1,4 +1,5 @@
 //! The Rust client against running nodes.
 
 mod calls;
+mod replicas;
 mod watch;
