@@ -1,6 +1,6 @@
 //! Local-first replicas: a program keeps a mergeable value in its own memory, and a task syncs it with the mesh.
 //!
-//! This file has the handle, whose reads and edits never wait for the network. `state` holds the value, `sync` is the
+//! This file has the handle. Its reads and edits never wait for the network. `state` holds the value, `sync` is the
 //! task, and `saved` is the format of a saved replica.
 
 mod saved;
@@ -50,7 +50,7 @@ impl Namespace {
     /// }
     /// ```
     pub fn replica<T: Mergeable>(&self, key: impl AsRef<[u8]>) -> Replica<T> {
-        // An actor is never reused: a saved replica may be older than the actor's last edit, whose number would repeat.
+        // Each start needs a new actor. After a resume from an old copy, the old actor would repeat edit numbers.
         let actor = ActorId(RandomState::new().hash_one(std::process::id()));
         let state = Arc::new(LocalState::new());
         let changes = state.subscribe();
