@@ -84,8 +84,6 @@ pub(super) struct TrackedRequest {
     pub(super) tree: Tree,
     /// Whether the value is a counter, which replies show as text.
     is_counter: bool,
-    /// Bytes of the value of a conditional put, which the shard must keep until it has decided the condition.
-    value_bytes: u64,
     /// Whether the coordinator's own replica voted when the request arrived. That vote stays valid if the replica
     /// starts syncing afterwards.
     pub(super) own_ready: bool,
@@ -105,15 +103,6 @@ pub(super) struct ShardObservation {
     requests: BTreeMap<Origin, TrackedRequest>,
     tallies: BTreeMap<u64, VoteTally>,
     pub(super) sync_state: SyncState,
-}
-
-impl ShardObservation {
-    /// Bytes of the values in open requests for which the shard has sent no message.
-    fn waiting_bytes(&self) -> u64 {
-        let has_sent = |origin: &Origin| self.tallies.values().any(|tally| tally.origin == *origin);
-        let waiting = self.requests.iter().filter(|(origin, tracked)| !tracked.forwarded && !has_sent(origin));
-        waiting.map(|(_, tracked)| tracked.value_bytes).sum()
-    }
 }
 
 /// The input that caused the outputs of the current call.
@@ -317,10 +306,6 @@ impl Observer {
             reads: BTreeMap::new(),
             tree: (0, PartitionId(0)),
             is_counter: mutations::is_counter_key(request.key),
-            value_bytes: match request.op {
-                Op::Put { value, condition, .. } if condition != Condition::Always => value.len() as u64,
-                _ => 0,
-            },
             own_ready: false,
         };
         if let Some(view) = &observed.view
@@ -619,11 +604,8 @@ impl Observer {
         if let Some(what) = tier.and_then(|tier| self.tiers.after(site, tier, stats, self.peer.is_some())) {
             self.report_violation(Invariant::S14, at, what);
         }
-        if let (Some(_), Cause::Request(_), Some(observed)) = (tier, self.cause, self.observed.get(&site))
-            && let waiting = observed.waiting_bytes()
-            && waiting > stats.memory_bytes
-        {
-            let what = format!("{site:?} accounts {} bytes, and has {waiting} of waiting requests", stats.memory_bytes);
+        if let Some((held, accounted)) = shard.audit_loads().filter(|(held, accounted)| held > accounted) {
+            let what = format!("{site:?} accounts {accounted} bytes for loads and their requests, which hold {held}");
             self.report_violation(Invariant::S23, at, what);
         }
         // A request without messages may wait for a lock or a load. It then resumes during another input.

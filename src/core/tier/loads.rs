@@ -136,6 +136,13 @@ impl Loads {
         self.foreground_bytes + self.staging_bytes
     }
 
+    /// A recount of the bytes that `bytes` must cover.
+    pub(crate) fn buffered_bytes(&self) -> u64 {
+        let frames = self.waiters.values().flatten().map(|waiter| waiter.frame.len());
+        let staged = self.staged.values().filter_map(|(_, value)| value.as_ref()).map(|value| value.len());
+        self.running.values().map(Load::bytes).sum::<u64>() + frames.chain(staged).sum::<usize>() as u64
+    }
+
     /// The most bytes of staged values and their loads.
     pub(crate) fn staging_max(&self) -> u64 {
         (self.memory / STAGING_SHARE).min(STAGING_BYTES_MAX)
