@@ -3,8 +3,8 @@
     tier.py target/release/meshwork [--quick]
 
 It takes about four minutes, and exits 1 if a figure misses its bar. `--quick` only tests the script. Each server has
-one thread for requests, and its files in TMPDIR. memcached reads its file through the page cache, and meshwork does
-not. The script needs `cc` and `memcached`. The stalled disk is a frozen loop device, which needs root.
+one thread for requests, and its files in TMPDIR. memcached reads through the page cache, so the script keeps dropping
+its file from there. The script needs `cc` and `memcached`. The stalled disk is a frozen loop device, which needs root.
 """
 import argparse
 import concurrent.futures
@@ -14,10 +14,10 @@ import os
 import pathlib
 import shutil
 import socket
-import statistics
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -30,6 +30,10 @@ HOT_KEYS = 1_000
 # A server is warm when its hit ratio changes less than this between two rounds.
 STABLE = 0.002
 WARM_ROUNDS_MAX = 10
+# The fill pauses after this many keys. Both servers evict values that arrive faster than their disks take them.
+FILL_KEYS = 4_096
+FILL_PAUSE = 0.1
+HOT_ROUNDS = 41
 
 
 @dataclass
@@ -83,6 +87,25 @@ def tier_settings(mib: int) -> str:
     return f'[tier]\nsize = "{mib}MiB"\nwrite_per_day = "1TiB"\n'
 
 
+@contextlib.contextmanager
+def uncached(path: pathlib.Path) -> Iterator[None]:
+    """Drops a file from the page cache 20 times a second."""
+    ended = threading.Event()
+
+    def drop() -> None:
+        with path.open("rb") as file:
+            while not ended.wait(0.05):
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+    thread = threading.Thread(target=drop)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+
+
 def say(words: str) -> None:
     print(words, file=sys.stderr, flush=True)
 
@@ -119,14 +142,17 @@ class Bench:
                     stats()
                     break
                 time.sleep(0.1)
-            yield Server(self.folder / "load", "memcached", port, process.pid, stats)
+            with uncached(self.folder / "extstore"):
+                yield Server(self.folder / "load", "memcached", port, process.pid, stats)
         finally:
             end(process)
 
     def cold(self, name: str, server: Server, counter: str) -> dict[str, float]:
         """Fills and warms a server. Then measures its hit ratio, and reads of the less popular half of the keys."""
         keys, seconds, ratios = range(self.scale.keys), self.scale.seconds, [-1.0]
-        server.write(keys)
+        for first in keys[::FILL_KEYS]:
+            server.write(keys[first:first + FILL_KEYS])
+            time.sleep(FILL_PAUSE)
         while len(ratios) < 4 or (abs(ratios[-1] - ratios[-2]) >= STABLE and len(ratios) <= WARM_ROUNDS_MAX):
             result = server.load("zipf", keys, seconds, depth=8)
             ratios.append(result["hits"] / result["reads"])
@@ -139,13 +165,13 @@ class Bench:
         return {"hit_ratio": 100 * ratios[-1], "rate": rate, "p99": result["p99_us"], "resident": resident / 2**20}
 
     def hot(self, servers: list[Server]) -> list[float]:
-        """Hits in memory a second: the median of rounds in which the servers take turns."""
+        """Hits in memory a second: short rounds in which two servers take turns, and the one with the median ratio."""
         def rate(server: Server) -> float:
-            result = server.load("zipf", range(HOT_KEYS), self.scale.seconds / 4, depth=16)
+            result = server.load("zipf", range(HOT_KEYS), self.scale.seconds / 16, depth=16)
             return result["hits"] / result["seconds"]
 
-        rounds = [[rate(server) for server in servers] for _ in range(9)]
-        return [statistics.median(rates) for rates in zip(*rounds, strict=True)]
+        rounds = [[rate(server) for server in servers] for _ in range(HOT_ROUNDS)]
+        return sorted(rounds, key=lambda rates: rates[0] / rates[1])[HOT_ROUNDS // 2]
 
     def stalled(self) -> list[float] | None:
         """The p99 of hits in memory beside writes that demote, with a frozen disk and with a healthy one."""
