@@ -59,11 +59,13 @@ pub enum Feature {
     LargeStores,
     /// A node with `encryption.keys` rewrites its plain store. An older version would set the result aside as damaged.
     EncryptedStore,
+    /// Namespaces may be linked to other regions. Other nodes would keep no backlog, and collect tombstones too early.
+    Regions,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -77,6 +79,7 @@ impl Feature {
         Self::ExactTimes,
         Self::LargeStores,
         Self::EncryptedStore,
+        Self::Regions,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -95,6 +98,7 @@ impl Feature {
             Self::ExactTimes => "exact-times",
             Self::LargeStores => "large-stores",
             Self::EncryptedStore => "encrypted-store",
+            Self::Regions => "regions",
         }
     }
 

@@ -2,6 +2,7 @@
 
 use crate::{
     id::{KeyHash, NodeId},
+    region::{RegionInput, RegionReport},
     tier::TierEvent,
     view::View,
     wire::{
@@ -72,6 +73,8 @@ pub enum ShardInput<'a> {
     },
     /// The driver's answer to `ShardOutbox::tier`.
     Tier(TierEvent<'a>),
+    /// An event of a link to another region.
+    Region(RegionInput<'a>),
 }
 
 /// One input of the control plane.
@@ -111,6 +114,8 @@ pub enum NodeInput<'a> {
     Stats(crate::stats::ShardStats),
     /// A shard of this process reports its progress in a transition.
     Report(crate::outbox::ShardReport),
+    /// A shard of this process has heard these timestamps from another region.
+    Region(RegionReport),
     /// The bound of an earlier `NodeOutbox::store_clock` is on disk.
     ClockStored(crate::value::Hlc),
     /// The state with this number from `NodeOutbox::store_meta`, or a later one, is synced to disk. A node with a disk

@@ -35,6 +35,7 @@
 //! | hinted handoff | [`hints`] |
 //! | Merkle trees, resync, tombstone collection | [`anti_entropy`] |
 //! | range transfer to new owners | `transfer` |
+//! | links to other meshes: backlog, sender, imports | [`region`] |
 //! | partitions, roles and layouts | [`ring`] |
 //! | the control plane and its failure detector | [`node`], [`control`], [`membership`] |
 //! | the snapshot that the control plane gives to shards | [`view`] |
@@ -72,6 +73,7 @@ pub mod outbox;
 pub mod protocol {}
 pub mod prediction;
 mod pull;
+pub mod region;
 mod replica;
 pub use replica::durable;
 pub mod retry;

@@ -7,6 +7,7 @@
 use crate::{
     id::NodeId,
     input::{Caller, PeerShard},
+    region::RegionCommand,
     ring::LayoutName,
     tier::TierCommand,
     value::Hlc,
@@ -82,6 +83,10 @@ pub trait ShardOutbox {
     /// Appends or loads a cold value. The driver answers with `ShardInput::Tier`. Never called before
     /// `Shard::open_tier`.
     fn tier(&mut self, _command: &TierCommand<'_>) {}
+
+    /// Works with the links to other regions. Called only by `Shard::handle` and `Shard::handle_timeout`, and never
+    /// for a client's request.
+    fn region(&mut self, _command: &RegionCommand<'_>) {}
 }
 
 /// An event for operators. The driver logs it.

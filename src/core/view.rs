@@ -11,6 +11,7 @@ use crate::{
     features::{Feature, FeatureSet},
     id::{NodeId, PartitionId},
     namespace::NamespaceTable,
+    region::RegionTable,
     ring::{LayoutName, Ring},
     wire::peer::ReplicaState,
 };
@@ -109,6 +110,8 @@ pub struct View {
     pub agreed: bool,
     /// Namespaces.
     pub namespaces: Arc<NamespaceTable>,
+    /// The linked regions.
+    pub regions: Arc<RegionTable>,
     /// This node's copies were complete when its last process ended, under the same and only active layout. So their
     /// data on disk votes while the node resyncs (`Shard::keeps`).
     pub kept: bool,
@@ -179,6 +182,7 @@ impl View {
             members: Vec::new(),
             agreed: false,
             namespaces,
+            regions: Arc::default(),
             kept: false,
             state: ReplicaState::Fallback,
             fence: None,

@@ -20,6 +20,7 @@ use crate::{
     id::NodeId,
     limits::NAMESPACES_JOINED_MAX,
     namespace::{Known, NamespaceTable},
+    region::RegionTable,
     ring::{Layout, LayoutHistory, RoleMap, RoleState, layout::EPOCH_MAX},
     value::Hlc,
     wire::control::Meta,
@@ -53,6 +54,7 @@ pub struct Replicated {
     roles: RoleMap,
     layouts: LayoutHistory,
     namespaces: Arc<NamespaceTable>,
+    regions: Arc<RegionTable>,
     n: u8,
     partitions: u16,
     lives: BTreeMap<NodeId, Hlc>,
@@ -67,6 +69,7 @@ impl Replicated {
             roles: RoleMap::new(),
             layouts: LayoutHistory::new(),
             namespaces: Arc::new(NamespaceTable::with_default(cluster.n)),
+            regions: Arc::default(),
             n: cluster.n,
             partitions: cluster.partitions,
             lives: BTreeMap::new(),
@@ -97,6 +100,11 @@ impl Replicated {
         &self.namespaces
     }
 
+    /// The linked regions; the same `Arc` as long as nothing in them changed.
+    pub fn regions(&self) -> &Arc<RegionTable> {
+        &self.regions
+    }
+
     /// The announced features of all nodes, and the features that are on.
     pub fn features(&self) -> &Features {
         &self.features
@@ -117,6 +125,7 @@ impl Replicated {
             partitions: self.partitions,
             lives: self.lives.clone(),
             features: Some(self.features.clone()),
+            regions: (*self.regions).clone(),
         }
     }
 
@@ -179,6 +188,17 @@ impl Replicated {
         Ok(changed)
     }
 
+    /// Applies `change` to the regions. It returns `Ok(true)` if it changed them.
+    pub fn update_regions<E>(&mut self, change: impl FnOnce(&mut RegionTable) -> Result<bool, E>) -> Result<bool, E> {
+        let mut table = (*self.regions).clone();
+        let changed = change(&mut table)?;
+        if changed {
+            self.regions = Arc::new(table);
+            self.redigest();
+        }
+        Ok(changed)
+    }
+
     /// Merges a peer's state. Returns whether anything changed.
     ///
     /// # Errors
@@ -194,6 +214,7 @@ impl Replicated {
             self.namespaces = Arc::new(namespaces);
             changed = true;
         }
+        changed |= self.update_regions(|regions| Ok::<_, String>(regions.join(&theirs.regions)))?;
         if let Some(features) = &theirs.features {
             changed |= self.features.forget(features.forgotten());
         }
@@ -294,27 +315,30 @@ impl Replicated {
             }
             namespace.check(self.n).map_err(|error| format!("its namespace {:?}: {error}", namespace.name))?;
         }
-        Ok(())
+        theirs.regions.check()
     }
 
     /// The digests of a peer's state.
     pub fn digests_of(meta: &Meta) -> Digests {
-        let base = digest(&meta.roles, &meta.layouts, &meta.namespaces, &meta.lives);
+        let base = digest(&meta.roles, &meta.layouts, &meta.namespaces, &meta.lives, &meta.regions);
         Digests { base, features: meta.features.as_ref().map(Features::digest) }
     }
 
     fn redigest(&mut self) {
-        let base = digest(&self.roles, &self.layouts, &self.namespaces, &self.lives);
+        let base = digest(&self.roles, &self.layouts, &self.namespaces, &self.lives, &self.regions);
         self.digests = Digests { base, features: Some(self.features.digest()) };
     }
 }
 
-fn digest(roles: &RoleMap, layouts: &LayoutHistory, namespaces: &NamespaceTable, lives: &BTreeMap<NodeId, Hlc>) -> u64 {
+fn digest(roles: &RoleMap, layouts: &LayoutHistory, namespaces: &NamespaceTable, lives: &BTreeMap<NodeId, Hlc>, regions: &RegionTable) -> u64 {
     let namespaces = rmp_serde::to_vec(namespaces).expect("a namespace has no type that MessagePack lacks");
     let mut hasher = blake3::Hasher::new();
     hasher.update(&roles.digest().to_be_bytes()).update(&layouts.digest().to_be_bytes()).update(&namespaces);
     for (node, life) in lives {
         hasher.update(&node.0.to_be_bytes()).update(&life.0.to_be_bytes());
+    }
+    if !regions.is_empty() {
+        hasher.update(&rmp_serde::to_vec(regions).expect("a region has no type that MessagePack lacks"));
     }
     let mut first = [0; 8];
     first.copy_from_slice(&hasher.finalize().as_bytes()[..8]);

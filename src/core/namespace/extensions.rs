@@ -10,11 +10,41 @@
 
 use super::{Ack, Eviction, Mode, Namespace, NamespaceError, NamespaceKind};
 use crate::features::Feature;
+use crate::region::{REGIONS_MAX, Region};
 use serde::{Deserialize, Serialize, Serializer};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const HIT_TARGET: &str = "hit_target";
 const KEYSPACE_EVENTS: &str = "keyspace_events";
+const REGIONS: &str = "regions";
+const SEND: &str = "send";
+
+/// What a linked namespace sends to other regions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SendMode {
+    /// Every write, with its value.
+    #[default]
+    Values,
+    /// The key of every write except `if_absent` ones. The other regions drop their older value.
+    Invalidations,
+    /// As `Invalidations`, for deletes only.
+    Deletes,
+}
+
+impl SendMode {
+    /// All modes.
+    pub const ALL: [Self; 3] = [Self::Values, Self::Invalidations, Self::Deletes];
+
+    /// As the command line and the configuration write it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Values => "values",
+            Self::Invalidations => "invalidations",
+            Self::Deletes => "deletes",
+        }
+    }
+}
 
 /// Settings by name.
 pub type ExtraSettings = BTreeMap<String, Setting>;
@@ -42,6 +72,17 @@ pub enum Setting {
     List(Vec<Self>),
     /// A nested map of settings.
     Table(BTreeMap<String, Self>),
+}
+
+impl Setting {
+    /// The text of a string. A deserializer may have taken it for bytes.
+    fn text(&self) -> Option<&str> {
+        match self {
+            Self::Text(text) => Some(text),
+            Self::Bytes(bytes) => std::str::from_utf8(bytes).ok(),
+            _ => None,
+        }
+    }
 }
 
 /// A floating-point number, compared by its bits, so that equal values have equal encodings.
@@ -141,7 +182,56 @@ impl Namespace {
     #[must_use]
     pub fn normalized(self) -> Self {
         let percent = self.hit_target();
-        if self.check_hit_target().is_ok() { self.with_hit_target(percent) } else { self }
+        let namespace = if self.check_hit_target().is_ok() { self.with_hit_target(percent) } else { self };
+        let (regions, send) = (namespace.regions(), namespace.send());
+        if namespace.check_regions().is_ok() { namespace.with_regions(regions).with_send(send) } else { namespace }
+    }
+
+    /// The names of the regions that the namespace is linked to. Empty: it stays in this region.
+    pub fn regions(&self) -> Vec<String> {
+        let Some(Setting::List(names)) = self.later.get(REGIONS) else { return Vec::new() };
+        names.iter().filter_map(Setting::text).map(str::to_owned).collect()
+    }
+
+    /// The same settings with other `regions`.
+    #[must_use]
+    pub fn with_regions(mut self, names: impl IntoIterator<Item = String>) -> Self {
+        let names: BTreeSet<String> = names.into_iter().collect();
+        self.later.remove(REGIONS);
+        if !names.is_empty() {
+            self.later.insert(REGIONS.to_owned(), Setting::List(names.into_iter().map(Setting::Text).collect()));
+        }
+        self
+    }
+
+    /// What the namespace sends to its regions.
+    pub fn send(&self) -> SendMode {
+        self.named_send().unwrap_or_default()
+    }
+
+    fn named_send(&self) -> Option<SendMode> {
+        let name = self.later.get(SEND)?.text()?;
+        SendMode::ALL.into_iter().find(|mode| mode.name() == name)
+    }
+
+    /// The same settings with another `send`.
+    #[must_use]
+    pub fn with_send(mut self, mode: SendMode) -> Self {
+        self.later.remove(SEND);
+        self.later.extend((mode != SendMode::Values).then(|| (SEND.to_owned(), Setting::Text(mode.name().to_owned()))));
+        self
+    }
+
+    pub(super) fn check_regions(&self) -> Result<(), NamespaceError> {
+        let is_name = |name: &Setting| name.text().is_some_and(Region::is_name);
+        match self.later.get(REGIONS) {
+            None | Some(Setting::None(())) => {}
+            Some(Setting::List(names)) if names.len() <= REGIONS_MAX && names.iter().all(is_name) => {}
+            Some(_) => return Err(NamespaceError::Regions),
+        }
+        let is_unset = matches!(self.later.get(SEND), None | Some(Setting::None(())));
+        let may_send = |mode| mode == SendMode::Values || self.eviction == Eviction::On;
+        if is_unset || self.named_send().is_some_and(may_send) { Ok(()) } else { Err(NamespaceError::Send) }
     }
 
     pub(super) fn check_hit_target(&self) -> Result<(), NamespaceError> {
@@ -154,13 +244,14 @@ impl Namespace {
     /// The settings that only a newer version knows.
     #[doc(hidden)]
     pub fn unknown_settings(&self) -> impl Iterator<Item = (&String, &Setting)> {
-        self.later.iter().filter(|(name, _)| ![HIT_TARGET, KEYSPACE_EVENTS].contains(&name.as_str()))
+        self.later.iter().filter(|(name, _)| ![HIT_TARGET, KEYSPACE_EVENTS, REGIONS, SEND].contains(&name.as_str()))
     }
 
     /// The feature that has to be on before a namespace may have these settings; `None`: every version acts on them.
     pub fn feature(&self) -> Option<Feature> {
         let for_limits = (!self.is_open() || self.memory_max.is_some()).then_some(Feature::NamespaceLimits);
-        for_limits.or(self.hit_target().map(|_| Feature::NamespaceSettings))
+        let for_regions = [REGIONS, SEND].iter().any(|name| self.later.contains_key(*name)).then_some(Feature::Regions);
+        for_regions.or(for_limits).or(self.hit_target().map(|_| Feature::NamespaceSettings))
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
     limits::{COPIES_MAX, NAME_BYTES_MAX, NAMESPACES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX},
 };
 use access::NAMES_MAX;
-pub use extensions::{ExtraSettings, Real, Setting};
+pub use extensions::{ExtraSettings, Real, SendMode, Setting};
 use serde::{Deserialize, Serialize};
 pub use table::{Known, NamespaceTable};
 
@@ -206,6 +206,12 @@ pub enum NamespaceError {
     /// `hit_target` is no percentage.
     #[error("hit_target must be a percentage above 1 and below 100: give a number such as 95, or leave it out")]
     HitTarget,
+    /// `regions` is no list of names.
+    #[error("regions must be a list of at most 7 names of regions: see `meshwork region status`")]
+    Regions,
+    /// `send` is unknown, or does not fit the eviction.
+    #[error("send must be values, invalidations or deletes, and the last two need eviction: choose one that fits")]
+    Send,
 }
 
 impl Namespace {
@@ -289,6 +295,7 @@ impl Namespace {
             return Err(NamespaceError::Memory);
         }
         self.check_hit_target()?;
+        self.check_regions()?;
         self.check_access()
     }
 }

@@ -195,6 +195,17 @@ impl NamespaceTable {
         Ok(stamped.mark())
     }
 
+    /// The timestamp of the last flush. Unlike `Known::mark` it leaves out deletions, which stay in their region.
+    pub fn flushed(&self, id: NamespaceId) -> Hlc {
+        self.by_id.get(&id).map_or_else(Hlc::default, |stamped| stamped.past.flushed)
+    }
+
+    /// Adopts the flush timestamp of another region. Returns whether it is new.
+    pub fn adopt_flush(&mut self, id: NamespaceId, flushed: Hlc) -> bool {
+        let behind = self.by_id.get_mut(&id).filter(|stamped| stamped.past.flushed < flushed);
+        behind.map(|stamped| stamped.past.flushed = flushed).is_some()
+    }
+
     /// Deletes the namespace of this name with all in it, as `flush` does. Returns its flush timestamp. A second
     /// deletion raises it, and so deletes entries that nodes took before they knew of the first.
     ///

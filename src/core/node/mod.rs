@@ -16,6 +16,7 @@ mod features;
 mod namespaces;
 mod peers;
 mod reconcile;
+mod regions;
 mod roles;
 
 use crate::anti_entropy::readiness;
@@ -238,6 +239,7 @@ impl Node {
             NodeInput::Report(report) => {
                 self.reports.insert(report.shard, report);
             }
+            NodeInput::Region(report) => self.on_region_report(report),
             NodeInput::ClockStored(bound) => self.clock_watch.on_stored(bound),
             NodeInput::MetaStored(number) => {
                 if let Some(life) = self.disk.on_stored(number) {
@@ -491,6 +493,16 @@ impl Node {
                 denied: true,
             },
             ClientControl::Change(change) => self.change(now, change).map_or_else(refused, ControlReply::Changed),
+            ClientControl::RegionChange(_) if !admin => ControlReply::Refused {
+                reason: "adding or removing a region needs a certificate of the role admin".to_owned(),
+                denied: true,
+            },
+            ClientControl::RegionChange(change) => {
+                self.change_region(now, *change).map_or_else(refused, ControlReply::Changed)
+            }
+            ClientControl::RegionList => {
+                ControlReply::Regions(self.replicated.regions().iter().map(|(_, region)| region.clone()).collect())
+            }
             ClientControl::NamespaceList => ControlReply::Namespaces(self.list_namespaces()),
             ClientControl::NamespaceHolds { name, mark } => ControlReply::Holds(self.holds_mark(&name, mark)),
             ClientControl::NamespaceCreate(_)

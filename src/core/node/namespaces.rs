@@ -42,11 +42,15 @@ impl Node {
             ));
         }
         self.may_have(&namespace)?;
+        let (id, linked) = (namespace.id(), self.new_links(&[], &namespace)?);
         let version = Version { hlc: self.clock.stamp(now), actor: self.config.actor };
         let n = self.config.cluster.n;
         let created = self.replicated.update_namespaces(|table| table.create(namespace, n, version));
         let created = created.map_err(|error| error.to_string())?;
         self.unsent |= created;
+        if created {
+            self.stamp_links(id, &linked, version.hlc);
+        }
         Ok(created)
     }
 
@@ -62,11 +66,17 @@ impl Node {
             );
         }
         self.may_have(&after)?;
+        // A namespace that begins to send values must offer those that it has.
+        let kept = if before.send() == after.send() { before.regions() } else { Vec::new() };
+        let linked = self.new_links(&kept, &after)?;
         let version = Version { hlc: self.clock.stamp(now), actor: self.config.actor };
         let n = self.config.cluster.n;
         let changed = self.replicated.update_namespaces(|table| table.change(before, after, n, version));
         let changed = changed.map_err(|error| error.to_string())?;
         self.unsent |= changed;
+        if changed {
+            self.stamp_links(before.id(), &linked, version.hlc);
+        }
         Ok(changed)
     }
 

@@ -453,6 +453,7 @@ impl Node {
             members,
             agreed: layouts.is_agreed(roles),
             namespaces,
+            regions: Arc::clone(self.replicated.regions()),
             // Without a layout the node owns nothing, so it reports no replica state yet.
             kept: serves
                 && self.complete_layout().is_some()
@@ -480,6 +481,7 @@ fn is_same(new: &View, old: &View) -> bool {
         && new.members == old.members
         && new.agreed == old.agreed
         && Arc::ptr_eq(&new.namespaces, &old.namespaces)
+        && Arc::ptr_eq(&new.regions, &old.regions)
         && (new.state, new.kept) == (old.state, old.kept)
         && new.fence == old.fence
         && new.on == old.on

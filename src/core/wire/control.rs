@@ -15,6 +15,7 @@ use crate::{
     features::Features,
     id::NodeId,
     namespace::{Namespace, NamespaceTable},
+    region::{Region, RegionChange, RegionStatus, RegionTable},
     ring::{LayoutHistory, LayoutName, RoleMap},
     time::Wall,
     value::Hlc,
@@ -78,6 +79,9 @@ pub struct Meta {
     /// The features that each node announced, and the enabled ones. `None`: the sender predates features.
     #[serde(default)]
     pub features: Option<Features>,
+    /// The linked regions. It is empty until all nodes know the feature `regions`, so the first digest covers it.
+    #[serde(default, skip_serializing_if = "RegionTable::is_empty")]
+    pub regions: RegionTable,
 }
 
 /// A control request from a client or an administrator.
@@ -125,6 +129,10 @@ pub enum ClientControl {
     Watch(Box<Watch>),
     /// Changes roles or the layout.
     Change(LayoutChange),
+    /// Links or removes a region.
+    RegionChange(Box<RegionChange>),
+    /// All linked regions.
+    RegionList,
 }
 
 /// A change of roles or of a running transition (protocol.md, "Transitions").
@@ -235,7 +243,9 @@ pub enum ControlReply {
     Traffic(Box<Traffic>),
     /// To `Watch`.
     Changes(Box<Changes>),
-    /// To `Change` and `NamespaceChange`: `false` if nothing had to change.
+    /// To `RegionList`.
+    Regions(Vec<Region>),
+    /// To `Change`, `NamespaceChange` and `RegionChange`: `false` if nothing had to change.
     Changed(bool),
     /// The request was rejected.
     Refused {
@@ -315,6 +325,9 @@ pub struct NodeStatus {
     /// The round trip time to each other node; `None` if the node does not report them.
     #[serde(default)]
     pub round_trips: Option<Vec<RoundTrip>>,
+    /// The node's links to other regions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<RegionStatus>,
 }
 
 /// The statistics of one namespace at a node, since the node started.

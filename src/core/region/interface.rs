@@ -1,0 +1,205 @@
+//! The driver's side of region links, and the status that it reports.
+//!
+//! Each shard has one *outgoing* link to each region, to any shard of any node there. It sends its own backlog over that
+//! link. It also accepts *incoming* links, and imports what they bring. Frames are opaque to the driver. A link keeps
+//! their order, and loses frames only when it ends.
+
+use super::RegionId;
+use crate::id::NamespaceId;
+use crate::value::Hlc;
+use serde::{Deserialize, Serialize};
+
+/// An event of a link. The driver has authenticated the region, by its authority and its cluster name.
+#[derive(Clone, Copy, Debug)]
+pub enum RegionInput<'a> {
+    /// A frame on an incoming link.
+    Incoming {
+        /// The region that has dialed.
+        region: RegionId,
+        /// The driver's name of the link, for `RegionCommand::Answer`.
+        link: u64,
+        /// The frame.
+        frame: &'a [u8],
+    },
+    /// A frame on the outgoing link.
+    Answer {
+        /// The region.
+        region: RegionId,
+        /// The frame.
+        frame: &'a [u8],
+    },
+    /// The outgoing link has ended, or could not be opened. The driver dials again at the next `Send`.
+    Lost(RegionId),
+}
+
+/// A task for the driver.
+#[derive(Clone, Copy, Debug)]
+pub enum RegionCommand<'a> {
+    /// Sends a frame on the outgoing link. Without a link the driver dials a node of the region, and queues the frame.
+    /// The shard bounds the bytes that it has not had an answer for.
+    Send {
+        /// The region.
+        region: RegionId,
+        /// The frame.
+        frame: &'a [u8],
+    },
+    /// Sends a frame on an incoming link, if that is still open.
+    Answer {
+        /// The driver's name of the link.
+        link: u64,
+        /// The frame.
+        frame: &'a [u8],
+    },
+    /// Closes the outgoing link without a `Lost`, because its node does not answer or cannot import. The next `Send`
+    /// dials another node.
+    Redial(RegionId),
+    /// An import has changed a key. Watchers hear of it as of a client's write through this node.
+    Imported {
+        /// The namespace.
+        namespace: NamespaceId,
+        /// The key.
+        key: &'a [u8],
+        /// The key is now deleted, expired or invalidated.
+        is_removed: bool,
+    },
+    /// Passes this to the control plane, as `NodeInput::Region`.
+    Report(RegionReport),
+}
+
+/// Timestamps from another region's heartbeat, which all nodes of this region must learn. Zero means none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RegionReport {
+    /// The region.
+    pub region: RegionId,
+    /// The namespace.
+    pub namespace: NamespaceId,
+    /// Its flush timestamp there.
+    pub flushed: Hlc,
+    /// The region's newest request for a resync.
+    pub resync: Hlc,
+    /// Its newest request for a purge: a resync that also drops the entries which it has forgotten.
+    pub purge: Hlc,
+}
+
+/// The state of one namespace on a link. A later variant is worse.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LinkState {
+    /// The backlog has every write that the region lacks.
+    #[default]
+    Linked,
+    /// All entries are being offered to the region, or will be when it answers.
+    Resyncing,
+    /// The backlog was full, and was dropped. A resync follows when the region answers.
+    Overflowed,
+    /// The region has no such namespace, or does not name this region for it.
+    OneSided,
+    /// The region has removed this one, and refuses its old data.
+    Removed,
+    /// A state of a newer version.
+    #[serde(other)]
+    Other,
+}
+
+/// One namespace on a link.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkedNamespaceStatus {
+    /// Its name.
+    pub name: String,
+    /// Its state.
+    pub state: LinkState,
+    /// The age of the oldest write that the region has not confirmed; zero if there is none.
+    pub lag_ms: u64,
+    /// Keys in the backlog. Each owner of a key counts it.
+    pub backlog_keys: u64,
+    /// The newest flush timestamp that the region has confirmed.
+    pub flush_confirmed: Hlc,
+    /// The region has not confirmed the last flush.
+    pub is_flush_pending: bool,
+}
+
+/// The link to one region, of a shard, of a node or of a mesh.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RegionStatus {
+    /// The region's name.
+    pub name: String,
+    /// The time since its last answer, or since the link was added.
+    pub silent_ms: u64,
+    /// Why the last attempt to reach it has failed, with the fix. The driver fills this in.
+    pub link_error: Option<String>,
+    /// The smoothed round trip time, with the time in queues; zero before the first answer.
+    pub round_trip_ms: u64,
+    /// Its clock minus this region's.
+    pub clock_offset_ms: i64,
+    /// The largest lag of its namespaces.
+    pub lag_ms: u64,
+    /// Keys in the backlog. Each owner of a key counts it.
+    pub backlog_keys: u64,
+    /// Bytes of the backlog.
+    pub backlog_bytes: u64,
+    /// The limit for the backlogs of all regions together.
+    pub backlog_limit_bytes: u64,
+    /// When that limit is reached, at the growth of the last minute; `None` if the backlogs do not grow.
+    pub full_in_seconds: Option<u64>,
+    /// Entries and invalidations sent.
+    pub sent_entries: u64,
+    /// Offers sent.
+    pub sent_offers: u64,
+    /// Bytes of all frames sent on the outgoing link.
+    pub sent_bytes: u64,
+    /// Entries and invalidations imported from the region.
+    pub imported_entries: u64,
+    /// Entries that the region has refused, or could not store at enough owners. They are sent again.
+    pub deferred_entries: u64,
+    /// Times that a backlog was dropped because it was full.
+    pub overflows: u64,
+    /// The linked namespaces, by name.
+    pub namespaces: Vec<LinkedNamespaceStatus>,
+}
+
+impl RegionStatus {
+    /// Adds the links of another shard or node to `all`, by name. Counts are summed, and the worst of the rest stays.
+    pub fn merge(all: &mut Vec<Self>, more: &[Self]) {
+        for other in more {
+            match all.iter_mut().find(|status| status.name == other.name) {
+                Some(status) => status.add(other),
+                None => all.push(other.clone()),
+            }
+        }
+        all.sort_by(|one, other| one.name.cmp(&other.name));
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.silent_ms = self.silent_ms.max(other.silent_ms);
+        self.link_error = self.link_error.take().or_else(|| other.link_error.clone());
+        self.round_trip_ms = self.round_trip_ms.max(other.round_trip_ms);
+        if other.clock_offset_ms.unsigned_abs() > self.clock_offset_ms.unsigned_abs() {
+            self.clock_offset_ms = other.clock_offset_ms;
+        }
+        self.lag_ms = self.lag_ms.max(other.lag_ms);
+        self.backlog_keys += other.backlog_keys;
+        self.backlog_bytes += other.backlog_bytes;
+        self.backlog_limit_bytes += other.backlog_limit_bytes;
+        self.full_in_seconds = self.full_in_seconds.into_iter().chain(other.full_in_seconds).min();
+        self.sent_entries += other.sent_entries;
+        self.sent_offers += other.sent_offers;
+        self.sent_bytes += other.sent_bytes;
+        self.imported_entries += other.imported_entries;
+        self.deferred_entries += other.deferred_entries;
+        self.overflows += other.overflows;
+        for theirs in &other.namespaces {
+            let Some(ours) = self.namespaces.iter_mut().find(|ours| ours.name == theirs.name) else {
+                self.namespaces.push(theirs.clone());
+                continue;
+            };
+            ours.state = ours.state.max(theirs.state);
+            ours.lag_ms = ours.lag_ms.max(theirs.lag_ms);
+            ours.backlog_keys += theirs.backlog_keys;
+            ours.flush_confirmed = ours.flush_confirmed.min(theirs.flush_confirmed);
+            ours.is_flush_pending |= theirs.is_flush_pending;
+        }
+        self.namespaces.sort_by(|one, other| one.name.cmp(&other.name));
+    }
+}
