@@ -363,6 +363,7 @@ impl Observer {
                 Cause::Other
             }
             PeerMessage::Unsupported { .. }
+            | PeerMessage::Backlog(_)
             | PeerMessage::ForwardReply(_)
             | PeerMessage::Forward { .. }
             | PeerMessage::Replicate { .. }
@@ -397,6 +398,7 @@ impl Observer {
                     ReplicationKind::Repair { .. } => self.probe("stale responder repaired"),
                     ReplicationKind::Hint => self.probe("hint replayed"),
                     ReplicationKind::Stream => self.probe("entry streamed"),
+                    ReplicationKind::Import { .. } => self.probe("entry imported"),
                     ReplicationKind::Client | ReplicationKind::Patch => {
                         self.follow(site, *id, (key.namespace, key.hash), Some(entry.version));
                     }
@@ -441,6 +443,7 @@ impl Observer {
             | PeerMessage::Replicated { .. }
             | PeerMessage::ReadReply { .. }
             | PeerMessage::Exchange { .. }
+            | PeerMessage::Backlog(_)
             | PeerMessage::Unsupported { .. } => {}
         }
     }

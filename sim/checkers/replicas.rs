@@ -208,6 +208,7 @@ impl Replicas {
             | PeerMessage::Unlock { .. }
             | PeerMessage::Pull { .. }
             | PeerMessage::Pulled { .. }
+            | PeerMessage::Backlog(_)
             | PeerMessage::Unsupported { .. } => None,
         };
     }
@@ -255,7 +256,7 @@ impl Replicas {
             PeerMessage::StreamRefused { .. } | PeerMessage::Unlock { .. } => return None,
             PeerMessage::Forward { .. } => return None,
             PeerMessage::ForwardReply(_) => return None,
-            PeerMessage::Unsupported { .. } => return None,
+            PeerMessage::Backlog(_) | PeerMessage::Unsupported { .. } => return None,
         };
         if let Some(broken) = self.clock(at, site, hlc) {
             return Some(broken);
@@ -290,6 +291,7 @@ impl Replicas {
             | PeerMessage::Unlock { .. }
             | PeerMessage::Pull { .. }
             | PeerMessage::Pulled { .. }
+            | PeerMessage::Backlog(_)
             | PeerMessage::Unsupported { .. } => None,
         }
     }

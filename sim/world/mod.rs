@@ -610,6 +610,8 @@ impl<'p> Cluster<'p> {
             | FrameType::Unlock
             | FrameType::Pull
             | FrameType::Pulled
+            | FrameType::Backlog
+            | FrameType::Region
             | FrameType::Unsupported => {
                 let Some(message) = PeerMessage::decode(frame_type, id, &mut decoder)? else {
                     return Err(DecodeError::Malformed("a client's frame on a node's link"));

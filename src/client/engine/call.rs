@@ -610,6 +610,7 @@ impl Shared {
                 | ControlReply::Emptied(_)
                 | ControlReply::Traffic(_)
                 | ControlReply::Changes(_)
+                | ControlReply::Regions(_)
                 | ControlReply::Holds(_)) => Ok(reply),
             },
             Body::Empty | Body::Value { .. } | Body::Written { .. } | Body::Text(_) => {

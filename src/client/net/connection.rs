@@ -581,6 +581,8 @@ impl State {
             | FrameType::Unlock
             | FrameType::Pull
             | FrameType::Pulled
+            | FrameType::Backlog
+            | FrameType::Region
             | FrameType::Publish => {
                 return Err(DecodeError::Malformed("a node sends replies to its clients, nothing else"));
             }

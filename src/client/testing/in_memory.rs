@@ -350,7 +350,9 @@ impl State {
             }
             ClientControl::NamespaceFlush(name) => self.namespaces.flush(&name, mark).map(ControlReply::Emptied),
             ClientControl::NamespaceDelete(name) => self.namespaces.delete(&name, mark).map(ControlReply::Emptied),
+            ClientControl::RegionList => return ControlReply::Regions(Vec::new()),
             ClientControl::Status
+            | ClientControl::RegionChange(_)
             | ClientControl::Owners { .. }
             | ClientControl::Plan
             | ClientControl::Traffic

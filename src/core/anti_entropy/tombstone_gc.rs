@@ -168,7 +168,7 @@ impl Shard {
             asked.push(PeerShard { node: member.node, shard: tree.1.0 % member.shards.max(1) });
         }
         let mut items = find(self);
-        items.retain(|item| self.may_agree(item));
+        items.retain(|item| self.may_agree(now.mono, item));
         if items.is_empty() || !self.make_room_in_background(bytes_for(items.len())) {
             return;
         }
@@ -226,9 +226,11 @@ impl Shard {
     }
 
     /// Whether the value that the item covers can no longer return to this copy. It could return from an unsynced disk,
-    /// or with a write in flight that has read it.
-    fn may_agree(&mut self, item: &GcItem) -> bool {
-        !self.in_flight.is_written(item.hash) && self.replica.may_promise(item.namespace, item.hash)
+    /// with a write in flight that has read it, or from another region.
+    fn may_agree(&mut self, now: Mono, item: &GcItem) -> bool {
+        !self.in_flight.is_written(item.hash)
+            && !self.region_holds_tombstone(now, item.namespace, item.hash)
+            && self.replica.may_promise(item.namespace, item.hash)
     }
 
     /// Handles `Prepare`, `Prepared` and `Commit`.
@@ -255,7 +257,7 @@ impl Shard {
                         && self.is_collectable(item, partition, horizon, wall, limits::EXPIRY_GRACE)
                 };
                 let mut held: Vec<GcItem> = GcItem::list(items).take(ITEMS_MAX).filter(consents).collect();
-                held.retain(|item| self.may_agree(item));
+                held.retain(|item| self.may_agree(now.mono, item));
                 let held = pack(&held);
                 self.send_exchange(now, from, id, Exchange::Prepared { partition, items: &held }, out);
             }

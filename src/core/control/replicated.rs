@@ -330,7 +330,13 @@ impl Replicated {
     }
 }
 
-fn digest(roles: &RoleMap, layouts: &LayoutHistory, namespaces: &NamespaceTable, lives: &BTreeMap<NodeId, Hlc>, regions: &RegionTable) -> u64 {
+fn digest(
+    roles: &RoleMap,
+    layouts: &LayoutHistory,
+    namespaces: &NamespaceTable,
+    lives: &BTreeMap<NodeId, Hlc>,
+    regions: &RegionTable,
+) -> u64 {
     let namespaces = rmp_serde::to_vec(namespaces).expect("a namespace has no type that MessagePack lacks");
     let mut hasher = blake3::Hasher::new();
     hasher.update(&roles.digest().to_be_bytes()).update(&layouts.digest().to_be_bytes()).update(&namespaces);

@@ -225,7 +225,7 @@ impl NodeFacts<'_> {
             hints_for: None,
             namespaces: None,
             round_trips: None,
-regions: Vec::new(),
+            regions: Vec::new(),
         }
     }
 

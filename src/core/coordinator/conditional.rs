@@ -26,6 +26,7 @@ use crate::id::NodeId;
 use crate::namespace::Mode;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
+use crate::region::Cause;
 use crate::replica::{Advance, Stamp};
 use crate::shard::{Shard, locked_reply};
 use crate::storage::is_flushed;
@@ -403,7 +404,10 @@ impl Shard {
         };
         let stamp = if live.is_some() { Stamp::After(known, advance) } else { Stamp::Newest };
         let new = expiry.map(|expiry| NewWrite { value, expiry, stamp, patch: None });
+        let cause = if conditional.condition == Condition::IfAbsent { Cause::Fill } else { Cause::Write };
+        self.export(now, Cause::Write, out);
         self.write_decided(now, task, new, out);
+        self.export(now, cause, out);
     }
 
     /// Returns `true` after rejecting a write, because another transaction has locked a replica. The write releases its

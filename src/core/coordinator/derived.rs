@@ -67,7 +67,8 @@ impl ReadProof {
         let overlaps = only_owners_acknowledge && !read.sloppy && voters + rules.w > copies;
         let is_down = |member: &u16| !is_up(view, *member) && view.members[usize::from(*member)].node != view.me;
         Self {
-            is_current: overlaps || copies == 1 && owners == 1,
+            // No read here sees the deletes that another region has yet to send.
+            is_current: !rules.is_linked && (overlaps || copies == 1 && owners == 1),
             owners,
             copies,
             has_quorum: !read.sloppy,

@@ -42,6 +42,10 @@ impl Shard {
         if !self.passes_alone(hash, &request.op) || !self.runs_without_load(hash, request) {
             return false;
         }
+        // The shard's own thread must learn when the backlog is due.
+        if self.has_regions() && request.writes() && self.replica.is_linked(request.namespace) {
+            return false;
+        }
         if let InlineMode::Query(layout) = what {
             return self.vote_on_query(now, caller, hash, request, layout, out);
         }
@@ -126,7 +130,8 @@ impl Shard {
         let (rules, spec, epoch) = self.own_quorum_spec(request.namespace, hash, request.consistency)?;
         let degraded = spec.degraded;
         let (slot, fits) = (rules.slot, value.is_none_or(|value| value.len() <= rules.value_max as usize));
-        let is_disputed = self.view.other_layout.is_some() || self.is_settling(now);
+        let is_disputed =
+            self.view.other_layout.is_some() || self.is_settling(now) || rules.is_linked && request.writes();
         if spec.copies != 1 || rules.ack.is_durable() || !fits || is_disputed || request.deadline_ms == 0 {
             return None;
         }

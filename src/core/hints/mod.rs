@@ -497,6 +497,7 @@ impl Shard {
             ReplicationKind::Client
             | ReplicationKind::Patch
             | ReplicationKind::Repair { .. }
+            | ReplicationKind::Import { .. }
             | ReplicationKind::Stream => None,
         }
     }

@@ -50,12 +50,14 @@ impl Node {
     pub(super) fn on_region_report(&mut self, report: RegionReport) {
         let RegionReport { region, namespace, flushed, resync, purge } = report;
         self.raise_stamps(region, namespace, LinkStamps { resync, purge, ..LinkStamps::default() });
-        let Ok(changed) = self.replicated.update_namespaces(|table| Ok::<_, Infallible>(table.adopt_flush(namespace, flushed)));
+        let Ok(changed) =
+            self.replicated.update_namespaces(|table| Ok::<_, Infallible>(table.adopt_flush(namespace, flushed)));
         self.unsent |= changed;
     }
 
     fn raise_stamps(&mut self, region: RegionId, namespace: NamespaceId, stamps: LinkStamps) {
-        let Ok(changed) = self.replicated.update_regions(|table| Ok::<_, Infallible>(table.raise(region, namespace, stamps)));
+        let Ok(changed) =
+            self.replicated.update_regions(|table| Ok::<_, Infallible>(table.raise(region, namespace, stamps)));
         self.unsent |= changed;
     }
 }

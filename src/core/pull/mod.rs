@@ -72,6 +72,8 @@ struct Pull {
     tombstone: Version,
     /// The node to ask first, and later the one that was asked.
     source: Option<NodeId>,
+    /// The shard that passes the questions on to another region. Its node is then the `source`.
+    importer: Option<PeerShard>,
     failed: Vec<NodeId>,
     /// A node that has all mutations of the local copy. It decides on the key until the pull ends.
     ahead: Option<NodeId>,
@@ -169,6 +171,14 @@ impl Pulls {
         }
         if is_ahead {
             pull.ahead = Some(node);
+        }
+    }
+
+    /// Makes a pull that has not begun ask another region first, through this shard.
+    pub(crate) fn route(&mut self, key: &KeyRef<'_>, importer: PeerShard) {
+        let pull = self.running.get_mut(&(key.hash, key.namespace));
+        if let Some(pull) = pull.filter(|pull| matches!(pull.stage, Stage::Start)) {
+            pull.importer = Some(importer);
         }
     }
 

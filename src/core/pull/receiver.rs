@@ -6,6 +6,7 @@ use crate::id::{KeyHash, NodeId};
 use crate::input::PeerShard;
 use crate::limits::WRITE_TIMEOUT;
 use crate::outbox::ShardOutbox;
+use crate::region::framed;
 use crate::replica::{Join, Merged};
 use crate::shard::Shard;
 use crate::storage::{NamespaceSlot, Put};
@@ -14,11 +15,14 @@ use crate::value::large::Reconciliation;
 use crate::value::{Entry, Hlc, OwnedEntry, join::covers};
 use crate::wire::frame::Decoder;
 use crate::wire::peer::{Found, KeyRef, PeerMessage, ReplicaState};
+use crate::wire::region::BacklogMessage;
 use bytes::BytesMut;
 use std::{collections::VecDeque, time::Duration};
 
 /// A question is sent again after this time.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
+/// The same for a source in another region. It is shorter than the lease of the snapshot.
+const REGION_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A source fails after this many attempts of one question. Its first question gets a third of them.
 const ATTEMPTS_MAX: u8 = 6;
 /// Waiting writes are dropped after this many pulls that did not bring what the first of them lacks.
@@ -67,6 +71,7 @@ impl Shard {
             wanted: OwnedEntry::from(&entry.without_deltas()),
             tombstone: self.replica.watermarks(slot, key.hash.partition(self.config.partitions)).tombstone,
             source: None,
+            importer: None,
             failed: Vec::new(),
             ahead: None,
             stage: join.map_or(Stage::Start, |join| Stage::Joining { join, snapshot_at: None, is_asked: false }),
@@ -149,13 +154,16 @@ impl Shard {
     /// Sends a question to the source.
     fn ask(&mut self, now: Now, place: PullKey, pull: &Pull, question: &[u8], out: &mut dyn ShardOutbox) {
         let view = std::sync::Arc::clone(&self.view);
-        let Some(member) = view.members.iter().find(|member| Some(member.node) == pull.source && pull.id != 0) else {
-            return;
-        };
-        let to =
-            PeerShard { node: member.node, shard: place.0.partition(self.config.partitions).0 % member.shards.max(1) };
+        let partition = place.0.partition(self.config.partitions);
+        let member = view.members.iter().find(|member| Some(member.node) == pull.source);
+        let owner = member.map(|member| PeerShard { node: member.node, shard: partition.0 % member.shards.max(1) });
+        let Some(to) = pull.importer.or(owner).filter(|_| pull.id != 0 && pull.source.is_some()) else { return };
         let header = self.header(now, &view, now.mono + WRITE_TIMEOUT);
-        out.send(to, &PeerMessage::Pull { id: pull.id, header, key: pull.key_ref(place), round: pull.round, question });
+        let message = PeerMessage::Pull { id: pull.id, header, key: pull.key_ref(place), round: pull.round, question };
+        match pull.importer {
+            Some(_) => out.send(to, &PeerMessage::Backlog(BacklogMessage::Pull(&framed(&message)))),
+            None => out.send(to, &message),
+        }
     }
 
     /// The suggested source, or else an owner that is up and has not failed.
@@ -183,7 +191,8 @@ impl Shard {
             self.replica.abandon_join(slot, place.0, &join);
         }
         pull.ahead = pull.ahead.filter(|ahead| Some(*ahead) != pull.source);
-        pull.failed.extend(pull.source.take());
+        let is_local = pull.importer.take().is_none();
+        pull.failed.extend(pull.source.take().filter(|_| is_local));
         pull.due = now.mono;
     }
 
@@ -219,7 +228,7 @@ impl Shard {
             }
             Stage::Opening => Reconciliation::first_question(),
             Stage::Start => {
-                pull.source = self.next_source(place, pull);
+                pull.source = pull.importer.map(|importer| importer.node).or_else(|| self.next_source(place, pull));
                 if pull.source.is_none() {
                     return false;
                 }
@@ -228,7 +237,8 @@ impl Shard {
                 Reconciliation::first_question()
             }
         };
-        (pull.attempts, pull.due) = (pull.attempts + 1, now.mono + ANSWER_TIMEOUT);
+        let timeout = if pull.importer.is_some() { REGION_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT };
+        (pull.attempts, pull.due) = (pull.attempts + 1, now.mono + timeout);
         self.ask(now, place, pull, &question, out);
         true
     }
@@ -283,7 +293,8 @@ impl Shard {
         let is_void = self.may_be_deleted(slot, &key, pull, entry, Some(sent_at));
         match (!is_void).then(|| self.merge_now(now, slot, &key, entry, None)) {
             Some(Merged::NeedsPull) => {
-                pull.ahead = pull.source.filter(|_| self.replica.is_behind(slot, &key, entry));
+                pull.ahead =
+                    pull.source.filter(|_| pull.importer.is_none() && self.replica.is_behind(slot, &key, entry));
                 let Some(join) = self.replica.begin_join(slot, &key, entry) else { return true };
                 pull.stage = Stage::Joining { join, snapshot_at: Some(sent_at), is_asked: true };
                 return true;

@@ -2,9 +2,7 @@
 //! transaction. A snapshot shares its pages with the live tree, and ends with a short lease.
 
 use crate::id::{ActorId, KeyHash, NodeId};
-use crate::input::PeerShard;
 use crate::limits::VALUE_BYTES_MAX;
-use crate::outbox::ShardOutbox;
 use crate::shard::Shard;
 use crate::time::{Mono, Now};
 use crate::value::large::Large;
@@ -75,20 +73,19 @@ impl Snapshots {
 }
 
 impl Shard {
-    /// Answers a question of another replica's pull.
+    /// Passes the answer to a question of another replica's pull to `reply`.
     #[expect(clippy::too_many_arguments, reason = "the fields of the message")]
     pub(crate) fn on_pull(
         &mut self,
         now: Now,
-        from: PeerShard,
+        from: NodeId,
         id: u64,
         header: &Header,
         key: &KeyRef<'_>,
-        round: u32,
-        question: &[u8],
-        out: &mut dyn ShardOutbox,
+        (round, question): (u32, &[u8]),
+        reply: impl FnOnce(&PeerMessage<'_>),
     ) {
-        let (hash, holder) = (key.hash, Holder::Pull(from.node, id));
+        let (hash, holder) = (key.hash, Holder::Pull(from, id));
         let kept = self.snapshots.take(hash, holder);
         if question.is_empty() {
             return;
@@ -115,6 +112,6 @@ impl Shard {
             self.snapshots.keep(hash, holder, Snapshot { until, ..snapshot });
         }
         let hlc = self.replica.reading(now);
-        out.send(from, &PeerMessage::Pulled { id, hlc, hash, round, found, answer: &answer });
+        reply(&PeerMessage::Pulled { id, hlc, hash, round, found, answer: &answer });
     }
 }

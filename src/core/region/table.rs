@@ -235,7 +235,8 @@ impl RegionTable {
             namespaces: BTreeMap::new(),
         });
         if record.region != region {
-            (record.changed, record.region) = (Version { hlc: version.hlc.max(record.changed.hlc.next()), ..version }, region);
+            (record.changed, record.region) =
+                (Version { hlc: version.hlc.max(record.changed.hlc.next()), ..version }, region);
         }
         if !record.is_live() {
             record.added = version.hlc.max(record.removed.next());
@@ -287,7 +288,10 @@ mod tests {
 
     fn add(name: &str, seed: &str, accept_old_data: bool) -> RegionChange {
         let (name, seeds) = (name.to_owned(), vec![seed.to_owned()]);
-        RegionChange::Add { region: Region { cluster: name.clone(), name, seeds, ca: "pem".to_owned() }, accept_old_data }
+        RegionChange::Add {
+            region: Region { cluster: name.clone(), name, seeds, ca: "pem".to_owned() },
+            accept_old_data,
+        }
     }
 
     #[test]

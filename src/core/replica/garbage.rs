@@ -41,7 +41,8 @@ impl Replica {
     pub(crate) fn garbage(&self, tree: TreeName, horizon: Hlc, most: usize) -> (Vec<GcItem>, usize) {
         let mut items = Vec::new();
         let walked = self.table.visit_garbage(tree, horizon, |slot, hash, entry_hash| {
-            let namespace = self.namespace_in(slot).filter(|_| items.len() < most);
+            let namespace =
+                self.namespace_in(slot).filter(|namespace| items.len() < most && !self.is_linked(*namespace));
             items.extend(namespace.map(|namespace| GcItem { namespace, hash, entry_hash }));
         });
         (items, walked)
@@ -50,7 +51,8 @@ impl Replica {
     /// Whether exactly this item is held, as garbage below `horizon`.
     pub(crate) fn is_garbage(&self, item: &GcItem, horizon: Hlc, wall: Wall) -> bool {
         let is_garbage = |slot| self.table.is_garbage(slot, item.hash, item.entry_hash, horizon, wall);
-        self.slot(item.namespace).is_some_and(is_garbage)
+        // Another region may still send a write below the horizon.
+        !self.is_linked(item.namespace) && self.slot(item.namespace).is_some_and(is_garbage)
     }
 
     /// Drops garbage below `horizon` that all owners hold.

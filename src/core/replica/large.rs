@@ -178,7 +178,9 @@ impl Replica {
             Some(change) => {
                 // The result may have seen more than the delta, so its own header counts.
                 let value = header_of(&change).encode().unwrap_or_default();
-                self.put_large(wall, slot, key, &Entry { body: Body::Value(&value), ..header }, change, pin)
+                let put = self.put_large(wall, slot, key, &Entry { body: Body::Value(&value), ..header }, change, pin);
+                self.table.note_deltas(key.hash, entry);
+                put
             }
             None => self.table.put(wall, slot, key.hash, key.key, &header, pin),
         }
@@ -232,7 +234,9 @@ impl Replica {
                 return Merged::ByHeaders;
             }
             if let Some(change) = self.follow_deltas(slot, key, &ours, arriving.value()) {
-                return self.store_joined(now, slot, key, arriving, change, is_behind);
+                let merged = self.store_joined(now, slot, key, arriving, change, is_behind);
+                self.table.note_deltas(key.hash, arriving);
+                return merged;
             }
         }
         let heap = self.table.heap();

@@ -8,6 +8,7 @@
 //! - `namespaces`: the rules
 //! - `compare`: Merkle trees, watermarks and scans, for anti-entropy and range transfer
 //! - `garbage`: early collection, and the memory of namespaces without eviction
+//! - `exports`: the changes that other regions must get
 //! - `cold`: the values in the SSD tier
 //! - `durable`: the records on the disk
 //!
@@ -19,6 +20,7 @@
 mod cold;
 mod compare;
 pub mod durable;
+mod exports;
 mod garbage;
 mod large;
 mod namespaces;

@@ -26,6 +26,8 @@ pub(crate) struct NamespaceRules {
     pub(crate) value_max: u32,
     pub(crate) evictable: bool,
     pub(crate) ack: Ack,
+    /// The namespace is linked to other regions.
+    pub(crate) is_linked: bool,
     /// The namespace was deleted, and serves no requests.
     pub(crate) gone: bool,
     /// The newest write that resync has skipped since the deletion, at a peer that also knew of the deletion.
@@ -105,6 +107,7 @@ impl Replica {
         let before = self.rules.get(&id);
         let slot = before.map_or(NamespaceSlot(next), |rules| rules.slot);
         let overlooked = before.map_or(Hlc::default(), |rules| rules.overlooked);
+        let is_linked = before.is_some_and(|rules| rules.is_linked);
         let evictable = namespace.eviction == Eviction::On;
         self.table.namespace(slot, evictable, namespace.n);
         self.table.set_quota(slot, namespace.memory_max.map(|most| most / u64::from(self.config.shards.max(1))));
@@ -119,6 +122,7 @@ impl Replica {
             value_max: namespace.value_max,
             evictable,
             ack: namespace.ack,
+            is_linked,
             gone: !live,
             overlooked: if live { Hlc::default() } else { overlooked },
         };

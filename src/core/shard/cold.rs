@@ -24,6 +24,7 @@ use crate::transaction::locks::Sender;
 use crate::transaction::step::Step;
 use crate::wire::client::{Condition, Op, Reply, Request, Status, Ttl};
 use crate::wire::peer::{Found, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
+use crate::wire::region::ImportForm;
 use bytes::BytesMut;
 use std::time::Duration;
 
@@ -168,6 +169,10 @@ impl Shard {
                 (id, key, if decides { Need::Value } else { Need::Read })
             }
             PeerMessage::Lock { id, key, .. } | PeerMessage::Pull { id, key, round: 0, .. } => (id, key, Need::Value),
+            PeerMessage::Replicate {
+                kind: ReplicationKind::Import { form: ImportForm::Offer | ImportForm::Invalidation, .. },
+                ..
+            } => return false,
             PeerMessage::Replicate { id, key, entry, fallback_for: None, kind, .. } => {
                 let joins = |slot| self.replica.join_needs_load(slot, &key, &entry);
                 let needs = kind == ReplicationKind::Patch || self.replica.slot(key.namespace).is_some_and(joins);

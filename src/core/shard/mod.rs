@@ -14,6 +14,7 @@
 mod cold;
 mod disk;
 mod gate;
+mod regions;
 mod restore;
 mod serve;
 
@@ -30,6 +31,7 @@ use crate::namespace::{Known, NamespaceTable};
 use crate::outbox::ShardOutbox;
 use crate::prediction::ShardPrediction;
 use crate::pull::{Answer, Pulls, Snapshots};
+use crate::region::{Cause, Links, is_import};
 use crate::replica::Replica;
 use crate::stats::ShardStats;
 use crate::striped::Striped;
@@ -79,6 +81,11 @@ pub struct Shard {
     in_use: InUse,
     pub(crate) hidden: HiddenStubs,
     resumed: Option<cold::Resumed>,
+    /// The links to other regions; `None` without any, and while they are at work.
+    regions: Option<Box<Links>>,
+    /// Their memory, and the limit of their backlogs.
+    region_bytes: u64,
+    backlog_max: u64,
     /// Bytes that the driver holds for this shard's links.
     links_bytes: u64,
     maintain_at: Mono,
@@ -114,6 +121,9 @@ impl Shard {
             in_use: InUse::default(),
             hidden: HiddenStubs::default(),
             resumed: None,
+            regions: None,
+            region_bytes: 0,
+            backlog_max: config.memory / regions::BACKLOG_SHARE,
             links_bytes: 0,
             maintain_at: Mono::default(),
             slice_at: Mono::default(),
@@ -145,6 +155,7 @@ impl Shard {
             ShardInput::Stored { through } => self.on_stored(now, through, out),
             ShardInput::StoreFailed { from } => self.on_store_failed(now, from, out),
             ShardInput::Tier(event) => self.on_tier_event(now, event, out),
+            ShardInput::Region(input) => self.on_region_input(now, input, out),
         }
         self.settle(now, out);
     }
@@ -160,6 +171,9 @@ impl Shard {
         if self.stop_cold_message(now, from, &message, out) || self.stop_message(now, from, &message, out) {
             return;
         }
+        // Earlier changes of this input must not get the cause of this message.
+        self.export(now, Cause::Write, out);
+        let cause = self.has_regions().then(|| self.cause_of(&message));
         match message {
             PeerMessage::Replicate { id, header, key, entry, fallback_for, kind } => {
                 self.on_replicate(now, from, id, &header, &key, &entry, fallback_for, kind, out);
@@ -179,6 +193,9 @@ impl Shard {
                     self.anti_entropy.on_repair_answered(now.mono, from, &outcome);
                 }
             }
+            PeerMessage::Replicated { id, outcome, .. } if is_import(id) => {
+                self.with_links(now, out, |links, host| links.on_vote(host, from.node, id, &outcome));
+            }
             PeerMessage::Replicated { id, hlc, state, outcome } => {
                 self.on_replicated(now, from.node, OperationId(id), hlc, state, &outcome, out);
             }
@@ -186,7 +203,7 @@ impl Shard {
                 self.on_read_reply(now, from.node, OperationId(id), hlc, state, &found, out);
             }
             PeerMessage::Pull { id, header, key, round, question } => {
-                self.on_pull(now, from, id, &header, &key, round, question, out)
+                self.on_pull(now, from.node, id, &header, &key, (round, question), |pulled| out.send(from, pulled));
             }
             PeerMessage::Pulled { id, hlc, hash, round, found, answer } => {
                 self.on_pulled(now, from.node, &Answer { id, hlc, hash, round, found, body: answer }, out);
@@ -210,7 +227,13 @@ impl Shard {
             PeerMessage::Exchange { id, header, exchange } => {
                 self.on_exchange(now, from, id, &header, &exchange, out);
             }
+            PeerMessage::Backlog(message) => {
+                self.with_links(now, out, |links, host| links.on_message(host, from, message))
+            }
             PeerMessage::Unsupported { id } => self.on_unsupported(now, from.node, OperationId(id), out),
+        }
+        if let Some(cause) = cause {
+            self.export(now, cause, out);
         }
     }
 
@@ -250,6 +273,10 @@ impl Shard {
         if self.ownership.poll_timeout().is_some_and(|at| at <= now.mono) {
             self.work_on_ownership(now, None, out);
         }
+        self.export(now, Cause::Write, out);
+        if self.regions_due().is_some_and(|at| at <= now.mono) {
+            self.with_links(now, out, Links::run);
+        }
         self.replica.remove_next(now.mono);
         if now.mono >= self.slice_at {
             let more = self.replica.expire(now, SLICE_RECORDS);
@@ -280,6 +307,7 @@ impl Shard {
         if self.locks.any_ready() {
             self.resume_waiters(now, out);
         }
+        self.export(now, Cause::Write, out);
         for tree in self.replica.take_filled() {
             self.anti_entropy.on_filled(tree);
         }
@@ -320,6 +348,7 @@ impl Shard {
             self.ownership.poll_timeout(),
             self.cold_pulls.next_due(),
             self.replica.next_removal(),
+            self.regions_due(),
             self.replica.loads().and_then(|loads| loads.next_limit()).map(|(until, _)| until),
         ];
         queues.into_iter().flatten().min()
@@ -339,7 +368,7 @@ impl Shard {
             ..self.stats
         };
         let mut stats = self.anti_entropy.counted(self.view.state, self.hints.counted(stats));
-        stats.partitions_warming += u64::from(self.pending_view.is_some());
+        stats.partitions_warming += u64::from(self.pending_view.is_some() || self.is_fetching_backlog());
         self.replica.counted(stats)
     }
 
@@ -455,7 +484,7 @@ impl Shard {
         let background = self.background().max(self.config.memory / BACKGROUND_SHARE) + self.listed_partitions();
         let requests = self.in_flight.bytes() + self.locks.bytes() + self.batch_log.bytes();
         let disks = self.replica.disk_bytes() + self.replica.tier_bytes() + self.hidden.bytes();
-        self.hints.store().bytes() + self.links_bytes + disks + background + requests
+        self.hints.store().bytes() + self.links_bytes + self.region_bytes + disks + background + requests
     }
 
     /// Tells the memtable what the shard holds beside it, so that one limit covers all.
@@ -496,6 +525,7 @@ impl Shard {
         let new_ring = names(&old) != names(&self.view);
         // Decide which copies vote before any request continues under the new layouts.
         self.anti_entropy.on_view(now.mono, &old, &self.view, &self.replica);
+        self.learn_regions(now, &old, out);
         let members = |view: &View| -> Vec<NodeId> { view.members.iter().map(|member| member.node).collect() };
         let (before, after) = (members(&old), members(&self.view));
         if before != after || new_ring || was_reset {

@@ -28,6 +28,7 @@ use crate::{
         large::{Large, has_deltas},
     },
     wire::peer::{Found, Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind},
+    wire::region::ImportForm,
 };
 
 impl Shard {
@@ -85,6 +86,7 @@ impl Shard {
     ) {
         // A node can be reached at another node's address, and asked to be its own fallback. It then acts as the owner.
         let fallback_for = fallback_for.filter(|target| *target != self.view.me);
+        let import = if let ReplicationKind::Import { form, .. } = kind { Some(form) } else { None };
         let admitted = self.admit_peer(now, header, key);
         let ack = admitted.map_or(Ack::Mem, |(_, ack)| ack);
         let (mut state, mut outcome) = match admitted {
@@ -121,6 +123,10 @@ impl Shard {
                         patched.map(|patched| self.apply_sent(now, slot, key, &patched.as_entry(), Some(header.hlc)));
                     (state, outcome.unwrap_or(Replicated::Refused(Refusal::NoBase)))
                 }
+                (None, state) if import.is_some() => {
+                    let form = import.unwrap_or(ImportForm::Entry);
+                    (state, self.apply_import(now, slot, key, (form, entry), header.hlc))
+                }
                 (None, state) => {
                     let refused = self.refuse_hint(now, kind, entry);
                     // Hints and read repairs carry an entry that is older than their message.
@@ -135,20 +141,25 @@ impl Shard {
         };
         if outcome == Replicated::Refused(Refusal::Pulling) {
             let is_write = matches!(kind, ReplicationKind::Client | ReplicationKind::Patch);
-            self.pulls.suggest(
-                key,
-                from.node,
-                is_write
-                    && self.replica.slot(key.namespace).is_some_and(|slot| self.replica.is_behind(slot, key, entry)),
-            );
+            let is_behind = |slot| self.replica.is_behind(slot, key, entry);
+            match import {
+                None => self.pulls.suggest(
+                    key,
+                    from.node,
+                    is_write && self.replica.slot(key.namespace).is_some_and(is_behind),
+                ),
+                Some(ImportForm::PullingEntry) => self.pulls.route(key, from),
+                Some(_) => {}
+            }
             let write = PeerMessage::Replicate { id, header: *header, key: *key, entry: *entry, fallback_for, kind };
-            if is_write && !self.wait_for_pull(from, key, &write) {
+            if (is_write || import.is_some()) && !self.wait_for_pull(from, key, &write) {
                 outcome = Replicated::Refused(Refusal::Overloaded);
             } else if kind == ReplicationKind::Hint && self.pulls.gives_up_hint(now.mono, key.hash, entry.version) {
                 outcome = Replicated::Refused(Refusal::Outlived);
             }
         } else if self.locks.contains(key.hash)
             && fallback_for.is_none()
+            && import.is_none()
             && outcome != Replicated::Refused(Refusal::NoBase)
         {
             self.locks.on_written(key.hash, entry.version);
@@ -186,7 +197,7 @@ impl Shard {
     }
 
     /// As `apply`. `sent_at` is the sender's clock, if this was the sender's current entry then.
-    fn apply_sent(
+    pub(super) fn apply_sent(
         &mut self,
         now: Now,
         slot: NamespaceSlot,

@@ -53,6 +53,7 @@ pub struct Memtable {
     /// Flushed entries may still be in memory (`flush`).
     pub(super) flushing: bool,
     pub(super) changes: Changes,
+    pub(super) exports: super::exports::Exports,
     /// The wall time that the last call passed in.
     pub(super) wall: Wall,
     pub(super) unevictable: Unevictable,
@@ -99,6 +100,7 @@ impl Memtable {
             sweep: Sweep::default(),
             flushing: false,
             changes: Changes::default(),
+            exports: super::exports::Exports::default(),
             wall: Wall(0),
             unevictable: Unevictable::default(),
             collected: CollectionWatermarks::default(),
@@ -341,8 +343,9 @@ impl Memtable {
             let stored = self.store(&WinningPut { slot, hash, key, entry, pin }, None, class);
             if ghost == Some(entry.version) && matches!(stored, Put::Applied { .. }) {
                 self.note_filled(slot, hash);
+                return stored;
             }
-            return stored;
+            return self.exported(stored, slot, hash, key, entry);
         };
         let is_stub = Header::read(self.log.record(handle)).is_stub();
         if is_stub && self.refuse_without_value(slot, handle, entry) {
@@ -361,7 +364,8 @@ impl Memtable {
             Ordering::Greater => {
                 let hold_until = entry.hold_until.max(old.hold_for_successor(entry.expires_at));
                 let entry = &Entry { hold_until, ..*entry };
-                self.store(&WinningPut { slot, hash, key, entry, pin }, Some(handle), Class::Small)
+                let stored = self.store(&WinningPut { slot, hash, key, entry, pin }, Some(handle), Class::Small);
+                self.exported(stored, slot, hash, key, entry)
             }
             Ordering::Equal => {
                 let hold_until = entry.hold_until.max(old.hold_until);
@@ -397,7 +401,9 @@ impl Memtable {
         let old = self.entry(handle);
         let body = if header.is_tombstone() { Body::Tombstone } else { Body::Value(&value) };
         let entry = &Entry { version: old.version, expires_at: old.expires_at, hold_until, body };
-        self.store(&WinningPut { slot, hash: header.hash, key: &key, entry, pin }, Some(handle), Class::Small)
+        let stored =
+            self.store(&WinningPut { slot, hash: header.hash, key: &key, entry, pin }, Some(handle), Class::Small);
+        self.exported(stored, slot, header.hash, &key, entry)
     }
 
     /// Stores the entry in place of the record `found`. A new evictable record enters the queue `admitted`.

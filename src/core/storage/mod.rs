@@ -22,6 +22,7 @@ mod changes;
 mod demotion;
 mod eviction;
 mod expiry;
+mod exports;
 mod flush;
 mod garbage;
 mod ghosts;
@@ -42,6 +43,7 @@ mod unevictable;
 mod watermarks;
 
 pub(crate) use changes::Changed;
+pub(crate) use exports::{Export, ExportKind};
 pub(crate) use flush::{FLUSHED, is_flushed};
 pub(crate) use garbage::CollectionWatermark;
 pub(crate) use large::{LargeChange, Unstored};

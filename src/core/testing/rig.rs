@@ -469,6 +469,7 @@ impl Rig {
             members: self.ring.members().iter().map(member).collect(),
             agreed: self.agreed,
             namespaces: Arc::clone(&known.namespaces),
+            regions: Arc::default(),
             state: if is_member { known.state } else { ReplicaState::Fallback },
             fence: known.fence,
             on: self.config.features,

@@ -121,6 +121,7 @@ impl Shard {
             self.ownership.on_drained();
         }
         let synced = self.ownership.missing() > 0 || self.is_moved_synced(&view, out);
+        let synced = synced && !self.is_fetching_backlog();
         if let Some(report) = self.ownership.report(self.config.shard.0, self.stats.moved_bytes, synced) {
             out.report(report);
         }

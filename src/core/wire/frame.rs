@@ -48,8 +48,12 @@ pub enum FrameType {
     Pull = 29,
     /// `PeerMessage::Pulled`.
     Pulled = 30,
+    /// `PeerMessage::Backlog`.
+    Backlog = 31,
     /// A message of the control plane.
     Control = 32,
+    /// A frame between regions (`wire::region`).
+    Region = 33,
     /// The receiver does not know the message with this id.
     Unsupported = 63,
 }
@@ -57,7 +61,7 @@ pub enum FrameType {
 impl FrameType {
     #[inline]
     fn of(byte: u8) -> Option<Self> {
-        const ALL: [FrameType; 18] = [
+        const ALL: [FrameType; 20] = [
             FrameType::Request,
             FrameType::Reply,
             FrameType::Replicate,
@@ -74,7 +78,9 @@ impl FrameType {
             FrameType::Unlock,
             FrameType::Pull,
             FrameType::Pulled,
+            FrameType::Backlog,
             FrameType::Control,
+            FrameType::Region,
             FrameType::Unsupported,
         ];
         ALL.into_iter().find(|frame_type| *frame_type as u8 == byte)

@@ -30,6 +30,7 @@ pub mod peek;
 pub mod peer;
 pub mod prediction;
 pub mod pubsub;
+pub mod region;
 pub mod request_options;
 pub mod scan;
 pub mod stop;

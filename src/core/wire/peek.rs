@@ -45,6 +45,8 @@ impl<'a> PeerMessage<'a> {
             | FrameType::Unlock
             | FrameType::Pull
             | FrameType::Pulled
+            | FrameType::Backlog
+            | FrameType::Region
             | FrameType::Control => None,
         }
     }

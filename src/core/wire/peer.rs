@@ -7,8 +7,10 @@
 use super::anti_entropy::{self, Exchange};
 use super::client::{Reply, Request};
 use super::frame::{DecodeError, Decoder, ENTRY_FIELDS, Encoder, FrameType};
+use super::region::{BacklogMessage, ImportForm};
 use crate::{
     id::{KeyHash, NamespaceId, NodeId, PartitionId},
+    region::RegionId,
     ring::LayoutName,
     time::Wall,
     transaction::TransactionId,
@@ -213,10 +215,20 @@ pub enum ReplicationKind {
     Stream,
     /// As `Client`, but the entry carries a patch instead of its value (`value::patch`).
     Patch,
+    /// An item from another region. The receiver's response is a vote, also if it is `Superseded`.
+    Import {
+        /// The region that has sent it.
+        region: RegionId,
+        /// What it asks.
+        form: ImportForm,
+    },
 }
 
+/// The code of an import is this number plus its form, with the region above its lowest byte.
+const IMPORT_CODES: u64 = 16;
+
 impl ReplicationKind {
-    /// All kinds.
+    /// All kinds except imports.
     pub const ALL: [Self; 6] =
         [Self::Client, Self::REPAIR, Self::Hint, Self::Stream, Self::Repair { popular: true }, Self::Patch];
     /// A repair of an entry that is not known to be popular.
@@ -230,12 +242,17 @@ impl ReplicationKind {
             Self::Stream => 3,
             Self::Repair { popular: true } => 4,
             Self::Patch => 5,
+            Self::Import { region, form } => (u64::from(region.0) << 8) + IMPORT_CODES + form as u64,
         }
     }
 
     /// An unknown kind is treated as a repair, which has the strictest rules.
     fn of(code: u64) -> Self {
-        Self::ALL.into_iter().find(|kind| kind.code() == code).unwrap_or(Self::REPAIR)
+        let import = || {
+            let form = ImportForm::of((code & 0xff).checked_sub(IMPORT_CODES)?)?;
+            Some(Self::Import { region: RegionId(u32::try_from(code >> 8).ok()?), form })
+        };
+        Self::ALL.into_iter().find(|kind| kind.code() == code).or_else(import).unwrap_or(Self::REPAIR)
     }
 }
 
@@ -467,6 +484,8 @@ pub enum PeerMessage<'a> {
         /// The reason.
         refusal: Refusal,
     },
+    /// A message about the backlogs for other regions.
+    Backlog(BacklogMessage<'a>),
     /// The receiver does not know the message with this id.
     Unsupported {
         /// The request id.
@@ -584,11 +603,12 @@ impl<'a> PeerMessage<'a> {
             }
             Self::ForwardReply(reply) => reply.encode_as(out, FrameType::ForwardReply),
             Self::Exchange { id, header, exchange } => anti_entropy::encode(out, *id, header, exchange),
+            Self::Backlog(message) => message.encode(out),
             Self::Unsupported { id } => super::frame::encode_unsupported(out, *id),
         }
     }
 
-    /// Reads a frame of the data plane; `Ok(None)` when it is of another plane (a client's, or control).
+    /// Reads a frame of the data plane; `Ok(None)` when it is of another plane (a client's, a region's, or control).
     ///
     /// # Errors
     /// A field is missing, cut off or out of range; a type that is not known.
@@ -682,8 +702,11 @@ impl<'a> PeerMessage<'a> {
                 },
                 _ => Self::StreamRefused { id, refusal: Refusal::of(decoder.uint()?) },
             },
+            FrameType::Backlog => Self::Backlog(BacklogMessage::decode(id, decoder)?),
             FrameType::Unsupported => Self::Unsupported { id },
-            FrameType::Request | FrameType::Reply | FrameType::Publish | FrameType::Control => return Ok(None),
+            FrameType::Request | FrameType::Reply | FrameType::Publish | FrameType::Control | FrameType::Region => {
+                return Ok(None);
+            }
         }))
     }
 }

@@ -265,6 +265,8 @@ fn decode(frame: &[u8]) -> Result<(), DecodeError> {
         | FrameType::Unlock
         | FrameType::Pull
         | FrameType::Pulled
+        | FrameType::Backlog
+        | FrameType::Region
         | FrameType::Unsupported => PeerMessage::decode(frame_type, id, &mut decoder).map(|_| ()),
         FrameType::Publish => Published::decode(frame).map(|_| ()),
     }
@@ -327,6 +329,7 @@ fn what_a_frame_is_about_is_known_before_it_is_decoded() {
             | PeerMessage::Unlock { .. }
             | PeerMessage::Pull { .. }
             | PeerMessage::Pulled { .. }
+            | PeerMessage::Backlog(_)
             | PeerMessage::Unsupported { .. } => None,
         };
         assert_eq!(PeerMessage::place(&frame), about, "{message:?}");

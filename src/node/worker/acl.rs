@@ -6,6 +6,7 @@
 
 use crate::worker::Worker;
 use crate::worker::links::{LinkId, LinkKind};
+use meshwork_core::region::RegionChange;
 use meshwork_core::{
     id::NamespaceId,
     wire::{
@@ -44,7 +45,14 @@ impl Worker {
             ClientControl::NamespaceFlush(name) => format!("empty the namespace {name}"),
             ClientControl::NamespaceDelete(name) => format!("delete the namespace {name}"),
             ClientControl::Change(change) => format!("{change:?}"),
+            ClientControl::RegionChange(change) => match *change {
+                RegionChange::Add { region, .. } | RegionChange::Declare(region) => {
+                    format!("add the region {}", region.name)
+                }
+                RegionChange::Remove(name) => format!("remove the region {name}"),
+            },
             ClientControl::Routing
+            | ClientControl::RegionList
             | ClientControl::Status
             | ClientControl::Owners { .. }
             | ClientControl::NamespaceList

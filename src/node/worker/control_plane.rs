@@ -379,6 +379,7 @@ impl Worker {
                 | ControlReply::Emptied(_)
                 | ControlReply::Traffic(_)
                 | ControlReply::Changes(_)
+                | ControlReply::Regions(_)
                 | ControlReply::Holds(_) => {}
             },
             Effect::Reply(caller, mut reply) => {

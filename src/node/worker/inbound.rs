@@ -142,6 +142,8 @@ impl Worker {
             | FrameType::Unlock
             | FrameType::Pull
             | FrameType::Pulled
+            | FrameType::Backlog
+            | FrameType::Region
             | FrameType::Publish => {
                 Err("a client may send requests only: nodes need a certificate with the role node".to_owned())
             }
@@ -301,6 +303,8 @@ impl Worker {
             | FrameType::Unlock
             | FrameType::Pull
             | FrameType::Pulled
+            | FrameType::Backlog
+            | FrameType::Region
             | FrameType::Unsupported => match PeerMessage::decode(frame_type, id, &mut decoder) {
                 Ok(Some(PeerMessage::ForwardReply(_))) if StopNotice::of(id).is_some() => {
                     self.on_stop_notice(now, name, from.node, id);
@@ -345,6 +349,7 @@ impl Worker {
             | PeerMessage::Exchange { .. }
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
+            | PeerMessage::Backlog(_)
             | PeerMessage::Unsupported { .. } => self.out.shard,
         };
         if shard == self.out.shard {

@@ -49,7 +49,7 @@ fn status(node: u128) -> NodeStatus {
         hints_for: None,
         namespaces: None,
         round_trips: None,
-regions: Vec::new(),
+        regions: Vec::new(),
     }
 }
 

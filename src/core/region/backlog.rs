@@ -1,0 +1,281 @@
+//! The backlog of one namespace for one region: the keys with versions that the region has not confirmed.
+//!
+//! An item has no value. The sender reads the current entry, so the writes of one key join into one item. Only the
+//! deltas of a large collection are kept, because they cannot be read back.
+//!
+//! Invariants: an item leaves only by a confirmation of its version or a newer one, or when its owner gives it up. Each
+//! item is in a queue or in a batch that awaits its verdicts.
+
+use crate::{
+    id::KeyHash,
+    time::{Mono, Wall},
+    value::{OwnedEntry, Version, join::covers},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map},
+    ops::RangeInclusive,
+};
+
+/// The memory of an item beside its key, with its places in the maps.
+const ITEM_BYTES: u64 = 192;
+/// The memory of a write with deltas beside its value.
+const DELTA_BYTES: u64 = 80;
+/// An item keeps this many bytes of deltas. Beyond that the other region pulls the difference.
+const DELTAS_BYTES_MAX: u64 = 256 << 10;
+/// The ages of items are counted in steps of this many milliseconds.
+const AGE_STEP_MS: u64 = 100;
+
+/// What the sender does next with an item. When two items join, the later step stays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Step {
+    /// Offers the entry for a purge: it is evicted here if the region has forgotten it.
+    Probe,
+    /// Offers the entry.
+    Offer,
+    /// Sends the entry.
+    Send,
+}
+
+/// An item's place in a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Turn {
+    /// Another owner should send the item first.
+    pub(super) is_standby: bool,
+    pub(super) due: Mono,
+}
+
+/// One key.
+#[derive(Debug)]
+pub(super) struct Item {
+    pub(super) key: Box<[u8]>,
+    /// The newest unconfirmed version, and its expiry.
+    pub(super) version: Version,
+    pub(super) expires_at: Option<Wall>,
+    /// The time of the oldest unconfirmed write.
+    pub(super) since: Wall,
+    pub(super) step: Step,
+    /// Attempts that the region has answered with `Later`.
+    pub(super) deferrals: u8,
+    /// `None`: it is in a batch.
+    turn: Option<Turn>,
+    /// Writes that were not sent yet, oldest first.
+    deltas: Vec<OwnedEntry>,
+}
+
+impl Item {
+    pub(super) fn new(key: Box<[u8]>, version: Version, expires_at: Option<Wall>, since: Wall, step: Step) -> Self {
+        Self { key, version, expires_at, since, step, deferrals: 0, turn: None, deltas: Vec::new() }
+    }
+
+    /// The memory of an item without deltas.
+    pub(super) fn bytes_for(key: &[u8]) -> u64 {
+        ITEM_BYTES + key.len() as u64
+    }
+
+    pub(super) fn is_in_batch(&self) -> bool {
+        self.turn.is_none()
+    }
+}
+
+/// The memory of a write with deltas.
+pub(super) fn bytes_of_deltas(write: &OwnedEntry) -> u64 {
+    DELTA_BYTES + write.as_entry().body.len() as u64
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    items: BTreeMap<KeyHash, Item>,
+    queue: BTreeSet<(Turn, KeyHash)>,
+    ages: Ages,
+    bytes: u64,
+}
+
+/// The number of items for each step of `Item::since`.
+#[derive(Debug, Default)]
+struct Ages(BTreeMap<u64, u32>);
+
+impl Ages {
+    fn add(&mut self, since: Wall) {
+        *self.0.entry(since.0 / AGE_STEP_MS).or_default() += 1;
+    }
+
+    fn remove(&mut self, since: Wall) {
+        if let btree_map::Entry::Occupied(mut count) = self.0.entry(since.0 / AGE_STEP_MS) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+
+    fn set(&mut self, item: &mut Item, since: Wall) {
+        if since != item.since {
+            self.remove(std::mem::replace(&mut item.since, since));
+            self.add(since);
+        }
+    }
+}
+
+fn set_turn(queue: &mut BTreeSet<(Turn, KeyHash)>, hash: KeyHash, item: &mut Item, turn: Turn) {
+    if item.turn != Some(turn) {
+        if let Some(before) = item.turn.replace(turn) {
+            queue.remove(&(before, hash));
+        }
+        queue.insert((turn, hash));
+    }
+}
+
+impl Backlog {
+    pub(super) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// A time at or just before the oldest unconfirmed write.
+    pub(super) fn oldest(&self) -> Option<Wall> {
+        self.ages.0.first_key_value().map(|(step, _)| Wall(step * AGE_STEP_MS))
+    }
+
+    pub(super) fn get(&self, hash: KeyHash) -> Option<&Item> {
+        self.items.get(&hash)
+    }
+
+    pub(super) fn range(&self, hashes: RangeInclusive<KeyHash>) -> impl Iterator<Item = (&KeyHash, &Item)> {
+        self.items.range(hashes)
+    }
+
+    /// Joins `new` with the item of its key. Returns `false`, without a change, if another key has the same hash.
+    pub(super) fn add(&mut self, hash: KeyHash, new: Item, turn: Turn) -> bool {
+        let item = match self.items.entry(hash) {
+            btree_map::Entry::Vacant(place) => {
+                self.bytes += Item::bytes_for(&new.key);
+                self.ages.add(new.since);
+                place.insert(new)
+            }
+            btree_map::Entry::Occupied(known) if known.get().key != new.key => return false,
+            btree_map::Entry::Occupied(known) => {
+                let item = known.into_mut();
+                self.ages.set(item, item.since.min(new.since));
+                if covers(new.version, item.version) {
+                    (item.version, item.expires_at) = (new.version, new.expires_at);
+                }
+                // The step of an item in a batch is done.
+                item.step =
+                    if item.is_in_batch() { new.step.max(item.step.min(Step::Offer)) } else { new.step.max(item.step) };
+                item
+            }
+        };
+        set_turn(&mut self.queue, hash, item, item.turn.map_or(turn, |before| before.min(turn)));
+        true
+    }
+
+    /// Keeps a write with deltas for the next batch. Too many of them are dropped.
+    pub(super) fn add_deltas(&mut self, hash: KeyHash, write: OwnedEntry) {
+        let Some(item) = self.items.get_mut(&hash) else { return };
+        self.bytes += bytes_of_deltas(&write);
+        item.deltas.push(write);
+        // Summing the sizes at each write would take quadratic time.
+        if item.deltas.len().is_power_of_two()
+            && item.deltas.iter().map(bytes_of_deltas).sum::<u64>() > DELTAS_BYTES_MAX
+        {
+            self.take_deltas(hash);
+        }
+    }
+
+    pub(super) fn take_deltas(&mut self, hash: KeyHash) -> Vec<OwnedEntry> {
+        let deltas = self.items.get_mut(&hash).map(|item| std::mem::take(&mut item.deltas)).unwrap_or_default();
+        self.bytes -= deltas.iter().map(bytes_of_deltas).sum::<u64>();
+        deltas
+    }
+
+    /// When the first item of a queue is due.
+    pub(super) fn next_due(&self, is_standby: bool) -> Option<Mono> {
+        self.first(is_standby).map(|(turn, _)| turn.due)
+    }
+
+    fn first(&self, is_standby: bool) -> Option<(Turn, KeyHash)> {
+        let start = (Turn { is_standby, due: Mono(0) }, KeyHash(0));
+        self.queue.range(start..).next().copied().filter(|(turn, _)| turn.is_standby == is_standby)
+    }
+
+    /// Takes the first due item out of a queue. The caller puts it into a batch, schedules it, or removes it.
+    pub(super) fn pop(&mut self, now: Mono, is_standby: bool) -> Option<KeyHash> {
+        let (turn, hash) = self.first(is_standby).filter(|(turn, _)| turn.due <= now)?;
+        self.queue.remove(&(turn, hash));
+        self.items.get_mut(&hash).expect("each queued item exists").turn = None;
+        Some(hash)
+    }
+
+    /// Returns an item from a batch to a queue. An item that a later write has queued keeps its earlier turn.
+    pub(super) fn schedule(&mut self, hash: KeyHash, turn: Turn, change: impl FnOnce(&mut Item)) {
+        let Some(item) = self.items.get_mut(&hash) else { return };
+        change(item);
+        set_turn(&mut self.queue, hash, item, item.turn.map_or(turn, |before| before.min(turn)));
+    }
+
+    /// The region has confirmed `version`. An item of a newer version stays, and its oldest write is from `since` on.
+    /// Its turn becomes `standby` if it waits for another owner, because that owner is still at work.
+    pub(super) fn confirm(&mut self, hash: KeyHash, version: Version, since: Wall, standby: Mono) {
+        let Some(item) = self.items.get_mut(&hash) else { return };
+        if covers(version, item.version) {
+            return self.remove(hash);
+        }
+        self.ages.set(item, item.since.max(since));
+        if item.turn.is_some_and(|turn| turn.is_standby) {
+            set_turn(&mut self.queue, hash, item, Turn { is_standby: true, due: standby });
+        }
+    }
+
+    pub(super) fn remove(&mut self, hash: KeyHash) {
+        let Some(item) = self.items.remove(&hash) else { return };
+        self.bytes -= Item::bytes_for(&item.key) + item.deltas.iter().map(bytes_of_deltas).sum::<u64>();
+        self.ages.remove(item.since);
+        if let Some(turn) = item.turn {
+            self.queue.remove(&(turn, hash));
+        }
+    }
+
+    /// Drops up to `most` items. Freeing millions at once would hold up the shard.
+    pub(super) fn shrink(&mut self, most: usize) {
+        for _ in 0..most {
+            let Some((&hash, _)) = self.items.first_key_value() else { return };
+            self.remove(hash);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{id::ActorId, value::Hlc};
+
+    const KEY: KeyHash = KeyHash(7);
+
+    fn version(at: u64) -> Version {
+        Version { hlc: Hlc(at), actor: ActorId(1) }
+    }
+
+    fn write(backlog: &mut Backlog, key: &[u8], at: u64) -> bool {
+        let item = Item::new(key.into(), version(at), None, Wall(at), Step::Send);
+        backlog.add(KEY, item, Turn { is_standby: false, due: Mono(at) })
+    }
+
+    #[test]
+    fn a_write_during_a_batch_outlasts_the_confirmation_of_that_batch() {
+        let mut backlog = Backlog::default();
+        assert!(write(&mut backlog, b"k", 1_000) && write(&mut backlog, b"k", 2_000));
+        assert!(!write(&mut backlog, b"another key with this hash", 2_500));
+        assert_eq!((backlog.len(), backlog.oldest()), (1, Some(Wall(1_000))));
+        assert_eq!((backlog.pop(Mono(999), false), backlog.pop(Mono(2_000), true)), (None, None));
+        assert_eq!((backlog.pop(Mono(2_000), false), backlog.next_due(false)), (Some(KEY), None));
+        write(&mut backlog, b"k", 3_000);
+        backlog.confirm(KEY, version(2_000), Wall(2_000), Mono(0));
+        assert_eq!((backlog.oldest(), backlog.next_due(false)), (Some(Wall(2_000)), Some(Mono(3_000))));
+        backlog.confirm(KEY, version(3_000), Wall(3_000), Mono(0));
+        assert_eq!((backlog.len(), backlog.bytes(), backlog.oldest(), backlog.next_due(false)), (0, 0, None, None));
+    }
+}

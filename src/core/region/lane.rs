@@ -1,0 +1,306 @@
+//! A *lane*: one namespace on the link to one region. It has the backlog, and decides when a resync is needed.
+//!
+//! Invariant: each write of this copy that the region lacks is in the backlog, or a scan will offer it. If this copy may
+//! have forgotten such a write, the lane asks the region for a purge after its scan.
+
+use super::backlog::{Backlog, Item, Step, Turn, bytes_of_deltas};
+use super::resync::{Part, Scan};
+use super::{Host, LinkStamps, LinkState, LinkedNamespaceStatus, RegionId, STANDBY, owners};
+use crate::{
+    id::{KeyHash, NamespaceId},
+    input::PeerShard,
+    namespace::SendMode,
+    time::{Mono, Wall},
+    value::{Hlc, OwnedEntry},
+    wire::peer::PeerMessage,
+    wire::region::{BacklogMessage, Beat, Confirmation, Listed},
+};
+use bytes::BytesMut;
+use std::{collections::BTreeMap, time::Duration};
+
+/// A lane that lags by more than this holds back the collection of tombstones. It is well below their minimum age.
+const LAG_HOLDS_TOMBSTONES: Duration = Duration::from_secs(600);
+/// Tombstones stay this long after the lane has caught up. No older value is in flight then.
+const TOMBSTONES_LINGER: Duration = Duration::from_secs(120);
+/// A scan that found only syncing partitions looks again after this time.
+const SCAN_PAUSE: Duration = Duration::from_millis(250);
+/// One turn frees this many items of a dropped backlog.
+const FREED_AT_ONCE: usize = 1_024;
+
+const _: () =
+    assert!(LAG_HOLDS_TOMBSTONES.as_secs() + TOMBSTONES_LINGER.as_secs() < crate::limits::TOMBSTONE_AGE_MIN.as_secs());
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Lane {
+    pub(super) region: RegionId,
+    pub(super) namespace: NamespaceId,
+    pub(super) mode: SendMode,
+    pub(super) backlog: Backlog,
+    /// Standby items wait until then, because another owner is catching up.
+    pub(super) standby_from: Mono,
+    /// A dropped backlog, whose memory is being freed.
+    dropped: Backlog,
+    stamps: LinkStamps,
+    /// The last answer of the region; `Err` if it does not accept the namespace.
+    answer: Result<Beat, LinkState>,
+    scan: Option<Scan>,
+    scan_from: Mono,
+    /// The region has asked for a purge, which begins after the running scan.
+    owes_purge: bool,
+    /// The backlog has lost items since the last purge that this lane asked for.
+    has_lost_items: bool,
+    /// The backlog was dropped, and the scan has not begun. It will find all writes until then.
+    is_overflowed: bool,
+    /// The items of scans are at most this young.
+    scanned_since: Option<Wall>,
+    /// This shard's newest requests for a resync and for a purge.
+    requests: (Hlc, Hlc),
+    holds_tombstones_until: Mono,
+    /// Confirmations for the other owners.
+    to_share: BTreeMap<PeerShard, BytesMut>,
+}
+
+impl Lane {
+    /// A lane whose backlog counts as complete under `stamps`.
+    pub(super) fn new(region: RegionId, namespace: NamespaceId, mode: SendMode, stamps: LinkStamps) -> Self {
+        Self {
+            region,
+            namespace,
+            mode,
+            backlog: Backlog::default(),
+            standby_from: Mono(0),
+            dropped: Backlog::default(),
+            stamps,
+            answer: Err(LinkState::Linked),
+            scan: None,
+            scan_from: Mono(0),
+            owes_purge: false,
+            has_lost_items: false,
+            is_overflowed: false,
+            scanned_since: None,
+            requests: (Hlc(0), Hlc(0)),
+            holds_tombstones_until: Mono(0),
+            to_share: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.backlog.bytes() + self.dropped.bytes()
+    }
+
+    pub(super) fn stamps(&self) -> LinkStamps {
+        self.stamps
+    }
+
+    /// Starts the scans that risen timestamps ask for.
+    pub(super) fn follow(&mut self, host: &dyn Host, mode: SendMode, stamps: LinkStamps) {
+        let before = std::mem::replace(&mut self.stamps, stamps);
+        self.mode = mode;
+        if (stamps.linked > before.linked || stamps.resync > before.resync) && mode == SendMode::Values {
+            self.begin_scan(host, host.wall());
+        }
+        self.owes_purge |= stamps.purge > before.purge;
+    }
+
+    fn begin_scan(&mut self, host: &dyn Host, since: Wall) {
+        match &mut self.scan {
+            Some(scan) if scan.step == Step::Offer => {
+                scan.since = scan.since.min(since);
+                scan.repeat(host, self.namespace);
+            }
+            running => {
+                self.owes_purge |= running.is_some();
+                *running = Some(Scan::new(Step::Offer, since));
+            }
+        }
+    }
+
+    /// Drops a full backlog.
+    pub(super) fn overflow(&mut self, host: &dyn Host) {
+        self.owes_purge |= self.scanned_since.is_some() && self.stamps.purge > Hlc(0);
+        self.begin_scan(host, self.backlog.oldest().unwrap_or(host.wall()));
+        (self.has_lost_items, self.is_overflowed) = (true, true);
+        let full = std::mem::take(&mut self.backlog);
+        // Two dropped backlogs are rare, and the smaller one is freed at once.
+        if full.len() > self.dropped.len() {
+            self.dropped = full;
+        }
+        self.free_dropped();
+    }
+
+    /// This shard has got no complete backlog from the other owners. It may also have lost data, and a running purge.
+    pub(super) fn start_over(&mut self, host: &mut dyn Host) {
+        self.begin_scan(host, host.wall());
+        self.has_lost_items = true;
+        self.owes_purge |= self.stamps.purge > Hlc(0);
+        self.requests.0 = host.stamp();
+    }
+
+    /// Frees a part of a dropped backlog.
+    pub(super) fn free_dropped(&mut self) {
+        self.dropped.shrink(FREED_AT_ONCE);
+    }
+
+    pub(super) fn has_dropped(&self) -> bool {
+        self.dropped.len() > 0
+    }
+
+    /// The memory that `add` may need.
+    pub(super) fn growth(&self, hash: KeyHash, key: &[u8], deltas: Option<&OwnedEntry>) -> u64 {
+        let item = if self.backlog.get(hash).is_some() { 0 } else { Item::bytes_for(key) };
+        if self.is_overflowed { 0 } else { item + deltas.map_or(0, bytes_of_deltas) }
+    }
+
+    /// Adds an item. Returns `false` if that is not possible, and the lane must overflow.
+    pub(super) fn add(&mut self, hash: KeyHash, item: Item, turn: Turn, deltas: Option<&OwnedEntry>) -> bool {
+        if self.is_overflowed {
+            return true;
+        }
+        let is_added = self.backlog.add(hash, item, turn);
+        if let Some(write) = deltas.filter(|_| is_added) {
+            self.backlog.add_deltas(hash, write.clone());
+        }
+        is_added
+    }
+
+    /// Whether the region accepts this namespace.
+    pub(super) fn is_accepted(&self) -> bool {
+        self.answer.is_ok()
+    }
+
+    pub(super) fn on_answer(&mut self, answer: Result<Beat, LinkState>) {
+        self.answer = answer;
+    }
+
+    /// This lane's part of a heartbeat.
+    pub(super) fn beat(&self, host: &dyn Host) -> Beat {
+        // A flush from before the link would drop data that the other region had on its own.
+        let flushed = Some(host.view().namespaces.flushed(self.namespace)).filter(|at| *at > self.stamps.linked);
+        let (resync, purge) = (self.requests.0.max(self.stamps.linked), self.requests.1);
+        Beat { namespace: self.namespace, flushed: flushed.unwrap_or_default(), resync, purge }
+    }
+
+    /// When `scan_part` has work. Items that are due come first.
+    pub(super) fn scan_due(&self, room: u64) -> Option<Mono> {
+        let has_room = room > 0 || self.backlog.len() == 0;
+        ((self.scan.is_some() || self.owes_purge) && has_room).then_some(self.scan_from)
+    }
+
+    /// Adds the next part of a scan, of about `room` bytes.
+    pub(super) fn scan_part(&mut self, host: &mut dyn Host, room: u64) {
+        let (now, is_evictable) = (host.now(), host.rules(self.namespace).is_some_and(|rules| rules.evictable));
+        if self.scan.is_none() && std::mem::take(&mut self.owes_purge) && is_evictable {
+            self.scan = Some(Scan::new(Step::Probe, host.wall()));
+        }
+        let Some(scan) = &mut self.scan else { return };
+        self.is_overflowed = false;
+        let (step, since) = (scan.step, scan.since);
+        let fits = host.make_room(room.max(Item::bytes_for(&[0; crate::limits::KEY_BYTES_MAX])));
+        match if fits { scan.next_part(host, self.namespace, self.mode, room) } else { Part::Waits } {
+            Part::Items(items) => {
+                self.scanned_since = self.scanned_since.max(Some(since));
+                for (hash, item) in items {
+                    // Another key with this hash is being sent. Both cannot be tracked, so the next resync has it.
+                    self.backlog.add(hash, item, Turn { is_standby: false, due: now });
+                }
+            }
+            Part::Waits => self.scan_from = now + SCAN_PAUSE,
+            Part::Done => {
+                self.scan = None;
+                if step == Step::Offer && std::mem::take(&mut self.has_lost_items) && host.has_forgotten(self.namespace)
+                {
+                    self.requests.1 = host.stamp();
+                }
+            }
+        }
+    }
+
+    /// Whether a scan, its items or a request for one are still open.
+    pub(super) fn is_resyncing(&self) -> bool {
+        let has_scanned =
+            self.scanned_since.is_some() && self.backlog.oldest().is_some_and(|at| Some(at) <= self.scanned_since);
+        let adopted = self.answer.map_or((Hlc(0), Hlc(0)), |beat| (beat.resync, beat.purge));
+        self.scan.is_some()
+            || self.owes_purge
+            || has_scanned
+            || self.requests.0 > adopted.0
+            || self.requests.1 > adopted.1
+    }
+
+    /// The age of the oldest write that the region has not confirmed.
+    fn lag(&self, wall: Wall) -> Duration {
+        let scanned = self.scan.as_ref().filter(|scan| scan.step == Step::Offer).map(|scan| scan.since);
+        let oldest = self.backlog.oldest().into_iter().chain(scanned).min();
+        oldest.map_or(Duration::ZERO, |oldest| Duration::from_millis(wall.0.saturating_sub(oldest.0)))
+    }
+
+    /// Runs about once a second. `is_fetching`: the backlog of other owners has not arrived yet.
+    pub(super) fn tick(&mut self, now: Mono, wall: Wall, is_fetching: bool) {
+        if !self.is_resyncing() {
+            self.scanned_since = None;
+        }
+        if is_fetching || self.is_resyncing() || self.lag(wall) > LAG_HOLDS_TOMBSTONES {
+            self.holds_tombstones_until = now + TOMBSTONES_LINGER;
+        }
+    }
+
+    /// Whether the region may still send a value that the tombstone under this hash covers.
+    pub(super) fn holds_tombstone(&self, now: Mono, hash: KeyHash) -> bool {
+        now < self.holds_tombstones_until || self.is_resyncing() || self.backlog.get(hash).is_some()
+    }
+
+    /// Queues a confirmation for the other live owners of its key.
+    pub(super) fn share(&mut self, host: &dyn Host, confirmation: Confirmation) {
+        let (view, partition) = (host.view(), confirmation.hash.partition(host.config().partitions));
+        let copies = host.rules(self.namespace).map_or(0, |rules| rules.n);
+        for member in owners::all(view, partition, copies) {
+            if owners::is_up(view, member) && !owners::is_me(view, member) {
+                confirmation.push_to(self.to_share.entry(owners::shard_of(view, member, partition)).or_default());
+            }
+        }
+    }
+
+    pub(super) fn has_to_share(&self) -> bool {
+        !self.to_share.is_empty()
+    }
+
+    /// Sends the queued confirmations.
+    pub(super) fn send_shared(&mut self, host: &mut dyn Host, read_at: Wall, is_late: bool) {
+        let (region, namespace) = (self.region, self.namespace);
+        for (to, items) in std::mem::take(&mut self.to_share) {
+            let message = BacklogMessage::Confirmed { region, namespace, read_at, is_late, items: &items };
+            host.send(to, &PeerMessage::Backlog(message));
+        }
+    }
+
+    /// Applies a confirmation. The item's later writes are from `since` on.
+    pub(super) fn confirm(&mut self, host: &mut dyn Host, confirmation: Confirmation, since: Wall) {
+        let Confirmation { hash, version, is_purged } = confirmation;
+        self.backlog.confirm(hash, version, since, host.now() + STANDBY);
+        if is_purged {
+            host.purge(self.namespace, hash, version);
+        }
+    }
+
+    /// `flushed` is the namespace's flush timestamp.
+    pub(super) fn status(&self, name: String, wall: Wall, flushed: Hlc) -> LinkedNamespaceStatus {
+        let confirmed = self.answer.map_or(Hlc(0), |beat| beat.flushed);
+        let is_flush_pending = flushed > self.stamps.linked && flushed > confirmed;
+        let flush_lag = if is_flush_pending { wall.0.saturating_sub(flushed.wall().0) } else { 0 };
+        let state = match self.answer {
+            Err(refusal) if refusal != LinkState::Linked => refusal,
+            _ if self.is_overflowed => LinkState::Overflowed,
+            _ if self.is_resyncing() => LinkState::Resyncing,
+            _ => LinkState::Linked,
+        };
+        LinkedNamespaceStatus {
+            name,
+            state,
+            lag_ms: u64::try_from(self.lag(wall).as_millis()).unwrap_or(u64::MAX).max(flush_lag),
+            backlog_keys: self.backlog.len() as u64,
+            flush_confirmed: confirmed,
+            is_flush_pending,
+        }
+    }
+}

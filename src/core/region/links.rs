@@ -1,0 +1,449 @@
+//! The region links of one shard. It adds changes to the backlogs, and passes each input to the part that handles it.
+//!
+//! Invariants:
+//! - Only a namespace that both sides name for each other is sent or imported.
+//! - A full backlog fails no write: its largest lane overflows.
+
+use super::backlog::{Item, Step, Turn};
+use super::fetch::Fetch;
+use super::importer::{Arrival, Importer, nested};
+use super::lane::Lane;
+use super::sender::Sender;
+use super::{Host, LinkStamps, RegionCommand, RegionId, RegionInput, RegionReport, RegionStatus, STANDBY, owners};
+use crate::{
+    id::{KeyHash, NamespaceId, NodeId, PartitionId},
+    input::PeerShard,
+    namespace::SendMode,
+    storage::{Export, ExportKind},
+    time::{Mono, Wall},
+    value::{Hlc, OwnedEntry, Version},
+    view::View,
+    wire::peer::{PeerMessage, Replicated},
+    wire::region::{BacklogMessage, Beat, Confirmation, FetchedItem, Listed, RegionFrame},
+};
+use bytes::BytesMut;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+const TICK: Duration = Duration::from_secs(1);
+/// The growth of the backlogs is judged over this many ticks.
+const GROWTH_TICKS: usize = 60;
+/// A lane that lags by less than this counts as keeping up, whatever its growth.
+const GROWTH_LAG_MS: u64 = 5_000;
+/// A scan adds at most this many bytes at once.
+const SCAN_BYTES: u64 = 512 << 10;
+/// A part for a new owner ends at this many bytes.
+const FETCH_BYTES: usize = 32 << 10;
+/// A write reaches the other owners of its key within this time of its sender.
+const REPLICATION_TIME: Duration = Duration::from_secs(1);
+
+/// Why entries have changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// A client's write.
+    Write,
+    /// An `if_absent` write, which this shard has decided.
+    Fill,
+    /// A repair, a hint or a pull. Another owner has probably sent the entry.
+    Repair,
+    /// Range transfer or the resync of this copy. The backlog comes separately.
+    Bulk,
+    /// This entry has come from another region.
+    Import { region: RegionId, version: Version, hold_until: Option<Wall> },
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Links {
+    senders: BTreeMap<RegionId, Sender>,
+    importer: Importer,
+    fetch: Fetch,
+    /// The limit of all backlogs together.
+    backlog_max: u64,
+    /// The bytes of the backlogs at the last ticks.
+    growth: VecDeque<u64>,
+    tick_at: Mono,
+}
+
+impl Links {
+    pub(crate) fn new(process: u64, backlog_max: u64) -> Self {
+        let (importer, fetch) = (Importer::new(process), Fetch::new(process));
+        Self { senders: BTreeMap::new(), importer, fetch, backlog_max, growth: VecDeque::new(), tick_at: Mono(0) }
+    }
+
+    /// The memory to account.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.senders.values().map(Sender::bytes).sum::<u64>() + self.importer.bytes()
+    }
+
+    /// Whether this shard still lacks the backlog of other owners.
+    pub(crate) fn is_fetching(&self) -> bool {
+        self.fetch.is_open()
+    }
+
+    pub(crate) fn is_linked(&self, namespace: NamespaceId) -> bool {
+        self.senders.values().any(|sender| sender.lanes.contains_key(&namespace))
+    }
+
+    /// Whether a region may still send a value that this tombstone covers.
+    pub(crate) fn holds_tombstone(&self, now: Mono, namespace: NamespaceId, hash: KeyHash) -> bool {
+        let mut lanes = self.senders.values().filter_map(|sender| sender.lanes.get(&namespace));
+        lanes.any(|lane| self.fetch.is_open() || lane.holds_tombstone(now, hash))
+    }
+
+    fn lanes(&self) -> impl Iterator<Item = &Lane> {
+        self.senders.values().flat_map(|sender| sender.lanes.values())
+    }
+
+    fn lanes_mut(&mut self) -> impl Iterator<Item = &mut Lane> {
+        self.senders.values_mut().flat_map(|sender| sender.lanes.values_mut())
+    }
+
+    fn lane(&mut self, region: RegionId, namespace: NamespaceId) -> Option<&mut Lane> {
+        self.senders.get_mut(&region)?.lanes.get_mut(&namespace)
+    }
+
+    fn backlog_bytes(&self) -> u64 {
+        self.lanes().map(|lane| lane.backlog.bytes()).sum()
+    }
+
+    /// The bytes that the scan of one link may add. Half of the limit stays free for writes.
+    fn scan_room(&self) -> u64 {
+        let free = (self.backlog_max / 2).saturating_sub(self.backlog_bytes());
+        free.min(SCAN_BYTES) / self.senders.len().max(1) as u64
+    }
+
+    /// The numbers of copies of the linked namespaces.
+    fn copies(&self, host: &dyn Host) -> BTreeSet<u8> {
+        self.lanes().filter_map(|lane| host.rules(lane.namespace)).map(|rules| rules.n).collect()
+    }
+
+    /// Equal on all shards that know the same lanes and timestamps.
+    fn digest(&self) -> u64 {
+        let mut hasher = blake3::Hasher::new();
+        for lane in self.lanes() {
+            let LinkStamps { linked, resync, purge } = lane.stamps();
+            for number in [lane.region.0.into(), lane.namespace.0.into(), linked.0, resync.0, purge.0] {
+                hasher.update(&number.to_be_bytes());
+            }
+        }
+        u64::from_be_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
+    }
+
+    /// Follows a new view, which has a ring. `before` is the last one.
+    pub(crate) fn on_view(&mut self, host: &mut dyn Host, before: &View) {
+        let (view, is_start) = (Arc::clone(host.view()), before.ring.is_none());
+        let mut fetched = self.copies(host);
+        for (region, _) in before.regions.iter().filter(|(region, _)| view.regions.get(*region).is_none()) {
+            self.senders.remove(&region).into_iter().for_each(|mut sender| sender.redial(host));
+        }
+        for (region, known) in view.regions.iter() {
+            let sender = self.senders.entry(region).or_insert_with(|| Sender::new(host, region));
+            let linked = view.namespaces.iter().filter(|(_, namespace)| namespace.regions().contains(&known.name));
+            let linked: BTreeMap<_, _> = linked.map(|(id, namespace)| (id, namespace.send())).collect();
+            sender.lanes.retain(|namespace, _| linked.contains_key(namespace));
+            for (namespace, mode) in linked {
+                let stamps = view.regions.stamps(region, namespace);
+                let is_new = !sender.lanes.contains_key(&namespace);
+                // The other owners know whether the scans from before this process have ended.
+                let done = if is_start { stamps } else { LinkStamps::default() };
+                let lane = sender.lanes.entry(namespace).or_insert_with(|| Lane::new(region, namespace, mode, done));
+                lane.follow(host, mode, stamps);
+                if is_new || view.namespaces.flushed(namespace) > before.namespaces.flushed(namespace) {
+                    sender.hurry(host.now());
+                }
+            }
+        }
+        if is_start {
+            fetched = self.copies(host);
+        }
+        if view.resets > before.resets {
+            self.fetch.reset();
+        }
+        self.fetch.on_view(host, &fetched);
+    }
+
+    /// When `run` has work.
+    pub(crate) fn next_due(&self, view: &View) -> Mono {
+        let room = self.scan_room();
+        let senders = self.senders.values().map(|sender| sender.next_due(room));
+        senders.chain(self.importer.next_due()).chain(self.fetch.next_due(view)).fold(self.tick_at, Mono::min)
+    }
+
+    /// Runs everything that is due.
+    pub(crate) fn run(&mut self, host: &mut dyn Host) {
+        let (now, wall) = (host.now(), host.wall());
+        if self.fetch.is_open() && self.fetch.run(host, self.digest()) == Some(false) {
+            self.lanes_mut().for_each(|lane| lane.start_over(host));
+        }
+        if self.tick_at <= now {
+            self.tick_at = now + TICK;
+            let is_fetching = self.fetch.is_open();
+            self.lanes_mut().for_each(|lane| lane.tick(now, wall, is_fetching));
+            self.importer.expire(now);
+            self.growth.push_front(self.backlog_bytes());
+            self.growth.truncate(GROWTH_TICKS + 1);
+        }
+        self.importer.run(host);
+        let room = self.scan_room();
+        self.senders.values_mut().for_each(|sender| sender.run(host, room));
+    }
+
+    /// Adds a changed entry to the backlogs.
+    pub(crate) fn note(&mut self, host: &mut dyn Host, namespace: NamespaceId, export: &Export, cause: Cause) {
+        let Export { hash, version, expires_at, hold_until, kind, .. } = *export;
+        let (now, wall) = (host.now(), host.wall());
+        let is_own = version.actor == host.config().actor;
+        let Some(rules) = host.rules(namespace).filter(|_| cause != Cause::Bulk || is_own) else { return };
+        let is_sender = owners::is_sender(host.view(), hash.partition(host.config().partitions), rules.n);
+        let mut next = self.senders.keys().next().copied();
+        while let Some(region) = next {
+            next = self.senders.keys().find(|other| **other > region).copied();
+            let Some(lane) = self.lane(region, namespace) else { continue };
+            let is_urgent = match cause {
+                _ if lane.mode == SendMode::Deletes && kind == ExportKind::Value => continue,
+                // Each fill would otherwise empty the other regions.
+                Cause::Fill if lane.mode == SendMode::Invalidations => {
+                    if lane.backlog.get(hash).is_none() {
+                        lane.share(host, Confirmation { hash, version, is_purged: false });
+                    }
+                    continue;
+                }
+                Cause::Write | Cause::Fill => true,
+                Cause::Import { region: source, version: arrived, hold_until: held } if source == region => {
+                    // All owners there must confirm a tombstone before it is collected here.
+                    let is_echoed =
+                        kind == ExportKind::Tombstone || hold_until == Some(Wall(u64::MAX)) || hold_until != held;
+                    if version == arrived && !is_echoed {
+                        lane.backlog.confirm(hash, version, Wall(0), now + STANDBY);
+                        continue;
+                    }
+                    false
+                }
+                Cause::Repair | Cause::Bulk | Cause::Import { .. } => false,
+            };
+            let waits = u32::from(!is_urgent) + u32::from(!is_sender);
+            let turn = Turn { is_standby: !is_sender, due: now + STANDBY * waits };
+            let step = if waits == 0 { Step::Send } else { Step::Offer };
+            let deltas = export.deltas.as_deref().filter(|_| waits == 0 && lane.mode == SendMode::Values);
+            let item = Item::new(export.key.clone(), version, expires_at, wall, step);
+            self.add(host, (region, namespace), (hash, item), turn, deltas);
+        }
+    }
+
+    /// Adds an item to a lane. If the backlogs are full, the largest ones overflow.
+    fn add(
+        &mut self,
+        host: &mut dyn Host,
+        (region, namespace): (RegionId, NamespaceId),
+        (hash, item): (KeyHash, Item),
+        turn: Turn,
+        deltas: Option<&OwnedEntry>,
+    ) {
+        let growth =
+            |links: &mut Self| links.lane(region, namespace).map_or(0, |it| it.growth(hash, &item.key, deltas));
+        while let bytes @ 1.. = growth(self)
+            && !(self.backlog_bytes() + bytes <= self.backlog_max && host.make_room(bytes))
+        {
+            let largest = self.lanes().filter(|lane| lane.backlog.len() > 0).max_by_key(|lane| lane.backlog.bytes());
+            let (region, namespace) = largest.map_or((region, namespace), |lane| (lane.region, lane.namespace));
+            self.overflow(host, region, namespace);
+        }
+        if self.lane(region, namespace).is_some_and(|lane| !lane.add(hash, item, turn, deltas)) {
+            self.overflow(host, region, namespace);
+        }
+    }
+
+    fn overflow(&mut self, host: &dyn Host, region: RegionId, namespace: NamespaceId) {
+        let Some(sender) = self.senders.get_mut(&region) else { return };
+        sender.counted.overflows += 1;
+        sender.lanes.get_mut(&namespace).into_iter().for_each(|lane| lane.overflow(host));
+    }
+
+    /// Handles an event of a link.
+    pub(crate) fn on_input(&mut self, host: &mut dyn Host, input: RegionInput<'_>) {
+        match input {
+            RegionInput::Incoming { region, link, frame } => {
+                RegionFrame::decode(frame).into_iter().for_each(|frame| self.on_incoming(host, region, link, frame));
+            }
+            RegionInput::Answer { region, frame } => {
+                RegionFrame::decode(frame).into_iter().for_each(|frame| self.on_answer(host, region, frame));
+            }
+            RegionInput::Lost(region) => {
+                self.senders.get_mut(&region).into_iter().for_each(|it| it.on_lost(host.now()))
+            }
+        }
+    }
+
+    fn on_incoming(&mut self, host: &mut dyn Host, region: RegionId, link: u64, frame: RegionFrame<'_>) {
+        let view = Arc::clone(host.view());
+        let answer = match frame {
+            _ if view.fence.is_some() || !self.senders.contains_key(&region) => RegionFrame::Unready.encode(),
+            RegionFrame::Heartbeat { id, founded, namespaces } => {
+                let (is_outdated, mut accepted) = (view.regions.is_outdated(region, founded), BytesMut::new());
+                for beat in Beat::each(namespaces).filter(|_| !is_outdated) {
+                    let stamps = self.lane(region, beat.namespace).map(|lane| lane.stamps());
+                    stamps.into_iter().for_each(|stamps| adopt(host, region, stamps, beat).push_to(&mut accepted));
+                }
+                RegionFrame::HeartbeatAnswer { id, wall: host.wall(), is_outdated, namespaces: &accepted }.encode()
+            }
+            RegionFrame::Batch { id, founded, echo, namespace, items } => {
+                let arrival = Arrival { region, link, id, namespace, echo };
+                if view.regions.is_outdated(region, founded) || self.lane(region, namespace).is_none() {
+                    return Importer::defer(host, &arrival);
+                }
+                return self.importer.on_batch(host, arrival, items);
+            }
+            RegionFrame::Pulled(frame) => return self.importer.on_pulled(host, region, frame),
+            RegionFrame::HeartbeatAnswer { .. }
+            | RegionFrame::Verdicts { .. }
+            | RegionFrame::Unready
+            | RegionFrame::Pull(_) => return,
+        };
+        host.command(&RegionCommand::Answer { link, frame: &answer });
+    }
+
+    fn on_answer(&mut self, host: &mut dyn Host, region: RegionId, frame: RegionFrame<'_>) {
+        let Some(sender) = self.senders.get_mut(&region) else { return };
+        match frame {
+            RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces } => {
+                sender.on_heartbeat_answer(host, id, wall, is_outdated, namespaces);
+            }
+            RegionFrame::Verdicts { id, wall, verdicts } => sender.on_verdicts(host, id, wall, verdicts),
+            RegionFrame::Unready => sender.redial(host),
+            RegionFrame::Pull(frame) => {
+                let Some(pull @ PeerMessage::Pull { key, .. }) = nested(frame) else { return };
+                if sender.lanes.get(&key.namespace).is_some_and(|lane| lane.mode == SendMode::Values)
+                    && let Some(pulled) = host.answer_pull(region, &pull)
+                {
+                    sender.send(host, &RegionFrame::Pulled(&pulled));
+                }
+            }
+            RegionFrame::Heartbeat { .. } | RegionFrame::Batch { .. } | RegionFrame::Pulled(_) => {}
+        }
+    }
+
+    /// An owner has answered an import.
+    pub(crate) fn on_vote(&mut self, host: &mut dyn Host, from: NodeId, id: u64, outcome: &Replicated) {
+        self.importer.on_vote(host, from, id, outcome);
+    }
+
+    /// Handles the message of another shard of this mesh.
+    pub(crate) fn on_message(&mut self, host: &mut dyn Host, from: PeerShard, message: BacklogMessage<'_>) {
+        match message {
+            BacklogMessage::Confirmed { region, namespace, read_at, is_late, items } => {
+                let Some(lane) = self.lane(region, namespace) else { return };
+                if is_late {
+                    lane.standby_from = host.now() + STANDBY;
+                }
+                Confirmation::each(items).for_each(|item| lane.confirm(host, item, read_at - REPLICATION_TIME));
+            }
+            // With other links this shard does not answer. One of the two will soon have a newer view.
+            BacklogMessage::Fetch { links, .. } if links != self.digest() => {}
+            BacklogMessage::Fetch { id, partitions, from: start, links: _ } => {
+                let partitions: Vec<_> =
+                    partitions.as_chunks().0.iter().map(|it| PartitionId(u16::from_be_bytes(*it))).collect();
+                let copies = self.copies(host);
+                let is_complete = !self.lanes().any(Lane::is_resyncing)
+                    && !partitions.iter().any(|partition| self.fetch.lacks(*partition, &copies));
+                let (items, next) = self.part(&partitions, host.config().partitions, start);
+                host.send(
+                    from,
+                    &PeerMessage::Backlog(BacklogMessage::Fetched { id, is_complete, next, items: &items }),
+                );
+            }
+            BacklogMessage::Fetched { id, is_complete, next, items } => {
+                if self.fetch.on_part(host.now(), from, id, is_complete, next) {
+                    FetchedItem::each(items).for_each(|item| self.add_fetched(host, &item));
+                }
+            }
+            BacklogMessage::Pull(frame) => self.importer.on_pull(host, from, frame),
+        }
+    }
+
+    /// The items of some partitions from `start` on, and the start of the next part.
+    fn part(
+        &self,
+        wanted: &[PartitionId],
+        partitions: u16,
+        start: (u32, KeyHash),
+    ) -> (BytesMut, Option<(u32, KeyHash)>) {
+        let (mut list, bits) = (BytesMut::new(), partitions.trailing_zeros());
+        for (number, lane) in (0..).zip(self.lanes()).filter(|(number, _)| *number >= start.0) {
+            let (region, namespace) = (lane.region, lane.namespace);
+            for partition in wanted {
+                let first = KeyHash(u64::from(partition.0).checked_shl(64 - bits).unwrap_or(0));
+                let (first, last) =
+                    (if number == start.0 { first.max(start.1) } else { first }, first.last_beside(partitions));
+                let items = (first <= last).then(|| lane.backlog.range(first..=last)).into_iter().flatten();
+                for (hash, item) in items.filter(|(_, item)| item.step != Step::Probe) {
+                    if list.len() >= FETCH_BYTES {
+                        return (list, Some((number, *hash)));
+                    }
+                    let Item { version, expires_at, since, .. } = *item;
+                    FetchedItem { region, namespace, key: &item.key, version, expires_at, since }.push_to(&mut list);
+                }
+            }
+        }
+        (list, None)
+    }
+
+    fn add_fetched(&mut self, host: &mut dyn Host, fetched: &FetchedItem<'_>) {
+        let FetchedItem { region, namespace, key, version, expires_at, since } = *fetched;
+        let hash = host.hash(namespace, key);
+        if host.is_synced(namespace, hash.partition(host.config().partitions)).is_some() {
+            let item = Item::new(key.into(), version, expires_at, since, Step::Offer);
+            let turn = Turn { is_standby: true, due: host.now() + STANDBY };
+            self.add(host, (region, namespace), (hash, item), turn, None);
+        }
+    }
+
+    /// The status of each link, by name.
+    pub(crate) fn status(&self, view: &View, now: Mono, wall: Wall) -> Vec<RegionStatus> {
+        let (bytes, seconds) = (self.backlog_bytes(), self.growth.len().saturating_sub(1) as u64);
+        let grown = bytes.saturating_sub(self.growth.back().copied().unwrap_or(bytes));
+        let full_in = (self.backlog_max.saturating_sub(bytes) * seconds).checked_div(grown).filter(|_| seconds > 0);
+        let mut all = Vec::new();
+        for (region, sender) in &self.senders {
+            let of_lane = |lane: &Lane| {
+                let name = view.namespaces.get(lane.namespace).map(|namespace| namespace.name.clone());
+                lane.status(name.unwrap_or_default(), wall, view.namespaces.flushed(lane.namespace))
+            };
+            let mut namespaces: Vec<_> = sender.lanes.values().map(of_lane).collect();
+            namespaces.sort_by(|one, other| one.name.cmp(&other.name));
+            let lag_ms = namespaces.iter().map(|namespace| namespace.lag_ms).max().unwrap_or(0);
+            let status = RegionStatus {
+                name: view.regions.get(*region).map(|region| region.name.clone()).unwrap_or_default(),
+                lag_ms,
+                backlog_keys: namespaces.iter().map(|namespace| namespace.backlog_keys).sum(),
+                backlog_bytes: sender.lanes.values().map(|lane| lane.backlog.bytes()).sum(),
+                backlog_limit_bytes: self.backlog_max,
+                full_in_seconds: full_in.filter(|_| lag_ms > GROWTH_LAG_MS),
+                imported_entries: self.importer.imported(*region),
+                namespaces,
+                ..sender.status(now)
+            };
+            RegionStatus::merge(&mut all, &[status]);
+        }
+        all
+    }
+}
+
+/// Reports the news of a heartbeat to the control plane. Returns the timestamps that this shard has already.
+fn adopt(host: &mut dyn Host, region: RegionId, stamps: LinkStamps, beat: Beat) -> Beat {
+    let (namespace, wall) = (beat.namespace, host.wall());
+    // A flush from before the link stays in its region, and counts as confirmed.
+    let flushed = host.view().namespaces.flushed(namespace).max(beat.flushed.min(stamps.linked));
+    // A timestamp from a clock that is ahead waits. It would cover writes and requests that are yet to come.
+    let news = |theirs: Hlc, known: Hlc| if theirs > known && theirs.wall() <= wall { theirs } else { Hlc(0) };
+    let known = Beat { namespace, flushed, resync: stamps.resync, purge: stamps.purge };
+    let (flushed, resync, purge) =
+        (news(beat.flushed, known.flushed), news(beat.resync, known.resync), news(beat.purge, known.purge));
+    if flushed.max(resync).max(purge) > Hlc(0) {
+        host.command(&RegionCommand::Report(RegionReport { region, namespace, flushed, resync, purge }));
+    }
+    known
+}

@@ -1,0 +1,386 @@
+//! The outgoing link of one shard to one region: heartbeats, batches and their verdicts.
+//!
+//! Invariants:
+//! - A batch is sent only soon after an answer, and echoes the region's clock from it. So the region can refuse a late
+//!   batch, which could bring back a deleted value.
+//! - Each item of a batch is confirmed, or returns to a queue: at its verdict, or when the link ends.
+
+use super::backlog::{Step, Turn};
+use super::lane::Lane;
+use super::window::Window;
+use super::{Held, Host, LinkState, RegionCommand, RegionId, RegionStatus, STANDBY, owners};
+use crate::{
+    id::{KeyHash, NamespaceId},
+    limits::REPAIR_END_MARGIN,
+    namespace::SendMode,
+    time::{Mono, Wall},
+    value::{Body, Entry, Version, join::covers},
+    wire::peer::KeyRef,
+    wire::region::{BatchItem, Beat, Confirmation, ImportForm, Listed, RegionFrame, Verdict},
+};
+use bytes::BytesMut;
+use std::{collections::BTreeMap, time::Duration};
+
+const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
+/// Writes wait this long at most for a batch.
+const BATCH_EVERY: Duration = Duration::from_millis(5);
+/// The pause after a full batch, in which the shard serves requests.
+const PAUSE: Duration = Duration::from_micros(300);
+/// A batch ends at this many items or bytes.
+const BATCH_ITEMS: usize = 256;
+const BATCH_BYTES: u64 = 128 << 10;
+/// A batch echoes a clock reading of at most this age.
+const ECHO_AGE_MAX: Duration = Duration::from_secs(10);
+/// A batch without a verdict after this time is given up, even if the link answers others.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(40);
+/// A link that was just opened has this time for its handshake and its first answer.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+/// An item that the region has deferred waits this long, and after `QUICK_RETRIES` attempts the longer time.
+const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(16));
+const QUICK_RETRIES: u8 = 3;
+/// An item waits this long for its cold value.
+const LOAD_PAUSE: Duration = Duration::from_millis(10);
+/// The memory of an item in a batch.
+const SENT_BYTES: u64 = size_of::<Sent>() as u64;
+
+/// An item of a batch.
+#[derive(Debug)]
+struct Sent {
+    hash: KeyHash,
+    version: Version,
+    is_probe: bool,
+}
+
+#[derive(Debug)]
+struct Batch {
+    namespace: NamespaceId,
+    items: Vec<Sent>,
+    bytes: u64,
+    sent_at: Mono,
+    read_at: Wall,
+    /// Some items had waited longer than the other owners do.
+    is_late: bool,
+}
+
+/// A batch that is being filled.
+#[derive(Default)]
+struct Draft {
+    list: BytesMut,
+    items: Vec<Sent>,
+    offers: u64,
+    is_late: bool,
+}
+
+impl Draft {
+    fn push(&mut self, hash: KeyHash, item: &BatchItem<'_>, is_probe: bool) {
+        item.push_to(&mut self.list);
+        self.offers += u64::from(item.form == ImportForm::Offer);
+        self.items.push(Sent { hash, version: item.entry.version, is_probe });
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Sender {
+    region: RegionId,
+    pub(super) lanes: BTreeMap<NamespaceId, Lane>,
+    window: Window,
+    batches: BTreeMap<u64, Batch>,
+    sent_items: u64,
+    last_id: u64,
+    /// The open heartbeat, and when it was sent.
+    heartbeat: Option<(u64, Mono)>,
+    heartbeat_at: Mono,
+    batch_at: Mono,
+    /// The region's clock in its last answer on this link.
+    echo: Option<Wall>,
+    heard_at: Mono,
+    /// The lane of the last batch.
+    last_lane: NamespaceId,
+    /// The counters.
+    pub(super) counted: RegionStatus,
+}
+
+impl Sender {
+    pub(super) fn new(host: &dyn Host, region: RegionId) -> Self {
+        Self {
+            region,
+            lanes: BTreeMap::new(),
+            window: Window::new(host.config().memory),
+            batches: BTreeMap::new(),
+            sent_items: 0,
+            last_id: 0,
+            heartbeat: None,
+            heartbeat_at: host.now(),
+            batch_at: host.now(),
+            echo: None,
+            heard_at: host.now(),
+            last_lane: NamespaceId(0),
+            counted: RegionStatus::default(),
+        }
+    }
+
+    /// The memory of the backlogs and of the open batches.
+    pub(super) fn bytes(&self) -> u64 {
+        self.lanes.values().map(Lane::bytes).sum::<u64>() + self.sent_items * SENT_BYTES
+    }
+
+    /// The link's status, without its namespaces.
+    pub(super) fn status(&self, now: Mono) -> RegionStatus {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let (silent_ms, round_trip_ms) = (millis(now.since(self.heard_at)), millis(self.window.round_trip()));
+        RegionStatus { silent_ms, round_trip_ms, ..self.counted.clone() }
+    }
+
+    /// Sends the next heartbeat at once, because it has news.
+    pub(super) fn hurry(&mut self, now: Mono) {
+        self.heartbeat_at = self.heartbeat_at.min(now);
+    }
+
+    /// When `run` has work. `room` is the memory that scans may take.
+    pub(super) fn next_due(&self, room: u64) -> Mono {
+        let due = |lane: &Lane| {
+            let standby = lane.backlog.next_due(true).map(|due| due.max(lane.standby_from));
+            let may_send = self.echo.is_some() && self.window.room() > 0 && lane.is_accepted();
+            let sending = [lane.backlog.next_due(false), standby, lane.scan_due(room)].into_iter().flatten().min();
+            if lane.has_to_share() || lane.has_dropped() { Some(Mono(0)) } else { sending.filter(|_| may_send) }
+        };
+        let batch = self.lanes.values().filter_map(due).min().map(|due| due.max(self.batch_at));
+        batch.map_or(self.heartbeat_at, |batch| batch.min(self.heartbeat_at))
+    }
+
+    /// Sends what is due.
+    pub(super) fn run(&mut self, host: &mut dyn Host, room: u64) {
+        let now = host.now();
+        if now.since(self.heard_at) > ECHO_AGE_MAX {
+            self.echo = None;
+        }
+        if self.heartbeat_at <= now {
+            self.heartbeat_at = now + HEARTBEAT_EVERY;
+            self.beat(host);
+        }
+        if self.next_due(room) > now {
+            return;
+        }
+        self.batch_at = now + BATCH_EVERY;
+        let later = self.lanes.keys().filter(|namespace| **namespace > self.last_lane);
+        let in_turn: Vec<_> = later.chain(self.lanes.range(..=self.last_lane).map(|(id, _)| id)).copied().collect();
+        for namespace in in_turn {
+            if self.run_lane(host, namespace, room) {
+                (self.last_lane, self.batch_at) = (namespace, now + PAUSE);
+                break;
+            }
+        }
+    }
+
+    /// Sends one batch of a lane. Returns whether the lane has more to do at once.
+    fn run_lane(&mut self, host: &mut dyn Host, namespace: NamespaceId, room: u64) -> bool {
+        let (now, lane) = (host.now(), self.lanes.get_mut(&namespace).expect("the caller has listed it"));
+        lane.send_shared(host, Wall(0), false);
+        lane.free_dropped();
+        let most = self.window.room().min(BATCH_BYTES);
+        let Some(echo) = self.echo.filter(|_| most > 0 && lane.is_accepted()) else { return lane.has_dropped() };
+        let is_idle = lane.backlog.next_due(false).is_none_or(|due| due > now);
+        let scans = is_idle && lane.scan_due(room).is_some_and(|due| due <= now);
+        if scans {
+            lane.scan_part(host, room);
+        }
+        let (mut draft, mut popped) = (Draft::default(), 0);
+        while popped < BATCH_ITEMS && (draft.list.len() as u64) < most {
+            let (backlog, takes_standby) = (&mut lane.backlog, lane.standby_from <= now);
+            let next = backlog.pop(now, false).or_else(|| takes_standby.then(|| backlog.pop(now, true)).flatten());
+            let Some(hash) = next else { break };
+            popped += 1;
+            add_item(host, lane, hash, &mut draft);
+        }
+        let has_more = scans || popped == BATCH_ITEMS || draft.list.len() as u64 >= most || lane.has_dropped();
+        if !draft.items.is_empty() {
+            self.send_batch(host, namespace, echo, draft);
+        }
+        has_more
+    }
+
+    fn send_batch(&mut self, host: &mut dyn Host, namespace: NamespaceId, echo: Wall, draft: Draft) {
+        let Draft { list, items, offers, is_late } = draft;
+        self.last_id += 1;
+        let (id, founded) = (self.last_id, host.view().regions.founded());
+        let bytes = self.send(host, &RegionFrame::Batch { id, founded, echo, namespace, items: &list });
+        self.window.on_sent(bytes);
+        self.counted.sent_offers += offers;
+        self.counted.sent_entries += items.len() as u64 - offers;
+        self.sent_items += items.len() as u64;
+        self.batches.insert(id, Batch { namespace, items, bytes, sent_at: host.now(), read_at: host.wall(), is_late });
+    }
+
+    /// Sends a frame, and returns its length.
+    pub(super) fn send(&mut self, host: &mut dyn Host, frame: &RegionFrame<'_>) -> u64 {
+        let frame = frame.encode();
+        host.command(&RegionCommand::Send { region: self.region, frame: &frame });
+        self.counted.sent_bytes += frame.len() as u64;
+        frame.len() as u64
+    }
+
+    /// Gives up a silent link, and sends a heartbeat unless one is open.
+    fn beat(&mut self, host: &mut dyn Host) {
+        let now = host.now();
+        let largest = self.batches.values().map(|batch| batch.bytes).max().unwrap_or(0);
+        let patience =
+            self.window.silence_max(largest).max(if self.echo.is_none() { DIAL_TIMEOUT } else { Duration::ZERO });
+        let is_silent = self.heartbeat.is_some_and(|(_, sent_at)| now.since(sent_at.max(self.heard_at)) > patience);
+        let asked_at = self.batches.values().map(|batch| batch.sent_at).chain(self.heartbeat.map(|(_, at)| at)).min();
+        if is_silent || asked_at.is_some_and(|at| now.since(at) > VERDICT_TIMEOUT) {
+            self.redial(host);
+        }
+        if self.heartbeat.is_none() {
+            let mut namespaces = BytesMut::new();
+            self.lanes.values().for_each(|lane| lane.beat(host).push_to(&mut namespaces));
+            self.last_id += 1;
+            self.heartbeat = Some((self.last_id, now));
+            let founded = host.view().regions.founded();
+            self.send(host, &RegionFrame::Heartbeat { id: self.last_id, founded, namespaces: &namespaces });
+        }
+    }
+
+    /// Closes the link, so that the next heartbeat goes to another node.
+    pub(super) fn redial(&mut self, host: &mut dyn Host) {
+        host.command(&RegionCommand::Redial(self.region));
+        self.on_lost(host.now());
+    }
+
+    /// The link has ended. The items of its open batches are offered again, because they may have arrived.
+    pub(super) fn on_lost(&mut self, now: Mono) {
+        if self.echo.take().is_some() {
+            self.hurry(now);
+        }
+        (self.heartbeat, self.sent_items) = (None, 0);
+        self.window.on_lost();
+        for batch in std::mem::take(&mut self.batches).into_values() {
+            let Some(lane) = self.lanes.get_mut(&batch.namespace) else { continue };
+            for sent in batch.items {
+                let turn = Turn { is_standby: false, due: now };
+                lane.backlog.schedule(sent.hash, turn, |item| {
+                    item.step = if item.is_in_batch() { item.step.min(Step::Offer) } else { item.step };
+                });
+            }
+        }
+    }
+
+    /// Handles `RegionFrame::HeartbeatAnswer`.
+    pub(super) fn on_heartbeat_answer(&mut self, host: &dyn Host, id: u64, wall: Wall, is_outdated: bool, list: &[u8]) {
+        let Some((_, sent_at)) = self.heartbeat.take_if(|(open, _)| *open == id) else { return };
+        let (now, is_first) = (host.now(), self.echo.is_none());
+        // The first answer on a link includes the handshake. The region's clock was read just before it came.
+        let took = if is_first { self.window.round_trip() } else { now.since(sent_at) };
+        if !is_first {
+            self.window.on_answer(0, took);
+        }
+        if self.batches.is_empty() {
+            let here = host.wall() - took / 2;
+            let ahead = |one: Wall, other: Wall| i64::try_from(one.0.saturating_sub(other.0)).unwrap_or(i64::MAX);
+            self.counted.clock_offset_ms = ahead(wall, here) - ahead(here, wall);
+        }
+        (self.echo, self.heard_at) = (Some(wall), now);
+        let accepted: BTreeMap<_, _> = Beat::each(list).map(|beat| (beat.namespace, beat)).collect();
+        let refusal = if is_outdated { LinkState::Removed } else { LinkState::OneSided };
+        for (namespace, lane) in &mut self.lanes {
+            if is_first || !lane.is_accepted() {
+                lane.standby_from = now + STANDBY;
+            }
+            lane.on_answer(accepted.get(namespace).copied().ok_or(refusal));
+        }
+    }
+
+    /// Handles `RegionFrame::Verdicts`.
+    pub(super) fn on_verdicts(&mut self, host: &mut dyn Host, id: u64, wall: Wall, verdicts: &[u8]) {
+        let Some(batch) = self.batches.remove(&id) else { return };
+        let now = host.now();
+        (self.echo, self.heard_at) = (Some(wall), now);
+        self.sent_items -= batch.items.len() as u64;
+        self.window.on_answer(batch.bytes, now.since(batch.sent_at));
+        let Some(lane) = self.lanes.get_mut(&batch.namespace) else { return };
+        let copies = host.rules(batch.namespace).map_or(0, |rules| rules.n);
+        for (number, sent) in batch.items.iter().enumerate() {
+            let Sent { hash, version, is_probe } = *sent;
+            let mut turn = Turn { is_standby: false, due: now };
+            match verdicts.get(number).map_or(Verdict::Later, |byte| Verdict::of(*byte)) {
+                Verdict::Wanted if lane.mode == SendMode::Values => {
+                    lane.backlog.schedule(hash, turn, |item| item.step = Step::Send);
+                }
+                verdict @ (Verdict::Confirmed | Verdict::Forgotten | Verdict::Wanted) => {
+                    let is_purged = is_probe && verdict == Verdict::Forgotten;
+                    if lane.mode != SendMode::Values && is_probe && !is_purged {
+                        // The probe has invalidated nothing there, so it confirms no write.
+                        if lane.backlog.get(hash).is_some_and(|item| item.step == Step::Probe) {
+                            lane.backlog.remove(hash);
+                        }
+                    } else {
+                        // An item that stays has a newer version, which is queued or in a later batch.
+                        let confirmation = Confirmation { hash, version, is_purged };
+                        lane.confirm(host, confirmation, batch.read_at);
+                        lane.share(host, confirmation);
+                    }
+                }
+                Verdict::Later => {
+                    let Some(item) = lane.backlog.get(hash) else { continue };
+                    self.counted.deferred_entries += 1;
+                    turn.due = now + if item.deferrals < QUICK_RETRIES { RETRY_AFTER.0 } else { RETRY_AFTER.1 };
+                    turn.is_standby = !owners::is_sender(host.view(), hash.partition(host.config().partitions), copies);
+                    lane.backlog.schedule(hash, turn, |item| {
+                        item.deferrals = item.deferrals.saturating_add(1);
+                        item.step = if item.is_in_batch() { item.step.min(Step::Offer) } else { item.step };
+                    });
+                }
+            }
+        }
+        lane.send_shared(host, batch.read_at, batch.is_late);
+    }
+}
+
+/// Adds the item under `hash` to a batch. If it has nothing to send now, it is queued again or removed.
+fn add_item(host: &mut dyn Host, lane: &mut Lane, hash: KeyHash, draft: &mut Draft) {
+    let (now, wall, namespace) = (host.now(), host.wall(), lane.namespace);
+    let writes = lane.backlog.take_deltas(hash);
+    let item = lane.backlog.get(hash).expect("it was just taken from its queue");
+    let (key, is_probe) = (&*item.key, item.step == Step::Probe);
+    let synced = host.is_synced(namespace, hash.partition(host.config().partitions));
+    // The new owners have fetched the item. A flush crosses by itself.
+    if synced.is_none() || host.is_flushed(namespace, item.version) {
+        return lane.backlog.remove(hash);
+    }
+    draft.is_late |= item.since + STANDBY < wall && item.deferrals == 0;
+    let gone = Entry { version: item.version, expires_at: item.expires_at, hold_until: None, body: Body::Value(&[]) };
+    if lane.mode != SendMode::Values && !is_probe {
+        // The ghost must not end with the new value, which may be shorter-lived than the old one.
+        let entry = Entry { expires_at: None, ..gone };
+        return draft.push(hash, &BatchItem { form: ImportForm::Invalidation, key, entry }, false);
+    }
+    let is_evictable = host.rules(namespace).is_some_and(|rules| rules.evictable);
+    let retry_after = match host.held(&KeyRef { namespace, hash, key }, item.step == Step::Send) {
+        Held::Entry(entry) if covers(entry.version, item.version) => {
+            let writes = writes.iter().map(|write| write.as_entry());
+            let is_last = writes.clone().next_back().is_some_and(|write| write.version == entry.version);
+            writes.for_each(|entry| draft.push(hash, &BatchItem { form: ImportForm::Entry, key, entry }, false));
+            // A tombstone is as short as its offer.
+            if item.step != Step::Send && entry.body != Body::Tombstone {
+                let entry = Entry { body: Body::Value(&[]), ..entry };
+                draft.push(hash, &BatchItem { form: ImportForm::Offer, key, entry }, is_probe);
+            } else if !is_last {
+                draft.push(hash, &BatchItem { form: ImportForm::Entry, key, entry }, false);
+            }
+            return host.release(&KeyRef { namespace, hash, key });
+        }
+        Held::Loading => LOAD_PAUSE,
+        Held::Entry(_) | Held::Nothing if is_probe => return lane.backlog.remove(hash),
+        Held::Entry(_) | Held::Nothing if synced == Some(false) => STANDBY,
+        Held::Entry(_) | Held::Nothing if item.expires_at.is_some_and(|at| at + REPAIR_END_MARGIN < wall) => {
+            let entry = Entry { body: Body::Tombstone, ..gone };
+            return draft.push(hash, &BatchItem { form: ImportForm::Entry, key, entry }, false);
+        }
+        Held::Entry(_) | Held::Nothing if is_evictable => {
+            return draft.push(hash, &BatchItem { form: ImportForm::Invalidation, key, entry: gone }, false);
+        }
+        // This copy has missed the write, and its repair will add the item again.
+        Held::Entry(_) | Held::Nothing => return lane.backlog.remove(hash),
+    };
+    lane.backlog.schedule(hash, Turn { is_standby: false, due: now + retry_after }, |_| {});
+}

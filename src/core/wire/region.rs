@@ -1,0 +1,431 @@
+//! The frames between regions, and the messages about backlogs between the shards of one mesh (protocol.md, "Regions").
+//!
+//! Regions upgrade alone, so their frames follow the rules of all others: a receiver skips unknown fields at the end,
+//! and ignores unknown kinds. A list is a byte string of nested frames, each behind its length.
+
+use super::frame::{DecodeError, Decoder, ENTRY_FIELDS, Encoder, FrameType};
+use crate::{
+    id::{KeyHash, NamespaceId},
+    region::RegionId,
+    time::Wall,
+    value::{Entry, Hlc, Version},
+};
+use bytes::{BufMut, BytesMut};
+
+/// A frame between regions. The dialer sends `Heartbeat`, `Batch` and `Pulled`, and the other side the rest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RegionFrame<'a> {
+    /// The namespaces that the sender links to the receiver.
+    Heartbeat {
+        /// Identifies the answer.
+        id: u64,
+        /// When the sender's mesh first linked a region.
+        founded: Hlc,
+        /// A list of `Beat`.
+        namespaces: &'a [u8],
+    },
+    /// The answer to `Heartbeat`.
+    HeartbeatAnswer {
+        /// As in the request.
+        id: u64,
+        /// The receiver's mesh time.
+        wall: Wall,
+        /// The receiver has removed the sender's region since that was founded.
+        is_outdated: bool,
+        /// A list of `Beat`: the namespaces that it accepts, with the timestamps that it has adopted.
+        namespaces: &'a [u8],
+    },
+    /// Items of one namespace's backlog.
+    Batch {
+        /// Identifies the answer.
+        id: u64,
+        /// As in `Heartbeat`.
+        founded: Hlc,
+        /// A recent mesh time of the receiver. It limits the age of the batch.
+        echo: Wall,
+        /// The namespace.
+        namespace: NamespaceId,
+        /// A list of `BatchItem`.
+        items: &'a [u8],
+    },
+    /// The answer to `Batch`.
+    Verdicts {
+        /// As in the request.
+        id: u64,
+        /// The receiver's mesh time.
+        wall: Wall,
+        /// A `Verdict` for each item. Missing ones are `Later`.
+        verdicts: &'a [u8],
+    },
+    /// The receiver's node cannot import now, so the sender must ask another one.
+    Unready,
+    /// A nested `PeerMessage::Pull`, for a large collection that the dialer has sent.
+    Pull(&'a [u8]),
+    /// The nested `PeerMessage::Pulled` that answers it.
+    Pulled(&'a [u8]),
+}
+
+impl<'a> RegionFrame<'a> {
+    /// The frame.
+    pub fn encode(&self) -> BytesMut {
+        let mut out = BytesMut::new();
+        let start = |out, id, kind, fields: u32| {
+            let mut encoder = Encoder::start(out, FrameType::Region, id, 1 + fields);
+            encoder.uint(kind);
+            encoder
+        };
+        match *self {
+            Self::Heartbeat { id, founded, namespaces } => {
+                start(&mut out, id, 0, 2).uint(founded.0).bytes(namespaces);
+            }
+            Self::HeartbeatAnswer { id, wall, is_outdated, namespaces } => {
+                start(&mut out, id, 1, 3).uint(wall.0).uint(is_outdated.into()).bytes(namespaces);
+            }
+            Self::Batch { id, founded, echo, namespace, items } => {
+                out.reserve(items.len() + 48);
+                start(&mut out, id, 2, 4).uint(founded.0).uint(echo.0).uint(namespace.0.into()).bytes(items);
+            }
+            Self::Verdicts { id, wall, verdicts } => {
+                start(&mut out, id, 3, 2).uint(wall.0).bytes(verdicts);
+            }
+            Self::Unready => {
+                start(&mut out, 0, 4, 0);
+            }
+            Self::Pull(nested) => {
+                start(&mut out, 0, 5, 1).bytes(nested);
+            }
+            Self::Pulled(nested) => {
+                start(&mut out, 0, 6, 1).bytes(nested);
+            }
+        }
+        out
+    }
+
+    /// Reads a frame; `None` if it is malformed, or of a newer version.
+    pub fn decode(frame: &'a [u8]) -> Option<Self> {
+        let (FrameType::Region, id, mut decoder) = Decoder::start(frame).ok()? else { return None };
+        Self::read(id, &mut decoder).ok()?
+    }
+
+    fn read(id: u64, decoder: &mut Decoder<'a>) -> Result<Option<Self>, DecodeError> {
+        Ok(Some(match decoder.uint()? {
+            0 => Self::Heartbeat { id, founded: Hlc(decoder.uint()?), namespaces: decoder.bytes()? },
+            1 => Self::HeartbeatAnswer {
+                id,
+                wall: Wall(decoder.uint()?),
+                is_outdated: decoder.uint()? != 0,
+                namespaces: decoder.bytes()?,
+            },
+            2 => Self::Batch {
+                id,
+                founded: Hlc(decoder.uint()?),
+                echo: Wall(decoder.uint()?),
+                namespace: NamespaceId(decoder.small()?),
+                items: decoder.bytes()?,
+            },
+            3 => Self::Verdicts { id, wall: Wall(decoder.uint()?), verdicts: decoder.bytes()? },
+            4 => Self::Unready,
+            5 => Self::Pull(decoder.bytes()?),
+            6 => Self::Pulled(decoder.bytes()?),
+            _ => return Ok(None),
+        }))
+    }
+}
+
+/// An element of a list.
+pub trait Listed<'a>: Sized {
+    /// The number of its fields.
+    const FIELDS: u32;
+
+    /// Writes the fields.
+    fn write(&self, encoder: &mut Encoder<'_>);
+
+    /// Reads the fields.
+    ///
+    /// # Errors
+    /// A field is missing, or out of range.
+    fn read(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError>;
+
+    /// Appends this element to a list.
+    fn push_to(&self, list: &mut BytesMut) {
+        let start = list.len();
+        list.put_u32(0);
+        self.write(&mut Encoder::start(list, FrameType::Region, 0, Self::FIELDS));
+        let length = u32::try_from(list.len() - start - 4).expect("an entry has at most VALUE_BYTES_MAX");
+        list[start..start + 4].copy_from_slice(&length.to_be_bytes());
+    }
+
+    /// The elements of a list, up to the first one that cannot be read.
+    fn each(mut list: &'a [u8]) -> impl Iterator<Item = Self> {
+        std::iter::from_fn(move || {
+            let (length, rest) = list.split_first_chunk()?;
+            let (frame, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+            list = rest;
+            Self::read(&mut Decoder::start(frame).ok()?.2).ok()
+        })
+    }
+}
+
+/// One namespace in a heartbeat. The timestamps are as in `RegionReport`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Beat {
+    /// The namespace.
+    pub namespace: NamespaceId,
+    /// Its flush timestamp.
+    pub flushed: Hlc,
+    /// The newest request for a resync.
+    pub resync: Hlc,
+    /// The newest request for a purge.
+    pub purge: Hlc,
+}
+
+impl Listed<'_> for Beat {
+    const FIELDS: u32 = 4;
+
+    fn write(&self, encoder: &mut Encoder<'_>) {
+        encoder.uint(self.namespace.0.into()).uint(self.flushed.0).uint(self.resync.0).uint(self.purge.0);
+    }
+
+    fn read(decoder: &mut Decoder<'_>) -> Result<Self, DecodeError> {
+        let namespace = NamespaceId(decoder.small()?);
+        Ok(Self { namespace, flushed: Hlc(decoder.uint()?), resync: Hlc(decoder.uint()?), purge: Hlc(decoder.uint()?) })
+    }
+}
+
+/// What an imported item asks of the owners.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImportForm {
+    /// Join this entry.
+    Entry,
+    /// Say whether this entry is needed. Its value is left out.
+    Offer,
+    /// Evict older entries. The value of this one is not available.
+    Invalidation,
+    /// As `Entry`, for the one owner that may pull elements from the other region. It never crosses a link.
+    PullingEntry,
+}
+
+impl ImportForm {
+    pub(super) fn of(code: u64) -> Option<Self> {
+        [Self::Entry, Self::Offer, Self::Invalidation, Self::PullingEntry].into_iter().find(|form| *form as u64 == code)
+    }
+}
+
+/// One item of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchItem<'a> {
+    /// What it asks.
+    pub form: ImportForm,
+    /// The key.
+    pub key: &'a [u8],
+    /// The entry.
+    pub entry: Entry<'a>,
+}
+
+impl<'a> Listed<'a> for BatchItem<'a> {
+    const FIELDS: u32 = 2 + ENTRY_FIELDS;
+
+    fn write(&self, encoder: &mut Encoder<'_>) {
+        encoder.uint(self.form as u64).bytes(self.key).entry(&self.entry);
+    }
+
+    fn read(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
+        let form = ImportForm::of(decoder.uint()?).filter(|form| *form != ImportForm::PullingEntry);
+        let form = form.ok_or(DecodeError::Malformed("an unknown form of import"))?;
+        Ok(Self { form, key: decoder.bytes()?, entry: decoder.entry()? })
+    }
+}
+
+/// The other region's answer to one item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Too few owners have it. The sender tries again.
+    Later,
+    /// Enough owners have this version, or a newer one.
+    Confirmed,
+    /// An owner needs the offered entry.
+    Wanted,
+    /// As `Confirmed`, but no owner holds the key. They have forgotten a write that may be newer.
+    Forgotten,
+}
+
+impl Verdict {
+    /// The verdict of a byte.
+    pub fn of(byte: u8) -> Self {
+        [Self::Confirmed, Self::Wanted, Self::Forgotten].into_iter().find(|it| *it as u8 == byte).unwrap_or(Self::Later)
+    }
+}
+
+/// A message about backlogs between two shards of one mesh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BacklogMessage<'a> {
+    /// A region has confirmed these versions. It has no response.
+    Confirmed {
+        /// The region.
+        region: RegionId,
+        /// The namespace.
+        namespace: NamespaceId,
+        /// When the sender read the entries.
+        read_at: Wall,
+        /// The items had waited for long, so the sender is catching up.
+        is_late: bool,
+        /// A list of `Confirmation`.
+        items: &'a [u8],
+    },
+    /// Asks for the next part of the backlogs of some partitions.
+    Fetch {
+        /// Identifies the response.
+        id: u64,
+        /// A digest of the sender's links. The receiver must know the same ones.
+        links: u64,
+        /// The partitions in ascending order, two bytes each.
+        partitions: &'a [u8],
+        /// The first item: the number of its link, and its key hash.
+        from: (u32, KeyHash),
+    },
+    /// The response to `Fetch`.
+    Fetched {
+        /// As in the request.
+        id: u64,
+        /// These backlogs have every unconfirmed write that the sender holds.
+        is_complete: bool,
+        /// The first item of the next part; `None` after the last one.
+        next: Option<(u32, KeyHash)>,
+        /// A list of `FetchedItem`.
+        items: &'a [u8],
+    },
+    /// A nested `PeerMessage::Pull`, which the importing shard passes on to the other region.
+    Pull(&'a [u8]),
+}
+
+impl<'a> BacklogMessage<'a> {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        match *self {
+            Self::Confirmed { region, namespace, read_at, is_late, items } => {
+                let mut encoder = Encoder::start(out, FrameType::Backlog, 0, 6);
+                encoder.uint(0).uint(region.0.into()).uint(namespace.0.into()).uint(read_at.0);
+                encoder.uint(is_late.into()).bytes(items);
+            }
+            Self::Fetch { id, links, partitions, from } => {
+                let mut encoder = Encoder::start(out, FrameType::Backlog, id, 5);
+                encoder.uint(1).fixed(links).bytes(partitions).uint(from.0.into()).fixed(from.1.0);
+            }
+            Self::Fetched { id, is_complete, next, items } => {
+                let (link, hash) = next.unwrap_or_default();
+                let mut encoder = Encoder::start(out, FrameType::Backlog, id, 6);
+                encoder.uint(2).uint(is_complete.into()).uint(next.is_some().into());
+                encoder.uint(link.into()).fixed(hash.0).bytes(items);
+            }
+            Self::Pull(nested) => {
+                Encoder::start(out, FrameType::Backlog, 0, 2).uint(3).bytes(nested);
+            }
+        }
+    }
+
+    pub(super) fn decode(id: u64, decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
+        Ok(match decoder.uint()? {
+            0 => Self::Confirmed {
+                region: RegionId(decoder.small()?),
+                namespace: NamespaceId(decoder.small()?),
+                read_at: Wall(decoder.uint()?),
+                is_late: decoder.uint()? != 0,
+                items: decoder.bytes()?,
+            },
+            1 => Self::Fetch {
+                id,
+                links: decoder.uint()?,
+                partitions: decoder.bytes()?,
+                from: (decoder.small()?, KeyHash(decoder.uint()?)),
+            },
+            2 => {
+                let (is_complete, has_next) = (decoder.uint()? != 0, decoder.uint()? != 0);
+                let next = (decoder.small()?, KeyHash(decoder.uint()?));
+                Self::Fetched { id, is_complete, next: has_next.then_some(next), items: decoder.bytes()? }
+            }
+            3 => Self::Pull(decoder.bytes()?),
+            _ => return Err(DecodeError::Unknown { frame_type: FrameType::Backlog as u8, id }),
+        })
+    }
+}
+
+/// One version that a region has confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Confirmation {
+    /// The hash of the key.
+    pub hash: KeyHash,
+    /// The version.
+    pub version: Version,
+    /// The region may have deleted it, so the owners evict it.
+    pub is_purged: bool,
+}
+
+impl Listed<'_> for Confirmation {
+    const FIELDS: u32 = 4;
+
+    fn write(&self, encoder: &mut Encoder<'_>) {
+        encoder.fixed(self.hash.0).version(self.version).uint(self.is_purged.into());
+    }
+
+    fn read(decoder: &mut Decoder<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { hash: KeyHash(decoder.uint()?), version: decoder.version()?, is_purged: decoder.uint()? != 0 })
+    }
+}
+
+/// One item of a backlog, for a new owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FetchedItem<'a> {
+    /// The region that has not confirmed it.
+    pub region: RegionId,
+    /// The namespace.
+    pub namespace: NamespaceId,
+    /// The key.
+    pub key: &'a [u8],
+    /// The newest unconfirmed version.
+    pub version: Version,
+    /// The expiry of that version.
+    pub expires_at: Option<Wall>,
+    /// The time of the oldest unconfirmed write.
+    pub since: Wall,
+}
+
+impl<'a> Listed<'a> for FetchedItem<'a> {
+    const FIELDS: u32 = 7;
+
+    fn write(&self, encoder: &mut Encoder<'_>) {
+        encoder.uint(self.region.0.into()).uint(self.namespace.0.into()).bytes(self.key);
+        encoder.version(self.version).time(self.expires_at).uint(self.since.0);
+    }
+
+    fn read(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            region: RegionId(decoder.small()?),
+            namespace: NamespaceId(decoder.small()?),
+            key: decoder.bytes()?,
+            version: decoder.version()?,
+            expires_at: decoder.time()?,
+            since: Wall(decoder.uint()?),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{id::ActorId, value::Body};
+
+    #[test]
+    fn a_batch_is_read_as_it_was_written_and_no_cut_of_it_panics() {
+        let version = Version { hlc: Hlc(7 << 16), actor: ActorId(u64::MAX) };
+        let entry = Entry { version, expires_at: Some(Wall(9)), hold_until: None, body: Body::Value(b"value") };
+        let items = [ImportForm::Entry, ImportForm::Offer].map(|form| BatchItem { form, key: b"key", entry });
+        let mut list = BytesMut::new();
+        items.iter().for_each(|item| item.push_to(&mut list));
+        let batch =
+            RegionFrame::Batch { id: 3, founded: Hlc(1), echo: Wall(2), namespace: NamespaceId(4), items: &list };
+        let frame = batch.encode();
+        assert_eq!(RegionFrame::decode(&frame), Some(batch));
+        assert_eq!(BatchItem::each(&list).collect::<Vec<_>>(), items);
+        assert!((0..frame.len()).all(|cut| RegionFrame::decode(&frame[..cut]).is_none()));
+        assert!((0..list.len()).all(|cut| BatchItem::each(&list[..cut]).count() < 2));
+    }
+}
