@@ -71,7 +71,7 @@ fn newcomer(trace: &[u32], share: u64, credit: bool) -> f64 {
         let mut held = Vec::new();
         from.table.scan_partition(partition, |scanned| held.push(scanned));
         held.sort_unstable_by_key(|scanned| scanned.hash);
-        for Scanned { slot, hash, key, entry, popular } in held {
+        for Scanned { slot, hash, key, entry, popular, .. } in held {
             let _ = to.table.put(Wall(1_000_000 + to.time), slot, hash, key, &entry, false);
             if credit && popular {
                 to.table.credit(slot, hash, key);

@@ -29,7 +29,7 @@ CONNECTIONS = 16
 HOT_KEYS = 1_000
 # A server is warm when its hit ratio changes less than this between two rounds.
 STABLE = 0.002
-WARM_ROUNDS_MAX = 10
+WARM_ROUNDS_MAX = 40
 # The fill pauses after this many keys. Both servers evict values that arrive faster than their disks take them.
 FILL_KEYS = 4_096
 FILL_PAUSE = 0.1
