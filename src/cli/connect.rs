@@ -88,6 +88,7 @@ pub(crate) fn unless_refused(reply: ControlReply) -> Result<ControlReply, Failur
         | ControlReply::Emptied(_)
         | ControlReply::Traffic(_)
         | ControlReply::Changes(_)
+        | ControlReply::Regions(_)
         | ControlReply::Holds(_)) => Ok(reply),
     }
 }

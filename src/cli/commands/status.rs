@@ -56,6 +56,7 @@ pub(crate) fn status_of(reply: ControlReply) -> Result<NodeStatus, Failure> {
         | ControlReply::Emptied(_)
         | ControlReply::Traffic(_)
         | ControlReply::Changes(_)
+        | ControlReply::Regions(_)
         | ControlReply::Holds(_)
         | ControlReply::Refused { .. } => Err(connect::unexpected_reply()),
     }
