@@ -2,7 +2,7 @@
 
 use crate::support::{
     mesh::{Mesh, Plan},
-    wait::{run_steps, soon},
+    wait::{run_steps, soon, wait_until},
 };
 use meshwork_client::crdts::{CmRDT, Orswot};
 use meshwork_client::{ActorId, ErrorKind, Mesh as Client, Replica, Tls};
@@ -46,7 +46,9 @@ fn replicas_edited_before_the_mesh_starts_agree_and_survive_the_loss_of_a_node()
         let error = soon("an error", open("nowhere").synced()).await.unwrap_err();
         assert_eq!(*error.kind(), ErrorKind::NoSuchNamespace, "{error}");
 
-        mesh.admin(&["namespace", "create", "guarded", "--readers", "app", "--writers", "other"]).done();
+        wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
+        let create = ["namespace", "create", "guarded", "--readers", "app", "--writers", "other"];
+        wait_until("the namespace", || mesh.admin(&create).code() == 0);
         let guarded = open("guarded");
         add(&guarded, "salt");
         let denied = async {

@@ -150,7 +150,10 @@ fn three_nodes_edit_cold_values_and_a_joining_node_gets_them() {
 #[test]
 fn dev_has_a_tier_and_bad_settings_name_their_fix() {
     let mut mesh = Mesh::planned(Plan { nodes: 1, ..Plan::default() });
-    let dev = ["dev", "--nodes", "1", "--no-context", "--tier", "8MiB", "--", BINARY, "status", "-o", "json"];
+    // The node publishes its first figures shortly after its start.
+    let status =
+        r#"for _ in $(seq 500); do "$0" status -o json | grep -q '"size_bytes"' && break; done; "$0" status -o json"#;
+    let dev = ["dev", "--nodes", "1", "--no-context", "--tier", "8MiB", "--", "sh", "-c", status, BINARY];
     let tier = alone(mesh.home(), &dev).done().json()["tier"].clone();
     assert!(tier["size_bytes"].as_u64() > Some(7 << 20), "{tier}");
     let serve = |mesh: &Mesh, number, sets: &[&str]| {
