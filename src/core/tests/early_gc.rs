@@ -185,7 +185,7 @@ fn a_late_repair_stays_gone_also_after_a_restart_from_disk() {
         rig.run_for(MILLI * 10);
         rig.kill(C);
         rig.restart(C, ReplicaState::Syncing);
-        delay_writes(&mut rig, C, |rig| rig.run_for(MILLI * 100));
+        delay_writes(&mut rig, C, |rig| rig.run_for(MILLI * 600));
         rig.run_for(COLLECTED);
         assert_written(&rig.call(A, &delete("key")));
         rig.run_for(2 * COLLECTED);
