@@ -325,7 +325,8 @@ mod tests {
 
     #[test]
     fn an_unneeded_exception_is_found() {
-        assert_eq!(found(UPWARD_IMPORTS[0].0, "").len(), 1);
+        let file = UPWARD_IMPORTS[0].0;
+        assert_eq!(found(file, "").len(), UPWARD_IMPORTS.iter().filter(|import| import.0 == file).count());
     }
 
     #[test]

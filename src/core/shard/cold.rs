@@ -86,8 +86,8 @@ impl Shard {
         self.replica.tier_stats()
     }
 
-    /// The bytes in the buffers of loads and their waiting requests, and the bytes that are accounted for them. It walks
-    /// all buffers.
+    /// The bytes in the buffers of loads and their waiting requests, and the bytes that are accounted for them. It
+    /// walks all buffers.
     pub fn audit_loads(&self) -> Option<(u64, u64)> {
         self.replica.loads().map(|loads| (loads.buffered_bytes(), loads.bytes()))
     }
