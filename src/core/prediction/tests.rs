@@ -46,7 +46,8 @@ impl Cache {
 
     /// Reads a key, and fills a miss.
     fn read(&mut self, key: u64) -> bool {
-        let is_hit = matches!(self.table.read(CACHE, hash(key), &key.to_be_bytes()), Ok(entry) if entry.body.len() > 0);
+        let is_hit =
+            matches!(self.table.read(CACHE, hash(key), &key.to_be_bytes()), Ok(entry) if !entry.body.is_empty());
         if self.table.is_sampled(hash(key)) {
             self.table.sample_read(hash(key), ReadKind::Get, is_hit);
         }

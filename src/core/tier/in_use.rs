@@ -28,7 +28,7 @@ pub(crate) struct InUse(Option<Arc<Filter>>);
 
 impl Filter {
     fn count(&self, hash: KeyHash) -> &AtomicU32 {
-        &self.counts[(hash.0 % BUCKETS as u64) as usize]
+        &self.counts[usize::try_from(hash.0 % BUCKETS as u64).expect("it is below BUCKETS")]
     }
 }
 

@@ -93,6 +93,9 @@ pub(crate) enum Staged {
     Lost,
 }
 
+/// When a staged value is dropped, and the value. `None`: its load has failed.
+type StagedValue = (Mono, Option<Box<[u8]>>);
+
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Loads {
@@ -106,8 +109,8 @@ pub(crate) struct Loads {
     waiting: usize,
     /// The time limits of the waiters, with their keys.
     limits: BTreeSet<(Mono, KeyHash)>,
-    /// By fingerprint. `None`: the load has failed.
-    staged: BTreeMap<u64, (Mono, Option<Box<[u8]>>)>,
+    /// By fingerprint.
+    staged: BTreeMap<u64, StagedValue>,
     foreground_bytes: u64,
     staging_bytes: u64,
     pub(crate) stats: TierStats,
