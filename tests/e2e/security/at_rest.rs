@@ -137,8 +137,11 @@ fn files_with_plain_text(mesh: &Mesh) -> Vec<PathBuf> {
     found.out.lines().map(PathBuf::from).collect()
 }
 
-/// The inode, times, length and first bytes of each file in the data directory.
-fn snapshot(mesh: &Mesh) -> BTreeMap<PathBuf, ([i64; 2], [u64; 2], Vec<u8>)> {
+/// The times, inode, length and first bytes of a file.
+type FileState = ([i64; 2], [u64; 2], Vec<u8>);
+
+/// The state of each file in the data directory.
+fn snapshot(mesh: &Mesh) -> BTreeMap<PathBuf, FileState> {
     let describe = |path: PathBuf| {
         let (about, mut bytes) = (fs::metadata(&path).unwrap(), Vec::new());
         File::open(&path).unwrap().take(1 << 16).read_to_end(&mut bytes).unwrap();

@@ -86,8 +86,10 @@ fn wrong(path: &Path, wrong: FormatError) -> Failure {
     }
 }
 
+type BackupFile = Reader<FileReader<BufReader<File>>>;
+
 /// Opens the file, and returns whether it is encrypted.
-fn open(path: &Path, keys: Option<&Keys>) -> Result<(Reader<FileReader<BufReader<File>>>, bool), Failure> {
+fn open(path: &Path, keys: Option<&Keys>) -> Result<(BackupFile, bool), Failure> {
     let file = File::open(path).map_err(|error| Failure::file(path, &error).next("check the name of the file"))?;
     let file = FileReader::new(BufReader::new(file), keys).map_err(|error| match error {
         OpenError::Format(error) => wrong(path, error),
