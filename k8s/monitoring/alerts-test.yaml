@@ -279,7 +279,7 @@ tests:
           - exp_labels: {job: meshwork, instance: b, reason: failed, severity: warning}
             exp_annotations:
               summary: "b moves no values to its SSD tier (failed), and evicts them"
-              action: "Run `meshwork check`: it names the fault. Free space on the disk, or repair it; the node tries again every minute."
+              action: "Run `meshwork check`: it names the fault. Free or repair the disk; the node tries again every minute."
       - alertname: MeshworkStoreDown
         eval_time: 61m
         exp_alerts:

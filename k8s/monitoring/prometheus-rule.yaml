@@ -204,7 +204,7 @@ spec:
             namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $labels.instance }} moves no values to its SSD tier ({{ $labels.reason }}), and evicts them"
-            action: "Run `meshwork check`: it names the fault. Free space on the disk, or repair it; the node tries again every minute."
+            action: "Run `meshwork check`: it names the fault. Free or repair the disk; the node tries again every minute."
         - alert: MeshworkStoreDown
           expr: meshwork_store_up == 0
           for: 1m
