@@ -9,6 +9,7 @@ use crate::{
     identity::{Identity, Role},
     link::{Established, Link, canonical},
     options::TransportOptions,
+    region::{self, REGION_MARK, RegionTrust},
     reset, tls,
 };
 use quinn::{
@@ -68,6 +69,8 @@ pub struct Endpoint(Arc<Inner>);
 struct Inner {
     quinn: quinn::Endpoint,
     dialling: Mutex<quinn::ClientConfig>,
+    /// For links between regions, whose settings are made for each handshake.
+    identity: Mutex<Identity>,
     serves: bool,
     options: TransportOptions,
     handshakes: Arc<Semaphore>,
@@ -125,8 +128,8 @@ impl Endpoint {
         let quinn = quinn::Endpoint::new(config, accepting, socket, Arc::new(quinn::TokioRuntime)).map_err(failed)?;
         let handshakes = Arc::new(Semaphore::new(options.handshakes_max));
         let clients = Arc::new(Semaphore::new(options.connections_max));
-        let dialling = Mutex::new(dialling);
-        Ok(Self(Arc::new(Inner { quinn, dialling, serves, options, handshakes, clients, sockets })))
+        let (dialling, identity) = (Mutex::new(dialling), Mutex::new(identity.clone()));
+        Ok(Self(Arc::new(Inner { quinn, dialling, identity, serves, options, handshakes, clients, sockets })))
     }
 
     /// Uses `identity` for every handshake from now on. Links that exist are not touched.
@@ -137,13 +140,47 @@ impl Endpoint {
             self.0.quinn.set_server_config(Some(accepting_config(identity, &self.0.options)?));
         }
         *self.0.dialling.lock().unwrap_or_else(PoisonError::into_inner) = dialling;
+        *self.0.identity.lock().unwrap_or_else(PoisonError::into_inner) = identity.clone();
         Ok(())
+    }
+
+    /// The identity of new handshakes.
+    #[doc(hidden)]
+    pub fn identity(&self) -> Identity {
+        self.0.identity.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Dials `address`, sends `hello` (any non-empty bytes), and waits for the answer, all within `within`. If the node
     /// rejects this side's certificate, the error is `LinkError::RefusedByPeer`.
     pub async fn dial(&self, address: SocketAddr, hello: &[u8], within: Duration) -> Result<Established, LinkError> {
         let config = self.0.dialling.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.dial_with(config, address, hello, within).await
+    }
+
+    /// As `dial`, to a node of another region. Each side may have `window` bytes in flight.
+    #[doc(hidden)]
+    pub async fn dial_region(
+        &self,
+        address: SocketAddr,
+        region: &RegionTrust,
+        window: u32,
+        hello: &[u8],
+        within: Duration,
+    ) -> Result<Established, LinkError> {
+        let tls = region::client_config(&self.identity(), &self.0.options, region).map_err(no_tls)?;
+        let mut config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).map_err(no_tls)?));
+        config.transport_config(region::transport(&self.0.options, 0, window));
+        config.initial_dst_cid_provider(Arc::new(region::marked_id));
+        self.dial_with(config, address, hello, within).await
+    }
+
+    async fn dial_with(
+        &self,
+        config: quinn::ClientConfig,
+        address: SocketAddr,
+        hello: &[u8],
+        within: Duration,
+    ) -> Result<Established, LinkError> {
         // The name is not checked and not sent: certificates are checked by cluster and role.
         let connecting = self
             .0
@@ -237,10 +274,40 @@ impl Incoming {
     /// Completes the handshake and waits for the first frame, within `handshake_timeout`. Reply with `Link::answer`.
     /// Log an error together with the remote address. `Busy` means that all connection slots for clients are taken.
     pub async fn establish(self) -> Result<Established, LinkError> {
+        self.establish_with(None).await
+    }
+
+    /// Whether the dialer claims to be a node of another region. `establish` refuses such a dialer.
+    #[doc(hidden)]
+    pub fn is_region(&self) -> bool {
+        self.incoming.orig_dst_cid().ends_with(REGION_MARK)
+    }
+
+    /// As `establish`, for a node of one of `regions`. Also returns the index of its region.
+    #[doc(hidden)]
+    pub async fn establish_region(
+        self,
+        regions: &[RegionTrust],
+        window: u32,
+    ) -> Result<(usize, Established), LinkError> {
+        let options = &self.endpoint.0.options;
+        let (tls, verifier) = region::server_config(&self.endpoint.identity(), options, regions).map_err(no_tls)?;
+        let mut config = server_config(tls, options).map_err(no_tls)?;
+        config.transport_config(region::transport(options, STREAMS, window));
+        let established = self.establish_with(Some(config)).await?;
+        Ok((verifier.matched().ok_or(LinkError::Opening("it showed no certificate"))?, established))
+    }
+
+    async fn establish_with(self, config: Option<quinn::ServerConfig>) -> Result<Established, LinkError> {
         let Self { incoming, permit, endpoint } = self;
         let options = &endpoint.0.options;
         let opening = async {
-            let connection = incoming.await.map_err(|lost| LinkError::of(lost, options.idle_timeout))?;
+            let connecting = match config {
+                Some(config) => incoming.accept_with(Arc::new(config)),
+                None => incoming.accept(),
+            };
+            let lost = |lost| LinkError::of(lost, options.idle_timeout);
+            let connection = connecting.map_err(lost)?.await.map_err(lost)?;
             match Link::take(connection.clone(), options).await {
                 Ok(opened) => endpoint.admit(opened),
                 Err(error) => {
@@ -270,6 +337,10 @@ fn dialling_config(identity: &Identity, options: &TransportOptions) -> Result<qu
 
 fn accepting_config(identity: &Identity, options: &TransportOptions) -> Result<quinn::ServerConfig, EndpointError> {
     let tls = tls::server_config(identity, options.post_quantum.groups(), &options.roles).map_err(unusable)?;
+    server_config(tls, options)
+}
+
+fn server_config(tls: rustls::ServerConfig, options: &TransportOptions) -> Result<quinn::ServerConfig, EndpointError> {
     let crypto = QuicServerConfig::try_from(tls).map_err(unusable)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     config.transport_config(options.quinn(STREAMS));
@@ -283,6 +354,10 @@ fn accepting_config(identity: &Identity, options: &TransportOptions) -> Result<q
 
 fn unusable(error: impl std::fmt::Display) -> EndpointError {
     EndpointError::Tls(error.to_string())
+}
+
+fn no_tls(error: impl std::fmt::Display) -> LinkError {
+    LinkError::Transport(error.to_string())
 }
 
 fn bind(mut address: SocketAddr, buffer: usize) -> io::Result<(std::net::UdpSocket, SocketReport)> {

@@ -10,7 +10,8 @@
 //! The modules:
 //! - Identity: `identity` (names, loading), `pem` and `text` (file formats), `certificate` (issuing), `reload`
 //!   (watching files).
-//! - Verification: `tls` (verifiers, key exchange), `refusal` (why a handshake failed).
+//! - Verification: `tls` (verifiers, key exchange), `refusal` (why a handshake failed), `region` (nodes of other
+//!   meshes).
 //! - Links: `endpoint` (sockets), `options`, `link` (connections), `frames` (reading), `outbox` (writing), `activity`
 //!   (idle time), `reset` (after a restart), `trace` (trace context).
 //! - For the HTTP and Redis ports: `tcp` (listeners), `https`, `http3`, `tokens` (rights and tokens).
@@ -39,6 +40,8 @@ mod pem;
 #[doc(hidden)]
 pub mod quantity;
 mod refusal;
+#[doc(hidden)]
+pub mod region;
 mod reload;
 mod reset;
 mod tcp;

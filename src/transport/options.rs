@@ -68,6 +68,11 @@ impl Default for TransportOptions {
 impl TransportOptions {
     /// quinn's settings for the dialling or the accepting side. The peer may open `incoming_streams` streams.
     pub(crate) fn quinn(&self, incoming_streams: u8) -> Arc<TransportConfig> {
+        Arc::new(self.quinn_settings(incoming_streams))
+    }
+
+    /// As `quinn`, for a caller that changes some of them.
+    pub(crate) fn quinn_settings(&self, incoming_streams: u8) -> TransportConfig {
         let mut ack = AckFrequencyConfig::default();
         // By default two packets in one poll cost a datagram of acknowledgement, and a lost tail waits for 25 ms.
         ack.ack_eliciting_threshold(VarInt::from_u32(16)).max_ack_delay(Some(Duration::from_millis(2)));
@@ -93,6 +98,6 @@ impl TransportOptions {
             .mtu_discovery_config(Some(discovery))
             .datagram_receive_buffer_size(Some(256 << 10))
             .datagram_send_buffer_size(256 << 10);
-        Arc::new(config)
+        config
     }
 }

@@ -48,7 +48,7 @@ impl PostQuantum {
 }
 
 /// AES-128-GCM first: the cheapest on every machine with AES instructions.
-fn provider(groups: Vec<&'static dyn SupportedKxGroup>) -> Arc<CryptoProvider> {
+pub(crate) fn provider(groups: Vec<&'static dyn SupportedKxGroup>) -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![
             aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256,
@@ -66,18 +66,24 @@ pub(crate) fn client_config(
     groups: Vec<&'static dyn SupportedKxGroup>,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let provider = provider(groups);
-    let verifier = NodeVerifier {
-        roots: identity.roots(),
-        expected: Expected { cluster: identity.own().cluster.clone(), roles: vec![Role::Node] },
-        provider: provider.clone(),
-    };
+    let verifier = NodeVerifier::new(identity.roots(), &identity.own().cluster, provider.clone());
+    client_config_with(identity, provider, Arc::new(verifier), ALPN)
+}
+
+/// The dialling side of any link.
+pub(crate) fn client_config_with(
+    identity: &Identity,
+    provider: Arc<CryptoProvider>,
+    verifier: Arc<dyn ServerCertVerifier>,
+    alpn: &[u8],
+) -> Result<rustls::ClientConfig, rustls::Error> {
     let (chain, key) = identity.chain_and_key();
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_custom_certificate_verifier(verifier)
         .with_client_auth_cert(chain, key)?;
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = vec![alpn.to_vec()];
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
     Ok(config)
@@ -98,12 +104,22 @@ pub(crate) fn server_config(
         chain: chain_verifier,
         expected: Expected { cluster: identity.own().cluster.clone(), roles: roles.to_vec() },
     };
+    server_config_with(identity, provider, Arc::new(verifier), ALPN)
+}
+
+/// The accepting side of any link.
+pub(crate) fn server_config_with(
+    identity: &Identity,
+    provider: Arc<CryptoProvider>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    alpn: &[u8],
+) -> Result<rustls::ServerConfig, rustls::Error> {
     let (chain, key) = identity.chain_and_key();
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(Arc::new(verifier))
+        .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)?;
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = vec![alpn.to_vec()];
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
     Ok(config)
@@ -218,10 +234,34 @@ impl Expected {
 
 /// Verifies the node that was dialled.
 #[derive(Debug)]
-struct NodeVerifier {
+pub(crate) struct NodeVerifier {
     roots: Arc<RootCertStore>,
     expected: Expected,
     provider: Arc<CryptoProvider>,
+}
+
+impl NodeVerifier {
+    pub(crate) fn new(roots: Arc<RootCertStore>, cluster: &str, provider: Arc<CryptoProvider>) -> Self {
+        Self { roots, expected: Expected { cluster: cluster.to_owned(), roles: vec![Role::Node] }, provider }
+    }
+
+    pub(crate) fn cluster(&self) -> &str {
+        &self.expected.cluster
+    }
+
+    /// Verifies the chain, the cluster and the role.
+    pub(crate) fn verify(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let algorithms = self.provider.signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)
+            .map_err(|error| self.expected.explain(error, end_entity))?;
+        self.expected.verify(end_entity)
+    }
 }
 
 impl ServerCertVerifier for NodeVerifier {
@@ -233,12 +273,7 @@ impl ServerCertVerifier for NodeVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)
-            .map_err(|error| self.expected.explain(error, end_entity))?;
-        self.expected.verify(end_entity)?;
-        Ok(ServerCertVerified::assertion())
+        self.verify(end_entity, intermediates, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

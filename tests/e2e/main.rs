@@ -8,5 +8,6 @@ mod client;
 mod cluster;
 mod http;
 mod redis;
+mod regions;
 mod security;
 mod support;

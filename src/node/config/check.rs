@@ -3,10 +3,10 @@
 //! `config check` prints all problems at once, and `Node::start` fails if there is any. The checks bind no socket and
 //! write no file.
 
-use super::{Config, Origin, quantity};
+use super::{Config, Origin, check_region, quantity};
 use crate::store_key;
 use meshwork_core::{limits::SHARDS_MAX, storage::SHARD_BYTES_MAX};
-use meshwork_transport::{IdentityError, Role, Tokens, at_rest::Keys};
+use meshwork_transport::{IdentityError, Role, Tokens, at_rest::Keys, region::RegionTrust};
 use rustix::fs::Access;
 use std::{fmt, path::Path};
 
@@ -85,6 +85,19 @@ impl Config {
             Ok(keys) => store_key::problem(&self.node.data_dir.as_ref()?.join("store"), keys.as_ref()),
             Err(error) => Some(error.to_string()),
         }
+    }
+
+    /// The `[[region]]` tables that name this mesh itself.
+    fn region_problems(&self) -> Vec<ConfigProblem> {
+        let problem = |(region, origin): (_, &Origin)| {
+            let own = RegionTrust::of(&self.identity().ok()?);
+            Some(ConfigProblem {
+                name: "region",
+                origin: origin.clone(),
+                what: check_region(region, Some(&own)).err()?,
+            })
+        };
+        self.regions.iter().zip(&self.region_origins).filter_map(problem).collect()
     }
 
     /// All problems that would keep a node with this configuration from starting on this host. Reads files, but binds
@@ -174,6 +187,7 @@ impl Config {
             );
             add("transport.advertise", what);
         }
+        problems.extend(self.region_problems());
         problems
     }
 }

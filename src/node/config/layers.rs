@@ -6,10 +6,10 @@
 
 use super::{
     error::ConfigError,
-    namespace_table,
+    namespace_table, region_table,
     schema::{self, Kind, SETTINGS, Setting},
 };
-use meshwork_core::namespace::Namespace;
+use meshwork_core::{namespace::Namespace, region::Region};
 use meshwork_transport::decode_text;
 
 use std::{
@@ -83,6 +83,7 @@ pub(crate) struct Layers {
     pub(crate) values: BTreeMap<&'static str, (Value, Origin)>,
     pub(crate) namespaces: Vec<(Namespace, Origin)>,
     pub(crate) namespace_warnings: Vec<(Origin, String)>,
+    pub(crate) regions: Vec<(Region, Origin)>,
 }
 
 impl Layers {
@@ -124,8 +125,12 @@ impl Layers {
                 self.read_namespaces(content.get_ref(), &origin, &at)?;
                 continue;
             }
+            if name == "region" {
+                self.regions = region_table::convert(content, &at)?;
+                continue;
+            }
             if !schema::sections().contains(&name) {
-                let nearest = schema::nearest(name, schema::sections().into_iter().chain(["namespace"]));
+                let nearest = schema::nearest(name, schema::sections().into_iter().chain(["namespace", "region"]));
                 return Err(ConfigError::UnknownSection {
                     origin,
                     name: name.to_owned(),

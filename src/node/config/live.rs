@@ -10,7 +10,7 @@ pub(super) const LIVE: [&str; 7] =
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reloaded {
-    /// Changed settings and new namespaces that are in use now.
+    /// Changed settings, new namespaces and changed regions that are in use now.
     pub applied: Vec<String>,
     /// Changed settings that need a restart.
     pub restart: Vec<&'static str>,
@@ -39,6 +39,9 @@ impl Config {
         }
         let added = new.namespaces.iter().filter(|namespace| !self.namespaces.contains(namespace));
         reloaded.applied.extend(added.map(|namespace| format!("[[namespace]] {}", namespace.name)));
+        let changed = new.regions.iter().filter(|region| !self.regions.contains(region));
+        reloaded.applied.extend(changed.map(|region| format!("[[region]] {}", region.name)));
+        (self.regions, self.region_origins) = (new.regions, new.region_origins);
         self.transfer_rate = new.transfer_rate;
         if !toggles_encryption {
             self.encryption_keys = new.encryption_keys;

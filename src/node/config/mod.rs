@@ -16,6 +16,7 @@ mod level;
 mod live;
 mod namespace_table;
 mod quantity;
+mod region_table;
 mod schema;
 mod tier;
 
@@ -26,12 +27,14 @@ pub use level::parse as parse_level;
 pub use live::Reloaded;
 pub use quantity::MemoryLimit;
 pub(crate) use quantity::format_bytes;
+pub(crate) use region_table::check_region;
 pub use tier::TierSection;
 
 use layers::{Layers, Value};
 use meshwork_core::{
     limits,
     namespace::Namespace,
+    region::Region,
     ring::role::{WEIGHT_MAX, ZONE_BYTES_MAX},
 };
 use meshwork_transport::{PostQuantum, Rights, TlsFiles};
@@ -200,6 +203,10 @@ pub struct Config {
     /// two processes would replace each other forever. This field has no setting; `meshwork serve` sets it in
     /// Kubernetes.
     pub stay_when_superseded: bool,
+    /// Regions to add.
+    pub(crate) regions: Vec<Region>,
+    /// Where the table of each of them stands.
+    region_origins: Vec<Origin>,
     sources: BTreeMap<&'static str, Source>,
     /// Sizes with an ambiguous unit.
     unit_warnings: Vec<ConfigProblem>,
@@ -368,6 +375,8 @@ impl Config {
             },
             namespaces: Vec::new(),
             stay_when_superseded: false,
+            regions: layers.regions.iter().map(|(region, _)| region.clone()).collect(),
+            region_origins: layers.regions.iter().map(|(_, origin)| origin.clone()).collect(),
             sources: BTreeMap::new(),
             unit_warnings: unit_warnings(layers),
             pem: None,
@@ -447,7 +456,12 @@ impl Config {
              # eviction = \"on\"       # none: reject writes when memory is full\n\
              # memory_max = \"64MiB\"  # on each node; absent: memory.limit\n\
              # readers = [\"shop\"]    # names of certificates and tokens; absent: all clients\n# writers = [\"shop\"]\n\
-             # ack = \"mem\"           # log: also in the logs of w nodes before it is acknowledged; fsync: also synced there\n",
+             # ack = \"mem\"           # log: also in the logs of w nodes before it is acknowledged; fsync: also synced there\n\
+             # regions = [\"us\"]      # absent: the namespace stays in this region\n\
+             # send = \"values\"       # invalidations: only the keys of writes; deletes: only the keys of deletes\n\
+             \n# Other meshes to link to. Each of them must add this one, too.\n# [[region]]\n# name = \"us\"\n\
+             # seeds = [\"us-0.example:7400\"]\n# ca = \"us-ca.pem\"\n\
+             # cluster = \"us\"        # the cluster name in its certificates; absent: the name\n",
         );
         text
     }

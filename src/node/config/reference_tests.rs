@@ -36,9 +36,10 @@ A node takes each setting from the first of these sources that has it:
 
 ## Reloading
 
-On SIGHUP, `meshwork serve` reads its configuration again. It applies the settings marked below and creates new
-namespaces. For any other changed setting it logs the name and keeps the old value until a restart. A configuration
-with an error changes nothing. The node notices new contents in its certificate and token files without a signal.
+On SIGHUP, `meshwork serve` reads its configuration again. It applies the settings marked below, creates new
+namespaces, and applies new and changed regions. For any other changed setting it logs the name and keeps the old value
+until a restart. A configuration with an error changes nothing. The node notices new contents in its own certificate and
+token files without a signal.
 "#;
 
 const NAMESPACES: &str = r#"
@@ -62,6 +63,31 @@ The namespace `default` always exists. A table of that name gives it its setting
 
 | Key | Type | Default | Meaning |
 |---|---|---|---|
+"#;
+
+const REGIONS: &str = r#"
+## `[[region]]`
+
+Each `[[region]]` table links another mesh, as `meshwork region add` does. That mesh must add this one, too. These tables
+can stand only in the file.
+
+```toml
+[[region]]
+name = "us"
+seeds = ["us-0.example:7400", "us-1.example:7400"]
+ca = "us-ca.pem"
+```
+
+A node applies its tables when it starts, and changed ones on SIGHUP. They replace the settings that the mesh has for
+these regions, so keep them equal on all nodes. If the mesh cannot take a table yet, the node logs the reason and
+retries. Deleting a table ends no link: run `meshwork region remove`. A table does not bring a removed region back.
+
+| Key | Type | Default | Meaning |
+|---|---|---|---|
+| `name` | string | required | The region's name in this mesh: 1 to 64 letters, digits, dots, hyphens or underscores. |
+| `seeds` | list of strings | required | Some of its nodes as `host:port`, or UDP load balancers in front of them. |
+| `ca` | string | required | The file with its CA certificates. The node reads it at the start and on SIGHUP. |
+| `cluster` | string | the name | The `cluster.name` of that mesh. |
 "#;
 
 /// Explanations that are too long for the comments of `config init`. The page adds them to `Setting::doc`.
@@ -200,6 +226,16 @@ fn render_namespace_key(key: &str) -> String {
             "`[]`".into(),
             "Names of the certificates and tokens that may write and read. Empty: every client that may read.".into(),
         ),
+        "regions" => (
+            "list of strings",
+            "`[]`".into(),
+            "The regions that the namespace is linked to. The table waits until the mesh has added them.".into(),
+        ),
+        "send" => (
+            "string",
+            word(&defaults.send()),
+            "What those regions get: `values`, `invalidations` or `deletes`. The last two need eviction.".into(),
+        ),
         _ => panic!("describe the namespace key `{key}` here"),
     };
     format!("| `{key}` | {kind} | {default} | {meaning} |\n")
@@ -217,5 +253,6 @@ fn the_configuration_reference_is_current() {
     }
     page += NAMESPACES;
     page.extend(NAMESPACE_KEYS.iter().copied().map(render_namespace_key));
+    page += REGIONS;
     check_page("configuration.md", "Configuration", "src/node/config/schema.rs", &page);
 }

@@ -398,6 +398,8 @@ pub(crate) const NAMESPACE_KEYS: &[&str] = &[
     "ack",
     "readers",
     "writers",
+    "regions",
+    "send",
 ];
 
 /// The setting called `section.key`.

@@ -126,6 +126,37 @@ fn a_file_in_another_encoding_is_read_by_its_mark_or_named_with_the_fix() {
 }
 
 #[test]
+fn a_region_that_cannot_be_is_named_with_its_line() {
+    let authority = meshwork_transport::Authority::new("us").unwrap();
+    let pair = authority.issue(meshwork_transport::Role::Node, "*", 30).unwrap();
+    let table = |ca: &Path| format!("[[region]]\nname = \"us\"\nseeds = [\"a:7400\"]\nca = {ca:?}\n");
+    let ca = file(authority.pem());
+    let good = table(ca.path());
+    let linked = "[[namespace]]\nname = \"users\"\nregions = [\"us\"]\nsend = \"deletes\"\n";
+    let config = load(&format!("{GOOD}{good}{linked}")).unwrap();
+    assert_eq!((config.regions[0].cluster.as_str(), config.regions[0].ca.as_str()), ("us", authority.pem()));
+    assert_eq!((config.namespaces[0].regions(), config.namespaces[0].send().name()), (strings(&["us"]), "deletes"));
+    assert_eq!(load(&format!("{GOOD}{good}cluster = \"prod\"\n")).unwrap().regions[0].cluster, "prod");
+    let (leaf, key, empty) = (file(&pair.cert), file(&format!("{}{}", authority.pem(), pair.key)), file("text"));
+    for (tables, words) in [
+        (good.replace("seeds", "seed"), "FILE:12: unknown setting region.seed; did you mean region.seeds?"),
+        (good.replace("[\"a:7400\"]", "\"a:7400\""), "FILE:12: region.seeds must be a list of strings"),
+        (good.replace("a:7400", "a"), "FILE:10: region.name = \"us\": \"a\" is no host:port"),
+        (good.replace("name = \"us\"\n", ""), "region.name is not set: the table at FILE:10"),
+        (good.replace("[[region]]", "[region]"), "two brackets"),
+        (good.repeat(2), "FILE:14: region.name = \"us\": it stands here twice"),
+        (table(Path::new("missing.pem")), "FILE:13: region.ca = \"missing.pem\": cannot read it"),
+        (table(leaf.path()), "is no authority"),
+        (table(key.path()), "contains a private key"),
+        (table(empty.path()), "has no certificate"),
+        (linked.replace("deletes", "keys"), "FILE:10: [[namespace]]: send must be"),
+    ] {
+        let error = load(&format!("{GOOD}{tables}")).unwrap_err();
+        assert!(error.contains(words), "{error}");
+    }
+}
+
+#[test]
 fn a_namespace_that_cannot_be_is_named_with_its_line() {
     let ok = load(&format!("{GOOD}[[namespace]]\nname = \"users\"\nr = 1\n")).unwrap();
     assert_eq!((ok.namespaces[0].name.as_str(), ok.namespaces[0].r, ok.namespaces[0].w), ("users", 1, 2));

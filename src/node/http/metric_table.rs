@@ -264,6 +264,33 @@ table! {
         /// `reason` is `no_space`, `failed` or `stalled`.
         TIER_RINGS_DOWN: Gauge "meshwork_tier_rings_down" ["reason"] "Shards whose tier takes no values, by reason.";
     }
+    "Regions" {
+        /// It is 0 if the region has confirmed all writes.
+        REGION_LAG_SECONDS: Gauge "meshwork_region_lag_seconds" ["region"]
+            "Age of the oldest write that the region has not confirmed.";
+        /// The region answers a heartbeat each second.
+        REGION_SILENT_SECONDS: Gauge "meshwork_region_silent_seconds" ["region"]
+            "Time since the region's last answer.";
+        REGION_CLOCK_OFFSET_SECONDS: Gauge "meshwork_region_clock_offset_seconds" ["region"]
+            "The region's clock minus this mesh's.";
+        /// Each owner of a key counts it.
+        REGION_BACKLOG_KEYS: Gauge "meshwork_region_backlog_keys" ["region"]
+            "Keys with a write that the region has not confirmed.";
+        REGION_BACKLOG_BYTES: Gauge "meshwork_region_backlog_bytes" ["region"] "Memory of the backlog for the region.";
+        REGION_BACKLOG_LIMIT_BYTES: Gauge "meshwork_region_backlog_limit_bytes" ["region"]
+            "Limit for the backlogs of all regions together.";
+        REGION_SENT_ENTRIES: Counter "meshwork_region_sent_entries_total" ["region"]
+            "Entries and invalidations sent to the region.";
+        /// An offer has a key and a version, but no value.
+        REGION_SENT_OFFERS: Counter "meshwork_region_sent_offers_total" ["region"] "Offers sent to the region.";
+        REGION_SENT_BYTES: Counter "meshwork_region_sent_bytes_total" ["region"]
+            "Bytes of the frames sent to the region, without answers and QUIC's overhead.";
+        REGION_IMPORTED_ENTRIES: Counter "meshwork_region_imported_entries_total" ["region"]
+            "Entries and invalidations imported from the region.";
+        /// A resync follows each overflow.
+        REGION_OVERFLOWS: Counter "meshwork_region_overflows_total" ["region"]
+            "Times that a backlog was dropped because it was full.";
+    }
     "Process" {
         PROCESS_CPU_SECONDS: Counter "process_cpu_seconds_total" [] "Processor time of the process, whole seconds.";
         PROCESS_START_TIME_SECONDS: Gauge "process_start_time_seconds" []

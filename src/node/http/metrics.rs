@@ -16,6 +16,7 @@ use axum::{
 };
 use meshwork_core::{
     prediction::SIZES,
+    region::RegionStatus,
     stats::ShardStats,
     wire::control::{MemberStatus, NodeStatus, RoundTrip},
 };
@@ -30,6 +31,7 @@ fn render(shared: &Shared, refused: u64) -> String {
         feed_stats(&shared.stats());
         feed_tier(&shared.stats());
         feed_status(&shared.status(), &shared.round_trips());
+        feed_regions(&shared.regions());
         feed_host(shared);
         feed_turns(&shared.turns);
         feed_predictions(&shared.predictions.load());
@@ -143,6 +145,24 @@ fn feed_tier(stats: &ShardStats) {
     table::TIER_RINGS_DOWN.gauge(&["no_space"]).set(float(stats.tier_rings_without_space));
     table::TIER_RINGS_DOWN.gauge(&["failed"]).set(float(stats.tier_rings_failed));
     table::TIER_RINGS_DOWN.gauge(&["stalled"]).set(float(stats.tier_rings_stalled));
+}
+
+fn feed_regions(regions: &[RegionStatus]) {
+    for region in regions {
+        let name = [region.name.as_str()];
+        table::REGION_LAG_SECONDS.gauge(&name).set(float(region.lag_ms) / 1000.0);
+        table::REGION_SILENT_SECONDS.gauge(&name).set(float(region.silent_ms) / 1000.0);
+        #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
+        table::REGION_CLOCK_OFFSET_SECONDS.gauge(&name).set(region.clock_offset_ms as f64 / 1000.0);
+        table::REGION_BACKLOG_KEYS.gauge(&name).set(float(region.backlog_keys));
+        table::REGION_BACKLOG_BYTES.gauge(&name).set(float(region.backlog_bytes));
+        table::REGION_BACKLOG_LIMIT_BYTES.gauge(&name).set(float(region.backlog_limit_bytes));
+        table::REGION_SENT_ENTRIES.counter(&name).absolute(region.sent_entries);
+        table::REGION_SENT_OFFERS.counter(&name).absolute(region.sent_offers);
+        table::REGION_SENT_BYTES.counter(&name).absolute(region.sent_bytes);
+        table::REGION_IMPORTED_ENTRIES.counter(&name).absolute(region.imported_entries);
+        table::REGION_OVERFLOWS.counter(&name).absolute(region.overflows);
+    }
 }
 
 fn feed_turns(shards: &[Turns]) {

@@ -35,6 +35,7 @@ fn preface(section: &str) -> Option<String> {
             )
         }
         "Disk" => "These metrics appear only on a node with `node.data_dir`.".to_owned(),
+        "Regions" => "These metrics have one series for each region that was added.".to_owned(),
         "Process" => "A metric that is read from `/proc` appears only on Linux.".to_owned(),
         _ => return None,
     })

@@ -6,6 +6,7 @@ use meshwork_core::{
     id::{KeyHash, NodeId},
     input::PeerShard,
     outbox::ShardReport,
+    region::RegionReport,
     time::Wall,
     view::View,
     wire::{hello::NodeHello, local::OnFrames},
@@ -62,6 +63,8 @@ pub(crate) enum WorkerMessage {
     PeerHello { hello: NodeHello, wall: Wall },
     /// For shard 0's thread: a shard's progress with the layouts.
     Report(ShardReport),
+    /// For shard 0's thread: timestamps that a shard has heard from another region.
+    RegionReport(RegionReport),
     /// For shard 0's thread: a program in this process published this frame, to one node or to all.
     Publish { to: Option<NodeId>, frame: Bytes },
     /// For shard 0's thread: watched keys have changed.
@@ -97,6 +100,7 @@ impl Weighted for WorkerMessage {
             | Self::View(..)
             | Self::PeerHello { .. }
             | Self::Report(_)
+            | Self::RegionReport(_)
             | Self::Message { .. }
             | Self::Stored { .. }
             | Self::StoreFailed { .. }
@@ -126,6 +130,7 @@ impl fmt::Debug for WorkerMessage {
             Self::ClientControl { .. } => "ClientControl",
             Self::PeerHello { .. } => "PeerHello",
             Self::Report(_) => "Report",
+            Self::RegionReport(_) => "RegionReport",
             Self::Publish { .. } => "Publish",
             Self::KeysChanged => "KeysChanged",
             Self::Start(_) => "Start",

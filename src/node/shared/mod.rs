@@ -32,6 +32,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use meshwork_core::{
     id::{ClusterId, NodeId},
     prediction::ShardPrediction,
+    region::RegionStatus,
     stats::ShardStats,
     time::Mono,
     wire::{
@@ -108,6 +109,7 @@ pub(crate) struct ShardHeartbeat {
     round_trips: Mutex<Vec<(NodeId, Duration)>>,
     traffic: Mutex<Traffic>,
     prediction: Mutex<Option<ShardPrediction>>,
+    regions: Mutex<Vec<RegionStatus>>,
     /// `Mono` of its last tick.
     ticked: AtomicU64,
 }
@@ -262,6 +264,7 @@ impl Shared {
             hints_for: Some(self.hints_for()),
             namespaces: Some(request_stats::figures(&namespace_stats, &self.predictions.load())),
             round_trips: Some(self.round_trips()),
+            regions: self.regions(),
             ..status
         }
     }
@@ -305,6 +308,20 @@ impl Shared {
     /// Publishes the results of a shard's models.
     pub(crate) fn publish_prediction(&self, shard: u16, prediction: Option<ShardPrediction>) {
         *self.heartbeats[usize::from(shard)].prediction.lock().unwrap_or_else(PoisonError::into_inner) = prediction;
+    }
+
+    /// Publishes the status of a shard's links to other regions.
+    pub(crate) fn publish_regions(&self, shard: u16, regions: Vec<RegionStatus>) {
+        *self.heartbeats[usize::from(shard)].regions.lock().unwrap_or_else(PoisonError::into_inner) = regions;
+    }
+
+    /// The links of all shards to other regions, by region.
+    pub(crate) fn regions(&self) -> Vec<RegionStatus> {
+        let mut all = Vec::new();
+        for heartbeat in &self.heartbeats {
+            RegionStatus::merge(&mut all, &heartbeat.regions.lock().unwrap_or_else(PoisonError::into_inner));
+        }
+        all
     }
 
     /// The results of each shard's models.

@@ -12,6 +12,7 @@ use crate::storage::{CoalescingWriter, MetaFile, identity::NodeIdentity};
 use crate::worker::Worker;
 use crate::worker::links::LinkId;
 use crate::worker::outbox::DialTarget;
+use crate::worker::regions::declare::{self, DeclaredRegions};
 use meshwork_core::{
     features::Feature,
     id::{NamespaceId, NodeId},
@@ -19,6 +20,7 @@ use meshwork_core::{
     namespace::Namespace,
     node::Node,
     outbox::{NodeEvent, NodeOutbox, ShardReport},
+    region::{RegionId, RegionReport},
     ring::role::WEIGHT_DEFAULT,
     time::{Mono, Now, Wall},
     value::Hlc,
@@ -29,6 +31,7 @@ use meshwork_core::{
         hello::NodeHello,
     },
 };
+use meshwork_transport::{Endpoint, region::RegionTrust};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
@@ -37,6 +40,9 @@ const DEFAULT: &str = "default";
 
 /// Id of control frames between nodes. No request has it, so an `Unsupported` for it can be ignored.
 const NO_REQUEST: u64 = u64::MAX;
+
+/// Id of the node's own requests that declare a region.
+const DECLARE_REQUEST: u64 = 1;
 
 /// An effect that `Node` has requested.
 enum Effect {
@@ -73,7 +79,8 @@ pub(crate) struct ControlPlane {
     config: Arc<Config>,
     /// Configured namespaces that will be created once the node is ready.
     namespaces: Vec<Namespace>,
-    /// Whether the log already says that some of them wait for a feature.
+    regions: DeclaredRegions,
+    /// Whether the log already says that a namespace waits for a feature or a region.
     complained: bool,
     /// Whether the configured zone and weight were compared with those in the mesh.
     compared: bool,
@@ -150,6 +157,7 @@ impl ControlPlane {
             metas: CoalescingWriter::default(),
             clocks: CoalescingWriter::default(),
             namespaces: config.namespaces.clone(),
+            regions: DeclaredRegions::new(&config),
             config,
             complained: false,
             compared: false,
@@ -173,7 +181,7 @@ impl ControlPlane {
 
     /// Passes the shards' statistics to the control plane, and creates configured namespaces. The status is published
     /// after the resulting effects.
-    pub(crate) fn tick(&mut self, now: Now, shared: &Shared) {
+    pub(crate) fn tick(&mut self, now: Now, shared: &Shared, endpoint: &Endpoint) {
         self.predicting.tick(now.mono, &self.node.view(), shared);
         self.node.handle(now, NodeInput::Stats(shared.stats()), &mut self.effects);
         self.news = true;
@@ -189,23 +197,38 @@ impl ControlPlane {
             // Namespaces that were removed from the file are no longer created.
             self.namespaces.retain(|namespace| config.namespaces.contains(namespace));
             self.namespaces.extend(added.cloned());
+            self.regions.reload(&self.config, &config);
             self.config = config;
             self.may_found &= !shared.is_ready();
         }
         self.compare_zone_and_weight(shared);
+        if shared.is_ready() {
+            self.declare_regions(now, endpoint);
+        }
         let may_found = self.may_found;
         // The table may have to wait for a feature.
         self.may_found &= !shared.is_ready() || self.namespaces.iter().any(|namespace| namespace.name == DEFAULT);
         if shared.is_ready() && !self.namespaces.is_empty() {
             let view = self.node.view();
-            let waits = |namespace: &Namespace| namespace.feature().is_some_and(|feature| !view.is_on(feature));
+            let lacks_feature = |namespace: &Namespace| namespace.feature().is_some_and(|feature| !view.is_on(feature));
+            let unknown_region = |namespace: &Namespace| {
+                namespace.regions().into_iter().find(|name| view.regions.get(RegionId::of(name)).is_none())
+            };
+            let waits = |namespace: &Namespace| lacks_feature(namespace) || unknown_region(namespace).is_some();
             let (waiting, ready) = std::mem::take(&mut self.namespaces).into_iter().partition::<Vec<_>, _>(waits);
             if let Some(first) = waiting.first().filter(|_| !std::mem::replace(&mut self.complained, true)) {
                 let name = &first.name;
-                tracing::warn!(
-                    name,
-                    "a namespace of the configuration waits for a feature: run `meshwork upgrade finalize`, and it is created"
-                );
+                match unknown_region(first).filter(|_| !lacks_feature(first)) {
+                    Some(region) => tracing::warn!(
+                        name,
+                        region,
+                        "a namespace of the configuration waits for a region: add a [[region]] table, or run `meshwork region add`"
+                    ),
+                    None => tracing::warn!(
+                        name,
+                        "a namespace of the configuration waits for a feature: run `meshwork upgrade finalize`, and it is created"
+                    ),
+                }
             }
             self.namespaces = waiting;
             for namespace in ready {
@@ -218,6 +241,23 @@ impl ControlPlane {
                 self.node.handle(now, NodeInput::Client { caller, admin: true, request }, &mut self.effects);
             }
         }
+    }
+
+    /// Offers the configured regions to the control plane, which replies at once.
+    fn declare_regions(&mut self, now: Now, endpoint: &Endpoint) {
+        let (node, effects) = (&mut self.node, &mut self.effects);
+        self.regions.retry(&node.view().regions.clone(), |change| {
+            if let Err(reason) = declare::check(&change, &RegionTrust::of(&endpoint.identity()), &node.view().regions) {
+                return Some(ControlReply::Refused { reason, denied: false });
+            }
+            let caller = Caller { link: LinkId::INTERNAL.0, id: DECLARE_REQUEST };
+            let request = ClientControl::RegionChange(Box::new(change));
+            node.handle(now, NodeInput::Client { caller, admin: true, request }, effects);
+            match effects.list.extract_if(.., |effect| matches!(effect, Effect::Reply(to, _) if *to == caller)).next() {
+                Some(Effect::Reply(_, reply)) => Some(reply),
+                _ => None,
+            }
+        });
     }
 
     /// Warns once if the configured zone or weight differs from the mesh's. A member keeps the values with which it
@@ -270,6 +310,13 @@ impl Worker {
             self.out.answer(caller.link, |buffer| control::encode(buffer, caller.id, &reply));
             return;
         }
+        if let (ClientControl::RegionChange(change), Some(control), true) = (&request, &self.control, admin)
+            && let Err(reason) =
+                declare::check(change, &RegionTrust::of(&self.endpoint.identity()), &control.view().regions)
+        {
+            let reply = ControlReply::Refused { reason, denied: false };
+            return self.out.answer(caller.link, |buffer| control::encode(buffer, caller.id, &reply));
+        }
         self.on_control(now, NodeInput::Client { caller, admin, request });
     }
 
@@ -301,6 +348,10 @@ impl Worker {
 
     pub(crate) fn on_report(&mut self, now: Now, report: ShardReport) {
         self.on_control(now, NodeInput::Report(report));
+    }
+
+    pub(crate) fn on_region_report(&mut self, now: Now, report: RegionReport) {
+        self.on_control(now, NodeInput::Region(report));
     }
 
     /// Passes a completed handshake with a node to the control plane, from any thread.

@@ -305,7 +305,11 @@ pub(crate) fn answer_to_hello(welcome: Welcome) -> Vec<u8> {
 pub(crate) async fn run_accept(worker_ref: WorkerRef) {
     let endpoint = worker_ref.borrow().endpoint.clone();
     while let Some(incoming) = endpoint.accept().await {
-        spawn(&worker_ref, greet(worker_ref.clone(), incoming));
+        if incoming.is_region() {
+            spawn(&worker_ref, crate::worker::regions::accept::run(worker_ref.clone(), incoming));
+        } else {
+            spawn(&worker_ref, greet(worker_ref.clone(), incoming));
+        }
     }
 }
 

@@ -10,7 +10,7 @@
 use crate::worker::links::{LinkEntry, LinkKind, Links};
 
 /// Bytes of a connection by itself: its TLS and QUIC state, our buffers and tasks. Measured: 45 to 70 KiB.
-const LINK_BYTES: u64 = 50 << 10;
+pub(crate) const LINK_BYTES: u64 = 50 << 10;
 /// Memory of the process with an empty store and no links. Measured: 14 to 18 MiB.
 const PROCESS_BYTES: u64 = 16 << 20;
 /// The process counts for at most 1/`PROCESS_SHARE` of the node's memory.
@@ -58,7 +58,9 @@ pub(crate) struct LinkBudget {
     process: u64,
     /// Bytes that other parts of this process, such as the Redis port, hold for their own clients.
     external: u64,
-    /// The two above, plus full windows and connections, as of the last `rebalance`.
+    /// Bytes of the links to other regions.
+    regions: u64,
+    /// The three above, plus full windows and connections, as of the last `rebalance`.
     fixed: u64,
     /// The flow-control window of each link, in each direction.
     window: u64,
@@ -75,6 +77,7 @@ impl LinkBudget {
             queued: 0,
             process,
             external: 0,
+            regions: 0,
             fixed: process,
             window: first_window(shard_memory).into(),
             reported: 0,
@@ -84,6 +87,11 @@ impl LinkBudget {
     /// Sets the bytes that other parts of this process hold for their clients. They count from the next `rebalance`.
     pub(crate) fn set_external_bytes(&mut self, bytes: u64) {
         self.external = bytes;
+    }
+
+    /// Sets the bytes of the links to other regions. They count from the next `rebalance`.
+    pub(crate) fn set_region_bytes(&mut self, bytes: u64) {
+        self.regions = bytes;
     }
 
     /// Updates the account with the current length of a link's queue.
@@ -155,7 +163,7 @@ impl LinkBudget {
                 self.recount(0, entry);
             }
         }
-        self.fixed = self.process + self.external + count as u64 * LINK_BYTES + full;
+        self.fixed = self.process + self.external + self.regions + count as u64 * LINK_BYTES + full;
         let now = self.fixed + self.queued as u64;
         self.report(now.max(self.reported - self.reported / 8))
     }

@@ -7,6 +7,7 @@
 //! - A request's path: `inbound` (decoding, admission), `acl`, `request_age`, the core, `outbox` (replies, peer
 //!   messages).
 //! - Links: `handshake`, `links` (the table), `link_memory` (queue limits), `coalescer` (when to flush).
+//! - Links to other meshes: `regions`.
 //! - Notifications: `watch` (changed keys), `pubsub` (channels).
 //! - Node-wide tasks, run by shard 0: `control_plane`, `discovery`, `cert_reload`.
 //! - The graceful stop: `shutdown`.
@@ -23,6 +24,7 @@ pub(crate) mod links;
 pub(crate) mod outbox;
 mod predictions;
 mod pubsub;
+pub(crate) mod regions;
 mod request_age;
 pub(crate) mod shutdown;
 mod watch;
@@ -263,6 +265,7 @@ impl Worker {
         for (target, address) in std::mem::take(&mut self.out.dials) {
             crate::worker::handshake::spawn_dial(self, worker_ref, target, address);
         }
+        regions::dial::spawn_dials(self, worker_ref);
         self.due = due.map_or(self.ticked + TICK, |due| due.min(self.ticked + TICK));
         if self.due < self.armed {
             self.rearm.notify_one();
@@ -286,6 +289,7 @@ impl Worker {
                 let shared = &self.out.shared;
                 self.out.budget.set_external_bytes(shared.pubsub.memory() + shared.change_log.memory());
             }
+            self.out.budget.set_region_bytes(self.out.regions.memory());
             let links = self.out.budget.rebalance(&mut self.out.links);
             self.shard.hold_for_links(links);
             let transfer_rate = self.out.shared.config.borrow().transfer_rate;
@@ -305,8 +309,9 @@ impl Worker {
             self.out.shared.publish_stats(self.out.shard, namespace_stats, hints, round_trips);
             self.out.shared.publish_prediction(self.out.shard, self.shard.prediction());
             self.out.shared.publish_traffic(self.out.shard, self.out.request_stats.traffic(now.mono));
+            self.publish_regions(now);
             if let Some(control) = &mut self.control {
-                control.tick(now, &self.out.shared);
+                control.tick(now, &self.out.shared, &self.endpoint);
             }
         }
     }
@@ -347,6 +352,7 @@ impl Worker {
                 self.on_view(now, view);
             }
             WorkerMessage::Report(report) => self.on_report(now, report),
+            WorkerMessage::RegionReport(report) => self.on_region_report(now, report),
             WorkerMessage::Message { to, frame } => {
                 self.out.send_to_peer(to, None, |buffer| buffer.extend_from_slice(&frame))
             }
@@ -403,6 +409,7 @@ impl Worker {
         view.members.iter().filter(|member| member.up).for_each(|member| self.out.forget_failures(member.node));
         self.out.request_stats.set_namespaces(&view.namespaces);
         self.shard.request_stats().set_namespaces(&view.namespaces);
+        self.update_regions(now, &view);
         self.shard.handle(now, ShardInput::View(view), &mut self.out);
     }
 

@@ -15,12 +15,14 @@ use crate::tier::TierOutbox;
 use crate::worker::coalescer::Coalescer;
 use crate::worker::link_memory::LinkBudget;
 use crate::worker::links::{LinkId, Links, StoppedNodes};
+use crate::worker::regions::table::RegionLinks;
 use crate::worker::watch;
 use bytes::BytesMut;
 use meshwork_core::{
     id::NodeId,
     input::{Caller, PeerShard},
     outbox::{ShardOutbox, ShardReport, StoreWrite},
+    region::RegionCommand,
     tier::TierCommand,
     time::Mono,
     wire::{
@@ -70,6 +72,7 @@ pub(crate) struct Outbox {
     pub(crate) shared: Arc<Shared>,
     pub(crate) shard: u16,
     pub(crate) links: Links,
+    pub(crate) regions: RegionLinks,
     pub(crate) budget: LinkBudget,
     pub(crate) addresses: Arc<AddressBook>,
     pub(crate) dialling: BTreeMap<DialTarget, PendingDial>,
@@ -104,6 +107,7 @@ impl Outbox {
             shared,
             shard,
             links: Links::new(shard),
+            regions: RegionLinks::new(shard, memory),
             budget: LinkBudget::new(memory, shards as u64),
             large: false,
             request_stats: RequestStats::default(),
@@ -365,6 +369,7 @@ impl Outbox {
     /// Sends this batch's output: one wake-up per link, one batch per thread, and one callback per local caller.
     pub(crate) fn flush(&mut self) {
         self.tier.flush(&self.shared);
+        self.regions.flush();
         while let Some(name) = self.touched.pop() {
             if let Some(entry) = self.links.get(name) {
                 entry.touched = false;
@@ -484,6 +489,10 @@ impl ShardOutbox for Outbox {
 
     fn tier(&mut self, command: &TierCommand<'_>) {
         self.tier.push(&self.shared, self.shard, command);
+    }
+
+    fn region(&mut self, command: &RegionCommand<'_>) {
+        self.on_region_command(command);
     }
 }
 

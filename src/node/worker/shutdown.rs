@@ -1,7 +1,8 @@
 //! Stops a node gracefully, so that clients and peers learn the outcome of every request.
 //!
 //! The steps, which take at most `node.drain` together:
-//! - The node stops coordinating, and announces that, so that other nodes take over.
+//! - The node closes the links from other regions, whose senders then move to other nodes.
+//! - It stops coordinating, and announces that, so that other nodes take over.
 //! - It rejects new requests, and answers those in flight.
 //! - The threads wait for each other, because one may still work for another's client.
 //! - Each link closes with a reason once its frames are acknowledged.
@@ -76,6 +77,7 @@ pub(crate) async fn run(worker_ref: WorkerRef, drain: Duration) -> Instant {
         return Instant::now() + STORE_WITHIN;
     }
     let until = tokio::time::Instant::now() + drain;
+    worker_ref.borrow_mut().out.regions.close_incoming(STOPPING);
     let has_live_peer = resign(&worker_ref, until).await;
     worker_ref.borrow_mut().stopping = true;
     if has_live_peer {

@@ -1,0 +1,56 @@
+//! Accepts the links that nodes of other regions open. The handshake verifies them against the regions of the view.
+
+use super::{RegionNode, RegionWelcome, read};
+use crate::shared::Shared;
+use crate::worker::{STOP_CODE, WorkerRef};
+use meshwork_transport::{Established, Incoming, LinkError};
+use std::net::SocketAddr;
+
+/// Most nodes in a welcome, which must fit a frame of the `small` stream.
+const NODES_MAX: usize = 512;
+
+/// Completes the handshake, and reads the link until it ends.
+pub(crate) async fn run(worker_ref: WorkerRef, incoming: Incoming) {
+    let address = incoming.remote_address();
+    let (window, (settings, trusts)): (_, (Vec<_>, Vec<_>)) = {
+        let regions = &worker_ref.borrow().out.regions;
+        (regions.window(), regions.trusted().unzip())
+    };
+    let established = incoming.establish_region(&trusts, window).await;
+    let (id, link, reader) = {
+        let worker = &mut *worker_ref.borrow_mut();
+        let (index, Established { link, bulk, .. }) = match established {
+            Ok(established) => established,
+            Err(LinkError::Refused(reason)) => {
+                let now = worker.shared().clocks.mono();
+                return worker.refusal_log.log(now, &reason.text, |suppressed| {
+                    tracing::warn!(%address, %reason, suppressed,
+                        "refused a node of another region: to link that region, run `meshwork region add` with its ca.pem");
+                });
+            }
+            // The dialer reports every other failure.
+            Err(error) => return tracing::debug!(%address, %error, "a link from another region was not made"),
+        };
+        if worker.shared().is_closed() {
+            return link.close(STOP_CODE, "this node is stopping");
+        }
+        let id = match worker.out.regions.open_incoming(&settings[index], &link) {
+            Ok(id) => id,
+            Err(reason) => return link.close(STOP_CODE, &reason),
+        };
+        // Fails only on a link that has ended, which its reader will find.
+        let _ = link.answer(&welcome(worker.shared(), worker.out.shard));
+        (id, link, bulk)
+    };
+    read(worker_ref, id, link, reader).await;
+}
+
+fn welcome(shared: &Shared, shard: u16) -> Vec<u8> {
+    let routing = shared.routing.load();
+    let live = routing.iter().flat_map(|routing| routing.members.values()).filter(|member| member.up);
+    let nodes = live.map(|member| RegionNode { address: member.address, shards: member.shards }).take(NODES_MAX);
+    let first = shared.addresses.advertise;
+    let address = first.port().checked_add(shard).map(|port| SocketAddr::new(first.ip(), port));
+    let welcome = RegionWelcome { address, nodes: nodes.collect() };
+    rmp_serde::to_vec_named(&welcome).expect("a welcome has no type that MessagePack lacks")
+}

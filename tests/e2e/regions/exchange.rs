@@ -1,0 +1,158 @@
+//! Linked meshes exchange their writes, notify their watchers, and keep the link when a node stops.
+
+use crate::support::{
+    forged, http,
+    mesh::{CLUSTER, CertFiles, Mesh, Plan},
+    process::Process,
+    regions,
+    resp::{self, Client},
+    wait::{LIMIT, wait_for, wait_until},
+};
+use meshwork_core::region::Region;
+use meshwork_transport::Role;
+use std::io::Write;
+
+fn planned(nodes: usize, shards: u16) -> Mesh {
+    Mesh::planned(Plan { nodes, shards, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() })
+}
+
+fn redis(mesh: &Mesh, node: usize) -> Client {
+    Client::connect(resp::port(&mesh.nodes[node]))
+}
+
+/// Repeats a command until it has exactly this answer.
+fn expect(client: &mut Client, line: &str, answer: &str) {
+    wait_for(LIMIT, &line.chars().take(60).collect::<String>(), || {
+        let got = client.ask(line);
+        if got == answer { Ok(()) } else { Err(got.chars().take(200).collect()) }
+    });
+}
+
+/// Writes until the value has arrived in the other region.
+fn crosses(from: &mut Client, to: &mut Client, key: &str, value: &str) {
+    expect(from, &format!("SET {key} {value}"), "+OK");
+    expect(to, &format!("GET {key}"), value);
+}
+
+/// Raises a counter by 1, and returns the number of attempts that may have counted.
+fn increment(client: &mut Client) -> usize {
+    (1..=10).find(|_| client.ask("INCR visits").starts_with(':')).expect("an increment")
+}
+
+#[test]
+fn two_meshes_exchange_writes_and_keep_the_link_without_the_seed() {
+    let (mut eu, mut us) = (planned(2, 2), planned(3, 1));
+    (0..2).for_each(|node| eu.launch(node));
+    (0..3).for_each(|node| us.launch(node));
+    eu.settle();
+    us.settle();
+    let (mut in_eu, mut in_us) = (redis(&eu, 1), redis(&us, 2));
+    expect(&mut in_eu, "SET before link", "+OK");
+    regions::add(&eu, Region { seeds: vec![us.nodes[0].address.to_string()], ..regions::region("us", &us) });
+    regions::add(&us, regions::region("eu", &eu));
+    regions::link_namespace(&eu, "default", &["us"]);
+    regions::link_namespace(&us, "default", &["eu"]);
+    expect(&mut in_us, "GET before", "link");
+
+    for number in 0..20 {
+        expect(&mut in_eu, &format!("SET eu-{number} {number}"), "+OK");
+        expect(&mut in_us, &format!("SET us-{number} {number}"), "+OK");
+    }
+    for number in 0..20 {
+        expect(&mut in_us, &format!("GET eu-{number}"), &number.to_string());
+        expect(&mut in_eu, &format!("GET us-{number}"), &number.to_string());
+    }
+    crosses(&mut in_eu, &mut in_us, "large", &"x".repeat(900_000));
+    in_us.ask_until("DEL eu-0", ":");
+    expect(&mut in_eu, "GET eu-0", "nil");
+
+    let attempts = increment(&mut in_eu) + increment(&mut in_us);
+    wait_for(LIMIT, "both increments in both regions", || {
+        let counts = [in_eu.ask("GET visits"), in_us.ask("GET visits")];
+        let is_sum = counts[0].parse().is_ok_and(|count: usize| (2..=attempts).contains(&count));
+        if is_sum && counts[0] == counts[1] { Ok(()) } else { Err(format!("{counts:?}")) }
+    });
+
+    for part in 0..10 {
+        let fields: Vec<_> = (0..300).map(|field| format!("f-{part}-{field} {}", "v".repeat(100))).collect();
+        in_eu.ask_until(&format!("HSET hash {}", fields.join(" ")), ":");
+    }
+    in_us.ask_until("HSET hash from us", ":");
+    expect(&mut in_us, "HLEN hash", ":3001");
+    expect(&mut in_eu, "HLEN hash", ":3001");
+
+    hears_of_imports(&us, &mut in_eu);
+    let metrics = http::get(eu.nodes[0].http, "/metrics").unwrap().1;
+    assert_eq!(metrics.lines().filter(|line| line.starts_with("meshwork_region_")).count(), 11, "{metrics}");
+    let sent = metrics.lines().find_map(|line| line.strip_prefix("meshwork_region_sent_bytes_total{region=\"us\"} "));
+    assert!(sent.is_some_and(|bytes| bytes != "0"), "{metrics}");
+    // The senders have spread over the nodes, although they know only one seed.
+    us.nodes[1..].iter().for_each(|node| drop(regions::wait_for_status(node, "eu", |link| link.imported_entries > 0)));
+
+    let mut seed = us.nodes[0].process.take().unwrap();
+    seed.signal(libc::SIGTERM);
+    assert!(seed.wait(LIMIT).success());
+    for number in 0..20 {
+        crosses(&mut in_eu, &mut in_us, &format!("later-{number}"), "yes");
+    }
+}
+
+/// A watcher, a tracking client and a blocked reader in `mesh` hear of the writes of `writer`.
+fn hears_of_imports(mesh: &Mesh, writer: &mut Client) {
+    let command = mesh.command(&mesh.seeds(), &mesh.client, &["watch", "flag", "-o", "jsonl"]);
+    let watch = Process::start("watch", command, mesh.home().join("watch.log"));
+    // A watch that has just begun may say only `reload`, so the writes are repeated.
+    let has_line = |words: &str| watch.said().lines().any(|line| line.contains("\"flag\"") && line.contains(words));
+    wait_until("the watcher to hear of a write", || writer.ask("SET flag on") == "+OK" && has_line("\"set\""));
+    writer.ask_until("DEL flag", ":");
+    wait_until("the watcher to hear of the delete", || has_line("\"deleted\""));
+
+    let (mut tracking, mut blocked) = (redis(mesh, 1), redis(mesh, 2));
+    tracking.ask("HELLO 3");
+    assert_eq!(tracking.ask("CLIENT TRACKING ON BCAST PREFIX cached"), "+OK");
+    blocked.send(&[b"BLPOP", b"jobs", b"0"]);
+    writer.ask_until("RPUSH jobs first", ":");
+    assert!(blocked.read().contains("first"));
+    let is_named = |_: &u8| writer.ask("SET cached new") == "+OK" && tracking.read().contains("cached");
+    assert!((0..10).find(is_named).is_some(), "no invalidation names the key");
+}
+
+#[test]
+fn tables_of_the_configuration_link_two_clusters_of_one_authority() {
+    let (mut eu, mut us) = (planned(1, 1), planned(1, 2));
+    us.node = CertFiles::write(&eu.pki(), "us", &forged::pair(&eu.pki(), "us", Role::Node, "*"));
+    let append = |mesh: &Mesh, text: &str| {
+        let mut file = std::fs::OpenOptions::new().append(true).open(&mesh.nodes[0].config).unwrap();
+        file.write_all(text.as_bytes()).unwrap();
+    };
+    let namespace = |region: &str| format!("[[namespace]]\nname = \"default\"\nregions = [\"{region}\"]\n");
+    let table = |name: &str, mesh: &Mesh| {
+        format!("[[region]]\nname = \"{name}\"\nseeds = [\"{}\"]\nca = {:?}\n", mesh.seeds(), mesh.node.ca)
+    };
+
+    let mut serve = us.serve(0);
+    serve.args(["--set", "cluster.name=us"]);
+    append(&us, &format!("{}{}cluster = \"{CLUSTER}\"\n", namespace("eu"), table("eu", &eu)));
+    us.launch_as(0, serve);
+    // Here the region comes with a reload, and the namespace waits for it.
+    let serve = eu.serve(0);
+    append(&eu, &namespace("us"));
+    eu.launch_as(0, serve);
+    eu.nodes[0].says(&["a namespace of the configuration waits"]);
+    append(&eu, &table("us", &us));
+    eu.nodes[0].process().signal(libc::SIGHUP);
+
+    let (mut in_eu, mut in_us) = (redis(&eu, 0), redis(&us, 0));
+    regions::wait_in_sync(&eu, "us");
+    regions::wait_in_sync(&us, "eu");
+    crosses(&mut in_eu, &mut in_us, "west", "1");
+    crosses(&mut in_us, &mut in_eu, "east", "2");
+    // A flush reaches the other region's control plane.
+    expect(&mut in_eu, "FLUSHDB", "+OK");
+    expect(&mut in_us, "EXISTS west east", ":0");
+
+    append(&eu, &table(CLUSTER, &eu));
+    let config = eu.nodes[0].config.to_str().unwrap();
+    let checked = crate::support::command::alone(eu.home(), &["config", "check", "--config", config]);
+    assert_ne!(checked.says(&["a mesh cannot link to itself"]).code(), 0);
+}
