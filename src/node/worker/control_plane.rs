@@ -80,8 +80,8 @@ pub(crate) struct ControlPlane {
     /// Configured namespaces that will be created once the node is ready.
     namespaces: Vec<Namespace>,
     regions: DeclaredRegions,
-    /// Whether the log already says that a namespace waits for a feature or a region.
-    complained: bool,
+    /// The last logged reason why a namespace waits: a missing region, or else a feature.
+    complained: Option<Option<String>>,
     /// Whether the configured zone and weight were compared with those in the mesh.
     compared: bool,
     /// The node started without stored state, so it may be a founder that must apply the table `default`.
@@ -159,7 +159,7 @@ impl ControlPlane {
             namespaces: config.namespaces.clone(),
             regions: DeclaredRegions::new(&config),
             config,
-            complained: false,
+            complained: None,
             compared: false,
             stored: (sender, Some(receiver)),
         }
@@ -216,9 +216,12 @@ impl ControlPlane {
             };
             let waits = |namespace: &Namespace| lacks_feature(namespace) || unknown_region(namespace).is_some();
             let (waiting, ready) = std::mem::take(&mut self.namespaces).into_iter().partition::<Vec<_>, _>(waits);
-            if let Some(first) = waiting.first().filter(|_| !std::mem::replace(&mut self.complained, true)) {
+            if let Some(first) = waiting.first()
+                && let region = unknown_region(first).filter(|_| !lacks_feature(first))
+                && self.complained.replace(region.clone()).as_ref() != Some(&region)
+            {
                 let name = &first.name;
-                match unknown_region(first).filter(|_| !lacks_feature(first)) {
+                match region {
                     Some(region) => tracing::warn!(
                         name,
                         region,

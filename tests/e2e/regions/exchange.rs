@@ -121,6 +121,7 @@ fn hears_of_imports(mesh: &Mesh, writer: &mut Client) {
 fn tables_of_the_configuration_link_two_clusters_of_one_authority() {
     let (mut eu, mut us) = (planned(1, 1), planned(1, 2));
     us.node = CertFiles::write(&eu.pki(), "us", &forged::pair(&eu.pki(), "us", Role::Node, "*"));
+    us.admin = CertFiles::write(&eu.pki(), "us-admin", &forged::pair(&eu.pki(), "us", Role::Admin, "ops"));
     let append = |mesh: &Mesh, text: &str| {
         let mut file = std::fs::OpenOptions::new().append(true).open(&mesh.nodes[0].config).unwrap();
         file.write_all(text.as_bytes()).unwrap();
@@ -138,7 +139,10 @@ fn tables_of_the_configuration_link_two_clusters_of_one_authority() {
     let serve = eu.serve(0);
     append(&eu, &namespace("us"));
     eu.launch_as(0, serve);
-    eu.nodes[0].says(&["a namespace of the configuration waits"]);
+    us.nodes[0].says(&["a region of the configuration waits", "upgrade finalize"]);
+    regions::finalize(&us);
+    regions::finalize(&eu);
+    eu.nodes[0].says(&["a namespace of the configuration waits for a region"]);
     append(&eu, &table("us", &us));
     eu.nodes[0].process().signal(libc::SIGHUP);
 

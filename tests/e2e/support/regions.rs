@@ -10,7 +10,7 @@ use super::{
 use meshwork_core::{
     namespace::Namespace,
     region::{LinkState, Region, RegionChange, RegionStatus},
-    wire::control::{ClientControl, ControlReply},
+    wire::control::{ClientControl, ControlReply, LayoutChange},
 };
 
 /// `mesh` as the region `name`, with all its nodes as seeds.
@@ -38,8 +38,14 @@ pub(crate) fn adding(region: Region) -> ClientControl {
     ClientControl::RegionChange(Box::new(RegionChange::Add { region, accept_old_data: false }))
 }
 
-/// Adds a region to `mesh`, as soon as that uses the feature.
+/// Turns on the features of a new mesh, which would otherwise wait a minute.
+pub(crate) fn finalize(mesh: &Mesh) {
+    wait_for(LIMIT, "the features", || control(mesh, &ClientControl::Change(LayoutChange::Finalize)));
+}
+
+/// Adds a region to `mesh`.
 pub(crate) fn add(mesh: &Mesh, region: Region) {
+    finalize(mesh);
     let message = adding(region);
     wait_for(LIMIT, "the region to be added", || control(mesh, &message));
 }
