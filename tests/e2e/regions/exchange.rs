@@ -10,7 +10,7 @@ use crate::support::{
 };
 use meshwork_core::region::Region;
 use meshwork_transport::Role;
-use std::io::Write;
+use std::{io::Write, net::UdpSocket};
 
 fn planned(nodes: usize, shards: u16) -> Mesh {
     Mesh::planned(Plan { nodes, shards, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() })
@@ -135,19 +135,23 @@ fn tables_of_the_configuration_link_two_clusters_of_one_authority() {
     serve.args(["--set", "cluster.name=us"]);
     append(&us, &format!("{}{}cluster = \"{CLUSTER}\"\n", namespace("eu"), table("eu", &eu)));
     us.launch_as(0, serve);
-    // Here the region comes with a reload, and the namespace waits for it.
-    let serve = eu.serve(0);
-    append(&eu, &namespace("us"));
+    // The first table of eu has a wrong seed.
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (serve, wrong) = (eu.serve(0), silent.local_addr().unwrap().to_string());
+    append(&eu, &(namespace("us") + &table("us", &us).replace(&us.seeds(), &wrong)));
+    append(&eu, "[[namespace]]\nname = \"later\"\nregions = [\"ap\"]\n");
     eu.launch_as(0, serve);
-    us.nodes[0].says(&["a region of the configuration waits", "upgrade finalize"]);
-    regions::finalize(&us);
-    regions::finalize(&eu);
-    eu.nodes[0].says(&["a namespace of the configuration waits for a region"]);
-    append(&eu, &table("us", &us));
+    for mesh in [&eu, &us] {
+        mesh.nodes[0].says(&["a region of the configuration waits", "upgrade finalize"]);
+        regions::finalize(mesh);
+    }
+    eu.nodes[0].says(&["a namespace of the configuration waits for a region", "later"]);
+    regions::wait_for_status(&eu.nodes[0], "us", |link| !link.namespaces.is_empty());
+    let corrected = std::fs::read_to_string(&eu.nodes[0].config).unwrap().replace(&wrong, &us.seeds());
+    std::fs::write(&eu.nodes[0].config, corrected).unwrap();
     eu.nodes[0].process().signal(libc::SIGHUP);
 
     let (mut in_eu, mut in_us) = (redis(&eu, 0), redis(&us, 0));
-    regions::wait_in_sync(&eu, "us");
     regions::wait_in_sync(&us, "eu");
     crosses(&mut in_eu, &mut in_us, "west", "1");
     crosses(&mut in_us, &mut in_eu, "east", "2");
