@@ -87,7 +87,8 @@ fn two_meshes_exchange_writes_and_keep_the_link_without_the_seed() {
     let sent = metrics.lines().find_map(|line| line.strip_prefix("meshwork_region_sent_bytes_total{region=\"us\"} "));
     assert!(sent.is_some_and(|bytes| bytes != "0"), "{metrics}");
     // The senders have spread over the nodes, although they know only one seed.
-    us.nodes[1..].iter().for_each(|node| drop(regions::wait_for_status(node, "eu", |link| link.imported_entries > 0)));
+    let has_imported = |node| regions::status(node, "eu").is_ok_and(|link| link.imported_entries > 0);
+    wait_until("imports at another node", || us.nodes[1..].iter().any(has_imported));
 
     let mut seed = us.nodes[0].process.take().unwrap();
     seed.signal(libc::SIGTERM);
@@ -156,7 +157,7 @@ fn tables_of_the_configuration_link_two_clusters_of_one_authority() {
     crosses(&mut in_eu, &mut in_us, "west", "1");
     crosses(&mut in_us, &mut in_eu, "east", "2");
     // A flush reaches the other region's control plane.
-    expect(&mut in_eu, "FLUSHDB", "+OK");
+    eu.admin(&["namespace", "flush", "default", "--yes"]).done();
     expect(&mut in_us, "EXISTS west east", ":0");
 
     append(&eu, &table(CLUSTER, &eu));

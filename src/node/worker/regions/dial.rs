@@ -99,7 +99,8 @@ impl Dial<'_> {
         let seeds = discovery::to_dial(seeds, self.listen);
         let learned = self.plan.learned.iter().map(|node| node.address).filter(|address| !seeds.contains(address));
         let learned: Vec<_> = learned.collect();
-        let addresses = rotated(&seeds, self.plan.rotation).chain(rotated(&learned, self.plan.rotation));
+        let first = self.plan.rotation + self.plan.failures as usize;
+        let addresses = rotated(&seeds, first).chain(rotated(&learned, first));
         let (address, first) = self.first_answer(addresses.collect(), unresolved).await?;
         // A welcome that this version cannot read only costs the spreading.
         let welcome: RegionWelcome = rmp_serde::from_slice(&first.hello).unwrap_or_default();

@@ -41,7 +41,7 @@ pub(super) struct DialPlan {
     pub(super) settings: Rc<RegionSettings>,
     /// The nodes that the region named in the last handshake.
     pub(super) learned: Vec<RegionNode>,
-    /// Selects the node. It differs between the shards of this mesh, and rises with each dial.
+    /// Selects the node. It differs between the shards of this mesh, and rises with each opened link.
     pub(super) rotation: usize,
     /// Dials since the region's last answer.
     pub(super) failures: u32,
@@ -80,7 +80,8 @@ struct LinkedRegion {
     outgoing: Outgoing,
     /// The serial number of the current dial, and of its link.
     serial: u64,
-    dials: usize,
+    /// Outgoing links so far.
+    opened: usize,
     failures: u32,
     learned: Vec<RegionNode>,
     error: Option<String>,
@@ -95,7 +96,7 @@ impl LinkedRegion {
             settings: Rc::new(RegionSettings { id, region: region.clone(), trust }),
             outgoing: Outgoing::Idle,
             serial: 0,
-            dials: 0,
+            opened: 0,
             failures: 0,
             learned: Vec::new(),
             error: None,
@@ -193,11 +194,10 @@ impl RegionLinks {
                 id: RegionLinkId { region, serial: known.serial, is_outgoing: true },
                 settings: known.settings.clone(),
                 learned: known.learned.clone(),
-                rotation: self.position + usize::from(self.shard) + known.dials,
+                rotation: self.position + usize::from(self.shard) + known.opened,
                 failures: known.failures,
                 window: self.window,
             });
-            known.dials += 1;
             known.failures = known.failures.saturating_add(1);
         }
         match &mut known.outgoing {
@@ -249,7 +249,7 @@ impl RegionLinks {
         if !learned.is_empty() {
             known.learned = learned;
         }
-        known.error = None;
+        (known.error, known.opened) = (None, known.opened + 1);
     }
 
     /// Enters a link whose peer was verified with `settings`.
