@@ -157,7 +157,7 @@ fn tables_of_the_configuration_link_two_clusters_of_one_authority() {
     crosses(&mut in_eu, &mut in_us, "west", "1");
     crosses(&mut in_us, &mut in_eu, "east", "2");
     // A flush reaches the other region's control plane.
-    eu.admin(&["namespace", "flush", "default", "--yes"]).done();
+    eu.admin(&["namespace", "flush", "default"]).done();
     expect(&mut in_us, "EXISTS west east", ":0");
 
     append(&eu, &table(CLUSTER, &eu));

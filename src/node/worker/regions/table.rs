@@ -1,7 +1,7 @@
 //! The region links of one thread: one outgoing link to each region, and the incoming ones.
 //!
 //! A link ends when its region is removed or gets other settings. Incoming links also end when this node cannot import.
-//! A task whose link is no longer in this table has no effect on the shard.
+//! The task of a removed link has no effect on the shard.
 
 use super::{RegionLinkId, RegionNode};
 use crate::worker::link_memory::{self, LINK_BYTES};
@@ -252,7 +252,7 @@ impl RegionLinks {
         (known.error, known.opened) = (None, known.opened + 1);
     }
 
-    /// Enters a link whose peer was verified with `settings`.
+    /// Enters an incoming link. The handshake has verified its peer with `settings`.
     ///
     /// # Errors
     /// The reason for the peer.
@@ -314,7 +314,7 @@ impl RegionLinks {
         self.regions.get(&region).map(|known| known.settings.region.name.as_str())
     }
 
-    /// The regions whose authorities this node can read.
+    /// The regions with readable authorities.
     pub(super) fn trusted(&self) -> impl Iterator<Item = (Rc<RegionSettings>, RegionTrust)> {
         self.regions.values().filter_map(|known| Some((known.settings.clone(), known.settings.trust.clone().ok()?)))
     }
