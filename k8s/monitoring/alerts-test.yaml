@@ -287,3 +287,19 @@ tests:
             exp_annotations:
               summary: "b stores no writes, so namespaces with ack = log or fsync lack its vote"
               action: "Free space on its disk, or repair the disk; the node tries again by itself."
+
+  - name: one region is cut off, and another lags for a minute
+    interval: 1m
+    input_series:
+      - {series: 'meshwork_region_lag_seconds{job="meshwork", instance="a", region="ap"}', values: '0+60x10'}
+      - {series: 'meshwork_region_lag_seconds{job="meshwork", instance="b", region="ap"}', values: '0+30x10'}
+      - {series: 'meshwork_region_lag_seconds{job="meshwork", instance="a", region="us"}', values: '0.1x3 90 0.1x6'}
+    alert_rule_test:
+      - {alertname: MeshworkRegionLags, eval_time: 2m}
+      - alertname: MeshworkRegionLags
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {job: meshwork, region: ap, severity: warning}
+            exp_annotations:
+              summary: "The region ap lags behind meshwork by 4m 0s"
+              action: "Run `meshwork check`: it names the fault of the link. If the region is lost, run `meshwork region remove NAME`."

@@ -210,3 +210,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} stores no writes, so namespaces with ack = log or fsync lack its vote"
           action: "Free space on its disk, or repair the disk; the node tries again by itself."
+
+  - name: meshwork-regions
+    rules:
+      # A rolling restart of the other region delays deletes for as long as one of its nodes is down.
+      - alert: MeshworkRegionLags
+        expr: max by (job, region) (meshwork_region_lag_seconds) >= 60
+        for: 2m
+        labels:
+          severity: warning
+          namespace: *kubernetes_namespace
+        annotations:
+          summary: "The region {{ $labels.region }} lags behind {{ $labels.job }} by {{ $value | humanizeDuration }}"
+          action: "Run `meshwork check`: it names the fault of the link. If the region is lost, run `meshwork region remove NAME`."

@@ -5,7 +5,7 @@
 //!
 //! - [`http`]: the HTTP API, which also serves the console in `console/`.
 //! - [`monitor`]: health checks, rates, hints, and the replicas of a key. [`backup`]: reads a namespace into a file.
-//! - [`manage`]: changes to nodes, the layout and namespaces, and upgrades.
+//! - [`manage`]: changes to nodes, the layout, namespaces and regions, and upgrades.
 //! - [`rpc`] queries any node, and [`members`] queries every member. [`units`] and [`value_json`] parse and format.
 //!
 //! Terminal output and exit codes belong to the command line, and `/metrics` belongs to the node.

@@ -3,7 +3,7 @@
 //! Each command opens its own client. Only the context is kept between commands.
 
 use crate::args::ClientArgs;
-use crate::context;
+use crate::context::{self, Context};
 use crate::error::{Exit, Failure};
 use meshwork_client::{Builder, ClientControl, ControlReply, Error, ErrorKind, LocalLink, Mesh, Profile, Tls, Zone};
 use std::{
@@ -26,8 +26,12 @@ pub(crate) struct Connector {
 
 impl Connector {
     /// For the mesh that `args` name. `--deadline` overrides the deadline and the retries of `profile`.
-    pub(crate) fn new(args: &ClientArgs, mut profile: Profile) -> Result<Self, Failure> {
-        let context = context::resolve(args)?;
+    pub(crate) fn new(args: &ClientArgs, profile: Profile) -> Result<Self, Failure> {
+        Ok(Self::to(context::resolve(args)?, args, profile))
+    }
+
+    /// For the mesh of `context`, with the deadline and the zone of `args`.
+    pub(crate) fn to(context: Context, args: &ClientArgs, mut profile: Profile) -> Self {
         if let Some(deadline) = args.deadline {
             profile = profile.deadline(deadline).retries(u32::MAX);
         }
@@ -35,7 +39,7 @@ impl Connector {
         if let Some(zone) = &args.zone {
             builder = builder.zone(Zone::named(zone));
         }
-        Ok(Self { builder, profile, deadline: args.deadline })
+        Self { builder, profile, deadline: args.deadline }
     }
 
     /// For a node in this process.

@@ -5,7 +5,8 @@
 //!
 //! `dev` writes the context `dev`, and makes it current if no other context is. On exit it removes that context, unless
 //! a later `dev` has overwritten it. It restores the context of an earlier `dev` that still runs. `dev -- COMMAND` does
-//! not need a context, so it never overwrites that of a running `dev`.
+//! not need a context, so it never overwrites that of a running `dev`. With `--regions`, the same holds for the context
+//! of each region, such as `dev-us`.
 
 use crate::args::ClientArgs;
 use crate::error::{Exit, Failure};
@@ -101,8 +102,14 @@ pub(crate) fn known_path() -> Result<PathBuf, Failure> {
 
 /// The mesh that `args` name: each value from its flag or variable, else from the context.
 pub(crate) fn resolve(args: &ClientArgs) -> Result<Context, Failure> {
+    resolve_with(args, ["--seeds", "--ca"])
+}
+
+/// As `resolve`, for a command that has other names for the flags `--seeds` and `--ca`.
+pub(crate) fn resolve_with(args: &ClientArgs, [seeds, ca]: [&'static str; 2]) -> Result<Context, Failure> {
+    let renamed = |text: &str| text.replace("--seeds", seeds).replace("--ca", ca);
     let words = || std::env::args_os().take_while(|word| word != "--");
-    let is_given = |flag: &str| words().any(|word| word.to_string_lossy().split('=').next() == Some(flag));
+    let is_given = |flag: &str| words().any(|word| word.to_string_lossy().split('=').next() == Some(&renamed(flag)));
     let mut args = args.clone();
     // Inside `dev -- COMMAND`, the name `dev` means that command's mesh while the variables still point to it. The file
     // may hold the context of another `dev`.
@@ -113,8 +120,27 @@ pub(crate) fn resolve(args: &ClientArgs) -> Result<Context, Failure> {
     if let (false, Some(ca), Some(cert), Some(key)) = (args.seeds.is_empty(), &args.ca, &args.cert, &args.key) {
         return Ok(Context { seeds: args.seeds.clone(), ca: ca.clone(), cert: cert.clone(), key: key.clone() });
     }
-    let contexts = path().map(|path| Contexts::load(&path)).transpose()?.unwrap_or_default();
-    choose(args, &contexts)
+    let mut contexts = path().map(|path| Contexts::load(&path)).transpose()?.unwrap_or_default();
+    contexts.contexts.extend(args.context.as_ref().and_then(|name| Some((name.clone(), of_dev_region(name)?))));
+    choose(args, &contexts).map_err(|failure| Failure {
+        what: renamed(&failure.what),
+        next: failure.next.as_deref().map(renamed),
+        ..failure
+    })
+}
+
+/// Inside `dev --regions 2 -- COMMAND`, a context such as `dev-us` means that command's region, whatever the file has.
+fn of_dev_region(name: &str) -> Option<Context> {
+    std::env::var_os(INSIDE_DEV)?;
+    let region = name.strip_prefix(DEV)?.strip_prefix('-')?;
+    let read = |setting: &str| std::env::var_os(region_variable(region, setting));
+    let seeds = read("SEEDS")?.to_str()?.split(',').map(str::to_owned).collect();
+    Some(Context { seeds, ca: read("CA")?.into(), cert: read("CERT")?.into(), key: read("KEY")?.into() })
+}
+
+/// The variable in which `dev` passes a setting of a region to its command, such as `MESHWORK_US_SEEDS`.
+pub(crate) fn region_variable(region: &str, setting: &str) -> String {
+    format!("MESHWORK_{}_{setting}", region.to_uppercase())
 }
 
 /// A context that is named on the command line takes precedence over the variables, which may name another mesh.
@@ -163,6 +189,7 @@ fn choose(args: &ClientArgs, contexts: &Contexts) -> Result<Context, Failure> {
 /// The context of a running `dev`. Dropping it removes the context from the file.
 pub(crate) struct DevContext {
     path: PathBuf,
+    name: String,
     context: Context,
     /// The context of an earlier `dev`, written back when this one stops.
     before: Option<Context>,
@@ -175,33 +202,33 @@ pub(crate) const DEV: &str = "dev";
 /// The variable that `dev` sets for its command: the seeds of its mesh.
 pub(crate) const INSIDE_DEV: &str = "MESHWORK_DEV";
 
-/// Writes the context `dev`. Returns `None` if there is no home directory, or if `yields` is set and another running
+/// Writes a context of `dev`. Returns `None` if there is no home directory, or if `yields` is set and another running
 /// `dev` has the context.
-pub(crate) fn write_dev_context(context: Context, yields: bool) -> Result<Option<DevContext>, Failure> {
+pub(crate) fn write_dev_context(name: &str, context: Context, yields: bool) -> Result<Option<DevContext>, Failure> {
     let Some(path) = path() else { return Ok(None) };
-    if yields && Contexts::load(&path)?.contexts.get(DEV).is_some_and(|other| other.runs_beside(&context)) {
+    if yields && Contexts::load(&path)?.contexts.get(name).is_some_and(|other| other.runs_beside(&context)) {
         return Ok(None);
     }
-    write_dev_context_at(path, context).map(Some)
+    write_dev_context_at(path, name, context).map(Some)
 }
 
-fn write_dev_context_at(path: PathBuf, context: Context) -> Result<DevContext, Failure> {
+fn write_dev_context_at(path: PathBuf, name: &str, context: Context) -> Result<DevContext, Failure> {
     let mut contexts = Contexts::load(&path)?;
-    let before = contexts.contexts.insert(DEV.to_owned(), context.clone());
-    let current = contexts.current.get_or_insert_with(|| DEV.to_owned()) == DEV;
+    let before = contexts.contexts.insert(name.to_owned(), context.clone());
+    let current = name == DEV && contexts.current.get_or_insert_with(|| DEV.to_owned()) == DEV;
     contexts.store(&path)?;
-    Ok(DevContext { path, context, before, current })
+    Ok(DevContext { path, name: name.to_owned(), context, before, current })
 }
 
 impl Drop for DevContext {
     fn drop(&mut self) {
         // Best effort: a stale context only causes a clear connection error.
         let Ok(mut contexts) = Contexts::load(&self.path) else { return };
-        if contexts.contexts.get(DEV) == Some(&self.context) {
-            contexts.contexts.remove(DEV);
+        if contexts.contexts.get(&self.name) == Some(&self.context) {
+            contexts.contexts.remove(&self.name);
             match self.before.take().filter(|before| before.runs_beside(&self.context)) {
-                Some(before) => drop(contexts.contexts.insert(DEV.to_owned(), before)),
-                None => contexts.current = contexts.current.filter(|current| current != DEV),
+                Some(before) => drop(contexts.contexts.insert(self.name.clone(), before)),
+                None => contexts.current = contexts.current.filter(|current| *current != self.name),
             }
             let _ = contexts.store(&self.path);
         }
@@ -251,9 +278,9 @@ mod tests {
     fn a_lent_context_is_taken_away_again_and_a_users_choice_stays() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("meshwork").join("contexts.toml");
-        let dev_context = write_dev_context_at(path.clone(), context("a:1")).unwrap();
+        let dev_context = write_dev_context_at(path.clone(), DEV, context("a:1")).unwrap();
         assert!(dev_context.current);
-        let later = write_dev_context_at(path.clone(), context("a:2")).unwrap();
+        let later = write_dev_context_at(path.clone(), DEV, context("a:2")).unwrap();
         drop(dev_context);
         assert_eq!(Contexts::load(&path).unwrap().contexts[DEV], context("a:2"), "a later dev's context stays");
         drop(later);
@@ -261,21 +288,21 @@ mod tests {
 
         let mut alive = context("a:3");
         alive.ca = directory.path().to_owned();
-        let first = write_dev_context_at(path.clone(), alive.clone()).unwrap();
-        drop(write_dev_context_at(path.clone(), context("a:4")).unwrap());
+        let first = write_dev_context_at(path.clone(), DEV, alive.clone()).unwrap();
+        drop(write_dev_context_at(path.clone(), DEV, context("a:4")).unwrap());
         assert_eq!(Contexts::load(&path).unwrap().contexts[DEV], alive, "the first goes on, and has its context back");
         drop(first);
 
         let port = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let killed = Context { seeds: vec![port.to_string()], ..alive };
-        std::mem::forget(write_dev_context_at(path.clone(), killed).unwrap());
-        drop(write_dev_context_at(path.clone(), context("a:5")).unwrap());
+        std::mem::forget(write_dev_context_at(path.clone(), DEV, killed).unwrap());
+        drop(write_dev_context_at(path.clone(), DEV, context("a:5")).unwrap());
         assert_eq!(Contexts::load(&path).unwrap(), Contexts::default(), "a killed one does not come back");
 
         let mine =
             Contexts { current: Some("prod".into()), contexts: BTreeMap::from([("prod".into(), context("p:1"))]) };
         mine.store(&path).unwrap();
-        let dev_context = write_dev_context_at(path.clone(), context("a:1")).unwrap();
+        let dev_context = write_dev_context_at(path.clone(), DEV, context("a:1")).unwrap();
         assert!(!dev_context.current, "the user's choice is not overridden");
         drop(dev_context);
         assert_eq!(Contexts::load(&path).unwrap(), mine);

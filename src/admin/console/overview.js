@@ -5,6 +5,7 @@ import { figures } from "./figures.js";
 import { current, health, used } from "./member.js";
 import { h, icon, panel, prose, show, table } from "./page.js";
 import { predictions } from "./predictions.js";
+import { regions } from "./regions.js";
 import { bytes, count, percent, some, span } from "./words.js";
 
 export const title = "Overview";
@@ -60,7 +61,7 @@ export function view() {
     show(rest,
       h("div", { class: "columns" }, rollout(mesh), layout(mesh)),
       panel("Nodes", h("span", { class: "muted small" }, some(nodes.length, "node")), table("Nodes", columns, nodes.map(row))),
-      predictions(mesh));
+      regions(mesh), predictions(mesh));
   };
   return { element: h("div", { class: "view" }, top, figureRow, rest), update };
 }

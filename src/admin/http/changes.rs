@@ -5,6 +5,7 @@ use super::params::{self, KeyPath};
 use super::problem::Problem;
 use crate::manage::changes::{self, ChangeRequest, Changed, Prepared};
 use crate::manage::namespaces::{self, Emptied, Emptying};
+use crate::manage::regions::{self, FlushedRegions};
 use crate::manage::settings;
 use crate::manage::upgrade::Upgrade;
 use crate::{Error, rpc};
@@ -26,7 +27,7 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(10);
 
 type ChangeResponse = Result<Json<Changed>, Problem>;
 
-fn is_dry(uri: &Uri) -> Result<bool, Problem> {
+pub(super) fn is_dry(uri: &Uri) -> Result<bool, Problem> {
     params::flag(uri, "dry_run")
 }
 
@@ -130,7 +131,7 @@ fn new_namespace(name: &str, body: &[u8]) -> Result<(Namespace, bool), Problem> 
     Ok((namespace.normalized(), says_copies))
 }
 
-fn whole(body: Result<Bytes, BytesRejection>) -> Result<Bytes, Problem> {
+pub(super) fn whole(body: Result<Bytes, BytesRejection>) -> Result<Bytes, Problem> {
     body.map_err(|error| {
         let next = "send the settings alone, in a few lines";
         let what = format!("the settings arrived incomplete: {}", error.body_text());
@@ -204,6 +205,8 @@ pub(super) struct EmptiedView {
     change: Changed,
     #[serde(flatten)]
     applied: Option<Emptied>,
+    #[serde(flatten)]
+    regions: Option<FlushedRegions>,
 }
 
 pub(super) async fn flush(State(api): State<Api>, uri: Uri, target: KeyPath) -> Result<Json<EmptiedView>, Problem> {
@@ -218,7 +221,12 @@ async fn empty(api: &Api, uri: &Uri, name: &str, how: Emptying) -> Result<Json<E
     let (dry_run, mesh) = (is_dry(uri)?, api.mesh()?);
     let effect = namespaces::effect_of_emptying(&mesh, name, how).await?;
     let applied = if dry_run { None } else { Some(namespaces::empty(&mesh, name, how, APPLIED_WITHIN).await?) };
-    Ok(Json(EmptiedView { change: Changed { changed: !dry_run, dry_run, effect, warnings: Vec::new() }, applied }))
+    let regions = match &applied {
+        Some(flushed) if how == Emptying::Flush => regions::until_flushed(&mesh, flushed).await,
+        Some(_) | None => None,
+    };
+    let warnings = regions.iter().filter_map(FlushedRegions::warning).collect();
+    Ok(Json(EmptiedView { change: Changed { changed: !dry_run, dry_run, effect, warnings }, applied, regions }))
 }
 
 #[cfg(test)]

@@ -38,6 +38,7 @@ const FILES: &[(&str, &str)] = files![
     "page.js",
     "plot.js",
     "predictions.js",
+    "regions.js",
     "ring.js",
     "traffic.js",
     "words.js",

@@ -252,6 +252,7 @@ fn overview(api: &Api, snapshot: &MeshSnapshot) -> Value {
         "plan": snapshot.plan,
         "upgrade": first.upgrade,
         "predictions": predictions::of(&snapshot.mesh_status.asked),
+        "regions": snapshot.regions,
         "nodes": views(api.observer(), snapshot),
         "namespaces": snapshot.namespaces.iter().map(namespaces::object).collect::<Vec<_>>(),
     })

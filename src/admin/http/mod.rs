@@ -4,7 +4,7 @@
 //! with the first request, so an unused API costs nothing.
 //!
 //! - `routes` is the table of routes and their rights; `openapi` generates the OpenAPI document from it.
-//! - `mesh`, `changes`, `keys`, `listing` and `streams` are the handlers; `console` serves the console's files.
+//! - `mesh`, `changes`, `regions`, `keys`, `listing` and `streams` are the handlers; `console` serves the console.
 //! - `observer` polls the members, `history` keeps 15 minutes of rates, and `event_log` records changes.
 //! - `middleware` authorizes and audits requests, and `problem` formats errors.
 //! - `params` parses URLs, and `conditions` the headers of conditional requests.
@@ -22,6 +22,7 @@ mod observer;
 mod openapi;
 mod params;
 mod problem;
+mod regions;
 mod routes;
 mod streams;
 

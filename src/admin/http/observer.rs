@@ -10,6 +10,7 @@ use crate::manage::namespaces;
 use crate::monitor::check::{self, CheckReport};
 use crate::monitor::findings::MeshStatus;
 use crate::monitor::rates::Point;
+use crate::monitor::regions::{self, Link};
 use crate::monitor::rollout::{self, Rollout};
 use crate::{Error, rpc};
 use meshwork_client::{Mesh, NodeStatus};
@@ -36,6 +37,7 @@ pub(super) struct MeshSnapshot {
     pub(super) rollout: Rollout,
     pub(super) plan: Plan,
     pub(super) namespaces: Vec<Namespace>,
+    pub(super) regions: Vec<Link>,
 }
 
 /// Identifies a finding by its rule and its nodes. Its text may contain numbers that change.
@@ -81,11 +83,20 @@ impl Observer {
         let mesh_status = check::collect(mesh).await?;
         let (plan, namespaces) = (rpc::plan(mesh).await?, namespaces::all(mesh).await?);
         self.note(Some(&namespaces));
-        let checked = check::judge(&mesh_status);
+        let checked = check::judge_with_namespaces(mesh, &mesh_status, &namespaces).await;
+        let regions = regions::of_reports(mesh, &mesh_status.asked).await?;
         let since = self.since(&checked, mesh_status.now);
         let rollout = rollout::of(&mesh_status, &namespaces);
-        let snapshot =
-            Arc::new(MeshSnapshot { taken: Instant::now(), mesh_status, checked, since, rollout, plan, namespaces });
+        let snapshot = Arc::new(MeshSnapshot {
+            taken: Instant::now(),
+            mesh_status,
+            checked,
+            since,
+            rollout,
+            plan,
+            namespaces,
+            regions,
+        });
         *last = Some(snapshot.clone());
         Ok(snapshot)
     }

@@ -2,6 +2,7 @@
 //! from the types of the responses; `core_schemas` has the exceptions.
 
 use super::problem::ProblemBody;
+use super::regions::NewRegion;
 use super::routes::{
     EVENTS, IF_CHANGED, IF_MATCH, KEY, LOCAL_PATHS, Parameter, ParameterType, QUORUM_HEADERS, ROUTES, RequestBody,
     Route, WATCH,
@@ -57,7 +58,7 @@ const FAILURES: [Failure; 15] = [
     failure(403, "Denied", "The caller lacks the right, or a page of another origin asks for a change", |route| {
         route.right.is_some()
     }),
-    failure(404, "NotFound", "There is no such node, namespace or key, or no layout yet", |route| {
+    failure(404, "NotFound", "There is no such node, region, namespace or key, or no layout yet", |route| {
         asks_mesh(route) && (names_any(route) || route.path == "/v1/ring")
     }),
     failure(
@@ -194,6 +195,10 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
         RequestBody::Settings => {
             let content = json!({ "application/json": { "schema": schemas.subschema_for::<Settings>() } });
             operation["requestBody"] = json!({ "required": false, "content": content });
+        }
+        RequestBody::Region => {
+            let content = json!({ "application/json": { "schema": schemas.subschema_for::<NewRegion>() } });
+            operation["requestBody"] = json!({ "required": true, "content": content });
         }
         RequestBody::Value => {
             operation["requestBody"] = json!({ "required": true, "content": bytes() });

@@ -37,6 +37,11 @@ pub(super) fn node(uri: &Uri) -> Result<String, Problem> {
     text(decode(uri.path().split('/').nth(3).unwrap_or_default(), false))
 }
 
+/// The region that `/v1/regions/{region}` names.
+pub(super) fn region(uri: &Uri) -> Result<String, Problem> {
+    node(uri)
+}
+
 /// Names must be UTF-8.
 fn text(bytes: Vec<u8>) -> Result<String, Problem> {
     String::from_utf8(bytes).map_err(|_| Problem::invalid("the name is not UTF-8", "percent-encode its UTF-8 bytes"))

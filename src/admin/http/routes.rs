@@ -1,11 +1,12 @@
 //! The table of all routes: path, right, parameters, answer. The router and the OpenAPI document are both made from it,
 //! so they list the same routes.
 
-use super::{Api, changes, console, keys, listing, mesh, middleware, openapi, streams};
+use super::{Api, changes, console, keys, listing, mesh, middleware, openapi, regions, streams};
 use crate::core_schemas::{Namespace, Owners, Plan};
 use crate::manage::{changes::Changed, upgrade::Upgrade};
 use crate::monitor::{
-    check::CheckReport, explain::KeyReport, hints::Hints, network::Network, ring::Ring, rollout::Rollout,
+    check::CheckReport, explain::KeyReport, hints::Hints, network::Network, regions::Regions, ring::Ring,
+    rollout::Rollout,
 };
 use ParameterType::{Boolean, Duration, Integer, Number, Text};
 use axum::{
@@ -24,6 +25,8 @@ pub(super) enum RequestBody {
     Nothing,
     /// Settings as JSON.
     Settings,
+    /// A region as JSON.
+    Region,
     /// Bytes.
     Value,
 }
@@ -190,6 +193,9 @@ pub(super) const ROUTES: &[Route] = &[
         json::<Upgrade>(),
         || get(mesh::upgrade),
     ),
+    report("/v1/regions", "State, lag and backlog of the links to other regions", json::<Regions>(), || {
+        get(regions::status)
+    }),
     report("/v1/hints", "Writes that wait for nodes which were away", json::<Hints>(), || get(mesh::hints)),
     Route {
         query: &[optional("after", Number, "only rates after this time, seconds since 1970")],
@@ -293,6 +299,26 @@ pub(super) const ROUTES: &[Route] = &[
         "Finish a change of layouts without the nodes that are down",
         &[required("accept_data_loss", Boolean, "true: accept that data which only they have is lost"), DRY],
         || post(changes::skip_dead),
+    ),
+    Route {
+        body: RequestBody::Region,
+        ..change(
+            "put",
+            "/v1/regions/{region}",
+            "Link another region, or change its seeds or authority; it also needs the right data",
+            &[
+                DRY,
+                optional("accept_old_data", Boolean, "true: accept a removed region, although deleted keys can return"),
+            ],
+            || put(regions::add),
+        )
+    },
+    change(
+        "delete",
+        "/v1/regions/{region}",
+        "End the link to a region",
+        &[DRY, optional("accept_data_loss", Boolean, "true: remove it although it has not confirmed all writes")],
+        || delete(regions::remove),
     ),
     Route {
         body: RequestBody::Settings,

@@ -1,9 +1,10 @@
 //! The changes that an operator can make. Each can describe its effect before it is applied, for dry runs.
 //!
-//! [`changes`] covers nodes and the layout, [`namespaces`] and [`settings`] cover namespaces, and [`upgrade`] finishes
-//! a rolling upgrade.
+//! [`changes`] covers nodes and the layout, [`namespaces`] and [`settings`] cover namespaces, and [`regions`] the
+//! links to other regions. [`upgrade`] finishes a rolling upgrade.
 
 pub mod changes;
 pub mod namespaces;
+pub mod regions;
 pub mod settings;
 pub mod upgrade;

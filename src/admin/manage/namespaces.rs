@@ -21,7 +21,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A member that has never answered is skipped after this many attempts.
 const UNANSWERED_MAX: u32 = 2;
 /// The interval between polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// All namespaces of a mesh.
 ///
@@ -58,6 +58,8 @@ pub fn object(namespace: &Namespace) -> Value {
     fields["ack"] = namespace.ack.name().into();
     fields["memory_max"] = json!(namespace.memory_max);
     fields["hit_target"] = json!(namespace.hit_target());
+    fields["regions"] = json!(namespace.regions());
+    fields["send"] = namespace.send().name().into();
     fields["readers"] = json!(namespace.readers);
     fields["writers"] = json!(namespace.writers);
     fields
@@ -86,13 +88,20 @@ impl Emptying {
 /// # Errors
 /// No node answered, there is no such namespace, or it cannot be deleted.
 pub async fn effect_of_emptying(mesh: &Mesh, name: &str, how: Emptying) -> Result<String, Error> {
-    one(mesh, name).await?;
+    let regions = one(mesh, name).await?.regions().join(", ");
     match how {
+        Emptying::Flush if !regions.is_empty() => {
+            Ok(format!("All entries of {name} are deleted on every member, and in {regions}. This cannot be undone."))
+        }
         Emptying::Flush => Ok(format!("All entries of {name} are deleted on every member. This cannot be undone.")),
         Emptying::Delete if name == "default" => {
             let next = "flush it instead".to_owned();
             Err(Error::Refused { what: "the namespace \"default\" cannot be deleted".to_owned(), next })
         }
+        Emptying::Delete if !regions.is_empty() => Ok(format!(
+            "The namespace {name} and all its entries are deleted on every member, and stay in {regions}. This cannot \
+             be undone."
+        )),
         Emptying::Delete => {
             Ok(format!("The namespace {name} and all its entries are deleted on every member. This cannot be undone."))
         }
@@ -139,8 +148,18 @@ pub async fn create(mesh: &Mesh, namespace: &Namespace) -> Result<(bool, Vec<Str
 /// still lack it after 10 s. A member that never answers counts as up to date after two attempts, because this client
 /// may have no route to it.
 pub(crate) async fn until_known(mesh: &Mesh, namespace: &Namespace, exactly: bool) -> Result<Vec<String>, Error> {
-    let begun = Instant::now();
     let is_it = |known: &Namespace| if exactly { known == namespace } else { known.name == namespace.name };
+    let knows = |reply: &ControlReply| matches!(reply, ControlReply::Namespaces(all) if all.iter().any(is_it));
+    until_all_answer(mesh, ClientControl::NamespaceList, knows).await
+}
+
+/// As `until_known`, until each member's reply to `request` passes `is_done`.
+pub(crate) async fn until_all_answer(
+    mesh: &Mesh,
+    request: ClientControl,
+    is_done: impl Fn(&ControlReply) -> bool,
+) -> Result<Vec<String>, Error> {
+    let begun = Instant::now();
     let mut unanswered = BTreeMap::new();
     loop {
         let mut lacking = Vec::new();
@@ -150,10 +169,10 @@ pub(crate) async fn until_known(mesh: &Mesh, namespace: &Namespace, exactly: boo
             if *unanswered == Some(UNANSWERED_MAX) {
                 continue;
             }
-            let knows = match mesh.control_at(member.address, ClientControl::NamespaceList).await {
+            let knows = match mesh.control_at(member.address, request.clone()).await {
                 Ok(reply) => {
                     *unanswered = None;
-                    matches!(reply, ControlReply::Namespaces(all) if all.iter().any(is_it))
+                    is_done(&reply)
                 }
                 Err(_) => {
                     *unanswered = unanswered.map(|count| count + 1);

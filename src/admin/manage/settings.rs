@@ -6,11 +6,11 @@ use crate::manage::changes::Changed;
 use crate::manage::namespaces::{self, object};
 use crate::{Error, rpc, units};
 use meshwork_client::{ClientControl, ControlReply, ErrorKind, Mesh};
-use meshwork_core::namespace::Namespace;
+use meshwork_core::{features::Feature, namespace::Namespace};
 use serde_json::{Map, Value};
 
 /// The settings that can change, in display order.
-const SETTINGS: [&str; 11] = [
+const SETTINGS: [&str; 13] = [
     "r",
     "w",
     "mode",
@@ -22,6 +22,8 @@ const SETTINGS: [&str; 11] = [
     "eviction",
     "readers",
     "writers",
+    "regions",
+    "send",
 ];
 const FIXED: [&str; 4] = ["name", "kind", "n", "ack"];
 
@@ -51,10 +53,8 @@ fn judge(before: Namespace, settings: Map<String, Value>) -> Result<Prepared, Er
     for (setting, value) in settings {
         let known = SETTINGS.contains(&setting.as_str());
         if !known && !FIXED.contains(&setting.as_str()) {
-            return Err(invalid(
-                format!("there is no setting {setting:?}"),
-                "name one of r, w, mode, ttl_default, ttl_max, value_max, memory_max, hit_target, eviction, readers, writers",
-            ));
+            let next = format!("name one of {}", SETTINGS.join(", "));
+            return Err(invalid(format!("there is no setting {setting:?}"), &next));
         }
         if !known && fields[&setting] != value {
             let next =
@@ -96,6 +96,7 @@ fn words(setting: &str, value: &Value) -> String {
     match value {
         Value::Null => "none".to_owned(),
         Value::String(text) => text.clone(),
+        Value::Array(names) if names.is_empty() && setting == "regions" => "none".to_owned(),
         Value::Array(names) if names.is_empty() => "everybody".to_owned(),
         Value::Array(names) => names.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(", "),
         Value::Number(millis) if setting.starts_with("ttl") => format!("{} s", millis.as_f64().unwrap_or(0.0) / 1000.0),
@@ -122,6 +123,17 @@ fn warnings(before: &Namespace, after: &Namespace) -> Vec<String> {
     }
     if after.value_max < before.value_max {
         warnings.push("Longer values that are there stay, and can be read.".to_owned());
+    }
+    let only_in = |one: &Namespace, other: &Namespace| {
+        let kept = other.regions();
+        one.regions().into_iter().filter(|region| !kept.contains(region)).collect::<Vec<_>>().join(", ")
+    };
+    let (linked, unlinked) = (only_in(after, before), only_in(before, after));
+    if !linked.is_empty() {
+        warnings.push(format!("Entries cross only if {} names this region in {linked}, too.", after.name));
+    }
+    if !unlinked.is_empty() {
+        warnings.push(format!("Unconfirmed writes are no longer sent to {unlinked}. Entries that are there stay."));
     }
     warnings
 }
@@ -155,6 +167,9 @@ async fn change(mesh: &Mesh, before: Namespace, after: &Namespace) -> Result<boo
         Ok(_) => return Err(Error::UnexpectedReply),
         Err(error) if *error.kind() == ErrorKind::Invalid => {
             let next = match after.feature() {
+                Some(Feature::Regions) => {
+                    "`meshwork region status` lists the regions; `meshwork namespace show NAME` shows the settings"
+                }
                 None => "look at the namespace again: `meshwork namespace show NAME`",
                 Some(_) => {
                     "`meshwork upgrade status` names nodes that are too old; `meshwork namespace show NAME` shows the settings"
@@ -199,6 +214,17 @@ mod tests {
     }
 
     #[test]
+    fn a_namespace_is_linked_and_unlinked_by_its_settings() {
+        let linked = asked(&json!({ "regions": ["us", "ap"], "send": "deletes" })).unwrap();
+        let effect = "users: regions changes from none to ap, us, send changes from values to deletes. Entries stay.";
+        assert_eq!(linked.effect, effect);
+        let unlink = json!({ "regions": [], "send": "values" });
+        let unlinked = judge(linked.after, unlink.as_object().unwrap().clone()).unwrap();
+        assert_eq!(unlinked.after, Namespace::new("users"), "older nodes know all its settings");
+        assert!(unlinked.warnings[0].contains("no longer sent to ap, us"), "{:?}", unlinked.warnings);
+    }
+
+    #[test]
     fn fixed_unknown_and_senseless_settings_are_refused_with_a_way_out() {
         for (settings, word) in [
             (json!({ "n": 2 }), "fixed"),
@@ -206,6 +232,8 @@ mod tests {
             (json!({ "copies": 2 }), "no setting"),
             (json!({ "r": 9 }), "between"),
             (json!({ "mode": "lazy" }), "lazy"),
+            (json!({ "regions": "us" }), "list"),
+            (json!({ "send": "deletes", "eviction": "none" }), "eviction"),
             (json!({ "ttl_default": 5_000, "ttl_max": 1_000 }), "ttl"),
         ] {
             let error = asked(&settings).unwrap_err();

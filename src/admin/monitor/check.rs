@@ -1,9 +1,11 @@
 //! The health check: collects the status of every member, and applies the rules in [`findings`].
 
+use crate::manage::{namespaces, regions};
 use crate::members::{self, MemberReport};
 use crate::monitor::findings::{self, Finding, MeshStatus, Severity};
 use crate::{Error, rpc};
 use meshwork_client::{MemberStatus, Mesh, NodeStatus};
+use meshwork_core::namespace::Namespace;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::SystemTime;
@@ -39,16 +41,45 @@ pub async fn collect(mesh: &Mesh) -> Result<MeshStatus, Error> {
     Ok(MeshStatus { first, asked, now: SystemTime::now() })
 }
 
+/// Queries every member, and applies all rules.
+///
+/// # Errors
+/// No node answered.
+pub async fn of(mesh: &Mesh) -> Result<CheckReport, Error> {
+    let mesh_status = collect(mesh).await?;
+    // A failure here must not hide the findings that explain it.
+    let namespaces = namespaces::all(mesh).await.unwrap_or_default();
+    Ok(judge_with_namespaces(mesh, &mesh_status, &namespaces).await)
+}
+
+/// As [`judge`], with the rule for the settings of namespaces.
+pub(crate) async fn judge_with_namespaces(
+    mesh: &Mesh,
+    mesh_status: &MeshStatus,
+    namespaces: &[Namespace],
+) -> CheckReport {
+    let mut findings = findings::all(mesh_status);
+    if namespaces.iter().any(|namespace| !namespace.regions().is_empty())
+        && let Ok(linked) = regions::all(mesh).await
+    {
+        findings.extend(findings::regions::unknown(namespaces, &linked));
+    }
+    report(mesh_status, findings)
+}
+
 /// Evaluates the status of the members.
 #[must_use]
 pub fn judge(mesh_status: &MeshStatus) -> CheckReport {
-    let findings = findings::all(mesh_status);
+    report(mesh_status, findings::all(mesh_status))
+}
+
+fn report(mesh_status: &MeshStatus, findings: Vec<Finding>) -> CheckReport {
     let verdict = match findings.first() {
         None => "OK",
         Some(worst) => worst.severity.name(),
     };
     let why = if findings.is_empty() {
-        well(&mesh_status.asked)
+        [vec![well(&mesh_status.asked)], findings::regions::resyncs(mesh_status)].concat().join("; ")
     } else {
         findings.iter().map(Finding::words).collect::<Vec<_>>().join("; ")
     };

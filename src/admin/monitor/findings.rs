@@ -5,6 +5,8 @@
 //! - Add the fact to `NodeStatus`, as an `Option` that is `None` from older nodes.
 //! - Write a function for it here, and list it in `NODE_RULES` or `MESH_RULES`.
 
+pub(super) mod regions;
+
 use crate::members::MemberReport;
 use meshwork_client::NodeStatus;
 use meshwork_core::wire::control::RoundTrip;
@@ -120,6 +122,7 @@ pub fn all(mesh_status: &MeshStatus) -> Vec<Finding> {
         };
         found.extend(NODE_RULES.into_iter().filter_map(of));
     }
+    found.extend(regions::all(mesh_status));
     found.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     found
 }
@@ -393,5 +396,7 @@ fn slow(mesh_status: &MeshStatus) -> Vec<Finding> {
     mesh_status.asked.iter().filter(|asked| asked.observed.health == "alive").filter_map(finding).collect()
 }
 
+#[cfg(test)]
+mod region_tests;
 #[cfg(test)]
 mod tests;

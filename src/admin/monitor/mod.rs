@@ -4,7 +4,7 @@
 //! - [`top`] and [`rates`] compute request rates and latency; [`hot_and_slow`] lists hot keys and slow requests.
 //! - [`predictions`] combines the hit ratios that the members predict, and the nodes that they want.
 //! - [`node_stats`], [`encryption`], [`hints`], [`network`] and [`ring`] describe the members.
-//! - [`tier`] describes their SSD tiers, and [`explain`] one key.
+//! - [`tier`] describes their SSD tiers, [`regions`] the links to other regions, and [`explain`] one key.
 
 pub mod check;
 pub mod encryption;
@@ -16,6 +16,7 @@ pub mod network;
 pub mod node_stats;
 pub mod predictions;
 pub mod rates;
+pub mod regions;
 pub mod ring;
 pub mod rollout;
 pub mod tier;

@@ -204,7 +204,7 @@ mod tests {
             hints_for: None,
             namespaces: None,
             round_trips: None,
-regions: Vec::new(),
+            regions: Vec::new(),
         }
     }
 

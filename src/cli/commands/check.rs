@@ -178,7 +178,7 @@ fn first_line(body: &str, otherwise: &str) -> String {
 
 /// Collects the status of every member, and applies the rules.
 async fn check_mesh(args: &CheckArgs) -> Result<CheckReport, Failure> {
-    Ok(check::judge(&check::collect(&connect::connect(&args.client).await?).await?))
+    Ok(check::of(&connect::connect(&args.client).await?).await?)
 }
 
 /// Prints one line for each finding, and returns the exit code.

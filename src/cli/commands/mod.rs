@@ -18,6 +18,7 @@ mod key;
 mod keys;
 mod layout;
 mod namespace;
+mod region;
 mod serve;
 mod status;
 mod support_bundle;
@@ -124,6 +125,9 @@ pub(crate) enum Command {
     /// Show which version each node runs, and finish an upgrade
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
+    /// Link this mesh to other regions, and show their lag
+    #[command(subcommand)]
+    Region(region::RegionCommand),
     /// Create certificates for nodes, services and administrators
     #[command(subcommand)]
     Cert(cert::CertCommand),
@@ -176,6 +180,7 @@ impl Command {
             Self::Plan(command) => block_on(layout::plan::run(command, output)),
             Self::Layout(command) => block_on(layout::run(command, output)),
             Self::Upgrade(command) => block_on(upgrade::run(command, output)),
+            Self::Region(command) => block_on(region::run(command, output)),
             Self::Cert(command) => cert::run(command, output),
             Self::Token(command) => token::run(command, output),
             Self::Key(command) => key::run(command, output),
@@ -218,6 +223,9 @@ mod tests {
         assert!(refused("get k --consistency r=0").contains("r=1"));
         assert!(refused("dev --memory lots").contains("256MiB"));
         assert!(refused("dev --nodes 0").contains("1..=16"));
+        assert!(refused("dev --regions 4").contains("2..=3"));
+        assert!(refused("dev --delay 75ms").contains("--regions"));
+        assert!(refused("dev --regions 2 --delay 75").contains("75ms"));
         assert!(refused("stauts").contains("status"));
         assert!(refused("bench --writes 101").contains("100"));
         assert!(refused("bench --rate 10 --in-flight 0").contains("0"));

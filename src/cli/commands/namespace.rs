@@ -10,9 +10,9 @@ use clap::{Args, Subcommand};
 use meshwork_admin::manage::{
     changes::Changed,
     namespaces::{self, APPLY_TIMEOUT, Emptied, Emptying, object},
-    settings,
+    regions, settings,
 };
-use meshwork_core::namespace::{Ack, Eviction, Mode, Namespace};
+use meshwork_core::namespace::{Ack, Eviction, Mode, Namespace, SendMode};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(crate) enum NamespaceCommand {
     Set(SetArgs),
     /// List namespaces
     List(ClientArgs),
-    /// Delete all entries of a namespace
+    /// Delete all entries of a namespace, also in its linked regions
     Flush {
         /// The namespace's name
         name: String,
@@ -92,6 +92,12 @@ pub(crate) struct CreateArgs {
     /// Names of the certificates and tokens that may write and read; * allows all readers
     #[arg(long, value_name = "NAMES", default_value = "*")]
     writers: String,
+    /// Link it to these regions, separated by commas; they must name this region for it, too
+    #[arg(long, value_name = "NAMES", default_value = "none")]
+    regions: String,
+    /// What those regions get: each write with its value, an invalidation for each write, or only deletes
+    #[arg(long, value_parser = SendMode::ALL.map(SendMode::name), default_value = "values")]
+    send: String,
     #[command(flatten)]
     client: ChangeArgs,
 }
@@ -134,6 +140,12 @@ pub(crate) struct SetArgs {
     /// Names of the certificates and tokens that may write and read; * allows all readers
     #[arg(long, value_name = "NAMES")]
     writers: Option<String>,
+    /// Link it to exactly these regions, separated by commas; none: it stays in this region
+    #[arg(long, value_name = "NAMES")]
+    regions: Option<String>,
+    /// What those regions get: each write with its value, an invalidation for each write, or only deletes
+    #[arg(long, value_parser = SendMode::ALL.map(SendMode::name))]
+    send: Option<String>,
     #[command(flatten)]
     client: ChangeArgs,
 }
@@ -192,13 +204,35 @@ async fn empty(client: &ChangeArgs, output: Output, name: &str, how: Emptying) -
         return dry_run::show(&Changed::planned(namespaces::effect_of_emptying(&mesh, name, how).await?), output);
     }
     let emptied = namespaces::empty(&mesh, name, how, APPLY_TIMEOUT).await?;
+    let regions = if how == Emptying::Flush { regions::until_flushed(&mesh, &emptied).await } else { None };
     if output.is_json() {
-        return output.data(&emptied, |_| String::new());
+        return output.data(&EmptiedInRegions { emptied, regions }, |_| String::new());
     }
     let Emptied { done, holding, down, .. } = emptied;
     let later = if down.is_empty() { String::new() } else { format!("; {} will be when back", down.join(", ")) };
     output.say(format!("{done} {name} on {}{later}", holding.join(", ")));
+    if let Some(regions) = regions {
+        if !regions.regions_confirmed.is_empty() {
+            output.say(format!("confirmed in {}", regions.regions_confirmed.join(", ")));
+        }
+        regions.warning().iter().for_each(|warning| output.say(format!("warning: {warning}")));
+    }
     Ok(())
+}
+
+/// The object of `namespace flush -o json` and `namespace delete -o json`.
+#[derive(serde::Serialize)]
+struct EmptiedInRegions {
+    #[serde(flatten)]
+    emptied: Emptied,
+    #[serde(flatten)]
+    regions: Option<regions::FlushedRegions>,
+}
+
+/// Splits a comma-separated list of regions. `none` gives an empty list.
+fn region_names(list: &str) -> Vec<String> {
+    let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
+    if list.trim() == "none" { Vec::new() } else { names.map(str::to_owned).collect() }
 }
 
 /// Splits a comma-separated list. `*` gives an empty list, which allows all.
@@ -224,6 +258,8 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
         ("eviction", args.eviction.as_ref().map(|eviction| json!(eviction))),
         ("readers", args.readers.as_deref().map(|list| json!(names(list)))),
         ("writers", args.writers.as_deref().map(|list| json!(names(list)))),
+        ("regions", args.regions.as_deref().map(|list| json!(region_names(list)))),
+        ("send", args.send.as_ref().map(|send| json!(send))),
     ];
     let wanted: Map<String, Value> =
         given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
@@ -241,7 +277,9 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
 }
 
 async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
-    let mut namespace = Namespace::new(&args.name).with_hit_target(args.hit_target);
+    let send = SendMode::ALL.into_iter().find(|mode| mode.name() == args.send).unwrap_or_default();
+    let namespace = Namespace::new(&args.name).with_hit_target(args.hit_target);
+    let mut namespace = namespace.with_regions(region_names(&args.regions)).with_send(send);
     namespace.n = args.n.unwrap_or(namespace.n);
     namespace.r = args.r.unwrap_or(namespace.r.min(namespace.n));
     namespace.w = args.w.unwrap_or(namespace.w.min(namespace.n));
@@ -299,10 +337,13 @@ fn table_of(all: &[Namespace]) -> String {
         "readers",
         "writers",
         "hit target",
+        "regions",
+        "send",
     ]);
     let list = |names: &[String]| if names.is_empty() { "*".to_owned() } else { names.join(",") };
     let millis = |ttl: Option<u64>| ttl.map_or_else(|| "never".to_owned(), |ms| format!("{} s", ms as f64 / 1000.0));
     for namespace in all {
+        let regions = namespace.regions();
         table.add_row([
             namespace.name.clone(),
             format!("{:?}", namespace.kind).to_lowercase(),
@@ -319,6 +360,8 @@ fn table_of(all: &[Namespace]) -> String {
             list(&namespace.readers),
             list(&namespace.writers),
             namespace.hit_target().map_or_else(|| "none".to_owned(), |percent| format!("{percent} %")),
+            if regions.is_empty() { "none".to_owned() } else { regions.join(",") },
+            namespace.send().name().to_owned(),
         ]);
     }
     output::text(&table)

@@ -11,6 +11,7 @@ use meshwork_admin::members::MemberReport;
 use meshwork_admin::monitor::encryption;
 use meshwork_admin::monitor::node_stats::{self, NodeStats};
 use meshwork_admin::monitor::predictions;
+use meshwork_admin::monitor::regions::{self, Link};
 use meshwork_admin::monitor::ring;
 use meshwork_admin::monitor::tier;
 use meshwork_admin::rpc;
@@ -35,7 +36,9 @@ pub(crate) async fn status(args: ClientArgs, output: Output) -> Result<(), Failu
     object["predictions"] = serde_json::json!(predictions::of(&reports));
     encryption::add_to(&mut object, &status, &reports);
     object["tier"] = tier::object(&reports);
-    output.data(&object, |_| text_of(&status, &figures, &reports, output.is_wide()))
+    let links = regions::of_reports(&mesh, &reports).await?;
+    object["regions"] = serde_json::json!(links);
+    output.data(&object, |_| text_of(&status, &figures, &reports, &links, output.is_wide()))
 }
 
 async fn fetch(args: &ClientArgs) -> Result<NodeStatus, Failure> {
@@ -61,7 +64,7 @@ pub(crate) fn status_of(reply: ControlReply) -> Result<NodeStatus, Failure> {
     }
 }
 
-fn text_of(status: &NodeStatus, figures: &[NodeStats], reports: &[MemberReport], wide: bool) -> String {
+fn text_of(status: &NodeStatus, figures: &[NodeStats], reports: &[MemberReport], links: &[Link], wide: bool) -> String {
     let layout = status.layout.as_ref().map_or_else(|| "none yet".to_owned(), ToString::to_string);
     let agreed = if status.layout_agreed || status.layout.is_none() { "" } else { " (not yet agreed by all)" };
     let mut rows = vec![
@@ -88,6 +91,7 @@ fn text_of(status: &NodeStatus, figures: &[NodeStats], reports: &[MemberReport],
             rows.push(("found", disk.found.clone()));
         }
     }
+    rows.extend(links.iter().map(|link| ("region", link.line())));
     rows.extend(tier::lines(reports).into_iter().map(|line| ("tier", line)));
     rows.extend(predictions::of(reports).lines());
     rows.extend(encryption::lines(status, reports).into_iter().map(|line| ("encryption", line)));

@@ -3,5 +3,6 @@
 mod backup;
 mod basics;
 mod inspect;
+mod regions;
 mod settings;
 mod signals;

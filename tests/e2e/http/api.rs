@@ -513,6 +513,7 @@ fn the_openapi_document_is_true() {
     assert!(paths.len() > 20, "{}", paths.len());
     for (path, operations) in paths {
         let asked = path.replace("{ns}", "default").replace("{key}", "k").replace("{node}", "node-0") + "?key=k";
+        let asked = asked.replace("{region}", "us");
         // No path takes TRACE, and the refusal lists the path's methods.
         let (code, told) = head(&mesh, "TRACE", &asked, "");
         let taken = told["allow"].split(',').filter(|method| *method != "HEAD").map(str::to_lowercase);

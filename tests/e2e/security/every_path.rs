@@ -91,6 +91,8 @@ enum Needs {
     Reader,
     Writer,
     Operate,
+    /// The rights `operate` and `data`.
+    Administrator,
 }
 
 const ROUTES: &[(&str, Needs)] = &[
@@ -107,6 +109,7 @@ const ROUTES: &[(&str, Needs)] = &[
     ("GET /v1/ns", Needs::Read),
     ("GET /v1/ns/{ns}", Needs::Read),
     ("GET /v1/plan", Needs::Read),
+    ("GET /v1/regions", Needs::Read),
     ("GET /v1/ring", Needs::Read),
     ("GET /v1/ring/owners", Needs::Read),
     ("GET /v1/rollout", Needs::Read),
@@ -122,6 +125,7 @@ const ROUTES: &[(&str, Needs)] = &[
     ("PUT /v1/ns/{ns}/keys/{key}", Needs::Writer),
     ("DELETE /v1/ns/{ns}", Needs::Operate),
     ("DELETE /v1/plan", Needs::Operate),
+    ("DELETE /v1/regions/{region}", Needs::Operate),
     ("PATCH /v1/ns/{ns}", Needs::Operate),
     ("POST /v1/nodes/{node}/drain", Needs::Operate),
     ("POST /v1/nodes/{node}/leave", Needs::Operate),
@@ -135,6 +139,7 @@ const ROUTES: &[(&str, Needs)] = &[
     ("POST /v1/plan/skip-dead", Needs::Operate),
     ("POST /v1/upgrade/finalize", Needs::Operate),
     ("PUT /v1/ns/{ns}", Needs::Operate),
+    ("PUT /v1/regions/{region}", Needs::Administrator),
 ];
 
 /// Routes of the node itself, which the OpenAPI document does not list.
@@ -249,6 +254,7 @@ fn routes(guarded: &Guarded) {
     for (route, needs) in ROUTES.iter().chain(&NODE_ROUTES) {
         let (method, path) = route.split_once(' ').expect("a method and a path");
         let path = path.replace("{ns}", "db1").replace("{key}", "text:f00dfeed").replace("{node}", "node-0");
+        let path = path.replace("{region}", "us");
         // The allowed callers that would change something are left out.
         let (denied, allowed): (&[&str], &[&str]) = match needs {
             Needs::Nothing => (&[], &["nobody"]),
@@ -257,6 +263,7 @@ fn routes(guarded: &Guarded) {
             Needs::Reader => (&["nobody", "ops", "other"], &["viewer", "shop", "ada"]),
             Needs::Writer => (&["nobody", "ops", "other", "viewer"], &[]),
             Needs::Operate => (&["nobody", "other", "shop"], &[]),
+            Needs::Administrator => (&["nobody", "other", "shop", "ops"], &[]),
         };
         for name in denied {
             let (status, body) = guarded.http(0, name, method, &path);

@@ -49,11 +49,11 @@ fn status(node: u128) -> NodeStatus {
         hints_for: None,
         namespaces: None,
         round_trips: None,
-regions: Vec::new(),
+        regions: Vec::new(),
     }
 }
 
-fn well() -> MeshStatus {
+pub(super) fn well() -> MeshStatus {
     let asked = (1..=3).map(|node| MemberReport { observed: member(node), reported: Ok(status(node)) }).collect();
     MeshStatus { first: status(1), asked, now: UNIX_EPOCH + Duration::from_secs(NOW) }
 }
@@ -65,7 +65,7 @@ fn found(change: impl FnOnce(&mut MeshStatus)) -> Vec<(Severity, String)> {
     all(&mesh_status).iter().map(|finding| (finding.severity, finding.words())).collect()
 }
 
-fn second(mesh_status: &mut MeshStatus) -> &mut NodeStatus {
+pub(super) fn second(mesh_status: &mut MeshStatus) -> &mut NodeStatus {
     mesh_status.asked[1].reported.as_mut().unwrap()
 }
 

@@ -12,8 +12,9 @@ use clap::Args;
 use futures_util::{StreamExt, stream};
 use meshwork_admin::backup::encrypted::{self, FileReader, OpenError};
 use meshwork_admin::backup::format::{Content, Entry, FormatError, Header, OwnedField, Reader};
-use meshwork_admin::manage::namespaces;
+use meshwork_admin::manage::{namespaces, regions};
 use meshwork_client::{ClientControl, ControlReply, Error, ErrorKind, Mesh, NamespaceSettings};
+use meshwork_core::namespace::SendMode;
 use meshwork_core::value::{End, Field, Kind, ListChange, Mutation, MutationOp, PutCondition, Registers, StreamChange};
 use meshwork_transport::at_rest::Keys;
 use serde::Serialize;
@@ -137,13 +138,15 @@ pub(crate) async fn restore(args: RestoreArgs, output: Output) -> Result<(), Fai
     let there = namespaces::all(&mesh).await?.into_iter().find(|namespace| namespace.name == name);
     let created = there.is_none();
     let mut done = Restored { namespace: name, created, entries, dry_run: args.client.dry_run, ..Restored::default() };
+    let new =
+        if created { for_this_mesh(&mesh, header.namespace, &done.namespace, output).await? } else { header.namespace };
     if done.dry_run {
         (done.restored, done.expired) = (entries - expired, expired);
         return say(&done, None, output);
     }
     let settings = match there {
         Some(settings) => settings,
-        None => create(&mesh, NamespaceSettings { name: done.namespace.clone(), ..header.namespace }, output).await?,
+        None => create(&mesh, new, output).await?,
     };
     let target = Target::new(&mesh, &settings, !args.replace, false).retry_for(RETRY_FOR).with_features(&mesh).await?;
     let clock_offset = clock_offset(&mesh).await;
@@ -197,6 +200,33 @@ fn say(done: &Restored, reason: Option<Error>, output: Output) -> Result<(), Fai
         }
         None => Ok(()),
     }
+}
+
+/// The settings of the file, for a new namespace called `name`. It keeps its links only under its own name, and only
+/// if this mesh has all its regions.
+async fn for_this_mesh(
+    mesh: &Mesh,
+    saved: NamespaceSettings,
+    name: &str,
+    output: Output,
+) -> Result<NamespaceSettings, Failure> {
+    let (named, is_renamed) = (saved.regions(), saved.name != name);
+    let settings = NamespaceSettings { name: name.to_owned(), ..saved };
+    if !named.is_empty() {
+        let linked = regions::all(mesh).await?;
+        let why = match named.iter().find(|name| linked.iter().all(|region| region.name != **name)) {
+            Some(missing) => format!("this mesh has no region {missing}"),
+            None if is_renamed => "the namespace has another name".to_owned(),
+            None => return Ok(settings),
+        };
+        output.say(format!(
+            "warning: the backup is linked to {}, but {why}, so {name} is created unlinked; link it with \
+             `meshwork namespace set {name} --regions NAMES --send {}`",
+            named.join(", "),
+            settings.send().name()
+        ));
+    }
+    Ok(settings.with_regions([]).with_send(SendMode::Values))
 }
 
 async fn create(mesh: &Mesh, settings: NamespaceSettings, output: Output) -> Result<NamespaceSettings, Failure> {

@@ -4,7 +4,8 @@
 //! when this process is not in a terminal's foreground. Exit codes follow the shell: the command's own code, 128 +
 //! signal, 127 if it is not found, and 126 if it cannot be run.
 
-use crate::context::{Context, INSIDE_DEV};
+use super::Access;
+use crate::context::{INSIDE_DEV, region_variable};
 use crate::error::{Exit, Failure};
 use crate::signals::Signals;
 use rustix::{
@@ -20,21 +21,32 @@ use std::{
 };
 use tokio::process::{Child, Command};
 
-/// Runs the command to its end, and returns the exit code.
-pub(crate) async fn run(
-    words: &[OsString],
-    context: &Context,
-    http: &[String],
-    redis: &str,
-    signals: &mut Signals,
-) -> Result<u8, Failure> {
+/// The settings of a mesh, by the ends of their variables' names.
+fn settings(mesh: &Access) -> [(&'static str, OsString); 6] {
+    let context = &mesh.context;
+    [
+        ("SEEDS", context.seeds.join(",").into()),
+        ("CA", context.ca.clone().into()),
+        ("CERT", context.cert.clone().into()),
+        ("KEY", context.key.clone().into()),
+        ("HTTP", mesh.http.join(",").into()),
+        ("REDIS", mesh.redis.clone().into()),
+    ]
+}
+
+/// Runs the command to its end, and returns the exit code. The plain variables name the first of the meshes.
+pub(super) async fn run(words: &[OsString], meshes: &[Access], signals: &mut Signals) -> Result<u8, Failure> {
     let (program, arguments) = words.split_first().expect("the command line has a command");
     let mut command = Command::new(program);
     command.args(arguments).kill_on_drop(true);
-    let seeds = context.seeds.join(",");
-    command.env("MESHWORK_SEEDS", &seeds).env(INSIDE_DEV, seeds);
-    command.env("MESHWORK_CA", &context.ca).env("MESHWORK_CERT", &context.cert).env("MESHWORK_KEY", &context.key);
-    command.env("MESHWORK_HTTP", http.join(",")).env("MESHWORK_REDIS", redis);
+    command.env(INSIDE_DEV, meshes[0].context.seeds.join(","));
+    command.envs(settings(&meshes[0]).map(|(setting, value)| (format!("MESHWORK_{setting}"), value)));
+    if meshes.len() > 1 {
+        command.env("MESHWORK_REGIONS", meshes.iter().map(|mesh| mesh.name).collect::<Vec<_>>().join(","));
+        for mesh in meshes {
+            command.envs(settings(mesh).map(|(setting, value)| (region_variable(mesh.name, setting), value)));
+        }
+    }
     command.env_remove("MESHWORK_CONTEXT");
     if let Some(path) = path(std::env::current_exe().ok(), std::env::var_os("PATH")) {
         command.env("PATH", path);

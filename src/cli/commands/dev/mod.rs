@@ -2,21 +2,27 @@
 //!
 //! `nodes` starts and stops it, and `child` runs a command against it. While it runs, commands in other terminals find
 //! it through the context `dev`. On exit the context is removed, and without `--dir` so are certificates and data.
+//! `regions` starts several linked meshes, and `relay` delays the packets between them.
 
 mod child;
 pub(super) mod nodes;
+mod regions;
+mod relay;
 
 use crate::commands::serve::{self, resp};
-use crate::context::{self, DevContext};
+use crate::context::{self, Context, DEV, DevContext};
 use crate::error::Failure;
 use crate::output::{Output, paint};
 use crate::signals::Signals;
 use crate::{log, open_files};
 use clap::Args;
+use futures_util::future::{join_all, select_all};
 use meshwork_node::config::LogFormat;
 use nodes::{MeshSize, Nodes};
+use relay::Relay;
+use serde::Serialize;
 use serde_json::json;
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
@@ -32,6 +38,12 @@ pub(crate) struct DevArgs {
     /// Give each node an SSD tier of this size for its cold values
     #[arg(long, value_parser = crate::args::size, value_name = "SIZE")]
     tier: Option<u64>,
+    /// Start 2 or 3 linked meshes, the regions eu, us and ap; each has --nodes nodes
+    #[arg(long, value_parser = clap::value_parser!(u16).range(2..=3), value_name = "K")]
+    regions: Option<u16>,
+    /// Round-trip time between the regions, such as 75ms [default: 0]
+    #[arg(long, requires = "regions", value_parser = regions::delay, value_name = "DURATION")]
+    delay: Option<Duration>,
     /// Keep certificates, node identities and durable namespaces in this directory for the next start
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -53,95 +65,154 @@ pub(crate) async fn run(args: DevArgs, output: Output) -> Result<u8, Failure> {
     let mut signals = Signals::new()?.and_hangup()?;
     let shape = MeshSize { nodes: args.nodes, shards: args.shards, memory: args.memory, tier: args.tier };
     let started = tokio::select! {
-        started = Nodes::start(shape, args.dir.as_deref()) => started,
+        started = start(&args, shape) => started,
         signal = signals.next() => {
             output.say(format!("{signal}: not started"));
             // A command that never ran has not succeeded.
             return Ok(if args.command.is_empty() { 0 } else { child::code_of(signal) });
         }
     };
-    let mut nodes = started?;
-    let gateway = resp::serve_for_dev(&nodes.link(), &nodes.context(), args.memory)?;
-    let redis = format!("redis://{}", gateway.address());
-    let dev_context = if args.no_context { None } else { write_dev_context(&nodes, !args.command.is_empty(), output) };
-    let ended = if args.command.is_empty() {
-        watch(&nodes, &redis, dev_context.as_ref(), &mut signals, output).await
-    } else {
-        let (context, http) = (nodes.context(), nodes.http());
-        let run = child::run(&args.command, &context, &http, &redis, &mut signals);
-        tokio::select! {
-            status = run => status,
-            failure = nodes.broken() => Err(failure),
+    let (mut meshes, _relays) = started?;
+    let (mut gateways, mut accesses) = (Vec::new(), Vec::new());
+    for nodes in &meshes {
+        let gateway = resp::serve_for_dev(&nodes.link(), &nodes.context(), args.memory)?;
+        let redis = format!("redis://{}", gateway.address());
+        accesses.push(Access { name: nodes.cluster(), context: nodes.context(), http: nodes.http(), redis });
+        gateways.push(gateway);
+    }
+    let contexts =
+        if args.no_context { Vec::new() } else { write_contexts(&accesses, !args.command.is_empty(), output) };
+    let run = async {
+        if !args.command.is_empty() {
+            return child::run(&args.command, &accesses, &mut signals).await;
         }
+        announce(&accesses, contexts.first(), output)?;
+        let signal = signals.next().await;
+        output.say(format!("{signal}: stopping"));
+        Ok(0)
     };
-    drop(dev_context);
-    drop(gateway);
-    nodes.stop().await;
+    let ended = tokio::select! {
+        status = run => status,
+        (failure, ..) = select_all(meshes.iter().map(|nodes| Box::pin(nodes.broken()))) => Err(failure),
+    };
+    drop(contexts);
+    drop(gateways);
+    join_all(meshes.iter_mut().map(Nodes::stop)).await;
     ended
 }
 
-/// Writes the context. The mesh works without one, so a failure is only reported.
-fn write_dev_context(nodes: &Nodes, yields: bool, output: Output) -> Option<DevContext> {
-    context::write_dev_context(nodes.context(), yields).unwrap_or_else(|failure| {
-        output.say(format!("no context for other terminals: {failure}"));
-        None
-    })
+/// Starts the mesh, or one for each region.
+async fn start(args: &DevArgs, shape: MeshSize) -> Result<(Vec<Nodes>, Vec<Relay>), Failure> {
+    match args.regions {
+        Some(count) => regions::start(count, shape, args.dir.as_deref(), args.delay.unwrap_or_default()).await,
+        None => Ok((vec![Nodes::start(shape, args.dir.as_deref()).await?], Vec::new())),
+    }
 }
 
-async fn watch(
-    nodes: &Nodes,
-    redis: &str,
-    dev_context: Option<&DevContext>,
-    signals: &mut Signals,
-    output: Output,
-) -> Result<u8, Failure> {
-    let context = nodes.context();
-    let object = json!({
-        "seeds": context.seeds, "ca": context.ca, "cert": context.cert, "key": context.key, "http": nodes.http(),
+/// The ways to reach one mesh.
+#[derive(Serialize)]
+struct Access {
+    /// The cluster's name, which is also the region's.
+    name: &'static str,
+    #[serde(flatten)]
+    context: Context,
+    http: Vec<String>,
+    redis: String,
+}
+
+impl Access {
+    fn context_name(&self) -> String {
+        format!("{DEV}-{}", self.name)
+    }
+
+    fn export(&self) -> String {
+        let Context { seeds, ca, cert, key } = &self.context;
+        format!(
+            "export MESHWORK_SEEDS={} MESHWORK_CA={} MESHWORK_CERT={} MESHWORK_KEY={} MESHWORK_REDIS={}",
+            seeds.join(","),
+            ca.display(),
+            cert.display(),
+            key.display(),
+            self.redis
+        )
+    }
+
+    fn console(&self) -> &str {
+        self.http.first().map_or("", String::as_str)
+    }
+}
+
+/// Writes the context `dev` for the first mesh, then one for each region. The meshes work without contexts, so a
+/// failure is only reported.
+fn write_contexts(meshes: &[Access], yields: bool, output: Output) -> Vec<DevContext> {
+    let regions = meshes.iter().filter(|_| meshes.len() > 1).map(|mesh| (mesh.context_name(), mesh));
+    let write = |(name, mesh): (String, &Access)| {
+        context::write_dev_context(&name, mesh.context.clone(), yields).unwrap_or_else(|failure| {
+            output.say(format!("no context for other terminals: {failure}"));
+            None
+        })
+    };
+    std::iter::once((DEV.to_owned(), &meshes[0])).chain(regions).map_while(write).collect()
+}
+
+/// Prints how to reach the meshes.
+fn announce(meshes: &[Access], dev_context: Option<&DevContext>, output: Output) -> Result<(), Failure> {
+    let first = &meshes[0];
+    let Access { context, http, redis, .. } = first;
+    let mut object = json!({
+        "seeds": context.seeds, "ca": context.ca, "cert": context.cert, "key": context.key, "http": http,
         "redis": redis,
     });
-    output.data(&object, |_| {
-        format!(
-            "export MESHWORK_SEEDS={} MESHWORK_CA={} MESHWORK_CERT={} MESHWORK_KEY={} MESHWORK_REDIS={redis}",
-            context.seeds.join(","),
-            context.ca.display(),
-            context.cert.display(),
-            context.key.display()
-        )
-    })?;
+    if meshes.len() > 1 {
+        object["regions"] = json!(meshes);
+    }
+    output.data(&object, |_| first.export())?;
+    let text = if meshes.len() > 1 { regions_text(meshes, dev_context.is_some()) } else { text(first, dev_context) };
+    output.say_after(
+        &format!("\n  {}", paint("meshwork dev", "1;32")),
+        format!(": {text}\n  Press Ctrl-C to stop it; data in memory is then lost.\n"),
+    );
+    Ok(())
+}
+
+fn text(mesh: &Access, dev_context: Option<&DevContext>) -> String {
     let name = match dev_context {
         Some(dev_context) if dev_context.current => "meshwork",
         Some(_) => "meshwork --context dev",
         None => "meshwork",
     };
-    let title = paint("meshwork dev", "1;32");
     let how = match dev_context {
         Some(_) => "In another terminal, no settings needed:",
         None => "In another terminal, after the line above:",
     };
-    let http = nodes.http();
-    let ready = match context.seeds.len() {
+    let ready = match mesh.context.seeds.len() {
         1 => "1 node is ready".to_owned(),
         nodes => format!("{nodes} nodes are ready"),
     };
-    output.say_after(
-        &format!("\n  {title}"),
-        format!(
-            ": {ready}. {how}\n\n    {}\n    {}\n    {}\n    redis-cli -u {redis}\n\n  console: {}\n  \
-         Press Ctrl-C to stop it; data in memory is then lost.\n",
-            command(name, "set greeting hello"),
-            command(name, "get greeting"),
-            command(name, "status"),
-            http.first().map_or("", String::as_str),
-        ),
-    );
-    tokio::select! {
-        signal = signals.next() => {
-            output.say(format!("{signal}: stopping"));
-            Ok(0)
-        }
-        failure = nodes.broken() => Err(failure),
+    format!(
+        "{ready}. {how}\n\n    {}\n    {}\n    {}\n    redis-cli -u {}\n\n  console: {}",
+        command(name, "set greeting hello"),
+        command(name, "get greeting"),
+        command(name, "status"),
+        mesh.redis,
+        mesh.console(),
+    )
+}
+
+fn regions_text(meshes: &[Access], has_contexts: bool) -> String {
+    let mut lines = vec![format!("{} regions are ready, and share the namespace default.\n", meshes.len())];
+    for mesh in meshes {
+        lines.push(format!("    {}: redis-cli -u {}   console: {}", mesh.name, mesh.redis, mesh.console()));
+        lines.extend((!has_contexts).then(|| format!("        {}", mesh.export())));
     }
+    if has_contexts {
+        let (first, second) = (meshes[0].context_name(), meshes[1].context_name());
+        lines.push("\n  In another terminal:\n".to_owned());
+        lines.push(format!("    meshwork set greeting hello --context {first}"));
+        lines.push(format!("    meshwork get greeting --context {second}"));
+        lines.push(format!("    meshwork region status --context {first}"));
+    }
+    lines.join("\n") + "\n"
 }
 
 /// Builds an example command line. The options in `name` move after the subcommand, where clap expects them.

@@ -19,7 +19,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// The cluster's name.
+/// The cluster's name, without regions.
 const CLUSTER: &str = "dev";
 /// First UDP port of the first block.
 const UDP: u16 = 7400;
@@ -49,6 +49,17 @@ pub(crate) struct MeshSize {
     pub(crate) tier: Option<u64>,
 }
 
+/// One of the meshes that start together.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Site {
+    /// The cluster's name.
+    pub(super) cluster: &'static str,
+    /// Its position among the meshes. They take turns at the blocks of ports, so that they never try the same one.
+    pub(super) index: u16,
+    /// How many meshes start.
+    pub(super) count: u16,
+}
+
 /// A directory that is deleted on drop, unless the user named it.
 #[derive(Debug)]
 pub(crate) struct Directory {
@@ -74,14 +85,14 @@ impl Directory {
     }
 
     /// Creates the certificates that are missing or expire within a day.
-    fn certificates(&self) -> Result<(), Failure> {
+    fn certificates(&self, cluster: &str) -> Result<(), Failure> {
         let authority = if self.path.join("ca.pem").exists() {
             Authority::load(&self.path)
         } else {
-            Authority::new(CLUSTER).and_then(|made| made.write(&self.path).map(|_| made))
+            Authority::new(cluster).and_then(|made| made.write(&self.path).map(|_| made))
         };
         let authority = authority.map_err(cert::refusal)?;
-        if authority.cluster() != CLUSTER {
+        if authority.cluster() != cluster {
             let what = format!("{} has the authority of {:?}", self.path.display(), authority.cluster());
             return Err(Failure::usage(what).next("give --dir a directory of its own"));
         }
@@ -119,6 +130,7 @@ impl Drop for Directory {
 /// A running mesh.
 #[derive(Debug)]
 pub(crate) struct Nodes {
+    cluster: &'static str,
     handles: Vec<NodeHandle>,
     // Last, so that it outlives the nodes.
     directory: Directory,
@@ -127,13 +139,18 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Starts a mesh and waits until all its nodes serve.
     pub(crate) async fn start(shape: MeshSize, named: Option<&Path>) -> Result<Self, Failure> {
+        Self::start_as(Site { cluster: CLUSTER, index: 0, count: 1 }, shape, named).await
+    }
+
+    /// As `start`, for one of several meshes.
+    pub(super) async fn start_as(site: Site, shape: MeshSize, named: Option<&Path>) -> Result<Self, Failure> {
         let mut directory = Directory::open(named)?;
-        directory.certificates()?;
-        for block in (0..BLOCKS).map(|block| block * BLOCK) {
+        directory.certificates(site.cluster)?;
+        for block in (site.index..BLOCKS).step_by(site.count.into()).map(|block| block * BLOCK) {
             if !is_free(block, shape) {
                 continue;
             }
-            let mut mesh = Self { handles: Vec::new(), directory };
+            let mut mesh = Self { cluster: site.cluster, handles: Vec::new(), directory };
             match mesh.start_at(block, shape).await {
                 Ok(()) => {
                     mesh.ready().await?;
@@ -176,9 +193,9 @@ impl Nodes {
 
     fn config(&self, node: u16, block: u16, shape: MeshSize) -> Result<Config, Failure> {
         let files = self.directory.tls("node");
-        let name = format!("dev-{}", node + 1);
+        let name = format!("{}-{}", self.cluster, node + 1);
         let mut sets = vec![
-            format!("cluster.name={CLUSTER}"),
+            format!("cluster.name={}", self.cluster),
             format!("cluster.n={}", shape.nodes.min(3)),
             format!("cluster.bootstrap_expect={}", shape.nodes),
             "cluster.replace_by_name=true".to_owned(),
@@ -218,7 +235,7 @@ impl Nodes {
     }
 
     /// Turns on all features; this mesh has no older nodes.
-    async fn use_all_features(&self) {
+    pub(super) async fn use_all_features(&self) {
         let finalize = ClientControl::Change(LayoutChange::Finalize);
         if let Ok(mesh) = Mesh::builder().local(self.link()).connect().await {
             // If this fails, a few commands ask for `upgrade finalize`.
@@ -230,8 +247,18 @@ impl Nodes {
     /// The seeds and certificates for a client of this mesh.
     pub(crate) fn context(&self) -> Context {
         let files = self.directory.tls("me");
-        let seeds = self.handles.iter().map(|handle| handle.addresses().listen.to_string()).collect();
+        let seeds = self.addresses().map(|address| address.to_string()).collect();
         Context { seeds, ca: files.ca, cert: files.cert, key: files.key }
+    }
+
+    /// The cluster's name.
+    pub(super) fn cluster(&self) -> &'static str {
+        self.cluster
+    }
+
+    /// The UDP address of each node's first shard.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.handles.iter().map(|handle| handle.addresses().listen)
     }
 
     /// Addresses of the nodes' HTTP endpoints.
@@ -323,13 +350,13 @@ mod tests {
         let path = directory.path.clone();
         let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&path).unwrap().permissions());
         assert_eq!(mode & 0o777, 0o700);
-        directory.certificates().unwrap();
+        directory.certificates(CLUSTER).unwrap();
         // Mesh and directory may be months old.
         let (authority, me) = (Authority::load(&path).unwrap(), directory.tls("me"));
         [&me.cert, &me.key].into_iter().for_each(|file| std::fs::remove_file(file).unwrap());
         authority.issue(Role::Admin, "dev", 0).unwrap().write(&path, "me").unwrap();
         assert!(Identity::load(&me).is_err());
-        directory.certificates().unwrap();
+        directory.certificates(CLUSTER).unwrap();
         let identity = Identity::load(&me).unwrap();
         assert_eq!((identity.own().role, identity.own().cluster.as_str()), (Role::Admin, CLUSTER));
         drop(directory);
@@ -340,7 +367,7 @@ mod tests {
     fn a_named_directory_is_kept_and_its_certificates_are_used_again() {
         let named = tempfile::tempdir().unwrap();
         for _ in 0..2 {
-            Directory::open(Some(named.path())).unwrap().certificates().unwrap();
+            Directory::open(Some(named.path())).unwrap().certificates(CLUSTER).unwrap();
         }
         let files: Vec<_> = std::fs::read_dir(named.path()).unwrap().collect();
         assert_eq!(files.len(), 6, "an authority and two pairs");

@@ -4,6 +4,7 @@
 
 use super::{GLOBAL, GROUPS, about};
 use crate::args::CONNECTION;
+use crate::commands::region::THIS_MESH;
 use crate::error::Exit;
 use clap::{Arg, Command};
 use std::{collections::BTreeMap, path::Path};
@@ -37,7 +38,10 @@ const OTHER_VARIABLES: [(&str, &str); 8] = [
 
 const DEV_VARIABLES: &str = "\
 `meshwork dev -- COMMAND` sets `MESHWORK_SEEDS`, `MESHWORK_CA`, `MESHWORK_CERT` and `MESHWORK_KEY` for its command.
-It also sets `MESHWORK_REDIS` to the URL of the Redis port, and `MESHWORK_HTTP` to the nodes' HTTP addresses.";
+It also sets `MESHWORK_REDIS` to the URL of the Redis port, and `MESHWORK_HTTP` to the nodes' HTTP addresses.
+
+With `--regions`, these variables name the first region. `MESHWORK_REGIONS` lists all of them, and each has the same
+variables with its name, such as `MESHWORK_US_REDIS` and `MESHWORK_US_SEEDS`. `--context dev-us` selects a region.";
 
 const EXIT_CODES: [(Exit, &str); 7] = [
     (Exit::Failed, "The command failed, or the key does not exist"),
@@ -108,7 +112,10 @@ fn describe(command: &Command, name: &str, blocks: &mut Vec<String>, variables: 
     if command.get_arguments().any(|arg| arg.get_help_heading() == Some(CONNECTION)) {
         blocks.push("It also takes the [connection options](#connection-options).".to_owned());
     }
-    for arg in command.get_arguments() {
+    if command.get_arguments().any(|arg| arg.get_help_heading() == Some(THIS_MESH)) {
+        blocks.extend([format!("{THIS_MESH}:"), arguments(command, Some(THIS_MESH))]);
+    }
+    for arg in command.get_arguments().filter(|arg| arg.get_help_heading() != Some(THIS_MESH)) {
         if let (Some(variable), Some(flag)) = (arg.get_env(), arg.get_long()) {
             variables.insert(variable.to_string_lossy().into_owned(), flag.to_owned());
         }
