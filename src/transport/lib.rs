@@ -64,7 +64,6 @@ pub use https::{HandshakeFailure, HttpsAcceptor, HttpsHandshake, HttpsStream};
 pub use identity::{BadName, Identity, IdentityError, NAME_BYTES_MAX, PeerIdentity, RENEW_WITHIN, Role, TlsFiles};
 pub use link::{DATAGRAM_BYTES_MAX, DatagramError, Established, Link, LinkStats};
 pub use options::TransportOptions;
-pub use pem::authorities_pem;
 pub use refusal::{RefusalReason, TlsRefusal, rfc3339};
 pub use reload::{IdentityWatch, WATCH_EVERY};
 pub use tcp::{keep_alive, listen_tcp};

@@ -2,8 +2,7 @@
 //!
 //! `identity.rs` verifies the certificates.
 
-use crate::identity::{IdentityError, PeerIdentity};
-use crate::text::decode_text;
+use crate::{identity::IdentityError, text::decode_text};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use std::path::Path;
 
@@ -31,26 +30,6 @@ pub(crate) fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateD
             Err(IdentityError::NotPem { path: path.to_owned(), what })
         }
     }
-}
-
-/// Checks that a file has only certificates of authorities, and returns its text.
-///
-/// # Errors
-/// It has no usable certificate, that of a node or client, or a private key.
-pub fn authorities_pem(path: &Path, bytes: &[u8]) -> Result<String, IdentityError> {
-    let text = text(path, bytes, "openssl x509")?;
-    // The caller sends the text to other machines.
-    if text.contains("PRIVATE KEY-----") {
-        return Err(unusable(path, "it has a private key, which must stay secret".to_owned()));
-    }
-    for certificate in certificates(path, bytes)? {
-        if let Some(holder) = PeerIdentity::of(&certificate) {
-            return Err(unusable(path, format!("it is the certificate of {holder}, and not of an authority")));
-        }
-        let anchor = webpki::anchor_from_trusted_cert(&certificate);
-        anchor.map_err(|error| unusable(path, format!("a certificate in it is damaged ({error})")))?;
-    }
-    Ok(text)
 }
 
 /// The private key of a file.

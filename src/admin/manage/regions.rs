@@ -8,6 +8,7 @@ use crate::members::{self, MemberReport};
 use crate::{Error, rpc};
 use meshwork_client::{ClientControl, ControlReply, ErrorKind, Mesh};
 use meshwork_core::region::{LinkState, Region, RegionChange, RegionStatus};
+use meshwork_transport::{decode_text, region::RegionTrust};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
@@ -74,8 +75,9 @@ pub fn describe(
         let next = "name nodes of the other region with their UDP port, as us-0.example:7400";
         return Err(invalid(format!("the seed {seed:?} is no host:port"), next));
     }
-    let ca = meshwork_transport::authorities_pem(ca_file, ca)
-        .map_err(|error| invalid(error.to_string(), "give the ca.pem of the other region"))?;
+    let unusable = |why: String| invalid(format!("{}: {why}", ca_file.display()), "`meshwork cert init` has written that file in the other region");
+    let ca = decode_text(ca).map_err(|error| unusable(error.to_string()))?;
+    RegionTrust::new(name, &ca).map_err(unusable)?;
     let region = Region { name: name.to_owned(), cluster: cluster.unwrap_or(name).to_owned(), seeds, ca };
     region.check().map_err(|what| invalid(what, "see `meshwork region add --help`"))?;
     Ok(region)

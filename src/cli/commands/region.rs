@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use meshwork_admin::manage::{changes::Changed, regions};
 use meshwork_admin::monitor::regions::{self as links, Link, Regions, State, lag_words};
 use meshwork_admin::rpc;
+use meshwork_transport::{Identity, TlsFiles, region::RegionTrust};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
@@ -110,7 +111,10 @@ async fn add(args: AddArgs, output: Output) -> Result<(), Failure> {
     let own = context::resolve_with(&client, ["--local-seeds", "--local-ca"])?;
     let mesh = connect::Connector::to(own.clone(), &client, meshwork_client::Profile::default()).connect().await?;
     let cluster = rpc::status(&mesh).await?.cluster;
-    if region.cluster == cluster && std::fs::read(&own.ca).is_ok_and(|own| own == pem) {
+    let own_trust = Identity::load(&TlsFiles::new(&own.ca, &own.cert, &own.key)).map(|own| RegionTrust::of(&own));
+    if let (Ok(ours), Ok(theirs)) = (own_trust, RegionTrust::new(&region.cluster, &region.ca))
+        && ours.overlaps(&theirs)
+    {
         let what = format!("{} and the cluster name {cluster} are those of this mesh", args.ca.display());
         return Err(Failure::usage(what).next("give the other region's authority, or its name with --cluster"));
     }

@@ -156,7 +156,7 @@ fn check_names_a_one_sided_link_and_a_wrong_authority_while_writes_succeed() {
 
     dev.add_us("missing.pem").ended(2).says(&["missing.pem"]);
     dev.add_us("meshes/us/ca.key").ended(2).says(&["private key"]);
-    dev.add_us("meshes/us/node.pem").ended(2).says(&["not of an authority"]);
+    dev.add_us("meshes/us/node.pem").ended(2).says(&["is no authority"]);
     dev.add_us("meshes/eu/ca.pem --cluster eu").ended(2).says(&["of this mesh"]);
     dev.run("eu", &format!("region add us --seeds us-0 --ca {US_CA}")).ended(2).says(&["host:port"]);
 
@@ -207,8 +207,8 @@ fn a_removed_region_returns_only_with_consent() {
 fn a_command_of_dev_finds_three_regions_in_its_environment() {
     let home = tempfile::tempdir().unwrap();
     let script = format!(
-        "{BINARY} set k crossed --deadline 20s && for _ in $(seq 300); do {BINARY} get k --context dev-ap && break; sleep 0.1; done && \
-         echo \" $MESHWORK_REGIONS $MESHWORK_AP_REDIS\""
+        "{BINARY} set k crossed --deadline 20s && for _ in $(seq 300); do \
+         {BINARY} get k --context dev-ap && break; sleep 0.1; done && echo \" $MESHWORK_REGIONS $MESHWORK_AP_REDIS\""
     );
     let dev = ["dev", "--regions", "3", "--nodes", "1", "--memory", "32MiB", "--no-context", "--", "sh", "-c", &script];
     let ran = alone(home.path(), &dev).done();

@@ -11,7 +11,7 @@ fn us() -> Region {
     Region { name: "us".to_owned(), cluster: "us".to_owned(), seeds: Vec::new(), ca: String::new() }
 }
 
-/// A mesh whose members all have the same link to us, after one change to a healthy link.
+/// A mesh with a link to the region `us`. Each member reports a healthy link after `change`.
 fn linked(change: fn(&mut RegionStatus)) -> MeshStatus {
     let mut link = RegionStatus {
         name: "us".to_owned(),
