@@ -129,6 +129,8 @@ impl Sender {
     pub(super) fn status(&self, now: Mono) -> RegionStatus {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let (silent_ms, round_trip_ms) = (millis(now.since(self.heard_at)), millis(self.window.round_trip()));
+        // Zero means that the region has not answered, so a link within one machine reports 1.
+        let round_trip_ms = round_trip_ms.max(self.echo.is_some().into());
         RegionStatus { silent_ms, round_trip_ms, ..self.counted.clone() }
     }
 
