@@ -75,7 +75,12 @@ pub fn describe(
         let next = "name nodes of the other region with their UDP port, as us-0.example:7400";
         return Err(invalid(format!("the seed {seed:?} is no host:port"), next));
     }
-    let unusable = |why: String| invalid(format!("{}: {why}", ca_file.display()), "`meshwork cert init` has written that file in the other region");
+    let unusable = |why: String| {
+        invalid(
+            format!("{}: {why}", ca_file.display()),
+            "`meshwork cert init` has written that file in the other region",
+        )
+    };
     let ca = decode_text(ca).map_err(|error| unusable(error.to_string()))?;
     RegionTrust::new(name, &ca).map_err(unusable)?;
     let region = Region { name: name.to_owned(), cluster: cluster.unwrap_or(name).to_owned(), seeds, ca };

@@ -208,7 +208,7 @@ fn a_command_of_dev_finds_three_regions_in_its_environment() {
     let home = tempfile::tempdir().unwrap();
     let script = format!(
         "{BINARY} set k crossed --deadline 20s && for _ in $(seq 300); do \
-         {BINARY} get k --context dev-ap && break; sleep 0.1; done && echo \" $MESHWORK_REGIONS $MESHWORK_AP_REDIS\""
+         {BINARY} get k --context dev-ap --deadline 20s && break; sleep 0.1; done && echo \" $MESHWORK_REGIONS $MESHWORK_AP_REDIS\""
     );
     let dev = ["dev", "--regions", "3", "--nodes", "1", "--memory", "32MiB", "--no-context", "--", "sh", "-c", &script];
     let ran = alone(home.path(), &dev).done();

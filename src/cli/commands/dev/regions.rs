@@ -73,7 +73,9 @@ pub(super) async fn start(
 
 /// Links one mesh to the other regions, and waits until they answer.
 async fn link(nodes: &Nodes, all: &[Region]) -> Result<(), Failure> {
-    let mesh = Connector::to(nodes.context(), &ClientArgs::default(), Profile::default()).connect().await?;
+    // The default deadlines are too short for a busy machine that starts all nodes at once.
+    let client = ClientArgs { deadline: Some(LINK_TIMEOUT), ..ClientArgs::default() };
+    let mesh = Connector::to(nodes.context(), &client, Profile::default()).connect().await?;
     let others: Vec<&Region> = all.iter().filter(|region| region.name != nodes.cluster()).collect();
     // A mesh from `--dir` keeps the links that its user has changed.
     let is_new = regions::all(&mesh).await?.is_empty();
