@@ -11,7 +11,7 @@ function row(name, ratios) {
 }
 
 function hits({ hit_ratio, namespaces }) {
-  if (!hit_ratio) return h("p", { class: "muted" }, "Hit ratios for other amounts of memory appear after enough reads.");
+  if (!hit_ratio) return h("p", { class: "empty" }, "Hit ratios for other amounts of memory appear after enough reads.");
   const read = namespaces.filter((it) => it.hit_ratio);
   return table("Predicted hit ratios", [["Hit ratio"], ...SIZES.map(([, title]) => [title, "number"])],
     [row("All reads", hit_ratio), ...(read.length > 1 ? read.map((it) => row(it.name, it.hit_ratio)) : [])]);
