@@ -125,9 +125,9 @@ async fn add(args: AddArgs, output: Output) -> Result<(), Failure> {
         output.say(format!(
             "next:\n  \
              1. in {name}, add this region: meshwork region add {cluster} --seeds {} --ca {}\n  \
-             2. here, link each namespace:  meshwork namespace set NAME --regions {name}\n  \
-             3. in {name}, link it back:    meshwork namespace set NAME --regions {cluster}\n  \
-             4. watch the link:             meshwork region status",
+             2. here, link each namespace: meshwork namespace set NAME --regions {name}\n  \
+             3. in {name}, link it back: meshwork namespace set NAME --regions {cluster}\n  \
+             4. watch the link: meshwork region status",
             own.seeds.join(","),
             own.ca.display()
         ));

@@ -78,8 +78,14 @@ async fn link(nodes: &Nodes, all: &[Region]) -> Result<(), Failure> {
     let mesh = Connector::to(nodes.context(), &client, Profile::default()).connect().await?;
     let others: Vec<&Region> = all.iter().filter(|region| region.name != nodes.cluster()).collect();
     // A mesh from `--dir` keeps the links that its user has changed.
-    let is_new = regions::all(&mesh).await?.is_empty();
     let begun = Instant::now();
+    let is_new = loop {
+        match regions::all(&mesh).await {
+            Ok(known) => break known.is_empty(),
+            Err(error) if begun.elapsed() > LINK_TIMEOUT => return Err(error.into()),
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    };
     while let Err(failure) = declare(&mesh, &others, is_new).await {
         if begun.elapsed() > LINK_TIMEOUT {
             return Err(failure);

@@ -22,7 +22,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Monitor and diagnose",
         &["status", "check", "top", "hot", "slow", "largest", "hints", "explain", "support-bundle", "bench"],
     ),
-    ("Manage nodes and regions", &["node", "ring", "plan", "layout", "upgrade", "region"]),
+    ("Manage nodes", &["node", "ring", "plan", "layout", "upgrade", "region"]),
     ("Set up access", &["cert", "token", "key", "context"]),
     ("About this program", &["completions", "man", "version"]),
 ];
