@@ -126,13 +126,16 @@ struct Route {
     until: Mono,
 }
 
+/// When a batch may begin, the batch, and its items.
+type EarlyBatch = (Mono, Arrival, Box<[u8]>);
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Importer {
     running: BTreeMap<u64, Import>,
     last_number: u64,
     /// For each region, the batches that wait until this clock has reached their versions. They keep their order.
-    early: BTreeMap<RegionId, VecDeque<(Mono, Arrival, Box<[u8]>)>>,
+    early: BTreeMap<RegionId, VecDeque<EarlyBatch>>,
     routes: BTreeMap<(KeyHash, RegionId), Route>,
     bytes: u64,
     imported: BTreeMap<RegionId, u64>,
@@ -279,7 +282,7 @@ impl Importer {
             *self.imported.entry(import.arrival.region).or_default() += changed as u64;
             self.finish_if_decided(host, first_id);
         }
-        let is_due = |queue: &&mut VecDeque<(Mono, _, _)>| queue.front().is_some_and(|(due, ..)| *due <= now);
+        let is_due = |queue: &&mut VecDeque<EarlyBatch>| queue.front().is_some_and(|(due, ..)| *due <= now);
         while let Some((_, arrival, items)) = self.early.values_mut().find(is_due).and_then(VecDeque::pop_front) {
             self.bytes -= items.len() as u64;
             self.begin(host, arrival, &items);
