@@ -20,12 +20,14 @@ from sides import Failed, end, run
 class Mesh:
     """Nodes by number; not one of them runs before `launch`."""
 
+    cluster = "bench"
+
     def __init__(self, binary, folder, nodes, memory="1GiB", hosts=(), shards=1):
         self.binary, self.folder, self.memory, self.shards = str(binary), pathlib.Path(folder), memory, shards
         self.folder.mkdir(parents=True)
         self.expected, self.ports, self.processes = nodes, [], []
         self.pki = self.folder / "pki"
-        for words in (["init", "--cluster", "bench"], ["node", "*", *(f"--host={host}" for host in hosts)], ["client", "app"]):
+        for words in (["init", "--cluster", self.cluster], ["node", "*", *(f"--host={host}" for host in hosts)], ["client", "app"]):
             run([self.binary, "cert", *words, "--dir", str(self.pki)], 30)
         for _ in range(nodes):
             self.add()
@@ -63,7 +65,7 @@ class Mesh:
         seeds = ", ".join(f'"{seed}"' for seed in self.seeds())
         config = self.folder / f"node-{number}.toml"
         config.write_text(
-            f'[cluster]\nname = "bench"\nbootstrap_expect = {self.expected}\n'
+            f'[cluster]\nname = "{self.cluster}"\nbootstrap_expect = {self.expected}\n'
             f'[node]\nname = "node-{number}"\nzone = "z"\nshards = {self.shards}\ndata_dir = "{self.folder}/data-{number}"\n'
             f'[transport]\nlisten = "{self.host(number)}:{udp}"\nseeds = [{seeds}]\n'
             f'[tls]\nca = "{self.pki}/ca.pem"\ncert = "{self.pki}/node.pem"\nkey = "{self.pki}/node.key"\n'
