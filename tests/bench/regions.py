@@ -190,9 +190,10 @@ class Bench:
 def measure_all(binary: pathlib.Path, folder: pathlib.Path, scale: Scale) -> list[Row]:
     cores = sorted(os.sched_getaffinity(0))
     near, far = cores[:len(cores) // 2] or cores, cores[len(cores) // 2:]
+    # The relay inherits these cores.
+    os.sched_setaffinity(0, far)
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(contextlib.closing(Network(["eu", "us", "ap", "twin"], ROUND_TRIPS)))
-        os.sched_setaffinity(network.relay.pid, far)
         regions = {}
         for name, its_cores in {"eu": near, "twin": near, "us": far, "ap": far}.items():
             prefix = ["taskset", "--cpu-list", ",".join(map(str, its_cores))]

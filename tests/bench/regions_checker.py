@@ -19,6 +19,9 @@ IMPORT_SLACK = 2.0
 # Each site adds its own power of this base to counters. So a sum tells how many increments of each site it has.
 BASE = 10_000
 
+# A namespace, a key, and the site if the key is local to it.
+Scope = tuple[str, str, str]
+
 
 def increment(site: str) -> int:
     return BASE ** SITES.index(site)
@@ -150,14 +153,15 @@ class KeyHistory:
                 yield f"{rule}: {read}: {len(names)} elements, such as {sorted(names)[:3]}"
 
 
-def key_histories(history: History) -> dict[tuple[str, str, str], KeyHistory]:
-    groups, flushes = collections.defaultdict(list), collections.defaultdict(list)
+def key_histories(history: History) -> dict[Scope, KeyHistory]:
+    groups: dict[Scope, list[Operation]] = collections.defaultdict(list)
+    flushes: dict[str, list[Operation]] = collections.defaultdict(list)
     for one in history.operations:
         (flushes[one.namespace] if one.kind == "flush" else groups[scope(one)]).append(one)
     return {name: KeyHistory(history, group + flushes[name[0]]) for name, group in groups.items()}
 
 
-def scope(operation: Operation) -> tuple[str, str, str]:
+def scope(operation: Operation) -> Scope:
     """In the unlinked namespace each site has keys of its own."""
     return operation.namespace, operation.key, operation.site if operation.namespace == UNLINKED else ""
 
@@ -173,7 +177,9 @@ def check_reads(history: History) -> list[str]:
 
 def check_final(history: History, reads: Sequence[Operation]) -> list[str]:
     """The rules for reads of all keys in all regions, once writes have stopped and the links have caught up."""
-    keys, complaints, first = key_histories(history), [], {}
+    keys = key_histories(history)
+    complaints: list[str] = []
+    first: dict[Scope, Operation] = {}
     for read in reads:
         complaints += keys.get(scope(read), KeyHistory(history, [])).check(read, is_final=True)
         if read.namespace != EVICTING or read.value is not None:
