@@ -79,7 +79,7 @@ def processor_seconds(region: Region) -> float:
 class Bench:
     def __init__(self, network: Network, regions: dict[str, Region], twin: Region, scale: Scale) -> None:
         self.network, self.regions, self.twin, self.scale = network, regions, twin, scale
-        self.origin = regions["eu"]
+        self.origin, self.drain_seconds = regions["eu"], 0.0
         # Each write has a new key, because the backlog would join the writes of one key.
         self.keys = (f"key:{number:012}" for number in itertools.count())
 
@@ -127,7 +127,12 @@ class Bench:
         with self.network.entered(region.name):
             closed_loop(REDIS_PORT, iter(requests))
         if region is self.origin:
+            started = time.monotonic()
             self.drain()
+            self.drain_seconds = time.monotonic() - started
+        else:
+            # Idle nodes use some processor time, too.
+            time.sleep(self.drain_seconds)
         return len(requests) / (processor_seconds(region) - before)
 
     def lag_p99(self, source: str, target: str, round_trip: float) -> float:

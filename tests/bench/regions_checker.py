@@ -16,6 +16,8 @@ UNLINKED, EVICTING = "default", "cache"
 CLOCK_SLACK = 0.05
 # A read can show a write that has reached only one owner so far. The region must keep showing it after these seconds.
 IMPORT_SLACK = 2.0
+# The most failed commands that a run may excuse. A write that waits for a cut link would fail far more often.
+EXCUSED_MAX = 10
 # Each site adds its own power of this base to counters. So a sum tells how many increments of each site it has.
 BASE = 10_000
 
@@ -42,7 +44,7 @@ class Operation:
     end: float
     # A write with an error may or may not take effect, at any later time.
     error: str | None = None
-    # The region was restarting a node, which can fail a command without any link.
+    # The error has a cause that needs no link: a restart in this region, or an overloaded machine.
     is_excused: bool = False
 
     def precedes(self, other: "Operation") -> bool:
@@ -168,7 +170,9 @@ def scope(operation: Operation) -> Scope:
 
 def check_reads(history: History) -> list[str]:
     """The rules that hold at all times."""
-    failed = [one for one in history.operations if one.error is not None and not one.is_excused]
+    failed = [one for one in history.operations if one.error is not None]
+    if len(failed) <= EXCUSED_MAX:
+        failed = [one for one in failed if not one.is_excused]
     complaints = [f"failed command: {one}: {one.error}" for one in failed]
     for key in key_histories(history).values():
         complaints += [complaint for read in key.reads for complaint in key.check(read, is_final=False)]

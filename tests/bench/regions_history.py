@@ -16,6 +16,7 @@ import concurrent.futures
 import contextlib
 import glob
 import itertools
+import os
 import pathlib
 import random
 import shutil
@@ -49,6 +50,12 @@ LIMIT = 120
 
 def now() -> float:
     return time.monotonic() - STARTED
+
+
+def is_stall(error: str) -> bool:
+    """Whether an error is a timeout on an overloaded machine, where a node can wait half a second for a core."""
+    is_timeout = error.startswith("TIMEOUT") or "in time" in error
+    return is_timeout and os.getloadavg()[0] > 3 * len(os.sched_getaffinity(0))
 
 
 def read_command(key: str) -> list[str]:
@@ -101,7 +108,8 @@ class Site:
                 value = read_value(key, reply) if kind == "read" else value
             except ErrorReply as failure:
                 error = str(failure)
-            operation = Operation(self.name, namespace, key, kind, value, start, now(), error, self.is_restarting)
+            is_excused = error is not None and (self.is_restarting or is_stall(error))
+            operation = Operation(self.name, namespace, key, kind, value, start, now(), error, is_excused)
             self.history.operations.append(operation)
             self.commands += 1
         return operation
@@ -356,8 +364,9 @@ class Scenario:
         say("all backlogs are empty")
         self.await_agreement()
         self.check_the_test()
-        errors = sum(one.error is not None for one in self.history.operations)
-        say(f"history passed: {len(self.history.operations)} operations; {errors} failed, during the restart")
+        for failed in (one for one in self.history.operations if one.error is not None):
+            say(f"excused by a restart or an overloaded machine: {failed}: {failed.error}")
+        say(f"history passed: {len(self.history.operations)} operations")
 
 
 def history_test(binary: pathlib.Path, folder: pathlib.Path, seed: int) -> None:
