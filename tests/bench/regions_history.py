@@ -378,7 +378,7 @@ def history_test(binary: pathlib.Path, folder: pathlib.Path, seed: int) -> None:
         network = stack.enter_context(contextlib.closing(Network(list(shapes), ROUND_TRIPS)))
         regions = []
         for name, (shards, partitions) in shapes.items():
-            prefix = ["env", f"MESHWORK_CLUSTER__PARTITIONS={partitions}"]
+            prefix = ["env", f"MESHWORK_CLUSTER__PARTITIONS={partitions}", "MESHWORK_RESP__STOP_DELAY=0s"]
             region = Region(binary, folder, network, name, shards=shards, databases=DATABASES, prefix=prefix)
             regions.append(stack.enter_context(contextlib.closing(region)))
         try:

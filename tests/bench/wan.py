@@ -239,8 +239,9 @@ class Region(Mesh):
         return [*self.network.inside(self.name), *self.prefix]
 
     def more_settings(self, number: int) -> str:
+        """The released version must know these settings, too."""
         listen = f"127.0.0.1:{REDIS_PORT + 10 * number}"
-        return f'[resp]\nlisten = "{listen}"\nstop_delay = "0s"\ndatabases = {json.dumps(self.databases)}\n'
+        return f'[resp]\nlisten = "{listen}"\ndatabases = {json.dumps(self.databases)}\n'
 
     def status(self, number: int) -> dict[str, Any] | None:
         with self.network.entered(self.name):
@@ -300,6 +301,12 @@ class Region(Mesh):
         """Stops a node with SIGTERM."""
         process, self.processes[number] = self.processes[number], None
         end(process)
+
+    def close(self) -> None:
+        """SIGINT skips the delay for load balancers."""
+        for process in filter(None, self.processes):
+            process.send_signal(signal.SIGINT)
+        super().close()
 
     def destroy(self) -> None:
         """Kills all nodes, and deletes their disks. The certificates stay."""
