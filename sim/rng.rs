@@ -50,6 +50,8 @@ pub enum Purpose {
     LargeCollections = 27,
     /// The SSD tier: its settings, faults and load, and the latency of its disk.
     Tier = 28,
+    /// Linked regions: their meshes, links, faults and operations.
+    Regions = 29,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

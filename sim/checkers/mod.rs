@@ -6,6 +6,7 @@
 //!   `flushes`, `bounds`, `hints`, `layout` and `tier`.
 //! - `convergence` and `tombstone_gc` compare the contents of replicas.
 //! - `transactions` judges the record of a round of transactions.
+//! - `regions` judges the clients and links of several meshes.
 //!
 //! Checkers share only message types with the core, because shared logic would share its bugs. A verdict is valid,
 //! invalid with a short explanation, or unknown if there was nothing to judge. Causal value kinds and leases are not
@@ -25,6 +26,7 @@ mod loss_exemptions;
 pub mod observer;
 pub mod overload;
 pub mod quorum;
+pub mod regions;
 pub mod replicas;
 pub mod resurrection;
 #[cfg(test)]
@@ -94,6 +96,16 @@ pub enum Invariant {
     S31,
     /// The SSD tier stays within its write budget, and neither writes nor loads a value needlessly.
     S32,
+    /// A deleted or flushed value does not stay in any region.
+    S33,
+    /// An edit counts once in every region, and the runs of a counter are bounded.
+    S34,
+    /// No reply waits for a link, and no key or value crosses a link that it may not.
+    S35,
+    /// Without faults a value crosses each link once, and links fall quiet.
+    S36,
+    /// The reported lag is at least the age of the oldest unconfirmed write.
+    S37,
     /// All live owners of a key get the newest version.
     L1,
     /// Repairs and hints stop once the owners agree.
@@ -112,6 +124,8 @@ pub enum Invariant {
     L8,
     /// No transaction fails without a fault, and no lock or batch log stays.
     L9,
+    /// After the faults the links drain, and each region has the newest version of a key or nothing.
+    L10,
     /// No node panics.
     Panic,
 }
@@ -146,6 +160,11 @@ impl Invariant {
             Self::S30 => "S30 no-half-read",
             Self::S31 => "S31 tier-keeps",
             Self::S32 => "S32 tier-frugal",
+            Self::S33 => "S33 region-delete-stays",
+            Self::S34 => "S34 region-edit-once",
+            Self::S35 => "S35 region-local",
+            Self::S36 => "S36 link-frugal",
+            Self::S37 => "S37 lag-honest",
             Self::L1 => "L1 converges",
             Self::L2 => "L2 quiesces",
             Self::L3 => "L3 garbage-goes",
@@ -155,6 +174,7 @@ impl Invariant {
             Self::L7 => "L7 overload-recovers",
             Self::L8 => "L8 writable",
             Self::L9 => "L9 transactions-end",
+            Self::L10 => "L10 regions-converge",
             Self::Panic => "panic",
         }
     }
@@ -163,7 +183,7 @@ impl Invariant {
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Panic => 10,
-            Self::L1 | Self::L2 | Self::L3 | Self::L4 | Self::L5 | Self::L6 | Self::L7 | Self::L8 | Self::L9 => 12,
+            Self::L1 | Self::L2 | Self::L3 | Self::L4 | Self::L5 | Self::L6 | Self::L7 | Self::L8 | Self::L9 | Self::L10 => 12,
             Self::S1
             | Self::S2
             | Self::S3
@@ -189,7 +209,7 @@ impl Invariant {
             | Self::S29
             | Self::S30
             | Self::S31
-            | Self::S32 => 11,
+            | Self::S32 | Self::S33 | Self::S34 | Self::S35 | Self::S36 | Self::S37 => 11,
         }
     }
 }

@@ -4,7 +4,7 @@
 //! two traces differ, their checkpoints locate the first differing event, which is printed from both sides.
 
 use meshwork_sim::record::trace::{CHECKPOINT_EVERY, first_difference};
-use meshwork_sim::scenario::Plan;
+use meshwork_sim::scenario::{Mix, Plan};
 use meshwork_sim::search::runner;
 use meshwork_sim::world::phases::Recording;
 use std::{ops::Range, path::Path, process::Command};
@@ -19,15 +19,18 @@ struct TraceRecord {
     log: Vec<String>,
 }
 
-fn run_in_process(seed: u64, window: Range<u64>) -> Result<TraceRecord, String> {
+fn run_in_process(seed: u64, mix: Option<Mix>, window: Range<u64>) -> Result<TraceRecord, String> {
     let recording = Recording { window, timeline: false };
-    let outcome = runner::run_caught(&Plan::of_seed(seed, None), &recording).map_err(|finding| finding.to_string())?;
+    let outcome = runner::run_caught(&Plan::of_seed(seed, mix), &recording).map_err(|finding| finding.to_string())?;
     Ok(TraceRecord { checkpoints: outcome.checkpoints, hash: outcome.trace, log: outcome.log })
 }
 
-fn run_in_child(binary: &Path, seed: u64, window: Option<u64>) -> Result<TraceRecord, String> {
+fn run_in_child(binary: &Path, seed: u64, mix: Option<Mix>, window: Option<u64>) -> Result<TraceRecord, String> {
     let mut command = Command::new(binary);
     command.args(["trace", "--from", &format!("{seed:x}")]);
+    if let Some(mix) = mix {
+        command.args(["--mix", &format!("{mix:?}")]);
+    }
     if let Some(window) = window {
         command.args(["--window", &window.to_string()]);
     }
@@ -43,21 +46,21 @@ fn run_in_child(binary: &Path, seed: u64, window: Option<u64>) -> Result<TraceRe
 }
 
 /// Runs each seed in all ways and compares.
-pub(crate) fn prove(from: u64, seeds: u64, against: Option<&Path>) -> Result<u8, String> {
+pub(crate) fn prove(from: u64, seeds: u64, mix: Option<Mix>, against: Option<&Path>) -> Result<u8, String> {
     let own = std::env::current_exe().map_err(|error| format!("this program's own file: {error}"))?;
     let others = [Some(own.as_path()), against];
     for nth in 0..seeds {
         let seed = from.wrapping_add(nth);
-        let first = run_in_process(seed, 0..0)?;
-        let second = run_in_process(seed, 0..0)?;
+        let first = run_in_process(seed, mix, 0..0)?;
+        let second = run_in_process(seed, mix, 0..0)?;
         if let Some(window) = first_difference((&first.checkpoints, first.hash), (&second.checkpoints, second.hash)) {
-            let (a, b) = (run_in_process(seed, window.clone())?, run_in_process(seed, window)?);
+            let (a, b) = (run_in_process(seed, mix, window.clone())?, run_in_process(seed, mix, window)?);
             return Ok(differ(seed, "in one process", &a.log, &b.log));
         }
         for other in others.into_iter().flatten() {
-            let there = run_in_child(other, seed, None)?;
+            let there = run_in_child(other, seed, mix, None)?;
             if let Some(window) = first_difference((&first.checkpoints, first.hash), (&there.checkpoints, there.hash)) {
-                let (a, b) = (run_in_process(seed, window.clone())?, run_in_child(other, seed, Some(window.start))?);
+                let (a, b) = (run_in_process(seed, mix, window.clone())?, run_in_child(other, seed, mix, Some(window.start))?);
                 return Ok(differ(seed, &format!("in {}", other.display()), &a.log, &b.log));
             }
         }
@@ -78,11 +81,11 @@ fn differ(seed: u64, whose: &str, a: &[String], b: &[String]) -> u8 {
 }
 
 /// Prints traces: the seed, the hash, its checkpoints; then the events of a window.
-pub(crate) fn show(from: u64, seeds: u64, window: Option<u64>) -> Result<u8, String> {
+pub(crate) fn show(from: u64, seeds: u64, mix: Option<Mix>, window: Option<u64>) -> Result<u8, String> {
     for nth in 0..seeds {
         let seed = from.wrapping_add(nth);
         let range = window.map_or(0..0, |start| start..start + CHECKPOINT_EVERY);
-        let left = run_in_process(seed, range)?;
+        let left = run_in_process(seed, mix, range)?;
         let checkpoints: Vec<String> = left.checkpoints.iter().map(|checkpoint| format!("{checkpoint:x}")).collect();
         println!("{seed:x} {:x} {}", left.hash, checkpoints.join(" "));
         for line in left.log {

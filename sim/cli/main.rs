@@ -103,6 +103,9 @@ enum Command {
         /// Another build of this simulator, debug for instance.
         #[arg(long)]
         against: Option<PathBuf>,
+        /// Fault mix for every seed.
+        #[arg(long, value_parser = Mix::parse)]
+        mix: Option<Mix>,
     },
     /// Print the trace of seeds; what `determinism` compares.
     Trace {
@@ -115,6 +118,9 @@ enum Command {
         /// Print 1,024 events, starting at this one.
         #[arg(long)]
         window: Option<u64>,
+        /// Fault mix for every seed.
+        #[arg(long, value_parser = Mix::parse)]
+        mix: Option<Mix>,
     },
     /// Plant each known bug and show that it is found (a build by `sim/planted/build`).
     Canaries {
@@ -197,8 +203,8 @@ fn main() -> ExitCode {
         Command::Shrink { of, output, seconds } => {
             of.plan().and_then(|plan| failure::shrink_and_report(&plan, output, seconds))
         }
-        Command::Determinism { seeds, from, against } => determinism::prove(from, seeds, against.as_deref()),
-        Command::Trace { seeds, from, window } => determinism::show(from, seeds, window),
+        Command::Determinism { seeds, from, against, mix } => determinism::prove(from, seeds, mix, against.as_deref()),
+        Command::Trace { seeds, from, window, mix } => determinism::show(from, seeds, mix, window),
         Command::Canaries { only, plans: Some(dir), .. } => canaries::replay(&dir, &only),
         Command::Canaries { only, plans: None, seeds, from, write, seconds } => {
             let write = write.map(|dir| (dir, seconds));

@@ -16,6 +16,8 @@ pub struct Trace {
     /// The numbers of the events to describe in `log`.
     window: std::ops::Range<u64>,
     log: Vec<String>,
+    /// Precedes each description: the name of the region that runs.
+    pub label: &'static str,
 }
 
 impl Trace {
@@ -27,6 +29,7 @@ impl Trace {
             checkpoints: Vec::new(),
             window,
             log: Vec::new(),
+            label: "",
         }
     }
 
@@ -55,7 +58,8 @@ impl Trace {
     #[inline]
     pub fn event(&mut self, words: impl FnOnce() -> String) {
         if self.window.contains(&self.events) {
-            self.log.push(format!("#{} {}", self.events, words()));
+            let gap = if self.label.is_empty() { "" } else { " " };
+            self.log.push(format!("#{} {}{gap}{}", self.events, self.label, words()));
         }
         self.events += 1;
         if self.events.is_multiple_of(CHECKPOINT_EVERY) {

@@ -2,6 +2,7 @@
 //!
 //! A seed expands to a `config`, faults (`nemesis`) and operations (`workload`). `late_hints`, `mutations`, `tier`,
 //! `tombstone_gc` and `transactions` add special scenarios, and `assumptions` derives the guarantees that apply.
+//! `regions` draws plans of several meshes.
 //!
 //! A plan is plain data, saved as JSON, so it outlives changes to the generator. A run is a function of its plan and of
 //! the code. Draws during a run, such as message delays, are keyed by the plan's seed (see `rng`).
@@ -11,6 +12,7 @@ pub mod config;
 mod late_hints;
 pub(crate) mod mutations;
 pub mod nemesis;
+pub mod regions;
 pub mod tier;
 pub(crate) mod tombstone_gc;
 pub mod transactions;
@@ -18,6 +20,7 @@ pub mod workload;
 
 use crate::scenario::config::Config;
 use crate::scenario::nemesis::Fault;
+use crate::scenario::regions::Regions;
 use crate::scenario::workload::Op;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +44,9 @@ pub struct Plan {
     pub faults: Vec<Fault>,
     /// The clients' requests, by time since the chaos began.
     pub ops: Vec<Op>,
+    /// The linked meshes; `None`: there is one mesh.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub regions: Option<Regions>,
 }
 
 /// One shard of one process.
@@ -89,10 +95,12 @@ pub enum Mix {
     F23,
     /// F24: an SSD tier, and several times more data than memory.
     F24,
+    /// F25: two or three linked regions.
+    F25,
 }
 
 impl Mix {
-    /// The mixes that seeds choose by themselves. F17 and F21 to F24 have separate draws.
+    /// The mixes that seeds choose by themselves. F17 and F21 to F25 have separate draws.
     pub const ALL: [Self; 12] = [
         Self::F2,
         Self::F3,
@@ -113,7 +121,7 @@ impl Mix {
     /// # Errors
     /// There is no such mix. The message lists the valid names.
     pub fn parse(name: &str) -> Result<Self, String> {
-        let mixes = || Self::ALL.into_iter().chain([Self::F17, Self::F21, Self::F22, Self::F23, Self::F24]);
+        let mixes = || Self::ALL.into_iter().chain([Self::F17, Self::F21, Self::F22, Self::F23, Self::F24, Self::F25]);
         let all: Vec<String> = mixes().map(|mix| format!("{mix:?}")).collect();
         let found = mixes().find(|mix| format!("{mix:?}").eq_ignore_ascii_case(name));
         found.ok_or_else(|| format!("there is no mix {name:?}: the mixes built so far are {}", all.join(" ")))
@@ -124,6 +132,9 @@ impl Plan {
     /// The plan of `seed`. Without `mix`, one seed in four draws its own.
     pub fn of_seed(seed: u64, mix: Option<Mix>) -> Self {
         let mut config = config::draw(seed, mix);
+        if mix == Some(Mix::F25) {
+            return regions::draw(seed, config);
+        }
         tier::configure(seed, mix, &mut config);
         Self::of_config(seed, mix, config)
     }
@@ -137,7 +148,7 @@ impl Plan {
         if mix == Some(Mix::F22) {
             transactions::without_chaos(&mut config);
             config.transactions = transactions::draw(seed, &config, &[]);
-            return Self { version: PLAN_VERSION, note: String::new(), seed, config, faults: vec![], ops: vec![] };
+            return Self { version: PLAN_VERSION, note: String::new(), seed, config, faults: vec![], ops: vec![], regions: None };
         }
         let mut faults = nemesis::draw(seed, &config);
         let mut ops = workload::draw(seed, &config);
@@ -152,7 +163,7 @@ impl Plan {
         config.edits = mutations::draw(seed, &config, &faults);
         config.sessions = if mix == Some(Mix::F23) { 0 } else { config.edits / 2 };
         config.transactions = transactions::draw(seed, &config, &faults);
-        Self { version: PLAN_VERSION, note: String::new(), seed, config, faults, ops }
+        Self { version: PLAN_VERSION, note: String::new(), seed, config, faults, ops, regions: None }
     }
 
     /// Parses a plan.
@@ -185,8 +196,13 @@ impl Plan {
         let json = |value: &dyn erased::Json| value.json();
         let faults = lines(self.faults.iter().map(|fault| json(fault)).collect());
         let ops = lines(self.ops.iter().map(|op| json(op)).collect());
+        let regions = self.regions.as_ref().map_or(String::new(), |regions| {
+            // Each fault and operation begins with one of these fields.
+            let json = ["{\"at_ms\"", "{\"id\""].iter().fold(regions.json(), |json, start| json.replace(start, &format!("\n    {start}")));
+            format!(",\n  \"regions\": {json}")
+        });
         format!(
-            "{{\n  \"version\": {},\n  \"note\": {},\n  \"seed\": {},\n  \"config\": {},\n  \"faults\": [{faults}],\n  \"ops\": [{ops}]\n}}\n",
+            "{{\n  \"version\": {},\n  \"note\": {},\n  \"seed\": {},\n  \"config\": {},\n  \"faults\": [{faults}],\n  \"ops\": [{ops}]{regions}\n}}\n",
             self.version,
             self.note.json(),
             self.seed,
@@ -200,6 +216,7 @@ impl Plan {
     /// A description of the first invalid part.
     pub fn check(&self) -> Result<(), String> {
         self.config.check()?;
+        self.regions.iter().try_for_each(|regions| regions.check(self))?;
         let nodes = self.config.nodes;
         if let Some(fault) = self.faults.iter().find(|fault| fault.kind.machines().any(|machine| machine >= nodes)) {
             return Err(format!("a fault names a machine beyond the {nodes} there are: {fault:?}"));
@@ -251,8 +268,9 @@ mod tests {
     #[test]
     fn a_plan_survives_its_json() {
         for seed in 0..50 {
-            let plan = Plan::of_seed(seed, None);
-            assert_eq!(Plan::from_json(&plan.to_json()), Ok(plan));
+            for plan in [None, Some(Mix::F25)].map(|mix| Plan::of_seed(seed, mix)) {
+                assert_eq!(Plan::from_json(&plan.to_json()), Ok(plan));
+            }
         }
     }
 

@@ -8,6 +8,7 @@ use crate::checkers::{Finding, Invariant};
 use crate::scenario::Plan;
 use crate::scenario::config::Config;
 use crate::scenario::nemesis::FaultKind;
+use crate::scenario::regions::Regions;
 use crate::scenario::tier::Tier;
 use crate::scenario::workload::{Action, Op};
 use crate::search::runner;
@@ -27,6 +28,10 @@ pub fn shrink(plan: &Plan, go_on: &mut dyn FnMut() -> bool) -> Option<(Plan, Fin
     let finding = runner::first_finding(plan)?;
     let invariant = finding.invariant;
     let mut shrinker = Shrinker { invariant, best: plan.clone(), finding, runs: 1, go_on };
+    if plan.regions.is_some() {
+        shrinker.regions();
+        return Some((shrinker.best, shrinker.finding, shrinker.runs));
+    }
     for _ in 0..2 {
         let before = size(&shrinker.best);
         shrinker.list(|plan| plan.faults.clone(), |plan, faults| plan.faults = faults);
@@ -70,6 +75,18 @@ const SIMPLIFICATIONS: [fn(&mut Op); 8] = [
     },
 ];
 
+/// Ways to simplify linked meshes.
+const REGION_SIMPLIFICATIONS: [fn(&mut Regions); 5] = [
+    |regions| regions.backlog_max = None,
+    |regions| regions.bytes_per_second = None,
+    |regions| regions.meshes.iter_mut().for_each(|mesh| mesh.clock_ahead_ms = 0),
+    |regions| regions.meshes.iter_mut().for_each(|mesh| mesh.shards.fill(1)),
+    |regions| {
+        regions.meshes.truncate(2);
+        regions.ops.retain(|op| op.region < 2);
+    },
+];
+
 impl Shrinker<'_> {
     /// Adopts `smaller` as the best plan if it breaks the same invariant, and returns whether it did.
     fn accept(&mut self, smaller: Plan) -> bool {
@@ -105,6 +122,34 @@ impl Shrinker<'_> {
             }
             chunk = if removed && chunk > 1 { chunk.min(of(&self.best).len()) / 2 } else { chunk / 2 };
         }
+    }
+
+    /// Shrinks a plan of several meshes. The meshes keep their nodes.
+    fn regions(&mut self) {
+        self.accept(Plan { ops: Vec::new(), ..self.best.clone() });
+        for _ in 0..2 {
+            self.list(
+                |plan| plan.regions.iter().flat_map(|regions| regions.faults.clone()).collect(),
+                |plan, faults| plan.regions.iter_mut().for_each(|regions| regions.faults.clone_from(&faults)),
+            );
+            self.end_chaos_early();
+            for change in REGION_SIMPLIFICATIONS {
+                let mut smaller = self.best.clone();
+                smaller.regions.iter_mut().for_each(change);
+                self.accept(smaller);
+            }
+            self.list(
+                |plan| plan.regions.iter().flat_map(|regions| regions.ops.clone()).collect(),
+                |plan, ops| plan.regions.iter_mut().for_each(|regions| regions.ops.clone_from(&ops)),
+            );
+        }
+        self.end_chaos_early();
+    }
+
+    fn end_chaos_early(&mut self) {
+        let mut smaller = self.best.clone();
+        smaller.config.chaos_ms = smaller.regions.as_ref().map_or(0, Regions::chaos_ms).min(smaller.config.chaos_ms);
+        self.accept(smaller);
     }
 
     fn nodes(&mut self) {

@@ -8,6 +8,7 @@ use crate::record::history::Event as Recorded;
 use crate::rng::{Purpose, draw};
 use crate::scenario::nemesis::FaultKind;
 use crate::time::{MS, Time};
+use crate::world::regions::driver::Output;
 use crate::world::{Cluster, Event};
 use meshwork_core::{
     input::{Caller, NodeInput},
@@ -274,7 +275,7 @@ impl Cluster<'_> {
     }
 
     /// Sends an administrator's request to each live node until `done` accepts a reply, and returns that reply.
-    fn administer(&mut self, request: &ClientControl, done: impl Fn(&ControlReply) -> bool) -> Option<ControlReply> {
+    pub(super) fn administer(&mut self, request: &ClientControl, done: impl Fn(&ControlReply) -> bool) -> Option<ControlReply> {
         let live: Vec<u32> = self.machines.iter().filter_map(|machine| machine.process).collect();
         for process in live {
             let caller = Caller { link: u64::MAX, id: 0 };
@@ -292,7 +293,9 @@ impl Cluster<'_> {
 
     /// The process on a machine dies between two events.
     pub(crate) fn kill(&mut self, machine: u16) {
+        let was_whole = self.is_whole();
         let Some(process) = self.machines[usize::from(machine)].process.take() else { return };
+        self.tell_regions(Output::Death { was_whole });
         self.record_fault(format!("death of p{process} on machine {machine}"));
         let dying = &mut self.processes[process as usize];
         dying.alive = false;

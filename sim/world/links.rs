@@ -10,7 +10,7 @@ use crate::scenario::Site;
 use crate::time::{MS, Time};
 use crate::world::network::LinkState;
 use crate::world::process::machine_at;
-use crate::world::{CLUSTER, Cluster, Event};
+use crate::world::{Cluster, Event};
 use meshwork_core::{
     id::NodeId,
     input::{NodeInput, PeerShard, ShardInput},
@@ -111,7 +111,7 @@ impl Cluster<'_> {
         let link = self.network.dial([from, Site { process: u32::MAX, shard }], [own, machine], node);
         self.processes[from.process as usize].dials.insert((machine, shard, from.shard), link);
         let frame =
-            Hello { protocol: PROTOCOL, cluster: CLUSTER, wall, node: Some(hello), shard: from.shard }.to_bytes();
+            Hello { protocol: PROTOCOL, cluster: self.id, wall, node: Some(hello), shard: from.shard }.to_bytes();
         let reachable = self.machines[usize::from(machine)].process.is_some()
             && !self.network.is_blocked(own, machine)
             && !self.network.is_blocked(machine, own);

@@ -7,6 +7,7 @@
 //! - Driver: `links` (connections), `control_output` (views and node events), `sync_state`.
 //! - Load and faults: `clients`, `direct_reads`, `mutations`, `sessions`, `transactions`, `inject`.
 //! - Course of a run: `phases`, `after_heal`, `tombstone_gc`, and `replica_state`, which compares replicas.
+//! - Several linked clusters: `regions`.
 
 mod after_heal;
 mod clients;
@@ -21,6 +22,7 @@ pub mod network;
 pub mod phases;
 pub mod process;
 pub(crate) mod queue;
+pub mod regions;
 mod replica_state;
 mod sessions;
 mod sync_state;
@@ -45,6 +47,7 @@ use crate::world::mutations::MutationClient;
 use crate::world::network::Network;
 use crate::world::process::{Effect, NodeOut, Process, ShardOut, address_of};
 use crate::world::queue::Queue;
+use crate::world::regions::driver::{Output, RegionDriver};
 use crate::world::sessions::Sessions;
 use crate::world::transactions::Senders;
 use bytes::BytesMut;
@@ -180,7 +183,10 @@ pub(crate) struct Cluster<'p> {
     pub(crate) faults_over: bool,
     pub(crate) replies: Vec<ControlReply>,
     pub(crate) totals: ShardStats,
+    id: ClusterId,
     pub(crate) hasher: KeyHasher,
+    /// `None`: the cluster is not one of several regions.
+    region: Option<RegionDriver>,
     effects: Vec<Effect>,
 }
 
@@ -233,7 +239,9 @@ impl<'p> Cluster<'p> {
             faults_over: false,
             replies: Vec::new(),
             totals: ShardStats::default(),
+            id: CLUSTER,
             hasher: KeyHasher::new(CLUSTER),
+            region: None,
             effects: Vec::new(),
         }
     }
@@ -358,6 +366,7 @@ impl<'p> Cluster<'p> {
             Event::ClientTimeout { op } if op >= sessions::FIRST => self.on_step_timeout(op),
             Event::Invoke { op } if op >= mutations::FIRST => self.send_mutation(op),
             Event::Reply { op, frame } if op >= mutations::FIRST => self.on_mutation_reply(op, &frame),
+            Event::Reply { op, frame } if op >= regions::clients::FIRST => self.tell_regions(Output::Reply(frame)),
             Event::Invoke { op } => self.on_invoke(op),
             Event::Request { process, link, frame } => self.on_request(process, link, &frame),
             Event::Reply { op, frame } => self.on_client_reply(op, &frame),
@@ -492,6 +501,7 @@ impl<'p> Cluster<'p> {
                 Effect::Store(bound) => self.store(process, bound),
                 Effect::Write { shard, write } => self.write(Site { process, shard }, write),
                 Effect::Tier { shard, command } => self.on_tier_command(Site { process, shard }, command),
+                Effect::Region { shard, command } => self.tell_regions(Output::Command(Site { process, shard }, command)),
                 Effect::StoreMeta { number, bytes } => self.store_meta(process, number, bytes),
                 Effect::Event(event) => self.on_node_event(process, &event),
             }
@@ -523,7 +533,7 @@ impl<'p> Cluster<'p> {
         on.disk.node = Some(node);
         let bound = if config.disks { on.disk.bound } else { Hlc(0) };
         let actor = ActorId(draw(seed, Purpose::Process, &key(3)));
-        let mut settings = NodeConfig::new(CLUSTER, node, address_of(machine));
+        let mut settings = NodeConfig::new(self.id, node, address_of(machine));
         settings.cluster.name = "sim".to_owned();
         settings.cluster.partitions = config.partitions;
         settings.cluster.n = config.n;
@@ -556,6 +566,9 @@ impl<'p> Cluster<'p> {
         if let Some(large_from) = config.large_from {
             let limits = Limits { large_from: large_from.into(), step_bytes: 200, step_names: 3, few_names: 2 };
             started.shards.iter_mut().for_each(|shard| shard.set_large_limits(limits));
+        }
+        if let Some(bytes) = self.region.as_ref().and_then(|driver| driver.backlog_max) {
+            started.shards.iter_mut().for_each(|shard| shard.set_backlog_max(bytes));
         }
         self.processes.push(started);
         self.open_tier(process);

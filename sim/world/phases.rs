@@ -81,6 +81,9 @@ pub struct Recording {
 
 /// Runs a plan.
 pub fn run(plan: &Plan, recording: &Recording) -> RunOutcome {
+    if let Some(regions) = &plan.regions {
+        return super::regions::phases::run(plan, regions, recording);
+    }
     let mut cluster = Cluster::new(plan, recording.window.clone(), recording.timeline);
     cluster.boot();
     if plan.config.mix == Some(Mix::F22) {
@@ -136,8 +139,9 @@ impl Cluster<'_> {
         self.observer.report_violation(invariant, at, what);
     }
 
-    fn boot(&mut self) {
+    pub(super) fn boot(&mut self) {
         self.phase("boot");
+        let from = self.at;
         for machine in 0..self.plan.config.nodes {
             let at = below(draw(self.plan.seed, Purpose::Phase, &[u64::from(machine)]), STARTS_WITHIN);
             // The order of starting is the order of times: processes are numbered by it.
@@ -148,11 +152,11 @@ impl Cluster<'_> {
             .collect();
         starts.sort_unstable();
         for (at, machine) in starts {
-            self.run_until(at);
+            self.run_until(from + at);
             self.start(machine);
         }
         let mut created = vec![false; self.plan.config.spaces.len()];
-        while !self.has_failed() && self.at < BOOT_MAX {
+        while !self.has_failed() && self.at < from + BOOT_MAX {
             self.run_until(self.at + 250 * MS);
             let live = self.live();
             let serves = |process: &u32| {
@@ -225,6 +229,11 @@ impl Cluster<'_> {
         if self.plan.config.large_from.is_some() || self.plan.config.tier.is_some() {
             self.finalize();
         }
+        self.schedule_chaos();
+        self.run_until(self.chaos_from + self.plan.config.chaos_ms * MS);
+    }
+
+    pub(super) fn schedule_chaos(&mut self) {
         self.phase("chaos");
         self.chaos_from = self.at;
         for (index, fault) in self.plan.faults.iter().enumerate() {
@@ -238,7 +247,6 @@ impl Cluster<'_> {
         self.schedule_mutations();
         self.schedule_sessions();
         self.schedule_transactions();
-        self.run_until(self.chaos_from + self.plan.config.chaos_ms * MS);
     }
 
     fn converge(&mut self) {
@@ -492,7 +500,7 @@ impl Cluster<'_> {
         None
     }
 
-    fn outcome(mut self) -> RunOutcome {
+    pub(super) fn outcome(mut self) -> RunOutcome {
         for process in self.live() {
             for shard in &self.processes[process as usize].shards {
                 self.totals.add(&shard.stats());

@@ -9,6 +9,7 @@ use crate::checkers::observer::Observer;
 use crate::scenario::Site;
 use crate::time::Time;
 use crate::world::disk::Write;
+use crate::world::regions;
 use crate::world::tier::{Command, Driver};
 use bytes::BytesMut;
 use meshwork_core::{
@@ -18,6 +19,7 @@ use meshwork_core::{
     namespace::Ack,
     node::Node,
     outbox::{NodeEvent, NodeOutbox, ShardOutbox, ShardReport, StoreWrite},
+    region::RegionCommand,
     shard::Shard,
     tier::TierCommand,
     time::Now,
@@ -128,6 +130,13 @@ pub enum Effect {
         /// The command.
         command: Command,
     },
+    /// A command for a shard's links to other regions.
+    Region {
+        /// Which shard.
+        shard: u16,
+        /// The command.
+        command: regions::driver::Command,
+    },
     /// The control plane's state for the disk.
     StoreMeta {
         /// Its number.
@@ -180,6 +189,10 @@ impl ShardOutbox for ShardOut<'_> {
             self.observer.report_violation(Invariant::S32, self.at, what);
         }
         self.effects.push(Effect::Tier { shard: self.site.shard, command: command.into() });
+    }
+
+    fn region(&mut self, command: &RegionCommand<'_>) {
+        self.effects.push(Effect::Region { shard: self.site.shard, command: command.into() });
     }
 }
 

@@ -1,0 +1,1 @@
+//! The checkers of regions reject bad records, and accept good ones.
