@@ -11,6 +11,8 @@ use crate::scenario::nemesis::FaultKind;
 use crate::scenario::regions::{NAMES, RegionFaultKind};
 use crate::time::{MS, Time};
 use meshwork_core::region::{RegionId, RegionInput};
+use meshwork_core::value::Body;
+use meshwork_core::wire::region::{BatchItem, Beat, Listed, RegionFrame, Verdict};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A link ends if its frames do not pass for this long.
@@ -59,6 +61,26 @@ fn region_id(region: u8) -> RegionId {
 
 fn index_of(id: RegionId) -> u8 {
     (0..NAMES.len() as u8).find(|region| region_id(*region) == id).expect("shards name only added regions")
+}
+
+/// A frame for the log.
+fn describe(frame: &[u8]) -> String {
+    match RegionFrame::decode(frame) {
+        Some(RegionFrame::Batch { id, items, .. }) => {
+            let items = BatchItem::each(items).map(|BatchItem { form, key, entry }| {
+                let what = if entry.body == Body::Tombstone { "Tombstone".to_owned() } else { format!("{form:?}") };
+                format!("{what} {} {}", key.escape_ascii(), entry.version)
+            });
+            format!("batch {id}: {}", items.collect::<Vec<_>>().join(", "))
+        }
+        Some(RegionFrame::Verdicts { id, verdicts, .. }) => {
+            format!("verdicts {id}: {:?}", verdicts.iter().map(|byte| Verdict::of(*byte)).collect::<Vec<_>>())
+        }
+        Some(RegionFrame::Heartbeat { namespaces, .. }) => {
+            format!("heartbeat: {:?}", Beat::each(namespaces).collect::<Vec<_>>())
+        }
+        other => format!("{other:?}"),
+    }
 }
 
 impl World<'_> {
@@ -187,7 +209,14 @@ impl World<'_> {
         if to == 0 && self.links.outgoing.get(&(ends[0], ends[1].region)) != Some(&link) {
             return;
         }
-        let (at, from, frame) = (self.at, ends[1 - to].region, &frame[..]);
+        let (from, frame) = (ends[1 - to].region, &frame[..]);
+        let words = || {
+            let [from, to] = [ends[1 - to], ends[to]].map(|end| format!("{} p{}", NAMES[usize::from(end.region)], end.site.process));
+            format!("{from} to {to} on link {link}: {}", describe(frame))
+        };
+        if self.timeline.is_some() && matches!(RegionFrame::decode(frame), Some(RegionFrame::Batch { .. } | RegionFrame::Verdicts { .. })) {
+            self.note(&words());
+        }
         let region = region_id(from);
         let input = match to {
             0 => RegionInput::Answer { region, frame },
@@ -195,10 +224,7 @@ impl World<'_> {
         };
         self.enter(ends[to].region, |mesh| {
             mesh.trace.add_bytes(frame);
-            mesh.trace.event(|| {
-                let (site, from) = (ends[to].site, NAMES[usize::from(from)]);
-                format!("at {} µs, {site:?} frame from {from} on link {link}: {}", at / 1_000, frame.escape_ascii())
-            });
+            mesh.trace.event(words);
             mesh.link_input(ends[to].site, input);
         });
     }
