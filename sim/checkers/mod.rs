@@ -183,7 +183,16 @@ impl Invariant {
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Panic => 10,
-            Self::L1 | Self::L2 | Self::L3 | Self::L4 | Self::L5 | Self::L6 | Self::L7 | Self::L8 | Self::L9 | Self::L10 => 12,
+            Self::L1
+            | Self::L2
+            | Self::L3
+            | Self::L4
+            | Self::L5
+            | Self::L6
+            | Self::L7
+            | Self::L8
+            | Self::L9
+            | Self::L10 => 12,
             Self::S1
             | Self::S2
             | Self::S3
@@ -209,7 +218,12 @@ impl Invariant {
             | Self::S29
             | Self::S30
             | Self::S31
-            | Self::S32 | Self::S33 | Self::S34 | Self::S35 | Self::S36 | Self::S37 => 11,
+            | Self::S32
+            | Self::S33
+            | Self::S34
+            | Self::S35
+            | Self::S36
+            | Self::S37 => 11,
         }
     }
 }

@@ -27,6 +27,7 @@ use meshwork_core::view::View;
 use meshwork_core::wire::anti_entropy::{Exchange, GcItem, Packed};
 use meshwork_core::wire::client::{Reply, ReplyBody};
 use meshwork_core::wire::peer::{Found, PeerMessage, Replicated, ReplicationKind};
+use meshwork_core::wire::region::ImportForm;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -262,10 +263,16 @@ impl Replicas {
             return Some(broken);
         }
         match message {
+            // These name the version of a value that they do not carry.
+            PeerMessage::Replicate {
+                kind: ReplicationKind::Import { form: ImportForm::Offer | ImportForm::Invalidation, .. },
+                ..
+            } => None,
             PeerMessage::Replicate { key, entry, kind, .. } => {
                 let place = (key.namespace, key.hash);
                 self.wrote(site, place, entry);
-                let is_derived = self.is_derived(place, entry.version, hlc);
+                let is_derived =
+                    matches!(kind, ReplicationKind::Import { .. }) || self.is_derived(place, entry.version, hlc);
                 let stamped = if is_derived { None } else { self.stamp(at, site, entry.version) };
                 // A patch is not the value that its version names.
                 let names = stamped.is_none() && *kind != ReplicationKind::Patch;

@@ -60,7 +60,8 @@ pub(crate) fn prove(from: u64, seeds: u64, mix: Option<Mix>, against: Option<&Pa
         for other in others.into_iter().flatten() {
             let there = run_in_child(other, seed, mix, None)?;
             if let Some(window) = first_difference((&first.checkpoints, first.hash), (&there.checkpoints, there.hash)) {
-                let (a, b) = (run_in_process(seed, mix, window.clone())?, run_in_child(other, seed, mix, Some(window.start))?);
+                let (a, b) =
+                    (run_in_process(seed, mix, window.clone())?, run_in_child(other, seed, mix, Some(window.start))?);
                 return Ok(differ(seed, &format!("in {}", other.display()), &a.log, &b.log));
             }
         }

@@ -148,7 +148,15 @@ impl Plan {
         if mix == Some(Mix::F22) {
             transactions::without_chaos(&mut config);
             config.transactions = transactions::draw(seed, &config, &[]);
-            return Self { version: PLAN_VERSION, note: String::new(), seed, config, faults: vec![], ops: vec![], regions: None };
+            return Self {
+                version: PLAN_VERSION,
+                note: String::new(),
+                seed,
+                config,
+                faults: vec![],
+                ops: vec![],
+                regions: None,
+            };
         }
         let mut faults = nemesis::draw(seed, &config);
         let mut ops = workload::draw(seed, &config);
@@ -198,7 +206,9 @@ impl Plan {
         let ops = lines(self.ops.iter().map(|op| json(op)).collect());
         let regions = self.regions.as_ref().map_or(String::new(), |regions| {
             // Each fault and operation begins with one of these fields.
-            let json = ["{\"at_ms\"", "{\"id\""].iter().fold(regions.json(), |json, start| json.replace(start, &format!("\n    {start}")));
+            let json = ["{\"at_ms\"", "{\"id\""]
+                .iter()
+                .fold(regions.json(), |json, start| json.replace(start, &format!("\n    {start}")));
             format!(",\n  \"regions\": {json}")
         });
         format!(

@@ -400,7 +400,8 @@ fn draw_ops(seed: u64, regions: u64, busy_ms: u64, fills_memory: bool) -> Vec<Re
     let mut ops: Vec<RegionOp> = Vec::new();
     for id in 0..count {
         let region = stream.below(regions) as u8;
-        let space = if stream.chance(50) { Space::Local } else { stream.pick(&[1, 1, 2, 2, 3].map(|at| Space::ALL[at])) };
+        let space =
+            if stream.chance(50) { Space::Local } else { stream.pick(&[1, 1, 2, 2, 3].map(|at| Space::ALL[at])) };
         let ttl_ms = if stream.chance(ttl_per_mille) { stream.pick(&[200, 2_000, 15_000, 86_400_000]) } else { 0 };
         let (key, act) = if matches!(space, Space::Cache | Space::Store) && stream.chance(typed_per_mille) {
             draw_edit(stream, space, &ops)

@@ -275,7 +275,11 @@ impl Cluster<'_> {
     }
 
     /// Sends an administrator's request to each live node until `done` accepts a reply, and returns that reply.
-    pub(super) fn administer(&mut self, request: &ClientControl, done: impl Fn(&ControlReply) -> bool) -> Option<ControlReply> {
+    pub(super) fn administer(
+        &mut self,
+        request: &ClientControl,
+        done: impl Fn(&ControlReply) -> bool,
+    ) -> Option<ControlReply> {
         let live: Vec<u32> = self.machines.iter().filter_map(|machine| machine.process).collect();
         for process in live {
             let caller = Caller { link: u64::MAX, id: 0 };

@@ -501,7 +501,9 @@ impl<'p> Cluster<'p> {
                 Effect::Store(bound) => self.store(process, bound),
                 Effect::Write { shard, write } => self.write(Site { process, shard }, write),
                 Effect::Tier { shard, command } => self.on_tier_command(Site { process, shard }, command),
-                Effect::Region { shard, command } => self.tell_regions(Output::Command(Site { process, shard }, command)),
+                Effect::Region { shard, command } => {
+                    self.tell_regions(Output::Command(Site { process, shard }, command))
+                }
                 Effect::StoreMeta { number, bytes } => self.store_meta(process, number, bytes),
                 Effect::Event(event) => self.on_node_event(process, &event),
             }

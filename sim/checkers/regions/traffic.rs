@@ -95,7 +95,10 @@ impl Traffic {
         }
         let (put, touches) = self.puts.get(&marked_id(bytes)?)?;
         if matches!(put.space, Space::Local | Space::Pages) {
-            return Some((Invariant::S35, format!("the value of op {}, in the namespace {}", put.id, put.space.name())));
+            return Some((
+                Invariant::S35,
+                format!("the value of op {}, in the namespace {}", put.id, put.space.name()),
+            ));
         }
         let sent = self.sent.entry((put.id, to)).or_default();
         *sent += 1;

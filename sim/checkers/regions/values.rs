@@ -87,7 +87,8 @@ fn check_flushes(record: &Record, regions: &Regions, history: &KeyHistory<'_>, r
     let shown = read.shown.as_ref()?;
     let put = writer(history, shown);
     let flush = record.flushes.iter().find(|flush| {
-        let covers = shown.version.hlc <= flush.mark || put.is_some_and(|put| put.latest_ms() + 1 < flush.mark.wall().0);
+        let covers =
+            shown.version.hlc <= flush.mark || put.is_some_and(|put| put.latest_ms() + 1 < flush.mark.wall().0);
         flush.space == read.op.space && covers && record.is_flush_safe(regions, flush)
     })?;
     Some((Invariant::S33, format!("{read}, although all up to {:x} was flushed", flush.mark.0)))

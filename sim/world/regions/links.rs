@@ -211,10 +211,13 @@ impl World<'_> {
         }
         let (from, frame) = (ends[1 - to].region, &frame[..]);
         let words = || {
-            let [from, to] = [ends[1 - to], ends[to]].map(|end| format!("{} p{}", NAMES[usize::from(end.region)], end.site.process));
+            let [from, to] =
+                [ends[1 - to], ends[to]].map(|end| format!("{} p{}", NAMES[usize::from(end.region)], end.site.process));
             format!("{from} to {to} on link {link}: {}", describe(frame))
         };
-        if self.timeline.is_some() && matches!(RegionFrame::decode(frame), Some(RegionFrame::Batch { .. } | RegionFrame::Verdicts { .. })) {
+        if self.timeline.is_some()
+            && matches!(RegionFrame::decode(frame), Some(RegionFrame::Batch { .. } | RegionFrame::Verdicts { .. }))
+        {
             self.note(&words());
         }
         let region = region_id(from);
