@@ -351,6 +351,7 @@ impl Plane {
                 | Effect::Reply { .. }
                 | Effect::Report(_)
                 | Effect::Tier { .. }
+                | Effect::Region { .. }
                 | Effect::Peer { .. } => {}
             }
         }

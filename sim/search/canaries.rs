@@ -7,8 +7,8 @@
 //! The bugs are in `sim/planted/bugs.patch`, and `sim/planted/build` builds a copy of the sources with them.
 
 use crate::checkers::Invariant::{
-    self, L2, L3, L4, L5, L6, L8, L9, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21, S22, S23,
-    S24, S25, S26, S27, S28, S29, S30, S31, S32,
+    self, L2, L3, L4, L5, L6, L8, L9, L10, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21, S22,
+    S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37,
 };
 use crate::scenario::{Mix, Plan};
 use crate::search::runner;
@@ -113,6 +113,20 @@ pub const ALL: &[Canary] = &[
     bug("K81", "requests that wait for a load are not accounted", &[S23], Some(Mix::F24)),
     bug("K82", "range transfer skips stubs", &[S31, S1], Some(Mix::F24)),
     bug("K83", "a clean value is written to the ring again", &[S32], Some(Mix::F24)),
+    bug("K84", "only the sender keeps a backlog", &[L10, S33, S34], Some(Mix::F25)),
+    bug("K85", "a restart forgets the backlog", &[L10, S33, S34], Some(Mix::F25)),
+    bug("K86", "an entry that was evicted before it was sent is skipped", &[L10, S33], Some(Mix::F25)),
+    bug("K87", "an import is not offered to the third region", &[L10, S33], Some(Mix::F25)),
+    bug("K88", "W owners confirm a tombstone", &[S33, L10], Some(Mix::F25)),
+    bug("K89", "the collection of tombstones ignores the backlog", &[S33, S14], Some(Mix::F25)),
+    bug("K90", "an import gets a new version", &[S33, L10], Some(Mix::F25)),
+    bug("K91", "a touch in a linked namespace follows the clock", &[S33, L10], Some(Mix::F25)),
+    bug("K92", "a purge drops nothing", &[S33, L10], Some(Mix::F25)),
+    bug("K93", "each join begins a run", &[S34], Some(Mix::F25)),
+    bug("K94", "a full backlog fails writes", &[S35], Some(Mix::F25)),
+    bug("K95", "a region resync includes unlinked namespaces", &[S35], Some(Mix::F25)),
+    bug("K96", "an import is sent back", &[S36], Some(Mix::F25)),
+    bug("K97", "the lag ignores an overflow", &[S37], Some(Mix::F25)),
 ];
 
 /// The result of the hunt for one bug.

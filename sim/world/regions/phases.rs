@@ -81,7 +81,8 @@ impl Cluster<'_> {
 
     /// Adds the other regions, and links the namespaces to them.
     fn link(&mut self, own: u8, settings: &Regions) -> bool {
-        let others = || (0..settings.meshes.len()).filter(|other| *other != own.into()).map(|at| NAMES[at].to_owned());
+        let others =
+            || (0..settings.meshes.len()).filter(|other| *other != usize::from(own)).map(|at| NAMES[at].to_owned());
         let add = others().map(|name| {
             let seeds = vec![format!("{name}.example:7400")];
             let region = region::Region { cluster: name.clone(), name, seeds, ca: "pem".to_owned() };
