@@ -545,9 +545,9 @@ impl Observer {
             );
             self.report_violation(Invariant::L5, at, what);
         }
-        // A single vote claims no quorum. The history checkers judge the direct read that combines several.
+        // A single vote or copy claims no quorum. The history checkers judge the direct read that combines several.
         // S28 judges the reads and locks of transactions.
-        let Some(view) = view.filter(|_| tracked.kind != "vote" && !is_step) else { return };
+        let Some(view) = view.filter(|_| !matches!(tracked.kind, "vote" | "inspect") && !is_step) else { return };
         let same_layout = view.ring.as_ref().is_some_and(|ring| ring.name().epoch == tracked.epoch);
         if tracked.forwarded || tracked.ambiguous || idle || !same_layout || tracked.owners.is_empty() {
             return;

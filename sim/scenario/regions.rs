@@ -341,8 +341,9 @@ fn draw_faults(seed: u64, meshes: &[Mesh], busy_ms: u64) -> Vec<RegionFault> {
     for (region, mesh) in (0..).zip(meshes) {
         // The faults of one mesh follow each other, so that some node always knows its regions.
         let mut at_ms = stream.below(busy_ms);
-        for _ in 0..stream.pick(&[0, 0, 0, 1, 1, 2, 3]) {
-            let (kind, for_ms) = draw_local_fault(stream, mesh);
+        let count = stream.pick(&[0, 0, 0, 1, 1, 2, 3]);
+        for _ in 0..count {
+            let (kind, for_ms) = draw_local_fault(stream, mesh, count == 1);
             faults.push(RegionFault { at_ms, for_ms, region, kind: RegionFaultKind::Local(kind) });
             at_ms += for_ms + stream.between(1_000, 10_000);
         }
@@ -358,7 +359,7 @@ fn draw_faults(seed: u64, meshes: &[Mesh], busy_ms: u64) -> Vec<RegionFault> {
     faults
 }
 
-fn draw_local_fault(stream: &mut Stream, mesh: &Mesh) -> (FaultKind, u64) {
+fn draw_local_fault(stream: &mut Stream, mesh: &Mesh, is_alone: bool) -> (FaultKind, u64) {
     let nodes = mesh.shards.len() as u64;
     let machine = stream.below(nodes) as u16;
     let for_ms = stream.pick(&[300, 1_500, 5_000, 12_000]);
@@ -371,8 +372,8 @@ fn draw_local_fault(stream: &mut Stream, mesh: &Mesh) -> (FaultKind, u64) {
         3 => (FaultKind::Pause { machine }, stream.pick(&[300, 5_000, 40_000])),
         4..6 if nodes > 1 => (FaultKind::Isolate { machine }, for_ms),
         6 if nodes > 1 => (FaultKind::Weight { machine, weight: stream.pick(&[10, 400]) }, 0),
-        // Another node joins at the end.
-        7 if nodes > 2 => (FaultKind::Remove { machine }, for_ms),
+        // Another node joins at the end. With a second fault, the transition could need `skip-dead`.
+        7 | 9 if nodes > 2 && is_alone => (FaultKind::Remove { machine }, for_ms),
         8 if nodes > 2 => (FaultKind::Leave { machine }, 0),
         _ => (FaultKind::Crash { machine }, for_ms),
     }

@@ -209,11 +209,11 @@ impl World<'_> {
 
     /// Describes the first mesh or link that is not in sync.
     fn unsettled(&mut self) -> Option<String> {
+        if let Some(region) = self.indexes().find(|region| self.enter(*region, |mesh| mesh.is_whole()) != Some(true)) {
+            return Some(format!("{} has copies that are not ready", NAMES[usize::from(region)]));
+        }
         for region in self.indexes() {
             let name = NAMES[usize::from(region)];
-            if self.enter(region, |mesh| mesh.is_whole()) != Some(true) {
-                return Some(format!("{name} has copies that are not ready"));
-            }
             for status in self.status(region) {
                 let behind = status.namespaces.iter().find(|namespace| {
                     namespace.state != LinkState::Linked || namespace.backlog_keys > 0 || namespace.is_flush_pending
