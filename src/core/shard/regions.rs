@@ -6,7 +6,7 @@ use super::Shard;
 use crate::config::ShardConfig;
 use crate::id::{ActorId, KeyHash, NamespaceId, NodeId, PartitionId};
 use crate::input::PeerShard;
-use crate::limits::WRITE_TIMEOUT;
+use crate::limits::{REPAIR_END_MARGIN, WRITE_TIMEOUT};
 use crate::outbox::ShardOutbox;
 use crate::region::{Cause, Held, Host, Links, RegionCommand, RegionId, RegionInput, RegionStatus, framed};
 use crate::replica::NamespaceRules;
@@ -160,7 +160,13 @@ impl Shard {
         let is_forgotten = ghost.is_some_and(|ghost| wins(ghost, entry.version))
             || self.replica.may_have_forgotten(slot, key, entry.version, watermark).is_some();
         let is_covered = known.is_some_and(|(version, _)| covers(version, entry.version));
+        let end = entry.expires_at.map(|at| at.max(entry.hold_until.unwrap_or_default()));
         match form {
+            // This copy would drop the entry before the other region confirms its echo, and that region would do the
+            // same. So they would exchange it forever. It replaces nothing here.
+            _ if known.is_none() && end.is_some_and(|end| end < self.replica.wall(now) - REPAIR_END_MARGIN) => {
+                unchanged
+            }
             ImportForm::Offer => match known {
                 Some((version, hold_until)) if version == entry.version && hold_until >= entry.hold_until => unchanged,
                 Some((version, _)) if wins(version, entry.version) && !may_merge => unchanged,
