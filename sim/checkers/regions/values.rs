@@ -5,12 +5,19 @@
 //! - No region then returns a value that a safe delete, overwrite or flush came after. A touch does not make it newer.
 //! - A strict read never returns a value that an earlier safe write of its own region came after.
 //! - A namespace that sends no values returns only the values of its own region.
+//!
+//! An expired write leaves only its backlog item. If that is lost, or has not crossed yet, an older write of another
+//! region may stay. The two were concurrent, or the newer one would have kept a tombstone.
 
 use super::{Attempt, Content, KeyHistory, Record, Shown};
 use crate::checkers::Invariant;
 use crate::scenario::Plan;
 use crate::scenario::regions::{AMPLE_MEMORY, Act, Regions, Space};
+use crate::time::{MS, Time};
 use meshwork_core::namespace::SendMode;
+
+/// A replica drops an expired entry after this.
+const EXPIRY_GRACE: Time = 60_000 * MS;
 
 type Broken = (Invariant, String);
 
@@ -27,7 +34,9 @@ pub(super) fn check(
     let safe: Vec<&Attempt> = overwrites.filter(|write| record.is_safe(regions, write)).collect();
     for read in history.planned.iter().filter(|read| regions.meshes[usize::from(read.op.region)].strict) {
         let is_before = |write: &&Attempt| {
-            write.op.region == read.op.region && write.answered.is_some_and(|(at, _)| at < read.sent)
+            write.op.region == read.op.region
+                && write.answered.is_some_and(|(at, _)| at < read.sent)
+                && !may_have_left_no_trace(history, write, read)
         };
         if let Some(broken) = check_read(space, history, read, safe.iter().copied().filter(is_before)) {
             return Some(broken);
@@ -40,7 +49,12 @@ pub(super) fn check(
             Space::Pages => regions.pages_send == SendMode::Invalidations || write.op.act == Act::Delete,
             Space::Cache | Space::Store => true,
         };
-        let broken = check_read(space, history, read, safe.iter().copied().filter(reaches));
+        let is_remembered = |write: &&Attempt| {
+            let keeps_backlog =
+                regions.backlog_max.is_none() && record.deaths_after(write.op.region, write.sent).count() == 0;
+            keeps_backlog || !may_have_left_no_trace(history, write, read)
+        };
+        let broken = check_read(space, history, read, safe.iter().copied().filter(reaches).filter(is_remembered));
         if let Some(broken) = broken.or_else(|| check_flushes(record, regions, history, read)) {
             return Some(broken);
         }
@@ -52,6 +66,22 @@ pub(super) fn check(
         Space::Cache | Space::Store => check_agreement(history, keeps_all)
             .or_else(|| safe.iter().filter(|_| keeps_all).find_map(|write| check_kept(record, history, write))),
     }
+}
+
+/// Whether `write` may have been dropped after its expiry, and `read` shows the value of another region.
+fn may_have_left_no_trace(history: &KeyHistory<'_>, write: &Attempt, read: &Attempt) -> bool {
+    let has_ended = |other: &Attempt| match other.op.act {
+        Act::Put { ttl_ms, .. } | Act::Touch(ttl_ms) => {
+            ttl_ms > 0 && other.sent + ttl_ms * MS + EXPIRY_GRACE < read.sent
+        }
+        Act::Get | Act::Delete | Act::Increment | Act::Include | Act::Exclude(_) => false,
+    };
+    // A later write with a TTL takes the place of this one.
+    let mut successors = history.planned.iter().filter(|other| other.latest_ms() >= write.latest_ms());
+    let put = read.shown.as_ref().and_then(|shown| writer(history, shown));
+    write.op.act != Act::Delete
+        && successors.any(|other| has_ended(other))
+        && put.is_some_and(|put| put.op.region != write.op.region)
 }
 
 /// The put that wrote a string.
