@@ -121,7 +121,10 @@ impl Import {
 /// The way of the questions for a large collection, from its owner here to the shard that has sent it.
 #[derive(Debug)]
 struct Route {
+    /// The link that has brought the newest entry.
     link: u64,
+    /// The link of the running pull. Several owners may send the key, and only one has the pull's snapshot.
+    pull_link: u64,
     asker: Option<PeerShard>,
     until: Mono,
 }
@@ -306,7 +309,7 @@ impl Importer {
         }
         let fits = self.routes.len() < ROUTES_MAX;
         if fits {
-            let fresh = Route { link: arrival.link, asker: None, until: now + ROUTE_LEASE };
+            let fresh = Route { link: arrival.link, pull_link: arrival.link, asker: None, until: now + ROUTE_LEASE };
             let route = self.routes.entry((hash, arrival.region)).or_insert(fresh);
             route.link = arrival.link;
             route.until = if route.asker.is_none() { now + ROUTE_LEASE } else { route.until };
@@ -321,10 +324,13 @@ impl Importer {
 
     /// Passes an owner's question on to the other region.
     pub(super) fn on_pull(&mut self, host: &mut dyn Host, from: PeerShard, frame: &[u8]) {
-        let Some(PeerMessage::Pull { key, question, .. }) = nested(frame) else { return };
+        let Some(PeerMessage::Pull { key, round, question, .. }) = nested(frame) else { return };
         let Some((_, route)) = self.route_of(key.hash) else { return };
         (route.asker, route.until) = (Some(from).filter(|_| !question.is_empty()), host.now() + ROUTE_LEASE);
-        host.command(&RegionCommand::Answer { link: route.link, frame: &RegionFrame::Pull(frame).encode() });
+        if round == 0 && !question.is_empty() {
+            route.pull_link = route.link;
+        }
+        host.command(&RegionCommand::Answer { link: route.pull_link, frame: &RegionFrame::Pull(frame).encode() });
         if question.is_empty() {
             host.command(&RegionCommand::Imported { namespace: key.namespace, key: key.key, is_removed: false });
         }
