@@ -49,8 +49,10 @@ pub(crate) enum Cause {
     Fill,
     /// A repair, a hint or a pull. Another owner has probably sent the entry.
     Repair,
-    /// Range transfer or the resync of this copy. The backlog comes separately.
+    /// The resync of this copy. The backlog comes separately.
     Bulk,
+    /// Range transfer. The backlog comes separately too, but only for a partition that is new to this node.
+    Transfer,
     /// This entry has come from another region.
     Import { region: RegionId, version: Version, hold_until: Option<Wall> },
 }
@@ -197,8 +199,15 @@ impl Links {
         let Export { hash, version, expires_at, hold_until, kind, .. } = *export;
         let (now, wall) = (host.now(), host.wall());
         let is_own = version.actor == host.config().actor;
-        let Some(rules) = host.rules(namespace).filter(|_| cause != Cause::Bulk || is_own) else { return };
-        let is_sender = owners::is_sender(host.view(), hash.partition(host.config().partitions), rules.n);
+        let Some(rules) = host.rules(namespace) else { return };
+        let partition = hash.partition(host.config().partitions);
+        // An owner that stays fetches no backlog, and a leaving one may have had the only item of this write.
+        let is_fetched =
+            cause == Cause::Bulk || cause == Cause::Transfer && !owners::is_former(host.view(), partition, rules.n);
+        if is_fetched && !is_own {
+            return;
+        }
+        let is_sender = owners::is_sender(host.view(), partition, rules.n);
         let mut next = self.senders.keys().next().copied();
         while let Some(region) = next {
             next = self.senders.keys().find(|other| **other > region).copied();
@@ -223,7 +232,7 @@ impl Links {
                     }
                     false
                 }
-                Cause::Repair | Cause::Bulk | Cause::Import { .. } => false,
+                Cause::Repair | Cause::Bulk | Cause::Transfer | Cause::Import { .. } => false,
             };
             let waits = u32::from(!is_urgent) + u32::from(!is_sender);
             let turn = Turn { is_standby: !is_sender, due: now + STANDBY * waits };

@@ -27,6 +27,12 @@ pub(super) fn is_sender(view: &View, partition: PartitionId, copies: u8) -> bool
     all(view, partition, copies).find(|member| is_up(view, *member)).is_some_and(|member| is_me(view, member))
 }
 
+/// Whether this node is an owner in the oldest active layout.
+pub(super) fn is_former(view: &View, partition: PartitionId, copies: u8) -> bool {
+    let owners = view.oldest().map_or(&[][..], |ring| ring.owners(partition));
+    owners.iter().take(usize::from(copies)).any(|member| is_me(view, *member))
+}
+
 /// The partitions of this shard that this node owns in an active layout, in ascending order.
 pub(super) fn owned<'a>(view: &'a View, config: &ShardConfig, copies: u8) -> impl Iterator<Item = PartitionId> + 'a {
     let partitions = (config.shard.0..config.partitions).step_by(usize::from(config.shards.max(1))).map(PartitionId);

@@ -126,7 +126,7 @@ impl Shard {
             {
                 Cause::Bulk
             }
-            PeerMessage::StreamChunk { .. } => Cause::Bulk,
+            PeerMessage::StreamChunk { .. } => Cause::Transfer,
             PeerMessage::Replicate { kind: ReplicationKind::Repair { .. } | ReplicationKind::Hint, .. }
             | PeerMessage::Exchange { .. }
             | PeerMessage::Pulled { .. } => Cause::Repair,
