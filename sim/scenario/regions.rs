@@ -285,6 +285,8 @@ pub(crate) fn draw(seed: u64, mut config: Config) -> Plan {
     let mut ops = draw_ops(seed, count, busy_ms, config.memory < AMPLE_MEMORY);
     if is_long {
         let fault = draw_long_fault(stream, &meshes, busy_ms);
+        // All nodes but the isolated one may restart during it.
+        meshes[usize::from(fault.region)].durable |= matches!(fault.kind, RegionFaultKind::Local(_));
         // Some requests come around the end of the fault.
         for op in ops.iter_mut().filter(|op| op.id % 8 == 0) {
             op.at_ms += fault.at_ms + fault.for_ms - busy_ms / 2;
@@ -373,7 +375,7 @@ fn draw_local_fault(stream: &mut Stream, mesh: &Mesh, is_alone: bool) -> (FaultK
         4..6 if nodes > 1 => (FaultKind::Isolate { machine }, for_ms),
         6 if nodes > 1 => (FaultKind::Weight { machine, weight: stream.pick(&[10, 400]) }, 0),
         // Another node joins at the end. With a second fault, the transition could need `skip-dead`.
-        7 | 9 if nodes > 2 && is_alone => (FaultKind::Remove { machine }, for_ms),
+        7 | 9 if nodes > 2 && mesh.n > 1 && is_alone => (FaultKind::Remove { machine }, for_ms),
         8 if nodes > 2 => (FaultKind::Leave { machine }, 0),
         _ => (FaultKind::Crash { machine }, for_ms),
     }

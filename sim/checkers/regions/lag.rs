@@ -12,6 +12,9 @@ use std::ops::Range;
 /// Allowance for the clocks within a mesh, and for rounding.
 const SLACK_MS: u64 = 200;
 
+/// A newer version from the other region confirms a write. One that came before the cut may wait this long.
+const IMPORT_WAIT: Time = 600 * MS;
+
 /// Judges the `status` that `region` reports for a link at the end of `cut`.
 pub fn check(
     record: &Record,
@@ -28,7 +31,11 @@ pub fn check(
             Space::Cache | Space::Store | Space::Pages => true,
         };
         let is_lost = record.is_destroyed_after(region, write.sent) || record.is_flushed(write.op.space);
-        write.op.region == region && write.written.is_some() && cut.contains(&write.sent) && is_sent && !is_lost
+        write.op.region == region
+            && write.written.is_some()
+            && write.sent >= cut.start + IMPORT_WAIT
+            && is_sent
+            && !is_lost
     };
     record.attempts.iter().filter(is_owed).find_map(|write| {
         let age_ms = (cut.end - write.answered?.0) / MS;

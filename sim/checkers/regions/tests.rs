@@ -111,7 +111,7 @@ fn no_reply_waits_and_nothing_private_crosses() {
     assert_eq!(case.judge_both(1, Content::Text(0)), Some(Invariant::S35));
     case.record.attempts[0].answered = Some((1_030 * MS, Status::Ok));
     assert_eq!(case.judge([None, None]), Some(Invariant::S35));
-    let mut traffic = Traffic::new(&case.regions);
+    let mut traffic = Traffic::new(&case.regions, AMPLE_MEMORY);
     let frames = [Space::Pages, Space::Local].map(|space| key_name(space, Key::Text(0)).into_bytes());
     let verdicts = frames.map(|frame| traffic.on_frame(7, (0, 1), &frame).is_some());
     assert_eq!((verdicts, traffic.last_key_at()), ([false, true], 7));
@@ -120,7 +120,7 @@ fn no_reply_waits_and_nothing_private_crosses() {
 
 #[test]
 fn a_value_crosses_once_and_never_returns() {
-    let mut traffic = Traffic::new(&Case::new(Space::Cache, Key::Text(0), &[(0, PUT)]).regions);
+    let mut traffic = Traffic::new(&Case::new(Space::Cache, Key::Text(0), &[(0, PUT)]).regions, AMPLE_MEMORY);
     let verdicts = [(0, 1), (0, 1), (1, 0)].map(|way| traffic.on_frame(0, way, &value_of(0, 16)).is_some());
     assert_eq!(verdicts, [false, true, true]);
 }
@@ -133,5 +133,5 @@ fn the_lag_covers_the_writes_since_a_cut_began() {
         let status = RegionStatus { lag_ms, namespaces, ..RegionStatus::default() };
         lag::check(&case.record, &case.regions, 0, from_ms * MS..9_000 * MS, &status).is_some()
     };
-    assert_eq!([is_refused(500, 8_000), is_refused(500, 7_000), is_refused(1_500, 0)], [false, true, false]);
+    assert_eq!([is_refused(0, 8_000), is_refused(0, 7_000), is_refused(1_500, 0)], [false, true, false]);
 }

@@ -3,11 +3,11 @@
 //! Keys and strings carry a marker, so the checker finds them in the bytes of a frame and needs no decoder.
 //!
 //! - No key of the unlinked namespace is sent, and no value of a namespace that sends only keys.
-//! - Without faults, a value is sent to each other region once, and once more for each touch of its key.
+//! - Without faults and evictions, a value is sent to each other region once, and once more for each touch of its key.
 
 use super::finding;
 use crate::checkers::{Finding, Invariant};
-use crate::scenario::regions::{Act, Key, NAMES, RegionOp, Regions, Space};
+use crate::scenario::regions::{AMPLE_MEMORY, Act, Key, NAMES, RegionOp, Regions, Space};
 use crate::time::Time;
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ fn marked_id(bytes: &[u8]) -> Option<u32> {
 pub struct Traffic {
     /// The puts by id, each with the number of times that its value may be sent to one region.
     puts: BTreeMap<u32, (RegionOp, usize)>,
-    /// Whether no fault, narrow link, full backlog or clock justifies a repeat.
+    /// Whether no fault, eviction, narrow link, full backlog or clock justifies a repeat.
     is_healthy: bool,
     /// How often the value of a put was sent to a region.
     sent: BTreeMap<(u32, u8), usize>,
@@ -56,8 +56,8 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// No frames yet.
-    pub fn new(regions: &Regions) -> Self {
+    /// No frames yet. Each shard has this much `memory`.
+    pub fn new(regions: &Regions, memory: u64) -> Self {
         let touches = |put: &RegionOp| {
             let of_key = regions.ops.iter().filter(|op| (op.space, op.key) == (put.space, put.key));
             of_key.filter(|op| matches!(op.act, Act::Touch(_))).count()
@@ -66,6 +66,7 @@ impl Traffic {
         Self {
             puts: puts.map(|put| (put.id, (*put, touches(put)))).collect(),
             is_healthy: regions.faults.is_empty()
+                && memory >= AMPLE_MEMORY
                 && regions.bytes_per_second.is_none()
                 && regions.backlog_max.is_none()
                 && regions.clock_spread_ms() <= CLOCK_SPREAD_MAX_MS,

@@ -9,6 +9,7 @@ use crate::scenario::regions::{Act, Key, RegionOp};
 use crate::time::{EPOCH_MS, MS};
 use meshwork_core::{
     id::NamespaceId,
+    namespace::Mode,
     value::{Kind, Mutation, MutationOp, MutationResult, PutCondition, Typed},
     wire::{
         RequestOptions,
@@ -67,12 +68,16 @@ impl World<'_> {
             Act::Exclude(_) => set(MutationOp::Remove(vec![&name])),
             Act::Get | Act::Delete | Act::Touch(_) => Vec::new(),
         };
-        let read = if role == Role::FinalRead { Quorum::All } else { Quorum::Default };
+        let consistency = match role {
+            // A sloppy read may return an older value if the owners of the newest one have evicted it.
+            Role::FinalRead => Consistency { read: Quorum::All, mode: Some(Mode::Strict), ..Consistency::default() },
+            Role::Planned | Role::Inspection => Consistency::default(),
+        };
         let request = Request {
             id: FIRST + self.record.attempts.len() as u64,
             deadline_ms: DEADLINE_MS,
             sent: 0,
-            consistency: Consistency { read, ..Consistency::default() },
+            consistency,
             namespace: NamespaceId::of(op.space.name()),
             key: key.as_bytes(),
             op: match op.act {

@@ -4,6 +4,7 @@ use crate::checkers::observer::ObservedInput;
 use crate::scenario::Site;
 use crate::world::Cluster;
 use meshwork_core::{
+    id::PartitionId,
     input::{NodeInput, ShardInput},
     region::{RegionCommand, RegionId, RegionInput, RegionReport, RegionStatus},
     wire::peer::ReplicaState,
@@ -78,9 +79,11 @@ impl Cluster<'_> {
     pub(crate) fn is_whole(&self) -> bool {
         let is_ready = |process: u32| {
             let running = &self.processes[process as usize];
-            running.view.ring.is_some()
-                && running.view.other_layout.is_none()
-                && matches!(running.view.state, ReplicaState::Ready | ReplicaState::Fallback)
+            let Some(ring) = &running.view.ring else { return false };
+            // A restarted node without partitions has nothing to compare, and stays syncing.
+            let owns = |me| (0..ring.partitions()).any(|partition| ring.owners(PartitionId(partition)).contains(&me));
+            running.view.other_layout.is_none()
+                && (running.view.state == ReplicaState::Ready || !ring.index_of(running.node_id).is_some_and(owns))
                 && running.shards.iter().all(|shard| shard.syncing().len() == 0)
         };
         self.machines.iter().all(|machine| machine.process.is_some_and(is_ready))

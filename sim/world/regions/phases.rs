@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const BOOT: Time = 15_000 * MS;
 /// The time between two looks at the status of the links.
 const POLL: Time = 2_000 * MS;
-/// After the faults, meshes and links are in sync within this, plus the difference of their clocks.
+/// After the faults, meshes and links are in sync within this if their clocks agree.
 const DRAIN_MAX: Time = 300_000 * MS;
 /// Longer than the longest wait before a retry, and than the TTLs that end during a run.
 const QUIET: Time = 18_000 * MS;
@@ -53,7 +53,7 @@ pub(crate) fn run(plan: &Plan, settings: &Regions, recording: &Recording) -> Run
         links: super::Links::default(),
         record: Record::default(),
         roles: Vec::new(),
-        traffic: Traffic::new(settings),
+        traffic: Traffic::new(settings, plan.config.memory),
         findings: Vec::new(),
         probes: BTreeMap::new(),
         trace: Trace::new(recording.window.clone()),
@@ -238,6 +238,8 @@ impl World<'_> {
         // The last writes of the region that is ahead are in the future of the others until then.
         self.run_for(self.settings.clock_spread_ms() * MS);
         let healed = self.at;
+        // A request for a purge follows the resync, and also waits until the receiver's clock has reached it.
+        let limit = healed + DRAIN_MAX + self.settings.clock_spread_ms() * MS;
         let mut settled_since = self.at;
         while self.findings.is_empty() && self.at < settled_since.max(self.traffic.last_key_at()) + QUIET {
             self.run_for(POLL);
@@ -247,9 +249,9 @@ impl World<'_> {
             }
             let seconds = (self.at - healed) / 1_000 / MS;
             match unsettled {
-                _ if self.at < healed + DRAIN_MAX => {}
+                _ if self.at < limit => {}
                 Some(what) => self.fail(Invariant::L10, format!("{seconds} s after the faults {what}")),
-                None if self.at < healed + DRAIN_MAX + 2 * QUIET => {}
+                None if self.at < limit + 2 * QUIET => {}
                 None => self.fail(Invariant::S36, format!("keys still cross a link {seconds} s after the last write")),
             }
         }
