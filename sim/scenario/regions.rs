@@ -347,7 +347,7 @@ fn draw_faults(seed: u64, meshes: &[Mesh], busy_ms: u64) -> Vec<RegionFault> {
         for _ in 0..count {
             let (kind, for_ms) = draw_local_fault(stream, mesh, count == 1);
             faults.push(RegionFault { at_ms, for_ms, region, kind: RegionFaultKind::Local(kind) });
-            at_ms += for_ms + stream.between(1_000, 10_000);
+            at_ms += for_ms + stream.between(1_000, 10_000).max(least_gap_ms(mesh));
         }
     }
     if stream.chance(200) {
@@ -361,13 +361,18 @@ fn draw_faults(seed: u64, meshes: &[Mesh], busy_ms: u64) -> Vec<RegionFault> {
     faults
 }
 
+/// A node without stored state learns it from a peer. That may take until the peer's old connection has timed out.
+fn least_gap_ms(mesh: &Mesh) -> u64 {
+    if mesh.durable { 0 } else { 11_000 }
+}
+
 fn draw_local_fault(stream: &mut Stream, mesh: &Mesh, is_alone: bool) -> (FaultKind, u64) {
     let nodes = mesh.shards.len() as u64;
     let machine = stream.below(nodes) as u16;
     let for_ms = stream.pick(&[300, 1_500, 5_000, 12_000]);
     match stream.below(12) {
         0..2 if nodes > 1 => {
-            let each_ms = stream.pick(&[3_000, 8_000]);
+            let each_ms = stream.pick(&[3_000, 8_000]).max(least_gap_ms(mesh));
             (FaultKind::Rolling { each_ms }, each_ms * nodes)
         }
         2 if mesh.durable => (FaultKind::CrashAll, for_ms),

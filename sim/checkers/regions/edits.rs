@@ -54,17 +54,13 @@ pub(super) fn check(
     })
 }
 
-/// Judges the size of the counters. Each fault within a mesh, flush or delete may cost every process its copy.
+/// Judges the size of the counter that is never deleted. Each fault within a mesh, and each flush, may cost every process its copy.
 pub(super) fn check_runs(record: &Record, regions: &Regions) -> Option<(Invariant, String)> {
     let faults = regions
         .faults
         .iter()
         .filter(|fault| matches!(fault.kind, RegionFaultKind::Local(_) | RegionFaultKind::Flush(Space::Store)));
-    let deletes = regions
-        .ops
-        .iter()
-        .filter(|op| op.space == Space::Store && matches!(op.key, Key::Counter(_)) && op.act == Act::Delete);
-    let runs = record.processes * (1 + faults.count() + deletes.count()) as u64;
+    let runs = record.processes * (1 + faults.count()) as u64;
     (record.counter_bytes > COUNTER_BYTES + runs * RUN_BYTES).then(|| {
         (Invariant::S34, format!("a counter has {} bytes, and should have at most {runs} runs", record.counter_bytes))
     })

@@ -137,7 +137,7 @@ pub struct Record {
     pub destroyed: Option<(u8, Time)>,
     /// The number of processes that ever ran.
     pub processes: u64,
-    /// The size of the largest counter in the namespace without eviction.
+    /// The size of the largest copy of a counter that is neither deleted nor evicted.
     pub counter_bytes: u64,
 }
 

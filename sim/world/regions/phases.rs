@@ -269,7 +269,7 @@ impl World<'_> {
             for region in self.indexes() {
                 let op = RegionOp { id, at_ms: 0, region, space, key, act: Act::Get };
                 self.send(op, Role::FinalRead);
-                if space == Space::Store && matches!(key, Key::Counter(_)) {
+                if (space, key) == (Space::Store, Key::Counter(0)) {
                     self.send(op, Role::Inspection);
                 }
             }
