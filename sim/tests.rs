@@ -92,6 +92,16 @@ fn short_seeds_judge_transactions_with_each_kind_of_fault() {
 }
 
 #[test]
+fn seeds_of_regions_are_clean_and_repeat_themselves() {
+    for seed in 0..2 {
+        let plan = Plan::of_seed(seed, Some(Mix::F25));
+        let [plain, watched] = [false, true].map(|timeline| run(&plan, &Recording { window: 0..0, timeline }));
+        assert_eq!((plain.findings, plain.trace), (vec![], watched.trace), "{seed}");
+        assert!(["import changed a key", "regions were compared"].iter().all(|name| plain.probes.contains_key(name)));
+    }
+}
+
+#[test]
 fn the_patch_plants_what_the_list_names() {
     let patch = include_str!("planted/bugs.patch");
     let added = patch.lines().filter(|line| line.starts_with('+'));
