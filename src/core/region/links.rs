@@ -293,9 +293,12 @@ impl Links {
             _ if view.fence.is_some() || !self.senders.contains_key(&region) => RegionFrame::Unready.encode(),
             RegionFrame::Heartbeat { id, founded, namespaces } => {
                 let (is_outdated, mut accepted) = (view.regions.is_outdated(region, founded), BytesMut::new());
+                let behind_ms = self.senders[&region].counted.clock_offset_ms.min(0).unsigned_abs();
                 for beat in Beat::each(namespaces).filter(|_| !is_outdated) {
                     let stamps = self.lane(region, beat.namespace).map(|lane| lane.stamps());
-                    stamps.into_iter().for_each(|stamps| adopt(host, region, stamps, beat).push_to(&mut accepted));
+                    stamps
+                        .into_iter()
+                        .for_each(|stamps| adopt(host, region, behind_ms, stamps, beat).push_to(&mut accepted));
                 }
                 RegionFrame::HeartbeatAnswer { id, wall: host.wall(), is_outdated, namespaces: &accepted }.encode()
             }
@@ -442,10 +445,13 @@ impl Links {
 }
 
 /// Reports the news of a heartbeat to the control plane. Returns the timestamps that this shard has already.
-fn adopt(host: &mut dyn Host, region: RegionId, stamps: LinkStamps, beat: Beat) -> Beat {
+/// The region's clock is `behind_ms` behind this one.
+fn adopt(host: &mut dyn Host, region: RegionId, behind_ms: u64, stamps: LinkStamps, beat: Beat) -> Beat {
     let (namespace, wall) = (beat.namespace, host.wall());
-    // A flush from before the link stays in its region, and counts as confirmed.
-    let flushed = host.view().namespaces.flushed(namespace).max(beat.flushed.min(stamps.linked));
+    // A flush from before the link stays in its region, and counts as confirmed. Its timestamp is from that region's
+    // clock, so the time of the link must be too. Otherwise the first flushes of a slow clock would be ignored.
+    let linked = Hlc::at(stamps.linked.wall() - Duration::from_millis(behind_ms));
+    let flushed = host.view().namespaces.flushed(namespace).max(beat.flushed.min(linked));
     // A timestamp from a clock that is ahead waits. It would cover writes and requests that are yet to come.
     let news = |theirs: Hlc, known: Hlc| if theirs > known && theirs.wall() <= wall { theirs } else { Hlc(0) };
     let known = Beat { namespace, flushed, resync: stamps.resync, purge: stamps.purge };
