@@ -54,7 +54,8 @@ pub(super) fn check(
     })
 }
 
-/// Judges the size of the counter that is never deleted. Each fault within a mesh, and each flush, may cost every process its copy.
+/// Judges the size of the counter that is never deleted. Each fault within a mesh, and each flush,
+/// may cost every process its copy.
 pub(super) fn check_runs(record: &Record, regions: &Regions) -> Option<(Invariant, String)> {
     let faults = regions
         .faults
