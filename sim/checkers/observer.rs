@@ -499,7 +499,7 @@ impl Observer {
         let view = observed.view.clone();
         // The reply to a mutation carries its result, not the value. The reply to a step carries a key's state.
         let (edits, is_step) = (tracked.kind == "edit", tracked.kind.ends_with("step"));
-        let shows_entry = !edits && !is_step;
+        let shows_entry = !edits && !is_step && tracked.kind != "inspect";
         let shown = Some(reply).filter(|_| shows_entry && !tracked.is_counter);
         if let Some((invariant, what)) = shown.and_then(|reply| self.replicas.on_reply(tracked.key, reply)) {
             self.findings.push(Finding { invariant, t: at / 1_000, what, ops: Vec::new() });
@@ -545,9 +545,9 @@ impl Observer {
             );
             self.report_violation(Invariant::L5, at, what);
         }
-        // A single vote claims no quorum. The history checkers judge the direct read that combines several.
+        // A single vote or copy claims no quorum. The history checkers judge the direct read that combines several.
         // S28 judges the reads and locks of transactions.
-        let Some(view) = view.filter(|_| tracked.kind != "vote" && !is_step) else { return };
+        let Some(view) = view.filter(|_| !matches!(tracked.kind, "vote" | "inspect") && !is_step) else { return };
         let same_layout = view.ring.as_ref().is_some_and(|ring| ring.name().epoch == tracked.epoch);
         if tracked.forwarded || tracked.ambiguous || idle || !same_layout || tracked.owners.is_empty() {
             return;

@@ -49,8 +49,10 @@ pub(crate) enum Cause {
     Fill,
     /// A repair, a hint or a pull. Another owner has probably sent the entry.
     Repair,
-    /// Range transfer or the resync of this copy. The backlog comes separately.
+    /// The resync of this copy. The backlog comes separately.
     Bulk,
+    /// Range transfer. The backlog comes separately too, but only for a partition that is new to this node.
+    Transfer,
     /// This entry has come from another region.
     Import { region: RegionId, version: Version, hold_until: Option<Wall> },
 }
@@ -197,8 +199,15 @@ impl Links {
         let Export { hash, version, expires_at, hold_until, kind, .. } = *export;
         let (now, wall) = (host.now(), host.wall());
         let is_own = version.actor == host.config().actor;
-        let Some(rules) = host.rules(namespace).filter(|_| cause != Cause::Bulk || is_own) else { return };
-        let is_sender = owners::is_sender(host.view(), hash.partition(host.config().partitions), rules.n);
+        let Some(rules) = host.rules(namespace) else { return };
+        let partition = hash.partition(host.config().partitions);
+        // An owner that stays fetches no backlog, and a leaving one may have had the only item of this write.
+        let is_fetched =
+            cause == Cause::Bulk || cause == Cause::Transfer && !owners::is_former(host.view(), partition, rules.n);
+        if is_fetched && !is_own {
+            return;
+        }
+        let is_sender = owners::is_sender(host.view(), partition, rules.n);
         let mut next = self.senders.keys().next().copied();
         while let Some(region) = next {
             next = self.senders.keys().find(|other| **other > region).copied();
@@ -223,7 +232,7 @@ impl Links {
                     }
                     false
                 }
-                Cause::Repair | Cause::Bulk | Cause::Import { .. } => false,
+                Cause::Repair | Cause::Bulk | Cause::Transfer | Cause::Import { .. } => false,
             };
             let waits = u32::from(!is_urgent) + u32::from(!is_sender);
             let turn = Turn { is_standby: !is_sender, due: now + STANDBY * waits };
@@ -284,9 +293,12 @@ impl Links {
             _ if view.fence.is_some() || !self.senders.contains_key(&region) => RegionFrame::Unready.encode(),
             RegionFrame::Heartbeat { id, founded, namespaces } => {
                 let (is_outdated, mut accepted) = (view.regions.is_outdated(region, founded), BytesMut::new());
+                let behind_ms = self.senders[&region].counted.clock_offset_ms.min(0).unsigned_abs();
                 for beat in Beat::each(namespaces).filter(|_| !is_outdated) {
                     let stamps = self.lane(region, beat.namespace).map(|lane| lane.stamps());
-                    stamps.into_iter().for_each(|stamps| adopt(host, region, stamps, beat).push_to(&mut accepted));
+                    stamps
+                        .into_iter()
+                        .for_each(|stamps| adopt(host, region, behind_ms, stamps, beat).push_to(&mut accepted));
                 }
                 RegionFrame::HeartbeatAnswer { id, wall: host.wall(), is_outdated, namespaces: &accepted }.encode()
             }
@@ -433,10 +445,13 @@ impl Links {
 }
 
 /// Reports the news of a heartbeat to the control plane. Returns the timestamps that this shard has already.
-fn adopt(host: &mut dyn Host, region: RegionId, stamps: LinkStamps, beat: Beat) -> Beat {
+/// The region's clock is `behind_ms` behind this one.
+fn adopt(host: &mut dyn Host, region: RegionId, behind_ms: u64, stamps: LinkStamps, beat: Beat) -> Beat {
     let (namespace, wall) = (beat.namespace, host.wall());
-    // A flush from before the link stays in its region, and counts as confirmed.
-    let flushed = host.view().namespaces.flushed(namespace).max(beat.flushed.min(stamps.linked));
+    // A flush from before the link stays in its region, and counts as confirmed. Its timestamp is from that region's
+    // clock, so the time of the link must be too. Otherwise the first flushes of a slow clock would be ignored.
+    let linked = Hlc::at(stamps.linked.wall() - Duration::from_millis(behind_ms));
+    let flushed = host.view().namespaces.flushed(namespace).max(beat.flushed.min(linked));
     // A timestamp from a clock that is ahead waits. It would cover writes and requests that are yet to come.
     let news = |theirs: Hlc, known: Hlc| if theirs > known && theirs.wall() <= wall { theirs } else { Hlc(0) };
     let known = Beat { namespace, flushed, resync: stamps.resync, purge: stamps.purge };
