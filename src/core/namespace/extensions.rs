@@ -19,7 +19,7 @@ const KEYSPACE_EVENTS: &str = "keyspace_events";
 const REGIONS: &str = "regions";
 const SEND: &str = "send";
 
-/// What a linked namespace sends to other regions.
+/// The changes that a linked namespace sends to other regions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SendMode {

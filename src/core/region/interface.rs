@@ -1,8 +1,8 @@
 //! The driver's side of region links, and the status that it reports.
 //!
-//! Each shard has one *outgoing* link to each region, to any shard of any node there. It sends its own backlog over that
-//! link. It also accepts *incoming* links, and imports what they bring. Frames are opaque to the driver. A link keeps
-//! their order, and loses frames only when it ends.
+//! Each shard has one *outgoing* link to each region, to any shard of any node there. It sends its own backlog over
+//! that link. It also accepts *incoming* links, and imports their batches. Frames are opaque to the driver. A link
+//! keeps their order, and loses frames only when it ends.
 
 use super::RegionId;
 use crate::id::NamespaceId;

@@ -1,7 +1,7 @@
 //! A *lane*: one namespace on the link to one region. It has the backlog, and decides when a resync is needed.
 //!
-//! Invariant: each write of this copy that the region lacks is in the backlog, or a scan will offer it. If this copy may
-//! have forgotten such a write, the lane asks the region for a purge after its scan.
+//! Invariant: each write of this copy that the region lacks is in the backlog, or a scan will offer it. If this copy
+//! may have forgotten such a write, the lane asks the region for a purge after its scan.
 
 use super::backlog::{Backlog, Item, Step, Turn, bytes_of_deltas};
 use super::resync::{Part, Scan};

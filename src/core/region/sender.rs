@@ -151,7 +151,7 @@ impl Sender {
         batch.map_or(self.heartbeat_at, |batch| batch.min(self.heartbeat_at))
     }
 
-    /// Sends what is due.
+    /// Sends the heartbeat and the batches that are due.
     pub(super) fn run(&mut self, host: &mut dyn Host, room: u64) {
         let now = host.now();
         if now.since(self.heard_at) > ECHO_AGE_MAX {

@@ -10,7 +10,7 @@ use crate::{
     value::{Body, Entry, OwnedEntry, Version},
 };
 
-/// What has happened to a key.
+/// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExportKind {
     Value,
