@@ -302,7 +302,13 @@ fn check_warns_before_writes_fail_and_the_cache_keeps_its_tenth() {
     });
     let with_reserve = fill(&mut vault, 490..1_000);
     assert_eq!(pipeline(&mut cache, (0..200).map(|key| format!("SET {key} {value}"))), [""; 0]);
-    assert!(cache.ask("DBSIZE")[1..].parse::<u64>().unwrap() > 40);
+    // The queue of the disk shares the tenth, so a burst leaves fewer entries than a steady load.
+    let mut keys = 200..;
+    wait_for(LIMIT, "the cache to take its tenth", || {
+        cache.ask_until(&format!("SET {} {value}", keys.next().unwrap()), "+OK");
+        let size = cache.ask("DBSIZE");
+        if size[1..].parse::<u64>().is_ok_and(|size| size > 40) { Ok(()) } else { Err(size) }
+    });
 
     let restart = |mesh: &mut Mesh, setting: &str| {
         mesh.kill(0);

@@ -98,19 +98,28 @@ fn holds(client: &mut Client, count: usize, most: usize) {
 /// Writes a string and a hash, and pushes them out of memory with `count` other values. Then edits and reads both.
 fn cold_values_can_be_edited(mesh: &Mesh, client: &mut Client, count: usize) {
     let text = "t".repeat(2_000);
-    wait_for(3 * LIMIT, "both values to be cold", || {
-        client.ask_until(&format!("SET string {text}"), "+OK");
-        client.ask_until(&format!("HSET hash a {text} b 1"), ":");
+    // A repeated write or a repair makes a key popular, and it then stays in memory. So there are several of each kind,
+    // and each attempt takes new ones.
+    let mut numbers = 0..;
+    let [string, hash] = wait_for(3 * LIMIT, "both values to be cold", || {
+        let pairs: Vec<_> = numbers.by_ref().take(4).map(|it| [format!("string-{it}"), format!("hash-{it}")]).collect();
+        for [string, hash] in &pairs {
+            client.ask_until(&format!("SET {string} {text}"), "+OK");
+            client.ask_until(&format!("HSET {hash} a {text} b 1"), ":");
+        }
         fill(client, count);
-        let explained = ["string", "hash"].map(|key| mesh.cli(&["explain", key]).done().out);
-        let is_cold = |out: &String| out.matches("has the value in its SSD tier").count() == mesh.nodes.len();
-        if explained.iter().all(is_cold) { Ok(()) } else { Err(explained.join("\n")) }
+        let mut explained = String::new();
+        let mut is_cold = |key: &String| {
+            explained = mesh.cli(&["explain", key]).done().out;
+            explained.matches("has the value in its SSD tier").count() == mesh.nodes.len()
+        };
+        pairs.into_iter().find(|pair| pair.iter().all(&mut is_cold)).ok_or(explained)
     });
     // These edits may be repeated after a late answer.
-    client.ask_until("SETRANGE string 2000 end", ":2003");
-    client.ask_until("HSET hash c 2", ":");
-    client.ask_until("GET string", &format!("{text}end"));
-    client.ask_until("HMGET hash a b c", &format!("[{text} 1 2]"));
+    client.ask_until(&format!("SETRANGE {string} 2000 end"), ":2003");
+    client.ask_until(&format!("HSET {hash} c 2"), ":");
+    client.ask_until(&format!("GET {string}"), &format!("{text}end"));
+    client.ask_until(&format!("HMGET {hash} a b c"), &format!("[{text} 1 2]"));
 }
 
 #[test]
