@@ -322,6 +322,7 @@ mod tests {
             "large-stores",
             "namespace-limits",
             "namespace-settings",
+            "regions",
             "streams",
             "transactions",
             "typed-values",

@@ -197,7 +197,7 @@ impl Lane {
         self.is_overflowed = false;
         let (step, since) = (scan.step, scan.since);
         let fits = host.make_room(room.max(Item::bytes_for(&[0; crate::limits::KEY_BYTES_MAX])));
-        match if fits { scan.next_part(host, self.namespace, self.mode, room) } else { Part::Waits } {
+        match if fits { scan.next_part(host, self.namespace, room) } else { Part::Waits } {
             Part::Items(items) => {
                 self.scanned_since = self.scanned_since.max(Some(since));
                 for (hash, item) in items {

@@ -213,6 +213,14 @@ impl Links {
             next = self.senders.keys().find(|other| **other > region).copied();
             let Some(lane) = self.lane(region, namespace) else { continue };
             let is_urgent = match cause {
+                // That region may have lost all copies of a write that it had sent.
+                _ if kind == ExportKind::Newer => {
+                    let is_source = matches!(cause, Cause::Import { region: source, .. } if source == region);
+                    if !is_source || lane.mode != SendMode::Values || lane.backlog.get(hash).is_some() {
+                        continue;
+                    }
+                    false
+                }
                 _ if lane.mode == SendMode::Deletes && kind == ExportKind::Value => continue,
                 // Each fill would otherwise empty the other regions.
                 Cause::Fill if lane.mode == SendMode::Invalidations => {

@@ -7,7 +7,6 @@ use super::backlog::{Item, Step};
 use super::{Host, owners};
 use crate::{
     id::{KeyHash, NamespaceId, PartitionId},
-    namespace::SendMode,
     time::Wall,
     value::Body,
 };
@@ -54,9 +53,8 @@ impl Scan {
     }
 
     /// The next items, of about `bytes`, and at least one if a partition has any.
-    pub(super) fn next_part(&mut self, host: &dyn Host, namespace: NamespaceId, mode: SendMode, bytes: u64) -> Part {
+    pub(super) fn next_part(&mut self, host: &dyn Host, namespace: NamespaceId, bytes: u64) -> Part {
         let left = self.left.get_or_insert_with(|| partitions(host, namespace));
-        let only_tombstones = mode == SendMode::Deletes && self.step != Step::Probe;
         let mut is_waiting = true;
         for _ in 0..PARTITIONS_AT_ONCE {
             let Some(&partition) = left.front() else { return Part::Done };
@@ -75,8 +73,9 @@ impl Scan {
             }
             let mut found = Vec::new();
             host.scan(namespace, partition, &mut |hash, key, entry| {
-                let is_tombstone = entry.body == Body::Tombstone;
-                let is_wanted = if self.step == Step::Probe { !is_tombstone } else { is_tombstone || !only_tombstones };
+                // Also a namespace that sends only deletes has all its entries scanned: a value may have replaced a
+                // tombstone that was not sent.
+                let is_wanted = self.step != Step::Probe || entry.body != Body::Tombstone;
                 if is_wanted && Some(hash) > self.after {
                     found.push((hash, key, entry.version, entry.expires_at));
                 }

@@ -4,7 +4,7 @@ use super::Replica;
 use crate::{
     id::NamespaceId,
     storage::{Export, ExportKind, NamespaceSlot},
-    value::Entry,
+    value::{Body, Entry, Version, join::wins},
     wire::peer::KeyRef,
 };
 
@@ -31,6 +31,15 @@ impl Replica {
 
     pub(crate) fn take_exports(&mut self) -> Vec<Export> {
         self.table.take_exports()
+    }
+
+    /// Notes the entry of a key if it is newer than the `version` that another region has sent.
+    pub(crate) fn note_if_newer(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>, version: Version) {
+        let held = self.held(slot, key).or_else(|| self.stub(slot, key).map(|(entry, _)| entry));
+        if let Some(Entry { version, expires_at, hold_until, .. }) = held.filter(|held| wins(held.version, version)) {
+            let held = Entry { version, expires_at, hold_until, body: Body::Value(&[]) };
+            self.table.note_export(slot, key.hash, key.key, &held, ExportKind::Newer);
+        }
     }
 
     /// Evicts the older entry of a key, and remembers `newer` as evicted. Returns `false` if that is not possible now.

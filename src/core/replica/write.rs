@@ -213,6 +213,31 @@ impl Replica {
         Some(OwnedEntry { version: Version { hlc, actor: self.config.actor }, ..joined })
     }
 
+    /// As `stamp_join`, with the next version. A join derives from its copies, so it must not pass a later delete.
+    fn stamp_just_above(&mut self, now: Now, joined: OwnedEntry) -> Option<OwnedEntry> {
+        let hlc = joined.version.hlc.next();
+        self.stamp_join(now, joined).map(|it| OwnedEntry { version: Version { hlc, ..it.version }, ..it })
+    }
+
+    /// Gives a version to what a flush has left of an arriving value; `None` if the held entry has superseded that.
+    #[cold]
+    fn stamp_unflushed(
+        &mut self,
+        now: Now,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        mut rest: OwnedEntry,
+    ) -> Option<OwnedEntry> {
+        if let Some(held) = self.held(slot, key).filter(|held| wins(held.version, rest.version)) {
+            if join(&held, &rest.as_entry()) == Joined::Newer {
+                return None;
+            }
+            // The version just above `rest` could be that of the held entry.
+            rest.version = held.version;
+        }
+        self.stamp_just_above(now, rest)
+    }
+
     /// Stores a write of this node. With `pin` it cannot be evicted until `unpin`.
     #[inline]
     pub(crate) fn hold(
@@ -301,7 +326,8 @@ impl Replica {
         // A node that did not know of a flush may have mutated a flushed value.
         let (version, flushed) = (self.table.flushed(slot), Body::Tombstone);
         let flushed = Entry { version, expires_at: None, hold_until: None, body: flushed };
-        let rest = merged(&flushed, arriving, join(&flushed, arriving)).and_then(|rest| self.stamp_join(now, rest));
+        let rest = merged(&flushed, arriving, join(&flushed, arriving));
+        let rest = rest.and_then(|rest| self.stamp_unflushed(now, slot, key, rest));
         let entry = &rest.as_ref().map_or(*arriving, OwnedEntry::as_entry);
         let held = match self.table.peek(slot, key.hash, key.key) {
             Lookup::Found(held) => Some(held),
@@ -311,12 +337,7 @@ impl Replica {
             wins(held.version, entry.version) && join(&held, entry) == Joined::Newer && includes(&held, entry)
         });
         let merged = held.and_then(|held| merged(&held, entry, join(&held, entry)));
-        // The join derives from both copies, so it must not pass a delete that both have missed.
-        let just_above = |merged: OwnedEntry| {
-            let hlc = merged.version.hlc.next();
-            self.stamp_join(now, merged).map(|it| OwnedEntry { version: Version { hlc, ..it.version }, ..it })
-        };
-        let Some(merged) = merged.and_then(just_above) else {
+        let Some(merged) = merged.and_then(|merged| self.stamp_just_above(now, merged)) else {
             return Joining { arriving, made: rest, is_merged: false, is_included };
         };
         let is_included = merged.as_entry().body == entry.body || includes(&merged.as_entry(), entry);

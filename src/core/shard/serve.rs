@@ -125,7 +125,11 @@ impl Shard {
                 }
                 (None, state) if import.is_some() => {
                     let form = import.unwrap_or(ImportForm::Entry);
-                    (state, self.apply_import(now, slot, key, (form, entry), header.hlc))
+                    let outcome = self.apply_import(now, slot, key, (form, entry), header.hlc);
+                    if !self.replica.has_exports() {
+                        self.replica.note_if_newer(slot, key, entry.version);
+                    }
+                    (state, outcome)
                 }
                 (None, state) => {
                     let refused = self.refuse_hint(now, kind, entry);

@@ -17,6 +17,8 @@ pub(crate) enum ExportKind {
     Tombstone,
     /// Another region has invalidated it.
     Invalidation,
+    /// No change: another region has sent an older version.
+    Newer,
 }
 
 /// A changed entry, without its value.

@@ -4,6 +4,7 @@
 use crate::{
     config::NodeConfig,
     id::NodeId,
+    outbox::NodeEvent,
     testing::control_rig::{ControlRig, Index},
     value::Hlc,
     view::Fence,
@@ -176,9 +177,11 @@ fn a_node_that_ran_alone_with_a_wrong_clock_waits_for_the_others_or_is_restarted
         rig.heal();
         let fenced = |rig: &ControlRig| matches!(rig.view(apart).fence, Some(Fence::ClockOffset(_)));
         assert!(rig.run_until(seconds(60), fenced).is_some());
-        let events = rig.events(apart).len();
+        let reports =
+            |rig: &ControlRig| rig.events(apart).iter().filter(|it| matches!(it, NodeEvent::Fenced(_))).count();
+        let before = reports(&rig);
         run_serving(&mut rig, &nodes[..2], seconds(30));
-        assert!(fenced(&rig) && rig.events(apart).len() == events, "it says so once a minute");
+        assert!(fenced(&rig) && reports(&rig) == before, "it says so once a minute: {:?}", rig.events(apart));
         let last = if restarts {
             rig.kill(apart);
             let config = rig.config_from_disk(apart);

@@ -6,13 +6,21 @@ use crate::{
     config::NodeConfig,
     input::NodeInput,
     outbox::ShardReport,
-    testing::control_rig::ControlRig,
+    testing::control_rig::{ControlRig, Index},
     wire::{
         control::{ControlReply, LayoutChange},
         peer::ReplicaState,
     },
 };
 use std::time::Duration;
+
+/// A mesh with manual layout changes, whose members all see each other.
+fn manual_mesh(rig: &mut ControlRig) -> Vec<Index> {
+    let nodes = mesh(rig, |config| config.cluster.manual_layout = true);
+    let all_up = |rig: &ControlRig| nodes.iter().all(|node| rig.view(*node).members.iter().all(|member| member.up));
+    assert!(rig.run_until(seconds(10), all_up).is_some());
+    nodes
+}
 
 /// Otherwise the writes that it acknowledged since it came back, as the only owner, would be lost.
 #[test]
@@ -128,9 +136,7 @@ fn a_member_that_was_skipped_with_another_layout_of_that_epoch_is_emptied() {
     let (mut lesser, mut greater) = (0, 0);
     for (own, others) in [(50, 70), (70, 50)] {
         let mut rig = ControlRig::new(41);
-        let nodes = mesh(&mut rig, |config| config.cluster.manual_layout = true);
-        let all_up = |rig: &ControlRig| nodes.iter().all(|node| rig.view(*node).members.iter().all(|member| member.up));
-        assert!(rig.run_until(seconds(10), all_up).is_some());
+        let nodes = manual_mesh(&mut rig);
         nodes[..2].iter().for_each(|other| rig.cut(nodes[2], *other));
         for (node, weight) in [(nodes[2], own), (nodes[0], others)] {
             change(&mut rig, node, LayoutChange::Weight(id(2), weight));
@@ -157,7 +163,7 @@ fn a_member_that_was_skipped_with_another_layout_of_that_epoch_is_emptied() {
 fn a_member_that_was_skipped_is_emptied_though_its_conflict_was_settled_beside_the_older_layout() {
     let begin = || {
         let mut rig = ControlRig::new(42);
-        let nodes = mesh(&mut rig, |config| config.cluster.manual_layout = true);
+        let nodes = manual_mesh(&mut rig);
         nodes[..2].iter().for_each(|other| rig.cut(nodes[2], *other));
         for (node, weight) in [(nodes[2], 50), (nodes[0], 70)] {
             change(&mut rig, node, LayoutChange::Weight(id(2), weight));
