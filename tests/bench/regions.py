@@ -6,7 +6,8 @@ It needs root, takes under three minutes, and exits 1 if a figure misses its bar
 
 The origin is the region eu. Its twin is an equal mesh without links, and the two take turns in short rounds. Both share
 half of the cores with the client. The other regions and the network get the other half, as they would have machines of
-their own. Each row shows the round with the median ratio.
+their own. Cores may share hardware, so a loop of the lowest priority keeps that half busy in the twin's rounds, too.
+Each row shows the round with the median ratio.
 """
 import argparse
 import collections
@@ -16,6 +17,7 @@ import os
 import pathlib
 import random
 import signal
+import subprocess
 import sys
 import tempfile
 import time
@@ -139,7 +141,7 @@ class Bench:
         """In ms, from the reply to a write until the reply to the first read that finds it in the other region."""
         lags: list[float] = []
         pending: dict[str, float] = {}
-        # No multiple of the sender's 5 ms, so that writes meet each part of a batch.
+        # No multiple of the sender's interval, so that writes meet each part of a batch.
         interval, written, value = 0.0073, 0, "v" * LARGE_BYTES
         with (
             contextlib.closing(self.regions[source].connect()) as writer,
@@ -192,6 +194,17 @@ class Bench:
         yield Row(f"{p99}, links cut, µs", twin, self.compare("p99, links cut", self.p99, scale.rounds), "≤", 1.2)
 
 
+@contextlib.contextmanager
+def busy_loop() -> Iterator[None]:
+    """A process that takes all idle time of one core, and ends at the latest with this one."""
+    program = f"import os\nwhile os.getppid() == {os.getpid()}: sum(range(100_000))"
+    with subprocess.Popen(["chrt", "--idle", "0", sys.executable, "-c", program]) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
 def measure_all(binary: pathlib.Path, folder: pathlib.Path, scale: Scale) -> list[Row]:
     cores = sorted(os.sched_getaffinity(0))
     near, far = cores[:len(cores) // 2] or cores, cores[len(cores) // 2:]
@@ -199,6 +212,8 @@ def measure_all(binary: pathlib.Path, folder: pathlib.Path, scale: Scale) -> lis
     os.sched_setaffinity(0, far)
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(contextlib.closing(Network(["eu", "us", "ap", "twin"], ROUND_TRIPS)))
+        for _ in far if far != near else ():
+            stack.enter_context(busy_loop())
         regions = {}
         for name, its_cores in {"eu": near, "twin": near, "us": far, "ap": far}.items():
             prefix = ["taskset", "--cpu-list", ",".join(map(str, its_cores))]

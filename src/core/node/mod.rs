@@ -239,7 +239,7 @@ impl Node {
             NodeInput::Report(report) => {
                 self.reports.insert(report.shard, report);
             }
-            NodeInput::Region(report) => self.on_region_report(report),
+            NodeInput::Region(report) => self.on_region_report(now, report),
             NodeInput::ClockStored(bound) => self.clock_watch.on_stored(bound),
             NodeInput::MetaStored(number) => {
                 if let Some(life) = self.disk.on_stored(number) {

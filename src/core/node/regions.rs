@@ -47,12 +47,18 @@ impl Node {
     }
 
     /// Adopts the flush timestamp and the requests of another region.
-    pub(super) fn on_region_report(&mut self, report: RegionReport) {
+    pub(super) fn on_region_report(&mut self, now: Now, report: RegionReport) {
         let RegionReport { region, namespace, flushed, resync, purge } = report;
         self.raise_stamps(region, namespace, LinkStamps { resync, purge, ..LinkStamps::default() });
         let Ok(changed) =
             self.replicated.update_namespaces(|table| Ok::<_, Infallible>(table.adopt_flush(namespace, flushed)));
-        self.unsent |= changed;
+        if changed {
+            // A region that was linked since the flush may have got flushed values from this one.
+            let stamps = LinkStamps { flush_adopted: self.clock.stamp(now), ..LinkStamps::default() };
+            let linked = self.replicated.namespaces().get(namespace).map(Namespace::regions).unwrap_or_default();
+            linked.iter().for_each(|name| self.raise_stamps(RegionId::of(name), namespace, stamps));
+            self.unsent = true;
+        }
     }
 
     fn raise_stamps(&mut self, region: RegionId, namespace: NamespaceId, stamps: LinkStamps) {

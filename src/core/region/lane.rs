@@ -4,19 +4,17 @@
 //! may have forgotten such a write, the lane asks the region for a purge after its scan.
 
 use super::backlog::{Backlog, Item, Step, Turn, bytes_of_deltas};
+use super::confirmations::Confirmations;
 use super::resync::{Part, Scan};
-use super::{Host, LinkStamps, LinkState, LinkedNamespaceStatus, RegionId, STANDBY, owners};
+use super::{Host, LinkStamps, LinkState, LinkedNamespaceStatus, RegionId, STANDBY};
 use crate::{
     id::{KeyHash, NamespaceId},
-    input::PeerShard,
     namespace::SendMode,
     time::{Mono, Wall},
     value::{Hlc, OwnedEntry},
-    wire::peer::PeerMessage,
-    wire::region::{BacklogMessage, Beat, Confirmation, Listed},
+    wire::region::{Beat, Confirmation},
 };
-use bytes::BytesMut;
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 /// A lane that lags by more than this holds back the collection of tombstones. It is well below their minimum age.
 const LAG_HOLDS_TOMBSTONES: Duration = Duration::from_secs(600);
@@ -37,6 +35,7 @@ pub(super) struct Lane {
     pub(super) namespace: NamespaceId,
     pub(super) mode: SendMode,
     pub(super) backlog: Backlog,
+    pub(super) confirmations: Confirmations,
     /// Standby items wait until then, because another owner is catching up.
     pub(super) standby_from: Mono,
     /// A dropped backlog, whose memory is being freed.
@@ -56,9 +55,9 @@ pub(super) struct Lane {
     scanned_since: Option<Wall>,
     /// This shard's newest requests for a resync and for a purge.
     requests: (Hlc, Hlc),
+    /// The time of the oldest lost item that the requested purge stands for.
+    lost_since: Option<Wall>,
     holds_tombstones_until: Mono,
-    /// Confirmations for the other owners.
-    to_share: BTreeMap<PeerShard, BytesMut>,
 }
 
 impl Lane {
@@ -69,6 +68,7 @@ impl Lane {
             namespace,
             mode,
             backlog: Backlog::default(),
+            confirmations: Confirmations::default(),
             standby_from: Mono(0),
             dropped: Backlog::default(),
             stamps,
@@ -80,8 +80,8 @@ impl Lane {
             is_overflowed: false,
             scanned_since: None,
             requests: (Hlc(0), Hlc(0)),
+            lost_since: None,
             holds_tombstones_until: Mono(0),
-            to_share: BTreeMap::new(),
         }
     }
 
@@ -175,10 +175,16 @@ impl Lane {
 
     /// This lane's part of a heartbeat.
     pub(super) fn beat(&self, host: &dyn Host) -> Beat {
-        // A flush from before the link would drop data that the other region had on its own.
-        let flushed = Some(host.view().namespaces.flushed(self.namespace)).filter(|at| *at > self.stamps.linked);
+        let flushed = self.crossing(host.view().namespaces.flushed(self.namespace));
+        let flush_known = flushed.max(self.stamps.flush_adopted);
         let (resync, purge) = (self.requests.0.max(self.stamps.linked), self.requests.1);
-        Beat { namespace: self.namespace, flushed: flushed.unwrap_or_default(), resync, purge }
+        Beat { namespace: self.namespace, flushed, flush_known, resync, purge }
+    }
+
+    /// The flush timestamp, or zero for a flush that this mesh knew before the link. That one would drop data that the
+    /// other region had on its own.
+    fn crossing(&self, flushed: Hlc) -> Hlc {
+        if flushed.max(self.stamps.flush_adopted) > self.stamps.linked { flushed } else { Hlc(0) }
     }
 
     /// When `scan_part` has work. Items that are due come first.
@@ -210,6 +216,7 @@ impl Lane {
                 self.scan = None;
                 if step == Step::Offer && std::mem::take(&mut self.has_lost_items) && host.has_forgotten(self.namespace)
                 {
+                    self.lost_since = self.unpurged_since().into_iter().chain([since]).min();
                     self.requests.1 = host.stamp();
                 }
             }
@@ -232,7 +239,13 @@ impl Lane {
     fn lag(&self, wall: Wall) -> Duration {
         let scanned = self.scan.as_ref().filter(|scan| scan.step == Step::Offer).map(|scan| scan.since);
         let oldest = self.backlog.oldest().into_iter().chain(scanned).min();
+        let oldest = oldest.into_iter().chain(self.unpurged_since()).min();
         oldest.map_or(Duration::ZERO, |oldest| Duration::from_millis(wall.0.saturating_sub(oldest.0)))
+    }
+
+    /// A write that is neither in the backlog nor in this copy is unconfirmed until the region has adopted the purge.
+    fn unpurged_since(&self) -> Option<Wall> {
+        self.lost_since.filter(|_| self.requests.1 > self.answer.map_or(Hlc(0), |beat| beat.purge))
     }
 
     /// Runs about once a second. `is_fetching`: the backlog of other owners has not arrived yet.
@@ -250,30 +263,6 @@ impl Lane {
         now < self.holds_tombstones_until || self.is_resyncing() || self.backlog.get(hash).is_some()
     }
 
-    /// Queues a confirmation for the other live owners of its key.
-    pub(super) fn share(&mut self, host: &dyn Host, confirmation: Confirmation) {
-        let (view, partition) = (host.view(), confirmation.hash.partition(host.config().partitions));
-        let copies = host.rules(self.namespace).map_or(0, |rules| rules.n);
-        for member in owners::all(view, partition, copies) {
-            if owners::is_up(view, member) && !owners::is_me(view, member) {
-                confirmation.push_to(self.to_share.entry(owners::shard_of(view, member, partition)).or_default());
-            }
-        }
-    }
-
-    pub(super) fn has_to_share(&self) -> bool {
-        !self.to_share.is_empty()
-    }
-
-    /// Sends the queued confirmations.
-    pub(super) fn send_shared(&mut self, host: &mut dyn Host, read_at: Wall, is_late: bool) {
-        let (region, namespace) = (self.region, self.namespace);
-        for (to, items) in std::mem::take(&mut self.to_share) {
-            let message = BacklogMessage::Confirmed { region, namespace, read_at, is_late, items: &items };
-            host.send(to, &PeerMessage::Backlog(message));
-        }
-    }
-
     /// Applies a confirmation. The item's later writes are from `since` on.
     pub(super) fn confirm(&mut self, host: &mut dyn Host, confirmation: Confirmation, since: Wall) {
         let Confirmation { hash, version, is_purged } = confirmation;
@@ -286,7 +275,7 @@ impl Lane {
     /// `flushed` is the namespace's flush timestamp.
     pub(super) fn status(&self, name: String, wall: Wall, flushed: Hlc) -> LinkedNamespaceStatus {
         let confirmed = self.answer.map_or(Hlc(0), |beat| beat.flushed);
-        let is_flush_pending = flushed > self.stamps.linked && flushed > confirmed;
+        let is_flush_pending = self.crossing(flushed) > confirmed;
         let flush_lag = if is_flush_pending { wall.0.saturating_sub(flushed.wall().0) } else { 0 };
         let state = match self.answer {
             Err(refusal) if refusal != LinkState::Linked => refusal,

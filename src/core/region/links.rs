@@ -127,7 +127,7 @@ impl Links {
     fn digest(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         for lane in self.lanes() {
-            let LinkStamps { linked, resync, purge } = lane.stamps();
+            let LinkStamps { linked, resync, purge, flush_adopted: _ } = lane.stamps();
             for number in [lane.region.0.into(), lane.namespace.0.into(), linked.0, resync.0, purge.0] {
                 hasher.update(&number.to_be_bytes());
             }
@@ -225,7 +225,8 @@ impl Links {
                 // Each fill would otherwise empty the other regions.
                 Cause::Fill if lane.mode == SendMode::Invalidations => {
                     if lane.backlog.get(hash).is_none() {
-                        lane.share(host, Confirmation { hash, version, is_purged: false });
+                        lane.confirmations.push(host, namespace, Confirmation { hash, version, is_purged: false });
+                        lane.confirmations.send_due(host, region, namespace);
                     }
                     continue;
                 }
@@ -459,10 +460,11 @@ fn adopt(host: &mut dyn Host, region: RegionId, behind_ms: u64, stamps: LinkStam
     // A flush from before the link stays in its region, and counts as confirmed. Its timestamp is from that region's
     // clock, so the time of the link must be too. Otherwise the first flushes of a slow clock would be ignored.
     let linked = Hlc::at(stamps.linked.wall() - Duration::from_millis(behind_ms));
-    let flushed = host.view().namespaces.flushed(namespace).max(beat.flushed.min(linked));
+    let stays_local = if beat.flush_known <= linked { beat.flushed } else { Hlc(0) };
+    let flushed = host.view().namespaces.flushed(namespace).max(stays_local);
     // A timestamp from a clock that is ahead waits. It would cover writes and requests that are yet to come.
     let news = |theirs: Hlc, known: Hlc| if theirs > known && theirs.wall() <= wall { theirs } else { Hlc(0) };
-    let known = Beat { namespace, flushed, resync: stamps.resync, purge: stamps.purge };
+    let known = Beat { namespace, flushed, flush_known: Hlc(0), resync: stamps.resync, purge: stamps.purge };
     let (flushed, resync, purge) =
         (news(beat.flushed, known.flushed), news(beat.resync, known.resync), news(beat.purge, known.purge));
     if flushed.max(resync).max(purge) > Hlc(0) {

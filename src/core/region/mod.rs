@@ -5,7 +5,7 @@
 //!
 //! - `table`: the regions of a mesh, as the control plane replicates them
 //! - `links`: the state of one shard, and its entry points
-//! - `lane`, `backlog`, `resync`: one namespace on one link
+//! - `lane`, `backlog`, `resync`, `confirmations`: one namespace on one link
 //! - `sender`, `window`: the outgoing link
 //! - `importer`: the incoming links
 //! - `fetch`: the backlog of a new owner
@@ -13,6 +13,7 @@
 //! These parts reach the rest of the shard only through `Host`.
 
 mod backlog;
+mod confirmations;
 mod fetch;
 mod importer;
 mod interface;

@@ -22,8 +22,10 @@ use bytes::BytesMut;
 use std::{collections::BTreeMap, time::Duration};
 
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
-/// Writes wait this long at most for a batch.
-const BATCH_EVERY: Duration = Duration::from_millis(5);
+/// Writes wait for a batch for 1/`BATCHES_IN_ROUND_TRIP` of the round trip, within these bounds. Each batch costs
+/// packets on both sides, and on a long link the wait adds little to the lag.
+const BATCH_EVERY: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(40));
+const BATCHES_IN_ROUND_TRIP: u32 = 4;
 /// The pause after a full batch, in which the shard serves requests.
 const PAUSE: Duration = Duration::from_micros(300);
 /// A batch ends at this many items or bytes.
@@ -141,14 +143,18 @@ impl Sender {
 
     /// When `run` has work. `room` is the memory that scans may take.
     pub(super) fn next_due(&self, room: u64) -> Mono {
+        let confirmations = self.lanes.values().filter_map(|lane| lane.confirmations.next_due());
+        confirmations.chain(self.batch_due(room)).fold(self.heartbeat_at, Mono::min)
+    }
+
+    fn batch_due(&self, room: u64) -> Option<Mono> {
         let due = |lane: &Lane| {
             let standby = lane.backlog.next_due(true).map(|due| due.max(lane.standby_from));
             let may_send = self.echo.is_some() && self.window.room() > 0 && lane.is_accepted();
             let sending = [lane.backlog.next_due(false), standby, lane.scan_due(room)].into_iter().flatten().min();
-            if lane.has_to_share() || lane.has_dropped() { Some(Mono(0)) } else { sending.filter(|_| may_send) }
+            if lane.has_dropped() { Some(Mono(0)) } else { sending.filter(|_| may_send) }
         };
-        let batch = self.lanes.values().filter_map(due).min().map(|due| due.max(self.batch_at));
-        batch.map_or(self.heartbeat_at, |batch| batch.min(self.heartbeat_at))
+        self.lanes.values().filter_map(due).min().map(|due| due.max(self.batch_at))
     }
 
     /// Sends the heartbeat and the batches that are due.
@@ -161,10 +167,11 @@ impl Sender {
             self.heartbeat_at = now + HEARTBEAT_EVERY;
             self.beat(host);
         }
-        if self.next_due(room) > now {
+        self.lanes.values_mut().for_each(|lane| lane.confirmations.send_due(host, lane.region, lane.namespace));
+        if self.batch_due(room).is_none_or(|due| due > now) {
             return;
         }
-        self.batch_at = now + BATCH_EVERY;
+        self.batch_at = now + (self.window.round_trip() / BATCHES_IN_ROUND_TRIP).clamp(BATCH_EVERY.0, BATCH_EVERY.1);
         let later = self.lanes.keys().filter(|namespace| **namespace > self.last_lane);
         let in_turn: Vec<_> = later.chain(self.lanes.range(..=self.last_lane).map(|(id, _)| id)).copied().collect();
         for namespace in in_turn {
@@ -178,7 +185,6 @@ impl Sender {
     /// Sends one batch of a lane. Returns whether the lane has more to do at once.
     fn run_lane(&mut self, host: &mut dyn Host, namespace: NamespaceId, room: u64) -> bool {
         let (now, lane) = (host.now(), self.lanes.get_mut(&namespace).expect("the caller has listed it"));
-        lane.send_shared(host, Wall(0), false);
         lane.free_dropped();
         let most = self.window.room().min(BATCH_BYTES);
         let Some(echo) = self.echo.filter(|_| most > 0 && lane.is_accepted()) else { return lane.has_dropped() };
@@ -319,7 +325,7 @@ impl Sender {
                         // An item that stays has a newer version, which is queued or in a later batch.
                         let confirmation = Confirmation { hash, version, is_purged };
                         lane.confirm(host, confirmation, batch.read_at);
-                        lane.share(host, confirmation);
+                        lane.confirmations.push(host, batch.namespace, confirmation);
                     }
                 }
                 Verdict::Later => {
@@ -334,7 +340,8 @@ impl Sender {
                 }
             }
         }
-        lane.send_shared(host, batch.read_at, batch.is_late);
+        lane.confirmations.end_batch(batch.read_at, batch.is_late);
+        lane.confirmations.send_due(host, self.region, batch.namespace);
     }
 }
 

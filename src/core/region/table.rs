@@ -87,8 +87,10 @@ pub enum RegionChange {
 /// The timestamps of one namespace on one link. They only rise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkStamps {
-    /// When this mesh last linked the namespace to the region. Earlier flushes stay local.
+    /// When this mesh last linked the namespace to the region. Flushes that it knew before stay local.
     pub linked: Hlc,
+    /// When this mesh last adopted a flush of any region.
+    pub flush_adopted: Hlc,
     /// The region's newest request for a resync.
     pub resync: Hlc,
     /// The region's newest request for a purge.
@@ -99,6 +101,7 @@ impl LinkStamps {
     fn join(self, other: Self) -> Self {
         Self {
             linked: self.linked.max(other.linked),
+            flush_adopted: self.flush_adopted.max(other.flush_adopted),
             resync: self.resync.max(other.resync),
             purge: self.purge.max(other.purge),
         }

@@ -173,6 +173,8 @@ pub struct Beat {
     pub namespace: NamespaceId,
     /// Its flush timestamp.
     pub flushed: Hlc,
+    /// When the sender's mesh made that flush, or heard of it.
+    pub flush_known: Hlc,
     /// The newest request for a resync.
     pub resync: Hlc,
     /// The newest request for a purge.
@@ -180,15 +182,17 @@ pub struct Beat {
 }
 
 impl Listed<'_> for Beat {
-    const FIELDS: u32 = 4;
+    const FIELDS: u32 = 5;
 
     fn write(&self, encoder: &mut Encoder<'_>) {
-        encoder.uint(self.namespace.0.into()).uint(self.flushed.0).uint(self.resync.0).uint(self.purge.0);
+        encoder.uint(self.namespace.0.into()).uint(self.flushed.0).uint(self.flush_known.0);
+        encoder.uint(self.resync.0).uint(self.purge.0);
     }
 
     fn read(decoder: &mut Decoder<'_>) -> Result<Self, DecodeError> {
         let namespace = NamespaceId(decoder.small()?);
-        Ok(Self { namespace, flushed: Hlc(decoder.uint()?), resync: Hlc(decoder.uint()?), purge: Hlc(decoder.uint()?) })
+        let (flushed, flush_known) = (Hlc(decoder.uint()?), Hlc(decoder.uint()?));
+        Ok(Self { namespace, flushed, flush_known, resync: Hlc(decoder.uint()?), purge: Hlc(decoder.uint()?) })
     }
 }
 

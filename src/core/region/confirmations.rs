@@ -1,0 +1,71 @@
+//! Collects the confirmations that a sender passes on to the other owners of its region.
+//!
+//! Those owners wait for seconds before they offer an item themselves. So the confirmations of several batches share
+//! one message, which saves most packets of a busy link.
+
+use super::{Host, RegionId, STANDBY, owners};
+use crate::{
+    id::NamespaceId,
+    input::PeerShard,
+    time::{Mono, Wall},
+    wire::peer::PeerMessage,
+    wire::region::{BacklogMessage, Confirmation, Listed},
+};
+use bytes::BytesMut;
+use std::{collections::BTreeMap, time::Duration};
+
+/// A confirmation waits this long for others.
+const WAIT: Duration = Duration::from_millis(100);
+/// A list of this many bytes does not wait.
+const LIST_BYTES: usize = 4 << 10;
+
+const _: () = assert!(10 * WAIT.as_millis() < STANDBY.as_millis());
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Confirmations {
+    lists: BTreeMap<PeerShard, BytesMut>,
+    due: Option<Mono>,
+    /// When the oldest of the confirmed batches was read.
+    read_at: Option<Wall>,
+    /// One of these batches had waited longer than the other owners do.
+    is_late: bool,
+}
+
+impl Confirmations {
+    /// Queues a confirmation for the other live owners of its key.
+    pub(super) fn push(&mut self, host: &dyn Host, namespace: NamespaceId, confirmation: Confirmation) {
+        let (view, partition) = (host.view(), confirmation.hash.partition(host.config().partitions));
+        let copies = host.rules(namespace).map_or(0, |rules| rules.n);
+        for member in owners::all(view, partition, copies) {
+            if owners::is_up(view, member) && !owners::is_me(view, member) {
+                confirmation.push_to(self.lists.entry(owners::shard_of(view, member, partition)).or_default());
+                self.due.get_or_insert(host.now() + WAIT);
+            }
+        }
+    }
+
+    /// All confirmations of a batch are queued.
+    pub(super) fn end_batch(&mut self, read_at: Wall, is_late: bool) {
+        if self.due.is_some() {
+            self.read_at = Some(self.read_at.map_or(read_at, |oldest| oldest.min(read_at)));
+            self.is_late |= is_late;
+        }
+    }
+
+    pub(super) fn next_due(&self) -> Option<Mono> {
+        self.due
+    }
+
+    /// Sends the lists if they are due, or if one is long.
+    pub(super) fn send_due(&mut self, host: &mut dyn Host, region: RegionId, namespace: NamespaceId) {
+        if self.due.is_some_and(|due| due <= host.now()) || self.lists.values().any(|list| list.len() >= LIST_BYTES) {
+            let Self { lists, read_at, is_late, due: _ } = std::mem::take(self);
+            let read_at = read_at.unwrap_or(Wall(0));
+            for (to, items) in lists {
+                let message = BacklogMessage::Confirmed { region, namespace, read_at, is_late, items: &items };
+                host.send(to, &PeerMessage::Backlog(message));
+            }
+        }
+    }
+}
