@@ -1,7 +1,7 @@
 //! The checkers of linked regions. They see only what clients, links and the status show.
 //!
 //! - `values`: L10 regions converge, and S33 a deleted, flushed or overwritten value does not stay.
-//! - `edits`: S34 an edit counts once.
+//! - `edits` and `runs`: S34 an edit counts once.
 //! - `traffic`: S35 no key or value crosses a link that it may not, and S36 a value crosses each link once.
 //! - `lag`: S37 the reported lag is honest.
 //!
@@ -13,6 +13,7 @@
 
 mod edits;
 pub mod lag;
+pub mod runs;
 #[cfg(test)]
 mod tests;
 pub mod traffic;

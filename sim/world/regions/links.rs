@@ -163,9 +163,7 @@ impl World<'_> {
     fn transmit(&mut self, link: usize, to: usize, frame: Vec<u8>) {
         let made = &mut self.links.all[link];
         let way = (made.ends[1 - to].region, made.ends[to].region);
-        if let Some(finding) = self.traffic.on_frame(self.at, way, &frame) {
-            self.findings.push(finding);
-        }
+        self.findings.extend(self.traffic.on_frame(self.at, way, &frame).or(self.runs.on_frame(self.at, &frame)));
         if made.is_lost {
             return;
         }

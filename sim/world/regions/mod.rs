@@ -14,7 +14,7 @@ mod links;
 pub(super) mod phases;
 
 use crate::checkers::Finding;
-use crate::checkers::regions::{Record, traffic::Traffic};
+use crate::checkers::regions::{Record, runs::Runs, traffic::Traffic};
 use crate::record::timeline::Timeline;
 use crate::record::trace::Trace;
 use crate::scenario::Plan;
@@ -66,6 +66,7 @@ struct World<'p> {
     /// The role of each attempt in `record`.
     roles: Vec<Role>,
     traffic: Traffic,
+    runs: Runs,
     findings: Vec<Finding>,
     probes: BTreeMap<&'static str, u64>,
     /// The trace of all meshes. The mesh that runs borrows it.

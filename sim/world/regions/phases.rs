@@ -5,7 +5,7 @@
 use super::clients::Role;
 use super::driver::RegionDriver;
 use super::{CHAOS_FROM, Event, Region, World, in_region};
-use crate::checkers::regions::{Flush, Record, finding, lag, traffic::Traffic};
+use crate::checkers::regions::{Flush, Record, finding, lag, runs::Runs, traffic::Traffic};
 use crate::checkers::{Invariant, regions};
 use crate::record::timeline::Timeline;
 use crate::record::trace::Trace;
@@ -54,6 +54,7 @@ pub(crate) fn run(plan: &Plan, settings: &Regions, recording: &Recording) -> Run
         record: Record::default(),
         roles: Vec::new(),
         traffic: Traffic::new(settings, plan.config.memory),
+        runs: Runs::default(),
         findings: Vec::new(),
         probes: BTreeMap::new(),
         trace: Trace::new(recording.window.clone()),

@@ -334,6 +334,11 @@ impl<'a> Typed<'a> {
         self.head.total()
     }
 
+    /// Each run: the version of its first mutation, the time of its last one, and what they have added to a counter.
+    pub fn runs(&self) -> impl Iterator<Item = (Version, Hlc, i64)> {
+        self.head.runs.iter().map(|run| (run.id, run.last, run.sum))
+    }
+
     /// How many names it has.
     pub fn len(&self) -> usize {
         self.iter().count()
