@@ -15,6 +15,8 @@ const KEY_MARKER: &str = "@key:";
 const VALUE_MARKER: &str = "@value:";
 /// Entries from a clock that is further ahead wait, and are sent again.
 const CLOCK_SPREAD_MAX_MS: u64 = 400;
+/// A put may lose to a write of its key within this time. It then gets a second version, which is sent too.
+const RACE_MS: u64 = 10;
 
 /// The bytes of a key. The observer knows counters by their first letters.
 pub fn key_name(space: Space, key: Key) -> String {
@@ -58,13 +60,19 @@ pub struct Traffic {
 impl Traffic {
     /// No frames yet. Each shard has this much `memory`.
     pub fn new(regions: &Regions, memory: u64) -> Self {
-        let touches = |put: &RegionOp| {
+        let repeats = |put: &RegionOp| {
             let of_key = regions.ops.iter().filter(|op| (op.space, op.key) == (put.space, put.key));
-            of_key.filter(|op| matches!(op.act, Act::Touch(_))).count()
+            let races = |op: &RegionOp| {
+                op.id != put.id
+                    && op.act != Act::Get
+                    && op.region == put.region
+                    && op.at_ms.abs_diff(put.at_ms) < RACE_MS
+            };
+            of_key.filter(|op| matches!(op.act, Act::Touch(_)) || races(op)).count()
         };
         let puts = regions.ops.iter().filter(|op| matches!(op.act, Act::Put { .. }));
         Self {
-            puts: puts.map(|put| (put.id, (*put, touches(put)))).collect(),
+            puts: puts.map(|put| (put.id, (*put, repeats(put)))).collect(),
             is_healthy: regions.faults.is_empty()
                 && memory >= AMPLE_MEMORY
                 && regions.bytes_per_second.is_none()
@@ -94,7 +102,7 @@ impl Traffic {
             let is_local = space.starts_with(Space::Local.name().as_bytes());
             return is_local.then(|| (Invariant::S35, "a key of the unlinked namespace".to_owned()));
         }
-        let (put, touches) = self.puts.get(&marked_id(bytes)?)?;
+        let (put, repeats) = self.puts.get(&marked_id(bytes)?)?;
         if matches!(put.space, Space::Local | Space::Pages) {
             return Some((
                 Invariant::S35,
@@ -103,7 +111,7 @@ impl Traffic {
         }
         let sent = self.sent.entry((put.id, to)).or_default();
         *sent += 1;
-        let most = usize::from(to != put.region) + touches;
+        let most = usize::from(to != put.region) + repeats;
         (self.is_healthy && *sent > most)
             .then(|| (Invariant::S36, format!("copy {sent} of the value of op {}, without any fault", put.id)))
     }

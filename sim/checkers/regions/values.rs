@@ -12,6 +12,7 @@
 use super::{Attempt, Content, KeyHistory, Record, Shown};
 use crate::checkers::Invariant;
 use crate::scenario::Plan;
+use crate::scenario::nemesis::FaultKind;
 use crate::scenario::regions::{AMPLE_MEMORY, Act, Regions, Space};
 use crate::time::{MS, Time};
 use meshwork_core::namespace::SendMode;
@@ -134,7 +135,9 @@ fn may_lack_own_write(record: &Record, regions: &Regions, history: &KeyHistory<'
     let was_kept_apart = |write: &&&Attempt| {
         regions.local_faults(region).any(|fault| (fault.at_ms..fault.at_ms + fault.for_ms).contains(&write.op.at_ms))
     };
-    let is_lost = |write: &&Attempt| record.deaths_after(region, write.sent).next().is_some();
+    // Range transfer reads only as many former owners as an acknowledged write needs.
+    let may_leave = regions.local_faults(region).any(|fault| matches!(fault.kind, FaultKind::Leave { .. }));
+    let is_lost = |write: &&Attempt| may_leave || record.deaths_after(region, write.sent).next().is_some();
     history.planned.iter().filter(is_lone).filter(was_kept_apart).any(is_lost)
 }
 
