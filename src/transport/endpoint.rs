@@ -69,7 +69,7 @@ pub struct Endpoint(Arc<Inner>);
 struct Inner {
     quinn: quinn::Endpoint,
     dialling: Mutex<quinn::ClientConfig>,
-    /// For links between regions, whose settings are made for each handshake.
+    /// For links between regions. Their settings are made for each handshake.
     identity: Mutex<Identity>,
     serves: bool,
     options: TransportOptions,

@@ -66,7 +66,7 @@ impl Node {
             );
         }
         self.may_have(&after)?;
-        // A namespace that begins to send values must offer those that it has.
+        // A namespace that begins to send values must offer its existing entries.
         let kept = if before.send() == after.send() { before.regions() } else { Vec::new() };
         let linked = self.new_links(&kept, &after)?;
         let version = Version { hlc: self.clock.stamp(now), actor: self.config.actor };

@@ -48,9 +48,9 @@ struct Round {
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Fetch {
-    /// The trees whose backlog this shard has.
+    /// This shard has the backlog of these trees.
     covered: BTreeSet<Tree>,
-    /// The trees whose backlog it lacks.
+    /// It lacks the backlog of these.
     wanted: BTreeSet<Tree>,
     round: Option<Round>,
     last_id: u64,

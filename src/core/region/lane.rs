@@ -38,7 +38,7 @@ pub(super) struct Lane {
     pub(super) confirmations: Confirmations,
     /// Standby items wait until then, because another owner is catching up.
     pub(super) standby_from: Mono,
-    /// A dropped backlog, whose memory is being freed.
+    /// A dropped backlog. Its memory is being freed.
     dropped: Backlog,
     stamps: LinkStamps,
     /// The last answer of the region; `Err` if it does not accept the namespace.
@@ -61,7 +61,7 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    /// A lane whose backlog counts as complete under `stamps`.
+    /// A new lane. Its backlog counts as complete under `stamps`.
     pub(super) fn new(region: RegionId, namespace: NamespaceId, mode: SendMode, stamps: LinkStamps) -> Self {
         Self {
             region,

@@ -99,7 +99,7 @@ impl Scan {
     }
 }
 
-/// This shard's partitions of a namespace, first those that it sends for.
+/// This shard's partitions of a namespace. The partitions that it sends for come first.
 fn partitions(host: &dyn Host, namespace: NamespaceId) -> VecDeque<PartitionId> {
     let copies = host.rules(namespace).map_or(0, |rules| rules.n);
     let mut owned: Vec<_> = owners::owned(host.view(), host.config(), copies).collect();

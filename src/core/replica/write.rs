@@ -219,7 +219,7 @@ impl Replica {
         self.stamp_join(now, joined).map(|it| OwnedEntry { version: Version { hlc, ..it.version }, ..it })
     }
 
-    /// Gives a version to what a flush has left of an arriving value; `None` if the held entry has superseded that.
+    /// Gives a version to the unflushed rest of an arriving value; `None` if the held entry supersedes that rest.
     #[cold]
     fn stamp_unflushed(
         &mut self,

@@ -334,7 +334,7 @@ impl<'a> Typed<'a> {
         self.head.total()
     }
 
-    /// Each run: the version of its first mutation, the time of its last one, and what they have added to a counter.
+    /// Each run: the version of its first mutation, the time of its last one, and its sum in a counter.
     pub fn runs(&self) -> impl Iterator<Item = (Version, Hlc, i64)> {
         self.head.runs.iter().map(|run| (run.id, run.last, run.sum))
     }

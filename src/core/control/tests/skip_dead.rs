@@ -14,7 +14,7 @@ use crate::{
 };
 use std::time::Duration;
 
-/// A mesh with manual layout changes, whose members all see each other.
+/// A mesh with manual layout changes. All members see each other.
 fn manual_mesh(rig: &mut ControlRig) -> Vec<Index> {
     let nodes = mesh(rig, |config| config.cluster.manual_layout = true);
     let all_up = |rig: &ControlRig| nodes.iter().all(|node| rig.view(*node).members.iter().all(|member| member.up));
