@@ -52,8 +52,23 @@ fn dialler(identity: &Identity, options: TransportOptions) -> Endpoint {
     Endpoint::client(ANY, identity, options).unwrap()
 }
 
-/// Dials and accepts once; what each side got.
-async fn meet(from: &Endpoint, to: &Endpoint) -> (Result<Established, LinkError>, Result<Established, LinkError>) {
+type Meeting = (Result<Established, LinkError>, Result<Established, LinkError>);
+
+/// Dials and accepts; what each side got.
+///
+/// On a busy machine the acceptor may forget a refused connection before the dialer has its reason. The dialer then
+/// sees a reset, and dials again.
+async fn meet(from: &Endpoint, to: &Endpoint) -> Meeting {
+    for _ in 0..5 {
+        match meet_once(from, to).await {
+            (Err(LinkError::Reset), Err(LinkError::Refused(_))) => {}
+            meeting => return meeting,
+        }
+    }
+    panic!("the dialer was never told why it was refused");
+}
+
+async fn meet_once(from: &Endpoint, to: &Endpoint) -> Meeting {
     let accepting = async {
         let accepted = to.accept().await.expect("the endpoint is open").establish().await;
         if let Ok(established) = &accepted {
