@@ -63,17 +63,20 @@ fn seeds_that_found_a_bug_stay_clean() {
     }
 }
 
-/// Plans outlive the generator that drew them: of bugs found, and of each planted one (`canaries --plans` plants them).
+/// Plans outlive the generator that drew them. `canaries --plans` runs those of planted bugs, with and without the bug.
 #[test]
-fn kept_plans_can_be_read_and_are_clean_while_nothing_is_planted() {
+fn kept_plans_can_be_read_and_those_of_fixed_bugs_are_clean() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("plans");
     let files = std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
     let mut names = Vec::new();
     for path in files.filter(|path| path.extension().is_some_and(|extension| extension == "json")) {
         let plan = Plan::from_json(&std::fs::read_to_string(&path).unwrap()).unwrap();
         assert!(!plan.note.is_empty(), "{} does not say what it is", path.display());
-        assert_eq!(runner::first_finding(&plan), None, "{}", path.display());
-        names.push(path.file_name().unwrap().to_str().unwrap().to_owned());
+        let name = path.file_name().unwrap().to_str().unwrap().to_owned();
+        if name.starts_with("bug-") {
+            assert_eq!(runner::first_finding(&plan), None, "{name}");
+        }
+        names.push(name);
     }
     for canary in canaries::ALL {
         let (plan, name) = (canary.plan(), canary.name);

@@ -17,8 +17,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A command that fails after this time has met a timeout.
-const TIMEOUT_MIN: Duration = Duration::from_millis(500);
+/// A command that fails after this time has met a timeout. A mutation begins with a read, which has the shorter one.
+const TIMEOUT_MIN: Duration = meshwork_core::limits::READ_TIMEOUT;
 const ROUNDS_MAX: usize = 4;
 
 fn is_long() -> bool {
