@@ -61,7 +61,9 @@ struct ShardTier {
     written: u64,
     /// Loads for clients that are under way.
     loads: BTreeMap<u64, Address>,
-    /// Records that were loaded for clients since the last demotion.
+    /// The load that the current call ends. Its value stays cold if the shard has no room for it.
+    arriving: Option<Address>,
+    /// Records that were promoted for clients since the last demotion.
     warm: BTreeSet<Address>,
     /// The position of each record that was loaded from the ring, by its digest.
     clean: BTreeMap<u128, u64>,
@@ -94,6 +96,7 @@ impl Tiers {
             head: config.head,
             written: config.head,
             loads: BTreeMap::new(),
+            arriving: None,
             warm: BTreeSet::new(),
             clean: BTreeMap::new(),
             stats: TierStats::default(),
@@ -131,7 +134,7 @@ impl Tiers {
                 if let Address::Ring { position, .. } = address {
                     tier.clean.insert(digest(record), position);
                 }
-                tier.warm.insert(address);
+                tier.arriving = Some(address);
             }
             TierEvent::LoadFailed { id, .. } => {
                 tier.loads.remove(&id);
@@ -146,6 +149,7 @@ impl Tiers {
     pub fn after(&mut self, site: Site, stats: TierStats, shard: &ShardStats, is_from_peer: bool) -> Option<String> {
         let tier = self.shards.get_mut(&site)?;
         let is_unconfirmed = stats.restored > tier.stats.restored && !is_from_peer;
+        tier.warm.extend(tier.arriving.take().filter(|_| stats.cold_entries < tier.stats.cold_entries));
         if stats.demotions > tier.stats.demotions {
             tier.warm.clear();
         }
