@@ -273,10 +273,19 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_loaded_again_only_after_a_demotion() {
+    fn a_promoted_value_is_loaded_again_only_after_a_demotion() {
         let tiers = &mut open(1 << 20, 1 << 20);
-        assert!(!load_first(tiers) && load_first(tiers));
-        tiers.after(SITE, TierStats { demotions: 1, ..TierStats::default() }, &ShardStats::default(), false);
+        let end_call = |tiers: &mut Tiers, cold_entries, demotions| {
+            let stats = TierStats { cold_entries, demotions, ..TierStats::default() };
+            tiers.after(SITE, stats, &ShardStats::default(), false);
+        };
+        end_call(tiers, 1, 1);
+        assert!(!load_first(tiers));
+        end_call(tiers, 1, 1);
+        assert!(!load_first(tiers), "the value has found no room");
+        end_call(tiers, 0, 1);
+        assert!(load_first(tiers));
+        end_call(tiers, 1, 2);
         assert!(!load_first(tiers));
     }
 
