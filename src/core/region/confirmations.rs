@@ -1,7 +1,7 @@
 //! Collects the confirmations that a sender passes on to the other owners of its region.
 //!
 //! Those owners wait for seconds before they offer an item themselves. So the confirmations of several batches share
-//! one message, which saves most packets of a busy link.
+//! one message.
 
 use super::{Host, RegionId, STANDBY, owners};
 use crate::{
