@@ -4,7 +4,8 @@
 //! - All live owners that hold an entry hold the same version, unless it is too new or too close to expiry for a
 //!   repair.
 //! - In a namespace without eviction, all owners hold the entry.
-//! - A ghost with a lower version than the other owners' entry counts as an outdated replica.
+//! - A ghost with a lower version than the other owners' entry counts as an outdated replica, unless the watermark of
+//!   its owner covers that entry. Reads get the watermark then.
 //! - Once the owners agree, the live shards send no more repairs.
 //!
 //! Not judged: an owner that rejected writes for lack of memory, and clocks beyond their bounds.
@@ -46,7 +47,8 @@ pub fn judge(copies: &[OwnerCopy]) -> Option<String> {
         else {
             continue;
         };
-        if let Some((node, older)) = holders.iter().find(|(_, held)| held.version < newest.version) {
+        let known = |held: &KeyVersion| if held.ghost { held.version.max(held.watermark) } else { held.version };
+        if let Some((node, older)) = holders.iter().find(|(_, held)| known(held) < newest.version) {
             return Some(format!(
                 "{namespace:?}/{hash:?}: {node} holds {}, and {giver} {}",
                 older.version, newest.version
@@ -90,6 +92,10 @@ mod tests {
             judge(&[copy(1, vec![KeyVersion { version: held(9).version, ..ghost }]), copy(2, vec![evictable])]),
             None
         );
+        let covered = KeyVersion { watermark: held(6).version, ..ghost };
+        let newer = copy(2, vec![KeyVersion { evictable: true, ..held(6) }]);
+        assert_eq!(judge(&[copy(1, vec![covered]), newer.clone()]), None);
+        assert!(judge(&[copy(1, vec![KeyVersion { ghost: false, ..covered }]), newer]).is_some());
         let young = KeyVersion { passing: true, ..held(6) };
         assert_eq!(judge(&[copy(1, vec![held(5)]), copy(2, vec![young])]), None);
         let full = OwnerCopy { full: true, ..copy(2, vec![]) };

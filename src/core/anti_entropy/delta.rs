@@ -1,10 +1,10 @@
 //! Decides how to repair one key that differs between two replicas (protocol.md, "Comparison").
 //!
 //! The decision is a pure function of the two sides' items. T is the tombstone watermark, and E the eviction watermark.
-//! - A copy with an older version gets the newer one, whichever side compares.
-//! - A copy without the key gets it only if the version is above its T and E, so that it cannot have forgotten it. This
-//!   keeps evicted entries from returning in every round, and deleted ones from returning at all. E still applies after
-//!   `eviction` was set to `none`.
+//! - A copy with an older entry gets the newer one, whichever side compares.
+//! - A copy without an entry gets it only if the version is above its T and E, so that it cannot have forgotten it.
+//!   This keeps evicted entries from returning in every round, and deleted ones from returning at all. E still applies
+//!   after `eviction` was set to `none`. An older ghost changes nothing: the copy would refuse the entry all the same.
 //! - A ghost has a version but no value. A Syncing copy without anything as new takes over the ghost. Otherwise it
 //!   could serve an older version from elsewhere after the last copy was evicted.
 //! - Writes younger than two write timeouts are skipped, because they may be in flight. So are entries about to expire.
@@ -112,7 +112,9 @@ impl DiffContext {
     }
 
     fn give(&self, newer: &KeyItem, older: Option<&KeyItem>, taker: &ReplicaSide, action: Action) -> Action {
-        if older.is_none() && newer.version <= taker.watermarks.tombstone.max(taker.watermarks.evicted) {
+        if older.is_none_or(|older| older.ghost)
+            && newer.version <= taker.watermarks.tombstone.max(taker.watermarks.evicted)
+        {
             return Action::Leave;
         }
         if newer.ghost {
@@ -178,9 +180,9 @@ mod tests {
             Action::Push,
             "below the watermarks too: it holds an older one"
         );
-        assert_eq!(judge(Some(item(10)), Some(ghost)), Action::Push);
+        assert_eq!(judge(Some(item(60)), Some(ghost)), Action::Push);
         assert_eq!(judge(Some(item(5)), Some(item(10))), Action::Pull);
-        assert_eq!(judge(Some(ghost), Some(item(10))), Action::Pull);
+        assert_eq!(judge(Some(ghost), Some(item(60))), Action::Pull);
         assert_eq!(judge(Some(item(5)), Some(item(5))), Action::Equal);
     }
 
@@ -189,6 +191,8 @@ mod tests {
         assert_eq!(judge(Some(item(60)), None), Action::Push);
         assert_eq!(judge(Some(item(50)), None), Action::Leave, "it may have evicted it");
         assert_eq!(judge(None, Some(item(50))), Action::Leave);
+        let ghost = Some(KeyItem { ghost: true, ..item(5) });
+        assert_eq!((judge(Some(item(50)), ghost), judge(ghost, Some(item(50)))), (Action::Leave, Action::Leave));
         let kept = DiffContext { evictable: false, ..NOW };
         let (me, them) = (&side(50, 20), &side(50, 20));
         assert_eq!(
