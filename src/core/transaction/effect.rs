@@ -130,7 +130,8 @@ impl<'a> Effect<'a> {
             }
             let (entry, patch) = apply(None, None)?;
             // A base that no owner has evicted was lost with its only copy. The transaction must not be lost with it.
-            let is_lost = delta.start == Start::Continue;
+            // An emptied base gives other bytes too, and the reserved version must name only one value.
+            let is_lost = delta.start == Start::Continue || reserved.base != Version::ZERO;
             return Some(if is_lost { Resolution::Rebased(entry) } else { Resolution::Write { entry, patch } });
         };
         if held.version == reserved.base {

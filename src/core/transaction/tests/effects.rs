@@ -218,7 +218,7 @@ fn a_replay_undoes_no_later_write() {
 fn a_delta_is_dropped_if_its_base_was_evicted() {
     let mut dropped = 0;
     for_random_effects(|case| match case.effect.resolve(&case.reservation, None, case.reservation.base, None) {
-        Some(Resolution::Write { entry, .. }) => {
+        Some(Resolution::Write { entry, .. } | Resolution::Rebased(entry)) => {
             assert_eq!(content(live(&entry)), content(live(case.written)), "no part of a value: {}", case.name);
         }
         other => {
@@ -228,4 +228,19 @@ fn a_delta_is_dropped_if_its_base_was_evicted() {
         }
     });
     assert!(dropped > 0);
+}
+
+#[test]
+fn an_owner_without_the_base_gives_no_other_value_the_reserved_version() {
+    let mut rebased = 0;
+    for_random_effects(|case| {
+        for known in [Version::ZERO, case.reservation.base] {
+            match case.effect.resolve(&case.reservation, None, known, None) {
+                Some(Resolution::Write { entry, .. }) => assert_eq!(&entry, case.written, "{}", case.name),
+                Some(Resolution::Rebased(_)) => rebased += 1,
+                other => assert_eq!(other, Some(Resolution::Superseded), "{}", case.name),
+            }
+        }
+    });
+    assert!(rebased > 0);
 }
