@@ -623,6 +623,7 @@ impl Observer {
         if let Some(what) = self.hints.after(site, shard) {
             self.report_violation(Invariant::S25, at, what);
         }
+        self.replicas.on_call_end(site);
         if let Some(what) = self.replicas.after(shard) {
             self.report_violation(Invariant::S9, at, what);
         }

@@ -22,7 +22,7 @@ use meshwork_core::limits;
 use meshwork_core::shard::Shard;
 use meshwork_core::time::Wall;
 use meshwork_core::value::large::is_large;
-use meshwork_core::value::{Body, Entry, Hlc, Version};
+use meshwork_core::value::{Body, Entry, Hlc, Kind, Version};
 use meshwork_core::view::View;
 use meshwork_core::wire::anti_entropy::{Exchange, GcItem, Packed};
 use meshwork_core::wire::client::{Reply, ReplyBody};
@@ -54,6 +54,8 @@ struct Kept {
     replaced_until: Option<Wall>,
     /// The newest delete that it took.
     deleted: Version,
+    /// The newest write that it did not answer at once, because it waited for the disk or a lock. It may hold that one.
+    unanswered: Version,
 }
 
 /// The value and expiry of a version.
@@ -73,6 +75,7 @@ struct Incoming {
     entry: Option<(Version, Wall)>,
     /// A tombstone without an end.
     deletes: bool,
+    is_typed: bool,
     stands_in: bool,
     old: bool,
     /// A hint that its receiver must refuse.
@@ -181,6 +184,7 @@ impl Replicas {
                 key: (key.namespace, key.hash),
                 entry: Some((entry.version, end_of(entry))),
                 deletes: matches!(entry.body, Body::Tombstone) && entry.expires_at.is_none(),
+                is_typed: matches!(entry.body, Body::Value(value) if Kind::of_value(value).is_some()),
                 stands_in: fallback_for.is_some(),
                 old: old(header.hlc),
                 outlived: *kind == ReplicationKind::Hint
@@ -193,6 +197,7 @@ impl Replicas {
                 key: (key.namespace, key.hash),
                 entry: None,
                 deletes: false,
+                is_typed: false,
                 stands_in: false,
                 old: old(header.hlc),
                 outlived: false,
@@ -311,6 +316,14 @@ impl Replicas {
         }
     }
 
+    /// The call that `before` has announced has ended.
+    pub fn on_call_end(&mut self, site: Site) {
+        if let Some(Incoming { key, entry: Some((version, _)), stands_in: false, .. }) = self.incoming.take() {
+            let kept = self.kept.entry((site.process, key)).or_default();
+            kept.unanswered = kept.unanswered.max(version);
+        }
+    }
+
     /// A call has ended. Copies of a large collection that have seen the same mutations must have the same elements.
     pub fn after(&mut self, shard: &Shard) -> Option<String> {
         let mut copies = shard.large_digests();
@@ -410,7 +423,7 @@ impl Replicas {
     }
 
     fn replicated(&mut self, site: Site, id: u64, outcome: &Replicated) -> Option<(Invariant, String)> {
-        let incoming = self.incoming.filter(|incoming| incoming.id == id)?;
+        let incoming = self.incoming.take_if(|incoming| incoming.id == id && incoming.entry.is_some())?;
         let (version, end) = incoming.entry?;
         match outcome {
             Replicated::Applied => {}
@@ -441,7 +454,9 @@ impl Replicas {
         let is_past = |at: Wall| at + limits::EXPIRY_GRACE <= incoming.wall;
         let is_past = [dot.and_then(|dot| dot.expires_at), kept.replaced_until].into_iter().flatten().any(is_past);
         let buries = incoming.deletes && self.evictable.contains(&incoming.key.0) && is_past;
-        if version <= kept.forgotten && version > kept.version && !same && !over && !buries {
+        // An older typed value is joined into a newer one, and that counts as `Applied`.
+        let joins = incoming.is_typed && kept.unanswered > kept.forgotten;
+        if version <= kept.forgotten && version > kept.version && !same && !over && !buries && !joins {
             let what = format!(
                 "{site:?} took version {version}, which ends at {} ms, at {} ms, and had said that it forgot up to {}",
                 end.0 as i64 - EPOCH_MS as i64,

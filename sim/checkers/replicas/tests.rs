@@ -125,6 +125,24 @@ fn of_what_its_own_write_replaced_where_memory_is_taken_no_more_than_that_writes
 }
 
 #[test]
+fn a_forgotten_typed_value_may_join_a_newer_one_whose_answer_waits() {
+    let set = [&b"\xffmesh\xfe\xc0\x01\x02"[..], &[0; 64]].concat();
+    for (value, newer_waits, is_refused) in [(&set[..], true, false), (&set, false, true), (b"string", true, true)] {
+        let mut replicas = replicas();
+        assert_eq!(says(&mut replicas, 20, Found::Absent { forgotten: version(15) }), None);
+        if newer_waits {
+            replicas.before(Wall(EPOCH_MS + 21), FROM, &replicate(1, 21, None));
+        }
+        replicas.on_call_end(SITE);
+        let mut older = replicate(1, 10, None);
+        if let PeerMessage::Replicate { entry, .. } = &mut older {
+            entry.body = Body::Value(value);
+        }
+        assert_eq!(took_of(&mut replicas, &older, 22).is_some(), is_refused);
+    }
+}
+
+#[test]
 fn what_was_forgotten_is_not_taken_again() {
     let mut replicas = replicas();
     assert_eq!(says(&mut replicas, 20, Found::Absent { forgotten: version(15) }), None);
