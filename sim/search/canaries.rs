@@ -128,6 +128,7 @@ pub const ALL: &[Canary] = &[
     bug("K96", "an import is sent back", &[S36], Some(Mix::F25)),
     bug("K97", "the lag ignores an overflow", &[S37], Some(Mix::F25)),
     bug("K98", "a run continues after an eviction", &[S34], Some(Mix::F25)),
+    bug("K99", "a lone write is not offered back", &[L10], Some(Mix::F25)),
 ];
 
 /// The result of the hunt for one bug.

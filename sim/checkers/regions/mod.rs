@@ -8,8 +8,7 @@
 //! This file has the record of the clients, and the other half of S35: no reply waits for a link.
 //!
 //! Links are asynchronous, so a region that loses all copies of a write may lose it for all regions. Such a write is
-//! not *safe*, and no checker demands it. The regions must agree all the same, except a region that has lost the only
-//! copy of a write after it had sent it.
+//! not *safe*, and no checker demands it. The regions must agree all the same.
 
 mod edits;
 pub mod lag;

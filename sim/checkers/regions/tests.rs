@@ -3,7 +3,7 @@
 use super::traffic::{Traffic, key_name, value_of};
 use super::*;
 use crate::scenario::Mix;
-use crate::scenario::regions::{AMPLE_MEMORY, Act, RegionFault, RegionFaultKind};
+use crate::scenario::regions::{AMPLE_MEMORY, Act};
 use meshwork_core::id::ActorId;
 use meshwork_core::region::{LinkedNamespaceStatus, RegionStatus};
 
@@ -134,17 +134,4 @@ fn the_lag_covers_the_writes_since_a_cut_began() {
         lag::check(&case.record, &case.regions, 0, from_ms * MS..9_000 * MS, &status).is_some()
     };
     assert_eq!([is_refused(0, 8_000), is_refused(0, 7_000), is_refused(1_500, 0)], [false, true, false]);
-}
-
-#[test]
-fn a_region_may_lack_its_own_write_only_if_it_has_lost_the_only_copy() {
-    let mut case = Case::new(Space::Store, Key::Text(0), &[(0, PUT)]);
-    let judge = |case: &mut Case| case.judge([None, Some((1, Content::Text(0)))]);
-    case.record.deaths.push((0, 5_000 * MS, true));
-    assert_eq!(judge(&mut case), Some(Invariant::L10));
-    let kind = RegionFaultKind::Local(FaultKind::Isolate { machine: 0 });
-    case.regions.faults.push(RegionFault { at_ms: 500, for_ms: 1_000, region: 0, kind });
-    assert_eq!(judge(&mut case), None);
-    case.record.attempts[0].copies = 2;
-    assert_eq!(judge(&mut case), Some(Invariant::L10));
 }

@@ -12,7 +12,6 @@
 use super::{Attempt, Content, KeyHistory, Record, Shown};
 use crate::checkers::Invariant;
 use crate::scenario::Plan;
-use crate::scenario::nemesis::FaultKind;
 use crate::scenario::regions::{AMPLE_MEMORY, Act, Regions, Space};
 use crate::time::{MS, Time};
 use meshwork_core::namespace::SendMode;
@@ -64,7 +63,7 @@ pub(super) fn check(
     let keeps_all = space == Space::Store || plan.config.memory >= AMPLE_MEMORY && regions.backlog_max.is_none();
     match space {
         Space::Local | Space::Pages => None,
-        Space::Cache | Space::Store => check_agreement(record, regions, history, keeps_all)
+        Space::Cache | Space::Store => check_agreement(history, keeps_all)
             .or_else(|| safe.iter().filter(|_| keeps_all).find_map(|write| check_kept(record, history, write))),
     }
 }
@@ -125,25 +124,8 @@ fn check_flushes(record: &Record, regions: &Regions, history: &KeyHistory<'_>, r
     Some((Invariant::S33, format!("{read}, although all up to {:x} was flushed", flush.mark.0)))
 }
 
-/// Whether the region of `read` may have lost the only copy of a write that it had sent.
-fn may_lack_own_write(record: &Record, regions: &Regions, history: &KeyHistory<'_>, read: &Attempt) -> bool {
-    let region = read.op.region;
-    let is_lone = |write: &&&Attempt| {
-        write.op.region == region && write.op.act != Act::Get && write.may_be_applied() && write.copies <= 1
-    };
-    // The other owners get a write within a millisecond, unless a fault keeps it from them.
-    let was_kept_apart = |write: &&&Attempt| {
-        regions.local_faults(region).any(|fault| (fault.at_ms..fault.at_ms + fault.for_ms).contains(&write.op.at_ms))
-    };
-    // Range transfer reads only as many former owners as an acknowledged write needs.
-    let may_leave = regions.local_faults(region).any(|fault| matches!(fault.kind, FaultKind::Leave { .. }));
-    let is_lost = |write: &&Attempt| may_leave || record.deaths_after(region, write.sent).next().is_some();
-    history.planned.iter().filter(is_lone).filter(was_kept_apart).any(is_lost)
-}
-
-fn check_agreement(record: &Record, regions: &Regions, history: &KeyHistory<'_>, keeps_all: bool) -> Option<Broken> {
-    let reads = history.finals.iter().filter(|read| keeps_all || read.shown.is_some());
-    let mut reads = reads.filter(|read| !may_lack_own_write(record, regions, history, read));
+fn check_agreement(history: &KeyHistory<'_>, keeps_all: bool) -> Option<Broken> {
+    let mut reads = history.finals.iter().filter(|read| keeps_all || read.shown.is_some());
     let first = reads.next()?;
     let other = reads.find(|read| read.shown != first.shown)?;
     Some((Invariant::L10, format!("the regions differ: {first}, and {other}")))

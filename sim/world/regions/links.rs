@@ -67,9 +67,9 @@ fn index_of(id: RegionId) -> u8 {
 fn describe(frame: &[u8]) -> String {
     match RegionFrame::decode(frame) {
         Some(RegionFrame::Batch { id, items, .. }) => {
-            let items = BatchItem::each(items).map(|BatchItem { form, key, entry }| {
+            let items = BatchItem::each(items).map(|BatchItem { form, key, entry, is_lone }| {
                 let what = if entry.body == Body::Tombstone { "Tombstone".to_owned() } else { format!("{form:?}") };
-                format!("{what} {} {}", key.escape_ascii(), entry.version)
+                format!("{what} {} {}{}", key.escape_ascii(), entry.version, if is_lone { " lone" } else { "" })
             });
             format!("batch {id}: {}", items.collect::<Vec<_>>().join(", "))
         }

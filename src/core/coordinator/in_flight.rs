@@ -19,6 +19,7 @@ use crate::time::Mono;
 use crate::transaction::TransactionId;
 use crate::value::OwnedEntry;
 use crate::value::mutation::is_query;
+use crate::view::View;
 use crate::wire::client::{Condition, Ttl};
 use crate::wire::peer::KeyRef;
 use crate::wire::request_options::RequestOptions;
@@ -270,9 +271,18 @@ impl InFlight {
 
     /// Whether a write of a key with this hash is in flight, or is being decided.
     pub(crate) fn is_written(&self, hash: KeyHash) -> bool {
+        self.writes_of(hash).next().is_some()
+    }
+
+    /// Whether a write of a key with this hash is in flight, and no other node has stored it yet.
+    pub(crate) fn has_lone_write(&self, hash: KeyHash, view: &View) -> bool {
+        self.writes_of(hash).any(|write| matches!(&write.phase, Phase::Write { votes, .. } if votes.is_lone(view)))
+    }
+
+    fn writes_of(&self, hash: KeyHash) -> impl Iterator<Item = &Operation> {
         let slot = |index: Option<u16>| index.map(|index| &self.slots[usize::from(index)]);
-        let list = std::iter::successors(slot(self.writes[bucket(hash)]), |last| slot(last.neighbours[1]));
-        list.filter_map(|slot| slot.operation.as_ref()).any(|operation| operation.subject.hash == hash)
+        let list = std::iter::successors(slot(self.writes[bucket(hash)]), move |last| slot(last.neighbours[1]));
+        list.filter_map(|slot| slot.operation.as_ref()).filter(move |operation| operation.subject.hash == hash)
     }
 
     /// Pushes the request at `index` onto its list of writes, if it belongs to one.

@@ -420,8 +420,11 @@ impl Shard {
         // A newer write that replaced this one updates the owners itself. After an eviction, no write does.
         let forgotten = missed && held.is_none() && self.successor(id).is_none();
         let Some(operation) = self.in_flight.take(id) else { return };
-        let Phase::Write { votes, pin, .. } = operation.phase else { return };
+        let Phase::Write { votes, pin, version, .. } = operation.phase else { return };
         let subject = &operation.subject;
+        if self.has_regions() && self.replica.is_linked(subject.namespace) && votes.is_lone(&self.view) {
+            self.replica.note_lone(subject.slot, &subject.key_ref(), version);
+        }
         if let Some(pin) = pin {
             self.replica.unpin(pin, subject.slot, &subject.key_ref());
         }

@@ -14,7 +14,7 @@
 //! `coordinator::tests` checks every order of responses, and `tests::requests` checks named schedules.
 
 use super::quorum::{Targets, WRITE_TARGETS_MAX};
-use crate::{time::Wall, value::Version, wire::peer::ReplicaState};
+use crate::{time::Wall, value::Version, view::View, wire::peer::ReplicaState};
 
 /// One member's response to a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -278,6 +278,13 @@ impl WriteQuorum {
         let applied =
             self.targets.answers().iter().filter(|answer| matches!(answer, WriteResponse::Applied(_))).count();
         u8::try_from(applied).expect("at most TARGETS_MAX")
+    }
+
+    /// Whether no other node is known to hold the write, or a newer one.
+    pub(crate) fn is_lone(&self, view: &View) -> bool {
+        let me = view.ring.as_ref().and_then(|ring| ring.index_of(view.me));
+        let holds = |at| matches!(self.targets.answer(at), WriteResponse::Applied(_) | WriteResponse::Superseded(_));
+        self.targets.owners() > 1 && !(0..self.targets.len()).any(|at| holds(at) && Some(self.targets.member(at)) != me)
     }
 
     /// Whether any member may hold or have served the write. That includes an earlier version of it, and members that

@@ -56,6 +56,8 @@ pub(super) struct Item {
     pub(super) step: Step,
     /// Attempts that the region has answered with `Later`.
     pub(super) deferrals: u8,
+    /// The region of the write may have only one copy of it.
+    pub(super) is_lone: bool,
     /// `None`: it is in a batch.
     turn: Option<Turn>,
     /// Writes that were not sent yet, oldest first.
@@ -64,7 +66,7 @@ pub(super) struct Item {
 
 impl Item {
     pub(super) fn new(key: Box<[u8]>, version: Version, expires_at: Option<Wall>, since: Wall, step: Step) -> Self {
-        Self { key, version, expires_at, since, step, deferrals: 0, turn: None, deltas: Vec::new() }
+        Self { key, version, expires_at, since, step, deferrals: 0, is_lone: false, turn: None, deltas: Vec::new() }
     }
 
     /// The memory of an item without deltas.
@@ -163,7 +165,8 @@ impl Backlog {
                 if covers(new.version, item.version) {
                     (item.version, item.expires_at) = (new.version, new.expires_at);
                 }
-                // The step of an item in a batch is done.
+                // The step of an item in a batch is done, and its mark has crossed.
+                item.is_lone = new.is_lone || item.is_lone && !item.is_in_batch();
                 item.step =
                     if item.is_in_batch() { new.step.max(item.step.min(Step::Offer)) } else { new.step.max(item.step) };
                 item
@@ -171,6 +174,11 @@ impl Backlog {
         };
         set_turn(&mut self.queue, hash, item, item.turn.map_or(turn, |before| before.min(turn)));
         true
+    }
+
+    /// No other node has stored a write of this key.
+    pub(super) fn mark_lone(&mut self, hash: KeyHash) {
+        self.items.get_mut(&hash).into_iter().for_each(|item| item.is_lone = true);
     }
 
     /// Keeps a write with deltas for the next batch. Too many of them are dropped.

@@ -7,6 +7,7 @@
 //! - No imported version is ahead of this shard's clock.
 //! - A tombstone or an invalidation is confirmed only if all owners have it. One that lacked it could export the old
 //!   value later.
+//! - A lone write needs two owners, because one of them may be the node that has sent it.
 
 use super::{Host, RegionCommand, RegionId, owners};
 use crate::{
@@ -213,7 +214,7 @@ impl Importer {
         self.last_number += 1;
         let (header, first_id) = (host.header(), IMPORT_IDS | self.last_number << ITEM_BITS);
         let mut tallies = Vec::with_capacity(items.len());
-        for (id, BatchItem { form, key, entry }) in (first_id..).zip(items) {
+        for (id, BatchItem { form, key, entry, is_lone }) in (first_id..).zip(items) {
             let key = KeyRef { namespace: arrival.namespace, hash: host.hash(arrival.namespace, key), key };
             let partition = key.hash.partition(host.config().partitions);
             let is_valid = key.key.len() <= KEY_BYTES_MAX && entry.body.len() <= VALUE_BYTES_MAX as usize;
@@ -228,7 +229,7 @@ impl Importer {
                 };
                 let (to, kind) = (
                     owners::shard_of(&view, member, partition),
-                    ReplicationKind::Import { region: arrival.region, form },
+                    ReplicationKind::Import { region: arrival.region, form, is_lone },
                 );
                 host.send(to, &PeerMessage::Replicate { id, header, key, entry, fallback_for: None, kind });
                 waiting.push(to.node);
@@ -236,7 +237,8 @@ impl Importer {
             let (all, copies) =
                 (owners::all(&view, partition, rules.n).count(), view.owners(partition, rules.n).0.len());
             // In a transition this leaves W votes in each layout.
-            let spare = if needs_all_owners(form, &entry) { 0 } else { copies.saturating_sub(usize::from(rules.w)) };
+            let votes = usize::from(rules.w).max(if is_lone { 2 } else { 1 });
+            let spare = if needs_all_owners(form, &entry) { 0 } else { copies.saturating_sub(votes) };
             tallies.push((!waiting.is_empty()).then(|| Tally {
                 key: key.key.into(),
                 is_offer: form == ImportForm::Offer,

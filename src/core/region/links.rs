@@ -39,6 +39,8 @@ const SCAN_BYTES: u64 = 512 << 10;
 const FETCH_BYTES: usize = 32 << 10;
 /// A write reaches the other owners of its key within this time of its sender.
 const REPLICATION_TIME: Duration = Duration::from_secs(1);
+/// A write of this shard waits this long for the vote of another owner. Without one it crosses as a lone write.
+const FIRST_VOTE_TIME: Duration = Duration::from_millis(3);
 
 /// Why entries have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +56,7 @@ pub(crate) enum Cause {
     /// Range transfer. The backlog comes separately too, but only for a partition that is new to this node.
     Transfer,
     /// This entry has come from another region.
-    Import { region: RegionId, version: Version, hold_until: Option<Wall> },
+    Import { region: RegionId, version: Version, hold_until: Option<Wall>, is_lone: bool },
 }
 
 /// See the module.
@@ -212,7 +214,13 @@ impl Links {
         while let Some(region) = next {
             next = self.senders.keys().find(|other| **other > region).copied();
             let Some(lane) = self.lane(region, namespace) else { continue };
+            let is_lone = lane.mode == SendMode::Values
+                && matches!(cause, Cause::Import { region: source, is_lone: true, .. } if source == region);
             let is_urgent = match cause {
+                _ if kind == ExportKind::Lone => {
+                    lane.backlog.mark_lone(hash);
+                    continue;
+                }
                 // That region may have lost all copies of a write that it had sent.
                 _ if kind == ExportKind::Newer => {
                     let is_source = matches!(cause, Cause::Import { region: source, .. } if source == region);
@@ -231,11 +239,11 @@ impl Links {
                     continue;
                 }
                 Cause::Write | Cause::Fill => true,
-                Cause::Import { region: source, version: arrived, hold_until: held } if source == region => {
+                Cause::Import { region: source, version: arrived, hold_until: held, .. } if source == region => {
                     // All owners there must confirm a tombstone before it is collected here.
                     let is_echoed =
                         kind == ExportKind::Tombstone || hold_until == Some(Wall(u64::MAX)) || hold_until != held;
-                    if version == arrived && !is_echoed {
+                    if version == arrived && !is_echoed && !is_lone {
                         lane.backlog.confirm(hash, version, Wall(0), now + STANDBY);
                         continue;
                     }
@@ -244,10 +252,14 @@ impl Links {
                 Cause::Repair | Cause::Bulk | Cause::Transfer | Cause::Import { .. } => false,
             };
             let waits = u32::from(!is_urgent) + u32::from(!is_sender);
-            let turn = Turn { is_standby: !is_sender, due: now + STANDBY * waits };
+            let turn = Turn {
+                is_standby: !is_sender,
+                due: now + STANDBY * waits + if is_own { FIRST_VOTE_TIME } else { Duration::ZERO },
+            };
             let step = if waits == 0 { Step::Send } else { Step::Offer };
             let deltas = export.deltas.as_deref().filter(|_| waits == 0 && lane.mode == SendMode::Values);
-            let item = Item::new(export.key.clone(), version, expires_at, wall, step);
+            let mut item = Item::new(export.key.clone(), version, expires_at, wall, step);
+            item.is_lone = is_lone;
             self.add(host, (region, namespace), (hash, item), turn, deltas);
         }
     }

@@ -82,6 +82,9 @@ pub(crate) trait Host {
     /// Whether this shard may have evicted an entry of the namespace, or dropped one of its tombstones.
     fn has_forgotten(&self, namespace: NamespaceId) -> bool;
 
+    /// Whether a write of this key is in flight, and no other node has stored it yet.
+    fn has_lone_write(&self, hash: KeyHash) -> bool;
+
     fn held(&mut self, key: &KeyRef<'_>, needs_value: bool) -> Held<'_>;
 
     /// Frees the cold value that `held` has loaded.

@@ -358,23 +358,26 @@ fn add_item(host: &mut dyn Host, lane: &mut Lane, hash: KeyHash, draft: &mut Dra
     }
     draft.is_late |= item.since + STANDBY < wall && item.deferrals == 0;
     let gone = Entry { version: item.version, expires_at: item.expires_at, hold_until: None, body: Body::Value(&[]) };
+    let listed = |form, entry| BatchItem { form, key, entry, is_lone: false };
     if lane.mode != SendMode::Values && !is_probe {
         // The ghost must not end with the new value, which may be shorter-lived than the old one.
         let entry = Entry { expires_at: None, ..gone };
-        return draft.push(hash, &BatchItem { form: ImportForm::Invalidation, key, entry }, false);
+        return draft.push(hash, &listed(ImportForm::Invalidation, entry), false);
     }
     let is_evictable = host.rules(namespace).is_some_and(|rules| rules.evictable);
+    let is_lone = item.is_lone || host.has_lone_write(hash);
     let retry_after = match host.held(&KeyRef { namespace, hash, key }, item.step == Step::Send) {
         Held::Entry(entry) if covers(entry.version, item.version) => {
             let writes = writes.iter().map(|write| write.as_entry());
             let is_last = writes.clone().next_back().is_some_and(|write| write.version == entry.version);
-            writes.for_each(|entry| draft.push(hash, &BatchItem { form: ImportForm::Entry, key, entry }, false));
+            writes
+                .for_each(|entry| draft.push(hash, &BatchItem { form: ImportForm::Entry, key, entry, is_lone }, false));
             // A tombstone is as short as its offer.
             if item.step != Step::Send && entry.body != Body::Tombstone {
                 let entry = Entry { body: Body::Value(&[]), ..entry };
-                draft.push(hash, &BatchItem { form: ImportForm::Offer, key, entry }, is_probe);
+                draft.push(hash, &BatchItem { form: ImportForm::Offer, key, entry, is_lone }, is_probe);
             } else if !is_last {
-                draft.push(hash, &BatchItem { form: ImportForm::Entry, key, entry }, false);
+                draft.push(hash, &BatchItem { form: ImportForm::Entry, key, entry, is_lone }, false);
             }
             return host.release(&KeyRef { namespace, hash, key });
         }
@@ -383,10 +386,10 @@ fn add_item(host: &mut dyn Host, lane: &mut Lane, hash: KeyHash, draft: &mut Dra
         Held::Entry(_) | Held::Nothing if synced == Some(false) => STANDBY,
         Held::Entry(_) | Held::Nothing if item.expires_at.is_some_and(|at| at + REPAIR_END_MARGIN < wall) => {
             let entry = Entry { body: Body::Tombstone, ..gone };
-            return draft.push(hash, &BatchItem { form: ImportForm::Entry, key, entry }, false);
+            return draft.push(hash, &listed(ImportForm::Entry, entry), false);
         }
         Held::Entry(_) | Held::Nothing if is_evictable => {
-            return draft.push(hash, &BatchItem { form: ImportForm::Invalidation, key, entry: gone }, false);
+            return draft.push(hash, &listed(ImportForm::Invalidation, gone), false);
         }
         // This copy has missed the write, and its repair will add the item again.
         Held::Entry(_) | Held::Nothing => return lane.backlog.remove(hash),

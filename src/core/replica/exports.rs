@@ -42,6 +42,12 @@ impl Replica {
         }
     }
 
+    /// Notes that no other node has stored the write `version`.
+    pub(crate) fn note_lone(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>, version: Version) {
+        let write = Entry { version, expires_at: None, hold_until: None, body: Body::Value(&[]) };
+        self.table.note_export(slot, key.hash, key.key, &write, ExportKind::Lone);
+    }
+
     /// Evicts the older entry of a key, and remembers `newer` as evicted. Returns `false` if that is not possible now.
     pub(crate) fn invalidate(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>, newer: &Entry<'_>) -> bool {
         let is_evicted = self.table.evict_on_arrival(slot, key.hash, newer);

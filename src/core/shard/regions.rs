@@ -118,8 +118,8 @@ impl Shard {
     /// Why a peer's message changes entries, if it does.
     pub(super) fn cause_of(&self, message: &PeerMessage<'_>) -> Cause {
         match *message {
-            PeerMessage::Replicate { kind: ReplicationKind::Import { region, .. }, entry, .. } => {
-                Cause::Import { region, version: entry.version, hold_until: entry.hold_until }
+            PeerMessage::Replicate { kind: ReplicationKind::Import { region, is_lone, .. }, entry, .. } => {
+                Cause::Import { region, version: entry.version, hold_until: entry.hold_until, is_lone }
             }
             PeerMessage::Replicate { kind: ReplicationKind::Repair { .. }, key, .. }
                 if self.state_for(&key) == ReplicaState::Syncing =>
@@ -264,6 +264,10 @@ impl Host for ShardHost<'_> {
             || replica.counted(crate::stats::ShardStats::default()).ghosts > 0
             || partitions
                 .any(|partition| replica.watermarks(rules.slot, PartitionId(partition)) != Watermarks::default())
+    }
+
+    fn has_lone_write(&self, hash: KeyHash) -> bool {
+        self.shard.in_flight.has_lone_write(hash, &self.shard.view)
     }
 
     fn held(&mut self, key: &KeyRef<'_>, needs_value: bool) -> Held<'_> {

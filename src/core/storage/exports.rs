@@ -19,6 +19,8 @@ pub(crate) enum ExportKind {
     Invalidation,
     /// No change: another region has sent an older version.
     Newer,
+    /// No change: a write has ended, and no other node has stored it.
+    Lone,
 }
 
 /// A changed entry, without its value.

@@ -221,11 +221,15 @@ pub enum ReplicationKind {
         region: RegionId,
         /// What it asks.
         form: ImportForm,
+        /// See `BatchItem::is_lone`.
+        is_lone: bool,
     },
 }
 
 /// The code of an import is this number plus its form, with the region above its lowest byte.
 const IMPORT_CODES: u64 = 16;
+/// The bit for `is_lone` in the code of an import.
+const LONE_BIT: u64 = 1 << 7;
 
 impl ReplicationKind {
     /// All kinds except imports.
@@ -242,15 +246,17 @@ impl ReplicationKind {
             Self::Stream => 3,
             Self::Repair { popular: true } => 4,
             Self::Patch => 5,
-            Self::Import { region, form } => (u64::from(region.0) << 8) + IMPORT_CODES + form as u64,
+            Self::Import { region, form, is_lone } => {
+                (u64::from(region.0) << 8) + u64::from(is_lone) * LONE_BIT + IMPORT_CODES + form as u64
+            }
         }
     }
 
     /// An unknown kind is treated as a repair, which has the strictest rules.
     fn of(code: u64) -> Self {
         let import = || {
-            let form = ImportForm::of((code & 0xff).checked_sub(IMPORT_CODES)?)?;
-            Some(Self::Import { region: RegionId(u32::try_from(code >> 8).ok()?), form })
+            let form = ImportForm::of((code % LONE_BIT).checked_sub(IMPORT_CODES)?)?;
+            Some(Self::Import { region: RegionId(u32::try_from(code >> 8).ok()?), form, is_lone: code & LONE_BIT != 0 })
         };
         Self::ALL.into_iter().find(|kind| kind.code() == code).or_else(import).unwrap_or(Self::REPAIR)
     }

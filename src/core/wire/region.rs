@@ -224,19 +224,22 @@ pub struct BatchItem<'a> {
     pub key: &'a [u8],
     /// The entry.
     pub entry: Entry<'a>,
+    /// The region of its write may have only one copy. Two owners must confirm it, and offer it back if it is new.
+    pub is_lone: bool,
 }
 
 impl<'a> Listed<'a> for BatchItem<'a> {
-    const FIELDS: u32 = 2 + ENTRY_FIELDS;
+    const FIELDS: u32 = 3 + ENTRY_FIELDS;
 
     fn write(&self, encoder: &mut Encoder<'_>) {
-        encoder.uint(self.form as u64).bytes(self.key).entry(&self.entry);
+        encoder.uint(self.form as u64).bytes(self.key).entry(&self.entry).uint(self.is_lone.into());
     }
 
     fn read(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
         let form = ImportForm::of(decoder.uint()?).filter(|form| *form != ImportForm::PullingEntry);
         let form = form.ok_or(DecodeError::Malformed("an unknown form of import"))?;
-        Ok(Self { form, key: decoder.bytes()?, entry: decoder.entry()? })
+        let (key, entry) = (decoder.bytes()?, decoder.entry()?);
+        Ok(Self { form, key, entry, is_lone: decoder.has_more() && decoder.uint()? != 0 })
     }
 }
 
@@ -421,7 +424,12 @@ mod tests {
     fn a_batch_is_read_as_it_was_written_and_no_cut_of_it_panics() {
         let version = Version { hlc: Hlc(7 << 16), actor: ActorId(u64::MAX) };
         let entry = Entry { version, expires_at: Some(Wall(9)), hold_until: None, body: Body::Value(b"value") };
-        let items = [ImportForm::Entry, ImportForm::Offer].map(|form| BatchItem { form, key: b"key", entry });
+        let items = [(ImportForm::Entry, true), (ImportForm::Offer, false)].map(|(form, is_lone)| BatchItem {
+            form,
+            key: b"key",
+            entry,
+            is_lone,
+        });
         let mut list = BytesMut::new();
         items.iter().for_each(|item| item.push_to(&mut list));
         let batch =
