@@ -445,12 +445,14 @@ impl Shard {
             let gone = || refused(Status::NotOwner, "the layout changed while the request ran: ask again");
             let ring = view.ring.as_deref().ok_or_else(gone)?;
             let me = ring.index_of(view.me).ok_or_else(gone)?;
-            let owners = &ring.owners(subject.partition);
-            let owners = &owners[..usize::from(subject.copies).min(owners.len())];
-            if owners.len() != usize::from(subject.copies) {
+            let (owners, _) = view.owners(subject.partition, self.replica.copies(subject.namespace));
+            // A layout with more owners may have come into use during the read. The write needs its W among them.
+            let copies = u8::try_from(owners.len()).expect("at most COPIES_MAX");
+            if copies < subject.copies {
                 return Err(gone());
             }
-            let task = Task { origin, subject: RequestKey { conditional: true, ..subject }, deadline };
+            let subject = RequestKey { conditional: true, copies, write: subject.votes_among(copies), ..subject };
+            let task = Task { origin, subject, deadline };
             self.start_write(now, &Route { view: &view, ring, owners, me }, task, new, out)
         });
         self.on_begun(origin, begun, out);

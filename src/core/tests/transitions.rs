@@ -582,3 +582,24 @@ fn a_write_needs_as_many_owners_in_a_larger_layout_as_were_asked_for() {
     assert_ne!(answer.status, Status::Ok, "C does not hold it, and W = 3: {answer:?}");
     assert_written(&rig.call(A, &put("v").w(2)));
 }
+
+#[test]
+fn a_conditional_write_goes_to_an_owner_that_was_added_during_its_read() {
+    let mut rig = Rig::new(RigConfig { nodes: 3, ..RigConfig::default() });
+    found(&mut rig, &[A, B]);
+    assert_written(&rig.call(A, &put("v1")));
+    rig.begin_transition(&[A, B, C]);
+    rig.begin_moving();
+    rig.wait_until_moved();
+    rig.set_fate(|_, _, message| match message {
+        PeerMessage::ReadReply { .. } => Fate::Hold,
+        _ => Fate::Deliver,
+    });
+    let ticket = rig.ask(A, &put("v2").ttl(Ttl::Keep).w(3));
+    rig.run_for(5 * MILLI);
+    rig.flip();
+    rig.clear_fate();
+    rig.release();
+    assert_written(&rig.wait(ticket));
+    assert_eq!(value(&rig.call(C, &get().r(1))), Some("v2"));
+}
