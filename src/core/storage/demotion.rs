@@ -210,7 +210,7 @@ impl Memtable {
         }
     }
 
-    /// Counts a value that is evicted, because the ring has no room for it.
+    /// Counts a value that is evicted, because the ring has no room for it, or the store has not confirmed it.
     pub(super) fn count_skipped(&mut self) {
         self.cold.iter_mut().for_each(|cold| cold.skipped += 1);
     }

@@ -71,7 +71,7 @@ type Append = fn(&mut Log, Class, u32) -> Handle;
 
 /// Why a segment is cleaned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cleaning {
+pub(super) enum Cleaning {
     /// Evict by the S3-FIFO policy.
     Evict,
     /// Evict regardless of use counts, but keep counters until their count reaches zero.
@@ -94,7 +94,7 @@ pub(super) enum CleanOutcome {
     Tombstoned,
     /// It becomes a stub.
     Demoted(Target),
-    /// It is evicted, because the ring has no room for it.
+    /// It is evicted, because the ring has no room for it, or the store has not confirmed it.
     Skipped,
     Kept(Class, u8),
 }
@@ -173,7 +173,7 @@ impl Memtable {
 
     /// Cleans the next segment. With a `budget` of records it may stop early. Returns `false` if no segment can free
     /// memory.
-    fn clean_one(&mut self, cleaning: Cleaning, mut budget: Option<&mut usize>) -> bool {
+    pub(super) fn clean_one(&mut self, cleaning: Cleaning, mut budget: Option<&mut usize>) -> bool {
         // Segments with many dead records come first, because they free memory without an eviction.
         for class in CLASSES {
             let waste = self.log.class_waste(class);
@@ -422,7 +422,7 @@ impl Memtable {
             Demotable::NoRoom => CleanOutcome::Skipped,
             Demotable::Now(target) if !can_wait || !self.is_in_use(header.hash) => CleanOutcome::Demoted(target),
             Demotable::Now(_) | Demotable::Soon if can_wait => stays,
-            Demotable::Now(_) | Demotable::Soon => outcome,
+            Demotable::Now(_) | Demotable::Soon => CleanOutcome::Skipped,
         }
     }
 

@@ -615,3 +615,20 @@ fn a_ghost_that_its_own_version_fills_is_noted_though_the_room_for_it_took_the_g
     }
     assert!(filled > 100 && taken > 0, "{filled} {taken}");
 }
+
+#[test]
+fn a_value_that_is_evicted_before_the_store_has_it_counts_as_a_skipped_demotion() {
+    use crate::tier::{TierConfig, TierStats, in_use::InUse};
+    let mut table = memtable(1 << 20);
+    let config = TierConfig { capacity: 64 << 20, head: 0, write_per_day: 1 << 30, value_min: 512 };
+    table.open_tier(config, InUse::default(), 1);
+    table.set_stored(EVICTABLE, true);
+    table.set_demotes_stored(true);
+    for key in 0..500u32 {
+        let stored = put(&mut table, 1, EVICTABLE, &key.to_be_bytes(), &value(1, &[7; 1_024]));
+        assert_eq!(stored, Put::Applied { pin: None });
+    }
+    assert!(table.clean_one(eviction::Cleaning::All, None));
+    assert!(table.stats.evictions > 0);
+    assert_eq!(table.tier_counted(TierStats::default()).demotions_skipped, table.stats.evictions);
+}
