@@ -152,7 +152,8 @@ impl Replicas {
         }
     }
 
-    /// A process dropped partitions that a new layout assigns elsewhere: its copies of their keys are not known.
+    /// A process dropped partitions that a new layout assigns elsewhere, or a value that its disk has damaged. Its
+    /// copies are not known any more.
     pub fn on_dropped(&mut self, process: u32) {
         self.kept.retain(|(of, _), _| *of != process);
     }

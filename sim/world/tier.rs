@@ -11,6 +11,7 @@ use crate::checkers::observer::ObservedInput;
 use crate::checkers::tier::{self, Address};
 use crate::rng::{Purpose, Stream};
 use crate::scenario::Site;
+use crate::scenario::nemesis::FaultKind;
 use crate::scenario::workload::Op;
 use crate::time::{MS, Time};
 use crate::world::{Cluster, Event};
@@ -234,7 +235,13 @@ impl Cluster<'_> {
             (Some(record), Address::Ring { .. }) => (TierEvent::Loaded { id, record }, "a load from the ring"),
             (Some(record), Address::Store(_)) => (TierEvent::Loaded { id, record }, "a load from the store"),
             (None, Address::Ring { .. }) => (TierEvent::LoadFailed { id, is_lost: true }, "the ring had lost a value"),
-            (None, Address::Store(_)) => (TierEvent::LoadFailed { id, is_lost: true }, "the store had lost a value"),
+            (None, Address::Store(_)) => {
+                let damage = FaultKind::StoreDamage { machine: self.processes[site.process as usize].machine };
+                if self.plan.faults.iter().any(|fault| fault.kind == damage) {
+                    self.observer.replicas.on_dropped(site.process);
+                }
+                (TierEvent::LoadFailed { id, is_lost: true }, "the store had lost a value")
+            }
         };
         self.observer.probe(probe);
         self.tier_input(site, event);
