@@ -119,7 +119,7 @@ mod tests {
         let entry = Entry { version, expires_at: None, hold_until: None, body: Body::Value(b"v") };
         let kind = ReplicationKind::Client;
         let write = PeerMessage::Replicate { id: 1, header, key, entry, fallback_for: None, kind };
-        let read = PeerMessage::Read { id: 1, header, key, full: true, decides: false };
+        let read = PeerMessage::Read { id: 1, header, key, full: true, decides: false, is_for_write: false };
         let forward = PeerMessage::Forward { id: 1, hash: KeyHash(8), hops: 1, request: request(Op::Get) };
         for message in [write, read, forward] {
             let mut out = BytesMut::new();

@@ -38,7 +38,7 @@ fn replicate(id: u64, ms: u64, expires: Option<u64>) -> PeerMessage<'static> {
 
 fn read(id: u64, ms: u64) -> PeerMessage<'static> {
     let header = Header { layout: LayoutName { epoch: 1, hash: 0 }, hlc: at(ms), deadline_ms: 100 };
-    PeerMessage::Read { id, header, key: KEY, full: true, decides: false }
+    PeerMessage::Read { id, header, key: KEY, full: true, decides: false, is_for_write: false }
 }
 
 fn took(replicas: &mut Replicas, ms: u64, now: u64, expires: Option<u64>) -> Option<(Invariant, String)> {

@@ -242,7 +242,10 @@ impl Shard {
                 let lease_ms = u32::try_from(lease.as_millis()).unwrap_or(u32::MAX);
                 PeerMessage::Lock { id: id.0, header, key, full, decides, holder, lease_ms }
             }
-            None => PeerMessage::Read { id: id.0, header, key, full, decides },
+            None => {
+                let is_for_write = conditional.as_ref().is_some_and(|conditional| !conditional.change.is_query());
+                PeerMessage::Read { id: id.0, header, key, full, decides, is_for_write }
+            }
         };
         out.send(to, &message);
     }

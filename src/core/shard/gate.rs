@@ -124,16 +124,16 @@ impl Shard {
         if self.locks.len() == 0 {
             return false;
         }
-        let (id, hash, decides, own) = match *message {
-            PeerMessage::Read { id, key, decides, .. } => (id, key.hash, decides, None),
-            PeerMessage::Lock { id, key, holder, .. } => (id, key.hash, true, Some(holder)),
+        let (id, hash, decides, is_for_write, own) = match *message {
+            PeerMessage::Read { id, key, decides, is_for_write, .. } => (id, key.hash, decides, is_for_write, None),
+            PeerMessage::Lock { id, key, holder, .. } => (id, key.hash, true, true, Some(holder)),
             PeerMessage::Replicate {
                 id,
                 key,
                 fallback_for: None,
                 kind: ReplicationKind::Client | ReplicationKind::Patch,
                 ..
-            } => (id, key.hash, false, None),
+            } => (id, key.hash, false, false, None),
             _ => return false,
         };
         // The node that placed a lock obeys it, unless it has restarted since. A restarted node announces its
@@ -145,11 +145,13 @@ impl Shard {
         if self.wait(now, hash, Class::Plain, Sender::Peer(from), |frame| message.encode(frame)) {
             return true;
         }
-        if decides {
+        // A node that was paused may not know that another one has taken over its keys, and announces nothing.
+        let is_refused = decides || is_for_write;
+        if is_refused {
             let (hlc, found) = (self.replica.reading(now), Found::Refused(Refusal::Locked));
             out.send(from, &PeerMessage::ReadReply { id, hlc, state: ReplicaState::Fallback, found });
         }
-        decides
+        is_refused
     }
 
     /// Queues a frame at a locked key. Returns `false` if it has waited its longest time, or finds no memory.

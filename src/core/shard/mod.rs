@@ -178,7 +178,7 @@ impl Shard {
             PeerMessage::Replicate { id, header, key, entry, fallback_for, kind } => {
                 self.on_replicate(now, from, id, &header, &key, &entry, fallback_for, kind, out);
             }
-            PeerMessage::Read { id, header, key, full, decides } => {
+            PeerMessage::Read { id, header, key, full, decides, .. } => {
                 self.on_read(now, from, id, &header, &key, full, decides, None, out);
             }
             PeerMessage::Lock { id, header, key, full, decides, holder, lease_ms } => {

@@ -362,6 +362,8 @@ pub enum PeerMessage<'a> {
         full: bool,
         /// The sender is about to decide on a conditional write, and another node may be doing the same.
         decides: bool,
+        /// A conditional write depends on the answer, so the read must not pass another node's lock.
+        is_for_write: bool,
     },
     /// As `Read`, and locks the replica's copy for a transaction.
     Lock {
@@ -558,11 +560,11 @@ impl<'a> PeerMessage<'a> {
                     Replicated::Refused(refusal) => encoder.uint(2).uint(refusal.code()),
                 };
             }
-            Self::Read { id, header, key, full, decides } => {
+            Self::Read { id, header, key, full, decides, is_for_write } => {
                 let mut encoder = Encoder::start(out, FrameType::Read, *id, HEADER_FIELDS + 1);
                 encode_header(&mut encoder, header, key);
                 // An older node that does not know the second bit sends the whole entry, which also serves the sender.
-                encoder.uint(u64::from(*full) | u64::from(*decides) << 1);
+                encoder.uint(u64::from(*full) | u64::from(*decides) << 1 | u64::from(*is_for_write) << 2);
             }
             Self::Lock { id, header, key, full, decides, holder, lease_ms } => {
                 let mut encoder = Encoder::start(out, FrameType::Lock, *id, HEADER_FIELDS + 5);
@@ -643,7 +645,8 @@ impl<'a> PeerMessage<'a> {
             FrameType::Read => {
                 let (header, key) = decode_header(decoder)?;
                 let wanted = decoder.uint()?;
-                Self::Read { id, header, key, full: wanted & 1 != 0, decides: wanted & 2 != 0 }
+                let [full, decides, is_for_write] = [1, 2, 4].map(|bit| wanted & bit != 0);
+                Self::Read { id, header, key, full, decides, is_for_write }
             }
             FrameType::Lock => {
                 let (header, key) = decode_header(decoder)?;

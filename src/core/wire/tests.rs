@@ -200,7 +200,14 @@ impl<'a> Draw<'a> {
         let messages = [
             PeerMessage::Replicate { id, header, key, entry, fallback_for, kind },
             PeerMessage::Replicated { id, hlc, state, outcome },
-            PeerMessage::Read { id, header, key, full, decides: kind == ReplicationKind::Hint },
+            PeerMessage::Read {
+                id,
+                header,
+                key,
+                full,
+                decides: kind == ReplicationKind::Hint,
+                is_for_write: kind != ReplicationKind::Client,
+            },
             PeerMessage::ReadReply { id, hlc, state, found },
             PeerMessage::Lock {
                 id,

@@ -546,7 +546,11 @@ fn replicas_refuse_old_epochs_and_requests_survive_a_new_layout() {
     let hlc = crate::value::Hlc::at(rig.wall(owners[0]));
     let header = crate::wire::peer::Header { layout: epoch, hlc, deadline_ms: 100 };
     let before = rig.stats(owners[0]).stale_epochs;
-    rig.inject(owners[1], owners[0], &PeerMessage::Read { id: 1, header, key, full: true, decides: false });
+    rig.inject(
+        owners[1],
+        owners[0],
+        &PeerMessage::Read { id: 1, header, key, full: true, decides: false, is_for_write: false },
+    );
     rig.run_for(MILLI * 10);
     assert_eq!(rig.stats(owners[0]).stale_epochs, before + 1);
 }

@@ -2,7 +2,7 @@
 
 use super::sender::{Sender, assert_committed};
 use super::{SETTLED, locks_and_logs, read, rig};
-use crate::testing::{Call, Rig, RigConfig};
+use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::requests::carried_votes;
 use crate::tests::requests::mutations::{add, answered, edit, include};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written, value};
@@ -12,6 +12,7 @@ use crate::transaction::{LEASE, RETRY_WHEN_UNLOCKED, TransactionId};
 use crate::value::{Hlc, Kind, MutationOp, MutationResult, Query};
 use crate::wire::client::{Condition, Status, Ttl};
 use crate::wire::local::InlineMode;
+use crate::wire::peer::PeerMessage;
 use std::time::Duration;
 
 const LOCKED: Status = Status::Overloaded { retry_after_ms: RETRY_WHEN_UNLOCKED };
@@ -165,6 +166,22 @@ fn a_lock_outlives_its_deciding_owner() {
     assert_eq!(rig.call(owners[2], &lock(born(1), true)).status, Status::Conflict);
     rig.run_for(LEASE);
     assert_eq!(answered(&rig.call(owners[2], &add("k", 1))), MutationResult::Number(2));
+}
+
+#[test]
+fn an_edit_does_not_pass_a_lock_that_its_deciding_owner_has_missed() {
+    let mut rig = rig();
+    assert_written(&rig.call(A, &Call::put("k", "1")));
+    rig.run_for(SETTLED);
+    let owners = rig.owners(&Call::get("k"));
+    rig.believe_down(owners[1], owners[0], true);
+    rig.set_fate(move |_, to, message| match message {
+        PeerMessage::Lock { .. } if to == owners[0] => Fate::Drop,
+        _ => Fate::Deliver,
+    });
+    let owners = rig.owners(&Call::get("k"));
+    assert_eq!(rig.call(owners[1], &lock(HOLDER, false)).status, Status::Ok);
+    assert_eq!(rig.call(owners[0], &add("k", 1)).status, LOCKED);
 }
 
 #[test]
