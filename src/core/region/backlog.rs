@@ -58,6 +58,8 @@ pub(super) struct Item {
     pub(super) deferrals: u8,
     /// The region of the write may have only one copy of it.
     pub(super) is_lone: bool,
+    /// A write has postponed its standby turn.
+    is_postponed: bool,
     /// `None`: it is in a batch.
     turn: Option<Turn>,
     /// Writes that were not sent yet, oldest first.
@@ -66,7 +68,18 @@ pub(super) struct Item {
 
 impl Item {
     pub(super) fn new(key: Box<[u8]>, version: Version, expires_at: Option<Wall>, since: Wall, step: Step) -> Self {
-        Self { key, version, expires_at, since, step, deferrals: 0, is_lone: false, turn: None, deltas: Vec::new() }
+        Self {
+            key,
+            version,
+            expires_at,
+            since,
+            step,
+            deferrals: 0,
+            is_lone: false,
+            is_postponed: false,
+            turn: None,
+            deltas: Vec::new(),
+        }
     }
 
     /// The memory of an item without deltas.
@@ -176,6 +189,15 @@ impl Backlog {
         true
     }
 
+    /// Moves an earlier standby turn to `due`. This happens once for each item, so that a hot key still gets its turn.
+    pub(super) fn postpone(&mut self, hash: KeyHash, due: Mono) {
+        let Some(item) = self.items.get_mut(&hash).filter(|item| !item.is_postponed) else { return };
+        if item.turn.is_some_and(|turn| turn.is_standby && turn.due < due) {
+            item.is_postponed = true;
+            set_turn(&mut self.queue, hash, item, Turn { is_standby: true, due });
+        }
+    }
+
     /// No other node has stored a write of this key.
     pub(super) fn mark_lone(&mut self, hash: KeyHash) {
         self.items.get_mut(&hash).into_iter().for_each(|item| item.is_lone = true);
@@ -270,6 +292,17 @@ mod tests {
     fn write(backlog: &mut Backlog, key: &[u8], at: u64) -> bool {
         let item = Item::new(key.into(), version(at), None, Wall(at), Step::Send);
         backlog.add(KEY, item, Turn { is_standby: false, due: Mono(at) })
+    }
+
+    #[test]
+    fn a_standby_turn_is_postponed_once() {
+        let mut backlog = Backlog::default();
+        let item = Item::new(b"k"[..].into(), version(1), None, Wall(1), Step::Offer);
+        backlog.add(KEY, item, Turn { is_standby: true, due: Mono(2_000) });
+        for (wanted, due) in [(1_000, 2_000), (2_400, 2_400), (2_800, 2_400)] {
+            backlog.postpone(KEY, Mono(wanted));
+            assert_eq!(backlog.next_due(true), Some(Mono(due)));
+        }
     }
 
     #[test]

@@ -41,6 +41,8 @@ const FETCH_BYTES: usize = 32 << 10;
 const REPLICATION_TIME: Duration = Duration::from_secs(1);
 /// A write of this shard waits this long for the vote of another owner. Without one it crosses as a lone write.
 const FIRST_VOTE_TIME: Duration = Duration::from_millis(3);
+/// Other owners offer a new write this much after its sender. An earlier offer would make the region ask for the value.
+const SENDER_LEAD: Duration = Duration::from_millis(500);
 
 /// Why entries have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -251,6 +253,9 @@ impl Links {
                 }
                 Cause::Repair | Cause::Bulk | Cause::Transfer | Cause::Import { .. } => false,
             };
+            if is_urgent && !is_sender {
+                lane.backlog.postpone(hash, now + SENDER_LEAD);
+            }
             let waits = u32::from(!is_urgent) + u32::from(!is_sender);
             let turn = Turn {
                 is_standby: !is_sender,
