@@ -220,14 +220,14 @@ fn resolve<'a>(module: &[&'a str], path: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// One leaf of a `use` tree.
-struct Import<'a> {
-    path: Vec<&'a str>,
+pub(super) struct Import<'a> {
+    pub(super) path: Vec<&'a str>,
     /// The name that it brings into scope.
-    name: &'a str,
+    pub(super) name: &'a str,
 }
 
 /// Consumes a path or a `use` tree from the start of `tokens`, and returns its leaves behind the prefix `path`.
-fn imports<'a>(tokens: &mut &[&'a str], mut path: Vec<&'a str>) -> Vec<Import<'a>> {
+pub(super) fn imports<'a>(tokens: &mut &[&'a str], mut path: Vec<&'a str>) -> Vec<Import<'a>> {
     let (name, rest) = match *tokens {
         ["{", ..] => {
             let mut leaves = Vec::new();

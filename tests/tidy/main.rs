@@ -14,6 +14,7 @@ use std::process::Command;
 mod comments;
 mod layers;
 mod licences;
+mod public_types;
 mod references;
 mod sizes;
 mod tokens;
@@ -93,6 +94,7 @@ const RULES: &[Rule] = &[
     sizes::comment_width,
     layers::layers,
     layers::confined_dependencies,
+    public_types::public_types,
     header,
     unfinished,
     sleeps,
