@@ -5,7 +5,7 @@
 //!
 //! - `args`: shared flags. `context` and `connect` turn them into a client.
 //! - `output`, `error`, `dry_run`: printing and exit codes. `terminal` escapes user text; `secrets` redacts tokens.
-//! - `log`, `traces`, `signals`, `runtime`: the setup of the process.
+//! - `log`, `traces`, `signals`, `runtime`: the setup of the process. `version`: the version and the commit.
 //! - `bulk_write`: the writes of `import` and `restore`. `local_http`: requests to the node on this machine.
 //!
 //! Results go to stdout, and messages to stderr. A panic ends the process with 101, unless the node contains it: a node
@@ -32,6 +32,7 @@ mod terminal;
 mod trace_sampling;
 #[cfg(feature = "otlp")]
 mod traces;
+mod version;
 
 use meshwork_admin::units;
 
@@ -69,6 +70,9 @@ fn main() -> ExitCode {
             };
         }
     };
+    if let Some(commit) = version::Version::own().commit {
+        meshwork_node::announce_commit(commit);
+    }
     let output = Output::new(cli.output, cli.quiet);
     let failed = |failure: Failure| {
         output.failure(&failure);

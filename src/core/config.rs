@@ -67,6 +67,8 @@ pub struct NodeConfig {
     pub store: u64,
     /// Seeds all random numbers of the node.
     pub seed: u64,
+    /// The commit that the program was built from, if known. It is only displayed.
+    pub commit: Option<&'static str>,
 }
 
 /// Settings of one shard.
@@ -145,6 +147,7 @@ impl NodeConfig {
             restored: None,
             store: 0,
             seed: 1,
+            commit: None,
         }
     }
 }

@@ -193,15 +193,50 @@ impl From<FeatureNames> for Vec<String> {
     }
 }
 
+/// The version and the commit of a node's program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Build<'a> {
+    /// Empty: unknown.
+    pub version: &'a str,
+    /// `None` before 0.1.3, in embedded nodes, and in builds without git.
+    pub commit: Option<&'a str>,
+}
+
+impl<'a> Build<'a> {
+    /// Reads an announced version. 0.1.1 and 0.1.2 both announce "0.1.0", so their features tell them apart. 0.1.0
+    /// itself announces nothing.
+    pub fn of(announced: &'a str, knows: impl Fn(Feature) -> bool) -> Self {
+        let (version, commit) = match announced.split_once('+') {
+            Some((version, commit)) => (version, Some(commit)),
+            None if announced != "0.1.0" => (announced, None),
+            None if knows(Feature::Regions) => ("0.1.2", None),
+            None => ("0.1.1", None),
+        };
+        Self { version, commit }
+    }
+
+    /// The text to announce. The commit is part of it, because older nodes drop unknown fields of what they pass on.
+    pub fn announced(self) -> String {
+        self.commit.map_or_else(|| self.version.to_owned(), |commit| format!("{}+{commit}", self.version))
+    }
+}
+
 /// The announcement of one process of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
     /// The process: a newer one may be of another version.
     pub incarnation: Hlc,
-    /// Its version; empty: it is older than announcements.
+    /// Its [`Build`]; empty: it is older than announcements.
     pub version: String,
     /// The features that it knows.
     pub features: FeatureNames,
+}
+
+impl Announcement {
+    /// The version and the commit of the process.
+    pub fn build(&self) -> Build<'_> {
+        Build::of(&self.version, |feature| self.features.known().has(feature))
+    }
 }
 
 /// All announcements, and the features that are on, as a mergeable state. The first version does not replicate it.
@@ -331,6 +366,20 @@ mod tests {
         assert_eq!(again, newer);
         assert_eq!(again.known(), FeatureSet::all());
         assert_eq!(newer.missing_in(&FeatureNames::own()), ["from-the-future"]);
+    }
+
+    #[test]
+    fn versions_that_announce_the_same_number_are_told_apart_by_their_features() {
+        let read = |version: &str, features: &[&str]| {
+            let said = Announcement { incarnation: Hlc(1), version: version.to_owned(), features: names(features) };
+            format!("{} {:?}", said.build().version, said.build().commit)
+        };
+        assert_eq!(read("", &[]), " None");
+        assert_eq!(read("0.1.0", &["streams"]), "0.1.1 None");
+        assert_eq!(read("0.1.0", &["streams", "regions"]), "0.1.2 None");
+        assert_eq!(read("0.1.3", &["streams", "regions"]), "0.1.3 None");
+        let announced = Build { version: "0.2.0", commit: Some("0123abc") }.announced();
+        assert_eq!(read(&announced, &[]), "0.2.0 Some(\"0123abc\")");
     }
 
     #[test]

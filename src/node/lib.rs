@@ -57,6 +57,8 @@ pub use error::{IdentityError, StartError};
 pub use handle::NodeHandle;
 pub use shared::{Addresses, Stopped};
 pub use start::Node;
+#[doc(hidden)]
+pub use start::announce_commit;
 pub use storage::contains_panics;
 
 /// The former name of [`ConfigProblem`].

@@ -37,7 +37,7 @@ use std::{
     cell::RefCell,
     net::SocketAddr,
     rc::Rc,
-    sync::{Arc, atomic::Ordering, mpsc},
+    sync::{Arc, OnceLock, atomic::Ordering, mpsc},
     thread,
     time::{Duration, Instant},
 };
@@ -51,6 +51,14 @@ use tokio::{
 const PORT_TRIES: usize = 16;
 /// Batches of restored records that may wait for one shard.
 const PARTS_MAX: usize = 2;
+
+static COMMIT: OnceLock<&'static str> = OnceLock::new();
+
+/// Names the commit that the nodes of this process announce. Only the binary knows it, so that a new commit rebuilds no
+/// library. The first call counts.
+pub fn announce_commit(commit: &'static str) {
+    COMMIT.get_or_init(|| commit);
+}
 
 /// A node: start one with [`Node::start`].
 #[derive(Debug)]
@@ -162,6 +170,7 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
         restored: disk.as_ref().and_then(|disk| disk.restored.clone()),
         store: disk.as_ref().map_or(0, |disk| disk.recovery.store()),
         seed,
+        commit: COMMIT.get().copied(),
     };
     let clocks = Clocks::start();
     let now = clocks.now();

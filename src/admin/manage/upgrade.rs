@@ -3,6 +3,7 @@
 use crate::Error;
 use crate::manage::changes::Prepared;
 use meshwork_client::NodeStatus;
+use meshwork_core::features::{Build, Feature};
 use meshwork_core::wire::control::{LayoutChange, UpgradeStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -36,6 +37,8 @@ pub struct Member {
     pub node: String,
     /// Empty: unknown.
     pub version: String,
+    /// The commit that its program was built from. Null before 0.1.3, in embedded nodes, and in builds without git.
+    pub commit: Option<String>,
     /// Whether it is alive.
     #[schemars(extend("enum" = ["alive", "suspect", "down"]))]
     pub health: String,
@@ -45,14 +48,23 @@ impl Upgrade {
     /// Reads a node's status; `None` if its version has no feature flags.
     #[must_use]
     pub fn of(status: &NodeStatus) -> Option<Self> {
-        let features = status.upgrade.clone()?;
+        let mut features = status.upgrade.clone()?;
+        let commits = std::mem::take(&mut features.commits);
+        let knows = |member: &str, feature: Feature| {
+            let off = features.off.iter().find(|off| off.name == feature.name());
+            features.on.iter().any(|on| on == feature.name())
+                || off.is_some_and(|off| off.missing.iter().all(|name| name != member))
+        };
         let known = status.members.iter().filter(|member| member.role != "removed");
-        let members = known.map(|member| Member {
-            name: member.name.clone(),
-            node: member.node.to_string(),
-            version: member.version.clone(),
-            health: member.health.clone(),
+        let members = known.map(|member| {
+            // A node before 0.1.3 reports versions as they were announced.
+            let build = Build::of(&member.version, |feature| knows(&member.name, feature));
+            let node = member.node.to_string();
+            let commit = commits.get(&node).map(String::as_str).or(build.commit).map(str::to_owned);
+            let (name, health) = (member.name.clone(), member.health.clone());
+            Member { name, node, version: build.version.to_owned(), commit, health }
         });
+        let members = members.collect();
         let mut missing: Vec<&str> = features.off.iter().flat_map(|it| &it.missing).map(String::as_str).collect();
         missing.sort_unstable();
         missing.dedup();
@@ -68,7 +80,7 @@ impl Upgrade {
             "run `meshwork upgrade finalize` when you want to keep the new version; until then each node can go back to the version before"
                 .to_owned()
         };
-        Some(Self { schema_version: 1, members: members.collect(), features, next, changed: None })
+        Some(Self { schema_version: 1, members, features, next, changed: None })
     }
 
     /// Features that `finalize` would turn on.

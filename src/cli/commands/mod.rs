@@ -30,6 +30,7 @@ use crate::args::{ClientArgs, KeyArgs, NodeArgs};
 use crate::error::Failure;
 use crate::output::{Format, Output};
 use crate::runtime::block_on;
+use crate::version::Version;
 pub(crate) use check::UNKNOWN as CHECK_UNKNOWN;
 use clap::{FromArgMatches, Parser, Subcommand};
 use std::ffi::OsString;
@@ -144,7 +145,7 @@ pub(crate) enum Command {
     Completions(help::completions::CompletionsArgs),
     /// Write the manual pages
     Man(help::completions::ManArgs),
-    /// Print the version
+    /// Print the version and the commit
     Version,
 }
 
@@ -187,10 +188,7 @@ impl Command {
             Self::Context(command) => context::run(command, output),
             Self::Completions(args) => help::completions::completions(&args, output),
             Self::Man(args) => help::completions::man(&args, output),
-            Self::Version => {
-                let object = serde_json::json!({ "name": "meshwork", "version": env!("CARGO_PKG_VERSION") });
-                output.data(&object, |_| format!("meshwork {}", env!("CARGO_PKG_VERSION")))
-            }
+            Self::Version => output.data(&Version::own(), Version::text),
         };
         done.map(|()| 0)
     }

@@ -9,6 +9,7 @@ use crate::commands::config;
 use crate::error::{Exit, Failure};
 use crate::local_http::{self, HttpAddress};
 use crate::output::Output;
+use crate::version::Version;
 use crate::{connect, secrets, units};
 use clap::Args;
 use meshwork_admin::manage::namespaces;
@@ -85,7 +86,8 @@ impl Parts {
 pub(crate) async fn run(args: BundleArgs, output: Output) -> Result<(), Failure> {
     let mut parts = Parts::default();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    parts.add("program.json", Ok::<_, String>(json!({ "version": env!("CARGO_PKG_VERSION"), "created": now })));
+    let program = json!({ "version": env!("CARGO_PKG_VERSION"), "commit": Version::own().commit, "created": now });
+    parts.add("program.json", Ok::<_, String>(program));
     if let Err(failure) = of_mesh(&args.client, &mut parts).await {
         parts.missing.push(format!("the mesh: {}", failure.what));
     }

@@ -1,7 +1,7 @@
 //! `meshwork upgrade`: shows each member's version, and finalizes an upgrade, after which no node can be downgraded.
 //!
-//! During a rolling upgrade, an old node that knows no feature flags may answer. So the members are queried in turn
-//! until one reports them.
+//! During a rolling upgrade, an old node that knows few feature flags or none may answer. So the members are queried in
+//! turn until one knows all features of this version.
 
 use crate::args::ClientArgs;
 use crate::commands::status;
@@ -11,15 +11,16 @@ use crate::output::{self, Output};
 use clap::Subcommand;
 use meshwork_admin::manage::upgrade::{Member, Upgrade};
 use meshwork_client::{ClientControl, ControlReply, Mesh};
+use meshwork_core::features::Feature;
 use meshwork_core::wire::control::LayoutChange;
 use std::net::SocketAddr;
 
 /// Shown for a node that announces no version.
-const UNANNOUNCED: &str = "older, or not heard since it started";
+const UNANNOUNCED: &str = "0.1.0, or not heard since it started";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpgradeCommand {
-    /// Show versions, features that are not on yet, and the nodes that must be upgraded first
+    /// Show versions and commits, features that are not on yet, and the nodes that must be upgraded first
     Status(ClientArgs),
     /// Turn on the features that all members support; after that no node can be downgraded
     Finalize {
@@ -63,29 +64,39 @@ async fn finalize(client: &ClientArgs, dry_run: bool, output: Output) -> Result<
     Ok(())
 }
 
-/// Finds a node that reports feature flags; returns its address and its report.
+/// Finds the node that knows the most features; returns its address and its report.
 async fn ask(client: &ClientArgs) -> Result<((Mesh, SocketAddr), Upgrade), Failure> {
     let mesh = connect::connect(client).await?;
     let first = status::status_of(connect::control(&mesh, ClientControl::Status).await?)?;
     let own = first.members.iter().filter(|member| member.node == first.node);
     let others = first.members.iter().filter(|member| member.node != first.node && member.health == "alive");
     let addresses: Vec<SocketAddr> = own.chain(others).map(|member| member.address).collect();
+    let known = |upgrade: &Upgrade| upgrade.features.on.len() + upgrade.features.off.len();
+    let mut newest: Option<(SocketAddr, Upgrade)> = None;
     for address in addresses {
         if let Ok(ControlReply::Status(status)) = mesh.control_at(address, ClientControl::Status).await
             && let Some(upgrade) = Upgrade::of(&status)
+            && newest.as_ref().is_none_or(|(_, newest)| known(newest) < known(&upgrade))
         {
-            return Ok(((mesh, address), upgrade));
+            let knows_all = known(&upgrade) >= Feature::ALL.len();
+            newest = Some((address, upgrade));
+            if knows_all {
+                break;
+            }
         }
     }
-    Err(Failure::new(Exit::Failed, "no node that answers runs a version with `upgrade`")
-        .next("upgrade and restart the nodes one at a time; `meshwork check rollout --wait 5m` says when it is safe to stop the next"))
+    let (address, upgrade) = newest.ok_or_else(|| {
+        Failure::new(Exit::Failed, "no node that answers runs a version with `upgrade`")
+            .next("upgrade and restart the nodes one at a time; `meshwork check rollout --wait 5m` says when it is safe to stop the next")
+    })?;
+    Ok(((mesh, address), upgrade))
 }
 
 fn text_of(upgrade: &Upgrade) -> String {
-    let mut members = output::table(&["node", "version", "health"]);
-    for Member { name, version, health, .. } in &upgrade.members {
+    let mut members = output::table(&["node", "version", "commit", "health"]);
+    for Member { name, version, commit, health, .. } in &upgrade.members {
         let version = if version.is_empty() { UNANNOUNCED } else { version };
-        members.add_row([name, version, health]);
+        members.add_row([name, version, commit.as_deref().unwrap_or("unknown"), health]);
     }
     let mut features = output::table(&["feature", "state", "missing at"]);
     for name in &upgrade.features.on {

@@ -256,7 +256,7 @@ impl NodeFacts<'_> {
                 clock_offset_ms: self.clock_watch.offset(node),
                 incarnation: if mine { incarnation } else { gossiped.unwrap_or_default() },
                 drained: self.is_drained(node),
-                version: self.announced(node).map(|said| said.version.clone()).unwrap_or_default(),
+                version: self.announced(node).map(|said| said.build().version.to_owned()).unwrap_or_default(),
                 clock_wrong_by_ms: self.clock_watch.wrong_by((!mine).then_some(node), now),
             })
         };

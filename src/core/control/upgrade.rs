@@ -43,7 +43,9 @@ impl NodeFacts<'_> {
             let missing = counted.iter().filter(|node| lacks(node, name)).map(|node| self.name_of(*node)).collect();
             FeatureOff { name: name.to_owned(), missing }
         });
-        UpgradeStatus { on: on.iter().map(str::to_owned).collect(), off: off.collect() }
+        let commit_of = |node: NodeId| Some((node.to_string(), self.announced(node)?.build().commit?.to_owned()));
+        let commits = roles.iter().filter_map(|(node, _)| commit_of(node)).collect();
+        UpgradeStatus { on: on.iter().map(str::to_owned).collect(), off: off.collect(), commits }
     }
 }
 

@@ -128,8 +128,7 @@ struct AllSettings<'a> {
 }
 
 impl Namespace {
-    /// Settings that came after the released version and differ from their defaults, including ones that this version
-    /// does not know.
+    /// Settings that came after 0.1.0 and differ from their defaults, including ones that this version does not know.
     fn added(&self) -> ExtraSettings {
         let mut added = self.later.clone();
         for (name, names) in [("readers", &self.readers), ("writers", &self.writers)] {
@@ -284,7 +283,7 @@ impl Serialize for Namespace {
 mod tests {
     use super::*;
 
-    /// A namespace in the released version's form, which refuses unknown settings.
+    /// A namespace in the form of 0.1.0, which refuses unknown settings.
     #[derive(Serialize, Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Before {

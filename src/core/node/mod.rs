@@ -31,7 +31,7 @@ use crate::control::replicated::{Digests, Replicated};
 use crate::control::seeds::Seeds;
 use crate::control::status::NodeFacts;
 use crate::control::vote_state::VoteState;
-use crate::features::{FeatureNames, VERSION};
+use crate::features::{Build, FeatureNames, VERSION};
 use crate::id::{KeyHasher, NodeId};
 use crate::input::{Caller, NodeInput};
 use crate::membership::{Change, Effects, Identity, Membership};
@@ -322,7 +322,7 @@ impl Node {
             zone: self.config.zone.clone(),
             address: self.config.address,
             shards: self.config.shards,
-            version: VERSION.to_owned(),
+            version: Build { version: VERSION, commit: self.config.commit }.announced(),
             features: FeatureNames::own(),
         }
     }

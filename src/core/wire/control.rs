@@ -398,6 +398,9 @@ pub struct UpgradeStatus {
     pub on: Vec<String>,
     /// Features that are off, with the members that do not know them yet.
     pub off: Vec<FeatureOff>,
+    /// The commit of each node that announces one, by node id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub commits: BTreeMap<String, String>,
 }
 
 /// A feature that is off.

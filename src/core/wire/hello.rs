@@ -31,7 +31,7 @@ pub struct NodeHello {
     pub address: SocketAddr,
     /// How many shards it has.
     pub shards: u16,
-    /// Its version; empty if it is too old to announce one.
+    /// Its version and commit (`features::Build`); empty if it is too old to announce one.
     #[serde(default)]
     pub version: String,
     /// The features that it knows.

@@ -34,6 +34,8 @@ fn usage_errors_exit_2_and_help_and_version_exit_0() {
     alone(home, &["--help"]).done();
     let version = alone(home, &["version", "-o", "json"]).done().json();
     assert_eq!(version["version"], env!("CARGO_PKG_VERSION"), "{version}");
+    let commit = version["commit"].as_str().unwrap_or("unknown: built without git");
+    assert!(alone(home, &["version"]).done().out.contains(&format!("(commit {commit})")), "{version}");
     alone(home, &["stauts"]).ended(2).says(&["status"]);
     alone(home, &["bench", "--writes", "101"]).ended(2).says(&["100"]);
     alone(home, &["bench", "--like", "twitter:cluster5"]).ended(2).says(&["cluster52"]);

@@ -38,6 +38,21 @@ fn status_shows_memory_disk_version_and_uptime_of_all_nodes() {
 }
 
 #[test]
+fn upgrade_status_shows_the_version_and_the_commit_of_all_nodes() {
+    let mesh = three();
+    let own = mesh.cli(&["version", "-o", "json"]).done().json();
+    assert_eq!(own["commit"].as_str().unwrap_or_default(), env!("BUILD_COMMIT"));
+    let status = mesh.cli(&["upgrade", "status", "-o", "json"]).done().json();
+    let text = mesh.cli(&["upgrade", "status"]).done().out;
+    for name in ["node-0", "node-1", "node-2"] {
+        let node = named(&status["members"], name);
+        assert_eq!((&node["version"], &node["commit"]), (&own["version"], &own["commit"]), "{status}");
+        let row = [name, env!("CARGO_PKG_VERSION"), own["commit"].as_str().unwrap_or("unknown"), "alive"];
+        assert!(text.lines().any(|line| line.split_whitespace().eq(row)), "{text}");
+    }
+}
+
+#[test]
 fn settings_of_a_namespace_change_while_the_mesh_serves() {
     let mesh = three();
     mesh.admin(&["namespace", "create", "changing"]).done();

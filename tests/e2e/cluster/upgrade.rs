@@ -1,16 +1,16 @@
-//! Two versions in one mesh: today's build and the released one, during a rolling upgrade, a rollback and `finalize`.
+//! Two versions in one mesh: today's build and a released one, during a rolling upgrade, a rollback and `finalize`.
 //! Rust and Redis clients write and read all the time, and check what they get. Clients of older versions are served.
 //!
 //! `bash .ci/run upgrades` builds the older versions from the history and runs the ignored tests, which take minutes.
-//! It names the released binary in MESHWORK_OLD_RELEASE and the first release in MESHWORK_FIRST_RELEASE.
 //!
-//! `tests/data/format-1.tar.gz` is a small `data_dir` that the first release wrote, with the CA of its mesh.
+//! `tests/data/format-1.tar.gz` is a small `data_dir` that 0.1.0 wrote, with the CA of its mesh.
 
 use crate::support::{
     command::{alone, finish},
     mesh::{Mesh, Plan, tcp_port, udp_block},
     process::{BINARY, Process, binary, clean},
     redis_history::{Disruption, Endpoint, History, NAMESPACES, Workload},
+    releases::{Release, V0_1_0, V0_1_1, V0_1_2, with_binary},
     resp::{Client, is_late},
     wait::{LIMIT, run, wait_for, wait_until},
 };
@@ -19,9 +19,7 @@ use meshwork_core::features::Feature;
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    io::Write,
-    path::{Path, PathBuf},
-    process::Command,
+    path::Path,
     rc::Rc,
     sync::{
         Arc, Mutex,
@@ -41,17 +39,6 @@ const KEYS: usize = 25;
 const BEAT: Duration = Duration::from_millis(10);
 /// Calls of a mixed mesh that may fail beyond the share that fails when the old version is restarted alone: one in …
 const MARGIN: u64 = 50;
-
-/// The binary that this variable names. Without one the test is skipped.
-fn older_binary(variable: &str) -> Option<PathBuf> {
-    let named = std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_file());
-    if named.is_none() {
-        // Passing tests hide the output of `eprintln!`.
-        let words = format!("SKIPPED: upgrade: {variable} names no binary: run `bash .ci/run upgrades`");
-        writeln!(std::io::stderr(), "{words}").expect("stderr is open");
-    }
-    named
-}
 
 /// Calls so far, and the errors.
 #[derive(Clone, Debug, Default)]
@@ -167,13 +154,6 @@ fn client(mesh: &Mesh) -> meshwork_client::Builder {
     builder.tls(Tls::files(&cert_files.ca, &cert_files.cert, &cert_files.key))
 }
 
-/// The same command with the binary of another version.
-fn with_binary(command: &Command, version: &Path, home: &Path) -> Command {
-    let mut changed = clean(version, home);
-    changed.args(command.get_args()).envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    changed
-}
-
 /// Starts a node as this version, on the disk that it has.
 fn launch(mesh: &mut Mesh, number: usize, version: &Path, redis: &Endpoint) {
     let mut command = with_binary(&mesh.serve(number), version, mesh.home());
@@ -189,26 +169,50 @@ fn wait_until_in_sync(mesh: &Mesh) {
     });
 }
 
-/// Stops each node in turn and starts it as `version`.
-fn roll(mesh: &mut Mesh, order: [usize; 3], version: &Path, endpoints: &[Endpoint], redis: &mut Workload) {
+/// A binary, and the version that `upgrade status` must show for it.
+#[derive(Clone, Copy)]
+struct Program<'a> {
+    binary: &'a Path,
+    version: &'static str,
+}
+
+/// Waits until `upgrade status` shows what the node `number` runs, whichever node it asks first.
+fn wait_until_shown(mesh: &Mesh, number: usize, program: Program) {
+    let commit = if program.binary == Path::new(BINARY) { env!("BUILD_COMMIT") } else { "" };
+    for asked in 0..3 {
+        wait_for(LIMIT, &format!("node-{asked} to show {} at node-{number}", program.version), || {
+            let status = mesh.cli_at(asked, &["upgrade", "status", "-o", "json"]).done().json();
+            let is_shown = status["members"].as_array().into_iter().flatten().any(|member| {
+                member["name"] == mesh.nodes[number].name
+                    && member["version"] == program.version
+                    && member["commit"].as_str().unwrap_or_default() == commit
+            });
+            if is_shown { Ok(()) } else { Err(status.to_string()) }
+        });
+    }
+}
+
+/// Stops each node in turn and starts it as `program`.
+fn roll(mesh: &mut Mesh, order: [usize; 3], program: Program, endpoints: &[Endpoint], redis: &mut Workload) {
     wait_until_in_sync(mesh);
     for number in order {
         let (mut process, stopped) = (mesh.nodes[number].process.take().expect("it runs"), Instant::now());
         process.signal(libc::SIGTERM);
         process.wait(LIMIT);
-        launch(mesh, number, version, &endpoints[number]);
+        launch(mesh, number, program.binary, &endpoints[number]);
         endpoints[number].wait_until_serving();
         redis.note_downtime(number, stopped);
         wait_until_in_sync(mesh);
         mesh.settle();
-        if version == Path::new(BINARY) {
+        wait_until_shown(mesh, number, program);
+        if program.binary == Path::new(BINARY) {
             check_transactions(&endpoints[number]);
         }
         redis.advance(5);
     }
 }
 
-/// Scripts, `WATCH` and moves work at a new node. While an old node is a member, they run in direct mode.
+/// Scripts, `WATCH` and moves work at a new node. While a node of 0.1.1 is a member, they run in direct mode.
 fn check_transactions(endpoint: &Endpoint) {
     const LOCK: &str = "EVAL `if redis.call('EXISTS', KEYS[1]) == 1 then return 0 end \
         redis.call('SET', KEYS[1], ARGV[1]) return redis.call('RPUSH', 'tx:from', ARGV[1], 'b', 'c')` 1 tx:lock a";
@@ -290,25 +294,28 @@ fn check_cold(mesh: &Mesh, when: &str) {
 
 /// Upgrades a mesh in this order, rolls it back, upgrades it again and finalizes. A rolling restart of the old version
 /// alone shows how many calls may fail.
-fn upgrade(old: &Path, order: [usize; 3]) {
-    let new = Path::new(BINARY);
+fn upgrade(release: Release, order: [usize; 3]) {
+    let Some(binary) = release.binary("upgrade") else { return };
+    let old = Program { binary: &binary, version: release.version };
+    let new = Program { binary: Path::new(BINARY), version: env!("CARGO_PKG_VERSION") };
     let tables = format!("{TABLES}{NAMESPACES}ack = \"log\"\n").leak();
     let mut mesh = Mesh::planned(Plan { kept: true, tables, ..Plan::default() });
     let endpoints = [(); 3].map(|()| Endpoint { port: tcp_port(), space: None });
     for (number, endpoint) in endpoints.iter().enumerate() {
-        launch(&mut mesh, number, old, endpoint);
+        launch(&mut mesh, number, old.binary, endpoint);
     }
     mesh.settle();
-    // Typed values are a feature of the released version.
     wait_until("the released features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     endpoints.iter().for_each(Endpoint::wait_until_serving);
     wait_until("the namespace of the configuration", || mesh.cli(&["set", "-n", "log", "probe", "1"]).code() == 0);
     let released_features = features_on(&mesh, 0);
     write_cold(&mesh);
     let load = Load::start(&mesh);
+    // 0.1.1 fails some commands at a graceful stop, as it does at a fault.
+    let disruption = if release == V0_1_1 { Disruption::Fault } else { Disruption::Planned };
     let mut histories: Vec<History> = Vec::new();
     // Restarts all nodes as a version, or finalizes. Returns the failed calls in a thousand of Rust and Redis clients.
-    let mut step = |version: Option<&Path>, what: &str| {
+    let mut step = |version: Option<Program>, what: &str| {
         let (before, mut redis) = (load.tally(), Workload::start(what, &endpoints));
         if let Some(version) = version {
             roll(&mut mesh, order, version, &endpoints, &mut redis);
@@ -323,8 +330,7 @@ fn upgrade(old: &Path, order: [usize; 3]) {
         println!("{what}: {failed} of {commands} Redis commands failed at nodes that were up");
         histories.push(history);
         wait_until_in_sync(&mesh);
-        // The released version fails some commands at a graceful stop, as it does at a fault.
-        histories.iter().for_each(|history| history.verify(&endpoints, Disruption::Fault));
+        histories.iter().for_each(|history| history.verify(&endpoints, disruption));
         check_cold(&mesh, what);
         [load.failed_since(&before, what), failed * 1000 / commands]
     };
@@ -341,21 +347,24 @@ fn upgrade(old: &Path, order: [usize; 3]) {
 #[test]
 #[ignore = "runs for minutes and needs the released binary: bash .ci/run upgrades"]
 fn a_mesh_is_upgraded_rolled_back_and_finalized_without_losing_a_write() {
-    if let Some(old) = older_binary("MESHWORK_OLD_RELEASE") {
-        upgrade(&old, [0, 1, 2]);
-    }
+    upgrade(V0_1_2, [0, 1, 2]);
 }
 
 #[test]
 #[ignore = "runs for minutes and needs the released binary: bash .ci/run upgrades"]
 fn the_order_of_the_nodes_does_not_matter() {
-    if let Some(old) = older_binary("MESHWORK_OLD_RELEASE") {
-        upgrade(&old, [2, 1, 0]);
-    }
+    upgrade(V0_1_2, [2, 1, 0]);
+}
+
+#[test]
+#[ignore = "runs for minutes and needs the binary of 0.1.1: bash .ci/run upgrades"]
+fn a_mesh_without_transactions_is_upgraded_through_direct_mode() {
+    upgrade(V0_1_1, [0, 1, 2]);
 }
 
 /// The command line of an older version uses its own client library against today's nodes, with all features on.
-fn serves_the_client_of(version: &Path) {
+fn serves_the_client_of(release: Release) {
+    let Some(version) = &release.binary("upgrade") else { return };
     let mut mesh = Mesh::start(Plan::default());
     finalize(&mesh);
     let old = |mesh: &Mesh, line: &str| {
@@ -381,19 +390,9 @@ fn serves_the_client_of(version: &Path) {
 }
 
 #[test]
-#[ignore = "needs the released binary: bash .ci/run upgrades"]
-fn the_client_of_the_released_version_is_served() {
-    if let Some(old) = older_binary("MESHWORK_OLD_RELEASE") {
-        serves_the_client_of(&old);
-    }
-}
-
-#[test]
-#[ignore = "needs the binary of the first release: bash .ci/run upgrades"]
-fn the_client_of_the_first_release_is_served() {
-    if let Some(first) = older_binary("MESHWORK_FIRST_RELEASE") {
-        serves_the_client_of(&first);
-    }
+#[ignore = "needs the released binaries: bash .ci/run upgrades"]
+fn the_clients_of_all_released_versions_are_served() {
+    [V0_1_0, V0_1_1, V0_1_2].into_iter().for_each(serves_the_client_of);
 }
 
 /// The data that the first release left in `data_dir`.

@@ -3,7 +3,7 @@
 //! - `wait`: polling with a timeout, the only way to wait here.
 //! - `process`, `command`: a running binary, and a finished run of the command line.
 //! - `mesh`: ports, certificates, configurations and nodes of one mesh. `forged`: invalid certificates.
-//! - `regions`: links between meshes.
+//! - `regions`: links between meshes. `releases`: the binaries of released versions.
 //! - `raw`, `resp`, `http`, `browser`: clients for QUIC, the Redis protocol, the admin address and the console.
 //! - `relay`, `netns`: network faults in user space and in kernel network namespaces.
 //! - `traffic`, `history`, `promises`: native requests under faults, their history, and assertions on it.
@@ -24,6 +24,7 @@ pub(crate) mod raw;
 pub(crate) mod redis_history;
 pub(crate) mod regions;
 pub(crate) mod relay;
+pub(crate) mod releases;
 pub(crate) mod resp;
 pub(crate) mod traffic;
 pub(crate) mod wait;
