@@ -2,7 +2,8 @@
 //! request.
 //!
 //! - Fallback nodes count among the acknowledgements. A strict write counts no fallback node and no syncing owner.
-//! - A successful write has W acknowledgements, unless it is `superseded`, or `degraded` because the mesh is too small.
+//! - A successful write has W acknowledgements, unless it is `superseded`, or `degraded` because the mesh is too small
+//!   (guarantees: "small layout").
 //! - A reply backed by fewer than R or W owners is flagged `sloppy`, or `stale` for a read.
 //!
 //! `votes` checks that the acknowledgements really arrived at the coordinator.

@@ -43,7 +43,8 @@ impl Bounds {
         }
         // A shard sets some memory aside from the start, which the first hints use.
         let aside = (self.memory / SET_ASIDE_SHARE).div_ceil(RESERVE_STEP) * RESERVE_STEP;
-        // A shard with restored data was not empty when it was first observed.
+        // A shard with restored data was not empty when it was first observed (known issues: "The faults and
+        // invariants").
         let began_empty = stats.restored == 0;
         if began_empty && stats.memory_bytes + aside < empty + stats.hint_bytes {
             return Some(format!(

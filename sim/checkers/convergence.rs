@@ -1,14 +1,15 @@
 //! L1 `converges` and L2 `quiesces`: compares the replicas of a tree at its live owners, before and after the final
 //! reads.
 //!
-//! - All live owners that hold an entry hold the same version, unless it is too new or too close to expiry for a
-//!   repair.
+//! - All live owners that hold an entry hold the same version, unless it is too new or too close to expiry for a repair
+//!   (known issues: "The faults and invariants").
 //! - In a namespace without eviction, all owners hold the entry.
 //! - A ghost with a lower version than the other owners' entry counts as an outdated replica, unless the watermark of
 //!   its owner covers that entry. Reads get the watermark then.
 //! - Once the owners agree, the live shards send no more repairs.
 //!
-//! Not judged: an owner that rejected writes for lack of memory, and clocks beyond their bounds.
+//! Not judged: an owner that rejected writes for lack of memory, and clocks beyond their bounds (guarantees: "full
+//! owner"; guarantees: "wrong clocks").
 
 use meshwork_core::{
     anti_entropy::KeyVersion,

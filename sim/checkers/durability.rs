@@ -4,10 +4,12 @@
 //!   rejected. No fault suspends this.
 //! - `check_last_writer` (S2): a write that begins after another was acknowledged has the larger version, whatever the
 //!   clocks show. This needs W > N/2, so that their owners overlap. Sloppy writes are judged only without fallback
-//!   nodes and memory loss. Superseded and flushed writes are left out.
+//!   nodes and memory loss (guarantees: "sloppy quorum"). Superseded and flushed writes are left out (guarantees:
+//!   "flush").
 //! - `check_survival` (S4): S1 with fewer exemptions. With `ack = log` a process crash loses nothing, and with `fsync`
 //!   a power loss does not either. A cloned identity is exempt, and so is the simultaneous loss of as many disks as
-//!   acknowledged the write. A disk is lost if it is wiped, rolled back or damaged, or for `log` loses power.
+//!   acknowledged the write (guarantees: "copied node"; guarantees: "lost copies"). A disk is lost if it is wiped,
+//!   rolled back or damaged, or for `log` loses power.
 
 use super::flush_exemptions::FlushExemptions;
 use super::loss_exemptions::LossExemptions;

@@ -1,8 +1,8 @@
 //! S18 `expiry-honest`: no entry is served after its `expires_at`, or expires before it, by more than the clock bound.
 //!
 //! The expiry of a value is its version's time plus the requested TTL, and replicas never restart it. The comparison
-//! with true time applies only while all wall clocks are within the bound. The sum is always checked, unless a touch
-//! may have changed the expiry.
+//! with true time applies only while all wall clocks are within the bound (guarantees: "wrong clocks"). The sum is
+//! always checked, unless a touch may have changed the expiry.
 
 use super::{Finding, Invariant, Verdict};
 use crate::record::history::{History, Op};

@@ -1,10 +1,11 @@
-//! Exempts acknowledged writes from S1, S2, S4 and S14 if their namespace was flushed.
+//! Exempts acknowledged writes from S1, S2, S4 and S14 if their namespace was flushed (guarantees: "flush").
 //!
 //! Data at or below the flush timestamp may be gone as soon as the flush is requested, on any node. Data above it must
 //! stay, even if its coordinator did not know of the flush. S16 checks that flushed data is gone in the end.
 //!
 //! The deletion of a namespace has a timestamp too. A node that missed the deletion writes higher versions, but other
-//! nodes neither transfer, compare nor serve them. Once the namespace is created again, all earlier writes are exempt.
+//! nodes neither transfer, compare nor serve them. Once the namespace is created again, all earlier writes are exempt
+//! (guarantees: "deleted namespace").
 
 use crate::record::history::{Event, History, Op};
 use meshwork_core::value::Hlc;

@@ -1,9 +1,9 @@
 //! S25 `hint-kept`: a node keeps a replayed hint until the target confirms that it holds the entry or a newer one.
 //!
 //! The holder is checked after the two events that could make it drop the hint: sending it, and a rejection by the
-//! target. A hint also ends by age, by a new layout and by the expiry of its entry. So the checker ignores replies
-//! after a new view or after the hint's timeout. It also ignores replies to a hint that expires within twice that
-//! timeout.
+//! target. A hint also ends by age, by a new layout and by the expiry of its entry (guarantees: "dropped hint"). So the
+//! checker ignores replies after a new view or after the hint's timeout. It also ignores replies to a hint that expires
+//! within twice that timeout.
 
 use crate::scenario::Site;
 use crate::time::{MS, Time};

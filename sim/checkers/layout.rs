@@ -158,7 +158,7 @@ fn blame(at: Time, what: String) -> Finding {
 /// Judges a layout transition after healing, by the views of live nodes. With all members up it must be complete. With
 /// only removed members down it must at least have begun to move data.
 pub fn completion(at: Time, views: &[Arc<View>], is_removed: impl Fn(NodeId) -> bool) -> Option<Finding> {
-    // Nodes ignore a node with a wrong clock: its partitions cannot be moved.
+    // Nodes ignore a node with a wrong clock: its partitions cannot be moved (guarantees: "wrong clocks").
     if views.iter().any(|view| view.fence.is_some()) {
         return None;
     }
@@ -183,7 +183,8 @@ pub fn agreement(at: Time, statuses: &[NodeStatus]) -> Option<Finding> {
     for status in statuses {
         let missing = live.iter().find(|node| {
             // Routing treats a suspect as up. A node stays suspect without end if the process that suspected it died:
-            // no node confirms the suspicion, and the suspect never hears of it, so it never refutes it.
+            // no node confirms the suspicion, and the suspect never hears of it, so it never refutes it (known issues:
+            // "`meshwork status` shows a live node as suspect").
             let seen = |member: &MemberStatus| {
                 member.node == **node && (member.health == "alive" || member.health == "suspect")
             };

@@ -1,4 +1,4 @@
-//! Exempts acknowledged writes from S1, S2 and S14 if too many nodes lost their memory.
+//! Exempts acknowledged writes from S1, S2 and S14 if too many nodes lost their memory (guarantees: "lost copies").
 //!
 //! A node that lost its memory is Ready again after it resyncs with enough owners. So a write is lost only if as many
 //! machines as acknowledged it were without their data at the same time. The history records when a process started,
@@ -6,10 +6,10 @@
 //!
 //! A cloned identity counts as one lost memory, because the process that stops may have acknowledged the write. The
 //! other process also answers without a resync. So the write is exempt if the two quorums share only one owner (R = 1,
-//! W = N).
+//! W = N) (guarantees: "copied node").
 //!
 //! A smaller layout has fewer replicas of older writes: three nodes may have acknowledged a write that two hold
-//! afterwards.
+//! afterwards (guarantees: "small layout").
 
 use crate::record::history::{Event, History, Op};
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@
 //!
 //! For `votes`, it tracks each request at its coordinator from arrival to reply, with one response per node. A reply
 //! may claim only those responses and the coordinator's own replica. Ambiguous cases are not judged, such as a timer
-//! that wakes two requests for one key.
+//! that wakes two requests for one key (known issues: "The faults and invariants").
 
 use super::bounds::Bounds;
 use super::flushes::Flushes;
@@ -199,7 +199,7 @@ impl Observer {
         self.replicas.on_death(process);
     }
 
-    /// A process was paused: its deadlines during the pause are not judged.
+    /// A process was paused: its deadlines during the pause are not judged (guarantees: "stalled machine").
     pub fn on_pause(&mut self, process: u32) {
         for (_, observed) in self.observed.iter_mut().filter(|(site, _)| site.process == process) {
             for tracked in observed.requests.values_mut() {

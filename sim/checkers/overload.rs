@@ -5,12 +5,12 @@
 //! in which it was sent.
 //!
 //! A burst may fill the memory of a node that cannot evict, which affects other namespaces too. So rejections for lack
-//! of memory do not count, nor do writes that failed because a replica was full.
+//! of memory do not count, nor do writes that failed because a replica was full (guarantees: "full owner").
 
 use super::{Finding, Invariant, Verdict};
 use crate::record::history::{End, Event, History, Op};
 
-/// A phase with fewer requests is not judged.
+/// With fewer requests in a phase the verdict is unknown.
 const REQUESTS_LEAST: u64 = 20;
 
 /// The requests of one phase.

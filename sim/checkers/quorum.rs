@@ -2,11 +2,12 @@
 //!
 //! For each read, the floor is the newest version that a strict write was acknowledged with before the read began. The
 //! version read must be at least the floor. An absent key is legal only if a delete, an expiry or an eviction may
-//! explain it. This also covers part of S14, because an acknowledged delete raises the floor.
+//! explain it (guarantees: "read your quorum"). This also covers part of S14, because an acknowledged delete raises the
+//! floor.
 //!
 //! Only Ready owners cast strict votes, and a node that lost its memory resyncs first. So a write is exempt only if as
-//! many machines as acknowledged it lost their memory at the same time. Flushed writes, and writes before a second
-//! bootstrap, are exempt too.
+//! many machines as acknowledged it lost their memory at the same time (guarantees: "lost copies"). Flushed writes, and
+//! writes before a second bootstrap, are exempt too (guarantees: "flush"; guarantees: "new mesh").
 
 use super::flush_exemptions::FlushExemptions;
 use super::loss_exemptions::LossExemptions;
@@ -29,7 +30,8 @@ pub fn check(history: &History) -> Verdict {
     judge(history, Invariant::S1, |_| Some(&losses))
 }
 
-/// Judges every strict read of the namespaces that have `losses`: what excuses a write that is gone there.
+/// Judges every strict read of the namespaces that have `losses`, which excuse a write that is gone (guarantees: "lost
+/// copies").
 pub(super) fn judge<'l>(
     history: &History,
     invariant: Invariant,

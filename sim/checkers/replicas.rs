@@ -153,7 +153,7 @@ impl Replicas {
     }
 
     /// A process dropped partitions that a new layout assigns elsewhere, or a value that its disk has damaged. Its
-    /// copies are not known any more.
+    /// copies are not known any more (guarantees: "lost copies"; known issues: "The faults and invariants").
     pub fn on_dropped(&mut self, process: u32) {
         self.kept.retain(|(of, _), _| *of != process);
     }
@@ -381,7 +381,7 @@ impl Replicas {
         }
         let (last_actor, last) = self.stamps.entry((node, site.shard)).or_insert((actor, Hlc(0)));
         // A wrong clock made a stamp that still lies in the future. Peers would refuse a version above it, so a
-        // restarted node stays below it (`README.md`, "Open findings").
+        // restarted node stays below it (known issues: "Versions go backwards across a restart").
         let is_in_future = !self.assumptions.clocks && last.wall().0 > EPOCH_MS + at / MS;
         if *last_actor != actor && version.hlc <= *last && !is_in_future {
             let what = format!("{node} stamps {version} after a restart; before it, its clock was at {:x}", last.0);
@@ -466,7 +466,8 @@ impl Replicas {
             );
             return Some((Invariant::S15, what));
         }
-        // Even when collected or dropped, a delete outlives all older versions that it buried.
+        // Even when collected or dropped, a delete outlives all older versions that it buried. Two faults are exempt
+        // (guarantees: "wrong clocks"; guarantees: "copied node").
         if version < kept.deleted && self.assumptions.clocks && self.assumptions.identities {
             let what = format!(
                 "{site:?} took version {version} at {} ms and had taken the delete {}",
@@ -523,7 +524,7 @@ impl Replicas {
             && self.collected.contains(&site);
         let is_early = self.collected_early.get(&incoming.key).is_some_and(|below| kept.version.hlc < *below);
         let over = over || collected || is_early;
-        // A wall that jumped may have expired entries early; they are not judged then.
+        // A wall that jumped may have expired entries early; they are not judged then (guarantees: "wrong clocks").
         if has < kept.version && !over && self.assumptions.clocks {
             let what = format!(
                 "{site:?} took version {} of {:?}/{:?}{}, owed until {}, and at {} has {has} and remembers nothing",

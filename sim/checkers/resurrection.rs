@@ -3,7 +3,8 @@
 //!
 //! S1 compares each read with the newest write. This checker also applies where S1 is silent, such as after evictions.
 //! It catches late hints, repairs and old disks that arrive after the key was read as absent. Sloppy deletes count if
-//! only owners voted and no node loses memory. A flushed delete is exempt, because S16 covers flushed data.
+//! only owners voted and no node loses memory (guarantees: "sloppy quorum"; guarantees: "lost copies"). A flushed
+//! delete is exempt, because S16 covers flushed data (guarantees: "flush").
 
 use super::flush_exemptions::FlushExemptions;
 use super::loss_exemptions::LossExemptions;

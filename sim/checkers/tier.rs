@@ -2,11 +2,11 @@
 //!
 //! - S31: a healthy tier with room loses no entry, also in a range transfer or a restart. Strict reads are then judged
 //!   as if no namespace evicted, and no replica may hold a ghost. This applies if no tier of the run lost a record,
-//!   wrapped, skipped a demotion or let a request time out.
+//!   wrapped, skipped a demotion or let a request time out (guarantees: "slow or full tier").
 //! - S32: a shard appends no more than its write budget and its write buffer allow. It does not append a loaded record
 //!   again while that is in the ring's newer half. It does not load a value again that is still in memory.
 //! - S14: the stubs of an earlier process count only in answer to a peer. Histories cannot show that, because they
-//!   excuse a key whose owners all lost their memory.
+//!   excuse a key whose owners all lost their memory (guarantees: "lost copies").
 
 use super::loss_exemptions::LossExemptions;
 use super::{Invariant, Verdict, quorum};

@@ -6,8 +6,9 @@
 //! - If all owners held a key's tombstone before the idle period, none holds that version or an older one as a value.
 //!
 //! The caller ensures that all owners are live and Ready under one layout, with correct clocks. A tree is not judged if
-//! an owner rejected writes for lack of memory. After a lost `Commit`, a repair may restore a tombstone. Its owners
-//! then count it as new, so it is not judged either.
+//! an owner rejected writes for lack of memory (guarantees: "full owner"; guarantees: "wrong clocks"). After a lost
+//! `Commit`, a repair may restore a tombstone. Its owners then count it as new, so it is not judged either (known
+//! issues: "The faults and invariants").
 
 use super::{Finding, Invariant, Verdict, convergence::OwnerCopy};
 use crate::scenario::tombstone_gc::MARGIN;

@@ -4,10 +4,11 @@
 //! if no fault is active, no node lost memory, and enough owners (strict) or members (sloppy) are up. Such a write must
 //! not be rejected for lack of nodes.
 //!
-//! Seconds after a node's death, a request may still be forwarded to it. In the phase `write` all nodes know the dead
-//! ones, so a write must not end as unavailable with an unknown outcome either. The exception is a replica that is out
-//! of memory, which the coordinator reports in the same way. Other unknown outcomes, and the rejections in
-//! `OTHER_REASONS`, are no violation.
+//! Seconds after a node's death, a request may still be forwarded to it (guarantees: "first seconds of a fault"). In
+//! the phase `write` all nodes know the dead ones, so a write must not end as unavailable with an unknown outcome
+//! either. The exception is a replica that is out of memory, which the coordinator reports in the same way (guarantees:
+//! "full owner"). Other unknown outcomes, and the rejections in `OTHER_REASONS`, are no violation (known issues: "A
+//! command answers `-UNKNOWN`"; guarantees: "overload").
 
 use super::{Finding, Invariant, Verdict};
 use crate::record::history::{End, Event, History};

@@ -9,13 +9,16 @@ use std::collections::BTreeSet;
 /// The assumptions that checkers may make about a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Assumptions {
-    /// The mesh time is within the skew bound of true time, so TTLs and clocks are judged against true time.
+    /// The mesh time is within the skew bound of true time, so TTLs and clocks are judged against true time
+    /// (guarantees: "wrong clocks").
     pub clocks: bool,
-    /// No node loses memory: sloppy writes without fallback nodes are judged like strict ones.
+    /// No node loses memory: sloppy writes without fallback nodes are judged like strict ones (guarantees: "sloppy
+    /// quorum").
     pub memories: bool,
-    /// No node identity runs in two processes at once.
+    /// No node identity runs in two processes at once (guarantees: "copied node").
     pub identities: bool,
-    /// A restarted node creates higher versions than it did before (docs/design/known-issues.md).
+    /// A restarted node creates higher versions than it did before (known issues: "Versions go backwards across a
+    /// restart").
     pub rising: bool,
 }
 

@@ -165,7 +165,8 @@ impl Plan {
         }
         tier::extend(seed, &config, &mut faults, &mut ops);
         late_hints::append(seed, &mut config, &mut faults, &mut ops);
-        // Known issue: a disk image from a few minutes ago resurrects data whose tombstones were collected early.
+        // A recent disk image resurrects data whose tombstones were collected early (known issues: "A recent
+        // snapshot").
         config.collects_early &= !faults.iter().any(|fault| matches!(fault.kind, nemesis::FaultKind::CrashOld { .. }));
         config.silence_ms = tombstone_gc::draw(seed, &config);
         config.edits = mutations::draw(seed, &config, &faults);

@@ -79,7 +79,8 @@ pub(crate) fn configure(seed: u64, mix: Option<Mix>, config: &mut Config) {
             space.ack = stream.pick(&[Ack::Mem, Ack::Log, Ack::Log, Ack::Fsync]);
         }
     }
-    // Such a namespace never demotes. It would fill the memory, and most checkers excuse a full node.
+    // Such a namespace never demotes. It would fill the memory, and most checkers excuse a full node (guarantees: "full
+    // owner").
     for space in config.spaces.iter_mut().filter(|space| !space.ack.is_durable()) {
         space.eviction |= stream.chance(800);
     }

@@ -5,7 +5,8 @@
 //! unaffected.
 //!
 //! At the end every key is read at every machine. The check applies only if no node lost its memory and all machines
-//! were healed. A flush, an eviction or a second bootstrap also suspends it.
+//! were healed. A flush, an eviction or a second bootstrap also suspends it (guarantees: "lost copies"; guarantees:
+//! "flush"; guarantees: "new mesh").
 
 use crate::checkers::Invariant;
 use crate::record::history::Event as Recorded;

@@ -454,7 +454,8 @@ impl Cluster<'_> {
     /// L2: hints for members that are up again drain, even if those members flapped.
     fn hints_drain(&mut self) {
         let assumptions = Assumptions::of(&self.plan.config, &self.plan.faults);
-        // Nodes that disagree about the time, or about an identity, refuse each other's messages.
+        // Nodes that disagree about the time, or about an identity, refuse each other's messages (guarantees: "wrong
+        // clocks"; guarantees: "copied node").
         if !clocks_agree(&self.plan.config, &self.plan.faults) || !assumptions.identities {
             return;
         }

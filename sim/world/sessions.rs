@@ -202,7 +202,8 @@ impl Cluster<'_> {
                 session.is_judged =
                     matches!(MutationResult::decode(value), Some(MutationResult::Names { changed: 1, .. }));
             }
-            // No owner can know of a write that only fallbacks hold.
+            // No owner can know of a write that only fallbacks hold (guarantees: "The delete or overwrite reached only
+            // fallbacks").
             (1, _) => session.is_judged = reply.worth.acks > reply.worth.fallbacks,
             _ => {}
         }

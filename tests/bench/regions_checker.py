@@ -12,11 +12,13 @@ from typing import Any
 
 SITES = ("eu", "us", "ap", "ap-rebuilt")
 UNLINKED, EVICTING = "default", "cache"
-# Writes that are fewer seconds apart may get their versions in either order.
+# Writes that are fewer seconds apart may get their versions in either order (guarantees: "wrong clocks").
 CLOCK_SLACK = 0.05
-# A read can show a write that has reached only one owner so far. The region must keep showing it after these seconds.
+# A read can show a write that has reached only one owner so far (guarantees: "write in progress"). The region must keep
+# showing it after these seconds.
 IMPORT_SLACK = 2.0
-# The most failed commands that a run may excuse. A write that waits for a cut link would fail far more often.
+# The most failed commands that a run may excuse (guarantees: "stopped node"; guarantees: "stalled machine"). A write
+# that waits for a cut link would fail far more often.
 EXCUSED_MAX = 10
 # Each site adds its own power of this base to counters. So a sum tells how many increments of each site it has.
 BASE = 10_000
@@ -42,9 +44,11 @@ class Operation:
     value: Any
     start: float
     end: float
-    # A write with an error may or may not take effect, at any later time.
+    # A write with an error may or may not take effect, at any later time (known issues: "A command answers
+    # `-UNKNOWN`").
     error: str | None = None
-    # The error has a cause that needs no link: a restart in this region, or an overloaded machine.
+    # The error has a cause that needs no link: a restart in this region, or an overloaded machine (guarantees: "stopped
+    # node"; guarantees: "stalled machine").
     is_excused: bool = False
 
     def precedes(self, other: "Operation") -> bool:
@@ -58,7 +62,7 @@ class Operation:
 @dataclass
 class History:
     operations: list[Operation] = field(default_factory=list)
-    # For a destroyed site: the time from which its writes may have been lost with it.
+    # For a destroyed site: the time from which its writes may have been lost with it (guarantees: "lost region").
     unsent_from: dict[str, float] = field(default_factory=dict)
 
     def must_survive(self, write: Operation) -> bool:
@@ -104,6 +108,8 @@ class KeyHistory:
         known += [self.written[one.value] for one in shown if one.value in self.written]
         if read.value is None:
             causes = [one for one in self.removals if one.start < read.end]
+            # An evicting namespace may lack any key (guarantees: "read your quorum"; known issues: "A healthy region
+            # loses cached entries").
             if read.namespace != EVICTING and any(write.kind == "set" for write in known):
                 newest = max(known, key=lambda write: write.start)
                 if all(cause.precedes(newest) for cause in causes):

@@ -16,7 +16,7 @@ pub(super) fn comments(tree: &[Source]) -> Vec<Complaint> {
     let pages: Vec<Page<'_>> = markdown(tree).map(|page| (page.path.as_str(), anchors(&page.text))).collect();
     let mut said = Vec::new();
     for file in rust(tree) {
-        for comment in comments_in(&file.text) {
+        for comment in comments_in(&file.text, "//") {
             let wrong = missing_page(&comment, &pages).or_else(|| absent_source(&comment));
             said.extend(wrong.map(|what| complaint("comments", file, format!("a comment names {what}"))));
         }
@@ -25,11 +25,11 @@ pub(super) fn comments(tree: &[Source]) -> Vec<Complaint> {
 }
 
 /// Comments without their marks, each as one line.
-fn comments_in(text: &str) -> Vec<String> {
+pub(super) fn comments_in(text: &str, mark: &str) -> Vec<String> {
     let mut comments = Vec::new();
     let mut comment = String::new();
     for line in text.lines().chain([""]) {
-        if let Some(words) = line.trim_start().strip_prefix("//") {
+        if let Some(words) = line.trim_start().strip_prefix(mark) {
             comment.push_str(words.trim_start_matches(['/', '!']).trim());
             comment.push(' ');
         } else if !comment.is_empty() {

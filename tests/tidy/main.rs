@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 mod comments;
+mod excuses;
 mod layers;
 mod licences;
 mod public_types;
@@ -105,6 +106,7 @@ const RULES: &[Rule] = &[
     words,
     references::references,
     comments::comments,
+    excuses::excuses,
     allow_reasons,
     unsafe_is_forbidden,
 ];

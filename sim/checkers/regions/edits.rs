@@ -1,7 +1,8 @@
 //! S34 `region-edit-once`: counters and sets that several regions edit.
 //!
 //! - No counter exceeds the increments that may have been applied, and no set has a member that no client added.
-//! - Without eviction, deletes and flushes, every region has every safe increment, addition and removal.
+//! - Without eviction, deletes and flushes, every region has every safe increment, addition and removal (known issues:
+//!   "A counter starts at 0 again"; guarantees: "lost region").
 //! - A counter has at most one run for each process, and one more for each time that a process lost its copy.
 
 use super::{Attempt, Content, KeyHistory, Record};

@@ -23,7 +23,7 @@ pub fn check(
     cut: Range<Time>,
     status: &RegionStatus,
 ) -> Option<Finding> {
-    // A flush makes earlier writes needless.
+    // A flush makes earlier writes needless (guarantees: "flush"; guarantees: "lost region").
     let is_owed = |write: &&Attempt| {
         let is_sent = match write.op.space {
             Space::Local => false,

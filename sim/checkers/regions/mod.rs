@@ -8,7 +8,7 @@
 //! This file has the record of the clients, and the other half of S35: no reply waits for a link.
 //!
 //! Links are asynchronous, so a region that loses all copies of a write may lose it for all regions. Such a write is
-//! not *safe*, and no checker demands it. The regions must agree all the same.
+//! not *safe*, and no checker demands it (guarantees: "lost region"). The regions must agree all the same.
 
 mod edits;
 pub mod lag;
@@ -123,7 +123,7 @@ pub struct Flush {
     pub mark: Hlc,
 }
 
-/// The requests of a run, and the events that may excuse a loss.
+/// The requests of a run, and the events that may excuse a loss (guarantees: "lost region"; guarantees: "flush").
 #[derive(Debug, Default)]
 pub struct Record {
     /// All requests, in the order of sending.
@@ -163,7 +163,8 @@ impl Record {
             && self.deaths_after(region, write.sent).all(survives)
     }
 
-    /// The command waits for all members, and the simulated operator does not. So the nodes that know may all die.
+    /// The command waits for all members, and the simulated operator does not. So the nodes that know may all die
+    /// (guarantees: "lost region").
     fn is_flush_safe(&self, regions: &Regions, flush: &Flush) -> bool {
         let is_durable = regions.meshes[usize::from(flush.region)].durable;
         let has_faults = regions.local_faults(flush.region).next().is_some();
@@ -217,7 +218,8 @@ pub fn judge(record: &Record, plan: &Plan, regions: &Regions) -> Option<Finding>
 /// S35: a mesh without faults of its own answers every request at once, whatever its links do.
 fn check_wait(record: &Record, regions: &Regions, attempt: &Attempt) -> Option<Finding> {
     let region = attempt.op.region;
-    // Writes wait until the clock has passed a flush timestamp.
+    // Writes wait until the clock has passed a flush timestamp (guarantees: "flush"). Faults of the mesh itself may
+    // delay or fail a request (guarantees: "first seconds of a fault"; guarantees: "lost region").
     let is_excused = regions.local_faults(region).next().is_some()
         || record.is_flushed(attempt.op.space)
         || record.destroyed.is_some_and(|(lost, at)| lost == region && attempt.sent + LOCAL_REPLY_MAX >= at);

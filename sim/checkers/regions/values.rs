@@ -7,7 +7,8 @@
 //! - A namespace that sends no values returns only the values of its own region.
 //!
 //! An expired write leaves only its backlog item. If that is lost, or has not crossed yet, an older write of another
-//! region may stay. The two were concurrent, or the newer one would have kept a tombstone.
+//! region may stay (known issues: "A key has another region's older value"). The two were concurrent, or the newer one
+//! would have kept a tombstone.
 
 use super::{Attempt, Content, KeyHistory, Record, Shown};
 use crate::checkers::Invariant;
@@ -59,7 +60,8 @@ pub(super) fn check(
             return Some(broken);
         }
     }
-    // After an overflow, a region drops the entries that the other one may have deleted.
+    // After an overflow, a region drops the entries that the other one may have deleted (known issues: "A healthy
+    // region loses cached entries").
     let keeps_all = space == Space::Store || plan.config.memory >= AMPLE_MEMORY && regions.backlog_max.is_none();
     match space {
         Space::Local | Space::Pages => None,

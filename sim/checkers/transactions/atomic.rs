@@ -15,7 +15,8 @@ pub(super) fn applied(round: &Round) -> Vec<Option<bool>> {
     round.numbered().map(decide).collect()
 }
 
-/// The final ids of a key that keeps the id of every applied writer. Of two concurrent strings only the newer stays.
+/// The final ids of a key that keeps the id of every applied writer. Of two concurrent strings only the newer stays
+/// (guarantees: "transaction under a fault").
 fn permanent_ids(round: &Round, key: usize) -> Option<&[OperationId]> {
     let rules = &round.keys[key];
     let joins = matches!(rules.kind, KeyKind::Set | KeyKind::List);

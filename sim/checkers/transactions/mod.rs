@@ -130,7 +130,7 @@ impl Operation {
         Self { class, began, ended: Time::MAX, outcome, reads: Vec::new(), writes: Vec::new(), version: None }
     }
 
-    /// Whether this plain request lasted long enough to pass a lock.
+    /// Whether this plain request lasted long enough to pass a lock (guarantees: "passed lock").
     fn may_have_passed(&self) -> bool {
         self.ended - self.began >= MAY_PASS_AFTER
     }
@@ -151,7 +151,8 @@ pub struct Round {
     pub keys: Vec<KeyRules>,
     /// Its operations.
     pub operations: Vec<Operation>,
-    /// Whether a fault may have happened. Edits and plain requests may then miss a transaction.
+    /// Whether a fault may have happened. Edits and plain requests may then miss a transaction (guarantees:
+    /// "transaction under a fault").
     pub has_faults: bool,
 }
 

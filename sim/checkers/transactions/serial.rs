@@ -23,7 +23,8 @@ struct Graph<'r> {
 pub(super) fn check(round: &Round, applied: &[Option<bool>]) -> Option<String> {
     let is_member = |(id, op): (OperationId, &Operation)| {
         let is_ordered = match op.class {
-            // A single effect with an unknown outcome has no log. It may join later, like an edit.
+            // A single effect with an unknown outcome has no log. It may join later, like an edit (guarantees:
+            // "transaction under a fault").
             Class::Transaction => op.outcome == Outcome::Done || op.writes.len() > 1,
             Class::Edit | Class::PlainWrite => !round.has_faults,
             Class::PlainRead => false,
@@ -119,7 +120,7 @@ impl<'r> Graph<'r> {
     }
 
     /// Whether a write outside the order may have replaced the value. Transactions may miss a plain write that passed a
-    /// lock. Without R + W > N they may miss any plain write.
+    /// lock. Without R + W > N they may miss any plain write (guarantees: "passed lock"; guarantees: "weak quorums").
     fn has_unordered_overwrite(&self, key: usize) -> bool {
         self.round.writers(key).any(|(id, _)| {
             let op = &self.round.operations[id];

@@ -61,7 +61,8 @@ impl Cluster<'_> {
         if self.plan.config.transactions.in_chaos == 0 || self.has_failed() || !self.has_kept_all_writes() {
             return;
         }
-        // A log that was given up after ten minutes leaves half of its transaction.
+        // A log that was given up after ten minutes leaves half of its transaction (guarantees: "transaction under a
+        // fault").
         if self.has_counted(|stats| stats.batch_logs_abandoned) {
             return;
         }
@@ -277,7 +278,7 @@ impl Cluster<'_> {
     }
 
     /// An owner has answered a step without any other. That is a network partition to it, and sloppy quorums commit on
-    /// both sides.
+    /// both sides (guarantees: "sloppy quorum").
     pub(super) fn on_lone_answer(&mut self, key: &Key) {
         let Some(key) = self.transactions.keys.iter().position(|known| known == key) else { return };
         if self.transactions.victim.is_some() && self.transactions.round.keys[key].is_isolated {
@@ -286,7 +287,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// Exempts a key from the checks if its quorums cannot tolerate this fault of `process`.
+    /// Exempts a key from the checks if its quorums cannot tolerate this fault of `process` (guarantees: "weak
+    /// quorums"; guarantees: "lost copies").
     fn suspend_guarantees(&mut self, kind: AimedKind, process: u32) {
         let view = &self.processes[process as usize].view;
         for (key, (namespace, name)) in self.transactions.keys.iter().enumerate() {

@@ -12,7 +12,7 @@ pub(crate) enum Disruption {
     /// Nodes joined or restarted gracefully. Each key had one deciding node at a time, and reads saw earlier writes.
     Planned,
     /// Nodes could not reach each other. Both sides may have returned the same number or element, and sloppy reads may
-    /// have been stale.
+    /// have been stale (guarantees: "sloppy quorum").
     Fault,
 }
 
@@ -70,8 +70,8 @@ fn repeated<'a>(values: impl IntoIterator<Item = &'a str>) -> Findings {
     values.into_iter().filter(|value| !seen.insert(*value)).map(|value| (Anomaly::Duplicated, value.into())).collect()
 }
 
-/// A read returns the last acknowledged write, or a later one with an unknown outcome. An earlier write with an unknown
-/// outcome must not overwrite the acknowledged one.
+/// A read returns the last acknowledged write, or a later one with an unknown outcome (known issues: "A command answers
+/// `-UNKNOWN`"). An earlier write with an unknown outcome must not overwrite the acknowledged one.
 fn register(operations: &[Operation], last: &str, are_reads_fresh: bool) -> Findings {
     let mut findings = Findings::new();
     let (mut allowed, mut overwritten) = (vec![NIL], Vec::new());
@@ -166,7 +166,7 @@ fn list(operations: &[Operation], last: &str, are_pops_unique: bool) -> Findings
             missing.push(push.argument.as_str());
         }
     }
-    // Each pop with an unknown outcome may have taken one element.
+    // Each pop with an unknown outcome may have taken one element (known issues: "A command answers `-UNKNOWN`").
     let unknown = count_unknown(operations, "LPOP");
     if missing.len() > unknown {
         findings.push((Anomaly::Lost, format!("{missing:?} after {unknown} unknown pops")));

@@ -322,7 +322,8 @@ impl Workload {
         result
     }
 
-    /// Notes that a node was stopping, down or starting from `since` until now. Its own clients may get errors then.
+    /// Notes that a node was stopping, down or starting from `since` until now. Its own clients may get errors then
+    /// (guarantees: "stopped node").
     pub(crate) fn note_downtime(&mut self, node: usize, since: Instant) {
         self.downtimes.push((node, since..Instant::now()));
     }
