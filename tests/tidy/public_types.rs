@@ -7,7 +7,7 @@ use super::{
     Complaint, Source, complaint,
     layers::{Import, imports},
     planted, rust,
-    tokens::{is_identifier, product_tokens},
+    tokens::product_tokens,
 };
 use std::collections::BTreeSet;
 
@@ -39,6 +39,13 @@ impl<'a> Item<'a> {
     fn has_private_field(&self) -> bool {
         let (mut depth, mut angles, mut starts_field) = (0, 0, false);
         for (at, token) in self.tokens.iter().enumerate() {
+            let is_attribute = *token == "#" || self.tokens[..at].ends_with(&["#"]);
+            if starts_field && depth == 1 && !is_attribute && !["}", ")"].contains(token) {
+                if *token != "pub" || matches!(self.tokens[at + 1..], ["(", "crate" | "super" | "in", ..]) {
+                    return true;
+                }
+                starts_field = false;
+            }
             match *token {
                 "{" | "(" | "[" => {
                     starts_field |= depth == 0 && angles == 0;
@@ -48,12 +55,6 @@ impl<'a> Item<'a> {
                 "<" => angles += 1,
                 ">" if self.tokens[at - 1] != "-" => angles -= 1,
                 "," if depth == 1 && angles == 0 => starts_field = true,
-                word if starts_field && depth == 1 && is_identifier(word) => {
-                    if word != "pub" || matches!(self.tokens[at + 1..], ["(", "crate" | "super" | "in", ..]) {
-                        return true;
-                    }
-                    starts_field = false;
-                }
                 _ => {}
             }
         }
@@ -151,7 +152,7 @@ fn a_new_type_that_cannot_grow_is_found() {
     assert_eq!(count("pub struct A; pub struct B(pub u8, pub (u8, u8));"), 2);
     assert_eq!(count("pub use other::*;"), 1);
     assert_eq!(count("#[non_exhaustive] pub enum A { B } #[doc(hidden)] pub enum C { D } pub(crate) enum E { F }"), 0);
-    assert_eq!(count("pub struct A { pub b: u8, c: u8 } pub struct D(u8); pub struct E { pub(crate) f: u8 }"), 0);
+    assert_eq!(count("pub struct A { pub b: u8, c: u8 } pub struct D([u8; 4]); pub struct E { pub(crate) f: u8 }"), 0);
 }
 
 #[test]
