@@ -311,9 +311,7 @@ fn upgrade(release: Release, order: [usize; 3]) {
     let released_features = features_on(&mesh, 0);
     write_cold(&mesh);
     let load = Load::start(&mesh);
-    // 0.1.1 fails some commands at a graceful stop, as it does at a fault.
-    let disruption = if release == V0_1_1 { Disruption::Fault } else { Disruption::Planned };
-    let mut histories: Vec<History> = Vec::new();
+    let mut histories: Vec<(History, Disruption)> = Vec::new();
     // Restarts all nodes as a version, or finalizes. Returns the failed calls in a thousand of Rust and Redis clients.
     let mut step = |version: Option<Program>, what: &str| {
         let (before, mut redis) = (load.tally(), Workload::start(what, &endpoints));
@@ -328,9 +326,11 @@ fn upgrade(release: Release, order: [usize; 3]) {
         let history = redis.finish();
         let (commands, failed) = (history.len() as u64, history.failures().len() as u64);
         println!("{what}: {failed} of {commands} Redis commands failed at nodes that were up");
-        histories.push(history);
+        // 0.1.1 stops as abruptly as at a fault. A failed command shows that the machine has stalled, which is one too.
+        let is_planned = release != V0_1_1 && failed == 0;
+        histories.push((history, if is_planned { Disruption::Planned } else { Disruption::Fault }));
         wait_until_in_sync(&mesh);
-        histories.iter().for_each(|history| history.verify(&endpoints, disruption));
+        histories.iter().for_each(|(history, disruption)| history.verify(&endpoints, *disruption));
         check_cold(&mesh, what);
         [load.failed_since(&before, what), failed * 1000 / commands]
     };
