@@ -25,8 +25,6 @@ pub mod rng;
 pub mod scale;
 pub mod scenario;
 pub mod search;
-#[cfg(test)]
-mod tests;
 pub mod time;
 pub mod world;
 

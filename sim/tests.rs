@@ -1,11 +1,13 @@
 //! Whole runs: seeds that once broke something stay clean, runs repeat themselves, and something happens in them.
 
-use crate::checkers::CHECKERS;
-use crate::scenario::nemesis::FaultKind;
-use crate::scenario::{Mix, Plan};
-use crate::search::runner::{self, Seeds};
-use crate::search::{canaries, shrink};
-use crate::world::phases::{Recording, run};
+use meshwork_sim::checkers::CHECKERS;
+use meshwork_sim::record::history::Event;
+use meshwork_sim::scenario::nemesis::FaultKind;
+use meshwork_sim::scenario::{Mix, Plan};
+use meshwork_sim::search::runner::{self, Seeds};
+use meshwork_sim::search::{canaries, html, shrink};
+use meshwork_sim::world::phases::{Recording, run};
+use serde_json::Value;
 use std::{collections::BTreeSet, path::Path};
 
 /// Seeds that found a bug in core, with the bug.
@@ -164,4 +166,20 @@ fn several_threads_report_seeds_in_order_and_add_up_the_same() {
 #[test]
 fn a_clean_plan_has_nothing_to_shrink() {
     assert!(shrink::shrink(&Plan::of_seed(2, None), &mut || true).is_none());
+}
+
+#[test]
+fn a_page_is_one_file_that_holds_the_whole_run_and_opens_in_a_browser() {
+    let plan = Plan::of_seed(5, None);
+    let outcome = run(&plan, &Recording { window: 0..0, timeline: true });
+    let page = html::of(&plan, &outcome).unwrap();
+    assert!(page.len() < 10 << 20 && page.contains("\"seed\":\"5\""), "{} bytes", page.len());
+    assert!(!page.contains("src=") && !page.contains("href=") && !page.contains("/*RUN*/"));
+    let from = page.find("const RUN = ").unwrap() + "const RUN = ".len();
+    let text = &page[from..from + page[from..].find(";\n").unwrap()];
+    let data: Value = serde_json::from_str(text).unwrap();
+    let asked = outcome.history.events.iter().filter(|event| matches!(event, Event::Invoke(_))).count();
+    assert_eq!(data["ops"].as_array().unwrap().len(), asked.min(html::OPS_MAX));
+    assert!(!data["messages"].as_array().unwrap().is_empty());
+    assert_eq!(html::of(&plan, &run(&plan, &Recording::default())), None);
 }

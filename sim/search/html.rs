@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Messages on a page.
 const MESSAGES_MAX: usize = 100_000;
 /// Operations on a page.
-const OPS_MAX: usize = 20_000;
+pub const OPS_MAX: usize = 20_000;
 /// All messages within this time before the finding are shown.
 const NEAR: Time = 5_000 * MS;
 
@@ -171,23 +171,6 @@ fn operations(history: &History, broken: &BTreeSet<u64>, broke: Time) -> Vec<Ope
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::phases::{Recording, run};
-
-    #[test]
-    fn a_page_is_one_file_that_holds_the_whole_run_and_opens_in_a_browser() {
-        let plan = Plan::of_seed(5, None);
-        let outcome = run(&plan, &Recording { window: 0..0, timeline: true });
-        let page = of(&plan, &outcome).unwrap();
-        assert!(page.len() < 10 << 20 && page.contains("\"seed\":\"5\""), "{} bytes", page.len());
-        assert!(!page.contains("src=") && !page.contains("href=") && !page.contains("/*RUN*/"));
-        let from = page.find("const RUN = ").unwrap() + "const RUN = ".len();
-        let text = &page[from..from + page[from..].find(";\n").unwrap()];
-        let data: Value = serde_json::from_str(text).unwrap();
-        let asked = outcome.history.events.iter().filter(|event| matches!(event, Event::Invoke(_))).count();
-        assert_eq!(data["ops"].as_array().unwrap().len(), asked.min(OPS_MAX));
-        assert!(!data["messages"].as_array().unwrap().is_empty());
-        assert_eq!(of(&plan, &run(&plan, &Recording::default())), None);
-    }
 
     #[test]
     fn what_is_thinned_out_is_far_from_what_broke_and_about_other_keys() {
