@@ -382,6 +382,7 @@ fn letters(seed: u64, count: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_disk_that_the_store_itself_filled_is_emptied_by_a_flush() {
     let Some(mesh) = start_with_a_small_disk(Plan { memory: "384MiB", ..plan() }) else { return };
     run_steps(async {

@@ -179,6 +179,7 @@ fn nodes_without_a_disk_restart_without_a_failed_command_and_join_by_themselves(
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn nodes_with_a_disk_and_two_shards_restart_without_a_failed_command() {
     let sets = vec!["resp.listen=127.0.0.1:0"];
     let mut mesh = Mesh::start(Plan { kept: true, shards: 2, sets, tables: ON_DISK, ..Plan::default() });

@@ -41,6 +41,7 @@ fn at_rest_clients_are_told_the_truth_and_a_lie_among_it_would_be_found() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn killed_and_started_again_in_turn_nodes_tell_nothing_that_was_not_so() {
     let mut mesh = Mesh::start(plan());
     let traffic = Traffic::start(&mesh, "rolling-kills", 0x5eed_0002, false, COLD);
@@ -70,6 +71,7 @@ fn killed_and_started_again_in_turn_nodes_tell_nothing_that_was_not_so() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_node_that_was_stopped_for_half_a_minute_tells_nothing_old_when_it_goes_on() {
     let mesh = Mesh::start(plan());
     let traffic = Traffic::start(&mesh, "stopped", 0x5eed_0003, true, COLD);

@@ -36,6 +36,7 @@ fn takes_its_share(mesh: &Mesh, number: usize) {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn nodes_join_leave_and_are_given_up_under_traffic_and_nothing_acknowledged_is_lost() {
     let mut mesh = Mesh::start(plan());
     let traffic = Traffic::start(&mesh, "changes", 0x5eed_0006, true, COLD);

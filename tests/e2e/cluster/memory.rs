@@ -281,6 +281,7 @@ fn a_queue_of_short_lived_lists_keeps_running_on_one_node() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_queue_of_short_lived_lists_keeps_running_on_three_nodes() {
     run_queue(3);
 }

@@ -179,6 +179,7 @@ fn a_rolling_restart_fails_no_read_and_no_plain_write_and_loses_no_update() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_killed_node_that_returns_fails_no_read_and_no_plain_write() {
     let mut mesh = Mesh::start(Plan { kept: true, ..Plan::default() });
     let load = Load::start(&mesh);

@@ -122,6 +122,7 @@ fn hold(workload: &Workload, steps: u64) {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_rolling_restart_and_a_join_fail_no_command_and_undo_no_write() {
     let mut cluster = Cluster::start(3, None);
     for _ in 0..if is_long() { 4 } else { 1 } {
@@ -156,6 +157,7 @@ fn a_rolling_restart_and_a_join_fail_no_command_and_undo_no_write() {
 
 /// With five nodes most commands go to a node other than the client's, and fallbacks take sloppy writes.
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_paused_or_killed_node_undoes_no_write() {
     let mut cluster = Cluster::start(5, None);
     for node in cluster.victims() {

@@ -18,6 +18,7 @@ fn transactions_are_atomic_on_three_nodes() {
 
 /// Some keys have no replica at a client's node, and the keys of one transaction belong to different shards.
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn transactions_are_atomic_with_more_nodes_than_replicas_and_two_shards() {
     checks::run(|| Plan { nodes: 4, shards: 2, ..Plan::default() }, races::CHECKS);
 }

@@ -1,6 +1,7 @@
 //! Wrong, stepped and frozen machine clocks: the mesh keeps serving, with one time (protocol.md, "The time of the
 //! mesh").
 
+use super::cases;
 use crate::{
     config::NodeConfig,
     id::NodeId,
@@ -61,7 +62,7 @@ fn spread(rig: &ControlRig, nodes: &[Index]) -> i64 {
 
 #[test]
 fn all_walls_step_together_and_nobody_stops_serving() {
-    for count in [1, 2, 3, 5] {
+    for count in cases(vec![1, 3], vec![1, 2, 3, 5]) {
         for (step, after_a_second, after_ten_minutes) in [
             (600_000, 600_000, 600_000),
             // Backward by a hundredth: a TTL of a minute lasts 0.6 s longer.

@@ -1,5 +1,6 @@
 //! The control plane in virtual time: bootstrap, detection, replacement, and two processes of one identity.
 
+use super::cases;
 use crate::{
     config::NodeConfig,
     id::{NamespaceId, NodeId},
@@ -265,7 +266,7 @@ fn a_joiner_at_the_address_of_the_dead_member_does_not_wait() {
 
 #[test]
 fn of_two_joiners_that_claim_one_place_one_wins_and_the_other_joins_beside_it() {
-    for seed in 0..10 {
+    for seed in cases(0..4, 0..10) {
         let mut rig = ControlRig::new(seed);
         let nodes = mesh(&mut rig, |config| config.cluster.replace_by_name = true);
         rig.kill(nodes[2]);
@@ -502,7 +503,7 @@ fn twenty_four_nodes_agree_on_one_layout() {
 
 #[test]
 fn after_cuts_and_restarts_at_random_all_agree_again() {
-    for seed in 0..25 {
+    for seed in cases(0..6, 0..25) {
         let mut rig = ControlRig::new(seed);
         let mut draw = Rng::fork(seed, "faults");
         let start = |number| {

@@ -6,3 +6,8 @@ mod membership;
 mod removed_nodes;
 mod skip_dead;
 mod transitions;
+
+/// The cases of a slow test: `few` by default, and `all` with `MESHWORK_LONG=1`.
+fn cases<T>(few: T, all: T) -> T {
+    if std::env::var_os("MESHWORK_LONG").is_some() { all } else { few }
+}

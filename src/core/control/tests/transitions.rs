@@ -1,6 +1,7 @@
 //! Transitions in the control plane: joining, leaving, removing, and the conditions that stall a transition
 //! (protocol.md, "Transitions"). The control rig simulates the shards' reports.
 
+use super::cases;
 use crate::{
     config::NodeConfig,
     id::NodeId,
@@ -326,7 +327,7 @@ fn an_administrator_puts_a_new_node_in_a_dead_ones_place() {
 
 #[test]
 fn joins_leaves_and_restarts_at_random_end_in_one_layout() {
-    for seed in 0..15 {
+    for seed in cases(0..5, 0..15) {
         let mut rig = ControlRig::new(seed);
         let mut draw = crate::rng::Rng::fork(seed, "churn");
         let mut nodes = mesh(&mut rig, |_| {});

@@ -144,6 +144,7 @@ fn a_node_holds_several_times_its_memory_and_says_which_tier_answered() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn three_nodes_edit_cold_values_and_a_joining_node_gets_them() {
     let mut mesh = Mesh::start(plan(3));
     let (mut client, count) = (connect(&mesh.nodes[0]), 2 * MEMORY_VALUES);
