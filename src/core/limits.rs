@@ -12,6 +12,8 @@ pub const VALUE_BYTES_DEFAULT: u32 = 1 << 20;
 pub const VALUE_BYTES_MAX: u32 = 8 << 20;
 /// Longest namespace name, bytes.
 pub const NAME_BYTES_MAX: usize = 128;
+/// The first bits of a hash that the cursor of a Redis scan keeps. A page ends only where they change.
+pub const CURSOR_BITS: u32 = 31;
 /// Longest frame, bytes: the longest value and key with room for the envelope.
 pub const FRAME_BYTES_MAX: usize = VALUE_BYTES_MAX as usize + 64 * 1024;
 /// Longest gossip packet, bytes: the first QUIC datagram of a connection holds 1,162.

@@ -3,6 +3,7 @@
 
 use super::{Origin, Refused};
 use crate::id::KeyHash;
+use crate::limits::CURSOR_BITS;
 use crate::outbox::ShardOutbox;
 use crate::shard::Shard;
 use crate::storage::Scanned;
@@ -50,7 +51,8 @@ impl Shard {
             }
         });
         let end = from.last_beside(self.config.partitions);
-        let through = first.peek().copied().filter(|_| first.len() == most).unwrap_or(end);
+        let last = first.peek().filter(|_| first.len() == most);
+        let through = last.map_or(end, |last| KeyHash(last.0 | u64::MAX >> CURSOR_BITS));
         let mut keys = Vec::with_capacity(first.len());
         self.replica.scan(partition, |held| {
             if !first.is_empty() && is_asked_for(&held) && held.hash <= through {

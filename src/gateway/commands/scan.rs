@@ -1,8 +1,7 @@
 //! `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`: commands that read the whole database.
 //!
-//! A cursor is a position in the hash order of all keys, divided by two. A scan can therefore continue on any node,
-//! also after a restart. The division keeps the cursor below 2^63, because some clients parse it as a signed 64-bit
-//! number and never finish a scan otherwise.
+//! A cursor is a position in the hash order of all keys (`resp::cursor`). A scan can therefore continue on any node,
+//! also after a restart.
 //!
 //! Each command sees only the keys in `slots`: all keys, or the share of this node in a cluster.
 //!
@@ -16,6 +15,7 @@ use crate::exec::mutation::bytes_of;
 use crate::exec::read_batches::Footprint;
 use crate::exec::reply_budget::SHORT_BYTES;
 use crate::exec::reply_builder::ReplyBuilder;
+use crate::resp::cursor::Cursor;
 use crate::resp::parser::number;
 use crate::resp::reply::{Reply, Shape};
 use crate::resp::slots::Slots;
@@ -69,8 +69,9 @@ const COUNTED_BY_SLOT_MAX: u64 = 100_000;
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 async fn scan(ctx: &Context<'_>, slots: Slots, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let position = std::str::from_utf8(&arguments[0]).ok().and_then(|text| position_of(text.parse().ok()?));
-    let Some(position) = position else { return Err(Reply::err("invalid cursor")) };
+    let cursor = std::str::from_utf8(&arguments[0]).ok().and_then(|text| Cursor::of_keys(text.parse().ok()?, slots));
+    let Some(cursor) = cursor else { return Err(Reply::err("invalid cursor")) };
+    let slots = cursor.slots().unwrap_or(slots);
     let (mut pattern, mut count, mut only) = (Bytes::from_static(b"*"), COUNT, None);
     for option in arguments[1..].chunks(2) {
         match (option[0].to_ascii_uppercase().as_slice(), option.get(1)) {
@@ -87,19 +88,23 @@ async fn scan(ctx: &Context<'_>, slots: Slots, arguments: &[Bytes]) -> Result<Re
     if slots == Slots::NONE {
         return Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())]));
     }
+    // A key's hash has one bit more than a position.
+    let position = 2 * cursor.position();
     let mut listed = ctx.namespace.scan(glob::prefix(&pattern)).from_position(position).page_size(count.max(PAGE));
+    let mut next = None;
     let (mut seen, mut found, mut bytes, began) = (0, Vec::new(), 0, Instant::now());
     let (mut charge, written) = (ctx.account.charge(), written_keys(ctx, slots));
-    while seen < count && bytes < FOUND_BYTES && began.elapsed() < ANSWER_WITHIN {
+    while next.is_none() || seen < count && bytes < FOUND_BYTES && began.elapsed() < ANSWER_WITHIN {
         let _reservation = ctx.account.reserve(SHORT_BYTES).await;
         let page = match listed.next_page().await {
             Ok(Some(page)) => page,
             Ok(None) => break,
             // Return the keys found so far. The cursor points to the page that failed.
-            Err(_) if !found.is_empty() => break,
+            Err(_) if !found.is_empty() && next.is_some() => break,
             Err(error) => return Err(errors::from_mesh(&error)),
         };
         seen += page.len();
+        next = listed.position().map_or(Some(0), |hash| cursor.advanced_to(hash / 2));
         for key in page {
             if glob::matches(&pattern, &key) && slots.contains(&key) && !is_written(&written, &key) {
                 bytes += key.len();
@@ -123,7 +128,7 @@ async fn scan(ctx: &Context<'_>, slots: Slots, arguments: &[Bytes]) -> Result<Re
             }
         }
     }
-    let cursor = listed.position().map_or(0, cursor_at).to_string();
+    let cursor = next.unwrap_or(0).to_string();
     Ok(Reply::Array(vec![Reply::bulk(cursor), Reply::Array(found.into_iter().map(Reply::Bulk).collect())]))
 }
 
@@ -140,16 +145,6 @@ fn is_written(written: &[(Bytes, bool)], key: &Bytes) -> bool {
 /// The written keys that have a value, and match a pattern.
 fn live_matches<'w>(written: &'w [(Bytes, bool)], pattern: &'w [u8]) -> impl Iterator<Item = Bytes> {
     written.iter().filter(|(key, is_live)| *is_live && glob::matches(pattern, key)).map(|(key, _)| key.clone())
-}
-
-/// The position at which a scan continues; `None` for an invalid cursor.
-fn position_of(cursor: u64) -> Option<u64> {
-    cursor.checked_mul(2)
-}
-
-/// The cursor of a position, rounded down. It is never 0, which would end the scan.
-fn cursor_at(position: u64) -> u64 {
-    (position / 2).max(1)
 }
 
 /// `KEYS pattern`
@@ -229,19 +224,4 @@ async fn randomkey(ctx: &Context<'_>, slots: Slots, _arguments: &[Bytes]) -> Res
     found
         .map(|key| key.or_else(|| live_matches(&written, b"*").next()).map_or(Reply::Nil, Reply::Bulk))
         .map_err(|error| errors::from_mesh(&error))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cursors_fit_signed_numbers_and_skip_no_key() {
-        for position in [2, 3, 1 << 54, u64::MAX - 1, u64::MAX] {
-            let cursor = cursor_at(position);
-            assert!(i64::try_from(cursor).is_ok_and(|cursor| cursor > 0), "{cursor}");
-            assert!(position_of(cursor).is_some_and(|next| next <= position && position - next <= 1), "{position}");
-        }
-        assert_eq!((position_of(0), position_of(1 << 63)), (Some(0), None));
-    }
 }

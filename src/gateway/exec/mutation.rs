@@ -4,6 +4,7 @@
 //! whole value for the commands that need all of it.
 
 use crate::exec::context::{Context, Expiry};
+use crate::resp::cursor::Cursor;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use crate::resp::{errors, glob};
@@ -339,7 +340,7 @@ pub(crate) fn bulk(bytes: &[u8]) -> Reply {
 
 /// The options of `HSCAN`, `SSCAN` and `ZSCAN`. A collection that is not large comes in one reply.
 struct Scan<'a> {
-    cursor: u64,
+    cursor: Cursor,
     count: u32,
     pattern: Option<&'a Bytes>,
     /// `NOVALUES` or `NOSCORES` was given.
@@ -352,6 +353,7 @@ impl<'a> Scan<'a> {
         let digits =
             std::str::from_utf8(&arguments[0]).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
         let cursor = digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| Reply::err("invalid cursor"))?;
+        let cursor = Cursor::of_elements(cursor);
         let mut count = SCAN_COUNT;
         let (mut pattern, mut only_names, mut options) = (None, false, arguments[1..].iter());
         while let Some(option) = options.next() {
@@ -373,19 +375,25 @@ impl<'a> Scan<'a> {
 
     /// Reads a page, and replies with the next cursor and the matching names. `shown` formats their values.
     async fn run(self, ctx: &Context<'_>, key: &Bytes, kind: Kind, shown: Option<Shown>) -> Result<Reply, Reply> {
-        let asked = PartQuery::Page { from: &self.cursor.to_be_bytes(), most: self.count };
-        let (read, next) = match part(ctx, key, kind, asked).await?.map(page).transpose()? {
-            Some(Page { value, next }) => {
-                (Collection { value: value.into(), kind }, next.try_into().map_or(0, u64::from_be_bytes))
-            }
-            None => (Collection::read(ctx, key, kind).await?, 0),
-        };
         let shown = shown.filter(|_| !self.only_names);
-        let collection = read.get();
         let is_wanted = |name: &[u8]| self.pattern.is_none_or(|pattern| glob::matches(pattern, name));
-        let wanted = collection.iter().flat_map(|it| it.iter()).filter(|(name, _)| is_wanted(name));
-        let items = wanted.flat_map(|(name, value)| std::iter::once(bulk(name)).chain(shown.map(|it| it(value))));
-        Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(items.collect())]))
+        let (mut from, mut items) = (self.cursor.position(), Vec::new());
+        let next = loop {
+            let asked = PartQuery::Page { from: &from.to_be_bytes(), most: self.count };
+            let (read, next) = match part(ctx, key, kind, asked).await?.map(page).transpose()? {
+                Some(Page { value, next }) => (Collection { value: value.into(), kind }, next.try_into().ok()),
+                None => (Collection::read(ctx, key, kind).await?, None),
+            };
+            for (name, value) in read.get().iter().flat_map(|it| it.iter()).filter(|(name, _)| is_wanted(name)) {
+                items.extend(std::iter::once(bulk(name)).chain(shown.map(|it| it(value))));
+            }
+            let Some(next) = next.map(u64::from_be_bytes) else { break 0 };
+            match self.cursor.advanced_to(next) {
+                Some(cursor) => break cursor,
+                None => from = next,
+            }
+        };
+        Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(items)]))
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! This layer does no I/O, and makes no call to the mesh.
 
+pub(crate) mod cursor;
 pub(crate) mod encoder;
 pub(crate) mod errors;
 pub(crate) mod glob;

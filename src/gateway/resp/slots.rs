@@ -5,24 +5,36 @@ use std::ops::Range;
 /// The number of slots.
 pub(crate) const SLOTS: usize = 16_384;
 
-/// A range of slots, which may be empty.
+/// One of some equal parts of all slots, or no slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Slots {
-    start: usize,
-    end: usize,
+    index: usize,
+    count: usize,
 }
 
 impl Slots {
-    pub(crate) const ALL: Self = Self { start: 0, end: SLOTS };
-    pub(crate) const NONE: Self = Self { start: 0, end: 0 };
+    pub(crate) const ALL: Self = Self::part(0, 1);
+    pub(crate) const NONE: Self = Self::part(0, 0);
 
     /// One of `count` equal parts of all slots.
-    pub(crate) fn part(index: usize, count: usize) -> Self {
-        Self { start: index * SLOTS / count, end: (index + 1) * SLOTS / count }
+    pub(crate) const fn part(index: usize, count: usize) -> Self {
+        Self { index, count }
+    }
+
+    /// Its place among all parts: 0 is the whole, 1 and 2 are the halves, 3 to 5 the thirds.
+    pub(crate) fn number(self) -> usize {
+        self.count * self.count.saturating_sub(1) / 2 + self.index
+    }
+
+    /// The part with this `number`.
+    pub(crate) fn numbered(number: usize) -> Self {
+        let count = (8 * number + 1).isqrt().div_ceil(2);
+        Self::part(number - Self::part(0, count).number(), count)
     }
 
     pub(crate) fn range(self) -> Range<usize> {
-        self.start..self.end
+        let start = |index: usize| (index * SLOTS).checked_div(self.count).unwrap_or(0);
+        start(self.index)..start(self.index + 1)
     }
 
     pub(crate) fn contains(self, key: &[u8]) -> bool {
@@ -32,7 +44,7 @@ impl Slots {
     /// The part of `total` that is proportional to this range. The parts of all ranges add up to `total`.
     pub(crate) fn share_of(self, total: u64) -> u64 {
         let below = |slot: usize| total.saturating_mul(slot as u64) / SLOTS as u64;
-        below(self.end) - below(self.start)
+        below(self.range().end) - below(self.range().start)
     }
 }
 

@@ -2,7 +2,8 @@
 
 use super::edit::{Decision, Edits, Turn};
 use super::sorted_sets::{SCORE_BYTES, limited, member};
-use super::{HASH_BYTES, Heap, Item, Large, packed};
+use super::{HASH_BYTES, Heap, Item, Large, packed, word};
+use crate::limits::CURSOR_BITS;
 use crate::rng::Rng;
 use crate::time::Wall;
 use crate::value::crdt::{Kind, Reader, Typed};
@@ -193,16 +194,13 @@ impl Large {
     fn page(&self, from: &[u8], most: u32, wall: Wall, turn: Turn) -> MutationResult {
         let first = self.names.rank(from);
         let mut items = turn.take(self.names.range(first..first.saturating_add(most.max(1) as usize)));
-        // The cursor is a hash, so names with equal hashes stay in one page.
-        let cursor =
-            |key| -> &[u8] { if self.is_hashed() { <[u8]>::get(key, ..HASH_BYTES).unwrap_or(key) } else { key } };
+        // A cursor keeps only the first bits of a hash, so names that share them stay in one page.
+        let prefix = |key: &[u8]| self.is_hashed().then(|| word(key) >> (63 - CURSOR_BITS));
         let mut later = self.names.range(first + items.len()..usize::MAX).peekable();
-        while let Some(item) =
-            later.next_if(|(key, _)| items.last().is_some_and(|(last, _)| cursor(last) == cursor(key)))
-        {
-            items.push(item);
-        }
-        Page::result(&self.live_window(items.into_iter(), wall), later.next().map_or(&[], |(key, _)| cursor(key)))
+        let last = items.last().and_then(|(key, _)| prefix(key));
+        items.extend(std::iter::from_fn(|| later.next_if(|(key, _)| last.is_some() && prefix(key) == last)));
+        let next = later.next().map(|(key, _)| key.get(..HASH_BYTES).filter(|_| self.is_hashed()).unwrap_or(key));
+        Page::result(&self.live_window(items.into_iter(), wall), next.unwrap_or_default())
     }
 
     /// Reads the elements of a list, or the members of a sorted set by score, with these ranks.
