@@ -1,6 +1,6 @@
 //! Converts values to JSON. A hash, set, sorted set, list or stream is shown as its elements, not as its stored bytes.
 
-use meshwork_client::{Change, Entry, Error, ErrorKind, Namespace};
+use meshwork_client::{Change, Entry, Error, ErrorKind, Snapshot};
 use meshwork_core::value::large::{Page, is_large, size_of_value};
 use meshwork_core::value::mutation::score;
 use meshwork_core::value::stream::{fields, page_from};
@@ -41,11 +41,11 @@ pub fn kind_name(kind: Kind) -> &'static str {
 /// after the last one.
 ///
 /// # Errors
-/// The read failed, or the key has a value of another kind.
-pub async fn page(namespace: &Namespace, key: &[u8], kind: Kind, from: &[u8]) -> Result<(ValueJson, Vec<u8>), Error> {
-    let Page { value, mut next } = namespace.page(key, kind, from).await?;
+/// The read failed, or the snapshot is lost.
+pub async fn page(snapshot: &mut Snapshot<'_>, from: &[u8]) -> Result<(ValueJson, Vec<u8>), Error> {
+    let Page { value, mut next } = snapshot.page(from).await?;
     // The consumer groups follow the entries, and are not shown.
-    if kind == Kind::Stream && next > page_from(StreamId::MAX) {
+    if Kind::of_value(&value) == Some(Kind::Stream) && next > page_from(StreamId::MAX) {
         next.clear();
     }
     let malformed = || Error::new(ErrorKind::Unsupported, "a page of a collection is malformed");

@@ -157,6 +157,8 @@ pub use api::embedded::InlineBatch;
 pub use api::permissions::Permissions;
 #[doc(hidden)]
 pub use api::transaction::{LogHolder, TransactionHost};
+#[doc(hidden)]
+pub use collections::snapshot::Snapshot;
 
 #[doc(hidden)]
 pub use engine::subscription::{Listener, WatchEvent};

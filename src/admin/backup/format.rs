@@ -74,16 +74,11 @@ impl From<Field<'_>> for OwnedField {
 }
 
 impl Content {
-    /// Converts the page of a collection that begins at `from`. For a stream, `cursors` is as in `Stream::page_parts`.
-    pub(super) fn of_page(page: &Typed<'_>, from: &[u8], cursors: Option<Stream<'_>>) -> Self {
-        // A collection that has shrunk arrives whole, so lists and streams drop what earlier pages had.
+    /// Converts a page of a collection. For a stream, `cursors` is as in `Stream::page_parts`.
+    pub(super) fn of_page(page: &Typed<'_>, cursors: Option<Stream<'_>>) -> Self {
         let elements = match (page.kind(), Stream::new(page).zip(cursors)) {
-            (_, Some((stream, cursors))) => {
-                stream.page_parts(cursors).into_iter().filter(|(name, _)| **name >= *from).collect()
-            }
-            (Kind::List, _) => {
-                page.iter().filter(|(name, _)| *name >= from).map(|(_, value)| (Vec::new(), value.to_vec())).collect()
-            }
+            (_, Some((stream, cursors))) => stream.page_parts(cursors),
+            (Kind::List, _) => page.iter().map(|(_, value)| (Vec::new(), value.to_vec())).collect(),
             _ => match expiring_fields(page) {
                 Some(fields) => return Self::Fields(fields.into_iter().map(Into::into).collect()),
                 None => page.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect(),

@@ -13,7 +13,7 @@ use crate::manage::namespaces;
 use crate::value_json::large_kind;
 use crate::{Error, rpc};
 use format::{Content, Entry, Header};
-use meshwork_client::{BatchAnswer, Bytes, ErrorKind, Mesh, Namespace, Profile, Scan};
+use meshwork_client::{BatchAnswer, Bytes, ErrorKind, Mesh, Namespace, Profile, Scan, Snapshot};
 use meshwork_core::value::field_expiry::{fields_of, hides_expiries};
 use meshwork_core::value::large::Page;
 use meshwork_core::value::stream::page_from;
@@ -49,31 +49,62 @@ struct Large {
     from: Vec<u8>,
     /// The page of a stream with the cursors of its groups.
     cursors: Option<Vec<u8>>,
+    /// All pages are of this state.
+    snapshot: Option<Snapshot<'static>>,
 }
 
 impl Large {
-    /// Reads the next page. It may be repeated after an error.
-    async fn next(&mut self, namespace: &Namespace) -> Result<Entry, meshwork_client::Error> {
-        let (content, next) = match self.page(namespace).await {
-            Err(error) if *error.kind() == ErrorKind::WrongKind => (Content::Deleted, Vec::new()),
-            page => page?,
+    /// Reads the next entry, and returns whether it is the last one. It may be repeated after an error.
+    async fn next(&mut self, namespace: &Namespace) -> Result<(Option<Entry>, bool), meshwork_client::Error> {
+        let is_first = self.from.is_empty();
+        let (content, is_last) = match self.page(namespace).await {
+            Ok((content, next)) => {
+                self.from = next;
+                (content, self.from.is_empty())
+            }
+            // The entry voids the earlier pages, and the collection begins again.
+            Err(error) if *error.kind() == ErrorKind::Conflict && !is_first => {
+                (self.from, self.cursors) = (Vec::new(), None);
+                (Content::Deleted, false)
+            }
+            Err(error) => return Err(error),
         };
-        self.from = next;
-        Ok(Entry { key: self.key.clone(), expires_at: self.expires_at, content, continues: !self.from.is_empty() })
+        if let Some(snapshot) = self.snapshot.take_if(|_| is_last) {
+            snapshot.close().await;
+        }
+        let (key, continues) = (self.key.clone(), !self.from.is_empty());
+        let entry = Entry { key, expires_at: self.expires_at, content, continues };
+        Ok((Some(entry).filter(|entry| !is_first || entry.content != Content::Deleted), is_last))
     }
 
     async fn page(&mut self, namespace: &Namespace) -> Result<(Content, Vec<u8>), meshwork_client::Error> {
-        if self.kind == Kind::Stream && self.cursors.is_none() {
-            self.cursors = Some(namespace.page(&self.key, self.kind, &page_from(StreamId::MAX)).await?.value);
-        }
-        let Page { value, next } = namespace.page(&self.key, self.kind, &self.from).await?;
+        let snapshot = match &mut self.snapshot {
+            Some(snapshot) => snapshot,
+            none => none.insert(namespace.snapshot(&self.key, self.kind).await?),
+        };
+        let Page { value, next } = loop {
+            if snapshot.is_lost() {
+                snapshot.restart().await?;
+                self.cursors = None;
+            }
+            let read = async {
+                if self.kind == Kind::Stream && self.cursors.is_none() {
+                    self.cursors = Some(snapshot.page(&page_from(StreamId::MAX)).await?.value);
+                }
+                snapshot.page(&self.from).await
+            };
+            match read.await {
+                Err(_) if snapshot.is_lost() && self.from.is_empty() => {}
+                page => break page?,
+            }
+        };
         let malformed = || meshwork_client::Error::new(ErrorKind::Unsupported, "a page of a collection is malformed");
         let page = Typed::decode(&value).ok_or_else(malformed)?;
-        if page.is_empty() && next.is_empty() && namespace.get_entry(&self.key).await?.is_none() {
+        if page.is_empty() && self.from.is_empty() && next.is_empty() {
             return Ok((Content::Deleted, next));
         }
         let cursors = self.cursors.as_deref().map(|page| Typed::decode(page).ok_or_else(malformed)).transpose()?;
-        Ok((Content::of_page(&page, &self.from, cursors.as_ref().and_then(Stream::new)), next))
+        Ok((Content::of_page(&page, cursors.as_ref().and_then(Stream::new)), next))
     }
 }
 
@@ -143,16 +174,16 @@ impl Source {
     pub async fn next(&mut self) -> Result<Option<Vec<Entry>>, meshwork_client::Error> {
         let begun = Instant::now();
         while let Some(large) = self.large.last_mut() {
-            let is_first = large.from.is_empty();
             match large.next(&self.namespace).await {
-                Ok(entry) => {
-                    self.large.pop_if(|_| !entry.continues);
-                    return Ok(Some(if is_first && entry.content == Content::Deleted {
-                        Vec::new()
-                    } else {
-                        vec![entry]
-                    }));
+                Ok((entry, is_last)) => {
+                    self.large.pop_if(|_| is_last);
+                    return Ok(Some(entry.into_iter().collect()));
                 }
+                // A value of another type has replaced it before its first page.
+                Err(error) if *error.kind() == ErrorKind::WrongKind => {
+                    self.unread.extend(self.large.pop().map(|large| Bytes::from(large.key)));
+                }
+                Err(error) if *error.kind() == ErrorKind::Conflict => return Err(error),
                 Err(error) if may_succeed_smaller(&error) && begun.elapsed() < RETRY_FOR => {
                     tokio::time::sleep(error.retry_after().unwrap_or_default().max(PAUSE)).await;
                 }
@@ -239,7 +270,7 @@ async fn entry_of(
         let Some(read) = found else { return Ok(None) };
         let expires_at = read.expires_at.map(|at| at.0);
         if let Some(kind) = large_kind(&read.value) {
-            large.push(Large { key: key.to_vec(), kind, expires_at, from: Vec::new(), cursors: None });
+            large.push(Large { key: key.to_vec(), kind, expires_at, from: Vec::new(), cursors: None, snapshot: None });
             return Ok(None);
         }
         let entry = |content| Some(Entry { key: key.to_vec(), expires_at, content, continues: false });

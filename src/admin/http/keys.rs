@@ -2,12 +2,13 @@
 
 use super::Api;
 use super::conditions::{Condition, Tags};
+use super::pages;
 use super::params::{KeyPath, flag, query_text};
 use super::problem::Problem;
 use crate::manage::changes::Changed;
 use crate::monitor::explain::{KeyReport, explain};
 use crate::units;
-use crate::value_json::{ValueJson, decode_collection, large_kind, page};
+use crate::value_json::{ValueJson, decode_collection, large_kind};
 use axum::{
     Json,
     body::{Body, to_bytes},
@@ -67,7 +68,7 @@ fn wrong_cursor(why: &str) -> Problem {
     Problem::invalid(format!("cursor: {why}"), "send the header Meshwork-Cursor of the previous page, or no cursor")
 }
 
-/// The start of the page that a query asks for; empty for the first one.
+/// The cursor of the page that a query asks for; empty for the first one.
 fn cursor(uri: &Uri) -> Result<Vec<u8>, Problem> {
     let text = query_text(uri, "cursor")?.unwrap_or_default();
     let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
@@ -109,7 +110,7 @@ pub(super) async fn read(
     };
     let (collection, next) = match paged {
         Some(kind) => {
-            let read = page(&namespace, &target.key, kind, &from).await;
+            let read = pages::read(&namespace, &target.key, kind, &from).await;
             let (collection, next) = read.map_err(|error| Problem::in_namespace(error, &target.namespace))?;
             (Some(collection), next)
         }

@@ -7,7 +7,7 @@
 //! - `mesh`, `changes`, `regions`, `keys`, `listing` and `streams` are the handlers; `console` serves the console.
 //! - `observer` polls the members, `history` keeps 15 minutes of rates, and `event_log` records changes.
 //! - `middleware` authorizes and audits requests, and `problem` formats errors.
-//! - `params` parses URLs, and `conditions` the headers of conditional requests.
+//! - `params` parses URLs, and `conditions` the headers of conditional requests. `pages` reads large collections.
 
 mod changes;
 mod conditions;
@@ -20,6 +20,7 @@ mod mesh;
 mod middleware;
 mod observer;
 mod openapi;
+mod pages;
 mod params;
 mod problem;
 mod regions;

@@ -54,7 +54,7 @@ fn status_of(error: &meshwork_client::Error) -> StatusCode {
     match error.kind() {
         ErrorKind::Timeout | ErrorKind::Unknown => StatusCode::GATEWAY_TIMEOUT,
         ErrorKind::Overloaded => StatusCode::TOO_MANY_REQUESTS,
-        ErrorKind::WrongKind => StatusCode::CONFLICT,
+        ErrorKind::WrongKind | ErrorKind::Conflict => StatusCode::CONFLICT,
         ErrorKind::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         ErrorKind::Invalid => StatusCode::BAD_REQUEST,
         ErrorKind::OutOfMemory => StatusCode::INSUFFICIENT_STORAGE,

@@ -1,7 +1,7 @@
 //! Counters and collections: values that many writers may change at once. This file has counters, sets and maps.
 //!
 //! `lists`, `sorted_sets`, `streams` and `siblings` have the other types, and `mutation` sends the calls of all of
-//! them.
+//! them. `snapshot` reads one state of a large collection.
 //!
 //! One node at a time applies the changes of a key, so concurrent writers lose nothing and get exact counts. During a
 //! network partition each side continues, and the sides merge afterwards. An add wins over a concurrent remove. A
@@ -13,6 +13,7 @@ pub(crate) mod pages;
 #[cfg(feature = "crdts")]
 pub(crate) mod replica;
 pub(crate) mod siblings;
+pub(crate) mod snapshot;
 pub(crate) mod sorted_sets;
 pub(crate) mod streams;
 

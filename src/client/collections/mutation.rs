@@ -7,6 +7,7 @@
 use crate::api::batch::Join;
 use crate::api::operations::{Options, common_options, millis};
 use crate::api::typed::BoxCall;
+use crate::collections::snapshot::Snapshot;
 use crate::engine::call::Call;
 use crate::engine::op::Payload;
 use crate::net::connection::Connection;
@@ -14,8 +15,8 @@ use crate::net::pending::{Body, Response};
 use crate::{Bytes, Error, ErrorKind, Key, Namespace, ToKey};
 use meshwork_core::{
     value::{
-        Kind, Mutation, MutationOp, MutationResult, Query, Typed,
-        large::{Page, PartQuery, assemble, is_large},
+        Kind, Mutation, MutationOp, MutationResult, Query, Typed, Version,
+        large::{Page, assemble, is_large},
         mutation::is_query,
     },
     wire::{QuorumInfo, Status, Ttl},
@@ -28,11 +29,8 @@ use std::{
     time::Duration,
 };
 
-/// The most names that a read of a whole collection requests at a time.
-const PAGE_NAMES: u32 = 10_000;
-
 /// An encoded mutation.
-struct Message {
+pub(crate) struct Message {
     bytes: Vec<u8>,
     /// The TTL of a value that the mutation creates.
     new_ttl: Ttl,
@@ -48,6 +46,10 @@ impl Message {
     fn new(edit: &Mutation<'_>) -> Self {
         let is_query = matches!(edit.change, MutationOp::Query(_));
         Self { bytes: edit.encode(), new_ttl: Ttl::Default, counted: removed_names(edit), is_query, if_full: None }
+    }
+
+    pub(crate) fn encoded(bytes: Vec<u8>) -> Self {
+        Self { is_query: is_query(&bytes), bytes, new_ttl: Ttl::Default, counted: 0, if_full: None }
     }
 }
 
@@ -172,40 +174,61 @@ impl Namespace {
         self.send(key.as_ref(), &message, Options::default()).await
     }
 
-    /// Reads the page of a collection that begins at `from`, which is empty for the first page.
-    ///
-    /// # Errors
-    /// As `edit`.
-    #[doc(hidden)]
-    pub async fn page<K: AsRef<[u8]>>(&self, key: K, kind: Kind, from: &[u8]) -> Result<Page, Error> {
-        self.page_with(key.as_ref(), kind, from, Options::default()).await
-    }
-
-    async fn page_with(&self, key: &[u8], kind: Kind, from: &[u8], options: Options<'_>) -> Result<Page, Error> {
-        let change = MutationOp::Query(Query::Part(PartQuery::Page { from, most: PAGE_NAMES }));
-        page(self.send(key, &Message::new(&Mutation { kind, change }), options).await?.0)
-    }
-
-    /// Reads all pages of a large collection, and returns them as one value.
-    async fn all_pages(&self, key: &[u8], kind: Kind, options: Options<'_>) -> Result<Option<Bytes>, Error> {
+    /// Reads all pages of one state of a large collection, and returns them as one value.
+    async fn all_pages(&self, key: &[u8], kind: Kind, options: Options<'_>) -> Result<Bytes, Error> {
+        let mut snapshot = Snapshot::open(self, key, kind, options).await?;
         let (mut pages, mut from) = (Vec::new(), Vec::new());
         while pages.is_empty() || !from.is_empty() {
-            let Page { value, next } = self.page_with(key, kind, &from, options).await?;
-            pages.push(value);
-            from = next;
+            match snapshot.page(&from).await {
+                Ok(Page { value, next }) => {
+                    pages.push(value);
+                    from = next;
+                }
+                Err(_) if snapshot.is_lost() => {
+                    snapshot.restart().await?;
+                    (pages, from) = (Vec::new(), Vec::new());
+                }
+                Err(error) => return Err(error),
+            }
         }
-        assemble(&pages).map(|value| Some(value.into())).ok_or_else(malformed_page)
+        snapshot.close().await;
+        assemble(&pages).map(Bytes::from).ok_or_else(malformed_page)
+    }
+
+    /// Runs all turns of an encoded query on one state of a large collection.
+    async fn all_turns(&self, key: &[u8], query: &[u8], options: Options<'_>) -> Result<MutationResult, Error> {
+        let kind = Mutation::decode(query).ok_or_else(malformed_page)?.kind;
+        let mut snapshot = Snapshot::open(self, key, kind, options).await?;
+        let (mut result, mut rest) = (MutationResult::Taken(Vec::new()), Some(query.to_vec()));
+        while let Some(turn) = rest {
+            rest = match snapshot.run(&turn).await.map(MutationResult::split) {
+                Ok((later, next)) => {
+                    result.append(later);
+                    next
+                }
+                Err(_) if snapshot.is_lost() => {
+                    snapshot.restart().await?;
+                    result = MutationResult::Taken(Vec::new());
+                    Some(query.to_vec())
+                }
+                Err(error) => return Err(error),
+            };
+        }
+        snapshot.close().await;
+        Ok(result)
     }
 
     /// As `send`, and runs all turns of a long range.
     async fn send_all(&self, key: &[u8], message: &Message, options: Options<'_>) -> Result<MutationResult, Error> {
         let (mut result, mut rest) = self.send(key, message, options).await?.0.split();
+        // Most queries end with their first turn, so only the others take a snapshot, and start again.
+        if message.is_query && rest.is_some() {
+            return Box::pin(self.all_turns(key, &message.bytes, options)).await;
+        }
         while let Some(bytes) = rest {
-            let turn = Message { is_query: is_query(&bytes), bytes, new_ttl: Ttl::Default, counted: 0, if_full: None };
             let later;
-            (later, rest) = match self.send(key, &turn, options).await {
+            (later, rest) = match self.send(key, &Message::encoded(bytes), options).await {
                 Ok((later, _)) => later.split(),
-                Err(error) if turn.is_query => return Err(error),
                 // The elements that earlier turns have popped must reach the caller.
                 Err(_) if matches!(result, MutationResult::Taken(_)) => break,
                 Err(error) => return Err(error.with_maybe_applied(true)),
@@ -236,6 +259,24 @@ impl Namespace {
         let mut call = self.mutation_call(key, &message.bytes, message.new_ttl, message.is_query);
         options.apply(&mut call);
         MutationFuture { call, counted: message.counted, is_query: message.is_query }.await
+    }
+
+    /// As `send`, with the version that a query has found. It is zero for a missing key.
+    pub(crate) async fn send_versioned(
+        &self,
+        key: &[u8],
+        message: &Message,
+        options: Options<'_>,
+    ) -> Result<(MutationResult, Version), Error> {
+        let mut call = self.mutation_call(key, &message.bytes, message.new_ttl, message.is_query);
+        options.apply(&mut call);
+        let outcome = (&mut call).await;
+        let version = match &outcome {
+            Ok((Response { body: Body::Value { version, .. }, .. }, _)) => *version,
+            Ok(_) | Err(_) => Version::ZERO,
+        };
+        let (result, _) = MutationFuture { call, counted: 0, is_query: message.is_query }.decode(outcome)?;
+        Ok((result, version))
     }
 
     /// A call that changes a value of this kind.
@@ -341,7 +382,7 @@ async fn run<T>(namespace: Namespace, key: Key, operation: Operation<T>, options
             let value = get.await.map(|entry| entry.map(|entry| entry.value));
             match value.as_ref().ok().and_then(|value| Kind::of_value(value.as_ref().filter(|value| is_large(value))?))
             {
-                Some(kind) => Box::pin(namespace.all_pages(key.as_ref(), kind, options)).await.and_then(read),
+                Some(kind) => Box::pin(namespace.all_pages(key.as_ref(), kind, options)).await.map(Some).and_then(read),
                 None => value.and_then(read),
             }
         }

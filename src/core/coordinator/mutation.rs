@@ -16,6 +16,7 @@ use super::{
 use crate::features::Feature;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
+use crate::pull::Turn;
 use crate::replica::{Advance, Stamp};
 use crate::shard::Shard;
 use crate::storage::NamespaceSlot;
@@ -176,10 +177,16 @@ impl Shard {
         });
         let base = Base { entry, wall, forgotten, ours, resumes, expires_at: new_key.of(Hlc::at(wall)) };
         let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
-        if self.needs_tree(key, entry.as_ref(), mutation_bytes)
-            && joined.is_empty()
-            && entry.map(|it| it.version) == own.map(|it| it.version)
-        {
+        let is_own = joined.is_empty() && entry.map(|it| it.version) == own.map(|it| it.version);
+        if let Some(query) = mutation.snapshot_query() {
+            let live = self.replica.large(slot, key).filter(|_| is_own && version != Version::ZERO).zip(Some(version));
+            let (setting, spare_bytes) = (self.replica.setting(key), self.replica.spare_bytes());
+            let turn = Turn { hash: key.hash, kind: mutation.kind, live, setting, now: now.mono, wall, spare_bytes };
+            if let Some(answer) = self.snapshots.readers.answer(query, &turn) {
+                return Ok((answer.map_err(|rejection| rejected(rejection, value_max))?.encode(), version, None));
+            }
+        }
+        if is_own && self.needs_tree(key, entry.as_ref(), mutation_bytes) {
             let ran = self.replica.setting(key).run(self.replica.large(slot, key), &mutation, &base, at);
             let (answer, new) = ran.map_err(|rejection| rejected(rejection, value_max))?;
             let new = new.map(|(value, expires_at)| Mutated {

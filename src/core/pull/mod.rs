@@ -8,14 +8,17 @@
 //! - this file: the state of the running pulls
 //! - `receiver`: their steps
 //! - `snapshots`: the source's side, which also serves the drafts of transactions
+//! - `readers`: the snapshots of long reads
 //!
 //! Invariants:
 //! - The local copy stays a whole, older state until the pull ends. It serves and votes as any stale replica does.
 //! - A key has at most one pull. A pull that fails is forgotten, and the next header starts another.
 
+mod readers;
 mod receiver;
 mod snapshots;
 
+pub(crate) use readers::Turn;
 pub(crate) use receiver::Answer;
 pub(crate) use snapshots::{Holder, Snapshot, Snapshots};
 

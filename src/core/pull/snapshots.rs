@@ -1,6 +1,7 @@
 //! Snapshots of large collections that a shard keeps for others: for a replica that pulls, and for the draft of a
 //! transaction. A snapshot shares its pages with the live tree, and ends with a short lease.
 
+use super::readers::Readers;
 use crate::id::{ActorId, KeyHash, NodeId};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::shard::Shard;
@@ -42,6 +43,8 @@ pub(crate) struct Snapshot {
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     kept: BTreeMap<(KeyHash, Holder), Snapshot>,
+    /// They have their own limit, because their long leases would displace all others.
+    pub(crate) readers: Readers,
 }
 
 impl Snapshots {
@@ -64,11 +67,12 @@ impl Snapshots {
     /// Drops the expired snapshots.
     pub(crate) fn expire(&mut self, now: Mono) {
         self.kept.retain(|_, snapshot| snapshot.until > now);
+        self.readers.expire(now);
     }
 
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {
-        self.kept.len() as u64 * SNAPSHOT_BYTES
+        (self.kept.len() + self.readers.len()) as u64 * SNAPSHOT_BYTES
     }
 }
 

@@ -24,6 +24,8 @@ const STEPS_AT_ONCE: usize = 8;
 const GROWTH_MAX: usize = 10;
 /// A reply of one turn has about this many bytes.
 const TURN_BYTES: usize = 256 << 10;
+/// The pages that only readers' snapshots keep may take this part of a full shard.
+const SNAPSHOT_SHARE: u64 = 16;
 
 /// How far the join of an arriving entry has come.
 #[derive(Debug)]
@@ -101,6 +103,18 @@ impl Replica {
     pub(crate) fn setting<'a>(&'a self, key: &KeyRef<'a>) -> Setting<'a> {
         let value_max = self.rules(key.namespace).map_or(0, |rules| rules.value_max);
         Setting { key: key.key, heap: self.table.heap(), value_max, limits: self.large_limits }
+    }
+
+    /// The memory of all pages minus the weight of the live collections. It grows by the pages that snapshots keep.
+    pub(crate) fn spare_bytes(&self) -> i64 {
+        self.table.heap().bytes().cast_signed() - self.table.all_large_weight().cast_signed()
+    }
+
+    /// In a full shard, a snapshot keeps too many pages if `spare_bytes` was below this when it was taken. `None`: the
+    /// shard has free memory.
+    pub(crate) fn snapshot_cutoff(&self) -> Option<i64> {
+        let share = self.table.limit() / SNAPSHOT_SHARE;
+        (self.table.accounted() + share > self.table.limit()).then(|| self.spare_bytes() - share.cast_signed())
     }
 
     /// The held entry of a key. It does not count as a use.

@@ -269,6 +269,10 @@ impl Replica {
         key: &KeyRef<'_>,
         query: &Mutation<'_>,
     ) -> Option<(Version, MutationResult)> {
+        // All turns of a snapshot must meet at one node, which is the coordinator.
+        if query.snapshot_query().is_some() {
+            return None;
+        }
         let wall = self.clock.reading(now).wall();
         let entry = match self.table.get(slot, key.hash, key.key) {
             Lookup::Found(entry) => Some(entry),

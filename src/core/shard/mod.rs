@@ -326,6 +326,11 @@ impl Shard {
     /// Drops snapshots and pulls if their pages keep the shard above its limit.
     #[inline]
     pub(crate) fn keep_limit(&mut self) {
+        if self.snapshots.readers.len() > 0
+            && let Some(least) = self.replica.snapshot_cutoff()
+        {
+            self.snapshots.readers.drop_taken_below(least);
+        }
         if self.replica.is_over_limit() && !self.replica.free(0) {
             self.snapshots = Snapshots::default();
             self.drop_pulls();

@@ -166,6 +166,11 @@ impl Memtable {
         self.namespaces.iter().flatten().filter(|it| it.evictable == evictable).map(|it| it.large).sum()
     }
 
+    /// The weight of all large collections.
+    pub(crate) fn all_large_weight(&self) -> u64 {
+        self.large_bytes(true) + self.large_bytes(false)
+    }
+
     /// The weight of the collection under a key hash; 0 without one.
     pub(crate) fn large_weight(&self, slot: NamespaceSlot, hash: KeyHash) -> u64 {
         self.large.held.get(&(hash.0, slot.0)).map_or(0, |held| held.weight)

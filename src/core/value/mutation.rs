@@ -14,7 +14,7 @@ use super::crdt::{Changes, Head, Kind, Run, Typed, is_emptied};
 use super::delta::Delta;
 use super::field_expiry::{Expiries, FieldChange, has_expiries};
 use super::hyperloglog::Registers;
-use super::large::{change_head, is_large};
+use super::large::{PartQuery, SnapshotQuery, change_head, is_large};
 use super::list::ListChange;
 use super::query::{Query, select_sorted};
 use super::register::{Body, Entry};
@@ -180,7 +180,13 @@ pub struct Mutation<'a> {
     pub change: MutationOp<'a>,
 }
 
-impl Mutation<'_> {
+impl<'a> Mutation<'a> {
+    /// Its query, if that belongs to a snapshot.
+    #[inline]
+    pub(crate) fn snapshot_query(&self) -> Option<SnapshotQuery<'a>> {
+        if let MutationOp::Query(Query::Part(PartQuery::Snapshot(query))) = self.change { Some(query) } else { None }
+    }
+
     /// The size that the value may reach by this mutation, given the namespace's `value_max`.
     pub fn max_value_bytes(&self, value_max: u32) -> u32 {
         let change = if let MutationOp::IfVersion { change, .. } = &self.change { change } else { &self.change };

@@ -128,8 +128,8 @@ impl By {
 }
 
 impl<'a> Query<'a> {
-    /// Runs the query.
-    pub(super) fn answer(&self, typed: &Typed<'_>) -> MutationResult {
+    /// Runs the query on a flat value.
+    pub fn answer(&self, typed: &Typed<'_>) -> MutationResult {
         match self {
             Self::Values(names) => {
                 MutationResult::Values(names.iter().map(|name| typed.get(name).map(<[u8]>::to_vec)).collect())

@@ -10,8 +10,9 @@ use crate::commands::row::{
 use crate::commands::zsets::{self, float, pairs};
 use crate::commands::{multi_key, split_key};
 use crate::exec::context::Context;
-use crate::exec::mutation::{query, unexpected_reply, values};
+use crate::exec::mutation::{bytes_of, unexpected_reply, value, values};
 use crate::exec::reply_builder::ReplyBuilder;
+use crate::exec::snapshot::{State, read_state};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::{Reply, Shape as ReplyShape};
@@ -361,30 +362,10 @@ impl Search {
         let Some(shape) = self.shape else {
             return Err(Reply::err(format_args!("exactly one of BYRADIUS and BYBOX can be specified for {name}")));
         };
-        let center = match center {
-            Center::Point(point) => *point,
-            Center::Member(member) => match scores(ctx, key, std::slice::from_ref(member)).await?[..] {
-                [Some(score)] => Point::of(score),
-                _ if ctx.entry(key).await?.is_none() => {
-                    return Ok(Vec::new());
-                }
-                _ => return Err(Reply::err("could not decode requested zset member")),
-            },
-        };
-        let mut found = Vec::new();
-        for (first, last) in shape.scores(center) {
-            let by = By::Scores(first as f64, last as f64);
-            let range = Query::Range { by, down: false, skip: 0, most: u64::MAX };
-            let members = match query(ctx, key, Kind::SortedSet, range).await? {
-                MutationResult::Taken(members) => pairs(members),
-                other => return Err(unexpected_reply(&other)),
-            };
-            for (name, score) in members {
-                found.extend(shape.reaches(center, Point::of(score)).map(|distance| Found { name, score, distance }));
-                ctx.account.tick().await;
-            }
-        }
-        // A member that moves during the search may be found twice.
+        let Some(value) = bytes_of(ctx, key).await? else { return Ok(Vec::new()) };
+        let search = async |set: State<'_>| members_within(ctx, set, center, shape).await;
+        let mut found = read_state(ctx, key, (Kind::SortedSet, &value), search).await?;
+        // Cells may overlap.
         found.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         found.dedup_by(|one, other| one.name == other.name);
         // Redis visits the members of a cell in the order of their scores. `ANY` takes the first ones.
@@ -422,6 +403,36 @@ impl Search {
 async fn scores(ctx: &Context<'_>, key: &Bytes, members: &[Bytes]) -> Result<Vec<Option<f64>>, Reply> {
     let found = values(ctx, key, Kind::SortedSet, members).await?;
     Ok(found.into_iter().map(|value| value.map(|value| score(&value))).collect())
+}
+
+/// The members of a sorted set that lie in a shape around `center`.
+async fn members_within(
+    ctx: &Context<'_>,
+    mut set: State<'_>,
+    center: &Center,
+    shape: Shape,
+) -> Result<Vec<Found>, Reply> {
+    let center = match center {
+        Center::Point(point) => *point,
+        Center::Member(member) => match value(set.query(Query::Values(vec![member])).await?)? {
+            Some(encoded) => Point::of(score(&encoded)),
+            None if set.query(Query::Count).await? == MutationResult::Count(Some(0)) => return Ok(Vec::new()),
+            None => return Err(Reply::err("could not decode requested zset member")),
+        },
+    };
+    let mut found = Vec::new();
+    for (first, last) in shape.scores(center) {
+        let by = By::Scores(first as f64, last as f64);
+        let members = match set.query(Query::Range { by, down: false, skip: 0, most: u64::MAX }).await? {
+            MutationResult::Taken(members) => pairs(members),
+            other => return Err(unexpected_reply(&other)),
+        };
+        for (name, score) in members {
+            found.extend(shape.reaches(center, Point::of(score)).map(|distance| Found { name, score, distance }));
+            ctx.account.tick().await;
+        }
+    }
+    Ok(found)
 }
 
 /// Builds an array in steps, because formatting many coordinates takes long.

@@ -4,6 +4,7 @@
 //! whole value for the commands that need all of it.
 
 use crate::exec::context::{Context, Expiry};
+use crate::exec::snapshot::{State, read_state, whole_query};
 use crate::resp::cursor::Cursor;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
@@ -17,7 +18,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering};
 /// The default `COUNT` of `HSCAN`, `SSCAN` and `ZSCAN`, as in Redis.
 const SCAN_COUNT: u32 = 10;
 /// A whole read of a large collection takes this multiple of its pages: they, their assembly, and the reply.
-const PAGE_FOOTPRINT: usize = 4;
+pub(super) const PAGE_FOOTPRINT: usize = 4;
 
 /// A whole collection, read from the mesh.
 pub(crate) struct Collection {
@@ -41,23 +42,32 @@ pub(crate) async fn whole_of(ctx: &Context<'_>, key: &Bytes) -> Result<Option<By
 /// A value that was read from `key`. For the header of a large collection it reads all pages.
 pub(crate) async fn with_elements(ctx: &Context<'_>, key: &Bytes, value: Bytes) -> Result<Bytes, Reply> {
     let Some(kind) = Kind::of_value(&value).filter(|_| is_large(&value)) else { return Ok(value) };
-    let mut pages = Vec::new();
-    Box::pin(read_pages(ctx, key, kind, (Vec::new(), usize::MAX), &mut pages)).await?;
-    assembled(&pages)
+    // A collection that fits its `value_max` is one page, and needs no snapshot.
+    let first = page(query(ctx, key, kind, Query::Part(PartQuery::Page { from: &[], most: u32::MAX })).await?)?;
+    if first.next.is_empty() {
+        ctx.account.charge().add(PAGE_FOOTPRINT * first.value.len()).await?;
+        return Ok(first.value.into());
+    }
+    drop(first);
+    let read = async |mut state: State<'_>| {
+        let mut pages = Vec::new();
+        read_pages(ctx, &mut state, (Vec::new(), usize::MAX), &mut pages).await?;
+        assembled(&pages)
+    };
+    Box::pin(read_state(ctx, key, (kind, &value), read)).await
 }
 
 /// Appends the pages of a collection from `from` on, until they have about `most` names.
 pub(crate) async fn read_pages(
     ctx: &Context<'_>,
-    key: &Bytes,
-    kind: Kind,
+    state: &mut State<'_>,
     (mut from, mut most): (Vec<u8>, usize),
     pages: &mut Vec<Vec<u8>>,
 ) -> Result<(), Reply> {
     let mut charge = ctx.account.charge();
     loop {
         let asked = PartQuery::Page { from: &from, most: u32::try_from(most).unwrap_or(u32::MAX) };
-        let Page { value, next } = page(query(ctx, key, kind, Query::Part(asked)).await?)?;
+        let Page { value, next } = page(state.query(Query::Part(asked)).await?)?;
         charge.add(PAGE_FOOTPRINT * value.len()).await?;
         most = most.saturating_sub(Typed::decode(&value).map_or(0, |page| page.len()));
         pages.push(value);
@@ -135,24 +145,35 @@ async fn send(
     mutation: &Mutation<'_>,
     expiry: Expiry,
 ) -> Result<(MutationResult, QuorumInfo), Error> {
-    complete(ctx, key, send_turn(ctx, key, mutation, expiry).await?).await
+    complete(ctx, key, mutation, send_turn(ctx, key, mutation, expiry).await?).await
 }
 
 /// The whole result of a mutation, given that of its first turn.
 pub(crate) async fn complete(
     ctx: &Context<'_>,
     key: &Bytes,
+    mutation: &Mutation<'_>,
     first: (MutationResult, QuorumInfo),
 ) -> Result<(MutationResult, QuorumInfo), Error> {
-    match first {
-        (MutationResult::Partial { done, rest }, worth) => {
-            Ok((Box::pin(send_rest(ctx, key, *done, rest)).await?, worth))
+    let (MutationResult::Partial { done, rest }, worth) = first else { return Ok(first) };
+    let whole = match &mutation.change {
+        // Most queries end with their first turn, so only the others take a snapshot, and start again.
+        MutationOp::Query(query) if ctx.drafts.is_none() => {
+            drop(done);
+            Box::pin(whole_query(ctx, key, mutation.kind, query)).await?
         }
-        whole => Ok(whole),
-    }
+        _ => Box::pin(send_rest(ctx, key, *done, rest)).await?,
+    };
+    Ok((whole, worth))
 }
 
-/// Runs the remaining turns of a long range of a large collection, and adds their results to `result`.
+/// The error of a read whose turns exceed the memory of one reply.
+pub(super) fn no_memory(ctx: &Context<'_>) -> Error {
+    let text = format!("the reply needs more than {} MiB of memory", ctx.account.reply_max() >> 20);
+    Error::new(ErrorKind::TooLarge, text).with_hint("ask for less at a time")
+}
+
+/// Runs the remaining turns of a long change, or of a query on a draft, and adds their results to `result`.
 async fn send_rest(
     ctx: &Context<'_>,
     key: &Bytes,
@@ -167,17 +188,15 @@ async fn send_rest(
             let has_memory = charge.add(PAGE_FOOTPRINT * later.memory()).await.is_ok();
             Ok::<_, Error>((later, next, has_memory))
         };
-        let is_query = matches!(mutation.change, MutationOp::Query(_));
         // The elements that earlier turns have popped must reach the client.
-        let has_popped = !is_query && ctx.drafts.is_none() && matches!(result, MutationResult::Taken(_));
+        let has_popped = ctx.drafts.is_none() && matches!(result, MutationResult::Taken(_));
         let (later, next, has_memory) = match turn.await {
             Err(_) if has_popped => break,
-            Err(error) if !is_query && ctx.drafts.is_none() => return Err(error.with_maybe_applied(true)),
+            Err(error) if ctx.drafts.is_none() => return Err(error.with_maybe_applied(true)),
             turn => turn?,
         };
         if !has_memory && !has_popped {
-            let text = format!("the reply needs more than {} MiB of memory", ctx.account.reply_max() >> 20);
-            return Err(Error::new(ErrorKind::TooLarge, text).with_hint("ask for less at a time"));
+            return Err(no_memory(ctx));
         }
         result.append(later);
         rest = next.filter(|_| has_memory);

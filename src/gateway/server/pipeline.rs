@@ -155,7 +155,7 @@ async fn run_single_ops(ctx: &Context<'_>, requests: &[Request]) -> Option<Vec<R
     for (at, done) in results.into_iter().enumerate() {
         let (request, key) = (&requests[at], &requests[at].1[1]);
         let done = match done {
-            Ok(first @ (MutationResult::Partial { .. }, _)) => Box::pin(complete(ctx, key, first)).await,
+            Ok(first @ (MutationResult::Partial { .. }, _)) => Box::pin(complete(ctx, key, &edits[at].1, first)).await,
             // Nothing has changed, and the command may have a way for older nodes.
             Err(error) if *error.kind() == ErrorKind::Unsupported && !error.maybe_applied() => {
                 replies.push(Box::pin(run_command(ctx, request)).await);

@@ -108,8 +108,9 @@ async fn print_pages(
         None => (open.to_string(), format!("{close}\n")),
     };
     let (mut from, mut comma) = (Vec::new(), "");
+    let mut snapshot = namespace.snapshot(key, kind).await.map_err(connect::failure)?;
     loop {
-        let (collection, next) = page(namespace, key, kind, &from).await.map_err(connect::failure)?;
+        let (collection, next) = page(&mut snapshot, &from).await.map_err(connect::failure)?;
         let elements = collection.elements.to_string();
         let inner = &elements[1..elements.len() - 1];
         if !inner.is_empty() {
@@ -117,6 +118,7 @@ async fn print_pages(
             comma = ",";
         }
         if next.is_empty() {
+            snapshot.close().await;
             text.push_str(&end);
             return output.bytes(text.as_bytes());
         }

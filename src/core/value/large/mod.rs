@@ -7,6 +7,7 @@
 //! - `tree`, `page`: the tree and its memory
 //! - `packed`: the values of a name; `format`: headers and deltas
 //! - `edit`: runs a mutation; `lists`, `sorted_sets`: their ranges; `parts`: pages, samples and long ranges
+//! - `snapshot_query`: reads of one state in several turns
 //! - `plan`: decides from two headers what a join needs
 //! - `reconcile`: joins two copies range by range
 
@@ -18,6 +19,7 @@ mod page;
 mod parts;
 mod plan;
 mod reconcile;
+mod snapshot_query;
 mod sorted_sets;
 #[cfg(test)]
 mod tests;
@@ -32,6 +34,7 @@ pub(crate) use page::{Charge, Heap};
 pub use parts::{Page, PartQuery, assemble};
 pub(crate) use plan::{Plan, Side, Stays};
 pub(crate) use reconcile::Reconciliation;
+pub use snapshot_query::{SnapshotId, SnapshotQuery};
 
 use super::crdt::{Element, HEADER, Head, Kind, NEVER, Typed, first};
 use super::mutation::score;
@@ -141,6 +144,10 @@ impl Large {
 
     pub(in crate::value) fn head(&self) -> &Head {
         &self.head
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        self.head.kind
     }
 
     /// The number of names, including expired fields.

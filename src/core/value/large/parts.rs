@@ -2,7 +2,7 @@
 
 use super::edit::{Decision, Edits, Turn};
 use super::sorted_sets::{SCORE_BYTES, limited, member};
-use super::{HASH_BYTES, Heap, Item, Large, packed, word};
+use super::{HASH_BYTES, Heap, Item, Large, SnapshotId, SnapshotQuery, packed, word};
 use crate::limits::CURSOR_BITS;
 use crate::rng::Rng;
 use crate::time::Wall;
@@ -53,6 +53,8 @@ pub enum PartQuery<'a> {
         /// The most elements to return.
         most: u64,
     },
+    /// A step of a read of one state. The shard's `Readers` run it.
+    Snapshot(SnapshotQuery<'a>),
 }
 
 /// A part of a collection.
@@ -75,21 +77,21 @@ impl Page {
 
     fn result(part: &Typed<'_>, next: &[u8]) -> MutationResult {
         let value = Typed::of_parts(part.head.clone(), part.elements.clone(), 0).encode();
-        MutationResult::Taken(vec![value.unwrap_or_default(), next.to_vec()])
+        Self { value: value.unwrap_or_default(), next: next.to_vec() }.into()
     }
 }
 
-/// One flat value with the elements of all pages of a scan; `None` if a page is malformed.
-///
-/// The collection may have changed between the pages. If a name occurs twice, its later page counts.
+impl From<Page> for MutationResult {
+    fn from(page: Page) -> Self {
+        Self::Taken(vec![page.value, page.next])
+    }
+}
+
+/// One flat value with the elements of pages of one state, which may overlap; `None` if a page is malformed.
 pub fn assemble(pages: &[Vec<u8>]) -> Option<Vec<u8>> {
     let pages = pages.iter().map(|page| Typed::decode(page)).collect::<Option<Vec<Typed<'_>>>>()?;
-    let mut head = pages.last()?.head.clone();
-    let mut elements = Vec::new();
-    for page in pages.into_iter().rev().filter(|page| page.head.kind == head.kind).collect::<Vec<_>>() {
-        head.runs = crate::value::join::merge_runs(&head.runs, &page.head.runs);
-        elements.extend(page.elements);
-    }
+    let head = pages.last()?.head.clone();
+    let mut elements: Vec<_> = pages.into_iter().flat_map(|page| page.elements).collect();
     elements.sort_by(|one, other| one.order().cmp(&other.order()));
     elements.dedup_by(|one, other| one.order() == other.order());
     Typed::of_parts(head, elements, 0).encode()
@@ -99,7 +101,8 @@ impl<'a> PartQuery<'a> {
     /// Runs the query on a flat value.
     pub(in crate::value) fn answer(&self, flat: &Typed<'_>) -> MutationResult {
         match *self {
-            Self::Page { .. } | Self::Sample { .. } => Page::result(flat, &[]),
+            Self::Page { .. } | Self::Sample { .. } | Self::Snapshot(SnapshotQuery::Open(_)) => Page::result(flat, &[]),
+            Self::Snapshot(_) => MutationResult::OtherVersion,
             Self::Names { from, until, down, limit } => {
                 let members = flat.iter().filter(|(name, _)| is_between(name, from, until));
                 let Some(limit) = limit else { return MutationResult::Count(Some(members.count() as u64)) };
@@ -121,10 +124,17 @@ impl<'a> PartQuery<'a> {
     }
 
     pub(in crate::value) fn encode(&self, out: &mut Vec<u8>) {
+        let id;
         let (tag, down, strings, numbers): (u8, bool, [&[u8]; 2], [u64; 2]) = match *self {
             Self::Page { from, most } => (0, false, [from, &[]], [most.into(), 0]),
             Self::Sample { count, seed } => (1, false, [&[], &[]], [count.into(), seed]),
             Self::Span { first, last, down, most } => (2, down, [first, last], [most, 0]),
+            Self::Snapshot(SnapshotQuery::Open(reader)) => (8, false, [&[], &[]], [reader, 0]),
+            Self::Snapshot(SnapshotQuery::Read(snapshot, query)) => {
+                id = snapshot.to_bytes();
+                (9, false, [&id, query], [0, 0])
+            }
+            Self::Snapshot(SnapshotQuery::Close(reader)) => (10, false, [&[], &[]], [reader, 0]),
             Self::Names { from, until, down, limit } => {
                 let tag = 4 + u8::from(until.is_some()) + 2 * u8::from(limit.is_some());
                 (tag, down, [from, until.unwrap_or_default()], limit.unwrap_or_default())
@@ -146,6 +156,9 @@ impl<'a> PartQuery<'a> {
                 let (until, limit) = ((tag & 1 != 0).then_some(last), (tag & 2 != 0).then_some(numbers));
                 Self::Names { from: first, until, down, limit }
             }
+            8 => Self::Snapshot(SnapshotQuery::Open(numbers[0])),
+            9 => Self::Snapshot(SnapshotQuery::Read(SnapshotId::of(first)?, last)),
+            10 => Self::Snapshot(SnapshotQuery::Close(numbers[0])),
             _ => return None,
         })
     }
@@ -159,6 +172,7 @@ impl Large {
     pub(super) fn part(&self, query: &PartQuery<'_>, wall: Wall, turn: Turn) -> MutationResult {
         match *query {
             PartQuery::Page { from, most } => self.page(from, most, wall, turn),
+            PartQuery::Snapshot(_) => MutationResult::OtherVersion,
             PartQuery::Sample { count, seed } => {
                 let is_live = |(_, packed): &Item<'_>| packed::newest(packed).is_some_and(|it| it.expires_at > wall);
                 let wanted = (count as usize).min(self.len() - self.expired(wall));

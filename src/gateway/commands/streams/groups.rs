@@ -3,9 +3,10 @@
 use crate::commands::events::{EventClass, KeyEvent};
 use crate::commands::row::{Command, FIRST_KEY, KEY_AFTER_SUBCOMMAND, Reads, handler};
 use crate::commands::split_key;
-use crate::commands::streams::{change, count, end, entry, exactly, id_of, state};
+use crate::commands::streams::{change, count, end, entry, exactly, id_of, state, state_of};
 use crate::exec::context::Context;
-use crate::exec::mutation::{assembled, bytes_of, query, read_pages, try_mutate, unexpected_reply};
+use crate::exec::mutation::{assembled, bytes_of, read_pages, try_mutate, unexpected_reply};
+use crate::exec::snapshot::{State, read_state};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
@@ -294,6 +295,32 @@ struct Outline<'t> {
     waiting: &'t BTreeMap<Vec<u8>, u64>,
 }
 
+/// The elements, the length and the backlogs for the `Outline` of a large stream.
+async fn large_outline(
+    ctx: &Context<'_>,
+    mut stream: State<'_>,
+    entries: usize,
+) -> Result<(Bytes, Option<u64>, BTreeMap<Vec<u8>, u64>), Reply> {
+    let last = StreamQuery::Entries { from: StreamId::ZERO, to: StreamId::MAX, down: true, most: 1 };
+    let last = match stream.query(Query::Stream(last)).await? {
+        MutationResult::Taken(parts) => parts.first().and_then(|id| StreamId::of(id)).unwrap_or(StreamId::MAX),
+        other => return Err(unexpected_reply(&other)),
+    };
+    let mut pages = Vec::new();
+    // The first name is the summary.
+    read_pages(ctx, &mut stream, (Vec::new(), entries.saturating_add(1)), &mut pages).await?;
+    read_pages(ctx, &mut stream, (page_from(last), usize::MAX), &mut pages).await?;
+    let (value, mut waiting) = (assembled(&pages)?, BTreeMap::new());
+    let length = state_of(stream.query(Query::Stream(StreamQuery::State { group: None })).await?)?.map(|it| it.length);
+    let groups: Vec<Vec<u8>> =
+        Typed::decode(&value).iter().filter_map(Stream::new).flat_map(Stream::groups).map(<[u8]>::to_vec).collect();
+    for group in groups {
+        let state = state_of(stream.query(Query::Stream(StreamQuery::State { group: Some(&group) })).await?)?;
+        waiting.insert(group, state.and_then(|state| state.waiting).unwrap_or_default());
+    }
+    Ok((value, length, waiting))
+}
+
 /// Reads a stream for queries about its groups: at least its first `entries` entries, its last one, and all groups.
 async fn outline<T>(
     ctx: &Context<'_>,
@@ -307,23 +334,8 @@ async fn outline<T>(
     }
     let (mut length, mut waiting) = (None, BTreeMap::new());
     if is_large(&value) {
-        let last = StreamQuery::Entries { from: StreamId::ZERO, to: StreamId::MAX, down: true, most: 1 };
-        let last = match query(ctx, key, Kind::Stream, Query::Stream(last)).await? {
-            MutationResult::Taken(parts) => parts.first().and_then(|id| StreamId::of(id)).unwrap_or(StreamId::MAX),
-            other => return Err(unexpected_reply(&other)),
-        };
-        let mut pages = Vec::new();
-        // The first name is the summary.
-        read_pages(ctx, key, Kind::Stream, (Vec::new(), entries.saturating_add(1)), &mut pages).await?;
-        read_pages(ctx, key, Kind::Stream, (page_from(last), usize::MAX), &mut pages).await?;
-        value = assembled(&pages)?;
-        length = state(ctx, key, None).await?.map(|state| state.length);
-        let groups: Vec<Vec<u8>> =
-            Typed::decode(&value).iter().filter_map(Stream::new).flat_map(Stream::groups).map(<[u8]>::to_vec).collect();
-        for group in groups {
-            let count = state(ctx, key, Some(&group)).await?.and_then(|state| state.waiting);
-            waiting.insert(group, count.unwrap_or_default());
-        }
+        let parts = async |state: State<'_>| large_outline(ctx, state, entries).await;
+        (value, length, waiting) = Box::pin(read_state(ctx, key, (Kind::Stream, &value), parts)).await?;
     }
     let typed = Typed::decode(&value).filter(|typed| !typed.is_empty());
     let stream = typed.as_ref().and_then(Stream::new);

@@ -93,7 +93,11 @@ fn count(answer: MutationResult) -> Result<Reply, Reply> {
 
 /// The state of a stream; `None` if it does not exist.
 async fn state(ctx: &Context<'_>, key: &Bytes, group: Option<&[u8]>) -> Result<Option<State>, Reply> {
-    match query(ctx, key, Kind::Stream, Query::Stream(StreamQuery::State { group })).await? {
+    state_of(query(ctx, key, Kind::Stream, Query::Stream(StreamQuery::State { group })).await?)
+}
+
+fn state_of(answer: MutationResult) -> Result<Option<State>, Reply> {
+    match answer {
         MutationResult::Stream(state) => Ok(Some(state)),
         MutationResult::Refused(Refusal::NoStream) => Ok(None),
         other => Err(unexpected_reply(&other)),
