@@ -57,8 +57,10 @@ pub struct Options {
     /// `Some` presents the mesh as a Redis Cluster. The gateway announces this IP address if it listens on a wildcard
     /// address.
     pub cluster: Option<IpAddr>,
-    /// Whether each gateway of that cluster lists and counts only the keys of its own slots.
+    /// Whether each gateway of that cluster lists and counts only a share of the keys.
     pub splits_keys: bool,
+    /// Whether a gateway of that cluster answers `MOVED` for the slots of the others.
+    pub redirects: bool,
     /// The host name under which cluster replies name this gateway. With `None` they use the name that a client asked
     /// for with TLS, or the IP address.
     pub hostname: Option<String>,
@@ -83,6 +85,7 @@ impl Default for Options {
             value_max: meshwork_core::limits::VALUE_BYTES_MAX as usize,
             cluster: None,
             splits_keys: false,
+            redirects: false,
             hostname: None,
             allows_tls12: false,
             messages_max: MESSAGES_BYTES_MAX,

@@ -27,10 +27,12 @@ pub enum Purpose {
     Subscribers,
     /// Acknowledges `Subscribers`. The channel is the sender's id.
     SubscribersAck,
+    /// Announces the sender's slot table, and those that its clients were given. The channel is the sender's id.
+    SlotTable,
 }
 
 impl Purpose {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Channel,
         Self::Sharded,
         Self::Gateway,
@@ -38,6 +40,7 @@ impl Purpose {
         Self::Hostname,
         Self::Subscribers,
         Self::SubscribersAck,
+        Self::SlotTable,
     ];
 }
 

@@ -11,7 +11,7 @@ use crate::exec::read_batches::Footprint;
 use crate::exec::single_op::ParseOp;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
-use crate::resp::slots::Slots;
+use crate::resp::slots::Share;
 use bytes::Bytes;
 use std::pin::Pin;
 
@@ -25,7 +25,7 @@ pub(crate) type BoxedReply<'a> = Pin<Box<dyn Future<Output = Result<Reply, Reply
 pub(crate) type AsyncHandler = for<'a> fn(&'a Context<'a>, &'a [Bytes]) -> BoxedReply<'a>;
 
 /// The handler of a command that reads all keys in some slots of a database.
-pub(crate) type KeyspaceHandler = for<'a> fn(&'a Context<'a>, Slots, &'a [Bytes]) -> BoxedReply<'a>;
+pub(crate) type KeyspaceHandler = for<'a> fn(&'a Context<'a>, Share, &'a [Bytes]) -> BoxedReply<'a>;
 
 /// Makes a [`KeyCommand`] of an `async fn(&Context, &[Bytes]) -> Result<Reply, Reply>`.
 macro_rules! handler {

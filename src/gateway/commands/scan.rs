@@ -3,7 +3,7 @@
 //! A cursor is a position in the hash order of all keys (`resp::cursor`). A scan can therefore continue on any node,
 //! also after a restart.
 //!
-//! Each command sees only the keys in `slots`: all keys, or the share of this node in a cluster.
+//! Each command sees only the keys of its `Share`: all keys, or those that this node answers for in a cluster.
 //!
 //! Inside a transaction these commands lock nothing, but see its own writes.
 
@@ -18,7 +18,7 @@ use crate::exec::reply_builder::ReplyBuilder;
 use crate::resp::cursor::Cursor;
 use crate::resp::parser::number;
 use crate::resp::reply::{Reply, Shape};
-use crate::resp::slots::Slots;
+use crate::resp::slots::{Share, Slots};
 use crate::resp::{errors, glob};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -32,25 +32,25 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::connection(
         "DBSIZE",
         1,
-        ConnectionCommand::Keyspace(|ctx, slots, arguments| Box::pin(dbsize(ctx, slots, arguments))),
+        ConnectionCommand::Keyspace(|ctx, share, arguments| Box::pin(dbsize(ctx, share, arguments))),
         "Count the keys of the database",
     ),
     Command::connection(
         "KEYS",
         2,
-        ConnectionCommand::Keyspace(|ctx, slots, arguments| Box::pin(keys(ctx, slots, arguments))),
+        ConnectionCommand::Keyspace(|ctx, share, arguments| Box::pin(keys(ctx, share, arguments))),
         "List the keys that a pattern matches",
     ),
     Command::connection(
         "RANDOMKEY",
         1,
-        ConnectionCommand::Keyspace(|ctx, slots, arguments| Box::pin(randomkey(ctx, slots, arguments))),
+        ConnectionCommand::Keyspace(|ctx, share, arguments| Box::pin(randomkey(ctx, share, arguments))),
         "Return one of the keys",
     ),
     Command::connection(
         "SCAN",
         -2,
-        ConnectionCommand::Keyspace(|ctx, slots, arguments| Box::pin(scan(ctx, slots, arguments))),
+        ConnectionCommand::Keyspace(|ctx, share, arguments| Box::pin(scan(ctx, share, arguments))),
         "List keys, a part at a time",
     ),
 ];
@@ -68,10 +68,9 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(100);
 const COUNTED_BY_SLOT_MAX: u64 = 100_000;
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-async fn scan(ctx: &Context<'_>, slots: Slots, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let cursor = std::str::from_utf8(&arguments[0]).ok().and_then(|text| Cursor::of_keys(text.parse().ok()?, slots));
-    let Some(cursor) = cursor else { return Err(Reply::err("invalid cursor")) };
-    let slots = cursor.slots().unwrap_or(slots);
+async fn scan(ctx: &Context<'_>, share: Share, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    let parsed = std::str::from_utf8(&arguments[0]).ok().and_then(|text| text.parse::<u64>().ok());
+    let Some(given) = parsed.filter(|it| it >> 63 == 0) else { return Err(Reply::err("invalid cursor")) };
     let (mut pattern, mut count, mut only) = (Bytes::from_static(b"*"), COUNT, None);
     for option in arguments[1..].chunks(2) {
         match (option[0].to_ascii_uppercase().as_slice(), option.get(1)) {
@@ -85,6 +84,8 @@ async fn scan(ctx: &Context<'_>, slots: Slots, arguments: &[Bytes]) -> Result<Re
             _ => return Err(errors::syntax()),
         }
     }
+    let cursor = Cursor::of_keys(given, share.listed_for(&pattern));
+    let slots = cursor.slots().unwrap_or_else(|| share.listed_for(&pattern));
     if slots == Slots::NONE {
         return Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())]));
     }
@@ -148,8 +149,11 @@ fn live_matches<'w>(written: &'w [(Bytes, bool)], pattern: &'w [u8]) -> impl Ite
 }
 
 /// `KEYS pattern`
-async fn keys(ctx: &Context<'_>, slots: Slots, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let pattern = &arguments[0];
+async fn keys(ctx: &Context<'_>, share: Share, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    let (pattern, slots) = (&arguments[0], share.listed_for(&arguments[0]));
+    if slots == Slots::NONE {
+        return Ok(Shape::Array.empty());
+    }
     let mut reply = ReplyBuilder::new(ctx, Shape::Array);
     for_each_key(ctx, slots, pattern, async |key| reply.push_bulk(&key).await).await?;
     Ok(reply.finish())
@@ -191,7 +195,8 @@ pub(crate) async fn count_keys(namespace: &Namespace, slots: Slots) -> Result<u6
 }
 
 /// `DBSIZE`
-async fn dbsize(ctx: &Context<'_>, slots: Slots, _arguments: &[Bytes]) -> Result<Reply, Reply> {
+async fn dbsize(ctx: &Context<'_>, share: Share, _arguments: &[Bytes]) -> Result<Reply, Reply> {
+    let slots = share.listed;
     let mut count = count_keys(ctx.namespace, slots).await.map_err(|error| errors::from_mesh(&error))?;
     let mesh = Context { drafts: None, ..*ctx };
     for (key, is_live) in written_keys(ctx, slots) {
@@ -201,7 +206,8 @@ async fn dbsize(ctx: &Context<'_>, slots: Slots, _arguments: &[Bytes]) -> Result
 }
 
 /// `RANDOMKEY`
-async fn randomkey(ctx: &Context<'_>, slots: Slots, _arguments: &[Bytes]) -> Result<Reply, Reply> {
+async fn randomkey(ctx: &Context<'_>, share: Share, _arguments: &[Bytes]) -> Result<Reply, Reply> {
+    let slots = share.routed;
     if slots == Slots::NONE {
         return Ok(Reply::Nil);
     }

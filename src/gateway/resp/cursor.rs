@@ -35,9 +35,9 @@ impl Cursor {
         Self::read(number, CURSOR_BITS, Slots::ALL)
     }
 
-    /// Reads a cursor of `SCAN`; `None` if it is invalid. A scan that begins here lists `slots` until it ends.
-    pub(crate) fn of_keys(number: u64, slots: Slots) -> Option<Self> {
-        (number >> 63 == 0).then(|| Self::read(number, CURSOR_BITS + SLOTS_BITS, slots))
+    /// Reads a cursor of `SCAN`. A scan that begins here lists `slots` until it ends.
+    pub(crate) fn of_keys(number: u64, slots: Slots) -> Self {
+        Self::read(number, CURSOR_BITS + SLOTS_BITS, slots)
     }
 
     fn read(number: u64, short_bits: u32, slots: Slots) -> Self {
@@ -78,13 +78,12 @@ mod tests {
     fn short_cursors_have_at_most_14_digits_and_keep_their_slots() {
         for slots in [Slots::ALL, Slots::part(0, 2), Slots::part(2, 3), Slots::part(PARTS_MAX - 1, PARTS_MAX)] {
             for next in [1 << DROPPED_BITS, (5 << DROPPED_BITS) + 7, LAST] {
-                let number = Cursor::of_keys(0, slots).unwrap().advanced_to(next).unwrap();
+                let number = Cursor::of_keys(0, slots).advanced_to(next).unwrap();
                 assert!((1..10u64.pow(14)).contains(&number), "{number}");
-                let read = Cursor::of_keys(number, Slots::NONE).unwrap();
+                let read = Cursor::of_keys(number, Slots::NONE);
                 assert_eq!((read.position(), read.slots()), (next >> DROPPED_BITS << DROPPED_BITS, Some(slots)));
             }
         }
-        assert_eq!(Cursor::of_keys(1 << 63, Slots::ALL), None);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::ops::Range;
 pub(crate) const SLOTS: usize = 16_384;
 
 /// One of some equal parts of all slots, or no slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Slots {
     index: usize,
     count: usize,
@@ -48,13 +48,33 @@ impl Slots {
     }
 }
 
+/// The keys that one master answers for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Share {
+    /// It lists and counts the keys of these slots.
+    pub(crate) listed: Slots,
+    /// Its slots in the table.
+    pub(crate) routed: Slots,
+}
+
+impl Share {
+    pub(crate) const ALL: Self = Self { listed: Slots::ALL, routed: Slots::ALL };
+
+    /// The slots to search for a pattern. Clients send a pattern with a hash tag only to the master of that tag.
+    pub(crate) fn listed_for(self, pattern: &[u8]) -> Slots {
+        let has_tag = hash_tag(pattern).is_some_and(|tag| !tag.iter().any(|byte| b"*?[\\".contains(byte)));
+        if has_tag && self.routed.contains(pattern) && !self.listed.contains(pattern) { Slots::ALL } else { self.listed }
+    }
+}
+
+fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
+    rest.iter().position(|byte| *byte == b'}').filter(|length| *length > 0).map(|length| &rest[..length])
+}
+
 /// The hash slot of a key, by CRC-16/XMODEM. If the key has a non-empty hash tag in `{}`, only the tag counts.
 pub(crate) fn slot(key: &[u8]) -> usize {
-    let tag = key.iter().position(|byte| *byte == b'{').and_then(|from| {
-        let rest = &key[from + 1..];
-        rest.iter().position(|byte| *byte == b'}').filter(|length| *length > 0).map(|length| &rest[..length])
-    });
-    let sum = tag.unwrap_or(key).iter().fold(0u16, |sum, byte| {
+    let sum = hash_tag(key).unwrap_or(key).iter().fold(0u16, |sum, byte| {
         (0..8).fold(sum ^ u16::from(*byte) << 8, |sum, _| if sum & 0x8000 == 0 { sum << 1 } else { sum << 1 ^ 0x1021 })
     });
     usize::from(sum) % SLOTS

@@ -27,6 +27,7 @@ use crate::resp::reply::{Protocol, Reply};
 use crate::server::auth::{AuthState, LOGIN_WITHIN};
 use crate::server::blocking::{self, Blocked, MessageWriter};
 use crate::server::clients::Client;
+use crate::server::cluster::redirects::Redirects;
 use crate::server::logins::Login;
 use crate::server::multi::{Queue, Watches};
 use crate::server::pipeline::CONCURRENT_MAX;
@@ -91,6 +92,7 @@ pub(crate) struct Connection {
     acks: AtomicU8,
     queue: Option<Queue>,
     watches: Watches,
+    redirects: Redirects,
     subscriber: Subscriber,
     /// `None` while `CLIENT TRACKING` is off.
     tracking_mode: Option<tracking::TrackingMode>,
@@ -140,6 +142,7 @@ impl Connection {
             acks: AtomicU8::new(0),
             queue: None,
             watches: Watches::default(),
+            redirects: Redirects::default(),
             concurrent: CONCURRENT_FIRST,
             last: Cell::new(None),
             subcommand: None,
@@ -202,6 +205,7 @@ impl Connection {
             let goes_on = has_more
                 && !*stopping.borrow()
                 && (self.auth_state != AuthState::Unauthenticated || Instant::now() < self.login_by);
+            let is_between_pipelines = received.is_empty() && parser.held() == 0;
             let read = tokio::select! {
                 () = std::future::ready(()), if goes_on => 1,
                 read = stream.read_buf(&mut received), if !goes_on => read?,
@@ -220,6 +224,11 @@ impl Connection {
                 break;
             }
             self.account.begin_slice();
+            if let Some(cluster) = self.shared.cluster.as_ref().filter(|_| self.shared.options.redirects)
+                && is_between_pipelines
+            {
+                self.redirects.renew(cluster, self.server_name.as_deref());
+            }
             loop {
                 let (limits, read_ahead) = self.limits();
                 let mut requests = Vec::new();
@@ -523,7 +532,7 @@ impl Connection {
             ConnectionCommand::Blocking(_) => unreachable!("`answer` or a job runs blocking commands"),
             ConnectionCommand::Client => self.client(arguments).unwrap_or_else(|refused| refused),
             ConnectionCommand::Cluster => match &self.shared.cluster {
-                Some(cluster) => cluster.run(self.server_name.as_deref(), arguments),
+                Some(cluster) => Box::pin(cluster.run(self.server_name.as_deref(), arguments)).await,
                 None => Reply::err("This instance has cluster support disabled"),
             },
             ConnectionCommand::Command => info::command(&self.ctx(), arguments).await.unwrap_or_else(|refused| refused),
@@ -540,12 +549,16 @@ impl Connection {
             ConnectionCommand::Flush => self.flush(name, arguments).await,
             ConnectionCommand::Hello => self.hello(arguments),
             ConnectionCommand::Info => {
-                let slots = self.shared.listed_slots(self.server_name.as_deref());
+                let slots = self.shared.share(self.server_name.as_deref()).await.listed;
                 Box::pin(info::info(&self.shared, self.rights(), self.database, slots, arguments)).await
             }
             ConnectionCommand::Keyspace(handler) => {
-                let slots = self.shared.listed_slots(self.server_name.as_deref());
-                handler(&self.ctx(), slots, arguments).await.unwrap_or_else(|refused| refused)
+                let share = self.shared.share(self.server_name.as_deref()).await;
+                let reply = handler(&self.ctx(), share, arguments).await.unwrap_or_else(|refused| refused);
+                if let (Some(cluster), "SCAN" | "KEYS") = (&self.shared.cluster, name) {
+                    cluster.note_listed(share.listed);
+                }
+                reply
             }
             ConnectionCommand::Module => match arguments {
                 [list] if list.eq_ignore_ascii_case(b"LIST") => Reply::Array(Vec::new()),
@@ -712,7 +725,7 @@ impl Connection {
     }
 
     /// Finds the command of a request, and checks its arity and that the client may send it now.
-    fn lookup(&self, arguments: &[Bytes]) -> Result<&'static Command, Reply> {
+    fn lookup(&mut self, arguments: &[Bytes]) -> Result<&'static Command, Reply> {
         let Some(name) = arguments.first() else { return Err(errors::long_argument(self.shared.options.value_max)) };
         let last = self.last.get().filter(|last| name.eq_ignore_ascii_case(last.name.as_bytes()));
         let Some(command) = last.or_else(|| find(name)) else {
@@ -720,8 +733,18 @@ impl Connection {
         };
         self.last.set(Some(command));
         let command = command.for_request(arguments);
-        self.check(command, arguments).inspect_err(|_| self.shared.thread_stats.record_rejection(command))?;
+        let checked = self.check(command, arguments).and_then(|()| self.redirect(command, arguments).map_or(Ok(()), Err));
+        checked.inspect_err(|_| self.shared.thread_stats.record_rejection(command))?;
         Ok(command)
+    }
+
+    /// The `MOVED` for a command on the keys of another master.
+    #[inline]
+    fn redirect(&mut self, command: &Command, arguments: &[Bytes]) -> Option<Reply> {
+        let has_keys = matches!(command.handler, Handler::Key(_) | Handler::Connection(ConnectionCommand::Blocking(_)));
+        let cluster = self.shared.cluster.as_ref().filter(|_| has_keys)?;
+        let in_transaction = self.queue.is_some() || !self.watches.is_empty();
+        self.redirects.check(cluster, self.server_name.as_deref(), (command, arguments), in_transaction)
     }
 
     #[inline]

@@ -46,14 +46,14 @@ struct Cached {
     is_counting: bool,
 }
 
-/// The latest counts, by database and by whether they cover all slots.
+/// The latest counts, by database and slots.
 #[derive(Default)]
-pub(crate) struct KeyCounts(Mutex<HashMap<(usize, bool), watch::Sender<Cached>>>);
+pub(crate) struct KeyCounts(Mutex<HashMap<(usize, Slots), watch::Sender<Cached>>>);
 
 impl KeyCounts {
     /// A recent count; `None` if there is none yet.
     pub(crate) async fn recent(&self, database: usize, namespace: Namespace, slots: Slots) -> Option<KeyCount> {
-        let key = (database, slots == Slots::ALL);
+        let key = (database, slots);
         let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default().clone();
         let mut latest = cached.subscribe();
         let is_due = cached.send_if_modified(|it| {

@@ -189,7 +189,7 @@ fn spawn_background(shared: &Arc<Shared>, watch: Option<IdentityWatch>) {
         let shared = shared.clone();
         spawn_local(async move {
             if let Some(cluster) = &shared.cluster {
-                cluster.announce(&shared.broker).await;
+                cluster.announce(&shared.broker, shared.stopping.subscribe()).await;
             }
         });
     }

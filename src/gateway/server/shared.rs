@@ -8,7 +8,7 @@ use crate::exec::context::KeyLocks;
 use crate::exec::rights::Rights;
 use crate::pubsub::subscriptions::Subscriptions;
 use crate::pubsub::{Broker, commands};
-use crate::resp::{parser::number, reply::Reply, slots::Slots};
+use crate::resp::{parser::number, reply::Reply, slots::Share};
 use crate::server::auth::{AuthState, Authenticator};
 use crate::server::clients::Clients;
 use crate::server::cluster::Cluster;
@@ -125,14 +125,17 @@ impl Shared {
         all.into_iter().find(|settings| settings.name == name)
     }
 
-    /// The slots to list and count for a client that asked for `server_name` with TLS.
-    pub(crate) fn listed_slots(&self, server_name: Option<&str>) -> Slots {
-        self.cluster.as_ref().and_then(|cluster| cluster.share(server_name)).unwrap_or(Slots::ALL)
+    /// The keys to list and count for a client that asked for `server_name` with TLS.
+    pub(crate) async fn share(&self, server_name: Option<&str>) -> Share {
+        match &self.cluster {
+            Some(cluster) => Box::pin(cluster.share(server_name)).await,
+            None => Share::ALL,
+        }
     }
 
     /// `PUBSUB`. Where each node lists a share of the keys, clients also add up the subscribers of all nodes.
     pub(crate) fn pubsub(&self, server_name: Option<&str>, rights: &Rights, arguments: &[Bytes]) -> Reply {
-        let only_here = self.cluster.as_ref().is_some_and(|cluster| cluster.share(server_name).is_some());
+        let only_here = self.cluster.as_ref().is_some_and(|cluster| cluster.is_split(server_name));
         commands::pubsub(&self.broker, only_here, rights, arguments)
     }
 

@@ -184,8 +184,10 @@ pub struct Config {
     pub resp_databases: Vec<String>,
     /// Whether the Redis port emulates Redis Cluster.
     pub resp_cluster: bool,
-    /// Whether each node of that cluster lists and counts only the keys of its own slots.
+    /// Whether each node of that cluster lists and counts only a share of the keys.
     pub resp_splits_keys: bool,
+    /// Whether a node of that cluster answers `MOVED` for the slots of the others.
+    pub resp_redirects: bool,
     /// The host name under which cluster replies name this node.
     pub resp_hostname: Option<String>,
     /// Whether Redis clients may use TLS 1.2.
@@ -344,10 +346,11 @@ impl Config {
             })?,
             resp_cluster: read.parsed("resp.cluster_mode", |text| match text {
                 "off" => Ok(false),
-                "cluster" | "emulated" => Ok(true),
-                _ => Err("take \"off\", \"cluster\" or \"emulated\"".to_owned()),
+                "cluster" | "redirect" | "emulated" => Ok(true),
+                _ => Err("take \"off\", \"cluster\", \"redirect\" or \"emulated\"".to_owned()),
             })?,
-            resp_splits_keys: read.text("resp.cluster_mode").is_some_and(|mode| mode == "cluster"),
+            resp_splits_keys: read.text("resp.cluster_mode").is_some_and(|mode| mode == "cluster" || mode == "redirect"),
+            resp_redirects: read.text("resp.cluster_mode").is_some_and(|mode| mode == "redirect"),
             resp_hostname: read.parsed("resp.announce_hostname", hostname)?,
             resp_allows_tls12: read.parsed("resp.tls_min_version", |text| match text {
                 "1.2" => Ok(true),

@@ -331,8 +331,9 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Kind::Text,
         Some("\"off\""),
         "",
-        "\"cluster\": clients of a Redis Cluster find one here, and each node lists and counts the keys of its own slots. \
-         \"emulated\": the same, but each node lists all keys. \"off\": a standalone server. Set the same on every node.",
+        "\"cluster\": clients of a Redis Cluster find one here, and each node lists and counts a share of the keys. \
+         \"redirect\": the same, and a node answers MOVED for the slots of others, so that clients learn of new nodes. \
+         \"emulated\": as \"cluster\", but each node lists all keys. \"off\": a standalone server. Set the same on every node.",
     ),
     setting(
         "resp.announce_hostname",

@@ -37,6 +37,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     options.messages_max = resp::messages_max(config.memory.bytes());
     options.transaction_timeout = config.resp_transaction_timeout;
     (options.splits_keys, options.allows_tls12) = (config.resp_splits_keys, config.resp_allows_tls12);
+    options.redirects = config.resp_redirects;
     options.hostname.clone_from(&config.resp_hostname);
     let stop_delay = config.resp_stop_delay;
     options.access = Some(Access { certificates: files.clone(), tokens: config.resp_tokens.clone() });

@@ -271,7 +271,7 @@ impl<'a> Session<'a> {
                 Box::pin(blocking::run_without_waiting(&ctx, wait, &arguments[1..])).await
             }
             Handler::Connection(ConnectionCommand::Keyspace(handler)) => {
-                handler(&ctx, shared.listed_slots(self.job.server_name.as_deref()), &arguments[1..])
+                handler(&ctx, shared.share(self.job.server_name.as_deref()).await, &arguments[1..])
                     .await
                     .unwrap_or_else(|refused| refused)
             }

@@ -1,0 +1,56 @@
+//! `MOVED`: sends a cluster client to the master of a slot, which makes it read the slot table again.
+//!
+//! Any node can serve any key. So a gateway redirects only by a table that all masters have announced, and that has not
+//! changed for a while. Two gateways therefore never send a client back and forth.
+
+use super::{Cluster, Master, has_distinct_endpoints};
+use crate::commands::row::Command;
+use crate::resp::reply::Reply;
+use crate::resp::slots::{Slots, slot};
+use bytes::Bytes;
+use std::sync::Arc;
+
+/// The table by which one connection is redirected. It stays the same for a whole pipeline, so that no command on a key
+/// overtakes a redirected one.
+#[derive(Default)]
+pub(crate) struct Redirects {
+    table: Option<Arc<[Master]>>,
+    /// The slots of this gateway; `None` while it serves all.
+    own: Option<Slots>,
+    has_redirected: bool,
+}
+
+impl Redirects {
+    /// Takes the current table, between two pipelines.
+    pub(crate) fn renew(&mut self, cluster: &Cluster, server_name: Option<&str>) {
+        let table = cluster.agreed_table();
+        if table.as_ref().map(Arc::as_ptr) != self.table.as_ref().map(Arc::as_ptr) {
+            let masters = table.as_deref().filter(|masters| has_distinct_endpoints(masters, server_name));
+            self.own = masters.and_then(|all| all.iter().find(|it| it.node == cluster.node.node())).map(|it| it.slots);
+            self.table = table;
+        }
+        self.has_redirected = false;
+    }
+
+    /// The `MOVED` for a request whose keys are all in one slot of another master. A transaction is served here, unless
+    /// it could overtake a redirected command.
+    #[inline]
+    pub(crate) fn check(
+        &mut self,
+        cluster: &Cluster,
+        server_name: Option<&str>,
+        (command, arguments): (&Command, &[Bytes]),
+        in_transaction: bool,
+    ) -> Option<Reply> {
+        let own = self.own.filter(|_| !in_transaction || self.has_redirected)?;
+        let mut slots = command.keys_of(arguments).map(|key| slot(key));
+        let slot = slots.next().filter(|first| !own.range().contains(first) && slots.all(|other| other == *first))?;
+        // Programs send commands on the keys of a scan to the node that has listed them.
+        if !self.has_redirected && cluster.has_just_listed(slot) {
+            return None;
+        }
+        let master = self.table.as_ref()?.iter().find(|master| master.slots.range().contains(&slot))?;
+        self.has_redirected = true;
+        Some(Reply::Error(format!("MOVED {slot} {}:{}", master.endpoint(server_name), master.address.port())))
+    }
+}

@@ -1,0 +1,65 @@
+//! The replies of `CLUSTER SLOTS`, `SHARDS`, `NODES` and `INFO`, for a client that asked for `server_name` with TLS.
+
+use super::Master;
+use crate::resp::reply::Reply;
+use crate::resp::slots::SLOTS;
+use meshwork_client::NodeId;
+use std::fmt::Write;
+
+/// A node's id in the form that clients expect.
+pub(super) fn id(node: NodeId) -> String {
+    format!("{:040x}", node.0)
+}
+
+pub(super) fn info(masters: &[Master], has_layout: bool) -> String {
+    let (known, size) = (masters.len(), masters.iter().filter_map(Master::bounds).count());
+    let (state, ok, failed) = if has_layout { ("ok", SLOTS, 0) } else { ("fail", 0, SLOTS) };
+    format!(
+        "cluster_enabled:1\r\ncluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\n\
+         cluster_slots_pfail:0\r\ncluster_slots_fail:{failed}\r\ncluster_known_nodes:{known}\r\ncluster_size:{size}\r\n\
+         cluster_current_epoch:1\r\ncluster_my_epoch:1\r\n"
+    )
+}
+
+pub(super) fn nodes(masters: &[Master], me: NodeId, server_name: Option<&str>) -> String {
+    let mut text = String::new();
+    for master in masters {
+        let (id, ip, port) = (id(master.node), master.ip(), master.address.port());
+        let hostname = master.hostname(server_name).map_or_else(String::new, |name| format!(",{name}"));
+        let myself = if master.node == me { "myself," } else { "" };
+        let slots = master.bounds().map_or_else(String::new, |[first, last]| format!(" {first}-{last}"));
+        let _ = writeln!(text, "{id} {ip}:{port}@{port}{hostname} {myself}master - 0 0 1 connected{slots}");
+    }
+    text
+}
+
+pub(super) fn slots(master: &Master, server_name: Option<&str>) -> Option<Reply> {
+    let [first, last] = master.bounds()?.map(Reply::count);
+    let ip = master.hostname(server_name).map(|_| (Reply::bulk("ip"), Reply::bulk(master.ip())));
+    let node = vec![
+        Reply::bulk(master.endpoint(server_name)),
+        Reply::Integer(master.address.port().into()),
+        Reply::bulk(id(master.node)),
+        Reply::Map(ip.into_iter().collect()),
+    ];
+    Some(Reply::Array(vec![first, last, Reply::Array(node)]))
+}
+
+pub(super) fn shard(master: &Master, server_name: Option<&str>) -> Reply {
+    let mut node = vec![
+        (Reply::bulk("id"), Reply::bulk(id(master.node))),
+        (Reply::bulk("port"), Reply::Integer(master.address.port().into())),
+        (Reply::bulk("ip"), Reply::bulk(master.ip())),
+        (Reply::bulk("endpoint"), Reply::bulk(master.endpoint(server_name))),
+    ];
+    node.extend(master.hostname(server_name).map(|name| (Reply::bulk("hostname"), Reply::bulk(name))));
+    node.extend([
+        (Reply::bulk("role"), Reply::bulk("master")),
+        (Reply::bulk("replication-offset"), Reply::Integer(0)),
+        (Reply::bulk("health"), Reply::bulk("online")),
+    ]);
+    Reply::Map(vec![
+        (Reply::bulk("slots"), Reply::Array(master.bounds().into_iter().flatten().map(Reply::count).collect())),
+        (Reply::bulk("nodes"), Reply::Array(vec![Reply::Map(node)])),
+    ])
+}
