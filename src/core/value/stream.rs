@@ -51,6 +51,8 @@ const GROUP: u8 = 2;
 const LATE: u8 = 3;
 const CONSUMER: u8 = 4;
 const PENDING: u8 = 5;
+/// Only a copy has this part: a group's last delivered id and its `ReadCount`. Older versions skip it.
+const COUNTED: u8 = 6;
 
 /// An entry's id: milliseconds since 1970, and a sequence number within that millisecond.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -172,18 +174,35 @@ impl Summary {
 enum ImportedPart {
     Summary(Summary),
     Entry(StreamId),
-    Cursor,
+    /// The cursor of the group that the rest of the name gives.
+    Cursor(Cursor),
     Other,
+}
+
+/// The parts of a copy for the cursor of a group. The second one replaces the first.
+fn group_parts(name: &[u8], last: StreamId, read: ReadCount) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + use<> {
+    let count = match read {
+        ReadCount::Uncounted => None,
+        ReadCount::Unknown => Some(u64::MAX),
+        ReadCount::Known(count) => Some(count),
+    };
+    let counted = count.map(|count| ([&[COUNTED], name].concat(), [&last.to_bytes()[..], &count.to_be_bytes()].concat()));
+    [(group_name(name), last.to_bytes().to_vec())].into_iter().chain(counted)
 }
 
 /// Classifies an imported part; `None` if it is malformed.
 fn imported_part(name: &[u8], value: &[u8]) -> Option<ImportedPart> {
     let (kind, rest) = name.split_first()?;
     let mut of_group = Reader(rest);
+    let cursor = |last, read| Some(ImportedPart::Cursor(Cursor { last: StreamId::of(last)?, read, seen: Vec::new() }));
     match *kind {
         0 if rest.is_empty() => Summary::of(value).map(ImportedPart::Summary),
         ENTRY if rest.len() == 16 => StreamId::of(rest).map(ImportedPart::Entry),
-        GROUP if value.len() == 16 => Some(ImportedPart::Cursor),
+        GROUP => cursor(value, ReadCount::Uncounted),
+        COUNTED => value.split_last_chunk().and_then(|(last, count)| match u64::from_be_bytes(*count) {
+            u64::MAX => cursor(last, ReadCount::Unknown),
+            count => cursor(last, ReadCount::Known(count)),
+        }),
         LATE | PENDING => (of_group.bytes().is_some() && of_group.0.len() == 16).then_some(ImportedPart::Other),
         CONSUMER => of_group.bytes().map(|_| ImportedPart::Other),
         _ => None,
@@ -305,14 +324,14 @@ impl<'t> Stream<'t> {
         self.len() == 0
     }
 
-    /// Its parts with their names, for `StreamChange::Fill`. Cursors are exported as bare ids, because the copy has its
-    /// own runs.
+    /// Its parts with their names, for `StreamChange::Fill`. Cursors are exported without their runs, because the copy
+    /// has its own.
     pub fn parts(self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut parts = Parts::new(self.summary()).0;
         parts.extend(self.entries(StreamId::ZERO, StreamId::MAX).map(|(id, entry)| (entry_name(id), entry.to_vec())));
         for (name, group) in self.groups().filter_map(|name| Some((name, self.group(name)?))) {
             let last = group.last();
-            parts.push((group_name(name), last.to_bytes().to_vec()));
+            parts.extend(group_parts(name, last, group.read_count()));
             let late = group.waiting().take_while(|(id, _)| *id <= last);
             parts.extend(late.map(|(id, _)| (part_name(LATE, name, &id.to_bytes()), Vec::new())));
             for part in [CONSUMER, PENDING] {
@@ -326,15 +345,16 @@ impl<'t> Stream<'t> {
     /// As `parts`, for one page of a large stream. `cursors` is the page that begins at `StreamId::MAX`; it shows which
     /// entries a group has missed.
     pub fn page_parts(self, cursors: Stream<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let part = |element: &'t Element<'t>| {
-            let value = match &*element.name {
-                SUMMARY => self.summary().encode(),
-                [GROUP, name @ ..] => self.group(name)?.last().to_bytes().to_vec(),
-                _ => element.value.to_vec(),
-            };
-            Some((element.name.to_vec(), value))
-        };
-        let mut parts: Vec<_> = newest_of(&self.0.elements).filter_map(part).collect();
+        let mut parts = Vec::new();
+        for element in newest_of(&self.0.elements) {
+            match &*element.name {
+                SUMMARY => parts.extend(Parts::new(self.summary()).0),
+                [GROUP, name @ ..] => {
+                    parts.extend(self.group(name).iter().flat_map(|it| group_parts(name, it.last(), it.read_count())));
+                }
+                name => parts.push((name.to_vec(), element.value.to_vec())),
+            }
+        }
         for group in cursors.groups().filter_map(|name| cursors.group(name)) {
             let passed = self.elements(StreamId::ZERO, group.last());
             let late = passed.filter(|(id, entry)| !group.cursors.iter().any(|cursor| cursor.covers(*id, entry)));
@@ -491,8 +511,8 @@ impl Parts {
     }
 
     /// Adds a group with `last` as its last delivered id.
-    pub fn group(&mut self, name: &[u8], last: StreamId) {
-        self.0.push((group_name(name), last.to_bytes().to_vec()));
+    pub fn group(&mut self, name: &[u8], last: StreamId, read: ReadCount) {
+        self.0.extend(group_parts(name, last, read));
     }
 
     /// Adds a consumer of a group.

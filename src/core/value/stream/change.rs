@@ -299,8 +299,7 @@ impl<'a> StreamChange<'a> {
                 // All entries are of the run that this mutation begins, or of an earlier one of this process that it
                 // continues.
                 let own = typed.head.runs.iter().filter(|run| run.id.actor == at.actor).map(|run| run.id).chain([at]);
-                let seen: Vec<u8> =
-                    own.flat_map(|run| [run.hlc.0, run.actor.0, at.hlc.0].map(u64::to_be_bytes)).flatten().collect();
+                let seen: Vec<_> = own.map(|run| (run, at.hlc)).collect();
                 let mut count = 0;
                 for (name, value) in parts {
                     match imported_part(name, value) {
@@ -309,9 +308,11 @@ impl<'a> StreamChange<'a> {
                             summary.last = summary.last.max(id);
                             writer.put(name.to_vec(), value.to_vec());
                         }
-                        Some(ImportedPart::Cursor) => writer.put(name.to_vec(), [*value, &seen].concat()),
+                        Some(ImportedPart::Cursor(cursor)) => {
+                            writer.put(group_name(&name[1..]), Cursor { seen: seen.clone(), ..cursor }.encode());
+                        }
                         Some(ImportedPart::Other) => writer.put(name.to_vec(), value.to_vec()),
-                        // Only a damaged backup has such parts.
+                        // Only a damaged backup or a newer version has such parts.
                         None => continue,
                     }
                     count += 1;

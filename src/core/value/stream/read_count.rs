@@ -8,7 +8,7 @@ use super::{StreamId, Summary};
 /// The counter of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadCount {
-    /// The group was copied, or an older version moved its cursor. Readers compute the counter from its backlog.
+    /// An older version has moved or copied the cursor. Readers compute the counter from its backlog.
     Uncounted,
     /// Redis shows nil.
     Unknown,

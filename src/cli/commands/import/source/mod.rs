@@ -20,7 +20,7 @@ use meshwork_core::{
     value::{
         StreamId,
         field_expiry::NO_FIELD,
-        stream::{Consumer, Parts, PendingEntry, Summary},
+        stream::{Consumer, Parts, PendingEntry, ReadCount, Summary},
     },
 };
 use std::{
@@ -469,7 +469,9 @@ fn parts_of(stream: &Tree) -> Option<Vec<Bytes>> {
     }
     for group in stream.get("groups")?.branch() {
         let name = group.get("name")?.text()?;
-        parts.group(name, id(group.get("last-delivered-id")?)?);
+        // Before version 7, Redis has no `entries-read`.
+        let read = group.get("entries-read").map(|read| read.parsed().map_or(ReadCount::Unknown, ReadCount::Known));
+        parts.group(name, id(group.get("last-delivered-id")?)?, read.unwrap_or(ReadCount::Uncounted));
         for given in group.get("pending")?.branch() {
             let [entry, consumer, at, times] = given.branch() else { return None };
             let (at, times) = (number(at)?.cast_unsigned(), number(times)?.cast_unsigned());
@@ -477,7 +479,9 @@ fn parts_of(stream: &Tree) -> Option<Vec<Bytes>> {
         }
         for consumer in group.get("consumers")?.branch() {
             let time = |name| consumer.get(name).and_then(number).and_then(|at| u64::try_from(at).ok()).map(Wall);
-            let seen = Consumer { asked: time("seen-time").unwrap_or_default(), got: time("active-time") };
+            // Before version 7.2, Redis has one time for both.
+            let active = if consumer.get("active-time").is_some() { "active-time" } else { "seen-time" };
+            let seen = Consumer { asked: time("seen-time").unwrap_or_default(), got: time(active) };
             parts.consumer(name, consumer.get("name")?.text()?, seen);
         }
     }

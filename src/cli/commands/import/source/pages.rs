@@ -12,8 +12,10 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 /// The number of elements in a page. It shrinks if a page exceeds the memory limit.
 const PAGE_ELEMENTS: u64 = 1_000;
+/// A pending entry that shows a server's time further from this machine's, in milliseconds, may have been claimed.
+const CLOCKS_APART_MAX: u64 = 2_000;
 
-/// A pending read.
+/// A read that is due.
 #[derive(Clone)]
 enum Step {
     /// The cursor of a scan.
@@ -24,8 +26,11 @@ enum Step {
     Items { first: u64, length: u64 },
     /// The metadata of a stream.
     Info,
-    /// The entries of a stream in an inclusive range, or the pending entries of a group.
-    Range { group: Option<Bytes>, first: StreamId, last: StreamId },
+    /// The entries of a stream in an inclusive range.
+    Range { first: StreamId, last: StreamId },
+    /// The pending entries of a group after one that was read, with its delivery time. `XPENDING` gives only idle times,
+    /// so the page repeats that entry, which shows the server's time.
+    Pending { group: Bytes, after: (StreamId, Wall), last: StreamId },
     /// The groups and consumers of a stream, which must be written after its entries.
     Groups(Vec<Bytes>),
     /// Checks that the key still exists, because a deleted key reads like the end of the collection.
@@ -134,12 +139,13 @@ impl Pages<'_> {
                 send("LRANGE", &[key, &first, &last])
             }
             Step::Info => send("XINFO", &[b"STREAM", key, b"FULL", b"COUNT", b"1"]),
-            Step::Range { group, first, last } => {
+            Step::Range { first, last } => {
                 let [first, last] = [first, last].map(|id| id.to_string().into_bytes());
-                match group {
-                    Some(group) => send("XPENDING", &[key, group, &first, &last, &count]),
-                    None => send("XRANGE", &[key, &first, &last, b"COUNT", &count]),
-                }
+                send("XRANGE", &[key, &first, &last, b"COUNT", &count])
+            }
+            Step::Pending { group, after: (first, _), last } => {
+                let [first, last] = [first, last].map(|id| id.to_string().into_bytes());
+                send("XPENDING", &[key, group, &first, &last, (self.count + 1).to_string().as_bytes()])
             }
             Step::Exists | Step::Groups(_) => send("PTTL", &[key]),
         }
@@ -163,38 +169,46 @@ impl Pages<'_> {
                 texts(reply)
             }
             Step::Info => {
-                let range =
-                    |group, last: &Tree| Some(Step::Range { group, first: StreamId::ZERO, last: last.parsed()? });
+                let last = reply.get("last-generated-id")?.parsed()?;
                 for group in reply.get("groups")?.branch() {
-                    self.steps.push(range(Some(group.get("name")?.text()?.clone()), group.get("last-delivered-id")?)?);
+                    let Some([id, _, at, _]) = group.get("pending")?.branch().first().map(Tree::branch) else { continue };
+                    let (group, after) = (group.get("name")?.text()?.clone(), (id.parsed()?, Wall(at.parsed()?)));
+                    self.steps.push(Step::Pending { group, after, last });
                 }
                 // The parts are sorted: the summary, the first entry, and then the groups.
                 let (mut parts, last_entry) = (parts_of(reply)?, page_from(StreamId::MAX));
                 let before = parts.iter().step_by(2).take_while(|name| **name <= last_entry).count();
                 self.steps.push(Step::Groups(parts.split_off(2 * before)));
-                self.steps.push(range(None, reply.get("last-generated-id")?)?);
+                self.steps.push(Step::Range { first: StreamId::ZERO, last });
                 Some(parts)
             }
-            Step::Range { group, last, .. } => {
-                let now = Wall(0) + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            Step::Range { last, .. } => {
                 let (mut parts, mut next) = (Parts(Vec::new()), None);
                 for item in reply.branch() {
-                    let id: StreamId = item.branch().first()?.parsed()?;
-                    match (&group, item.branch()) {
-                        (None, [_, fields]) => parts.entry(id, texts(fields)?.iter().map(|field| &**field)),
-                        (Some(group), [_, consumer, idle, times]) => {
-                            let at = Wall(now.0.saturating_sub(idle.parsed()?));
-                            parts.given(
-                                group,
-                                id,
-                                PendingEntry { consumer: consumer.text()?, at, times: times.parsed()? },
-                            );
-                        }
-                        _ => return None,
-                    }
+                    let [id, fields] = item.branch() else { return None };
+                    let id: StreamId = id.parsed()?;
+                    parts.entry(id, texts(fields)?.iter().map(|field| &**field));
                     next = id.next().filter(|next| *next <= last);
                 }
-                self.steps.extend(next.map(|first| Step::Range { group, first, last }));
+                self.steps.extend(next.map(|first| Step::Range { first, last }));
+                Some(flattened(parts))
+            }
+            Step::Pending { group, after: (read, read_at), last } => {
+                let mut now = (Wall(0) + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()).0;
+                let (mut parts, mut next) = (Parts(Vec::new()), None);
+                for item in reply.branch() {
+                    let [id, consumer, idle, times] = item.branch() else { return None };
+                    let (id, idle): (StreamId, u64) = (id.parsed()?, idle.parsed()?);
+                    if id == read {
+                        let there = read_at.0.saturating_add(idle);
+                        now = if there.abs_diff(now) <= CLOCKS_APART_MAX { there } else { now };
+                        continue;
+                    }
+                    let at = Wall(now.saturating_sub(idle));
+                    parts.given(&group, id, PendingEntry { consumer: consumer.text()?, at, times: times.parsed()? });
+                    next = Some((id, at));
+                }
+                self.steps.extend(next.map(|after| Step::Pending { group, after, last }));
                 Some(flattened(parts))
             }
             Step::Exists | Step::Groups(_) => Some(Vec::new()),
