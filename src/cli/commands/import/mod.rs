@@ -1,6 +1,7 @@
-//! `meshwork import`: copies the keys of a running Redis or of an RDB file into the mesh, while both serve.
+//! `meshwork import`: copies the keys of a running Redis or of its files into the mesh, while both serve.
 //!
-//! - `address` parses the URL, and `snapshot` loads a file. `connection`, `tls` and `wire` talk to a server.
+//! - `address` parses the URL. `files` examines a path, and `snapshot` loads it into a server.
+//! - `connection`, `tls` and `wire` talk to a server.
 //! - `survey` finds the servers and databases, and `source` reads the keys of one database.
 //! - `destination` copies them into a namespace; `value` and `hyperloglog` convert the values.
 //! - `ledger` checks the copy, `capacity` estimates its memory, and `report` prints the result.
@@ -9,6 +10,7 @@ mod address;
 mod capacity;
 mod connection;
 mod destination;
+mod files;
 mod hyperloglog;
 mod ledger;
 mod report;
@@ -42,8 +44,8 @@ use tls::TlsArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// The server, as redis://HOST or redis://USER:PASSWORD@HOST:PORT/DB, with rediss:// for TLS; or an RDB file. The
-    /// password can also be in REDISCLI_AUTH
+    /// The server, as redis://HOST or redis://USER:PASSWORD@HOST:PORT/DB, with rediss:// for TLS; or an RDB file, an
+    /// append-only file or its directory. The password can also be in REDISCLI_AUTH
     // Not an `Address`, because clap would print an invalid one with its password.
     #[arg(value_name = "URL")]
     source: String,
@@ -62,7 +64,7 @@ pub(crate) struct ImportArgs {
     /// Copy database 0 into --namespace, and the others into db1, db2 and so on. Missing namespaces are created
     #[arg(long)]
     all_databases: bool,
-    /// Exit with 1 if a key was skipped, or if a dry run finds too little memory
+    /// Exit with 1 if a key or function was skipped, or if a dry run finds too little memory
     #[arg(long)]
     strict: bool,
     /// How long to wait for a server that answers BUSY or LOADING
@@ -76,7 +78,7 @@ pub(crate) struct ImportArgs {
 
 /// `meshwork import`.
 pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure> {
-    let report = if snapshot::is_file(&args.source) {
+    let report = if files::is_path(&args.source) {
         // A signal must drop the temporary server, which would otherwise outlive this process.
         let mut signals = Signals::new()?.and_hangup()?;
         tokio::select! {
@@ -95,7 +97,9 @@ pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure>
 async fn from_file(args: &ImportArgs, output: Output) -> Result<Report, Failure> {
     let mesh = connect::connect(&args.client).await?;
     let snapshot = Snapshot::load(Path::new(&args.source), output).await?;
-    import(args, &mesh, &Address::of(snapshot.endpoint.clone()), output).await
+    let mut report = import(args, &mesh, &Address::of(snapshot.endpoint.clone()), output).await?;
+    report.left.later_writes = files::is_base(Path::new(&args.source));
+    Ok(report)
 }
 
 async fn from_url(args: &ImportArgs, output: Output) -> Result<Report, Failure> {
@@ -148,6 +152,7 @@ async fn import(args: &ImportArgs, mesh: &Mesh, address: &Address, output: Outpu
     }
     report.resharded |= survey.has_resharded(&dialer).await?;
     report.left = survey.left;
+    report.functions = survey.functions;
 
     // The checks run last, because a write to one namespace can evict the keys of another.
     let mut added = Vec::new();

@@ -8,7 +8,7 @@ use crate::error::{Exit, Failure};
 use crate::output;
 use indicatif::HumanBytes;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of keys that the report names for each reason.
 const EXAMPLE_KEYS: usize = 10;
@@ -61,6 +61,8 @@ pub(super) struct Report {
     pub(super) gone: u64,
     /// Keys that were not copied, by reason.
     pub(super) skipped: BTreeMap<&'static str, Keys>,
+    /// The libraries of functions that the source has. They are not copied.
+    pub(super) functions: BTreeSet<String>,
     /// Keys that were written, and were not in the mesh at the end.
     pub(super) missing: Keys,
     pub(super) sources: Vec<Copied>,
@@ -109,6 +111,9 @@ impl Report {
                 format!("{skipped} keys were skipped"),
                 "remove the causes in the report, or leave out --strict".to_owned(),
             )
+        } else if is_strict && !self.functions.is_empty() {
+            let what = format!("{} libraries of functions were skipped", self.functions.len());
+            (what, "turn the functions into scripts, and leave out --strict".to_owned())
         } else if is_strict && self.memory.as_ref().is_some_and(|memory| !memory.fits) {
             ("the data does not fit into the mesh".to_owned(), more_memory.to_owned())
         } else {
@@ -136,6 +141,10 @@ impl Report {
         for (why, skipped) in &self.skipped {
             rows.push(("skipped", format!("{} keys, because {why}: {}", skipped.keys, skipped.examples())));
         }
+        if !self.functions.is_empty() {
+            let names = self.functions.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+            rows.push(("skipped", format!("the functions of these libraries, because the mesh has no FCALL: {names}")));
+        }
         if self.missing.keys > 0 {
             let (keys, examples) = (self.missing.keys, self.missing.examples());
             rows.push(("missing", format!("{keys} keys that were evicted or deleted after the copy: {examples}")));
@@ -158,6 +167,9 @@ fn left(left: &Left) -> Vec<String> {
     if !left.databases.is_empty() {
         let sizes = left.databases.iter().map(|(database, keys)| format!("{keys} keys in database {database}"));
         lines.push(format!("{}: add --all-databases to copy them", sizes.collect::<Vec<_>>().join(", ")));
+    }
+    if left.later_writes {
+        lines.push("the writes after the last rewrite of this AOF: import its whole appendonlydir to copy them".into());
     }
     if !left.unchecked.is_empty() {
         let commands = left.unchecked.iter().copied().collect::<Vec<_>>().join(" and ");

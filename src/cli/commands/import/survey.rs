@@ -29,6 +29,8 @@ pub(super) struct Left {
     pub(super) slots: u32,
     /// The commands that the server refused. More may be left than the other fields show.
     pub(super) unchecked: BTreeSet<&'static str>,
+    /// The file is the first part of an AOF, without the parts that have its later writes.
+    pub(super) later_writes: bool,
 }
 
 /// A range of slots in `CLUSTER SLOTS`.
@@ -45,6 +47,8 @@ pub(super) struct Survey {
     /// The servers and databases to copy.
     pub(super) databases: Vec<(Endpoint, u32)>,
     pub(super) left: Left,
+    /// The names of the libraries of functions, which the mesh cannot run.
+    pub(super) functions: BTreeSet<String>,
     pub(super) is_cluster: bool,
     /// The slots before the copy; empty without `--cluster`.
     slots: Vec<SlotRange>,
@@ -73,7 +77,11 @@ impl Survey {
                 left.slots += range.last.saturating_sub(range.first) + 1;
             }
         }
-        let mut survey = Self { databases: Vec::new(), left, is_cluster, slots };
+        // A server before Redis 7 has no functions, and refuses the command.
+        let libraries = connection.query(&["FUNCTION", "LIST"]).await?;
+        let names = libraries.iter().flat_map(Tree::branch).filter_map(|library| library.get("library_name")?.text());
+        let functions = names.map(|name| name.escape_ascii().to_string()).collect();
+        let mut survey = Self { databases: Vec::new(), left, functions, is_cluster, slots };
         if survey.slots.is_empty() {
             survey.add(&mut connection, seed, scope).await?;
         }
