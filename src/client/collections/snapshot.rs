@@ -10,7 +10,7 @@ use crate::engine::op::Payload;
 use crate::net::pending::Body;
 use crate::{Bytes, Error, ErrorKind, Namespace};
 use meshwork_core::time::Wall;
-use meshwork_core::transaction::remote::{read_step, read_result};
+use meshwork_core::transaction::remote::{read_result, read_step};
 use meshwork_core::value::large::{Page, PartQuery, SnapshotId, SnapshotQuery};
 use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult, Query, Typed, Version};
 use meshwork_core::wire::Status;

@@ -186,7 +186,8 @@ fn group_parts(name: &[u8], last: StreamId, read: ReadCount) -> impl Iterator<It
         ReadCount::Unknown => Some(u64::MAX),
         ReadCount::Known(count) => Some(count),
     };
-    let counted = count.map(|count| ([&[COUNTED], name].concat(), [&last.to_bytes()[..], &count.to_be_bytes()].concat()));
+    let counted =
+        count.map(|count| ([&[COUNTED], name].concat(), [&last.to_bytes()[..], &count.to_be_bytes()].concat()));
     [(group_name(name), last.to_bytes().to_vec())].into_iter().chain(counted)
 }
 

@@ -28,7 +28,9 @@ impl State<'_> {
         match &mut self.source {
             Source::Flat(value) => Ok(query.answer(value)),
             Source::Draft(key, kind) => mutation::query(self.ctx, key, *kind, query).await,
-            Source::Snapshot(snapshot) => all_turns(self.ctx, snapshot, query).await.map_err(|error| errors::from_mesh(&error)),
+            Source::Snapshot(snapshot) => {
+                all_turns(self.ctx, snapshot, query).await.map_err(|error| errors::from_mesh(&error))
+            }
         }
     }
 }

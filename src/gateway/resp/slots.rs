@@ -63,7 +63,11 @@ impl Share {
     /// The slots to search for a pattern. Clients send a pattern with a hash tag only to the master of that tag.
     pub(crate) fn listed_for(self, pattern: &[u8]) -> Slots {
         let has_tag = hash_tag(pattern).is_some_and(|tag| !tag.iter().any(|byte| b"*?[\\".contains(byte)));
-        if has_tag && self.routed.contains(pattern) && !self.listed.contains(pattern) { Slots::ALL } else { self.listed }
+        if has_tag && self.routed.contains(pattern) && !self.listed.contains(pattern) {
+            Slots::ALL
+        } else {
+            self.listed
+        }
     }
 }
 

@@ -733,7 +733,8 @@ impl Connection {
         };
         self.last.set(Some(command));
         let command = command.for_request(arguments);
-        let checked = self.check(command, arguments).and_then(|()| self.redirect(command, arguments).map_or(Ok(()), Err));
+        let checked =
+            self.check(command, arguments).and_then(|()| self.redirect(command, arguments).map_or(Ok(()), Err));
         checked.inspect_err(|_| self.shared.thread_stats.record_rejection(command))?;
         Ok(command)
     }

@@ -349,7 +349,9 @@ impl Config {
                 "cluster" | "redirect" | "emulated" => Ok(true),
                 _ => Err("take \"off\", \"cluster\", \"redirect\" or \"emulated\"".to_owned()),
             })?,
-            resp_splits_keys: read.text("resp.cluster_mode").is_some_and(|mode| mode == "cluster" || mode == "redirect"),
+            resp_splits_keys: read
+                .text("resp.cluster_mode")
+                .is_some_and(|mode| mode == "cluster" || mode == "redirect"),
             resp_redirects: read.text("resp.cluster_mode").is_some_and(|mode| mode == "redirect"),
             resp_hostname: read.parsed("resp.announce_hostname", hostname)?,
             resp_allows_tls12: read.parsed("resp.tls_min_version", |text| match text {

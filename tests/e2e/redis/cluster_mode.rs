@@ -1,4 +1,4 @@
-//! `resp.cluster_mode = "cluster"`: each master lists the keys of its slots, and replies name reachable endpoints.
+//! `resp.cluster_mode`: the masters of any slot table list each key once, and replies name reachable endpoints.
 
 use crate::support::{
     mesh::{Mesh, Plan, tcp_port},
@@ -26,22 +26,28 @@ fn own_slots(client: &mut Client, size: usize) -> Option<RangeInclusive<usize>> 
     Some(first.parse().expect("a slot")..=last.parse().expect("a slot"))
 }
 
+/// The keys that `SCAN`, `KEYS` and `DBSIZE` agree on at one master.
+fn listed(client: &mut Client) -> Vec<String> {
+    let (mut listed, mut cursor) = (Vec::new(), "0".to_owned());
+    loop {
+        let answer = client.ask(&format!("SCAN {cursor}"));
+        listed.extend(keys_in(&answer));
+        cursor = answer[1..].split(' ').next().expect("a cursor").to_owned();
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert_eq!(keys_in(&client.ask("KEYS *")), listed);
+    assert_eq!(client.ask("DBSIZE"), format!(":{}", listed.len()));
+    listed
+}
+
 /// Checks that each master lists and counts the keys of its slots, and that all keys appear once.
 fn assert_each_key_once(clients: &mut [Client], size: usize) {
     let mut all = Vec::new();
     for client in clients {
         let slots = own_slots(client, size);
-        let (mut listed, mut cursor) = (Vec::new(), "0".to_owned());
-        loop {
-            let answer = client.ask(&format!("SCAN {cursor}"));
-            listed.extend(keys_in(&answer));
-            cursor = answer[1..].split(' ').next().expect("a cursor").to_owned();
-            if cursor == "0" {
-                break;
-            }
-        }
-        assert_eq!(keys_in(&client.ask("KEYS *")), listed);
-        assert_eq!(client.ask("DBSIZE"), format!(":{}", listed.len()));
+        let listed = listed(client);
         assert_eq!(client.ask("INFO keyspace").contains(&format!("db0:keys={},", listed.len())), slots.is_some());
         for key in listed.iter().chain(&keys_in(&client.ask("RANDOMKEY"))) {
             let slot = client.ask(&format!("CLUSTER KEYSLOT {key}"))[1..].parse().expect("a slot");
@@ -71,6 +77,54 @@ fn each_key_appears_once_and_a_drained_node_has_no_slots() {
     assert_each_key_once(&mut clients, 2);
     assert_eq!(own_slots(&mut clients[2], 2), None);
     assert!(!clients[0].ask("CLUSTER SLOTS").contains(&format!(" :{} ", port(&mesh.nodes[2]))));
+}
+
+#[test]
+fn clients_with_old_tables_find_each_key_and_are_redirected() {
+    let sets = vec!["resp.listen=127.0.0.1:0", "resp.cluster_mode=redirect"];
+    let mut mesh = Mesh::start(Plan { sets, ..Plan::default() });
+    let connect = |mesh: &Mesh, node: usize| Client::connect(port(&mesh.nodes[node]));
+    let read_table = |mesh: &Mesh, nodes: &[usize]| {
+        for node in nodes {
+            connect(mesh, *node).ask_until("CLUSTER INFO", &format!("cluster_size:{}", nodes.len()));
+        }
+        connect(mesh, nodes[0]).ask("CLUSTER SLOTS");
+    };
+    let assert_complete = |mesh: &Mesh, table: &[usize]| {
+        let mut all: Vec<String> = table.iter().flat_map(|node| listed(&mut connect(mesh, *node))).collect();
+        assert_eq!(all.len(), KEYS, "at {table:?}");
+        all.sort_unstable();
+        all.dedup();
+        assert_eq!(all.len(), KEYS, "at {table:?}");
+    };
+    let pairs: String = (0..KEYS).map(|number| format!(" {{user:{number}}} x")).collect();
+    connect(&mesh, 0).ask_until(&format!("MSET{pairs}"), "+OK");
+    read_table(&mesh, &[0, 1, 2]);
+
+    let new = mesh.add("node-3");
+    mesh.launch(new);
+    read_table(&mesh, &[0, 1, 2, 3]);
+    let (mut first, mut last) = (connect(&mesh, 0), connect(&mesh, new));
+    let moved = format!(" 127.0.0.1:{}", port(&mesh.nodes[new]));
+    let key = wait_for(LIMIT, "a redirect to the new node", || {
+        let mut keys = (0..KEYS).map(|number| format!("{{user:{number}}}"));
+        keys.find(|key| first.ask(&format!("GET {key}")).ends_with(&moved)).ok_or_else(|| "none yet".to_owned())
+    });
+    last.ask_until(&format!("GET {key}"), "x");
+    assert_eq!(last.ask(&format!("KEYS {key}*")), format!("[{key}]"), "the master of a hash tag lists its keys");
+    let replies = first.try_pipeline(&[&format!("GET {key}"), "MULTI", &format!("DEL {key}"), "EXEC"]).unwrap();
+    assert!(replies[0].starts_with("-MOVED") && replies[3].starts_with("-EXECABORT"), "{replies:?}");
+    mesh.settle();
+    assert_complete(&mesh, &[0, 1, 2]);
+    assert_complete(&mesh, &[0, 1, 2, 3]);
+
+    mesh.kill(1);
+    read_table(&mesh, &[0, 2, 3]);
+    mesh.revive(1);
+    read_table(&mesh, &[0, 1, 2, 3]);
+    for table in [&[0, 1, 2][..], &[0, 2, 3], &[0, 1, 2, 3]] {
+        assert_complete(&mesh, table);
+    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Collections above `value_max`, through the Redis ports of three nodes.
 
+mod busy;
+
 use super::checks::{self, Cluster, Connection, assert_each_once, concurrently, numbers};
 use crate::support::mesh::Plan;
 
@@ -37,6 +39,32 @@ fn scans_continue_at_any_node(cluster: &Cluster) {
     assert_each_once(found, COUNT);
     let long = "x".repeat(1 << 20);
     clients[1].expect(&[(&format!("HSET hash long {long}"), "-TOOLARGE"), ("HEXISTS hash long", ":0")]);
+}
+
+/// Lua keeps a number in a double, and its `tostring` writes 14 digits.
+fn cursors_survive_doubles_and_text(cluster: &Cluster) {
+    let mut client = cluster.connect(0);
+    fill(&mut client, "SADD members", name);
+    client.expect(&[("SELECT 2", "+OK")]);
+    client.ask(&format!("MSET {}", (0..1_500).map(|key| format!("{key} 1")).collect::<Vec<_>>().join(" ")));
+    for (database, command, count) in [(0, "'SSCAN', KEYS[1]", COUNT), (2, "'SCAN'", 1_500)] {
+        client.ask(&format!("SELECT {database}"));
+        for form in ["cursor", "tostring(cursor)", "'' .. cursor"] {
+            let script = format!(
+                "local cursor, count = tonumber(ARGV[1]), 0 \
+                 for _ = 1, 4 do local page = redis.call({command}, {form}, 'COUNT', 200) \
+                 cursor, count = tonumber(page[1]), count + #page[2] if cursor == 0 then break end end \
+                 return {{cursor, count}}"
+            );
+            let (mut cursor, mut found) = (None, 0);
+            while cursor != Some(0) {
+                let page = numbers(&client.ask(&format!("EVAL `{script}` 1 members {}", cursor.unwrap_or(0))));
+                assert!(page[0] < 10i64.pow(14), "{page:?}");
+                (cursor, found) = (Some(page[0]), found + page[1]);
+            }
+            assert_eq!(found, count, "{command} with {form}");
+        }
+    }
 }
 
 fn ranks_and_long_ranges_are_exact(cluster: &Cluster) {
@@ -83,6 +111,7 @@ fn collections_outgrow_value_max() {
         Plan::default,
         &[
             scans_continue_at_any_node,
+            cursors_survive_doubles_and_text,
             ranks_and_long_ranges_are_exact,
             transactions_take_each_job_once,
             a_stream_keeps_its_entries,

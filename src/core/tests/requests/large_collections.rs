@@ -4,8 +4,8 @@ use super::mutations::{answered, edit, include, members};
 use crate::namespace::{Ack, Eviction, Namespace};
 use crate::testing::{Call, CallResult, Rig, RigConfig};
 use crate::tests::schedules::{A, B, C, MILLI};
-use crate::value::large::{Page, PartQuery, assemble};
-use crate::value::{Kind, MutationOp, MutationResult, PutCondition, Query};
+use crate::value::large::{Page, PartQuery, SnapshotId, SnapshotQuery, assemble};
+use crate::value::{Kind, Mutation, MutationOp, MutationResult, PutCondition, Query};
 use crate::wire::client::{Status, Ttl};
 use crate::wire::peer::ReplicaState;
 use std::{collections::BTreeSet, ops::Range, time::Duration};
@@ -187,4 +187,72 @@ fn a_deleted_or_expired_collection_frees_its_memory() {
         fill(&mut rig, A, 7_000..9_000);
         assert_eq!(scan(&mut rig, B, 3), names(7_000..9_000));
     }
+}
+
+fn part(rig: &mut Rig, node: usize, query: PartQuery<'_>) -> MutationResult {
+    answered(&rig.call(node, &edit("k", Kind::Set, MutationOp::Query(Query::Part(query))).within(SPACE)))
+}
+
+fn open_snapshot(rig: &mut Rig, reader: u64) -> SnapshotId {
+    SnapshotId::of(&Page::of(part(rig, A, PartQuery::Snapshot(SnapshotQuery::Open(reader)))).unwrap().next).unwrap()
+}
+
+/// The number of members in a snapshot; `None` if it is lost.
+fn count_in(rig: &mut Rig, id: SnapshotId) -> Option<u64> {
+    let count = Mutation { kind: Kind::Set, change: MutationOp::Query(Query::Count) }.encode();
+    match part(rig, B, PartQuery::Snapshot(SnapshotQuery::Read(id, &count))) {
+        MutationResult::Count(count) => count,
+        MutationResult::OtherVersion => None,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_snapshot_keeps_its_state_until_it_is_closed_or_idle() {
+    let mut rig = rig();
+    fill(&mut rig, A, 0..5_000);
+    let [closed, idle, read] = [1, 2, 3].map(|reader| open_snapshot(&mut rig, reader));
+    rig.run_for(REPAIRED);
+    assert_eq!(count_in(&mut rig, idle), Some(5_000), "an unchanged collection needs no snapshot");
+    [closed, read].into_iter().for_each(|id| assert_eq!(count_in(&mut rig, id), Some(5_000)));
+    assert_eq!(rig.call(C, &Call::put("k", "a string").within(SPACE)).status, Status::Ok);
+    part(&mut rig, C, PartQuery::Snapshot(SnapshotQuery::Close(closed.reader)));
+    assert_eq!(count_in(&mut rig, closed), None);
+    for _ in 0..3 {
+        rig.run_for(Duration::from_secs(30));
+        assert_eq!(count_in(&mut rig, read), Some(5_000));
+    }
+    assert_eq!(count_in(&mut rig, idle), None);
+}
+
+#[test]
+fn a_full_shard_drops_a_snapshot_and_refuses_no_write() {
+    for eviction in [Eviction::None, Namespace::new(SPACE).eviction] {
+        let config = RigConfig { memory: 4 << 20, ..RigConfig::default() };
+        let mut rig = rig_with(config, Namespace { eviction, ..Namespace::new(SPACE) });
+        fill(&mut rig, A, 0..30_000);
+        let id = open_snapshot(&mut rig, 1);
+        for first in (0..2_000).step_by(20) {
+            answered(&rig.call(A, &removing(first..first + 20)));
+            answered(&rig.call(A, &adding("k", first..first + 20)));
+        }
+        assert_eq!(count_in(&mut rig, id), None);
+        assert_eq!(scan(&mut rig, B, 2), names(0..30_000));
+    }
+}
+
+#[test]
+fn a_page_never_ends_between_names_that_share_a_cursor() {
+    let (mut by_prefix, key) = (std::collections::BTreeMap::new(), blake3::hash(b"k"));
+    let prefix = |name: &String| u32::from_be_bytes(*blake3::keyed_hash(key.as_bytes(), name.as_bytes()).as_bytes().first_chunk().unwrap()) >> 1;
+    let mut all = (0..1_000_000).map(|number| format!("twin-{number}"));
+    let twins = all.find_map(|name| Some([by_prefix.insert(prefix(&name), name.clone())?, name])).unwrap();
+    let mut rig = rig();
+    fill(&mut rig, A, 0..2_000);
+    let pairs = twins.iter().map(|name| (name.as_bytes(), &b""[..])).collect();
+    let put = MutationOp::Put { pairs, only: PutCondition::default() };
+    answered(&rig.call(A, &edit("k", Kind::Set, put).within(SPACE)));
+    let from = (u64::from(prefix(&twins[0])) << 32).to_be_bytes();
+    let page = Page::of(part(&mut rig, A, PartQuery::Page { from: &from, most: 1 })).unwrap();
+    assert_eq!(crate::value::Typed::decode(&page.value).unwrap().len(), 2);
 }

@@ -168,7 +168,8 @@ impl Cluster {
         let (mut table, mut changed, mut announced, mut has_news) = (0, Instant::now(), Instant::now(), true);
         loop {
             let masters = self.masters();
-            let words = masters.iter().flat_map(|it| [it.node.0 as u64, it.address.port().into(), it.slots.number() as u64]);
+            let words =
+                masters.iter().flat_map(|it| [it.node.0 as u64, it.address.port().into(), it.slots.number() as u64]);
             let current = if *stopping.borrow() { 0 } else { digest(words.chain([serving(&masters).count() as u64])) };
             if current != table {
                 (table, changed, has_news) = (current, Instant::now(), true);
@@ -253,15 +254,24 @@ impl Cluster {
         let count = all.iter().filter(|master| are_all_drained || !is_drained(master)).count();
         let mut parts = (0..count).map(|index| Slots::part(index, count));
         for master in &mut all {
-            master.slots = if are_all_drained || !is_drained(master) { parts.next() } else { None }.unwrap_or(Slots::NONE);
+            master.slots =
+                if are_all_drained || !is_drained(master) { parts.next() } else { None }.unwrap_or(Slots::NONE);
         }
         all
     }
 
     /// This gateway as the only master.
     fn alone(&self) -> Master {
-        let (view, announced_name) = (Some(View { process: self.process, table: 0, history: 0 }), self.hostname.clone());
-        Master { node: self.node.node(), address: self.address, announced_name, view, is_healthy: true, slots: Slots::ALL }
+        let (view, announced_name) =
+            (Some(View { process: self.process, table: 0, history: 0 }), self.hostname.clone());
+        Master {
+            node: self.node.node(),
+            address: self.address,
+            announced_name,
+            view,
+            is_healthy: true,
+            slots: Slots::ALL,
+        }
     }
 
     /// The table for a client that asked for `server_name` with TLS; `None` if this gateway stands for the whole mesh.
@@ -373,7 +383,12 @@ impl State {
         let before = digest(self.history.words());
         History::read(words).into_iter().for_each(|theirs| self.history.merge(&theirs));
         let has_restarted = self.views.insert(node, (view, now)).is_none_or(|(known, _)| known.process != view.process);
-        if self.agreed.iter().flat_map(|all| all.iter()).any(|it| it.node == node && it.view.map(|it| it.table) != Some(view.table)) {
+        if self
+            .agreed
+            .iter()
+            .flat_map(|all| all.iter())
+            .any(|it| it.node == node && it.view.map(|it| it.table) != Some(view.table))
+        {
             self.agreed = None;
         }
         Some(has_restarted || view.history != before)

@@ -2,7 +2,7 @@
 
 use super::{one_node, put, run, url};
 use crate::support::{
-    mesh::Mesh,
+    mesh::{Mesh, Plan},
     resp::{self, Client, Redis},
     wait::wait_until,
 };
@@ -122,5 +122,60 @@ fn fields_keep_their_expiry_in_small_and_large_hashes() {
         assert_eq!(ours.ask(&format!("HTTL {key} FIELDS 1 2")), "[:-1]");
         let left: u64 = ours.ask(&format!("HTTL {key} FIELDS 1 1")).trim_matches(['[', ':', ']']).parse().unwrap();
         assert!((800..=1_001).contains(&left), "{key}: {left}");
+    }
+}
+
+#[test]
+fn import_backup_and_copy_keep_every_detail_of_a_stream() {
+    let sets = vec!["resp.listen=127.0.0.1:0"];
+    let tables = "[[namespace]]\nname = \"db1\"\nvalue_max = 16384\nn = 1\nr = 1\nw = 1\n";
+    let mesh = Mesh::start(Plan { nodes: 1, sets, tables, ..Plan::default() });
+    let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
+    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
+    let mut redis = Client::connect(server.port);
+    for (key, count) in [("short", 20), ("long", 2_500)] {
+        (1..=count).for_each(|id| run(&mut redis, &[&format!("XADD {key} {id}-1 f {id}")]));
+        for line in [
+            "XGROUP CREATE KEY unread 0",
+            "XGROUP CREATE KEY counted 5-1 ENTRIESREAD 3",
+            "XGROUP CREATE KEY busy 0",
+            "XREADGROUP GROUP busy one COUNT 1200 STREAMS KEY >",
+            "XGROUP CREATECONSUMER KEY busy idle",
+            "XCLAIM KEY busy two 0 3-1 TIME 1000 RETRYCOUNT 9",
+            "XACK KEY busy 2-1",
+            "XGROUP SETID KEY busy 10-1",
+            "XDEL KEY 7-1",
+        ] {
+            run(&mut redis, &[&line.replace("KEY", key)]);
+        }
+    }
+    mesh.cli(&["import", &url(&server), "-n", "db1"]).done();
+    mesh.cli(&["backup", "db1", "streams.backup"]).done();
+    mesh.cli(&["restore", "streams.backup", "-n", "default"]).done();
+
+    // Versions of Redis differ in the fields that are left out.
+    let comparable = |info: &str| {
+        let (mut words, mut kept) = (info.split([' ', '[', ']']).filter(|word| !word.is_empty()), Vec::new());
+        while let Some(word) = words.next() {
+            match word {
+                "radix-tree-keys" | "radix-tree-nodes" | "active-time" => drop(words.next()),
+                word => kept.push(word.to_owned()),
+            }
+        }
+        kept
+    };
+    let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
+    for key in ["short", "long"] {
+        let info = |client: &mut Client, key: &str| client.ask(&format!("XINFO STREAM {key} FULL COUNT 0"));
+        ours.ask("SELECT 1");
+        let imported = info(&mut ours, key);
+        assert!(imported.contains("entries-read nil") && imported.contains("entries-read :3"), "{imported:.300}");
+        let [theirs, copied] = [info(&mut redis, key), imported.clone()].map(|info| comparable(&info));
+        let differs = theirs.iter().zip(&copied).position(|(one, other)| one != other);
+        assert_eq!(differs.map(|at| (&theirs[at - 3..=at], &copied[at])), None, "the import of {key}");
+        assert_eq!(theirs.len(), copied.len());
+        run(&mut ours, &["SELECT 0", &format!("COPY {key} copy REPLACE")]);
+        assert!(info(&mut ours, key) == imported, "the backup of {key}");
+        assert!(info(&mut ours, "copy") == imported, "the copy of {key}");
     }
 }

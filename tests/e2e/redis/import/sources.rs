@@ -1,4 +1,4 @@
-//! The sources of an import: clusters, databases, URLs, busy servers and RDB files.
+//! The sources of an import: clusters, databases, URLs, busy servers, RDB files and AOFs.
 
 use super::{one_node, put, run, url, value};
 use crate::support::{
@@ -187,10 +187,49 @@ fn an_rdb_file_is_read_through_a_temporary_server() {
     for (content, code, words) in [
         (&b"PK\x03\x04"[..], 2, "no RDB file"),
         (b"REDIS0999", 1, "RDB format version 999"),
-        (&saved[..saved.len() - 20], 1, "cannot load"),
+        (&saved[..saved.len() - 20], 1, "truncated or damaged"),
+        (&[&saved[..], b"junk"].concat(), 1, "bytes after its RDB data"),
     ] {
         std::fs::write(&file, content).unwrap();
         import(&["dump.rdb"], "TMPDIR").ended(code).says(&[words]);
     }
     assert_eq!(std::fs::read_dir(&temporary).unwrap().count(), 0, "no temporary file stays");
+}
+
+#[test]
+fn an_aof_is_copied_with_all_its_writes_or_refused() {
+    let mesh = one_node();
+    let Some(server) = Redis::start("import", mesh.home(), &["--appendonly", "yes"]) else { return };
+    let (mut redis, parts) = (Client::connect(server.port), mesh.home().join("appendonlydir"));
+    let library = "#!lua name=tools\nredis.register_function('one', function() return 1 end)";
+    put(&mut redis, &[b"FUNCTION", b"LOAD", library.as_bytes()]);
+    run(&mut redis, &["MSET price old session revoked", "BGREWRITEAOF"]);
+    redis.ask_until("INFO persistence", "aof_rewrite_in_progress:0");
+    run(&mut redis, &["SET price new", "DEL session", "SET order 7", "PING"]);
+    drop(server);
+    let [base, later] = ["base.rdb", "incr.aof"].map(|it| std::fs::read(parts.join(format!("appendonly.aof.2.{it}"))));
+    let (base, later) = (base.unwrap(), later.unwrap());
+    let joined = [&base[..], &later].concat();
+    let files = [("joined", &joined[..]), ("plain", &later), ("cut", &joined[..joined.len() - 3]), ("x.1.base.rdb", &base)];
+    files.iter().for_each(|(name, content)| std::fs::write(mesh.home().join(name), content).unwrap());
+
+    let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
+    for source in ["joined", "plain", "appendonlydir", "appendonlydir/appendonly.aof.manifest"] {
+        let report = mesh.cli(&["import", source]).done().out;
+        assert_eq!(ours.ask("MGET price session order"), "[new nil 7]", "{source}");
+        assert_eq!(report.contains("tools"), source != "plain", "{report}");
+        ours.ask("DEL price order");
+    }
+    mesh.cli(&["import", "cut"]).ended(1).says(&["Unexpected end of file", "redis-check-aof"]);
+    for part in ["base.rdb", "incr.aof"] {
+        mesh.cli(&["import", &format!("appendonlydir/appendonly.aof.2.{part}")]).ended(2).says(&["only one part"]);
+    }
+    assert_eq!(ours.ask("DBSIZE"), ":0");
+    assert!(mesh.cli(&["import", "x.1.base.rdb"]).done().out.contains("the writes after the last rewrite"));
+    mesh.cli(&["import", "joined", "--strict"]).ended(1).says(&["functions"]);
+    for (name, content) in files {
+        assert_eq!(std::fs::read(mesh.home().join(name)).unwrap(), content, "{name} is unchanged");
+    }
+    std::fs::remove_file(parts.join("appendonly.aof.2.incr.aof")).unwrap();
+    mesh.cli(&["import", "appendonlydir"]).ended(1).says(&["incr.aof", "whole copy"]);
 }

@@ -171,7 +171,9 @@ impl Pages<'_> {
             Step::Info => {
                 let last = reply.get("last-generated-id")?.parsed()?;
                 for group in reply.get("groups")?.branch() {
-                    let Some([id, _, at, _]) = group.get("pending")?.branch().first().map(Tree::branch) else { continue };
+                    let Some([id, _, at, _]) = group.get("pending")?.branch().first().map(Tree::branch) else {
+                        continue;
+                    };
                     let (group, after) = (group.get("name")?.text()?.clone(), (id.parsed()?, Wall(at.parsed()?)));
                     self.steps.push(Step::Pending { group, after, last });
                 }
