@@ -35,8 +35,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const ALIVE_EVERY: Duration = Duration::from_secs(5);
 /// The maximum duration of a watch.
 const WATCH_MAX: Duration = Duration::from_secs(3_600);
-/// The memory limit for one batch of a backup.
+/// The memory limit for one batch of a backup, and its largest part of the node's memory.
 const READ_BYTES_MAX: usize = 16 << 20;
+const READ_SHARE: u64 = 32;
 
 /// Takes one of the limited slots for streams, or fails with 429.
 fn acquire_slot(all: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Problem> {
@@ -54,7 +55,9 @@ pub(super) async fn backup(
     target: KeyPath,
 ) -> Result<Response, Problem> {
     let permit = acquire_slot(&api.0.backups)?;
-    let source = Source::open(&api.mesh()?, &target.namespace, READ_BYTES_MAX).await?;
+    let share = api.0.link.status().and_then(|it| usize::try_from(it.stats.memory_limit_bytes / READ_SHARE).ok());
+    let memory = share.filter(|share| (1..READ_BYTES_MAX).contains(share)).unwrap_or(READ_BYTES_MAX);
+    let source = Source::open(&api.mesh()?, &target.namespace, memory).await?;
     let writer = Writer::new(Vec::new(), &source.header).map_err(|error| {
         Problem::invalid(format!("the settings of the namespace cannot be written: {error}"), "upgrade this node")
     })?;

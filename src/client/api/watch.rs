@@ -12,6 +12,7 @@ use crate::engine::subscription::{Listener, WatchEvent};
 use crate::{Consistency, Entry, Error, Namespace, Quorum};
 use bytes::Bytes;
 use futures_core::Stream;
+use meshwork_core::wire::local::ValueSize;
 use meshwork_core::wire::watch::Changed;
 use std::{
     collections::VecDeque,
@@ -23,6 +24,8 @@ use std::{
 
 /// Entries that are read at once: their values are in memory together.
 const READ_AT_ONCE: usize = 64;
+/// No further entry is read with others that have this size together.
+const READ_BYTES: usize = 128 << 10;
 /// The most reads of an entry until it shows the reported write.
 const READS_MAX: u32 = 5;
 /// The delay between these reads.
@@ -65,6 +68,8 @@ struct Following {
     /// Changed, and not read yet.
     unread: Vec<Changed>,
     found: VecDeque<Change>,
+    /// The size of the longest value of the previous read.
+    recent_bytes: usize,
 }
 
 impl std::fmt::Debug for Watch {
@@ -129,7 +134,18 @@ impl Source for Following {
 impl Following {
     /// Reads the next entries that changed.
     async fn read(&mut self) -> Result<(), Error> {
-        let count = self.unread.len().min(READ_AT_ONCE);
+        // The entries of a watch in a node's process take that node's memory until the caller has read them.
+        let mut bytes = 0;
+        let fit = |changed: &&Changed| {
+            let fits = bytes < READ_BYTES;
+            bytes += match self.namespace.size_here(&changed.key) {
+                Some(ValueSize::Bytes(bytes)) => bytes,
+                Some(ValueSize::Busy) => self.namespace.largest_value_here(),
+                None => self.recent_bytes.min(self.namespace.largest_value_here()),
+            };
+            fits
+        };
+        let count = self.unread.iter().take(READ_AT_ONCE).take_while(fit).count();
         let mut found = Vec::with_capacity(count);
         let mut left: Vec<&Changed> = self.unread[..count].iter().collect();
         for read in 1..=READS_MAX {
@@ -158,6 +174,8 @@ impl Following {
                 break;
             }
         }
+        let bytes = |change: &Change| if let Change::Set { entry, .. } = change { entry.value.len() } else { 0 };
+        self.recent_bytes = found.iter().map(bytes).max().unwrap_or(0);
         self.unread.drain(..count);
         self.found.extend(found);
         Ok(())
@@ -218,7 +236,8 @@ impl Namespace {
     pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Watch {
         let listener = Listener::new(&self.shared, self.name(), prefix.as_ref());
         let (unread, found) = (Vec::new(), VecDeque::new());
-        let following = Following { namespace: self.bypass_near(), listener, begun: false, unread, found };
+        let following =
+            Following { namespace: self.bypass_near(), listener, begun: false, unread, found, recent_bytes: 0 };
         Watch { adapter: StreamAdapter::new(following), name: self.name().into() }
     }
 }

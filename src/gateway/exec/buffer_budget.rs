@@ -6,6 +6,8 @@
 //!
 //! Replies count in `reply_budget`. A client that stops reading is disconnected if other clients wait for that memory.
 
+use crate::exec::kept_budget::{Kept, KeptBudget};
+use crate::exec::pool::{Holding, Pool};
 use crate::exec::reply_budget::{Account, ReplyBudget, UNCOUNTED_BYTES};
 use crate::resp::encoder::{Encoder, Filled};
 use crate::resp::reply::{Protocol, Reply};
@@ -16,10 +18,7 @@ use std::{
     io,
     pin::{Pin, pin},
     rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::AtomicU64},
     task::Poll,
     time::Duration,
 };
@@ -28,27 +27,26 @@ use tokio::{
     time::timeout,
 };
 
-/// Smaller buffers are not counted. Most clients stay below this size.
+/// Smaller requests do not count in this budget. Most clients stay below this size.
 pub(crate) const SMALL: usize = 64 * 1024;
 /// The most bytes that a client may send before it reads a reply.
 pub(crate) const ALONE_MAX: usize = 32 << 20;
 /// The buffer space for one read from a socket.
 pub(crate) const READ_BYTES: usize = 16 * 1024;
+/// The encrypted bytes that TLS buffers behind a full socket.
+pub(crate) const TLS_BYTES: usize = 32 * 1024;
 /// The output buffer is sent when it reaches this size, at the latest.
 pub(crate) const OUTPUT_BYTES: usize = 256 * 1024;
-/// A client that reads no byte of its replies for this long counts as stalled.
-const STUCK_AFTER: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 5_000 });
+/// A client that reads or sends no byte for this long counts as stalled.
+pub(crate) const STUCK_AFTER: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 5_000 });
 
 /// The buffer memory of all connections.
 #[derive(Debug)]
 pub(crate) struct BufferBudget {
-    /// Bytes of commands that were received and have not run.
-    taken: AtomicU64,
-    /// The number of connections that contribute to `taken`.
-    holders: AtomicU64,
-    /// Counters through which the node includes these bytes in its memory limit.
-    reported: [Arc<AtomicU64>; 2],
+    /// Commands that were received and have not run.
+    requests: Arc<Pool>,
     max: u64,
+    kept: Arc<KeptBudget>,
     pub(crate) budget: Arc<ReplyBudget>,
 }
 
@@ -56,13 +54,14 @@ impl BufferBudget {
     /// `beside` counts the bytes of requests and replies. `held` counts the same bytes, plus those of pub/sub messages.
     pub(crate) fn new(beside: Arc<AtomicU64>, held: Arc<AtomicU64>, max: u64) -> Self {
         let reported = [beside, held];
-        let budget = Arc::new(ReplyBudget::new(max, reported.clone()));
-        Self { taken: AtomicU64::new(0), holders: AtomicU64::new(0), reported, max, budget }
+        let (budget, kept) =
+            (Arc::new(ReplyBudget::new(max, reported.clone())), KeptBudget::new(reported.clone(), max));
+        Self { requests: Pool::new(reported), max, kept, budget }
     }
 
     /// Whether large requests have exhausted the budget.
     fn is_short(&self) -> bool {
-        self.taken.load(Ordering::Relaxed) > self.max
+        self.requests.taken() > self.max
     }
 }
 
@@ -70,13 +69,28 @@ impl BufferBudget {
 #[derive(Debug)]
 pub(crate) struct BufferLease {
     buffer_budget: Arc<BufferBudget>,
-    held: u64,
+    requests: Holding,
+    /// The most that `requests` has been since the receive buffer was last replaced.
+    peak: u64,
+    pub(crate) kept: Kept,
+    /// The bytes that the stream itself buffers behind a full socket.
+    pub(crate) stream_bytes: usize,
+    /// The bytes of the parsed commands that are running.
+    pub(crate) running_bytes: usize,
     account: Rc<Account>,
 }
 
 impl BufferLease {
     pub(crate) fn new(buffer_budget: &Arc<BufferBudget>) -> Self {
-        Self { buffer_budget: buffer_budget.clone(), held: 0, account: Rc::new(Account::new(&buffer_budget.budget)) }
+        Self {
+            buffer_budget: buffer_budget.clone(),
+            requests: Holding::new(&buffer_budget.requests),
+            peak: 0,
+            kept: Kept::new(&buffer_budget.kept),
+            stream_bytes: 0,
+            running_bytes: 0,
+            account: Rc::new(Account::new(&buffer_budget.budget)),
+        }
     }
 
     /// The connection's share of the memory for replies.
@@ -87,29 +101,34 @@ impl BufferLease {
     /// Sets the number of request bytes that the connection holds.
     #[inline]
     pub(crate) fn hold(&mut self, bytes: usize) {
-        let bytes = if bytes < SMALL { 0 } else { bytes as u64 };
-        if bytes != self.held {
-            for count in [&self.buffer_budget.taken, &*self.buffer_budget.reported[0], &*self.buffer_budget.reported[1]]
-            {
-                count.fetch_add(bytes, Ordering::Relaxed);
-                count.fetch_sub(self.held, Ordering::Relaxed);
-            }
-            let holders = &self.buffer_budget.holders;
-            match (self.held, bytes) {
-                (0, _) => drop(holders.fetch_add(1, Ordering::Relaxed)),
-                (_, 0) => drop(holders.fetch_sub(1, Ordering::Relaxed)),
-                _ => {}
-            }
-            self.held = bytes;
+        self.requests.set(bytes, SMALL);
+        self.peak = self.peak.max(self.requests.bytes());
+    }
+
+    /// Whether the receive buffer has held more than twice as many bytes. The caller then replaces it.
+    #[inline]
+    pub(crate) fn take_has_shrunk(&mut self, bytes: usize) -> bool {
+        let has_shrunk = 2 * (bytes as u64) < self.peak;
+        if has_shrunk {
+            self.peak = 0;
         }
+        has_shrunk
+    }
+
+    /// Whether the connection counts any memory beside its replies.
+    #[inline]
+    pub(crate) fn is_counted(&self) -> bool {
+        self.requests.bytes() > 0 || self.kept.is_counted()
     }
 
     /// Whether the budget is exhausted and this connection holds at least the average.
     pub(crate) fn is_too_much(&self) -> bool {
-        let holders = self.buffer_budget.holders.load(Ordering::Relaxed);
-        holders > 1
-            && self.buffer_budget.is_short()
-            && self.held * holders >= self.buffer_budget.taken.load(Ordering::Relaxed)
+        self.requests.is_excessive(self.buffer_budget.max)
+    }
+
+    /// Whether the partly received command of a stalled client leaves too little of the budget to others.
+    pub(crate) fn is_in_the_way(&self) -> bool {
+        self.requests.is_excessive(self.buffer_budget.max / 2)
     }
 
     /// Appends replies to `out`, and returns the memory that they took. Long replies are sent in pieces, and the last
@@ -219,6 +238,7 @@ impl BufferLease {
         loop {
             let before = out.remaining();
             self.hold(received.len());
+            self.kept.set_buffers(self.stream_bytes + self.running_bytes + received.len().min(SMALL) + READ_BYTES);
             match timeout(STUCK_AFTER, self.write(stream, &mut *out, received, most)).await {
                 Ok(written) => {
                     written?;
@@ -228,6 +248,7 @@ impl BufferLease {
                     if out.remaining() == before
                         && (self.account.blocks_others()
                             || self.is_too_much()
+                            || self.kept.is_needed_by_others()
                             || !self.may_read(received.len())
                             || received.len() >= ALONE_MAX) =>
                 {
@@ -240,12 +261,13 @@ impl BufferLease {
             }
         }
         self.hold(received.len());
+        self.kept.set_buffers(0);
         Ok(())
     }
 
     /// Whether a connection with `received` unparsed bytes may read ahead.
     fn may_read(&self, received: usize) -> bool {
-        let is_alone = || self.buffer_budget.holders.load(Ordering::Relaxed) <= 1;
+        let is_alone = || self.buffer_budget.requests.holders() <= 1;
         received < SMALL || !self.buffer_budget.is_short() || is_alone() && received < ALONE_MAX
     }
 
@@ -289,12 +311,6 @@ impl BufferLease {
     }
 }
 
-impl Drop for BufferLease {
-    fn drop(&mut self) {
-        self.hold(0);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -306,7 +322,8 @@ mod tests {
 
     #[test]
     fn only_long_ones_count_and_all_is_given_back() {
-        let buffer_budget = buffer_budget();
+        let held = Arc::new(AtomicU64::new(0));
+        let buffer_budget = Arc::new(BufferBudget::new(Arc::default(), held.clone(), 4 * SMALL as u64));
         let (mut one, mut other) = (BufferLease::new(&buffer_budget), BufferLease::new(&buffer_budget));
         one.hold(SMALL - 1);
         other.hold(5 * SMALL);
@@ -317,10 +334,7 @@ mod tests {
         other.hold(SMALL);
         assert!(!buffer_budget.is_short());
         drop((one, other));
-        assert_eq!(
-            (buffer_budget.taken.load(Ordering::Relaxed), buffer_budget.reported[1].load(Ordering::Relaxed)),
-            (0, 0)
-        );
+        assert_eq!((buffer_budget.requests.taken(), held.load(std::sync::atomic::Ordering::Relaxed)), (0, 0));
     }
 
     #[tokio::test]

@@ -4,6 +4,7 @@
 //! disconnected. When all queues together exceed the limit, the client with the longest queue is disconnected.
 
 use crate::commands::connection::SubscriptionKind;
+use crate::exec::pool::{Holding, Pool};
 use crate::exec::rights::Rights;
 use crate::pubsub::tracking;
 use crate::resp::glob;
@@ -23,6 +24,8 @@ const WAITING_BYTES_MAX: u64 = 32 << 20;
 const OVERHEAD: u64 = 128;
 /// The memory for tracking one key for one client, including its expiry timer.
 const KEY_OVERHEAD: u64 = 512;
+/// A queue up to this size is not counted, and keeps its memory when it is empty.
+const SHORT_QUEUE_BYTES: usize = 2 << 10;
 /// The channel on which a RESP2 client receives the invalidations of `CLIENT TRACKING … REDIRECT`.
 pub(crate) const REDIRECT_CHANNEL: &[u8] = b"__redis__:invalidate";
 
@@ -68,7 +71,8 @@ impl Drop for Message {
     }
 }
 
-/// A message for one client.
+/// A message as one subscription receives it.
+#[derive(Clone)]
 pub(crate) struct Delivery {
     pub(crate) kind: SubscriptionKind,
     /// The pattern that it matches, or `REDIRECT_CHANNEL` for the invalidation of another connection; else empty.
@@ -76,18 +80,31 @@ pub(crate) struct Delivery {
     pub(crate) message: Arc<Message>,
 }
 
-#[derive(Default)]
 struct Waiting {
-    deliveries: VecDeque<Delivery>,
+    deliveries: VecDeque<Arc<Delivery>>,
+    /// The memory of `deliveries` itself. With many subscribers it exceeds that of the messages.
+    slots: Holding,
     bytes: u64,
     /// Why the client is to be disconnected.
     over: Option<String>,
 }
 
+impl Waiting {
+    fn count_slots(&mut self) {
+        self.slots.set(self.deliveries.capacity() * size_of::<Arc<Delivery>>(), SHORT_QUEUE_BYTES + 1);
+    }
+
+    fn clear(&mut self) {
+        (self.deliveries, self.bytes) = (VecDeque::new(), 0);
+        self.count_slots();
+    }
+}
+
 /// The message queue of one client.
-#[derive(Default)]
 struct Inbox {
     waiting: Mutex<Waiting>,
+    /// The limit of the `slots` of all queues.
+    slots_max: u64,
     arrived: Notify,
     over: Notify,
 }
@@ -97,16 +114,20 @@ impl Inbox {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn push(&self, delivery: Delivery) {
+    fn push(&self, delivery: Arc<Delivery>) {
         let mut waiting = self.lock();
         if waiting.over.is_some() {
             return;
         }
         waiting.bytes += delivery.message.bytes();
         waiting.deliveries.push_back(delivery);
-        let bytes = waiting.bytes;
+        let (bytes, count, slots) = (waiting.bytes, waiting.deliveries.len(), waiting.slots.bytes());
+        waiting.count_slots();
+        let is_excessive = waiting.slots.bytes() > slots && waiting.slots.is_excessive(self.slots_max);
         drop(waiting);
-        if bytes > WAITING_BYTES_MAX {
+        if is_excessive {
+            self.disconnect(format!("memory for queues is short, and {count} messages wait for it"));
+        } else if bytes > WAITING_BYTES_MAX {
             self.disconnect(format!(
                 "{bytes} bytes of messages wait for it, more than the {WAITING_BYTES_MAX} that may"
             ));
@@ -117,7 +138,10 @@ impl Inbox {
 
     /// Drops the queued messages, and makes the connection close.
     fn disconnect(&self, why: String) {
-        *self.lock() = Waiting { over: Some(why), ..Waiting::default() };
+        let mut waiting = self.lock();
+        waiting.clear();
+        waiting.over = Some(why);
+        drop(waiting);
         self.over.notify_one();
     }
 }
@@ -142,7 +166,8 @@ impl InboxHandle {
     /// Passes on the invalidation of another connection. Returns `false` if this client has disconnected.
     pub(crate) fn redirect(&self, message: Arc<Message>) -> bool {
         let Some(inbox) = self.0.upgrade() else { return false };
-        inbox.push(Delivery { kind: SubscriptionKind::Key, pattern: Bytes::from_static(REDIRECT_CHANNEL), message });
+        let pattern = Bytes::from_static(REDIRECT_CHANNEL);
+        inbox.push(Arc::new(Delivery { kind: SubscriptionKind::Key, pattern, message }));
         true
     }
 }
@@ -175,6 +200,8 @@ pub(crate) struct Subscriptions {
     /// The part of `held` that belongs to request and reply buffers.
     beside: Arc<AtomicU64>,
     held_max: u64,
+    /// The memory of the queues themselves.
+    slots: Arc<Pool>,
     /// The names with a new subscriber count since `take_changes`.
     changes: Mutex<Vec<(SubscriptionKind, Bytes)>>,
     changed: Notify,
@@ -183,7 +210,9 @@ pub(crate) struct Subscriptions {
 impl Subscriptions {
     pub(crate) fn new(held_max: u64) -> Self {
         let (changes, changed) = Default::default();
-        Self { lists: Mutex::default(), held: Arc::default(), beside: Arc::default(), held_max, changes, changed }
+        let [beside, held]: [Arc<AtomicU64>; 2] = Default::default();
+        let slots = Pool::new([beside.clone(), held.clone()]);
+        Self { lists: Mutex::default(), held, beside, held_max, slots, changes, changed }
     }
 
     /// The memory limit of messages and subscriptions.
@@ -232,22 +261,15 @@ impl Subscriptions {
         self.held.fetch_add(message.bytes(), Ordering::Relaxed);
         let mut lists = self.lock();
         let (kind, mut count) = if sharded { (SubscriptionKind::Sharded, 0) } else { (SubscriptionKind::Channel, 0) };
-        for inbox in lists.of(kind).get(&message.channel).into_iter().flat_map(Clients::values) {
-            inbox.push(Delivery { kind, pattern: Bytes::new(), message: message.clone() });
-            count += 1;
-        }
+        let mut deliver = |kind, pattern: Bytes, clients: &Clients| {
+            let delivery = Arc::new(Delivery { kind, pattern, message: message.clone() });
+            clients.values().for_each(|inbox| inbox.push(delivery.clone()));
+            count += clients.len();
+        };
+        lists.of(kind).get(&message.channel).into_iter().for_each(|clients| deliver(kind, Bytes::new(), clients));
         let patterns = lists.of(SubscriptionKind::Pattern).iter();
         let matching = patterns.filter(|(pattern, _)| !sharded && glob::matches(pattern, &message.channel));
-        for (pattern, clients) in matching {
-            for inbox in clients.values() {
-                inbox.push(Delivery {
-                    kind: SubscriptionKind::Pattern,
-                    pattern: pattern.clone(),
-                    message: message.clone(),
-                });
-                count += 1;
-            }
-        }
+        matching.for_each(|(pattern, clients)| deliver(SubscriptionKind::Pattern, pattern.clone(), clients));
         drop(message);
         while self.is_full(0) && Self::disconnect_slowest(&lists) {}
         count
@@ -311,9 +333,8 @@ impl Subscriptions {
 
     fn send_invalidation<'a>(&self, inboxes: impl Iterator<Item = &'a Arc<Inbox>>, name: Bytes) {
         let message = self.invalidation(name);
-        for inbox in inboxes {
-            inbox.push(Delivery { kind: SubscriptionKind::Key, pattern: Bytes::new(), message: message.clone() });
-        }
+        let delivery = Arc::new(Delivery { kind: SubscriptionKind::Key, pattern: Bytes::new(), message });
+        inboxes.for_each(|inbox| inbox.push(delivery.clone()));
     }
 
     /// Disconnects the client with the longest queue. Returns `false` if all queues are empty.
@@ -362,10 +383,13 @@ pub(crate) struct Subscriber {
 
 impl Subscriber {
     pub(crate) fn new(subscriptions: &Arc<Subscriptions>, id: i64) -> Self {
+        let slots = Holding::new(&subscriptions.slots);
+        let waiting = Mutex::new(Waiting { deliveries: VecDeque::new(), slots, bytes: 0, over: None });
+        let slots_max = subscriptions.held_max.saturating_mul(2);
         Self {
             subscriptions: subscriptions.clone(),
             id,
-            inbox: Arc::default(),
+            inbox: Arc::new(Inbox { waiting, slots_max, arrived: Notify::new(), over: Notify::new() }),
             names: Default::default(),
             rights: Rights::default(),
             redirect: None,
@@ -515,7 +539,10 @@ impl Subscriber {
         let mut waiting = self.inbox.lock();
         let next = waiting.deliveries.pop_front()?;
         waiting.bytes -= next.message.bytes();
-        Some(next)
+        if waiting.deliveries.is_empty() && waiting.slots.bytes() > 0 {
+            waiting.clear();
+        }
+        Some(Arc::unwrap_or_clone(next))
     }
 
     /// Ends when the client has to be disconnected, with the reason.

@@ -51,6 +51,11 @@ impl Parser {
         self.bytes - self.bulk.unwrap_or(0) + self.arguments.len() * size_of::<Bytes>()
     }
 
+    /// Copies the arguments of an incomplete request, so that they keep no receive buffer.
+    pub(crate) fn unpin(&mut self) {
+        self.arguments.iter_mut().for_each(|argument| *argument = Bytes::copy_from_slice(argument));
+    }
+
     /// Takes the next complete request from `buffer`; `None` if more bytes are needed. An empty request stands for one
     /// with an oversized argument.
     ///

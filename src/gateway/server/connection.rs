@@ -7,6 +7,7 @@
 mod client;
 mod dispatch;
 mod exec;
+mod memory;
 mod tracking;
 mod wait;
 
@@ -41,7 +42,7 @@ use std::{
     pin::pin,
     rc::Rc,
     sync::{Arc, atomic::AtomicU8},
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -50,6 +51,10 @@ use tokio::{
 
 /// The most commands that are parsed before they run.
 const READ_AHEAD: usize = 1024;
+/// The same while clients that do not read keep much memory.
+const READ_AHEAD_IF_SHORT: usize = 64;
+/// About the memory of a parsed command beside the bytes of its arguments.
+const REQUEST_BYTES: usize = 192;
 /// The most arguments of a command.
 const ARGUMENTS_MAX: usize = 1024 * 1024;
 /// The limits for a client that has not logged in.
@@ -92,6 +97,8 @@ pub(crate) struct Connection {
     acks: AtomicU8,
     queue: Option<Queue>,
     watches: Watches,
+    /// The node has dropped the queued commands or the watched keys, so the next `EXEC` must fail.
+    is_discarded: bool,
     redirects: Redirects,
     subscriber: Subscriber,
     /// `None` while `CLIENT TRACKING` is off.
@@ -142,6 +149,7 @@ impl Connection {
             acks: AtomicU8::new(0),
             queue: None,
             watches: Watches::default(),
+            is_discarded: false,
             redirects: Redirects::default(),
             concurrent: CONCURRENT_FIRST,
             last: Cell::new(None),
@@ -151,8 +159,13 @@ impl Connection {
     }
 
     /// Serves requests until the client disconnects, a protocol error occurs, or the gateway stops. Requests that were
-    /// already parsed get their replies.
-    pub(crate) async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
+    /// already parsed get their replies. The stream buffers up to `stream_bytes`.
+    pub(crate) async fn serve(
+        mut self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        stream_bytes: usize,
+    ) -> std::io::Result<()> {
+        self.buffers.stream_bytes = stream_bytes;
         let (client, over, login) = (self.client.clone(), self.subscriber.over(), self.login.clone());
         let peer = client.peer;
         client.state().inbox = self.subscriber.inbox();
@@ -195,7 +208,7 @@ impl Connection {
             }
         }));
         // Whether unparsed bytes arrived while replies were written.
-        let mut has_more = false;
+        let (mut has_more, mut silence) = (false, Duration::ZERO);
         while !self.over && !self.client.is_killed() {
             // Release the buffer of a large request before the connection goes idle.
             if received.is_empty() && !(received.try_reclaim(READ_BYTES) && received.capacity() == READ_BYTES) {
@@ -218,8 +231,18 @@ impl Connection {
                 }
                 // The block builds the timer only if the branch is enabled.
                 () = async { Box::pin(sleep_until(self.login_by)).await }, if self.auth_state == AuthState::Unauthenticated => break,
+                () = async { Box::pin(tokio::time::sleep(memory::CHECK_EVERY)).await }, if self.buffers.is_counted() => {
+                    silence += memory::CHECK_EVERY;
+                    if self.on_silence(silence) {
+                        continue;
+                    }
+                    memory::too_many_long_commands().write(self.protocol, &mut out);
+                    self.buffers.send(&mut stream, &mut out, &mut received, 0).await?;
+                    return Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "it does not finish its command, and others need the memory"));
+                }
                 () = &mut ended => break,
             };
+            silence = Duration::ZERO;
             if read == 0 {
                 break;
             }
@@ -245,7 +268,9 @@ impl Connection {
                 };
                 let (full, unread) = (requests.len() >= read_ahead, received.len());
                 if !requests.is_empty() {
+                    self.buffers.running_bytes = requests.len() * REQUEST_BYTES;
                     self.answer(requests, &mut stream, &mut received, &mut out).await?;
+                    self.buffers.running_bytes = 0;
                     self.publish_activity(received.len());
                 }
                 if let Some(words) = broken.filter(|_| !self.over) {
@@ -278,13 +303,15 @@ impl Connection {
             }
             self.buffers.send(&mut stream, &mut out, &mut received, self.read_ahead_max()).await?;
             has_more = received.len() > unread;
-            self.buffers.hold(received.len() + parser.held());
+            self.count_idle(&mut parser, &mut received);
             // Complete requests are served even if memory is short.
             if !has_more && self.buffers.is_too_much() {
-                let words = "OVERLOADED clients send too many long commands at once: repeat this one later";
-                Reply::Error(words.to_owned()).write(self.protocol, &mut out);
+                memory::too_many_long_commands().write(self.protocol, &mut out);
                 stream.write_all_buf(&mut out).await?;
                 break;
+            }
+            if self.buffers.kept.commands() >= SMALL {
+                Box::pin(self.admit_transaction()).await;
             }
         }
         stream.shutdown().await
@@ -296,7 +323,8 @@ impl Connection {
             AuthState::Unauthenticated => (BEFORE_LOGIN, 1),
             AuthState::Open | AuthState::Authenticated { .. } => {
                 let bulk = self.shared.options.value_max;
-                (Limits { arguments: ARGUMENTS_MAX, bulk, skipped: SKIPPED_BYTES_MAX }, READ_AHEAD)
+                let read_ahead = if self.buffers.kept.is_short() { READ_AHEAD_IF_SHORT } else { READ_AHEAD };
+                (Limits { arguments: ARGUMENTS_MAX, bulk, skipped: SKIPPED_BYTES_MAX }, read_ahead)
             }
         }
     }
@@ -344,7 +372,11 @@ impl Connection {
                 matches!(lookup, Ok(Command { handler: Handler::Connection(ConnectionCommand::Client), .. }));
             let (was_queueing, begun) = (self.queue.is_some(), Instant::now());
             let known = lookup.as_ref().ok().copied();
-            let mut reply = match lookup {
+            let blocks =
+                known.is_some_and(|it| matches!(it.handler, Handler::Connection(ConnectionCommand::Blocking(_))));
+            let admitted =
+                if blocks && !was_queueing { self.admit_blocked(&arguments, received.len()) } else { Ok(()) };
+            let mut reply = match admitted.and(lookup) {
                 Ok(command @ Command { handler: Handler::Connection(ConnectionCommand::Blocking(wait)), .. })
                     if self.queue.is_none() =>
                 {
@@ -539,7 +571,7 @@ impl Connection {
             ConnectionCommand::Config => Box::pin(self.config(arguments)).await.unwrap_or_else(|refused| refused),
             ConnectionCommand::Discard => match self.queue.take() {
                 Some(_) => {
-                    self.watches = Watches::default();
+                    (self.watches, self.is_discarded) = (Watches::default(), false);
                     Reply::OK
                 }
                 None => Reply::err("DISCARD without MULTI"),
@@ -604,6 +636,7 @@ impl Connection {
                 std::mem::swap(&mut fresh.subscriber, &mut self.subscriber);
                 self.login.end();
                 fresh.login = self.login.clone();
+                fresh.buffers.stream_bytes = self.buffers.stream_bytes;
                 *self = fresh;
                 self.login_by = login_by.unwrap_or(self.login_by);
                 Reply::Simple("RESET")
@@ -626,7 +659,7 @@ impl Connection {
             }
             ConnectionCommand::Time => info::time(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()),
             ConnectionCommand::Unwatch => {
-                self.watches = Watches::default();
+                (self.watches, self.is_discarded) = (Watches::default(), false);
                 Reply::OK
             }
             ConnectionCommand::Watch if self.queue.is_some() => Reply::err("WATCH inside MULTI is not allowed"),

@@ -1,6 +1,7 @@
 //! The state of a connection before `EXEC`: the commands since `MULTI`, and the keys that it watches.
 
 use crate::commands::row::Request;
+use crate::exec::buffer_budget::SMALL;
 use crate::exec::read_batches::{Batches, Footprint};
 use crate::exec::reply_budget::Account;
 use crate::resp::errors;
@@ -16,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// The memory of an argument in addition to its bytes.
 const ARGUMENT_BYTES: usize = size_of::<Bytes>();
+/// The memory of a watched key in addition to its bytes.
+const WATCHED_BYTES: usize = 128;
 /// The most keys that one client may watch.
 const WATCHED_MAX: usize = 10_000;
 
@@ -24,6 +27,10 @@ const WATCHED_MAX: usize = 10_000;
 pub(crate) struct Queue {
     pub(crate) requests: Vec<Request>,
     bytes: usize,
+    /// The first requests that have their own copies of their short arguments.
+    unpinned: usize,
+    /// The node has dropped the commands, and drops later ones.
+    is_discarded: bool,
     /// A command was rejected while queueing, so `EXEC` runs none.
     pub(crate) failed: bool,
 }
@@ -31,6 +38,9 @@ pub(crate) struct Queue {
 impl Queue {
     /// Adds a command.
     pub(crate) fn push(&mut self, request: Request) -> Reply {
+        if self.is_discarded {
+            return Reply::Simple("QUEUED");
+        }
         self.bytes += size_of::<Request>() + request.1.iter().map(|it| ARGUMENT_BYTES + it.len()).sum::<usize>();
         if self.bytes > QUEUED_BYTES_MAX {
             *self = Self { failed: true, ..Self::default() };
@@ -40,11 +50,29 @@ impl Queue {
         self.requests.push(request);
         Reply::Simple("QUEUED")
     }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Copies the new short arguments, because each would keep a whole receive buffer.
+    pub(crate) fn unpin(&mut self) {
+        let new = &mut self.requests[self.unpinned..];
+        self.unpinned += new.len();
+        for argument in new.iter_mut().flat_map(|(_, arguments)| arguments).filter(|it| it.len() < SMALL) {
+            *argument = Bytes::copy_from_slice(argument);
+        }
+    }
+
+    /// Frees the commands. `EXEC` then runs none.
+    pub(crate) fn discard(&mut self) {
+        *self = Self { failed: true, is_discarded: true, ..Self::default() };
+    }
 }
 
-/// The keys that a client watches, by database.
+/// The keys that a client watches, by database, and the sum of their lengths.
 #[derive(Default)]
-pub(crate) struct Watches(BTreeMap<(usize, Bytes), Watched>);
+pub(crate) struct Watches(BTreeMap<(usize, Bytes), Watched>, usize);
 
 /// The state of a key at `WATCH`.
 #[derive(Clone, Copy)]
@@ -79,9 +107,15 @@ impl Watches {
             Err(refused) => return refused,
         };
         let watched = versions.into_iter().map(|version| Watched { version, since });
+        self.1 += new.iter().map(|key| key.len()).sum::<usize>();
         // Copy the keys, so that they do not pin the receive buffer.
         self.0.extend(new.into_iter().map(|key| (database, Bytes::copy_from_slice(key))).zip(watched));
         Reply::OK
+    }
+
+    /// About their memory.
+    pub(crate) fn bytes(&self) -> usize {
+        self.1 + self.0.len() * WATCHED_BYTES
     }
 
     pub(crate) fn count(&self) -> usize {

@@ -3,6 +3,7 @@
 //! A command on a key of the thread's own shard then wakes no other thread. Each new connection goes to the thread with
 //! the fewest, and stays there. Without such a node, the listener's thread serves all connections.
 
+use crate::exec::buffer_budget::TLS_BYTES;
 use crate::exec::scheduler;
 use crate::server::Shared;
 use crate::server::auth::{self, ClientStream};
@@ -146,7 +147,10 @@ async fn admit_and_serve(
     let connection = Connection::new(shared.clone(), transactions, client.clone(), auth_state, stream.server_name());
     let stats = &shared.thread_stats;
     match stream {
-        ClientStream::Plain(stream) => connection.serve(Metered { stream, stats }).await,
-        ClientStream::Tls(stream) => connection.serve(Metered { stream, stats }).await,
+        ClientStream::Plain(stream) => connection.serve(Metered { stream, stats }, 0).await,
+        ClientStream::Tls(mut stream) => {
+            stream.get_mut().1.set_buffer_limit(Some(TLS_BYTES));
+            connection.serve(Metered { stream, stats }, TLS_BYTES).await
+        }
     }
 }

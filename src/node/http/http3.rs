@@ -4,6 +4,7 @@
 //! `Alt-Svc`. If the UDP port is in use, the node runs without HTTP/3. As in `listener`, a connection closes after 15 s
 //! without a response, and a running handler has longer.
 
+use super::memory::{Buffer, HttpBudget};
 use super::tls_detect::{Channel, HANDLER_TIMEOUT, IDLE_TIMEOUT, Peer};
 use super::{HttpServer, routes};
 use axum::{
@@ -19,7 +20,7 @@ use futures_util::{StreamExt, stream};
 use h3::server::RequestResolver;
 use h3_quinn::quinn::Incoming;
 use meshwork_transport::{Http3Endpoint, Identity, web_holder};
-use std::{error::Error, net::SocketAddr};
+use std::{error::Error, net::SocketAddr, sync::Arc};
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
@@ -30,6 +31,9 @@ use tower::ServiceExt;
 const CONNECTIONS_MAX: usize = 128;
 /// Bytes of the header fields of a request.
 const HEAD_BYTES_MAX: u64 = 64 << 10;
+/// Bounds of the flow-control window of one connection, each way.
+const WINDOW_MIN: u32 = 64 << 10;
+const WINDOW_MAX: u32 = 1 << 20;
 
 /// Why a connection or a request ended early. This affects only its caller.
 type Ended = Box<dyn Error + Send + Sync>;
@@ -65,7 +69,10 @@ pub(super) async fn serve(server: HttpServer) {
         tokio::select! {
             incoming = endpoint.accept() => match incoming {
                 Some(incoming) if connections.len() < CONNECTIONS_MAX => {
-                    connections.spawn(serve_connection(incoming, routes.clone()));
+                    // All windows together stay near the budget, also if the first connections stay.
+                    let share = server.budget.max() / 8 / (connections.len() as u64 + 1);
+                    let window = u32::try_from(share).unwrap_or(WINDOW_MAX).clamp(WINDOW_MIN, WINDOW_MAX);
+                    connections.spawn(serve_connection(incoming, routes.clone(), server.budget.clone(), window));
                 }
                 Some(incoming) => incoming.refuse(),
                 None => return,
@@ -86,14 +93,23 @@ pub(super) async fn serve(server: HttpServer) {
 }
 
 /// Answers the requests of one connection.
-async fn serve_connection(incoming: Incoming, routes: Router) -> Result<(), Ended> {
+async fn serve_connection(
+    incoming: Incoming,
+    routes: Router,
+    budget: Arc<HttpBudget>,
+    window: u32,
+) -> Result<(), Ended> {
     let connection = timeout(IDLE_TIMEOUT, incoming.into_future()).await??;
+    connection.set_receive_window(window.into());
+    connection.set_send_window(window.into());
+    let mut windows = budget.charge(Buffer::Request);
     let peer = Peer::tls(web_holder(&connection));
     let mut builder = h3::server::builder();
     builder.max_field_section_size(HEAD_BYTES_MAX);
     let mut accepting = builder.build(h3_quinn::Connection::new(connection)).await?;
     let mut requests = JoinSet::new();
     loop {
+        windows.set(if requests.is_empty() { 0 } else { 2 * u64::from(window) });
         tokio::select! {
             request = accepting.accept() => match request? {
                 Some(request) => drop(requests.spawn(answer(request, peer.clone(), routes.clone()))),

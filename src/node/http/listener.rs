@@ -5,13 +5,14 @@
 //! responses. A running handler has longer (`Peer::closes_at`). At `CONNECTIONS_MAX` the oldest connection is closed,
 //! so that a health probe never waits behind idle ones.
 
+use super::memory::{Buffer, Charge, HttpBudget, STUCK_AFTER, UNCOUNTED_BYTES};
 use super::tls_detect::{IDLE_TIMEOUT, Peer, Stream};
 use arc_swap::ArcSwap;
 use axum::serve::Listener;
 use meshwork_transport::HttpsAcceptor;
 use std::{
     collections::VecDeque,
-    io::{self, ErrorKind},
+    io::{self, ErrorKind, IoSlice},
     net::SocketAddr,
     pin::Pin,
     sync::Arc,
@@ -26,6 +27,8 @@ use tokio::{
 
 /// Connections open at once. A node has few scrapers and probes; the usual limit of a process is 1,024 descriptors.
 const CONNECTIONS_MAX: usize = 128;
+/// While memory is short, a connection closes if the head of its request is longer than this.
+const HEAD_BYTES_MAX: u64 = 64 << 10;
 
 /// A TCP listener that enforces these bounds.
 pub(super) struct BoundedListener {
@@ -34,11 +37,12 @@ pub(super) struct BoundedListener {
     tls: Arc<ArcSwap<HttpsAcceptor>>,
     /// One for each open connection, the oldest first: dropping it closes the connection.
     open: VecDeque<oneshot::Sender<()>>,
+    budget: Arc<HttpBudget>,
 }
 
 impl BoundedListener {
-    pub(super) fn new(listener: TcpListener, tls: Arc<ArcSwap<HttpsAcceptor>>) -> Self {
-        Self { listener, tls, open: VecDeque::new() }
+    pub(super) fn new(listener: TcpListener, tls: Arc<ArcSwap<HttpsAcceptor>>, budget: Arc<HttpBudget>) -> Self {
+        Self { listener, tls, open: VecDeque::new(), budget }
     }
 }
 
@@ -57,7 +61,9 @@ impl Listener for BoundedListener {
         let stream = Stream::new(stream, self.tls.load_full());
         let (peer, sent) = (Peer::default(), Instant::now());
         let silent = Box::pin(sleep_until(sent + IDLE_TIMEOUT));
-        (Connection { stream, peer, from: address, dropped, sent, silent }, address)
+        let (budget, charge) = (self.budget.clone(), self.budget.charge(Buffer::Request));
+        let (from, received, stuck) = (address, 0, None);
+        (Connection { stream, peer, from, dropped, sent, silent, budget, received, charge, stuck }, address)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -76,6 +82,12 @@ pub(super) struct Connection {
     sent: Instant,
     /// Fires at the connection's timeout.
     silent: Pin<Box<Sleep>>,
+    budget: Arc<HttpBudget>,
+    /// The bytes that have arrived since the last byte of an answer. They count in `charge`.
+    received: u64,
+    charge: Charge,
+    /// Fires if the caller goes on reading nothing.
+    stuck: Option<Pin<Box<Sleep>>>,
 }
 
 impl Connection {
@@ -98,25 +110,58 @@ impl Connection {
         }
         Poll::Pending
     }
+
+    /// As `poll_over`, for a full socket. Also fails if the caller has stalled while responses lack memory.
+    fn poll_stuck<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+        let stuck = self.stuck.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + STUCK_AFTER)));
+        while stuck.as_mut().poll(context).is_ready() {
+            if self.budget.is_short(Buffer::Response) {
+                return Poll::Ready(Err(ErrorKind::TimedOut.into()));
+            }
+            stuck.as_mut().reset(Instant::now() + STUCK_AFTER / 5);
+        }
+        self.poll_over(context)
+    }
+
+    fn count_received(&mut self, bytes: usize) -> io::Result<()> {
+        self.received += bytes as u64;
+        self.charge.set(if self.received > UNCOUNTED_BYTES { self.received } else { 0 });
+        let is_long_head = self.received > HEAD_BYTES_MAX && !self.peer.has_handler();
+        if is_long_head && self.budget.is_short(Buffer::Request) { Err(ErrorKind::OutOfMemory.into()) } else { Ok(()) }
+    }
 }
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let this = &mut *self;
+        let (this, before) = (&mut *self, into.filled().len());
         match this.stream.poll_read(context, &this.peer, this.from, into) {
             Poll::Pending => this.poll_over(context),
-            ready @ Poll::Ready(_) => ready,
+            Poll::Ready(read) => Poll::Ready(read.and_then(|()| this.count_received(into.filled().len() - before))),
         }
     }
 }
 
 impl AsyncWrite for Connection {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(from)])
+    }
+
+    /// Otherwise hyper copies each response into a buffer of its own, which `memory` cannot count.
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        from: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let Some(open) = self.stream.open() else { return Poll::Ready(Err(ErrorKind::NotConnected.into())) };
-        match open.poll_write(context, from) {
-            Poll::Pending => self.poll_over(context),
+        match open.poll_write_vectored(context, from) {
+            Poll::Pending => self.poll_stuck(context),
             ready @ Poll::Ready(_) => {
-                self.sent = Instant::now();
+                (self.sent, self.stuck, self.received) = (Instant::now(), None, 0);
+                self.charge.set(0);
                 ready
             }
         }

@@ -2,8 +2,8 @@
 //! (`extra_routes`).
 //!
 //! The server has its own thread and reads only published snapshots, so scrapes and shards never wait for each other.
-//! `listener` and `tls_detect` accept connections, `auth` checks the rights of callers, and `metric_table` lists all
-//! metrics.
+//! `listener` and `tls_detect` accept connections, `auth` checks the rights of callers, `memory` counts their buffers,
+//! and `metric_table` lists all metrics.
 
 mod auth;
 mod extra_routes;
@@ -11,6 +11,7 @@ mod health;
 #[cfg(feature = "http3")]
 mod http3;
 mod listener;
+mod memory;
 mod metric_table;
 mod metrics;
 #[cfg(test)]
@@ -24,6 +25,7 @@ use arc_swap::ArcSwap;
 use auth::Authenticator;
 use axum::{Router, middleware, routing::get};
 use listener::BoundedListener;
+use memory::HttpBudget;
 use meshwork_transport::{HttpsAcceptor, Identity};
 use std::{
     net::TcpListener,
@@ -42,6 +44,7 @@ pub(crate) use reference_tests::assert_documented;
 pub(crate) struct HttpServer {
     shared: Arc<Shared>,
     authenticator: Arc<Authenticator>,
+    budget: Arc<HttpBudget>,
     /// The added routes, once there are some.
     extra_router: Arc<Mutex<Option<Router>>>,
     #[cfg(feature = "http3")]
@@ -58,6 +61,7 @@ impl HttpServer {
         let server = Self {
             shared: shared.clone(),
             authenticator,
+            budget: HttpBudget::new(shared.clone()),
             extra_router: Arc::default(),
             #[cfg(feature = "http3")]
             http3: runtime.block_on(async { http3::open(listener.local_addr(), identity) }),
@@ -90,7 +94,7 @@ impl HttpServer {
         let routes = routes(self.clone()).into_make_service_with_connect_info::<Peer>();
         tokio::select! {
             // `serve` never returns, because it retries the listener's errors.
-            _ = axum::serve(BoundedListener::new(listener, tls.clone()), routes).into_future() => {}
+            _ = axum::serve(BoundedListener::new(listener, tls.clone(), self.budget.clone()), routes).into_future() => {}
             () = self.until_drained() => {}
             () = self.install_extra_routes() => {}
             () = self.use_renewed(&tls) => {}
@@ -130,6 +134,7 @@ fn routes(server: HttpServer) -> Router {
         .route("/metrics", get(metrics::scrape))
         .route("/v1/status", get(status::status))
         .fallback(extra_routes::serve)
+        .layer(middleware::from_fn_with_state(server.clone(), memory::count))
         .layer(middleware::from_fn_with_state(server.clone(), auth::pass));
     #[cfg(feature = "http3")]
     let routes = routes.layer(middleware::from_fn_with_state(server.clone(), http3::announce));

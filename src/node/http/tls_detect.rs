@@ -86,6 +86,10 @@ impl Peer {
         Running(self.clone())
     }
 
+    pub(super) fn has_handler(&self) -> bool {
+        self.handlers().running > 0
+    }
+
     /// When to close the connection, if its last byte of an answer was sent at `sent`.
     pub(super) fn closes_at(&self, sent: Instant) -> Instant {
         let handlers = self.handlers();

@@ -100,6 +100,7 @@ impl LocalLink for NodeLink {
         if let Some(turns) = self.shared.turns.get(usize::from(shard)) {
             turns.record(took);
         }
+        self.shared.note_client_work(took);
     }
 
     fn hit(

@@ -69,6 +69,8 @@ pub(crate) enum WorkerMessage {
     Publish { to: Option<NodeId>, frame: Bytes },
     /// For shard 0's thread: watched keys have changed.
     KeysChanged,
+    /// The memory of Redis and HTTP clients has grown.
+    ClientMemory,
     /// This shard's writes up to this ticket are in the log.
     Stored { through: u64 },
     /// This shard's writes from this ticket on were not stored.
@@ -106,6 +108,7 @@ impl Weighted for WorkerMessage {
             | Self::StoreFailed { .. }
             | Self::TierAnswers
             | Self::Start(_)
+            | Self::ClientMemory
             | Self::KeysChanged => 0,
             #[cfg(test)]
             Self::Panic => 0,
@@ -133,6 +136,7 @@ impl fmt::Debug for WorkerMessage {
             Self::RegionReport(_) => "RegionReport",
             Self::Publish { .. } => "Publish",
             Self::KeysChanged => "KeysChanged",
+            Self::ClientMemory => "ClientMemory",
             Self::Start(_) => "Start",
             Self::TierAnswers => "TierAnswers",
             Self::Stored { .. } => "Stored",

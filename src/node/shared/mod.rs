@@ -4,6 +4,7 @@
 
 pub(crate) mod acl;
 pub(crate) mod change_log;
+mod client_memory;
 pub(crate) mod extra_routes;
 pub(crate) mod mailbox;
 pub(crate) mod message;
@@ -15,6 +16,7 @@ use crate::config::Config;
 use crate::keyring::Keyring;
 use crate::shared::acl::NamespaceAcl;
 use crate::shared::change_log::ChangeLog;
+use crate::shared::client_memory::ClientMemory;
 use crate::shared::extra_routes::ExtraRoutes;
 use crate::shared::mailbox::Mailbox;
 use crate::shared::message::WorkerMessage;
@@ -151,6 +153,7 @@ pub(crate) struct Shared {
     /// Routes on their way to the HTTP thread.
     pub(crate) extra_routes: ExtraRoutes,
     pub(crate) pubsub: PubSubListeners,
+    pub(crate) client_memory: ClientMemory,
     pub(crate) change_log: ChangeLog,
     pub(crate) rejections: Rejections,
     /// The control plane renews them at each tick.
@@ -207,6 +210,7 @@ impl Shared {
             keyring: None,
             extra_routes: ExtraRoutes::default(),
             pubsub: PubSubListeners::default(),
+            client_memory: ClientMemory::default(),
             change_log: ChangeLog::default(),
             rejections: Rejections::default(),
             predictions: ArcSwap::default(),

@@ -84,8 +84,9 @@ impl LinkBudget {
         }
     }
 
-    /// Sets the bytes that other parts of this process hold for their clients. They count from the next `rebalance`.
+    /// Sets this shard's part of the bytes that other parts of this process hold for their clients.
     pub(crate) fn set_external_bytes(&mut self, bytes: u64) {
+        self.fixed = self.fixed - self.external + bytes;
         self.external = bytes;
     }
 

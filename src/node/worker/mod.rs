@@ -285,10 +285,7 @@ impl Worker {
             self.note_late(now.mono);
             self.out.shared.turns[usize::from(self.out.shard)].age(now.mono);
             self.out.traces.sweep(now.mono);
-            if self.control.is_some() {
-                let shared = &self.out.shared;
-                self.out.budget.set_external_bytes(shared.pubsub.memory() + shared.change_log.memory());
-            }
+            self.out.budget.set_external_bytes(self.out.shared.client_bytes_of_shard());
             self.out.budget.set_region_bytes(self.out.regions.memory());
             let links = self.out.budget.rebalance(&mut self.out.links);
             self.shard.hold_for_links(links);
@@ -357,6 +354,7 @@ impl Worker {
                 self.out.send_to_peer(to, None, |buffer| buffer.extend_from_slice(&frame))
             }
             WorkerMessage::Publish { to, frame } => self.send_published(to, &frame),
+            WorkerMessage::ClientMemory => self.out.budget.set_external_bytes(self.out.shared.client_bytes_of_shard()),
             WorkerMessage::KeysChanged => self.on_keys_changed(now.mono),
             WorkerMessage::Stored { through } => self.shard.handle(now, ShardInput::Stored { through }, &mut self.out),
             WorkerMessage::StoreFailed { from } => {

@@ -166,7 +166,7 @@ fn clients_that_ask_for_large_values_and_do_not_read_stay_within_the_limit() {
 }
 
 /// A request of a client that waits for long.
-fn request(id: u64, op: Op<'_>) -> Request<'_> {
+pub(super) fn request(id: u64, op: Op<'_>) -> Request<'_> {
     let namespace = NamespaceId::of("default");
     Request {
         id,

@@ -13,6 +13,7 @@ mod metrics;
 mod network;
 mod predictions;
 mod rolling_restart;
+mod slow_clients;
 mod tier;
 mod transfer_rate;
 mod upgrade;

@@ -244,7 +244,9 @@ fn a_full_shard_drops_a_snapshot_and_refuses_no_write() {
 #[test]
 fn a_page_never_ends_between_names_that_share_a_cursor() {
     let (mut by_prefix, key) = (std::collections::BTreeMap::new(), blake3::hash(b"k"));
-    let prefix = |name: &String| u32::from_be_bytes(*blake3::keyed_hash(key.as_bytes(), name.as_bytes()).as_bytes().first_chunk().unwrap()) >> 1;
+    let prefix = |name: &String| {
+        u32::from_be_bytes(*blake3::keyed_hash(key.as_bytes(), name.as_bytes()).as_bytes().first_chunk().unwrap()) >> 1
+    };
     let mut all = (0..1_000_000).map(|number| format!("twin-{number}"));
     let twins = all.find_map(|name| Some([by_prefix.insert(prefix(&name), name.clone())?, name])).unwrap();
     let mut rig = rig();

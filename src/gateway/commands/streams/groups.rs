@@ -3,7 +3,7 @@
 use crate::commands::events::{EventClass, KeyEvent};
 use crate::commands::row::{Command, FIRST_KEY, KEY_AFTER_SUBCOMMAND, Reads, handler};
 use crate::commands::split_key;
-use crate::commands::streams::{change, count, end, entry, exactly, id_of, state, state_of};
+use crate::commands::streams::{change, count, end, entry, exactly, id_of, state_of};
 use crate::exec::context::Context;
 use crate::exec::mutation::{assembled, bytes_of, read_pages, try_mutate, unexpected_reply};
 use crate::exec::snapshot::{State, read_state};

@@ -66,7 +66,9 @@ impl Connection {
         let Some(queue) = self.queue.take() else { return Reply::err("EXEC without MULTI") };
         let watches = std::mem::take(&mut self.watches);
         self.tracking_mode.iter_mut().for_each(TrackingMode::begin_transaction);
-        let reply = match queue.failed {
+        let is_discarded = std::mem::take(&mut self.is_discarded);
+        let reply = match queue.failed || is_discarded {
+            true if is_discarded => super::memory::discarded(),
             true => Reply::Error("EXECABORT Transaction discarded because of previous errors.".to_owned()),
             false => self.run_queue(&queue.requests, watches).await,
         };

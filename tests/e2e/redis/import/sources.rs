@@ -210,7 +210,8 @@ fn an_aof_is_copied_with_all_its_writes_or_refused() {
     let [base, later] = ["base.rdb", "incr.aof"].map(|it| std::fs::read(parts.join(format!("appendonly.aof.2.{it}"))));
     let (base, later) = (base.unwrap(), later.unwrap());
     let joined = [&base[..], &later].concat();
-    let files = [("joined", &joined[..]), ("plain", &later), ("cut", &joined[..joined.len() - 3]), ("x.1.base.rdb", &base)];
+    let files =
+        [("joined", &joined[..]), ("plain", &later), ("cut", &joined[..joined.len() - 3]), ("x.1.base.rdb", &base)];
     files.iter().for_each(|(name, content)| std::fs::write(mesh.home().join(name), content).unwrap());
 
     let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
