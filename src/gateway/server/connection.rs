@@ -586,6 +586,12 @@ impl Connection {
             }
             ConnectionCommand::Keyspace(handler) => {
                 let share = self.shared.share(self.server_name.as_deref()).await;
+                let cluster =
+                    self.shared.cluster.as_ref().filter(|_| self.shared.options.redirects && name != "RANDOMKEY");
+                if let Some(refusal) = cluster.and_then(|cluster| self.redirects.check_listing(cluster, share)) {
+                    self.over = true;
+                    return refusal;
+                }
                 let reply = handler(&self.ctx(), share, arguments).await.unwrap_or_else(|refused| refused);
                 if let (Some(cluster), "SCAN" | "KEYS") = (&self.shared.cluster, name) {
                     cluster.note_listed(share.listed);

@@ -4,9 +4,15 @@
 //! which table that is. So the listers are the masters that the most recent tables all had, and the others list
 //! nothing. The answers of any of those tables then add up to each key once.
 //!
+//! A rolling restart leaves no master that all tables had. When the last lister is omitted, the oldest masters of that
+//! table follow it, because idle clients lack those that have joined later.
+//!
 //! Gateways exchange this history and merge it, so it survives a rolling restart.
 
 use std::collections::BTreeMap;
+
+/// Beyond this many endpoints, the history forgets those that have left.
+const ENDPOINTS_MAX: usize = 512;
 
 /// The same digest in every version.
 pub(super) fn digest(words: impl IntoIterator<Item = u64>) -> u64 {
@@ -16,7 +22,7 @@ pub(super) fn digest(words: impl IntoIterator<Item = u64>) -> u64 {
 /// For each master, the number of the last table that a client was given without it; 0 if there is none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Omissions {
-    /// The number of the latest table, which omits all masters that `of` lacks.
+    /// The number of the latest table, which omits all masters that `of` lacks. Tables have even numbers.
     latest: u64,
     of: BTreeMap<u64, u64>,
 }
@@ -29,8 +35,13 @@ impl Omissions {
     fn record(&mut self, table: impl Iterator<Item = u64>) {
         let of: BTreeMap<u64, u64> = table.map(|master| (master, self.last(master))).collect();
         if of != self.of {
-            *self = Self { latest: self.latest.saturating_add(1), of };
+            *self = Self { latest: self.latest.saturating_add(2), of };
         }
+    }
+
+    /// The last omission of the masters that were omitted longest ago.
+    fn least(&self) -> u64 {
+        self.of.values().copied().min().unwrap_or(0)
     }
 
     fn merge(&mut self, other: &Self) {
@@ -40,13 +51,20 @@ impl Omissions {
     }
 
     fn words(&self) -> impl Iterator<Item = u64> {
-        [self.latest, self.of.len() as u64].into_iter().chain(self.of.iter().flat_map(|(it, last)| [*it, *last]))
+        [self.latest].into_iter().chain(map_words(&self.of))
     }
 
     fn read(words: &mut impl Iterator<Item = u64>) -> Option<Self> {
-        let (latest, count) = (words.next()?, words.next()?);
-        Some(Self { latest, of: (0..count).map(|_| words.next().zip(words.next())).collect::<Option<_>>()? })
+        Some(Self { latest: words.next()?, of: read_map(words)? })
     }
+}
+
+fn map_words(map: &BTreeMap<u64, u64>) -> impl Iterator<Item = u64> {
+    [map.len() as u64].into_iter().chain(map.iter().flat_map(|(key, value)| [*key, *value]))
+}
+
+fn read_map(words: &mut impl Iterator<Item = u64>) -> Option<BTreeMap<u64, u64>> {
+    (0..words.next()?).map(|_| words.next().zip(words.next())).collect()
 }
 
 /// A master, as clients know it.
@@ -64,18 +82,51 @@ pub(super) struct History {
     endpoints: Omissions,
     /// Some clients, such as ioredis, forget a master when its process ends.
     processes: Omissions,
+    /// For each endpoint, the number of the first table that had it.
+    joined: BTreeMap<u64, u64>,
 }
 
 impl History {
     /// Records that a client was given a table.
     pub(super) fn record(&mut self, table: &[Identity]) {
+        let before = self.generation();
         self.endpoints.record(table.iter().map(|master| master.endpoint));
         self.processes.record(table.iter().filter_map(|master| master.process));
+        let latest = self.endpoints.latest;
+        self.note_joined(table.iter().map(|master| (master.endpoint, latest)));
+        if self.generation() != before {
+            let joined = |endpoint: &u64| self.joined.get(endpoint).copied();
+            let oldest = self.endpoints.of.keys().map(joined).min().flatten();
+            // The younger masters count as omitted just before this table.
+            let younger = self.endpoints.of.iter_mut().filter(|(endpoint, _)| joined(endpoint) != oldest);
+            younger.for_each(|(_, last)| *last = latest - 1);
+        }
+    }
+
+    fn note_joined(&mut self, endpoints: impl Iterator<Item = (u64, u64)>) {
+        for (endpoint, number) in endpoints {
+            self.joined.entry(endpoint).and_modify(|first| *first = number.min(*first)).or_insert(number);
+        }
+        if self.joined.len() > ENDPOINTS_MAX {
+            self.joined.retain(|endpoint, _| self.endpoints.of.contains_key(endpoint));
+        }
+    }
+
+    /// Changes when all listers have stopped, and others follow them.
+    pub(super) fn generation(&self) -> u64 {
+        self.endpoints.least()
+    }
+
+    /// Whether a client was given another table than this one.
+    pub(super) fn has_other_than(&self, table: &[Identity]) -> bool {
+        let Omissions { latest, of } = &self.endpoints;
+        *latest > 2 || *latest > 0 && (of.len() != table.len() || table.iter().any(|it| !of.contains_key(&it.endpoint)))
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
         self.endpoints.merge(&other.endpoints);
         self.processes.merge(&other.processes);
+        self.note_joined(other.joined.iter().map(|(endpoint, number)| (*endpoint, *number)));
     }
 
     /// The indexes of the listers in a table. An older master lists its own slots, so beside it all masters do.
@@ -87,12 +138,13 @@ impl History {
 
     /// Its encoding.
     pub(super) fn words(&self) -> impl Iterator<Item = u64> {
-        self.endpoints.words().chain(self.processes.words())
+        self.endpoints.words().chain(self.processes.words()).chain(map_words(&self.joined))
     }
 
     /// Decodes the result of `words`.
     pub(super) fn read(mut words: impl Iterator<Item = u64>) -> Option<Self> {
-        Some(Self { endpoints: Omissions::read(&mut words)?, processes: Omissions::read(&mut words)? })
+        let (endpoints, processes) = (Omissions::read(&mut words)?, Omissions::read(&mut words)?);
+        Some(Self { endpoints, processes, joined: read_map(&mut words)? })
     }
 }
 
@@ -119,6 +171,12 @@ mod tests {
         assert_eq!(after(&[&[1, 2, 3]]).listers(&table(&[1, 12, 3])), [0, 2], "a restart that no client was told of");
         assert_eq!(after(&[&[1, 2], &[1, 2, 3]]).listers(&table(&[11, 12, 3])), [0, 1], "an idle client lacks 3");
         assert_eq!(after(&[&[1, 2], &[2], &[11, 2], &[11]]).listers(&table(&[11, 12])), [0]);
+    }
+
+    #[test]
+    fn after_a_rolling_restart_one_of_the_oldest_masters_lists() {
+        let restarts: [&[u64]; 6] = [&[1, 2], &[1, 2, 3], &[1, 2], &[2, 13], &[11, 13], &[11, 12, 13]];
+        assert_eq!(after(&restarts).listers(&table(&[11, 12, 13])), [0]);
     }
 
     #[test]

@@ -44,8 +44,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 const SILENCE_MAX: Duration = Duration::from_secs(7);
 /// A table is used for redirects after it has stayed the same for this long.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
-/// A new gateway has heard from all others after this time. Members that are still silent have no Redis port.
-const STARTED_AFTER: Duration = Duration::from_secs(3);
+/// A new gateway has heard from all others after this time. Members that are still silent are down, or have no Redis
+/// port.
+const STARTED_AFTER: Duration = Duration::from_secs(5);
 /// The longest wait for the other masters to learn that a client gets a new table.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which a waiting command looks at the announcements.
@@ -184,8 +185,9 @@ impl Cluster {
             };
             let is_agreed = table != 0 && changed.elapsed() >= STABLE_AFTER && masters.iter().all(agrees);
             {
-                let agreed = &mut self.lock().agreed;
-                *agreed = is_agreed.then(|| agreed.take().unwrap_or_else(|| masters.into()));
+                let State { agreed, history, .. } = &mut *self.lock();
+                let is_needed = history.has_other_than(&identities(&masters));
+                *agreed = (is_agreed && is_needed).then(|| agreed.take().unwrap_or_else(|| masters.into()));
             }
             has_news = tokio::select! {
                 () = sleep(CHECK_EVERY) => false,
@@ -290,7 +292,7 @@ impl Cluster {
             let others = status.iter().flat_map(|status| &status.members).filter(|it| it.node != self.node.node());
             let history = digest(state.history.words());
             self.node.namespaces().is_some()
-                && others.filter(|it| it.health != "down").all(|it| state.addresses.contains_key(&it.node))
+                && others.filter(|it| it.role != "removed").all(|it| state.addresses.contains_key(&it.node))
                 && state.views.values().all(|(view, _)| view.history == history)
         };
         while self.splits_keys && self.started.elapsed() < STARTED_AFTER && !knows_all() {
@@ -315,6 +317,10 @@ impl Cluster {
             listed: place.map_or(Slots::NONE, |place| Slots::part(place, listers.len())),
             routed: own.map_or(Slots::NONE, |(_, master)| master.slots),
         }
+    }
+
+    fn listers_generation(&self) -> u64 {
+        self.lock().history.generation()
     }
 
     /// Notes that a client has received keys of these slots.

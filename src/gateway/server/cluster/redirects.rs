@@ -1,12 +1,12 @@
 //! `MOVED`: sends a cluster client to the master of a slot, which makes it read the slot table again.
 //!
-//! Any node can serve any key. So a gateway redirects only by a table that all masters have announced, and that has not
-//! changed for a while. Two gateways therefore never send a client back and forth.
+//! Any node can serve any key. So a gateway redirects only if a client may have an older table, and only by a table
+//! that all masters have announced for a while. Two gateways therefore never send a client back and forth.
 
 use super::{Cluster, Master, has_distinct_endpoints};
 use crate::commands::row::Command;
 use crate::resp::reply::Reply;
-use crate::resp::slots::{Slots, slot};
+use crate::resp::slots::{Share, Slots, slot};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -18,6 +18,8 @@ pub(crate) struct Redirects {
     /// The slots of this gateway; `None` while it serves all.
     own: Option<Slots>,
     has_redirected: bool,
+    /// The generation of the listers at the connection's last `SCAN`, `KEYS` or `DBSIZE`.
+    listed_in: Option<u64>,
 }
 
 impl Redirects {
@@ -30,6 +32,15 @@ impl Redirects {
             self.table = table;
         }
         self.has_redirected = false;
+    }
+
+    /// The error with which the connection must close, instead of an empty list of keys. Some clients, such as ioredis,
+    /// forget each master that stops, and read the table again only when they have none left.
+    pub(crate) fn check_listing(&mut self, cluster: &Cluster, share: Share) -> Option<Reply> {
+        let generation = cluster.listers_generation();
+        let is_outdated = self.listed_in.replace(generation).is_some_and(|before| before != generation);
+        let words = "TRYAGAIN the masters that listed the keys have stopped: read the slot table again";
+        (is_outdated && share.listed == Slots::NONE).then(|| Reply::Error(words.to_owned()))
     }
 
     /// The `MOVED` for a request whose keys are all in one slot of another master. A transaction is served here, unless
