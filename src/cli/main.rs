@@ -43,7 +43,7 @@ use std::process::ExitCode;
 
 /// Replaces the system allocator, because nodes allocate in many sizes and often free on another thread.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: meshwork_node::Releasing<mimalloc::MiMalloc> = meshwork_node::Releasing(mimalloc::MiMalloc);
 
 /// The exit code of a panic in Rust's main thread.
 const PANICKED: i32 = 101;

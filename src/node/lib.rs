@@ -31,9 +31,10 @@
 //! - `tier`: the ring files of the SSD tier, and the threads that write and read them.
 //! - `storage`: the store on disk, and the node's identity.
 //! - `shared`: the state that threads share, their mailboxes, and the shard lock.
-//! - `telemetry` (statistics, logs, traces), [`config`], `keyring` and `store_key` (encryption at rest), `clock` and
-//!   `error`.
+//! - `telemetry` (statistics, logs, traces), [`config`], `keyring` and `store_key` (encryption at rest), `clock`,
+//!   `allocator` and `error`.
 
+mod allocator;
 mod clock;
 pub mod config;
 mod error;
@@ -52,6 +53,8 @@ mod tier;
 mod tier_header;
 mod worker;
 
+#[doc(hidden)]
+pub use allocator::Releasing;
 pub use config::{Config, ConfigError, ConfigProblem, MemoryLimit, Reloaded};
 pub use error::{IdentityError, StartError};
 pub use handle::NodeHandle;

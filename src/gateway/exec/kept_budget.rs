@@ -27,7 +27,7 @@ use tokio::{
     time::timeout,
 };
 
-/// A transaction stops waiting for its turn if no other has ended its turn for this long.
+/// A transaction stops waiting for its turn if no other has ended in its turn for this long.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The budget of one gateway.
@@ -36,7 +36,7 @@ pub(crate) struct KeptBudget {
     pool: Arc<Pool>,
     share: u64,
     turn: Arc<Mutex<()>>,
-    /// The number of turns so far.
+    /// The number of transactions that have ended in their turn.
     turns: AtomicU64,
 }
 
@@ -80,7 +80,10 @@ impl Kept {
     #[inline]
     pub(crate) fn set_commands(&mut self, bytes: usize) {
         if bytes < self.commands {
-            (self.has_waited, self.turn) = (false, None);
+            self.has_waited = false;
+            if self.turn.take().is_some() {
+                self.budget.turns.fetch_add(1, Ordering::Relaxed);
+            }
         }
         self.commands = bytes;
         self.holding.set(bytes + self.buffers, UNCOUNTED_BYTES + 1);
@@ -130,7 +133,6 @@ impl Kept {
             let before = turns.load(Ordering::Relaxed);
             match timeout(TURN_TIMEOUT, &mut turn).await {
                 Ok(turn) => {
-                    turns.fetch_add(1, Ordering::Relaxed);
                     self.turn = Some(turn);
                     return;
                 }
@@ -140,7 +142,7 @@ impl Kept {
         }
     }
 
-    /// Lets the next transaction continue, because this client has paused.
+    /// Lets the next transaction continue, although this one has not run.
     pub(crate) fn end_turn(&mut self) {
         self.turn = None;
     }

@@ -59,6 +59,7 @@ impl Connection {
         tracing::warn!(%peer, "the transaction of a Redis client was discarded: memory for queued commands is short");
         self.queue.iter_mut().for_each(Queue::discard);
         (self.watches, self.is_discarded) = (Watches::default(), true);
+        self.buffers.kept.end_turn();
         self.buffers.kept.set_commands(0);
     }
 

@@ -104,7 +104,11 @@ fn read_everywhere(mesh: &Mesh) {
 
 #[test]
 fn a_long_read_sees_one_state() {
-    let mesh = Mesh::start(Plan { sets: vec!["resp.listen=127.0.0.1:0"], tables: TABLES, ..Plan::default() });
+    let mesh = Mesh::start(Plan {
+        sets: vec!["resp.listen=127.0.0.1:0", "http.open=read,data"],
+        tables: TABLES,
+        ..Plan::default()
+    });
     wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     let mut writer = connect(&mesh, 1);
     writer.ask_until("SADD set e0", ":");
