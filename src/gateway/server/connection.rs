@@ -588,7 +588,8 @@ impl Connection {
                 let share = self.shared.share(self.server_name.as_deref()).await;
                 let cluster =
                     self.shared.cluster.as_ref().filter(|_| self.shared.options.redirects && name != "RANDOMKEY");
-                if let Some(refusal) = cluster.and_then(|cluster| self.redirects.check_listing(cluster, share)) {
+                let library = cluster.map(|_| self.client.state().library_name.clone()).unwrap_or_default();
+                if let Some(refusal) = cluster.and_then(|it| self.redirects.check_listing(it, share, &library)) {
                     self.over = true;
                     return refusal;
                 }

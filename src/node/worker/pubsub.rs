@@ -15,8 +15,11 @@ impl Worker {
     pub(crate) fn send_published(&mut self, only: Option<NodeId>, frame: &Bytes) {
         let Some(view) = self.control.as_ref().map(|control| control.view()) else { return };
         let others = view.members.iter().filter(|it| it.up && it.node != view.me && it.knows(Feature::Channels));
-        for member in others.filter(|it| only.is_none_or(|only| only == it.node)) {
-            let to = PeerShard { node: member.node, shard: 0 };
+        // A joining node is in no layout yet. The sender names it because it has had a message from it.
+        let joining = only.filter(|node| view.members.iter().all(|it| it.node != *node));
+        let joining = joining.filter(|node| self.out.links.reaches(*node));
+        for node in others.map(|it| it.node).filter(|node| only.is_none_or(|only| only == *node)).chain(joining) {
+            let to = PeerShard { node, shard: 0 };
             let write = |buffer: &mut BytesMut| buffer.extend_from_slice(frame);
             match self.out.links.of_peer(to) {
                 Some(name) => drop(self.out.frame(name, frame.len() + RESERVE, write)),

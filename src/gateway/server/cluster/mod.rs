@@ -200,9 +200,6 @@ impl Cluster {
     /// Each part has a message of its own, because older nodes accept only an address. The address comes last, so that
     /// a gateway enters a table with all its parts.
     fn send_announcement(&self, broker: &Broker, table: u64) {
-        if let Some(hostname) = &self.hostname {
-            send_from_node(broker, None, Purpose::Hostname, hostname.as_bytes());
-        }
         let message: Vec<u8> = {
             let state = self.lock();
             let history = digest(state.history.words());
@@ -210,8 +207,17 @@ impl Cluster {
             let words = [self.process, table, history].into_iter().chain(state.history.words().filter(|_| differs));
             words.flat_map(u64::to_be_bytes).collect()
         };
-        send_from_node(broker, None, Purpose::SlotTable, &message);
-        send_from_node(broker, None, Purpose::Gateway, self.address.to_string().as_bytes());
+        // A message for all reaches only the members of the layout, which a joining node is not yet.
+        let status = self.node.status();
+        let members = status.iter().flat_map(|status| &status.members);
+        let outside = members.filter(|it| it.partitions == 0 && self.lock().addresses.contains_key(&it.node));
+        for to in outside.map(|member| Some(member.node)).chain([None]) {
+            if let Some(hostname) = &self.hostname {
+                send_from_node(broker, to, Purpose::Hostname, hostname.as_bytes());
+            }
+            send_from_node(broker, to, Purpose::SlotTable, &message);
+            send_from_node(broker, to, Purpose::Gateway, self.address.to_string().as_bytes());
+        }
     }
 
     /// Records the announcement of another gateway.

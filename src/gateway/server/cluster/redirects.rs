@@ -3,12 +3,12 @@
 //! Any node can serve any key. So a gateway redirects only if a client may have an older table, and only by a table
 //! that all masters have announced for a while. Two gateways therefore never send a client back and forth.
 
-use super::{Cluster, Master, has_distinct_endpoints};
+use super::{Cluster, LISTED_FOR, Master, has_distinct_endpoints};
 use crate::commands::row::Command;
 use crate::resp::reply::Reply;
 use crate::resp::slots::{Share, Slots, slot};
 use bytes::Bytes;
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 /// The table by which one connection is redirected. It stays the same for a whole pipeline, so that no command on a key
 /// overtakes a redirected one.
@@ -18,8 +18,9 @@ pub(crate) struct Redirects {
     /// The slots of this gateway; `None` while it serves all.
     own: Option<Slots>,
     has_redirected: bool,
-    /// The generation of the listers at the connection's last `SCAN`, `KEYS` or `DBSIZE`.
-    listed_in: Option<u64>,
+    /// The generation of the listers at the connection's last `SCAN`, `KEYS` or `DBSIZE`, and its time. A later
+    /// command on keys clears it, because redirects keep the table of such a client current.
+    listed: Option<(u64, Instant)>,
 }
 
 impl Redirects {
@@ -34,13 +35,16 @@ impl Redirects {
         self.has_redirected = false;
     }
 
-    /// The error with which the connection must close, instead of an empty list of keys. Some clients, such as ioredis,
-    /// forget each master that stops, and read the table again only when they have none left.
-    pub(crate) fn check_listing(&mut self, cluster: &Cluster, share: Share) -> Option<Reply> {
+    /// The error with which the connection must close, instead of an empty list of keys. ioredis forgets each master
+    /// that stops. Without commands on keys, it reads the table again only when it has no master left.
+    pub(crate) fn check_listing(&mut self, cluster: &Cluster, share: Share, library: &[u8]) -> Option<Reply> {
         let generation = cluster.listers_generation();
-        let is_outdated = self.listed_in.replace(generation).is_some_and(|before| before != generation);
+        let before = self.listed.replace((generation, Instant::now()));
+        // Older versions of ioredis send no name.
+        let may_forget = library.is_empty() || library.starts_with(b"ioredis") || library.starts_with(b"iovalkey");
         let words = "TRYAGAIN the masters that listed the keys have stopped: read the slot table again";
-        (is_outdated && share.listed == Slots::NONE).then(|| Reply::Error(words.to_owned()))
+        (before.is_some_and(|(before, _)| before != generation) && share.listed == Slots::NONE && may_forget)
+            .then(|| Reply::Error(words.to_owned()))
     }
 
     /// The `MOVED` for a request whose keys are all in one slot of another master. A transaction is served here, unless
@@ -53,6 +57,7 @@ impl Redirects {
         (command, arguments): (&Command, &[Bytes]),
         in_transaction: bool,
     ) -> Option<Reply> {
+        self.listed.take_if(|(_, at)| at.elapsed() > LISTED_FOR);
         let own = self.own.filter(|_| !in_transaction || self.has_redirected)?;
         let mut slots = command.keys_of(arguments).map(|key| slot(key));
         let slot = slots.next().filter(|first| !own.range().contains(first) && slots.all(|other| other == *first))?;
