@@ -8,19 +8,25 @@ use std::{
     cell::Cell,
 };
 
-/// Smaller blocks are never released. It is a multiple of every page size.
-const BLOCK_BYTES_MIN: usize = 64 << 10;
+/// The sizes of the memtable's segments in a shard of 8 MiB or more. Each is a multiple of every page size.
+const SEGMENT_BYTES: [usize; 3] = [64 << 10, 128 << 10, 256 << 10];
+/// A shard evicts in the background, and has made up for a growth after this many ticks.
+const RELEASE_TICKS: u8 = 3;
 
 thread_local! {
-    static RELEASES: Cell<bool> = const { Cell::new(false) };
+    /// The ticks for which this thread still releases the segments that it frees.
+    static TICKS_LEFT: Cell<u8> = const { Cell::new(0) };
 }
 
-/// Runs `evict`. The large blocks that it frees leave the resident memory, if the program uses a [`Releasing`].
-pub(crate) fn releasing<T>(evict: impl FnOnce() -> T) -> T {
-    RELEASES.set(true);
-    let result = evict();
-    RELEASES.set(false);
-    result
+/// The memory of clients has grown. For a moment, the segments that this thread frees leave the resident memory, if the
+/// program uses a [`Releasing`].
+pub(crate) fn begin_releasing() {
+    TICKS_LEFT.set(RELEASE_TICKS);
+}
+
+/// A shard's thread calls it at each tick.
+pub(crate) fn tick() {
+    TICKS_LEFT.set(TICKS_LEFT.get().saturating_sub(1));
 }
 
 /// Wraps the global allocator of a program that runs a node.
@@ -51,9 +57,9 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Releasing<A> {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        if layout.size() >= BLOCK_BYTES_MIN && RELEASES.get() {
+        if layout.size() >= SEGMENT_BYTES[0] && SEGMENT_BYTES.contains(&layout.size()) && TICKS_LEFT.get() > 0 {
             // SAFETY: `sysconf` has no preconditions.
-            let page = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(BLOCK_BYTES_MIN);
+            let page = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(SEGMENT_BYTES[0]);
             let skipped = block.addr().next_multiple_of(page) - block.addr();
             let length = layout.size().saturating_sub(skipped) / page * page;
             // SAFETY: the whole pages of the range lie inside the block, whose content nothing reads any more.

@@ -76,7 +76,7 @@ pub(crate) struct BufferLease {
     /// The bytes that the stream itself buffers behind a full socket.
     pub(crate) stream_bytes: usize,
     /// The bytes of the parsed commands that are running.
-    pub(crate) running_bytes: usize,
+    running_bytes: usize,
     account: Rc<Account>,
 }
 
@@ -103,6 +103,13 @@ impl BufferLease {
     pub(crate) fn hold(&mut self, bytes: usize) {
         self.requests.set(bytes, SMALL);
         self.peak = self.peak.max(self.requests.bytes());
+    }
+
+    /// Sets the bytes of the parsed commands that are running. They may wait long for memory or for the socket.
+    #[inline]
+    pub(crate) fn set_running(&mut self, bytes: usize) {
+        self.running_bytes = bytes;
+        self.kept.set_buffers(bytes);
     }
 
     /// Whether the receive buffer has held more than twice as many bytes. The caller then replaces it.
@@ -261,7 +268,7 @@ impl BufferLease {
             }
         }
         self.hold(received.len());
-        self.kept.set_buffers(0);
+        self.kept.set_buffers(self.running_bytes);
         Ok(())
     }
 

@@ -268,9 +268,9 @@ impl Connection {
                 };
                 let (full, unread) = (requests.len() >= read_ahead, received.len());
                 if !requests.is_empty() {
-                    self.buffers.running_bytes = requests.len() * REQUEST_BYTES;
+                    self.buffers.set_running(requests.len() * REQUEST_BYTES);
                     self.answer(requests, &mut stream, &mut received, &mut out).await?;
-                    self.buffers.running_bytes = 0;
+                    self.buffers.set_running(0);
                     self.publish_activity(received.len());
                 }
                 if let Some(words) = broken.filter(|_| !self.over) {

@@ -34,6 +34,8 @@ const WINDOW_MAX: u64 = 8 << 20;
 const STEP_SHARE: u64 = 32;
 /// A client may be disconnected after this many ticks in a row without reading any queued byte.
 const STUCK_TICKS: u32 = 10;
+/// The same while the queues and windows of such links take more than the whole budget.
+const STUCK_TICKS_IF_FULL: u32 = 3;
 /// The close reason that such a client gets.
 const STUCK: &str = "you do not read your answers, and this node needs the memory: read them, or ask for less at once";
 
@@ -129,6 +131,11 @@ impl LinkBudget {
         (now > self.reported + self.limit as u64 / STEP_SHARE).then(|| self.report(now))
     }
 
+    /// The total that the shard counts.
+    pub(crate) fn reported(&self) -> u64 {
+        self.reported
+    }
+
     fn report(&mut self, bytes: u64) -> u64 {
         self.reported = bytes;
         bytes
@@ -142,7 +149,9 @@ impl LinkBudget {
         let share = (self.limit / 4 / count) as u64;
         let window = (1 << share.max(1).ilog2()).clamp(WINDOW_MIN, WINDOW_MAX);
         let moved = std::mem::replace(&mut self.window, window) != window;
-        let mut full = 0;
+        let stalled = links.iter().filter(|entry| entry.stuck > 0).map(|entry| 2 * window + entry.queued as u64);
+        let (stalled, mut full) = (stalled.sum::<u64>(), 0);
+        let stuck_ticks = if stalled > self.limit as u64 { STUCK_TICKS_IF_FULL } else { STUCK_TICKS };
         for entry in links.iter_mut() {
             self.recount(entry.link.queued_bytes(), entry);
             if moved {
@@ -156,8 +165,8 @@ impl LinkBudget {
             let received = entry.link.received_bytes();
             let arrived = received - std::mem::replace(&mut entry.received, received);
             full += u64::from(arrived > window) * 3 * window;
-            let short = self.queued > self.limit / 2;
-            if short && entry.stuck >= STUCK_TICKS && matches!(entry.kind, LinkKind::Client { .. }) {
+            let short = self.queued > self.limit / 2 || stalled > self.limit as u64 / 2;
+            if short && entry.stuck >= stuck_ticks && matches!(entry.kind, LinkKind::Client { .. }) {
                 tracing::warn!(peer = %entry.link.peer(), address = %entry.link.remote_address(), queued = entry.queued,
                     "a client that does not read its answers was disconnected: memory for links is short");
                 entry.link.close(crate::worker::VIOLATION_CODE, STUCK);

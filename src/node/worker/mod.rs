@@ -29,6 +29,7 @@ mod request_age;
 pub(crate) mod shutdown;
 mod watch;
 
+use crate::allocator;
 use crate::shared::Shared;
 use crate::shared::acl::NamespaceAcl;
 use crate::shared::message::WorkerMessage;
@@ -256,7 +257,8 @@ impl Worker {
         self.apply_control_effects(now);
         self.out.store_writes();
         if let Some(bytes) = self.out.budget.take_growth() {
-            crate::allocator::releasing(|| self.shard.hold_for_links(bytes));
+            allocator::begin_releasing();
+            self.shard.hold_for_links(bytes);
         }
         let control = self.control.as_ref().and_then(ControlPlane::poll_timeout);
         let due = [self.shard.poll_timeout(), control].into_iter().flatten().min();
@@ -287,8 +289,14 @@ impl Worker {
             self.out.traces.sweep(now.mono);
             self.out.budget.set_external_bytes(self.out.shared.client_bytes_of_shard());
             self.out.budget.set_region_bytes(self.out.regions.memory());
+            let before = self.out.budget.reported();
             let links = self.out.budget.rebalance(&mut self.out.links);
-            crate::allocator::releasing(|| self.shard.hold_for_links(links));
+            if links > before {
+                allocator::begin_releasing()
+            } else {
+                allocator::tick()
+            }
+            self.shard.hold_for_links(links);
             let transfer_rate = self.out.shared.config.borrow().transfer_rate;
             self.shard.set_transfer_rate(transfer_rate);
             let hits = self.out.shared.local_hits[usize::from(self.out.shard)].hits().map(|(_, hits)| hits).sum();
