@@ -3,7 +3,7 @@
 //! A cursor is a position in the hash order of all keys (`resp::cursor`). A scan can therefore continue on any node,
 //! also after a restart.
 //!
-//! Each command sees only the keys of its `Share`: all keys, or those that this node answers for in a cluster.
+//! Each command sees only the keys of its `Share`: all keys, or this node's part of a cluster.
 //!
 //! Inside a transaction these commands lock nothing, but see its own writes.
 

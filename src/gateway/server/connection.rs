@@ -581,7 +581,7 @@ impl Connection {
             ConnectionCommand::Flush => self.flush(name, arguments).await,
             ConnectionCommand::Hello => self.hello(arguments),
             ConnectionCommand::Info => {
-                let slots = self.shared.share(self.server_name.as_deref()).await.listed;
+                let slots = self.shared.share_now(self.server_name.as_deref()).listed;
                 Box::pin(info::info(&self.shared, self.rights(), self.database, slots, arguments)).await
             }
             ConnectionCommand::Keyspace(handler) => {

@@ -127,10 +127,15 @@ impl Shared {
 
     /// The keys to list and count for a client that asked for `server_name` with TLS.
     pub(crate) async fn share(&self, server_name: Option<&str>) -> Share {
-        match &self.cluster {
-            Some(cluster) => Box::pin(cluster.share(server_name)).await,
-            None => Share::ALL,
+        if let Some(cluster) = &self.cluster {
+            Box::pin(cluster.started()).await;
         }
+        self.share_now(server_name)
+    }
+
+    /// As `share`, without waiting for a gateway that has just started.
+    pub(crate) fn share_now(&self, server_name: Option<&str>) -> Share {
+        self.cluster.as_ref().map_or(Share::ALL, |cluster| cluster.share(server_name))
     }
 
     /// `PUBSUB`. Where each node lists a share of the keys, clients also add up the subscribers of all nodes.

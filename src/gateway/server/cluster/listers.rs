@@ -5,13 +5,13 @@
 //! nothing. The answers of any of those tables then add up to each key once.
 //!
 //! A rolling restart leaves no master that all tables had. When the last lister is omitted, the oldest masters of that
-//! table follow it, because idle clients lack those that have joined later.
+//! table follow it. Idle clients may lack the younger masters.
 //!
 //! Gateways exchange this history and merge it, so it survives a rolling restart.
 
 use std::collections::BTreeMap;
 
-/// Beyond this many endpoints, the history forgets those that have left.
+/// Beyond this many endpoints, the history forgets the departed ones.
 const ENDPOINTS_MAX: usize = 512;
 
 /// The same digest in every version.

@@ -47,6 +47,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// A new gateway has heard from all others after this time. Members that are still silent are down, or have no Redis
 /// port.
 const STARTED_AFTER: Duration = Duration::from_secs(5);
+/// The other gateways answer a new one at once, so it waits only this long after the first answer.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// The longest wait for the other masters to learn that a client gets a new table.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which a waiting command looks at the announcements.
@@ -73,6 +75,7 @@ struct State {
     addresses: BTreeMap<NodeId, (SocketAddr, Instant)>,
     hostnames: BTreeMap<NodeId, (String, Instant)>,
     views: BTreeMap<NodeId, (View, Instant)>,
+    first_heard: Option<Instant>,
     history: History,
     /// The table for redirects.
     agreed: Option<Arc<[Master]>>,
@@ -227,6 +230,7 @@ impl Cluster {
         state.addresses.retain(|_, (_, at)| now.duration_since(*at) < SILENCE_MAX);
         state.hostnames.retain(|_, (_, at)| now.duration_since(*at) < SILENCE_MAX);
         state.views.retain(|_, (_, at)| now.duration_since(*at) < SILENCE_MAX);
+        state.first_heard.get_or_insert(now);
         let has_news = match (announcement.purpose, text) {
             (Purpose::SlotTable, _) => state.record_view(node, announcement.message, now).unwrap_or(false),
             (Purpose::Hostname, Some(name)) => {
@@ -292,13 +296,14 @@ impl Cluster {
     }
 
     /// Waits until a gateway that has just started knows the others, and the tables that they have given to clients.
-    async fn started(&self) {
+    pub(crate) async fn started(&self) {
         let knows_all = || {
             let (status, state) = (self.node.status(), self.lock());
             let others = status.iter().flat_map(|status| &status.members).filter(|it| it.node != self.node.node());
             let history = digest(state.history.words());
             self.node.namespaces().is_some()
-                && others.filter(|it| it.role != "removed").all(|it| state.addresses.contains_key(&it.node))
+                && (state.first_heard.is_some_and(|at| at.elapsed() > ANSWERS_WITHIN)
+                    || others.filter(|it| it.role != "removed").all(|it| state.addresses.contains_key(&it.node)))
                 && state.views.values().all(|(view, _)| view.history == history)
         };
         while self.splits_keys && self.started.elapsed() < STARTED_AFTER && !knows_all() {
@@ -312,8 +317,7 @@ impl Cluster {
     }
 
     /// The keys that this gateway answers for.
-    pub(crate) async fn share(&self, server_name: Option<&str>) -> Share {
-        self.started().await;
+    pub(crate) fn share(&self, server_name: Option<&str>) -> Share {
         let Some(masters) = self.splits_keys.then(|| self.table(server_name)).flatten() else { return Share::ALL };
         let mut listers = self.lock().history.listers(&identities(&masters));
         listers.truncate(PARTS_MAX);

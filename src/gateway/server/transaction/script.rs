@@ -79,7 +79,7 @@ impl Calls<'_, '_> {
             Handler::Connection(ConnectionCommand::Wait) => Reply::Integer(0),
             Handler::Connection(ConnectionCommand::WaitAof) => Reply::Array(vec![Reply::Integer(0); 2]),
             Handler::Connection(ConnectionCommand::Info) => {
-                let slots = transactions.shared.share(session.job.server_name.as_deref()).await.listed;
+                let slots = transactions.shared.share_now(session.job.server_name.as_deref()).listed;
                 Box::pin(info::info(&transactions.shared, rights, session.database, slots, rest)).await
             }
             Handler::Connection(ConnectionCommand::PubSub) => {
