@@ -18,7 +18,7 @@ const REQUESTS_MAX: u32 = 16;
 const CONTROLS_MAX: u32 = 8;
 /// The flow-control window of one request's body.
 const REQUEST_WINDOW: u32 = 256 << 10;
-/// The first window of all requests of a connection together, and of its responses. The node raises it if it has memory.
+/// The first window of all requests of a connection together, and of its responses. The node may raise it.
 const WINDOW: u32 = 64 << 10;
 
 /// Accepts QUIC connections for HTTP/3.

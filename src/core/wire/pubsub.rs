@@ -27,7 +27,7 @@ pub enum Purpose {
     Subscribers,
     /// Acknowledges `Subscribers`. The channel is the sender's id.
     SubscribersAck,
-    /// Announces the sender's slot table, and those that its clients were given. The channel is the sender's id.
+    /// Announces the sender's slot table, and the tables given to clients. The channel is the sender's id.
     SlotTable,
 }
 

@@ -87,11 +87,17 @@ impl From<Page> for MutationResult {
     }
 }
 
-/// One flat value with the elements of pages of one state, which may overlap; `None` if a page is malformed.
+/// One flat value with the elements of all pages of a read; `None` if a page is malformed.
+///
+/// A stale draft may have pages of several states. If a name occurs twice, its later page counts.
 pub fn assemble(pages: &[Vec<u8>]) -> Option<Vec<u8>> {
     let pages = pages.iter().map(|page| Typed::decode(page)).collect::<Option<Vec<Typed<'_>>>>()?;
-    let head = pages.last()?.head.clone();
-    let mut elements: Vec<_> = pages.into_iter().flat_map(|page| page.elements).collect();
+    let mut head = pages.last()?.head.clone();
+    let mut elements = Vec::new();
+    for page in pages.into_iter().rev().filter(|page| page.head.kind == head.kind).collect::<Vec<_>>() {
+        head.runs = crate::value::join::merge_runs(&head.runs, &page.head.runs);
+        elements.extend(page.elements);
+    }
     elements.sort_by(|one, other| one.order().cmp(&other.order()));
     elements.dedup_by(|one, other| one.order() == other.order());
     Typed::of_parts(head, elements, 0).encode()

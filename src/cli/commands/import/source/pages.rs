@@ -28,8 +28,8 @@ enum Step {
     Info,
     /// The entries of a stream in an inclusive range.
     Range { first: StreamId, last: StreamId },
-    /// The pending entries of a group after one that was read, with its delivery time. `XPENDING` gives only idle times,
-    /// so the page repeats that entry, which shows the server's time.
+    /// The pending entries of a group after one that was read, with its delivery time. `XPENDING` gives only idle
+    /// times, so the page repeats that entry, which shows the server's time.
     Pending { group: Bytes, after: (StreamId, Wall), last: StreamId },
     /// The groups and consumers of a stream, which must be written after its entries.
     Groups(Vec<Bytes>),
