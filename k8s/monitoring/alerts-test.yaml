@@ -23,6 +23,9 @@ tests:
       - {series: 'meshwork_partitions{job="meshwork", instance="a", state="short"}', values: '0x180'}
       - {series: 'meshwork_hints_pending{job="meshwork", instance="b"}', values: '0x60 800x5 0x115'}
       - {series: 'meshwork_tier_rings_down{job="meshwork", instance="b", reason="stalled"}', values: '0x60 1 0x119'}
+      - {series: 'meshwork_tier_wanted_budget_bytes{job="meshwork", instance="b"}', values: '0x180'}
+      - {series: 'meshwork_tier_wanted_memory_bytes{job="meshwork", instance="b"}', values: '0x180'}
+      - {series: 'meshwork_tier_degraded{job="meshwork", instance="a", reason="slow_disk"}', values: '0x62 1x15 0x100'}
       - {series: 'meshwork_store_up{job="meshwork", instance="b"}', values: '1x180'}
       - {series: 'meshwork_out_of_memory_total{job="meshwork", instance="b"}', values: '7x180'}
       - {series: 'meshwork_clock_offset_seconds{job="meshwork", instance="a", peer="b"}', values: '0.002x180'}
@@ -40,6 +43,9 @@ tests:
       - {alertname: MeshworkRequestsSlow, eval_time: 62m}
       - {alertname: MeshworkOutOfMemory, eval_time: 62m}
       - {alertname: MeshworkTierDown, eval_time: 61m}
+      - {alertname: MeshworkTierBudgetUsedUp, eval_time: 70m}
+      - {alertname: MeshworkTierSkipsSmallValues, eval_time: 70m}
+      - {alertname: MeshworkTierDegraded, eval_time: 78m}
       - {alertname: MeshworkMajorityDown, eval_time: 62m}
       - {alertname: MeshworkNodeDown, eval_time: 62m}
       - {alertname: MeshworkNodeUnreachable, eval_time: 62m}
@@ -235,6 +241,12 @@ tests:
       - {series: 'meshwork_hints_pending{job="meshwork", instance="b"}', values: '800x90'}
       - {series: 'meshwork_hints_pending{job="meshwork", instance="a"}', values: '0x90'}
       - {series: 'meshwork_tier_rings_down{job="meshwork", instance="b", reason="failed"}', values: '2x90'}
+      - {series: 'meshwork_tier_wanted_budget_bytes{job="meshwork", instance="b"}', values: '644245094400x90'}
+      - {series: 'meshwork_tier_wanted_budget_bytes{job="meshwork", instance="a"}', values: '0x90'}
+      - {series: 'meshwork_tier_wanted_memory_bytes{job="meshwork", instance="b"}', values: '12884901888x90'}
+      - {series: 'meshwork_tier_wanted_memory_bytes{job="meshwork", instance="a"}', values: '0x90'}
+      - {series: 'meshwork_tier_degraded{job="meshwork", instance="b", reason="slow_disk"}', values: '1x90'}
+      - {series: 'meshwork_tier_degraded{job="meshwork", instance="b", reason="damaged_records"}', values: '0x90'}
       - {series: 'meshwork_store_up{job="meshwork", instance="b"}', values: '0x90'}
       - {series: 'meshwork_store_up{job="meshwork", instance="a"}', values: '1x90'}
     alert_rule_test:
@@ -279,7 +291,28 @@ tests:
           - exp_labels: {job: meshwork, instance: b, reason: failed, severity: warning}
             exp_annotations:
               summary: "b moves no values to its SSD tier (failed), and evicts them"
-              action: "Run `meshwork check`: it names the fault. Free or repair the disk; the node tries again every minute."
+              action: "Run `meshwork check`: it names the fault and its fix. The node tries again every minute."
+      - alertname: MeshworkTierBudgetUsedUp
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {job: meshwork, instance: b, severity: warning}
+            exp_annotations:
+              summary: "b has used up the write budget of its SSD tier, and evicts values"
+              action: "Raise tier.write_per_day to 600GiB if the SSD is rated for it, and restart the node."
+      - alertname: MeshworkTierSkipsSmallValues
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {job: meshwork, instance: b, severity: warning}
+            exp_annotations:
+              summary: "b evicts values under 512 bytes, which its SSD tier does not take"
+              action: "Raise memory.limit to 12GiB, or store larger values. A larger tier.size does not help."
+      - alertname: MeshworkTierDegraded
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {job: meshwork, instance: b, reason: slow_disk, severity: warning}
+            exp_annotations:
+              summary: "The SSD tier of b loses or delays many values (slow_disk)"
+              action: "Run `meshwork check`: it names the cause and its fix."
       - alertname: MeshworkStoreDown
         eval_time: 61m
         exp_alerts:

@@ -200,7 +200,35 @@ groups:
           namespace: *kubernetes_namespace
         annotations:
           summary: "{{ $labels.instance }} moves no values to its SSD tier ({{ $labels.reason }}), and evicts them"
-          action: "Run `meshwork check`: it names the fault. Free or repair the disk; the node tries again every minute."
+          action: "Run `meshwork check`: it names the fault and its fix. The node tries again every minute."
+      - alert: MeshworkTierBudgetUsedUp
+        expr: meshwork_tier_wanted_budget_bytes > 0
+        for: 5m
+        labels:
+          severity: warning
+          namespace: *kubernetes_namespace
+        annotations:
+          summary: "{{ $labels.instance }} has used up the write budget of its SSD tier, and evicts values"
+          action: "Raise tier.write_per_day to {{ $value | humanize1024 }}B if the SSD is rated for it, and restart the node."
+      - alert: MeshworkTierSkipsSmallValues
+        expr: meshwork_tier_wanted_memory_bytes > 0
+        for: 5m
+        labels:
+          severity: warning
+          namespace: *kubernetes_namespace
+        annotations:
+          summary: "{{ $labels.instance }} evicts values under 512 bytes, which its SSD tier does not take"
+          action: "Raise memory.limit to {{ $value | humanize1024 }}B, or store larger values. A larger tier.size does not help."
+      # The gauge covers 15 minutes, so a single burst does not fire.
+      - alert: MeshworkTierDegraded
+        expr: meshwork_tier_degraded > 0
+        for: 20m
+        labels:
+          severity: warning
+          namespace: *kubernetes_namespace
+        annotations:
+          summary: "The SSD tier of {{ $labels.instance }} loses or delays many values ({{ $labels.reason }})"
+          action: "Run `meshwork check`: it names the cause and its fix."
       - alert: MeshworkStoreDown
         expr: meshwork_store_up == 0
         for: 1m

@@ -239,6 +239,8 @@ stats! {
     tier_entries,
     /// Gauge: bytes of those values.
     tier_value_bytes,
+    /// Gauge: the part of those bytes that is in the store, and takes no space in the ring.
+    tier_store_value_bytes,
     /// Reads of clients that got a value from the disk.
     tier_hits,
     /// Values that left memory for the disk.
@@ -267,10 +269,22 @@ stats! {
     tier_io_errors,
     /// Gauge: shards whose tier is closed, because the disk has too little space.
     tier_rings_without_space,
-    /// Gauge: shards whose tier is closed, because the disk fails.
+    /// Gauge: shards whose tier is closed, for any other reason.
     tier_rings_failed,
+    /// Gauge: those among them whose folder the node may not write.
+    tier_rings_denied,
     /// Gauge: shards with a write to the tier that has not ended for seconds.
     tier_rings_stalled,
+    /// Gauge of the node: while its write budget is used up, a budget that covers the present rate, bytes.
+    tier_wanted_budget_bytes,
+    /// Gauge of the node: while it evicts many values that are too small for the tier, a memory limit that keeps them.
+    tier_wanted_memory_bytes,
+    /// Gauge of the node: 1 while it evicts many values that are too large for the tier.
+    tier_skips_large_values,
+    /// Gauge of the node: 1 while most of its demotions or loads come too late.
+    tier_is_slow,
+    /// Gauge of the node: 1 while it finds damaged records in its rings.
+    tier_is_damaged,
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ pub enum StartError {
     /// The data directory cannot be used. A damaged store causes no error, because the node sets it aside.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The certificate files cannot be used.
+    /// The certificate files cannot be used now, for example before the clock is set. Lasting faults are `Config`.
     #[error(transparent)]
     Certificate(#[from] meshwork_transport::IdentityError),
     /// A UDP port cannot be opened.
@@ -31,7 +31,7 @@ pub enum StartError {
     },
     /// The node's own address is unknown, so no other node could reach it.
     #[error(
-        "cannot find the address at which others reach this node: {reason}; set transport.advertise to its host:port"
+        "cannot find the address at which others reach this node: {reason}; start again when DNS and the network are up, or set transport.advertise to its host:port"
     )]
     Advertise {
         /// The attempts.

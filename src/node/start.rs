@@ -31,7 +31,8 @@ use meshwork_core::{
     shard::Shard,
 };
 use meshwork_transport::{
-    Endpoint, EndpointError, Identity, IdentityWatch, SocketReport, TransportOptions, WATCH_EVERY,
+    Endpoint, EndpointError, Identity, IdentityError as CertificateError, IdentityWatch, SocketReport,
+    TransportOptions, WATCH_EVERY,
 };
 use std::{
     cell::RefCell,
@@ -112,6 +113,10 @@ struct BoundThread {
 
 fn start(config: Config) -> Result<NodeHandle, StartError> {
     let config = Arc::new(config);
+    // This is no fault of the configuration, so it must not end in `StartError::Config`.
+    if let Some(error) = config.identity().err().filter(is_temporary) {
+        return Err(error.into());
+    }
     let problems = config.check();
     if !problems.is_empty() {
         return Err(StartError::Config(problems));
@@ -239,6 +244,19 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     }
     log_started(identity.node, &config.node.name, &config.node.zone, addresses, memory, warning);
     Ok(handle)
+}
+
+/// Whether a later start may load the same certificate: the clock is not set yet, or the file system has a fault.
+fn is_temporary(error: &CertificateError) -> bool {
+    use std::io::ErrorKind::{IsADirectory, NotADirectory, NotFound, PermissionDenied};
+    match error {
+        CertificateError::NotYetValid { .. } => true,
+        CertificateError::Unreadable { source, .. } => {
+            source.raw_os_error().is_some()
+                && !matches!(source.kind(), NotFound | PermissionDenied | IsADirectory | NotADirectory)
+        }
+        _ => false,
+    }
 }
 
 fn key_problem(config: &Config, what: String) -> StartError {

@@ -79,10 +79,11 @@ function actions(context, node, all) {
 
 function tier(stats) {
   if (stats.tier_rings_without_space) return "closed: its disk has too little space";
+  if (stats.tier_rings_denied) return "closed: the node may not use its folder";
   if (stats.tier_rings_failed) return "closed: its disk fails";
   if (stats.tier_rings_stalled) return "its disk does not answer";
   const budget = percent(stats.tier_budget_left_bytes / stats.tier_budget_bytes);
-  return `${bytes(stats.tier_value_bytes)} of ${bytes(stats.tier_size_bytes)}, ${count(stats.tier_hits)} hits, ${budget} of the write budget left`;
+  return `${bytes(stats.tier_value_bytes - (stats.tier_store_value_bytes ?? 0))} of ${bytes(stats.tier_size_bytes)}, ${count(stats.tier_hits)} hits, ${budget} of the write budget left`;
 }
 
 function facts(node, at) {

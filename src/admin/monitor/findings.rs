@@ -83,17 +83,17 @@ const CLOCK_WRONG_FROM: u64 = 500;
 const SLOW_FROM_US: u64 = 50_000;
 const SLOWER: u64 = 10;
 
-type NodeRule = fn(&NodeStatus, SystemTime) -> Option<Finding>;
+type NodeRule = fn(&NodeStatus, SystemTime) -> Vec<Finding>;
 type MeshRule = fn(&MeshStatus) -> Vec<Finding>;
 
 /// Rules for one node's own status.
 const NODE_RULES: [(&str, NodeRule); 7] = [
-    ("certificate", certificate),
+    ("certificate", |status, now| certificate(status, now).into_iter().collect()),
     ("disk", disk),
     ("tier", tier),
-    ("memory", memory),
-    ("memory", nearly_full),
-    ("tokens", tokens),
+    ("memory", |status, _| memory(status).into_iter().collect()),
+    ("memory", |status, _| nearly_full(status).into_iter().collect()),
+    ("tokens", |status, _| tokens(status).into_iter().collect()),
     ("encryption", encryption),
 ];
 
@@ -117,10 +117,10 @@ pub fn all(mesh_status: &MeshStatus) -> Vec<Finding> {
         found.extend(rule(mesh_status).into_iter().map(|finding| Finding { rule: name, ..finding }));
     }
     for status in mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok()) {
-        let of = |(name, rule): (&'static str, NodeRule)| {
-            Some(Finding { rule: name, ..rule(status, mesh_status.now)?.at([status.name.as_str()]) })
-        };
-        found.extend(NODE_RULES.into_iter().filter_map(of));
+        for (name, rule) in NODE_RULES {
+            let named = |finding: Finding| Finding { rule: name, ..finding.at([status.name.as_str()]) };
+            found.extend(rule(status, mesh_status.now).into_iter().map(named));
+        }
     }
     found.extend(regions::all(mesh_status));
     found.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
@@ -146,7 +146,7 @@ fn certificate(status: &NodeStatus, now: SystemTime) -> Option<Finding> {
     }
 }
 
-fn tokens(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
+fn tokens(status: &NodeStatus) -> Option<Finding> {
     let stats = &status.stats;
     let files = [
         ("http.tokens", stats.http_tokens_broken, stats.http_tokens_bad_line),
@@ -164,23 +164,23 @@ fn tokens(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
     })
 }
 
-fn encryption(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
-    let (what, fix) = super::encryption::problems(&status.stats).next()?;
-    Some(Finding::warning(format!("on {}, {what}", status.name), fix.to_owned()))
+fn encryption(status: &NodeStatus, _: SystemTime) -> Vec<Finding> {
+    let finding = |(what, fix): (&str, &str)| Finding::warning(format!("on {}, {what}", status.name), fix.to_owned());
+    super::encryption::problems(&status.stats).map(finding).collect()
 }
 
-fn disk(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
-    let trouble = status.disk.as_ref()?.trouble.as_ref()?;
+fn disk(status: &NodeStatus, _: SystemTime) -> Vec<Finding> {
+    let Some(trouble) = status.disk.as_ref().and_then(|disk| disk.trouble.as_ref()) else { return Vec::new() };
     let fix = "make room on the disk, or repair it; the node tries again by itself".to_owned();
-    Some(Finding::warning(format!("{} does not store writes: {trouble}", status.name), fix))
+    vec![Finding::warning(format!("{} does not store writes: {trouble}", status.name), fix)]
 }
 
-fn tier(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
-    let (what, fix) = super::tier::problems(&status.stats).next()?;
-    Some(Finding::warning(format!("on {}, {what}", status.name), fix.to_owned()))
+fn tier(status: &NodeStatus, _: SystemTime) -> Vec<Finding> {
+    let finding = |(what, fix)| Finding::warning(format!("on {}, {what}", status.name), fix);
+    super::tier::problems(&status.stats).map(finding).collect()
 }
 
-fn memory(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
+fn memory(status: &NodeStatus) -> Option<Finding> {
     let short = status.stats.partitions_short;
     (short > 0).then(|| {
         let what = format!("{} has too little memory for {short} partitions of its disk", status.name);
@@ -189,7 +189,7 @@ fn memory(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
 }
 
 /// Namespaces without eviction reject writes at their limit, so the warning comes before it.
-fn nearly_full(status: &NodeStatus, _: SystemTime) -> Option<Finding> {
+fn nearly_full(status: &NodeStatus) -> Option<Finding> {
     let (name, stats) = (&status.name, &status.stats);
     let (what, raise) = if stats.shards_nearly_full > 0 {
         let (used, most) = (stats.unevictable_bytes >> 20, stats.unevictable_limit_bytes >> 20);

@@ -1,19 +1,24 @@
 //! The SSD tier in `meshwork status` and `meshwork check`: how many hits it answered, how full it is, and its faults.
 
 use crate::{members::MemberReport, units};
-use meshwork_core::stats::ShardStats;
+use meshwork_core::{stats::ShardStats, tier::Shortfall};
 use serde_json::{Value, json};
 
 /// The faults of a node's tier, each with its fix.
-pub(super) fn problems(stats: &ShardStats) -> impl Iterator<Item = (&'static str, &'static str)> {
-    [
+pub(super) fn problems(stats: &ShardStats) -> impl Iterator<Item = (String, String)> + use<> {
+    let closed = [
         (
             stats.tier_rings_without_space,
             "the tier is closed, because its disk has too little space",
             "free space there, or lower tier.size; the node tries again every minute",
         ),
         (
-            stats.tier_rings_failed,
+            stats.tier_rings_denied,
+            "the tier is closed, because the node may not use its folder",
+            "let the node's user write to tier.dir (its log has the reason); the node tries again every minute",
+        ),
+        (
+            stats.tier_rings_failed.saturating_sub(stats.tier_rings_denied),
             "the tier is closed, because its disk fails",
             "check the disk and the node's log; the node tries again every minute",
         ),
@@ -22,9 +27,9 @@ pub(super) fn problems(stats: &ShardStats) -> impl Iterator<Item = (&'static str
             "the tier takes no values, because its disk does not answer",
             "check the disk and the system's log",
         ),
-    ]
-    .into_iter()
-    .filter_map(|(rings, what, fix)| (rings > 0).then_some((what, fix)))
+    ];
+    let closed = closed.into_iter().filter(|(rings, ..)| *rings > 0).map(|(_, what, fix)| (what.into(), fix.into()));
+    closed.chain(Shortfall::all(stats).map(|shortfall| (shortfall.what(), shortfall.fix())))
 }
 
 fn answers(reports: &[MemberReport]) -> impl Iterator<Item = (&str, &ShardStats)> {
@@ -51,9 +56,13 @@ fn percent(part: u64, all: u64) -> u128 {
 #[must_use]
 pub fn lines(reports: &[MemberReport]) -> Vec<String> {
     let Some(sum) = sum(reports) else { return Vec::new() };
+    let in_store = match sum.tier_store_value_bytes {
+        0 => String::new(),
+        bytes => format!(", and {} of the store,", units::bytes(bytes)),
+    };
     let mut lines = vec![format!(
-        "{} of {} in {} cold values; {} % of the write budget is left",
-        units::bytes(sum.tier_value_bytes),
+        "{} of {}{in_store} in {} cold values; {} % of the write budget is left",
+        units::bytes(sum.tier_value_bytes.saturating_sub(sum.tier_store_value_bytes)),
         units::bytes(sum.tier_size_bytes),
         sum.tier_entries,
         percent(sum.tier_budget_left_bytes, sum.tier_budget_bytes)
@@ -78,6 +87,7 @@ pub fn object(reports: &[MemberReport]) -> Value {
             "size_bytes": stats.tier_size_bytes, "value_bytes": stats.tier_value_bytes, "entries": stats.tier_entries,
             "memory_hits": memory_hits, "tier_hits": tier_hits, "misses": stats.misses,
             "budget_bytes": stats.tier_budget_bytes, "budget_left_bytes": stats.tier_budget_left_bytes,
+            "store_value_bytes": stats.tier_store_value_bytes,
         })
     };
     let Some(mut object) = sum(reports).as_ref().map(figures) else { return Value::Null };

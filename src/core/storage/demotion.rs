@@ -19,7 +19,7 @@ use crate::{
     id::KeyHash,
     rng::SeededMap,
     tier::{
-        TierConfig, TierStats,
+        SkippedValues, TierConfig, TierStats,
         in_use::InUse,
         ring::{Demoted, Ring},
     },
@@ -59,7 +59,8 @@ pub(super) struct Cold {
     checked_tail: u64,
     tail_check: Option<u16>,
     demotions: u64,
-    skipped: u64,
+    demotions_skipped: u64,
+    skipped: SkippedValues,
 }
 
 /// Where a value can go.
@@ -100,7 +101,8 @@ impl Memtable {
             checked_tail: 0,
             tail_check: None,
             demotions: 0,
-            skipped: 0,
+            demotions_skipped: 0,
+            skipped: SkippedValues::default(),
         }));
     }
 
@@ -130,9 +132,15 @@ impl Memtable {
     /// `stats` with the figures of stubs and of the ring.
     pub(crate) fn tier_counted(&self, stats: TierStats) -> TierStats {
         let Some(cold) = &self.cold else { return stats };
-        let (cold_entries, cold_bytes) = (self.stats.stubs, self.stats.stub_value_bytes);
-        let (demotions, demotions_skipped) = (cold.demotions, cold.skipped);
-        cold.ring.counted(TierStats { cold_entries, cold_bytes, demotions, demotions_skipped, ..stats })
+        cold.ring.counted(TierStats {
+            cold_entries: self.stats.stubs,
+            cold_bytes: self.stats.stub_value_bytes,
+            cold_store_bytes: self.stats.stub_store_bytes,
+            demotions: cold.demotions,
+            demotions_skipped: cold.demotions_skipped,
+            skipped: cold.skipped,
+            ..stats
+        })
     }
 
     /// A key's record has changed, and must be stored.
@@ -210,9 +218,28 @@ impl Memtable {
         }
     }
 
-    /// Counts a value that is evicted, because the ring has no room for it, or the store has not confirmed it.
-    pub(super) fn count_skipped(&mut self) {
-        self.cold.iter_mut().for_each(|cold| cold.skipped += 1);
+    /// Whether a record is a value that only its small size keeps out of the tier.
+    pub(super) fn is_too_small(&self, header: &Header) -> bool {
+        self.cold.as_ref().is_some_and(|cold| header.cold_len() < cold.ring.value_min())
+            && !header.is_garbage()
+            && !header.is_large()
+    }
+
+    /// Counts a value that is evicted instead of demoted: see `CleanOutcome::Skipped`.
+    pub(super) fn count_skipped(&mut self, header: &Header) {
+        let (is_too_small, is_stored) = (self.is_too_small(header), self.is_stored(header.namespace()));
+        let Some(cold) = &mut self.cold else { return };
+        if is_too_small {
+            cold.skipped.too_small += 1;
+            cold.skipped.too_small_bytes += u64::from(header.needed());
+            return;
+        }
+        cold.demotions_skipped += 1;
+        if is_stored {
+            cold.skipped.disk_behind += 1;
+        } else {
+            cold.ring.count_refused(header.value_len(), &mut cold.skipped);
+        }
     }
 
     /// Sends the value of a record to `target`, and returns the record of its stub. The caller puts the stub in its

@@ -94,7 +94,7 @@ pub(super) enum CleanOutcome {
     Tombstoned,
     /// It becomes a stub.
     Demoted(Target),
-    /// It is evicted, because the ring has no room for it, or the store has not confirmed it.
+    /// It is evicted, because it is too small for the tier, the ring has no room, or the store has not confirmed it.
     Skipped,
     Kept(Class, u8),
 }
@@ -418,6 +418,7 @@ impl Memtable {
         let can_wait = cleaning != Cleaning::All;
         let stays = CleanOutcome::Kept(if class == Class::Small { class } else { Class::Main }, header.frequency());
         match self.demotable(header, record, class == Class::Main || header.frequency() > 0) {
+            Demotable::Never if self.is_too_small(header) => CleanOutcome::Skipped,
             Demotable::Never => outcome,
             Demotable::NoRoom => CleanOutcome::Skipped,
             Demotable::Now(target) if !can_wait || !self.is_in_use(header.hash) => CleanOutcome::Demoted(target),
@@ -498,7 +499,7 @@ impl Memtable {
         match clean_outcome {
             CleanOutcome::Evicted | CleanOutcome::Skipped => {
                 if matches!(clean_outcome, CleanOutcome::Skipped) {
-                    self.count_skipped();
+                    self.count_skipped(header);
                 }
                 self.count_eviction(header.namespace());
                 self.stats.counters_evicted += u64::from(header.is_counter());

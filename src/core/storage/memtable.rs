@@ -673,6 +673,7 @@ impl Memtable {
             if header.is_stub() {
                 step(&mut stats.stubs, 1);
                 step(&mut stats.stub_value_bytes, u64::from(header.cold_len()));
+                step(&mut stats.stub_store_bytes, if header.has_position() { 0 } else { header.cold_len().into() });
             }
             if header.is_counter() {
                 step(&mut namespace.counters, size);

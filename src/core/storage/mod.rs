@@ -193,6 +193,8 @@ pub struct MemtableStats {
     pub stubs: u64,
     /// Bytes of these values.
     pub stub_value_bytes: u64,
+    /// The part of these bytes that is in the store.
+    pub stub_store_bytes: u64,
     /// Ghosts held now.
     pub ghosts: u64,
     /// Bytes of segments, including their unused space.

@@ -98,6 +98,11 @@ impl Header {
         self.rest & STUB != 0
     }
 
+    /// Whether the record has room for a position in the ring. A stub without it points to the store.
+    pub(super) fn has_position(&self) -> bool {
+        self.rest & POSITION != 0
+    }
+
     pub(super) fn is_typed_stub(&self) -> bool {
         self.rest & TYPED != 0
     }

@@ -109,6 +109,23 @@ pub enum TierEvent<'a> {
     Writable(bool),
 }
 
+/// Counts the values that were evicted although the tier is open, by reason.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SkippedValues {
+    /// The write budget was used up.
+    pub over_budget: u64,
+    /// The bytes of the ring that those would have taken.
+    pub over_budget_bytes: u64,
+    /// They were smaller than `TierConfig::value_min`.
+    pub too_small: u64,
+    /// The bytes of memory that those took.
+    pub too_small_bytes: u64,
+    /// They did not fit the write buffer or the ring.
+    pub too_large: u64,
+    /// The write buffer was full, or the store had not confirmed them.
+    pub disk_behind: u64,
+}
+
 /// Counters since the start, and gauges, of one shard's tier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TierStats {
@@ -116,6 +133,8 @@ pub struct TierStats {
     pub cold_entries: u64,
     /// Bytes of their values.
     pub cold_bytes: u64,
+    /// The part of these bytes that is in the store, and not in the ring.
+    pub cold_store_bytes: u64,
     /// Values that left memory for the disk.
     pub demotions: u64,
     /// Bytes of the keys and values that were appended to the ring.
@@ -126,6 +145,8 @@ pub struct TierStats {
     pub budget_left: u64,
     /// Values that were evicted, because the write budget was used up or the disk was behind.
     pub demotions_skipped: u64,
+    /// The reasons for them, and the evicted values that were too small.
+    pub skipped: SkippedValues,
     /// Reads of clients that this shard answered with a value from the disk.
     pub hits: u64,
     /// Loads that were started.

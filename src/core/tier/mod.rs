@@ -6,6 +6,7 @@
 //! - `directory`, `hidden`: the list of the ring's values, and their stubs after a restart
 //! - `loads`: loads under way, the requests that wait for them, and values for repair
 //! - `in_use`: the keys that must stay in memory
+//! - `shortfall`: why the tier does not keep values, for the operator
 //!
 //! `storage::demotion` chooses the values that leave memory, and `shard::cold` makes requests wait for theirs.
 
@@ -15,11 +16,13 @@ pub(crate) mod in_use;
 mod interface;
 pub(crate) mod loads;
 pub(crate) mod ring;
+mod shortfall;
 mod stub;
 
 pub use interface::{
-    ALIGNMENT, Place, Source, TRAILER_BYTES, TierCommand, TierConfig, TierEvent, TierStats, VALUE_BYTES_MIN,
-    buffer_bytes, extent,
+    ALIGNMENT, Place, SkippedValues, Source, TRAILER_BYTES, TierCommand, TierConfig, TierEvent, TierStats,
+    VALUE_BYTES_MIN, buffer_bytes, extent,
 };
+pub use shortfall::Shortfall;
 pub use stub::Stub;
 pub(crate) use stub::fingerprint;

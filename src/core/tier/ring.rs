@@ -5,7 +5,10 @@
 //! - At most `buffer_bytes` are appended beyond the position that the driver has written.
 
 use super::directory::{DirectoryWriter, Item};
-use super::{Place, TierCommand, TierConfig, TierStats, buffer_bytes, extent, fingerprint, stub::FINGERPRINT_BYTES};
+use super::{
+    Place, SkippedValues, TierCommand, TierConfig, TierStats, buffer_bytes, extent, fingerprint,
+    stub::FINGERPRINT_BYTES,
+};
 use crate::{
     id::{KeyHash, NamespaceId},
     outbox::ShardOutbox,
@@ -138,6 +141,22 @@ impl Ring {
         // Values leave room for their directory, which would otherwise wait as long as the disk is behind.
         self.has_room((FINGERPRINT_BYTES + value_len) as usize + self.directory.length_with_next())
             && (was_read || self.budget >= self.config.write_per_day / READ_SHARE)
+    }
+
+    /// Counts a value that is evicted because `takes` refused it. A closed ring reports its own fault.
+    pub(crate) fn count_refused(&self, value_len: u32, skipped: &mut SkippedValues) {
+        let extent = extent((FINGERPRINT_BYTES + value_len) as usize + self.directory.length_with_next());
+        if !self.is_writable {
+            return;
+        }
+        if extent > self.buffer_bytes.min(self.config.capacity / 2) {
+            skipped.too_large += 1;
+        } else if self.budget < extent.max(self.config.write_per_day / READ_SHARE) {
+            skipped.over_budget += 1;
+            skipped.over_budget_bytes += super::extent((FINGERPRINT_BYTES + value_len) as usize);
+        } else {
+            skipped.disk_behind += 1;
+        }
     }
 
     /// Appends a record. The caller has checked `has_room`.

@@ -7,7 +7,7 @@ use super::{Config, Origin, check_region, quantity};
 use crate::store_key;
 use meshwork_core::{limits::SHARDS_MAX, storage::SHARD_BYTES_MAX};
 use meshwork_transport::{IdentityError, Role, Tokens, at_rest::Keys, region::RegionTrust};
-use rustix::fs::Access;
+use rustix::{fs::Access, io::Errno};
 use std::{fmt, path::Path};
 
 /// Memory that the store needs in addition to `memory.limit` with its default settings, in bytes. The header of
@@ -41,7 +41,8 @@ pub(super) fn write_problem(dir: &Path) -> Option<String> {
     }
     let writable = rustix::fs::access(there, Access::WRITE_OK | Access::EXEC_OK);
     let error = writable.err()?;
-    Some(format!("{} cannot be written by this user: {error}", there.display()))
+    let hint = if error == Errno::ROFS { " (a systemd unit needs ReadWritePaths= for it)" } else { "" };
+    Some(format!("{} cannot be written by this user: {error}{hint}", there.display()))
 }
 
 /// Reports a limit of `memory` bytes that, with the store's overhead, exceeds the host's `host` bytes. Such a node
@@ -73,10 +74,11 @@ pub(super) fn too_few(shards: u16, memory: u64) -> Option<String> {
 impl Config {
     /// Problems that an operator should fix, but that do not keep the node from starting.
     pub fn warnings(&self) -> Vec<ConfigProblem> {
-        let name = "node.shards";
-        let what = too_few(self.node.shards, self.memory.bytes());
-        let shards = what.map(|what| ConfigProblem { name, origin: self.origin(name), what });
-        shards.into_iter().chain(self.unit_warnings.iter().cloned()).collect()
+        let found =
+            [("node.shards", too_few(self.node.shards, self.memory.bytes())), ("tier.dir", self.tier_warning())];
+        let warning =
+            |(name, what): (_, Option<String>)| Some(ConfigProblem { name, origin: self.origin(name), what: what? });
+        found.into_iter().filter_map(warning).chain(self.unit_warnings.iter().cloned()).collect()
     }
 
     /// Why the key file cannot be used, or does not open the store.

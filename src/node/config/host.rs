@@ -1,4 +1,6 @@
-//! Asks the operating system for the name and the RAM of this host. Both work without `/proc`, which macOS lacks.
+//! Asks the operating system for the name, the RAM and the disks of this host. It needs no `/proc`, which macOS lacks.
+
+use std::path::Path;
 
 /// The host name; `None` if it is empty.
 pub(super) fn name() -> Option<String> {
@@ -10,6 +12,20 @@ pub(super) fn name() -> Option<String> {
 pub(super) fn ram_bytes() -> Option<u64> {
     // `/proc/meminfo` comes first, because LXC shows the memory of the container only there.
     meminfo_bytes().or_else(|| sysconf(libc::_SC_PHYS_PAGES)?.checked_mul(sysconf(libc::_SC_PAGESIZE)?))
+}
+
+/// Whether `path` is, or would be created, on a file system that lives in RAM.
+#[cfg(target_os = "linux")]
+pub(crate) fn is_in_ram(path: &Path) -> bool {
+    /// The types of tmpfs and ramfs in statfs(2).
+    const IN_RAM: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+    let about = path.ancestors().chain([Path::new(".")]).find_map(|path| rustix::fs::statfs(path).ok());
+    about.is_some_and(|about| IN_RAM.contains(&(about.f_type as u32)))
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn is_in_ram(_: &Path) -> bool {
+    false
 }
 
 fn meminfo_bytes() -> Option<u64> {

@@ -22,6 +22,7 @@ mod tier;
 
 pub use check::ConfigProblem;
 pub use error::ConfigError;
+pub(crate) use host::is_in_ram;
 pub use layers::Origin;
 pub use level::parse as parse_level;
 pub use live::Reloaded;

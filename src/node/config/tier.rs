@@ -49,6 +49,15 @@ impl Config {
         self.tier.as_ref()?.dir.clone().or_else(|| Some(self.node.data_dir.as_ref()?.join("tier")))
     }
 
+    /// Warns of a tier whose files would take RAM.
+    pub(super) fn tier_warning(&self) -> Option<String> {
+        let (size, dir) = (self.tier.as_ref()?.size, self.tier_dir()?);
+        super::is_in_ram(&dir).then(|| {
+            let (dir, size) = (dir.display(), format_bytes(size));
+            format!("{dir} is on tmpfs, so the tier takes {size} of RAM beside memory.limit; name a folder on an SSD")
+        })
+    }
+
     /// The first problem of the tier on this host, with its setting.
     pub(super) fn tier_problem(&self) -> Option<(&'static str, String)> {
         let (tier, shards) = (self.tier.as_ref()?, self.node.shards);

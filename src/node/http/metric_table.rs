@@ -263,6 +263,15 @@ table! {
         TIER_IO_ERRORS: Counter "meshwork_tier_io_errors_total" [] "Failed reads and writes of the tier.";
         /// `reason` is `no_space`, `failed` or `stalled`.
         TIER_RINGS_DOWN: Gauge "meshwork_tier_rings_down" ["reason"] "Shards whose tier takes no values, by reason.";
+        /// It is 0 unless the node has evicted values for lack of budget in the last 15 minutes.
+        TIER_WANTED_BUDGET_BYTES: Gauge "meshwork_tier_wanted_budget_bytes" []
+            "A tier.write_per_day that covers the present write rate.";
+        /// It is 0 unless such values are a quarter of those that left memory in the last 15 minutes.
+        TIER_WANTED_MEMORY_BYTES: Gauge "meshwork_tier_wanted_memory_bytes" []
+            "A memory.limit that would have kept the evicted values under 512 bytes.";
+        /// `reason` is `large_values`, `slow_disk` or `damaged_records`.
+        TIER_DEGRADED: Gauge "meshwork_tier_degraded" ["reason"]
+            "Whether the open tier has lost or delayed many values in the last 15 minutes, by reason.";
     }
     "Regions" {
         /// It is 0 if the region has confirmed all writes.

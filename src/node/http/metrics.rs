@@ -145,6 +145,11 @@ fn feed_tier(stats: &ShardStats) {
     table::TIER_RINGS_DOWN.gauge(&["no_space"]).set(float(stats.tier_rings_without_space));
     table::TIER_RINGS_DOWN.gauge(&["failed"]).set(float(stats.tier_rings_failed));
     table::TIER_RINGS_DOWN.gauge(&["stalled"]).set(float(stats.tier_rings_stalled));
+    table::TIER_WANTED_BUDGET_BYTES.gauge(&[]).set(float(stats.tier_wanted_budget_bytes));
+    table::TIER_WANTED_MEMORY_BYTES.gauge(&[]).set(float(stats.tier_wanted_memory_bytes));
+    table::TIER_DEGRADED.gauge(&["large_values"]).set(float(stats.tier_skips_large_values));
+    table::TIER_DEGRADED.gauge(&["slow_disk"]).set(float(stats.tier_is_slow));
+    table::TIER_DEGRADED.gauge(&["damaged_records"]).set(float(stats.tier_is_damaged));
 }
 
 fn feed_regions(regions: &[RegionStatus]) {

@@ -387,6 +387,7 @@ impl Shared {
         let mut sum = ShardStats::default();
         self.heartbeats().for_each(|(_, stats)| sum.add(&stats));
         self.tokens.report(&mut sum);
+        self.tier.iter().for_each(|tier| tier.report_shortfalls(&mut sum));
         self.predictions.load().report(&mut sum);
         sum
     }

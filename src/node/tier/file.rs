@@ -2,6 +2,7 @@
 //!
 //! A file system without `O_DIRECT`, and any system but Linux, gets the same reads and writes through the page cache.
 
+use crate::config::is_in_ram;
 use crate::tier_header::{HEADERS_BYTES, Header, PAGE_BYTES};
 use rustix::{fs::FallocateFlags, io::Errno};
 use std::{
@@ -55,7 +56,8 @@ impl RingFile {
             }
         }
         file.set_len(bytes)?;
-        let direct = open_direct(path);
+        // tmpfs accepts `O_DIRECT`, although it is the page cache.
+        let direct = open_direct(path).filter(|_| !is_in_ram(path));
         let is_direct = direct.is_some();
         let (file, sector) = direct.unwrap_or((file, SECTOR_BYTES));
         Ok(Self { file, data_bytes, sector: sector as u64, is_direct })
@@ -115,11 +117,15 @@ pub(super) fn unallocated(path: &Path, data_bytes: u64) -> u64 {
 
 /// Opens the file with `O_DIRECT`, and finds the alignment of its reads. Some file systems accept the flag, and then
 /// reject reads.
+///
+/// Linux checks the alignment only where a file has data, so this first rewrites the page that it probes.
 #[cfg(target_os = "linux")]
 fn open_direct(path: &Path) -> Option<(File, usize)> {
     let file = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(path).ok()?;
     let mut buffer = AlignedBuffer::default();
-    let works = |sector: &usize| file.read_exact_at(buffer.first(*sector), *sector as u64).is_ok();
+    let page = buffer.first(PAGE_BYTES);
+    file.read_exact_at(page, 0).and_then(|()| file.write_all_at(page, 0)).ok()?;
+    let works = |sector: &usize| file.read_exact_at(buffer.first(*sector), (PAGE_BYTES - sector) as u64).is_ok();
     let sector = [SECTOR_BYTES, PAGE_BYTES].into_iter().find(works)?;
     Some((file, sector))
 }

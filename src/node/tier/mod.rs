@@ -13,6 +13,7 @@ mod readers;
 mod ring;
 mod seal;
 mod threads;
+mod trend;
 mod writer;
 
 pub(crate) use threads::{TierGuard, start};
@@ -32,13 +33,15 @@ use meshwork_core::{
     stats::ShardStats,
     tier::{Place, Source, TierCommand, TierConfig, TierEvent, TierStats},
 };
+use parking_lot::Mutex;
 use readers::{Load, LoadQueue};
-use ring::Ring;
+use ring::{Ring, RingFault};
 use std::{
     io,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
+use trend::{Counters, Trend};
 
 /// The name under which the tier records its keys in the keyring.
 const KEYRING_PART: &str = "tier";
@@ -110,6 +113,7 @@ pub(crate) struct Tier {
     shard_memory: u64,
     ring_loads: LoadQueue<Place>,
     store_loads: LoadQueue<Vec<u8>>,
+    trend: Mutex<Trend>,
 }
 
 impl Tier {
@@ -145,7 +149,8 @@ impl Tier {
         }
         let shard_memory = config.memory.bytes() / u64::from(shards);
         let (ring_loads, store_loads) = (LoadQueue::new(), LoadQueue::new());
-        let tier = Self { folder, rings, shard_memory, ring_loads, store_loads };
+        let trend = Trend::new(Instant::now(), rings.len(), config.memory.bytes(), rings[0].config.write_per_day);
+        let tier = Self { folder, rings, shard_memory, ring_loads, store_loads, trend: Mutex::new(trend) };
         keyring.inspect(|keyring| tier.record_used_keys(keyring));
         tier.open_rings(&tier.rings.iter().collect::<Vec<_>>(), prepared);
         Ok(Some(tier))
@@ -155,25 +160,25 @@ impl Tier {
     fn open_rings(&self, rings: &[&Ring], prepared: io::Result<()>) {
         let dir = self.folder.path.display();
         let needed: u64 = rings.iter().map(|ring| file::unallocated(&ring.path, ring.data_bytes)).sum();
-        let too_little = self.folder.free_bytes().filter(|free| *free < needed);
-        rings.iter().for_each(|ring| ring.lacks_space.store(too_little.is_some(), Ordering::Relaxed));
-        if let Some(free) = too_little {
-            tracing::warn!(
-                "the node runs without its tier, which needs {} more in {dir} and finds {}; the node tries again \
-                 every minute; free space there, or lower tier.size",
-                format_bytes(needed),
-                format_bytes(free)
-            );
-        } else {
-            match prepared.and_then(|()| rings.iter().try_fold(true, |all, ring| Ok(ring.open()? && all))) {
-                Ok(direct_io) => tracing::info!(%dir, rings = rings.len(), direct_io, "tier opened"),
-                Err(error) => tracing::warn!(
-                    "the node runs without its tier, because {dir} cannot be used ({error}); the node tries again \
-                     every minute; check the disk, and that this user may write there"
-                ),
+        let (fault, reason) = match self.folder.free_bytes().filter(|free| *free < needed && prepared.is_ok()) {
+            Some(free) => {
+                let (needed, free) = (format_bytes(needed), format_bytes(free));
+                (RingFault::NoSpace, format!("which needs {needed} more in {dir} and finds {free}"))
             }
-        }
-        rings.iter().filter(|ring| !ring.is_open()).for_each(|ring| ring.delay_retry());
+            None => match prepared.and_then(|()| rings.iter().try_fold(true, |all, ring| Ok(ring.open()? && all))) {
+                Ok(direct_io) => return tracing::info!(%dir, rings = rings.len(), direct_io, "tier opened"),
+                Err(error) => (RingFault::of(&error), format!("because {dir} cannot be used ({error})")),
+            },
+        };
+        tracing::warn!("the node runs without its tier, {reason}; the node tries again every minute; {}", fault.fix());
+        rings.iter().filter(|ring| !ring.is_open()).for_each(|ring| ring.fail(fault));
+    }
+
+    /// Locks the folder again, and deletes the files that a failed start of the tier has left in place of `rings`.
+    fn prepare_again(&self, rings: &[&Ring]) -> io::Result<()> {
+        self.folder.lock()?;
+        self.folder.remove_rings_from(self.rings[0].identity.shards)?;
+        rings.iter().try_for_each(|ring| self.folder.header_for(ring.identity).map(drop))
     }
 
     fn record_used_keys(&self, keyring: &Keyring) {
@@ -195,7 +200,7 @@ impl Tier {
         }
         let closed: Vec<&Ring> = self.rings.iter().filter(|ring| !ring.is_open() && ring.may_retry()).collect();
         if !closed.is_empty() && !shared.is_closed() {
-            self.open_rings(&closed, self.folder.lock());
+            self.open_rings(&closed, self.prepare_again(&closed));
             closed.iter().filter(|ring| ring.is_open()).for_each(|ring| ring.answer(shared, Answer::Writable(true)));
         }
         if let Some(keyring) = &shared.keyring {
@@ -248,6 +253,7 @@ impl Tier {
         *stats = ShardStats {
             tier_entries: core.cold_entries,
             tier_value_bytes: core.cold_bytes,
+            tier_store_value_bytes: core.cold_store_bytes,
             tier_hits: core.hits,
             tier_demotions: core.demotions,
             tier_demotions_skipped: core.demotions_skipped,
@@ -259,6 +265,13 @@ impl Tier {
             tier_restored: core.restored,
             ..*stats
         };
-        self.rings[usize::from(shard)].report(stats);
+        let ring = &self.rings[usize::from(shard)];
+        ring.report(stats);
+        self.trend.lock().update(Instant::now(), shard, Counters { core, damaged_records: ring.damaged_records() });
+    }
+
+    /// Adds the gauges of the whole node to the sum of its shards.
+    pub(crate) fn report_shortfalls(&self, stats: &mut ShardStats) {
+        self.trend.lock().report(Instant::now(), stats);
     }
 }

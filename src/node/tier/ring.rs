@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     shared::{Shared, message::WorkerMessage},
-    tier_header::{Header, PAGE_BYTES},
+    tier_header::{Header, PAGE_BYTES, RingIdentity},
 };
 use arc_swap::ArcSwapOption;
 use meshwork_core::{
@@ -25,7 +25,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -37,6 +37,39 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// A write counts as stalled after this time.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
+/// Why a ring is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RingFault {
+    NoSpace,
+    /// The folder is read-only, belongs to another user or node, or is no folder.
+    Denied,
+    Failing,
+}
+
+impl RingFault {
+    pub(super) fn of(error: &io::Error) -> Self {
+        use io::ErrorKind as Kind;
+        match error.kind() {
+            Kind::StorageFull | Kind::QuotaExceeded => Self::NoSpace,
+            Kind::PermissionDenied
+            | Kind::ReadOnlyFilesystem
+            | Kind::NotADirectory
+            | Kind::AlreadyExists
+            | Kind::WouldBlock => Self::Denied,
+            _ => Self::Failing,
+        }
+    }
+
+    /// The advice in the log.
+    pub(super) fn fix(self) -> &'static str {
+        match self {
+            Self::NoSpace => "free space there, or lower tier.size",
+            Self::Denied => "let this user write there, or set tier.dir to a folder that only this node uses",
+            Self::Failing => "check the disk and the system's log",
+        }
+    }
+}
+
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Ring {
@@ -47,9 +80,9 @@ pub(super) struct Ring {
     pub(super) sealer: Sealer,
     /// The newest directory of the previous process.
     pub(super) last_directory: Option<Place>,
-    /// Whether the last attempt to open it found too little free space.
-    pub(super) lacks_space: AtomicBool,
-    shard: u16,
+    pub(super) identity: RingIdentity,
+    /// The reason for the last time that it was closed, or could not be opened.
+    fault: Mutex<RingFault>,
     data_key: Option<DataKey>,
     /// `None`: the ring is closed.
     file: ArcSwapOption<RingFile>,
@@ -63,6 +96,7 @@ pub(super) struct Ring {
     read_errors_in_a_row: AtomicU64,
     write_errors_in_a_row: AtomicU64,
     errors: AtomicU64,
+    damaged_records: AtomicU64,
     written_bytes: AtomicU64,
 }
 
@@ -94,8 +128,8 @@ impl Ring {
             buffer: WriteBuffer::new(head),
             sealer: Sealer::new(&header.generations, data_key.as_ref()),
             last_directory: header.directory(),
-            lacks_space: AtomicBool::new(false),
-            shard: header.identity.shard,
+            identity: header.identity,
+            fault: Mutex::new(RingFault::Failing),
             data_key,
             file: ArcSwapOption::empty(),
             header: Mutex::new(header),
@@ -105,6 +139,7 @@ impl Ring {
             read_errors_in_a_row: AtomicU64::new(0),
             write_errors_in_a_row: AtomicU64::new(0),
             errors: AtomicU64::new(0),
+            damaged_records: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
         })
     }
@@ -137,7 +172,9 @@ impl Ring {
         *self.retry_at.lock() <= Instant::now()
     }
 
-    pub(super) fn delay_retry(&self) {
+    /// Records why the ring is closed, and delays the next attempt to open it.
+    pub(super) fn fail(&self, fault: RingFault) {
+        *self.fault.lock() = fault;
         *self.retry_at.lock() = Instant::now() + RETRY_AFTER;
     }
 
@@ -161,12 +198,14 @@ impl Ring {
         };
         self.errors.fetch_add(1, Relaxed);
         if in_a_row.fetch_add(1, Relaxed) + 1 == ERRORS_MAX {
-            self.delay_retry();
+            let fault = RingFault::of(&error);
+            self.fail(fault);
             self.close(shared);
             tracing::error!(
                 "the tier's file {} is closed after {ERRORS_MAX} I/O errors in a row ({error}), and its values are \
-                 evicted; the node tries again every minute; check the disk and the system's log",
-                self.path.display()
+                 evicted; the node tries again every minute; {}",
+                self.path.display(),
+                fault.fix()
             );
         }
         None
@@ -186,7 +225,16 @@ impl Ring {
     /// Reads a record from the file; `None` if it is lost.
     pub(super) fn read<'a>(&self, shared: &Shared, place: Place, buffer: &'a mut AlignedBuffer) -> Option<&'a [u8]> {
         let result = self.file.load_full()?.read(place.position, place.length as usize + TRAILER, buffer);
-        self.sealer.open(place.position, self.count(shared, &self.read_errors_in_a_row, result)?)
+        let record = self.sealer.open(place.position, self.count(shared, &self.read_errors_in_a_row, result)?);
+        if record.is_none() {
+            self.damaged_records.fetch_add(1, Relaxed);
+        }
+        record
+    }
+
+    /// The number of records that were read and failed their checksum.
+    pub(super) fn damaged_records(&self) -> u64 {
+        self.damaged_records.load(Relaxed)
     }
 
     /// Syncs the newest written directory, and then names it in the header.
@@ -244,7 +292,7 @@ impl Ring {
         answers.push(answer);
         drop(answers);
         if is_first {
-            shared.send_to(self.shard, WorkerMessage::TierAnswers);
+            shared.send_to(self.identity.shard, WorkerMessage::TierAnswers);
         }
     }
 
@@ -254,14 +302,15 @@ impl Ring {
 
     /// Adds the driver's figures to the statistics of the ring's shard.
     pub(super) fn report(&self, stats: &mut ShardStats) {
-        let lacks_space = self.lacks_space.load(Relaxed);
+        let fault = (!self.is_open()).then(|| *self.fault.lock());
         stats.tier_size_bytes = self.data_bytes;
         stats.tier_budget_bytes = self.config.write_per_day;
         stats.tier_written_bytes = self.written_bytes.load(Relaxed);
         stats.tier_waiting_bytes = self.buffer.bytes();
         stats.tier_io_errors = self.errors.load(Relaxed);
-        stats.tier_rings_without_space = lacks_space.into();
-        stats.tier_rings_failed = (!self.is_open() && !lacks_space).into();
+        stats.tier_rings_without_space = (fault == Some(RingFault::NoSpace)).into();
+        stats.tier_rings_failed = matches!(fault, Some(RingFault::Denied | RingFault::Failing)).into();
+        stats.tier_rings_denied = (fault == Some(RingFault::Denied)).into();
         stats.tier_rings_stalled =
             self.writing_since.lock().is_some_and(|since| since.elapsed() > STALLED_AFTER).into();
     }

@@ -1,11 +1,14 @@
-//! Nodes work under the conditions of a Mac: no `/proc`, and a low limit on open files.
+//! Nodes work under the conditions of a Mac: no `/proc`, and a low limit on open files. A node that boots
+//! before its host is ready exits with a status that systemd restarts.
 
 use crate::support::{
     command::finish,
-    mesh::{Mesh, Plan},
+    forged,
+    mesh::{CLUSTER, CertFiles, Mesh, Plan},
     process::{BINARY, clean},
     wait::LIMIT,
 };
+use meshwork_transport::Role;
 use std::{io::Write, process::Command};
 
 /// Runs the rest of the command line on a host called `laptop`, with an empty `/proc`.
@@ -45,6 +48,25 @@ fn a_node_finds_its_host_name_and_memory_without_proc() {
     let found = said.split("more than the ").nth(1).and_then(|rest| rest.split_once("MiB")?.0.parse::<u64>().ok());
     // In an LXC container `/proc/meminfo` shows less than the host has.
     assert!(found.is_some_and(|mib| mib >= ram_kib >> 10), "{said}");
+}
+
+#[test]
+fn a_boot_before_dns_or_the_clock_ends_with_a_status_that_systemd_restarts() {
+    let mesh = Mesh::planned(Plan { nodes: 1, ..Plan::default() });
+    let future = CertFiles::write(&mesh.pki(), "future", &forged::future_pair(&mesh.pki(), CLUSTER, Role::Node, "*"));
+    let files =
+        [("cert", future.cert), ("key", future.key)].map(|(name, path)| format!("tls.{name}={}", path.display()));
+    // A label of more than 63 bytes fails without a query.
+    let name = format!("{}.invalid:7400", "a".repeat(70));
+    for (sets, words) in [
+        (vec!["transport.listen=0.0.0.0:0".to_owned(), format!("transport.seeds={name}")], "no seed resolves"),
+        (vec![format!("transport.advertise={name}")], "resolves to no address"),
+        (files.to_vec(), "check this machine's clock"),
+    ] {
+        let mut serve = mesh.serve(0);
+        serve.args(sets.iter().flat_map(|set| ["--set", set]));
+        finish(serve, LIMIT).ended(1).says(&[words]);
+    }
 }
 
 #[test]

@@ -142,11 +142,14 @@ pub(crate) fn refuse_huge_pages() {
     }
 }
 
-/// Converts a start error, and chooses its exit code.
+/// Converts a start error, and chooses its exit code. systemd does not restart a node after `Exit::Usage`, so a cause
+/// that may pass, such as DNS, a route or the clock at a boot, must not have it.
 pub(crate) fn start_failure(error: StartError) -> Failure {
     let exit = match &error {
-        StartError::Config(_) | StartError::Certificate(_) | StartError::Advertise { .. } => Exit::Usage,
+        StartError::Config(_) => Exit::Usage,
         StartError::Identity(_)
+        | StartError::Certificate(_)
+        | StartError::Advertise { .. }
         | StartError::Endpoint(_)
         | StartError::Http { .. }
         | StartError::System(_)

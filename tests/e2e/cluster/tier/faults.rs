@@ -16,11 +16,12 @@ use std::{
 
 const COUNT: usize = 3 * MEMORY_VALUES / 2;
 
-fn check_warns(mesh: &Mesh, words: &str) {
+/// Waits until `check` prints `words`, and returns its output.
+pub(super) fn check_warns(mesh: &Mesh, words: &str) -> String {
     wait_for(LIMIT, "a warning of `check`", || {
         let output = mesh.admin(&["check"]);
-        if output.out.contains(words) { Ok(()) } else { Err(format!("{output:?}")) }
-    });
+        if output.out.contains(words) { Ok(output.out) } else { Err(format!("{output:?}")) }
+    })
 }
 
 /// Starts the only node through `wrapper`, a command that runs its last arguments.
@@ -52,6 +53,7 @@ fn a_damaged_truncated_or_deleted_file_costs_only_hits() {
     file.sync_all().unwrap();
     assert!(missing(&mut client, COUNT).len() > COUNT / 5);
     reaches(node, "tier_load_failures", 100);
+    check_warns(&mesh, "the tier has damaged records");
     file.set_len(1 << 20).unwrap();
     missing(&mut client, COUNT);
     wait_until("the file to be allocated again", || node.said().matches("tier opened").count() == 2);
@@ -63,7 +65,7 @@ fn a_damaged_truncated_or_deleted_file_costs_only_hits() {
         let _ = fs::remove_dir_all(tier_dir(&mesh));
         fs::write(tier_dir(&mesh), "").is_ok()
     });
-    check_warns(&mesh, "the tier is closed, because its disk fails");
+    check_warns(&mesh, "the tier is closed, because the node may not use its folder");
     assert!(missing(&mut client, COUNT).len() > COUNT / 5);
     fill(&mut client, 50);
 }
@@ -94,11 +96,34 @@ fn a_node_without_space_runs_without_its_tier() {
     }
     launch_within(&mut mesh, &wrapper);
     mesh.nodes[0].says(&["runs without its tier", "needs 96MiB", "lower tier.size"]);
+    mesh.nodes[0].says(&["is on tmpfs", "96MiB of RAM"]);
     check_warns(&mesh, "its disk has too little space");
     let mut client = connect(&mesh.nodes[0]);
     write(&mut client, 0..COUNT);
     fill(&mut client, 50);
     assert_eq!(stat(&mesh.nodes[0], "tier_entries"), 0);
+}
+
+#[test]
+fn a_new_tier_works_on_a_disk_with_4k_sectors() {
+    let mut mesh = Mesh::planned(Plan { sets: [plan(1).sets, vec!["tier.dir=ssd"]].concat(), ..plan(1) });
+    fs::create_dir(mesh.home().join("ssd")).unwrap();
+    File::create(mesh.home().join("image")).unwrap().set_len(160 << 20).unwrap();
+    // The detach takes effect when the mount ends.
+    let script = "device=$(losetup --find --show --sector-size 4096 image) || exit 1
+        mkfs.ext4 -qF $device && mount $device ssd; mounted=$?
+        losetup --detach $device && [ $mounted = 0 ] && exec \"$@\"";
+    let wrapper = ["unshare", "-m", "--propagation", "private", "sh", "-c", script, "sh"];
+    if !succeeds(Command::new(wrapper[0]).args(&wrapper[1..]).arg("true").current_dir(mesh.home())) {
+        return skip("this user may not mount a loop device, or mkfs.ext4 is missing");
+    }
+    launch_within(&mut mesh, &wrapper);
+    let (node, mut client) = (&mesh.nodes[0], connect(&mesh.nodes[0]));
+    node.says(&["tier opened", "\"direct_io\":true"]);
+    write(&mut client, 0..COUNT);
+    missing(&mut client, COUNT);
+    reaches(node, "tier_loads", 100);
+    assert_eq!(stat(node, "tier_io_errors"), 0);
 }
 
 /// A frozen file system: each write to it blocks until this is dropped.

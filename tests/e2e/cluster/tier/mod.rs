@@ -5,6 +5,7 @@
 
 mod faults;
 mod restarts;
+mod warnings;
 
 use crate::support::{
     command::{alone, finish},
