@@ -27,6 +27,8 @@ tests:
       - {series: 'meshwork_tier_wanted_memory_bytes{job="meshwork", instance="b"}', values: '0x180'}
       - {series: 'meshwork_tier_degraded{job="meshwork", instance="a", reason="slow_disk"}', values: '0x62 1x15 0x100'}
       - {series: 'meshwork_store_up{job="meshwork", instance="b"}', values: '1x180'}
+      - {series: 'meshwork_store_unreadable{job="meshwork", instance="b"}', values: '0x180'}
+      - {series: 'meshwork_partitions{job="meshwork", instance="a", state="lost"}', values: '0x60 _x1 900x10 0x110'}
       - {series: 'meshwork_out_of_memory_total{job="meshwork", instance="b"}', values: '7x180'}
       - {series: 'meshwork_clock_offset_seconds{job="meshwork", instance="a", peer="b"}', values: '0.002x180'}
       # The second node is far from the first, and always was.
@@ -61,6 +63,8 @@ tests:
       - {alertname: MeshworkMemoryTooSmall, eval_time: 70m}
       - {alertname: MeshworkHintsWait, eval_time: 65m}
       - {alertname: MeshworkStoreDown, eval_time: 62m}
+      - {alertname: MeshworkStoreUnreadable, eval_time: 62m}
+      - {alertname: MeshworkRecordsLost, eval_time: 72m}
 
   - name: requests that fail, wait and find less
     interval: 1m
@@ -249,6 +253,9 @@ tests:
       - {series: 'meshwork_tier_degraded{job="meshwork", instance="b", reason="damaged_records"}', values: '0x90'}
       - {series: 'meshwork_store_up{job="meshwork", instance="b"}', values: '0x90'}
       - {series: 'meshwork_store_up{job="meshwork", instance="a"}', values: '1x90'}
+      - {series: 'meshwork_store_unreadable{job="meshwork", instance="b"}', values: '1x90'}
+      - {series: 'meshwork_store_unreadable{job="meshwork", instance="a"}', values: '0x90'}
+      - {series: 'meshwork_partitions{job="meshwork", instance="b", state="lost"}', values: '5x90'}
     alert_rule_test:
       - alertname: MeshworkLayoutWaits
         eval_time: 61m
@@ -277,7 +284,7 @@ tests:
           - exp_labels: {job: meshwork, instance: b, state: short, severity: warning}
             exp_annotations:
               summary: "b has too little memory for 3 partitions of its disk"
-              action: "Raise memory.limit of the node and restart it."
+              action: "Set tier.size if the node had a tier, or raise memory.limit or memory_max, and restart it."
       - alertname: MeshworkHintsWait
         eval_time: 61m
         exp_alerts:
@@ -319,7 +326,21 @@ tests:
           - exp_labels: {job: meshwork, instance: b, severity: warning}
             exp_annotations:
               summary: "b stores no writes, so namespaces with ack = log or fsync lack its vote"
-              action: "Free space on its disk, or repair the disk; the node tries again by itself."
+              action: "Run `meshwork check`: it names the cause, such as a full disk or damage, and its fix."
+      - alertname: MeshworkStoreUnreadable
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {job: meshwork, instance: b, severity: warning}
+            exp_annotations:
+              summary: "b cannot read some records of its store"
+              action: "Check its disk, and run `meshwork check`. After damage, restart the node: it keeps the readable records."
+      - alertname: MeshworkRecordsLost
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {job: meshwork, instance: b, state: lost, severity: critical}
+            exp_annotations:
+              summary: "b has lost records of 5 partitions, and no other owner has supplied them"
+              action: "Bring all nodes up. If no other owner has the data, follow the advice of `meshwork check`."
 
   - name: one region is cut off, and another lags for a minute
     interval: 1m

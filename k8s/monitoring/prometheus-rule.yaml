@@ -186,7 +186,7 @@ spec:
             namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $labels.instance }} has too little memory for {{ $value }} partitions of its disk"
-            action: "Raise memory.limit of the node and restart it."
+            action: "Set tier.size if the node had a tier, or raise memory.limit or memory_max, and restart it."
         - alert: MeshworkHintsWait
           expr: meshwork_hints_pending > 0
           for: 15m
@@ -241,7 +241,26 @@ spec:
             namespace: *kubernetes_namespace
           annotations:
             summary: "{{ $labels.instance }} stores no writes, so namespaces with ack = log or fsync lack its vote"
-            action: "Free space on its disk, or repair the disk; the node tries again by itself."
+            action: "Run `meshwork check`: it names the cause, such as a full disk or damage, and its fix."
+        - alert: MeshworkStoreUnreadable
+          expr: meshwork_store_unreadable > 0
+          for: 1m
+          labels:
+            severity: warning
+            namespace: *kubernetes_namespace
+          annotations:
+            summary: "{{ $labels.instance }} cannot read some records of its store"
+            action: "Check its disk, and run `meshwork check`. After damage, restart the node: it keeps the readable records."
+        # Other owners usually fill such a node within minutes.
+        - alert: MeshworkRecordsLost
+          expr: meshwork_partitions{state="lost"} > 0
+          for: 15m
+          labels:
+            severity: critical
+            namespace: *kubernetes_namespace
+          annotations:
+            summary: "{{ $labels.instance }} has lost records of {{ $value }} partitions, and no other owner has supplied them"
+            action: "Bring all nodes up. If no other owner has the data, follow the advice of `meshwork check`."
 
     - name: meshwork-regions
       rules:

@@ -147,6 +147,10 @@ stats! {
     /// Gauge: partitions with stored records that did not fit into memory. They sync until Ready owners have filled
     /// them.
     partitions_short,
+    /// Gauge: partitions that have lost unknown records with a damaged store, and have not been filled since.
+    partitions_lost,
+    /// Gauge: damaged values of namespaces without eviction. A value counts until another owner supplies it.
+    keys_lost,
     /// Changes given to the disk.
     stored_writes,
     /// Changes that the disk did not keep; written again since, or waiting for it.
@@ -191,6 +195,8 @@ stats! {
     encryption_active_key,
     /// Gauge of the node: other keys that its files still need.
     encryption_old_keys_used,
+    /// Gauge of the node: those among them that open a store or ring that the node does not use.
+    encryption_old_keys_of_copies,
     /// Gauge of the node: 1 if the last reload rejected the key file.
     encryption_keys_broken,
     /// Gauge of the node: 1 while its store stays plain until `upgrade finalize`.
@@ -201,7 +207,9 @@ stats! {
     encryption_rewritten_percent,
     /// Gauge of the node: 1 while it fails to rewrite its store, or to rewrap the store's data key.
     encryption_failing,
-    /// Gauge of the node: other stores in its data directory that hold plain text.
+    /// Gauge of the node: 1 while only that rewrap fails, so that the store holds no plain text.
+    encryption_rewrap_failing,
+    /// Gauge of the node: stores and rings that it does not use, and that may hold plain text.
     encryption_plain_copies,
     /// Gauge: requests in flight now.
     in_flight,
@@ -269,9 +277,9 @@ stats! {
     tier_io_errors,
     /// Gauge: shards whose tier is closed, because the disk has too little space.
     tier_rings_without_space,
-    /// Gauge: shards whose tier is closed, for any other reason.
+    /// Gauge: shards with a tier that is closed for any other reason.
     tier_rings_failed,
-    /// Gauge: those among them whose folder the node may not write.
+    /// Gauge: those among them that may not write to the tier's folder.
     tier_rings_denied,
     /// Gauge: shards with a write to the tier that has not ended for seconds.
     tier_rings_stalled,

@@ -3,8 +3,9 @@
 //! Each part that encrypts (the store, the tier) polls [`Keyring::keys`]. After a reload it rewraps its data keys if
 //! the active key has changed, and then calls [`Keyring::set_used`]. A reload never drops a key that a part needs.
 
+use crate::tier_header::Header;
 use meshwork_core::stats::ShardStats;
-use meshwork_transport::at_rest::{KeyError, KeyId, Keys};
+use meshwork_transport::at_rest::{KeyError, KeyId, Keys, WrappedKey};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
@@ -24,8 +25,32 @@ pub(crate) enum StoreState {
     AwaitsFinalize,
     /// The store is plain, and its encrypted copy is being written.
     Rewriting { percent: u64 },
-    /// The last attempt to rewrite the store or to rewrap its data key failed.
+    /// The store is plain, and the last attempt to rewrite it failed.
     Failing,
+    /// The store is encrypted, and the last attempt to rewrap its data key failed.
+    RewrapFailing,
+}
+
+/// Stores and rings that are on the disk, but not in use. The node neither encrypts nor rewraps them.
+#[derive(Debug, Default)]
+pub(crate) struct OldCopies {
+    /// How many may hold plain text.
+    plain: u64,
+    /// The keys that open the others.
+    keys: BTreeSet<KeyId>,
+}
+
+impl OldCopies {
+    /// Counts a copy with this data key; `None`: it is not known to be encrypted.
+    pub(crate) fn add(&mut self, wrapped: Option<&WrappedKey>) {
+        self.plain += u64::from(wrapped.is_none());
+        self.keys.extend(wrapped.map(KeyId::of));
+    }
+
+    /// Counts the file of a ring.
+    pub(crate) fn add_ring(&mut self, path: &Path) {
+        self.add(Header::read(path).and_then(|header| header.wrapped_key()).as_ref());
+    }
 }
 
 /// The keys of a node with encryption at rest.
@@ -42,8 +67,8 @@ struct State {
     /// Whether the feature `encrypted-store` is on; `None` until the control plane runs.
     may_rewrite: Option<bool>,
     store: StoreState,
-    /// Other stores in the data directory that hold plain text.
-    plain_copies: u64,
+    /// By the part that has found them.
+    old_copies: BTreeMap<&'static str, OldCopies>,
 }
 
 impl Keyring {
@@ -55,7 +80,7 @@ impl Keyring {
             is_broken: false,
             may_rewrite: None,
             store: StoreState::default(),
-            plain_copies: 0,
+            old_copies: BTreeMap::new(),
         })))
     }
 
@@ -87,20 +112,26 @@ impl Keyring {
         self.state().may_rewrite = Some(may_rewrite);
     }
 
-    pub(crate) fn set_store(&self, store: StoreState, plain_copies: u64) {
-        let mut state = self.state();
-        (state.store, state.plain_copies) = (store, plain_copies);
+    pub(crate) fn set_store(&self, store: StoreState) {
+        self.state().store = store;
+    }
+
+    /// Records the old copies that `part` has found. They count for `status`, but a reload may drop their keys.
+    pub(crate) fn set_old_copies(&self, part: &'static str, copies: OldCopies) {
+        self.state().old_copies.insert(part, copies);
     }
 
     /// Adds the state of encryption to the node's statistics.
     pub(crate) fn report(&self, stats: &mut ShardStats) {
         let state = self.state();
-        let is_used = |id: &KeyId| state.used.values().any(|ids| ids.contains(id));
+        let opens_copy = |id: &KeyId| state.old_copies.values().any(|copies| copies.keys.contains(id));
+        let is_used = |id: &KeyId| opens_copy(id) || state.used.values().any(|ids| ids.contains(id));
         stats.encryption_keys = state.keys.ids().count() as u64;
         stats.encryption_active_key = u32::from(state.keys.active()).into();
         stats.encryption_old_keys_used = state.keys.ids().skip(1).filter(is_used).count() as u64;
         stats.encryption_keys_broken = state.is_broken.into();
-        stats.encryption_plain_copies = state.plain_copies;
+        stats.encryption_old_keys_of_copies = state.keys.ids().skip(1).filter(opens_copy).count() as u64;
+        stats.encryption_plain_copies = state.old_copies.values().map(|copies| copies.plain).sum();
         match state.store {
             StoreState::Encrypted => {}
             StoreState::AwaitsFinalize => stats.encryption_awaits_finalize = 1,
@@ -108,6 +139,7 @@ impl Keyring {
                 (stats.encryption_rewriting, stats.encryption_rewritten_percent) = (1, percent);
             }
             StoreState::Failing => stats.encryption_failing = 1,
+            StoreState::RewrapFailing => (stats.encryption_failing, stats.encryption_rewrap_failing) = (1, 1),
         }
     }
 

@@ -97,7 +97,7 @@ function facts(node, at) {
     node.stats && ["Entries", count(node.stats.entries)],
     node.stats && ["Hints for other nodes", count(node.stats.hints)],
     node.certificate_expires && ["Certificate", `ends in ${span(node.certificate_expires - at)}`],
-    node.disk && ["Disk", node.disk.trouble ?? `${bytes(node.disk.disk_bytes)}, stores writes`],
+    node.disk && ["Disk", node.disk.trouble ?? node.disk.read_trouble ?? `${bytes(node.disk.disk_bytes)}, stores writes`],
     node.stats?.tier_size_bytes > 0 && ["SSD tier", tier(node.stats)],
     node.clock_wrong_by_ms !== null && ["Clock", `${Math.abs(node.clock_wrong_by_ms)} ms ${node.clock_wrong_by_ms < 0 ? "behind" : "ahead of"} the mesh's time`],
   ].filter(Boolean);

@@ -1,10 +1,13 @@
 //! The state of encryption at rest on each member, for `meshwork status` and `meshwork check`.
 
+use super::disk::split_fix;
 use crate::members::MemberReport;
 use meshwork_client::NodeStatus;
-use meshwork_core::stats::ShardStats;
 use serde::Serialize;
 use serde_json::{Value, json};
+
+const DELETE_OLD_COPIES: &str =
+    "delete store.damaged-* or store.encrypting in node.data_dir, and the files shard-*.ring that no open tier uses";
 
 /// The field `encryption` of a member in `meshwork status -o json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -16,7 +19,7 @@ pub struct Encryption {
     pub old_keys: u64,
     /// How many of those the node's files still need.
     pub old_keys_used: u64,
-    /// Whether the store, or a copy of it in the data directory, may hold plain text.
+    /// Whether the store, or an unused store or file of the tier, may hold plain text.
     pub has_plain_text: bool,
     /// The same for people, with any problem and its fix.
     pub summary: String,
@@ -37,29 +40,37 @@ impl Encryption {
             (_, 0) => parts.push(format!("all {old_keys} old keys are unused")),
             (_, _) => parts.push(format!("old keys still in use: {old_keys_used} of {old_keys}")),
         }
+        if stats.encryption_old_keys_of_copies > 0 {
+            parts.push(format!("an old key opens an old store or file of the tier: {DELETE_OLD_COPIES}"));
+        }
         if stats.encryption_rewriting > 0 {
             parts.push(format!("encrypting the store, {} % done", stats.encryption_rewritten_percent));
         }
-        parts.extend(problems(stats).map(|(what, fix)| format!("{what}: {fix}")));
-        let plain = [stats.encryption_awaits_finalize, stats.encryption_rewriting, stats.encryption_failing];
+        parts.extend(problems(status).map(|(what, fix)| format!("{what}: {fix}")));
+        let rewrite_fails = stats.encryption_failing.saturating_sub(stats.encryption_rewrap_failing);
+        let plain = [stats.encryption_awaits_finalize, stats.encryption_rewriting, rewrite_fails];
         let has_plain_text = plain != [0; 3] || stats.encryption_plain_copies > 0;
         Some(Self { active_key, old_keys, old_keys_used, has_plain_text, summary: parts.join("; ") })
     }
 }
 
 /// The problems that need an operator, each with its fix.
-pub(super) fn problems(stats: &ShardStats) -> impl Iterator<Item = (&'static str, &'static str)> {
+pub(super) fn problems(status: &NodeStatus) -> impl Iterator<Item = (&str, &str)> {
+    let stats = &status.stats;
+    let trouble = status.disk.as_ref().and_then(|disk| disk.encryption_trouble.as_deref());
     let all = [
-        (stats.encryption_keys_broken, "the last reload rejected the key file", "see the log, and correct the file"),
-        (stats.encryption_awaits_finalize, "the store holds plain text", "run `meshwork upgrade finalize`"),
-        (stats.encryption_failing, "the store cannot be encrypted", "see the log for the reason"),
+        (stats.encryption_keys_broken, ("the last reload rejected the key file", "see the log, and correct the file")),
+        (stats.encryption_awaits_finalize, ("the store holds plain text", "run `meshwork upgrade finalize`")),
+        (
+            stats.encryption_failing,
+            trouble.map_or(("the store cannot be encrypted", "see the log for the reason"), split_fix),
+        ),
         (
             stats.encryption_plain_copies,
-            "an old store holds plain text",
-            "delete store.damaged-* or store.encrypting in node.data_dir",
+            ("an old store holds plain text, or an old file of the tier", DELETE_OLD_COPIES),
         ),
     ];
-    all.into_iter().filter(|(gauge, ..)| *gauge > 0).map(|(_, what, fix)| (what, fix))
+    all.into_iter().filter(|(gauge, _)| *gauge > 0).map(|(_, problem)| problem)
 }
 
 fn of_report(report: &MemberReport) -> Option<Encryption> {

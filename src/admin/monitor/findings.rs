@@ -7,6 +7,7 @@
 
 pub(super) mod regions;
 
+use super::disk::Problem;
 use crate::members::MemberReport;
 use meshwork_client::NodeStatus;
 use meshwork_core::wire::control::RoundTrip;
@@ -166,13 +167,12 @@ fn tokens(status: &NodeStatus) -> Option<Finding> {
 
 fn encryption(status: &NodeStatus, _: SystemTime) -> Vec<Finding> {
     let finding = |(what, fix): (&str, &str)| Finding::warning(format!("on {}, {what}", status.name), fix.to_owned());
-    super::encryption::problems(&status.stats).map(finding).collect()
+    super::encryption::problems(status).map(finding).collect()
 }
 
 fn disk(status: &NodeStatus, _: SystemTime) -> Vec<Finding> {
-    let Some(trouble) = status.disk.as_ref().and_then(|disk| disk.trouble.as_ref()) else { return Vec::new() };
-    let fix = "make room on the disk, or repair it; the node tries again by itself".to_owned();
-    vec![Finding::warning(format!("{} does not store writes: {trouble}", status.name), fix)]
+    let finding = |Problem { severity, what, fix }| Finding { severity, ..Finding::warning(what, fix) };
+    super::disk::problems(status).into_iter().map(finding).collect()
 }
 
 fn tier(status: &NodeStatus, _: SystemTime) -> Vec<Finding> {
@@ -183,8 +183,12 @@ fn tier(status: &NodeStatus, _: SystemTime) -> Vec<Finding> {
 fn memory(status: &NodeStatus) -> Option<Finding> {
     let short = status.stats.partitions_short;
     (short > 0).then(|| {
-        let what = format!("{} has too little memory for {short} partitions of its disk", status.name);
-        Finding::warning(what, "raise its memory.limit and restart it".to_owned())
+        let what = format!(
+            "{} has too little memory for {short} partitions of its disk, so reads of missing keys there need other owners",
+            status.name
+        );
+        let tier = if status.stats.tier_size_bytes == 0 { ", or set tier.size if it had a tier" } else { "" };
+        Finding::warning(what, format!("raise its memory.limit or the namespace's memory_max{tier}, and restart it"))
     })
 }
 

@@ -3,10 +3,11 @@
 //! - [`check`] applies the rules in [`findings`]; [`rollout`] decides whether it is safe to stop a node.
 //! - [`top`] and [`rates`] compute request rates and latency; [`hot_and_slow`] lists hot keys and slow requests.
 //! - [`predictions`] combines the hit ratios that the members predict, and the nodes that they want.
-//! - [`node_stats`], [`encryption`], [`hints`], [`network`] and [`ring`] describe the members.
+//! - [`node_stats`], [`disk`], [`encryption`], [`hints`], [`network`] and [`ring`] describe the members.
 //! - [`tier`] describes their SSD tiers, [`regions`] the links to other regions, and [`explain`] one key.
 
 pub mod check;
+pub mod disk;
 pub mod encryption;
 pub mod explain;
 pub mod findings;

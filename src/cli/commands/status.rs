@@ -8,6 +8,7 @@ use crate::output::{self, Output};
 use crate::{connect, units};
 use clap::Subcommand;
 use meshwork_admin::members::MemberReport;
+use meshwork_admin::monitor::disk;
 use meshwork_admin::monitor::encryption;
 use meshwork_admin::monitor::node_stats::{self, NodeStats};
 use meshwork_admin::monitor::predictions;
@@ -81,9 +82,7 @@ fn text_of(status: &NodeStatus, figures: &[NodeStats], reports: &[MemberReport],
         rows.push(("fenced", fenced.clone()));
     }
     if let Some(disk) = &status.disk {
-        if let Some(trouble) = &disk.trouble {
-            rows.push(("disk", trouble.clone()));
-        } else if wide {
+        if wide {
             let DiskStatus { restored, skipped, writes, disk_bytes, .. } = disk;
             let restored = format!("{restored} restored at the start, {skipped} skipped");
             rows.push(("disk", format!("{disk_bytes} bytes, {writes} records written, {restored}")));
@@ -92,6 +91,7 @@ fn text_of(status: &NodeStatus, figures: &[NodeStats], reports: &[MemberReport],
             rows.push(("found", disk.found.clone()));
         }
     }
+    rows.extend(disk::lines(reports).into_iter().map(|line| ("disk", line)));
     rows.extend(links.iter().map(|link| ("region", link.line())));
     rows.extend(tier::lines(reports).into_iter().map(|line| ("tier", line)));
     rows.extend(predictions::of(reports).lines());

@@ -394,11 +394,11 @@ fn merge(answers: &[Result<Bytes, Error>], keys: &mut Vec<Bytes>) -> Result<KeyH
         let refused = answers.iter().find_map(|answer| answer.as_ref().err().cloned());
         let kind = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
         let few = || {
-            let text =
-                format!("{owners} owners of a part of the keys answered, and {need} must: a key could be missing");
+            let reason = refused.as_ref().map_or("a key could be missing", Error::message);
+            let text = format!("{owners} owners of a part of the keys answered, and {need} must: {reason}");
             Error::new(ErrorKind::Unavailable { need: kind(need), have: kind(owners) }, text)
         };
-        return Err(refused.filter(|error| !error.is_retryable()).unwrap_or_else(few));
+        return Err(refused.clone().filter(|error| !error.is_retryable()).unwrap_or_else(few));
     }
     let through = parts.iter().map(|(_, part)| part.through).min().expect("an owner answered");
     let mut newest = Newest::new();

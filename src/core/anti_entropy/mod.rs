@@ -9,7 +9,7 @@
 //! - `backoff`: which trees and repairs are skipped for a while
 //! - `budget`: the rate limit
 //! - `cold_repairs`: repairs that wait for the disk
-//! - `readiness`: which copies vote
+//! - `readiness`, `incomplete`: which copies vote, and which must not say "absent"
 //! - `tombstone_gc`, `early_gc`: drop tombstones, normally or early when memory is short
 //!
 //! Every 10 s ± 20 % one message goes to each shard of a peer that shares partitions, with one sum over all shared
@@ -25,6 +25,7 @@ mod budget;
 mod cold_repairs;
 mod delta;
 mod early_gc;
+pub(crate) mod incomplete;
 mod initiator;
 pub(crate) mod merkle;
 pub(crate) mod readiness;
@@ -51,6 +52,7 @@ use crate::{
 use backoff::RepairBackoff;
 use budget::RepairBudget;
 use cold_repairs::ColdRepairs;
+use incomplete::{IncompleteCopies, Loss};
 use initiator::Session;
 use readiness::{Readiness, SYNCING_BYTES, TreeName};
 use std::{
@@ -167,7 +169,7 @@ impl AntiEntropy {
     /// Bytes held beside the lists of partitions.
     pub(crate) fn bytes(&self) -> u64 {
         let sessions: u64 = self.sessions.values().map(Session::bytes).sum::<u64>() + self.cold.bytes();
-        let collections = self.collections.bytes() + self.early.bytes();
+        let collections = self.collections.bytes() + self.early.bytes() + self.incomplete().bytes();
         sessions + collections + self.backoff.bytes() + QUEUED_BYTES * self.queue.len() as u64
     }
 
@@ -181,7 +183,9 @@ impl AntiEntropy {
         let syncing = self.readiness.len() as u64;
         ShardStats {
             partitions_urgent: self.urgent.len() as u64,
-            partitions_short: self.readiness.short() as u64,
+            partitions_short: self.incomplete().partitions(Loss::Memory),
+            partitions_lost: self.incomplete().partitions(Loss::Damage),
+            keys_lost: self.incomplete().keys(),
             partitions_ready: if state == ReplicaState::Fallback { 0 } else { self.owned.saturating_sub(syncing) },
             partitions_warming: syncing,
             ..stats
@@ -209,9 +213,27 @@ impl AntiEntropy {
         self.readiness.distrust(tree);
     }
 
-    /// Some stored records of a partition did not fit into memory.
-    pub(crate) fn fell_short(&mut self, partition: PartitionId) {
-        self.readiness.fell_short(partition);
+    /// See `Readiness::incomplete`.
+    #[inline]
+    pub(crate) fn incomplete(&self) -> &IncompleteCopies {
+        self.readiness.incomplete()
+    }
+
+    /// As `incomplete`.
+    pub(crate) fn incomplete_mut(&mut self) -> &mut IncompleteCopies {
+        self.readiness.incomplete_mut()
+    }
+
+    /// The store has lost unknown entries of a namespace with `copies` copies. Other owners must fill its trees.
+    pub(crate) fn on_store_lost(&mut self, view: &View, namespace: NamespaceId, copies: u8) {
+        let Some(rings) = readiness::rings(view) else { return };
+        let Some(me) = rings.0.index_of(view.me) else { return };
+        for (tree, owners) in readiness::owned(rings, me, self.shard).filter(|((n, _), _)| *n == copies) {
+            self.incomplete_mut().lose_records(tree, namespace, Loss::Damage, Version::ZERO);
+            if owners.iter().any(|owner| owner != me) {
+                self.readiness.distrust(tree);
+            }
+        }
     }
 
     /// Whether a partition is compared first.

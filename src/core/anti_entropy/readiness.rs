@@ -10,7 +10,10 @@
 //! Only the first rule holds in two cases:
 //! - A new layout assigns the tree to this node. With the second rule a rolling restart during a transition would make
 //!   empty copies Ready.
-//! - The data on disk did not fit into memory (`fell_short`), and the other owners may lack that data too.
+//! - The data on disk did not fit into memory (`incomplete`), and the other owners may lack that data too.
+//!
+//! After damage to the store, the second rule needs one Ready owner among the others. A single owner is Ready, and its
+//! copy stays incomplete.
 //!
 //! A complete range transfer (`transfer`) makes a tree Ready as well.
 //!
@@ -18,6 +21,7 @@
 //! copy may have missed writes. It may also have missed writes if the node has only now learned of the oldest layout,
 //! and that layout does not assign the tree here. Every change of layouts discards earlier comparisons.
 
+use super::incomplete::{IncompleteCopies, Loss};
 use crate::{
     id::{NodeId, PartitionId},
     ring::Ring,
@@ -66,8 +70,7 @@ pub(crate) struct SyncRule {
 #[derive(Debug, Default)]
 pub(crate) struct Readiness {
     syncing: BTreeMap<TreeName, SyncProgress>,
-    /// Partitions with acknowledged writes on disk that did not fit into memory.
-    short: BTreeSet<PartitionId>,
+    incomplete: IncompleteCopies,
 }
 
 /// The owners of a tree, as member indexes.
@@ -207,6 +210,7 @@ impl Readiness {
             .filter(|(tree, _)| old.contains_key(tree) || !had(*tree))
             .map(|(tree, _)| (tree, SyncProgress::again(old.get(&tree))))
             .collect();
+        self.incomplete.retain_trees(|tree| owners_of(all, tree).contains(me));
     }
 
     /// Marks the Syncing trees that are not in `before` and are `empty`.
@@ -221,6 +225,7 @@ impl Readiness {
         for (_, compared) in self.syncing.iter_mut().filter(|(tree, _)| tree.1 == partition && tree.0 <= copies) {
             (compared.lost, compared.kept) = (true, false);
         }
+        self.incomplete.retain_trees(|tree| tree.1 != partition || tree.0 > copies);
     }
 
     /// Whether a tree is Syncing and had no data when that began; `stored`: for a namespace that the disk keeps.
@@ -235,14 +240,15 @@ impl Readiness {
         place(ring, tree, peer).is_some_and(|place| known & (1 << place) == 0)
     }
 
-    /// Some stored records of a partition did not fit into memory. Only Ready owners can supply the missing entries.
-    pub(crate) fn fell_short(&mut self, partition: PartitionId) {
-        self.short.insert(partition);
+    /// The copies that may lack stored entries.
+    #[inline]
+    pub(crate) fn incomplete(&self) -> &IncompleteCopies {
+        &self.incomplete
     }
 
-    /// How many partitions fell short, and have not been filled since.
-    pub(crate) fn short(&self) -> usize {
-        self.short.len()
+    /// As `incomplete`.
+    pub(crate) fn incomplete_mut(&mut self) -> &mut IncompleteCopies {
+        &mut self.incomplete
     }
 
     /// Whether a tree is syncing.
@@ -266,16 +272,16 @@ impl Readiness {
         self.syncing.insert(tree, SyncProgress { kept: false, ..SyncProgress::again(self.syncing.get(&tree)) });
     }
 
-    /// Whether a tree is syncing only because of a restart, and all its stored records fitted into memory.
+    /// Whether a tree is syncing only because of a restart, and has all its stored records.
     pub(crate) fn is_kept(&self, tree: TreeName) -> bool {
-        self.syncing.get(&tree).is_some_and(|compared| compared.kept) && !self.short.contains(&tree.1)
+        self.syncing.get(&tree).is_some_and(|compared| compared.kept) && self.incomplete.of_tree(tree).is_none()
     }
 
     /// Makes a tree Ready. Returns whether it was syncing.
     pub(crate) fn complete(&mut self, tree: TreeName) -> bool {
         let was_syncing = self.syncing.remove(&tree).is_some();
-        if !self.short.is_empty() && !self.syncing.keys().any(|it| it.1 == tree.1) {
-            self.short.remove(&tree.1);
+        if was_syncing {
+            self.incomplete.on_filled(tree);
         }
         was_syncing
     }
@@ -304,10 +310,22 @@ impl Readiness {
     pub(crate) fn judge(&mut self, tree: TreeName, ring: &Ring, me: NodeId, rule: SyncRule) -> bool {
         let Some(compared) = self.syncing.get(&tree) else { return false };
         let others = owners(ring, tree).iter().filter(|owner| ring.node(**owner) != me).count();
-        let all = !rule.gained && !self.short.contains(&tree.1) && compared.all.count_ones() as usize >= others;
-        let enough = compared.ready.count_ones() as usize >= rule.need || all;
-        if enough {
+        let ready = compared.ready.count_ones() as usize;
+        let all = !rule.gained && compared.all.count_ones() as usize >= others;
+        let enough = ready >= rule.need
+            || match self.incomplete.of_tree(tree) {
+                None => all,
+                Some(Loss::Damage) => all && (ready > 0 || others == 0),
+                Some(Loss::Memory) => all && ready >= others.max(1),
+            };
+        if enough && others == 0 {
+            self.syncing.remove(&tree);
+        } else if enough {
             self.complete(tree);
+        }
+        if ready >= rule.need {
+            // One of these owners has every acknowledged write, so a key that none has sent does not exist.
+            self.incomplete.retain_keys(|_, _, key| key.tree != tree || key.has_stub);
         }
         enough
     }
@@ -317,6 +335,7 @@ impl Readiness {
 mod tests {
     use super::*;
     use crate::ring::{Layout, LayoutMember};
+    use crate::{id::NamespaceId, value::Version};
     use std::sync::Arc;
 
     fn ring(members: u128, n: u8) -> Ring {
@@ -363,12 +382,12 @@ mod tests {
     fn what_found_no_room_is_made_good_by_ready_owners_only() {
         let ring = ring(3, 3);
         let mut readiness = Readiness::default();
-        readiness.fell_short(TREE.1);
+        readiness.incomplete.lose_records(TREE, NamespaceId(1), Loss::Memory, Version::ZERO);
         readiness.resync_all((&ring, None), 0, (0, 1));
         assert!(!compare(&mut readiness, &ring, 2, false, 1) && !compare(&mut readiness, &ring, 3, false, 1));
-        assert_eq!(readiness.short(), 1);
+        assert_eq!(readiness.incomplete.partitions(Loss::Memory), 1);
         assert!(compare(&mut readiness, &ring, 2, true, 1));
-        assert_eq!(readiness.short(), 0);
+        assert!(readiness.incomplete.is_empty());
     }
 
     #[test]

@@ -121,7 +121,7 @@ impl NodeFacts<'_> {
             0 => state,
             short => format!(
                 "{state}; memory had no room for all entries of {short} partitions on disk, which vote in strict requests \
-                 after other owners have filled them: raise memory.limit and restart this node"
+                 after other owners have filled them: set tier.size, or raise memory.limit or memory_max, and restart this node"
             ),
         }
     }

@@ -260,7 +260,7 @@ impl Shard {
         (!spec.strict || view.agreed).then_some(LocalReadContext { namespace, rules, spec, ring, me })
     }
 
-    /// Whether this node owns the key, and its replica may vote.
+    /// Whether this node owns the key, and its replica may vote whatever it finds.
     #[inline]
     fn votes_on(
         &self,
@@ -268,6 +268,8 @@ impl Shard {
         hash: KeyHash,
     ) -> bool {
         let partition = hash.partition(ring.partitions());
-        ring.is_among_first(partition, spec.copies, *me) && self.state_of(*namespace, partition).votes(spec.strict)
+        ring.is_among_first(partition, spec.copies, *me)
+            && self.state_of(*namespace, partition).votes(spec.strict)
+            && self.loss_at(*namespace, hash).is_none()
     }
 }

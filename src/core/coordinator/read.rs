@@ -14,6 +14,7 @@ use super::{
 };
 use crate::prediction::ReadKind;
 use crate::{
+    anti_entropy::incomplete::Loss,
     id::NodeId,
     outbox::ShardOutbox,
     shard::Shard,
@@ -53,13 +54,14 @@ impl Shard {
     ) -> Result<(), Refused> {
         let Route { view, owners, me, .. } = *route;
         self.peers.earn_hedges(1);
-        let mut votes = ReadQuorum::new(owners, need, subject.strict);
+        let mut votes = ReadQuorum::new(owners, need, subject.strict).with_write_quorum(subject.write);
         let locks = conditional.as_ref().is_some_and(|conditional| conditional.change.lock().is_some());
         // A lock covers the owners of both active layouts, which only a careful read asks.
         let careful = conditional.is_some() && self.must_be_careful(now, route) || locks && view.other_layout.is_some();
         conditional.iter_mut().for_each(|conditional| conditional.careful = careful);
         let own_state = || self.state_of(subject.namespace, subject.partition);
         let state = if owners.contains(&me) { own_state() } else { ReplicaState::Fallback };
+        let loss = self.loss_at(subject.namespace, subject.hash);
         let mut own = self.replica.read(self.hints.store(), subject.slot, &subject.key_ref());
         let mine = match &own.found {
             Ok(entry) => ReadResponse::Holds(state, entry.version),
@@ -67,6 +69,8 @@ impl Shard {
         };
         let full = own.found.is_err();
         let held = own.found.as_ref().ok().map(|entry| entry.version);
+        votes.loss = loss.filter(|_| matches!(mine, ReadResponse::Absent(..)));
+        let mine = if votes.loss.is_some() { ReadResponse::Lost } else { mine };
         match votes.targets.position(me) {
             Some(at) => votes.targets.set(at, mine),
             None => {
@@ -323,6 +327,9 @@ impl Shard {
         ) {
             self.stats.warming_votes_ignored += 1;
         }
+        if let Found::Refused(refusal) = found {
+            votes.loss = votes.loss.max(Loss::of(*refusal));
+        }
         let counted = votes.record(at, answer);
         match (conditional.as_mut(), found) {
             (Some(conditional), Found::Refused(Refusal::Undecided)) => conditional.left_to = Some(from),
@@ -409,7 +416,7 @@ impl Shard {
                 Verdict::Wait => return,
                 Verdict::Decided(_) => return self.conclude_read(now, id, None, out),
                 Verdict::Unavailable { have } => {
-                    let need = votes.need();
+                    let (need, message) = (votes.need(), votes.loss.map(Loss::message));
                     if self.ask_unreached(now, &view, id, true, out) {
                         return;
                     }
@@ -419,7 +426,7 @@ impl Shard {
                     {
                         return;
                     }
-                    return self.answer_failure(origin, Status::Unavailable { need, have }, None, false, out);
+                    return self.answer_failure(origin, Status::Unavailable { need, have }, message, false, out);
                 }
                 Verdict::AskMore => {
                     let mut votes = *votes;

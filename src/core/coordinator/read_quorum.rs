@@ -7,11 +7,13 @@
 //! - Sloppy: SloppyOnly owners vote too. Values of Syncing owners and fallbacks are merged, but are no votes. A
 //!   fallback's "absent" is ignored. When all reachable members have responded, the merged value is the result,
 //!   whatever the count.
+//! - If an incomplete copy may have stored the key, "absent" needs R votes, or enough to meet every write quorum.
 //!
 //! `coordinator::tests` checks every order of responses, and `tests::requests` checks named schedules.
 
 use super::quorum::{READ_TARGETS_MAX, Targets};
 use crate::{
+    anti_entropy::incomplete::Loss,
     value::{
         Version,
         join::{covers, newest},
@@ -79,6 +81,10 @@ pub(crate) struct ReadQuorum {
     waits_for_all: bool,
     /// The soft timeout has fired.
     soft_timed_out: bool,
+    /// A member has refused, because it may have lost the key for this reason.
+    pub(crate) loss: Option<Loss>,
+    /// So many votes include an owner of every acknowledged write: N − W + 1.
+    overlap: u8,
 }
 
 impl ReadQuorum {
@@ -91,7 +97,15 @@ impl ReadQuorum {
             strict,
             waits_for_all: false,
             soft_timed_out: false,
+            loss: None,
+            overlap: u8::MAX,
         }
+    }
+
+    /// Sets the W of the namespace. A write may have asked for a majority instead.
+    pub(crate) fn with_write_quorum(self, write: u8) -> Self {
+        let owners = u8::try_from(self.targets.owners()).expect("at most COPIES_MAX owners");
+        Self { overlap: owners - write.clamp(1, owners / 2 + 1) + 1, ..self }
     }
 
     /// Makes the read wait for all pending members, until the soft timeout.
@@ -241,6 +255,9 @@ impl ReadQuorum {
             if votes + forgetful >= self.need {
                 return Verdict::Decided(Outcome { version: None, ..outcome });
             }
+            return Verdict::Unavailable { have: votes };
+        }
+        if newest.is_none() && self.loss.is_some() && votes < self.need.min(self.overlap) {
             return Verdict::Unavailable { have: votes };
         }
         if acks > 0 { Verdict::Decided(outcome) } else { Verdict::Unavailable { have: 0 } }

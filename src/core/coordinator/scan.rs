@@ -32,6 +32,9 @@ impl Shard {
         let rules = self.rules_in(request.namespace)?;
         let (slot, copies) = (rules.slot, rules.n);
         let partition = from.partition(self.config.partitions);
+        if let Some(loss) = self.loss_in(request.namespace, partition) {
+            return Err(super::refused(Status::Unavailable { need: 0, have: 0 }, loss.message()));
+        }
         let wall = self.replica.wall(now);
         let is_asked_for =
             |held: &Scanned<'_>| held.slot == slot && held.hash >= from && held.key.starts_with(request.key);

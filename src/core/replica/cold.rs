@@ -26,8 +26,10 @@ pub(crate) enum LoadResult {
     Promoted,
     /// The value was read, but its stub is gone or stays.
     Read,
-    /// The value is gone permanently, and so is its stub.
+    /// The value is gone permanently, and its stub is a ghost.
     Lost,
+    /// The store cannot return the value of a namespace without eviction. The stub is still there.
+    Damaged,
     /// The stub stays without its value.
     Failed,
 }
@@ -174,15 +176,17 @@ impl Replica {
     pub(crate) fn end_load(&mut self, now: Mono, load: &Load, record: Result<&[u8], bool>) -> LoadResult {
         let Load { namespace, hash, ref key, ref stub, .. } = *load;
         let value = record.and_then(|record| value_of(load, record).ok_or(true));
+        let is_evictable = self.rules(namespace).is_none_or(|rules| rules.evictable);
         let Some((slot, loads)) = self.slot(namespace).zip(self.loads.as_mut()) else { return LoadResult::Failed };
         loads.stats.load_failures += u64::from(value.is_err());
-        if load.is_background && value != Err(true) {
+        if load.is_background && !(is_evictable && value == Err(true)) {
             loads.stage(now, stub, value.ok());
         }
         match value {
             Ok(value) if load.promotes && self.table.promote(slot, hash, key, stub, value) => LoadResult::Promoted,
             Ok(_) => LoadResult::Read,
-            Err(true) if self.table.lose_stub(slot, hash, key, stub) => LoadResult::Lost,
+            Err(true) if is_evictable && self.table.lose_stub(slot, hash, key, stub) => LoadResult::Lost,
+            Err(true) if !is_evictable => LoadResult::Damaged,
             Err(_) => LoadResult::Failed,
         }
     }

@@ -139,6 +139,18 @@ impl Shard {
             Passage::Refused if matches!(request.op, Op::Vote { .. }) => {
                 self.answer(origin, Reply::status(0, Status::NotOwner), out);
             }
+            Passage::Refused if self.anti_entropy.incomplete().is_damaged(key.namespace, hash) => {
+                self.stats.errors += 1;
+                self.answer(
+                    origin,
+                    Reply::text(
+                        0,
+                        Status::Unavailable { need: 0, have: 0 },
+                        crate::anti_entropy::incomplete::Loss::Damage.message(),
+                    ),
+                    out,
+                );
+            }
             Passage::Refused => {
                 (self.stats.errors, self.stats.overloaded) = (self.stats.errors + 1, self.stats.overloaded + 1);
                 let message = "the value is on the node's disk, which is too slow: retry, and run `meshwork check`";
@@ -296,8 +308,8 @@ impl Shard {
             self.reserve();
         }
         let result = self.replica.end_load(now.mono, &load, record);
-        if result == LoadResult::Lost {
-            self.on_value_lost(&key);
+        if result == LoadResult::Damaged {
+            self.on_value_damaged(&key, &load.stub);
         }
         // Another load would fail too. A newer stub gets one of its own.
         let has_failed = self.stub_of(&key).is_some_and(|(_, stub)| stub == load.stub);

@@ -14,6 +14,7 @@
 mod cold;
 mod disk;
 mod gate;
+mod losses;
 mod regions;
 mod restore;
 mod serve;
@@ -288,9 +289,11 @@ impl Shard {
             self.cold_pulls.expire(now.mono);
             self.replica.maintain_tier(now.mono);
             self.drop_unneeded_hidden(now.mono);
+            self.forget_replaced_keys(now);
             self.maintain_at = now.mono + MAINTENANCE_EVERY;
             self.expire_hints(now);
             let all_vote = self.view.state == ReplicaState::Ready && self.anti_entropy.readiness().len() == 0;
+            let all_vote = all_vote && !self.anti_entropy.incomplete().has_unknown_keys();
             if self.pending_view.is_none() {
                 let (replica, mut disk) = self.with_disk(out);
                 replica.maintain_disk(now, all_vote, &mut disk);
@@ -530,6 +533,7 @@ impl Shard {
         let new_ring = names(&old) != names(&self.view);
         // Decide which copies vote before any request continues under the new layouts.
         self.anti_entropy.on_view(now.mono, &old, &self.view, &self.replica);
+        self.mark_lost_copies();
         self.learn_regions(now, &old, out);
         let members = |view: &View| -> Vec<NodeId> { view.members.iter().map(|member| member.node).collect() };
         let (before, after) = (members(&old), members(&self.view));
@@ -574,6 +578,7 @@ impl Shard {
             // The node that flushed has put the timestamp above every clock.
             if let Some(flushed) = self.replica.flush(now, id, mark) {
                 self.hints.store_mut().flush(id, flushed);
+                self.anti_entropy.incomplete_mut().on_flushed(id, flushed);
             }
             // Hints that arrive after the deletion are rejected, so this runs once.
             if !live && before.is_none_or(|before| !before.gone) {

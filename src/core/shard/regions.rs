@@ -3,6 +3,7 @@
 //! A shard of a mesh without regions has no `Links`, and pays one check for each input.
 
 use super::Shard;
+use crate::anti_entropy::incomplete::Loss;
 use crate::config::ShardConfig;
 use crate::id::{ActorId, KeyHash, NamespaceId, NodeId, PartitionId};
 use crate::input::PeerShard;
@@ -149,6 +150,10 @@ impl Shard {
         }
         let stub = self.replica.stub(slot, key).map(|(entry, _)| entry);
         let held = self.replica.held(slot, key).or(stub);
+        // The import would overwrite a stored record that did not fit into memory.
+        if held.is_none() && self.loss_at(key.namespace, key.hash) == Some(Loss::Memory) {
+            return Replicated::Refused(Refusal::OutOfMemory);
+        }
         // A typed value may lack the mutations of an older version. The kind of a cold value is not known.
         let may_merge = held.is_some_and(|held| stub.is_some() || Kind::of_value(held.value()).is_some());
         let known = held.map(|held| (held.version, held.hold_until));
@@ -246,7 +251,7 @@ impl Host for ShardHost<'_> {
             return None;
         }
         match self.shard.state_in(namespace, partition) {
-            ReplicaState::Ready | ReplicaState::SloppyOnly => Some(true),
+            ReplicaState::Ready | ReplicaState::SloppyOnly => Some(self.shard.loss_in(namespace, partition).is_none()),
             ReplicaState::Syncing => Some(false),
             ReplicaState::Fallback => None,
         }

@@ -14,6 +14,7 @@
 
 use super::Shard;
 use crate::{
+    anti_entropy::incomplete::Loss,
     durable::{
         ColdValue, Loaded, RestoreError,
         record::{self, Record},
@@ -63,6 +64,11 @@ impl Shard {
             self.hidden.shrink_to(self.replica.hidden_bytes_max());
         }
         restored
+    }
+
+    /// The store has lost unknown records, to damage or because it could not be read. Call it before any input.
+    pub fn restore_loss(&mut self) {
+        self.replica.note_store_lost();
     }
 
     /// Takes a directory of an earlier process's ring, and returns the one before it, if the shard wants that too. Call
@@ -168,8 +174,8 @@ impl Shard {
             return true;
         }
         self.replica.remove_unused_logs();
-        for partition in self.replica.forget_lost_records() {
-            self.anti_entropy.fell_short(partition);
+        for (tree, namespace, newest) in self.replica.forget_lost_records() {
+            self.anti_entropy.incomplete_mut().lose_records(tree, namespace, Loss::Memory, newest);
         }
         false
     }
@@ -204,7 +210,11 @@ impl Shard {
                         }
                         Loaded::Damaged => {
                             self.stats.restore_errors += 1;
-                            self.replica.remove_record(stored);
+                            // The root stays, so that the next start finds the loss too.
+                            let is_lost = !rules.evictable && entry.is_live(wall);
+                            if !(is_lost && self.note_lost_key(&place, &entry, false)) {
+                                self.replica.remove_record(stored);
+                            }
                             None
                         }
                     }

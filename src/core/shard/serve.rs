@@ -335,7 +335,7 @@ impl Shard {
     ) {
         self.stats.replica_reads += 1;
         let admitted = self.admit_peer(now, header, key);
-        let state = self.state_for(key);
+        let (state, loss) = (self.state_for(key), self.loss_at(key.namespace, key.hash));
         let hlc = self.replica.reading(now);
         let found = match admitted {
             Err(refusal) => Found::Refused(refusal),
@@ -353,6 +353,10 @@ impl Shard {
                 };
                 found.unwrap_or_else(|forgotten| Found::Absent { forgotten })
             }
+        };
+        let found = match (found, loss) {
+            (Found::Absent { .. }, Some(loss)) => Found::Refused(loss.refusal()),
+            (found, _) => found,
         };
         let was_read = !matches!(found, Found::Refused(_));
         out.send(from, &PeerMessage::ReadReply { id, hlc, state, found });

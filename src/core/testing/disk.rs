@@ -112,6 +112,8 @@ struct Given {
 pub(crate) struct NodeDisk {
     pub(super) disk: Disk,
     mode: DiskMode,
+    /// The next start finds that the store was lost.
+    pub(super) is_lost: bool,
     given: VecDeque<Given>,
     /// When the driver looks at new writes.
     due: Option<Mono>,
@@ -183,6 +185,12 @@ impl Rig {
     pub fn restart_complete(&mut self, node: usize, ack: Ack) {
         self.kept[node] = Some(ack);
         assert_eq!(self.restart_from_disk(node), 0);
+    }
+
+    /// A killed node starts again with an empty disk, and knows that it has lost its store.
+    pub fn restart_with_lost_store(&mut self, node: usize) {
+        (self.disks[node].disk, self.disks[node].is_lost) = (Disk::default(), true);
+        self.restart_from_disk(node);
     }
 
     pub(super) fn run_disk(&mut self, node: usize) {

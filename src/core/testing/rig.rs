@@ -317,6 +317,9 @@ impl Rig {
             // The shard counts unusable records.
             let _ = shard.restore(now, &key, &value);
         }
+        if self.disks.get_mut(node).is_some_and(|disk| std::mem::take(&mut disk.is_lost)) {
+            shard.restore_loss();
+        }
         shard
     }
 

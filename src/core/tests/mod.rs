@@ -8,6 +8,7 @@ mod early_gc;
 mod flushes;
 mod full_memory;
 mod hints;
+mod incomplete_copies;
 mod regained_partitions;
 mod repair_backoff;
 pub(crate) mod requests;

@@ -247,6 +247,10 @@ impl Shard {
         if !self.has_partition(partition) || !oldest.index_of(self.view.me).is_some_and(owns) {
             return Err(Refusal::NotOwner);
         }
+        // The new owner would take the lost keys for absent, and this node would then drop its records of them.
+        if let Some(loss) = self.anti_entropy.incomplete().of_listing(|tree, _| tree.1 == partition) {
+            return Err(loss.refusal());
+        }
         // One state covers all namespaces: the lowest state of the partition's trees.
         let trees = self.ownership.copies().into_iter().map(|copies| (copies, partition));
         let mut trees = trees.filter(|tree| source::owns(&self.view, *tree));

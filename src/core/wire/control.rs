@@ -413,6 +413,8 @@ pub struct FeatureOff {
 }
 
 /// The state of a node's disk. The driver fills it in, because the core does no I/O.
+///
+/// Each kind of trouble ends with its fix, after the last semicolon.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DiskStatus {
@@ -434,6 +436,12 @@ pub struct DiskStatus {
     pub disk_bytes: u64,
     /// No write is pending, and all writes are synced.
     pub idle: bool,
+    /// Why some records of the open store cannot be read: damage, or I/O errors.
+    pub read_trouble: Option<String>,
+    /// Why the store cannot be encrypted, or its data key cannot be rewrapped.
+    pub encryption_trouble: Option<String>,
+    /// Stores that were set aside since the start.
+    pub set_aside: u64,
 }
 
 /// One member, as the answering node sees it.

@@ -49,7 +49,7 @@ impl Config {
         self.tier.as_ref()?.dir.clone().or_else(|| Some(self.node.data_dir.as_ref()?.join("tier")))
     }
 
-    /// Warns of a tier whose files would take RAM.
+    /// Warns if the tier's files would take RAM.
     pub(super) fn tier_warning(&self) -> Option<String> {
         let (size, dir) = (self.tier.as_ref()?.size, self.tier_dir()?);
         super::is_in_ram(&dir).then(|| {

@@ -187,6 +187,7 @@ table! {
             "Votes refused because the disk did not keep the write.";
         /// `ready` replicas vote. `warming` replicas are syncing. `missing` partitions are assigned here by the
         /// newest layout, and not ready yet. `short` partitions have stored records that did not fit into memory.
+        /// `lost` partitions have lost stored records, which no other owner has supplied yet.
         PARTITIONS: Gauge "meshwork_partitions" ["state"] "Copies of partitions here, by state.";
     }
     "Membership" {
@@ -231,6 +232,8 @@ table! {
         STORE_DISK_BYTES: Gauge "meshwork_store_disk_bytes" [] "Bytes of the store on disk.";
         STORE_UP: Gauge "meshwork_store_up" []
             "Whether the store takes writes; without it durable votes are refused here.";
+        STORE_UNREADABLE: Gauge "meshwork_store_unreadable" []
+            "Whether the running node has met damage or read errors in its store.";
     }
     "SSD tier" {
         TIER_SIZE_BYTES: Gauge "meshwork_tier_size_bytes" [] "Size of the tier; 0 without one.";
@@ -266,7 +269,7 @@ table! {
         /// It is 0 unless the node has evicted values for lack of budget in the last 15 minutes.
         TIER_WANTED_BUDGET_BYTES: Gauge "meshwork_tier_wanted_budget_bytes" []
             "A tier.write_per_day that covers the present write rate.";
-        /// It is 0 unless such values are a quarter of those that left memory in the last 15 minutes.
+        /// It is 0 unless small values were a quarter of all demotions and evictions in the last 15 minutes.
         TIER_WANTED_MEMORY_BYTES: Gauge "meshwork_tier_wanted_memory_bytes" []
             "A memory.limit that would have kept the evicted values under 512 bytes.";
         /// `reason` is `large_values`, `slow_disk` or `damaged_records`.

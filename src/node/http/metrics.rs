@@ -105,6 +105,7 @@ fn feed_stats(stats: &ShardStats) {
         ("warming", stats.partitions_warming),
         ("missing", stats.partitions_missing),
         ("short", stats.partitions_short),
+        ("lost", stats.partitions_lost),
     ] {
         table::PARTITIONS.gauge(&[state]).set(float(count));
     }
@@ -251,6 +252,7 @@ fn feed_store(disk: &Disk, waiting: usize) {
     }
     table::STORE_WAITING_BYTES.gauge(&[]).set(float(waiting as u64));
     table::STORE_UP.gauge(&[]).set(if disk.trouble().is_none() { 1.0 } else { 0.0 });
+    table::STORE_UNREADABLE.gauge(&[]).set(if disk.read_trouble().is_some() { 1.0 } else { 0.0 });
 }
 
 fn feed_host(shared: &Shared) {

@@ -23,6 +23,12 @@ pub(crate) fn replace(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<
     File::open(directory)?.sync_all()
 }
 
+/// Renames a file or directory durably.
+pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::rename(from, to)?;
+    [from, to].into_iter().filter_map(Path::parent).try_for_each(|directory| File::open(directory)?.sync_all())
+}
+
 fn exchange(from: &Path, to: &Path) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {

@@ -6,7 +6,7 @@
 //!
 //! A failed merge leaves its unfinished tables on the disk until the store is reopened.
 
-use super::engine::{EngineError, failure};
+use super::error::{EngineError, failure};
 use fjall::{AbstractTree, Keyspace};
 use std::{
     sync::Arc,
@@ -41,7 +41,7 @@ impl Compaction {
     /// Whether to flush the write buffer. Removals count for a merge only once they are in a table.
     ///
     /// # Errors
-    /// The last merge hit an I/O error, and the store must be reopened.
+    /// The last merge has failed. After an I/O error the store must be reopened.
     pub(super) fn should_flush(&mut self, records: &Keyspace, least: u64) -> Result<bool, EngineError> {
         if self.is_merging() {
             return Ok(false);
@@ -50,9 +50,7 @@ impl Compaction {
         let merged = merge.is_some();
         if let Some(Ok(Err(error))) = merge.map(JoinHandle::join) {
             tracing::warn!(%error, "disk space of removed records could not be given back");
-            if let error @ EngineError::Refused(_) = failure(error) {
-                return Err(error);
-            }
+            return Err(failure(error));
         }
         if merged {
             self.left = records.tree.tombstone_count();

@@ -11,12 +11,13 @@
 //! - A store is plain or encrypted as a whole (`encryption`). Callers see plain keys and values either way.
 //!
 //! fjall panics on some damaged files, so opening and reading catch panics. After an I/O error fjall is poisoned, and
-//! fails every call until `writer` reopens it.
+//! fails every write until `writer` reopens it.
 
 use super::StoreOptions;
 use super::checkpoint::{self, NumberFile};
 use super::compaction::Compaction;
-use super::encryption::RecordCipher;
+use super::encryption::{RecordCipher, SEALED};
+use super::error::{Cause, EngineError, failure, system};
 use super::health::DiskSpace;
 use super::point_read::RecordReader;
 use super::throttle::WriteThrottle;
@@ -59,6 +60,8 @@ const TABLE_BYTES: (u64, u64) = (8 << 20, 64 << 20);
 const TABLE_SHARE: u64 = 20;
 /// Overhead of one record in a write buffer.
 const ENTRY_BYTES: usize = 100;
+/// The most merges that `repeat_merges` runs.
+const REPEATED_MERGES: usize = 4;
 const STALL_POLL: Duration = Duration::from_millis(5);
 
 /// The prefix of the keys of the core's records.
@@ -74,20 +77,6 @@ const MARK_FORMAT_ENCRYPTED: u8 = 2;
 pub(crate) struct StoreOwner {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
-}
-
-/// Why the store cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum EngineError {
-    /// The store is unreadable, or lacks synced batches. It must not be used.
-    #[error("damaged: {0}")]
-    Damaged(String),
-    /// The store belongs to another node or cluster.
-    #[error("it belongs to {0}")]
-    Foreign(String),
-    /// The disk is full, read-only or failing, or access is denied.
-    #[error("{0}")]
-    Refused(String),
 }
 
 /// Converts a key of the core to a key of the engine.
@@ -119,6 +108,7 @@ pub(crate) struct Engine {
     filled: u64,
     /// Bytes that were cut off the newest journal when this was opened.
     cut: u64,
+    is_read_only: bool,
     reclaim: Compaction,
     throttle: WriteThrottle,
     mark: NumberFile,
@@ -135,7 +125,18 @@ impl Engine {
         keys: Option<&Keys>,
     ) -> Result<Self, EngineError> {
         let cipher = RecordCipher::of_store(directory, keys)?.map(Arc::new);
-        guarded(|| Self::open_unguarded(directory, options, owner, cipher.as_ref()))
+        guarded(|| Self::open_unguarded(directory, options, owner, cipher.as_ref(), WORKERS))
+    }
+
+    /// As `open`, without fjall's threads. Their first merge would fail again. The caller must not commit.
+    pub(super) fn open_read_only(
+        directory: &Path,
+        options: &StoreOptions,
+        owner: StoreOwner,
+        keys: Option<&Keys>,
+    ) -> Result<Self, EngineError> {
+        let cipher = RecordCipher::of_store(directory, keys)?.map(Arc::new);
+        guarded(|| Self::open_unguarded(directory, options, owner, cipher.as_ref(), 0))
     }
 
     fn open_unguarded(
@@ -143,10 +144,11 @@ impl Engine {
         options: &StoreOptions,
         owner: StoreOwner,
         cipher: Option<&Arc<RecordCipher>>,
+        workers: usize,
     ) -> Result<Self, EngineError> {
         truncate::forget(directory).map_err(|error| system(&error))?;
         let journals = Journals::look(directory).map_err(|error| system(&error))?;
-        let error = match Self::open_database(directory, options, owner, &journals, cipher) {
+        let error = match Self::open_database(directory, options, owner, &journals, cipher, workers) {
             Err(error @ EngineError::Damaged(_)) => error,
             opened => return opened,
         };
@@ -154,7 +156,7 @@ impl Engine {
         else {
             return Err(error);
         };
-        match Self::open_database(directory, options, owner, &journals, cipher) {
+        match Self::open_database(directory, options, owner, &journals, cipher, workers) {
             Ok(mut log) => {
                 log.cut = cut.bytes;
                 cut.keep();
@@ -173,8 +175,9 @@ impl Engine {
         owner: StoreOwner,
         journals: &Journals,
         cipher: Option<&Arc<RecordCipher>>,
+        workers: usize,
     ) -> Result<Self, EngineError> {
-        guarded(|| Self::open_database_unguarded(directory, options, owner, journals, cipher))
+        guarded(|| Self::open_database_unguarded(directory, options, owner, journals, cipher, workers))
     }
 
     fn open_database_unguarded(
@@ -183,12 +186,13 @@ impl Engine {
         owner: StoreOwner,
         journals: &Journals,
         cipher: Option<&Arc<RecordCipher>>,
+        workers: usize,
     ) -> Result<Self, EngineError> {
         let mark = NumberFile::open(&checkpoint::synced(directory)).map_err(|error| system(&error))?;
         let database = Database::builder(directory)
             .cache_size(options.cache)
             .max_journaling_size(JOURNAL_BYTES)
-            .worker_threads(WORKERS)
+            .worker_threads_unchecked(workers)
             .max_cached_files(Some(FILES))
             .open()
             .map_err(failure)?;
@@ -203,6 +207,7 @@ impl Engine {
             noted: 0,
             filled: 0,
             cut: 0,
+            is_read_only: workers == 0,
             reclaim: Compaction::default(),
             throttle: WriteThrottle::default(),
             mark,
@@ -234,8 +239,10 @@ impl Engine {
         // They may be removals, which free no space until they are in a table.
         log.reclaim.removed = log.records.tree.active_memtable().len() as u64;
         log.synced = log.number;
-        log.database.persist(PersistMode::SyncAll).map_err(failure)?;
-        log.note_synced();
+        if !log.is_read_only {
+            log.database.persist(PersistMode::SyncAll).map_err(failure)?;
+            log.note_synced();
+        }
         Ok(log)
     }
 
@@ -246,6 +253,25 @@ impl Engine {
     /// The cipher of an encrypted store.
     pub(super) fn cipher(&self) -> Option<&RecordCipher> {
         self.cipher.as_deref()
+    }
+
+    /// The first byte of the stored keys of all records.
+    pub(super) fn record_prefix(&self) -> u8 {
+        if self.cipher.is_some() { SEALED } else { RECORD }
+    }
+
+    /// Whether it was opened by `open_read_only`.
+    pub(super) fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
+    /// Runs the due merges of a read-only store on this thread. That returns the error of a failed background merge,
+    /// which fjall only logs.
+    pub(super) fn repeat_merges(&self) -> Result<(), EngineError> {
+        let strategy = &self.records.config.compaction_strategy;
+        // With the sequence number 0 a merge drops no record that a reader may need.
+        let merge = |_| self.records.tree.compact(strategy.clone(), 0).map_err(|error| failure(error.into()));
+        guarded(|| (0..REPEATED_MERGES).try_for_each(merge))
     }
 
     /// Bytes of damaged, unsynced writes that were cut off when this was opened.
@@ -429,6 +455,11 @@ impl Engine {
         Scan(self.records.range::<Slice, _>((from, Bound::Unbounded)), self.cipher.clone())
     }
 
+    /// As `scan`, from this stored key on.
+    pub(super) fn scan_from(&self, stored_key: Slice) -> Scan {
+        Scan(self.records.range(stored_key..), self.cipher.clone())
+    }
+
     /// Reads single records until this engine is closed.
     pub(super) fn reader(&self) -> RecordReader {
         RecordReader { records: Arc::downgrade(&self.records), cipher: self.cipher.clone() }
@@ -453,7 +484,8 @@ impl Engine {
             self.database.persist(PersistMode::Buffer).map_err(failure)?;
             // A major compaction may stall writes for longer, but it ends.
             if begun.elapsed() > STALL_MAX && !self.reclaim.is_merging() {
-                return Err(EngineError::Refused(format!("the disk wrote nothing out in {} s", STALL_MAX.as_secs())));
+                let words = format!("the disk wrote nothing out in {} s", STALL_MAX.as_secs());
+                return Err(EngineError::Refused(Cause::Slow, words));
             }
             std::thread::sleep(STALL_POLL);
         }
@@ -473,23 +505,31 @@ pub(crate) struct Scan(fjall::Iter, Option<Arc<RecordCipher>>);
 impl Scan {
     /// The next records, of about `bytes` in total. An empty result ends the scan.
     pub(crate) fn next(&mut self, bytes: usize) -> Result<Vec<(Slice, Slice)>, EngineError> {
+        let (mut records, mut length) = (Vec::new(), 0);
+        while length < bytes
+            && let Some((_, key, value)) = self.next_record()?
+        {
+            length += key.len() + value.len();
+            records.push((key, value));
+        }
+        Ok(records)
+    }
+
+    /// The next record: its key as it is stored, and its plain key and value. Drop the scan after an error.
+    pub(super) fn next_record(&mut self) -> Result<Option<(Slice, Slice, Slice)>, EngineError> {
         guarded(|| {
-            let (mut records, mut length) = (Vec::new(), 0);
-            while length < bytes
-                && let Some(record) = self.0.next()
-            {
-                let (key, value) = record.into_inner().map_err(failure)?;
+            for record in &mut self.0 {
+                let (stored_key, value) = record.into_inner().map_err(failure)?;
                 // Skips the owner's record, and any metadata that a newer version adds.
                 let record = match &self.1 {
-                    Some(cipher) => cipher.open(&key, &value)?,
-                    None => (key.first() == Some(&RECORD)).then_some((key, value)),
+                    Some(cipher) => cipher.open(&stored_key, &value)?,
+                    None => (stored_key.first() == Some(&RECORD)).then(|| (stored_key.clone(), value)),
                 };
                 if let Some((key, value)) = record {
-                    length += key.len() + value.len();
-                    records.push((key, value));
+                    return Ok(Some((stored_key, key, value)));
                 }
             }
-            Ok(records)
+            Ok(None)
         })
     }
 }
@@ -547,31 +587,6 @@ pub(super) fn guarded<T>(work: impl FnOnce() -> Result<T, EngineError>) -> Resul
         let words = words.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no words");
         Err(EngineError::Damaged(format!("reading it panicked: {words}")))
     })
-}
-
-pub(super) fn failure(error: fjall::Error) -> EngineError {
-    match &error {
-        fjall::Error::Io(inner) => system(inner),
-        fjall::Error::Storage(fjall::LsmError::Io(inner)) => system(inner),
-        fjall::Error::Poisoned => EngineError::Refused("an earlier write failed".to_owned()),
-        fjall::Error::Locked => EngineError::Refused("another process has it open".to_owned()),
-        // All other errors mean damaged bytes, and so will new variants.
-        _ => EngineError::Damaged(error.to_string()),
-    }
-}
-
-/// Classifies an I/O error: damaged files, or a failure of the system such as a full disk or missing permissions.
-pub(super) fn system(error: &io::Error) -> EngineError {
-    match error.kind() {
-        io::ErrorKind::UnexpectedEof
-        | io::ErrorKind::InvalidData
-        | io::ErrorKind::InvalidInput
-        | io::ErrorKind::NotFound
-        | io::ErrorKind::AlreadyExists
-        | io::ErrorKind::IsADirectory
-        | io::ErrorKind::NotADirectory => EngineError::Damaged(error.to_string()),
-        _ => EngineError::Refused(error.to_string()),
-    }
 }
 
 fn mark_bytes(format: u8, number: u64, owner: StoreOwner) -> [u8; 41] {

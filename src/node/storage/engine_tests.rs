@@ -185,7 +185,7 @@ fn a_copy_that_cannot_be_made_leaves_the_store_as_it_is() {
     // Nothing can be made where the copy goes, as on a full disk.
     let store = dir.path().join("store");
     let made = Cut::newest(&store, &store.join("none.jnl"));
-    assert!(matches!(made, Err(EngineError::Refused(_))), "{made:?}");
+    assert!(matches!(made, Err(EngineError::Refused(..))), "{made:?}");
     assert!(fs::read(&journal).unwrap() == before);
     assert_eq!(all(&open(dir.path()).unwrap()).unwrap().len(), 1);
 }

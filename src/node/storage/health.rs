@@ -3,10 +3,11 @@
 //! `writer` and `recovery` set the health as a message for the operator. No code acts on it: a replica rejects a
 //! durable write because storing it failed, not because of this state.
 
+use super::error::RESTART_FIX;
 use meshwork_core::wire::control::DiskStatus;
 use std::{
     sync::{
-        Mutex, PoisonError,
+        Mutex, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -81,6 +82,12 @@ pub(crate) struct Disk {
     pub(crate) figures: StoreStats,
     /// Why the store rejects writes; `None` while it is healthy.
     trouble: Mutex<Option<String>>,
+    /// The first damage that the running node has found in its store.
+    damage: OnceLock<String>,
+    /// The last read of a cold value that met an I/O error: when, and the message.
+    failed_read: Mutex<Option<(Instant, String)>>,
+    /// Why the store cannot be encrypted.
+    encryption_trouble: Mutex<Option<String>>,
     /// A description of the problems found at the start; empty if there were none.
     found: Mutex<String>,
     /// When the running write or sync began.
@@ -91,8 +98,45 @@ pub(crate) struct Disk {
 
 /// A write or sync that takes longer is reported as a hung disk.
 const HANGS_AFTER: Duration = Duration::from_secs(5);
+/// A failed read is reported for this long.
+const FAILED_READ_SHOWN_FOR: Duration = Duration::from_secs(15 * 60);
 
 impl Disk {
+    /// Reports damage in the open store, until the node restarts.
+    pub(super) fn report_damage(&self, reason: &str) {
+        let words = format!("the store is damaged: {reason}; {RESTART_FIX}");
+        if self.damage.set(words.clone()).is_ok() {
+            tracing::error!("{words}");
+        }
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.damage.get().is_some()
+    }
+
+    /// Reports an I/O error in the read of a cold value.
+    pub(super) fn report_failed_read(&self, reason: &str) {
+        let words = format!("cold values cannot be read from the store: {reason}; check the disk and the system's log");
+        if self.failed_read().is_none() {
+            tracing::error!("{words}");
+        }
+        *self.failed_read.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), words));
+    }
+
+    fn failed_read(&self) -> Option<String> {
+        let last = self.failed_read.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        last.filter(|(at, _)| at.elapsed() < FAILED_READ_SHOWN_FOR).map(|(_, words)| words)
+    }
+
+    /// Why some records cannot be read, and the fix.
+    pub(crate) fn read_trouble(&self) -> Option<String> {
+        self.damage.get().cloned().or_else(|| self.failed_read())
+    }
+
+    pub(super) fn set_encryption_trouble(&self, trouble: Option<String>) {
+        *self.encryption_trouble.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
+    }
+
     pub(super) fn set_room(&self, room: Option<u64>) {
         *self.room.lock().unwrap_or_else(PoisonError::into_inner) = room;
     }
@@ -111,7 +155,7 @@ impl Disk {
         known.or_else(|| {
             let since = self.busy.lock().unwrap_or_else(PoisonError::into_inner).map(|since| since.elapsed())?;
             let words =
-                "s: durable writes wait, and are refused here once too many do; look at the disk and the system's log";
+                "s: durable writes wait, and are refused here once too many do; check the load of that disk and the system's log";
             (since >= HANGS_AFTER).then(|| format!("the disk has not ended a write for {} {words}", since.as_secs()))
         })
     }
@@ -125,8 +169,11 @@ impl Disk {
         done
     }
 
-    pub(crate) fn set_found(&self, found: String) {
-        *self.found.lock().unwrap_or_else(PoisonError::into_inner) = found;
+    /// Logs a problem of the start, and keeps it for `status`.
+    pub(super) fn report_found(&self, words: &str) {
+        tracing::warn!("{words}");
+        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        *found = if found.is_empty() { words.to_owned() } else { format!("{found}; {words}") };
     }
 
     /// For `status`; `waiting`: bytes that wait for the disk.
@@ -134,6 +181,9 @@ impl Disk {
         let figures = &self.figures;
         DiskStatus {
             trouble: self.trouble(),
+            read_trouble: self.read_trouble(),
+            encryption_trouble: self.encryption_trouble.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            set_aside: get(figures.set_aside()),
             found: self.found.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             restored: get(figures.restored()),
             skipped: get(figures.skipped()),

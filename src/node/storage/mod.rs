@@ -5,8 +5,8 @@
 //! never wait for the disk. The thread commits all queued writes as one batch (`writer`), and reports to the shards'
 //! mailboxes.
 //!
-//! A damaged store never keeps a node from starting. The node sets the whole store aside, and resyncs from its peers
-//! (`recovery`). It never deletes a store that it has set aside.
+//! A damaged store never keeps a node from starting. The node copies its readable records (`salvage`), sets it aside,
+//! and resyncs from its peers (`recovery`). It never deletes a store that it has set aside.
 //!
 //! The store needs memory in addition to `memory.limit`:
 //! - `storage.cache`.
@@ -23,6 +23,7 @@ mod coalesce;
 mod compaction;
 mod encryption;
 mod engine;
+mod error;
 mod health;
 pub(crate) mod identity;
 mod meta;
@@ -30,6 +31,7 @@ mod permissions;
 mod point_read;
 mod queue;
 mod recovery;
+mod salvage;
 mod shutdown;
 mod throttle;
 mod truncate;

@@ -4,7 +4,8 @@
 
 use super::Store;
 use super::encryption::RecordCipher;
-use super::engine::{self, EngineError, failure, guarded};
+use super::engine::{self, guarded};
+use super::error::{Cause, EngineError, failure};
 use fjall::{Keyspace, Slice};
 use std::sync::{Arc, Weak};
 
@@ -21,7 +22,8 @@ pub(super) struct RecordReader {
 
 impl RecordReader {
     pub(super) fn get(&self, core_key: &[u8]) -> Result<Option<Slice>, EngineError> {
-        let records = self.records.upgrade().ok_or_else(|| EngineError::Refused("it is closed".to_owned()))?;
+        let records =
+            self.records.upgrade().ok_or_else(|| EngineError::Refused(Cause::Io, "it is closed".to_owned()))?;
         let key = engine::key(core_key);
         let Some(cipher) = &self.cipher else { return records.get(key).map_err(failure) };
         let stored_key = cipher.stored_key(&key);
@@ -42,8 +44,17 @@ impl Store {
         let reader = self.reader.load_full();
         match guarded(|| reader.get(core_key)) {
             Ok(value) => Ok(value.map(|value| Arc::from(&*value))),
-            Err(EngineError::Damaged(_) | EngineError::Foreign(_)) => Ok(None),
-            Err(EngineError::Refused(_)) => Err(RecordUnavailable),
+            Err(EngineError::Damaged(reason) | EngineError::Foreign(reason)) => {
+                self.disk.report_damage(&reason);
+                Ok(None)
+            }
+            Err(EngineError::Refused(_, reason)) => {
+                // The writer reports a closed store.
+                if reader.records.strong_count() > 0 {
+                    self.disk.report_failed_read(&reason);
+                }
+                Err(RecordUnavailable)
+            }
         }
     }
 }

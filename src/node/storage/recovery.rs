@@ -1,20 +1,20 @@
 //! Opens the store at the start, and restores every record into its shard before the node serves clients.
 //!
-//! A store with any damage is set aside as a whole. The node then starts empty and resyncs from its peers. Skipping
-//! only the unreadable blocks would be wrong: in an LSM tree, that uncovers *older* records of their keys. Deleted
-//! values would then come back after all owners have dropped their tombstones. A torn end of the journal is not damage,
-//! because the core expects that unsynced writes may be lost.
+//! A store with any damage is set aside. The node starts with the records that `salvage` can copy, or empty, and
+//! resyncs from its peers. A torn end of the journal is not damage, because the core expects that unsynced writes may
+//! be lost. Recovery removes a record that the core cannot decode. A record that does not fit into memory stays on disk.
 //!
-//! For the same reason, recovery removes a record that the core cannot decode. A record that does not fit into memory
-//! stays on disk, and its partition resyncs before it votes.
+//! The file `store.lost` marks a node that has lost records in one of these ways. Its shards then report no key as
+//! absent that it may have lost (`Shard::restore_loss`). The file goes once the node has resynced.
 //!
 //! If the store cannot be opened, the node runs without it, and the store becomes stale. This process or a later one
 //! sets it aside when it can. The file `store.unread` marks such a store.
 
-use super::engine::{self, Engine, EngineError, core_key};
+use super::engine::{self, Engine, core_key};
+use super::error::{Cause, EngineError};
 use super::health::{add, get, set};
 use super::meta::aside;
-use super::{Disk, StoreLocation, checkpoint, encryption};
+use super::{Disk, StoreLocation, atomic_file, checkpoint, encryption, salvage};
 use crate::{
     keyring::{STORE, StoreState},
     store_key,
@@ -30,7 +30,7 @@ use meshwork_core::{
 use meshwork_transport::at_rest::KeyId;
 use std::{
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender},
     time::{Duration, Instant},
 };
@@ -51,11 +51,15 @@ pub(crate) enum RecoveryMessage {
     Records(Vec<(Slice, Slice)>),
     /// The store is damaged: the shard must drop all restored records.
     Abandon,
+    /// The node has lost records, and does not know which.
+    Lost,
 }
 
 /// The result of one `RecoveryMessage::Records`.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveryResult {
+    /// The number of `Abandon` messages before it.
+    attempt: u32,
     taken: u64,
     bytes: u64,
     refused: Vec<Slice>,
@@ -63,6 +67,8 @@ pub(crate) struct RecoveryResult {
     reason: String,
     /// Records that did not fit into memory.
     short: u64,
+    /// One of `refused` may have held an entry.
+    has_lost: bool,
 }
 
 /// Builds a shard from the records that `feed` delivers. Runs on the shard's thread, and calls `alive` periodically.
@@ -81,7 +87,7 @@ pub(crate) fn fill(
         }
         shard
     };
-    let mut shard = empty(config.clone());
+    let (mut shard, mut attempt) = (empty(config.clone()), 0);
     loop {
         let message = match feed.recv_timeout(ALIVE_EVERY) {
             Ok(message) => message,
@@ -94,7 +100,7 @@ pub(crate) fn fill(
         };
         match message {
             RecoveryMessage::Records(records) => {
-                let (now, mut result) = (now(), RecoveryResult::default());
+                let (now, mut result) = (now(), RecoveryResult { attempt, ..RecoveryResult::default() });
                 for (key, value) in records {
                     match shard.restore(now, core_key(&key), &value) {
                         Ok(()) => {
@@ -106,13 +112,18 @@ pub(crate) fn fill(
                         Err(error) => {
                             result.reason = error.to_string();
                             result.refused.push(key);
+                            result.has_lost = true;
+                            shard.restore_loss();
                         }
                     }
                 }
                 // The receiver is gone if the start was aborted.
                 let _ = fed.send(result);
             }
-            RecoveryMessage::Abandon => shard = empty(ShardConfig { kept: None, ..config.clone() }),
+            RecoveryMessage::Abandon => {
+                (shard, attempt) = (empty(ShardConfig { kept: None, ..config.clone() }), attempt + 1)
+            }
+            RecoveryMessage::Lost => shard.restore_loss(),
         }
         alive(&shard);
     }
@@ -120,22 +131,29 @@ pub(crate) fn fill(
 
 impl StoreLocation {
     pub(super) fn open(&self) -> Result<Engine, EngineError> {
-        encryption::roll_back(self).map_err(|error| EngineError::Refused(error.to_string()))?;
+        encryption::roll_back(self).map_err(|error| EngineError::refused(&error))?;
         let keys = self.keyring.as_ref().map(|keyring| keyring.keys());
         let opened = Engine::open(&self.store(), &self.options, self.owner, keys.as_deref());
         if let (Some(keyring), Ok(wrapped)) = (&self.keyring, store_key::read(&self.store())) {
             keyring.set_used(STORE, wrapped.as_ref().map(KeyId::of));
             if wrapped.is_none() {
                 // `status` must not call a plain store encrypted before the store's thread has looked at it.
-                keyring.set_store(StoreState::Rewriting { percent: 0 }, 0);
+                keyring.set_store(StoreState::Rewriting { percent: 0 });
             }
         }
         if opened.is_ok()
-            && let Err(error) = encryption::remove_staging(&self.data_dir)
+            && let Err(error) = encryption::remove_staging(&self.data_dir).and(salvage::remove_staging(self))
         {
-            tracing::warn!(%error, "store.encrypting in node.data_dir cannot be deleted; delete it by hand");
+            tracing::warn!(%error, "store.encrypting or store.salvaging in node.data_dir stays; delete it by hand");
         }
         opened
+    }
+
+    /// See `Engine::open_read_only`.
+    pub(super) fn open_read_only(&self) -> Result<Engine, EngineError> {
+        encryption::roll_back(self).map_err(|error| EngineError::refused(&error))?;
+        let keys = self.keyring.as_ref().map(|keyring| keyring.keys());
+        Engine::open_read_only(&self.store(), &self.options, self.owner, keys.as_deref())
     }
 
     /// Renames the store, so that an operator can inspect it later. Returns its new path.
@@ -144,6 +162,7 @@ impl StoreLocation {
         let paths = (0..).map(|turn| if turn == 0 { name.clone() } else { format!("{name}-{turn}") });
         let mut paths = paths.map(|name| self.data_dir.join(name));
         let to = paths.find(|path| !path.exists()).expect("numbers do not end");
+        self.set_lost(true)?;
         std::fs::rename(self.store(), &to)?;
         // The markers go after the store. If a crash leaves them behind, they only discredit a new, empty store.
         checkpoint::forget_synced(&self.store())?;
@@ -157,29 +176,47 @@ impl StoreLocation {
     }
 
     pub(super) fn set_unread(&self, unread: bool) -> io::Result<()> {
-        if unread {
-            return std::fs::File::create(self.unread())?.sync_all();
-        }
-        match std::fs::remove_file(self.unread()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Ok(()) | Err(_) => Ok(()),
-        }
+        set_marker(&self.unread(), unread)
+    }
+
+    /// The marker file of a node that has lost records.
+    fn lost(&self) -> PathBuf {
+        self.data_dir.join("store.lost")
+    }
+
+    pub(super) fn has_lost(&self) -> bool {
+        self.lost().exists()
+    }
+
+    pub(super) fn set_lost(&self, lost: bool) -> io::Result<()> {
+        set_marker(&self.lost(), lost)
     }
 
     /// Opens the store only if it is empty. The caller knows that any content is stale, for `reason`.
     pub(super) fn open_empty(&self, reason: &str) -> Result<Engine, EngineError> {
         match self.open() {
             Ok(log) if log.number() == 0 => {
-                self.set_unread(false).map_err(|error| EngineError::Refused(error.to_string()))?;
+                self.set_unread(false).map_err(|error| EngineError::refused(&error))?;
                 Ok(log)
             }
-            Err(error @ EngineError::Refused(_)) => Err(error),
+            Err(error @ EngineError::Refused(..)) => Err(error),
             Ok(log) => {
                 engine::close(log);
                 Err(EngineError::Damaged(reason.to_owned()))
             }
             Err(EngineError::Damaged(_) | EngineError::Foreign(_)) => Err(EngineError::Damaged(reason.to_owned())),
         }
+    }
+}
+
+/// Creates or deletes an empty file.
+fn set_marker(path: &Path, exists: bool) -> io::Result<()> {
+    if exists {
+        return std::fs::File::create(path)?.sync_all();
+    }
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
     }
 }
 
@@ -198,10 +235,23 @@ impl Recovery {
     /// Opens the store, or creates one. `distrust` is a reason to set an existing store aside even if it is intact.
     pub(crate) fn open(location: StoreLocation, disk: &Disk, distrust: Option<&str>) -> Self {
         let mut recovery = Self { location, log: None, unread: false, kept: None };
+        // A node creates its store before `mesh.meta`, and the caller distrusts a store without that file.
+        if distrust.is_none()
+            && encryption::roll_back(&recovery.location).is_ok()
+            && !recovery.location.store().exists()
+        {
+            disk.report_found("the store has vanished from node.data_dir, so this node starts empty");
+            // If this fails, the new store cannot be created either, and that counts as a loss too.
+            let _ = recovery.location.set_lost(true);
+        }
         let earlier = recovery.location.unread().exists().then_some("an earlier start could not read it");
         let opened = match distrust.or(earlier) {
             Some(reason) => recovery.location.open_empty(reason),
-            None => recovery.location.open(),
+            None => recovery.location.open().or_else(|error| match error {
+                // The first merge has failed already. The scan finds out whether damage is the reason.
+                EngineError::Refused(Cause::Background, _) => recovery.location.open_read_only(),
+                error => Err(error),
+            }),
         };
         // The record of a clean shutdown counts only if it could be removed.
         let closed = checkpoint::take_closed(&recovery.location.store()).unwrap_or_default();
@@ -214,8 +264,7 @@ impl Recovery {
                         recovery.location.store().display(),
                         log.cut()
                     );
-                    tracing::warn!("{words}");
-                    disk.set_found(words);
+                    disk.report_found(&words);
                 }
                 recovery.log = Some(log);
             }
@@ -237,37 +286,57 @@ impl Recovery {
     /// Handles an unusable store: sets it aside and creates a new one, or continues without a disk until it can be
     /// opened.
     fn refuse(&mut self, error: &EngineError, disk: &Disk) {
-        let path = self.location.store();
+        self.kept = None;
         let fresh = match error {
-            EngineError::Refused(_) => Err(error.to_string()),
-            EngineError::Damaged(_) | EngineError::Foreign(_) => match self.location.set_aside() {
-                Err(failed) => Err(format!("{error}; it cannot be set aside either: {failed}")),
-                Ok(to) => {
-                    add(disk.figures.set_aside(), 1);
-                    let words = format!(
-                        "the store {} could not be used ({error}): it is now {}, and this node starts empty and gets its copies from the other owners",
-                        path.display(),
-                        to.display()
-                    );
-                    tracing::warn!("{words}");
-                    disk.set_found(words);
-                    self.location.open().map_err(|again| again.to_string())
-                }
-            },
+            EngineError::Refused(cause, reason) => Err(EngineError::Refused(*cause, reason.clone())),
+            EngineError::Damaged(_) | EngineError::Foreign(_) => self.replace(error, None, disk),
         };
         match fresh {
             Ok(log) => self.log = Some(log),
-            Err(reason) => {
+            Err(error) => {
                 self.unread = true;
                 // If this fails too, the stale store goes unnoticed only when the node restarts before it can reopen
                 // the store.
                 let noted = self.location.set_unread(true);
                 let words = format!(
-                    "the store {} cannot be opened: {reason}; durable writes are refused here until it can, which is tried again and again",
-                    path.display()
+                    "the store {} cannot be opened: {error}; durable writes are refused here until it can, which is tried again and again; {}",
+                    self.location.store().display(),
+                    error.fix()
                 );
                 tracing::error!(noted = noted.is_ok(), "{words}");
                 disk.set_trouble(Some(words));
+            }
+        }
+    }
+
+    /// Sets the store aside because of `error`, and opens the `salvaged` copy in its place, or an empty store.
+    fn replace(&self, error: &EngineError, salvaged: Option<&Path>, disk: &Disk) -> Result<Engine, EngineError> {
+        let to = self.location.set_aside().map_err(|failed| {
+            EngineError::Refused(Cause::of(&failed), format!("{error}; it cannot be set aside either: {failed}"))
+        })?;
+        add(disk.figures.set_aside(), 1);
+        let is_salvaged = salvaged.is_some_and(|copy| atomic_file::rename(copy, &self.location.store()).is_ok());
+        disk.report_found(&format!(
+            "the store {} could not be used ({error}): it is now {}, and this node {} and gets its copies from the other owners, if there are any",
+            self.location.store().display(),
+            to.display(),
+            if is_salvaged { "keeps its readable records" } else { "starts empty" }
+        ));
+        self.location.open()
+    }
+
+    /// After a failed scan, replaces the store with a copy of its readable records.
+    fn salvage(&mut self, error: &EngineError, disk: &Disk) {
+        tracing::warn!(%error, "the store cannot be read to its end; copying its readable records");
+        self.kept = None;
+        match salvage::copy_readable(&self.location) {
+            Ok(copy) => match self.replace(error, Some(&copy), disk) {
+                Ok(log) => self.log = Some(log),
+                Err(failed) => self.refuse(&failed, disk),
+            },
+            Err(failed) => {
+                tracing::warn!(error = %failed, "the readable records of the store cannot be copied");
+                self.refuse(error, disk);
             }
         }
     }
@@ -283,30 +352,31 @@ impl Recovery {
     ) {
         let begun = Instant::now();
         let mut tally = Tally::default();
-        if let Some(mut log) = self.log.take() {
-            match read_all(&mut log, &feeds, fed, partitions, &mut tally, disk) {
-                Ok(()) => self.log = Some(log),
-                Err(error) => {
-                    for feed in &feeds {
-                        // Sending fails only if the shard's thread has ended.
-                        let _ = feed.send(RecoveryMessage::Abandon);
-                    }
-                    engine::close(log);
-                    tally = Tally::default();
-                    self.refuse(&error, disk);
-                }
+        while let Some(mut log) = self.log.take() {
+            let Err(error) = read_all(&self.location, &mut log, &feeds, fed, partitions, &mut tally, disk) else {
+                self.log = Some(log);
+                break;
+            };
+            for feed in &feeds {
+                // Sending fails only if the shard's thread has ended.
+                let _ = feed.send(RecoveryMessage::Abandon);
             }
+            engine::close(log);
+            tally = Tally { attempt: tally.attempt + 1, ..Tally::default() };
+            if tally.attempt > 1 {
+                self.refuse(&error, disk);
+                break;
+            }
+            self.salvage(&error, disk);
+        }
+        if self.unread || self.location.has_lost() {
+            feeds.iter().for_each(|feed| drop(feed.send(RecoveryMessage::Lost)));
         }
         drop(feeds);
-        // The loop below ends when every shard is restored.
-        let abandoned = self.log.as_ref().is_none_or(|log| log.number() == 0);
-        for result in fed {
-            if !abandoned {
-                tally.add(result);
-            }
-        }
+        // This loop ends when every shard is restored.
+        fed.iter().for_each(|result| tally.add(result));
         if let Some(log) = &mut self.log
-            && let Err(error) = tally.remove_refused(log)
+            && let Err(error) = tally.remove_refused(&self.location, log)
         {
             // The writer will hit the same error and report it.
             tracing::warn!(%error, "records that cannot be used could not be removed from the store");
@@ -326,22 +396,23 @@ impl Recovery {
             let (skipped, reason) = (tally.skipped, &tally.reason);
             let words =
                 format!("{skipped} stored records could not be used and were dropped; the last because: {reason}");
-            tracing::warn!("{words}");
-            disk.set_found(words);
+            disk.report_found(&words);
         }
         if tally.short > 0 {
             let words = format!(
-                "{} stored records found no room in memory and stay in the store: raise memory.limit and start again",
+                "{} stored records found no room in memory and stay in the store: set tier.size if the node had a tier, or raise memory.limit, and start again",
                 tally.short
             );
-            tracing::warn!("{words}");
-            disk.set_found(words);
+            disk.report_found(&words);
         }
     }
 }
 
 #[derive(Default)]
 struct Tally {
+    /// Results of earlier attempts do not count.
+    attempt: u32,
+    has_lost: bool,
     restored: u64,
     bytes: u64,
     skipped: u64,
@@ -352,6 +423,10 @@ struct Tally {
 
 impl Tally {
     fn add(&mut self, result: RecoveryResult) {
+        if result.attempt != self.attempt {
+            return;
+        }
+        self.has_lost |= result.has_lost;
         self.restored += result.taken;
         self.bytes += result.bytes;
         self.skipped += result.refused.len() as u64;
@@ -362,9 +437,13 @@ impl Tally {
         self.refused.extend(result.refused);
     }
 
-    fn remove_refused(&mut self, log: &mut Engine) -> Result<(), EngineError> {
-        if self.refused.is_empty() {
+    fn remove_refused(&mut self, location: &StoreLocation, log: &mut Engine) -> Result<(), EngineError> {
+        if self.refused.is_empty() || log.is_read_only() {
+            self.refused.clear();
             return Ok(());
+        }
+        if self.has_lost {
+            location.set_lost(true).map_err(|error| EngineError::refused(&error))?;
         }
         log.commit(std::mem::take(&mut self.refused).into_iter().map(|key| (key, None)), false)
     }
@@ -377,6 +456,7 @@ impl Tally {
 }
 
 fn read_all(
+    location: &StoreLocation,
     log: &mut Engine,
     feeds: &[SyncSender<RecoveryMessage>],
     fed: &Receiver<RecoveryResult>,
@@ -398,6 +478,7 @@ fn read_all(
             match stored_shard(core_key(&key), shards, partitions) {
                 Some(shard) => sorted[usize::from(shard)].push((key, value)),
                 None => tally.add(RecoveryResult {
+                    attempt: tally.attempt,
                     refused: vec![key],
                     reason: "its key is of no known kind".to_owned(),
                     ..RecoveryResult::default()
@@ -412,7 +493,7 @@ fn read_all(
         }
         fed.try_iter().for_each(|result| tally.add(result));
         if tally.refused.len() >= REFUSED_MAX {
-            tally.remove_refused(log)?;
+            tally.remove_refused(location, log)?;
         }
         if said.elapsed() >= PROGRESS_EVERY {
             said = Instant::now();

@@ -8,7 +8,8 @@ use meshwork_core::{
     time::{Mono, Now, Wall},
     value::Hlc,
 };
-use std::{path::Path, sync::mpsc};
+use meshwork_transport::at_rest::Keys;
+use std::{collections::BTreeMap, path::Path, sync::mpsc};
 
 const CLUSTER: ClusterId = ClusterId(3);
 const PARTITIONS: u16 = 64;
@@ -103,6 +104,7 @@ fn every_record_reaches_its_shard_and_those_of_no_use_are_removed_for_good() {
     let status = disk.status(0);
     assert_eq!((status.restored, status.skipped, status.trouble.clone()), (500, 3, None));
     assert!(status.found.contains("3 stored records could not be used"), "{status:?}");
+    assert!(recovery.location.has_lost(), "one of them was an entry");
 
     drop(recovery);
     let disk = Disk::default();
@@ -150,7 +152,7 @@ fn a_damaged_store_is_set_aside_whole_and_the_node_starts_with_a_new_one() {
     assert_eq!((status.restored, status.trouble.clone()), (0, None), "{status:?}");
     assert!(status.found.contains("gets its copies from the other owners"), "{status:?}");
     let there = stores(dir.path());
-    assert!(there.len() == 2 && there[1].starts_with("store.damaged-"), "{there:?}");
+    assert!(there.len() == 3 && there[1].starts_with("store.damaged-") && there[2] == "store.lost", "{there:?}");
     // The new one works, and is found again.
     let (key, value, shard) = entry("new");
     write(recovery.log.as_mut().unwrap(), [(key, value)]);
@@ -159,34 +161,78 @@ fn a_damaged_store_is_set_aside_whole_and_the_node_starts_with_a_new_one() {
     assert_eq!(restore(&mut recovery, &disk)[usize::from(shard)], 1);
 }
 
-#[test]
-fn damage_met_half_way_empties_the_shards_again() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut log = location(dir.path()).open().unwrap();
-    // More than a part, in several tables.
-    let large = |number: u16| {
-        let (key, mut value, _) = entry(&format!("key-{number}"));
-        value.extend_from_slice(&[7; 200 << 10]);
-        (key, value)
-    };
-    for number in 0..120 {
-        write(&mut log, [large(number)]);
+/// A closed store with 300 large entries in several tables. Every third one was then deleted, and the next one was
+/// overwritten. Returns the records that it holds.
+fn with_history(location: &StoreLocation) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let (mut log, mut records) = (location.open().unwrap(), BTreeMap::new());
+    for (round, numbers) in [(1, 0..300), (2, 0..300)] {
+        let mut batch = Vec::new();
+        for number in numbers.filter(|number| round == 1 || number % 3 < 2) {
+            let (name, mut bytes, _) = entry(&format!("key-{number}"));
+            bytes.extend_from_slice(&[round; 2_000]);
+            let bytes = (round == 1 || number % 3 == 1).then_some(bytes);
+            batch.push((key(&name), bytes.as_deref().map(value)));
+            match bytes {
+                Some(bytes) => records.insert(name, bytes),
+                None => records.remove(&name),
+            };
+        }
+        log.commit(batch.into_iter(), true).unwrap();
+        log.write_out().unwrap();
+        log.wait_until_written_out();
     }
     log.sync().unwrap();
+    close(log);
+    records
+}
+
+/// Flips a bit at `percent` of the newest table.
+fn flip_a_bit(dir: &Path, percent: usize) {
+    let table = walk(&dir.join("store")).into_iter().filter(|path| is_table(path)).max().unwrap();
+    let mut bytes = std::fs::read(&table).unwrap();
+    let at = bytes.len() * percent / 100;
+    bytes[at] ^= 1;
+    std::fs::write(&table, bytes).unwrap();
+}
+
+#[test]
+fn a_damaged_table_costs_the_keys_of_its_block_and_uncovers_no_older_record() {
+    for (is_encrypted, places) in [(false, &[40][..]), (true, &[40]), (false, &[20, 70])] {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("key-file"), Keys::draw_line().unwrap().1).unwrap();
+        let keyring = is_encrypted.then(|| Arc::new(Keyring::open(&dir.path().join("key-file")).unwrap()));
+        let location = StoreLocation { keyring, ..location(dir.path()) };
+        let records = with_history(&location);
+        places.iter().for_each(|percent| flip_a_bit(dir.path(), *percent));
+
+        let disk = Disk::default();
+        let mut recovery = Recovery::open(location.clone(), &disk, None);
+        let restored: u64 = restore(&mut recovery, &disk).iter().sum();
+        let log = recovery.log.as_ref().unwrap();
+        let kept = log.scan().next(usize::MAX).unwrap();
+        assert!(kept.iter().all(|(name, bytes)| records.get(&name[1..]).is_some_and(|newest| newest[..] == bytes[..])));
+        assert!((200 - 40 * places.len()..200).contains(&kept.len()), "{}", kept.len());
+        assert_eq!([restored, disk.status(0).restored], [kept.len() as u64; 2], "the first attempt does not count");
+        assert_eq!((log.cipher().is_some(), recovery.kept()), (is_encrypted, None));
+        let there = stores(dir.path());
+        assert!(there.len() == 3 && there[1].starts_with("store.damaged-") && there[2] == "store.lost", "{there:?}");
+    }
+}
+
+#[test]
+fn damage_that_may_hide_a_generation_leaves_no_record() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = location(dir.path()).open().unwrap();
+    let entries = (0..2_000).map(|number| entry(&format!("key-{number}"))).map(|(key, value, _)| (key, value));
+    write(&mut log, entries.chain([(vec![4, 0, 1], [&[1][..], &[9; 200_000]].concat())]));
+    log.write_out().unwrap();
     log.wait_until_written_out();
     close(log);
-    let mut tables: Vec<_> = walk(&dir.path().join("store")).into_iter().filter(|path| is_table(path)).collect();
-    tables.sort_by_key(|path| std::cmp::Reverse(std::fs::metadata(path).unwrap().len()));
-    let mut bytes = std::fs::read(&tables[0]).unwrap();
-    let last_block = bytes.len() * 9 / 10;
-    bytes[last_block] ^= 1;
-    std::fs::write(&tables[0], bytes).unwrap();
-
+    flip_a_bit(dir.path(), 80);
     let disk = Disk::default();
     let mut recovery = Recovery::open(location(dir.path()), &disk, None);
-    assert!(recovery.log.is_some(), "blocks of values are looked at only when they are read");
-    assert_eq!(restore(&mut recovery, &disk), [0, 0], "what was read before counts no more");
-    assert_eq!((disk.status(0).restored, stores(dir.path()).len()), (0, 2));
+    assert_eq!(restore(&mut recovery, &disk), [0, 0]);
+    assert!(disk.status(0).found.contains("starts empty") && recovery.location.has_lost());
 }
 
 fn walk(dir: &Path) -> Vec<std::path::PathBuf> {
@@ -196,6 +242,15 @@ fn walk(dir: &Path) -> Vec<std::path::PathBuf> {
 
 fn is_table(path: &Path) -> bool {
     path.parent().is_some_and(|parent| parent.ends_with("tables"))
+}
+
+#[test]
+fn a_store_that_has_vanished_is_a_loss_and_a_first_start_is_none() {
+    for (distrust, is_lost) in [(None, true), (Some("mesh.meta beside it is missing"), false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let recovery = Recovery::open(location(dir.path()), &Disk::default(), distrust);
+        assert_eq!((recovery.log.is_some(), recovery.location.has_lost()), (true, is_lost));
+    }
 }
 
 #[test]

@@ -6,7 +6,8 @@
 //! prefixes of the journal in a scratch database, to find the longest valid one. `engine` then checks that no synced
 //! batch is missing. If one is, the original journal is put back.
 
-use super::engine::{EngineError, failure, guarded, system, written_length};
+use super::engine::{guarded, written_length};
+use super::error::{Cause, EngineError, failure, system};
 use fjall::Database;
 use std::{
     fs::{self, File},
@@ -47,10 +48,13 @@ impl Cut {
 
     fn find(journal: &Path, directory: &Path) -> Result<Option<Self>, EngineError> {
         let refused = |error: io::Error| {
-            EngineError::Refused(format!(
-                "its newest journal is damaged, and the copy that is needed to repair it cannot be made in {}: {error}",
-                directory.display()
-            ))
+            EngineError::Refused(
+                Cause::of(&error),
+                format!(
+                    "its newest journal is damaged, and the copy that is needed to repair it cannot be made in {}: {error}",
+                    directory.display()
+                ),
+            )
         };
         let written = written_length(&File::open(journal).map_err(refused)?).map_err(refused)?;
         let trial = directory.join("trial");

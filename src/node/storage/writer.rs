@@ -1,8 +1,8 @@
 //! The store's thread: commits all queued writes as one batch (group commit), then reports the result to each shard.
 //!
 //! A failing or nearly full disk fails only durable writes; namespaces in memory keep working. After an error the
-//! thread reopens the store, with exponential backoff. If the reopened store has fewer batches than this process wrote,
-//! the thread stops using it until the node restarts.
+//! thread keeps the store open for reads of cold values, and reopens it for writes with exponential backoff. If a merge
+//! meets damage, or the reopened store has fewer batches than this process wrote, it stays read-only until a restart.
 //!
 //! The thread rejects values *before* the disk is full, because an I/O error forces a reopen and merges need space.
 //! fjall frees space only by writing: removals go to the journal, then into tables, and a merge writes its output
@@ -10,7 +10,8 @@
 //! left, the thread stores just removals, tombstones, and the watermarks that removals rely on.
 
 use super::encryption::StoreEncryption;
-use super::engine::{self, Engine, EngineError};
+use super::engine::{self, Engine};
+use super::error::{Cause, EngineError};
 use super::health::{DiskSpace, StoreStats, add, get, set};
 use super::queue::{self, DeferredRemovals, ShardBatch};
 use super::recovery::Recovery;
@@ -61,7 +62,7 @@ enum State {
     Healthy,
     /// Only the reserve is left. The store accepts just the writes that free space.
     LowSpace,
-    /// The store is closed. It is reopened at `again`; `None`: never by this process.
+    /// The store takes no writes. It is reopened at `again`; `None`: never by this process.
     Broken {
         again: Option<Instant>,
     },
@@ -73,6 +74,10 @@ pub(crate) struct Writer {
     store: Arc<Store>,
     recovery: Recovery,
     state: State,
+    /// Serves the reads of cold values while the store is `Broken`.
+    read_only: Option<Engine>,
+    /// Whether the file `store.lost` may exist.
+    has_lost: bool,
     /// The number of the last committed batch.
     number: u64,
     pause: Duration,
@@ -99,7 +104,7 @@ impl Writer {
     pub(crate) fn spawn(
         shared: &Arc<Shared>,
         store: &Arc<Store>,
-        recovery: Recovery,
+        mut recovery: Recovery,
         identity: Arc<NodeIdentity>,
     ) -> std::io::Result<()> {
         let now = Instant::now();
@@ -112,13 +117,17 @@ impl Writer {
             );
         }
         store.reader.store(Arc::new(recovery.log.as_ref().map(Engine::reader).unwrap_or_default()));
+        let number = recovery.log.as_ref().map_or(0, Engine::number);
+        let read_only = recovery.log.take_if(|log| log.is_read_only());
         let writer = Self {
             shared: shared.clone(),
             store: store.clone(),
-            number: recovery.log.as_ref().map_or(0, Engine::number),
+            number,
+            read_only,
+            has_lost: recovery.unread || recovery.location.has_lost(),
             state: if recovery.log.is_some() { State::Healthy } else { State::Broken { again: Some(now + BACKOFF.0) } },
             tables: recovery.log.as_ref().map_or(0, Engine::table_bytes),
-            encryption: StoreEncryption::of(&recovery.location),
+            encryption: StoreEncryption::of(&recovery.location, shared.config.borrow().tier_dir()),
             recovery,
             pause: BACKOFF.0,
             failed: None,
@@ -185,7 +194,7 @@ impl Writer {
         }
         self.store.synced.store(true, Ordering::Release);
         // Closing waits for running merges. The process may exit before they end.
-        if let Some(log) = self.recovery.log.take() {
+        if let Some(log) = self.recovery.log.take().or(self.read_only.take()) {
             self.close(log);
         }
     }
@@ -297,12 +306,16 @@ impl Writer {
                 if !self.deferred.is_empty() {
                     self.keep(Vec::new());
                 }
+                if self.has_lost && self.store.has_resynced() {
+                    self.has_lost = self.recovery.location.set_lost(false).is_err();
+                }
             }
         }
         if let Some(encryption) = &mut self.encryption {
             let space = DiskSpace::of(&self.recovery.location.data_dir);
             let room = space.map_or(u64::MAX, |space| space.free.saturating_sub(space.enough(self.tables)));
             encryption.maintain(self.recovery.log.as_ref(), room);
+            encryption.report(&self.store.disk);
         }
         if self.sized.is_none_or(|sized| sized.elapsed() >= SIZE_EVERY) {
             self.sized = Some(self.maintained);
@@ -321,15 +334,20 @@ impl Writer {
                 (space.enough(self.tables), compaction::DISK_BYTES_MIN)
             };
             let is_rewriting = self.encryption.as_ref().and_then(StoreEncryption::next_step_in).is_some();
+            let may_merge = is_quiet && !is_rewriting && !self.store.disk.is_damaged();
             let reclaimed = match &mut self.recovery.log {
-                Some(log) if is_quiet && !is_rewriting && space.free >= FREE_BYTES_MIN => {
+                Some(log) if may_merge && space.free >= FREE_BYTES_MIN => {
                     log.reclaim(space.free.saturating_sub(spared), least, &self.identity)
                 }
                 Some(_) | None => Ok(()),
             };
-            set(figures.disk_bytes(), self.recovery.log.as_ref().map_or(0, Engine::disk_bytes));
-            if let Err(error) = reclaimed {
-                self.fail(&error);
+            let open = self.recovery.log.as_ref().or(self.read_only.as_ref());
+            set(figures.disk_bytes(), open.map_or(0, Engine::disk_bytes));
+            match reclaimed {
+                // The store still takes writes, because fjall does not know of this merge.
+                Err(EngineError::Damaged(reason)) => self.store.disk.report_damage(&reason),
+                Err(error) => self.fail(&error),
+                Ok(()) => {}
             }
         }
     }
@@ -397,25 +415,58 @@ impl Writer {
         if let Some(log) = self.recovery.log.take() {
             self.close(log);
         }
-        self.break_until(error, true);
+        self.on_closed_by(error);
     }
 
-    fn break_until(&mut self, error: &EngineError, can_heal: bool) {
-        let store = self.recovery.location.store();
-        let next = if can_heal {
-            format!("it is opened again within {} s", BACKOFF.1.as_secs())
-        } else {
-            "restart this node: it then sets the store aside and gets its copies from the other owners".to_owned()
+    /// Finds the cause of the error that has closed the store, and reports it.
+    fn on_closed_by(&mut self, error: &EngineError) {
+        // The next opening deletes the files of a failed merge, so the free space is measured before it.
+        let is_full = DiskSpace::of(&self.recovery.location.data_dir).is_some_and(|space| space.free < FREE_BYTES_MIN);
+        let is_unexplained = matches!(error, EngineError::Refused(Cause::Background, _));
+        if self.shared.tier.is_some() || is_unexplained && !is_full {
+            self.open_for_reads();
+        }
+        let cause = match &self.read_only {
+            _ if !is_unexplained => None,
+            _ if is_full => Some(EngineError::Refused(Cause::Full, "its disk is full".to_owned())),
+            Some(log) => self.store.disk.watched(|| log.repeat_merges()).err(),
+            None => None,
         };
-        let words = format!("the store {} failed: {error}; durable writes are refused here; {next}", store.display());
+        self.break_until(cause.as_ref().unwrap_or(error));
+    }
+
+    /// Opens the closed store for reads. If that fails too, cold values stay unreadable until the next attempt.
+    fn open_for_reads(&mut self) {
+        if !self.recovery.unread
+            && let Ok(log) = self.recovery.location.open_read_only()
+        {
+            self.store.reader.store(Arc::new(log.reader()));
+            self.read_only = Some(log);
+        }
+    }
+
+    fn break_until(&mut self, error: &EngineError) {
+        let store = self.recovery.location.store();
+        let (retry, again) = match error {
+            EngineError::Refused(..) => (
+                format!(", and it is opened again within {} s", BACKOFF.1.as_secs()),
+                Some(Instant::now() + self.pause),
+            ),
+            EngineError::Damaged(reason) | EngineError::Foreign(reason) => {
+                self.store.disk.report_damage(reason);
+                (String::new(), None)
+            }
+        };
+        let (store, fix) = (store.display(), error.fix());
+        let words = format!("the store {store} failed: {error}; durable writes are refused here{retry}; {fix}");
         tracing::error!("{words}");
         self.store.disk.set_trouble(Some(words));
-        let again = can_heal.then(|| Instant::now() + self.pause);
         self.pause = (self.pause * 2).min(BACKOFF.1);
         self.state = State::Broken { again };
     }
 
     fn reopen(&mut self) {
+        self.read_only.take().into_iter().for_each(engine::close);
         let opened = if self.recovery.unread { self.replace_unread() } else { self.recovery.location.open() };
         let found_less =
             |log: &Engine| EngineError::Damaged(format!("{} batches are missing", self.number - log.number()));
@@ -424,7 +475,7 @@ impl Writer {
                 let error = found_less(&log);
                 log.promise(self.number);
                 engine::close(log);
-                self.break_until(&error, false);
+                self.break_until(&error);
             }
             Ok(log) => {
                 self.recovery.unread = false;
@@ -441,8 +492,7 @@ impl Writer {
                 self.check_free_space();
                 self.store_late_removals();
             }
-            Err(error @ EngineError::Refused(_)) => self.break_until(&error, true),
-            Err(error @ (EngineError::Damaged(_) | EngineError::Foreign(_))) => self.break_until(&error, false),
+            Err(error) => self.on_closed_by(&error),
         }
     }
 
@@ -464,14 +514,14 @@ impl Writer {
     fn replace_unread(&self) -> Result<Engine, EngineError> {
         match self.recovery.location.open_empty("it was not read at the start") {
             Ok(log) => return Ok(log),
-            Err(error @ EngineError::Refused(_)) => return Err(error),
+            Err(error @ EngineError::Refused(..)) => return Err(error),
             Err(EngineError::Damaged(_) | EngineError::Foreign(_)) => {}
         }
-        let to = self.recovery.location.set_aside().map_err(|error| EngineError::Refused(error.to_string()))?;
-        tracing::warn!(
+        let to = self.recovery.location.set_aside().map_err(|error| EngineError::refused(&error))?;
+        self.store.disk.report_found(&format!(
             "the store that could not be read at the start is now {}: this node begins a new one",
             to.display()
-        );
+        ));
         add(self.store.disk.figures.set_aside(), 1);
         self.recovery.location.open()
     }

@@ -21,10 +21,10 @@ pub(crate) use threads::{TierGuard, start};
 use crate::{
     config::{Config, ConfigProblem, format_bytes},
     error::StartError,
-    keyring::Keyring,
+    keyring::{Keyring, OldCopies},
     shared::Shared,
     storage::StoreOwner,
-    tier_header::{HEADERS_BYTES, Header, PAGE_BYTES, RingIdentity, ring_path},
+    tier_header::{HEADERS_BYTES, Header, PAGE_BYTES, RingIdentity, ring_files, ring_path},
 };
 use file::AlignedBuffer;
 use folder::TierFolder;
@@ -151,8 +151,8 @@ impl Tier {
         let (ring_loads, store_loads) = (LoadQueue::new(), LoadQueue::new());
         let trend = Trend::new(Instant::now(), rings.len(), config.memory.bytes(), rings[0].config.write_per_day);
         let tier = Self { folder, rings, shard_memory, ring_loads, store_loads, trend: Mutex::new(trend) };
-        keyring.inspect(|keyring| tier.record_used_keys(keyring));
         tier.open_rings(&tier.rings.iter().collect::<Vec<_>>(), prepared);
+        keyring.inspect(|keyring| tier.record_used_keys(keyring));
         Ok(Some(tier))
     }
 
@@ -185,6 +185,12 @@ impl Tier {
         // The active key counts too, so that no reload drops it during a rewrap.
         let ids: Vec<_> = self.rings.iter().filter_map(Ring::wrapping_key).chain([keyring.keys().active()]).collect();
         keyring.set_used(KEYRING_PART, ids);
+        let mut copies = OldCopies::default();
+        let is_open = |shard: u16| self.rings.get(usize::from(shard)).is_some_and(Ring::is_open);
+        ring_files(&self.folder.path)
+            .filter(|(shard, _)| !is_open(*shard))
+            .for_each(|(_, path)| copies.add_ring(&path));
+        keyring.set_old_copies(KEYRING_PART, copies);
     }
 
     /// Periodic work: saves directories, replaces vanished files, reopens closed rings, and rewraps data keys.

@@ -262,6 +262,40 @@ fn status_says_which_nodes_may_need_the_old_key_and_a_reload_keeps_a_needed_key(
 }
 
 #[test]
+fn status_counts_the_plain_text_and_the_old_keys_of_unused_stores_and_rings() {
+    let mut mesh = planned(1);
+    let with_tier = |mesh: &mut Mesh, keys| {
+        let mut command = serve(mesh, 0, keys);
+        command.args(["--set", "tier.size=8MiB"]);
+        mesh.launch_as(0, command);
+        mesh.settle();
+        mesh.kill(0);
+    };
+    with_tier(&mut mesh, None);
+    fs::remove_dir_all(data_dir(&mesh).join("store")).unwrap();
+    fs::remove_file(data_dir(&mesh).join("store.synced")).unwrap();
+    start(&mut mesh, Some("keys"));
+    status_says(&mesh, "or an old file of the tier");
+    assert_eq!(encryption(&mesh)["has_plain_text"], true);
+    mesh.kill(0);
+
+    with_tier(&mut mesh, Some("keys"));
+    start(&mut mesh, Some("keys"));
+    let set_aside = data_dir(&mesh).join("store.damaged-1");
+    fs::create_dir(&set_aside).unwrap();
+    fs::copy(data_dir(&mesh).join("store/keys"), set_aside.join("keys")).unwrap();
+    for (removed, kept) in [(data_dir(&mesh).join("tier"), 1), (set_aside.clone(), 0)] {
+        let new = add_key(&mesh, "keys");
+        mesh.nodes[0].process().signal(libc::SIGHUP);
+        mesh.nodes[0].says(&["needs only this key", &new]);
+        status_says(&mesh, "an old key opens an old store or file of the tier");
+        assert_eq!(encryption(&mesh)["has_plain_text"], false);
+        fs::remove_dir_all(removed).unwrap();
+        wait_until("the count of used keys", || encryption(&mesh)["old_keys_used"] == kept);
+    }
+}
+
+#[test]
 fn a_plain_store_is_encrypted_after_finalize_even_if_the_node_is_killed_in_the_rewrite() {
     let mut mesh = planned(1);
     start(&mut mesh, None);

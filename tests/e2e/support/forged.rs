@@ -9,7 +9,7 @@ pub(crate) fn pair(directory: &Path, cluster: &str, role: Role, name: &str) -> P
     signed(directory, cluster, role, name, CertificateParams::default())
 }
 
-/// As `pair`, but not valid yet. A machine whose clock is not set sees its own certificate so.
+/// As `pair`, but not valid yet. That imitates a boot before the clock is set.
 pub(crate) fn future_pair(directory: &Path, cluster: &str, role: Role, name: &str) -> PemPair {
     let mut params = CertificateParams::default();
     params.not_before = rcgen::date_time_ymd(3000, 1, 1);

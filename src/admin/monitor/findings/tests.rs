@@ -2,7 +2,13 @@
 
 use super::*;
 use crate::members::Unreachable;
-use meshwork_core::{id::NodeId, ring::LayoutName, stats::ShardStats, value::Hlc, wire::control::MemberStatus};
+use meshwork_core::{
+    id::NodeId,
+    ring::LayoutName,
+    stats::ShardStats,
+    value::Hlc,
+    wire::control::{DiskStatus, MemberStatus},
+};
 
 const DAY: u64 = 24 * 3600;
 const NOW: u64 = 1_800_000_000;
@@ -107,7 +113,7 @@ fn a_node_that_became_slow_is_named_and_one_that_is_far_away_is_not() {
 #[test]
 fn each_fault_is_found_once_with_the_node_and_the_fix() {
     type Change = fn(&mut MeshStatus);
-    let faults: [(Change, Severity, &[&str]); 14] = [
+    let faults: [(Change, Severity, &[&str]); 17] = [
         (
             |mesh_status| second(mesh_status).certificate_expires = Some(NOW + DAY),
             Severity::Warning,
@@ -120,7 +126,7 @@ fn each_fault_is_found_once_with_the_node_and_the_fix() {
         ),
         (
             |mesh_status| {
-                let disk = serde_json::json!({ "trouble": "the disk is full", "found": "", "restored": 0, "skipped": 0,
+                let disk = serde_json::json!({ "trouble": "the disk is full; make room", "found": "", "restored": 0, "skipped": 0,
                     "writes": 0, "syncs": 0, "failures": 0, "disk_bytes": 0, "idle": true });
                 second(mesh_status).disk = Some(serde_json::from_value(disk).unwrap());
             },
@@ -130,7 +136,32 @@ fn each_fault_is_found_once_with_the_node_and_the_fix() {
         (
             |mesh_status| second(mesh_status).stats.partitions_short = 4,
             Severity::Warning,
-            &["mesh-2", "Raise its memory.limit"],
+            &["mesh-2", "Raise its memory.limit", "tier.size"],
+        ),
+        (
+            |mesh_status| {
+                let read_trouble = Some("the store is damaged: a checksum; restart this node".to_owned());
+                second(mesh_status).disk = Some(DiskStatus { read_trouble, ..DiskStatus::default() });
+            },
+            Severity::Warning,
+            &["on mesh-2, the store is damaged: a checksum. Restart this node"],
+        ),
+        (
+            |mesh_status| {
+                let encryption_trouble = Some("the store cannot be encrypted: it is full; free 9MiB".to_owned());
+                second(mesh_status).disk = Some(DiskStatus { encryption_trouble, ..DiskStatus::default() });
+                second(mesh_status).stats.encryption_failing = 1;
+            },
+            Severity::Warning,
+            &["on mesh-2, the store cannot be encrypted: it is full. Free 9MiB"],
+        ),
+        (
+            |mesh_status| {
+                second(mesh_status).disk = Some(DiskStatus::default());
+                second(mesh_status).stats.partitions_lost = 7;
+            },
+            Severity::Warning,
+            &["mesh-2 has lost records of 7 partitions", "Wait for the other owners", "delete store.lost"],
         ),
         (
             |mesh_status| second(mesh_status).stats.quotas_nearly_full = 1,

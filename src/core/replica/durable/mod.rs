@@ -31,7 +31,10 @@ mod restore;
 
 pub(crate) use deferred::ColdValue;
 pub(crate) use large_restore::Loaded;
-pub use record::{RestoreError, STORE_KEY_BYTES_MAX, STORE_VALUE_BYTES_MAX, SpaceEffect, space_effect, stored_shard};
+pub use record::{
+    GapEffect, RestoreError, STORE_KEY_BYTES_MAX, STORE_VALUE_BYTES_MAX, SpaceEffect, gap_effect, is_piece,
+    space_effect, stored_shard,
+};
 
 use super::Replica;
 use crate::{
@@ -83,6 +86,8 @@ pub(crate) struct Durable {
     restored_logs: large_restore::RestoredLogs,
     /// A stored record could not be used: it may have been an acknowledged write.
     has_unusable_record: bool,
+    /// The store has lost unknown records, and no layout has said yet which copies that concerns.
+    is_loss_pending: bool,
     /// Bytes reserved permanently once a namespace is stored, because changes are tracked where no memory can be
     /// requested.
     set_aside: u64,

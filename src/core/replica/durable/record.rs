@@ -69,6 +69,28 @@ pub enum RestoreError {
     Memory,
 }
 
+/// What the loss of some records means for the others, from harmless to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GapEffect {
+    /// The other records stay valid.
+    None,
+    /// No piece may be used, because a large collection would silently lack its last changes.
+    VoidsPieces,
+    /// No record may be used, because dropped entries would return without their generations and watermarks.
+    VoidsAll,
+}
+
+/// The effect of losing unknown records of these kinds. The kind is the first byte of a key.
+pub fn gap_effect(kinds: std::ops::RangeInclusive<u8>) -> GapEffect {
+    if kinds.contains(&WATERMARKS) || kinds.contains(&TERM) {
+        GapEffect::VoidsAll
+    } else if kinds.contains(&PIECE) {
+        GapEffect::VoidsPieces
+    } else {
+        GapEffect::None
+    }
+}
+
 /// A decoded record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Record<'a> {
@@ -119,7 +141,7 @@ pub(super) fn is_entry(key: &[u8]) -> bool {
 }
 
 /// Whether a record's key is that of a piece.
-pub(super) fn is_piece(key: &[u8]) -> bool {
+pub fn is_piece(key: &[u8]) -> bool {
     key.first() == Some(&PIECE)
 }
 

@@ -7,7 +7,8 @@ use super::deferred::{ColdValue, StoredRecord};
 use super::record::{self, Record, RestoreError};
 use super::{Replica, stored_shard};
 use crate::{
-    id::{KeyHash, KeyHasher, PartitionId},
+    anti_entropy::readiness::TreeName,
+    id::{KeyHash, KeyHasher, NamespaceId, PartitionId},
     replica::NamespaceRules,
     storage::{Lookup, NamespaceSlot, Put, RECORD_SHARE, Watermarks},
     tier::Stub,
@@ -101,8 +102,8 @@ impl Replica {
     }
 
     /// Accounts for the records that did not fit in memory. In evictable namespaces they count as evicted. Returns the
-    /// affected partitions of the other durable namespaces, which must resync with ready owners before they vote.
-    pub(crate) fn forget_lost_records(&mut self) -> Vec<PartitionId> {
+    /// affected copies of the other durable namespaces, each with the newest version that it lacks.
+    pub(crate) fn forget_lost_records(&mut self) -> Vec<(TreeName, NamespaceId, Version)> {
         let mut short = Vec::new();
         let rules = &self.rules;
         for ((namespace, partition, term), lost) in self.durable.deferred.take_lost(|it| rules.contains_key(&it)) {
@@ -113,11 +114,30 @@ impl Replica {
             }
             if rules.evictable {
                 self.table.raise_watermarks(rules.slot, partition, lost);
-            } else if rules.ack.is_durable() {
-                short.push(partition);
+            } else if rules.ack.is_durable() && lost.evicted > self.table.flushed(rules.slot) {
+                short.push(((rules.n, partition), namespace, lost.evicted));
             }
         }
         short
+    }
+
+    /// Records that the store has lost unknown records.
+    pub(crate) fn note_store_lost(&mut self) {
+        (self.durable.has_unusable_record, self.durable.is_loss_pending) = (true, true);
+    }
+
+    /// After `note_store_lost`, returns once the durable namespaces without eviction, with their numbers of copies.
+    pub(crate) fn take_lost_namespaces(&mut self) -> Vec<(NamespaceId, u8)> {
+        if !std::mem::take(&mut self.durable.is_loss_pending) {
+            return Vec::new();
+        }
+        let is_kept = |rules: &NamespaceRules| rules.ack.is_durable() && !rules.evictable && !rules.gone;
+        self.rules.iter().filter(|(_, rules)| is_kept(rules)).map(|(id, rules)| (*id, rules.n)).collect()
+    }
+
+    /// Whether a key with this hash has an entry or a stub.
+    pub(crate) fn has_hash(&self, slot: NamespaceSlot, hash: KeyHash) -> bool {
+        self.table.by_hash(slot, hash).is_some()
     }
 
     /// Forgets the records that wait.

@@ -12,7 +12,7 @@
 //! Its nonces count up from a random number. So neither a crash nor a copied disk repeats a nonce.
 
 use crate::storage::atomic_file;
-use crate::storage::engine::{EngineError, system};
+use crate::storage::error::{Cause, EngineError, system};
 use crate::store_key;
 use fjall::Slice;
 use meshwork_transport::at_rest::{DataKey, KeyError, Keys, TAG_BYTES, random};
@@ -28,7 +28,7 @@ use std::{
 };
 
 /// The prefix of the keys of encrypted records.
-const SEALED: u8 = b's';
+pub(in crate::storage) const SEALED: u8 = b's';
 const HASH_BYTES: usize = 16;
 /// Salt and nonce.
 const HEAD_BYTES: usize = 16;
@@ -52,10 +52,12 @@ pub(in crate::storage) struct RecordCipher {
 impl RecordCipher {
     /// The cipher of the store in `directory`; `None`: the store is plain. With `keys`, a new store gets a data key.
     pub(in crate::storage) fn of_store(directory: &Path, keys: Option<&Keys>) -> Result<Option<Self>, EngineError> {
-        let refused = |error: KeyError| EngineError::Refused(error.to_string());
+        let refused = |error: KeyError| EngineError::Refused(Cause::Keys, error.to_string());
         match (store_key::read(directory).map_err(|error| system(&error))?, keys) {
             (Some(wrapped), Some(keys)) => keys.unwrap(&wrapped).and_then(Self::new).map(Some).map_err(refused),
-            (Some(_), None) => Err(EngineError::Refused("it is encrypted, and encryption.keys is not set".to_owned())),
+            (Some(_), None) => {
+                Err(EngineError::Refused(Cause::Keys, "it is encrypted, and encryption.keys is not set".to_owned()))
+            }
             (None, Some(keys)) if is_new(directory).map_err(|error| system(&error))? => {
                 let cipher = DataKey::draw().and_then(Self::new).map_err(refused)?;
                 let created = fs::create_dir_all(directory)

@@ -8,20 +8,22 @@
 mod cipher;
 mod rewrite;
 
-pub(super) use cipher::RecordCipher;
+pub(super) use cipher::{RecordCipher, SEALED};
 pub(super) use rewrite::{remove_staging, roll_back};
 
-use super::StoreLocation;
 use super::engine::Engine;
+use super::error::{Cause, EngineError};
+use super::{Disk, StoreLocation, salvage};
 use crate::config::format_bytes;
-use crate::keyring::{Keyring, STORE, StoreState};
-use crate::store_key;
+use crate::keyring::{Keyring, OldCopies, STORE, StoreState};
+use crate::{store_key, tier_header::ring_files};
 use fjall::Slice;
 use meshwork_transport::at_rest::KeyId;
 use rewrite::Rewrite;
 use std::{
     collections::HashMap,
-    fmt::Display,
+    io,
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -48,11 +50,17 @@ pub(super) struct StoreEncryption {
     retry_at: Option<Instant>,
     backoff: Duration,
     state: StoreState,
+    /// The last failure, and its fix.
+    trouble: Option<String>,
+    /// A rewrite has met this damage, so none is tried again.
+    damage: Option<String>,
+    /// The folder of the node's tier.
+    tier_dir: Option<PathBuf>,
 }
 
 impl StoreEncryption {
     /// `None`: the node has no keys.
-    pub(super) fn of(location: &StoreLocation) -> Option<Self> {
+    pub(super) fn of(location: &StoreLocation, tier_dir: Option<PathBuf>) -> Option<Self> {
         Some(Self {
             keyring: location.keyring.clone()?,
             location: location.clone(),
@@ -62,6 +70,9 @@ impl StoreEncryption {
             logged: Instant::now(),
             retry_at: None,
             backoff: BACKOFF.0,
+            trouble: None,
+            damage: None,
+            tier_dir,
             state: match store_key::read(&location.store()) {
                 Ok(Some(_)) => StoreState::Encrypted,
                 Ok(None) | Err(_) => StoreState::Rewriting { percent: 0 },
@@ -72,16 +83,21 @@ impl StoreEncryption {
     /// Periodic work: rewraps the data key after a rotation, or begins a rewrite, which may use `room` bytes of the
     /// disk. `log` is `None` while the store is closed.
     pub(super) fn maintain(&mut self, log: Option<&Engine>, room: u64) {
-        let is_due = self.retry_at.is_none_or(|at| Instant::now() >= at);
+        let is_due = self.retry_at.is_none_or(|at| Instant::now() >= at) && self.damage.is_none();
         match log {
-            Some(_) if self.rewrite.is_some() && room == 0 => self.fail("the disk is nearly full; free some space"),
+            Some(_) if self.rewrite.is_some() && room == 0 => {
+                self.fail(&EngineError::Refused(Cause::Full, "the disk is nearly full".to_owned()));
+            }
             Some(log) if is_due && self.rewrite.is_none() => match log.cipher() {
                 Some(cipher) => self.rewrap(cipher),
                 None => self.begin(log, room),
             },
+            // No rewrite makes progress while the store is closed.
+            None if matches!(self.state, StoreState::Rewriting { .. }) => self.state = StoreState::Failing,
             Some(_) | None => {}
         }
-        self.keyring.set_store(self.state, self.plain_copies());
+        self.keyring.set_store(self.state);
+        self.keyring.set_old_copies(STORE, self.old_copies());
     }
 
     fn rewrap(&mut self, cipher: &RecordCipher) {
@@ -92,7 +108,10 @@ impl StoreEncryption {
             self.keyring.add_used(STORE, active);
             self.wrapped_with = None;
             if let Err(error) = cipher.wrap(&self.location.store(), &keys) {
-                return self.fail(format!("its data key cannot be written: {error}; check the disk"));
+                let fix = Cause::of(&error).fix();
+                self.fail_with(format!("the store's data key cannot be wrapped with the new key: {error}; {fix}"));
+                self.state = StoreState::RewrapFailing;
+                return;
             }
             self.wrapped_with = Some(active);
             self.keyring.set_used(STORE, [active]);
@@ -115,10 +134,14 @@ impl StoreEncryption {
             // A major compaction writes to the store's path even after the store is closed.
             Some(true) if log.is_merging() => self.state = StoreState::Rewriting { percent: 0 },
             Some(true) if self.location.store().is_symlink() => {
-                self.fail("its directory is a symbolic link; stop the node, and move the directory into node.data_dir");
+                let fix = "stop the node, and move the directory into node.data_dir";
+                self.fail_with(format!("the store cannot be encrypted: its directory is a symbolic link; {fix}"));
             }
             Some(true) if room <= needed => {
-                self.fail(format!("the encrypted copy needs disk space; free {}", format_bytes(needed + 1 - room)));
+                let missing = format_bytes(needed + 1 - room);
+                self.fail_with(format!(
+                    "the store cannot be encrypted: the encrypted copy needs disk space; free {missing}"
+                ));
             }
             Some(true) => match Rewrite::begin(&self.location, log, &self.keyring.keys()) {
                 Ok(rewrite) => {
@@ -126,7 +149,7 @@ impl StoreEncryption {
                     (self.rewrite, self.logged) = (Some(rewrite), Instant::now());
                     self.state = StoreState::Rewriting { percent: 0 };
                 }
-                Err(error) => self.fail(error),
+                Err(error) => self.fail(&error),
             },
         }
     }
@@ -139,7 +162,7 @@ impl StoreEncryption {
     /// Passes a batch to a running rewrite. If the plain store then fails to commit it, call `on_closed`.
     pub(super) fn mirror(&mut self, batch: &HashMap<Slice, Option<Slice>>) {
         if let Some(Err(error)) = self.rewrite.as_mut().map(|rewrite| rewrite.mirror(batch)) {
-            self.fail(error);
+            self.fail(&error);
         }
     }
 
@@ -160,7 +183,7 @@ impl StoreEncryption {
                     tracing::info!(percent, "encrypting the store");
                 }
             }
-            Err(error) => self.fail(error),
+            Err(error) => self.fail(&error),
         }
         false
     }
@@ -171,7 +194,7 @@ impl StoreEncryption {
         let keys = self.keyring.keys();
         self.keyring.add_used(STORE, keys.active());
         if let Err(error) = rewrite.finish(&self.location, plain, &keys) {
-            self.fail(error);
+            self.fail(&error);
         }
         true
     }
@@ -193,10 +216,19 @@ impl StoreEncryption {
         }
     }
 
-    fn fail(&mut self, reason: impl Display) {
+    fn fail(&mut self, error: &EngineError) {
+        if let EngineError::Damaged(reason) = error {
+            self.damage = Some(reason.clone());
+        }
+        self.fail_with(format!("the store cannot be encrypted: {error}; {}", error.fix()));
+    }
+
+    /// `trouble` ends with its fix.
+    fn fail_with(&mut self, trouble: String) {
         self.abandon_rewrite();
         let (store, seconds) = (self.location.store(), self.backoff.as_secs());
-        tracing::error!(retry_in_seconds = seconds, "the store {} cannot be encrypted: {reason}", store.display());
+        tracing::error!(store = %store.display(), retry_in_seconds = seconds, "{trouble}");
+        self.trouble = Some(trouble);
         self.back_off();
     }
 
@@ -205,12 +237,36 @@ impl StoreEncryption {
         self.backoff = (self.backoff * 2).min(BACKOFF.1);
     }
 
-    /// The number of other stores with plain text: those that were set aside, and one that could not be deleted.
-    fn plain_copies(&self) -> u64 {
-        let entries = std::fs::read_dir(&self.location.data_dir).into_iter().flatten().flatten();
+    /// Passes the reason for the last failure to `status`.
+    pub(super) fn report(&mut self, disk: &Disk) {
+        self.damage.iter().for_each(|reason| disk.report_damage(reason));
+        if !matches!(self.state, StoreState::Failing | StoreState::RewrapFailing) {
+            self.trouble = None;
+        }
+        disk.set_encryption_trouble(self.trouble.clone());
+    }
+
+    /// The stores and rings in the data directory that the node does not use.
+    fn old_copies(&self) -> OldCopies {
+        let data_dir = &self.location.data_dir;
+        let entries = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
         let set_aside = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("store.damaged-"));
-        let plain = set_aside.filter(|entry| !entry.path().join(store_key::NAME).exists()).count();
-        plain as u64 + u64::from(rewrite::staging(&self.location.data_dir).join("plain").exists())
+        let undeleted = [rewrite::staging(data_dir).join("plain"), salvage::staging(&self.location).join("store")];
+        let mut copies = OldCopies::default();
+        for store in set_aside.map(|entry| entry.path()).chain(undeleted.into_iter().filter(|path| path.exists())) {
+            match store_key::read(&store) {
+                Ok(wrapped) => copies.add(wrapped.as_ref()),
+                // The store is encrypted, and no key opens it any more.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
+                Err(_) => copies.add(None),
+            }
+        }
+        // The tier reports the files in its own folder.
+        let default_tier = data_dir.join("tier");
+        if self.tier_dir.as_ref().is_none_or(|dir| dir.canonicalize().ok() != default_tier.canonicalize().ok()) {
+            ring_files(&default_tier).for_each(|(_, path)| copies.add_ring(&path));
+        }
+        copies
     }
 }
 

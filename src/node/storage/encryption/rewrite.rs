@@ -9,13 +9,14 @@
 //! valid, and `store.encrypting` can be deleted.
 
 use crate::storage::StoreLocation;
-use crate::storage::engine::{self, Engine, EngineError, system};
+use crate::storage::atomic_file::rename;
+use crate::storage::engine::{self, Engine};
+use crate::storage::error::{EngineError, system};
 use fjall::Slice;
 use meshwork_transport::at_rest::Keys;
 use std::{
     collections::HashMap,
-    fs::{self, File},
-    io,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -42,12 +43,6 @@ pub(in crate::storage) fn remove_staging(data_dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
-}
-
-/// Renames durably.
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    [from, to].into_iter().filter_map(Path::parent).try_for_each(|directory| File::open(directory)?.sync_all())
 }
 
 /// A running rewrite.

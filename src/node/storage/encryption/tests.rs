@@ -1,7 +1,7 @@
 //! Tests of an encrypted store: its records, damage, and a rewrite with writes and crashes at each step.
 
 use super::*;
-use crate::storage::engine::{EngineError, close, core_key, key, value};
+use crate::storage::engine::{close, core_key, key, value};
 use crate::storage::{StoreOptions, StoreOwner};
 use meshwork_core::id::{ClusterId, NodeId};
 use meshwork_transport::at_rest::Keys;
@@ -52,7 +52,7 @@ fn filled(location: &StoreLocation) -> (Engine, Records) {
 
 /// Rewrites the store, with a batch of writes after each step. Both stores are closed afterwards.
 fn rewrite(location: &StoreLocation, log: Engine, records: &mut Records) {
-    let mut encryption = StoreEncryption::of(location).unwrap();
+    let mut encryption = StoreEncryption::of(location, None).unwrap();
     encryption.keyring.set_may_rewrite(true);
     encryption.maintain(Some(&log), u64::MAX);
     let mut log = Some(log);
@@ -140,7 +140,7 @@ fn a_rewrite_waits_for_finalize_and_for_disk_space_and_ends_when_the_disk_fills(
     let dir = tempfile::tempdir().unwrap();
     let (plain, location) = locations(dir.path());
     let (log, records) = filled(&plain);
-    let mut encryption = StoreEncryption::of(&location).unwrap();
+    let mut encryption = StoreEncryption::of(&location, None).unwrap();
     let mut after = |may_rewrite, room| {
         encryption.keyring.set_may_rewrite(may_rewrite);
         encryption.retry_at = None;
@@ -152,4 +152,33 @@ fn a_rewrite_waits_for_finalize_and_for_disk_space_and_ends_when_the_disk_fills(
     assert_eq!(after(true, u64::MAX), (StoreState::Rewriting { percent: 0 }, true));
     assert_eq!(after(true, 0), (StoreState::Failing, false));
     assert_eq!(all(&log), records);
+}
+
+#[test]
+fn a_rewrite_that_meets_damage_reports_it_and_is_not_repeated() {
+    let dir = tempfile::tempdir().unwrap();
+    let (plain, location) = locations(dir.path());
+    let (mut log, _) = filled(&plain);
+    log.write_out().unwrap();
+    log.wait_until_written_out();
+    let table = fs::read_dir(plain.store().join("keyspaces/1/tables")).unwrap().next().unwrap().unwrap().path();
+    let mut bytes = fs::read(&table).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&table, bytes).unwrap();
+
+    let (mut encryption, disk, mut log) = (StoreEncryption::of(&location, None).unwrap(), Disk::default(), Some(log));
+    encryption.keyring.set_may_rewrite(true);
+    encryption.maintain(log.as_ref(), u64::MAX);
+    while encryption.next_step_in().is_some() {
+        assert!(!encryption.step(&mut log), "the copy would lack records");
+    }
+    encryption.retry_at = None;
+    encryption.maintain(log.as_ref(), u64::MAX);
+    encryption.report(&disk);
+    assert_eq!((encryption.state, encryption.next_step_in()), (StoreState::Failing, None));
+    let status = disk.status(0);
+    for trouble in [status.read_trouble, status.encryption_trouble] {
+        assert!(trouble.is_some_and(|words| words.contains("wrong checksum") && words.contains("restart this node")));
+    }
 }

@@ -5,6 +5,7 @@
 
 mod faults;
 mod restarts;
+mod store;
 mod warnings;
 
 use crate::support::{
