@@ -504,7 +504,7 @@ impl Replicas {
         let kept = self.kept.entry((site.process, incoming.key)).or_default();
         let has = match found {
             Found::Entry(entry) => entry.version,
-            Found::Digest { version } => *version,
+            Found::Digest { version } | Found::Cold { version } => *version,
             Found::Absent { forgotten } => {
                 if kept.forgotten <= *forgotten {
                     (kept.forgotten, kept.replaced_until) = (*forgotten, None);

@@ -14,6 +14,7 @@ use crate::time::{MS, Time};
 use crate::world::direct_reads::DirectVotes;
 use crate::world::{Cluster, Event};
 use bytes::BytesMut;
+use meshwork_core::wire::ReadPurpose;
 use meshwork_core::{
     id::NamespaceId,
     input::{Caller, NodeInput, ShardInput},
@@ -212,12 +213,12 @@ impl Cluster<'_> {
         let deadline = retry::deadline(self.mesh_time(process), Duration::from_millis(what.deadline_ms.into()));
         // Each fourth client is of an older version, and sends no options.
         let options = match what.act {
-            Action::Get => RequestOptions::default(),
             _ if what.client % 4 == 3 => RequestOptions::default(),
+            Action::Get => RequestOptions { purpose: ReadPurpose::Cache, ..RequestOptions::default() },
             act => RequestOptions {
                 deadline: Some(deadline),
                 derived: matches!(act, Action::Swap { .. }),
-                takes_header: false,
+                ..RequestOptions::default()
             },
         };
         let request = Request {

@@ -151,7 +151,7 @@ impl Cluster<'_> {
         let (step, mut frame) = (session.step(), BytesMut::new());
         let (read, options) = match step {
             Step::Read => (Quorum::All, RequestOptions::default()),
-            _ => (Quorum::Default, RequestOptions { deadline, derived: step == Step::Append, takes_header: false }),
+            _ => (Quorum::Default, RequestOptions { deadline, derived: step == Step::Append, ..Default::default() }),
         };
         let (deadline_ms, consistency) = (TIMEOUT.as_millis() as u32, Consistency { read, ..Consistency::default() });
         session.with_op(|op| {

@@ -61,11 +61,13 @@ pub enum Feature {
     EncryptedStore,
     /// Namespaces may be linked to other regions. Other nodes would keep no backlog, and collect tombstones too early.
     Regions,
+    /// Owners remove expired hash fields and acknowledged stream entries. Other nodes do not know that mutation.
+    Reclaim,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -80,6 +82,7 @@ impl Feature {
         Self::LargeStores,
         Self::EncryptedStore,
         Self::Regions,
+        Self::Reclaim,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -99,6 +102,7 @@ impl Feature {
             Self::LargeStores => "large-stores",
             Self::EncryptedStore => "encrypted-store",
             Self::Regions => "regions",
+            Self::Reclaim => "reclaim",
         }
     }
 
@@ -357,6 +361,7 @@ mod tests {
             "large-stores",
             "namespace-limits",
             "namespace-settings",
+            "reclaim",
             "regions",
             "streams",
             "transactions",

@@ -66,6 +66,7 @@ fn leaves_one_trace(change: &MutationOp<'_>) -> bool {
     match change {
         // No mutation removes a register of a HyperLogLog.
         MutationOp::Remove(_) | MutationOp::RemoveScores { .. } | MutationOp::Count(_) | MutationOp::Query(_) => true,
+        MutationOp::Reclaim => true,
         MutationOp::Stream(change) => change.only_removes(),
         MutationOp::Add(_)
         | MutationOp::Put { .. }

@@ -102,6 +102,8 @@ stats! {
     partitions_warmed,
     /// Gauge: syncing trees.
     partitions_warming,
+    /// Gauge: syncing trees that wait only for owners that are down.
+    partitions_blocked,
     /// Gauge: trees that vote.
     partitions_ready,
     /// Trees that did not match their data: a bug.
@@ -122,6 +124,8 @@ stats! {
     read_repairs_skipped,
     /// Gauge: partitions that anti-entropy compares first, because a write has no hint.
     partitions_urgent,
+    /// Gauge: comparisons with peers that must end before no owner may lack a write of this node.
+    comparisons_pending,
     /// Gauge: hints held now.
     hints,
     /// Gauge: bytes of hints held now.

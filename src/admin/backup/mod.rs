@@ -3,6 +3,9 @@
 //! A backup is not a snapshot: each entry is read at some moment of the run. Concurrent writes and deletes may or may
 //! not be included. Restoring is part of the command line.
 //!
+//! A key that was listed and then reads as missing is left out only if a second listing lacks it too. A node may miss
+//! a key that another owner has, and nodes of 0.1.2 miss a cold value that they do not load in time.
+//!
 //! Values are read in batches, whose replies queue up on a slow link. So the first batch is small, and the batch size
 //! then adapts to the speed of the links.
 
@@ -13,11 +16,12 @@ use crate::manage::namespaces;
 use crate::value_json::large_kind;
 use crate::{Error, rpc};
 use format::{Content, Entry, Header};
-use meshwork_client::{BatchAnswer, Bytes, ErrorKind, Mesh, Namespace, Profile, Scan, Snapshot};
+use meshwork_client::{BatchAnswer, Bytes, Consistency, ErrorKind, Mesh, Mode, Namespace, Profile, Quorum, Scan, Snapshot};
 use meshwork_core::value::field_expiry::{fields_of, hides_expiries};
 use meshwork_core::value::large::Page;
 use meshwork_core::value::stream::page_from;
 use meshwork_core::value::{Kind, Mutation, MutationOp, Query, Stream, StreamId, Typed};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The maximum number of keys in a batch.
@@ -38,6 +42,10 @@ const RETRY_FOR: Duration = Duration::from_secs(60);
 /// How often a key is read again whose type has changed between its two reads.
 const SECOND_READS_MAX: usize = 8;
 const PAUSE: Duration = Duration::from_millis(250);
+const REREAD_PAUSE: Duration = Duration::from_millis(20);
+/// Asks every owner that is up.
+const ALL_LIVE_OWNERS: Consistency =
+    Consistency { read: Quorum::All, write: Quorum::Default, mode: Some(Mode::Sloppy) };
 
 /// A collection that is read page by page.
 #[derive(Debug)]
@@ -117,6 +125,12 @@ pub struct Source {
     keys: Scan,
     /// Keys that were scanned but not yet read.
     unread: Vec<Bytes>,
+    /// The scan's position before the current page.
+    page_start: u64,
+    /// The keys of that page that have read as missing.
+    missed: BTreeSet<Bytes>,
+    /// Since when keys of that page are read again.
+    rereads_since: Option<Instant>,
     /// The large collections of the previous batch. The last one is being read.
     large: Vec<Large>,
     /// The number of keys in the next batch.
@@ -157,6 +171,9 @@ impl Source {
             namespace,
             keys,
             unread: Vec::new(),
+            page_start: 0,
+            missed: BTreeSet::new(),
+            rereads_since: None,
             large: Vec::new(),
             batch_size,
             batch_size_max,
@@ -190,7 +207,11 @@ impl Source {
                 Err(error) => return Err(error),
             }
         }
+        if self.unread.is_empty() && !self.missed.is_empty() {
+            self.reread_listed().await?;
+        }
         if self.unread.is_empty() {
+            (self.page_start, self.rereads_since) = (self.keys.position().unwrap_or_default(), None);
             let Some(page) = self.keys.next_page().await? else { return Ok(None) };
             self.unread = page;
         }
@@ -204,9 +225,11 @@ impl Source {
             if self.was_late {
                 profile = profile.attempts_longer_by(extra_time);
             }
-            match read(&self.namespace, keys, &profile).await {
-                Ok((entries, large)) => {
+            let consistency = if self.rereads_since.is_some() { ALL_LIVE_OWNERS } else { Consistency::default() };
+            match read(&self.namespace, keys, consistency, &profile).await {
+                Ok(ReadBatch { entries, large, missed }) => {
                     self.large = large;
+                    self.missed.extend(missed);
                     self.unread.truncate(rest);
                     let took = begun.elapsed();
                     // The last batch of a page is short, so its duration says little about the link.
@@ -232,6 +255,36 @@ impl Source {
             }
         }
     }
+
+    /// Lists the current page again, and queues those of its missed keys that still exist.
+    async fn reread_listed(&mut self) -> Result<(), meshwork_client::Error> {
+        let mut again = self.namespace.scan("").from_position(self.page_start);
+        while again.position().is_some_and(|at| self.keys.position().is_none_or(|end| at < end)) {
+            let page = again.next_page().await?.unwrap_or_default();
+            self.unread.extend(page.into_iter().filter(|key| self.missed.remove(key)));
+        }
+        self.missed.clear();
+        match (self.unread.first(), self.rereads_since) {
+            (Some(key), Some(since)) if since.elapsed() >= RETRY_FOR => {
+                let message = format!("the owners list the key \"{}\", but none sends its value", key.escape_ascii());
+                let error = meshwork_client::Error::new(ErrorKind::Overloaded, message);
+                return Err(error.with_hint("run `meshwork check`, and then the backup again"));
+            }
+            (Some(_), Some(_)) => tokio::time::sleep(REREAD_PAUSE).await,
+            (Some(_), None) => self.rereads_since = Some(Instant::now()),
+            (None, _) => {}
+        }
+        Ok(())
+    }
+}
+
+/// The result of reading a batch of keys.
+#[derive(Default)]
+struct ReadBatch {
+    entries: Vec<Entry>,
+    /// The large collections, still unread.
+    large: Vec<Large>,
+    missed: Vec<Bytes>,
 }
 
 /// Whether the nodes answer, and smaller reads may succeed.
@@ -240,21 +293,25 @@ fn may_succeed_smaller(error: &meshwork_client::Error) -> bool {
     error.is_retryable() && !is_away
 }
 
-/// Reads these keys as one batch. Large collections are returned unread.
+/// Reads these keys as one batch.
 async fn read(
     namespace: &Namespace,
     keys: &[Bytes],
+    consistency: Consistency,
     profile: &Profile,
-) -> Result<(Vec<Entry>, Vec<Large>), meshwork_client::Error> {
-    let reads = keys.iter().fold(namespace.batch().profile(profile), |batch, key| batch.get(key));
-    let (mut entries, mut large) = (Vec::with_capacity(keys.len()), Vec::new());
+) -> Result<ReadBatch, meshwork_client::Error> {
+    let reads =
+        keys.iter().fold(namespace.batch().consistency(consistency).profile(profile), |batch, key| batch.get(key));
+    let mut batch = ReadBatch::default();
     for (key, answer) in keys.iter().zip(reads.send().await) {
-        // A missing key was deleted, expired or evicted after the scan.
-        if let BatchAnswer::Entry(found) = answer? {
-            entries.extend(entry_of(namespace, key, found, &mut large).await?);
+        match answer? {
+            BatchAnswer::Entry(found @ Some(_)) => {
+                batch.entries.extend(entry_of(namespace, key, found, &mut batch.large).await?);
+            }
+            _ => batch.missed.push(key.clone()),
         }
     }
-    Ok((entries, large))
+    Ok(batch)
 }
 
 /// The backup's entry for a value that was read. A hash with expiring fields needs a second read. A large

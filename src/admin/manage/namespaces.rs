@@ -58,6 +58,7 @@ pub fn object(namespace: &Namespace) -> Value {
     fields["ack"] = namespace.ack.name().into();
     fields["memory_max"] = json!(namespace.memory_max);
     fields["hit_target"] = json!(namespace.hit_target());
+    fields["trim_acked"] = namespace.trim_acked().into();
     fields["regions"] = json!(namespace.regions());
     fields["send"] = namespace.send().name().into();
     fields["readers"] = json!(namespace.readers);

@@ -10,7 +10,7 @@ use meshwork_core::{features::Feature, namespace::Namespace};
 use serde_json::{Map, Value};
 
 /// The settings that can change, in display order.
-const SETTINGS: [&str; 13] = [
+const SETTINGS: [&str; 14] = [
     "r",
     "w",
     "mode",
@@ -20,6 +20,7 @@ const SETTINGS: [&str; 13] = [
     "memory_max",
     "hit_target",
     "eviction",
+    "trim_acked",
     "readers",
     "writers",
     "regions",

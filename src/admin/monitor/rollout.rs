@@ -3,7 +3,8 @@
 //! Every member is queried, because only a node knows which of its replicas are ready. Stopping one is safe when:
 //!
 //! - all members answer, agree on one layout, and see each other alive;
-//! - no replica is syncing, no hint waits for its owner, and no partition waits for repair.
+//! - no replica is syncing, no hint waits for its owner, and no partition waits for repair;
+//! - each member has compared its copies with all other owners since one of them may have missed a write.
 //!
 //! Every acknowledged write is then on all its owners, so the stopped node holds no unique data. Namespaces with few
 //! replicas or large quorums cause only warnings, because waiting would not help them.
@@ -106,6 +107,7 @@ fn blocks(first: &NodeStatus, status: &NodeStatus, blocking: &mut Vec<String>) {
         (stats.partitions_warming, "copies that are still syncing"),
         (stats.hints, "hints to deliver to their owners"),
         (stats.partitions_urgent, "partitions that an owner may lack a write of"),
+        (stats.comparisons_pending, "comparisons with other owners to finish"),
     ] {
         if count > 0 {
             blocking.push(format!("{name} has {count} {what}"));

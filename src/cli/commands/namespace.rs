@@ -83,6 +83,9 @@ pub(crate) struct CreateArgs {
     /// When memory is full: evict the least-used entries, or reject writes (none)
     #[arg(long, value_parser = ["on", "none"], default_value = "on")]
     eviction: String,
+    /// Without eviction: streams drop the entries that all their groups have acknowledged when memory is nearly full
+    #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, default_value_t = false)]
+    trim_acked: bool,
     /// Where w nodes must have a write before it is acknowledged: in memory, in the log, or synced to disk
     #[arg(long, value_parser = ["mem", "log", "fsync"], default_value = "mem")]
     ack: String,
@@ -134,6 +137,9 @@ pub(crate) struct SetArgs {
     /// When memory is full: evict the least-used entries, or reject writes (none)
     #[arg(long, value_parser = ["on", "none"])]
     eviction: Option<String>,
+    /// Without eviction: streams drop the entries that all their groups have acknowledged when memory is nearly full
+    #[arg(long, value_name = "BOOL")]
+    trim_acked: Option<bool>,
     /// Names of the certificates and tokens that may read, separated by commas; * allows all
     #[arg(long, value_name = "NAMES")]
     readers: Option<String>,
@@ -256,6 +262,7 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
         ("memory_max", args.memory_max.map(|Size(bytes)| json!(bytes))),
         ("hit_target", args.hit_target.map(|Target(percent)| json!(percent))),
         ("eviction", args.eviction.as_ref().map(|eviction| json!(eviction))),
+        ("trim_acked", args.trim_acked.map(|trims| json!(trims))),
         ("readers", args.readers.as_deref().map(|list| json!(names(list)))),
         ("writers", args.writers.as_deref().map(|list| json!(names(list)))),
         ("regions", args.regions.as_deref().map(|list| json!(region_names(list)))),
@@ -278,7 +285,7 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
 
 async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
     let send = SendMode::ALL.into_iter().find(|mode| mode.name() == args.send).unwrap_or_default();
-    let namespace = Namespace::new(&args.name).with_hit_target(args.hit_target);
+    let namespace = Namespace::new(&args.name).with_hit_target(args.hit_target).with_trim_acked(args.trim_acked);
     let mut namespace = namespace.with_regions(region_names(&args.regions)).with_send(send);
     namespace.n = args.n.unwrap_or(namespace.n);
     namespace.r = args.r.unwrap_or(namespace.r.min(namespace.n));
@@ -339,6 +346,7 @@ fn table_of(all: &[Namespace]) -> String {
         "hit target",
         "regions",
         "send",
+        "trim acked",
     ]);
     let list = |names: &[String]| if names.is_empty() { "*".to_owned() } else { names.join(",") };
     let millis = |ttl: Option<u64>| ttl.map_or_else(|| "never".to_owned(), |ms| format!("{} s", ms as f64 / 1000.0));
@@ -362,6 +370,7 @@ fn table_of(all: &[Namespace]) -> String {
             namespace.hit_target().map_or_else(|| "none".to_owned(), |percent| format!("{percent} %")),
             if regions.is_empty() { "none".to_owned() } else { regions.join(",") },
             namespace.send().name().to_owned(),
+            namespace.trim_acked().to_string(),
         ]);
     }
     output::text(&table)

@@ -9,7 +9,7 @@ use crate::engine::decode;
 use crate::engine::op::Payload;
 use crate::{Entry, Error, Key, Namespace, SetOutcome, ToKey};
 use bytes::Bytes;
-use meshwork_core::wire::{Condition, Ttl};
+use meshwork_core::wire::{Condition, ReadPurpose, Ttl};
 use std::{
     future::Future,
     pin::Pin,
@@ -113,7 +113,9 @@ fn of_operation<'a>(
     (key, operation): (Key, Operation),
 ) -> OpFuture<'a, Key, Bytes, BatchAnswer> {
     let (payload, finish): (Payload<Bytes>, operations::Finish<BatchAnswer>) = match operation {
-        Operation::Get => (Payload::Get, |answer, link| decode::entry(answer, link).map(BatchAnswer::Entry)),
+        Operation::Get => {
+            (Payload::Get(ReadPurpose::Exact), |answer, link| decode::entry(answer, link).map(BatchAnswer::Entry))
+        }
         Operation::Set { value, ttl } => (Payload::Put { value, ttl, condition: Condition::Always }, |answer, link| {
             decode::written(answer, link).map(BatchAnswer::Written)
         }),
@@ -144,10 +146,20 @@ impl<'a, K: AsRef<[u8]>> GetMany<'a, K> {
     }
 
     common_options!(calls.options);
+
+    /// Sets whether a value that is not loaded in time is a miss or an error.
+    #[doc(hidden)]
+    pub fn purpose(mut self, purpose: ReadPurpose) -> Self {
+        self.calls.begin = match purpose {
+            ReadPurpose::Cache => of_key,
+            ReadPurpose::Exact => |namespace, key| namespace.get(key).purpose(ReadPurpose::Exact).into_future(),
+        };
+        self
+    }
 }
 
 fn of_key<'a, K>(namespace: &Namespace, key: K) -> OpFuture<'a, K, NoValue, Option<Bytes>> {
-    OpFuture { call: namespace.call(key, Payload::Get), finish: decode::value }
+    OpFuture { call: namespace.call(key, Payload::Get(ReadPurpose::Cache)), finish: decode::value }
 }
 
 impl<K: AsRef<[u8]>> Future for GetMany<'_, K> {

@@ -12,10 +12,11 @@ use crate::api::operations::{NoValue, OpFuture, Options};
 use crate::api::typed::decode;
 use crate::clock::millis;
 use crate::engine::decode::plain;
+use crate::engine::op::Payload;
 use crate::engine::single_flight::Loaded;
 use crate::{Codec, DeleteOutcome, Entry, Error, ErrorKind, Key, Namespace, SetOutcome, Typed, Version};
 use bytes::Bytes;
-use meshwork_core::time::Wall;
+use meshwork_core::{time::Wall, wire::ReadPurpose};
 use std::{
     future::{Future, IntoFuture, poll_fn},
     pin::Pin,
@@ -129,6 +130,7 @@ impl<'a> LoadTarget<'a> {
     pub(crate) async fn read(&self, bypass_near: bool) -> Result<Option<Entry>, Error> {
         let namespace = if bypass_near { self.namespace.bypass_near() } else { self.namespace.clone() };
         let mut read = namespace.get_entry(self.key.as_ref());
+        read.call.payload = Payload::Get(ReadPurpose::Cache);
         self.load_options.options.apply(&mut read.call);
         read.await
     }

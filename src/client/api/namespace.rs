@@ -15,7 +15,7 @@ use crate::{
 };
 use meshwork_core::{
     id::NamespaceId,
-    wire::{Condition, Ttl, inspect::Inspection},
+    wire::{Condition, ReadPurpose, Ttl, inspect::Inspection},
 };
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -142,14 +142,16 @@ impl Namespace {
         Err(Error::new(ErrorKind::Conflict, format!("other clients changed the value during each of {TRIES} tries")))
     }
 
-    /// Reads a value, or `None` on a miss.
+    /// Reads a value, or `None` on a miss. In a namespace with eviction, a value in the SSD tier is also a miss if no
+    /// owner loads it in time.
     pub fn get<K: AsRef<[u8]>>(&self, key: K) -> Get<'static, K> {
-        Get { call: self.call(key, Payload::Get) }
+        Get { call: self.call(key, Payload::Get(ReadPurpose::Cache)) }
     }
 
-    /// Reads a value with its version, expiry and quorum.
+    /// Reads a value with its version, expiry and quorum. A value in the SSD tier that no owner loads in time is an
+    /// error, and never a miss.
     pub fn get_entry<K: AsRef<[u8]>>(&self, key: K) -> GetEntry<'static, K> {
-        GetEntry { call: self.call(key, Payload::Get) }
+        GetEntry { call: self.call(key, Payload::Get(ReadPurpose::Exact)) }
     }
 
     /// Writes a value. A condition that is not met is no error: `applied` is `false` then.

@@ -13,7 +13,7 @@ use crate::{DeleteOutcome, Entry, Error, SetOutcome};
 use bytes::Bytes;
 use meshwork_core::{
     value::Version,
-    wire::{Condition, Consistency, Ttl},
+    wire::{Condition, Consistency, ReadPurpose, Ttl},
 };
 use std::{
     future::{Future, IntoFuture},
@@ -132,6 +132,15 @@ operation! {
 operation! {
     /// Sets a value's TTL, and returns whether the key had a value. See [`Namespace::touch`](crate::Namespace::touch).
     Touch<NoValue> -> bool, touched
+}
+
+impl<K, V> Get<'_, K, V> {
+    /// Sets whether a value that is not loaded in time is a miss or an error.
+    #[doc(hidden)]
+    pub fn purpose(mut self, purpose: ReadPurpose) -> Self {
+        self.call.payload = Payload::Get(purpose);
+        self
+    }
 }
 
 impl<K, V> Set<'_, K, V> {

@@ -13,7 +13,7 @@ use crate::{Codec, DeleteOutcome, Entry, Error, Key, Namespace, Set, SetOutcome,
 use bytes::Bytes;
 use meshwork_core::{
     value::Version,
-    wire::{Condition, Ttl},
+    wire::{Condition, ReadPurpose, Ttl},
 };
 use std::{
     future::{Future, IntoFuture},
@@ -107,12 +107,12 @@ impl<C: Codec> Typed<C> {
 
     /// Reads a value, or `None` on a miss. The option [`touch`](TypedCall::touch) also renews its TTL.
     pub fn get<K: ToKey<F>, F>(&self, key: K) -> TypedCall<'static, Option<C::Value>, Option<Bytes>> {
-        self.call(key, Payload::Get, decode::value, decode_value::<C>)
+        self.call(key, Payload::Get(ReadPurpose::Cache), decode::value, decode_value::<C>)
     }
 
     /// Reads a value with its version, expiry and quorum.
     pub fn get_entry<K: ToKey<F>, F>(&self, key: K) -> TypedCall<'static, Option<Entry<C::Value>>, Option<Entry>> {
-        self.call(key, Payload::Get, decode::entry, decode_entry::<C>)
+        self.call(key, Payload::Get(ReadPurpose::Exact), decode::entry, decode_entry::<C>)
     }
 
     /// Reads many values. Each key has its own result, in the order of the keys.
@@ -161,7 +161,9 @@ impl<C: Codec> Typed<C> {
 
     /// Implements `ttl_left` for counters and collections.
     pub(crate) fn ttl_left<K: ToKey<F>, F>(&self, key: K) -> TypedCall<'static, Option<Duration>, Option<Entry>> {
-        self.call(key, Payload::Get, decode::entry, |entry| Ok(entry.and_then(|entry| entry.ttl_left())))
+        self.call(key, Payload::Get(ReadPurpose::Exact), decode::entry, |entry| {
+            Ok(entry.and_then(|entry| entry.ttl_left()))
+        })
     }
 
     /// Sets a value's TTL. Returns `false` if the key has no value.
@@ -245,7 +247,7 @@ impl<'a, V> TypedGetMany<'a, V> {
 
 fn of_key<'a, C: Codec>(namespace: &Namespace, key: Key) -> OpFuture<'a, Key, NoValue, Option<C::Value>> {
     let finish = |answer, link| decode_value::<C>(decode::value(answer, link)?);
-    OpFuture { call: namespace.call(key, Payload::Get), finish }
+    OpFuture { call: namespace.call(key, Payload::Get(ReadPurpose::Cache)), finish }
 }
 
 impl<V> Future for TypedGetMany<'_, V> {
@@ -317,7 +319,7 @@ impl<'a> Put<'a> {
             return Ok(outcome);
         }
         // The entry may mean "there is no such value".
-        let mut read = self.namespace.call(&self.key, Payload::Get);
+        let mut read = self.namespace.call(&self.key, Payload::Get(ReadPurpose::Exact));
         self.options.apply(&mut read);
         let read: OpFuture<'_, _, NoValue, _> = OpFuture { call: read, finish: decode::entry };
         match read.await? {

@@ -12,8 +12,7 @@ use crate::engine::subscription::{Listener, WatchEvent};
 use crate::{Consistency, Entry, Error, Namespace, Quorum};
 use bytes::Bytes;
 use futures_core::Stream;
-use meshwork_core::wire::local::ValueSize;
-use meshwork_core::wire::watch::Changed;
+use meshwork_core::wire::{ReadPurpose, local::ValueSize, watch::Changed};
 use std::{
     collections::VecDeque,
     pin::Pin,
@@ -183,7 +182,7 @@ impl Following {
 }
 
 fn of_key(namespace: &Namespace, key: Bytes) -> OpFuture<'static, Bytes, NoValue, Option<Entry>> {
-    OpFuture { call: namespace.call(key, Payload::Get), finish: decode::entry }
+    OpFuture { call: namespace.call(key, Payload::Get(ReadPurpose::Exact)), finish: decode::entry }
 }
 
 /// Whether a read returned the reported write, or a newer one.

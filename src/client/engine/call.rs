@@ -29,7 +29,7 @@ use meshwork_core::{
     limits::{DEADLINE_MAX, EXPIRES_MS_MAX, KEY_BYTES_MAX},
     retry,
     wire::{
-        CarriedVote, Condition, Consistency, Op, Request, RequestOptions, Ttl,
+        CarriedVote, Condition, Consistency, Op, ReadPurpose, Request, RequestOptions, Ttl,
         control::{self, ClientControl, ControlReply},
     },
 };
@@ -346,7 +346,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let ttl = match &self.payload {
             // A scan's prefix may be empty, and the node validates the rest.
             Payload::Control(_) | Payload::List { .. } => return Ok(()),
-            Payload::Get | Payload::Delete { .. } | Payload::Step(_) | Payload::Inspect => Ttl::Default,
+            Payload::Get(_) | Payload::Delete { .. } | Payload::Step(_) | Payload::Inspect => Ttl::Default,
             Payload::Put { value, ttl, .. } | Payload::Mutation { bytes: value, new_ttl: ttl } => {
                 let (length, most) = (value.as_ref().len(), self.mesh.value_max.load(Ordering::Relaxed));
                 if length > most {
@@ -473,15 +473,22 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     #[inline]
     fn request_options(&self, now: u64, timeout_ms: u32) -> RequestOptions {
         let Some(op) = self.payload.op().filter(|op| op.writes() || matches!(op, Op::Transact { .. })) else {
-            return self.mesh.read_options();
+            return self.read_options();
         };
         let dialer = &self.mesh.dialer;
         let timeout = Duration::from_millis(u64::from(timeout_ms));
         RequestOptions {
             deadline: Some(retry::deadline(dialer.time.at(dialer.clock.uptime(now)), timeout)),
             derived: matches!(op, Op::Put { condition: Condition::IfVersion(_), .. }) && !self.is_loaded,
-            takes_header: false,
+            ..RequestOptions::default()
         }
+    }
+
+    /// The options of a call that does not write.
+    #[inline]
+    pub(super) fn read_options(&self) -> RequestOptions {
+        let purpose = if let Payload::Get(purpose) = self.payload { purpose } else { ReadPurpose::Exact };
+        RequestOptions { purpose, ..self.mesh.read_options() }
     }
 
     /// The link for this attempt, or `None` if the call must wait for one.
@@ -497,8 +504,8 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             let hash = self.hash.unwrap_or_default();
             let call = self.mesh.calls.load(Ordering::Relaxed);
             let order = match self.payload {
-                Payload::Get if self.mesh.hot.read(hash, call) => Order::Turn(call as usize),
-                Payload::Get | Payload::Inspect | Payload::List { .. } | Payload::Control(_) => Order::Nearest,
+                Payload::Get(_) if self.mesh.hot.read(hash, call) => Order::Turn(call as usize),
+                Payload::Get(_) | Payload::Inspect | Payload::List { .. } | Payload::Control(_) => Order::Nearest,
                 Payload::Put { .. }
                 | Payload::Mutation { .. }
                 | Payload::Delete { .. }
@@ -565,7 +572,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let Some(name) = self.mesh.names.get(self.namespace) else { return error };
         let key = match self.payload {
             Payload::Control(_) | Payload::List { .. } => None,
-            Payload::Get
+            Payload::Get(_)
             | Payload::Put { .. }
             | Payload::Mutation { .. }
             | Payload::Delete { .. }

@@ -195,7 +195,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// node, which alone answers it as a vote.
     #[inline]
     pub(super) fn is_quorum_read(&self) -> bool {
-        matches!(self.payload, Payload::Get) && self.consistency == Consistency::default()
+        matches!(self.payload, Payload::Get(_)) && self.consistency == Consistency::default()
             || self.mesh.dialer.local.is_some() && self.query().is_some()
     }
 

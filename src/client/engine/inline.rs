@@ -95,7 +95,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         // later write could overtake this one.
         let turn = tokio::task::coop::poll_proceed(context);
         let request = local_request(self.namespace, self.key.as_ref(), op, self.consistency, self.attempt_end(now).1);
-        let request = Request { options: self.mesh.read_options(), ..request };
+        let request = Request { options: self.read_options(), ..request };
         let mut found = None;
         node.answer(shard, hash, &request, InlineMode::All, &mut |reply| found = Some(answer(reply)));
         let answered = found.map(|answer| (answer, link.clone(), turn.is_pending()));

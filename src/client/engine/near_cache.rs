@@ -373,7 +373,7 @@ impl<V> Payload<V> {
     /// How a call with this payload uses the near cache. `max_stale` is the view's limit.
     pub(crate) fn near_state(&self, near: &NearCache, max_stale: Option<u64>) -> Option<NearCacheState> {
         match self {
-            Self::Get => max_stale.map(NearCacheState::Read),
+            Self::Get(_) => max_stale.map(NearCacheState::Read),
             Self::Put { .. } | Self::Mutation { .. } | Self::Delete { .. } | Self::Touch { .. } => {
                 near.is_used().then_some(NearCacheState::Write)
             }

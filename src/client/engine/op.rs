@@ -4,12 +4,12 @@ use meshwork_core::{
     id::KeyHash,
     retry,
     transaction::step,
-    wire::{Condition, Op, Ttl, control::ClientControl},
+    wire::{Condition, Op, ReadPurpose, Ttl, control::ClientControl},
 };
 
 /// The operation of a call.
 pub(crate) enum Payload<V> {
-    Get,
+    Get(ReadPurpose),
     Put {
         value: V,
         ttl: Ttl,
@@ -39,7 +39,7 @@ pub(crate) enum Payload<V> {
 impl<V> Payload<V> {
     pub(crate) fn is_write(&self) -> bool {
         match self {
-            Self::Get | Self::Inspect | Self::List { .. } => false,
+            Self::Get(_) | Self::Inspect | Self::List { .. } => false,
             Self::Put { .. } | Self::Mutation { .. } | Self::Delete { .. } | Self::Touch { .. } | Self::Step(_) => true,
             Self::Control(message) => matches!(
                 message,
@@ -63,7 +63,7 @@ impl<V: AsRef<[u8]>> Payload<V> {
     #[inline]
     pub(crate) fn op(&self) -> Option<Op<'_>> {
         Some(match self {
-            Self::Get => Op::Get,
+            Self::Get(_) => Op::Get,
             Self::Put { value, ttl, condition } => Op::Put { value: value.as_ref(), ttl: *ttl, condition: *condition },
             Self::Mutation { bytes, new_ttl } => Op::of_mutation(bytes.as_ref(), *new_ttl),
             Self::Delete { condition } => Op::Delete { condition: *condition },
@@ -84,7 +84,7 @@ impl<V: AsRef<[u8]>> Payload<V> {
             Self::Delete { condition } => *condition != Condition::Always,
             Self::Mutation { .. } | Self::Touch { .. } => true,
             Self::Step(bytes) => step::is_decided(bytes.as_ref()),
-            Self::Get | Self::Inspect | Self::List { .. } | Self::Control(_) => false,
+            Self::Get(_) | Self::Inspect | Self::List { .. } | Self::Control(_) => false,
         }
     }
 }

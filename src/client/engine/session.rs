@@ -108,19 +108,19 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
                 Body::Empty | Body::Text(_) | Body::Control(_) => None,
             };
             let is_old =
-                matches!(self.payload, Payload::Get) && !versions.allows(self.namespace, self.key.as_ref(), found);
+                matches!(self.payload, Payload::Get(_)) && !versions.allows(self.namespace, self.key.as_ref(), found);
             if is_old && self.ask_again(Consistency::MAJORITY) {
                 continue;
             }
             let (namespace, key) = (self.namespace, self.key.as_ref());
             match &self.payload {
-                Payload::Get if is_old && found.is_some() => {
+                Payload::Get(_) if is_old && found.is_some() => {
                     let text = "the nodes that answer have an older value than this session knows";
                     let error = Error::new(ErrorKind::Unavailable { need: 0, have: 0 }, text).at(link.address);
                     return Poll::Ready(Err(error.with_hint("retry: the newer value is back with its nodes")));
                 }
-                Payload::Get if is_old => versions.miss(namespace, key),
-                Payload::Get | Payload::Put { .. } | Payload::Mutation { .. } | Payload::Touch { .. } => {
+                Payload::Get(_) if is_old => versions.miss(namespace, key),
+                Payload::Get(_) | Payload::Put { .. } | Payload::Mutation { .. } | Payload::Touch { .. } => {
                     if let Some(version) = found {
                         versions.note(namespace, key, version, true);
                     }

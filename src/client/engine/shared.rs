@@ -169,7 +169,11 @@ impl Shared {
 
     #[inline]
     pub(crate) fn read_options(&self) -> RequestOptions {
-        RequestOptions { takes_header: self.takes_headers.load(Ordering::Relaxed), ..RequestOptions::default() }
+        RequestOptions {
+            takes_header: self.takes_headers.load(Ordering::Relaxed),
+            reads_pages: true,
+            ..RequestOptions::default()
+        }
     }
 
     /// Starts the tasks that every mesh has.

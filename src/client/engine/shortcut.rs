@@ -49,7 +49,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let is_first = self.attempts == 0;
         self.pinned.is_none()
             && match shortcut {
-                Shortcut::LocalRead => matches!(self.payload, Payload::Get) && may_be_local() && !mesh.is_closed(),
+                Shortcut::LocalRead => matches!(self.payload, Payload::Get(_)) && may_be_local() && !mesh.is_closed(),
                 Shortcut::InlineWrite => self.payload.is_write() && is_first && may_be_local() && !self.trace.is_on(),
                 Shortcut::DirectRead { now } => {
                     is_first

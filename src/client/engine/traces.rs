@@ -102,7 +102,7 @@ fn start(name: &'static str) -> Option<Box<(BoxedSpan, TraceContext)>> {
 /// The name of the span. Control messages have none.
 fn name_of<V>(payload: &Payload<V>) -> Option<&'static str> {
     Some(match payload {
-        Payload::Get => "get",
+        Payload::Get(_) => "get",
         Payload::Put { .. } | Payload::Mutation { .. } => "put",
         Payload::Delete { .. } => "delete",
         Payload::Touch { .. } => "touch",

@@ -96,6 +96,7 @@ enum Differences {
 pub(super) struct Session {
     pub(super) peer: PeerShard,
     pub(super) due: Mono,
+    began: Mono,
     phase: Phase,
     work: VecDeque<DifferingTree>,
     tries: u8,
@@ -186,6 +187,7 @@ impl Shard {
         let session = Session {
             peer,
             due: now.mono,
+            began: now.mono,
             phase: Phase::Roots { asked: false },
             work: VecDeque::new(),
             tries: 0,
@@ -202,6 +204,13 @@ impl Shard {
 
     fn end_session(&mut self, id: u64) {
         self.anti_entropy.sessions.remove(&id);
+    }
+
+    /// Ends a session that has covered all shared trees.
+    fn complete_session(&mut self, id: u64) {
+        if let Some(session) = self.anti_entropy.sessions.remove(&id) {
+            self.anti_entropy.verification.on_compared(session.peer, session.began);
+        }
     }
 
     fn ask_roots(&mut self, now: Now, view: &View, id: u64, out: &mut dyn ShardOutbox) {
@@ -303,7 +312,7 @@ impl Shard {
                     self.anti_entropy.urgent.remove(&partition);
                 }
             }
-            return self.end_session(id);
+            return self.complete_session(id);
         }
         let mut work: Vec<DifferingTree> = Vec::new();
         for tree in self.shared_trees(view, peer) {
@@ -343,7 +352,10 @@ impl Shard {
             self.anti_entropy.urgent.remove(&work.tree.1);
         }
         work.shrink_to_fit();
-        if work.is_empty() || !self.make_room_in_background((work.capacity() * size_of::<DifferingTree>()) as u64) {
+        if work.is_empty() {
+            return self.complete_session(id);
+        }
+        if !self.make_room_in_background((work.capacity() * size_of::<DifferingTree>()) as u64) {
             return self.end_session(id);
         }
         let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
@@ -382,7 +394,7 @@ impl Shard {
         let throttled = self.anti_entropy.budget.is_used_up();
         let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
         let Phase::Leaves { from, asked } = &mut session.phase else { return };
-        let Some(work) = session.work.front() else { return self.end_session(id) };
+        let Some(work) = session.work.front() else { return self.complete_session(id) };
         if throttled {
             session.due = now.mono + THROTTLE_DELAY;
             return;

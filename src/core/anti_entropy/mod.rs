@@ -10,12 +10,13 @@
 //! - `budget`: the rate limit
 //! - `cold_repairs`: repairs that wait for the disk
 //! - `readiness`, `incomplete`: which copies vote, and which must not say "absent"
+//! - `verification`: whether a peer may still lack a write
 //! - `tombstone_gc`, `early_gc`: drop tombstones, normally or early when memory is short
 //!
 //! Every 10 s ± 20 % one message goes to each shard of a peer that shares partitions, with one sum over all shared
 //! trees. If the sums are equal, the comparison ends. Otherwise roots follow, then the leaves of one tree after the
 //! other, then versions, then entries as repairs. The answering side keeps no state, and the next round repeats a lost
-//! comparison. While copies are Syncing, rounds come every 2 s.
+//! comparison. While copies are Syncing or a verification runs, rounds come every 2 s.
 //!
 //! Invariants: a shard runs at most `SESSIONS_MAX` comparisons at once. Repairs are charged to a budget of bytes.
 //! Entries change only by the joins of `replica`.
@@ -32,6 +33,7 @@ pub(crate) mod readiness;
 mod responder;
 mod rounds;
 mod tombstone_gc;
+mod verification;
 
 use crate::{
     config::ShardConfig,
@@ -60,6 +62,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use verification::Verification;
 
 /// Between two rounds while copies of this shard sync.
 const SYNCING_EVERY: Duration = Duration::from_secs(2);
@@ -115,6 +118,7 @@ pub(crate) struct AntiEntropy {
     readiness: Readiness,
     /// Partitions that may have lost a write: they are compared first.
     urgent: BTreeSet<PartitionId>,
+    verification: Verification,
     sessions: BTreeMap<u64, Session>,
     queue: VecDeque<PeerShard>,
     round_at: Mono,
@@ -139,6 +143,7 @@ impl AntiEntropy {
             shard: (config.shard.0, config.shards),
             readiness: Readiness::default(),
             urgent: BTreeSet::new(),
+            verification: Verification::default(),
             sessions: BTreeMap::new(),
             queue: VecDeque::new(),
             round_at: Mono::default(),
@@ -170,7 +175,10 @@ impl AntiEntropy {
     pub(crate) fn bytes(&self) -> u64 {
         let sessions: u64 = self.sessions.values().map(Session::bytes).sum::<u64>() + self.cold.bytes();
         let collections = self.collections.bytes() + self.early.bytes() + self.incomplete().bytes();
-        sessions + collections + self.backoff.bytes() + QUEUED_BYTES * self.queue.len() as u64
+        sessions
+            + collections
+            + self.backoff.bytes()
+            + QUEUED_BYTES * (self.queue.len() + self.verification.pending()) as u64
     }
 
     /// Bytes that the lists of syncing and urgent partitions may take. They grow when no memory can be requested.
@@ -178,16 +186,18 @@ impl AntiEntropy {
         partitions * (URGENT_BYTES + SYNCING_BYTES * u64::from(copies))
     }
 
-    /// `stats` with the gauges of partitions; `state` is that of the node.
-    pub(crate) fn counted(&self, state: ReplicaState, stats: ShardStats) -> ShardStats {
+    /// `stats` with the gauges of partitions.
+    pub(crate) fn counted(&self, view: &View, stats: ShardStats) -> ShardStats {
         let syncing = self.readiness.len() as u64;
         ShardStats {
             partitions_urgent: self.urgent.len() as u64,
             partitions_short: self.incomplete().partitions(Loss::Memory),
             partitions_lost: self.incomplete().partitions(Loss::Damage),
             keys_lost: self.incomplete().keys(),
-            partitions_ready: if state == ReplicaState::Fallback { 0 } else { self.owned.saturating_sub(syncing) },
+            partitions_ready: if view.state == ReplicaState::Fallback { 0 } else { self.owned.saturating_sub(syncing) },
             partitions_warming: syncing,
+            partitions_blocked: self.readiness.blocked(view) as u64,
+            comparisons_pending: self.verification.pending() as u64,
             ..stats
         }
     }
@@ -248,6 +258,7 @@ impl AntiEntropy {
         let owns = |ring: &Ring| ring.index_of(view.me).is_some_and(|me| ring.owners(partition).contains(&me));
         if view.ring.iter().chain(&view.other_layout).any(|ring| owns(ring)) {
             self.urgent.insert(partition);
+            self.verification = Verification::Requested;
             self.backoff.end_in(partition, spares_pauses);
         }
     }
@@ -341,6 +352,7 @@ impl AntiEntropy {
     /// others.
     pub(crate) fn on_peer_changed(&mut self) {
         self.backoff.end_all();
+        self.verification = Verification::Requested;
     }
 
     /// A peer answered a repair.
@@ -374,7 +386,8 @@ impl AntiEntropy {
 
     /// Draws the time of the next round.
     fn schedule_round(&mut self, now: Mono) {
-        let every = if self.readiness.len() > 0 { SYNCING_EVERY } else { limits::EXCHANGE_EVERY };
+        let is_behind = self.readiness.len() > 0 || self.verification.pending() > 0;
+        let every = if is_behind { SYNCING_EVERY } else { limits::EXCHANGE_EVERY };
         let spread = u64::try_from(every.as_nanos() * 2 / 5).expect("rounds are seconds apart");
         let jitter = Duration::from_nanos(self.rng.below(spread + 1));
         self.round_at = now + every * 4 / 5 + jitter;
@@ -389,7 +402,7 @@ impl AntiEntropy {
     }
 
     /// The shards of peers that own trees of this shard and are not being compared with, from a random one on.
-    fn peers_to_compare(&mut self, view: &View) -> VecDeque<PeerShard> {
+    fn peers_to_compare(&mut self, now: Mono, view: &View) -> VecDeque<PeerShard> {
         let mut peers: BTreeSet<PeerShard> = BTreeSet::new();
         let known = readiness::rings(view).and_then(|rings| Some((rings, rings.0.index_of(view.me)?)));
         let Some((rings, me)) = known else { return VecDeque::new() };
@@ -399,6 +412,8 @@ impl AntiEntropy {
                 peers.insert(PeerShard { node: member.node, shard: tree.1.0 % member.shards.max(1) });
             }
         }
+        let is_up = |peer: &PeerShard| view.members.iter().any(|member| member.node == peer.node && member.up);
+        self.verification.on_round(now, peers.iter().copied().filter(is_up));
         let mut peers: Vec<PeerShard> = peers.into_iter().collect();
         if !peers.is_empty() {
             let first = usize::try_from(self.rng.below(peers.len() as u64)).expect("below a length");
@@ -497,7 +512,7 @@ mod tests {
         let (mut copies, replica) = (AntiEntropy::new(&config()), Replica::new(&config()));
         let ready = View::of_node_4(&[(1, 4)]);
         copies.on_view(Mono(0), &View::empty(ready.me, Arc::new(NamespaceTable::default())), &ready, &replica);
-        let stats = |copies: &AntiEntropy, view: &View| copies.counted(view.state, ShardStats::default());
+        let stats = |copies: &AntiEntropy, view: &View| copies.counted(view, ShardStats::default());
         let owned = stats(&copies, &ready).partitions_ready;
         assert!(owned > 0 && copies.readiness().len() == 0);
         let syncing = View { state: ReplicaState::Syncing, ..ready.clone() };
@@ -510,7 +525,7 @@ mod tests {
             warming.len() > 0 && warming.map(|tree| tree.0).all(|copies| copies == 2),
             "an only owner is Ready at once"
         );
-        let peers = copies.peers_to_compare(&syncing);
+        let peers = copies.peers_to_compare(NOW, &syncing);
         assert!(!peers.is_empty() && peers.iter().all(|peer| peer.node != syncing.me));
     }
 

@@ -23,6 +23,7 @@
 
 use super::incomplete::{IncompleteCopies, Loss};
 use crate::{
+    coordinator::is_up,
     id::{NodeId, PartitionId},
     ring::Ring,
     storage::LowTrees,
@@ -260,6 +261,16 @@ impl Readiness {
     /// The number of syncing trees.
     pub(crate) fn len(&self) -> usize {
         self.syncing.len()
+    }
+
+    /// The number of syncing trees that have been compared with every live owner, and so wait only for dead ones.
+    pub(crate) fn blocked(&self, view: &View) -> usize {
+        let Some(ring) = view.ring.as_deref().filter(|_| view.other_layout.is_none()) else { return 0 };
+        let is_blocked = |(tree, progress): &(&TreeName, &SyncProgress)| {
+            let is_done = |(place, owner): (usize, &u16)| progress.all & (1 << place) != 0 || !is_up(view, *owner);
+            self.incomplete.of_tree(**tree).is_none() && owners(ring, **tree).iter().enumerate().all(is_done)
+        };
+        self.syncing.iter().filter(is_blocked).count()
     }
 
     /// The syncing trees.

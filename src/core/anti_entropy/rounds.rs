@@ -35,6 +35,9 @@ impl Shard {
         if self.anti_entropy.round_at <= now.mono {
             self.begin_round(now);
         }
+        if let Some(due) = self.anti_entropy.verification.schedule(now.mono).filter(|due| *due > now.mono) {
+            self.anti_entropy.round_at = self.anti_entropy.round_at.min(due);
+        }
         self.begin_next_collection(now, out);
         self.run_early_collection(now, out);
         self.begin_sessions(now, out);
@@ -58,7 +61,7 @@ impl Shard {
             self.stats.tree_errors += wrong;
         }
         self.plan_collections(now, ring);
-        let peers = self.anti_entropy.peers_to_compare(&view);
+        let peers = self.anti_entropy.peers_to_compare(now.mono, &view);
         self.anti_entropy.queue.clear();
         if self.make_room_in_background(QUEUED_BYTES * peers.len() as u64) {
             self.anti_entropy.queue = peers;

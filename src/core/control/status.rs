@@ -193,12 +193,8 @@ impl NodeFacts<'_> {
     /// Whether this node should be sent clients: it is a member that votes, may stamp, does not wait for its disk, and
     /// is not drained.
     pub fn is_ready(&self) -> bool {
-        let votes = match self.vote_state.state() {
-            ReplicaState::Ready | ReplicaState::SloppyOnly => true,
-            ReplicaState::Syncing | ReplicaState::Fallback => false,
-        };
         let serves = self.fence.is_none() && self.held_back.is_none() && !self.is_drained(self.config.node);
-        self.ring.is_some() && serves && votes && self.reads_here()
+        self.ring.is_some() && serves && self.vote_state.serves() && self.reads_here()
     }
 
     /// Everything, for `status`.

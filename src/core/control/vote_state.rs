@@ -7,12 +7,17 @@
 //! A node that restarts, or finds itself in a layout that others agreed on without it, may lack acknowledged writes. It
 //! is `Syncing`, and `SloppyOnly` after `warming_max`. Shards make its copies Ready one by one, and at the end the
 //! whole node is `Ready`.
+//!
+//! A syncing node may have all that the live owners can give it. If most members are up, it is `SloppyOnly` while that
+//! lasts. It then keeps serving clients, also while it compares with an owner that has returned.
 
 use crate::{time::Mono, wire::peer::ReplicaState};
 use std::time::Duration;
 
 /// After this time all shards know that their copies are syncing, and their figures show it.
 const COMPARED_AFTER: Duration = Duration::from_secs(3);
+/// Gossip finds the live members within this time, so a shorter block proves nothing.
+const BLOCKED_AFTER: Duration = Duration::from_secs(3);
 
 /// The node's replica state, and the facts that decide the next one.
 #[derive(Debug)]
@@ -20,6 +25,10 @@ pub struct VoteState {
     state: ReplicaState,
     warming_max: Duration,
     syncing_since: Mono,
+    /// Since when the resync waits only for a minority of members that are down.
+    blocked_since: Option<Mono>,
+    /// The node has voted in sloppy requests during this resync.
+    has_served: bool,
     /// A process of this node was a member before this one.
     returned: bool,
     /// Others agreed on a layout without this node.
@@ -33,6 +42,8 @@ impl VoteState {
             state: ReplicaState::Fallback,
             warming_max,
             syncing_since: Mono::default(),
+            blocked_since: None,
+            has_served: false,
             returned: false,
             passed_over: false,
         }
@@ -48,7 +59,7 @@ impl VoteState {
         if self.state != ReplicaState::Fallback {
             (self.state, self.syncing_since) = (ReplicaState::Syncing, now);
         }
-        self.returned = true;
+        (self.returned, self.blocked_since, self.has_served) = (true, None, false);
     }
 
     /// Updates the state from the active layouts. `arrives`: the node is a member only of the newer of two layouts.
@@ -62,11 +73,24 @@ impl VoteState {
         if self.state == ReplicaState::Fallback {
             let complete = !self.returned && (arrives || !replaces && !self.passed_over);
             self.state = if complete { ReplicaState::Ready } else { ReplicaState::Syncing };
-            self.syncing_since = now;
+            (self.syncing_since, self.blocked_since, self.has_served) = (now, None, false);
         }
-        if self.state == ReplicaState::Syncing && now.since(self.syncing_since) >= self.warming_max {
-            self.state = ReplicaState::SloppyOnly;
+        if self.state != ReplicaState::Ready {
+            let is_blocked = self.blocked_since.is_some_and(|since| now.since(since) >= BLOCKED_AFTER);
+            let votes = is_blocked || now.since(self.syncing_since) >= self.warming_max;
+            self.state = if votes { ReplicaState::SloppyOnly } else { ReplicaState::Syncing };
+            self.has_served |= votes;
         }
+    }
+
+    /// Takes whether all syncing copies wait only for owners that are down, while most members are up.
+    pub fn on_blocked(&mut self, is_blocked: bool, now: Mono) {
+        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
+    }
+
+    /// Whether clients should be sent to this node.
+    pub fn serves(&self) -> bool {
+        self.state == ReplicaState::Ready || self.state != ReplicaState::Fallback && self.has_served
     }
 
     /// All shards report that their copies compared with enough other owners. Reports from before the shards heard that
@@ -128,6 +152,21 @@ mod tests {
             vote_state.observe(true, false, replaces, true, Mono(0) + Duration::from_secs(5));
             assert_eq!(vote_state.state(), ReplicaState::SloppyOnly);
         }
+    }
+
+    #[test]
+    fn a_node_that_waits_only_for_dead_owners_serves_and_goes_on_serving_when_one_returns() {
+        let (mut vote_state, second) = (VoteState::new(Duration::from_secs(600)), |s| Mono(0) + Duration::from_secs(s));
+        vote_state.on_return();
+        let mut step = |is_blocked, now| {
+            vote_state.on_blocked(is_blocked, now);
+            vote_state.observe(true, false, false, true, now);
+            (vote_state.state(), vote_state.serves())
+        };
+        assert_eq!(step(false, second(0)), (ReplicaState::Syncing, false));
+        assert_eq!(step(true, second(4)), (ReplicaState::Syncing, false));
+        assert_eq!(step(true, second(7)), (ReplicaState::SloppyOnly, true));
+        assert_eq!(step(false, second(8)), (ReplicaState::Syncing, true), "the returned owner may have more");
     }
 
     #[test]

@@ -29,7 +29,7 @@ use crate::prediction::ReadKind;
 use crate::region::Cause;
 use crate::replica::{Advance, Stamp};
 use crate::shard::{Shard, locked_reply};
-use crate::storage::is_flushed;
+use crate::storage::{LocalCopy, is_flushed};
 use crate::time::{Mono, Now};
 use crate::transaction::step;
 use crate::value::crdt::counted;
@@ -275,8 +275,12 @@ impl Shard {
         known: Version,
     ) -> Option<OwnedEntry> {
         let found = found.filter(|found| !is_flushed(found.version, known));
-        let held = self.replica.read(self.hints.store(), subject.slot, &subject.key_ref()).found.ok();
-        let since = held
+        // `end_read` has refused the request if a newer local value is cold.
+        let LocalCopy::Entry(held) = self.replica.read(self.hints.store(), subject.slot, &subject.key_ref()).found
+        else {
+            return None;
+        };
+        let since = Some(held)
             .filter(|entry| !is_flushed(entry.version, known))
             .filter(|entry| wins(entry.version, read) && found.is_none_or(|found| wins(entry.version, found.version)));
         since.map(|entry| OwnedEntry::from(&entry))

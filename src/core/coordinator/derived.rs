@@ -129,6 +129,7 @@ fn dependence(change: &MutationOp<'_>) -> Dependence {
         | MutationOp::Count(_)
         | MutationOp::Delta(_)
         | MutationOp::Remove(_)
+        | MutationOp::Reclaim
         | MutationOp::RemoveScores { .. }
         | MutationOp::Take { .. }
         | MutationOp::List(

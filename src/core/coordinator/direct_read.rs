@@ -17,7 +17,7 @@ use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::ring::LayoutName;
 use crate::shard::Shard;
-use crate::storage::{Lookup, NamespaceSlot};
+use crate::storage::{LocalCopy, Lookup, NamespaceSlot};
 use crate::time::Now;
 use crate::value::join::covers;
 use crate::value::{Mutation, Version};
@@ -52,7 +52,12 @@ impl Shard {
             true => self.replica.read_version(self.hints.store(), slot, &key),
             false => self.replica.read(self.hints.store(), slot, &key).found,
         };
-        let found = held.as_ref().ok().filter(|entry| entry.is_live(wall));
+        let held = match held {
+            LocalCopy::Entry(entry) => Some(entry),
+            LocalCopy::Cold(_) => return deliver(origin, Reply::status(0, Status::NotOwner), out),
+            LocalCopy::Absent { .. } => None,
+        };
+        let found = held.as_ref().filter(|entry| entry.is_live(wall));
         let hit = found.is_some();
         match found {
             // Include the version of the tombstone or expired value: two owners without a value agree only if these are
@@ -101,6 +106,7 @@ impl Shard {
         let may_lack_mutations = spec.read + spec.write <= spec.copies;
         let held = match self.replica.peek(slot, hash, key.key) {
             Lookup::Found(entry) => entry.version,
+            Lookup::Cold(_) => return false,
             Lookup::Ghost(_) | Lookup::Absent => Version::ZERO,
         };
         if may_lack_mutations || self.hints.store().find_newer(&key, held).is_some() {

@@ -76,7 +76,10 @@ impl Shard {
                     cold.map_or_else(|| size_of_value(entry.value()), |(_, stub)| stub.value_len().into());
                 inspection.expires_at = entry.expires_at.map(|at| at.0);
             }
-            Lookup::Ghost(version) => (inspection.held, inspection.version) = (ReplicaCopy::Ghost, Some(version)),
+            // The ring has overwritten this cold value.
+            Lookup::Cold(version) | Lookup::Ghost(version) => {
+                (inspection.held, inspection.version) = (ReplicaCopy::Ghost, Some(version))
+            }
             Lookup::Absent => {}
         }
         for target in self.hints.store().targets() {

@@ -12,6 +12,7 @@ use super::reply::deliver_read;
 use super::{ConditionalOp, ConditionalWrite, Origin, Refused, RequestKey, refused};
 use crate::features::Feature;
 use crate::id::NodeId;
+use crate::limits::VALUE_BYTES_MAX;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::shard::Shard;
@@ -139,7 +140,8 @@ impl Shard {
     }
 
     /// Answers a plain read from the local copy. A large collection that fits its `value_max` is sent as a flat value,
-    /// which every client can decode. Of a larger one, or with `takes_header`, only the header is sent.
+    /// which every client can decode. Of a larger one, or with `takes_header`, only the header is sent. A client
+    /// that may not know headers gets every flat value that fits a frame.
     #[cold]
     pub(super) fn answer_large(
         &mut self,
@@ -152,8 +154,8 @@ impl Shard {
     ) {
         let wall = self.replica.served_until(now);
         let (held, large) = (self.replica.held(slot, key), self.replica.large(slot, key));
-        let fits = large
-            .filter(|large| !options.takes_header && large.bytes() <= u64::from(self.replica.setting(key).value_max));
+        let most = if options.reads_pages { self.replica.setting(key).value_max } else { VALUE_BYTES_MAX };
+        let fits = large.filter(|large| !options.takes_header && large.bytes() <= u64::from(most));
         let flat = fits.and_then(|large| large.flat().encode()).map(|flat| visible_fields(&flat, wall).unwrap_or(flat));
         let entry = held.filter(|held| held.is_live(wall)).map(|held| match large {
             Some(_) => {

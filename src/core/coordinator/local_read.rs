@@ -177,12 +177,12 @@ impl Shard {
                 large.map_or(0, |large| self.replica.reply_bytes(&key, large))
             }
             Some(Lookup::Found(entry)) => entry.body.len(),
-            Some(Lookup::Ghost(_)) => {
+            Some(Lookup::Cold(_)) => {
                 let key = KeyRef { namespace, hash, key };
                 let stub = self.replica.slot(namespace).and_then(|slot| self.replica.stub(slot, &key));
                 stub.map_or(0, |(_, stub)| stub.value_len() as usize)
             }
-            Some(Lookup::Absent) | None => 0,
+            Some(Lookup::Ghost(_) | Lookup::Absent) | None => 0,
         }
     }
 

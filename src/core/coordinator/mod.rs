@@ -80,6 +80,12 @@ fn refused(status: Status, message: &'static str) -> Refused {
     Refused(status, Cow::Borrowed(message))
 }
 
+/// The refusal of a request whose value was not loaded from the disk in time.
+fn not_loaded() -> Refused {
+    let message = "the value is on a disk that did not answer in time: retry, and run `meshwork check`";
+    refused(Status::Overloaded { retry_after_ms: 20 }, message)
+}
+
 fn check_key(key: &[u8]) -> Result<(), Refused> {
     if key.is_empty() {
         return Err(refused(Status::Invalid, "the key is empty: a key has 1 to 1024 bytes"));
@@ -234,6 +240,11 @@ impl Shard {
             }
             self.answer(origin, Reply::text(0, status, &message), out);
         }
+    }
+
+    /// Refuses a request whose value was not loaded in time.
+    pub(crate) fn refuse_not_loaded(&mut self, origin: Origin, out: &mut dyn ShardOutbox) {
+        self.on_begun(origin, Err(not_loaded()), out);
     }
 
     /// Admits a request and reserves memory for it. `key` and `value` are the bytes that it buffers.

@@ -4,13 +4,13 @@
 //! If this node holds the key, it asks its peers only for a digest: the version of their entry. Equal versions mean
 //! equal entries, so most reads end there. Every byte sent is encrypted twice, so a digest is cheaper at any value
 //! size. If a peer holds a newer version, the coordinator fetches the value from its holders in turn. If all of them
-//! have dropped it, the read is a miss.
+//! have dropped it, the read is a miss. If the value is cold and not loaded in time, only a cache read is a miss.
 
 use super::direct_read::count_carried;
 use super::read_quorum::{Outcome, ReadQuorum, ReadResponse, Verdict};
 use super::reply::{CowEntry, deliver_read};
 use super::{
-    ConditionalWrite, Operation, OperationId, Phase, Refused, RequestKey, Route, Task, conditional::ReadResult,
+    ConditionalWrite, Operation, OperationId, Origin, Phase, Refused, RequestKey, Route, Task, conditional::ReadResult,
 };
 use crate::prediction::ReadKind;
 use crate::{
@@ -18,6 +18,7 @@ use crate::{
     id::NodeId,
     outbox::ShardOutbox,
     shard::Shard,
+    storage::LocalCopy,
     time::Now,
     value::{
         Entry, Hlc, OwnedEntry, Version,
@@ -63,12 +64,13 @@ impl Shard {
         let state = if owners.contains(&me) { own_state() } else { ReplicaState::Fallback };
         let loss = self.loss_at(subject.namespace, subject.hash);
         let mut own = self.replica.read(self.hints.store(), subject.slot, &subject.key_ref());
-        let mine = match &own.found {
-            Ok(entry) => ReadResponse::Holds(state, entry.version),
-            Err(forgotten) => ReadResponse::Absent(state, *forgotten),
+        let (mine, in_memory) = match own.found {
+            LocalCopy::Entry(entry) => (ReadResponse::Holds(state, entry.version), Some(entry)),
+            LocalCopy::Cold(version) => (ReadResponse::Cold(state, version), None),
+            LocalCopy::Absent { forgotten } => (ReadResponse::Absent(state, forgotten), None),
         };
-        let full = own.found.is_err();
-        let held = own.found.as_ref().ok().map(|entry| entry.version);
+        let is_cold = matches!(mine, ReadResponse::Cold(..));
+        let (full, held) = (in_memory.is_none(), in_memory.map(|entry| entry.version));
         votes.loss = loss.filter(|_| matches!(mine, ReadResponse::Absent(..)));
         let mine = if votes.loss.is_some() { ReadResponse::Lost } else { mine };
         match votes.targets.position(me) {
@@ -82,28 +84,30 @@ impl Shard {
         }
         // The common case: the local vote is enough.
         if conditional.is_none()
+            && !is_cold
             && let Verdict::Decided(outcome) = votes.verdict()
             && !outcome.sloppy
         {
             let quorum_info = quorum_info(&outcome, &subject, view);
-            if own.found.is_ok_and(|entry| entry.is_large()) {
+            if in_memory.is_some_and(|entry| entry.is_large()) {
                 self.answer_large(now, origin, (subject.slot, &subject.key_ref()), subject.options, quorum_info, out);
                 return Ok(());
             }
             let wall = own.served_until(now);
-            let hit = deliver_read(origin, own.found.ok().as_ref(), wall, quorum_info, out);
+            let hit = deliver_read(origin, in_memory.as_ref(), wall, quorum_info, out);
             self.count_lookup(subject.hash, ReadKind::Get, hit);
             return Ok(());
         }
         // Without a local copy a mutation would start from an empty value, so it asks all other owners.
         let begins = full && conditional.as_ref().is_some_and(|conditional| conditional.change.mutates());
         // A conditional write may also need only the local vote.
-        if let Some(conditional) = conditional.as_ref().filter(|_| !careful && (!begins || owners.len() == 1))
+        if let Some(conditional) =
+            conditional.as_ref().filter(|_| !careful && !is_cold && (!begins || owners.len() == 1))
             && let Verdict::Decided(outcome) = votes.verdict()
             && !outcome.sloppy
         {
             let quorum_info = quorum_info(&outcome, &subject, view);
-            let found = own.found.ok().map(|entry| OwnedEntry::from(&entry));
+            let found = in_memory.map(|entry| OwnedEntry::from(&entry));
             let (task, found) = (Task { origin, subject, deadline }, found.as_ref().map(OwnedEntry::as_entry));
             let (known, is_divergent) = (votes.highest(), outcome.divergent);
             let result = ReadResult { found: found.as_ref(), since: None, known, quorum_info, is_divergent };
@@ -318,6 +322,7 @@ impl Shard {
             }
             Found::Entry(entry) => ReadResponse::Holds(state, entry.version),
             Found::Digest { version } => ReadResponse::Holds(state, *version),
+            Found::Cold { version } => ReadResponse::Cold(state, *version),
             Found::Absent { forgotten } => ReadResponse::Absent(state, *forgotten),
             Found::Refused(_) => ReadResponse::Lost,
         };
@@ -383,13 +388,20 @@ impl Shard {
             }
             // A duplicate response to an earlier digest request. The value is still in flight.
             Found::Digest { .. } => {}
+            Found::Cold { version } if !skewed => {
+                votes.targets.set(at, ReadResponse::Cold(state, *version));
+                *fetching = None;
+                self.advance_read(now, id, out);
+            }
             Found::Absent { forgotten } if operation.subject.strict && !skewed => {
                 votes.targets.set(at, ReadResponse::Absent(state, *forgotten));
                 *fetching = None;
                 self.advance_read(now, id, out);
             }
             Found::Absent { .. } | Found::Entry(_) if !skewed => self.fetch_next(now, id, out),
-            Found::Absent { .. } | Found::Entry(_) | Found::Refused(_) => self.fetch_lost(now, id, out),
+            Found::Absent { .. } | Found::Entry(_) | Found::Cold { .. } | Found::Refused(_) => {
+                self.fetch_lost(now, id, out)
+            }
         }
     }
 
@@ -457,7 +469,9 @@ impl Shard {
             return self.end_read(now, id, Some(&CowEntry::Owned(held)), quorum_info, out);
         }
         let mut own = self.replica.read(self.hints.store(), subject.slot, &subject.key_ref());
-        if let Some(entry) = own.found.ok().filter(|entry| covers(entry.version, version)) {
+        if let LocalCopy::Entry(entry) = own.found
+            && covers(entry.version, version)
+        {
             if conditional.is_some() || entry.is_large() {
                 let held = OwnedEntry::from(&entry);
                 return self.end_read(now, id, Some(&CowEntry::Owned(held)), quorum_info, out);
@@ -532,6 +546,9 @@ impl Shard {
         let is_divergent = matches!(votes.verdict(), Verdict::Decided(Outcome { divergent: true, .. }));
         self.stats.divergent_reads += u64::from(is_divergent);
         let entry = found.map(CowEntry::as_entry);
+        if self.lacks_cold_value(&subject, &votes, entry.as_ref()) {
+            return self.end_without_value(now, origin, &subject, conditional.as_ref(), quorum_info, out);
+        }
         let large = entry.filter(|entry| entry.is_large() && entry.is_live(self.replica.wall(now)));
         if let Some(large) = large.filter(|large| !self.catch_up(now, &subject, large)) {
             let (holder, task) = (self.holder_ahead(&subject, &votes, &large), Task { origin, subject, deadline });
@@ -584,6 +601,32 @@ impl Shard {
                 self.conditional_write(now, task, &conditional, result, out);
             }
         }
+    }
+
+    /// Whether a member or the local copy has a cold value that is newer than `found`.
+    fn lacks_cold_value(&self, subject: &RequestKey, votes: &ReadQuorum, found: Option<&Entry<'_>>) -> bool {
+        let own = self.replica.stub(subject.slot, &subject.key_ref()).map(|(entry, _)| entry.version);
+        votes.newest_cold().into_iter().chain(own).any(|cold| found.is_none_or(|found| wins(cold, found.version)))
+    }
+
+    /// Ends a read whose value exists, but was not loaded in time.
+    #[cold]
+    fn end_without_value(
+        &mut self,
+        now: Now,
+        origin: Origin,
+        subject: &RequestKey,
+        conditional: Option<&ConditionalWrite>,
+        quorum_info: QuorumInfo,
+        out: &mut dyn ShardOutbox,
+    ) {
+        if conditional.is_none() && self.replica.may_miss_cold(subject.namespace, subject.options.purpose) {
+            return self.answer_read(now, origin, subject.hash, None, quorum_info, out);
+        }
+        if let Some((id, _)) = conditional.and_then(|conditional| conditional.change.lock()) {
+            self.give_up_lock(subject, id, out);
+        }
+        self.on_begun(origin, Err(super::not_loaded()), out);
     }
 
     pub(super) fn on_hedge(&mut self, now: Now, id: OperationId, out: &mut dyn ShardOutbox) {

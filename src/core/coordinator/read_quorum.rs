@@ -8,6 +8,8 @@
 //!   fallback's "absent" is ignored. When all reachable members have responded, the merged value is the result,
 //!   whatever the count.
 //! - If an incomplete copy may have stored the key, "absent" needs R votes, or enough to meet every write quorum.
+//! - A member with a cold value votes with its version. If no member can send the newest version, the other owners are
+//!   asked first.
 //!
 //! `coordinator::tests` checks every order of responses, and `tests::requests` checks named schedules.
 
@@ -30,6 +32,8 @@ pub(crate) enum ReadResponse {
     Pending,
     /// It holds this version.
     Holds(ReplicaState, Version),
+    /// It holds this version, but cannot read its value now.
+    Cold(ReplicaState, Version),
     /// It holds nothing, and may have forgotten up to this version.
     Absent(ReplicaState, Version),
     /// It refused, or its link was lost.
@@ -140,7 +144,7 @@ impl ReadQuorum {
     /// The newest version that any member holds.
     pub(crate) fn newest(&self) -> Option<Version> {
         let held = self.targets.answers().iter().filter_map(|answer| match answer {
-            ReadResponse::Holds(_, version) => Some(*version),
+            ReadResponse::Holds(_, version) | ReadResponse::Cold(_, version) => Some(*version),
             ReadResponse::Unasked
             | ReadResponse::Pending
             | ReadResponse::Absent(..)
@@ -148,6 +152,15 @@ impl ReadQuorum {
             | ReadResponse::Unreached => None,
         });
         newest(held, |version| *version)
+    }
+
+    /// The newest version that a member holds but cannot read.
+    pub(crate) fn newest_cold(&self) -> Option<Version> {
+        let cold = self.targets.answers().iter().filter_map(|answer| match answer {
+            ReadResponse::Cold(_, version) => Some(*version),
+            _ => None,
+        });
+        newest(cold, |version| *version)
     }
 
     /// The members that were asked and have not answered.
@@ -159,7 +172,9 @@ impl ReadQuorum {
     /// The newest version that `member` held or may have forgotten when it responded.
     pub(crate) fn version_known_to(&self, member: Option<u16>) -> Version {
         match member.and_then(|member| self.targets.position(member)).map(|at| self.targets.answer(at)) {
-            Some(ReadResponse::Holds(_, version) | ReadResponse::Absent(_, version)) => version,
+            Some(
+                ReadResponse::Holds(_, version) | ReadResponse::Cold(_, version) | ReadResponse::Absent(_, version),
+            ) => version,
             Some(ReadResponse::Unasked | ReadResponse::Pending | ReadResponse::Lost | ReadResponse::Unreached)
             | None => Version::ZERO,
         }
@@ -171,7 +186,7 @@ impl ReadQuorum {
         newest(members.map(|member| self.version_known_to(Some(member))), |version| *version).unwrap_or(Version::ZERO)
     }
 
-    /// The members that hold `version`, owners first.
+    /// The members that can send `version`, owners first.
     pub(crate) fn holders(&self, version: Version) -> impl Iterator<Item = usize> + '_ {
         let answers = self.targets.answers().iter().enumerate();
         answers
@@ -203,6 +218,7 @@ impl ReadQuorum {
         let newest = self.newest();
         let (mut votes, mut forgetful, mut pending, mut unasked) = (0u8, 0u8, 0u8, 0u8);
         let (mut acks, mut fallbacks, mut warming, mut divergent) = (0u8, 0u8, false, false);
+        let mut is_readable = newest.is_none();
         for (position, answer) in self.targets.answers().iter().enumerate() {
             let (state, held) = match answer {
                 ReadResponse::Unasked => {
@@ -214,8 +230,9 @@ impl ReadQuorum {
                     continue;
                 }
                 ReadResponse::Lost | ReadResponse::Unreached => continue,
-                ReadResponse::Holds(state, version) => {
+                ReadResponse::Holds(state, version) | ReadResponse::Cold(state, version) => {
                     divergent |= Some(*version) != newest;
+                    is_readable |= Some(*version) == newest && matches!(answer, ReadResponse::Holds(..));
                     (*state, true)
                 }
                 ReadResponse::Absent(state, forgotten) => {
@@ -241,7 +258,7 @@ impl ReadQuorum {
             warming |= state == ReplicaState::Syncing;
         }
         let outcome = Outcome { version: newest, acks, fallbacks, sloppy: votes < self.need, warming, divergent };
-        if votes >= self.need && !(self.waits_for_all && !self.soft_timed_out && pending > 0) {
+        if votes >= self.need && is_readable && !(self.waits_for_all && !self.soft_timed_out && pending > 0) {
             return Verdict::Decided(outcome);
         }
         if pending > 0 {
@@ -250,7 +267,7 @@ impl ReadQuorum {
         if unasked > 0 {
             return Verdict::AskMore;
         }
-        if self.strict {
+        if self.strict && votes < self.need {
             // Enough Ready owners responded, but some of them evicted the entry: report a miss.
             if votes + forgetful >= self.need {
                 return Verdict::Decided(Outcome { version: None, ..outcome });

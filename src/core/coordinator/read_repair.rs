@@ -58,10 +58,12 @@ impl RepairBudget {
 /// The positions of the owners that responded with a version older than `version`.
 pub(super) fn stale(votes: &ReadQuorum, version: Version) -> impl Iterator<Item = usize> + '_ {
     (0..votes.targets.owners()).filter(move |at| match votes.targets.answer(*at) {
-        ReadResponse::Holds(state, less) | ReadResponse::Absent(state, less) => match state {
-            ReplicaState::Ready | ReplicaState::Syncing | ReplicaState::SloppyOnly => wins(version, less),
-            ReplicaState::Fallback => false,
-        },
+        ReadResponse::Holds(state, less) | ReadResponse::Cold(state, less) | ReadResponse::Absent(state, less) => {
+            match state {
+                ReplicaState::Ready | ReplicaState::Syncing | ReplicaState::SloppyOnly => wins(version, less),
+                ReplicaState::Fallback => false,
+            }
+        }
         ReadResponse::Unasked | ReadResponse::Pending | ReadResponse::Lost | ReadResponse::Unreached => false,
     })
 }

@@ -46,6 +46,10 @@ impl Shard {
         if self.has_regions() && request.writes() && self.replica.is_linked(request.namespace) {
             return false;
         }
+        // Only the shard's own thread may send the trim.
+        if request.writes() && self.replica.has_stream_to_trim() {
+            return false;
+        }
         if let InlineMode::Query(layout) = what {
             return self.vote_on_query(now, caller, hash, request, layout, out);
         }

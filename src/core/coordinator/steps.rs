@@ -20,7 +20,7 @@ use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::replica::{Advance, Stamp};
 use crate::shard::Shard;
-use crate::storage::{Lookup, RECORD_SHARE, is_flushed};
+use crate::storage::{LocalCopy, Lookup, RECORD_SHARE, is_flushed};
 use crate::time::Now;
 use crate::transaction::batch_log::LOG_BYTES;
 use crate::transaction::effect::{Effect, Resolution};
@@ -120,7 +120,11 @@ impl Shard {
     fn peek(&mut self, now: Now, origin: Origin, key: &KeyRef<'_>, wants_value: bool, out: &mut dyn ShardOutbox) {
         let mut state = self.empty_state(now, key.namespace);
         if let Some(slot) = self.replica.slot(key.namespace).filter(|_| wants_value) {
-            state = with_entry(state, self.replica.read(self.hints.store(), slot, key).found.ok().as_ref(), None);
+            state = match self.replica.read(self.hints.store(), slot, key).found {
+                LocalCopy::Entry(entry) => with_entry(state, Some(&entry), None),
+                LocalCopy::Cold(_) => return self.refuse_not_loaded(origin, out),
+                LocalCopy::Absent { .. } => with_entry(state, None, None),
+            };
         }
         let body = ReplyBody::Value { version: Version::ZERO, expires_at: None, value: &state.encode() };
         self.answer(origin, Reply { body, ..Reply::status(0, Status::Ok) }, out);
@@ -210,6 +214,7 @@ impl Shard {
             Step::Write { id, reservation, effect, .. } if self.locks.is_held_by(hash, id) => {
                 let held = match self.replica.peek(task.subject.slot, hash, &task.subject.key) {
                     Lookup::Found(entry) => entry.version,
+                    Lookup::Cold(_) => return Err(super::not_loaded()),
                     Lookup::Ghost(_) | Lookup::Absent => Version::ZERO,
                 };
                 if held == reservation.base {
@@ -254,7 +259,7 @@ impl Shard {
                 .and_then(|()| {
                     self.replica.room_to_grow(subject.slot, u64::from(request.bytes) + key, u64::from(growth))
                 })
-                .map_err(|full| refused(Status::OutOfMemory, full.message())),
+                .map_err(|full| Refused(Status::OutOfMemory, self.replica.out_of_memory(subject.slot, full.message()))),
         }
     }
 
@@ -477,19 +482,20 @@ impl Shard {
         let (origin, subject) = (task.origin, task.subject.clone());
         let (slot, key) = (subject.slot, subject.key_ref());
         self.replica.raise_clock(reservation.at.hlc, now);
-        let held = self.replica.read(self.hints.store(), slot, &key).found;
-        let known = known.max(held.err().unwrap_or_default());
+        let known = match self.replica.read(self.hints.store(), slot, &key).found {
+            LocalCopy::Entry(_) => known,
+            LocalCopy::Cold(_) => return self.refuse_not_loaded(origin, out),
+            LocalCopy::Absent { forgotten } => known.max(forgotten),
+        };
         let resolution = match effect {
             Effect::Delta(bytes) if self.is_for_tree(slot, &key, bytes) => {
                 let tree = Some((self.replica.setting(&key), self.replica.large(slot, &key)));
                 effect.resolve(reservation, self.replica.held(slot, &key).as_ref(), known, tree)
             }
-            _ => effect.resolve(
-                reservation,
-                self.replica.read(self.hints.store(), slot, &key).found.ok().as_ref(),
-                known,
-                None,
-            ),
+            _ => match self.replica.read(self.hints.store(), slot, &key).found {
+                LocalCopy::Entry(held) => effect.resolve(reservation, Some(&held), known, None),
+                LocalCopy::Cold(_) | LocalCopy::Absent { .. } => effect.resolve(reservation, None, known, None),
+            },
         };
         let Some(resolution) = resolution else {
             return self.on_begun(

@@ -265,6 +265,7 @@ fn read_answers() -> Vec<read_quorum::ReadResponse> {
         for number in [1, 2] {
             answers.push(read_quorum::ReadResponse::Holds(state, version(number)));
         }
+        answers.push(read_quorum::ReadResponse::Cold(state, version(2)));
         for forgotten in [Version::ZERO, version(1), version(2)] {
             answers.push(read_quorum::ReadResponse::Absent(state, forgotten));
         }
@@ -277,7 +278,7 @@ fn judge_read(votes: &read_quorum::ReadQuorum, strict: bool) -> read_quorum::Ver
     let targets = &votes.targets;
     let newest = (0..targets.len())
         .filter_map(|at| match targets.answer(at) {
-            ReadResponse::Holds(_, version) => Some(version),
+            ReadResponse::Holds(_, version) | ReadResponse::Cold(_, version) => Some(version),
             ReadResponse::Unasked
             | ReadResponse::Pending
             | ReadResponse::Absent(..)
@@ -287,7 +288,7 @@ fn judge_read(votes: &read_quorum::ReadQuorum, strict: bool) -> read_quorum::Ver
         .max();
     assert_eq!(votes.newest(), newest);
     let voting = count(targets, |at, answer| match answer {
-        ReadResponse::Holds(state, _) => at < targets.owners() && counts(state, strict),
+        ReadResponse::Holds(state, _) | ReadResponse::Cold(state, _) => at < targets.owners() && counts(state, strict),
         ReadResponse::Absent(state, forgotten) => {
             let forgot = strict && newest.is_some_and(|newest| forgotten >= newest);
             at < targets.owners() && counts(state, strict) && !forgot
@@ -295,24 +296,25 @@ fn judge_read(votes: &read_quorum::ReadQuorum, strict: bool) -> read_quorum::Ver
         ReadResponse::Unasked | ReadResponse::Pending | ReadResponse::Lost | ReadResponse::Unreached => false,
     });
     let ready = count(targets, |at, answer| match answer {
-        ReadResponse::Holds(state, _) | ReadResponse::Absent(state, _) => {
+        ReadResponse::Holds(state, _) | ReadResponse::Cold(state, _) | ReadResponse::Absent(state, _) => {
             at < targets.owners() && counts(state, strict)
         }
         ReadResponse::Unasked | ReadResponse::Pending | ReadResponse::Lost | ReadResponse::Unreached => false,
     });
     let answered = count(targets, |at, answer| match answer {
-        ReadResponse::Holds(..) => true,
+        ReadResponse::Holds(..) | ReadResponse::Cold(..) => true,
         ReadResponse::Absent(..) => at < targets.owners(),
         ReadResponse::Unasked | ReadResponse::Pending | ReadResponse::Lost | ReadResponse::Unreached => false,
     });
     let pending = count(targets, |_, answer| answer == ReadResponse::Pending);
     let unasked = count(targets, |at, answer| at < targets.owners() && answer == ReadResponse::Unasked);
     let need = votes.need();
+    let is_enough = voting >= need && newest.is_none_or(|newest| votes.holders(newest).next().is_some());
     let verdict = votes.verdict();
     let said = format!("{:?} need {need} strict {strict}: {verdict:?}", targets.answers());
     match verdict {
-        Verdict::Wait => assert!(pending > 0 && voting < need, "{said}"),
-        Verdict::AskMore => assert!(pending == 0 && unasked > 0 && voting < need, "{said}"),
+        Verdict::Wait => assert!(pending > 0 && !is_enough, "{said}"),
+        Verdict::AskMore => assert!(pending == 0 && unasked > 0 && !is_enough, "{said}"),
         Verdict::Decided(outcome) => {
             assert!(outcome.acks <= answered, "{said}");
             assert_eq!(outcome.sloppy, voting < need, "{said}");
@@ -321,7 +323,7 @@ fn judge_read(votes: &read_quorum::ReadQuorum, strict: bool) -> read_quorum::Ver
             } else {
                 assert_eq!(outcome.version, newest, "{said}");
             }
-            assert!(voting >= need || pending + unasked == 0, "{said}");
+            assert!(is_enough || pending + unasked == 0, "{said}");
         }
         Verdict::Unavailable { have } => {
             assert!(pending + unasked == 0 && have < need, "{said}");

@@ -19,7 +19,7 @@ use crate::{
     outbox::ShardOutbox,
     replica::Stamp,
     shard::Shard,
-    storage::{NamespaceSlot, Pin, Put},
+    storage::{LocalCopy, NamespaceSlot, Pin, Put},
     time::{Mono, Now, Wall},
     value::{Body, Entry, Hlc, OwnedEntry, Version, join::wins},
     wire::{
@@ -202,7 +202,10 @@ impl Shard {
                 votes.targets.set(at, WriteResponse::Superseded(state));
             }
             Put::OutOfMemory => {
-                return Err(refused(Status::OutOfMemory, self.replica.full().message()));
+                return Err(Refused(
+                    Status::OutOfMemory,
+                    self.replica.out_of_memory(subject.slot, self.replica.full().message()),
+                ));
             }
             Put::TooLarge => {
                 return Err(refused(Status::TooLarge, "key and value are too large for this node's memory limit"));
@@ -346,7 +349,8 @@ impl Shard {
                 // A replica may hold the write even if its disk did not confirm it.
                 let maybe = votes.may_be_held() || self.replica.ack_of(namespace).is_durable();
                 if votes.fails_for_memory() {
-                    return self.fail_write(now, id, Status::OutOfMemory, Some(OWNERS_FULL), maybe, out);
+                    let message = self.replica.out_of_memory(operation.subject.slot, OWNERS_FULL);
+                    return self.fail_write(now, id, Status::OutOfMemory, Some(&message), maybe, out);
                 }
                 let message = unstored.and_then(|member| self.diskless(namespace, member));
                 self.fail_write(now, id, Status::Unavailable { need, have }, message.as_deref(), maybe, out);
@@ -393,7 +397,9 @@ impl Shard {
     fn local_entry(&mut self, id: OperationId) -> Option<OwnedEntry> {
         let subject = &self.in_flight.get_mut(id)?.subject;
         let own = self.replica.read(self.hints.store(), subject.slot, &subject.key_ref());
-        own.found.ok().map(|held| OwnedEntry::from(&held))
+        // The key of a request in flight stays in memory.
+        let LocalCopy::Entry(held) = own.found else { return None };
+        Some(OwnedEntry::from(&held))
     }
 
     /// A peer's entry of `version` is about to replace the held one. If the held entry is a write in flight, the

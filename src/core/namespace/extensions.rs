@@ -18,6 +18,7 @@ const HIT_TARGET: &str = "hit_target";
 const KEYSPACE_EVENTS: &str = "keyspace_events";
 const REGIONS: &str = "regions";
 const SEND: &str = "send";
+const TRIM_ACKED: &str = "trim_acked";
 
 /// The changes that a linked namespace sends to other regions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -176,12 +177,33 @@ impl Namespace {
         self
     }
 
+    /// Whether streams drop the entries that all their groups have acknowledged before a write is refused. A namespace
+    /// with eviction does that whatever this setting says.
+    pub fn trim_acked(&self) -> bool {
+        self.later.get(TRIM_ACKED) == Some(&Setting::Flag(true))
+    }
+
+    /// The same settings with another `trim_acked`.
+    #[must_use]
+    pub fn with_trim_acked(mut self, trims: bool) -> Self {
+        self.later.remove(TRIM_ACKED);
+        self.later.extend(trims.then(|| (TRIM_ACKED.to_owned(), Setting::Flag(true))));
+        self
+    }
+
+    pub(super) fn check_trim_acked(&self) -> Result<(), NamespaceError> {
+        let is_flag = matches!(self.later.get(TRIM_ACKED), None | Some(Setting::None(()) | Setting::Flag(_)));
+        if is_flag { Ok(()) } else { Err(NamespaceError::TrimAcked) }
+    }
+
     /// The same settings in their one encoding. JSON and TOML may give `hit_target` as an integer, or as null.
     #[doc(hidden)]
     #[must_use]
     pub fn normalized(self) -> Self {
         let percent = self.hit_target();
         let namespace = if self.check_hit_target().is_ok() { self.with_hit_target(percent) } else { self };
+        let trims = namespace.trim_acked();
+        let namespace = if namespace.check_trim_acked().is_ok() { namespace.with_trim_acked(trims) } else { namespace };
         let (regions, send) = (namespace.regions(), namespace.send());
         if namespace.check_regions().is_ok() { namespace.with_regions(regions).with_send(send) } else { namespace }
     }
@@ -243,14 +265,17 @@ impl Namespace {
     /// The settings that only a newer version knows.
     #[doc(hidden)]
     pub fn unknown_settings(&self) -> impl Iterator<Item = (&String, &Setting)> {
-        self.later.iter().filter(|(name, _)| ![HIT_TARGET, KEYSPACE_EVENTS, REGIONS, SEND].contains(&name.as_str()))
+        self.later
+            .iter()
+            .filter(|(name, _)| ![HIT_TARGET, KEYSPACE_EVENTS, REGIONS, SEND, TRIM_ACKED].contains(&name.as_str()))
     }
 
     /// The feature that has to be on before a namespace may have these settings; `None`: every version acts on them.
     pub fn feature(&self) -> Option<Feature> {
         let for_limits = (!self.is_open() || self.memory_max.is_some()).then_some(Feature::NamespaceLimits);
         let for_regions = [REGIONS, SEND].iter().any(|name| self.later.contains_key(*name)).then_some(Feature::Regions);
-        for_regions.or(for_limits).or(self.hit_target().map(|_| Feature::NamespaceSettings))
+        let for_others = (self.hit_target().is_some() || self.trim_acked()).then_some(Feature::NamespaceSettings);
+        for_regions.or(for_limits).or(for_others)
     }
 }
 

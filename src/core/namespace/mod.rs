@@ -206,6 +206,9 @@ pub enum NamespaceError {
     /// `hit_target` is no percentage.
     #[error("hit_target must be a percentage above 1 and below 100: give a number such as 95, or leave it out")]
     HitTarget,
+    /// `trim_acked` is no boolean.
+    #[error("trim_acked must be a boolean: give true or false, or leave it out")]
+    TrimAcked,
     /// `regions` is no list of names.
     #[error("regions must be a list of at most 7 names of regions: see `meshwork region status`")]
     Regions,
@@ -295,6 +298,7 @@ impl Namespace {
             return Err(NamespaceError::Memory);
         }
         self.check_hit_target()?;
+        self.check_trim_acked()?;
         self.check_regions()?;
         self.check_access()
     }

@@ -235,6 +235,10 @@ impl Node {
                 if all_ready {
                     self.vote_state.on_compared(now.mono);
                 }
+                let is_blocked = stats.partitions_blocked > 0
+                    && stats.partitions_blocked == stats.partitions_warming
+                    && stats.partitions_ready + stats.partitions_blocked == owned;
+                self.vote_state.on_blocked(is_blocked && self.has_majority(), now.mono);
             }
             NodeInput::Report(report) => {
                 self.reports.insert(report.shard, report);
@@ -283,6 +287,12 @@ impl Node {
     fn trees_owned(&self) -> u64 {
         let rings = self.ring.as_deref().map(|ring| (ring, self.other_layout.as_deref()));
         rings.map_or(0, |rings| readiness::trees(rings, self.config.node))
+    }
+
+    /// Whether more than half of the layout's members are up.
+    fn has_majority(&self) -> bool {
+        let members = self.replicated.layout().map_or(&[][..], |layout| &layout.members);
+        2 * members.iter().filter(|member| self.facts().is_up(member.node)).count() > members.len()
     }
 
     fn facts(&self) -> NodeFacts<'_> {

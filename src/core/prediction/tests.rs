@@ -46,8 +46,7 @@ impl Cache {
 
     /// Reads a key, and fills a miss.
     fn read(&mut self, key: u64) -> bool {
-        let is_hit =
-            matches!(self.table.read(CACHE, hash(key), &key.to_be_bytes()), Ok(entry) if !entry.body.is_empty());
+        let is_hit = matches!(self.table.read(CACHE, hash(key), &key.to_be_bytes()), crate::storage::LocalCopy::Entry(entry) if !entry.body.is_empty());
         if self.table.is_sampled(hash(key)) {
             self.table.sample_read(hash(key), ReadKind::Get, is_hit);
         }

@@ -1,10 +1,8 @@
 //! The replica's cold values: finds their stubs, loads them, and returns them to memory (protocol.md, "SSD tier").
-//!
-//! All other lookups of the replica report a stub as a ghost.
 
 use super::{Replica, durable::record};
 use crate::{
-    id::KeyHash,
+    id::{KeyHash, NamespaceId},
     outbox::ShardOutbox,
     storage::{NamespaceSlot, Put},
     tier::{
@@ -16,7 +14,7 @@ use crate::{
     },
     time::{Mono, Now},
     value::{Body, Entry},
-    wire::peer::KeyRef,
+    wire::{ReadPurpose, peer::KeyRef},
 };
 
 /// The end of a load.
@@ -103,6 +101,11 @@ impl Replica {
         let namespace = self.namespace_in(slot)?;
         let (key, entry, stub) = self.table.stub_by_hash(slot, hash)?;
         Some((KeyRef { namespace, hash, key }, entry, stub))
+    }
+
+    /// Whether a read may answer with a miss if its value is not loaded in time. No other code may decide that.
+    pub(crate) fn may_miss_cold(&self, namespace: NamespaceId, purpose: ReadPurpose) -> bool {
+        purpose == ReadPurpose::Cache && self.live_rules(namespace).is_some_and(|rules| rules.evictable)
     }
 
     /// Whether a join with `entry` needs the cold value of its key.

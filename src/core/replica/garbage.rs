@@ -11,6 +11,30 @@ use crate::wire::anti_entropy::GcItem;
 use crate::wire::peer::KeyRef;
 
 impl Replica {
+    /// See `Memtable::set_reclaims`.
+    pub(crate) fn set_reclaims(&mut self, is_on: bool) {
+        self.table.set_reclaims(is_on);
+    }
+
+    /// See `Memtable::has_stream_to_trim`.
+    #[inline]
+    pub(crate) fn has_stream_to_trim(&self) -> bool {
+        self.table.has_stream_to_trim()
+    }
+
+    /// See `Memtable::next_reclaim`.
+    pub(crate) fn next_reclaim(&mut self, now: Now) -> Option<crate::storage::ReclaimRequest> {
+        self.table.has_reclaims().then(|| self.table.next_reclaim(self.clock.wall(now)))?
+    }
+
+    /// The error for a write that finds too little memory. `reason` names the limit.
+    #[cold]
+    pub(crate) fn out_of_memory(&self, slot: NamespaceSlot, reason: &'static str) -> std::borrow::Cow<'static, str> {
+        let advice = "a stream keeps entries that all its groups have acknowledged: trim it, or run \
+                      `meshwork namespace set NAME --trim-acked true`";
+        if self.table.keeps_acknowledged(slot) { format!("{reason}; {advice}").into() } else { reason.into() }
+    }
+
     /// Turns the cache reserve on or off.
     pub(crate) fn set_cache_reserve(&mut self, is_on: bool) {
         self.table.set_cache_reserve(is_on);

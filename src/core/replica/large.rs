@@ -234,6 +234,8 @@ impl Replica {
         let held = match known {
             _ if arriving.version <= flushed => return superseded(flushed),
             Lookup::Ghost(version) if wins(version, arriving.version) => return superseded(version),
+            // The put of the header is refused if the join needs the cold value, and starts its load.
+            Lookup::Cold(_) => return Merged::ByHeaders,
             Lookup::Found(held) if held.version == arriving.version => return Merged::ByHeaders,
             Lookup::Found(held) => Some(held),
             Lookup::Ghost(_) | Lookup::Absent => None,

@@ -38,7 +38,7 @@ use crate::id::{KeyHash, NamespaceId};
 use crate::prediction::{ReadKind, ShardPrediction};
 use crate::rng::SeededMap;
 use crate::stats::ShardStats;
-use crate::storage::{Full, Lookup, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Prefetched};
+use crate::storage::{Full, LocalCopy, Lookup, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Prefetched};
 use crate::tier::loads::Loads;
 use crate::time::{Mono, Now, Wall};
 use crate::transfer::PendingCleanup;
@@ -74,8 +74,8 @@ pub(crate) struct Replica {
 
 /// The local copy of a key, and the clock that decides whether it has expired.
 pub(crate) struct OwnCopy<'a> {
-    /// The newer of the key's entry and hint. Without either, the version up to which entries may have been forgotten.
-    pub(crate) found: Result<Entry<'a>, Version>,
+    /// The newer of the key's entry and hint.
+    pub(crate) found: LocalCopy<'a>,
     clock: &'a mut Clock,
 }
 
@@ -163,25 +163,25 @@ impl Replica {
         let Self { table, clock, .. } = self;
         let own = table.read(slot, key.hash, key.key);
         // An evicted entry may have been newer than a hint for another node. The hint is then ignored.
-        let known = own.map_or_else(|forgotten| forgotten, |entry| entry.version);
-        let found = hints.find_newer(key, known).map_or(own, |hint| Ok(hint.as_entry()));
+        let found = hints.find_newer(key, own.known_version()).map_or(own, |hint| LocalCopy::Entry(hint.as_entry()));
         OwnCopy { found, clock }
     }
 
-    /// As `read`, for a caller that needs only the version and the expiry. The entry of a stub has an empty value.
+    /// As `read`, for a caller that needs only the version and the expiry. It is never `Cold`: the entry of a stub has
+    /// an empty value.
     #[inline]
     pub(crate) fn read_version<'a>(
         &'a mut self,
         hints: &'a HintStore,
         slot: NamespaceSlot,
         key: &KeyRef<'_>,
-    ) -> Result<Entry<'a>, Version> {
+    ) -> LocalCopy<'a> {
         if self.stub(slot, key).is_none() {
             return self.read(hints, slot, key).found;
         }
         self.table.count_version_read(slot, key.hash);
         let (entry, _) = self.stub(slot, key).expect("it was just found");
-        Ok(hints.find_newer(key, entry.version).map_or(entry, |hint| hint.as_entry()))
+        LocalCopy::Entry(hints.find_newer(key, entry.version).map_or(entry, |hint| hint.as_entry()))
     }
 
     /// The entry of a key, if it needs no conversion and stays live for `expiry_margin`. Counts the use.
@@ -261,7 +261,7 @@ impl Replica {
     }
 
     /// Runs a query on the local value, and counts the use. Returns the value's version (`ZERO`: no value) and the
-    /// result. `None`: the value is of another kind.
+    /// result. `None`: the value is cold, or of another kind.
     pub(crate) fn run_query(
         &mut self,
         now: Now,
@@ -276,6 +276,7 @@ impl Replica {
         let wall = self.clock.reading(now).wall();
         let entry = match self.table.get(slot, key.hash, key.key) {
             Lookup::Found(entry) => Some(entry),
+            Lookup::Cold(_) => return None,
             Lookup::Ghost(_) | Lookup::Absent => None,
         };
         let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
@@ -308,7 +309,7 @@ impl Replica {
     pub(crate) fn displaced_by(&self, slot: NamespaceSlot, key: &KeyRef<'_>, version: Version) -> Option<OwnedEntry> {
         match self.table.peek(slot, key.hash, key.key) {
             Lookup::Found(held) if wins(version, held.version) => Some(OwnedEntry::from(&held)),
-            Lookup::Found(_) | Lookup::Ghost(_) | Lookup::Absent => None,
+            Lookup::Found(_) | Lookup::Cold(_) | Lookup::Ghost(_) | Lookup::Absent => None,
         }
     }
 
@@ -443,7 +444,10 @@ mod tests {
         let entry = |ms, value| Entry { version: at(ms), expires_at: None, hold_until: None, body: Body::Value(value) };
         hints.store(Wall(10), NodeId(2), namespace, hash, b"k", &entry(10, b"old")).unwrap();
         let key = KeyRef { namespace, hash, key: b"k" };
-        let show = |replica: &mut Replica| replica.read(&hints, slot, &key).found.map(|entry| entry.version);
+        let show = |replica: &mut Replica| match replica.read(&hints, slot, &key).found {
+            LocalCopy::Entry(entry) => Ok(entry.version),
+            other => Err(other.known_version()),
+        };
         assert_eq!(show(&mut replica), Ok(at(10)));
         // It is not read while it is here, because used entries stay.
         let put = replica.table.put(Wall(20), slot, hash, b"k", &entry(20, b"new"), false);

@@ -111,6 +111,7 @@ impl Replica {
         let evictable = namespace.eviction == Eviction::On;
         self.table.namespace(slot, evictable, namespace.n);
         self.table.set_quota(slot, namespace.memory_max.map(|most| most / u64::from(self.config.shards.max(1))));
+        self.table.set_trims_streams(slot, evictable || namespace.trim_acked());
         let rules = NamespaceRules {
             slot,
             n: namespace.n,

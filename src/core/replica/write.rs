@@ -118,7 +118,7 @@ impl Replica {
         };
         let (known, hold) = match self.table.peek(slot, key.hash, key.key) {
             Lookup::Found(entry) => (entry.version, Some(entry)),
-            Lookup::Ghost(version) => (version.max(watermark()), None),
+            Lookup::Cold(version) | Lookup::Ghost(version) => (version.max(watermark()), None),
             Lookup::Absent => (watermark(), None),
         };
         let flushed = self.table.flushed(slot);
@@ -169,7 +169,10 @@ impl Replica {
         let watermarks = self.table.watermarks(slot, key.hash.partition(self.config.partitions));
         let (own, forgotten) = match self.table.peek(slot, key.hash, key.key) {
             Lookup::Found(entry) => (Some(entry), entry.version),
-            Lookup::Ghost(version) => (None, version.max(watermarks.evicted).max(watermarks.tombstone)),
+            // The put of the result is refused if its join needs the cold value.
+            Lookup::Cold(version) | Lookup::Ghost(version) => {
+                (None, version.max(watermarks.evicted).max(watermarks.tombstone))
+            }
             Lookup::Absent => (None, watermarks.evicted.max(watermarks.tombstone)),
         };
         let own = own.filter(|own| !is_flushed(own.version, found));
@@ -306,8 +309,7 @@ impl Replica {
             return None;
         }
         match self.table.peek(slot, key.hash, key.key) {
-            Lookup::Found(_) => None,
-            Lookup::Ghost(_) if self.stub(slot, key).is_some() => None,
+            Lookup::Found(_) | Lookup::Cold(_) => None,
             Lookup::Ghost(version) => Some(version.max(watermark)),
             Lookup::Absent => Some(watermark),
         }
@@ -331,7 +333,8 @@ impl Replica {
         let entry = &rest.as_ref().map_or(*arriving, OwnedEntry::as_entry);
         let held = match self.table.peek(slot, key.hash, key.key) {
             Lookup::Found(held) => Some(held),
-            Lookup::Ghost(_) | Lookup::Absent => None,
+            // `take` is refused if the join needs a cold value.
+            Lookup::Cold(_) | Lookup::Ghost(_) | Lookup::Absent => None,
         };
         let is_included = held.is_some_and(|held| {
             wins(held.version, entry.version) && join(&held, entry) == Joined::Newer && includes(&held, entry)

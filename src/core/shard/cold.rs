@@ -6,8 +6,11 @@
 //! | request for a cold value | waits | and then |
 //! |---|---|---|
 //! | unconditional write of a string, delete, read of a version | no | |
-//! | read in a namespace with eviction | 40 ms | goes on as if the value were evicted |
+//! | cache read, vote, plain read of another coordinator | 40 ms | goes on, and finds the copy `Cold` |
+//! | any other get; read or lock for another coordinator's write | 200 ms | the same |
 //! | any other | 200 ms | is refused as `Overloaded` |
+//!
+//! A request also waits while too many loads are under way to start its own.
 
 use super::Shard;
 use crate::coordinator::Origin;
@@ -17,29 +20,28 @@ use crate::outbox::ShardOutbox;
 use crate::replica::LoadResult;
 use crate::storage::NamespaceSlot;
 use crate::tier::in_use::InUse;
-use crate::tier::loads::{Load, Waiter};
+use crate::tier::loads::{Load, Loads, Waiter};
 use crate::tier::{Stub, TierConfig, TierEvent, TierStats};
 use crate::time::{Mono, Now};
 use crate::transaction::locks::Sender;
 use crate::transaction::step::Step;
 use crate::wire::client::{Condition, Op, Reply, Request, Status, Ttl};
 use crate::wire::peer::{Found, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
-use crate::wire::region::ImportForm;
+use crate::wire::{ReadPurpose, region::ImportForm};
 use bytes::BytesMut;
 use std::time::Duration;
 
-/// How long a load may take before a read goes on without it.
+/// How long a load may take before a cache read goes on without it.
 const READ_WAIT: Duration = Duration::from_millis(40);
-/// How long a load may take before other requests are refused.
+/// How long other requests wait for a load.
 const EDIT_WAIT: Duration = Duration::from_millis(200);
-const RETRY_AFTER_MS: u32 = 20;
 
 /// What a request needs of the value of its key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
     Nothing,
-    /// Another owner can send it instead, or the read is a miss.
-    Read,
+    /// Another owner can send it instead. The request waits this long.
+    Read(Duration),
     Value,
 }
 
@@ -63,8 +65,9 @@ fn need_of(op: &Op<'_>) -> Option<Need> {
         Op::Inspect | Op::List { .. } => return None,
         Op::Vote { digest: true, .. } | Op::Delete { condition: Condition::Always } => Need::Nothing,
         Op::Put { ttl, condition: Condition::Always, .. } if ttl != Ttl::Keep => Need::Nothing,
-        Op::Get | Op::Vote { .. } | Op::Query { .. } => Need::Read,
-        Op::Put { .. } | Op::Delete { .. } | Op::Mutate { .. } | Op::Touch { .. } => Need::Value,
+        Op::Get => Need::Read(EDIT_WAIT),
+        Op::Vote { .. } => Need::Read(READ_WAIT),
+        Op::Query { .. } | Op::Put { .. } | Op::Delete { .. } | Op::Mutate { .. } | Op::Touch { .. } => Need::Value,
         Op::Transact { step } => match Step::decode(step)? {
             Step::Peek { wants_value: false } | Step::Log { .. } | Step::Forget(_) => return None,
             Step::Unlock(_) => Need::Nothing,
@@ -128,7 +131,10 @@ impl Shard {
             return false;
         }
         let key = KeyRef { namespace: request.namespace, hash, key: request.key };
-        let need = need_of(&request.op).unwrap_or(Need::Nothing);
+        let need = match request.op {
+            Op::Get if self.replica.may_miss_cold(key.namespace, request.options.purpose) => Need::Read(READ_WAIT),
+            op => need_of(&op).unwrap_or(Need::Nothing),
+        };
         let sender = Sender::Client(origin, now.mono + Duration::from_millis(u64::from(request.deadline_ms)));
         // A carried vote is valid only for a moment.
         let encode = |frame: &mut BytesMut| Request { vote: None, ..*request }.encode(frame);
@@ -141,25 +147,10 @@ impl Shard {
             }
             Passage::Refused if self.anti_entropy.incomplete().is_damaged(key.namespace, hash) => {
                 self.stats.errors += 1;
-                self.answer(
-                    origin,
-                    Reply::text(
-                        0,
-                        Status::Unavailable { need: 0, have: 0 },
-                        crate::anti_entropy::incomplete::Loss::Damage.message(),
-                    ),
-                    out,
-                );
+                let status = Status::Unavailable { need: 0, have: 0 };
+                self.answer(origin, Reply::text(0, status, Loss::Damage.message()), out);
             }
-            Passage::Refused => {
-                (self.stats.errors, self.stats.overloaded) = (self.stats.errors + 1, self.stats.overloaded + 1);
-                let message = "the value is on the node's disk, which is too slow: retry, and run `meshwork check`";
-                self.answer(
-                    origin,
-                    Reply::text(0, Status::Overloaded { retry_after_ms: RETRY_AFTER_MS }, message),
-                    out,
-                );
-            }
+            Passage::Refused => self.refuse_not_loaded(origin, out),
         }
         true
     }
@@ -177,10 +168,13 @@ impl Shard {
             return false;
         }
         let (id, key, need) = match *message {
-            PeerMessage::Read { id, key, full: true, decides, .. } => {
-                (id, key, if decides { Need::Value } else { Need::Read })
+            PeerMessage::Read { id, key, full: true, decides, is_for_write, .. } => {
+                let may_miss =
+                    !decides && !is_for_write && self.replica.may_miss_cold(key.namespace, ReadPurpose::Cache);
+                (id, key, Need::Read(if may_miss { READ_WAIT } else { EDIT_WAIT }))
             }
-            PeerMessage::Lock { id, key, .. } | PeerMessage::Pull { id, key, round: 0, .. } => (id, key, Need::Value),
+            PeerMessage::Lock { id, key, .. } => (id, key, Need::Read(EDIT_WAIT)),
+            PeerMessage::Pull { id, key, round: 0, .. } => (id, key, Need::Value),
             PeerMessage::Replicate {
                 kind: ReplicationKind::Import { form: ImportForm::Offer | ImportForm::Invalidation, .. },
                 ..
@@ -202,14 +196,11 @@ impl Shard {
             Passage::Refused => {
                 let (hlc, state, refusal) = (self.replica.reading(now), ReplicaState::Fallback, Refusal::Overloaded);
                 let refused = match message {
-                    PeerMessage::Replicate { .. } => {
-                        PeerMessage::Replicated { id, hlc, state, outcome: Replicated::Refused(refusal) }
-                    }
                     PeerMessage::Pull { .. } => {
                         let found = Found::Refused(refusal);
                         PeerMessage::Pulled { id, hlc, hash: key.hash, round: 0, found, answer: &[] }
                     }
-                    _ => PeerMessage::ReadReply { id, hlc, state, found: Found::Refused(refusal) },
+                    _ => PeerMessage::Replicated { id, hlc, state, outcome: Replicated::Refused(refusal) },
                 };
                 out.send(from, &refused);
             }
@@ -227,28 +218,29 @@ impl Shard {
         sender: Sender,
         encode: impl FnOnce(&mut BytesMut),
     ) -> Passage {
-        let is_evictable = self.replica.live_rules(key.namespace).is_none_or(|rules| rules.evictable);
-        let may_miss = need == Need::Read && is_evictable;
-        let patience = if may_miss { READ_WAIT } else { EDIT_WAIT };
-        let mut until = self.resumed.filter(|it| it.hash == key.hash).map_or(now.mono + patience, |it| it.until);
+        let timeout = if let Need::Read(timeout) = need { timeout } else { EDIT_WAIT };
+        let mut until = self.resumed.filter(|it| it.hash == key.hash).map_or(now.mono + timeout, |it| it.until);
         if let Sender::Client(_, deadline) = sender {
             until = until.min(deadline);
         }
         let is_behind_others = matches!(sender, Sender::Client(..)) && self.waits_for_load(key.hash);
         let stub = self.stub_of(key).filter(|_| need != Need::Nothing);
+        let mut is_deferred = false;
         match stub.filter(|(slot, stub)| !self.drop_overwritten(*slot, key, stub)) {
             // A load that is overdue already makes no further request wait.
-            Some((_, stub)) if until > now.mono => {
-                until = self.load(now, key, stub).map_or(now.mono, |began| until.min(began + patience));
-            }
+            Some((_, stub)) if until > now.mono => match self.load(now, key, stub) {
+                Some(began) => until = until.min(began + timeout),
+                None => is_deferred = true,
+            },
             None if !is_behind_others => return Passage::Passes,
             Some(_) | None => {}
         }
         if (until > now.mono || is_behind_others) && self.wait_for_load(key.hash, sender, until, encode) {
+            self.replica.loads_mut().filter(|_| is_deferred).into_iter().for_each(|loads| loads.defer(key.hash));
             return Passage::Waits;
         }
         self.replica.loads_mut().into_iter().for_each(|loads| loads.stats.load_timeouts += 1);
-        if may_miss && !is_behind_others { Passage::Passes } else { Passage::Refused }
+        if matches!(need, Need::Read(_)) && !is_behind_others { Passage::Passes } else { Passage::Refused }
     }
 
     /// Drops a stub whose value the ring has overwritten. Returns whether it did.
@@ -321,8 +313,19 @@ impl Shard {
             }
         }
         self.in_use.leave(key.hash);
+        self.start_deferred_loads(now, out);
         if load.is_background && self.replica.loads().is_some_and(|loads| loads.is_background_idle()) {
             self.on_staged(now, out);
+        }
+    }
+
+    /// Resumes the requests whose loads could not start, the oldest first, until one must wait again.
+    fn start_deferred_loads(&mut self, now: Now, out: &mut dyn ShardOutbox) {
+        while let Some((turn, hash)) = self.replica.loads().and_then(Loads::first_deferred) {
+            self.resume_cold(now, hash, false, out);
+            if self.replica.loads_mut().is_some_and(|loads| loads.restore_turn(hash, turn)) {
+                return;
+            }
         }
     }
 
@@ -339,7 +342,7 @@ impl Shard {
         let (resumed, mut reads) = (waiters.len(), 0);
         for Waiter { sender, frame, until } in waiters {
             self.resumed = Some(Resumed { hash, until: if gives_up { now.mono } else { until } });
-            let is_read = |op: &Op<'_>| need_of(op) == Some(Need::Read);
+            let is_read = |op: &Op<'_>| matches!(op, Op::Get | Op::Query { .. } | Op::Vote { digest: false, .. });
             reads += u64::from(self.resume(now, hash, sender, &frame, out).is_some_and(|op| is_read(&op)));
         }
         self.resumed = None;

@@ -15,6 +15,7 @@ mod cold;
 mod disk;
 mod gate;
 mod losses;
+mod reclaim;
 mod regions;
 mod restore;
 mod serve;
@@ -141,10 +142,11 @@ impl Shard {
         match input {
             ShardInput::Client { caller, hash, request } => {
                 // The inline path calls `settle` itself if it has changes for the disk. The rest can wait.
-                if self.answer_alone(now, Origin::Caller(caller), hash, &request, out) {
+                if !self.answer_alone(now, Origin::Caller(caller), hash, &request, out) {
+                    self.begin(now, Origin::Caller(caller), hash, &request, out);
+                } else if !self.replica.has_stream_to_trim() {
                     return;
                 }
-                self.begin(now, Origin::Caller(caller), hash, &request, out)
             }
             ShardInput::Peer { from, message } => self.on_peer_message(now, from, message, out),
             ShardInput::View(view) => self.receive_view(now, &view, out),
@@ -157,6 +159,10 @@ impl Shard {
             ShardInput::StoreFailed { from } => self.on_store_failed(now, from, out),
             ShardInput::Tier(event) => self.on_tier_event(now, event, out),
             ShardInput::Region(input) => self.on_region_input(now, input, out),
+        }
+        if self.replica.has_stream_to_trim() {
+            self.reclaim(now, out);
+            self.slice_at = self.slice_at.min(now.mono + SLICE_EVERY);
         }
         self.settle(now, out);
     }
@@ -281,12 +287,12 @@ impl Shard {
         self.replica.remove_next(now.mono);
         if now.mono >= self.slice_at {
             let more = self.replica.expire(now, SLICE_RECORDS);
+            self.reclaim(now, out);
             self.slice_at = now.mono + if more { SLICE_EVERY } else { MAINTENANCE_EVERY };
         }
         if now.mono >= self.maintain_at {
             self.snapshots.expire(now.mono);
             self.hash_lists.expire(now.mono);
-            self.cold_pulls.expire(now.mono);
             self.replica.maintain_tier(now.mono);
             self.drop_unneeded_hidden(now.mono);
             self.forget_replaced_keys(now);
@@ -375,7 +381,7 @@ impl Shard {
             pulls_running: self.pulls.len() as u64,
             ..self.stats
         };
-        let mut stats = self.anti_entropy.counted(self.view.state, self.hints.counted(stats));
+        let mut stats = self.anti_entropy.counted(&self.view, self.hints.counted(stats));
         stats.partitions_warming += u64::from(self.pending_view.is_some() || self.is_fetching_backlog());
         self.replica.counted(stats)
     }
@@ -567,6 +573,7 @@ impl Shard {
     }
 
     fn learn_namespaces(&mut self, now: Now, view: &View) {
+        self.replica.set_reclaims(view.is_on(Feature::Reclaim) || view.all_know(Feature::Reclaim));
         self.replica.set_demotes_stored(view.is_on(Feature::LargeStores));
         for known in view.namespaces.all() {
             let Known { id, namespace, live, mark } = known;

@@ -159,8 +159,8 @@ impl Shard {
         let known = held.map(|held| (held.version, held.hold_until));
         let watermark = self.ownership.tombstone_watermark(key.hash.partition(self.config.partitions), key.namespace);
         let ghost = match self.replica.peek(slot, key.hash, key.key) {
-            Lookup::Ghost(version) if held.is_none() => Some(version),
-            Lookup::Ghost(_) | Lookup::Found(_) | Lookup::Absent => None,
+            Lookup::Ghost(version) => Some(version),
+            Lookup::Found(_) | Lookup::Cold(_) | Lookup::Absent => None,
         };
         let is_forgotten = ghost.is_some_and(|ghost| wins(ghost, entry.version))
             || self.replica.may_have_forgotten(slot, key, entry.version, watermark).is_some();

@@ -20,7 +20,7 @@ use crate::{
     outbox::ShardOutbox,
     replica::{Merged, Replica},
     shard::Shard,
-    storage::{NamespaceSlot, Put},
+    storage::{LocalCopy, NamespaceSlot, Put},
     time::Now,
     transaction::TransactionId,
     value::{
@@ -344,14 +344,16 @@ impl Shard {
                 Found::Refused(Refusal::Overloaded)
             }
             Ok((slot, _)) => {
-                let found = match full {
-                    true => self.replica.read(self.hints.store(), slot, key).found.map(Found::Entry),
-                    false => {
-                        let found = self.replica.read_version(self.hints.store(), slot, key);
-                        found.map(|entry| Found::Digest { version: entry.version })
-                    }
+                let own = match full {
+                    true => self.replica.read(self.hints.store(), slot, key).found,
+                    false => self.replica.read_version(self.hints.store(), slot, key),
                 };
-                found.unwrap_or_else(|forgotten| Found::Absent { forgotten })
+                match own {
+                    LocalCopy::Entry(entry) if full => Found::Entry(entry),
+                    LocalCopy::Entry(entry) => Found::Digest { version: entry.version },
+                    LocalCopy::Cold(version) => Found::Cold { version },
+                    LocalCopy::Absent { forgotten } => Found::Absent { forgotten },
+                }
             }
         };
         let found = match (found, loss) {

@@ -221,7 +221,8 @@ impl Memtable {
                 return true;
             }
         }
-        self.demote_for_write() || self.evict_stubs(budget) || self.evict_large()
+        let can_wait = budget.is_some();
+        self.demote_for_write() || self.evict_stubs(budget) || self.evict_large(can_wait)
     }
 
     /// Evicts the oldest segment of stubs. Returns whether that made progress.

@@ -61,6 +61,7 @@ impl Memtable {
         let swept = self.sweep_flushed(&mut budget) | self.sweep_step(&mut budget);
         self.forget_ended_ghosts(&mut budget);
         let released = self.release_expired_in_background(&mut budget);
+        let searched = self.search_reclaimable(&mut budget);
         let demoted = self.work_on_tier(&mut budget);
         let trimmed = self.keep_quotas(records_max);
         self.free_large(records_max / PASSED_PER_DROP);
@@ -83,6 +84,8 @@ impl Memtable {
         self.settle();
         swept
             || released
+            || searched
+            || self.has_reclaims()
             || demoted
             || self.large.has_garbage()
             || trimmed

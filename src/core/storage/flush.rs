@@ -149,7 +149,7 @@ mod tests {
     fn found(table: &Memtable, slot: NamespaceSlot, key: u64) -> Option<u64> {
         match table.peek(slot, hash(key), &key.to_be_bytes()) {
             Lookup::Found(entry) => Some(entry.version.hlc.0),
-            Lookup::Ghost(_) | Lookup::Absent => None,
+            Lookup::Cold(_) | Lookup::Ghost(_) | Lookup::Absent => None,
         }
     }
 

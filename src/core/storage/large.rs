@@ -125,6 +125,17 @@ impl Collections {
         self.writing == Some((header.hash, header.namespace()))
     }
 
+    /// The tree under a key hash.
+    pub(super) fn get(&self, slot: NamespaceSlot, hash: KeyHash) -> Option<&Large> {
+        self.held.get(&(hash.0, slot.0)).map(|held| &held.large)
+    }
+
+    /// All streams, with their namespaces and key hashes.
+    pub(super) fn streams(&self) -> impl Iterator<Item = (NamespaceSlot, KeyHash, &Large)> {
+        let all = self.held.iter().map(|((hash, slot), held)| (NamespaceSlot(*slot), KeyHash(*hash), &held.large));
+        all.filter(|(_, _, large)| large.is_stream())
+    }
+
     /// The first collection behind the hand.
     fn next(&self) -> Option<(Place, u64)> {
         let later = self.held.range((Bound::Excluded(self.hand), Bound::Unbounded)).next();
@@ -222,10 +233,22 @@ impl Memtable {
                 self.keep_quota_after_write(slot.0, hash.0, weight);
             }
         }
+        if self.large.get(slot, hash).is_some_and(Large::is_stream)
+            && (put == Put::OutOfMemory || self.is_nearly_too_heavy(slot, weight))
+        {
+            self.trim_stream(slot, hash);
+        }
         self.make_room(0);
         self.large.writing = None;
         self.settle();
         put
+    }
+
+    /// Whether `may_weigh` will soon refuse a collection of this weight.
+    fn is_nearly_too_heavy(&self, slot: NamespaceSlot, weight: u64) -> bool {
+        let Some(namespace) = self.namespaces[usize::from(slot.0)] else { return false };
+        weight > (self.limit / 100 * SHARE_PERCENT).min(namespace.quota) / 8 * 7
+            || !namespace.evictable && namespace.trims_streams && self.is_nearly_refusing(slot)
     }
 
     fn room_for_large(&mut self, place: Place, key: &[u8], weight: u64, change: &LargeChange) -> Result<(), Full> {
@@ -310,21 +333,25 @@ impl Memtable {
             let cost = if self.is_evictable(place.1) { weight } else { 0 };
             let Some(left) = self.large.credit.checked_sub(cost) else { break };
             self.large.credit = left;
-            if self.visit_large(place) {
+            if self.visit_large(place, true) {
                 return true;
             }
         }
         false
     }
 
-    /// Evicts the next collection, however much it is used. Returns `false` if none can be evicted.
-    pub(super) fn evict_large(&mut self) -> bool {
+    /// Evicts the next collection, however much it is used. Returns `false` if none can be evicted. A stream that is
+    /// about to be trimmed goes last, and only if the caller cannot wait.
+    pub(super) fn evict_large(&mut self, can_wait: bool) -> bool {
         let visits = if self.large_bytes(true) > 0 { 4 * self.large.held.len() } else { 0 };
-        (0..visits).any(|_| self.large.next().is_some_and(|(place, _)| self.visit_large(place)))
+        let mut evict = |spares_streams| {
+            (0..visits).any(|_| self.large.next().is_some_and(|(place, _)| self.visit_large(place, spares_streams)))
+        };
+        evict(true) || !can_wait && evict(false)
     }
 
     /// Moves the hand to a collection. Returns whether it was evicted.
-    fn visit_large(&mut self, place: Place) -> bool {
+    fn visit_large(&mut self, place: Place, spares_streams: bool) -> bool {
         self.large.hand = place;
         let found = self.large.held.get(&place).and_then(|held| self.find(NamespaceSlot(place.1), place.0, &held.key));
         let Some(handle) = found.filter(|_| self.is_evictable(place.1)) else { return false };
@@ -338,6 +365,9 @@ impl Memtable {
             return false;
         }
         let record = record[..header.needed() as usize].to_vec();
+        if spares_streams && self.trim_stream(NamespaceSlot(place.1), KeyHash(place.0)) {
+            return false;
+        }
         self.index.remove(self.placement.local(header.hash), header.hash, handle);
         self.lose(&header, &record, &CleanOutcome::Evicted);
         self.log.kill(handle);

@@ -5,8 +5,8 @@
 //! which may move or evict any record, even the old one of the same key. So it looks up handles again afterwards.
 
 use super::{
-    Full, KEY_BYTES_MAX, Lookup, MemtableConfig, MemtableStats, NAMESPACE_SLOTS_MAX, NamespaceSlot, Pin, Put,
-    RECORD_SHARE, VALUE_BYTES_MAX,
+    Full, KEY_BYTES_MAX, LocalCopy, Lookup, MemtableConfig, MemtableStats, NAMESPACE_SLOTS_MAX, NamespaceSlot, Pin,
+    Put, RECORD_SHARE, VALUE_BYTES_MAX,
     actors::Actors,
     changes::Changes,
     demotion::Cold,
@@ -31,6 +31,7 @@ use crate::{
     time::Wall,
     value::{
         Body, Entry, Hlc, Version,
+        field_expiry::has_expiring_field,
         join::{order, wins},
     },
 };
@@ -59,6 +60,7 @@ pub struct Memtable {
     pub(super) unevictable: Unevictable,
     pub(super) collected: CollectionWatermarks,
     pub(super) large: Collections,
+    pub(super) reclaim: super::reclaim::Reclaim,
     pub(super) sampling: Sampling,
     /// The limit that the last put reached, if it was `OutOfMemory`.
     pub(super) full: Full,
@@ -105,6 +107,7 @@ impl Memtable {
             unevictable: Unevictable::default(),
             collected: CollectionWatermarks::default(),
             large: Collections::default(),
+            reclaim: Default::default(),
             sampling: Sampling::default(),
             full: Full::Memory,
             cold: None,
@@ -235,7 +238,7 @@ impl Memtable {
     /// Looks a key up and counts the use.
     pub fn get(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Lookup<'_> {
         let Some(handle) = self.find_valid(slot, hash.0, key) else { return self.lookup_absent(hash.0) };
-        self.used(handle).map_or_else(Lookup::Ghost, Lookup::Found)
+        self.used(handle).map_or_else(Lookup::Cold, Lookup::Found)
     }
 
     /// The entry of a key, and whether its use count is at its maximum. Several threads may call this at once. A
@@ -266,26 +269,26 @@ impl Memtable {
         }
     }
 
-    /// The entry of a key; counts the use. Without an entry, the version up to which this shard may have forgotten the
-    /// key.
+    /// Reads a key, and counts the use.
     #[inline]
-    pub fn read(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Result<Entry<'_>, Version> {
+    pub fn read(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> LocalCopy<'_> {
         let Some(handle) = self.find_valid(slot, hash.0, key) else {
             let partition = self.placement.partition(self.placement.local(hash.0));
             let Watermarks { evicted, tombstone } = self.watermarks(slot, partition);
             let watermark = evicted.max(tombstone);
-            return Err(match self.lookup_absent(hash.0) {
+            let forgotten = match self.lookup_absent(hash.0) {
                 Lookup::Ghost(version) => version.max(watermark),
-                Lookup::Found(_) | Lookup::Absent => watermark,
-            });
+                Lookup::Found(_) | Lookup::Cold(_) | Lookup::Absent => watermark,
+            };
+            return LocalCopy::Absent { forgotten };
         };
-        self.used(handle)
+        self.used(handle).map_or_else(LocalCopy::Cold, LocalCopy::Entry)
     }
 
     /// Looks a key up without counting a use.
     pub fn peek(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Lookup<'_> {
         match self.find_valid(slot, hash.0, key) {
-            Some(handle) => self.resident(handle).map_or_else(Lookup::Ghost, Lookup::Found),
+            Some(handle) => self.resident(handle).map_or_else(Lookup::Cold, Lookup::Found),
             None => self.lookup_absent(hash.0),
         }
     }
@@ -310,6 +313,9 @@ impl Memtable {
         (self.wall, self.full) = (now, Full::Memory);
         if key.len() > KEY_BYTES_MAX || entry.body.len() > VALUE_BYTES_MAX {
             return Put::TooLarge;
+        }
+        if has_expiring_field(entry.value()) || self.restoring.is_some_and(|stub| stub.is_typed) {
+            self.reclaim.mark(self.placement.local(hash.0));
         }
         let answer = self.join(slot, hash.0, key, entry, pin);
         match answer {

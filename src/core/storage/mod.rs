@@ -7,7 +7,7 @@
 //! - `eviction`: frees memory; `quota`: memory limits of single namespaces; `expiry`: drops expired entries; `flush`:
 //!   voids flushed ones
 //! - `unevictable`: the memory of namespaces without eviction; `garbage`: drops their dead entries early
-//! - `large`: the trees of large collections, beside their records
+//! - `large`: the trees of large collections, beside their records; `reclaim`: finds their dead elements
 //! - `demotion`: moves cold values to the SSD tier; `stubs`: the records that they leave
 //! - `ghosts` and `watermarks`: remember the versions of dropped entries; `actors`: process ids in 16 bits
 //! - `changes`: records to store on disk; `tree`: Merkle trees for anti-entropy; `scan`: entries for range transfer
@@ -31,6 +31,7 @@ mod large;
 mod memtable;
 mod prefetch;
 mod quota;
+mod reclaim;
 mod record;
 mod sampling;
 mod scan;
@@ -49,6 +50,7 @@ pub(crate) use garbage::CollectionWatermark;
 pub(crate) use large::{LargeChange, Unstored};
 pub use memtable::Memtable;
 pub(crate) use prefetch::{PREFETCH_BATCH, Prefetched};
+pub(crate) use reclaim::ReclaimRequest;
 pub use record::NAMESPACE_SLOTS_MAX;
 pub use scan::Scanned;
 pub use segments::SHARD_BYTES_MAX;
@@ -97,10 +99,36 @@ pub struct MemtableConfig {
 pub enum Lookup<'a> {
     /// The held entry, which may be a tombstone or expired.
     Found(Entry<'a>),
-    /// The entry of this version was evicted, or its value is cold: see [`Memtable::stub`].
+    /// The entry of this version exists, but its value is only on the disk: see [`Memtable::stub`].
+    Cold(Version),
+    /// The entry of this version was evicted.
     Ghost(Version),
     /// The key is unknown, or was forgotten: see [`Watermarks`].
     Absent,
+}
+
+/// The result of reading a key. It has no conversion to an `Option`, because a cold value is no miss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalCopy<'a> {
+    /// The held entry, which may be a tombstone or expired.
+    Entry(Entry<'a>),
+    /// The entry of this version exists, but its value cannot be read now.
+    Cold(Version),
+    /// There is no entry.
+    Absent {
+        /// Entries up to this version may have been evicted or collected.
+        forgotten: Version,
+    },
+}
+
+impl LocalCopy<'_> {
+    /// The newest version that the copy holds or may have forgotten.
+    #[inline]
+    pub fn known_version(&self) -> Version {
+        match *self {
+            Self::Entry(Entry { version, .. }) | Self::Cold(version) | Self::Absent { forgotten: version } => version,
+        }
+    }
 }
 
 /// An entry that a replica evicted and remembers.

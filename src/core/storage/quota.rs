@@ -16,6 +16,7 @@ use super::{
     record::Header,
     segments::{Handle, handle, namespace_bit},
 };
+use crate::id::KeyHash;
 use crate::value::Hlc;
 
 /// The settings and statistics of a namespace in the memtable.
@@ -25,6 +26,8 @@ pub(super) struct Namespace {
     pub(super) copies: u8,
     /// Whether its changes are tracked for the disk.
     pub(super) stored: bool,
+    /// Whether its streams drop acknowledged entries when memory is short.
+    pub(super) trims_streams: bool,
     /// Versions at or below it are void.
     pub(super) flush_timestamp: Hlc,
     /// The next partition with void records to drop; `None`: all are dropped.
@@ -53,6 +56,7 @@ impl Namespace {
             evictable,
             copies,
             stored: false,
+            trims_streams: false,
             flush_timestamp: Hlc::default(),
             swept: None,
             bytes: 0,
@@ -240,12 +244,16 @@ impl Memtable {
         if header.namespace() != trim.namespace || is_spared || header.is_tombstone() || header.is_pinned() {
             return false;
         }
-        trim.candidates += 1;
         if header.frequency() > 0 {
             header.set_frequency(record, header.frequency() - 1);
+            trim.candidates += 1;
             return false;
         }
         let record = record[..header.needed() as usize].to_vec();
+        if header.is_large() && self.trim_stream(NamespaceSlot(trim.namespace), KeyHash(header.hash)) {
+            return false;
+        }
+        trim.candidates += 1;
         self.index.remove(self.placement.local(header.hash), header.hash, handle);
         self.lose(&header, &record, &CleanOutcome::Evicted);
         self.log.kill(handle);
@@ -259,7 +267,7 @@ impl Memtable {
 mod tests {
     use super::*;
     use crate::{
-        id::{ActorId, KeyHash, ShardId},
+        id::{ActorId, ShardId},
         storage::{Lookup, MemtableConfig, Put, tests::audit::audit},
         time::Wall,
         value::{Body, Entry, Hlc, Version},

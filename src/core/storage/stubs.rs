@@ -1,8 +1,7 @@
 //! Stubs: records whose value is only on the disk (protocol.md, "SSD tier").
 //!
 //! A stub has the key, version and times of its entry, so trees, expiry and flushes treat it as any record. Lookups of
-//! values report it as a ghost. Code that knows nothing of the tier therefore sees an evicted entry, and never a wrong
-//! value.
+//! values report it as `Cold`, so each caller decides what it does without the value.
 //!
 //! Invariant: a put never replaces a stub whose value the join needs. It is refused, and the value is wanted.
 

@@ -124,6 +124,12 @@ impl Memtable {
         usage
     }
 
+    /// Whether a namespace without eviction has nearly reached its quota, or the limit of all such namespaces.
+    pub(super) fn is_nearly_refusing(&self, slot: NamespaceSlot) -> bool {
+        self.namespaces[usize::from(slot.0)].is_some_and(|it| reaches(it.bytes, NEARLY_FULL_PERCENT, it.quota))
+            || self.unevictable_usage().is_nearly_full()
+    }
+
     /// Whether garbage of namespaces without eviction takes enough memory to be collected early.
     pub(crate) fn has_much_garbage(&self) -> bool {
         let usage = self.unevictable_usage();

@@ -132,6 +132,20 @@ impl Call {
         self
     }
 
+    /// A get that may miss a cold value, as that of today's `get`.
+    #[must_use]
+    pub fn as_cache_read(mut self) -> Self {
+        self.options.purpose = crate::wire::ReadPurpose::Cache;
+        self
+    }
+
+    /// A get of a client that knows the headers of large collections.
+    #[must_use]
+    pub fn reads_pages(mut self) -> Self {
+        self.options.reads_pages = true;
+        self
+    }
+
     /// In another namespace than `default`.
     #[must_use]
     pub fn within(mut self, namespace: &str) -> Self {

@@ -214,6 +214,25 @@ fn the_death_of_a_hint_makes_its_partition_urgent() {
 }
 
 #[test]
+fn an_equal_peer_does_not_end_the_wait_for_an_owner_that_lacks_a_write() {
+    let mut rig = c_missed(1);
+    rig.run_for(limits::HINT_AGE_MAX + SECOND * 15);
+    returns(&mut rig, ReplicaState::Ready);
+    rig.set_exchanges(true);
+    rig.set_fate(|from, to, message| match message {
+        PeerMessage::Exchange { .. } if from == C || to == C => Fate::Drop,
+        _ => Fate::Deliver,
+    });
+    rig.run_for(SECOND * 60);
+    let stats = rig.stats(A);
+    assert_eq!((rig.stats(C).entries, stats.hints, stats.partitions_urgent), (0, 0, 0));
+    assert_eq!(stats.comparisons_pending, 1, "only this figure shows that C lacks the write");
+    rig.clear_fate();
+    rig.run_for(SECOND * 6);
+    assert_eq!((rig.stats(C).entries, rig.stats(A).comparisons_pending), (1, 0));
+}
+
+#[test]
 fn a_hint_for_what_is_over_goes_quietly() {
     let mut rig = Rig::three();
     rig.kill(C);

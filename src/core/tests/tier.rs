@@ -6,7 +6,10 @@ use crate::{
     namespace::{Ack, Eviction, Namespace},
     testing::{Call, Rig, RigConfig, disk::DiskMode, tier::TierMode},
     tier::TierConfig,
-    wire::client::{Condition, Status},
+    wire::{
+        client::{Condition, Status},
+        peer::ReplicaState,
+    },
 };
 use std::time::Duration;
 
@@ -36,7 +39,7 @@ fn put(key: u32) -> Call {
 }
 
 fn get(key: u32) -> Call {
-    Call::get(key.to_be_bytes())
+    Call::get(key.to_be_bytes()).as_cache_read()
 }
 
 fn fill(rig: &mut Rig, namespace: &str, keys: std::ops::Range<u32>) {
@@ -153,12 +156,59 @@ fn a_stalled_or_failing_disk_refuses_edits_and_loses_nothing_that_it_has() {
         fill(&mut rig, "orders", 0..KEYS / 2);
         rig.set_tier(A, mode);
         assert_eq!(hits(&mut rig, A, "default", 0..5), 0);
-        for call in [put(6).when(Condition::IfAbsent), get(6).within("orders")] {
+        for call in [put(6).when(Condition::IfAbsent), get(6).within("orders"), Call::get(7u32.to_be_bytes())] {
             assert!(matches!(rig.call(A, &call).status, Status::Overloaded { .. }), "{mode:?}");
         }
         rig.set_tier(A, TierMode::Good);
         rig.run_for(Duration::from_millis(1));
         assert_eq!((hits(&mut rig, A, "default", 0..9), hits(&mut rig, A, "orders", 0..9)), (9, 9));
+    }
+}
+
+#[test]
+fn an_owner_without_the_key_does_not_take_the_slow_disks_of_the_others_for_a_miss() {
+    let mut rig = rig_with(3, TIER);
+    rig.set_exchanges(false);
+    assert_written(&rig.call(A, &include("set", &"m".repeat(600)).w(3)));
+    fill(&mut rig, "default", 0..KEYS / 2);
+    rig.run_for(Duration::from_secs(6));
+    let key_of = |node| (0..KEYS).find(|key| rig.owners(&get(*key))[0] == node).unwrap();
+    let decider = rig.owners(&Call::get("set"))[0];
+    let key = key_of(decider);
+    rig.wipe(decider, ReplicaState::Ready);
+    rig.run_for(Duration::from_secs(6));
+    [A, B, C].into_iter().for_each(|node| rig.set_tier(node, TierMode::Stalled));
+    for call in [put(key).when(Condition::IfAbsent), include("set", "new"), Call::get(key.to_be_bytes())] {
+        let refused = rig.call(decider, &call);
+        assert!(matches!(refused.status, Status::Overloaded { .. }) && !refused.maybe_applied, "{call:?}: {refused:?}");
+    }
+    assert_eq!(rig.call(decider, &get(key)).status, Status::NotFound, "a cache read may miss");
+    [A, B, C].into_iter().for_each(|node| rig.set_tier(node, TierMode::Good));
+    rig.run_for(Duration::from_secs(2));
+    assert_eq!(rig.call(decider, &put(key).when(Condition::IfAbsent)).status, Status::Conflict);
+}
+
+#[test]
+fn a_read_asks_every_owner_before_it_gives_up_on_a_cold_value() {
+    let mut rig = rig_with(3, TIER);
+    fill(&mut rig, "default", 0..KEYS / 2);
+    [A, B].into_iter().for_each(|node| rig.set_tier(node, TierMode::Stalled));
+    for key in 0..6u32 {
+        assert_eq!(rig.call(A, &Call::get(key.to_be_bytes()).r(1)).value, Some(value(key)));
+    }
+}
+
+#[test]
+fn reads_beyond_the_memory_for_loads_wait_for_their_turn() {
+    let mut rig = rig_with(1, TIER);
+    let value = |key: u32| vec![key.to_le_bytes()[0]; 20_000];
+    for key in 0..200u32 {
+        assert_written(&rig.call(A, &Call::put(key.to_be_bytes(), value(key))));
+        rig.run_for(Duration::from_millis(20));
+    }
+    let tickets: Vec<_> = (0..100).map(|key| rig.ask(A, &get(key))).collect();
+    for (key, ticket) in (0..).zip(tickets) {
+        assert!(rig.wait(ticket).value == Some(value(key)), "{key}");
     }
 }
 

@@ -23,9 +23,10 @@ const LOADS_MAX: usize = 1_024;
 const BACKGROUND_LOADS_MAX: usize = LOADS_MAX / 4;
 /// The most requests that wait.
 const WAITERS_MAX: usize = 4_096;
-/// Loads and requests of clients may take 1/`FOREGROUND_SHARE` of the memory, and staged values 1/`STAGING_SHARE`. One
-/// value is allowed whatever its size.
+/// The loads of requests may take 1/`FOREGROUND_SHARE` of the memory, waiting requests 1/`WAITER_SHARE`, and staged
+/// values 1/`STAGING_SHARE`. One of each is allowed whatever its size.
 const FOREGROUND_SHARE: u64 = 16;
+const WAITER_SHARE: u64 = 32;
 const STAGING_SHARE: u64 = 32;
 const STAGING_BYTES_MAX: u64 = 16 << 20;
 /// Bytes of the bookkeeping of a load, a waiting request or a staged value.
@@ -109,9 +110,14 @@ pub(crate) struct Loads {
     waiting: usize,
     /// The time limits of the waiters, with their keys.
     limits: BTreeSet<(Mono, KeyHash)>,
+    /// The keys with waiters whose loads could not start, by their turn, and the turn of each.
+    deferred: BTreeMap<u64, KeyHash>,
+    turns: SeededMap<KeyHash, u64>,
+    next_turn: u64,
     /// By fingerprint.
     staged: BTreeMap<u64, StagedValue>,
     foreground_bytes: u64,
+    waiter_bytes: u64,
     staging_bytes: u64,
     pub(crate) stats: TierStats,
 }
@@ -127,8 +133,12 @@ impl Loads {
             waiters: SeededMap::with_hasher(FixedState::with_seed(seed)),
             waiting: 0,
             limits: BTreeSet::new(),
+            deferred: BTreeMap::new(),
+            turns: SeededMap::with_hasher(FixedState::with_seed(seed)),
+            next_turn: 0,
             staged: BTreeMap::new(),
             foreground_bytes: 0,
+            waiter_bytes: 0,
             staging_bytes: 0,
             stats: TierStats::default(),
         }
@@ -136,7 +146,7 @@ impl Loads {
 
     /// Bytes of memory to reserve. They include values that the driver is reading.
     pub(crate) fn bytes(&self) -> u64 {
-        self.foreground_bytes + self.staging_bytes
+        self.foreground_bytes + self.waiter_bytes + self.staging_bytes
     }
 
     /// A recount of the bytes that `bytes` must cover.
@@ -246,12 +256,12 @@ impl Loads {
     /// Whether another request may wait.
     pub(crate) fn may_wait(&self, waiter: &Waiter) -> bool {
         self.waiting == 0
-            || self.waiting < WAITERS_MAX && self.foreground_bytes + waiter.bytes() <= self.memory / FOREGROUND_SHARE
+            || self.waiting < WAITERS_MAX && self.waiter_bytes + waiter.bytes() <= self.memory / WAITER_SHARE
     }
 
     /// Queues a request behind the others of its key. It waits as long as they do, or until its deadline.
     pub(crate) fn wait(&mut self, hash: KeyHash, mut waiter: Waiter) {
-        self.foreground_bytes += waiter.bytes();
+        self.waiter_bytes += waiter.bytes();
         self.waiting += 1;
         let queue = self.waiters.entry(hash).or_default();
         waiter.until = queue.back().map_or(waiter.until, |last| waiter.until.max(last.until));
@@ -265,9 +275,32 @@ impl Loads {
         for waiter in &queue {
             self.limits.remove(&(waiter.limit(), hash));
         }
-        self.foreground_bytes -= queue.iter().map(Waiter::bytes).sum::<u64>();
+        if let Some(turn) = self.turns.remove(&hash) {
+            self.deferred.remove(&turn);
+        }
+        self.waiter_bytes -= queue.iter().map(Waiter::bytes).sum::<u64>();
         self.waiting -= queue.len();
         queue
+    }
+
+    /// The load of a key with waiters could not start. It gets a turn after the other such keys.
+    pub(crate) fn defer(&mut self, hash: KeyHash) {
+        let turn = *self.turns.entry(hash).or_insert(self.next_turn);
+        self.deferred.insert(turn, hash);
+        self.next_turn += 1;
+    }
+
+    /// The first turn and its key. `take_waiters` removes it.
+    pub(crate) fn first_deferred(&self) -> Option<(u64, KeyHash)> {
+        self.deferred.first_key_value().map(|(turn, hash)| (*turn, *hash))
+    }
+
+    /// Gives a key its earlier turn back. Returns `false` if it was not deferred again.
+    pub(crate) fn restore_turn(&mut self, hash: KeyHash, turn: u64) -> bool {
+        let Some(later) = self.turns.get_mut(&hash) else { return false };
+        self.deferred.remove(&std::mem::replace(later, turn));
+        self.deferred.insert(turn, hash);
+        true
     }
 
     /// The earliest time limit of a request, and its key.

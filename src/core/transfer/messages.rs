@@ -11,7 +11,7 @@
 //! the same (`anti_entropy::delta`). Writes from after this node became an owner stay. Once T is known, the copy
 //! accepts no such entry from any other source, and requests the first part again.
 
-use super::cold_pulls::{ParkedPull, REFUSALS_BYTES};
+use super::cold_pulls::{self, ParkedPull};
 use super::hash_lists::{HashList, TransferName};
 use super::progress::{PartProgress, Transfer};
 use super::source::{MissingEntries, Part, PartPull};
@@ -156,8 +156,7 @@ impl Shard {
         if pull.after.is_none() {
             self.hash_lists.remove(name);
         }
-        let deadline = self.cold_pulls.deadline(now.mono, name);
-        self.serve_pull(now, pull, deadline, out);
+        self.serve_pull(now, pull, now.mono + cold_pulls::WAIT, out);
     }
 
     /// Runs the pulls again that wait for cold values.
@@ -191,9 +190,7 @@ impl Shard {
             !is_late && list.as_ref().is_some_and(|list| missing.stage(now.mono, &mut self.replica, list, most));
         // Staging may evict tombstones, and the list does not hold for a higher watermark.
         let is_stale = self.replica.staging_bytes() > 0 && basis != basis_of(self);
-        let as_ghosts = is_late && self.cold_pulls.sends_ghosts(name);
-        let part =
-            (!is_loading && !is_stale).then(|| missing.part(&self.replica, &self.view, list.as_ref(), most, as_ghosts));
+        let part = (!is_loading && !is_stale).then(|| missing.part(&self.replica, &self.view, list.as_ref(), most));
         let Some(Part { body, last, staged }) = part.flatten() else {
             self.keep_list(now, name, list);
             return self.park_pull(now, pull, deadline, out);
@@ -201,10 +198,7 @@ impl Shard {
         let (hlc, epoch) = (self.replica.reading(now), header.layout.epoch);
         self.stats.parts_sent += 1;
         out.send(from, &PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body: &body });
-        if !staged.is_empty() {
-            staged.iter().for_each(|stub| self.replica.unstage(stub));
-            self.cold_pulls.on_loaded(name);
-        }
+        staged.iter().for_each(|stub| self.replica.unstage(stub));
         self.keep_list(now, name, list.filter(|_| last.is_some()));
     }
 
@@ -215,8 +209,6 @@ impl Shard {
             if !self.cold_pulls.is_full() && self.make_room_in_background(parked.bytes()) {
                 return self.cold_pulls.park(now.mono, parked);
             }
-        } else if self.make_room_in_background(REFUSALS_BYTES) {
-            self.cold_pulls.on_refused(now.mono, (pull.from.node, pull.partition));
         }
         out.send(pull.from, &PeerMessage::StreamRefused { id: pull.id, refusal: Refusal::Overloaded });
     }

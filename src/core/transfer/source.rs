@@ -17,7 +17,7 @@ use crate::input::PeerShard;
 use crate::limits::TRANSFER_PART_BYTES;
 use crate::replica::{NamespaceRules, Replica};
 use crate::ring::LayoutName;
-use crate::storage::{Evicted, LowTrees, Scanned, Watermarks};
+use crate::storage::{LowTrees, Scanned, Watermarks};
 use crate::tier::{Stub, loads::Staged};
 use crate::time::Mono;
 use crate::value::Version;
@@ -134,18 +134,11 @@ impl MissingEntries {
         states.take_while(|state| *state != Staged::Busy).filter(|state| *state == Staged::Loading).count() > 0
     }
 
-    /// The next part of about `most` bytes; `None` if its first value is cold and not staged. With `as_ghosts`, such
-    /// values of namespaces with eviction are sent as ghosts. Without a list, the part has no entries and is the last.
-    pub(super) fn part(
-        &self,
-        replica: &Replica,
-        view: &View,
-        list: Option<&HashList>,
-        most: usize,
-        as_ghosts: bool,
-    ) -> Option<Part> {
+    /// The next part of about `most` bytes; `None` if its first value is cold and not staged. Without
+    /// a list, the part has no entries and is the last.
+    pub(super) fn part(&self, replica: &Replica, view: &View, list: Option<&HashList>, most: usize) -> Option<Part> {
         let PartItems { items: found, last, staged } = match list {
-            Some(list) => self.items(replica, list, most, as_ghosts)?,
+            Some(list) => self.items(replica, list, most)?,
             None => PartItems::default(),
         };
         let watermarks = self.watermarks(replica, view, last.is_none());
@@ -167,7 +160,7 @@ impl MissingEntries {
     }
 
     /// The entries and ghosts for `part`. Keys of one hash travel together, because the cursor is a hash.
-    fn items<'a>(&self, replica: &'a Replica, list: &HashList, most: usize, as_ghosts: bool) -> Option<PartItems<'a>> {
+    fn items<'a>(&self, replica: &'a Replica, list: &HashList, most: usize) -> Option<PartItems<'a>> {
         let namespace_of = |slot| replica.namespace_in(slot).expect("every slot has its namespace");
         let is_owned = |slot| replica.copies_in(slot) >= self.trees.1;
         let (mut part, mut bytes) = (PartItems::default(), 0);
@@ -186,9 +179,6 @@ impl MissingEntries {
                     bytes += bytes_of(&held);
                     part.items.push(Item::Entry(KeyRef { namespace, hash, key: held.key }, entry, held.popular));
                     part.staged.extend(held.stub);
-                } else if as_ghosts && replica.rules(namespace).is_some_and(|rules| rules.evictable) {
-                    bytes += ITEM_BYTES;
-                    part.items.push(Item::Ghost(namespace, Evicted::of(hash, &held.entry)));
                 } else {
                     part.items.truncate(before.0);
                     part.staged.truncate(before.1);

@@ -10,7 +10,7 @@
 //! - A plain read gets the [`visible_fields`] in the format without expiries, which every client can decode.
 
 use super::crdt::{
-    Changes, EXPIRY_AT, FLAGS_AT, HAS_EXPIRIES, HIDES_EXPIRIES, Head, Kind, NEVER, Reader, Typed, newest_of,
+    Changes, EXPIRY_AT, FLAGS_AT, HAS_EXPIRIES, HIDES_EXPIRIES, Head, Kind, LARGE, NEVER, Reader, Typed, newest_of,
 };
 use super::large::{Header, is_large};
 use super::mutation::{MutationResult, put};
@@ -333,6 +333,12 @@ fn has_flag(value: &[u8], flag: u8) -> bool {
 #[inline]
 pub(crate) fn has_expiries(value: &[u8]) -> bool {
     has_flag(value, HAS_EXPIRIES)
+}
+
+/// As `has_expiries`, also for the header of a large hash.
+#[inline]
+pub(crate) fn has_expiring_field(value: &[u8]) -> bool {
+    has_flag(value, HAS_EXPIRIES | LARGE) && Header::decode(value).is_none_or(|it| it.first_field_expiry != NEVER)
 }
 
 /// Whether a stored value has a field that expires within these times. Of a large hash only the first

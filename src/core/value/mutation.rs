@@ -139,6 +139,9 @@ pub enum MutationOp<'a> {
     Count(Registers),
     /// Changes a stream.
     Stream(StreamChange<'a>),
+    /// Removes some expired fields of a hash, or some entries of a large stream that all its groups have acknowledged.
+    /// Owners send it to free memory (`storage::reclaim`).
+    Reclaim,
     /// Applies the changes of a transaction. Only the steps of transactions carry it.
     Delta(Delta<'a>),
     /// Runs a query, and changes nothing.
@@ -349,7 +352,8 @@ pub(crate) fn run_noting<'a>(
     };
     let expired = typed.drop_expired(base.wall);
     let (answer, changes, expiries, sum) = decide_on_fields(change, &typed, base.wall, at);
-    let Some(mut changes) = changes else { return Ok((answer, None)) };
+    let reclaims = *change == MutationOp::Reclaim && !expired.is_empty();
+    let Some(mut changes) = changes.or_else(|| reclaims.then(Changes::new)) else { return Ok((answer, None)) };
     for name in expired {
         changes.entry(name).or_insert(None);
     }
@@ -514,6 +518,8 @@ pub(super) fn decide<'a>(
             MutationResult::Number(i64::from(is_news))
         }
 
+        // Its caller removes the expired fields.
+        MutationOp::Reclaim => MutationResult::Names { added: 0, changed: 0 },
         MutationOp::Query(query) => return (query.answer(typed), None, 0),
         // `run` handles these, and `IfVersion` is never nested.
         MutationOp::IfVersion { .. } | MutationOp::Delta(_) | MutationOp::Fields(_) | MutationOp::Stream(_) => {

@@ -46,6 +46,7 @@ impl NoOpAnswers {
             | MutationOp::Raise { .. }
             | MutationOp::Replace { .. }
             | MutationOp::Delta(_)
+            | MutationOp::Reclaim
             | MutationOp::Stream(StreamChange::Fill(_) | StreamChange::Group(_, GroupChange::RemoveConsumer(_))) => {
                 Self::Refusals
             }

@@ -5,7 +5,6 @@
 
 pub use super::consistency::{Consistency, Quorum};
 
-use super::request_options::TAKES_HEADER_BIT;
 use super::{
     carried_vote::CarriedVote,
     frame::{DecodeError, Decoder, Encoder, FrameType},
@@ -300,7 +299,7 @@ impl<'a> Request<'a> {
             Op::List { .. } => LIST,
             Op::Vote { .. } => VOTE,
         };
-        let quorums = self.consistency.pack() | u64::from(self.options.takes_header) << TAKES_HEADER_BIT;
+        let quorums = self.consistency.pack() | self.options.read_bits();
         encoder.uint(op).uint(u64::from(self.deadline_ms)).uint(self.sent).uint(quorums);
         encoder.uint(u64::from(self.namespace.0)).bytes(self.key);
         match self.op {
@@ -368,7 +367,7 @@ impl<'a> Request<'a> {
         let op = op.ok_or(unknown)?;
         let vote = if has_options { CarriedVote::decode(decoder)? } else { None };
         let options = if has_options { RequestOptions::decode(decoder)? } else { RequestOptions::default() };
-        let options = RequestOptions { takes_header: quorums >> TAKES_HEADER_BIT & 1 == 1, ..options };
+        let options = options.with_read_bits(quorums);
         Ok(Self { id, deadline_ms, sent, consistency, namespace, key, op, vote, options })
     }
 

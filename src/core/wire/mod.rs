@@ -46,4 +46,4 @@ pub use frame::{DecodeError, FrameType};
 pub use hello::{Hello, HelloReply, NodeHello};
 pub use local::LocalLink;
 pub use peer::{Found, PeerMessage, ReplicaState, Replicated};
-pub use request_options::RequestOptions;
+pub use request_options::{ReadPurpose, RequestOptions};

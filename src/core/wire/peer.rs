@@ -262,6 +262,9 @@ impl ReplicationKind {
     }
 }
 
+/// The field that makes a `Found::Digest` a `Found::Cold`.
+const COLD: u64 = 1;
+
 /// A replica's answer about a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found<'a> {
@@ -269,6 +272,11 @@ pub enum Found<'a> {
     Entry(Entry<'a>),
     /// Only the version. Equal versions mean equal entries.
     Digest {
+        /// That version.
+        version: Version,
+    },
+    /// The replica has this version, but could not load its value in time. Older nodes read it as `Digest`.
+    Cold {
         /// That version.
         version: Version,
     },
@@ -286,6 +294,7 @@ impl<'a> Found<'a> {
         match self {
             Self::Entry(_) => 1 + ENTRY_FIELDS,
             Self::Digest { .. } | Self::Absent { .. } => 3,
+            Self::Cold { .. } => 4,
             Self::Refused(_) => 2,
         }
     }
@@ -295,6 +304,7 @@ impl<'a> Found<'a> {
         match self {
             Self::Entry(entry) => encoder.uint(0).entry(entry),
             Self::Digest { version } => encoder.uint(1).version(*version),
+            Self::Cold { version } => encoder.uint(1).version(*version).fixed(COLD),
             Self::Absent { forgotten } => encoder.uint(2).uint(forgotten.hlc.0).uint(forgotten.actor.0),
             Self::Refused(refusal) => encoder.uint(3).uint(refusal.code()),
         };
@@ -304,7 +314,10 @@ impl<'a> Found<'a> {
     fn decode(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
         Ok(match decoder.uint()? {
             0 => Self::Entry(decoder.entry()?),
-            1 => Self::Digest { version: decoder.version()? },
+            1 => match (decoder.version()?, decoder.fixed_if_next()?) {
+                (version, Some(COLD)) => Self::Cold { version },
+                (version, _) => Self::Digest { version },
+            },
             2 => Self::Absent { forgotten: decoder.version()? },
             3 => Self::Refused(Refusal::of(decoder.uint()?)),
             _ => Self::Refused(Refusal::Unsupported),
@@ -315,7 +328,7 @@ impl<'a> Found<'a> {
     pub fn version(&self) -> Option<Version> {
         match self {
             Self::Entry(entry) => Some(entry.version),
-            Self::Digest { version } => Some(*version),
+            Self::Digest { version } | Self::Cold { version } => Some(*version),
             Self::Absent { .. } | Self::Refused(_) => None,
         }
     }

@@ -1,15 +1,27 @@
 //! The options of a request.
 //!
 //! Those of a write are one integer after the carried vote and before the trace context. Older nodes skip it, and older
-//! clients do not send it. The option of a read is a bit beside the consistency, which older nodes ignore.
+//! clients do not send it. The options of a read are bits beside the consistency, which older nodes ignore.
 
 use super::frame::{DecodeError, Decoder, Encoder};
 use crate::time::Wall;
 
 /// Bits below the deadline. The lowest is `derived`; the others are zero, and receivers ignore them.
 const FLAG_BITS: u32 = 8;
-/// The bit of `takes_header` in the field of the consistency.
-pub(super) const TAKES_HEADER_BIT: u32 = 24;
+/// The bits of the options of a read, in the field of the consistency.
+const TAKES_HEADER: u64 = 1 << 24;
+const CACHE_READ: u64 = 1 << 25;
+const READS_PAGES: u64 = 1 << 26;
+
+/// What a read answers for a value that exists, but is not loaded from the disk in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum ReadPurpose {
+    /// An error. A miss then means that the key has no value.
+    #[default]
+    Exact,
+    /// A miss, if the namespace allows eviction. The caller can get the value from its source.
+    Cache,
+}
 
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -20,9 +32,29 @@ pub struct RequestOptions {
     pub derived: bool,
     /// A read of a large collection needs only its header, because the client can fetch pages.
     pub takes_header: bool,
+    /// The client fetches pages if it gets the header of a collection above `value_max`. Clients up to 0.1.1 would
+    /// take the header for the value, and those of 0.1.2 do not say that they differ.
+    pub reads_pages: bool,
+    /// Whether a get may miss a cold value.
+    pub purpose: ReadPurpose,
 }
 
 impl RequestOptions {
+    /// The bits that it adds to the field of the consistency.
+    #[inline]
+    pub(super) fn read_bits(self) -> u64 {
+        u64::from(self.takes_header) * TAKES_HEADER
+            + u64::from(self.reads_pages) * READS_PAGES
+            + u64::from(self.purpose == ReadPurpose::Cache) * CACHE_READ
+    }
+
+    /// Adds the options that the field of the consistency has.
+    #[inline]
+    pub(super) fn with_read_bits(self, bits: u64) -> Self {
+        let purpose = if bits & CACHE_READ == 0 { ReadPurpose::Exact } else { ReadPurpose::Cache };
+        Self { takes_header: bits & TAKES_HEADER != 0, reads_pages: bits & READS_PAGES != 0, purpose, ..self }
+    }
+
     /// Fields that it adds to a frame.
     pub(super) fn fields(self) -> u32 {
         u32::from(self.deadline.is_some() || self.derived)
@@ -40,6 +72,6 @@ impl RequestOptions {
     pub(super) fn decode(decoder: &mut Decoder<'_>) -> Result<Self, DecodeError> {
         let packed = decoder.fixed_if_next()?.unwrap_or(0);
         let deadline = Some(packed >> FLAG_BITS).filter(|deadline| *deadline > 0).map(Wall);
-        Ok(Self { deadline, derived: packed & 1 == 1, takes_header: false })
+        Ok(Self { deadline, derived: packed & 1 == 1, ..Self::default() })
     }
 }

@@ -95,12 +95,17 @@ impl<'a> Draw<'a> {
         let options = super::RequestOptions {
             deadline: self.pick(&[None, deadline]),
             derived: self.pick(&[false, true]),
-            takes_header: false,
+            ..Default::default()
         };
         let options = if writes {
             options
         } else {
-            super::RequestOptions { takes_header: self.pick(&[false, true]), ..Default::default() }
+            super::RequestOptions {
+                takes_header: self.pick(&[false, true]),
+                reads_pages: self.pick(&[false, true]),
+                purpose: self.pick(&[super::ReadPurpose::Exact, super::ReadPurpose::Cache]),
+                ..Default::default()
+            }
         };
         let (deadline_ms, sent) = (self.small(), self.number());
         Request { id, deadline_ms, sent, consistency, namespace, key: self.key, op, vote, options }
@@ -189,7 +194,13 @@ impl<'a> Draw<'a> {
         let outcome = self.pick(&[Replicated::Applied, superseded, Replicated::Refused(refusal)]);
         let (entry, version) = (self.entry(), self.version());
         let absent = Found::Absent { forgotten: version };
-        let found = self.pick(&[Found::Entry(entry), Found::Digest { version }, absent, Found::Refused(refusal)]);
+        let found = self.pick(&[
+            Found::Entry(entry),
+            Found::Digest { version },
+            Found::Cold { version },
+            absent,
+            Found::Refused(refusal),
+        ]);
         let node = NodeId(u128::from(self.number()) << 64 | u128::from(self.number()));
         let fallback_for = self.pick(&[None, Some(node)]);
         let (full, kind) = (self.rng.below(2) == 1, self.pick(&ReplicationKind::ALL));

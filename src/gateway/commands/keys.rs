@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::ErrorKind;
 use meshwork_core::value::{Kind, large::size_of_value};
+use meshwork_core::wire::ReadPurpose;
 use std::{borrow::Borrow, collections::BTreeSet};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -39,7 +40,7 @@ async fn count_existing<K: Borrow<Bytes> + AsRef<[u8]>>(
 ) -> Result<usize, Reply> {
     let (mut batches, mut there) = (ctx.batches(keys, Footprint::Value), 0);
     while let Some(batch) = batches.next().await {
-        let values = ctx.get_many(batch).await;
+        let values = ctx.get_many(batch, ReadPurpose::Exact).await;
         ctx.account.record_value(values.iter().flatten().flatten().map(Bytes::len).max().unwrap_or(0));
         for (key, value) in batch.iter().zip(values) {
             let is_there = match value {

@@ -20,6 +20,7 @@ use meshwork_client::{Entry, Error, ErrorKind, Namespace, QuorumInfo};
 use meshwork_core::time::Wall;
 use meshwork_core::transaction::{Access, Draft, DraftError, Stored};
 use meshwork_core::value::{Kind, Mutation, MutationResult, NoOpAnswers, Version};
+use meshwork_core::wire::ReadPurpose;
 use meshwork_core::wire::Ttl;
 use std::{
     borrow::Borrow,
@@ -160,8 +161,8 @@ impl Context<'_> {
     }
 
     /// Reads a string. A typed value is an error of the kind `WrongKind`.
-    pub(crate) async fn get(&self, key: &Bytes) -> Result<Option<Bytes>, Error> {
-        let Some(drafts) = self.drafts else { return self.namespace.get(key).await };
+    pub(crate) async fn get(&self, key: &Bytes, purpose: ReadPurpose) -> Result<Option<Bytes>, Error> {
+        let Some(drafts) = self.drafts else { return self.namespace.get(key).purpose(purpose).await };
         let string = |draft: &mut Draft| match draft.get() {
             Some(stored) if Kind::of_value(&stored.value).is_some() => Err(DraftError::WrongKind),
             stored => Ok(stored.map(|stored| stored.value)),
@@ -173,10 +174,11 @@ impl Context<'_> {
     pub(crate) async fn get_many<K: Borrow<Bytes> + AsRef<[u8]>>(
         &self,
         keys: &[K],
+        purpose: ReadPurpose,
     ) -> Vec<Result<Option<Bytes>, Error>> {
         match self.drafts {
-            Some(_) => join_all(keys.iter().map(|key| self.get(key.borrow()))).await,
-            None => self.namespace.get_many(keys).await,
+            Some(_) => join_all(keys.iter().map(|key| self.get(key.borrow(), purpose))).await,
+            None => self.namespace.get_many(keys).purpose(purpose).await,
         }
     }
 

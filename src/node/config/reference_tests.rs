@@ -198,6 +198,11 @@ fn render_namespace_key(key: &str) -> String {
         "memory_max" => {
             ("size", "no limit".into(), "Most bytes that the namespace uses on each node, at least 1 MiB.".into())
         }
+        "trim_acked" => (
+            "boolean",
+            "`false`".into(),
+            "With `eviction = \"none\"`: streams drop the entries that all their groups have acknowledged when memory is nearly full.".into(),
+        ),
         "hit_target" => (
             "number",
             "none".into(),

@@ -151,7 +151,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Some("\"10m\""),
         "",
         "A restarted node compares its copies with the other owners before it votes. After this time it votes in sloppy \
-         requests anyway.",
+         requests anyway. It does so sooner if it waits only for a minority of members that are down.",
     ),
     setting(
         "node.drain",
@@ -396,6 +396,7 @@ pub(crate) const NAMESPACE_KEYS: &[&str] = &[
     "memory_max",
     "hit_target",
     "eviction",
+    "trim_acked",
     "ack",
     "readers",
     "writers",

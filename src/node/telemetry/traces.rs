@@ -141,7 +141,7 @@ impl Traces {
             PeerMessage::ReadReply { id, found, .. } => {
                 let error = match found {
                     Found::Refused(refusal) => Some(format!("{refusal:?}")),
-                    Found::Entry(_) | Found::Digest { .. } | Found::Absent { .. } => None,
+                    Found::Entry(_) | Found::Digest { .. } | Found::Cold { .. } | Found::Absent { .. } => None,
                 };
                 self.end(Asker::Peer(to, *id), error);
             }

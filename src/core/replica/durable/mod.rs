@@ -291,9 +291,8 @@ impl Replica {
         if let Some(target) = target {
             return hints.find_for(target, namespace, hash, name).is_some();
         }
-        self.slot(namespace).is_some_and(|slot| {
-            matches!(self.table.peek(slot, hash, name), Lookup::Found(_)) || self.table.stub(slot, hash, name).is_some()
-        })
+        self.slot(namespace)
+            .is_some_and(|slot| matches!(self.table.peek(slot, hash, name), Lookup::Found(_) | Lookup::Cold(_)))
     }
 
     /// Periodic work: writes raised watermarks, and retries failed writes. `all_vote`: no replica of this shard is
@@ -358,7 +357,8 @@ impl Replica {
                         let covers_older = !entry.is_live(Wall(0)) || entry.hold_until.is_some();
                         tombstone = covers_older.then_some(*hash);
                     }
-                    Lookup::Ghost(_) | Lookup::Absent => held = false,
+                    // A cold value here is in the ring, so its namespace keeps nothing in the store.
+                    Lookup::Cold(_) | Lookup::Ghost(_) | Lookup::Absent => held = false,
                 }
             }
             RecordKey::Hint(target, hash, namespace, name) => {

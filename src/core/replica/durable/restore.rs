@@ -164,7 +164,7 @@ impl Replica {
     pub(crate) fn lacks_mutations_of(&self, slot: NamespaceSlot, key: &KeyRef<'_>, stored: &Entry<'_>) -> bool {
         match self.table.peek(slot, key.hash, key.key) {
             Lookup::Found(held) => join(&held, stored) != Joined::Newer,
-            Lookup::Ghost(_) | Lookup::Absent => false,
+            Lookup::Cold(_) | Lookup::Ghost(_) | Lookup::Absent => false,
         }
     }
 

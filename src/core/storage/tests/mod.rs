@@ -121,6 +121,7 @@ fn accounted_bytes_stay_within_the_limit_after_every_call() {
             let key = number.to_be_bytes();
             match peek(&table, slot, &key) {
                 Lookup::Found(entry) => assert_eq!(entry.version, newest),
+                Lookup::Cold(_) => unreachable!("there is no tier"),
                 Lookup::Ghost(version) => assert_eq!(version, newest),
                 Lookup::Absent => {}
             }
@@ -345,6 +346,7 @@ fn whatever_was_evicted_has_a_ghost_or_lies_at_or_below_the_watermark() {
         let key = (number | 1 << 40).to_be_bytes();
         match peek(&table, EVICTABLE, &key) {
             Lookup::Found(entry) => assert_eq!(entry.version, version(number)),
+            Lookup::Cold(_) => unreachable!("there is no tier"),
             Lookup::Ghost(remembered) => {
                 ghosts += 1;
                 assert_eq!(remembered, version(number));

@@ -94,6 +94,15 @@ fn a_collection_outgrows_value_max_by_deltas_alone() {
 }
 
 #[test]
+fn only_a_client_that_reads_pages_gets_a_header_in_place_of_the_value() {
+    let mut rig = rig();
+    fill(&mut rig, A, 0..20_000);
+    let get = Call::get("k").within(SPACE);
+    assert_eq!(members(&rig.call(B, &get)), names(0..20_000));
+    assert!(crate::value::large::is_large(&rig.call(B, &get.reads_pages()).value.unwrap()));
+}
+
+#[test]
 fn both_sides_of_a_network_partition_keep_their_edits_and_send_only_the_difference() {
     let mut rig = rig();
     fill(&mut rig, A, 0..20_000);

@@ -14,4 +14,5 @@ mod local_reads;
 pub(crate) mod mutations;
 mod namespace_limits;
 mod quorums;
+mod reclaim;
 mod single_owner;

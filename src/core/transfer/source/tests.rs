@@ -6,7 +6,7 @@ use crate::{
     config::ShardConfig,
     id::{ActorId, NodeId},
     namespace::{Known, Namespace, NamespaceTable},
-    storage::{NamespaceSlot, Put},
+    storage::{Evicted, NamespaceSlot, Put},
     time::{Now, Wall},
     transfer::HashLists,
     value::{Body, Entry, Hlc},
@@ -64,8 +64,7 @@ impl Source {
         let basis = basis(&self.replica, &view, LayoutName { epoch: 1, hash: 1 }, PARTITION, self.state);
         let list = self.lists.take(&self.replica, name, basis, after);
         let missing = MissingEntries::new(&self.replica, TREES, after, leaves);
-        let Part { body, last, .. } =
-            missing.part(&self.replica, &view, Some(&list), TRANSFER_PART_BYTES, false).unwrap();
+        let Part { body, last, .. } = missing.part(&self.replica, &view, Some(&list), TRANSFER_PART_BYTES).unwrap();
         assert!(body.len() < TRANSFER_PART_BYTES + 4096, "{}", body.len());
         if let Some(list) = self.lists.fitted(list, self.memory) {
             self.lists.keep(NOW.mono, name, list);

@@ -118,28 +118,30 @@ fn a_join_takes_the_values_from_an_owner_with_a_good_disk() {
 }
 
 #[test]
-fn a_bad_disk_of_the_only_owner_costs_hits_and_does_not_block_a_join() {
-    for mode in [TierMode::Stalled, TierMode::Failing, TierMode::Damaged] {
-        let mut rig = filled(&[A], "default", FEW);
-        rig.set_tier(A, mode);
-        rig.transition(&[B]);
-        let stats = rig.stats(B);
-        assert_eq!(stats.entries + stats.ghosts, FEW.into(), "{mode:?}");
-        assert!((1..FEW / 2).contains(&hits_alone(&mut rig, B, "default", FEW)), "{mode:?}");
-    }
+fn a_damaged_disk_of_the_only_owner_costs_hits_and_does_not_block_a_join() {
+    let mut rig = filled(&[A], "default", FEW);
+    rig.set_tier(A, TierMode::Damaged);
+    rig.transition(&[B]);
+    let stats = rig.stats(B);
+    assert_eq!(stats.entries + stats.ghosts, FEW.into());
+    assert!((1..FEW / 2).contains(&hits_alone(&mut rig, B, "default", FEW)));
 }
 
 #[test]
-fn a_join_waits_for_unreadable_values_of_a_namespace_without_eviction() {
-    let mut rig = filled(&[A], "orders", FEW);
-    rig.set_tier(A, TierMode::Failing);
-    rig.begin_transition(&[B]);
-    rig.begin_moving();
-    rig.run_for(Duration::from_secs(40));
-    assert!(!rig.is_moved());
-    rig.set_tier(A, TierMode::Good);
-    end_transition(&mut rig);
-    assert_eq!(hits_alone(&mut rig, B, "orders", FEW), FEW);
+fn a_join_waits_for_values_that_cannot_be_read_now() {
+    for (namespace, mode) in
+        [("orders", TierMode::Failing), ("default", TierMode::Failing), ("default", TierMode::Stalled)]
+    {
+        let mut rig = filled(&[A], namespace, FEW);
+        rig.set_tier(A, mode);
+        rig.begin_transition(&[B]);
+        rig.begin_moving();
+        rig.run_for(Duration::from_secs(40));
+        assert!(!rig.is_moved(), "{namespace} {mode:?}");
+        rig.set_tier(A, TierMode::Good);
+        end_transition(&mut rig);
+        assert_eq!(hits_alone(&mut rig, B, namespace, FEW), FEW, "{namespace} {mode:?}");
+    }
 }
 
 #[test]

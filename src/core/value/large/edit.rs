@@ -176,8 +176,8 @@ impl Setting<'_> {
             return Err(Rejection::TooLarge);
         }
         if !edits.is_empty() {
-            for (entry, _) in large.index.range(0..large.expired(wall).min(EXPIRED_MAX)) {
-                edits.entry(entry[size_of::<Wall>()..].to_vec()).or_insert(None);
+            for name in large.expired_names(wall, EXPIRED_MAX) {
+                edits.entry(name).or_insert(None);
             }
         }
         Ok((result, edits))
@@ -227,6 +227,21 @@ impl Large {
         if self.head.kind == Kind::Hash { self.index.rank(&wall.0.saturating_add(1).to_be_bytes()) } else { 0 }
     }
 
+    /// The first `most` of those fields.
+    fn expired_names(&self, wall: Wall, most: usize) -> impl Iterator<Item = Vec<u8>> {
+        self.index.range(0..self.expired(wall).min(most)).map(|(entry, _)| entry[size_of::<Wall>()..].to_vec())
+    }
+
+    /// At most `most` names that `MutationOp::Reclaim` removes at `wall`.
+    pub(crate) fn reclaimable(&self, wall: Wall, most: usize) -> Vec<Vec<u8>> {
+        if self.is_stream() { window::acknowledged(self, most) } else { self.expired_names(wall, most).collect() }
+    }
+
+    /// Whether the collection is a stream.
+    pub(crate) fn is_stream(&self) -> bool {
+        self.head.kind == Kind::Stream
+    }
+
     /// A window with those of these items that have not expired at `wall`.
     pub(super) fn live_window<'t>(&self, items: impl Iterator<Item = Item<'t>>, wall: Wall) -> Typed<'t> {
         self.window(items.filter(|(_, packed)| packed::newest(packed).is_some_and(|value| value.expires_at > wall)))
@@ -263,6 +278,11 @@ impl Large {
         match change {
             MutationOp::List(change) => self.change_list(change, at, turn),
             MutationOp::Stream(change) => window::change(self, change, wall, at, turn),
+            MutationOp::Reclaim => {
+                let edits: Edits =
+                    self.reclaimable(wall, Turn::SHORT.names).into_iter().map(|name| (name, None)).collect();
+                (MutationResult::Names { added: 0, changed: edits.len() as u64 }, edits)
+            }
             MutationOp::RemoveScores { least, most } => self.remove_scores(*least, *most, turn),
             MutationOp::Take { count, draw: Draw::Random } => self.take_random(*count, at, turn),
             MutationOp::Take { count, draw } => self.take_by_score(*count, *draw, turn),

@@ -21,6 +21,8 @@ const STREAM: u8 = 14;
 const DELTA: u8 = 15;
 /// The tag of `MutationOp::Fields`.
 const FIELD_CHANGE: u8 = 16;
+/// The tag of `MutationOp::Reclaim`.
+const RECLAIM: u8 = 17;
 
 /// Most mutations and results are shorter than this, so one allocation is enough.
 const SHORT: usize = 64;
@@ -56,6 +58,7 @@ pub fn feature_of(mutation: &[u8]) -> Feature {
         _ => mutation.get(1..),
     };
     match operation.unwrap_or_default() {
+        [RECLAIM, ..] => Feature::Reclaim,
         [QUERY, PART, ..] => Feature::LargeCollections,
         [STREAM, ENTRIES_READ, ..] => Feature::ExactTimes,
         _ if mutation.first() == Some(&Kind::Stream.byte()) => Feature::Streams,
@@ -133,6 +136,7 @@ impl<'a> MutationOp<'a> {
                 out.push(FIELD_CHANGE);
                 change.encode(&mut out);
             }
+            MutationOp::Reclaim => out.push(RECLAIM),
             MutationOp::Query(query) => {
                 out.push(QUERY);
                 query.encode(&mut out);
@@ -186,6 +190,7 @@ impl<'a> MutationOp<'a> {
             }
             STREAM => MutationOp::Stream(StreamChange::decode(rest)?),
             FIELD_CHANGE => MutationOp::Fields(FieldChange::decode(rest)?),
+            RECLAIM => MutationOp::Reclaim,
             DELTA => MutationOp::Delta(Delta::decode(rest)?),
             _ => return None,
         })
@@ -196,6 +201,7 @@ impl<'a> MutationOp<'a> {
         match kind {
             _ if matches!(self, MutationOp::Delta(_)) => true,
             _ if matches!(self, MutationOp::Fields(_)) => kind == Kind::Hash,
+            _ if matches!(self, MutationOp::Reclaim) => matches!(kind, Kind::Hash | Kind::Stream),
             // A counter has no names, and only a counter supports `Add`.
             Kind::Counter => matches!(self, MutationOp::Add(_)),
             // Only list operations may create the names of a list.

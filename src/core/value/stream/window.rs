@@ -11,7 +11,10 @@ use crate::value::large::{Decision, Item, Large, Turn, packed};
 use crate::value::mutation::{MutationOp, MutationResult};
 use crate::value::query::Query;
 use crate::value::version::Version;
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
+
+/// `acknowledged` looks at this many entries, so that a long list of pending ones does not stall the shard.
+const SEARCHED_MAX: usize = 10_000;
 
 fn count(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
@@ -68,6 +71,22 @@ fn undelivered_below<'t>(stream: &'t Large, group: &[u8]) -> (StreamId, Vec<Item
 /// The ranks of the entries above an id.
 fn ranks_above(stream: &Large, id: StreamId) -> Range<usize> {
     stream.ranks(&above(&entry_name(id)), &[GROUP])
+}
+
+/// The names of the oldest entries that all groups have acknowledged, at most `most`. Without a group there are none.
+pub(in crate::value) fn acknowledged(stream: &Large, most: usize) -> Vec<Vec<u8>> {
+    let groups: Vec<&[u8]> = stream.items(stream.ranks(&[GROUP], &[LATE])).map(|(name, _)| &name[1..]).collect();
+    let cursors: Vec<_> = groups.iter().map(|group| undelivered_below(stream, group)).collect();
+    let Some(delivered) = cursors.iter().map(|(last, _)| *last).min() else { return Vec::new() };
+    let late: BTreeSet<StreamId> = cursors.iter().flat_map(|(_, late)| late).map(|(name, _)| id_of(name)).collect();
+    let is_pending =
+        |id: StreamId| groups.iter().any(|group| stream.item(&part_name(PENDING, group, &id.to_bytes())).is_some());
+    let names = stream.items(entry_ranks(stream, StreamId::ZERO, delivered)).map(|(name, _)| name).take(SEARCHED_MAX);
+    names
+        .filter(|name| !late.contains(&id_of(name)) && !is_pending(id_of(name)))
+        .take(most)
+        .map(<[u8]>::to_vec)
+        .collect()
 }
 
 /// The number of entries that a trim removes, if `new` is added with it. That entry counts too.

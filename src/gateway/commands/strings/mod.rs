@@ -18,6 +18,7 @@ use crate::resp::reply::Reply;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::{Entry, ErrorKind};
+use meshwork_core::wire::ReadPurpose;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("APPEND", 3, FIRST_KEY, handler!(append), "Append to a value").event(
@@ -91,12 +92,12 @@ fn found(entry: Option<&Entry>) -> Result<Reply, Reply> {
 
 /// The value under a key, which must be a string.
 async fn read(ctx: &Context<'_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
-    ctx.get(key).await.map_err(|error| errors::from_mesh(&error))
+    ctx.get(key, ReadPurpose::Exact).await.map_err(|error| errors::from_mesh(&error))
 }
 
 /// `GET`.
 pub(crate) async fn get(ctx: &Context<'_>, key: &Bytes) -> Result<Reply, Reply> {
-    read(ctx, key).await.map(bulk)
+    ctx.get(key, ReadPurpose::Cache).await.map(bulk).map_err(|error| errors::from_mesh(&error))
 }
 
 /// Runs the `GET`s of a pipeline. Keys that the node in this process replicates are read as one batch.
@@ -123,7 +124,7 @@ async fn mget(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let mut batches = ctx.batches(arguments, Footprint::Value);
     while let Some(batch) = batches.next().await {
         let (mut bytes, mut longest) = (0, 0);
-        for value in ctx.get_many(batch).await {
+        for value in ctx.get_many(batch, ReadPurpose::Cache).await {
             let value = match value {
                 // `MGET` gives nil for a value of another type.
                 Err(error) if *error.kind() == ErrorKind::WrongKind => None,

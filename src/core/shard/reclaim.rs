@@ -1,0 +1,41 @@
+//! Sends the mutations that remove dead elements from collections (`storage::reclaim`).
+//!
+//! Each is an ordinary request without a caller. The key's first live owner decides it, and replicates the result.
+
+use super::Shard;
+use crate::coordinator::Origin;
+use crate::limits::WRITE_TIMEOUT;
+use crate::outbox::ShardOutbox;
+use crate::storage::ReclaimRequest;
+use crate::time::Now;
+use crate::value::{Mutation, MutationOp};
+use crate::wire::client::{Op, Request, Ttl};
+
+/// The listed keys that one step looks at.
+const KEYS_PER_STEP: usize = 4;
+
+impl Shard {
+    /// Sends the next mutations that are due.
+    #[cold]
+    pub(super) fn reclaim(&mut self, now: Now, out: &mut dyn ShardOutbox) {
+        for _ in 0..KEYS_PER_STEP {
+            let Some(ReclaimRequest { slot, hash, key, kind }) = self.replica.next_reclaim(now) else { continue };
+            let Some(namespace) = self.replica.namespace_in(slot) else { continue };
+            let request = Request {
+                id: 0,
+                deadline_ms: u32::try_from(WRITE_TIMEOUT.as_millis()).unwrap_or(u32::MAX),
+                sent: 0,
+                consistency: Default::default(),
+                namespace,
+                key: &key,
+                op: Op::Mutate {
+                    mutation: &Mutation { kind, change: MutationOp::Reclaim }.encode(),
+                    new_ttl: Ttl::Never,
+                },
+                vote: None,
+                options: Default::default(),
+            };
+            self.start(now, Origin::Nobody, hash, &request, out);
+        }
+    }
+}
