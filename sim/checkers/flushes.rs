@@ -5,6 +5,8 @@
 //!   again.
 //! - In the end no informed node holds, or remembers as evicted, anything at or below the timestamp, hints included.
 //!
+//! A timestamp that retires ends these rules. The checkers of regions then judge that its entries stay gone.
+//!
 //! The checkers of histories judge that a flush leaves newer data alone (`marks`). The test rigs of core show that the
 //! timestamp covers all acknowledged writes.
 
@@ -43,9 +45,12 @@ impl Flushes {
     /// A shard was given a snapshot; the marks that rose.
     pub fn on_view(&mut self, at: Time, site: Site, view: &View) -> Vec<(NamespaceId, Hlc)> {
         let mut risen = Vec::new();
-        for known in view.namespaces.all().filter(|known| known.mark > Hlc(0)) {
+        for known in view.namespaces.all().filter(|known| known.newest_mark() > Hlc(0)) {
             let told = self.told.entry((site, known.id)).or_default();
             told.gone = (!known.live).then(|| told.gone.unwrap_or(at));
+            if told.mark <= known.retired && told.mark != known.mark {
+                told.mark = Hlc(0);
+            }
             if known.mark > told.mark {
                 (told.mark, told.since) = (known.mark, at);
                 risen.push((known.id, known.mark));

@@ -217,6 +217,7 @@ impl Observer {
         for (namespace, mark) in self.flushes.on_view(at, site, view) {
             self.replicas.on_flushed(site.process, namespace, mark);
         }
+        self.replicas.on_view(site.process, view);
         self.layouts.on_resets(site, view);
         self.layouts.on_active(site, view);
         self.layouts.on_given(site, view);

@@ -5,6 +5,7 @@
 //!   this, or when the owners agreed to collect the key early, or its only owner collected early.
 //!   A replica does not accept again a version that it said it forgot, nor one that a delete it took had buried.
 //! - A version names one key, value and expiry wherever it is seen; an expiry that differs was restarted (S18).
+//!   In a linked namespace a flush mark is no part of the value (protocol.md, "Local flushes").
 //! - The clock that a shard reports only rises. A node's new versions are above all versions of its earlier processes,
 //!   unless they derive from an older version.
 //!   Nothing is ahead of true time by more than the bound.
@@ -64,6 +65,8 @@ struct Dot {
     /// `None`: only a tombstone with an end was seen. An expired value that must be held longer becomes one under its
     /// own version.
     value: Option<u128>,
+    /// As `value`, without the flush mark of a typed value.
+    unmarked: Option<u128>,
     expires_at: Option<Wall>,
 }
 
@@ -90,6 +93,8 @@ pub struct Replicas {
     skew_max_ms: u64,
     /// Namespaces in which memory may be taken from entries.
     evictable: BTreeSet<NamespaceId>,
+    /// Namespaces that were linked to other regions.
+    linked: BTreeSet<NamespaceId>,
     nodes: Vec<(NodeId, ActorId, Hlc)>,
     kept: BTreeMap<(u32, Key), Kept>,
     /// Shards of one node have clocks of their own and share an actor: a version names one write of a key.
@@ -115,11 +120,18 @@ fn end_of(entry: &Entry<'_>) -> Wall {
 }
 
 fn dot_of(value: Option<&[u8]>, expires_at: Option<Wall>) -> Dot {
-    let mut hash = Trace::new(0..0);
-    hash.add(u64::from(value.is_some()));
-    hash.add_bytes(value.unwrap_or_default());
     let ended = value.is_none() && expires_at.is_some();
-    Dot { value: (!ended).then(|| hash.hash()), expires_at }
+    let hash_of = |bytes: &[u8]| {
+        let mut hash = Trace::new(0..0);
+        hash.add(u64::from(value.is_some()));
+        hash.add_bytes(bytes);
+        (!ended).then(|| hash.hash())
+    };
+    let bytes = value.unwrap_or_default();
+    let (value, is_marked) = (hash_of(bytes), Kind::of_value(bytes).is_some() && bytes[24..32] == [0xff; 8]);
+    // The bytes 16 to 32 of a typed value are its `cleared` version. The actor of a flush has all bits set.
+    let unmarked = if is_marked { hash_of(&[&bytes[..16], &[0; 16], &bytes[32..]].concat()) } else { value };
+    Dot { value, unmarked, expires_at }
 }
 
 impl Replicas {
@@ -129,6 +141,7 @@ impl Replicas {
             assumptions,
             skew_max_ms,
             evictable,
+            linked: BTreeSet::new(),
             nodes: Vec::new(),
             kept: BTreeMap::new(),
             dots: BTreeMap::new(),
@@ -165,6 +178,19 @@ impl Replicas {
         };
         for (_, kept) in self.kept.iter_mut().filter(flushed) {
             (kept.version, kept.end, kept.deleted) = (Version::ZERO, Wall(0), Version::ZERO);
+        }
+    }
+
+    /// A shard was given a view. A flush timestamp that has retired no longer stands for forgotten versions.
+    pub fn on_view(&mut self, process: u32, view: &View) {
+        for known in view.namespaces.all().filter(|known| !known.namespace.regions().is_empty()) {
+            self.linked.insert(known.id);
+            let is_own = |(of, key): &(u32, Key)| (*of, key.0) == (process, known.id);
+            let flushed =
+                |it: &Version| it.actor == ActorId(u64::MAX) && it.hlc <= known.retired && it.hlc != known.mark;
+            for (_, kept) in self.kept.iter_mut().filter(|(place, kept)| is_own(place) && flushed(&kept.forgotten)) {
+                kept.forgotten = Version::ZERO;
+            }
         }
     }
 
@@ -407,11 +433,12 @@ impl Replicas {
         let seen = dot_of(value, expires_at);
         let known = self.dots.entry((version, key)).or_insert(seen);
         match (known.value, seen.value) {
+            (Some(_), Some(_)) if known.unmarked == seen.unmarked && self.linked.contains(&key.0) => {}
             (Some(known), Some(seen)) if known != seen => {
                 return Some((Invariant::S9, format!("version {version} names two values")));
             }
             // A node with a clock ahead showed the expired entry first.
-            (None, Some(value)) => known.value = Some(value),
+            (None, Some(_)) => (known.value, known.unmarked) = (seen.value, seen.unmarked),
             (Some(_), Some(_)) | (Some(_) | None, None) => {}
         }
         let known = *known;

@@ -16,6 +16,12 @@ pub const NAMES: [&str; 3] = ["eu", "us", "ap"];
 pub const AMPLE_MEMORY: u64 = 16 << 20;
 /// A fault of this length outlasts the 15 minutes of a tombstone, and its collection.
 const LONG_MS: u64 = 17 * 60_000;
+/// The length of a `Prelude`. The link then has a second to reach the disks before the faults begin.
+pub const PRELUDE_MS: u64 = 3_800;
+/// A write this long before a flush has ended, and one this long after it finds the flush on every node.
+const FLUSH_ALONE_MS: u64 = 300;
+/// The ids of a prelude's writes begin here, above those of other operations.
+const PRELUDE_IDS: u32 = 10_000;
 /// The keys of each kind that all regions write.
 const SHARED_KEYS: u64 = 12;
 
@@ -33,10 +39,37 @@ pub struct Regions {
     pub backlog_max: Option<u64>,
     /// What `Space::Pages` sends.
     pub pages_send: SendMode,
+    /// What happens before the regions are linked; `None`: they are linked at their boot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prelude: Option<Prelude>,
     /// The faults, by time since the chaos began.
     pub faults: Vec<RegionFault>,
     /// The clients' requests, by time since the chaos began.
     pub ops: Vec<RegionOp>,
+}
+
+/// The writes and flushes of regions that are not linked yet. Their times count from the boot, up to `PRELUDE_MS`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Prelude {
+    /// Writes without a TTL. They remove nothing, because an unlinked region may collect its tombstones.
+    pub ops: Vec<RegionOp>,
+    /// The flushes. No write comes within `FLUSH_ALONE_MS` of one.
+    pub flushes: Vec<LocalFlush>,
+}
+
+/// A flush before the link.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LocalFlush {
+    /// Milliseconds after the boot.
+    pub at_ms: u64,
+    /// The region.
+    pub region: u8,
+    /// The namespace.
+    pub space: Space,
+    /// The namespace is deleted and created again.
+    pub is_deletion: bool,
 }
 
 /// The settings in which the meshes differ.
@@ -174,6 +207,11 @@ impl Regions {
         self.delays_ms[usize::from(one + other - 1)]
     }
 
+    /// The requests before and after the link.
+    pub fn all_ops(&self) -> impl Iterator<Item = &RegionOp> {
+        self.prelude.iter().flat_map(|prelude| &prelude.ops).chain(&self.ops)
+    }
+
     /// The largest difference between the clocks of two regions, ms.
     pub fn clock_spread_ms(&self) -> u64 {
         let ahead = || self.meshes.iter().map(|mesh| mesh.clock_ahead_ms);
@@ -244,7 +282,8 @@ impl Regions {
             _ => None,
         });
         let hit = self.faults.iter().map(|fault| fault.region);
-        if hit.chain(cut).chain(self.ops.iter().map(|op| op.region)).any(|region| region >= count) {
+        let flushed = self.prelude.iter().flat_map(|prelude| &prelude.flushes).map(|flush| flush.region);
+        if hit.chain(cut).chain(flushed).chain(self.all_ops().map(|op| op.region)).any(|region| region >= count) {
             return Err(format!("a fault or an operation names a region beyond the {count} there are"));
         }
         if self.faults.iter().filter(|fault| fault.kind == RegionFaultKind::Destroy).count() > 1 {
@@ -293,6 +332,7 @@ pub(crate) fn draw(seed: u64, mut config: Config) -> Plan {
         }
         faults.push(fault);
     }
+    let prelude = draw_prelude(seed, count, &mut faults);
     faults.sort_by_key(|fault| fault.at_ms);
     ops.sort_by_key(|op| op.at_ms);
     let regions = Regions {
@@ -301,12 +341,47 @@ pub(crate) fn draw(seed: u64, mut config: Config) -> Plan {
         bytes_per_second: stream.chance(200).then(|| stream.pick(&[30_000, 100_000, 1_000_000])),
         backlog_max: stream.chance(300).then(|| stream.pick(&[700, 2_000, 6_000])),
         pages_send: if stream.chance(250) { SendMode::Deletes } else { SendMode::Invalidations },
+        prelude,
         faults,
         ops,
     };
     config.chaos_ms = regions.chaos_ms().max(busy_ms);
     let (note, faults) = (String::new(), Vec::new());
     Plan { version: PLAN_VERSION, note, seed, config, faults, ops: local_ops, regions: Some(regions) }
+}
+
+/// Draws a prelude for three seeds of ten. In half of them the first fault of a flushed region moves to the start, so
+/// that it meets the retirement of the flush timestamp.
+fn draw_prelude(seed: u64, regions: u64, faults: &mut [RegionFault]) -> Option<Prelude> {
+    let stream = &mut Stream::new(seed, Purpose::Regions, 3);
+    if !stream.chance(300) {
+        return None;
+    }
+    let linked = [Space::Cache, Space::Store, Space::Store];
+    let flush = |nth: u64| LocalFlush {
+        at_ms: 1_200 + nth * 3 * FLUSH_ALONE_MS,
+        region: stream.below(regions) as u8,
+        space: stream.pick(&linked),
+        is_deletion: stream.chance(300),
+    };
+    let mut flushes: Vec<LocalFlush> = (0..3).map(flush).collect();
+    flushes.truncate(stream.between(1, 3) as usize);
+    let times = (0..PRELUDE_MS - FLUSH_ALONE_MS).step_by(25);
+    let times = times.filter(|at_ms| flushes.iter().all(|flush| flush.at_ms.abs_diff(*at_ms) >= FLUSH_ALONE_MS));
+    let write = |(id, at_ms)| {
+        let (key, act) = match stream.below(4) {
+            0 => (Key::Counter(stream.below(2) as u32), Act::Increment),
+            1 | 2 => (Key::Set(stream.below(2) as u32), Act::Include),
+            _ => (Key::Text(stream.below(SHARED_KEYS) as u32), Act::Put { size: 40, ttl_ms: 0 }),
+        };
+        RegionOp { id, at_ms, region: stream.below(regions) as u8, space: stream.pick(&linked), key, act }
+    };
+    let ops = (PRELUDE_IDS..).zip(times).map(write).collect();
+    let first = faults.iter_mut().filter(|fault| fault.region == flushes[0].region).min_by_key(|fault| fault.at_ms);
+    if let Some(fault) = first.filter(|_| stream.chance(500)) {
+        fault.at_ms = fault.at_ms.min(stream.below(2_000));
+    }
+    Some(Prelude { ops, flushes })
 }
 
 fn draw_mesh(stream: &mut Stream, is_small: bool) -> Mesh {

@@ -129,6 +129,8 @@ pub const ALL: &[Canary] = &[
     bug("K97", "the lag ignores an overflow", &[S37], Some(Mix::F25)),
     bug("K98", "a run continues after an eviction", &[S34], Some(Mix::F25)),
     bug("K99", "a lone write is not offered back", &[L10], Some(Mix::F25)),
+    bug("K100", "a value crosses with the mark of a local flush", &[S34], Some(Mix::F25)),
+    bug("K101", "values keep the mark of a retired flush", &[S34], Some(Mix::F25)),
 ];
 
 /// The result of the hunt for one bug.

@@ -102,12 +102,20 @@ pub struct Clock {
     synced: bool,
     /// Ticks that the last `stamp_just_above` added.
     offset: u64,
+    /// A message with a smaller clock may carry the entries of a retired flush.
+    oldest_message: Hlc,
 }
 
 impl Clock {
     /// A new clock. `floor` is the bound that the node's earlier process stored: its stamps were below it.
     pub fn new(floor: Hlc) -> Self {
-        Self { last: Hlc::default(), received: Hlc::default(), floor, time: None, synced: false, offset: 0 }
+        let zero = Hlc::default();
+        Self { last: zero, received: zero, floor, time: None, synced: false, offset: 0, oldest_message: zero }
+    }
+
+    /// Makes `receive` reject smaller readings as too old.
+    pub(crate) fn reject_before(&mut self, reading: Hlc) {
+        self.oldest_message = self.oldest_message.max(reading);
     }
 
     /// Call this with every input. The clock follows the machine's wall clock until it learns mesh time.
@@ -228,6 +236,10 @@ impl Clock {
     #[inline]
     pub fn receive(&mut self, theirs: Hlc, now: Now) -> Result<(), Skew> {
         let (wall, theirs_wall) = (self.wall(now), theirs.wall());
+        // After the mesh time has gone back, `oldest_message` would reject every message.
+        if theirs < self.oldest_message && self.oldest_message.wall() < wall {
+            return Err(Skew::Behind);
+        }
         if theirs_wall > wall + CLOCK_OFFSET_MAX {
             return Err(Skew::Ahead);
         }

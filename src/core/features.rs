@@ -63,6 +63,8 @@ pub enum Feature {
     Regions,
     /// Owners remove expired hash fields and acknowledged stream entries. Other nodes do not know that mutation.
     Reclaim,
+    /// A flush timestamp from before a link may retire. Other nodes would keep rejecting older versions.
+    RetiredFlushes,
 }
 
 impl Feature {
@@ -83,6 +85,7 @@ impl Feature {
         Self::EncryptedStore,
         Self::Regions,
         Self::Reclaim,
+        Self::RetiredFlushes,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -103,6 +106,7 @@ impl Feature {
             Self::EncryptedStore => "encrypted-store",
             Self::Regions => "regions",
             Self::Reclaim => "reclaim",
+            Self::RetiredFlushes => "retired-flushes",
         }
     }
 
@@ -363,6 +367,7 @@ mod tests {
             "namespace-settings",
             "reclaim",
             "regions",
+            "retired-flushes",
             "streams",
             "transactions",
             "typed-values",

@@ -114,7 +114,7 @@ pub enum NodeInput<'a> {
     Stats(crate::stats::ShardStats),
     /// A shard of this process reports its progress in a transition.
     Report(crate::outbox::ShardReport),
-    /// A shard of this process has heard these timestamps from another region.
+    /// A shard of this process has news of the links to other regions.
     Region(RegionReport),
     /// The bound of an earlier `NodeOutbox::store_clock` is on disk.
     ClockStored(crate::value::Hlc),

@@ -157,6 +157,14 @@ impl Endpoint {
         self.dial_with(config, address, hello, within).await
     }
 
+    /// An endpoint that only dials, from a free port of the same address. Its socket closes with its last link.
+    #[doc(hidden)]
+    pub fn with_other_port(&self) -> Result<Self, EndpointError> {
+        let mut address = self.local_address();
+        address.set_port(0);
+        Self::client(address, &self.identity(), self.0.options.clone())
+    }
+
     /// As `dial`, to a node of another region. Each side may have `window` bytes in flight.
     #[doc(hidden)]
     pub async fn dial_region(
@@ -294,6 +302,8 @@ impl Incoming {
         let (tls, verifier) = region::server_config(&self.endpoint.identity(), options, regions).map_err(no_tls)?;
         let mut config = server_config(tls, options).map_err(no_tls)?;
         config.transport_config(region::transport(options, STREAMS, window));
+        // A NAT between the regions may give the dialer another port at any time.
+        config.migration(true);
         let established = self.establish_with(Some(config)).await?;
         Ok((verifier.matched().ok_or(LinkError::Opening("it showed no certificate"))?, established))
     }

@@ -1,6 +1,6 @@
 //! Trust between regions: the TLS and QUIC settings of a link to a node of another mesh.
 //!
-//! Such a link shares the socket of an endpoint, and nothing else. The dialer marks its first connection id, and the
+//! Such a link may share the socket of an endpoint, and nothing else. The dialer marks its first connection id, and the
 //! listener then uses these settings in place of its usual ones. The mark grants nothing: it only selects the verifier.
 //! The verifiers of `tls` never learn another region's authority, so its certificates cannot open any other link.
 
@@ -11,7 +11,7 @@ use crate::{
     refusal::{RefusalReason, TlsRefusal},
     tls::{self, NodeVerifier},
 };
-use quinn::{ConnectionId, ConnectionIdGenerator, TransportConfig};
+use quinn::{ConnectionId, ConnectionIdGenerator, TransportConfig, congestion::CubicConfig};
 use quinn_proto::RandomConnectionIdGenerator;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
@@ -97,6 +97,8 @@ pub(crate) fn transport(options: &TransportOptions, incoming_streams: u8, window
     let mut config = options.quinn_settings(incoming_streams);
     config
         .initial_rtt(FIRST_ROUND_TRIP)
+        // It starts with ten packets (RFC 9002 §7.2). The large `initial_window` suits only a data centre.
+        .congestion_controller_factory(Arc::new(CubicConfig::default()))
         .stream_receive_window(window.into())
         .receive_window(window.into())
         .send_window(window.into())

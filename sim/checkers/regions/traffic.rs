@@ -50,7 +50,7 @@ fn marked_id(bytes: &[u8]) -> Option<u32> {
 pub struct Traffic {
     /// The puts by id, each with the number of times that its value may be sent to one region.
     puts: BTreeMap<u32, (RegionOp, usize)>,
-    /// Whether no fault, eviction, narrow link, full backlog or clock justifies a repeat.
+    /// Whether no fault, resync, eviction, narrow link, full backlog or clock justifies a repeat.
     is_healthy: bool,
     /// How often the value of a put was sent to a region.
     sent: BTreeMap<(u32, u8), usize>,
@@ -74,6 +74,7 @@ impl Traffic {
         Self {
             puts: puts.map(|put| (put.id, (*put, repeats(put)))).collect(),
             is_healthy: regions.faults.is_empty()
+                && regions.prelude.is_none()
                 && memory >= AMPLE_MEMORY
                 && regions.bytes_per_second.is_none()
                 && regions.backlog_max.is_none()

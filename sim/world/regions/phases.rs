@@ -7,10 +7,13 @@ use super::driver::RegionDriver;
 use super::{CHAOS_FROM, Event, Region, World, in_region};
 use crate::checkers::regions::{Flush, Record, finding, lag, runs::Runs, traffic::Traffic};
 use crate::checkers::{Invariant, regions};
+use crate::record::history::Outcome;
 use crate::record::timeline::Timeline;
 use crate::record::trace::Trace;
 use crate::scenario::Plan;
-use crate::scenario::regions::{Act, Key, NAMES, RegionFaultKind, RegionOp, Regions, Space};
+use crate::scenario::regions::{
+    Act, Key, LocalFlush, NAMES, PRELUDE_MS, Prelude, RegionFaultKind, RegionOp, Regions, Space,
+};
 use crate::time::{MS, Time};
 use crate::world::Cluster;
 use crate::world::phases::{Recording, RunOutcome};
@@ -61,7 +64,8 @@ pub(crate) fn run(plan: &Plan, settings: &Regions, recording: &Recording) -> Run
         timeline: recording.timeline.then(Timeline::default),
     };
     (0..count).for_each(|region| world.build(region));
-    world.run_for(CHAOS_FROM - BOOT);
+    settings.prelude.iter().for_each(|prelude| world.run_prelude(prelude));
+    world.run_for(CHAOS_FROM - world.at);
     world.chaos();
     world.drain();
     world.read_everything();
@@ -109,7 +113,8 @@ impl World<'_> {
         self.findings.push(finding(invariant, self.at, what));
     }
 
-    /// Links a new mesh. It boots in the past, where no other region could see it.
+    /// Builds a mesh, and links it unless a prelude comes first. It boots in the past, where no other region could see
+    /// it.
     fn build(&mut self, region: u8) {
         let known = &mut self.regions[usize::from(region)];
         let plan = &known.plans[usize::from(known.is_rebuilt)];
@@ -124,9 +129,52 @@ impl World<'_> {
         mesh.finalize();
         let is_late = mesh.at > now;
         known.mesh = Some(mesh);
+        let links_now = known.is_rebuilt || self.settings.prelude.is_none();
+        if is_late {
+            self.fail(Invariant::L6, format!("{} has not booted in time", NAMES[usize::from(region)]));
+        } else if links_now {
+            self.link(region);
+        }
+    }
+
+    fn link(&mut self, region: u8) {
         let settings = self.settings;
-        if is_late || self.enter(region, |mesh| mesh.link(region, settings)) != Some(true) {
+        if self.enter(region, |mesh| mesh.link(region, settings)) != Some(true) {
             self.fail(Invariant::L6, format!("{} cannot be linked after its boot", NAMES[usize::from(region)]));
+        }
+    }
+
+    /// Runs the writes and flushes of the unlinked regions, and links them.
+    fn run_prelude(&mut self, prelude: &Prelude) {
+        self.note("phase: before the link");
+        for at_ms in 0..PRELUDE_MS {
+            prelude.flushes.iter().filter(|flush| flush.at_ms == at_ms).for_each(|flush| self.flush_locally(flush));
+            prelude.ops.iter().filter(|op| op.at_ms == at_ms).for_each(|op| self.send(*op, Role::Planned));
+            self.run_for(MS);
+        }
+        self.indexes().for_each(|region| self.link(region));
+    }
+
+    /// The region's earlier writes count as failed from now on. So no checker lets them return, or excuses the loss of
+    /// another region's writes.
+    fn flush_locally(&mut self, flush: &LocalFlush) {
+        let LocalFlush { region, space, is_deletion, .. } = *flush;
+        let is_done = self.enter(region, |mesh| {
+            let (name, namespace) = (space.name().to_owned(), Box::new(mesh.namespace(space as usize)));
+            let requests = match is_deletion {
+                true => vec![ClientControl::NamespaceDelete(name), ClientControl::NamespaceCreate(namespace)],
+                false => vec![ClientControl::NamespaceFlush(name)],
+            };
+            let is_done =
+                |reply: &ControlReply| matches!(reply, ControlReply::Emptied(_) | ControlReply::Created(true));
+            requests.iter().all(|request| mesh.administer(request, is_done).is_some())
+        });
+        if is_done != Some(true) {
+            self.fail(Invariant::L6, format!("{} cannot be flushed before its link", NAMES[usize::from(region)]));
+        }
+        self.probe("flushed before the link");
+        for attempt in self.record.attempts.iter_mut().filter(|it| (it.op.region, it.op.space) == (region, space)) {
+            (attempt.outcome, attempt.written) = (Outcome::Fail, None);
         }
     }
 
@@ -265,7 +313,7 @@ impl World<'_> {
         }
         self.note("phase: read everything");
         self.record.final_from = self.record.attempts.len();
-        let keys: BTreeSet<(Space, Key)> = self.settings.ops.iter().map(|op| (op.space, op.key)).collect();
+        let keys: BTreeSet<(Space, Key)> = self.settings.all_ops().map(|op| (op.space, op.key)).collect();
         for (id, (space, key)) in (u32::MAX / 2..).zip(keys) {
             for region in self.indexes() {
                 let op = RegionOp { id, at_ms: 0, region, space, key, act: Act::Get };

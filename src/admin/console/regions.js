@@ -18,11 +18,20 @@ function namespaces(link) {
   return list(names.length > NAMES_SHOWN + 1 ? [...names.slice(0, NAMES_SHOWN), `${names.length - NAMES_SHOWN} more`] : names) || "none";
 }
 
+/** The entries that do not cross, one line for each reason. */
+function refusals(link) {
+  const lines = link.namespaces.flatMap((it) => [
+    ...(it.refused ?? []).map((refused) => `${it.name}: ${refused.entries} refused${refused.is_current ? "" : " earlier"}, because ${refused.why}`),
+    ...(it.refusing ?? []).map((reason) => `${it.name}: this region refuses entries (${reason})`),
+  ]);
+  return [link.problem, ...lines].filter(Boolean).map((line) => h("span", { class: "muted small block" }, line));
+}
+
 function row(link) {
   const [kind, words] = STATES[link.state] ?? ["idle", link.state];
   return h("tr", { "data-of": link.name },
     h("th", { scope: "row" }, link.name),
-    h("td", {}, state(kind, words)),
+    h("td", {}, state(kind, words), ...refusals(link)),
     h("td", { class: "number" }, lag(link.lag_ms)),
     h("td", { class: "number" }, link.backlog_keys > 0 ? bytes(link.backlog_bytes) : "empty",
       link.full_in_seconds !== null && h("span", { class: "muted small block" }, `full in ${span(link.full_in_seconds)}`)),

@@ -6,7 +6,7 @@ use super::problem::Problem;
 use crate::manage::changes::{self, ChangeRequest, Changed, Prepared};
 use crate::manage::namespaces::{self, Emptied, Emptying};
 use crate::manage::regions::{self, FlushedRegions};
-use crate::manage::settings;
+use crate::manage::relink;
 use crate::manage::upgrade::Upgrade;
 use crate::{Error, rpc};
 use axum::{
@@ -146,8 +146,7 @@ pub(super) async fn set(
     body: Result<Bytes, BytesRejection>,
 ) -> ChangeResponse {
     let (dry_run, fields, mesh) = (is_dry(&uri)?, fields(&whole(body)?)?, api.mesh()?);
-    let prepared = settings::prepare(&mesh, &target.namespace, fields).await?;
-    Ok(Json(prepared.apply(&mesh, dry_run).await?))
+    Ok(Json(relink::set(&mesh, &target.namespace, fields, params::flag(&uri, "replace_local")?, dry_run).await?))
 }
 
 /// The result of creating a namespace.
@@ -173,8 +172,10 @@ pub(super) async fn create(
         (namespace, false) => mesh.fitting(namespace).await.map_err(Error::from)?,
     };
     let (is_there, effect) = namespaces::effect_of_creating(&mesh, &namespace).await?;
-    let (created, warnings) = if dry_run || is_there {
+    let (created, warnings) = if is_there {
         (false, Vec::new())
+    } else if dry_run {
+        (false, relink::warning(&mesh, &[], &namespace).await?.into_iter().collect())
     } else {
         namespaces::create(&mesh, &namespace).await.map_err(refused)?
     };

@@ -52,6 +52,9 @@ pub(super) async fn add(
         .map_err(|error| Problem::invalid(format!("the body describes no region: {error}"), FORM))?;
     let name = params::region(&uri)?;
     let region = manage::regions::describe(&name, cluster.as_deref(), &seeds, "the field ca".as_ref(), ca.as_bytes())?;
+    if params::flag(&uri, "replace_local")? {
+        return Ok(Json(manage::relink::add_replacing(&api.mesh()?, region, dry_run).await?));
+    }
     Ok(Json(manage::regions::add(&api.mesh()?, region, accept_old_data, dry_run).await?))
 }
 

@@ -309,6 +309,7 @@ pub(super) const ROUTES: &[Route] = &[
             &[
                 DRY,
                 optional("accept_old_data", Boolean, "true: accept a removed region, although deleted keys can return"),
+                optional("replace_local", Boolean, "true: accept it, and replace this region's entries with its own"),
             ],
             || put(regions::add),
         )
@@ -327,9 +328,13 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         body: RequestBody::Settings,
-        ..change("patch", "/v1/ns/{ns}", "Change settings of a namespace; kind, n and ack are fixed", &[DRY], || {
-            patch(changes::set)
-        })
+        ..change(
+            "patch",
+            "/v1/ns/{ns}",
+            "Change settings of a namespace; kind, n and ack are fixed",
+            &[DRY, optional("replace_local", Boolean, "true: replace its entries with those of its linked regions")],
+            || patch(changes::set),
+        )
     },
     Route {
         response_schema: json::<changes::EmptiedView>(),

@@ -3,7 +3,7 @@
 //! A flush or deletion is complete when every live member has applied it, in memory and on disk. A member that is down
 //! applies it before it serves again.
 
-use crate::{Error, rpc};
+use crate::{Error, manage::relink, rpc};
 use meshwork_client::{ClientControl, ControlReply, Mesh};
 use meshwork_core::{namespace::Namespace, value::Hlc};
 use schemars::JsonSchema;
@@ -134,6 +134,7 @@ pub async fn effect_of_creating(mesh: &Mesh, namespace: &Namespace) -> Result<(b
 /// # Errors
 /// No node answered, or the node refused.
 pub async fn create(mesh: &Mesh, namespace: &Namespace) -> Result<(bool, Vec<String>), Error> {
+    let relinked = relink::warning(mesh, &[], namespace).await?;
     let request = ClientControl::NamespaceCreate(Box::new(namespace.clone()));
     let ControlReply::Created(created) = mesh.control(request).await? else { return Err(Error::UnexpectedReply) };
     let name = &namespace.name;
@@ -142,7 +143,7 @@ pub async fn create(mesh: &Mesh, namespace: &Namespace) -> Result<(bool, Vec<Str
         Ok(lacking) => Some(format!("{} will refuse requests for {name} until they hear of it.", lacking.join(", "))),
         Err(error) => Some(format!("Some nodes may refuse requests for {name} for a moment: {error}")),
     };
-    Ok((created, warning.into_iter().collect()))
+    Ok((created, warning.into_iter().chain(relinked.filter(|_| created)).collect()))
 }
 
 /// Waits until all live members know the namespace, with these settings if `exactly` is set. Returns the members that

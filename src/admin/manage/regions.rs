@@ -4,9 +4,11 @@
 
 use crate::manage::changes::Changed;
 use crate::manage::namespaces::{self, Emptied, POLL_INTERVAL};
-use crate::members::{self, MemberReport};
+use crate::manage::relink;
+use crate::members::{self, MemberReport, Unreachable};
 use crate::{Error, rpc};
 use meshwork_client::{ClientControl, ControlReply, ErrorKind, Mesh};
+use meshwork_core::namespace::Namespace;
 use meshwork_core::region::{LinkState, Region, RegionChange, RegionStatus};
 use meshwork_transport::{decode_text, region::RegionTrust};
 use schemars::JsonSchema;
@@ -37,10 +39,24 @@ pub async fn all(mesh: &Mesh) -> Result<Vec<Region>, Error> {
     }
 }
 
-/// The own status of each member that is not down.
+/// The namespaces that name a region.
+pub(super) async fn naming(mesh: &Mesh, region: &str) -> Result<Vec<Namespace>, Error> {
+    Ok(namespaces::all(mesh).await?.into_iter().filter(|it| it.regions().iter().any(|name| name == region)).collect())
+}
+
+/// The own status of each member. One that is down is not asked, and counts as unreachable.
 pub(crate) async fn reports(mesh: &Mesh) -> Result<Vec<MemberReport>, Error> {
-    let members = rpc::status(mesh).await?.members.into_iter();
-    Ok(members::ask(mesh, members.filter(|it| it.health != "down" && it.role != "removed").collect()).await)
+    let members = rpc::status(mesh).await?.members.into_iter().filter(|it| it.role != "removed");
+    let (down, live): (Vec<_>, Vec<_>) = members.partition(|it| it.health == "down");
+    let reported = Err(Unreachable { why: "it is down".to_owned(), refused: false });
+    let down = down.into_iter().filter(|it| it.role == "member");
+    let down = down.map(|observed| MemberReport { observed, reported: reported.clone() });
+    Ok(members::ask(mesh, live).await.into_iter().chain(down).collect())
+}
+
+/// The names of the members that have not answered.
+pub(crate) fn silent(reports: &[MemberReport]) -> Vec<String> {
+    reports.iter().filter(|it| it.reported.is_err()).map(|it| it.observed.name.clone()).collect()
 }
 
 /// The links of all members that have answered, summed by region.
@@ -48,6 +64,10 @@ pub(crate) fn summed(reports: &[MemberReport]) -> Vec<RegionStatus> {
     let mut links = Vec::new();
     for status in reports.iter().filter_map(|report| report.reported.as_ref().ok()) {
         RegionStatus::merge(&mut links, &status.regions);
+    }
+    // The heartbeats of a region may reach exactly the member that has not answered.
+    if reports.iter().any(|it| it.reported.is_err() && it.observed.health != "down") {
+        links.iter_mut().for_each(|link| link.unheard_ms = None);
     }
     links
 }
@@ -112,7 +132,8 @@ pub async fn add(mesh: &Mesh, region: Region, accept_old_data: bool, dry_run: bo
         });
     }
     let seeds = region.seeds.join(", ");
-    let effect = match all(mesh).await?.iter().find(|known| known.name == *name) {
+    let known = all(mesh).await?.into_iter().find(|known| known.name == *name);
+    let effect = match &known {
         None => format!("The region {name} is added, with the cluster name {} and the seeds {seeds}.", region.cluster),
         Some(known) if *known == region && accept_old_data => format!("The old data of {name} is accepted."),
         Some(known) if *known == region => format!("The region {name} is added already, with these settings."),
@@ -120,7 +141,17 @@ pub async fn add(mesh: &Mesh, region: Region, accept_old_data: bool, dry_run: bo
     };
     let mut warnings = Vec::new();
     if accept_old_data {
-        warnings.push(format!("Keys that were deleted while {name} was removed can return."));
+        warnings.push(format!(
+            "The entries of both sides merge. {} To keep only the entries of {name}, give --replace-local instead. To \
+             keep only this region's, first run `meshwork namespace set NAME --replace-local` in {name}.",
+            relink::what_returns(name)
+        ));
+    } else if known.is_none() && !naming(mesh, name).await?.is_empty() {
+        warnings.push(format!(
+            "{name} was removed before. Unless it is a new mesh, its entries are refused. Repeat this with \
+             --accept-old-data to merge both sides, or with --replace-local to keep only the entries of {name}. Keys \
+             that were deleted in {name} can return there from this region."
+        ));
     }
     let mut changed = false;
     if !dry_run {
@@ -128,6 +159,12 @@ pub async fn add(mesh: &Mesh, region: Region, accept_old_data: bool, dry_run: bo
         warnings.extend(until_known(mesh, |all| all.contains(&region)).await);
     }
     Ok(Changed { changed, dry_run, effect, warnings })
+}
+
+/// Adds a region with its old data. Returns a warning if some members do not know of it in time.
+pub(super) async fn add_accepted(mesh: &Mesh, region: &Region) -> Result<Option<String>, Error> {
+    send(mesh, RegionChange::Add { region: region.clone(), accept_old_data: true }).await?;
+    Ok(until_known(mesh, |all| all.contains(region)).await)
 }
 
 /// Ends the link to a region, and drops its backlog. Waits until all live members know of it.
@@ -139,7 +176,8 @@ pub async fn remove(mesh: &Mesh, name: &str, accept_data_loss: bool, dry_run: bo
         let next = "`meshwork region status` lists them".to_owned();
         return Err(Error::NotFound { what: format!("there is no region {name:?}"), next });
     }
-    let has_unsent = summed(&reports(mesh).await?).iter().any(|link| link.name == name && has_unsent(link));
+    let reports = reports(mesh).await?;
+    let has_unsent = summed(&reports).iter().any(|link| link.name == name && has_unsent(link));
     if has_unsent && !accept_data_loss && !dry_run {
         return Err(Error::Invalid {
             what: format!("{name} has not confirmed all writes of this region, and would never get them"),
@@ -156,8 +194,10 @@ pub async fn remove(mesh: &Mesh, name: &str, accept_data_loss: bool, dry_run: bo
     if has_unsent {
         warnings.push(format!("{name} never gets the writes that it has not confirmed."));
     }
-    let naming = namespaces::all(mesh).await?.into_iter().filter(|it| it.regions().iter().any(|region| region == name));
-    let naming: Vec<String> = naming.map(|namespace| namespace.name).collect();
+    if let silent @ [_, ..] = &silent(&reports)[..] {
+        warnings.push(format!("These nodes did not answer, and may have writes for {name}: {}.", silent.join(", ")));
+    }
+    let naming: Vec<String> = naming(mesh, name).await?.into_iter().map(|namespace| namespace.name).collect();
     if !naming.is_empty() {
         warnings.push(format!(
             "These namespaces still name {name}: {}. Unless it returns, run `meshwork namespace set NAME --regions` \
@@ -174,11 +214,12 @@ pub async fn remove(mesh: &Mesh, name: &str, accept_data_loss: bool, dry_run: bo
 }
 
 fn has_unsent(link: &RegionStatus) -> bool {
+    // The state `Refused` hides a resync, but not its lag.
     link.backlog_keys > 0
-        || link
-            .namespaces
-            .iter()
-            .any(|it| it.is_flush_pending || matches!(it.state, LinkState::Resyncing | LinkState::Overflowed))
+        || link.namespaces.iter().any(|it| match it.state {
+            LinkState::Resyncing | LinkState::Overflowed => true,
+            state => it.is_flush_pending || state == LinkState::Refused && it.lag_ms > 0,
+        })
 }
 
 async fn send(mesh: &Mesh, change: RegionChange) -> Result<bool, Error> {
@@ -212,21 +253,32 @@ async fn until_known(mesh: &Mesh, is_done: impl Fn(&[Region]) -> bool) -> Option
 pub struct FlushedRegions {
     /// Regions that have confirmed the flush.
     pub regions_confirmed: Vec<String>,
-    /// Regions that have not confirmed it yet. They apply it when their link works again.
+    /// Regions that have not confirmed it yet. They apply it when their link works again, unless they are one-sided.
     pub regions_unconfirmed: Vec<String>,
+    /// Those of them that do not link the namespace to this region. They keep their entries, and a link brings them
+    /// back.
+    pub regions_one_sided: Vec<String>,
 }
 
 impl FlushedRegions {
     /// A warning that names the regions that have not confirmed.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        (!self.regions_unconfirmed.is_empty()).then(|| {
+        let late = self.regions_unconfirmed.iter().filter(|region| !self.regions_one_sided.contains(region));
+        let (late, one_sided) = (late.cloned().collect::<Vec<_>>().join(", "), self.regions_one_sided.join(", "));
+        let late = (!late.is_empty()).then(|| {
             format!(
-                "These regions have not confirmed the flush yet: {}. They apply it when their link works; see \
-                 `meshwork region status`.",
-                self.regions_unconfirmed.join(", ")
+                "These regions have not confirmed the flush yet: {late}. They apply it when their link works, if they \
+                 had linked the namespace before; see `meshwork region status`."
             )
-        })
+        });
+        let one_sided = (!one_sided.is_empty()).then(|| {
+            format!(
+                "These regions do not link the namespace to this one, and keep their entries: {one_sided}. A later \
+                 link brings those entries here, unless you flush there too."
+            )
+        });
+        late.into_iter().chain(one_sided).reduce(|late, one_sided| format!("{late} {one_sided}"))
     }
 }
 
@@ -243,14 +295,17 @@ pub async fn until_flushed(mesh: &Mesh, flushed: &Emptied) -> Option<FlushedRegi
     let begun = Instant::now();
     loop {
         let links = summed(&reports(mesh).await.unwrap_or_default());
-        let has_confirmed = |region: &String| {
+        let lane = |region: &String| {
             let mut namespaces = links.iter().filter(|link| link.name == *region).flat_map(|link| &link.namespaces);
-            namespaces.any(|it| it.name == *name && it.flush_confirmed.0 >= mark)
+            namespaces.find(|it| it.name == *name)
         };
+        let has_confirmed = |region: &String| lane(region).is_some_and(|it| it.flush_confirmed.0 >= mark);
         let (regions_confirmed, regions_unconfirmed): (Vec<_>, Vec<_>) =
             regions.iter().cloned().partition(has_confirmed);
         if regions_unconfirmed.is_empty() || begun.elapsed() > FLUSH_TIMEOUT {
-            return Some(FlushedRegions { regions_confirmed, regions_unconfirmed });
+            let is_one_sided = |region: &&String| lane(region).is_some_and(|it| it.state == LinkState::OneSided);
+            let regions_one_sided = regions_unconfirmed.iter().filter(is_one_sided).cloned().collect();
+            return Some(FlushedRegions { regions_confirmed, regions_unconfirmed, regions_one_sided });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

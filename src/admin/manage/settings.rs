@@ -31,7 +31,7 @@ const FIXED: [&str; 4] = ["name", "kind", "n", "ack"];
 /// A change with a description of its effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prepared {
-    before: Namespace,
+    pub(super) before: Namespace,
     /// The settings that the namespace gets.
     pub after: Namespace,
     /// A description of the effect.
@@ -135,6 +135,7 @@ fn warnings(before: &Namespace, after: &Namespace) -> Vec<String> {
     }
     if !unlinked.is_empty() {
         warnings.push(format!("Unconfirmed writes are no longer sent to {unlinked}. Entries that are there stay."));
+        warnings.push("Keys that are deleted on one side from now on can return at a relink.".to_owned());
     }
     warnings
 }

@@ -4,7 +4,7 @@ use crate::manage::regions;
 use crate::members::MemberReport;
 use crate::{Error, units};
 use meshwork_client::Mesh;
-use meshwork_core::region::{LinkState, LinkedNamespaceStatus, Region, RegionStatus};
+use meshwork_core::region::{LinkState, LinkedNamespaceStatus, RefusalCause, Region, RegionStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -21,17 +21,17 @@ pub(super) const BEHIND_FROM_MS: u64 = 10_000;
 #[schemars(rename = "RegionState")]
 #[non_exhaustive]
 pub enum State {
-    /// The region answers, and the lag is below 10 s.
+    /// The region answers, the lag is below 10 s, and neither side refuses entries.
     InSync,
     /// The region answers, and the lag is 10 s or more.
     Behind,
-    /// All entries of a namespace are being offered to the region.
+    /// All entries of a namespace are being offered to the region, or will be.
     Resyncing,
-    /// The region answers, and rejects a namespace.
+    /// The region answers, and one side refuses a namespace or some of its entries.
     Refused,
     /// The link is new, and the region has not answered yet.
     Connecting,
-    /// The region does not answer, or the handshake fails.
+    /// The region does not answer, the handshake fails, or the region does not reach this one.
     CutOff,
 }
 
@@ -55,6 +55,42 @@ pub(super) fn is_cut_off(link: &RegionStatus) -> bool {
     link.silent_ms >= if link.link_error.is_some() { FAILED_FROM_MS } else { SILENT_FROM_MS }
 }
 
+/// Whether the region answers, while its own heartbeats reach no member.
+pub(super) fn is_one_way(link: &RegionStatus) -> bool {
+    link.round_trip_ms > 0 && !is_cut_off(link) && link.unheard_ms.is_some_and(|ms| ms >= SILENT_FROM_MS)
+}
+
+/// Why entries are refused, as a clause about them.
+pub(super) fn cause_words(cause: RefusalCause) -> &'static str {
+    match cause {
+        RefusalCause::Flush => "they are older than a flush from before the link",
+        RefusalCause::Watermark => "they are older than entries that it has evicted",
+        RefusalCause::TooLarge => "they are too large for its memory",
+        RefusalCause::Memory => "it has no memory for them, and evicts nothing",
+        RefusalCause::Disk => "its disks do not take them",
+        RefusalCause::Clock => "they are ahead of its clock",
+        RefusalCause::NoEviction => "they invalidate typed values, and it evicts nothing",
+        RefusalCause::Unsupported => "its version cannot take them",
+    }
+}
+
+/// The entries of a namespace that one side does not store, for one reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "RegionRefusal")]
+#[non_exhaustive]
+pub struct Refusal {
+    /// `flush`, `watermark`, `too_large`, `memory`, `disk`, `clock`, `no_eviction` or `unsupported`.
+    pub reason: &'static str,
+    /// The reason in words.
+    pub why: &'static str,
+    /// The refused entries so far. Each owner that sends an entry counts it.
+    pub entries: u64,
+    /// The entries that are still in the backlog, and are sent again.
+    pub waiting: u64,
+    /// Whether some are waiting, or one was dropped in the last 30 s. The state is then not `in_sync`.
+    pub is_current: bool,
+}
+
 /// A namespace on a link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
@@ -71,6 +107,10 @@ pub struct LinkedNamespace {
     pub backlog_keys: u64,
     /// Whether the region has yet to confirm the last flush.
     pub is_flush_pending: bool,
+    /// The entries that the region has refused.
+    pub refused: Vec<Refusal>,
+    /// The reasons for which this region has refused entries of the other one in the last 30 s.
+    pub refusing: Vec<&'static str>,
 }
 
 impl LinkedNamespace {
@@ -80,10 +120,24 @@ impl LinkedNamespace {
             LinkState::Linked if status.lag_ms < BEHIND_FROM_MS => (State::InSync, None),
             LinkState::Linked | LinkState::Other => (State::Behind, None),
             LinkState::Resyncing => (State::Resyncing, None),
+            LinkState::Refused if status.refused.values().any(|it| it.is_current()) => {
+                (State::Refused, Some("entries are refused there"))
+            }
+            LinkState::Refused if status.retirement.is_some() => {
+                (State::Refused, Some("a flush here keeps older entries out"))
+            }
+            LinkState::Refused => (State::Refused, Some("entries are refused here")),
             LinkState::Overflowed => (State::Resyncing, Some("the backlog has overflowed")),
             LinkState::OneSided => (State::Refused, Some("it is not linked there")),
             LinkState::Removed => (State::Refused, Some("this region was removed there")),
         };
+        let refused = status.refused.iter().map(|(cause, it)| Refusal {
+            reason: cause.name(),
+            why: cause_words(*cause),
+            entries: it.entries,
+            waiting: it.waiting,
+            is_current: it.is_current(),
+        });
         Self {
             name: status.name.clone(),
             state: unreached.unwrap_or(state),
@@ -91,6 +145,8 @@ impl LinkedNamespace {
             lag_ms: status.lag_ms,
             backlog_keys: status.backlog_keys,
             is_flush_pending: status.is_flush_pending,
+            refused: refused.collect(),
+            refusing: status.refusing.iter().map(|cause| cause.name()).collect(),
         }
     }
 }
@@ -108,6 +164,8 @@ pub struct Link {
     pub seeds: Vec<String>,
     /// The worst state of the link and its namespaces.
     pub state: State,
+    /// Why nothing is imported from a region that answers.
+    pub problem: Option<&'static str>,
     /// Why the last attempt to reach it has failed, with the fix.
     pub link_error: Option<String>,
     /// The time since its last answer, or since the link was added.
@@ -136,6 +194,8 @@ pub struct Link {
     pub imported_entries: u64,
     /// Entries that the region could not take at once. They are sent again.
     pub deferred_entries: u64,
+    /// Entries that the region has refused. Its namespaces have the reasons.
+    pub refused_entries: u64,
     /// Times that a shard has dropped a full backlog.
     pub overflows: u64,
     /// The linked namespaces, by name.
@@ -146,12 +206,19 @@ impl Link {
     fn of(region: &Region, status: RegionStatus) -> Self {
         let is_new = status.round_trip_ms == 0;
         let unreached = if is_cut_off(&status) { Some(State::CutOff) } else { is_new.then_some(State::Connecting) };
-        let namespaces: Vec<_> = status.namespaces.iter().map(|it| LinkedNamespace::of(it, unreached)).collect();
+        let (incoming, problem) = match is_one_way(&status) {
+            true => Some((State::CutOff, "it does not reach this region")),
+            false => status.is_outdated.then_some((State::Refused, "it was removed here, and its old data is refused")),
+        }
+        .unzip();
+        let mut namespaces: Vec<_> = status.namespaces.iter().map(|it| LinkedNamespace::of(it, unreached)).collect();
+        namespaces.iter_mut().for_each(|it| it.state = incoming.map_or(it.state, |state| state.max(it.state)));
         Self {
             name: region.name.clone(),
             cluster: region.cluster.clone(),
             seeds: region.seeds.clone(),
-            state: namespaces.iter().map(|it| it.state).chain(unreached).max().unwrap_or(State::InSync),
+            state: namespaces.iter().map(|it| it.state).chain(unreached).chain(incoming).max().unwrap_or(State::InSync),
+            problem,
             link_error: status.link_error,
             silent_ms: status.silent_ms,
             round_trip_ms: status.round_trip_ms,
@@ -167,6 +234,7 @@ impl Link {
             sent_bytes: status.sent_bytes,
             imported_entries: status.imported_entries,
             deferred_entries: status.deferred_entries,
+            refused_entries: status.refused_entries.values().sum(),
             overflows: status.overflows,
             namespaces,
         }
@@ -186,7 +254,12 @@ impl Link {
     #[must_use]
     pub fn line(&self) -> String {
         let (state, lag) = (self.state.words(), lag_words(self.lag_ms));
-        format!("{}: {state}, lag {lag}, backlog {}", self.name, self.backlog_words())
+        let refused = match self.refused_entries {
+            0 if self.namespaces.is_empty() => ", no namespace is linked".to_owned(),
+            0 => String::new(),
+            entries => format!(", entries not stored there {entries}"),
+        };
+        format!("{}: {state}, lag {lag}, backlog {}{refused}", self.name, self.backlog_words())
     }
 }
 
@@ -205,7 +278,7 @@ pub struct Regions {
     pub schema_version: u32,
     /// The linked regions, by name.
     pub regions: Vec<Link>,
-    /// Members that did not answer. Their backlogs are missing from the sums.
+    /// Members that are down or did not answer. Their backlogs are missing from the sums.
     pub silent: Vec<String>,
 }
 
@@ -215,8 +288,7 @@ pub struct Regions {
 /// No node answered.
 pub async fn of(mesh: &Mesh) -> Result<Regions, Error> {
     let (known, reports) = (regions::all(mesh).await?, regions::reports(mesh).await?);
-    let silent = reports.iter().filter(|it| it.reported.is_err()).map(|it| it.observed.name.clone()).collect();
-    Ok(Regions { schema_version: 1, regions: links(&known, &reports), silent })
+    Ok(Regions { schema_version: 1, regions: links(&known, &reports), silent: regions::silent(&reports) })
 }
 
 /// The links in the members' reports. It sends no request if they have none.

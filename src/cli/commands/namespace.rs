@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use meshwork_admin::manage::{
     changes::Changed,
     namespaces::{self, APPLY_TIMEOUT, Emptied, Emptying, object},
-    regions, settings,
+    regions, relink,
 };
 use meshwork_core::namespace::{Ack, Eviction, Mode, Namespace, SendMode};
 use serde_json::{Map, Value, json};
@@ -152,6 +152,9 @@ pub(crate) struct SetArgs {
     /// What those regions get: each write with its value, an invalidation for each write, or only deletes
     #[arg(long, value_parser = SendMode::ALL.map(SendMode::name))]
     send: Option<String>,
+    /// Delete its entries in this region only, and take those of its linked regions
+    #[arg(long)]
+    replace_local: bool,
     #[command(flatten)]
     client: ChangeArgs,
 }
@@ -270,11 +273,11 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
     ];
     let wanted: Map<String, Value> =
         given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-    if wanted.is_empty() {
+    if wanted.is_empty() && !args.replace_local {
         return Err(Failure::usage("no setting was named").next("name one, as in `meshwork namespace set users --r 1`"));
     }
     let mesh = connect::connect(&args.client).await?;
-    let changed = settings::prepare(&mesh, &args.name, wanted).await?.apply(&mesh, args.client.dry_run).await?;
+    let changed = relink::set(&mesh, &args.name, wanted, args.replace_local, args.client.dry_run).await?;
     if output.is_json() || changed.dry_run {
         return dry_run::show(&changed, output);
     }
@@ -311,8 +314,9 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
         (namespace.r, namespace.w) = (args.r.unwrap_or(namespace.r), args.w.unwrap_or(namespace.w));
     }
     if args.client.dry_run {
-        let (_, effect) = namespaces::effect_of_creating(&mesh, &namespace).await?;
-        return dry_run::show(&Changed::planned(effect), output);
+        let (exists, effect) = namespaces::effect_of_creating(&mesh, &namespace).await?;
+        let warnings = relink::warning(&mesh, &[], &namespace).await?.filter(|_| !exists).into_iter().collect();
+        return dry_run::show(&Changed { warnings, ..Changed::planned(effect) }, output);
     }
     let (created, warnings) = namespaces::create(&mesh, &namespace).await?;
     warnings.iter().for_each(|warning| output.say(format!("warning: {warning}")));

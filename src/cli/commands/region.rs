@@ -7,8 +7,8 @@ use crate::error::Failure;
 use crate::output::{self, Output};
 use crate::{connect, context, dry_run, units};
 use clap::{Args, Subcommand};
-use meshwork_admin::manage::{changes::Changed, regions};
-use meshwork_admin::monitor::regions::{self as links, Link, Regions, State, lag_words};
+use meshwork_admin::manage::{changes::Changed, regions, relink};
+use meshwork_admin::monitor::regions::{self as links, Link, Refusal, Regions, State, lag_words};
 use meshwork_admin::rpc;
 use meshwork_transport::{Identity, TlsFiles, region::RegionTrust};
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ pub(crate) enum RegionCommand {
     /// Here --seeds and --ca describe the other region. The command reaches this mesh through its context, its
     /// variables, or --local-seeds and --local-ca.
     Add(AddArgs),
-    /// Show the state, lag and backlog of each link
+    /// Show the state, lag, backlog and refused entries of each link
     Status(ClientArgs),
     /// End the link to a region, and drop the writes that it has not confirmed
     Remove {
@@ -51,6 +51,9 @@ pub(crate) struct AddArgs {
     /// Accept a removed region with its old data, although deleted keys can return
     #[arg(long)]
     accept_old_data: bool,
+    /// Accept a removed region, and replace this region's entries with its own in each namespace that names it
+    #[arg(long)]
+    replace_local: bool,
     /// Show what the command would do, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -119,9 +122,12 @@ async fn add(args: AddArgs, output: Output) -> Result<(), Failure> {
         return Err(Failure::usage(what).next("give the other region's authority, or its name with --cluster"));
     }
     let is_new = !regions::all(&mesh).await?.iter().any(|known| known.name == name);
-    let changed = regions::add(&mesh, region, args.accept_old_data, args.dry_run).await?;
+    let changed = match args.replace_local {
+        true => relink::add_replacing(&mesh, region, args.dry_run).await?,
+        false => regions::add(&mesh, region, args.accept_old_data, args.dry_run).await?,
+    };
     show(&changed, output)?;
-    if is_new && changed.changed && !output.is_json() {
+    if is_new && changed.changed && !args.accept_old_data && !args.replace_local && !output.is_json() {
         output.say(format!(
             "next:\n  \
              1. in {name}, add this region: meshwork region add {cluster} --seeds {} --ca {}\n  \
@@ -146,14 +152,37 @@ fn text_of(all: &Regions, is_wide: bool) -> String {
     let failed = all.regions.iter().filter(|link| matches!(link.state, State::CutOff | State::Connecting));
     let mut notes: Vec<String> =
         failed.filter_map(|link| Some(format!("{}: {}", link.name, link.link_error.as_ref()?))).collect();
+    notes.extend(all.regions.iter().flat_map(notes_of));
     if all.regions.iter().any(|link| matches!(link.state, State::CutOff | State::Refused | State::Behind)) {
         notes.push("`meshwork check` names each fault with its fix".to_owned());
     }
     if !all.silent.is_empty() {
-        notes.push(format!("the sums leave out nodes that did not answer: {}", all.silent.join(", ")));
+        notes.push(format!("the sums leave out nodes that are down or did not answer: {}", all.silent.join(", ")));
     }
     parts.extend((!notes.is_empty()).then(|| notes.join("\n")));
     parts.join("\n\n")
+}
+
+/// Explains what does not cross a link that answers.
+fn notes_of(link: &Link) -> Vec<String> {
+    let region = &link.name;
+    let unused =
+        link.namespaces.is_empty().then_some("no namespace is linked; run `meshwork namespace set NAME --regions`");
+    let mut notes: Vec<String> = link.problem.into_iter().chain(unused).map(|it| format!("{region}: {it}")).collect();
+    for namespace in &link.namespaces {
+        let name = &namespace.name;
+        notes.extend(namespace.refused.iter().map(|Refusal { reason, why, entries, waiting, is_current, .. }| {
+            let when = if *is_current { "refuses" } else { "earlier did not store" };
+            format!("{region} {when} entries of {name} ({reason}): {why}; {entries} in all, {waiting} are sent again")
+        }));
+        if !namespace.refusing.is_empty() {
+            notes.push(format!(
+                "this region refuses entries of {name} from {region} ({})",
+                namespace.refusing.join(", ")
+            ));
+        }
+    }
+    notes
 }
 
 fn links_table(links: &[Link], is_wide: bool) -> String {

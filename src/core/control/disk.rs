@@ -18,7 +18,7 @@ use super::replicated::Digests;
 use crate::{
     id::{NamespaceId, NodeId},
     limits::LIFE_STAMP_EVERY,
-    namespace::NamespaceTable,
+    namespace::{NamespaceTable, retirement::Step},
     ring::{LayoutName, Stage},
     time::Mono,
     value::Hlc,
@@ -80,6 +80,7 @@ struct StoredFacts {
     stage: Option<Stage>,
     durable: BTreeSet<NamespaceId>,
     marks: BTreeMap<NamespaceId, Hlc>,
+    retiring: BTreeMap<NamespaceId, Step>,
 }
 
 /// The stored state, for comparison: the digest of the replicated state, and the layout by which copies are complete.
@@ -216,6 +217,11 @@ impl Disk {
         self.confirmed.as_ref().and_then(|stored| stored.marks.get(&id)).is_some_and(|stored| *stored >= mark)
     }
 
+    /// Whether this node may ack a step of a retirement. The step must be on disk.
+    pub fn may_ack(&self, id: NamespaceId, step: Step) -> bool {
+        !self.exists || self.confirmed.as_ref().is_some_and(|stored| stored.retiring.get(&id) == Some(&step))
+    }
+
     /// The number and bytes of the state to store now, if any. `stamp` takes a new clock reading. `state` has the
     /// digests of `meta`, and the layout under which all copies are complete now.
     pub fn due(
@@ -252,10 +258,10 @@ impl Disk {
         if self.given.len() >= PENDING_MAX {
             self.given.pop_first();
         }
-        let marks =
-            meta.namespaces.all().filter(|known| known.mark > Hlc::default()).map(|known| (known.id, known.mark));
-        let marks = marks.collect();
-        self.given.insert(self.number, StoredFacts { life, newest, stage, durable, marks });
+        let marks = meta.namespaces.all().map(|known| (known.id, known.newest_mark()));
+        let marks = marks.filter(|(_, mark)| *mark > Hlc::default()).collect();
+        let retiring = meta.namespaces.retirements().filter_map(|(id, it)| Some((id, it.running()?))).collect();
+        self.given.insert(self.number, StoredFacts { life, newest, stage, durable, marks, retiring });
         let complete = complete.filter(|_| self.store != 0).map(|layout| CompleteCopies { layout, store: self.store });
         let stored = Stored { format: FORMAT, node, life, meta, whole: complete };
         let bytes = rmp_serde::to_vec_named(&stored).expect("the state has no type that MessagePack lacks");

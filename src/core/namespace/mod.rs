@@ -1,10 +1,12 @@
 //! Namespaces: the settings by which keys are stored and answered (protocol.md, "Namespaces").
 //!
 //! This file has the settings of one namespace, `access` its readers and writers, and `extensions` the settings that
-//! only newer versions know. `table` is the replicated list of all namespaces.
+//! only newer versions know. `table` is the replicated list of all namespaces, and `retirement` ends a flush
+//! timestamp.
 
 mod access;
 mod extensions;
+pub mod retirement;
 mod table;
 
 use crate::{

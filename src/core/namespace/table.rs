@@ -6,12 +6,12 @@
 //!
 //! A flush and a deletion raise the namespace's flush timestamp (`mark`). Versions at or below it are gone, on every
 //! node and disk. A deleted name stays in the table. Otherwise its data would return with the next node that still has
-//! some.
+//! some. Only a link to another region ends a flush timestamp (`retirement`).
 //!
 //! Each part is the larger of two in a total order, so the join is commutative, associative and idempotent (shown by
 //! `tests::joined_in_any_order_and_grouping_tables_are_one`).
 
-use super::{Namespace, NamespaceError};
+use super::{Namespace, NamespaceError, retirement::Retirement};
 use crate::{
     id::NamespaceId,
     limits::NAMESPACES_MAX,
@@ -42,18 +42,24 @@ impl Lifecycle {
 struct NamespaceRecord {
     created: Version,
     namespace: Namespace,
-    /// This field is last, and omitted if empty, so the encoding matches that of versions without flushes.
+    /// These fields are last, and omitted if empty, so the encoding matches that of versions without them.
     #[serde(default, skip_serializing_if = "Lifecycle::is_none")]
     past: Lifecycle,
+    #[serde(default, skip_serializing_if = "Retirement::is_none")]
+    retirement: Retirement,
 }
 
 impl NamespaceRecord {
+    fn new(created: Version, namespace: Namespace, past: Lifecycle) -> Self {
+        Self { created, namespace, past, retirement: Retirement::default() }
+    }
+
     fn is_live(&self) -> bool {
         self.past.life >= self.past.deleted
     }
 
     fn mark(&self) -> Hlc {
-        self.past.flushed.max(self.past.deleted)
+        self.retirement.active(self.past.flushed.max(self.past.deleted))
     }
 
     /// Merges `theirs`. Returns whether anything changed.
@@ -66,7 +72,7 @@ impl NamespaceRecord {
         }
         self.past.deleted = self.past.deleted.max(theirs.past.deleted);
         self.past.flushed = self.past.flushed.max(theirs.past.flushed);
-        before != (self.created, self.past)
+        self.retirement.join(&theirs.retirement) || before != (self.created, self.past)
     }
 }
 
@@ -79,8 +85,17 @@ pub struct Known<'a> {
     pub namespace: &'a Namespace,
     /// Whether it exists, and is not deleted.
     pub live: bool,
-    /// The flush timestamp: versions at or below it are gone. Zero if there was no flush.
+    /// The flush timestamp: versions at or below it are gone. Zero if there was no flush, or if it has retired.
     pub mark: Hlc,
+    /// Flush timestamps up to this one have retired, except `mark`.
+    pub retired: Hlc,
+}
+
+impl Known<'_> {
+    /// The largest flush timestamp that the namespace has had.
+    pub fn newest_mark(&self) -> Hlc {
+        self.mark.max(self.retired)
+    }
 }
 
 /// All namespaces of the cluster, in id order. See the module.
@@ -98,9 +113,7 @@ impl NamespaceTable {
         namespace.n = n;
         namespace.r = n / 2 + 1;
         namespace.w = n / 2 + 1;
-        table
-            .by_id
-            .insert(namespace.id(), NamespaceRecord { created: Version::ZERO, namespace, past: Lifecycle::default() });
+        table.by_id.insert(namespace.id(), NamespaceRecord::new(Version::ZERO, namespace, Lifecycle::default()));
         table
     }
 
@@ -121,7 +134,39 @@ impl NamespaceTable {
             namespace: &stamped.namespace,
             live: stamped.is_live(),
             mark: stamped.mark(),
+            retired: stamped.retirement.retired,
         })
+    }
+
+    /// The flush timestamp of a namespace, as in `Known::mark`.
+    pub fn mark(&self, id: NamespaceId) -> Hlc {
+        self.by_id.get(&id).map_or_else(Hlc::default, NamespaceRecord::mark)
+    }
+
+    /// As `Known::newest_mark`.
+    pub fn newest_mark(&self, id: NamespaceId) -> Hlc {
+        self.by_id.get(&id).map_or_else(Hlc::default, |stamped| stamped.mark().max(stamped.retirement.retired))
+    }
+
+    /// The retirement state of a namespace.
+    pub fn retirement(&self, id: NamespaceId) -> Option<&Retirement> {
+        self.by_id.get(&id).map(|stamped| &stamped.retirement)
+    }
+
+    /// The retirement states of all namespaces.
+    pub fn retirements(&self) -> impl Iterator<Item = (NamespaceId, &Retirement)> {
+        self.by_id.iter().map(|(id, stamped)| (*id, &stamped.retirement))
+    }
+
+    pub(crate) fn retirement_mut(&mut self, id: NamespaceId) -> Option<&mut Retirement> {
+        self.by_id.get_mut(&id).map(|stamped| &mut stamped.retirement)
+    }
+
+    /// Begins to retire the flush timestamp `mark`, if it still applies. `crossed` is the newest flush that other
+    /// regions share. Returns whether anything changed.
+    pub fn begin_retirement(&mut self, id: NamespaceId, mark: Hlc, crossed: Hlc) -> bool {
+        let marked = self.by_id.get_mut(&id).filter(|stamped| mark > Hlc::default() && stamped.mark() == mark);
+        marked.is_some_and(|stamped| stamped.retirement.begin(mark, crossed))
     }
 
     /// The namespaces that `keep` names.
@@ -154,7 +199,9 @@ impl NamespaceTable {
         if past.is_none() && self.by_id.len() >= NAMESPACES_MAX {
             return Err(NamespaceError::TooMany);
         }
-        self.by_id.insert(id, NamespaceRecord { created: version, namespace, past: past.unwrap_or_default() });
+        let retirement = self.retirement(id).cloned().unwrap_or_default();
+        let record = NamespaceRecord { created: version, namespace, past: past.unwrap_or_default(), retirement };
+        self.by_id.insert(id, record);
         Ok(true)
     }
 
@@ -195,15 +242,21 @@ impl NamespaceTable {
         Ok(stamped.mark())
     }
 
-    /// The timestamp of the last flush. Unlike `Known::mark` it leaves out deletions, which stay in their region.
+    /// The timestamp of the last flush. Unlike `Known::mark` it leaves out deletions, which stay in their region. A
+    /// retired flush counts only if it had crossed a link.
     pub fn flushed(&self, id: NamespaceId) -> Hlc {
-        self.by_id.get(&id).map_or_else(Hlc::default, |stamped| stamped.past.flushed)
+        let Some(NamespaceRecord { past, retirement, .. }) = self.by_id.get(&id) else { return Hlc::default() };
+        retirement.active(past.flushed).max(retirement.crossed)
     }
 
     /// Adopts the flush timestamp of another region. Returns whether it is new.
     pub fn adopt_flush(&mut self, id: NamespaceId, flushed: Hlc) -> bool {
-        let behind = self.by_id.get_mut(&id).filter(|stamped| stamped.past.flushed < flushed);
-        behind.map(|stamped| stamped.past.flushed = flushed).is_some()
+        let is_new = flushed > self.flushed(id);
+        let Some(NamespaceRecord { past, retirement, .. }) = self.by_id.get_mut(&id).filter(|_| is_new) else {
+            return false;
+        };
+        *(if flushed > retirement.retired { &mut past.flushed } else { &mut retirement.late }) = flushed;
+        true
     }
 
     /// Deletes the namespace of this name with all in it, as `flush` does. Returns its flush timestamp. A second
@@ -307,6 +360,27 @@ mod tests {
     }
 
     #[test]
+    fn a_retired_flush_timestamp_lets_a_smaller_one_of_another_region_apply_once() {
+        let (mut table, id) = (NamespaceTable::with_default(3), NamespaceId::of("default"));
+        let retire = |table: &mut NamespaceTable, mark, crossed| {
+            assert!(table.begin_retirement(id, Hlc(mark), Hlc(crossed)));
+            (0..2).for_each(|_| table.retirement_mut(id).unwrap().advance(Hlc(100)));
+            assert_eq!((table.mark(id), table.newest_mark(id)), (Hlc(0), Hlc(20)));
+        };
+        table.flush("default", Hlc(20)).unwrap();
+        let before = table.clone();
+        assert!(!table.adopt_flush(id, Hlc(10)) && !table.begin_retirement(id, Hlc(10), Hlc(0)));
+        retire(&mut table, 20, 0);
+        assert!(!table.join(&before));
+        assert_eq!(table.flushed(id), Hlc(0), "it must not cross");
+        assert!(table.adopt_flush(id, Hlc(10)));
+        assert_eq!((table.mark(id), table.flushed(id)), (Hlc(10), Hlc(10)));
+        retire(&mut table, 10, 10);
+        assert!(!table.adopt_flush(id, Hlc(10)));
+        assert_eq!((table.flush("default", Hlc(30)), table.flushed(id)), (Ok(Hlc(30)), Hlc(30)));
+    }
+
+    #[test]
     fn changed_settings_reach_every_node_and_neither_entries_nor_deletions_are_lost() {
         let id = NamespaceId::of("x");
         let before = Namespace::new("x");
@@ -350,7 +424,7 @@ mod tests {
             let past = Lifecycle { life: Hlc(life), deleted: Hlc(deleted), flushed: Hlc(flushed) };
             let mut namespace = Namespace::new("x");
             namespace.r = u8::try_from(created + life).unwrap();
-            let stamped = NamespaceRecord { created: version(created + life), namespace, past };
+            let stamped = NamespaceRecord::new(version(created + life), namespace, past);
             states.push(NamespaceTable { by_id: BTreeMap::from([(NamespaceId::of("x"), stamped)]) });
         }
         let joined = |a: &NamespaceTable, b: &NamespaceTable| {

@@ -102,6 +102,7 @@ pub struct Node {
     other_layout: Option<Arc<Ring>>,
     /// The last report of each shard.
     reports: BTreeMap<u16, ShardReport>,
+    shard_steps: regions::ShardSteps,
     /// Number of data resets.
     resets: u64,
     /// The layout that other members had reached without this node at its last data reset.
@@ -187,6 +188,7 @@ impl Node {
             ring: None,
             other_layout: None,
             reports: BTreeMap::new(),
+            shard_steps: regions::ShardSteps::default(),
             resets,
             settled,
             reset_for: None,

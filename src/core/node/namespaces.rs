@@ -138,7 +138,7 @@ impl Node {
             incarnations.map(|it| it.incarnation.wall()).max().unwrap_or_default().min(wall + ABOVE_EARLIER);
         let fastest = restarted.max(wall + self.clock_watch.behind(now.mono));
         // An earlier flush has raised the shards' clocks to its timestamp, and they have counted on from there.
-        let marks = self.replicated.namespaces().all().map(|known| known.mark);
+        let marks = self.replicated.namespaces().all().map(|known| known.newest_mark());
         self.clock.raise(marks.max().unwrap_or_default(), now);
         Hlc::at(fastest + ROUNDING).max(Hlc(self.clock.stamp(now).0 + TICKS_BETWEEN_FLUSHES))
     }
@@ -146,7 +146,7 @@ impl Node {
     /// Whether the shards have this flush timestamp, and the disk too if there is one.
     pub(super) fn holds_mark(&self, name: &str, mark: Hlc) -> bool {
         let id = NamespaceId::of(name);
-        let marked = self.view.namespaces.all().any(|known| known.id == id && known.mark >= mark);
+        let marked = self.view.namespaces.all().any(|known| known.id == id && known.newest_mark() >= mark);
         marked && (!self.config.disk || self.disk.holds(id, mark))
     }
 }

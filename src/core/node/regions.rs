@@ -1,15 +1,43 @@
 //! Changes of the region table: by an administrator, and by the heartbeats of other regions (protocol.md, "Regions").
+//!
+//! The reports of the shards also drive the retirement of flush timestamps (`namespace::retirement`).
 
 use super::Node;
 use crate::{
     features::Feature,
     id::NamespaceId,
-    namespace::Namespace,
+    limits::CLOCK_OFFSET_MAX,
+    namespace::{
+        Namespace, NamespaceTable,
+        retirement::{Stage, Step},
+    },
     region::{LinkStamps, RegionChange, RegionId, RegionReport},
     time::Now,
     value::{Hlc, Version},
 };
-use std::convert::Infallible;
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+
+/// A timestamp retires this long after the last member has swept. The messages from before that are then rejected, and
+/// no clock may be so far behind that a current message looks like one of them.
+const MESSAGES_AGE: Duration = CLOCK_OFFSET_MAX.saturating_mul(2);
+
+/// The last step that each shard has completed in each namespace, and its clock at that time.
+#[derive(Debug, Default)]
+pub(super) struct ShardSteps(BTreeMap<(NamespaceId, u16), (Step, Hlc)>);
+
+impl ShardSteps {
+    /// Notes a report. Returns the latest clock, if all `shards` have completed this step.
+    fn note(&mut self, (namespace, shard): (NamespaceId, u16), step: Step, at: Hlc, shards: u16) -> Option<Hlc> {
+        self.0.insert((namespace, shard), (step, at));
+        let done_at = |shard| self.0.get(&(namespace, shard)).filter(|(done, _)| *done == step).map(|(_, at)| *at);
+        latest((0..shards).map(done_at))
+    }
+}
+
+/// The latest of these readings; `None` if one is missing.
+fn latest(mut readings: impl Iterator<Item = Option<Hlc>>) -> Option<Hlc> {
+    readings.try_fold(Hlc::default(), |latest, at| Some(latest.max(at?)))
+}
 
 impl Node {
     /// Links or removes a region; `false`: nothing had to change.
@@ -21,6 +49,9 @@ impl Node {
         if !self.is_on(Feature::Regions) {
             return Err("the mesh does not use regions yet: run `meshwork upgrade finalize`".to_owned());
         }
+        // A flush timestamp may be ahead of this clock, and must not pass for one from after the link.
+        let marks = self.replicated.namespaces().all().map(|known| known.newest_mark());
+        self.clock.raise(marks.max().unwrap_or_default(), now);
         let version = Version { hlc: self.clock.stamp(now), actor: self.config.actor };
         let changed = self.replicated.update_regions(|table| table.change(change, version))?;
         self.unsent |= changed;
@@ -41,23 +72,61 @@ impl Node {
 
     /// Records that a namespace was linked to these regions, which starts a resync on both sides.
     pub(super) fn stamp_links(&mut self, namespace: NamespaceId, regions: &[RegionId], linked: Hlc) {
+        // As in `change_region`.
+        let linked = linked.max(self.replicated.namespaces().newest_mark(namespace).next());
         for region in regions {
             self.raise_stamps(*region, namespace, LinkStamps { linked, ..LinkStamps::default() });
         }
     }
 
-    /// Adopts the flush timestamp and the requests of another region.
     pub(super) fn on_region_report(&mut self, now: Now, report: RegionReport) {
-        let RegionReport { region, namespace, flushed, resync, purge } = report;
-        self.raise_stamps(region, namespace, LinkStamps { resync, purge, ..LinkStamps::default() });
-        let Ok(changed) =
-            self.replicated.update_namespaces(|table| Ok::<_, Infallible>(table.adopt_flush(namespace, flushed)));
-        if changed {
+        match report {
+            RegionReport::Heard { region, namespace, flushed, resync, purge } => {
+                self.raise_stamps(region, namespace, LinkStamps { resync, purge, ..LinkStamps::default() });
+                self.adopt_flush(now, namespace, flushed);
+            }
+            RegionReport::LocalFlush { namespace, mark, crossed } => {
+                self.update_flushes(|table| table.begin_retirement(namespace, mark, crossed));
+            }
+            RegionReport::StepDone { namespace, shard, step, at } => {
+                let done_at = self.shard_steps.note((namespace, shard), step, at, self.config.shards);
+                if let Some(at) = done_at.filter(|_| self.disk.may_ack(namespace, step)) {
+                    self.complete_step(now, namespace, step, at);
+                }
+            }
+        }
+    }
+
+    /// Acks a step of a retirement, and ends it if all members have.
+    fn complete_step(&mut self, now: Now, namespace: NamespaceId, step: Step, at: Hlc) {
+        let retirement = self.replicated.namespaces().retirement(namespace).filter(|it| it.running() == Some(step));
+        let Some(retirement) = retirement else { return };
+        let (me, members) = (self.config.node, self.replicated.layouts().members());
+        if retirement.ack_of(me).is_none() {
+            self.update_flushes(|table| table.retirement_mut(namespace).is_some_and(|it| it.ack(step, me, at)));
+            return;
+        }
+        let Some(all_at) = latest(members.iter().map(|node| retirement.ack_of(*node))) else { return };
+        if step.stage == Stage::Lower || self.clock.wall(now) > all_at.wall() + MESSAGES_AGE {
+            let at = if step.stage == Stage::Lower { self.clock.stamp(now) } else { all_at };
+            self.update_flushes(|table| table.retirement_mut(namespace).map(|it| it.advance(at)).is_some());
+        }
+    }
+
+    /// Applies `change`, which returns whether it changed anything.
+    fn update_flushes(&mut self, change: impl FnOnce(&mut NamespaceTable) -> bool) -> bool {
+        let Ok(changed) = self.replicated.update_namespaces(|table| Ok::<_, Infallible>(change(table)));
+        self.unsent |= changed;
+        changed
+    }
+
+    /// Adopts the flush timestamp of another region.
+    fn adopt_flush(&mut self, now: Now, namespace: NamespaceId, flushed: Hlc) {
+        if self.update_flushes(|table| table.adopt_flush(namespace, flushed)) {
             // A region that was linked since the flush may have got flushed values from this one.
             let stamps = LinkStamps { flush_adopted: self.clock.stamp(now), ..LinkStamps::default() };
             let linked = self.replicated.namespaces().get(namespace).map(Namespace::regions).unwrap_or_default();
             linked.iter().for_each(|name| self.raise_stamps(RegionId::of(name), namespace, stamps));
-            self.unsent = true;
         }
     }
 

@@ -148,6 +148,11 @@ impl Pulls {
         self.running.len()
     }
 
+    /// Whether a pull fetches a version of this namespace at or below `mark`.
+    pub(crate) fn any_flushed(&self, namespace: NamespaceId, mark: Hlc) -> bool {
+        self.running.iter().any(|(place, pull)| place.1 == namespace && pull.wanted.version.hlc <= mark)
+    }
+
     /// The memory beside the pages of trees.
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {

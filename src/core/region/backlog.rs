@@ -6,6 +6,7 @@
 //! Invariants: an item leaves only by a confirmation of its version or a newer one, or when its owner gives it up. Each
 //! item is in a queue or in a batch that awaits its verdicts.
 
+use super::RefusalCause;
 use crate::{
     id::KeyHash,
     time::{Mono, Wall},
@@ -56,6 +57,8 @@ pub(super) struct Item {
     pub(super) step: Step,
     /// Attempts that the region has answered with `Later`.
     pub(super) deferrals: u8,
+    /// The last verdict was `Later`, with this cause if the region has refused the entry.
+    deferred: Option<Option<RefusalCause>>,
     /// The region of the write may have only one copy of it.
     pub(super) is_lone: bool,
     /// A write has postponed its standby turn.
@@ -75,6 +78,7 @@ impl Item {
             since,
             step,
             deferrals: 0,
+            deferred: None,
             is_lone: false,
             is_postponed: false,
             turn: None,
@@ -103,6 +107,8 @@ pub(super) struct Backlog {
     items: BTreeMap<KeyHash, Item>,
     queue: BTreeSet<(Turn, KeyHash)>,
     ages: Ages,
+    /// The number of items for each `Item::deferred`.
+    deferred: BTreeMap<Option<RefusalCause>, u64>,
     bytes: u64,
 }
 
@@ -139,6 +145,18 @@ fn set_turn(queue: &mut BTreeSet<(Turn, KeyHash)>, hash: KeyHash, item: &mut Ite
         }
         queue.insert((turn, hash));
     }
+}
+
+/// Returns whether the item had another verdict.
+fn set_deferred(
+    counts: &mut BTreeMap<Option<RefusalCause>, u64>,
+    item: &mut Item,
+    deferred: Option<Option<RefusalCause>>,
+) -> bool {
+    let before = std::mem::replace(&mut item.deferred, deferred);
+    before.into_iter().for_each(|cause| *counts.entry(cause).or_default() -= 1);
+    deferred.into_iter().for_each(|cause| *counts.entry(cause).or_default() += 1);
+    before != deferred
 }
 
 impl Backlog {
@@ -247,6 +265,16 @@ impl Backlog {
         set_turn(&mut self.queue, hash, item, item.turn.map_or(turn, |before| before.min(turn)));
     }
 
+    /// The region has answered `Later` for an item. Returns whether this cause is new for it.
+    pub(super) fn defer(&mut self, hash: KeyHash, cause: Option<RefusalCause>) -> bool {
+        self.items.get_mut(&hash).is_some_and(|item| set_deferred(&mut self.deferred, item, Some(cause)))
+    }
+
+    /// The number of items that the region has last deferred with this cause.
+    pub(super) fn deferred(&self, cause: Option<RefusalCause>) -> u64 {
+        self.deferred.get(&cause).copied().unwrap_or(0)
+    }
+
     /// The region has confirmed `version`. An item of a newer version stays, and its oldest write is from `since` on.
     /// Its turn becomes `standby` if it waits for another owner, because that owner is still at work.
     pub(super) fn confirm(&mut self, hash: KeyHash, version: Version, since: Wall, standby: Mono) {
@@ -255,13 +283,15 @@ impl Backlog {
             return self.remove(hash);
         }
         self.ages.set(item, item.since.max(since));
+        set_deferred(&mut self.deferred, item, None);
         if item.turn.is_some_and(|turn| turn.is_standby) {
             set_turn(&mut self.queue, hash, item, Turn { is_standby: true, due: standby });
         }
     }
 
     pub(super) fn remove(&mut self, hash: KeyHash) {
-        let Some(item) = self.items.remove(&hash) else { return };
+        let Some(mut item) = self.items.remove(&hash) else { return };
+        set_deferred(&mut self.deferred, &mut item, None);
         self.bytes -= Item::bytes_for(&item.key) + item.deltas.iter().map(bytes_of_deltas).sum::<u64>();
         self.ages.remove(item.since);
         if let Some(turn) = item.turn {

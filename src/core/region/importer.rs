@@ -8,8 +8,11 @@
 //! - A tombstone or an invalidation is confirmed only if all owners have it. One that lacked it could export the old
 //!   value later.
 //! - A lone write needs two owners, because one of them may be the node that has sent it.
+//! - The verdict names a cause if the owners reject an entry, or confirm a live value that none of them stores.
 
-use super::{Host, RegionCommand, RegionId, owners};
+use super::flushes::Gate;
+use super::refusals::Recent;
+use super::{Host, RefusalCause, RegionCommand, RegionId, owners};
 use crate::{
     id::{KeyHash, NamespaceId, NodeId},
     input::PeerShard,
@@ -22,7 +25,7 @@ use crate::{
 };
 use bytes::BytesMut;
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
@@ -51,6 +54,9 @@ pub(super) struct Arrival {
     pub(super) id: u64,
     pub(super) namespace: NamespaceId,
     pub(super) echo: Wall,
+    pub(super) gate: Gate,
+    /// The gate will not open soon, so it refuses the entries that it stops.
+    pub(super) is_gate_stuck: bool,
 }
 
 /// The votes for one item.
@@ -66,15 +72,25 @@ struct Tally {
     is_held: bool,
     is_wanted: bool,
     is_changed: bool,
+    /// Why an owner has rejected the item, and why one has voted without storing it.
+    rejected: Option<RefusalCause>,
+    dropped: Option<RefusalCause>,
 }
 
 impl Tally {
     fn count(&mut self, outcome: &Replicated) {
         match outcome {
             Replicated::Applied => (self.is_held, self.is_changed) = (true, true),
+            Replicated::Superseded { .. } => self.is_held = true,
             // An entry that is too large for a shard counts as evicted there.
-            Replicated::Superseded { .. } | Replicated::Refused(Refusal::TooLarge) => self.is_held = true,
+            Replicated::Refused(Refusal::TooLarge) => self.dropped = Some(RefusalCause::TooLarge),
+            Replicated::Refused(Refusal::BelowWatermark) => self.dropped = Some(RefusalCause::Watermark),
+            Replicated::Refused(Refusal::NotEvictable) => self.dropped = Some(RefusalCause::NoEviction),
             Replicated::Refused(Refusal::Outlived) if self.is_offer => {}
+            Replicated::Refused(Refusal::OutOfMemory) => return self.rejected = Some(RefusalCause::Memory),
+            Replicated::Refused(Refusal::NoDisk | Refusal::NotStored) => {
+                return self.rejected = Some(RefusalCause::Disk);
+            }
             Replicated::Refused(refusal) => return self.is_wanted |= self.is_offer && *refusal == Refusal::NoBase,
         }
         self.needed = self.needed.saturating_sub(1);
@@ -85,12 +101,14 @@ impl Tally {
         self.waiting.is_empty() || self.needed == 0 && self.is_held
     }
 
-    fn verdict(&self) -> Verdict {
+    fn verdict(&self) -> (Verdict, Option<RefusalCause>) {
         match self.needed {
-            0 if self.is_held => Verdict::Confirmed,
-            0 => Verdict::Forgotten,
-            _ if self.is_wanted => Verdict::Wanted,
-            _ => Verdict::Later,
+            // One owner that keeps the old value is enough to serve it.
+            0 if self.dropped == Some(RefusalCause::NoEviction) => (Verdict::Confirmed, self.dropped),
+            0 if self.is_held => (Verdict::Confirmed, None),
+            0 => (Verdict::Forgotten, self.dropped),
+            _ if self.is_wanted => (Verdict::Wanted, None),
+            _ => (Verdict::Later, self.rejected),
         }
     }
 }
@@ -101,6 +119,7 @@ struct Import {
     /// `None`: the item is decided.
     tallies: Vec<Option<Tally>>,
     verdicts: Vec<u8>,
+    causes: Vec<Option<RefusalCause>>,
     open: usize,
     bytes: u64,
     due: Mono,
@@ -110,7 +129,8 @@ impl Import {
     /// Gives an item its verdict. Returns whether it has changed the key.
     fn decide(&mut self, host: &mut dyn Host, number: usize) -> bool {
         let Some(tally) = self.tallies[number].take() else { return false };
-        (self.verdicts[number], self.open) = (tally.verdict() as u8, self.open - 1);
+        let (verdict, cause) = tally.verdict();
+        (self.verdicts[number], self.causes[number], self.open) = (verdict as u8, cause, self.open - 1);
         if tally.is_changed {
             let namespace = self.arrival.namespace;
             host.command(&RegionCommand::Imported { namespace, key: &tally.key, is_removed: tally.is_removal });
@@ -126,6 +146,7 @@ struct Route {
     link: u64,
     /// The link of the running pull. Several owners may send the key, and only one has the pull's snapshot.
     pull_link: u64,
+    namespace: NamespaceId,
     asker: Option<PeerShard>,
     until: Mono,
 }
@@ -143,10 +164,11 @@ pub(super) struct Importer {
     routes: BTreeMap<(KeyHash, RegionId), Route>,
     bytes: u64,
     imported: BTreeMap<RegionId, u64>,
+    refusals: BTreeMap<(RegionId, NamespaceId), Recent>,
 }
 
-fn answer(host: &mut dyn Host, arrival: &Arrival, verdicts: &[u8]) {
-    let frame = RegionFrame::Verdicts { id: arrival.id, wall: host.wall(), verdicts }.encode();
+fn answer(host: &mut dyn Host, arrival: &Arrival, verdicts: &[u8], causes: &[u8]) {
+    let frame = RegionFrame::Verdicts { id: arrival.id, wall: host.wall(), verdicts, causes }.encode();
     host.command(&RegionCommand::Answer { link: arrival.link, frame: &frame });
 }
 
@@ -171,6 +193,11 @@ impl Importer {
         self.imported.get(&region).copied().unwrap_or(0)
     }
 
+    /// Why this shard has recently refused entries of a region.
+    pub(super) fn refusing(&self, region: RegionId, namespace: NamespaceId, now: Mono) -> BTreeSet<RefusalCause> {
+        self.refusals.get(&(region, namespace)).into_iter().flat_map(|recent| recent.causes(now)).collect()
+    }
+
     pub(super) fn next_due(&self) -> Option<Mono> {
         let early = self.early.values().filter_map(|queue| queue.front()).map(|(due, ..)| *due);
         early.chain(self.running.values().next().map(|import| import.due)).min()
@@ -178,7 +205,7 @@ impl Importer {
 
     /// Refuses all items of a batch for now.
     pub(super) fn defer(host: &mut dyn Host, arrival: &Arrival) {
-        answer(host, arrival, &[]);
+        answer(host, arrival, &[], &[]);
     }
 
     /// Begins to import a batch of a linked namespace.
@@ -213,14 +240,18 @@ impl Importer {
         let Some(rules) = rules.filter(|_| self.reserve(host, bytes)) else { return Self::defer(host, &arrival) };
         self.last_number += 1;
         let (header, first_id) = (host.header(), IMPORT_IDS | self.last_number << ITEM_BITS);
+        let mut causes = Vec::with_capacity(items.len());
         let mut tallies = Vec::with_capacity(items.len());
         for (id, BatchItem { form, key, entry, is_lone }) in (first_id..).zip(items) {
             let key = KeyRef { namespace: arrival.namespace, hash: host.hash(arrival.namespace, key), key };
             let partition = key.hash.partition(host.config().partitions);
-            let is_valid = key.key.len() <= KEY_BYTES_MAX && entry.body.len() <= VALUE_BYTES_MAX as usize;
+            let unmarked = host.without_retired_marks(key.namespace, entry.value());
+            let entry = entry.with_value(unmarked.as_deref());
+            let obstacle = obstacle(&arrival, wall, form, key.key, &entry);
+            causes.push(obstacle.filter(|cause| *cause != RefusalCause::Flush || arrival.is_gate_stuck));
             let mut waiting = Vec::new();
             let live = owners::all(&view, partition, rules.n).filter(|member| owners::is_up(&view, *member));
-            for member in live.filter(|_| is_valid && entry.version.hlc.wall() <= wall) {
+            for member in live.filter(|_| obstacle.is_none()) {
                 let pulls = form == ImportForm::Entry && waiting.is_empty() && entry.is_large();
                 let form = if pulls && self.open_route(host.now(), key.hash, &arrival) {
                     ImportForm::PullingEntry
@@ -248,10 +279,12 @@ impl Importer {
                 is_held: false,
                 is_wanted: false,
                 is_changed: false,
+                rejected: None,
+                dropped: None,
             }));
         }
         let (open, verdicts) = (tallies.iter().flatten().count(), vec![Verdict::Later as u8; tallies.len()]);
-        let import = Import { arrival, tallies, verdicts, open, bytes, due: host.now() + WRITE_TIMEOUT };
+        let import = Import { arrival, tallies, verdicts, causes, open, bytes, due: host.now() + WRITE_TIMEOUT };
         self.running.insert(first_id, import);
         self.finish_if_decided(host, first_id);
     }
@@ -275,7 +308,14 @@ impl Importer {
         if self.running.get(&first_id).is_some_and(|import| import.open == 0) {
             let import = self.running.remove(&first_id).expect("it was just found");
             self.bytes -= import.bytes;
-            answer(host, &import.arrival, &import.verdicts);
+            let (Arrival { region, namespace, .. }, mut causes) = (import.arrival, Vec::new());
+            for (number, cause) in import.causes.iter().enumerate().filter(|(_, cause)| cause.is_some()) {
+                causes.resize(number, 0);
+                causes.push(RefusalCause::code(*cause));
+                let recent = self.refusals.entry((region, namespace)).or_default();
+                cause.iter().for_each(|cause| recent.note(*cause, host.now()));
+            }
+            answer(host, &import.arrival, &import.verdicts, &causes);
         }
     }
 
@@ -294,8 +334,9 @@ impl Importer {
         }
     }
 
-    /// Drops the routes that are no longer used.
+    /// Drops the routes that are no longer used, and old refusals.
     pub(super) fn expire(&mut self, now: Mono) {
+        self.refusals.retain(|_, recent| recent.causes(now).next().is_some());
         self.routes.retain(|_, route| route.until > now);
     }
 
@@ -314,7 +355,8 @@ impl Importer {
         }
         let fits = self.routes.len() < ROUTES_MAX;
         if fits {
-            let fresh = Route { link: arrival.link, pull_link: arrival.link, asker: None, until: now + ROUTE_LEASE };
+            let Arrival { link, namespace, .. } = *arrival;
+            let fresh = Route { link, pull_link: link, namespace, asker: None, until: now + ROUTE_LEASE };
             let route = self.routes.entry((hash, arrival.region)).or_insert(fresh);
             route.link = arrival.link;
             route.until = if route.asker.is_none() { now + ROUTE_LEASE } else { route.until };
@@ -346,10 +388,23 @@ impl Importer {
         let Some(PeerMessage::Pulled { id, hash, round, found, answer, hlc: _ }) = nested(frame) else { return };
         // A snapshot is newer than the entry that has started the pull. It may be ahead as far as a node's clock may.
         let is_early = found.version().is_some_and(|version| version.hlc.wall() > host.wall() + CLOCK_FENCE);
-        if let Some(asker) = self.routes.get(&(hash, region)).and_then(|route| route.asker).filter(|_| !is_early) {
-            let hlc = host.header().hlc;
-            host.send(asker, &PeerMessage::Pulled { id, hlc, hash, round, found, answer });
-        }
+        let route = self.routes.get(&(hash, region)).filter(|_| !is_early);
+        let Some(&Route { namespace, asker: Some(asker), .. }) = route else { return };
+        let unmarked = host.without_retired_marks(namespace, found.value());
+        let (found, hlc) = (found.with_value(unmarked.as_deref()), host.header().hlc);
+        host.send(asker, &PeerMessage::Pulled { id, hlc, hash, round, found, answer });
+    }
+}
+
+/// Why an item is not passed on to its owners now.
+fn obstacle(arrival: &Arrival, wall: Wall, form: ImportForm, key: &[u8], entry: &Entry<'_>) -> Option<RefusalCause> {
+    if key.len() > KEY_BYTES_MAX || entry.body.len() > VALUE_BYTES_MAX as usize {
+        Some(RefusalCause::Unsupported)
+    } else if entry.version.hlc.wall() > wall {
+        Some(RefusalCause::Clock)
+    } else {
+        // An invalidation below a flush timestamp has nothing left to drop.
+        (form != ImportForm::Invalidation && arrival.gate.stops(entry)).then_some(RefusalCause::Flush)
     }
 }
 

@@ -4,10 +4,12 @@
 //! that link. It also accepts *incoming* links, and imports their batches. Frames are opaque to the driver. A link
 //! keeps their order, and loses frames only when it ends.
 
-use super::RegionId;
-use crate::id::NamespaceId;
+use super::{RefusalCause, RefusedEntries, RegionId};
+use crate::id::{NamespaceId, NodeId};
+use crate::namespace::retirement::Step;
 use crate::value::Hlc;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An event of a link. The driver has authenticated the region, by its authority and its cluster name.
 #[derive(Clone, Copy, Debug)]
@@ -66,19 +68,42 @@ pub enum RegionCommand<'a> {
     Report(RegionReport),
 }
 
-/// Timestamps from another region's heartbeat, which all nodes of this region must learn. Zero means none.
+/// News of a shard that all nodes of this region must learn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RegionReport {
-    /// The region.
-    pub region: RegionId,
-    /// The namespace.
-    pub namespace: NamespaceId,
-    /// Its flush timestamp there.
-    pub flushed: Hlc,
-    /// The region's newest request for a resync.
-    pub resync: Hlc,
-    /// Its newest request for a purge: a resync that also drops the entries which it has forgotten.
-    pub purge: Hlc,
+pub enum RegionReport {
+    /// Timestamps from another region's heartbeat. Zero means none.
+    Heard {
+        /// The region.
+        region: RegionId,
+        /// The namespace.
+        namespace: NamespaceId,
+        /// Its flush timestamp there.
+        flushed: Hlc,
+        /// The region's newest request for a resync.
+        resync: Hlc,
+        /// Its newest request for a purge: a resync that also drops the entries which it has forgotten.
+        purge: Hlc,
+    },
+    /// A linked region does not share a flush timestamp, so it must retire.
+    LocalFlush {
+        /// The namespace.
+        namespace: NamespaceId,
+        /// The timestamp.
+        mark: Hlc,
+        /// The newest flush that has crossed a link.
+        crossed: Hlc,
+    },
+    /// The shard has completed a step of a retirement.
+    StepDone {
+        /// The namespace.
+        namespace: NamespaceId,
+        /// The shard.
+        shard: u16,
+        /// The step.
+        step: Step,
+        /// The shard's clock at that time.
+        at: Hlc,
+    },
 }
 
 /// The state of one namespace on a link. A later variant is worse.
@@ -90,6 +115,8 @@ pub enum LinkState {
     Linked,
     /// All entries are being offered to the region, or will be when it answers.
     Resyncing,
+    /// One side does not store some entries of the other.
+    Refused,
     /// The backlog was full, and was dropped. A resync follows when the region answers.
     Overflowed,
     /// The region has no such namespace, or does not name this region for it.
@@ -117,6 +144,42 @@ pub struct LinkedNamespaceStatus {
     pub flush_confirmed: Hlc,
     /// The region has not confirmed the last flush.
     pub is_flush_pending: bool,
+    /// Keys in the backlog that too few owners there have answered for.
+    pub deferred_keys: u64,
+    /// The entries that the region has refused.
+    pub refused: BTreeMap<RefusalCause, RefusedEntries>,
+    /// Why this region has refused entries of the other one, within `REFUSAL_SHOWN_FOR`.
+    pub refusing: BTreeSet<RefusalCause>,
+    /// A flush of this region keeps older entries of the other one out, until its timestamp has retired.
+    pub retirement: Option<FlushRetirement>,
+}
+
+impl LinkedNamespaceStatus {
+    fn add(&mut self, other: &Self) {
+        self.state = self.state.max(other.state);
+        self.lag_ms = self.lag_ms.max(other.lag_ms);
+        self.backlog_keys += other.backlog_keys;
+        self.flush_confirmed = self.flush_confirmed.min(other.flush_confirmed);
+        self.is_flush_pending |= other.is_flush_pending;
+        self.deferred_keys += other.deferred_keys;
+        other.refused.iter().for_each(|(cause, more)| self.refused.entry(*cause).or_default().add(more));
+        self.refusing.extend(&other.refusing);
+        self.retirement = self.retirement.take().max(other.retirement.clone());
+    }
+}
+
+/// What the retirement of a flush timestamp waits for. Without any of these, a region has yet to confirm the flush.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FlushRetirement {
+    /// It takes longer than it does in a healthy mesh.
+    pub is_late: bool,
+    /// The feature `retired-flushes` is not on.
+    pub needs_upgrade: bool,
+    /// A change of the layout is running.
+    pub awaits_layout: bool,
+    /// The members that have not completed the running step.
+    pub awaited_nodes: Vec<NodeId>,
 }
 
 /// The link to one region, of a shard, of a node or of a mesh.
@@ -127,6 +190,11 @@ pub struct RegionStatus {
     pub name: String,
     /// The time since its last answer, or since the link was added.
     pub silent_ms: u64,
+    /// The time since its last heartbeat on an incoming link, or since the link was added. `None`: an older version
+    /// does not report it.
+    pub unheard_ms: Option<u64>,
+    /// This mesh has removed the region before, and now refuses its old data.
+    pub is_outdated: bool,
     /// Why the last attempt to reach it has failed, with the fix. The driver fills this in.
     pub link_error: Option<String>,
     /// The smoothed round trip time, with the time in queues; zero before the first answer.
@@ -153,10 +221,14 @@ pub struct RegionStatus {
     pub imported_entries: u64,
     /// Entries that the region has refused, or could not store at enough owners. They are sent again.
     pub deferred_entries: u64,
+    /// Entries that the region has refused, by cause. Each owner that sends an entry counts it once.
+    pub refused_entries: BTreeMap<RefusalCause, u64>,
     /// Times that a backlog was dropped because it was full.
     pub overflows: u64,
     /// The linked namespaces, by name.
     pub namespaces: Vec<LinkedNamespaceStatus>,
+    /// The namespaces that were linked to the region before, and are not now.
+    pub unlinked: BTreeSet<String>,
 }
 
 impl RegionStatus {
@@ -173,6 +245,9 @@ impl RegionStatus {
 
     fn add(&mut self, other: &Self) {
         self.silent_ms = self.silent_ms.max(other.silent_ms);
+        // The region sends to only some shards.
+        self.unheard_ms = self.unheard_ms.min(other.unheard_ms);
+        self.is_outdated |= other.is_outdated;
         self.link_error = self.link_error.take().or_else(|| other.link_error.clone());
         self.round_trip_ms = self.round_trip_ms.max(other.round_trip_ms);
         if other.clock_offset_ms.unsigned_abs() > self.clock_offset_ms.unsigned_abs() {
@@ -188,17 +263,14 @@ impl RegionStatus {
         self.sent_bytes += other.sent_bytes;
         self.imported_entries += other.imported_entries;
         self.deferred_entries += other.deferred_entries;
+        other.refused_entries.iter().for_each(|(cause, more)| *self.refused_entries.entry(*cause).or_default() += more);
         self.overflows += other.overflows;
+        self.unlinked.extend(other.unlinked.iter().cloned());
         for theirs in &other.namespaces {
-            let Some(ours) = self.namespaces.iter_mut().find(|ours| ours.name == theirs.name) else {
-                self.namespaces.push(theirs.clone());
-                continue;
-            };
-            ours.state = ours.state.max(theirs.state);
-            ours.lag_ms = ours.lag_ms.max(theirs.lag_ms);
-            ours.backlog_keys += theirs.backlog_keys;
-            ours.flush_confirmed = ours.flush_confirmed.min(theirs.flush_confirmed);
-            ours.is_flush_pending |= theirs.is_flush_pending;
+            match self.namespaces.iter_mut().find(|ours| ours.name == theirs.name) {
+                Some(ours) => ours.add(theirs),
+                None => self.namespaces.push(theirs.clone()),
+            }
         }
         self.namespaces.sort_by(|one, other| one.name.cmp(&other.name));
     }

@@ -5,16 +5,19 @@
 
 use super::backlog::{Backlog, Item, Step, Turn, bytes_of_deltas};
 use super::confirmations::Confirmations;
+use super::flushes::Flushes;
+use super::refusals::Recent;
 use super::resync::{Part, Scan};
-use super::{Host, LinkStamps, LinkState, LinkedNamespaceStatus, RegionId, STANDBY};
+use super::{Host, LinkStamps, LinkState, LinkedNamespaceStatus, RefusalCause, RefusedEntries, RegionId, STANDBY};
 use crate::{
     id::{KeyHash, NamespaceId},
     namespace::SendMode,
     time::{Mono, Wall},
     value::{Hlc, OwnedEntry},
+    view::View,
     wire::region::{Beat, Confirmation},
 };
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 /// A lane that lags by more than this holds back the collection of tombstones. It is well below their minimum age.
 const LAG_HOLDS_TOMBSTONES: Duration = Duration::from_secs(600);
@@ -43,6 +46,16 @@ pub(super) struct Lane {
     stamps: LinkStamps,
     /// The last answer of the region; `Err` if it does not accept the namespace.
     answer: Result<Beat, LinkState>,
+    /// This node has missed a flush that the region has retired, so it sends nothing.
+    has_missed_flush: bool,
+    /// The number of entries that the region has refused.
+    refused: BTreeMap<RefusalCause, u64>,
+    /// The causes for which it has dropped some.
+    drops: Recent,
+    /// A region of an older version has dropped entries because of its flush. It lacks them until its upgrade.
+    lacks_older_entries: bool,
+    /// When the last retirement of a flush timestamp was done; `None` before the first view.
+    retired_at: Option<Hlc>,
     scan: Option<Scan>,
     scan_from: Mono,
     /// The region has asked for a purge, which begins after the running scan.
@@ -73,6 +86,11 @@ impl Lane {
             dropped: Backlog::default(),
             stamps,
             answer: Err(LinkState::Linked),
+            has_missed_flush: false,
+            refused: BTreeMap::new(),
+            drops: Recent::default(),
+            lacks_older_entries: false,
+            retired_at: None,
             scan: None,
             scan_from: Mono(0),
             owes_purge: false,
@@ -101,6 +119,10 @@ impl Lane {
             self.begin_scan(host, host.wall());
         }
         self.owes_purge |= stamps.purge > before.purge;
+        let retired_at = host.view().namespaces.retirement(self.namespace).map_or(Hlc(0), |it| it.done_at);
+        if self.retired_at.replace(retired_at).is_some_and(|before| before < retired_at) {
+            self.requests.0 = self.requests.0.max(retired_at);
+        }
     }
 
     fn begin_scan(&mut self, host: &dyn Host, since: Wall) {
@@ -134,7 +156,7 @@ impl Lane {
         self.begin_scan(host, host.wall());
         self.has_lost_items = true;
         self.owes_purge |= self.stamps.purge > Hlc(0);
-        self.requests.0 = host.stamp();
+        self.requests.0 = self.requests.0.max(host.stamp());
     }
 
     /// Frees a part of a dropped backlog.
@@ -164,27 +186,60 @@ impl Lane {
         is_added
     }
 
-    /// Whether the region accepts this namespace.
+    /// Whether the region accepts this namespace from this node.
     pub(super) fn is_accepted(&self) -> bool {
-        self.answer.is_ok()
+        self.answer.is_ok() && !self.has_missed_flush
     }
 
-    pub(super) fn on_answer(&mut self, answer: Result<Beat, LinkState>) {
+    /// The region has answered a heartbeat. Its clock is `behind` this one.
+    pub(super) fn on_answer(&mut self, view: &View, answer: Result<Beat, LinkState>, behind: Duration) {
         self.answer = answer;
+        self.has_missed_flush = self.flushes(view).has_missed_flush(behind);
+        let own_flush = self.flushes(view).announced();
+        self.lacks_older_entries &= answer.is_ok_and(|beat| beat.flushes.is_none() && beat.flushed > own_flush);
+    }
+
+    pub(super) fn flushes<'a>(&self, view: &'a View) -> Flushes<'a> {
+        Flushes { table: &view.namespaces, namespace: self.namespace, stamps: self.stamps, answer: self.answer.ok() }
+    }
+
+    /// The region has answered `Later` for an item. Returns the cause, if this is a new refusal.
+    pub(super) fn on_deferred(&mut self, hash: KeyHash, cause: Option<RefusalCause>) -> Option<RefusalCause> {
+        let is_new = self.backlog.defer(hash, cause);
+        cause.filter(|_| is_new).inspect(|cause| *self.refused.entry(*cause).or_default() += 1)
+    }
+
+    /// The region has confirmed a value, and may name a `cause` for not storing it. Returns the cause, if it has
+    /// dropped the value.
+    pub(super) fn on_confirmed(
+        &mut self,
+        host: &dyn Host,
+        version: Hlc,
+        cause: Option<RefusalCause>,
+    ) -> Option<RefusalCause> {
+        let is_flushed = self.flushes(host.view()).is_dropped_by_older_version(version);
+        self.lacks_older_entries |= is_flushed;
+        let cause = if is_flushed { RefusalCause::Flush } else { cause? };
+        *self.refused.entry(cause).or_default() += 1;
+        if !is_flushed {
+            self.drops.note(cause, host.now());
+        }
+        Some(cause)
     }
 
     /// This lane's part of a heartbeat.
     pub(super) fn beat(&self, host: &dyn Host) -> Beat {
-        let flushed = self.crossing(host.view().namespaces.flushed(self.namespace));
-        let flush_known = flushed.max(self.stamps.flush_adopted);
-        let (resync, purge) = (self.requests.0.max(self.stamps.linked), self.requests.1);
-        Beat { namespace: self.namespace, flushed, flush_known, resync, purge }
-    }
-
-    /// The flush timestamp, or zero for a flush that this mesh knew before the link. That one would drop data that the
-    /// other region had on its own.
-    fn crossing(&self, flushed: Hlc) -> Hlc {
-        if flushed.max(self.stamps.flush_adopted) > self.stamps.linked { flushed } else { Hlc(0) }
+        let flushes = self.flushes(host.view());
+        let (flushed, purge) = (flushes.announced(), self.requests.1);
+        let resync = self.requests.0.max(self.stamps.linked).max(self.retired_at.unwrap_or_default());
+        Beat {
+            namespace: self.namespace,
+            flushed,
+            flush_known: flushes.known_at(flushed),
+            resync,
+            purge,
+            flushes: None,
+        }
     }
 
     /// When `scan_part` has work. Items that are due come first.
@@ -272,24 +327,33 @@ impl Lane {
         }
     }
 
-    /// `flushed` is the namespace's flush timestamp.
-    pub(super) fn status(&self, name: String, wall: Wall, flushed: Hlc) -> LinkedNamespaceStatus {
-        let confirmed = self.answer.map_or(Hlc(0), |beat| beat.flushed);
-        let is_flush_pending = self.crossing(flushed) > confirmed;
-        let flush_lag = if is_flush_pending { wall.0.saturating_sub(flushed.wall().0) } else { 0 };
+    /// The status of the outgoing side.
+    pub(super) fn status(&self, view: &View, now: Mono, wall: Wall) -> LinkedNamespaceStatus {
+        let flushes = self.flushes(view);
+        let flush_lag = if flushes.is_pending() { wall.0.saturating_sub(flushes.announced().wall().0) } else { 0 };
+        let of_cause = |(&cause, &entries): (&RefusalCause, &u64)| {
+            let is_dropping = self.drops.causes(now).any(|recent| recent == cause)
+                || cause == RefusalCause::Flush && self.lacks_older_entries;
+            (cause, RefusedEntries { entries, waiting: self.backlog.deferred(Some(cause)), is_dropping })
+        };
+        let refused: BTreeMap<_, _> = self.refused.iter().map(of_cause).collect();
         let state = match self.answer {
             Err(refusal) if refusal != LinkState::Linked => refusal,
             _ if self.is_overflowed => LinkState::Overflowed,
+            _ if refused.values().any(RefusedEntries::is_current) => LinkState::Refused,
             _ if self.is_resyncing() => LinkState::Resyncing,
             _ => LinkState::Linked,
         };
         LinkedNamespaceStatus {
-            name,
+            name: view.namespaces.get(self.namespace).map(|namespace| namespace.name.clone()).unwrap_or_default(),
             state,
             lag_ms: u64::try_from(self.lag(wall).as_millis()).unwrap_or(u64::MAX).max(flush_lag),
             backlog_keys: self.backlog.len() as u64,
-            flush_confirmed: confirmed,
-            is_flush_pending,
+            flush_confirmed: flushes.confirmed(),
+            is_flush_pending: flushes.is_pending(),
+            deferred_keys: self.backlog.deferred(None),
+            refused,
+            ..LinkedNamespaceStatus::default()
         }
     }
 }

@@ -6,17 +6,22 @@
 
 use super::backlog::{Item, Step, Turn};
 use super::fetch::Fetch;
+use super::flushes::Gate;
 use super::importer::{Arrival, Importer, nested};
 use super::lane::Lane;
+use super::retiring::Retiring;
 use super::sender::Sender;
-use super::{Host, LinkStamps, RegionCommand, RegionId, RegionInput, RegionReport, RegionStatus, STANDBY, owners};
+use super::{
+    Host, LinkStamps, LinkState, LinkedNamespaceStatus, RegionCommand, RegionId, RegionInput, RegionStatus, STANDBY,
+    owners,
+};
 use crate::{
     id::{KeyHash, NamespaceId, NodeId, PartitionId},
     input::PeerShard,
     namespace::SendMode,
     storage::{Export, ExportKind},
     time::{Mono, Wall},
-    value::{Hlc, OwnedEntry, Version},
+    value::{OwnedEntry, Version},
     view::View,
     wire::peer::{PeerMessage, Replicated},
     wire::region::{BacklogMessage, Beat, Confirmation, FetchedItem, Listed, RegionFrame},
@@ -43,6 +48,10 @@ const REPLICATION_TIME: Duration = Duration::from_secs(1);
 const FIRST_VOTE_TIME: Duration = Duration::from_millis(3);
 /// Other owners offer a new write this much after its sender. An earlier offer would make the region ask for the value.
 const SENDER_LEAD: Duration = Duration::from_millis(500);
+/// A region has applied a flush this long after its timestamp, if it ever does.
+const FLUSH_APPLIED_WITHIN: Duration = Duration::from_secs(10);
+/// A region's old data counts as refused for this long after its last heartbeat.
+const OUTDATED_FOR: Duration = Duration::from_secs(5);
 
 /// Why entries have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +76,7 @@ pub(crate) struct Links {
     senders: BTreeMap<RegionId, Sender>,
     importer: Importer,
     fetch: Fetch,
+    retiring: Retiring,
     /// The limit of all backlogs together.
     backlog_max: u64,
     /// The bytes of the backlogs at the last ticks.
@@ -77,7 +87,8 @@ pub(crate) struct Links {
 impl Links {
     pub(crate) fn new(process: u64, backlog_max: u64) -> Self {
         let (importer, fetch) = (Importer::new(process), Fetch::new(process));
-        Self { senders: BTreeMap::new(), importer, fetch, backlog_max, growth: VecDeque::new(), tick_at: Mono(0) }
+        let (senders, retiring, growth) = (BTreeMap::new(), Retiring::default(), VecDeque::new());
+        Self { senders, importer, fetch, retiring, backlog_max, growth, tick_at: Mono(0) }
     }
 
     /// The memory to account.
@@ -158,7 +169,10 @@ impl Links {
                 let done = if is_start { stamps } else { LinkStamps::default() };
                 let lane = sender.lanes.entry(namespace).or_insert_with(|| Lane::new(region, namespace, mode, done));
                 lane.follow(host, mode, stamps);
-                if is_new || view.namespaces.flushed(namespace) > before.namespaces.flushed(namespace) {
+                let flushes = |view: &View| {
+                    (view.namespaces.flushed(namespace), view.namespaces.retirement(namespace).map(|it| it.done_at))
+                };
+                if is_new || flushes(&view) != flushes(before) {
                     sender.hurry(host.now());
                 }
             }
@@ -170,13 +184,19 @@ impl Links {
             self.fetch.reset();
         }
         self.fetch.on_view(host, &fetched);
+        self.retire_flushes(host);
+    }
+
+    fn retire_flushes(&mut self, host: &mut dyn Host) {
+        self.retiring.run(host, self.senders.values().flat_map(|sender| sender.lanes.values()));
     }
 
     /// When `run` has work.
     pub(crate) fn next_due(&self, view: &View) -> Mono {
         let room = self.scan_room();
         let senders = self.senders.values().map(|sender| sender.next_due(room));
-        senders.chain(self.importer.next_due()).chain(self.fetch.next_due(view)).fold(self.tick_at, Mono::min)
+        let parts = [self.importer.next_due(), self.fetch.next_due(view), self.retiring.next_due()];
+        senders.chain(parts.into_iter().flatten()).fold(self.tick_at, Mono::min)
     }
 
     /// Runs everything that is due.
@@ -184,6 +204,9 @@ impl Links {
         let (now, wall) = (host.now(), host.wall());
         if self.fetch.is_open() && self.fetch.run(host, self.digest()) == Some(false) {
             self.lanes_mut().for_each(|lane| lane.start_over(host));
+        }
+        if self.tick_at <= now || self.retiring.next_due().is_some_and(|due| due <= now) {
+            self.retire_flushes(host);
         }
         if self.tick_at <= now {
             self.tick_at = now + TICK;
@@ -319,20 +342,30 @@ impl Links {
             _ if view.fence.is_some() || !self.senders.contains_key(&region) => RegionFrame::Unready.encode(),
             RegionFrame::Heartbeat { id, founded, namespaces } => {
                 let (is_outdated, mut accepted) = (view.regions.is_outdated(region, founded), BytesMut::new());
-                let behind_ms = self.senders[&region].counted.clock_offset_ms.min(0).unsigned_abs();
+                self.senders.entry(region).and_modify(|sender| sender.incoming = (host.now(), is_outdated));
+                let sender = &self.senders[&region];
                 for beat in Beat::each(namespaces).filter(|_| !is_outdated) {
-                    let stamps = self.lane(region, beat.namespace).map(|lane| lane.stamps());
-                    stamps
-                        .into_iter()
-                        .for_each(|stamps| adopt(host, region, behind_ms, stamps, beat).push_to(&mut accepted));
+                    let Some(lane) = sender.lanes.get(&beat.namespace) else { continue };
+                    let mut lanes = self.senders.values().filter_map(|sender| sender.lanes.get(&beat.namespace));
+                    let is_pending = lanes.any(|lane| lane.region != region && lane.flushes(&view).is_pending());
+                    lane.flushes(&view).adopt(host, region, beat, sender.behind(), is_pending).push_to(&mut accepted);
                 }
                 RegionFrame::HeartbeatAnswer { id, wall: host.wall(), is_outdated, namespaces: &accepted }.encode()
             }
-            RegionFrame::Batch { id, founded, echo, namespace, items } => {
-                let arrival = Arrival { region, link, id, namespace, echo };
-                if view.regions.is_outdated(region, founded) || self.lane(region, namespace).is_none() {
+            RegionFrame::Batch { id, founded, echo, namespace, items, mark } => {
+                let mut arrival =
+                    Arrival { region, link, id, namespace, echo, gate: Gate::default(), is_gate_stuck: false };
+                let lane = self.lane(region, namespace).filter(|_| !view.regions.is_outdated(region, founded));
+                let Some(flushes) = lane.map(|lane| lane.flushes(&view)) else {
                     return Importer::defer(host, &arrival);
-                }
+                };
+                // An older version does not say that it ignores a flush.
+                let is_ignored = mark.is_none()
+                    && !flushes.is_pending()
+                    && flushes.shared().wall() + FLUSH_APPLIED_WITHIN < host.wall();
+                arrival.gate = flushes.gate(mark, echo);
+                arrival.is_gate_stuck =
+                    self.retiring.status(&view, namespace, host.now()).map_or(is_ignored, |it| it.is_late);
                 return self.importer.on_batch(host, arrival, items);
             }
             RegionFrame::Pulled(frame) => return self.importer.on_pulled(host, region, frame),
@@ -350,12 +383,15 @@ impl Links {
             RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces } => {
                 sender.on_heartbeat_answer(host, id, wall, is_outdated, namespaces);
             }
-            RegionFrame::Verdicts { id, wall, verdicts } => sender.on_verdicts(host, id, wall, verdicts),
+            RegionFrame::Verdicts { id, wall, verdicts, causes } => {
+                sender.on_verdicts(host, id, wall, verdicts, causes)
+            }
             RegionFrame::Unready => sender.redial(host),
             RegionFrame::Pull(frame) => {
                 let Some(pull @ PeerMessage::Pull { key, .. }) = nested(frame) else { return };
-                if sender.lanes.get(&key.namespace).is_some_and(|lane| lane.mode == SendMode::Values)
-                    && let Some(pulled) = host.answer_pull(region, &pull)
+                if let Some(lane) = sender.lanes.get(&key.namespace).filter(|lane| lane.mode == SendMode::Values)
+                    && let shared = lane.flushes(host.view()).shared()
+                    && let Some(pulled) = host.answer_pull(region, shared, &pull)
                 {
                     sender.send(host, &RegionFrame::Pulled(&pulled));
                 }
@@ -446,11 +482,12 @@ impl Links {
         let full_in = (self.backlog_max.saturating_sub(bytes) * seconds).checked_div(grown).filter(|_| seconds > 0);
         let mut all = Vec::new();
         for (region, sender) in &self.senders {
-            let of_lane = |lane: &Lane| {
-                let name = view.namespaces.get(lane.namespace).map(|namespace| namespace.name.clone());
-                lane.status(name.unwrap_or_default(), wall, view.namespaces.flushed(lane.namespace))
-            };
-            let mut namespaces: Vec<_> = sender.lanes.values().map(of_lane).collect();
+            let mut namespaces: Vec<_> =
+                sender.lanes.values().map(|it| self.lane_status(it, view, now, wall)).collect();
+            let unlinked: BTreeSet<_> =
+                view.regions.ever_linked(*region).filter(|it| !sender.lanes.contains_key(it)).collect();
+            let unlinked = view.namespaces.all().filter(|known| unlinked.contains(&known.id));
+            let (heard_at, is_outdated) = sender.incoming;
             namespaces.sort_by(|one, other| one.name.cmp(&other.name));
             let lag_ms = namespaces.iter().map(|namespace| namespace.lag_ms).max().unwrap_or(0);
             let status = RegionStatus {
@@ -461,31 +498,29 @@ impl Links {
                 backlog_limit_bytes: self.backlog_max,
                 full_in_seconds: full_in.filter(|_| lag_ms > GROWTH_LAG_MS),
                 imported_entries: self.importer.imported(*region),
+                unheard_ms: Some(u64::try_from(now.since(heard_at).as_millis()).unwrap_or(u64::MAX)),
+                is_outdated: is_outdated && now.since(heard_at) < OUTDATED_FOR,
                 namespaces,
+                unlinked: unlinked.map(|known| known.namespace.name.clone()).collect(),
                 ..sender.status(now)
             };
             RegionStatus::merge(&mut all, &[status]);
         }
         all
     }
-}
 
-/// Reports the news of a heartbeat to the control plane. Returns the timestamps that this shard has already.
-/// The region's clock is `behind_ms` behind this one.
-fn adopt(host: &mut dyn Host, region: RegionId, behind_ms: u64, stamps: LinkStamps, beat: Beat) -> Beat {
-    let (namespace, wall) = (beat.namespace, host.wall());
-    // A flush from before the link stays in its region, and counts as confirmed. Its timestamp is from that region's
-    // clock, so the time of the link must be too. Otherwise the first flushes of a slow clock would be ignored.
-    let linked = Hlc::at(stamps.linked.wall() - Duration::from_millis(behind_ms));
-    let stays_local = if beat.flush_known <= linked { beat.flushed } else { Hlc(0) };
-    let flushed = host.view().namespaces.flushed(namespace).max(stays_local);
-    // A timestamp from a clock that is ahead waits. It would cover writes and requests that are yet to come.
-    let news = |theirs: Hlc, known: Hlc| if theirs > known && theirs.wall() <= wall { theirs } else { Hlc(0) };
-    let known = Beat { namespace, flushed, flush_known: Hlc(0), resync: stamps.resync, purge: stamps.purge };
-    let (flushed, resync, purge) =
-        (news(beat.flushed, known.flushed), news(beat.resync, known.resync), news(beat.purge, known.purge));
-    if flushed.max(resync).max(purge) > Hlc(0) {
-        host.command(&RegionCommand::Report(RegionReport { region, namespace, flushed, resync, purge }));
+    /// The status of a namespace in both directions.
+    fn lane_status(&self, lane: &Lane, view: &View, now: Mono, wall: Wall) -> LinkedNamespaceStatus {
+        let mut status = lane.status(view, now, wall);
+        status.refusing = self.importer.refusing(lane.region, lane.namespace, now);
+        // A flush keeps no invalidation out.
+        let may_lack_values = lane.mode == SendMode::Values || !status.refusing.is_empty();
+        status.retirement = self.retiring.status(view, lane.namespace, now).filter(|_| may_lack_values);
+        if !status.refusing.is_empty() || status.retirement.as_ref().is_some_and(|it| it.is_late) {
+            status.state = status.state.max(LinkState::Refused);
+        } else if status.retirement.is_some() || self.fetch.is_open() {
+            status.state = status.state.max(LinkState::Resyncing);
+        }
+        status
     }
-    known
 }

@@ -9,25 +9,34 @@
 //! - `sender`, `window`: the outgoing link
 //! - `importer`: the incoming links
 //! - `fetch`: the backlog of a new owner
+//! - `flushes`, `retiring`: the flushes that cross a link, and those that stay local
+//! - `refusals`: the entries that a region does not store
 //!
 //! These parts reach the rest of the shard only through `Host`.
 
 mod backlog;
 mod confirmations;
 mod fetch;
+mod flushes;
 mod importer;
 mod interface;
 mod lane;
 mod links;
 mod owners;
+mod refusals;
 mod resync;
+mod retiring;
 mod sender;
 mod table;
 mod window;
 
 pub(crate) use importer::{framed, is_import};
-pub use interface::{LinkState, LinkedNamespaceStatus, RegionCommand, RegionInput, RegionReport, RegionStatus};
+pub use interface::{
+    FlushRetirement, LinkState, LinkedNamespaceStatus, RegionCommand, RegionInput, RegionReport, RegionStatus,
+};
 pub(crate) use links::{Cause, Links};
+pub use refusals::{REFUSAL_SHOWN_FOR, RefusalCause, RefusedEntries};
+pub(crate) use retiring::StepProgress;
 pub use table::{LinkStamps, REGIONS_MAX, Region, RegionChange, RegionId, RegionTable};
 
 use crate::{
@@ -79,6 +88,12 @@ pub(crate) trait Host {
 
     fn is_flushed(&self, namespace: NamespaceId, version: Version) -> bool;
 
+    /// Whether this shard has completed a step in the retirement of a flush timestamp.
+    fn has_completed(&mut self, namespace: NamespaceId, progress: &mut StepProgress) -> bool;
+
+    /// A value without its retired flush marks; `None` if it has none.
+    fn without_retired_marks(&self, namespace: NamespaceId, value: &[u8]) -> Option<Vec<u8>>;
+
     /// Whether this shard may have evicted an entry of the namespace, or dropped one of its tombstones.
     fn has_forgotten(&self, namespace: NamespaceId) -> bool;
 
@@ -101,8 +116,9 @@ pub(crate) trait Host {
     /// Evicts this version and older ones, so that repair does not bring them back.
     fn purge(&mut self, namespace: NamespaceId, hash: KeyHash, version: Version);
 
-    /// Answers the `PeerMessage::Pull` of another region with the frame of a `Pulled`.
-    fn answer_pull(&mut self, region: RegionId, pull: &PeerMessage<'_>) -> Option<BytesMut>;
+    /// Answers the `PeerMessage::Pull` of another region with the frame of a `Pulled`. That region shares the flushes
+    /// up to `shared`.
+    fn answer_pull(&mut self, region: RegionId, shared: Hlc, pull: &PeerMessage<'_>) -> Option<BytesMut>;
 
     /// Reserves `bytes` more for the links. Returns whether they fit.
     fn make_room(&mut self, bytes: u64) -> bool;

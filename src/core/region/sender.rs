@@ -8,13 +8,13 @@
 use super::backlog::{Step, Turn};
 use super::lane::Lane;
 use super::window::Window;
-use super::{Held, Host, LinkState, RegionCommand, RegionId, RegionStatus, STANDBY, owners};
+use super::{Held, Host, LinkState, RefusalCause, RegionCommand, RegionId, RegionStatus, STANDBY, owners};
 use crate::{
     id::{KeyHash, NamespaceId},
     limits::REPAIR_END_MARGIN,
     namespace::SendMode,
     time::{Mono, Wall},
-    value::{Body, Entry, Version, join::covers},
+    value::{Body, Entry, Hlc, Version, flush_marks, join::covers},
     wire::peer::KeyRef,
     wire::region::{BatchItem, Beat, Confirmation, ImportForm, Listed, RegionFrame, Verdict},
 };
@@ -51,6 +51,8 @@ struct Sent {
     hash: KeyHash,
     version: Version,
     is_probe: bool,
+    /// It stands for a value, and not for a delete or an invalidation.
+    is_value: bool,
 }
 
 #[derive(Debug)]
@@ -71,13 +73,17 @@ struct Draft {
     items: Vec<Sent>,
     offers: u64,
     is_late: bool,
+    /// The region shares the flushes up to this timestamp.
+    shared: Hlc,
 }
 
 impl Draft {
     fn push(&mut self, hash: KeyHash, item: &BatchItem<'_>, is_probe: bool) {
-        item.push_to(&mut self.list);
+        let unmarked = flush_marks::without(item.entry.value(), |mark| mark > self.shared);
+        BatchItem { entry: item.entry.with_value(unmarked.as_deref()), ..*item }.push_to(&mut self.list);
         self.offers += u64::from(item.form == ImportForm::Offer);
-        self.items.push(Sent { hash, version: item.entry.version, is_probe });
+        let is_value = item.form != ImportForm::Invalidation && item.entry.body != Body::Tombstone;
+        self.items.push(Sent { hash, version: item.entry.version, is_probe, is_value });
     }
 }
 
@@ -97,6 +103,8 @@ pub(super) struct Sender {
     /// The region's clock in its last answer on this link.
     echo: Option<Wall>,
     heard_at: Mono,
+    /// When the region last sent a heartbeat to this shard, and whether its data was refused as outdated.
+    pub(super) incoming: (Mono, bool),
     /// The lane of the last batch.
     last_lane: NamespaceId,
     /// The counters.
@@ -117,6 +125,7 @@ impl Sender {
             batch_at: host.now(),
             echo: None,
             heard_at: host.now(),
+            incoming: (host.now(), false),
             last_lane: NamespaceId(0),
             counted: RegionStatus::default(),
         }
@@ -134,6 +143,11 @@ impl Sender {
         // Zero means that the region has not answered, so a link within one machine reports 1.
         let round_trip_ms = round_trip_ms.max(self.echo.is_some().into());
         RegionStatus { silent_ms, round_trip_ms, ..self.counted.clone() }
+    }
+
+    /// How far the region's clock is behind this one.
+    pub(super) fn behind(&self) -> Duration {
+        Duration::from_millis(self.counted.clock_offset_ms.min(0).unsigned_abs())
     }
 
     /// Sends the next heartbeat at once, because it has news.
@@ -193,7 +207,7 @@ impl Sender {
         if scans {
             lane.scan_part(host, room);
         }
-        let (mut draft, mut popped) = (Draft::default(), 0);
+        let (mut draft, mut popped) = (Draft { shared: lane.flushes(host.view()).shared(), ..Draft::default() }, 0);
         while popped < BATCH_ITEMS && (draft.list.len() as u64) < most {
             let (backlog, takes_standby) = (&mut lane.backlog, lane.standby_from <= now);
             let next = backlog.pop(now, false).or_else(|| takes_standby.then(|| backlog.pop(now, true)).flatten());
@@ -209,10 +223,11 @@ impl Sender {
     }
 
     fn send_batch(&mut self, host: &mut dyn Host, namespace: NamespaceId, echo: Wall, draft: Draft) {
-        let Draft { list, items, offers, is_late } = draft;
+        let Draft { list, items, offers, is_late, shared: _ } = draft;
         self.last_id += 1;
         let (id, founded) = (self.last_id, host.view().regions.founded());
-        let bytes = self.send(host, &RegionFrame::Batch { id, founded, echo, namespace, items: &list });
+        let mark = Some(host.view().namespaces.mark(namespace));
+        let bytes = self.send(host, &RegionFrame::Batch { id, founded, echo, namespace, items: &list, mark });
         self.window.on_sent(bytes);
         self.counted.sent_offers += offers;
         self.counted.sent_entries += items.len() as u64 - offers;
@@ -282,24 +297,27 @@ impl Sender {
         if !is_first {
             self.window.on_answer(0, took);
         }
-        if self.batches.is_empty() {
-            let here = host.wall() - took / 2;
-            let ahead = |one: Wall, other: Wall| i64::try_from(one.0.saturating_sub(other.0)).unwrap_or(i64::MAX);
-            self.counted.clock_offset_ms = ahead(wall, here) - ahead(here, wall);
-        }
+        let ahead = |one: Wall, other: Wall| i64::try_from(one.0.saturating_sub(other.0)).unwrap_or(i64::MAX);
+        let offset_if_read = |ago: Duration| ahead(wall, host.wall() - ago) - ahead(host.wall() - ago, wall);
+        self.counted.clock_offset_ms = match self.batches.is_empty() {
+            true => offset_if_read(took / 2),
+            // Behind batches the two ways take different times, so the answer only bounds the offset.
+            false => self.counted.clock_offset_ms.clamp(offset_if_read(Duration::ZERO), offset_if_read(took)),
+        };
         (self.echo, self.heard_at) = (Some(wall), now);
         let accepted: BTreeMap<_, _> = Beat::each(list).map(|beat| (beat.namespace, beat)).collect();
         let refusal = if is_outdated { LinkState::Removed } else { LinkState::OneSided };
+        let behind = self.behind();
         for (namespace, lane) in &mut self.lanes {
             if is_first || !lane.is_accepted() {
                 lane.standby_from = now + STANDBY;
             }
-            lane.on_answer(accepted.get(namespace).copied().ok_or(refusal));
+            lane.on_answer(host.view(), accepted.get(namespace).copied().ok_or(refusal), behind);
         }
     }
 
     /// Handles `RegionFrame::Verdicts`.
-    pub(super) fn on_verdicts(&mut self, host: &mut dyn Host, id: u64, wall: Wall, verdicts: &[u8]) {
+    pub(super) fn on_verdicts(&mut self, host: &mut dyn Host, id: u64, wall: Wall, verdicts: &[u8], causes: &[u8]) {
         let Some(batch) = self.batches.remove(&id) else { return };
         let now = host.now();
         (self.echo, self.heard_at) = (Some(wall), now);
@@ -308,11 +326,17 @@ impl Sender {
         let Some(lane) = self.lanes.get_mut(&batch.namespace) else { return };
         let copies = host.rules(batch.namespace).map_or(0, |rules| rules.n);
         for (number, sent) in batch.items.iter().enumerate() {
-            let Sent { hash, version, is_probe } = *sent;
+            let Sent { hash, version, is_probe, is_value } = *sent;
             let mut turn = Turn { is_standby: false, due: now };
-            match verdicts.get(number).map_or(Verdict::Later, |byte| Verdict::of(*byte)) {
+            let (verdict, cause) = match verdicts.get(number) {
+                Some(verdict) => (Verdict::of(*verdict), causes.get(number).and_then(|code| RefusalCause::of(*code))),
+                // The region has read the batch only up to an item that it does not know.
+                None => (Verdict::Later, (number > 0 && number == verdicts.len()).then_some(RefusalCause::Unsupported)),
+            };
+            let refused = match verdict {
                 Verdict::Wanted if lane.mode == SendMode::Values => {
                     lane.backlog.schedule(hash, turn, |item| item.step = Step::Send);
+                    None
                 }
                 verdict @ (Verdict::Confirmed | Verdict::Forgotten | Verdict::Wanted) => {
                     let is_purged = is_probe && verdict == Verdict::Forgotten;
@@ -327,6 +351,8 @@ impl Sender {
                         lane.confirm(host, confirmation, batch.read_at);
                         lane.confirmations.push(host, batch.namespace, confirmation);
                     }
+                    let may_be_dropped = !is_probe && (is_value || cause.is_some());
+                    may_be_dropped.then(|| lane.on_confirmed(host, version.hlc, cause)).flatten()
                 }
                 Verdict::Later => {
                     let Some(item) = lane.backlog.get(hash) else { continue };
@@ -337,8 +363,10 @@ impl Sender {
                         item.deferrals = item.deferrals.saturating_add(1);
                         item.step = if item.is_in_batch() { item.step.min(Step::Offer) } else { item.step };
                     });
+                    lane.on_deferred(hash, cause)
                 }
-            }
+            };
+            refused.into_iter().for_each(|cause| *self.counted.refused_entries.entry(cause).or_default() += 1);
         }
         lane.confirmations.end_batch(batch.read_at, batch.is_late);
         lane.confirmations.send_due(host, self.region, batch.namespace);

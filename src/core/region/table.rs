@@ -179,6 +179,11 @@ impl RegionTable {
         stamps.join(LinkStamps { linked: record.added, ..LinkStamps::default() })
     }
 
+    /// The namespaces that were ever linked to a region.
+    pub fn ever_linked(&self, id: RegionId) -> impl Iterator<Item = NamespaceId> {
+        self.by_id.get(&id).into_iter().flat_map(|record| record.namespaces.keys().copied())
+    }
+
     /// When this mesh first linked a region. A mesh that was built again has a later time.
     pub fn founded(&self) -> Hlc {
         self.by_id.values().map(|record| record.first_added).min().unwrap_or_default()

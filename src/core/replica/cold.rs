@@ -181,6 +181,8 @@ impl Replica {
         let value = record.and_then(|record| value_of(load, record).ok_or(true));
         let is_evictable = self.rules(namespace).is_none_or(|rules| rules.evictable);
         let Some((slot, loads)) = self.slot(namespace).zip(self.loads.as_mut()) else { return LoadResult::Failed };
+        let unmarked = value.ok().and_then(|value| self.table.without_retired_marks(slot, value));
+        let value = unmarked.as_deref().map_or(value, Ok);
         loads.stats.load_failures += u64::from(value.is_err());
         if load.is_background && !(is_evictable && value == Err(true)) {
             loads.stage(now, stub, value.ok());

@@ -102,7 +102,7 @@ impl Replica {
 
     /// Applies the settings of a namespace.
     pub(crate) fn learn(&mut self, known: &Known<'_>) {
-        let Known { id, namespace, live, .. } = *known;
+        let Known { id, namespace, live, mark, retired } = *known;
         let next = u16::try_from(self.rules.len()).expect("NAMESPACES_MAX fits 16 bits");
         let before = self.rules.get(&id);
         let slot = before.map_or(NamespaceSlot(next), |rules| rules.slot);
@@ -110,6 +110,7 @@ impl Replica {
         let is_linked = before.is_some_and(|rules| rules.is_linked);
         let evictable = namespace.eviction == Eviction::On;
         self.table.namespace(slot, evictable, namespace.n);
+        self.table.retire_flushes(slot, retired, mark);
         self.table.set_quota(slot, namespace.memory_max.map(|most| most / u64::from(self.config.shards.max(1))));
         self.table.set_trims_streams(slot, evictable || namespace.trim_acked());
         let rules = NamespaceRules {
@@ -149,6 +150,26 @@ impl Replica {
         }
         self.clock.raise(mark, now);
         Some(self.table.flushed(slot))
+    }
+
+    /// Whether the memory has no entry, watermark or flush mark that a flush or its retirement has made obsolete.
+    pub(crate) fn finish_sweep(&mut self, slot: NamespaceSlot) -> bool {
+        let is_swept = self.table.is_swept(slot);
+        if is_swept {
+            self.table.reset_flushed_watermarks(slot);
+        }
+        is_swept
+    }
+
+    /// A value without its retired flush marks; `None` if it has none.
+    #[inline]
+    pub(crate) fn without_retired_marks(&self, slot: NamespaceSlot, value: &[u8]) -> Option<Vec<u8>> {
+        self.table.without_retired_marks(slot, value)
+    }
+
+    /// Rejects the messages with a clock below this reading.
+    pub(crate) fn reject_messages_before(&mut self, reading: Hlc) {
+        self.clock.reject_before(reading);
     }
 
     /// Records that anti-entropy skipped this write of a peer, because the namespace is deleted.

@@ -396,7 +396,7 @@ impl Replica {
     /// Adopts another owner's tombstone watermark, so that this replica rejects older entries. Returns whether the
     /// watermark rose.
     pub(crate) fn raise_tombstones(&mut self, slot: NamespaceSlot, partition: PartitionId, tombstone: Version) -> bool {
-        let rises = tombstone > self.table.watermarks(slot, partition).tombstone;
+        let rises = self.table.unflushed(slot, tombstone) > self.table.watermarks(slot, partition).tombstone;
         self.table.raise_watermarks(slot, partition, Watermarks { evicted: Version::ZERO, tombstone });
         rises
     }

@@ -13,6 +13,7 @@
 //! A request also waits while too many loads are under way to start its own.
 
 use super::Shard;
+use crate::anti_entropy::incomplete::Loss;
 use crate::coordinator::Origin;
 use crate::id::KeyHash;
 use crate::input::PeerShard;

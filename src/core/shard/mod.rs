@@ -575,11 +575,13 @@ impl Shard {
     fn learn_namespaces(&mut self, now: Now, view: &View) {
         self.replica.set_reclaims(view.is_on(Feature::Reclaim) || view.all_know(Feature::Reclaim));
         self.replica.set_demotes_stored(view.is_on(Feature::LargeStores));
+        view.namespaces.retirements().for_each(|(_, it)| self.replica.reject_messages_before(it.swept_at));
         for known in view.namespaces.all() {
-            let Known { id, namespace, live, mark } = known;
+            let Known { id, namespace, live, mark, .. } = known;
             let before = self.replica.rules(id).copied();
             if let Some(before) = before.filter(|before| live && (before.gone || before.n != namespace.n)) {
-                self.anti_entropy.compare_again(&self.view, before.n, namespace.n, before.overlooked > mark);
+                let has_overlooked = before.overlooked > known.newest_mark();
+                self.anti_entropy.compare_again(&self.view, before.n, namespace.n, has_overlooked);
             }
             self.replica.learn(&known);
             // The node that flushed has put the timestamp above every clock.

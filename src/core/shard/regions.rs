@@ -5,17 +5,21 @@
 use super::Shard;
 use crate::anti_entropy::incomplete::Loss;
 use crate::config::ShardConfig;
+use crate::features::Feature;
 use crate::id::{ActorId, KeyHash, NamespaceId, NodeId, PartitionId};
 use crate::input::PeerShard;
 use crate::limits::{REPAIR_END_MARGIN, WRITE_TIMEOUT};
+use crate::namespace::retirement::{Stage, Step};
 use crate::outbox::ShardOutbox;
-use crate::region::{Cause, Held, Host, Links, RegionCommand, RegionId, RegionInput, RegionStatus, framed};
+use crate::region::{
+    Cause, Held, Host, Links, RegionCommand, RegionId, RegionInput, RegionStatus, StepProgress, framed,
+};
 use crate::replica::NamespaceRules;
 use crate::storage::{Lookup, NamespaceSlot, Watermarks};
 use crate::tier::loads::Staged;
 use crate::time::{Mono, Now, Wall};
 use crate::value::join::{covers, wins};
-use crate::value::{Body, Entry, Hlc, Kind, Version};
+use crate::value::{Body, Entry, Hlc, Kind, Version, flush_marks};
 use crate::view::View;
 use crate::wire::peer::{Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
 use crate::wire::region::{ImportForm, RegionFrame};
@@ -139,6 +143,7 @@ impl Shard {
     pub(super) fn apply_import(
         &mut self,
         now: Now,
+        importer: NodeId,
         slot: NamespaceSlot,
         key: &KeyRef<'_>,
         (form, entry): (ImportForm, &Entry<'_>),
@@ -148,14 +153,15 @@ impl Shard {
         if self.replica.is_void(key.namespace, entry.version) {
             return unchanged;
         }
-        let stub = self.replica.stub(slot, key).map(|(entry, _)| entry);
-        let held = self.replica.held(slot, key).or(stub);
+        let (cold, stub) = self.replica.stub(slot, key).unzip();
+        let held = self.replica.held(slot, key).or(cold);
         // The import would overwrite a stored record that did not fit into memory.
         if held.is_none() && self.loss_at(key.namespace, key.hash) == Some(Loss::Memory) {
             return Replicated::Refused(Refusal::OutOfMemory);
         }
-        // A typed value may lack the mutations of an older version. The kind of a cold value is not known.
-        let may_merge = held.is_some_and(|held| stub.is_some() || Kind::of_value(held.value()).is_some());
+        // A typed value may lack the mutations of an older version.
+        let may_merge =
+            stub.is_some_and(|stub| stub.is_typed) || held.is_some_and(|held| Kind::of_value(held.value()).is_some());
         let known = held.map(|held| (held.version, held.hold_until));
         let watermark = self.ownership.tombstone_watermark(key.hash.partition(self.config.partitions), key.namespace);
         let ghost = match self.replica.peek(slot, key.hash, key.key) {
@@ -166,7 +172,14 @@ impl Shard {
             || self.replica.may_have_forgotten(slot, key, entry.version, watermark).is_some();
         let is_covered = known.is_some_and(|(version, _)| covers(version, entry.version));
         let end = entry.expires_at.map(|at| at.max(entry.hold_until.unwrap_or_default()));
+        let knows_causes = self.view.members.iter().any(|it| it.node == importer && it.knows(Feature::RetiredFlushes));
+        // A ghost shows that a newer write has replaced the entry. A watermark may be the version of another key.
+        let is_below_watermark = is_forgotten
+            && ghost.is_none_or(|ghost| wins(entry.version, ghost))
+            && form != ImportForm::Invalidation
+            && entry.is_live(self.replica.wall(now));
         match form {
+            _ if is_below_watermark && knows_causes => Replicated::Refused(Refusal::BelowWatermark),
             // This copy would drop the entry before the other region confirms its echo, and that region would do the
             // same. So they would exchange it forever. It replaces nothing here.
             _ if known.is_none() && end.is_some_and(|end| end < self.replica.wall(now) - REPAIR_END_MARGIN) => {
@@ -186,6 +199,7 @@ impl Shard {
             }
             // The other region evicts, and this one does not. A tombstone would clear the elements of a typed value
             // everywhere, so only a string is deleted.
+            ImportForm::Invalidation if may_merge && knows_causes => Replicated::Refused(Refusal::NotEvictable),
             ImportForm::Invalidation if known.is_none() || may_merge => unchanged,
             ImportForm::Invalidation => {
                 let version = Version { actor: ActorId(entry.version.actor.0.saturating_sub(1)), ..entry.version };
@@ -261,6 +275,27 @@ impl Host for ShardHost<'_> {
         self.shard.replica.is_void(namespace, version)
     }
 
+    fn has_completed(&mut self, namespace: NamespaceId, progress: &mut StepProgress) -> bool {
+        let (shard, Step { mark, stage, .. }) = (&mut *self.shard, progress.step);
+        let Some(slot) = shard.replica.slot(namespace) else { return false };
+        // A range transfer keeps the watermarks of its source, and the flush timestamp is one. A hint may have flushed
+        // elements, or a flush mark.
+        let is_busy = shard.view.other_layout.is_some()
+            || shard.in_flight.any_since_before(progress.since)
+            || shard.batch_log.any_since_before(progress.since)
+            || shard.pulls.any_flushed(namespace, mark)
+            || shard.hints.store().oldest(|hinted| hinted == namespace).is_some();
+        if is_busy || !shard.replica.finish_sweep(slot) {
+            return false;
+        }
+        let (replica, mut disk) = shard.with_disk(self.out);
+        stage == Stage::Lower || replica.is_flush_synced(namespace, mark, &mut progress.barrier, &mut disk)
+    }
+
+    fn without_retired_marks(&self, namespace: NamespaceId, value: &[u8]) -> Option<Vec<u8>> {
+        self.shard.replica.without_retired_marks(self.shard.replica.slot(namespace)?, value)
+    }
+
     fn has_forgotten(&self, namespace: NamespaceId) -> bool {
         let Some(rules) = self.rules(namespace).filter(|rules| rules.evictable) else { return false };
         let (replica, config) = (&self.shard.replica, &self.shard.config);
@@ -324,13 +359,15 @@ impl Host for ShardHost<'_> {
         self.shard.replica.evict_on_arrival(slot, hash, &above);
     }
 
-    fn answer_pull(&mut self, region: RegionId, pull: &PeerMessage<'_>) -> Option<BytesMut> {
+    fn answer_pull(&mut self, region: RegionId, shared: Hlc, pull: &PeerMessage<'_>) -> Option<BytesMut> {
         let PeerMessage::Pull { id, key: theirs, round, question, header: _ } = *pull else { return None };
         let key = KeyRef { hash: self.hash(theirs.namespace, theirs.key), ..theirs };
         self.owned_slot(key.namespace, key.hash)?;
         let (header, asker, mut frame) = (self.header(), NodeId(region.0.into()), None);
         self.shard.on_pull(self.now, asker, id, &header, &key, (round, question), |pulled| {
             if let PeerMessage::Pulled { id, hlc, round, found, answer, hash: _ } = *pulled {
+                let unmarked = flush_marks::without(found.value(), |mark| mark > shared);
+                let found = found.with_value(unmarked.as_deref());
                 frame = Some(framed(&PeerMessage::Pulled { id, hlc, hash: theirs.hash, round, found, answer }));
             }
         });
@@ -356,3 +393,6 @@ impl Host for ShardHost<'_> {
         self.out.region(command);
     }
 }
+
+#[cfg(test)]
+mod tests;

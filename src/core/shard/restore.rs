@@ -237,6 +237,7 @@ impl Shard {
                 if !kept && useful && !is_dead(&entry, wall) {
                     // It stays on the disk, for a restart with more memory.
                     self.stats.restore_errors += 1;
+                    self.replica.lose_record(read);
                     self.mark_urgent(hash);
                 } else if !kept {
                     self.replica.remove_record(stored);

@@ -125,7 +125,7 @@ impl Shard {
                 }
                 (None, state) if import.is_some() => {
                     let form = import.unwrap_or(ImportForm::Entry);
-                    let outcome = self.apply_import(now, slot, key, (form, entry), header.hlc);
+                    let outcome = self.apply_import(now, from.node, slot, key, (form, entry), header.hlc);
                     if !self.replica.has_exports() {
                         self.replica.note_if_newer(slot, key, entry.version);
                     }
@@ -247,6 +247,8 @@ impl Shard {
         key: &KeyRef<'_>,
         entry: &Entry<'_>,
     ) -> Option<Put> {
+        let unmarked = self.replica.without_retired_marks(slot, entry.value());
+        let entry = &entry.with_value(unmarked.as_deref());
         if entry.is_large() || self.replica.large(slot, key).is_some() {
             return self.merge_large(now, slot, key, entry, None);
         }

@@ -1,8 +1,8 @@
 //! Flushes a namespace: voids all entries with a version up to its flush timestamp (protocol.md, "Namespaces").
 //!
 //! Invariants: no entry at or below the flush timestamp is found, listed, stored or adopted, from any source. Newer
-//! entries stay. The timestamp only rises. It counts as a watermark of every partition, so peers that read or send
-//! older entries learn of it.
+//! entries stay. The timestamp rises until it retires (`namespace::retirement`). It counts as a watermark of every
+//! partition, so peers that read or send older entries learn of it. No stored value or watermark has a retired one.
 //!
 //! `work` frees the memory one partition at a time. Until then the void records stay in the trees, as on other owners
 //! that have not swept yet. See the tests below and `tests::flushes`.
@@ -10,8 +10,13 @@
 use super::{Evicted, NamespaceSlot, memtable::Memtable, record::Header, watermarks::Watermarks};
 use crate::{
     id::{ActorId, PartitionId},
-    value::{Hlc, Version},
+    limits::EXCHANGE_EVERY,
+    value::{Hlc, Version, flush_marks},
 };
+use std::time::Duration;
+
+/// The other owners have repaired a typed value with flushed elements within this time.
+const REPAIRED_WITHIN: Duration = EXCHANGE_EVERY.saturating_mul(3);
 
 /// The actor of the highest version that a flush timestamp covers. No process has this id.
 pub(crate) const FLUSHED: ActorId = ActorId(u64::MAX);
@@ -27,6 +32,20 @@ fn covers(flush_timestamp: Hlc) -> Version {
     if flush_timestamp == Hlc::default() { Version::ZERO } else { Version { hlc: flush_timestamp, actor: FLUSHED } }
 }
 
+/// The flush timestamps of a namespace that have retired.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RetiredFlushes {
+    newest: Hlc,
+    /// The timestamp that applies. It may be a smaller one of another region.
+    active: Hlc,
+}
+
+impl RetiredFlushes {
+    pub(crate) fn contains(self, flush_timestamp: Hlc) -> bool {
+        flush_timestamp <= self.newest && flush_timestamp != self.active
+    }
+}
+
 impl Memtable {
     /// Voids the entries of a declared namespace with a version up to `flush_timestamp`. Returns whether the timestamp
     /// rose.
@@ -40,6 +59,41 @@ impl Memtable {
         self.flushing = true;
         self.sample_flush(slot);
         true
+    }
+
+    /// Retires the flush timestamps up to `retired`, except `active`. `work` then removes their flush marks.
+    pub(crate) fn retire_flushes(&mut self, slot: NamespaceSlot, retired: Hlc, active: Hlc) {
+        let Some(before) = self.namespaces[usize::from(slot.0)] else { return };
+        let falls = before.flush_timestamp <= retired && active < before.flush_timestamp;
+        if retired <= before.retired && !falls {
+            return;
+        }
+        // Void records must not become visible. A member has swept them before its ack, so this is no work there.
+        let mut budget = usize::MAX;
+        self.sweep_flushed_of(usize::from(slot.0), &mut budget);
+        let namespace = self.namespaces[usize::from(slot.0)].as_mut().expect("it was read above");
+        (namespace.retired, namespace.swept) = (retired, Some(0));
+        namespace.flush_timestamp = if falls { Hlc::default() } else { before.flush_timestamp };
+        self.flushing = true;
+    }
+
+    /// The retired flush timestamps of a namespace, if it has any.
+    #[inline]
+    pub(crate) fn retired_flushes(&self, slot: NamespaceSlot) -> Option<RetiredFlushes> {
+        let known = self.namespaces.get(usize::from(slot.0))?.as_ref().filter(|it| it.retired > Hlc::default())?;
+        Some(RetiredFlushes { newest: known.retired, active: known.flush_timestamp })
+    }
+
+    /// A value without its retired flush marks; `None` if it has none.
+    #[inline]
+    pub(crate) fn without_retired_marks(&self, slot: NamespaceSlot, value: &[u8]) -> Option<Vec<u8>> {
+        let retired = self.retired_flushes(slot)?;
+        flush_marks::without(value, |mark| retired.contains(mark))
+    }
+
+    /// Whether all void records, flushed elements and retired flush marks of a namespace are dropped.
+    pub(crate) fn is_swept(&self, slot: NamespaceSlot) -> bool {
+        self.namespaces[usize::from(slot.0)].is_none_or(|known| known.swept.is_none() && known.repaired_by <= self.wall)
     }
 
     /// The version up to which a namespace was flushed.
@@ -72,29 +126,41 @@ impl Memtable {
         if !self.flushing {
             return false;
         }
-        for slot in 0..self.namespaces.len() {
-            while let Some(local) = self.namespaces[slot].and_then(|known| known.swept) {
-                if *budget == 0 {
-                    return true;
-                }
-                let walked = self.sweep_flushed_in(u16::try_from(slot).expect("slots have 13 bits"), local);
-                *budget = budget.saturating_sub(walked + 1);
-                let next = Some(local + 1).filter(|next| *next < self.index.partitions());
-                self.namespaces[slot].as_mut().expect("it was read above").swept = next;
+        self.flushing = (0..self.namespaces.len()).any(|slot| self.sweep_flushed_of(slot, budget));
+        self.flushing
+    }
+
+    fn sweep_flushed_of(&mut self, slot: usize, budget: &mut usize) -> bool {
+        while let Some(local) = self.namespaces[slot].and_then(|known| known.swept) {
+            if *budget == 0 {
+                return true;
             }
+            let walked = self.sweep_flushed_in(u16::try_from(slot).expect("slots have 13 bits"), local);
+            *budget = budget.saturating_sub(walked + 1);
+            let next = Some(local + 1).filter(|next| *next < self.index.partitions());
+            self.namespaces[slot].as_mut().expect("it was read above").swept = next;
         }
-        self.flushing = false;
         false
     }
 
     fn sweep_flushed_in(&mut self, slot: u16, local: usize) -> usize {
         let is_void = |memtable: &Self, namespace: u16, hlc: u64| namespace == slot && memtable.is_void(namespace, hlc);
         let (mut walked, mut void) = (0, Vec::new());
+        let (retired, flushed) = (self.retired_flushes(NamespaceSlot(slot)), self.flushed(NamespaceSlot(slot)).hlc);
         for handle in self.index.values(local) {
             let header = Header::read(self.log.record(handle));
             walked += 1;
             if is_void(self, header.namespace(), header.hlc) {
                 void.push(handle);
+            } else if header.namespace() == slot && !header.is_stub() {
+                let value = header.value_mut(self.log.record_mut(handle));
+                let known =
+                    self.namespaces[usize::from(slot)].as_mut().filter(|_| flush_marks::predates(value, flushed));
+                known.into_iter().for_each(|known| known.repaired_by = self.wall + REPAIRED_WITHIN);
+                if let Some(retired) = retired {
+                    flush_marks::remove(value, |mark| retired.contains(mark));
+                    self.large.remove_flush_mark(&header, retired);
+                }
             }
         }
         for handle in void {

@@ -11,7 +11,7 @@
 
 use super::eviction::CleanOutcome;
 use super::segments::Class;
-use super::{Changed, Full, Memtable, NamespaceSlot, Put, record};
+use super::{Changed, Full, Memtable, NamespaceSlot, Put, RetiredFlushes, record};
 use crate::id::KeyHash;
 use crate::time::Wall;
 use crate::value::Entry;
@@ -134,6 +134,12 @@ impl Collections {
     pub(super) fn streams(&self) -> impl Iterator<Item = (NamespaceSlot, KeyHash, &Large)> {
         let all = self.held.iter().map(|((hash, slot), held)| (NamespaceSlot(*slot), KeyHash(*hash), &held.large));
         all.filter(|(_, _, large)| large.is_stream())
+    }
+
+    /// Removes a retired flush mark from the tree of a record, if it has one.
+    pub(super) fn remove_flush_mark(&mut self, header: &record::Header, retired: RetiredFlushes) {
+        let held = self.held.get_mut(&(header.hash, header.namespace()));
+        held.into_iter().for_each(|held| held.large.remove_flush_mark(|mark| retired.contains(mark)));
     }
 
     /// The first collection behind the hand.
@@ -280,7 +286,9 @@ impl Memtable {
                 self.credit(NamespaceSlot(place.1), KeyHash(place.0), key);
             }
         }
+        let retired = self.retired_flushes(NamespaceSlot(place.1));
         let held = self.large.held.get_mut(&place).expect("an update is for a held tree");
+        held.large.remove_flush_mark(|mark| retired.is_some_and(|retired| retired.contains(mark)));
         held.weight = weight;
         held.recharge();
         self.reweigh(place.1, before, weight);

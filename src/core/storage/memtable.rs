@@ -314,6 +314,8 @@ impl Memtable {
         if key.len() > KEY_BYTES_MAX || entry.body.len() > VALUE_BYTES_MAX {
             return Put::TooLarge;
         }
+        let unmarked = self.without_retired_marks(slot, entry.value());
+        let entry = &entry.with_value(unmarked.as_deref());
         if has_expiring_field(entry.value()) || self.restoring.is_some_and(|stub| stub.is_typed) {
             self.reclaim.mark(self.placement.local(hash.0));
         }

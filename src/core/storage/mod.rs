@@ -45,7 +45,7 @@ mod watermarks;
 
 pub(crate) use changes::Changed;
 pub(crate) use exports::{Export, ExportKind};
-pub(crate) use flush::{FLUSHED, is_flushed};
+pub(crate) use flush::{FLUSHED, RetiredFlushes, is_flushed};
 pub(crate) use garbage::CollectionWatermark;
 pub(crate) use large::{LargeChange, Unstored};
 pub use memtable::Memtable;

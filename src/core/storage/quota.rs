@@ -16,8 +16,7 @@ use super::{
     record::Header,
     segments::{Handle, handle, namespace_bit},
 };
-use crate::id::KeyHash;
-use crate::value::Hlc;
+use crate::{id::KeyHash, time::Wall, value::Hlc};
 
 /// The settings and statistics of a namespace in the memtable.
 #[derive(Clone, Copy)]
@@ -30,8 +29,12 @@ pub(super) struct Namespace {
     pub(super) trims_streams: bool,
     /// Versions at or below it are void.
     pub(super) flush_timestamp: Hlc,
-    /// The next partition with void records to drop; `None`: all are dropped.
+    /// Flush timestamps up to this one have retired, except `flush_timestamp`.
+    pub(super) retired: Hlc,
+    /// The next partition with void records or retired flush marks to drop; `None`: all are dropped.
     pub(super) swept: Option<usize>,
+    /// Until then a typed value may have flushed elements, because this node edited it before it knew of the flush.
+    pub(super) repaired_by: Wall,
     /// Bytes of its entries. `quota` is their limit.
     pub(super) bytes: u64,
     pub(super) quota: u64,
@@ -58,7 +61,9 @@ impl Namespace {
             stored: false,
             trims_streams: false,
             flush_timestamp: Hlc::default(),
+            retired: Hlc::default(),
             swept: None,
+            repaired_by: Wall(0),
             bytes: 0,
             quota: u64::MAX,
             deleted: 0,

@@ -5,7 +5,7 @@
 //! version of a tombstone that was dropped before all owners agreed. Both only rise. This file only keeps them. The
 //! replica decides by the sender whether to reject an entry at or below a watermark.
 
-use super::{NamespaceSlot, memtable::Memtable};
+use super::{FLUSHED, NamespaceSlot, memtable::Memtable};
 use crate::{id::PartitionId, value::Version};
 
 /// Both watermarks of one namespace in one partition; [`Version::ZERO`]: nothing was forgotten.
@@ -103,6 +103,16 @@ impl WatermarkTable {
         cell.is_some_and(|cell| std::mem::take(cell) != WatermarkCell::default())
     }
 
+    /// Resets the watermarks up to `flushed`. Returns whether they changed.
+    fn reset_below(&mut self, slot: u16, local: usize, flushed: Version) -> bool {
+        let Some(cell) = self.rows.get_mut(usize::from(slot)).and_then(|row| row.get_mut(local)) else { return false };
+        let before = *cell;
+        for version in [&mut cell.watermarks.evicted, &mut cell.watermarks.tombstone, &mut cell.ghosted] {
+            *version = if *version <= flushed { Version::ZERO } else { *version };
+        }
+        *cell != before
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -133,17 +143,34 @@ impl Memtable {
         }
     }
 
+    /// Resets the watermarks that the flush timestamp covers. They would reject older versions after its retirement.
+    pub(crate) fn reset_flushed_watermarks(&mut self, slot: NamespaceSlot) {
+        let flushed = self.flushed(slot);
+        for local in 0..self.index.partitions() {
+            if self.watermarks.reset_below(slot.0, local, flushed) {
+                self.note_watermark(slot.0, local);
+            }
+        }
+    }
+
     /// Adopts the watermarks of another replica of the partition. Namespaces without eviction have no watermarks.
     pub fn raise_watermarks(&mut self, slot: NamespaceSlot, partition: PartitionId, watermarks: Watermarks) {
         if self.is_evictable(slot.0) {
             let local = self.placement.local_partition(partition);
-            let evicted = self.watermarks.raise_evicted(slot.0, local, watermarks.evicted);
-            let tombstone = self.watermarks.raise_tombstone(slot.0, local, watermarks.tombstone);
+            let evicted = self.watermarks.raise_evicted(slot.0, local, self.unflushed(slot, watermarks.evicted));
+            let tombstone = self.watermarks.raise_tombstone(slot.0, local, self.unflushed(slot, watermarks.tombstone));
             self.stats.evicted_watermark_raised += u64::from(evicted);
             self.stats.tombstone_watermark_raised += u64::from(tombstone);
             if (evicted || tombstone) && !self.is_quiet() {
                 self.note_watermark(slot.0, local);
             }
         }
+    }
+
+    /// A peer's watermark; zero if a flush timestamp covers it, or if it is a retired one.
+    pub(crate) fn unflushed(&self, slot: NamespaceSlot, watermark: Version) -> Version {
+        let is_retired = self.retired_flushes(slot).is_some_and(|retired| retired.contains(watermark.hlc));
+        let is_flushed = watermark <= self.flushed(slot) || watermark.actor == FLUSHED && is_retired;
+        if is_flushed { Version::ZERO } else { watermark }
     }
 }

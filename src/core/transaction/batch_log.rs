@@ -163,6 +163,11 @@ impl BatchLog {
         (replays, abandoned)
     }
 
+    /// Whether a log was stored at or before `since`.
+    pub(crate) fn any_since_before(&self, since: Mono) -> bool {
+        self.logs.values().any(|log| log.stored <= since)
+    }
+
     /// The number of logs.
     pub(crate) fn len(&self) -> usize {
         self.logs.len()

@@ -28,6 +28,7 @@ const MARK: [u8; 8] = [0xff, b'm', b'e', b's', b'h', 0xfe, 0xc0, 0x01];
 pub(super) const HEADER: usize = 56;
 pub(super) const FLAGS_AT: usize = 9;
 pub(super) const ELEMENTS_AT: usize = 12;
+pub(super) const CLEARED_AT: usize = 16;
 pub(super) const EXPIRY_AT: usize = 48;
 /// Flag: an element has an expiry.
 pub(super) const HAS_EXPIRIES: u8 = 1;

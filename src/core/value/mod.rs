@@ -11,12 +11,14 @@
 //! - `query`: reads from a typed value
 //! - `partial_read`: decodes only the elements that an operation needs
 //! - `join`: merges two copies that diverged
+//! - `flush_marks`: flush timestamps inside typed values
 //! - `patch`: replicates a mutation instead of its result
 //! - `no_op`: recognizes mutations that changed nothing
 
 pub mod crdt;
 pub mod delta;
 pub mod field_expiry;
+pub(crate) mod flush_marks;
 pub mod hyperloglog;
 pub(crate) mod in_place;
 pub mod join;

@@ -68,6 +68,12 @@ impl<'a> Entry<'a> {
         if self.is_large() { Self { body: Body::Value(large::without_deltas(self.value())), ..*self } } else { *self }
     }
 
+    /// The entry with this value in place of its own, if one is given.
+    #[inline]
+    pub(crate) fn with_value(&self, value: Option<&'a [u8]>) -> Self {
+        value.map_or(*self, |value| Self { body: Body::Value(value), ..*self })
+    }
+
     /// Whether a client may see the value at `wall`. A hash or set without elements counts as absent.
     pub fn is_live(&self, wall: Wall) -> bool {
         matches!(self.body, Body::Value(value) if !crdt::is_emptied(value))

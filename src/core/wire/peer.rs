@@ -90,10 +90,14 @@ pub enum Refusal {
     Locked,
     /// The replica must first fetch elements of a large collection. It answers a client's write again afterwards.
     Pulling,
+    /// An import is at or below a watermark. It goes only to nodes that know `Feature::RetiredFlushes`.
+    BelowWatermark,
+    /// An imported invalidation cannot drop a typed value of a namespace without eviction. As `BelowWatermark`.
+    NotEvictable,
 }
 
 impl Refusal {
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 17] = [
         Self::StaleEpoch,
         Self::ClockSkew,
         Self::OutOfMemory,
@@ -109,6 +113,8 @@ impl Refusal {
         Self::NoBase,
         Self::Locked,
         Self::Pulling,
+        Self::BelowWatermark,
+        Self::NotEvictable,
     ];
 
     fn code(self) -> u64 {
@@ -128,6 +134,8 @@ impl Refusal {
             Self::NoBase => 12,
             Self::Locked => 13,
             Self::Pulling => 14,
+            Self::BelowWatermark => 15,
+            Self::NotEvictable => 16,
         }
     }
 
@@ -290,6 +298,16 @@ pub enum Found<'a> {
 }
 
 impl<'a> Found<'a> {
+    /// The value of an entry. It is empty for any other answer.
+    pub(crate) fn value(&self) -> &'a [u8] {
+        if let Self::Entry(entry) = self { entry.value() } else { &[] }
+    }
+
+    /// See `Entry::with_value`.
+    pub(crate) fn with_value(self, value: Option<&'a [u8]>) -> Self {
+        if let Self::Entry(entry) = self { Self::Entry(entry.with_value(value)) } else { self }
+    }
+
     fn fields(&self) -> u32 {
         match self {
             Self::Entry(_) => 1 + ENTRY_FIELDS,

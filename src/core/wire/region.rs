@@ -47,6 +47,8 @@ pub enum RegionFrame<'a> {
         namespace: NamespaceId,
         /// A list of `BatchItem`.
         items: &'a [u8],
+        /// The flush timestamp that the sender applies. `None`: its version does not retire flushes.
+        mark: Option<Hlc>,
     },
     /// The answer to `Batch`.
     Verdicts {
@@ -56,6 +58,8 @@ pub enum RegionFrame<'a> {
         wall: Wall,
         /// A `Verdict` for each item. Missing ones are `Later`.
         verdicts: &'a [u8],
+        /// The code of a `RefusalCause` for each item. Zero and missing ones mean none.
+        causes: &'a [u8],
     },
     /// The receiver's node cannot import now, so the sender must ask another one.
     Unready,
@@ -81,12 +85,16 @@ impl<'a> RegionFrame<'a> {
             Self::HeartbeatAnswer { id, wall, is_outdated, namespaces } => {
                 start(&mut out, id, 1, 3).uint(wall.0).uint(is_outdated.into()).bytes(namespaces);
             }
-            Self::Batch { id, founded, echo, namespace, items } => {
-                out.reserve(items.len() + 48);
-                start(&mut out, id, 2, 4).uint(founded.0).uint(echo.0).uint(namespace.0.into()).bytes(items);
+            Self::Batch { id, founded, echo, namespace, items, mark } => {
+                out.reserve(items.len() + 64);
+                let mut encoder = start(&mut out, id, 2, 4 + u32::from(mark.is_some()));
+                encoder.uint(founded.0).uint(echo.0).uint(namespace.0.into()).bytes(items);
+                if let Some(mark) = mark {
+                    encoder.uint(mark.0);
+                }
             }
-            Self::Verdicts { id, wall, verdicts } => {
-                start(&mut out, id, 3, 2).uint(wall.0).bytes(verdicts);
+            Self::Verdicts { id, wall, verdicts, causes } => {
+                start(&mut out, id, 3, 3).uint(wall.0).bytes(verdicts).bytes(causes);
             }
             Self::Unready => {
                 start(&mut out, 0, 4, 0);
@@ -122,8 +130,14 @@ impl<'a> RegionFrame<'a> {
                 echo: Wall(decoder.uint()?),
                 namespace: NamespaceId(decoder.small()?),
                 items: decoder.bytes()?,
+                mark: decoder.has_more().then(|| decoder.uint().map(Hlc)).transpose()?,
             },
-            3 => Self::Verdicts { id, wall: Wall(decoder.uint()?), verdicts: decoder.bytes()? },
+            3 => Self::Verdicts {
+                id,
+                wall: Wall(decoder.uint()?),
+                verdicts: decoder.bytes()?,
+                causes: if decoder.has_more() { decoder.bytes()? } else { &[] },
+            },
             4 => Self::Unready,
             5 => Self::Pull(decoder.bytes()?),
             6 => Self::Pulled(decoder.bytes()?),
@@ -166,33 +180,57 @@ pub trait Listed<'a>: Sized {
     }
 }
 
-/// One namespace in a heartbeat. The timestamps are as in `RegionReport`.
+/// One namespace in a heartbeat, or in its answer. The timestamps are as in `RegionReport::Heard`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Beat {
     /// The namespace.
     pub namespace: NamespaceId,
     /// Its flush timestamp.
     pub flushed: Hlc,
-    /// When the sender's mesh made that flush, or heard of it.
+    /// When the sender's mesh made that flush, or heard of it. In an answer it belongs to `FlushState::crossed`.
     pub flush_known: Hlc,
     /// The newest request for a resync.
     pub resync: Hlc,
     /// The newest request for a purge.
     pub purge: Hlc,
+    /// Only in answers. `None`: also if the sender's version does not retire flushes.
+    pub flushes: Option<FlushState>,
+}
+
+/// The flushes of a namespace in the region that answers a heartbeat.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FlushState {
+    /// The flush timestamp that it applies.
+    pub mark: Hlc,
+    /// A flush that has crossed this link, and has retired there. It no longer rejects the flushed entries.
+    pub crossed: Hlc,
+    /// One of its regions has not confirmed its last flush.
+    pub is_pending: bool,
 }
 
 impl Listed<'_> for Beat {
-    const FIELDS: u32 = 5;
+    const FIELDS: u32 = 9;
 
     fn write(&self, encoder: &mut Encoder<'_>) {
         encoder.uint(self.namespace.0.into()).uint(self.flushed.0).uint(self.flush_known.0);
         encoder.uint(self.resync.0).uint(self.purge.0);
+        let FlushState { mark, crossed, is_pending } = self.flushes.unwrap_or_default();
+        encoder.uint(self.flushes.is_some().into()).uint(mark.0).uint(crossed.0).uint(is_pending.into());
     }
 
     fn read(decoder: &mut Decoder<'_>) -> Result<Self, DecodeError> {
         let namespace = NamespaceId(decoder.small()?);
         let (flushed, flush_known) = (Hlc(decoder.uint()?), Hlc(decoder.uint()?));
-        Ok(Self { namespace, flushed, flush_known, resync: Hlc(decoder.uint()?), purge: Hlc(decoder.uint()?) })
+        let (resync, purge) = (Hlc(decoder.uint()?), Hlc(decoder.uint()?));
+        let flushes = match decoder.has_more() && decoder.uint()? != 0 {
+            true => Some(FlushState {
+                mark: Hlc(decoder.uint()?),
+                crossed: Hlc(decoder.uint()?),
+                is_pending: decoder.uint()? != 0,
+            }),
+            false => None,
+        };
+        Ok(Self { namespace, flushed, flush_known, resync, purge, flushes })
     }
 }
 
@@ -432,10 +470,11 @@ mod tests {
         });
         let mut list = BytesMut::new();
         items.iter().for_each(|item| item.push_to(&mut list));
-        let batch =
-            RegionFrame::Batch { id: 3, founded: Hlc(1), echo: Wall(2), namespace: NamespaceId(4), items: &list };
-        let frame = batch.encode();
-        assert_eq!(RegionFrame::decode(&frame), Some(batch));
+        let (founded, echo, namespace) = (Hlc(1), Wall(2), NamespaceId(4));
+        let batch = |mark| RegionFrame::Batch { id: 3, founded, echo, namespace, items: &list, mark };
+        assert_eq!(RegionFrame::decode(&batch(None).encode()), Some(batch(None)));
+        let frame = batch(Some(Hlc(5))).encode();
+        assert_eq!(RegionFrame::decode(&frame), Some(batch(Some(Hlc(5)))));
         assert_eq!(BatchItem::each(&list).collect::<Vec<_>>(), items);
         assert!((0..frame.len()).all(|cut| RegionFrame::decode(&frame[..cut]).is_none()));
         assert!((0..list.len()).all(|cut| BatchItem::each(&list[..cut]).count() < 2));

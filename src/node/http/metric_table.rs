@@ -299,6 +299,13 @@ table! {
             "Bytes of the frames sent to the region, without answers and QUIC's overhead.";
         REGION_IMPORTED_ENTRIES: Counter "meshwork_region_imported_entries_total" ["region"]
             "Entries and invalidations imported from the region.";
+        /// `reason` is `flush`, `watermark`, `too_large`, `memory`, `disk`, `clock`, `no_eviction` or `unsupported`.
+        /// Each owner that sends an entry counts it.
+        REGION_REFUSED_ENTRIES: Counter "meshwork_region_refused_entries_total" ["region", "reason"]
+            "Entries that the region has refused or dropped.";
+        /// It returns to 0 by the rule for the state `refused`.
+        REGION_REFUSED_NAMESPACES: Gauge "meshwork_region_refused_namespaces" ["region"]
+            "Linked namespaces of which one side refuses some or all entries.";
         /// A resync follows each overflow.
         REGION_OVERFLOWS: Counter "meshwork_region_overflows_total" ["region"]
             "Times that a backlog was dropped because it was full.";

@@ -16,7 +16,7 @@ use axum::{
 };
 use meshwork_core::{
     prediction::SIZES,
-    region::RegionStatus,
+    region::{LinkState, RefusalCause, RegionStatus},
     stats::ShardStats,
     wire::control::{MemberStatus, NodeStatus, RoundTrip},
 };
@@ -167,6 +167,13 @@ fn feed_regions(regions: &[RegionStatus]) {
         table::REGION_SENT_OFFERS.counter(&name).absolute(region.sent_offers);
         table::REGION_SENT_BYTES.counter(&name).absolute(region.sent_bytes);
         table::REGION_IMPORTED_ENTRIES.counter(&name).absolute(region.imported_entries);
+        for cause in RefusalCause::ALL {
+            let entries = region.refused_entries.get(&cause).copied().unwrap_or(0);
+            table::REGION_REFUSED_ENTRIES.counter(&[name[0], cause.name()]).absolute(entries);
+        }
+        let is_refused = |state| matches!(state, LinkState::Refused | LinkState::OneSided | LinkState::Removed);
+        let refused = region.namespaces.iter().filter(|it| region.is_outdated || is_refused(it.state));
+        table::REGION_REFUSED_NAMESPACES.gauge(&name).set(float(refused.count() as u64));
         table::REGION_OVERFLOWS.counter(&name).absolute(region.overflows);
     }
 }

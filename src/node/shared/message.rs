@@ -63,7 +63,7 @@ pub(crate) enum WorkerMessage {
     PeerHello { hello: NodeHello, wall: Wall },
     /// For shard 0's thread: a shard's progress with the layouts.
     Report(ShardReport),
-    /// For shard 0's thread: timestamps that a shard has heard from another region.
+    /// For shard 0's thread: a shard's news of the links to other regions.
     RegionReport(RegionReport),
     /// For shard 0's thread: a program in this process published this frame, to one node or to all.
     Publish { to: Option<NodeId>, frame: Bytes },

@@ -233,7 +233,8 @@ impl Worker {
         let mut news = false;
         for known in namespaces.all() {
             let before = log.flushed.insert(known.id, known.mark);
-            if before.is_some_and(|before| before != known.mark) && shared.change_log.is_on() {
+            // A timestamp that retires becomes zero, and changes no entry.
+            if before.is_some_and(|before| before < known.mark) && shared.change_log.is_on() {
                 news |= log.push(ChangeRecord { namespace: known.id, changed: None });
             }
         }

@@ -5,6 +5,7 @@
 mod authority;
 #[cfg(feature = "web")]
 mod old_names;
+mod regions;
 mod reset;
 
 use super::*;

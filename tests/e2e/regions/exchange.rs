@@ -2,10 +2,10 @@
 
 use crate::support::{
     forged, http,
-    mesh::{CLUSTER, CertFiles, Mesh, Plan},
+    mesh::{CLUSTER, CertFiles, Mesh},
     process::Process,
-    regions,
-    resp::{self, Client},
+    regions::{self, crosses, expect, redis},
+    resp::Client,
     wait::{LIMIT, wait_for, wait_until},
 };
 use meshwork_core::region::Region;
@@ -13,25 +13,7 @@ use meshwork_transport::Role;
 use std::{io::Write, net::UdpSocket};
 
 fn planned(nodes: usize, shards: u16) -> Mesh {
-    Mesh::planned(Plan { nodes, shards, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() })
-}
-
-fn redis(mesh: &Mesh, node: usize) -> Client {
-    Client::connect(resp::port(&mesh.nodes[node]))
-}
-
-/// Repeats a command until it has exactly this answer.
-fn expect(client: &mut Client, line: &str, answer: &str) {
-    wait_for(LIMIT, &line.chars().take(60).collect::<String>(), || {
-        let got = client.ask(line);
-        if got == answer { Ok(()) } else { Err(got.chars().take(200).collect()) }
-    });
-}
-
-/// Writes until the value has arrived in the other region.
-fn crosses(from: &mut Client, to: &mut Client, key: &str, value: &str) {
-    expect(from, &format!("SET {key} {value}"), "+OK");
-    expect(to, &format!("GET {key}"), value);
+    Mesh::planned(regions::plan(nodes, shards))
 }
 
 /// Raises a counter by 1, and returns the number of attempts that may have counted.
@@ -83,7 +65,7 @@ fn two_meshes_exchange_writes_and_keep_the_link_without_the_seed() {
 
     hears_of_imports(&us, &mut in_eu);
     let metrics = http::get(eu.nodes[0].http, "/metrics").unwrap().1;
-    assert_eq!(metrics.lines().filter(|line| line.starts_with("meshwork_region_")).count(), 11, "{metrics}");
+    assert_eq!(metrics.lines().filter(|line| line.starts_with("meshwork_region_")).count(), 20, "{metrics}");
     let sent = metrics.lines().find_map(|line| line.strip_prefix("meshwork_region_sent_bytes_total{region=\"us\"} "));
     assert!(sent.is_some_and(|bytes| bytes != "0"), "{metrics}");
     // The senders have spread over the nodes, although they know only one seed.

@@ -1,5 +1,8 @@
 //! Meshes that are linked as regions.
 
+mod balancer;
 mod exchange;
 mod link_errors;
+mod local_flushes;
+mod refusals;
 mod trust;

@@ -3,8 +3,10 @@
 //! Each `Mesh` has its own authority and the cluster name `CLUSTER`. So the authority alone tells two regions apart.
 
 use super::{
-    mesh::{CLUSTER, Mesh, Node},
+    command::CommandOutput,
+    mesh::{CLUSTER, Mesh, Node, Plan},
     raw::RawClient,
+    resp::{self, Client},
     wait::{LIMIT, run, wait_for},
 };
 use meshwork_core::{
@@ -12,6 +14,61 @@ use meshwork_core::{
     region::{LinkState, Region, RegionChange, RegionStatus},
     wire::control::{ClientControl, ControlReply, LayoutChange},
 };
+
+/// The plan of a mesh with Redis ports.
+pub(crate) fn plan(nodes: usize, shards: u16) -> Plan {
+    Plan { nodes, shards, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() }
+}
+
+/// Starts these meshes together, and turns their features on.
+pub(crate) fn start<const N: usize>(plans: [Plan; N]) -> [Mesh; N] {
+    let mut meshes = plans.map(Mesh::planned);
+    meshes.iter_mut().for_each(|mesh| (0..mesh.nodes.len()).for_each(|node| mesh.launch(node)));
+    for mesh in &mut meshes {
+        mesh.settle();
+        finalize(mesh);
+    }
+    meshes
+}
+
+/// A connection to the Redis port of a node.
+pub(crate) fn redis(mesh: &Mesh, node: usize) -> Client {
+    Client::connect(resp::port(&mesh.nodes[node]))
+}
+
+/// As `redis`, in the namespace `db1`.
+pub(crate) fn db1(mesh: &Mesh, node: usize) -> Client {
+    let mut client = redis(mesh, node);
+    expect(&mut client, "SELECT 1", "+OK");
+    client
+}
+
+/// Repeats a command until it has exactly this answer.
+pub(crate) fn expect(client: &mut Client, line: &str, answer: &str) {
+    wait_for(LIMIT, &line.chars().take(60).collect::<String>(), || {
+        let got = client.ask(line);
+        if got == answer { Ok(()) } else { Err(got.chars().take(200).collect()) }
+    });
+}
+
+/// Writes until the value has arrived in the other region.
+pub(crate) fn crosses(from: &mut Client, to: &mut Client, key: &str, value: &str) {
+    expect(from, &format!("SET {key} {value}"), "+OK");
+    expect(to, &format!("GET {key}"), value);
+}
+
+/// Runs an operator's command.
+pub(crate) fn operate(mesh: &Mesh, line: &str) -> CommandOutput {
+    mesh.admin(&format!("{line} --deadline 20s").split(' ').collect::<Vec<_>>())
+}
+
+/// Repeats an operator's command until its stdout has all the words.
+pub(crate) fn until_printed(mesh: &Mesh, line: &str, words: &[&str]) -> CommandOutput {
+    wait_for(LIMIT, &format!("`{line}` to print {words:?}"), || {
+        let ran = operate(mesh, line);
+        if words.iter().all(|word| ran.out.contains(word)) { Ok(ran) } else { Err(format!("{ran:?}")) }
+    })
+}
 
 /// `mesh` as the region `name`, with all its nodes as seeds.
 pub(crate) fn region(name: &str, mesh: &Mesh) -> Region {
@@ -65,15 +122,20 @@ pub(crate) fn link_namespace(mesh: &Mesh, name: &str, regions: &[&str]) {
 
 /// Links each of these named meshes to all others for `namespace`, and waits until all links are in sync.
 pub(crate) fn link_all(meshes: &[(&str, &Mesh)], namespace: &str) {
+    begin_links(meshes, namespace);
+    for (own, mesh) in meshes {
+        meshes.iter().filter(|(name, _)| name != own).for_each(|(name, _)| wait_in_sync(mesh, name));
+    }
+}
+
+/// As `link_all`, without waiting.
+pub(crate) fn begin_links(meshes: &[(&str, &Mesh)], namespace: &str) {
     let others = |own: &str| meshes.iter().filter(|(name, _)| *name != own).copied().collect::<Vec<_>>();
     for (own, mesh) in meshes {
         others(own).into_iter().for_each(|(name, other)| add(mesh, region(name, other)));
     }
     for (own, mesh) in meshes {
         link_namespace(mesh, namespace, &others(own).into_iter().map(|(name, _)| name).collect::<Vec<_>>());
-    }
-    for (own, mesh) in meshes {
-        others(own).into_iter().for_each(|(name, _)| wait_in_sync(mesh, name));
     }
 }
 

@@ -5,7 +5,9 @@ use super::*;
 use crate::monitor::regions::{State, links};
 use crate::monitor::{check, rollout};
 use meshwork_core::namespace::Namespace;
-use meshwork_core::region::{LinkState, LinkedNamespaceStatus, Region, RegionStatus};
+use meshwork_core::region::{
+    FlushRetirement, LinkState, LinkedNamespaceStatus, RefusalCause, RefusedEntries, Region, RegionStatus,
+};
 
 fn us() -> Region {
     Region { name: "us".to_owned(), cluster: "us".to_owned(), seeds: Vec::new(), ca: String::new() }
@@ -52,7 +54,6 @@ fn a_healthy_link_has_no_findings_also_during_a_burst_or_a_redial() {
 
 #[test]
 fn each_fault_of_a_link_is_one_warning_with_its_fix() {
-    type Fault = (fn(&mut RegionStatus), &'static str, State, &'static [&'static str]);
     let faults: [Fault; 9] = [
         (|link| link.lag_ms = 60_000, "region_lag", State::Behind, &["us lags by 60 s", "`meshwork check` in us"]),
         (
@@ -96,15 +97,81 @@ fn each_fault_of_a_link_is_one_warning_with_its_fix() {
             &["Wait while it is resyncing carts"],
         ),
     ];
-    for (change, rule, state, words) in faults {
-        let mesh_status = linked(change);
-        let found = all(&mesh_status);
-        let [finding] = &found[..] else { panic!("{rule}: {found:?}") };
-        assert_eq!((finding.rule, finding.severity), (rule, Severity::Warning));
-        assert!(words.iter().all(|word| finding.words().contains(word)), "{}", finding.words());
-        assert_eq!(links(&[us()], &mesh_status.asked)[0].state, state, "{rule}");
-        assert!(rollout::of(&mesh_status, &[]).safe, "{rule}");
-    }
+    faults.into_iter().for_each(assert_one_warning);
+}
+
+/// A change of a healthy link, with the rule, the state and some words that it must give.
+type Fault = (fn(&mut RegionStatus), &'static str, State, &'static [&'static str]);
+
+fn assert_one_warning((change, rule, state, words): Fault) {
+    let mesh_status = linked(change);
+    let found = all(&mesh_status);
+    let [finding] = &found[..] else { panic!("{rule}: {found:?}") };
+    assert_eq!((finding.rule, finding.severity), (rule, Severity::Warning));
+    assert!(words.iter().all(|word| finding.words().contains(word)), "{}", finding.words());
+    assert_eq!(links(&[us()], &mesh_status.asked)[0].state, state, "{rule}");
+    assert!(rollout::of(&mesh_status, &[]).safe, "{rule}");
+}
+
+/// Lets the link lag and its backlog grow, while its namespace is refused.
+fn refused(link: &mut RegionStatus) -> &mut LinkedNamespaceStatus {
+    (link.lag_ms, link.full_in_seconds, link.namespaces[0].state) = (90_000, Some(300), LinkState::Refused);
+    &mut link.namespaces[0]
+}
+
+fn retiring(link: &mut RegionStatus) -> &mut FlushRetirement {
+    (link.namespaces[0].state, link.namespaces[0].refusing) = (LinkState::Refused, [RefusalCause::Flush].into());
+    link.namespaces[0].retirement.insert(FlushRetirement { is_late: true, ..FlushRetirement::default() })
+}
+
+#[test]
+fn the_advice_fits_the_cause_of_missing_entries() {
+    const WAITING: RefusedEntries = RefusedEntries { entries: 9, waiting: 2, is_dropping: false };
+    let faults: [Fault; 9] = [
+        (
+            |link| refused(link).refused = [(RefusalCause::Disk, WAITING)].into(),
+            "region_refused",
+            State::Refused,
+            &["us has refused 6 entries of carts: its disks", "free the disks in us"],
+        ),
+        (
+            |link| refused(link).refused = [(RefusalCause::Clock, WAITING)].into(),
+            "region_refused",
+            State::Refused,
+            &["ahead of its clock", "NTP"],
+        ),
+        (|link| retiring(link).needs_upgrade = true, "region_local_flush", State::Refused, &["upgrade finalize"]),
+        (|link| retiring(link).awaits_layout = true, "region_local_flush", State::Refused, &["the layout"]),
+        (|link| retiring(link).is_late = true, "region_local_flush", State::Refused, &["has not confirmed that flush"]),
+        (|link| link.unheard_ms = Some(10_000), "region_one_way", State::CutOff, &["has not reached this one"]),
+        (|link| link.is_outdated = true, "region_old_data", State::Refused, &["--accept-old-data"]),
+        (
+            |link| (link.lag_ms, link.full_in_seconds, link.namespaces[0].deferred_keys) = (20_000, Some(300), 4),
+            "region_slow",
+            State::Behind,
+            &["too few owners", "start its nodes"],
+        ),
+        (
+            |link| (link.lag_ms, link.namespaces[0].deferred_keys) = (60_000, 1),
+            "region_lag",
+            State::Behind,
+            &["deletes need all of them"],
+        ),
+    ];
+    faults.into_iter().for_each(assert_one_warning);
+    let earlier = linked(|link| {
+        link.namespaces[0].refused = [(RefusalCause::Disk, RefusedEntries { waiting: 0, ..WAITING })].into()
+    });
+    assert_eq!((all(&earlier), links(&[us()], &earlier.asked)[0].state), (Vec::new(), State::InSync));
+}
+
+#[test]
+fn a_region_that_reaches_one_member_or_may_reach_a_silent_one_is_not_one_way() {
+    let mut mesh_status = linked(|link| link.unheard_ms = Some(60_000));
+    second(&mut mesh_status).regions[0].unheard_ms = Some(500);
+    assert_eq!(all(&mesh_status), []);
+    mesh_status.asked[1].reported = Err(crate::members::Unreachable { why: "no answer".to_owned(), refused: false });
+    assert_eq!(regions::all(&mesh_status), []);
 }
 
 #[test]

@@ -5,37 +5,142 @@
 
 use super::{CLOCK_WRONG_FROM, Finding, MeshStatus};
 use crate::manage::regions::summed;
-use crate::monitor::regions::{BEHIND_FROM_MS, is_cut_off, lag_words};
+use crate::monitor::regions::{BEHIND_FROM_MS, cause_words, is_cut_off, is_one_way, lag_words};
 use crate::units;
 use meshwork_core::namespace::Namespace;
-use meshwork_core::region::{LinkState, Region, RegionStatus};
+use meshwork_core::region::{LinkState, LinkedNamespaceStatus, RefusalCause, Region, RegionStatus};
 
 /// The lag in milliseconds from which `check` warns. The alert `MeshworkRegionLags` has the same limit.
 const LAG_FROM_MS: u64 = 60_000;
 
+const CLOCK_FIX: &str = "check the time service (NTP) of both regions, and set the wrong clocks right";
+
 type LinkRule = fn(&RegionStatus, &MeshStatus) -> Option<Finding>;
 
-const LINK_RULES: [(&str, LinkRule); 6] = [
+/// The faults that can make a link lag.
+const LINK_RULES: [(&str, LinkRule); 4] = [
     ("region_cut_off", cut_off),
     ("region_removed", removed),
     ("region_one_sided", one_sided),
     ("region_clock", clock),
-    ("region_slow", slow),
-    ("region_overflow", overflow),
 ];
+/// The faults of the way from the region to this one.
+const INCOMING_RULES: [(&str, LinkRule); 2] = [("region_one_way", one_way), ("region_old_data", old_data)];
 
 /// The findings of all links.
 pub(super) fn all(mesh_status: &MeshStatus) -> Vec<Finding> {
     let mut found = Vec::new();
     for link in summed(&mesh_status.asked) {
         let apply = |(rule, check): (&'static str, LinkRule)| Some(Finding { rule, ..check(&link, mesh_status)? });
-        let causes: Vec<Finding> = LINK_RULES.into_iter().filter_map(apply).collect();
+        let mut causes: Vec<Finding> = LINK_RULES.into_iter().filter_map(apply).collect();
+        let (there, here): (Vec<_>, Vec<_>) =
+            link.namespaces.iter().map(|it| (refused(&link, it), refusing(&link, it, mesh_status))).unzip();
+        causes.extend(there.into_iter().flatten());
         if causes.is_empty() {
-            found.extend(apply(("region_lag", lag)));
+            causes.extend(apply(("region_slow", slow)));
         }
-        found.extend(causes);
+        causes.extend(apply(("region_overflow", overflow)));
+        if causes.is_empty() {
+            causes.extend(apply(("region_lag", lag)));
+        }
+        found.extend(causes.into_iter().chain(INCOMING_RULES.into_iter().filter_map(apply)));
+        found.extend(here.into_iter().flatten());
     }
     found
+}
+
+/// What to do about refused entries. `place` is the region that refuses them, as `in us` or `here`.
+fn fix_of(cause: RefusalCause, namespace: &str, place: &str) -> String {
+    match cause {
+        RefusalCause::Flush => {
+            "upgrade both regions, and run `meshwork upgrade finalize` and `meshwork check` in each".to_owned()
+        }
+        RefusalCause::Watermark => format!(
+            "these keys are misses {place}; give {namespace} more memory {place}, or refill it with \
+             `meshwork namespace set {namespace} --replace-local` {place}"
+        ),
+        RefusalCause::TooLarge => format!(
+            "these keys are misses {place}; raise memory.limit or the namespace's --memory-max {place}, and write \
+             them again"
+        ),
+        RefusalCause::Memory => {
+            format!(
+                "raise memory.limit or the namespace's --memory-max {place}, or delete keys; the entries then cross"
+            )
+        }
+        RefusalCause::Disk => format!("repair or free the disks {place}; the entries then cross"),
+        RefusalCause::Clock => CLOCK_FIX.to_owned(),
+        RefusalCause::NoEviction => format!(
+            "the old values stay {place} until you delete them; give {namespace} the same --eviction in all regions"
+        ),
+        RefusalCause::Unsupported => "upgrade both regions to the same version".to_owned(),
+    }
+}
+
+/// Reports the entries of a namespace that the region refuses.
+fn refused(link: &RegionStatus, namespace: &LinkedNamespaceStatus) -> Vec<Finding> {
+    let (region, name) = (&link.name, &namespace.name);
+    let current = namespace.refused.iter().filter(|(_, refused)| refused.is_current());
+    let findings = current.map(|(cause, refused)| {
+        let count = if refused.is_dropping { refused.entries } else { refused.waiting };
+        let entries = if count == 1 { "1 entry".to_owned() } else { format!("{count} entries") };
+        let what = format!("the region {region} has refused {entries} of {name}: {}", cause_words(*cause));
+        Finding { rule: "region_refused", ..Finding::warning(what, fix_of(*cause, name, &format!("in {region}"))) }
+    });
+    findings.collect()
+}
+
+/// Reports the region's entries of a namespace that this one refuses.
+fn refusing(link: &RegionStatus, namespace: &LinkedNamespaceStatus, mesh_status: &MeshStatus) -> Vec<Finding> {
+    let (region, name) = (&link.name, &namespace.name);
+    let flush = local_flush(link, namespace, mesh_status);
+    let causes = namespace.refusing.iter().filter(|cause| **cause != RefusalCause::Flush || flush.is_none());
+    let findings = causes.map(|cause| {
+        let what = format!("this region refuses entries of {name} from {region}: {}", cause_words(*cause));
+        Finding { rule: "region_refusing", ..Finding::warning(what, fix_of(*cause, name, "here")) }
+    });
+    findings.chain(flush.clone()).collect()
+}
+
+/// Reports a flush timestamp that should have retired.
+fn local_flush(link: &RegionStatus, namespace: &LinkedNamespaceStatus, mesh_status: &MeshStatus) -> Option<Finding> {
+    let retirement = namespace.retirement.as_ref().filter(|it| it.is_late)?;
+    let awaited = mesh_status.first.members.iter().filter(|member| retirement.awaited_nodes.contains(&member.node));
+    let (down, live): (Vec<_>, Vec<_>) = awaited.partition(|member| member.health == "down");
+    let nodes: Vec<&str> = if down.is_empty() { &live } else { &down }.iter().map(|it| it.name.as_str()).collect();
+    let (region, names) = (&link.name, nodes.join(", "));
+    let fix = if retirement.needs_upgrade {
+        "upgrade all nodes, and run `meshwork upgrade finalize`".to_owned()
+    } else if !down.is_empty() {
+        format!("start or remove {names}: every member must drop the flushed entries first")
+    } else if retirement.awaits_layout {
+        "wait until the layout has changed; `meshwork plan` shows the progress".to_owned()
+    } else if !live.is_empty() {
+        format!(
+            "wait while the flushed entries are dropped on {names}; restart a node whose disk has failed or was full"
+        )
+    } else {
+        "repair the links of all regions, because one has not confirmed that flush; or unlink that region".to_owned()
+    };
+    let what = format!("a flush from before the link keeps the older entries of {} in {region} out", namespace.name);
+    Some(Finding { rule: "region_local_flush", ..Finding::warning(what, fix).at(nodes) })
+}
+
+fn one_way(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
+    let (name, silence) = (&link.name, units::rough(link.unheard_ms.filter(|_| is_one_way(link))? / 1000));
+    let what =
+        format!("the region {name} answers, but has not reached this one for {silence}, so its writes are missing");
+    Some(Finding::warning(what, format!("run `meshwork check` in {name}, which names the error of its link")))
+}
+
+fn old_data(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
+    let name = &link.name;
+    let what = format!("this region has removed {name} before, and refuses its old data");
+    let fix = format!(
+        "rebuild {name} as a new mesh; or repeat `meshwork region add {name}` with --accept-old-data, which can bring \
+         back deleted keys, or with --replace-local"
+    );
+    link.is_outdated.then(|| Finding::warning(what, fix))
 }
 
 /// The names of the link's namespaces in this state; `None` if there is none.
@@ -79,8 +184,8 @@ fn removed(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
     let (name, namespaces) = (&link.name, in_state(link, LinkState::Removed)?);
     let what = format!("the region {name} has removed this one, and refuses its old data of {namespaces}");
     let fix = format!(
-        "rebuild this region as a new, empty mesh; or accept that deleted keys can return, and repeat \
-         `meshwork region add` in {name} with --accept-old-data"
+        "repeat `meshwork region add` in {name} with --accept-old-data; deleted keys can then return, unless you first \
+         run `meshwork namespace set NAME --replace-local` here"
     );
     Some(Finding::warning(what, fix))
 }
@@ -102,23 +207,30 @@ fn clock(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
         let offset = lag_words(offset);
         let what =
             format!("the clock of the region {name} is {offset} {way} this region's, so {waiting} writes cross late");
-        Finding::warning(
-            what,
-            "check the time service (NTP) of both regions, and set the wrong clocks right".to_owned(),
-        )
+        Finding::warning(what, CLOCK_FIX.to_owned())
     })
 }
 
-/// Reports a link that answers while its backlog grows. Rejected or early entries also make a backlog grow.
-fn slow(link: &RegionStatus, mesh_status: &MeshStatus) -> Option<Finding> {
-    let causes: [LinkRule; 4] = [cut_off, removed, one_sided, clock];
-    let is_explained = causes.iter().any(|rule| rule(link, mesh_status).is_some());
-    (link.full_in_seconds.is_some() && link.lag_ms >= BEHIND_FROM_MS && !is_explained).then(|| {
+/// The keys that too few owners in the region have answered for.
+fn deferred_keys(link: &RegionStatus) -> u64 {
+    link.namespaces.iter().map(|it| it.deferred_keys).sum()
+}
+
+/// Reports a link that answers while its backlog grows.
+fn slow(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
+    (link.full_in_seconds.is_some() && link.lag_ms >= BEHIND_FROM_MS).then(|| {
         let name = &link.name;
+        if 2 * deferred_keys(link) >= link.backlog_keys.max(1) {
+            let what = format!("the region {name} stores the writes at too few owners{}", backlog(link));
+            return Finding::warning(
+                what,
+                format!("run `meshwork check` in {name}, and start its nodes that are down"),
+            );
+        }
         let what = format!("the link to the region {name} is slower than the writes{}", backlog(link));
         let fix = format!(
-            "run `meshwork check` in {name}; then raise the bandwidth, or send less with \
-             `meshwork namespace set NAME --send invalidations`"
+            "run `meshwork check` in {name}; then raise the bandwidth, or let a namespace with eviction send less, \
+             with `meshwork namespace set NAME --send invalidations`"
         );
         Finding::warning(what, fix)
     })
@@ -128,7 +240,7 @@ fn overflow(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
     let (name, namespaces) = (&link.name, in_state(link, LinkState::Overflowed)?);
     let what = format!("the backlog of {namespaces} for the region {name} has overflowed");
     let fix = format!(
-        "repair the link, and a resync follows; deleted entries take memory until then, or until \
+        "a resync follows when {name} takes entries again; deleted entries take memory until then, or until \
          `meshwork region remove {name}`"
     );
     Some(Finding::warning(what, fix))
@@ -139,10 +251,11 @@ fn lag(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
         let name = &link.name;
         let what = format!("the region {name} lags by {}", lag_words(link.lag_ms));
         let fix = match resync(link) {
-            Some(progress) => format!("wait while it is {progress}"),
-            None => {
-                format!("if the lag does not fall, run `meshwork check` in {name}: deletes wait for all its owners")
+            _ if deferred_keys(link) > 0 => {
+                format!("run `meshwork check` in {name}: too few of its owners answer, and deletes need all of them")
             }
+            Some(progress) => format!("wait while it is {progress}"),
+            None => format!("if the lag does not fall, run `meshwork check` in {name}, and measure the bandwidth"),
         };
         Finding::warning(what, fix)
     })
@@ -151,7 +264,9 @@ fn lag(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
 fn resync(link: &RegionStatus) -> Option<String> {
     let RegionStatus { name, sent_offers, sent_entries, .. } = link;
     let namespaces = in_state(link, LinkState::Resyncing).filter(|_| !is_cut_off(link))?;
-    Some(format!("resyncing {namespaces} with {name} ({sent_offers} offers and {sent_entries} entries sent so far)"))
+    Some(format!(
+        "resyncing {namespaces} with {name} ({sent_offers} offers and {sent_entries} entries sent on this link)"
+    ))
 }
 
 /// The running resyncs. They are progress, and no findings.
@@ -166,7 +281,9 @@ pub(in crate::monitor) fn unknown(namespaces: &[Namespace], linked: &[Region]) -
             namespace.regions().into_iter().partition(|name| linked.iter().any(|region| region.name == *name));
         let (name, kept) = (&namespace.name, if kept.is_empty() { "none".to_owned() } else { kept.join(",") });
         let what = format!("the namespace {name} names a removed region: {}", gone.join(", "));
-        let fix = format!("run `meshwork namespace set {name} --regions {kept}`, or add the region again");
+        let fix = format!(
+            "run `meshwork namespace set {name} --regions {kept}`, or add the region again with --accept-old-data"
+        );
         (!gone.is_empty()).then(|| Finding { rule: "region_unknown", ..Finding::warning(what, fix) })
     };
     namespaces.iter().filter_map(finding).collect()

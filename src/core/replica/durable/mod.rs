@@ -11,7 +11,7 @@
 //! - `pending_acks`: votes that wait for these writes
 //! - `restore`, `deferred`: restored records wait for their namespaces, and then enter a Syncing replica
 //! - `large_log`, `large_restore`: a large collection is stored as a checkpoint and its changes since
-//! - `removals`: deletes obsolete records in batches
+//! - `removals`: deletes obsolete records in batches; `flushed`: proves that the flushed ones are gone
 //!
 //! Invariants:
 //! - Without a disk this module costs nothing.
@@ -21,6 +21,7 @@
 
 mod byte_queue;
 mod deferred;
+mod flushed;
 mod large_log;
 mod large_restore;
 pub(crate) mod log;
@@ -81,6 +82,7 @@ pub(crate) struct Durable {
     /// The last report to the control plane said that transferred data is not synced.
     unsynced: bool,
     removals: Removals,
+    leftovers: flushed::Leftovers,
     resync_barrier: ResyncBarrier,
     logs: large_log::Logs,
     restored_logs: large_restore::RestoredLogs,
@@ -402,6 +404,9 @@ impl Replica {
         if let Some(hash) = tombstone {
             log.wrote_tombstone(hash, ticket);
         }
+        if !held {
+            self.durable.leftovers.on_removal(ticket);
+        }
     }
 
     /// The driver has stored all tickets up to `through`.
@@ -426,6 +431,7 @@ impl Replica {
             self.durable.resync_barrier = ResyncBarrier::No;
         }
         self.durable.logs.on_failed(from);
+        self.durable.leftovers.on_failed(from);
         self.table.on_store_failed(from);
         self.durable.removals.on_failed(from, now.mono + RETRY_AFTER);
         self.durable.transfer_barrier = None;

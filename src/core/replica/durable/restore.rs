@@ -74,6 +74,9 @@ impl Replica {
 
     /// Records the loss of a record that does not fit in memory.
     pub(crate) fn lose_record(&mut self, read: &Record<'_>) {
+        if let Record::Entry { namespace, entry, .. } | Record::Hint { namespace, entry, .. } = *read {
+            self.durable.leftovers.on_unloaded(namespace, entry.version.hlc);
+        }
         if let Record::Entry { namespace, hash, term, entry, .. } = *read {
             let partition = hash.partition(self.config.partitions);
             self.durable.deferred.lose((namespace, partition, term), entry.version, entry.body);

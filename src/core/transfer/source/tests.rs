@@ -46,7 +46,7 @@ impl Source {
     fn new(count: u64) -> Self {
         let mut replica = Replica::new(&ShardConfig::alone(64 << 20));
         let (id, namespace) = (NamespaceId::of("n"), Namespace::new("n"));
-        replica.learn(&Known { id, namespace: &namespace, live: true, mark: Hlc::default() });
+        replica.learn(&Known { id, namespace: &namespace, live: true, mark: Hlc::default(), retired: Hlc::default() });
         let mut source = Self { replica, lists: HashLists::default(), state: ReplicaState::Ready, memory: 64 << 20 };
         (0..count).for_each(|number| source.write(hash(number), &number.to_be_bytes(), 1_000));
         source

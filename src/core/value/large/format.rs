@@ -17,6 +17,8 @@ use crate::value::version::{Hlc, Version};
 
 /// The bytes of a header behind its runs.
 const TOTALS: usize = 24;
+/// The bytes of a delta between its header and the length of its names.
+pub(in crate::value) const DELTA_FIXED_BYTES: usize = 24;
 /// An estimate of the memory of a name beside its bytes in a flat value.
 const NAME_BYTES: u64 = 28;
 

@@ -27,7 +27,7 @@ mod tree;
 
 pub(in crate::value) use edit::{Decision, Turn};
 pub(crate) use edit::{Edits, Rejection, Setting};
-pub(in crate::value) use format::change_head;
+pub(in crate::value) use format::{DELTA_FIXED_BYTES, change_head};
 pub(crate) use format::{Delta, Header, deltas, has_deltas, put_name, without_deltas};
 pub use format::{is_large, size_of_value};
 pub(crate) use page::{Charge, Heap};
@@ -38,6 +38,7 @@ pub use snapshot_query::{SnapshotId, SnapshotQuery};
 
 use super::crdt::{Element, HEADER, Head, Kind, NEVER, Typed, first};
 use super::mutation::score;
+use super::version::Hlc;
 use crate::time::Wall;
 use packed::Value;
 use std::ops::Range;
@@ -148,6 +149,11 @@ impl Large {
 
     pub(crate) fn kind(&self) -> Kind {
         self.head.kind
+    }
+
+    /// See `flush_marks::remove`.
+    pub(crate) fn remove_flush_mark(&mut self, is_removed: impl Fn(Hlc) -> bool) {
+        self.head.remove_flush_mark(is_removed);
     }
 
     /// The number of names, including expired fields.

@@ -4,6 +4,9 @@
 //! costs little time. The first answer names the region's live nodes, and the shard then moves to its own choice among
 //! their shards. That spreads the imports. A seed that advertises another address is a relay or a load balancer. Its
 //! link stays, and its addresses are not used, because they may be private or avoid the intended path.
+//!
+//! A load balancer keeps a flow at its node, even a dead one, for as long as packets come from the same port. So every
+//! second dial after a failure uses a new port. The others use the shard's port, which a firewall may require.
 
 use super::failure::Failure;
 use super::table::DialPlan;
@@ -45,6 +48,8 @@ async fn run(worker_ref: WorkerRef, plan: DialPlan) {
     if !worker_ref.borrow().out.regions.is_current(plan.id) {
         return;
     }
+    let other_port = (plan.failures % 2 == 1).then(|| endpoint.with_other_port().ok());
+    let endpoint = other_port.flatten().unwrap_or(endpoint);
     let outcome = match &plan.settings.trust {
         Ok(trust) => {
             let (listen, own_cluster) = (shared.addresses.listen, shared.cluster_name.as_str());

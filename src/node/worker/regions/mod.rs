@@ -24,6 +24,7 @@ use meshwork_core::{
     view::View,
     wire::{
         frame::{DecodeError, Decoder, FrameType, encode_unsupported},
+        region::RegionFrame,
         watch::Changed,
     },
 };
@@ -107,7 +108,10 @@ impl Worker {
         let RegionLinkId { region, serial: link, is_outgoing } = id;
         match Decoder::start(frame).map(|(frame_type, ..)| frame_type) {
             Ok(FrameType::Region) if is_outgoing => {
-                if let Some(name) = self.out.regions.on_answer(region).filter(|_| self.control.is_some()) {
+                // After `Unready` the dial counts as failed, so that the next one can reach another node.
+                if RegionFrame::decode(frame) != Some(RegionFrame::Unready)
+                    && let Some(name) = self.out.regions.on_answer(region).filter(|_| self.control.is_some())
+                {
                     tracing::info!(region = name, "a region answers");
                 }
                 self.on_region_input(now, RegionInput::Answer { region, frame });
