@@ -69,7 +69,7 @@ pub enum Feature {
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,

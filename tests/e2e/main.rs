@@ -6,6 +6,7 @@
 mod cli;
 mod client;
 mod cluster;
+mod combinations;
 mod http;
 mod redis;
 mod regions;

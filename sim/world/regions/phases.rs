@@ -155,8 +155,8 @@ impl World<'_> {
         self.indexes().for_each(|region| self.link(region));
     }
 
-    /// The region's earlier writes count as failed from now on. So no checker lets them return, or excuses the loss of
-    /// another region's writes.
+    /// The region's earlier writes count as failed from now on. So the checkers forbid their return, and still demand
+    /// the writes of the other regions.
     fn flush_locally(&mut self, flush: &LocalFlush) {
         let LocalFlush { region, space, is_deletion, .. } = *flush;
         let is_done = self.enter(region, |mesh| {

@@ -16,7 +16,9 @@ use crate::manage::namespaces;
 use crate::value_json::large_kind;
 use crate::{Error, rpc};
 use format::{Content, Entry, Header};
-use meshwork_client::{BatchAnswer, Bytes, Consistency, ErrorKind, Mesh, Mode, Namespace, Profile, Quorum, Scan, Snapshot};
+use meshwork_client::{
+    BatchAnswer, Bytes, Consistency, ErrorKind, Mesh, Mode, Namespace, Profile, Quorum, Scan, Snapshot,
+};
 use meshwork_core::value::field_expiry::{fields_of, hides_expiries};
 use meshwork_core::value::large::Page;
 use meshwork_core::value::stream::page_from;

@@ -109,8 +109,8 @@ impl Streams {
 
     /// Adds an entry with these fields, and returns its id.
     ///
-    /// The stream grows until you `trim` it, or until it would be evicted. It then drops the entries that all groups have
-    /// confirmed. In a mesh without the feature `large-collections` it must fit `value_max`,
+    /// The stream grows until you `trim` it, or until it would be evicted. It then drops the entries that all groups
+    /// have confirmed. In a mesh without the feature `large-collections` it must fit `value_max`,
     /// and then drops the oldest entries that all groups have confirmed. If there are none, the call fails with
     /// `TooLarge`.
     pub fn add<K: ToKey<F>, F, N: AsRef<[u8]>, V: AsRef<[u8]>>(

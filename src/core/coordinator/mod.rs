@@ -48,6 +48,7 @@ pub(crate) use conditional::PrimaryState;
 pub(crate) use in_flight::{InFlight, OperationId, Origin};
 pub(crate) use local_read::Uses;
 
+use crate::anti_entropy::incomplete::Loss;
 use crate::features::Feature;
 use crate::hints::Replay;
 use crate::id::{KeyHash, NamespaceId, NodeId};
@@ -64,7 +65,7 @@ use crate::value::mutation::{feature_of, is_delta, is_for_collection};
 use crate::value::{Hlc, Version};
 use crate::view::View;
 use crate::wire::client::{Condition, Consistency, Op, Quorum, Reply, ReplyBody, Request, Status, Ttl};
-use crate::wire::peer::Header;
+use crate::wire::peer::{Header, KeyRef};
 use crate::wire::request_options::RequestOptions;
 use crate::{limits, retry};
 use direct_read::VoteRequest;
@@ -78,12 +79,6 @@ struct Refused(Status, Cow<'static, str>);
 
 fn refused(status: Status, message: &'static str) -> Refused {
     Refused(status, Cow::Borrowed(message))
-}
-
-/// The refusal of a request whose value was not loaded from the disk in time.
-fn not_loaded() -> Refused {
-    let message = "the value is on a disk that did not answer in time: retry, and run `meshwork check`";
-    refused(Status::Overloaded { retry_after_ms: 20 }, message)
 }
 
 fn check_key(key: &[u8]) -> Result<(), Refused> {
@@ -242,9 +237,18 @@ impl Shard {
         }
     }
 
-    /// Refuses a request whose value was not loaded in time.
-    pub(crate) fn refuse_not_loaded(&mut self, origin: Origin, out: &mut dyn ShardOutbox) {
-        self.on_begun(origin, Err(not_loaded()), out);
+    /// The refusal of a request whose cold value is damaged, or was not loaded in time.
+    fn not_loaded(&self, namespace: NamespaceId, hash: KeyHash) -> Refused {
+        if self.anti_entropy.incomplete().is_damaged(namespace, hash) {
+            return refused(Status::Unavailable { need: 0, have: 0 }, Loss::Damage.message());
+        }
+        let message = "the value is on a disk that did not answer in time: retry, and run `meshwork check`";
+        refused(Status::Overloaded { retry_after_ms: 20 }, message)
+    }
+
+    /// Answers a request with `not_loaded`.
+    pub(crate) fn refuse_not_loaded(&mut self, origin: Origin, key: &KeyRef<'_>, out: &mut dyn ShardOutbox) {
+        self.on_begun(origin, Err(self.not_loaded(key.namespace, key.hash)), out);
     }
 
     /// Admits a request and reserves memory for it. `key` and `value` are the bytes that it buffers.

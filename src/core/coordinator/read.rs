@@ -626,7 +626,7 @@ impl Shard {
         if let Some((id, _)) = conditional.and_then(|conditional| conditional.change.lock()) {
             self.give_up_lock(subject, id, out);
         }
-        self.on_begun(origin, Err(super::not_loaded()), out);
+        self.refuse_not_loaded(origin, &subject.key_ref(), out);
     }
 
     pub(super) fn on_hedge(&mut self, now: Now, id: OperationId, out: &mut dyn ShardOutbox) {

@@ -122,7 +122,7 @@ impl Shard {
         if let Some(slot) = self.replica.slot(key.namespace).filter(|_| wants_value) {
             state = match self.replica.read(self.hints.store(), slot, key).found {
                 LocalCopy::Entry(entry) => with_entry(state, Some(&entry), None),
-                LocalCopy::Cold(_) => return self.refuse_not_loaded(origin, out),
+                LocalCopy::Cold(_) => return self.refuse_not_loaded(origin, key, out),
                 LocalCopy::Absent { .. } => with_entry(state, None, None),
             };
         }
@@ -214,7 +214,7 @@ impl Shard {
             Step::Write { id, reservation, effect, .. } if self.locks.is_held_by(hash, id) => {
                 let held = match self.replica.peek(task.subject.slot, hash, &task.subject.key) {
                     Lookup::Found(entry) => entry.version,
-                    Lookup::Cold(_) => return Err(super::not_loaded()),
+                    Lookup::Cold(_) => return Err(self.not_loaded(task.subject.namespace, hash)),
                     Lookup::Ghost(_) | Lookup::Absent => Version::ZERO,
                 };
                 if held == reservation.base {
@@ -484,7 +484,7 @@ impl Shard {
         self.replica.raise_clock(reservation.at.hlc, now);
         let known = match self.replica.read(self.hints.store(), slot, &key).found {
             LocalCopy::Entry(_) => known,
-            LocalCopy::Cold(_) => return self.refuse_not_loaded(origin, out),
+            LocalCopy::Cold(_) => return self.refuse_not_loaded(origin, &key, out),
             LocalCopy::Absent { forgotten } => known.max(forgotten),
         };
         let resolution = match effect {

@@ -46,7 +46,26 @@ impl Gate {
     }
 }
 
+/// Selects the flush marks that must not cross a link.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LocalMarks {
+    shared: Hlc,
+    /// The flush timestamp that applies in this region, and its largest one.
+    flushes: [Hlc; 2],
+}
+
+impl LocalMarks {
+    /// A value without these marks; `None` if it has none.
+    pub(crate) fn removed_from(self, value: &[u8]) -> Option<Vec<u8>> {
+        flush_marks::without(value, |mark| mark.timestamp > self.shared && mark.is_of_flush(self.flushes))
+    }
+}
+
 impl Flushes<'_> {
+    pub(super) fn local_marks(&self) -> LocalMarks {
+        LocalMarks { shared: self.shared(), flushes: [self.mark(), self.table.newest_mark(self.namespace)] }
+    }
+
     /// The flush timestamp that applies in this region.
     pub(super) fn mark(&self) -> Hlc {
         self.table.mark(self.namespace)

@@ -390,8 +390,8 @@ impl Links {
             RegionFrame::Pull(frame) => {
                 let Some(pull @ PeerMessage::Pull { key, .. }) = nested(frame) else { return };
                 if let Some(lane) = sender.lanes.get(&key.namespace).filter(|lane| lane.mode == SendMode::Values)
-                    && let shared = lane.flushes(host.view()).shared()
-                    && let Some(pulled) = host.answer_pull(region, shared, &pull)
+                    && let marks = lane.flushes(host.view()).local_marks()
+                    && let Some(pulled) = host.answer_pull(region, marks, &pull)
                 {
                     sender.send(host, &RegionFrame::Pulled(&pulled));
                 }

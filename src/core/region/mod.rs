@@ -30,6 +30,7 @@ mod sender;
 mod table;
 mod window;
 
+pub(crate) use flushes::LocalMarks;
 pub(crate) use importer::{framed, is_import};
 pub use interface::{
     FlushRetirement, LinkState, LinkedNamespaceStatus, RegionCommand, RegionInput, RegionReport, RegionStatus,
@@ -116,9 +117,8 @@ pub(crate) trait Host {
     /// Evicts this version and older ones, so that repair does not bring them back.
     fn purge(&mut self, namespace: NamespaceId, hash: KeyHash, version: Version);
 
-    /// Answers the `PeerMessage::Pull` of another region with the frame of a `Pulled`. That region shares the flushes
-    /// up to `shared`.
-    fn answer_pull(&mut self, region: RegionId, shared: Hlc, pull: &PeerMessage<'_>) -> Option<BytesMut>;
+    /// Answers the `PeerMessage::Pull` of another region with the frame of a `Pulled`, without `marks`.
+    fn answer_pull(&mut self, region: RegionId, marks: LocalMarks, pull: &PeerMessage<'_>) -> Option<BytesMut>;
 
     /// Reserves `bytes` more for the links. Returns whether they fit.
     fn make_room(&mut self, bytes: u64) -> bool;

@@ -8,13 +8,13 @@
 use super::backlog::{Step, Turn};
 use super::lane::Lane;
 use super::window::Window;
-use super::{Held, Host, LinkState, RefusalCause, RegionCommand, RegionId, RegionStatus, STANDBY, owners};
+use super::{Held, Host, LinkState, LocalMarks, RefusalCause, RegionCommand, RegionId, RegionStatus, STANDBY, owners};
 use crate::{
     id::{KeyHash, NamespaceId},
     limits::REPAIR_END_MARGIN,
     namespace::SendMode,
     time::{Mono, Wall},
-    value::{Body, Entry, Hlc, Version, flush_marks, join::covers},
+    value::{Body, Entry, Hlc, Version, join::covers},
     wire::peer::KeyRef,
     wire::region::{BatchItem, Beat, Confirmation, ImportForm, Listed, RegionFrame, Verdict},
 };
@@ -73,13 +73,12 @@ struct Draft {
     items: Vec<Sent>,
     offers: u64,
     is_late: bool,
-    /// The region shares the flushes up to this timestamp.
-    shared: Hlc,
+    local_marks: LocalMarks,
 }
 
 impl Draft {
     fn push(&mut self, hash: KeyHash, item: &BatchItem<'_>, is_probe: bool) {
-        let unmarked = flush_marks::without(item.entry.value(), |mark| mark > self.shared);
+        let unmarked = self.local_marks.removed_from(item.entry.value());
         BatchItem { entry: item.entry.with_value(unmarked.as_deref()), ..*item }.push_to(&mut self.list);
         self.offers += u64::from(item.form == ImportForm::Offer);
         let is_value = item.form != ImportForm::Invalidation && item.entry.body != Body::Tombstone;
@@ -207,7 +206,8 @@ impl Sender {
         if scans {
             lane.scan_part(host, room);
         }
-        let (mut draft, mut popped) = (Draft { shared: lane.flushes(host.view()).shared(), ..Draft::default() }, 0);
+        let (mut draft, mut popped) =
+            (Draft { local_marks: lane.flushes(host.view()).local_marks(), ..Draft::default() }, 0);
         while popped < BATCH_ITEMS && (draft.list.len() as u64) < most {
             let (backlog, takes_standby) = (&mut lane.backlog, lane.standby_from <= now);
             let next = backlog.pop(now, false).or_else(|| takes_standby.then(|| backlog.pop(now, true)).flatten());
@@ -223,7 +223,7 @@ impl Sender {
     }
 
     fn send_batch(&mut self, host: &mut dyn Host, namespace: NamespaceId, echo: Wall, draft: Draft) {
-        let Draft { list, items, offers, is_late, shared: _ } = draft;
+        let Draft { list, items, offers, is_late, local_marks: _ } = draft;
         self.last_id += 1;
         let (id, founded) = (self.last_id, host.view().regions.founded());
         let mark = Some(host.view().namespaces.mark(namespace));

@@ -13,7 +13,6 @@
 //! A request also waits while too many loads are under way to start its own.
 
 use super::Shard;
-use crate::anti_entropy::incomplete::Loss;
 use crate::coordinator::Origin;
 use crate::id::KeyHash;
 use crate::input::PeerShard;
@@ -146,12 +145,7 @@ impl Shard {
             Passage::Refused if matches!(request.op, Op::Vote { .. }) => {
                 self.answer(origin, Reply::status(0, Status::NotOwner), out);
             }
-            Passage::Refused if self.anti_entropy.incomplete().is_damaged(key.namespace, hash) => {
-                self.stats.errors += 1;
-                let status = Status::Unavailable { need: 0, have: 0 };
-                self.answer(origin, Reply::text(0, status, Loss::Damage.message()), out);
-            }
-            Passage::Refused => self.refuse_not_loaded(origin, out),
+            Passage::Refused => self.refuse_not_loaded(origin, &key, out),
         }
         true
     }

@@ -12,14 +12,14 @@ use crate::limits::{REPAIR_END_MARGIN, WRITE_TIMEOUT};
 use crate::namespace::retirement::{Stage, Step};
 use crate::outbox::ShardOutbox;
 use crate::region::{
-    Cause, Held, Host, Links, RegionCommand, RegionId, RegionInput, RegionStatus, StepProgress, framed,
+    Cause, Held, Host, Links, LocalMarks, RegionCommand, RegionId, RegionInput, RegionStatus, StepProgress, framed,
 };
 use crate::replica::NamespaceRules;
 use crate::storage::{Lookup, NamespaceSlot, Watermarks};
 use crate::tier::loads::Staged;
 use crate::time::{Mono, Now, Wall};
 use crate::value::join::{covers, wins};
-use crate::value::{Body, Entry, Hlc, Kind, Version, flush_marks};
+use crate::value::{Body, Entry, Hlc, Kind, Version};
 use crate::view::View;
 use crate::wire::peer::{Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
 use crate::wire::region::{ImportForm, RegionFrame};
@@ -359,14 +359,14 @@ impl Host for ShardHost<'_> {
         self.shard.replica.evict_on_arrival(slot, hash, &above);
     }
 
-    fn answer_pull(&mut self, region: RegionId, shared: Hlc, pull: &PeerMessage<'_>) -> Option<BytesMut> {
+    fn answer_pull(&mut self, region: RegionId, marks: LocalMarks, pull: &PeerMessage<'_>) -> Option<BytesMut> {
         let PeerMessage::Pull { id, key: theirs, round, question, header: _ } = *pull else { return None };
         let key = KeyRef { hash: self.hash(theirs.namespace, theirs.key), ..theirs };
         self.owned_slot(key.namespace, key.hash)?;
         let (header, asker, mut frame) = (self.header(), NodeId(region.0.into()), None);
         self.shard.on_pull(self.now, asker, id, &header, &key, (round, question), |pulled| {
             if let PeerMessage::Pulled { id, hlc, round, found, answer, hash: _ } = *pulled {
-                let unmarked = flush_marks::without(found.value(), |mark| mark > shared);
+                let unmarked = marks.removed_from(found.value());
                 let found = found.with_value(unmarked.as_deref());
                 frame = Some(framed(&PeerMessage::Pulled { id, hlc, hash: theirs.hash, round, found, answer }));
             }

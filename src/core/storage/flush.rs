@@ -44,6 +44,11 @@ impl RetiredFlushes {
     pub(crate) fn contains(self, flush_timestamp: Hlc) -> bool {
         flush_timestamp <= self.newest && flush_timestamp != self.active
     }
+
+    /// Whether a mark in a typed value is one of them.
+    pub(crate) fn has_made(self, mark: flush_marks::Mark) -> bool {
+        self.contains(mark.timestamp) && mark.is_of_flush([self.newest; 2])
+    }
 }
 
 impl Memtable {
@@ -88,7 +93,7 @@ impl Memtable {
     #[inline]
     pub(crate) fn without_retired_marks(&self, slot: NamespaceSlot, value: &[u8]) -> Option<Vec<u8>> {
         let retired = self.retired_flushes(slot)?;
-        flush_marks::without(value, |mark| retired.contains(mark))
+        flush_marks::without(value, |mark| retired.has_made(mark))
     }
 
     /// Whether all void records, flushed elements and retired flush marks of a namespace are dropped.
@@ -158,7 +163,7 @@ impl Memtable {
                     self.namespaces[usize::from(slot)].as_mut().filter(|_| flush_marks::predates(value, flushed));
                 known.into_iter().for_each(|known| known.repaired_by = self.wall + REPAIRED_WITHIN);
                 if let Some(retired) = retired {
-                    flush_marks::remove(value, |mark| retired.contains(mark));
+                    flush_marks::remove(value, |mark| retired.has_made(mark));
                     self.large.remove_flush_mark(&header, retired);
                 }
             }

@@ -139,7 +139,7 @@ impl Collections {
     /// Removes a retired flush mark from the tree of a record, if it has one.
     pub(super) fn remove_flush_mark(&mut self, header: &record::Header, retired: RetiredFlushes) {
         let held = self.held.get_mut(&(header.hash, header.namespace()));
-        held.into_iter().for_each(|held| held.large.remove_flush_mark(|mark| retired.contains(mark)));
+        held.into_iter().for_each(|held| held.large.remove_flush_mark(|mark| retired.has_made(mark)));
     }
 
     /// The first collection behind the hand.
@@ -288,7 +288,7 @@ impl Memtable {
         }
         let retired = self.retired_flushes(NamespaceSlot(place.1));
         let held = self.large.held.get_mut(&place).expect("an update is for a held tree");
-        held.large.remove_flush_mark(|mark| retired.is_some_and(|retired| retired.contains(mark)));
+        held.large.remove_flush_mark(|mark| retired.is_some_and(|retired| retired.has_made(mark)));
         held.weight = weight;
         held.recharge();
         self.reweigh(place.1, before, weight);

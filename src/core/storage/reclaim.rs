@@ -1,7 +1,7 @@
 //! Finds the collections whose dead elements should be removed (protocol.md, "Reclaiming elements").
 //!
-//! Dead elements are expired hash fields, and stream entries that all groups have acknowledged. A replica may not remove
-//! them by itself, because one version names one content. So the memtable only lists keys, and the shard sends a
+//! Dead elements are expired hash fields, and stream entries that all groups have acknowledged. A replica may not
+//! remove them by itself, because one version names one content. So the memtable only lists keys, and the shard sends a
 //! `MutationOp::Reclaim` for each.
 //!
 //! - Hashes are found by a background pass over the partitions that have got a field with an expiry.

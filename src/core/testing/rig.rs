@@ -69,6 +69,8 @@ pub struct RigConfig {
     pub seed: u64,
     /// The features that are on.
     pub features: FeatureSet,
+    /// The features that the nodes know.
+    pub known: FeatureSet,
 }
 
 impl Default for RigConfig {
@@ -86,6 +88,7 @@ impl Default for RigConfig {
             namespaces: Vec::new(),
             seed: 1,
             features: FeatureSet::all(),
+            known: FeatureSet::all(),
         }
     }
 }
@@ -453,7 +456,7 @@ impl Rig {
         let member = |member: &NodeId| {
             let whom = index_of(*member);
             let up = !self.down.contains(&(node, whom));
-            MemberView { node: *member, shards: 1, up, near: whom == node, features: FeatureSet::all() }
+            MemberView { node: *member, shards: 1, up, near: whom == node, features: self.config.known }
         };
         let known = &self.nodes[node];
         let is_member = self.ring.members().contains(&node_id(node));

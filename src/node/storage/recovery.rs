@@ -2,7 +2,8 @@
 //!
 //! A store with any damage is set aside. The node starts with the records that `salvage` can copy, or empty, and
 //! resyncs from its peers. A torn end of the journal is not damage, because the core expects that unsynced writes may
-//! be lost. Recovery removes a record that the core cannot decode. A record that does not fit into memory stays on disk.
+//! be lost. Recovery removes a record that the core cannot decode. A record that does not fit into memory stays on
+//! disk.
 //!
 //! The file `store.lost` marks a node that has lost records in one of these ways. Its shards then report no key as
 //! absent that it may have lost (`Shard::restore_loss`). The file goes once the node has resynced.

@@ -50,6 +50,12 @@ async fn a_link_starts_with_a_small_window_and_survives_a_new_port() {
     drop(rebind.reserve().await.unwrap());
     link.bulk_frame(|frame| frame.extend_from_slice(b"still here")).unwrap();
     link.flush();
-    let mut frames = soon("a frame", accepted.bulk.batch()).await.unwrap().unwrap();
-    assert_eq!(frames.next(), Some(&b"still here"[..]));
+    let first_frame = async {
+        loop {
+            if let Some(frame) = accepted.bulk.batch().await.unwrap().unwrap().next() {
+                return frame.to_vec();
+            }
+        }
+    };
+    assert_eq!(soon("a frame", first_frame).await, b"still here");
 }

@@ -62,6 +62,12 @@ fn two_meshes_exchange_writes_and_keep_the_link_without_the_seed() {
     in_us.ask_until("HSET hash from us", ":");
     expect(&mut in_us, "HLEN hash", ":3001");
     expect(&mut in_eu, "HLEN hash", ":3001");
+    // A transaction replaces a large collection, and then a small one.
+    for field in ["first", "second"] {
+        in_us.ask_until(&format!("HSET source {field} value"), ":");
+        in_us.ask_until("RENAME source hash", "+OK");
+        expect(&mut in_eu, "HKEYS hash", &format!("[{field}]"));
+    }
 
     hears_of_imports(&us, &mut in_eu);
     let metrics = http::get(eu.nodes[0].http, "/metrics").unwrap().1;

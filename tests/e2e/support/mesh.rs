@@ -7,7 +7,7 @@ use super::{
     command::{CommandOutput, finish},
     http,
     netns::{NetNamespace, Network},
-    process::{Process, binary},
+    process::{BINARY, Process, clean},
     relay::Relay,
     wait::{LIMIT, wait_for},
 };
@@ -61,12 +61,14 @@ pub(crate) struct Plan {
     pub(crate) relayed: bool,
     /// Where nodes live apart, each in a network namespace of its own; clients must be in the network's.
     pub(crate) network: Option<Arc<Network>>,
+    /// The program of nodes and commands.
+    pub(crate) binary: PathBuf,
 }
 
 impl Default for Plan {
     fn default() -> Self {
-        let (sets, tables) = (Vec::new(), "");
-        Self { nodes: 3, shards: 1, memory: "64MiB", kept: false, sets, tables, relayed: false, network: None }
+        let (sets, tables, binary) = (Vec::new(), "", BINARY.into());
+        Self { nodes: 3, shards: 1, memory: "64MiB", kept: false, sets, tables, relayed: false, network: None, binary }
     }
 }
 
@@ -242,7 +244,7 @@ impl Mesh {
     /// `meshwork serve` for a node, with the plan's settings.
     pub(crate) fn serve(&self, number: usize) -> Command {
         self.write_config(number);
-        let mut command = binary(self.home());
+        let mut command = clean(&self.plan.binary, self.home());
         command.arg("serve").arg("--config").arg(&self.nodes[number].config);
         for set in &self.plan.sets {
             command.arg("--set").arg(set);
@@ -320,7 +322,7 @@ impl Mesh {
 
     /// A command of a client that knows these seeds and shows these papers.
     pub(crate) fn command(&self, seeds: &str, cert_files: &CertFiles, arguments: &[&str]) -> Command {
-        let mut command = binary(self.home());
+        let mut command = clean(&self.plan.binary, self.home());
         command.args(arguments).env("MESHWORK_SEEDS", seeds).env("MESHWORK_CA", &cert_files.ca);
         command.env("MESHWORK_CERT", &cert_files.cert).env("MESHWORK_KEY", &cert_files.key);
         command

@@ -6,11 +6,36 @@ use super::{
     wait::{LIMIT, wait_for},
 };
 use std::{
+    fmt,
     io::{self, BufRead, BufReader, Read, Write},
     net::{Ipv4Addr, TcpStream},
     path::Path,
     process::Command,
 };
+
+/// A reply or a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Reply {
+    Nil,
+    Bulk(Vec<u8>),
+    /// A status, an error or a number, with its first character.
+    Line(String),
+    /// The first character of a push, set or map, or nothing for an array; and the parts.
+    Parts(String, Vec<Self>),
+}
+
+impl fmt::Display for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nil => f.write_str("nil"),
+            Self::Bulk(bytes) => bytes.escape_ascii().fmt(f),
+            Self::Line(line) => f.write_str(line),
+            Self::Parts(kind, parts) => {
+                write!(f, "{kind}[{}]", parts.iter().map(Self::to_string).collect::<Vec<_>>().join(" "))
+            }
+        }
+    }
+}
 
 /// A connection.
 pub(crate) struct Client(BufReader<TcpStream>);
@@ -42,9 +67,8 @@ impl Client {
 
     /// Sends lines in one piece, and reads a reply for each.
     pub(crate) fn try_pipeline(&mut self, lines: &[&str]) -> io::Result<Vec<String>> {
-        let requests: Vec<u8> = lines.iter().flat_map(|line| encode(&words_of(line))).collect();
-        self.0.get_mut().write_all(&requests)?;
-        lines.iter().map(|_| self.try_read()).collect()
+        let commands: Vec<_> = lines.iter().map(|line| words_of(line)).collect();
+        Ok(self.try_commands(&commands)?.iter().map(Reply::to_string).collect())
     }
 
     /// Whether the server has closed the connection, all answers read.
@@ -60,6 +84,10 @@ impl Client {
     }
 
     fn try_read(&mut self) -> io::Result<String> {
+        Ok(self.read_reply()?.to_string())
+    }
+
+    fn read_reply(&mut self) -> io::Result<Reply> {
         let mut line = String::new();
         self.0.read_line(&mut line)?;
         if !line.ends_with('\n') {
@@ -68,20 +96,27 @@ impl Client {
         let (kind, rest) = line.trim_end().split_at_checked(1).unwrap_or_else(|| panic!("no answer: {line:?}"));
         let count = || rest.parse::<usize>().expect("a length");
         Ok(match kind {
-            "_" => "nil".to_owned(),
-            "$" | "*" if rest == "-1" => "nil".to_owned(),
+            "_" => Reply::Nil,
+            "$" | "*" if rest == "-1" => Reply::Nil,
             "$" => {
                 let mut text = vec![0; count() + 2];
                 self.0.read_exact(&mut text)?;
-                text[..text.len() - 2].escape_ascii().to_string()
+                text.truncate(count());
+                Reply::Bulk(text)
             }
             "*" | ">" | "~" | "%" => {
                 let count = if kind == "%" { 2 * count() } else { count() };
-                let parts = (0..count).map(|_| self.try_read()).collect::<io::Result<Vec<_>>>()?;
-                format!("{}[{}]", kind.trim_start_matches('*'), parts.join(" "))
+                let parts = (0..count).map(|_| self.read_reply()).collect::<io::Result<_>>()?;
+                Reply::Parts(kind.trim_start_matches('*').to_owned(), parts)
             }
-            _ => format!("{kind}{rest}"),
+            _ => Reply::Line(format!("{kind}{rest}")),
         })
+    }
+
+    /// Sends commands in one piece, and reads a reply for each.
+    pub(crate) fn try_commands(&mut self, commands: &[Vec<&[u8]>]) -> io::Result<Vec<Reply>> {
+        self.0.get_mut().write_all(&commands.iter().map(|words| encode(words)).collect::<Vec<_>>().concat())?;
+        commands.iter().map(|_| self.read_reply()).collect()
     }
 
     /// Sends a line, split by `words_of`, and reads one answer.
@@ -124,8 +159,8 @@ fn encode(words: &[&[u8]]) -> Vec<u8> {
     request
 }
 
-/// Whether an answer says that a command took too long, which may happen on a busy machine. The command may have
-/// changed something.
+/// Whether an answer says that a command took too long, which may happen on a busy machine (guarantees: "stalled
+/// machine"). The command may have changed something.
 pub(crate) fn is_late(answer: &str) -> bool {
     ["-UNKNOWN", "-TIMEOUT", "-UNAVAILABLE", "-OVERLOADED"].iter().any(|code| answer.contains(code))
 }

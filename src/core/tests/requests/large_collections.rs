@@ -239,14 +239,19 @@ fn a_full_shard_drops_a_snapshot_and_refuses_no_write() {
     for eviction in [Eviction::None, Namespace::new(SPACE).eviction] {
         let config = RigConfig { memory: 4 << 20, ..RigConfig::default() };
         let mut rig = rig_with(config, Namespace { eviction, ..Namespace::new(SPACE) });
-        fill(&mut rig, A, 0..30_000);
+        // The collection fits once, but not twice.
+        let mut count = 0;
+        while rig.stats(A).memory_bytes < (4 << 20) * 7 / 10 {
+            fill(&mut rig, A, count..count + 1_000);
+            count += 1_000;
+        }
         let id = open_snapshot(&mut rig, 1);
         for first in (0..2_000).step_by(20) {
             answered(&rig.call(A, &removing(first..first + 20)));
             answered(&rig.call(A, &adding("k", first..first + 20)));
         }
         assert_eq!(count_in(&mut rig, id), None);
-        assert_eq!(scan(&mut rig, B, 2), names(0..30_000));
+        assert_eq!(scan(&mut rig, B, 2), names(0..count));
     }
 }
 

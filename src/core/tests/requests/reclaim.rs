@@ -59,7 +59,7 @@ fn expired_fields_of_large_and_small_hashes_are_freed_at_every_owner() {
 #[test]
 fn nothing_is_reclaimed_while_a_member_does_not_know_the_mutation() {
     let features = Feature::ALL.into_iter().filter(|feature| *feature != Feature::Reclaim).collect();
-    let mut rig = rig_with(RigConfig { features, ..RigConfig::default() }, without_eviction());
+    let mut rig = rig_with(RigConfig { features, known: features, ..RigConfig::default() }, without_eviction());
     fill_hashes(&mut rig, 1);
     rig.run_for(SECOND * 45);
     assert!(rig.stats(A).unevictable_bytes > MEMORY / 2 && rig.stats(A).errors == 0);

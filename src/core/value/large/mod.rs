@@ -152,7 +152,7 @@ impl Large {
     }
 
     /// See `flush_marks::remove`.
-    pub(crate) fn remove_flush_mark(&mut self, is_removed: impl Fn(Hlc) -> bool) {
+    pub(crate) fn remove_flush_mark(&mut self, is_removed: impl Fn(super::flush_marks::Mark) -> bool) {
         self.head.remove_flush_mark(is_removed);
     }
 

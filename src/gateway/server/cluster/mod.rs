@@ -253,9 +253,11 @@ impl Cluster {
         let member = |node: NodeId| status.iter().flat_map(|status| &status.members).find(|it| it.node == node);
         let state = self.lock();
         for (&node, &(address, at)) in &state.addresses {
-            if at.elapsed() < SILENCE_MAX && member(node).is_none_or(|it| it.health != "down") {
+            let view = state.views.get(&node).map(|(view, _)| *view);
+            // A node that the status lacks has just started, or has stopped and was removed.
+            let is_up = member(node).map_or(view.is_none_or(|view| view.table != 0), |it| it.health != "down");
+            if at.elapsed() < SILENCE_MAX && is_up {
                 let announced_name = state.hostnames.get(&node).map(|(name, _)| name.clone());
-                let view = state.views.get(&node).map(|(view, _)| *view);
                 let is_healthy = member(node).is_some_and(|it| it.health == "alive");
                 all.push(Master { node, address, announced_name, view, is_healthy, slots: Slots::NONE });
             }

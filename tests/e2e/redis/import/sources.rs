@@ -199,7 +199,9 @@ fn an_rdb_file_is_read_through_a_temporary_server() {
 #[test]
 fn an_aof_is_copied_with_all_its_writes_or_refused() {
     let mesh = one_node();
-    let Some(server) = Redis::start("import", mesh.home(), &["--appendonly", "yes"]) else { return };
+    let Some(server) = Redis::start("import", mesh.home(), &["--appendonly", "yes", "--appendfsync", "always"]) else {
+        return;
+    };
     let (mut redis, parts) = (Client::connect(server.port), mesh.home().join("appendonlydir"));
     let library = "#!lua name=tools\nredis.register_function('one', function() return 1 end)";
     put(&mut redis, &[b"FUNCTION", b"LOAD", library.as_bytes()]);

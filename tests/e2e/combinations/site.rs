@@ -1,0 +1,212 @@
+//! One mesh of a run, with the clients that live as long as it does.
+
+use super::{
+    conditions::{Setup, VALUE_MAX},
+    connections::{Connections, Ports},
+    readers::redis::ClusterClient,
+};
+use crate::support::{
+    command::CommandOutput,
+    mesh::{Mesh, Plan, tcp_port},
+    process::BINARY,
+    resp::Client,
+    wait::{LIMIT, run, wait_for, wait_until},
+};
+use meshwork_admin::monitor::explain::explain;
+use meshwork_client::{Profile, ReplicaCopy, Tls};
+use std::{path::PathBuf, process::Command, time::Duration};
+
+/// The namespace of all keys. It is database 0.
+pub(super) const NAMESPACE: &str = "data";
+/// The key file of an encrypted mesh, in its directory.
+pub(super) const KEY_FILE: &str = "keys";
+
+pub(super) struct Site {
+    pub(super) setup: Setup,
+    pub(super) ports: Ports,
+    pub(super) rust_client: meshwork_client::Mesh,
+    pub(super) cluster_client: ClusterClient,
+    pub(super) inspector: Inspector,
+    pub(super) mesh: Mesh,
+    /// The Redis port of each node, by its number. It stays the same over restarts.
+    redis_ports: Vec<u16>,
+}
+
+impl Site {
+    /// Starts a mesh with all features on. Its namespace has a copy on each node, and majorities as quorums.
+    pub(super) fn start(setup: &Setup, nodes: usize) -> Self {
+        let (ack, quorum) = (if setup.is_durable { "log" } else { "mem" }, nodes / 2 + 1);
+        let eviction = if setup.evicts { "on" } else { "none" };
+        let mode = if setup.is_strict { "strict" } else { "sloppy" };
+        let tables = format!(
+            "[[namespace]]\nname = {NAMESPACE:?}\nn = {nodes}\nr = {quorum}\nw = {quorum}\nmode = {mode:?}\n\
+             ack = {ack:?}\neviction = {eviction:?}\nvalue_max = {VALUE_MAX}\n"
+        );
+        let mut sets = vec!["cluster.partitions=32", "resp.stop_delay=0s", "node.transfer_rate=1GiB"];
+        sets.push(format!("resp.databases={NAMESPACE}").leak());
+        sets.push(if setup.divides_slots { "resp.cluster_mode=redirect" } else { "resp.cluster_mode=emulated" });
+        sets.extend(setup.is_encrypted.then(|| &*format!("encryption.keys={KEY_FILE}").leak()));
+        let named = std::env::var_os("MESHWORK_COMBINATIONS_SERVER").unwrap_or_else(|| BINARY.into());
+        let binary = std::fs::canonicalize(&named).unwrap_or_else(|error| panic!("the server {named:?}: {error}"));
+        let (memory, tables) = (format!("{}MiB", setup.memory_bytes() >> 20).leak(), tables.leak());
+        let shards = setup.shards;
+        let mesh = Mesh::planned(Plan { nodes, shards, memory, kept: true, sets, tables, binary, ..Plan::default() });
+        mesh.admin(&["key", "add", KEY_FILE]).done();
+        let ports = Ports::default();
+        let mut site = Self {
+            setup: setup.clone(),
+            rust_client: client_of(&mesh, Duration::from_secs(10)),
+            cluster_client: ClusterClient::new(ports.clone()),
+            inspector: Inspector(client_of(&mesh, Duration::from_secs(1))),
+            redis_ports: (0..nodes).map(|_| tcp_port()).collect(),
+            ports,
+            mesh,
+        };
+        site.launch(&Vec::from_iter(0..nodes));
+        wait_until("all features to be on", || {
+            let is_on = |node: usize| site.mesh.nodes[node].status().is_ok_and(|it| it["upgrade"]["off"][0].is_null());
+            site.mesh.admin(&["upgrade", "finalize"]).code() == 0 && (0..nodes).all(is_on)
+        });
+        site.cluster_client.read_slots();
+        site
+    }
+
+    /// Adds a node that is not started, and returns its number.
+    pub(super) fn add_node(&mut self) -> usize {
+        self.redis_ports.push(tcp_port());
+        self.mesh.add(&format!("node-{}", self.mesh.nodes.len()))
+    }
+
+    /// `meshwork serve` for a node, without the settings of the tier.
+    pub(super) fn serve_without_tier(&self, node: usize) -> Command {
+        let mut command = self.mesh.serve(node);
+        command.args(["--set", &format!("resp.listen=127.0.0.1:{}", self.redis_ports[node])]);
+        command
+    }
+
+    /// Starts nodes, and waits until the mesh is in sync and clients can use them.
+    pub(super) fn launch(&mut self, nodes: &[usize]) {
+        for node in nodes {
+            let mut command = self.serve_without_tier(*node);
+            if self.setup.has_tier {
+                // The ring does not wrap in a run, and the budget does not end.
+                let size = format!("tier.size={}MiB", 6 * (self.setup.memory_bytes() >> 20));
+                command.args(["--set", &size, "--set", "tier.write_per_day=100GiB"]);
+            }
+            self.mesh.launch_as(*node, command);
+        }
+        self.wait_until_in_sync();
+        for node in nodes {
+            Client::connect(self.redis_ports[*node]).ask_until("DEL probe:a probe:b", ":0");
+            self.ports.set(self.redis_ports[*node], true);
+        }
+    }
+
+    /// Sends a signal to nodes, and waits for their end.
+    pub(super) fn stop(&mut self, nodes: &[usize], signal: i32) {
+        for node in nodes {
+            self.mesh.nodes[*node].process().signal(signal);
+            self.ports.set(self.redis_ports[*node], false);
+        }
+        for node in nodes {
+            self.mesh.nodes[*node].process.take().expect("it ran").wait(LIMIT);
+        }
+    }
+
+    /// Waits until no partition moves, and `check rollout` says that all copies are in sync.
+    pub(super) fn wait_until_in_sync(&mut self) {
+        wait_for(3 * LIMIT, "the mesh to be in sync", || {
+            self.mesh.settle();
+            for node in self.running() {
+                let status = self.mesh.nodes[node].status()?;
+                if status["transition"] != "" || status["stats"]["partitions_warming"] != 0 {
+                    return Err(status.to_string());
+                }
+            }
+            // With fewer than three nodes it never allows a stop.
+            let check = (self.running().len() >= 3).then(|| self.admin("check rollout --wait 10s"));
+            check.filter(|check| !(0..=1).contains(&check.code())).map_or(Ok(()), |check| Err(check.out))
+        });
+    }
+
+    /// Waits until a statistic of each node passes a test.
+    pub(super) fn wait_for_stat(&self, name: &str, test: impl Fn(u64) -> bool) {
+        for node in self.running() {
+            wait_for(LIMIT, &format!("the expected {name} at node-{node}"), || {
+                let value = self.mesh.nodes[node].status()?["stats"][name].take();
+                if value.as_u64().is_some_and(&test) { Ok(()) } else { Err(value.to_string()) }
+            });
+        }
+    }
+
+    /// The numbers of the nodes that run.
+    pub(super) fn running(&self) -> Vec<usize> {
+        (0..self.mesh.nodes.len()).filter(|node| self.mesh.nodes[*node].process.is_some()).collect()
+    }
+
+    /// The addresses of the nodes that run.
+    pub(super) fn seeds(&self) -> String {
+        self.running().iter().map(|node| self.mesh.nodes[*node].address.to_string()).collect::<Vec<_>>().join(",")
+    }
+
+    pub(super) fn redis_port(&self, node: usize) -> u16 {
+        self.redis_ports[node]
+    }
+
+    pub(super) fn data_dir(&self, node: usize) -> PathBuf {
+        self.mesh.home().join(format!("data-node-{node}"))
+    }
+
+    pub(super) fn connections(&self) -> Connections {
+        Connections::new(self.ports.clone())
+    }
+
+    /// An operator's command, whose words `line` separates by spaces. Its deadline suits a busy machine.
+    pub(super) fn command(&self, line: &str) -> Command {
+        self.mesh.command(
+            &self.seeds(),
+            &self.mesh.admin,
+            &line.split(' ').chain(["--deadline", "20s"]).collect::<Vec<_>>(),
+        )
+    }
+
+    /// Runs an operator's command.
+    pub(super) fn admin(&self, line: &str) -> CommandOutput {
+        crate::support::command::finish(self.command(line), 3 * LIMIT)
+    }
+}
+
+fn client_of(mesh: &Mesh, deadline: Duration) -> meshwork_client::Mesh {
+    let profile = Profile::default().deadline(deadline).attempt(deadline / 3, deadline / 3);
+    let builder = meshwork_client::Mesh::builder().seeds(mesh.seeds().split(',')).profile(profile);
+    let builder = builder.tls(Tls::files(&mesh.client.ca, &mesh.client.cert, &mesh.client.key));
+    run("a client", async { builder.connect_lazy() }).expect("our own certificate")
+}
+
+/// Looks at the copies of keys, as `meshwork explain` does. That loads no cold value.
+#[derive(Clone)]
+pub(super) struct Inspector(meshwork_client::Mesh);
+
+/// The copies of a key at the owners that have answered.
+pub(super) struct Copies {
+    /// The owners that have the value only on disk.
+    pub(super) cold: usize,
+    /// The size of the largest copy.
+    pub(super) bytes: u64,
+    /// An owner has evicted the value, and no majority has it.
+    pub(super) is_evicted: bool,
+}
+
+impl Inspector {
+    /// `None`: no node has answered.
+    pub(super) fn copies(&self, key: &str) -> Option<Copies> {
+        let report = run("explain", explain(&self.0, NAMESPACE, key.as_bytes())).ok()?;
+        let copies: Vec<_> = report.copies.iter().filter(|copy| copy.owner).filter_map(|it| it.copy.as_ref()).collect();
+        let count = |held| copies.iter().filter(|copy| copy.held == held).count();
+        Some(Copies {
+            cold: report.verdict.iter().filter(|line| line.contains("has the value in its SSD tier")).count(),
+            bytes: copies.iter().map(|copy| copy.value_bytes).max()?,
+            is_evicted: count(ReplicaCopy::Ghost) > 0 && 2 * count(ReplicaCopy::Value) <= report.place.owners.len(),
+        })
+    }
+}
