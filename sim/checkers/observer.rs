@@ -608,6 +608,9 @@ impl Observer {
         if let Some(what) = tier.and_then(|tier| self.tiers.after(site, tier, stats, self.peer.is_some())) {
             self.report_violation(Invariant::S14, at, what);
         }
+        if let Some(what) = self.tiers.find_lost_key(site, stats.keys_lost) {
+            self.report_violation(Invariant::S31, at, what);
+        }
         if let Some((held, accounted)) = shard.audit_loads().filter(|(held, accounted)| held > accounted) {
             let what = format!("{site:?} accounts {accounted} bytes for loads and their requests, which hold {held}");
             self.report_violation(Invariant::S23, at, what);

@@ -2,7 +2,8 @@
 //!
 //! - S31: a healthy tier with room loses no entry, also in a range transfer or a restart. Strict reads are then judged
 //!   as if no namespace evicted, and no replica may hold a ghost. This applies if no tier of the run lost a record,
-//!   wrapped, skipped a demotion or let a request time out (guarantees: "slow or full tier").
+//!   wrapped, skipped a demotion or let a request time out (guarantees: "slow or full tier"). Without damage,
+//!   the store returns each demoted value of a namespace without eviction.
 //! - S32: a shard appends no more than its write budget and its write buffer allow. It does not append a loaded record
 //!   again while that is in the ring's newer half. It does not load a value again that is still in memory.
 //! - S14: the stubs of an earlier process count only in answer to a peer. Histories cannot show that, because they
@@ -70,6 +71,9 @@ struct ShardTier {
     stats: TierStats,
     /// The shard's evictions and dropped partitions.
     drops: u64,
+    /// The current call ends a load.
+    ends_load: bool,
+    keys_lost: u64,
 }
 
 /// The tiers of all shards that ever ran.
@@ -101,6 +105,8 @@ impl Tiers {
             clean: BTreeMap::new(),
             stats: TierStats::default(),
             drops: 0,
+            ends_load: false,
+            keys_lost: 0,
         };
         self.shards.insert(site, tier);
     }
@@ -127,6 +133,7 @@ impl Tiers {
     /// A shard is about to get an answer of its driver.
     pub fn on_event(&mut self, site: Site, event: &TierEvent<'_>) {
         let Some(tier) = self.shards.get_mut(&site) else { return };
+        tier.ends_load = matches!(event, TierEvent::Loaded { .. } | TierEvent::LoadFailed { .. });
         match *event {
             TierEvent::Written { through } => tier.written = through,
             TierEvent::Loaded { id, record } => {
@@ -162,6 +169,14 @@ impl Tiers {
         self.has_loss |= shard.out_of_memory + shard.stored_failures > 0;
         is_unconfirmed
             .then(|| format!("{site:?} has restored stubs that no peer has confirmed, so deleted keys may return"))
+    }
+
+    /// A call has ended with so many lost keys. Describes a violation of S31.
+    pub fn find_lost_key(&mut self, site: Site, keys_lost: u64) -> Option<String> {
+        let tier = self.shards.get_mut(&site)?;
+        let has_lost = std::mem::replace(&mut tier.keys_lost, keys_lost) < keys_lost;
+        (std::mem::take(&mut tier.ends_load) && has_lost && !self.has_loss)
+            .then(|| format!("{site:?} has demoted a value that its undamaged store lacks"))
     }
 
     /// Whether values were demoted, and S31 applies.
@@ -299,6 +314,18 @@ mod tests {
             tiers.after(SITE, stats, &ShardStats::default(), false);
             assert_eq!(tiers.must_keep_all(), must);
         }
+    }
+
+    #[test]
+    fn only_a_damaged_store_may_lose_a_value() {
+        let tiers = &mut open(1 << 20, 1 << 20);
+        let fails = |tiers: &mut Tiers, keys_lost| {
+            tiers.on_event(SITE, &TierEvent::LoadFailed { id: 1, is_lost: true });
+            tiers.find_lost_key(SITE, keys_lost).is_some()
+        };
+        assert_eq!([0, 1, 1].map(|keys_lost| fails(tiers, keys_lost)), [false, true, false]);
+        tiers.on_loss();
+        assert!(!fails(tiers, 2));
     }
 
     #[test]

@@ -108,7 +108,7 @@ pub const ALL: &[Canary] = &[
     bug("K76", "a restored stub counts before a peer confirms it", &[S14], Some(Mix::F24)),
     bug("K77", "a lost value leaves no ghost", &[S15, S1], Some(Mix::F24)),
     bug("K78", "an edit or join treats a stub as empty", &[S26, S27, S29], Some(Mix::F24)),
-    bug("K79", "a durable entry is demoted before it is stored", &[S4, S1, S15], Some(Mix::F24)),
+    bug("K79", "a durable entry is demoted before it is stored", &[S31], Some(Mix::F24)),
     bug("K80", "a load has no deadline", &[L5], Some(Mix::F24)),
     bug("K81", "requests that wait for a load are not accounted", &[S23], Some(Mix::F24)),
     bug("K82", "range transfer skips stubs", &[S31, S1], Some(Mix::F24)),

@@ -14,7 +14,7 @@ use crate::{
     limits::REPAIR_END_MARGIN,
     namespace::SendMode,
     time::{Mono, Wall},
-    value::{Body, Entry, Hlc, Version, join::covers},
+    value::{Body, Entry, Version, join::covers},
     wire::peer::KeyRef,
     wire::region::{BatchItem, Beat, Confirmation, ImportForm, Listed, RegionFrame, Verdict},
 };

@@ -165,7 +165,8 @@ impl Setting<'_> {
             return Ok((MutationResult::Names { added: 0, changed: delta.changes.len() as u64 }, edits_of(delta)));
         }
         let fits = large.bytes() <= u64::from(self.value_max);
-        if !fits && *change == MutationOp::Query(Query::Fields) {
+        // The `backup` of 0.1.2 sends this query for each hash that it has read as a flat value.
+        if large.bytes() > u64::from(crate::limits::VALUE_BYTES_MAX) && *change == MutationOp::Query(Query::Fields) {
             return Err(Rejection::TooLarge);
         }
         let (result, mut edits) = large.decide(change, wall, at, if fits { Turn::WHOLE } else { Turn::SHORT });

@@ -38,7 +38,6 @@ pub use snapshot_query::{SnapshotId, SnapshotQuery};
 
 use super::crdt::{Element, HEADER, Head, Kind, NEVER, Typed, first};
 use super::mutation::score;
-use super::version::Hlc;
 use crate::time::Wall;
 use packed::Value;
 use std::ops::Range;
