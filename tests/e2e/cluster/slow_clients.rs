@@ -70,7 +70,8 @@ fn assert_bounded(mesh: &Mesh, client: &mut Client, kind: &str) {
 
 #[test]
 fn open_transactions_and_blocked_commands_are_bounded() {
-    let kinds: [(&str, fn(usize) -> String); 3] = [
+    type Commands = fn(usize) -> String;
+    let kinds: [(&str, Commands); 3] = [
         ("MULTI", |_| format!("MULTI\r\n{}", format!("SET k {}\r\n", "x".repeat(20_000)).repeat(50))),
         ("WATCH", |client| with_keys("WATCH", client, 500, "k")),
         ("BLPOP", |client| with_keys("BLPOP", client, 500, "0")),
