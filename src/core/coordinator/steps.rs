@@ -302,7 +302,8 @@ impl Shard {
         let (origin, subject) = (task.origin, &task.subject);
         let answered = quorum_info.acks - quorum_info.fallbacks;
         let is_overdue = matches!(step, Step::Write { urgency: Urgency::Overdue | Urgency::LastChance, .. });
-        if quorum_info.sloppy && !is_overdue && self.is_cut_off(subject, answered) {
+        // A strict read always has R responses. It lacks votes only from owners that have evicted the key.
+        if quorum_info.sloppy && !subject.strict && !is_overdue && self.is_cut_off(subject, answered) {
             conditional.change.lock().into_iter().for_each(|(id, _)| self.locks.unlock(subject.hash, id));
             let status = Status::Unavailable { need: subject.copies.div_ceil(2), have: answered };
             return self.on_begun(origin, Err(refused(status, "most owners of the key did not answer: retry")), out);

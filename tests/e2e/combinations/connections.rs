@@ -117,7 +117,7 @@ pub(super) fn error_of(reply: &Reply) -> Option<&str> {
 
 /// Whether an error may pass by itself. A store that is behind its writes lets the memory fill up for a moment.
 fn is_temporary(error: &str) -> bool {
-    is_late(error) || error.starts_with("-LOADING") || error.starts_with("-OOM")
+    is_late(error) || ["-LOADING", "-OOM", "-TRYAGAIN"].iter().any(|code| error.starts_with(code))
 }
 
 /// The text of a string, status or number.

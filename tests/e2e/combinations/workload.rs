@@ -134,12 +134,14 @@ impl Workload {
         }
     }
 
-    /// Deletes the keys that a full cache has evicted.
-    pub(super) fn forget_evicted(&mut self) {
-        let keys = self.model.entries().map(|(key, _)| key).filter(|key| self.is_evicted(key));
-        for key in keys.cloned().collect::<Vec<_>>() {
-            self.until_done(&key, |this| this.delete_evicted(key.clone()));
+    /// Deletes the keys that a full cache has evicted, and returns their entries.
+    pub(super) fn forget_evicted(&mut self) -> Vec<(String, Entry)> {
+        let evicted = self.model.entries().filter(|(key, _)| self.is_evicted(key));
+        let evicted: Vec<_> = evicted.map(|(key, entry)| (key.clone(), entry.clone())).collect();
+        for (key, _) in &evicted {
+            self.until_done(key, |this| this.delete_evicted(key.clone()));
         }
+        evicted
     }
 
     fn delete_evicted(&mut self, key: String) -> bool {

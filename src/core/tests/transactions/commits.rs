@@ -5,10 +5,10 @@ use super::{SETTLED, locks_and_logs, read, read_at, rig, rig_with};
 use crate::features::{Feature, FeatureSet};
 use crate::id::ActorId;
 use crate::input::ShardInput;
-use crate::namespace::{Ack, Eviction, Namespace};
+use crate::namespace::{Ack, Eviction, Mode, Namespace};
 use crate::testing::{Call, Rig, RigConfig};
 use crate::tests::requests::mutations::{add, edit, include, members, push};
-use crate::tests::schedules::{A, B, C, MILLI, assert_written};
+use crate::tests::schedules::{A, B, C, GHOST, MILLI, assert_written};
 use crate::transaction::step::Step;
 use crate::transaction::{Abort, Access, Verdict};
 use crate::value::{Delta, End, Kind, ListChange, MutationOp, MutationResult, PutCondition, Start};
@@ -330,4 +330,29 @@ fn effects_above_the_limit_are_refused_before_the_log() {
     }
     assert_eq!(sender.commit(&mut rig), Err(Abort::TooLarge));
     assert_eq!((locks_and_logs(&mut rig), rig.stats(A).entries), ((0, 0), 0));
+}
+
+#[test]
+fn a_strict_transaction_finds_no_value_where_most_owners_have_evicted_it() {
+    let strict = Namespace { mode: Mode::Strict, ..Namespace::new("strict") };
+    let namespaces = vec![strict, Namespace { n: 1, r: 1, w: 1, ..Namespace::new("single") }];
+    let mut rig = Rig::new(RigConfig { namespaces, memory: 2 << 20, ..RigConfig::default() });
+    rig.run_for(SETTLED);
+    write_everywhere(&mut rig, Call::put("k", "old").within("strict"));
+    for number in 0..3 * GHOST {
+        let other = Call::put(format!("other {number}"), [7; 2_000]).within("single");
+        if let [owner @ (A | B)] = rig.owners(&other)[..] {
+            (0..2).for_each(|_| assert_written(&rig.call(owner, &other)));
+        }
+    }
+    let get = Call::get("k").within("strict");
+    let alone = [A, B, C].map(|node| rig.call(node, &get.clone().r(1)).status);
+    assert_eq!(alone, [Status::NotFound, Status::NotFound, Status::Ok]);
+
+    let mut sender = Sender::within(&mut rig, C, "strict");
+    assert_eq!(sender.get(&mut rig, "k"), None);
+    sender.put(&mut rig, "k", "new");
+    sender.put(&mut rig, "second", "new");
+    assert_committed(sender.commit(&mut rig));
+    assert_eq!(read_at(&mut rig, A, &get).as_deref(), Some("new"));
 }

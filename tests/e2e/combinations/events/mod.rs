@@ -52,8 +52,10 @@ pub(super) const EVENTS: &[Event] = &[
 fn back_up_and_restore(run: &mut Run) {
     let keys = if run.plan.setup.is_encrypted { format!(" --keys {KEY_FILE}") } else { String::new() };
     run.home.admin(&format!("backup {NAMESPACE} event.backup{keys}")).done();
-    run.workload.forget_evicted();
-    let saved = run.workload.model.clone();
+    let evicted = run.workload.forget_evicted();
+    let mut saved = run.workload.model.clone();
+    // The backup has such a key if it was evicted later, or if one owner still had its value.
+    evicted.into_iter().for_each(|(key, entry)| saved.set_perhaps(key, Some(entry)));
     run.workload.edit_many(30);
     run.workload.settle();
     if run.random.chance(500) {

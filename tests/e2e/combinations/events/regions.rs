@@ -80,9 +80,18 @@ fn set_links(home: &Site, far: &Site, is_linked: bool) {
     }
 }
 
-/// Waits until both regions say that they are in sync, with empty backlogs.
+/// Waits until all writes have crossed.
 fn wait_until_in_sync(run: &mut Run) {
     run.workload.settle();
+    wait_for_links(run);
+    // A resync cannot offer an evicted key, so the other region has not even a ghost of it.
+    if !run.workload.forget_evicted().is_empty() {
+        wait_for_links(run);
+    }
+}
+
+/// Waits until both regions say that they are in sync, with empty backlogs.
+fn wait_for_links(run: &Run) {
     for (site, other) in [(&run.home, "far"), (run.far.as_ref().expect("it is linked"), "home")] {
         wait_in_sync(&site.mesh, other);
         wait_for(LIMIT, "`region status` to say in sync", || {
