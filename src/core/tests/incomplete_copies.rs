@@ -163,3 +163,16 @@ fn a_damaged_value_is_an_error_while_the_other_owners_are_down_and_is_repaired_a
     rig.run_for(ROUNDS);
     assert_eq!((rig.stats(A).keys_lost, rig.call(A, &get(0).r(1)).value), (0, Some(value(0))));
 }
+
+#[test]
+fn with_a_tier_all_records_fit_at_a_restart_whatever_the_size_of_the_store() {
+    let tier = Some(TierConfig { capacity: 64 << 20, head: 0, write_per_day: 1 << 30, value_min: 512 });
+    let orders = Namespace { n: 1, r: 1, w: 1, ack: Ack::Log, eviction: Eviction::None, ..Namespace::new("orders") };
+    let config = RigConfig { nodes: 1, n: 1, memory: MEMORY, disks: 1, tier, ..RigConfig::default() };
+    let mut rig = Rig::new(RigConfig { namespaces: vec![orders], ..config });
+    for key in 0..120u32 {
+        assert_written(&rig.call(A, &Call::put(key.to_be_bytes(), vec![7; 40_000]).within("orders")));
+        restart_with(&mut rig, &[A], MEMORY);
+        assert_eq!(rig.stats(A).restore_errors, 0, "after {key} values");
+    }
+}

@@ -8,7 +8,8 @@
 //! the generation is kept, because its older records are void. For records that do not fit, only the newest version is
 //! kept.
 //!
-//! With an SSD tier, a full buffer drops all values that may stay in the store, and those of later records too.
+//! With an SSD tier, a half full buffer drops all values that may stay in the store, and those of later records too.
+//! Such a store can be larger than any memtable was, and a full buffer would leave no memory for its first records.
 
 use super::byte_queue::{ByteQueue, LENGTH_MAX};
 use super::record::{self, Record, RestoreError};
@@ -76,7 +77,7 @@ pub(super) struct DeferredRecords {
     bytes_max: u64,
     /// With an SSD tier: the smallest value that may stay in the store.
     value_min: Option<u32>,
-    /// The buffer was full, so such values are left out.
+    /// The buffer was half full, so such values are left out.
     is_short: bool,
 }
 
@@ -112,15 +113,15 @@ impl DeferredRecords {
             Record::Entry { namespace, .. } | Record::Hint { namespace, .. } => (*namespace, false),
         };
         let (kind, rest) = record::without_hash(key);
-        let fits = |buffer: &Self, value: &[u8]| {
-            few || buffer.records.bytes_with(2 * LENGTH_MAX + kind.len() + rest.len() + value.len()) <= buffer.bytes_max
+        let fits = |buffer: &Self, value: &[u8], bytes_max: u64| {
+            few || buffer.records.bytes_with(2 * LENGTH_MAX + kind.len() + rest.len() + value.len()) <= bytes_max
         };
-        if self.value_min.is_some() && !self.is_short && !fits(self, value) {
+        if self.value_min.is_some() && !self.is_short && !fits(self, value, self.bytes_max / 2) {
             self.drop_cold_values();
         }
         let packed = cold.map(|cold| cold.pack(value)).or_else(|| self.without_cold_value(key, value));
         let value = packed.as_deref().unwrap_or(value);
-        if !fits(self, value) {
+        if !fits(self, value, self.bytes_max) {
             return Err(RestoreError::Memory);
         }
         self.put([kind, rest], value);
