@@ -15,7 +15,7 @@ use super::{
 };
 use crate::clock::OFFSETS;
 use crate::features::Feature;
-use crate::id::KeyHash;
+use crate::id::{KeyHash, NamespaceId};
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::replica::{Advance, Stamp};
@@ -48,6 +48,11 @@ pub(super) fn decode(step: &[u8]) -> Result<Step<'_>, Refused> {
 /// The state of a key with this entry at `wall`.
 fn revision_of(entry: Option<&Entry<'_>>, wall: crate::time::Wall) -> Revision {
     entry.map_or_else(Revision::default, |entry| Revision { version: entry.version, is_live: entry.is_live(wall) })
+}
+
+/// Whether a key of a namespace with eviction may have had a newer value, if its owners have forgotten up to `known`.
+fn may_be_evicted(rules: &Rules, revision: Revision, known: Version) -> bool {
+    !revision.is_live && known > revision.version && known.hlc > rules.flushed
 }
 
 /// A key's state for a reply. The value is left out if the sender has it.
@@ -120,10 +125,14 @@ impl Shard {
     fn peek(&mut self, now: Now, origin: Origin, key: &KeyRef<'_>, wants_value: bool, out: &mut dyn ShardOutbox) {
         let mut state = self.empty_state(now, key.namespace);
         if let Some(slot) = self.replica.slot(key.namespace).filter(|_| wants_value) {
+            let evicts = self.replica.rules(key.namespace).is_some_and(|rules| rules.evictable);
             state = match self.replica.read(self.hints.store(), slot, key).found {
                 LocalCopy::Entry(entry) => with_entry(state, Some(&entry), None),
                 LocalCopy::Cold(_) => return self.refuse_not_loaded(origin, key, out),
-                LocalCopy::Absent { .. } => with_entry(state, None, None),
+                LocalCopy::Absent { forgotten } => {
+                    let may_be_evicted = evicts && may_be_evicted(&state.rules, Revision::default(), forgotten);
+                    with_entry(KeyState { may_be_evicted, ..state }, None, None)
+                }
             };
         }
         let body = ReplyBody::Value { version: Version::ZERO, expires_at: None, value: &state.encode() };
@@ -142,7 +151,7 @@ impl Shard {
     }
 
     /// The rules and the time for a reply, without an entry.
-    fn empty_state<'a>(&mut self, now: Now, namespace: crate::id::NamespaceId) -> KeyState<'a> {
+    fn empty_state<'a>(&mut self, now: Now, namespace: NamespaceId) -> KeyState<'a> {
         let own = *self.replica.rules(namespace).expect("a request has a known namespace");
         let rules = Rules {
             value_max: own.value_max,
@@ -157,7 +166,7 @@ impl Shard {
                 .then(|| u32::try_from(self.replica.large_limits().large_from).unwrap_or(u32::MAX)),
         };
         let now = self.replica.served_until(now);
-        KeyState { now, rules, revision: None, reservation: None, expires_at: None, value: None }
+        KeyState { now, rules, revision: None, reservation: None, expires_at: None, value: None, may_be_evicted: false }
     }
 
     fn answer_state(
@@ -316,8 +325,10 @@ impl Shard {
         self.replica.raise_clock(known.hlc, now);
         let rules = self.replica.rules(subject.namespace).expect("a request has a known namespace");
         let proof = ReadProof::new(&self.view, rules, subject, quorum_info, conditional.careful);
+        let evicts = rules.evictable;
         let state = self.empty_state(now, subject.namespace);
         let revision = revision_of(current, state.now);
+        let state = KeyState { may_be_evicted: evicts && may_be_evicted(&state.rules, revision, known), ..state };
         match step {
             Step::Read { known } => {
                 self.count_lookup(subject.hash, ReadKind::Query, revision.is_live);

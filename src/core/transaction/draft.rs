@@ -97,6 +97,10 @@ pub struct Draft {
     state: u64,
     /// An owner ran a mutation on another version than the base.
     is_stale: bool,
+    /// See `KeyState::may_be_evicted`.
+    may_be_evicted: bool,
+    /// A delete has no effect, because the base has no value.
+    skips_delete: bool,
 }
 
 /// The size of a value without its runs. A draft adds a run that no owner stores, which can outweigh a removal.
@@ -135,7 +139,14 @@ impl Draft {
             is_changed: false,
             state: 0,
             is_stale: false,
+            may_be_evicted: false,
+            skips_delete: false,
         }
+    }
+
+    /// Sets whether the base may lack an evicted value.
+    pub(super) fn with_evicted_base(self, may_be_evicted: bool) -> Self {
+        Self { may_be_evicted, ..self }
     }
 
     /// The value as a plain read returns it: a counter as text, and a hash without its expiries.
@@ -203,9 +214,13 @@ impl Draft {
         Ok(())
     }
 
-    /// Deletes the value.
+    /// Deletes the value. A key that may be evicted gets a tombstone too, which removes its remaining copies.
     pub fn delete(&mut self) {
-        if self.current.take().is_some() || self.base.is_none() {
+        if self.start == Start::Create && self.may_be_evicted {
+            self.start = Start::Replace;
+        }
+        self.skips_delete |= self.start == Start::Create;
+        if self.current.take().is_some() || self.start == Start::Replace {
             self.forget_changes();
             self.is_changed = true;
         }
@@ -290,6 +305,10 @@ impl Draft {
 
     pub(super) fn is_stale(&self) -> bool {
         self.is_stale
+    }
+
+    pub(super) fn skips_delete(&self) -> bool {
+        self.skips_delete
     }
 
     /// Runs a mutation or a query. A value that it creates gets `new_ttl`.

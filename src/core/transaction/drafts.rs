@@ -33,6 +33,8 @@ pub(super) struct Snapshot {
     stored: Option<Stored>,
     /// A quorum reported it during this transaction.
     pub(super) is_confirmed: bool,
+    /// See `KeyState::may_be_evicted`.
+    may_be_evicted: bool,
 }
 
 /// A lock that the transaction holds.
@@ -129,12 +131,15 @@ impl Transaction {
         let Some(revision) = state.revision else { return };
         let snapshot = &mut self.slots.entry(key.clone()).or_default().snapshot;
         match (snapshot.as_mut(), state.value) {
-            (Some(known), _) if known.revision == revision => known.is_confirmed |= is_confirmed,
+            (Some(known), _) if known.revision == revision => {
+                known.is_confirmed |= is_confirmed;
+                known.may_be_evicted |= state.may_be_evicted;
+            }
             (_, None) if revision.is_live => *snapshot = None,
             (_, value) => {
                 let (version, expires_at) = (revision.version, state.expires_at);
                 let stored = value.map(|value| Stored { value: body.slice_ref(value), version, expires_at });
-                *snapshot = Some(Snapshot { revision, stored, is_confirmed });
+                *snapshot = Some(Snapshot { revision, stored, is_confirmed, may_be_evicted: state.may_be_evicted });
             }
         }
     }
@@ -153,6 +158,7 @@ impl Transaction {
                 Access::Read => {
                     let snapshot = slot.snapshot.as_ref()?;
                     Draft::new(setting, Some(snapshot.revision), snapshot.stored.clone())
+                        .with_evicted_base(snapshot.may_be_evicted)
                 }
                 Access::Overwrite => Draft::new(setting, None, None),
             });
@@ -204,10 +210,13 @@ impl Transaction {
     /// Whether an owner has reported another state than a draft began with.
     pub(super) fn is_stale(&self) -> bool {
         self.used().any(|(_, slot, draft)| {
+            let differs = |base, snapshot: &Snapshot| {
+                snapshot.revision != base || snapshot.may_be_evicted && draft.skips_delete()
+            };
             draft.is_stale()
                 || draft
                     .base()
-                    .is_some_and(|base| slot.snapshot.as_ref().is_none_or(|snapshot| snapshot.revision != base))
+                    .is_some_and(|base| slot.snapshot.as_ref().is_none_or(|snapshot| differs(base, snapshot)))
         })
     }
 }

@@ -396,7 +396,14 @@ pub struct KeyState<'a> {
     pub expires_at: Option<Wall>,
     /// The stored value, if it is live and the sender lacks it.
     pub value: Option<&'a [u8]>,
+    /// The key has no live value, but an owner may have evicted one. Another owner or region may still hold that.
+    pub may_be_evicted: bool,
 }
+
+/// The byte before the value of a `KeyState`, if it has a value, or if it `may_be_evicted`. Older senders take every
+/// byte but the first as "no value".
+const HAS_VALUE: u8 = 1;
+const MAY_BE_EVICTED: u8 = 2;
 
 impl<'a> KeyState<'a> {
     /// Encodes the state.
@@ -413,14 +420,15 @@ impl<'a> KeyState<'a> {
         if let Some(reservation) = self.reservation {
             out.reservation(reservation);
         }
-        out.optional(self.expires_at.map(|at| at.0)).u8(self.value.is_some()).raw(self.value.unwrap_or_default());
+        let presence = if self.value.is_some() { HAS_VALUE } else { MAY_BE_EVICTED * u8::from(self.may_be_evicted) };
+        out.optional(self.expires_at.map(|at| at.0)).u8(presence).raw(self.value.unwrap_or_default());
         out.0
     }
 
     /// Decodes a state; `None` if it is truncated.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         let rest = &mut Reader(bytes);
-        Some(Self {
+        let state = Self {
             now: Wall(rest.u64()?),
             rules: Rules {
                 value_max: rest.u32()?,
@@ -434,7 +442,11 @@ impl<'a> KeyState<'a> {
             revision: revision(rest)?,
             reservation: if flag(rest)? { Some(reservation(rest)?) } else { None },
             expires_at: optional(rest)?.map(Wall),
-            value: flag(rest)?.then_some(rest.0),
-        })
+            value: None,
+            may_be_evicted: false,
+        };
+        let presence = rest.u8()?;
+        let (value, may_be_evicted) = ((presence == HAS_VALUE).then_some(rest.0), presence == MAY_BE_EVICTED);
+        Some(Self { value, may_be_evicted, ..state })
     }
 }

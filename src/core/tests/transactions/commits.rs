@@ -332,27 +332,50 @@ fn effects_above_the_limit_are_refused_before_the_log() {
     assert_eq!((locks_and_logs(&mut rig), rig.stats(A).entries), ((0, 0), 0));
 }
 
-#[test]
-fn a_strict_transaction_finds_no_value_where_most_owners_have_evicted_it() {
+/// The first two owners of the key "k" in the namespace "strict" have evicted it, and the last one holds it.
+fn evicted_at_most_owners() -> (Rig, Sender) {
     let strict = Namespace { mode: Mode::Strict, ..Namespace::new("strict") };
     let namespaces = vec![strict, Namespace { n: 1, r: 1, w: 1, ..Namespace::new("single") }];
     let mut rig = Rig::new(RigConfig { namespaces, memory: 2 << 20, ..RigConfig::default() });
     rig.run_for(SETTLED);
-    write_everywhere(&mut rig, Call::put("k", "old").within("strict"));
+    rig.set_exchanges(false);
+    let put = Call::put("k", "old").within("strict");
+    let owners = rig.owners(&put);
+    write_everywhere(&mut rig, put);
     for number in 0..3 * GHOST {
         let other = Call::put(format!("other {number}"), [7; 2_000]).within("single");
-        if let [owner @ (A | B)] = rig.owners(&other)[..] {
+        let owner = rig.owners(&other)[0];
+        if owner != owners[2] {
             (0..2).for_each(|_| assert_written(&rig.call(owner, &other)));
         }
     }
-    let get = Call::get("k").within("strict");
-    let alone = [A, B, C].map(|node| rig.call(node, &get.clone().r(1)).status);
-    assert_eq!(alone, [Status::NotFound, Status::NotFound, Status::Ok]);
+    assert_eq!(holders(&mut rig), [owners[2]]);
+    let sender = Sender::within(&mut rig, owners[0], "strict");
+    (rig, sender)
+}
 
-    let mut sender = Sender::within(&mut rig, C, "strict");
+/// The nodes that have a value for the key of `evicted_at_most_owners`.
+fn holders(rig: &mut Rig) -> Vec<usize> {
+    let get = Call::get("k").within("strict").r(1);
+    [A, B, C].into_iter().filter(|node| read_at(rig, *node, &get).is_some()).collect()
+}
+
+#[test]
+fn a_delete_in_a_transaction_removes_the_last_copy_of_an_evicted_value() {
+    let (mut rig, mut sender) = evicted_at_most_owners();
+    assert_eq!(sender.get(&mut rig, "k"), None);
+    sender.draft(&mut rig, "k", Access::Overwrite).delete();
+    assert_committed(sender.commit(&mut rig));
+    rig.run_for(MILLI * 10);
+    assert_eq!(holders(&mut rig), [0; 0]);
+}
+
+#[test]
+fn a_strict_transaction_finds_no_value_where_most_owners_have_evicted_it() {
+    let (mut rig, mut sender) = evicted_at_most_owners();
     assert_eq!(sender.get(&mut rig, "k"), None);
     sender.put(&mut rig, "k", "new");
     sender.put(&mut rig, "second", "new");
     assert_committed(sender.commit(&mut rig));
-    assert_eq!(read_at(&mut rig, A, &get).as_deref(), Some("new"));
+    assert_eq!(read_at(&mut rig, A, &Call::get("k").within("strict")).as_deref(), Some("new"));
 }

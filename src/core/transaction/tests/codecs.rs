@@ -96,7 +96,15 @@ fn key_states_round_trip_and_truncated_ones_are_rejected() {
         flushed: Hlc(4),
         large_from: Some(5),
     };
-    let bare = KeyState { now: Wall(5), rules, revision: None, reservation: None, expires_at: None, value: None };
+    let bare = KeyState {
+        now: Wall(5),
+        rules,
+        revision: None,
+        reservation: None,
+        expires_at: None,
+        value: None,
+        may_be_evicted: false,
+    };
     let full = KeyState {
         revision: Some(REVISION),
         reservation: Some(RESERVATION),
@@ -104,7 +112,7 @@ fn key_states_round_trip_and_truncated_ones_are_rejected() {
         value: Some(b"value"),
         ..bare
     };
-    for state in [bare, full, KeyState { value: Some(b""), ..full }] {
+    for state in [bare, KeyState { may_be_evicted: true, ..bare }, full, KeyState { value: Some(b""), ..full }] {
         let bytes = state.encode();
         assert_eq!(KeyState::decode(&bytes), Some(state));
         for length in 0..bytes.len() - state.value.map_or(0, <[u8]>::len) {

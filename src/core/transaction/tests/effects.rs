@@ -1,13 +1,13 @@
 //! The laws of effects: an effect counts once, at any owner and in any order, and undoes no later write.
 
 use super::edits::{Edit, KINDS, pick, visible};
-use crate::id::ActorId;
+use crate::id::{ActorId, NamespaceId};
 use crate::rng::Rng;
 use crate::time::Wall;
 use crate::transaction::draft::Setting;
 use crate::transaction::effect::{Effect, Resolution, with_new_run};
-use crate::transaction::step::{Reservation, Revision, Rules, Step, Urgency};
-use crate::transaction::{Draft, Stored};
+use crate::transaction::step::{KeyState, Reservation, Revision, Rules, Step, Urgency};
+use crate::transaction::{Access, Draft, Stored, Transaction};
 use crate::value::crdt::{counted, latest_run};
 use crate::value::join::{merged, newer_first};
 use crate::value::mutation::{Base, run};
@@ -243,4 +243,22 @@ fn an_owner_without_the_base_gives_no_other_value_the_reserved_version() {
         }
     });
     assert!(rebased > 0);
+}
+
+#[test]
+fn a_delete_without_effect_is_repeated_when_the_quorum_reports_an_eviction() {
+    let (now, key) = (NOW, (NamespaceId(1), bytes::Bytes::from_static(b"k")));
+    let mut transaction = Transaction::new(now, 1, 1);
+    for may_be_evicted in [false, true] {
+        let revision = Some(Revision::default());
+        let state =
+            KeyState { now, rules: RULES, revision, reservation: None, expires_at: None, value: None, may_be_evicted };
+        transaction.learn(&key, &state, &bytes::Bytes::new(), true);
+        assert_eq!(transaction.is_stale(), may_be_evicted);
+        transaction.restart();
+        let draft = transaction.draft(&key, Access::Read, || now).unwrap();
+        draft.delete();
+        assert_eq!(draft.has_effect(), may_be_evicted);
+        assert!(!transaction.is_stale());
+    }
 }
