@@ -143,7 +143,7 @@ pub(super) fn complaint(site: &mut Site, model: &Model, reader: &Reader) -> Opti
     }
     let show = |(key, what): (&String, &String)| {
         let lines = model.history.get(key).map_or(&[][..], |all| &all[all.len().saturating_sub(COMMANDS_SHOWN)..]);
-        format!("\n  {key} {what}; after\n    {}", lines.join("\n    "))
+        format!("\n  {key} {what}; after\n    {}\n    {}", lines.join("\n    "), site.inspector.describe(key))
     };
     let shown: Vec<String> = differences.iter().take(KEYS_SHOWN).map(show).collect();
     let counts = format!("{} of {} keys differ", differences.len(), model.entries().count());

@@ -198,6 +198,12 @@ pub(super) struct Copies {
 }
 
 impl Inspector {
+    /// What `meshwork explain` says of a key, for the report of a failure.
+    pub(super) fn describe(&self, key: &str) -> String {
+        let report = run("explain", explain(&self.0, NAMESPACE, key.as_bytes()));
+        report.map_or_else(|error| error.to_string(), |report| report.verdict.join(" "))
+    }
+
     /// `None`: no node has answered.
     pub(super) fn copies(&self, key: &str) -> Option<Copies> {
         let report = run("explain", explain(&self.0, NAMESPACE, key.as_bytes())).ok()?;
