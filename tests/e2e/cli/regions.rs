@@ -5,10 +5,10 @@ use crate::support::{
     http,
     process::{BINARY, Process, binary},
     resp::{Client, is_late},
-    wait::{LIMIT, wait_for},
+    wait::{LIMIT, wait_for, wait_until},
 };
 use serde_json::{Value, json};
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Instant};
 use tempfile::TempDir;
 
 /// A running `dev --regions 2`.
@@ -136,6 +136,9 @@ fn invalidations_drop_the_other_value_unless_the_write_only_fills() {
     }
     fill(&mut us, "SET filled old NX");
     fill(&mut us, "SET changed old NX");
+    // Writes of two regions in the same millisecond have no defined order.
+    let filled_at = Instant::now();
+    wait_until("a later millisecond", || filled_at.elapsed().as_millis() >= 5);
     fill(&mut eu, "SET filled new NX");
     eu.ask_until("SET changed new", "OK");
     us.ask_until("GET changed", "nil");
