@@ -110,8 +110,9 @@ pub(crate) struct Loads {
     waiting: usize,
     /// The time limits of the waiters, with their keys.
     limits: BTreeSet<(Mono, KeyHash)>,
-    /// The keys with waiters whose loads could not start, by their turn, and the turn of each.
+    /// The queue of keys whose loads could not start yet.
     deferred: BTreeMap<u64, KeyHash>,
+    /// The position of each key in `deferred`.
     turns: SeededMap<KeyHash, u64>,
     next_turn: u64,
     /// By fingerprint.

@@ -1,4 +1,4 @@
-//! The oracle: the entries that the mesh must hold, and the comparison with those that a reader has found.
+//! The oracle: it holds the expected entries, and compares a reader's results with them.
 //!
 //! All keys and values are text without spaces. A test in `workload` checks the model against `redis-server`.
 
