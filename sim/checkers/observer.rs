@@ -14,7 +14,7 @@ use super::layout::Layouts;
 use super::replicas::Replicas;
 use super::sync_state::{SyncState, Tree};
 use super::tier::Tiers;
-use super::votes::{judge, misses_newer_quorum};
+use super::votes::{is_vote, judge, misses_newer_quorum};
 use super::writable::REPLICA_OUT_OF_MEMORY;
 use super::{Finding, Invariant};
 use crate::scenario::Site;
@@ -84,9 +84,9 @@ pub(super) struct TrackedRequest {
     pub(super) tree: Tree,
     /// Whether the value is a counter, which replies show as text.
     is_counter: bool,
-    /// Whether the coordinator's own replica voted when the request arrived. That vote stays valid if the replica
-    /// starts syncing afterwards.
-    pub(super) own_ready: bool,
+    /// The state of the coordinator's own replica when the request arrived. Like the vote of any other owner, its vote
+    /// stays valid if the replica starts syncing afterwards.
+    pub(super) own_state: ReplicaState,
 }
 
 #[derive(Debug)]
@@ -307,7 +307,7 @@ impl Observer {
             reads: BTreeMap::new(),
             tree: (0, PartitionId(0)),
             is_counter: mutations::is_counter_key(request.key),
-            own_ready: false,
+            own_state: ReplicaState::Syncing,
         };
         if let Some(view) = &observed.view
             && let (Some(ring), Some(rules)) = (view.ring.as_ref(), view.namespaces.get(request.namespace))
@@ -317,7 +317,8 @@ impl Observer {
             tracked.tree = (rules.n, hash.partition(ring.partitions()));
             // A complete replica restored from disk votes at once. The history checkers judge whether that is safe.
             let kept = view.kept && rules.ack.is_durable();
-            tracked.own_ready = kept || observed.sync_state.own_state(tracked.tree, view) == ReplicaState::Ready;
+            tracked.own_state =
+                if kept { ReplicaState::Ready } else { observed.sync_state.own_state(tracked.tree, view) };
             tracked.owners = owners[..copies].iter().map(|owner| ring.node(*owner)).collect();
             tracked.epoch = ring.name().epoch;
             tracked.newer = view.other_layout.as_ref().filter(|newer| newer.name() > ring.name()).map(|newer| {
@@ -355,7 +356,11 @@ impl Observer {
             PeerMessage::ReadReply { id, state, .. } => {
                 let Some(origin) = observed.tallies.get(id).map(|tally| tally.origin) else { return Cause::Other };
                 if let Some(tracked) = observed.requests.get_mut(&origin) {
-                    tracked.reads.insert(from.node, *state);
+                    // An owner that has voted may be asked for the value too. Its state then does not revoke the vote.
+                    let first = tracked.reads.entry(from.node).or_insert(*state);
+                    if !is_vote(*first, tracked.strict) {
+                        *first = *state;
+                    }
                 }
                 Cause::Answer(*id)
             }

@@ -14,6 +14,11 @@ use meshwork_core::{
 };
 use std::collections::BTreeMap;
 
+/// Whether the response of an owner in this state counts.
+pub(super) fn is_vote(state: ReplicaState, strict: bool) -> bool {
+    state == ReplicaState::Ready || (state == ReplicaState::SloppyOnly && !strict)
+}
+
 /// Whether a strict write was acknowledged without its quorum in the newer of two active layouts.
 pub(super) fn misses_newer_quorum(
     tracked: &TrackedRequest,
@@ -42,10 +47,9 @@ pub(super) fn judge(
     observed: &ShardObservation,
 ) -> Option<(Invariant, String)> {
     let owner = |node: &NodeId| tracked.owners.contains(node);
-    let own = if tracked.own_ready { ReplicaState::Ready } else { observed.sync_state.own_state(tracked.tree, view) };
-    let mine = owner(&me).then_some(own);
-    let settled =
-        |state: ReplicaState| state == ReplicaState::Ready || (state == ReplicaState::SloppyOnly && !tracked.strict);
+    let settled = |state| is_vote(state, tracked.strict);
+    let own = Some(tracked.own_state).filter(|state| settled(*state));
+    let mine = owner(&me).then(|| own.unwrap_or_else(|| observed.sync_state.own_state(tracked.tree, view)));
     let count = |answers: &BTreeMap<NodeId, ReplicaState>, states: &dyn Fn(ReplicaState) -> bool| {
         let others = answers.iter().filter(|(node, state)| **node != me && owner(node) && states(**state)).count();
         others + usize::from(mine.is_some_and(states))

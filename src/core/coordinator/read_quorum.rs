@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Strict: only Ready owners vote, with a version or with "absent". An "absent" does not count if the owner's ghost
-//!   or watermark covers the newest version. If R votes are missing for that reason alone, the result is a miss;
+//!   or watermark is above the newest version. If R votes are missing for that reason alone, the result is a miss;
 //!   otherwise it is `Unavailable`.
 //! - Sloppy: SloppyOnly owners vote too. Values of Syncing owners and fallbacks are merged, but are no votes. A
 //!   fallback's "absent" is ignored. When all reachable members have responded, the merged value is the result,
@@ -18,7 +18,7 @@ use crate::{
     anti_entropy::incomplete::Loss,
     value::{
         Version,
-        join::{covers, newest},
+        join::{newest, wins},
     },
     wire::peer::ReplicaState,
 };
@@ -238,7 +238,7 @@ impl ReadQuorum {
                 ReadResponse::Absent(state, forgotten) => {
                     if self.strict
                         && self.eligible(position, *state)
-                        && newest.is_some_and(|found| covers(*forgotten, found))
+                        && newest.is_some_and(|found| wins(*forgotten, found))
                     {
                         forgetful += 1;
                         continue;
@@ -268,7 +268,7 @@ impl ReadQuorum {
             return Verdict::AskMore;
         }
         if self.strict && votes < self.need {
-            // Enough Ready owners responded, but some of them evicted the entry: report a miss.
+            // Enough Ready owners responded, but some of them may have evicted a newer entry: report a miss.
             if votes + forgetful >= self.need {
                 return Verdict::Decided(Outcome { version: None, ..outcome });
             }

@@ -290,7 +290,7 @@ fn judge_read(votes: &read_quorum::ReadQuorum, strict: bool) -> read_quorum::Ver
     let voting = count(targets, |at, answer| match answer {
         ReadResponse::Holds(state, _) | ReadResponse::Cold(state, _) => at < targets.owners() && counts(state, strict),
         ReadResponse::Absent(state, forgotten) => {
-            let forgot = strict && newest.is_some_and(|newest| forgotten >= newest);
+            let forgot = strict && newest.is_some_and(|newest| forgotten > newest);
             at < targets.owners() && counts(state, strict) && !forgot
         }
         ReadResponse::Unasked | ReadResponse::Pending | ReadResponse::Lost | ReadResponse::Unreached => false,

@@ -143,7 +143,7 @@ fn a_short_ttl_uncovers_no_older_value() {
 // --- 8: v2 acked {A, B}, C holds v1; A evicts v2; strict read {A, C}; and a slow-clock write through C ---
 
 pub(crate) const GHOST: u32 = 3_000;
-const WATERMARK: u32 = 12_000;
+pub(crate) const WATERMARK: u32 = 12_000;
 
 /// As `evict_at_a` leaves three nodes.
 fn evicted_at_a(others: u32) -> Rig {
@@ -188,11 +188,21 @@ fn a_strict_read_after_a_one_sided_eviction_never_returns_the_older_value() {
             assert!(value(&answer) != Some("v1"), "through {node}: {answer:?}");
         }
     }
+    let mut rig = evicted_at_a(GHOST);
     rig.kill(B);
     rig.all_believe_down(B, true);
     for node in [A, C] {
         let answer = rig.call(node, &get());
         assert_eq!(answer.status, Status::NotFound, "through {node}: a miss is honest, v1 is not");
+    }
+}
+
+#[test]
+fn the_ghost_of_a_value_votes_for_it_while_the_third_owner_is_silent() {
+    let mut rig = evicted_at_a(GHOST);
+    rig.set_fate(|from, _, _| if from == C { Fate::Drop } else { Fate::Deliver });
+    for node in [B, A] {
+        assert_eq!(value(&rig.call(node, &get())), Some("v2"), "through {node}");
     }
 }
 

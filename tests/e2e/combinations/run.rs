@@ -21,7 +21,7 @@ use std::{
 const EDITS_BETWEEN: usize = 40;
 /// The pause between two edits during an event.
 const EDIT_PAUSE: Duration = Duration::from_millis(40);
-/// If more than one key in so many was evicted, the namespace is too small for the run to prove much.
+/// A full cache may evict one key in so many, beside the values for which its disk was too slow.
 const EVICTED_ONE_IN: usize = 4;
 /// A failure names so many keys for each reader, and so many of the last commands for each key.
 const KEYS_SHOWN: usize = 4;
@@ -136,7 +136,10 @@ pub(super) fn complaint(site: &mut Site, model: &Model, reader: &Reader) -> Opti
         let is_evicted = |key: &str| site.inspector.copies(key).is_some_and(|copies| copies.is_evicted);
         let evicted = differences.extract_if(.., |key, what| what == MISSING && is_evicted(key)).count();
         let keys = model.entries().count();
-        assert!(evicted <= keys / EVICTED_ONE_IN, "{evicted} of {keys} keys were evicted, although the tier has room");
+        assert!(
+            evicted <= keys / EVICTED_ONE_IN || evicted <= keys / EVICTED_ONE_IN + site.skipped_demotions(),
+            "{evicted} of {keys} keys were evicted, although the tier has room and the disk has kept up"
+        );
         if evicted > 0 {
             println!("{}: {evicted} of {keys} keys were evicted", std::thread::current().name().unwrap_or_default());
         }

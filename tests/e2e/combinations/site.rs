@@ -139,6 +139,12 @@ impl Site {
         }
     }
 
+    /// The values that the running nodes have evicted because their disk was behind. No other cause fits the setup.
+    pub(super) fn skipped_demotions(&self) -> usize {
+        let of = |node: usize| self.mesh.nodes[node].status().ok()?["stats"]["tier_demotions_skipped"].as_u64();
+        usize::try_from(self.running().into_iter().filter_map(of).sum::<u64>()).expect("a small count")
+    }
+
     /// The numbers of the nodes that run.
     pub(super) fn running(&self) -> Vec<usize> {
         (0..self.mesh.nodes.len()).filter(|node| self.mesh.nodes[*node].process.is_some()).collect()

@@ -4,7 +4,7 @@
 //! N = 3, R = W = 2, nodes A, B, C, which own every key, unless said otherwise.
 
 use crate::testing::{Call, Fate, Rig, RigConfig};
-use crate::tests::schedules::{A, B, C, GHOST, MILLI, assert_written, evict_at_a, put};
+use crate::tests::schedules::{A, B, C, MILLI, WATERMARK, assert_written, evict_at_a, put};
 use crate::{
     namespace::Namespace,
     wire::{
@@ -371,7 +371,7 @@ fn a_guarded_write_at_a_fallback_whose_owners_are_back_is_to_be_asked_again() {
 #[test]
 fn a_strict_read_of_what_one_owner_evicted_follows_the_probe_of_the_last() {
     let mut rig = Rig::new(RigConfig { memory: 2 << 20, ..RigConfig::default() });
-    evict_at_a(&mut rig, GHOST);
+    evict_at_a(&mut rig, WATERMARK);
     rig.lose_link(B, C);
     rig.run_for(PROBED);
     let get = Call::get("k").strict().r(3);

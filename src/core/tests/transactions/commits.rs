@@ -6,13 +6,14 @@ use crate::features::{Feature, FeatureSet};
 use crate::id::ActorId;
 use crate::input::ShardInput;
 use crate::namespace::{Ack, Eviction, Mode, Namespace};
-use crate::testing::{Call, Rig, RigConfig};
+use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::requests::mutations::{add, edit, include, members, push};
 use crate::tests::schedules::{A, B, C, GHOST, MILLI, assert_written};
 use crate::transaction::step::Step;
 use crate::transaction::{Abort, Access, Verdict};
 use crate::value::{Delta, End, Kind, ListChange, MutationOp, MutationResult, PutCondition, Start};
 use crate::wire::client::{Status, Ttl};
+use crate::wire::peer::PeerMessage;
 use std::{sync::Arc, time::Duration};
 
 fn insert(member: &str) -> MutationOp<'_> {
@@ -332,7 +333,7 @@ fn effects_above_the_limit_are_refused_before_the_log() {
     assert_eq!((locks_and_logs(&mut rig), rig.stats(A).entries), ((0, 0), 0));
 }
 
-/// The first two owners of the key "k" in the namespace "strict" have evicted it, and the last one holds it.
+/// The first two owners of the key "k" in the namespace "strict" have evicted it. The last one has an older value.
 fn evicted_at_most_owners() -> (Rig, Sender) {
     let strict = Namespace { mode: Mode::Strict, ..Namespace::new("strict") };
     let namespaces = vec![strict, Namespace { n: 1, r: 1, w: 1, ..Namespace::new("single") }];
@@ -342,6 +343,13 @@ fn evicted_at_most_owners() -> (Rig, Sender) {
     let put = Call::put("k", "old").within("strict");
     let owners = rig.owners(&put);
     write_everywhere(&mut rig, put);
+    let last = owners[2];
+    rig.set_fate(move |_, to, message| match message {
+        PeerMessage::Replicate { entry, .. } if to == last && entry.value() == b"evicted" => Fate::Drop,
+        _ => Fate::Deliver,
+    });
+    assert_written(&rig.call(owners[0], &Call::put("k", "evicted").within("strict")));
+    rig.run_for(SETTLED);
     for number in 0..3 * GHOST {
         let other = Call::put(format!("other {number}"), [7; 2_000]).within("single");
         let owner = rig.owners(&other)[0];
