@@ -52,6 +52,8 @@ pub enum Purpose {
     Tier = 28,
     /// Linked regions: their meshes, links, faults and operations.
     Regions = 29,
+    /// The optional calls of the driver, and the memory of links.
+    Driver = 30,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

@@ -1,8 +1,9 @@
 //! The trace of a run: a 128-bit hash over all events, in order.
 //!
-//! The hash covers the time, site, kind and bytes of every input and output of every node. A checkpoint after every
-//! 1,024 events narrows a difference between two traces to one window, whose events `log` can describe. The hash is a
-//! two-lane multiply-rotate, equal on every machine and in every build. It is not cryptographic.
+//! The hash covers the time, site, kind and bytes of every input and output of every node, the memory of a shard after
+//! each call, and the final statistics. A checkpoint after every 1,024 events narrows a difference between two traces
+//! to one window, whose events `log` can describe. The hash is a two-lane multiply-rotate, equal on every machine and
+//! in every build. It is not cryptographic.
 
 /// Events between two checkpoints.
 pub const CHECKPOINT_EVERY: u64 = 1024;

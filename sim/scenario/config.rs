@@ -58,6 +58,9 @@ pub struct Config {
     /// Shards collect the garbage of namespaces without eviction early, however little there is.
     #[serde(default)]
     pub collects_early: bool,
+    /// The optional calls that the nodes make.
+    #[serde(default)]
+    pub driver: super::driver::DriverOptions,
     /// Collections above this size live in trees, and their joins take tiny steps; `None`: they stay flat.
     #[serde(default)]
     pub large_from: Option<u16>,
@@ -246,6 +249,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         chaos_ms,
         silence_ms: 0,
         collects_early: Stream::new(seed, Purpose::EarlyCollection, 0).chance(300),
+        driver: Default::default(),
         large_from: Stream::new(seed, Purpose::LargeCollections, 0).pick(&[None, None, Some(0), Some(200), Some(600)]),
         tier: None,
         edits: 0,

@@ -2,13 +2,14 @@
 //!
 //! A seed expands to a `config`, faults (`nemesis`) and operations (`workload`). `late_hints`, `mutations`, `tier`,
 //! `tombstone_gc` and `transactions` add special scenarios, and `assumptions` derives the guarantees that apply.
-//! `regions` draws plans of several meshes.
+//! `driver` chooses the optional calls of the core, and `regions` draws plans of several meshes.
 //!
 //! A plan is plain data, saved as JSON, so it outlives changes to the generator. A run is a function of its plan and of
 //! the code. Draws during a run, such as message delays, are keyed by the plan's seed (see `rng`).
 
 pub mod assumptions;
 pub mod config;
+pub mod driver;
 mod late_hints;
 pub(crate) mod mutations;
 pub mod nemesis;
@@ -136,6 +137,7 @@ impl Plan {
             return regions::draw(seed, config);
         }
         tier::configure(seed, mix, &mut config);
+        config.driver = driver::draw(seed, &config);
         Self::of_config(seed, mix, config)
     }
 

@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 pub const SEEDS_FOR_PROBES: u64 = 10_000;
 
 /// Events that must happen at least once.
-pub const MUST_HIT: [&str; 101] = [
+pub const MUST_HIT: [&str; 103] = [
     // Machines and faults.
     "a burst at the end",
     "a disk image runs twice",
+    "a peer announced its stop",
     "a process met a newer one of its identity",
     "client gave up",
     "clock bound lost to a stalled disk",
@@ -28,6 +29,7 @@ pub const MUST_HIT: [&str; 101] = [
     "mesh founded anew",
     "message delivered twice",
     "reply after its client gave up",
+    "the last link to a drained peer ended",
     "unknown message answered with Unsupported",
     // Membership and layouts.
     "layout adopted",

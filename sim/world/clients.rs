@@ -89,8 +89,11 @@ impl Cluster<'_> {
         let site = Site { process, shard: partition.0 % shards };
         let caller = Caller { link, id };
         let observed = ObservedInput::Client(caller, hash, &request);
+        let answers_inline = self.plan.config.driver.answers_inline;
         self.shard_call(site, &observed, |shard, now, out| {
-            shard.handle(now, ShardInput::Client { caller, hash, request }, out)
+            if !(answers_inline && super::inline::answer(shard, now, caller, hash, &request, out)) {
+                shard.handle(now, ShardInput::Client { caller, hash, request }, out);
+            }
         });
     }
 

@@ -22,6 +22,8 @@ pub(crate) enum Step {
     Begin,
     /// The nth toggle of a flapping link, or the nth node of a rolling restart.
     Turn(u16),
+    /// The graceful stop of this process takes its next step.
+    Stop(u32),
     /// This machine restarts.
     Restart(u16),
     /// It ends.
@@ -59,7 +61,7 @@ impl Cluster<'_> {
         match step {
             Step::Begin => self.record_fault(format!("begin {index} {:?} for {} ms", fault.kind, fault.for_ms)),
             Step::End => self.record_fault(format!("end {index}")),
-            Step::Turn(_) | Step::Restart(_) => {}
+            Step::Turn(_) | Step::Stop(_) | Step::Restart(_) => {}
         }
         let begins = step == Step::Begin;
         if let Some(timeline) = self.timeline.as_mut().filter(|_| begins) {
@@ -71,6 +73,7 @@ impl Cluster<'_> {
         }
         match (&fault.kind, step) {
             (_, Step::Restart(machine)) => self.revive(machine),
+            (_, Step::Stop(process)) => self.continue_stop(index, process),
             (FaultKind::Cut { a, b }, Step::Begin | Step::End) => {
                 self.block(*a, *b, begins);
                 self.block(*b, *a, begins);
@@ -146,8 +149,10 @@ impl Cluster<'_> {
             (FaultKind::Rolling { each_ms }, Step::Begin | Step::Turn(_)) => {
                 let nth = if let Step::Turn(nth) = step { nth } else { 0 };
                 if nth < self.plan.config.nodes {
-                    self.kill(nth);
-                    self.push(self.at + ROLLING_DOWN, Event::Fault { index, step: Step::Restart(nth) });
+                    match self.machines[usize::from(nth)].process {
+                        Some(process) if self.plan.config.driver.stops_gracefully => self.continue_stop(index, process),
+                        _ => self.restart(index, nth),
+                    }
                     self.push(self.at + each_ms * MS, Event::Fault { index, step: Step::Turn(nth + 1) });
                 }
             }
@@ -238,6 +243,21 @@ impl Cluster<'_> {
         }
     }
 
+    /// Kills the process on a machine for the fault `index`, and starts the next one soon.
+    fn restart(&mut self, index: usize, machine: u16) {
+        self.kill(machine);
+        self.push(self.at + ROLLING_DOWN, Event::Fault { index, step: Step::Restart(machine) });
+    }
+
+    fn continue_stop(&mut self, index: usize, process: u32) {
+        if self.processes[process as usize].alive {
+            match self.stop_gracefully(process) {
+                Some(delay) => self.push(self.at + delay, Event::Fault { index, step: Step::Stop(process) }),
+                None => self.restart(index, self.processes[process as usize].machine),
+            }
+        }
+    }
+
     /// An administrator turns on the features that every node knows.
     pub(super) fn finalize(&mut self) {
         self.administer(&ClientControl::Change(LayoutChange::Finalize), |reply| {
@@ -284,7 +304,7 @@ impl Cluster<'_> {
         for process in live {
             let caller = Caller { link: u64::MAX, id: 0 };
             let running = &self.processes[process as usize];
-            if !running.alive || running.stopping || running.paused_until > self.at {
+            if !running.alive || running.stopping || running.stop.is_some() || running.paused_until > self.at {
                 continue;
             }
             self.node_input(process, NodeInput::Client { caller, admin: true, request: request.clone() });
@@ -361,6 +381,10 @@ impl Cluster<'_> {
                     // The node asked to be stopped: a supervisor restarts it.
                     self.kill(machine);
                     self.wipe(machine);
+                    self.revive(machine);
+                }
+                Some(process) if self.processes[process as usize].stop.is_some() => {
+                    self.kill(machine);
                     self.revive(machine);
                 }
                 Some(process) => {

@@ -380,6 +380,7 @@ impl Cluster<'_> {
         self.trace.event(|| format!("{site:?} lost its link to {node}"));
         let mut rest = self.processes[site.process as usize].links.keys().filter(|(to, _, _)| *to == node);
         let (any, same) = (rest.clone().next().is_some(), rest.any(|(_, _, own)| *own == site.shard));
+        self.on_link_end(site, node, link, !same);
         if !same {
             self.observer.probe("last link of a shard to a node lost");
             self.shard_call(site, &ObservedInput::Other, |shard, now, out| {

@@ -4,7 +4,8 @@
 //! Every message between nodes and with clients travels as encoded bytes.
 //!
 //! - Environment: `clock`, `network`, `disk`, `tier`, `process`, `queue`.
-//! - Driver: `links` (connections), `control_output` (views and node events), `sync_state`.
+//! - Driver: `links` (connections), `control_output` (views and node events), `sync_state`, `inline`,
+//!   `graceful_stop`.
 //! - Load and faults: `clients`, `direct_reads`, `mutations`, `sessions`, `transactions`, `inject`.
 //! - Course of a run: `phases`, `after_heal`, `tombstone_gc`, and `replica_state`, which compares replicas.
 //! - Several linked clusters: `regions`.
@@ -15,7 +16,9 @@ pub mod clock;
 mod control_output;
 mod direct_reads;
 pub mod disk;
+mod graceful_stop;
 mod inject;
+mod inline;
 mod links;
 mod mutations;
 pub mod network;
@@ -39,7 +42,7 @@ use crate::rng::{Purpose, below, draw};
 use crate::scenario::Plan;
 use crate::scenario::Site;
 use crate::scenario::assumptions::Assumptions;
-use crate::time::Time;
+use crate::time::{MS, Time};
 use crate::world::clients::Clients;
 use crate::world::clock::MachineClock;
 use crate::world::disk::Disk;
@@ -67,6 +70,7 @@ use meshwork_core::{
         control::{self, ControlReply, PeerControl},
         frame::{DecodeError, Decoder, FrameType},
         peer::PeerMessage,
+        stop::StopNotice,
     },
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -402,7 +406,15 @@ impl<'p> Cluster<'p> {
             0 => self.node_due(process),
             _ => {
                 let site = Site { process, shard: (plane - 1) as u16 };
-                self.shard_call(site, &ObservedInput::Other, |shard, now, out| shard.handle_timeout(now, out));
+                let most = self.plan.config.driver.link_bytes_max;
+                let key = [u64::from(process), plane as u64, self.at / (1_000 * MS)];
+                let link_bytes = below(draw(self.plan.seed, Purpose::Driver, &key), most + 1);
+                self.shard_call(site, &ObservedInput::Other, |shard, now, out| {
+                    if most > 0 {
+                        shard.hold_for_links(link_bytes);
+                    }
+                    shard.handle_timeout(now, out);
+                });
             }
         }
     }
@@ -435,9 +447,11 @@ impl<'p> Cluster<'p> {
         self.note_syncing(site);
         let shard = &mut self.processes[site.process as usize].shards[usize::from(site.shard)];
         self.observer.before(self.at, shard.wall(now), site, observed);
-        let mut out = ShardOut { observer: &mut self.observer, effects: &mut self.effects, site, at: self.at };
-        call(shard, now, &mut out);
-        self.observer.after(self.at, site, shard, &shard.stats());
+        let (observer, effects, trace) = (&mut self.observer, &mut self.effects, &mut self.trace);
+        call(shard, now, &mut ShardOut { observer, effects, trace, site, at: self.at });
+        let stats = shard.stats();
+        self.trace.add(stats.memory_bytes);
+        self.observer.after(self.at, site, shard, &stats);
         if !self.observer.behind.is_empty() {
             self.asked_early(site);
         }
@@ -565,6 +579,9 @@ impl<'p> Cluster<'p> {
         if config.collects_early {
             started.shards.iter_mut().for_each(|shard| shard.set_garbage_max(0));
         }
+        if config.driver.predicts {
+            started.shards.iter_mut().for_each(Shard::start_predictions);
+        }
         if let Some(large_from) = config.large_from {
             let limits = Limits { large_from: large_from.into(), step_bytes: 200, step_names: 3, few_names: 2 };
             started.shards.iter_mut().for_each(|shard| shard.set_large_limits(limits));
@@ -631,6 +648,12 @@ impl<'p> Cluster<'p> {
                 let Some(message) = PeerMessage::decode(frame_type, id, &mut decoder)? else {
                     return Err(DecodeError::Malformed("a client's frame on a node's link"));
                 };
+                if let (PeerMessage::ForwardReply(reply), Some((link, _))) = (&message, link)
+                    && let Some(notice) = StopNotice::of(reply.id)
+                {
+                    self.on_stop_notice(to, from.node, link, notice);
+                    return Ok(());
+                }
                 let shards = self.processes[to.process as usize].shards.len();
                 if usize::from(to.shard) < shards {
                     let observed = ObservedInput::Peer(from, &message);

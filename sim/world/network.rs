@@ -41,6 +41,8 @@ pub struct Link {
     pub pending_gossip: Vec<Vec<u8>>,
     /// By sending end: frames held by a cut.
     pub held: [Vec<Vec<u8>>; 2],
+    /// One end has sent `StopNotice::Drained`, and the other has read it.
+    pub is_drained: bool,
     /// By sending end: when the last frame arrives.
     last: [Time; 2],
 }
@@ -191,6 +193,7 @@ impl Network {
             state: LinkState::Dialing,
             pending: Vec::new(),
             pending_gossip: Vec::new(),
+            is_drained: false,
             held: [Vec::new(), Vec::new()],
             last: [0; 2],
         });

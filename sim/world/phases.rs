@@ -507,6 +507,7 @@ impl Cluster<'_> {
                 self.totals.add(&shard.stats());
             }
         }
+        self.trace.add_bytes(format!("{:?}", self.totals).as_bytes());
         let config = &self.plan.config;
         let assumptions = Assumptions::of(config, &self.plan.faults);
         let spaces = config.spaces.iter().map(|space| SpaceRules {

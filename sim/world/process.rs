@@ -6,9 +6,11 @@
 
 use crate::checkers::Invariant;
 use crate::checkers::observer::Observer;
+use crate::record::trace::Trace;
 use crate::scenario::Site;
 use crate::time::Time;
 use crate::world::disk::Write;
+use crate::world::graceful_stop::GracefulStop;
 use crate::world::regions;
 use crate::world::tier::{Command, Driver};
 use bytes::BytesMut;
@@ -67,6 +69,10 @@ pub struct Process {
     pub view: Arc<View>,
     /// The node asked to be stopped.
     pub stopping: bool,
+    /// `Some`: a rolling restart is stopping it.
+    pub(super) stop: Option<GracefulStop>,
+    /// A link has ended without `StopNotice::Drained`, so a reply may be missing until this time.
+    pub replies_lost_until: Time,
 }
 
 /// An effect of a process, to be carried out after the call.
@@ -154,6 +160,8 @@ pub struct ShardOut<'a> {
     pub observer: &'a mut Observer,
     /// Collects the effects.
     pub effects: &'a mut Vec<Effect>,
+    /// Hashes every output, also one that never arrives.
+    pub trace: &'a mut Trace,
     /// The shard that owns this outbox.
     pub site: Site,
     /// The time of the call.
@@ -165,13 +173,25 @@ impl ShardOutbox for ShardOut<'_> {
         self.observer.on_sent(self.at, self.site, to, message);
         let mut frame = BytesMut::with_capacity(96);
         message.encode(&mut frame);
+        self.trace.add(to.node.0 as u64 ^ u64::from(to.shard));
+        self.trace.add_bytes(&frame);
         self.effects.push(Effect::Peer { shard: self.site.shard, to, frame: frame.into() });
+    }
+
+    fn send_copy(&mut self, to: PeerShard, message: &PeerMessage<'_>) {
+        self.trace.add_bytes(b"copy");
+        self.send(to, message);
+    }
+
+    fn end_copies(&mut self, needed: u8) {
+        self.trace.add(u64::from(needed));
     }
 
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>) {
         self.observer.on_reply(self.at, self.site, caller, reply);
         let mut frame = BytesMut::with_capacity(64);
         reply.encode(&mut frame);
+        self.trace.add_bytes(&frame);
         self.effects.push(Effect::Reply { caller, frame: frame.into() });
     }
 
@@ -181,12 +201,20 @@ impl ShardOutbox for ShardOut<'_> {
 
     fn store(&mut self, write: &StoreWrite<'_>) {
         let shard = self.site.shard;
+        self.trace.add(write.ticket << 1 | u64::from(write.sync));
+        self.trace.add_bytes(write.key);
+        write.value.into_iter().for_each(|value| self.trace.add_bytes(value));
         self.effects.push(Effect::Write { shard, write: Write::from(write) });
     }
 
     fn tier(&mut self, command: &TierCommand<'_>) {
         if let Some(what) = self.observer.tiers.on_command(self.at, self.site, command) {
             self.observer.report_violation(Invariant::S32, self.at, what);
+        }
+        match command {
+            TierCommand::Append { record, .. } => self.trace.add_bytes(record),
+            TierCommand::Directory(place) => self.trace.add(place.position),
+            TierCommand::Load { id, .. } => self.trace.add(*id),
         }
         self.effects.push(Effect::Tier { shard: self.site.shard, command: command.into() });
     }
@@ -298,6 +326,8 @@ impl Process {
             reports_at,
             view,
             stopping: false,
+            stop: None,
+            replies_lost_until: 0,
         }
     }
 }
