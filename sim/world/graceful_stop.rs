@@ -37,7 +37,7 @@ enum Stage {
 
 /// The graceful stop of a process.
 #[derive(Clone, Copy, Debug)]
-pub struct GracefulStop {
+pub(super) struct GracefulStop {
     stage: Stage,
     until: Time,
 }

@@ -17,7 +17,8 @@
 //! New fields of replicated state go into a part of `Meta` with its own digest (`control::replicated`). An older node
 //! would leave them out of the digest that it compares.
 
-use crate::{id::NodeId, value::Hlc};
+use crate::id::NodeId;
+use crate::version::Hlc;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,7 @@
 //!
 //! Ids are plain integers on the wire. None of them is derived from an address: a node that moves keeps its `NodeId`.
 
+use crate::{limits::REGION_NAME_BYTES_MAX, time::Wall};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 use std::{fmt, hash::Hasher};
@@ -160,6 +161,27 @@ pub mod hexadecimal {
         let value = u128::from_str_radix(&text, 16).map_err(|_| D::Error::custom("an id is hexadecimal"))?;
         T::try_from(value).map_err(|_| D::Error::custom("the id is too large"))
     }
+}
+
+/// A small dense id of a namespace within one memtable, chosen by the caller; below `storage::NAMESPACE_SLOTS_MAX`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct NamespaceSlot(pub u16);
+
+/// Identifies the holder of a lock. The smaller id is the older transaction, which wins a conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TransactionId {
+    /// When the transaction first began.
+    pub born: Wall,
+    /// A random number.
+    pub nonce: u64,
+    /// How often it has released its locks. A late unlock of an earlier round then frees nothing.
+    pub round: u32,
+}
+
+/// Whether a text may be the name of a region or cluster.
+pub(crate) fn is_region_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    (1..=REGION_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
 #[cfg(test)]

@@ -14,23 +14,7 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// The caller, as the driver names it. The core only returns it with the reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Caller {
-    /// The driver's name of the link.
-    pub link: u64,
-    /// The request's number on it.
-    pub id: u64,
-}
-
-/// One shard of one node: where peer messages go, and where they come from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PeerShard {
-    /// The node.
-    pub node: NodeId,
-    /// Its shard.
-    pub shard: u16,
-}
+pub use crate::origin::{Caller, PeerShard};
 
 /// One input of a shard.
 #[derive(Debug)]

@@ -65,20 +65,25 @@ pub mod input;
 pub mod limits;
 #[cfg(feature = "node")]
 pub mod membership;
+mod merkle;
 pub mod namespace;
 #[cfg(feature = "node")]
 pub mod node;
+mod origin;
 pub mod outbox;
+mod owners;
 #[doc = include_str!("protocol.md")]
 pub mod protocol {}
 pub mod prediction;
 mod pull;
 pub mod region;
+mod region_links;
 mod replica;
 pub use replica::durable;
 pub mod retry;
 pub mod ring;
 pub mod rng;
+mod serde_bytes_vec;
 pub mod shard;
 pub mod stats;
 pub mod storage;
@@ -93,5 +98,6 @@ pub mod timers;
 pub mod transaction;
 mod transfer;
 pub mod value;
+mod version;
 pub mod view;
 pub mod wire;

@@ -20,6 +20,10 @@ pub const FRAME_BYTES_MAX: usize = VALUE_BYTES_MAX as usize + 64 * 1024;
 pub const GOSSIP_BYTES_MAX: usize = 1100;
 /// Most copies of a key (N): vote sets are fixed arrays of this size.
 pub const COPIES_MAX: usize = 8;
+/// The most regions that a mesh links to.
+pub const REGIONS_MAX: usize = 7;
+/// The longest name of a region or cluster.
+pub(crate) const REGION_NAME_BYTES_MAX: usize = 64;
 /// Most namespaces: their dense slot is a `u16`, their watermarks cost 32 bytes a partition.
 pub const NAMESPACES_MAX: usize = 1024;
 /// Most namespaces after a merge: nodes that cannot reach each other may each create up to `NAMESPACES_MAX`.

@@ -4,21 +4,18 @@
 //! simulator put the encoded bytes on their event queue. No method can fail: a message that cannot be sent is lost, and
 //! the core's timeouts handle that.
 
-use crate::{
-    id::NodeId,
-    input::{Caller, PeerShard},
-    region::RegionCommand,
-    ring::LayoutName,
-    tier::TierCommand,
-    value::Hlc,
-    view::View,
-    wire::{
-        client::Reply,
-        control::{ControlReply, PeerControl},
-        peer::PeerMessage,
-    },
-};
-use std::{net::SocketAddr, sync::Arc};
+use crate::id::NodeId;
+use crate::origin::{Caller, PeerShard};
+use crate::region::RegionCommand;
+use crate::ring::LayoutName;
+use crate::tier::TierCommand;
+use crate::value::Hlc;
+use crate::view::View;
+use crate::wire::client::Reply;
+use crate::wire::control::{ControlReply, PeerControl};
+use crate::wire::peer::PeerMessage;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// A shard's progress in a transition. The control plane derives the member's stage from these reports (protocol.md,
 /// "Transitions").

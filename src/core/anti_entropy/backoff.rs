@@ -14,15 +14,15 @@
 //! Invariant: the first backoff is shorter than a round. So after any event a tree is compared at least twice before it
 //! is skipped.
 
-use super::{MEMO_BYTES, readiness::TreeName};
-use crate::{
-    id::{NamespaceId, NodeId, PartitionId},
-    input::PeerShard,
-    limits,
-    time::Mono,
-    wire::peer::{Refusal, Replicated},
-};
-use std::{collections::BTreeMap, time::Duration};
+use super::MEMO_BYTES;
+use crate::id::{NamespaceId, NodeId, PartitionId};
+use crate::limits;
+use crate::merkle::TreeName;
+use crate::origin::PeerShard;
+use crate::time::Mono;
+use crate::wire::peer::{Refusal, Replicated};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The first backoff of a tree.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);

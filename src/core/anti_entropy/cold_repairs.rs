@@ -6,16 +6,15 @@
 //! A value that cannot be read in time is not sent. The peer then still lacks the entry, so its copy does not count as
 //! compared.
 
-use crate::{
-    id::{KeyHash, PartitionId},
-    input::PeerShard,
-    limits::EXCHANGE_BYTES_MAX,
-    replica::Replica,
-    storage::NamespaceSlot,
-    tier::loads::Staged,
-    time::Mono,
-};
-use std::{collections::VecDeque, time::Duration};
+use crate::id::{KeyHash, PartitionId};
+use crate::limits::EXCHANGE_BYTES_MAX;
+use crate::origin::PeerShard;
+use crate::replica::Replica;
+use crate::storage::NamespaceSlot;
+use crate::tier::loads::Staged;
+use crate::time::Mono;
+use std::collections::VecDeque;
+use std::time::Duration;
 
 /// The longest wait of requested entries, which is half of the peer's timeout, and that of other entries.
 const REQUESTED_WAIT: Duration = Duration::from_secs(1);

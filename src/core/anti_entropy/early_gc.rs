@@ -14,8 +14,8 @@
 use super::tombstone_gc::{ITEM_BYTES, ITEMS_MAX};
 use crate::features::Feature;
 use crate::id::{NamespaceId, PartitionId};
-use crate::input::PeerShard;
 use crate::limits;
+use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::shard::Shard;
 use crate::storage::CollectionWatermark;
@@ -23,7 +23,9 @@ use crate::time::{Mono, Now};
 use crate::value::Hlc;
 use crate::view::View;
 use crate::wire::anti_entropy::Exchange;
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// A horizon is so far behind the clock that every write below it is acknowledged or has timed out.
 const HORIZON_LAG: Duration = limits::WRITE_TIMEOUT.saturating_add(limits::CLOCK_OFFSET_MAX);

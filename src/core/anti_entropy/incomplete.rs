@@ -2,13 +2,11 @@
 //!
 //! Only durable namespaces without eviction are tracked. In the others a lost entry counts as evicted.
 
-use super::readiness::TreeName;
-use crate::{
-    id::{KeyHash, NamespaceId, PartitionId},
-    time::Wall,
-    value::Version,
-    wire::peer::Refusal,
-};
+use crate::id::{KeyHash, NamespaceId, PartitionId};
+use crate::merkle::TreeName;
+use crate::time::Wall;
+use crate::value::Version;
+use crate::wire::peer::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A generous estimate of the bytes of one lost key.

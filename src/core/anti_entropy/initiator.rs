@@ -7,12 +7,13 @@
 mod keys;
 
 use super::backoff::{ComparisonEnd, DiffSummary};
-use super::readiness::{self, TreeName};
-use super::{AntiEntropy, MEMO_BYTES, REPEAT_AFTER, cold_repairs, merkle};
+use super::{AntiEntropy, MEMO_BYTES, REPEAT_AFTER, cold_repairs, readiness};
 use crate::id::{NodeId, PartitionId};
-use crate::input::PeerShard;
 use crate::limits::EXCHANGE_BYTES_MAX;
+use crate::merkle::{self, TreeName};
+use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
+use crate::owners;
 use crate::ring::Ring;
 use crate::shard::Shard;
 use crate::storage::NamespaceSlot;
@@ -21,11 +22,9 @@ use crate::value::Version;
 use crate::view::View;
 use crate::wire::anti_entropy::{Exchange, Packed, PullItem, RootItem, Verdict, pack};
 use crate::wire::peer::ReplicaState;
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Response timeout of a session.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -164,7 +163,7 @@ fn is_transferred_to(view: &View, peer: NodeId, tree: TreeName, state: ReplicaSt
     let name = |ring: Option<&std::sync::Arc<Ring>>| ring.map(|ring| ring.name());
     name(view.ring.as_ref()) < name(view.newest())
         && state == ReplicaState::Syncing
-        && index.is_some_and(|index| readiness::is_gained(view, index, tree))
+        && index.is_some_and(|index| owners::is_gained(view, index, tree))
 }
 
 impl AntiEntropy {
@@ -370,8 +369,8 @@ impl Shard {
         if !self.anti_entropy.readiness.is_syncing(tree) || self.is_being_moved(view, tree) {
             return;
         }
-        let gained = ring.index_of(view.me).is_some_and(|me| readiness::is_gained(view, me, tree));
-        let rule = readiness::SyncRule { need: readiness::needed(view, ring, tree), gained };
+        let gained = ring.index_of(view.me).is_some_and(|me| owners::is_gained(view, me, tree));
+        let rule = readiness::SyncRule { need: owners::needed(view, ring, tree), gained };
         let ready = state == ReplicaState::Ready;
         if self.anti_entropy.readiness.compared(tree, ring, view.me, peer.node, ready, rule) {
             self.stats.partitions_warmed += 1;
@@ -386,7 +385,7 @@ impl Shard {
         view.other_layout.is_some()
             && (!view.moving || self.ownership.is_wanted(tree.1))
             && self.anti_entropy.readiness.is_syncing(tree)
-            && gained().is_some_and(|me| readiness::is_gained(view, me, tree))
+            && gained().is_some_and(|me| owners::is_gained(view, me, tree))
     }
 
     fn ask_leaves(&mut self, now: Now, id: u64, out: &mut dyn ShardOutbox) {

@@ -2,7 +2,6 @@
 //!
 //! This file holds the state of all comparisons.
 //!
-//! - `merkle`: the trees
 //! - `rounds`: starts comparisons, and dispatches their messages
 //! - `initiator`, `responder`: the two sides of a comparison
 //! - `delta`: how one differing key is repaired
@@ -28,40 +27,36 @@ mod delta;
 mod early_gc;
 pub(crate) mod incomplete;
 mod initiator;
-pub(crate) mod merkle;
 pub(crate) mod readiness;
 mod responder;
 mod rounds;
 mod tombstone_gc;
 mod verification;
 
-use crate::{
-    config::ShardConfig,
-    id::{KeyHash, NamespaceId, PartitionId},
-    input::PeerShard,
-    limits,
-    replica::Replica,
-    ring::Ring,
-    rng::Rng,
-    shard::Shard,
-    stats::ShardStats,
-    storage::{Holding, LowTrees, Watermarks},
-    time::{Mono, Wall},
-    value::Version,
-    view::View,
-    wire::peer::{ReplicaState, Replicated, ReplicationKind},
-};
+use crate::config::ShardConfig;
+use crate::id::{KeyHash, NamespaceId, PartitionId};
+use crate::merkle::TreeName;
+use crate::origin::PeerShard;
+use crate::replica::Replica;
+use crate::ring::Ring;
+use crate::rng::Rng;
+use crate::shard::Shard;
+use crate::stats::ShardStats;
+use crate::storage::{Holding, LowTrees, Watermarks};
+use crate::time::{Mono, Wall};
+use crate::value::Version;
+use crate::view::View;
+use crate::wire::peer::{ReplicaState, Replicated, ReplicationKind};
+use crate::{limits, owners};
 use backoff::RepairBackoff;
 use budget::RepairBudget;
 use cold_repairs::ColdRepairs;
 use incomplete::{IncompleteCopies, Loss};
 use initiator::Session;
-use readiness::{Readiness, SYNCING_BYTES, TreeName};
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use readiness::{Readiness, SYNCING_BYTES};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
 use verification::Verification;
 
 /// Between two rounds while copies of this shard sync.
@@ -236,9 +231,9 @@ impl AntiEntropy {
 
     /// The store has lost unknown entries of a namespace with `copies` copies. Other owners must fill its trees.
     pub(crate) fn on_store_lost(&mut self, view: &View, namespace: NamespaceId, copies: u8) {
-        let Some(rings) = readiness::rings(view) else { return };
+        let Some(rings) = owners::rings(view) else { return };
         let Some(me) = rings.0.index_of(view.me) else { return };
-        for (tree, owners) in readiness::owned(rings, me, self.shard).filter(|((n, _), _)| *n == copies) {
+        for (tree, owners) in owners::owned(rings, me, self.shard).filter(|((n, _), _)| *n == copies) {
             self.incomplete_mut().lose_records(tree, namespace, Loss::Damage, Version::ZERO);
             if owners.iter().any(|owner| owner != me) {
                 self.readiness.distrust(tree);
@@ -265,7 +260,7 @@ impl AntiEntropy {
 
     /// Takes a new snapshot in place of `old`, and decides again which trees are Syncing.
     pub(crate) fn on_view(&mut self, now: Mono, old: &View, view: &View, replica: &Replica) {
-        let known = readiness::rings(view).and_then(|rings| Some((rings, rings.0.index_of(view.me)?)));
+        let known = owners::rings(view).and_then(|rings| Some((rings, rings.0.index_of(view.me)?)));
         let Some((rings, me)) = known else {
             self.readiness.settle();
             self.forget();
@@ -283,7 +278,7 @@ impl AntiEntropy {
             self.forget();
         }
         if moved {
-            self.owned = readiness::owned(rings, me, self.shard).count() as u64;
+            self.owned = owners::owned(rings, me, self.shard).count() as u64;
             self.readiness.on_layouts(old, view, self.shard);
         }
         let syncs = |state: ReplicaState| matches!(state, ReplicaState::Syncing | ReplicaState::SloppyOnly);
@@ -301,8 +296,8 @@ impl AntiEntropy {
         }
         let alone: Vec<TreeName> = self.readiness.syncing().collect();
         for tree in alone {
-            let need = readiness::needed(view, rings.0, tree);
-            let rule = readiness::SyncRule { need, gained: readiness::is_gained(view, me, tree) };
+            let need = owners::needed(view, rings.0, tree);
+            let rule = readiness::SyncRule { need, gained: owners::is_gained(view, me, tree) };
             self.readiness.judge(tree, rings.0, view.me, rule);
         }
     }
@@ -314,9 +309,9 @@ impl AntiEntropy {
     /// have become Ready without them.
     pub(crate) fn compare_again(&mut self, view: &View, before: u8, copies: u8, overlooked: bool) {
         self.forget();
-        let Some(rings) = readiness::rings(view) else { return };
+        let Some(rings) = owners::rings(view) else { return };
         let Some(me) = rings.0.index_of(view.me) else { return };
-        for (tree, _) in readiness::owned(rings, me, self.shard).filter(|((n, _), _)| *n == copies) {
+        for (tree, _) in owners::owned(rings, me, self.shard).filter(|((n, _), _)| *n == copies) {
             if overlooked || before != copies && self.readiness.is_syncing((before, tree.1)) {
                 self.readiness.distrust(tree);
             }
@@ -404,9 +399,9 @@ impl AntiEntropy {
     /// The shards of peers that own trees of this shard and are not being compared with, from a random one on.
     fn peers_to_compare(&mut self, now: Mono, view: &View) -> VecDeque<PeerShard> {
         let mut peers: BTreeSet<PeerShard> = BTreeSet::new();
-        let known = readiness::rings(view).and_then(|rings| Some((rings, rings.0.index_of(view.me)?)));
+        let known = owners::rings(view).and_then(|rings| Some((rings, rings.0.index_of(view.me)?)));
         let Some((rings, me)) = known else { return VecDeque::new() };
-        for (tree, owners) in readiness::owned(rings, me, self.shard) {
+        for (tree, owners) in owners::owned(rings, me, self.shard) {
             for owner in owners.iter().filter(|owner| *owner != me) {
                 let Some(member) = view.members.get(usize::from(owner)) else { continue };
                 peers.insert(PeerShard { node: member.node, shard: tree.1.0 % member.shards.max(1) });

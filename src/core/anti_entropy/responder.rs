@@ -4,10 +4,11 @@
 //! `merkle`). Responses are bounded, and the initiator continues where one ends. The bounds are the partition count for
 //! roots, `EXCHANGE_LEAVES_MAX` and `ITEMS_MAX` for keys, and `EXCHANGE_BYTES_MAX` for entries.
 
-use super::{cold_repairs::ColdKeys, merkle, readiness::TreeName};
+use super::cold_repairs::ColdKeys;
 use crate::id::{KeyHash, PartitionId};
-use crate::input::PeerShard;
 use crate::limits;
+use crate::merkle::{self, TreeName};
+use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::shard::Shard;
 use crate::storage::{Holding, Watermarks};

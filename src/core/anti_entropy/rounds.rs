@@ -1,14 +1,12 @@
 //! Starts a round of comparisons with all peers, and dispatches their messages to `initiator` and `responder`.
 
-use super::{
-    QUEUED_BYTES, REPAIR_BYTES, REPAIR_ID, UNSETTLED,
-    cold_repairs::{ColdKeys, ColdStep, KeyPlace},
-    merkle,
-    readiness::{self, TreeName},
-};
+use super::cold_repairs::{ColdKeys, ColdStep, KeyPlace};
+use super::{QUEUED_BYTES, REPAIR_BYTES, REPAIR_ID, UNSETTLED};
 use crate::id::{NodeId, PartitionId};
-use crate::input::PeerShard;
+use crate::merkle::{self, TreeName};
+use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
+use crate::owners;
 use crate::ring::Ring;
 use crate::shard::Shard;
 use crate::time::Now;
@@ -78,11 +76,11 @@ impl Shard {
 
     /// The trees that this shard and a peer's shard both own, each in either active layout.
     pub(super) fn shared_trees(&self, view: &View, peer: PeerShard) -> Vec<TreeName> {
-        let Some(rings) = readiness::rings(view) else { return Vec::new() };
+        let Some(rings) = owners::rings(view) else { return Vec::new() };
         let index = |node| rings.0.index_of(node);
         let (Some(me), Some(them)) = (index(view.me), index(peer.node)) else { return Vec::new() };
         let shards = view.members.get(usize::from(them)).map_or(1, |member| member.shards.max(1));
-        readiness::owned(rings, me, self.anti_entropy.shard)
+        owners::owned(rings, me, self.anti_entropy.shard)
             .filter(|(tree, owners)| tree.1.0 % shards == peer.shard && owners.contains(them))
             .map(|(tree, _)| tree)
             .collect()
@@ -238,13 +236,13 @@ impl Shard {
 
     /// Whether `node` owns `tree` in an active layout, and this shard has it.
     pub(super) fn is_shared(&self, view: &View, node: NodeId, tree: TreeName) -> bool {
-        let Some(rings) = readiness::rings(view) else { return false };
+        let Some(rings) = owners::rings(view) else { return false };
         let (copies, partition) = tree;
         let here = partition.0 < rings.0.partitions() && partition.0 % self.config.shards == self.config.shard.0;
         if !here || copies == 0 || copies > rings.1.map_or(0, Ring::n).max(rings.0.n()) {
             return false;
         }
-        let owners = readiness::owners_of(rings, tree);
+        let owners = owners::owners_of(rings, tree);
         let owns = |node| rings.0.index_of(node).is_some_and(|index| owners.contains(index));
         owns(view.me) && owns(node)
     }
@@ -254,7 +252,7 @@ impl Shard {
     pub(super) fn state_reported_to(&self, view: &View, asker: NodeId, tree: TreeName) -> ReplicaState {
         let state = self.replica_state(tree);
         let index = view.ring.as_ref().and_then(|ring| ring.index_of(asker));
-        let early = !view.moving && index.is_some_and(|asker| readiness::is_gained(view, asker, tree));
+        let early = !view.moving && index.is_some_and(|asker| owners::is_gained(view, asker, tree));
         if early && state == ReplicaState::Ready { ReplicaState::Syncing } else { state }
     }
 }

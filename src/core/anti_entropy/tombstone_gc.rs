@@ -17,10 +17,9 @@
 //! agrees only to synced tombstones (`durable`). They must also be old enough for every older disk to be detected
 //! (`STORED_CONSENT_AGE`).
 
-use super::readiness::{self, TreeName};
 use crate::id::{NodeId, PartitionId};
-use crate::input::PeerShard;
-use crate::limits;
+use crate::merkle::TreeName;
+use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::ring::Ring;
 use crate::shard::Shard;
@@ -30,11 +29,10 @@ use crate::value::Hlc;
 use crate::view::View;
 use crate::wire::anti_entropy::{Exchange, GcItem, Packed, pack};
 use crate::wire::peer::ReplicaState;
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use crate::{limits, owners};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Timeout for the owners' responses. The partition's next turn asks again.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
@@ -109,7 +107,7 @@ impl Shard {
         if view.other_layout.is_some() || !collections.next.is_empty() {
             return;
         }
-        let mine: Vec<TreeName> = readiness::owned((ring, None), me, shard)
+        let mine: Vec<TreeName> = owners::owned((ring, None), me, shard)
             .filter(|(_, owners)| owners.iter().next() == Some(me))
             .map(|(tree, _)| tree)
             .collect();

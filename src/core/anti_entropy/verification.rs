@@ -5,7 +5,8 @@
 //! for that.
 
 use super::YOUNG;
-use crate::{input::PeerShard, time::Mono};
+use crate::origin::PeerShard;
+use crate::time::Mono;
 use std::collections::BTreeSet;
 
 /// See the module.

@@ -15,18 +15,19 @@
 
 use super::derived::ReadProof;
 use super::large::{InTree, is_being_joined};
+use super::mutation::MutationInput;
 use super::read_quorum::{ReadQuorum, ReadResponse};
 use super::timeouts::WRITE_BYTES;
 use super::write::{Expiry, NewWrite};
-use super::{
-    ConditionalOp, ConditionalWrite, Origin, Refused, RequestKey, Route, Task, is_up, mutation::MutationInput, refused,
-};
+use super::{ConditionalOp, ConditionalWrite, Refused, RequestKey, Route, Task, refused};
 use crate::features::Feature;
 use crate::id::NodeId;
 use crate::namespace::Mode;
+use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
+use crate::owners::is_up;
 use crate::prediction::ReadKind;
-use crate::region::Cause;
+use crate::region_links::Cause;
 use crate::replica::{Advance, Stamp};
 use crate::shard::{Shard, locked_reply};
 use crate::storage::{LocalCopy, is_flushed};
@@ -39,7 +40,10 @@ use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
 use crate::view::View;
 use crate::wire::client::{Condition, Consistency, Op, Quorum, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
 use crate::wire::peer::KeyRef;
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// How long nodes may disagree about the first live owner after a change. Gossip and layouts reach all nodes sooner.
 const SETTLES_AFTER: Duration = Duration::from_secs(5);
@@ -54,9 +58,6 @@ const MUTATION_FEATURES: [Feature; 6] = [
 ];
 /// A restarted node has announced its features to all members within this time.
 const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
-/// The maximum number of times that a request is forwarded. The second and third hops come from nodes that cannot serve
-/// it.
-pub(super) const HOPS_MAX: u8 = 3;
 
 /// A shard's view of the nodes that decide on conditional writes.
 #[derive(Debug, Default)]

@@ -4,14 +4,13 @@
 //! overwrite or flush, the derived write must lose to it. So its version follows the clock only if the read proves that
 //! the value is current. Otherwise it gets a version just above the one that it read.
 
-use super::{Refused, RequestKey, is_up, refused};
-use crate::{
-    namespace::Mode,
-    replica::{Advance, NamespaceRules},
-    value::{FieldChange, ListChange, MutationOp, PutCondition},
-    view::View,
-    wire::client::{QuorumInfo, Status},
-};
+use super::{Refused, RequestKey, refused};
+use crate::namespace::Mode;
+use crate::owners::is_up;
+use crate::replica::{Advance, NamespaceRules};
+use crate::value::{FieldChange, ListChange, MutationOp, PutCondition};
+use crate::view::View;
+use crate::wire::client::{QuorumInfo, Status};
 
 /// Clock ticks by which a conditional put or delete exceeds the version that it read; a millisecond has 65,536. So it
 /// wins over touches and increments on the other side of a network partition, which advance by a few ticks.

@@ -8,11 +8,11 @@
 //!
 //! A conditional write can also carry a vote (`wire::carried_vote`).
 
+use super::QuorumSpec;
 use super::read_quorum::{ReadQuorum, ReadResponse};
 use super::reply::{deliver, deliver_read};
-use super::{Origin, QuorumSpec};
 use crate::id::KeyHash;
-use crate::input::Caller;
+use crate::origin::{Caller, Origin};
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::ring::LayoutName;

@@ -4,22 +4,19 @@
 //! connection. A node that receives a forwarded request coordinates it or answers `NotOwner`. It forwards again only if
 //! it must not coordinate, because its clock is unconfirmed or it is stopping. A request makes at most `HOPS_MAX` hops.
 
-use super::{Operation, OperationId, Origin, Phase, Refused, RequestKey, refused};
-use crate::{
-    features::Feature,
-    id::NodeId,
-    limits,
-    outbox::ShardOutbox,
-    retry,
-    shard::Shard,
-    time::Now,
-    view::View,
-    wire::{
-        client::{Op, Reply, Request, Status},
-        peer::PeerMessage,
-    },
-};
-use std::{sync::Arc, time::Duration};
+use super::{Operation, Phase, Refused, RequestKey, refused};
+use crate::features::Feature;
+use crate::id::NodeId;
+use crate::origin::{OperationId, Origin};
+use crate::outbox::ShardOutbox;
+use crate::shard::Shard;
+use crate::time::Now;
+use crate::view::View;
+use crate::wire::client::{Op, Reply, Request, Status};
+use crate::wire::peer::PeerMessage;
+use crate::{limits, retry};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Whether `member` understands a request that needs this feature.
 fn knows(view: &View, member: u16, feature: Option<Feature>) -> bool {

@@ -4,19 +4,17 @@
 //! bits and a slot in its low bits. A late reply finds another sequence number in its slot. Each process starts its
 //! sequence at a random number.
 
-use super::conditional::HOPS_MAX;
 use super::read_repair::RepairBudget;
-use super::timeouts::{self, RequestTimers, TimerKind};
-use super::{read_quorum, write, write_quorum};
+use super::timeouts::{RequestTimers, TimerKind};
+use super::{read_quorum, timeouts, write, write_quorum};
 use crate::config::ShardConfig;
-use crate::id::{KeyHash, NamespaceId, NodeId, PartitionId};
-use crate::input::{Caller, PeerShard};
+use crate::id::{KeyHash, NamespaceId, NodeId, PartitionId, TransactionId};
 use crate::limits::IN_FLIGHT_PER_SHARD;
+use crate::origin::{OperationId, Origin};
 use crate::rng::Rng;
 use crate::storage::{NamespaceSlot, Pin};
 use crate::tier::in_use::InUse;
 use crate::time::Mono;
-use crate::transaction::TransactionId;
 use crate::value::OwnedEntry;
 use crate::value::mutation::is_query;
 use crate::view::View;
@@ -27,32 +25,6 @@ use std::time::Duration;
 
 const SLOT_BITS: u32 = 16;
 const _: () = assert!(IN_FLIGHT_PER_SHARD <= 1 << SLOT_BITS);
-
-/// Identifies a request in flight at this shard, also on the wire.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct OperationId(pub(crate) u64);
-
-/// The recipient of a request's reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// A client of this node.
-    Caller(Caller),
-    /// A node that forwarded the request, its id for the request, and the number of hops so far.
-    Peer(PeerShard, u64, u8),
-    /// The request has been answered, or its caller is gone.
-    Nobody,
-}
-
-impl Origin {
-    /// Whether a node that cannot serve a request of this origin may forward it.
-    pub(super) fn may_be_forwarded(self) -> bool {
-        match self {
-            Self::Caller(_) => true,
-            Self::Peer(_, _, hops) => hops < HOPS_MAX,
-            Self::Nobody => false,
-        }
-    }
-}
 
 /// The key of a request, with the quorum settings that apply to it.
 #[derive(Clone, Debug)]

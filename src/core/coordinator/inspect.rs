@@ -3,20 +3,18 @@
 //!
 //! It also answers while the node is fenced or has no layout, because an operator needs it most then.
 
-use super::{Origin, Refused};
-use crate::{
-    id::KeyHash,
-    outbox::ShardOutbox,
-    shard::Shard,
-    storage::Lookup,
-    time::Now,
-    value::{Body, Entry, Version, large::size_of_value},
-    wire::{
-        client::{Reply, ReplyBody, Request, Status},
-        inspect::{COLD_SUFFIX, HeldHint, Inspection, ReplicaCopy, ReplicaStanding},
-        peer::{KeyRef, ReplicaState},
-    },
-};
+use super::Refused;
+use crate::id::KeyHash;
+use crate::origin::Origin;
+use crate::outbox::ShardOutbox;
+use crate::shard::Shard;
+use crate::storage::Lookup;
+use crate::time::Now;
+use crate::value::large::size_of_value;
+use crate::value::{Body, Entry, Version};
+use crate::wire::client::{Reply, ReplyBody, Request, Status};
+use crate::wire::inspect::{COLD_SUFFIX, HeldHint, Inspection, ReplicaCopy, ReplicaStanding};
+use crate::wire::peer::{KeyRef, ReplicaState};
 
 impl Shard {
     pub(super) fn inspect(

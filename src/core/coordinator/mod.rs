@@ -45,16 +45,17 @@ mod write_quorum;
 
 pub(crate) use breaker::Peers;
 pub(crate) use conditional::PrimaryState;
-pub(crate) use in_flight::{InFlight, OperationId, Origin};
+pub(crate) use in_flight::InFlight;
 pub(crate) use local_read::Uses;
 
 use crate::anti_entropy::incomplete::Loss;
 use crate::features::Feature;
 use crate::hints::Replay;
 use crate::id::{KeyHash, NamespaceId, NodeId};
-use crate::input::PeerShard;
 use crate::namespace::Mode;
+use crate::origin::{OperationId, Origin, PeerShard};
 use crate::outbox::ShardOutbox;
+use crate::owners::is_up;
 use crate::replica::{NamespaceRules, Stamp};
 use crate::ring::Ring;
 use crate::shard::Shard;
@@ -70,7 +71,9 @@ use crate::wire::request_options::RequestOptions;
 use crate::{limits, retry};
 use direct_read::VoteRequest;
 use in_flight::{ConditionalOp, ConditionalWrite, Operation, Phase, RequestKey};
-use std::{borrow::Cow, sync::Arc, time::Duration};
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
 use timeouts::TimerKind;
 use write::NewWrite;
 
@@ -150,12 +153,6 @@ struct Route<'a> {
     ring: &'a Ring,
     owners: &'a [u16],
     me: u16,
-}
-
-/// Whether `member` is another node that membership considers alive.
-#[inline]
-pub(crate) fn is_up(view: &View, member: u16) -> bool {
-    view.members.get(usize::from(member)).is_some_and(|known| known.up && known.node != view.me)
 }
 
 impl Shard {

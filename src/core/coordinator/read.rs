@@ -6,31 +6,25 @@
 //! size. If a peer holds a newer version, the coordinator fetches the value from its holders in turn. If all of them
 //! have dropped it, the read is a miss. If the value is cold and not loaded in time, only a cache read is a miss.
 
+use super::conditional::ReadResult;
 use super::direct_read::count_carried;
 use super::read_quorum::{Outcome, ReadQuorum, ReadResponse, Verdict};
 use super::reply::{CowEntry, deliver_read};
-use super::{
-    ConditionalWrite, Operation, OperationId, Origin, Phase, Refused, RequestKey, Route, Task, conditional::ReadResult,
-};
+use super::{ConditionalWrite, Operation, Phase, Refused, RequestKey, Route, Task};
+use crate::anti_entropy::incomplete::Loss;
+use crate::id::NodeId;
+use crate::origin::{OperationId, Origin};
+use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
-use crate::{
-    anti_entropy::incomplete::Loss,
-    id::NodeId,
-    outbox::ShardOutbox,
-    shard::Shard,
-    storage::LocalCopy,
-    time::Now,
-    value::{
-        Entry, Hlc, OwnedEntry, Version,
-        join::{covers, wins},
-    },
-    view::View,
-    wire::{
-        carried_vote::CarriedVote,
-        client::{Op, QuorumInfo, Status},
-        peer::{Found, PeerMessage, Refusal, ReplicaState},
-    },
-};
+use crate::shard::Shard;
+use crate::storage::LocalCopy;
+use crate::time::Now;
+use crate::value::join::{covers, wins};
+use crate::value::{Entry, Hlc, OwnedEntry, Version};
+use crate::view::View;
+use crate::wire::carried_vote::CarriedVote;
+use crate::wire::client::{Op, QuorumInfo, Status};
+use crate::wire::peer::{Found, PeerMessage, Refusal, ReplicaState};
 use std::sync::Arc;
 
 /// The member that answered a read.

@@ -6,20 +6,18 @@
 
 use super::write::own_answer;
 use super::write_quorum::WriteResponse;
-use super::{Operation, OperationId, Phase};
-use crate::{
-    outbox::ShardOutbox,
-    retry,
-    shard::Shard,
-    storage::{FLUSHED, Put},
-    time::Now,
-    value::{Entry, OwnedEntry, Version},
-    view::View,
-    wire::{
-        client::Status,
-        peer::{PeerMessage, ReplicaState, ReplicationKind},
-    },
-};
+use super::{Operation, Phase};
+use crate::origin::OperationId;
+use crate::outbox::ShardOutbox;
+use crate::retry;
+use crate::shard::Shard;
+use crate::storage::Put;
+use crate::time::Now;
+use crate::value::{Entry, OwnedEntry, Version};
+use crate::version::FLUSHED;
+use crate::view::View;
+use crate::wire::client::Status;
+use crate::wire::peer::{PeerMessage, ReplicaState, ReplicationKind};
 use std::sync::Arc;
 
 /// The error for a write that would get a version at or below the flush timestamp.

@@ -3,8 +3,8 @@
 //! This file decides nothing. A reply borrows its value from the memtable or from a message, and never carries an
 //! expired value. An error has a message if its status is not specific enough.
 
-use super::in_flight::Origin;
 use crate::id::KeyHash;
+use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::shard::Shard;

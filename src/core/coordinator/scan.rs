@@ -1,9 +1,10 @@
 //! `Op::List`: lists the keys that this shard holds in a partition, in hash order. It asks no other node, and changes
 //! nothing.
 
-use super::{Origin, Refused};
+use super::Refused;
 use crate::id::KeyHash;
 use crate::limits::CURSOR_BITS;
+use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::shard::Shard;
 use crate::storage::Scanned;

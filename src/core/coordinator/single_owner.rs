@@ -4,14 +4,15 @@
 //! Invariant: the caller has its reply when `Shard::answer_now` returns `true`. So a caller in the node's process can
 //! write on its own thread, without waking another. See `tests::requests::single_owner`.
 
+use super::check_key;
 use super::conditional::check_plain;
 use super::derived::ReadProof;
+use super::direct_read::VoteRequest;
 use super::mutation::{Mutated, MutationInput};
 use super::reply::{deliver, deliver_entry};
 use super::write::Expiry;
-use super::{Origin, check_key, direct_read::VoteRequest};
 use crate::id::KeyHash;
-use crate::input::Caller;
+use crate::origin::{Caller, Origin};
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::replica::Stamp;

@@ -9,14 +9,13 @@ use super::derived::ReadProof;
 use super::mutation::MutationInput;
 use super::read_quorum::ReadResponse;
 use super::write::{Expiry, NewWrite};
-use super::{
-    ConditionalOp, ConditionalWrite, Operation, OperationId, Origin, Phase, Refused, RequestKey, Route, Task, is_up,
-    refused,
-};
+use super::{ConditionalOp, ConditionalWrite, Operation, Phase, Refused, RequestKey, Route, Task, refused};
 use crate::clock::OFFSETS;
 use crate::features::Feature;
-use crate::id::{KeyHash, NamespaceId};
+use crate::id::{KeyHash, NamespaceId, TransactionId};
+use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
+use crate::owners::is_up;
 use crate::prediction::ReadKind;
 use crate::replica::{Advance, Stamp};
 use crate::shard::Shard;
@@ -26,7 +25,7 @@ use crate::transaction::batch_log::LOG_BYTES;
 use crate::transaction::effect::{Effect, Resolution};
 use crate::transaction::locks::LOCK_BYTES;
 use crate::transaction::step::{KeyState, LockRequest, Reservation, Revision, Rules, Step, Urgency};
-use crate::transaction::{LEASE, LEASE_MAX, LIST_TICKS, TransactionId};
+use crate::transaction::{LEASE, LEASE_MAX, LIST_TICKS};
 use crate::value::crdt::latest_run;
 use crate::value::join::wins;
 use crate::value::{Body, Entry, Hlc, Kind, OwnedEntry, Version};

@@ -2,12 +2,10 @@
 //!
 //! At a soft timeout a request turns to other nodes and keeps running. At its timeout it ends.
 
-use super::in_flight::OperationId;
-use crate::{
-    limits,
-    time::Mono,
-    timers::{DelayQueue, OddQueue},
-};
+use crate::limits;
+use crate::origin::OperationId;
+use crate::time::Mono;
+use crate::timers::{DelayQueue, OddQueue};
 use std::time::Duration;
 
 /// Bytes of one timer. A timer in the `OddQueue` takes four times as much.

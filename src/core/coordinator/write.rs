@@ -8,25 +8,23 @@
 
 use super::replicate::{BEYOND_THE_CLOCK, Payload};
 use super::write_quorum::{Outcome, Verdict, WriteQuorum, WriteResponse};
-use super::{Operation, OperationId, Origin, Phase, Refused, RequestKey, Route, Task, refused};
-use crate::{
-    durable::Durability,
-    features::Feature,
-    hints::Replay,
-    id::{NamespaceId, NodeId},
-    limits::{VALUE_BYTES_MAX, WRITE_SOFT_TIMEOUT},
-    namespace::Ack,
-    outbox::ShardOutbox,
-    replica::Stamp,
-    shard::Shard,
-    storage::{LocalCopy, NamespaceSlot, Pin, Put},
-    time::{Mono, Now, Wall},
-    value::{Body, Entry, Hlc, OwnedEntry, Version, join::wins},
-    wire::{
-        client::{QuorumInfo, Reply, ReplyBody, Status},
-        peer::{KeyRef, Refusal, ReplicaState, Replicated, ReplicationKind},
-    },
-};
+use super::{Operation, Phase, Refused, RequestKey, Route, Task, refused};
+use crate::durable::Durability;
+use crate::features::Feature;
+use crate::hints::Replay;
+use crate::id::{NamespaceId, NodeId};
+use crate::limits::{VALUE_BYTES_MAX, WRITE_SOFT_TIMEOUT};
+use crate::namespace::Ack;
+use crate::origin::{OperationId, Origin};
+use crate::outbox::ShardOutbox;
+use crate::replica::Stamp;
+use crate::shard::Shard;
+use crate::storage::{LocalCopy, NamespaceSlot, Pin, Put};
+use crate::time::{Mono, Now, Wall};
+use crate::value::join::wins;
+use crate::value::{Body, Entry, Hlc, OwnedEntry, Version};
+use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
+use crate::wire::peer::{KeyRef, Refusal, ReplicaState, Replicated, ReplicationKind};
 use std::sync::Arc;
 
 /// The error for a write that too few owners have memory for.

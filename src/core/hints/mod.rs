@@ -18,30 +18,27 @@ pub(crate) use schedule::Replay;
 pub(crate) use store::is_dead;
 pub use store::{HintRefused, HintStore};
 
-use self::store::{HintKey, is_over};
+use crate::config::ShardConfig;
+use crate::id::{KeyHash, NamespaceId, NodeId};
+use crate::limits::{KEY_BYTES_MAX, WRITE_TIMEOUT};
+use crate::origin::PeerShard;
+use crate::outbox::ShardOutbox;
+use crate::owners;
+use crate::replica::Replica;
+use crate::rng::Rng;
+use crate::shard::Shard;
+use crate::stats::ShardStats;
+use crate::time::{Mono, Now, Wall};
+use crate::value::join;
+use crate::value::join::{merged, newer_first};
 use crate::value::large::{Plan, has_deltas};
-use crate::value::{Joined, Version, join::newer_first};
-use crate::{
-    anti_entropy::readiness,
-    config::ShardConfig,
-    id::{KeyHash, NamespaceId, NodeId},
-    input::PeerShard,
-    limits::{KEY_BYTES_MAX, WRITE_TIMEOUT},
-    outbox::ShardOutbox,
-    replica::Replica,
-    rng::Rng,
-    shard::Shard,
-    stats::ShardStats,
-    time::{Mono, Now, Wall},
-    value::{Entry, Hlc, Kind, OwnedEntry, join, join::merged},
-    view::View,
-    wire::peer::{KeyRef, PeerMessage, Refusal, Replicated, ReplicationKind},
-};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use crate::value::{Entry, Hlc, Joined, Kind, OwnedEntry, Version};
+use crate::view::View;
+use crate::wire::peer::{KeyRef, PeerMessage, Refusal, Replicated, ReplicationKind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use store::{HintKey, is_over};
 
 /// Hints may take the memory limit divided by this.
 const HINTS_SHARE: u64 = 20;
@@ -281,8 +278,8 @@ impl Hints {
 /// The owners of a hint's key by the active layouts. Empty: there is none, or no such namespace.
 fn owners_of(replica: &Replica, partitions: u16, view: &View, (hash, namespace, _): &HintKey) -> Vec<NodeId> {
     let tree = (replica.copies(*namespace), hash.partition(partitions));
-    let Some(rings) = readiness::rings(view) else { return Vec::new() };
-    readiness::owners_of(rings, tree).iter().map(|owner| rings.0.node(owner)).collect()
+    let Some(rings) = owners::rings(view) else { return Vec::new() };
+    owners::owners_of(rings, tree).iter().map(|owner| rings.0.node(owner)).collect()
 }
 
 /// The hint that replaces `held` if either entry is large; `Ok(None)`: the newer of the two serves as it is.

@@ -10,7 +10,7 @@
 
 use super::{Ack, Eviction, Mode, Namespace, NamespaceError, NamespaceKind};
 use crate::features::Feature;
-use crate::region::{REGIONS_MAX, Region};
+use crate::{id::is_region_name, limits::REGIONS_MAX};
 use serde::{Deserialize, Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +65,7 @@ pub enum Setting {
     /// A floating-point number.
     Real(Real),
     /// Bytes. This variant precedes `Text`, which would match all valid UTF-8.
-    #[serde(with = "crate::wire::control::serde_bytes_vec")]
+    #[serde(with = "crate::serde_bytes_vec")]
     Bytes(Vec<u8>),
     /// A string.
     Text(String),
@@ -244,7 +244,7 @@ impl Namespace {
     }
 
     pub(super) fn check_regions(&self) -> Result<(), NamespaceError> {
-        let is_name = |name: &Setting| name.text().is_some_and(Region::is_name);
+        let is_name = |name: &Setting| name.text().is_some_and(is_region_name);
         match self.later.get(REGIONS) {
             None | Some(Setting::None(())) => {}
             Some(Setting::List(names)) if names.len() <= REGIONS_MAX && names.iter().all(is_name) => {}

@@ -19,7 +19,6 @@ mod reconcile;
 mod regions;
 mod roles;
 
-use crate::anti_entropy::readiness;
 use crate::clock::Clock;
 use crate::config::NodeConfig;
 use crate::control::disk::Disk;
@@ -33,9 +32,11 @@ use crate::control::status::NodeFacts;
 use crate::control::vote_state::VoteState;
 use crate::features::{Build, FeatureNames, VERSION};
 use crate::id::{KeyHasher, NodeId};
-use crate::input::{Caller, NodeInput};
+use crate::input::NodeInput;
 use crate::membership::{Change, Effects, Identity, Membership};
+use crate::origin::Caller;
 use crate::outbox::{NodeEvent, NodeOutbox, ShardReport};
+use crate::owners;
 use crate::ring::{LayoutName, Ring, Stage};
 use crate::rng::Rng;
 use crate::stats::ShardStats;
@@ -46,12 +47,10 @@ use crate::wire::control::{ClientControl, ControlReply, Meta, NodeStatus, PeerCo
 use crate::wire::hello::{NodeHello, Routing};
 use features::announced_in;
 use roles::{own_role, role_of};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    sync::Arc,
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Period of pings, digests, dials and other time-based checks.
 const TICK: Duration = Duration::from_secs(1);
@@ -288,7 +287,7 @@ impl Node {
     /// Trees of this node in the active layouts, over all its shards.
     fn trees_owned(&self) -> u64 {
         let rings = self.ring.as_deref().map(|ring| (ring, self.other_layout.as_deref()));
-        rings.map_or(0, |rings| readiness::trees(rings, self.config.node))
+        rings.map_or(0, |rings| owners::trees(rings, self.config.node))
     }
 
     /// Whether more than half of the layout's members are up.

@@ -14,15 +14,11 @@
 
 #![expect(clippy::cast_possible_truncation, reason = "estimates are floats, and become sizes")]
 
-use super::{
-    Correction, REAL_SIZE, ReadKind, SIZES,
-    policy::{Item, KeyNumber, Policy, low_bits, spread},
-};
-use crate::{
-    anti_entropy::merkle::STEP_MS,
-    storage::{GRACE_MS, NamespaceSlot},
-    time::Wall,
-};
+use super::policy::{Item, KeyNumber, Policy, low_bits, spread};
+use super::{Correction, REAL_SIZE, ReadKind, SIZES};
+use crate::id::NamespaceSlot;
+use crate::merkle::{GRACE_MS, STEP_MS};
+use crate::time::Wall;
 use hashbrown::HashTable;
 use std::collections::BTreeMap;
 

@@ -1,13 +1,11 @@
 //! Tests of the models on a real memtable. `tests/bench/predictions.rs` measures their accuracy on many workloads.
 
 use super::{Models, Observed, REAL_SIZE, ReadKind, ShardPrediction};
-use crate::{
-    id::{ActorId, KeyHash, NamespaceId, PartitionId, ShardId},
-    rng::Rng,
-    storage::{Lookup, Memtable, MemtableConfig, NamespaceSlot, Put},
-    time::Wall,
-    value::{Body, Entry, Hlc, Version},
-};
+use crate::id::{ActorId, KeyHash, NamespaceId, NamespaceSlot, PartitionId, ShardId};
+use crate::rng::Rng;
+use crate::storage::{Lookup, Memtable, MemtableConfig, Put};
+use crate::time::Wall;
+use crate::value::{Body, Entry, Hlc, Version};
 
 const CACHE: NamespaceSlot = NamespaceSlot(0);
 const KEPT: NamespaceSlot = NamespaceSlot(1);

@@ -23,8 +23,8 @@ pub(crate) use receiver::Answer;
 pub(crate) use snapshots::{Holder, Snapshot, Snapshots};
 
 use crate::id::{KeyHash, NamespaceId, NodeId};
-use crate::input::PeerShard;
 use crate::limits::REPAIR_BYTES_PER_SECOND;
+use crate::origin::PeerShard;
 use crate::replica::Join;
 use crate::time::Mono;
 use crate::value::{Hlc, OwnedEntry, Version};

@@ -1,23 +1,25 @@
 //! The steps of a pull at the replica that lacks mutations.
 
 use super::{PULL_BYTES, PULLS_MAX, Pull, PullKey, Stage, WRITE_BYTES, WaitingWrite};
-use crate::coordinator::is_up;
 use crate::id::{KeyHash, NodeId};
-use crate::input::PeerShard;
 use crate::limits::WRITE_TIMEOUT;
+use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
-use crate::region::framed;
+use crate::owners::is_up;
+use crate::region_links::framed;
 use crate::replica::{Join, Merged};
 use crate::shard::Shard;
 use crate::storage::{NamespaceSlot, Put};
 use crate::time::Now;
+use crate::value::join::covers;
 use crate::value::large::Reconciliation;
-use crate::value::{Entry, Hlc, OwnedEntry, join::covers};
+use crate::value::{Entry, Hlc, OwnedEntry};
 use crate::wire::frame::Decoder;
 use crate::wire::peer::{Found, KeyRef, PeerMessage, ReplicaState};
 use crate::wire::region::BacklogMessage;
 use bytes::BytesMut;
-use std::{collections::VecDeque, time::Duration};
+use std::collections::VecDeque;
+use std::time::Duration;
 
 /// A question is sent again after this time.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(200);

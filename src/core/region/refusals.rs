@@ -61,11 +61,11 @@ impl RefusalCause {
     }
 
     /// The byte of a cause on the wire. Zero means none.
-    pub(super) fn code(cause: Option<Self>) -> u8 {
+    pub(crate) fn code(cause: Option<Self>) -> u8 {
         (1..).zip(Self::ALL).find(|(_, known)| Some(*known) == cause).map_or(0, |(code, _)| code)
     }
 
-    pub(super) fn of(code: u8) -> Option<Self> {
+    pub(crate) fn of(code: u8) -> Option<Self> {
         Some(Self::ALL.get(usize::from(code.checked_sub(1)?)).copied().unwrap_or(Self::Unsupported))
     }
 }
@@ -88,7 +88,7 @@ impl RefusedEntries {
         self.waiting > 0 || self.is_dropping
     }
 
-    pub(super) fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         (self.entries, self.waiting) = (self.entries + other.entries, self.waiting + other.waiting);
         self.is_dropping |= other.is_dropping;
     }
@@ -96,14 +96,14 @@ impl RefusedEntries {
 
 /// The causes of recent refusals.
 #[derive(Debug, Default)]
-pub(super) struct Recent(BTreeMap<RefusalCause, Mono>);
+pub(crate) struct Recent(BTreeMap<RefusalCause, Mono>);
 
 impl Recent {
-    pub(super) fn note(&mut self, cause: RefusalCause, now: Mono) {
+    pub(crate) fn note(&mut self, cause: RefusalCause, now: Mono) {
         self.0.insert(cause, now + REFUSAL_SHOWN_FOR);
     }
 
-    pub(super) fn causes(&self, now: Mono) -> impl Iterator<Item = RefusalCause> {
+    pub(crate) fn causes(&self, now: Mono) -> impl Iterator<Item = RefusalCause> {
         self.0.iter().filter(move |(_, until)| now < **until).map(|(cause, _)| *cause)
     }
 }

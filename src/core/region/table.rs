@@ -3,6 +3,8 @@
 //! Each part is the larger or the smaller of two in a total order, so the join is commutative, associative and
 //! idempotent. A removed region stays in the table, because its data must not return.
 
+use crate::id::is_region_name;
+use crate::limits::{REGION_NAME_BYTES_MAX, REGIONS_MAX};
 use crate::{
     id::NamespaceId,
     value::{Hlc, Version},
@@ -10,11 +12,8 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The most regions that a mesh links to.
-pub const REGIONS_MAX: usize = 7;
 /// The most names in the table, removed ones too.
 const NAMES_MAX: usize = 64;
-const NAME_BYTES_MAX: usize = 64;
 const SEEDS_MAX: usize = 64;
 const SEED_BYTES_MAX: usize = 300;
 const CA_BYTES_MAX: usize = 16 << 10;
@@ -46,8 +45,7 @@ pub struct Region {
 impl Region {
     /// Whether a text may be the name of a region or cluster.
     pub fn is_name(name: &str) -> bool {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-        (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
+        is_region_name(name)
     }
 
     /// # Errors
@@ -55,7 +53,7 @@ impl Region {
     pub fn check(&self) -> Result<(), String> {
         if let Some(name) = [&self.name, &self.cluster].into_iter().find(|name| !Self::is_name(name)) {
             return Err(format!(
-                "{name:?} is no name of a region or cluster: use 1 to {NAME_BYTES_MAX} letters, digits, '.', '-' or '_'"
+                "{name:?} is no name of a region or cluster: use 1 to {REGION_NAME_BYTES_MAX} letters, digits, '.', '-' or '_'"
             ));
         }
         if !(1..=SEEDS_MAX).contains(&self.seeds.len()) || self.seeds.iter().any(|seed| seed.len() > SEED_BYTES_MAX) {

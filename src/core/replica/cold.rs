@@ -217,7 +217,7 @@ impl Replica {
     /// Gives the driver the new records, and then the new loads.
     pub(crate) fn flush_tier(&mut self, out: &mut dyn ShardOutbox) {
         let Some((ring, loads)) = self.table.ring_mut().zip(self.loads.as_mut()) else { return };
-        ring.flush(out);
+        ring.flush(|command| out.tier(command));
         let mut stored = Vec::new();
         loads.send_new(|id, load| {
             let source = match load.stub.place() {

@@ -1,16 +1,16 @@
 //! Read access to the replica for anti-entropy and range transfer: Merkle trees, watermarks and partition scans.
 
 use super::Replica;
-use crate::{
-    anti_entropy::{merkle, readiness::TreeName},
-    id::{KeyHash, NamespaceId, PartitionId},
-    storage::{Evicted, LowTrees, NamespaceSlot, Scanned, TreeItem, Watermarks},
-    tier::{Stub, loads::Staged},
-    time::{Mono, Now, Wall},
-    value::{Body, Entry},
-    wire::peer::KeyRef,
-};
-use std::{collections::BTreeSet, time::Duration};
+use crate::id::{KeyHash, NamespaceId, PartitionId};
+use crate::merkle::{self, TreeName};
+use crate::storage::{Evicted, LowTrees, NamespaceSlot, Scanned, TreeItem, Watermarks};
+use crate::tier::Stub;
+use crate::tier::loads::Staged;
+use crate::time::{Mono, Now, Wall};
+use crate::value::{Body, Entry};
+use crate::wire::peer::KeyRef;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 impl Replica {
     /// The time step that the trees reflect; `None` while they contain entries that expired before it. Only trees of

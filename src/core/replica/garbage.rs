@@ -2,8 +2,8 @@
 //! `storage::unevictable`.
 
 use super::Replica;
-use crate::anti_entropy::readiness::TreeName;
 use crate::id::PartitionId;
+use crate::merkle::TreeName;
 use crate::storage::{CollectionWatermark, Full, NamespaceSlot};
 use crate::time::{Now, Wall};
 use crate::value::{Hlc, Version};

@@ -12,6 +12,7 @@ use crate::id::KeyHash;
 use crate::storage::{Full, LargeChange, Lookup, NamespaceSlot, Put};
 use crate::time::{Now, Wall};
 use crate::value::join::{covers, includes, wins};
+use crate::value::large::may_outgrow;
 use crate::value::large::{self, Header, Large, Limits, Plan, Reconciliation, Setting, Side, Stays, deltas};
 use crate::value::mutation::{is_for_collection, is_query};
 use crate::value::{Body, Entry, OwnedEntry, Version};
@@ -20,8 +21,6 @@ use std::sync::atomic::Ordering;
 
 /// A local join tries this many steps at once. Most end there.
 const STEPS_AT_ONCE: usize = 8;
-/// No mutation adds more than this multiple of its size to a flat value.
-const GROWTH_MAX: usize = 10;
 /// A reply of one turn has about this many bytes.
 const TURN_BYTES: usize = 256 << 10;
 /// The pages that only readers' snapshots keep may take this part of a full shard.
@@ -65,11 +64,6 @@ impl Join {
             self.ranges.take(&answer, limits).expect("this process made the answer");
         }
     }
-}
-
-/// Whether a mutation of `bytes` may take a flat value of `held` bytes close to `value_max`.
-pub(crate) fn may_outgrow(held: usize, bytes: usize, value_max: u32) -> bool {
-    held + GROWTH_MAX * bytes > value_max as usize / 4 * 3
 }
 
 /// Applies the deltas of `value` that follow `large`.

@@ -17,6 +17,7 @@
 //! - No method asks another node or another part of the shard. Callers pass the hints where they matter.
 //! - The clock is read only when the time is needed, because a reading may raise the next version.
 
+mod cleanup;
 mod cold;
 mod compare;
 pub mod durable;
@@ -27,7 +28,7 @@ mod namespaces;
 mod write;
 
 pub(crate) use cold::LoadResult;
-pub(crate) use large::{Join, Merged, may_outgrow};
+pub(crate) use large::{Join, Merged};
 pub(crate) use namespaces::NamespaceRules;
 pub(crate) use write::{Advance, Stamp};
 
@@ -41,13 +42,13 @@ use crate::stats::ShardStats;
 use crate::storage::{Full, LocalCopy, Lookup, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Prefetched};
 use crate::tier::loads::Loads;
 use crate::time::{Mono, Now, Wall};
-use crate::transfer::PendingCleanup;
 use crate::value::field_expiry::has_expiries;
 use crate::value::join::wins;
 use crate::value::large::{Limits, is_large};
 use crate::value::mutation::{Base, run};
 use crate::value::{Body, Entry, Hlc, Kind, Mutation, MutationResult, OwnedEntry, Version};
 use crate::wire::peer::KeyRef;
+use cleanup::PendingCleanup;
 use durable::Durable;
 use std::time::Duration;
 

@@ -13,9 +13,8 @@
 //! A request also waits while too many loads are under way to start its own.
 
 use super::Shard;
-use crate::coordinator::Origin;
 use crate::id::KeyHash;
-use crate::input::PeerShard;
+use crate::origin::{Origin, PeerShard, Sender};
 use crate::outbox::ShardOutbox;
 use crate::replica::LoadResult;
 use crate::storage::NamespaceSlot;
@@ -23,11 +22,11 @@ use crate::tier::in_use::InUse;
 use crate::tier::loads::{Load, Loads, Waiter};
 use crate::tier::{Stub, TierConfig, TierEvent, TierStats};
 use crate::time::{Mono, Now};
-use crate::transaction::locks::Sender;
 use crate::transaction::step::Step;
+use crate::wire::ReadPurpose;
 use crate::wire::client::{Condition, Op, Reply, Request, Status, Ttl};
 use crate::wire::peer::{Found, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
-use crate::wire::{ReadPurpose, region::ImportForm};
+use crate::wire::region::ImportForm;
 use bytes::BytesMut;
 use std::time::Duration;
 

@@ -5,23 +5,18 @@
 //! fails.
 
 use super::Shard;
-use crate::{
-    anti_entropy::readiness::TreeName,
-    coordinator::OperationId,
-    durable::{
-        Disk, Durability,
-        pending_acks::{PendingAck, Vote},
-    },
-    id::{NamespaceId, NodeId, PartitionId},
-    input::PeerShard,
-    namespace::Ack,
-    outbox::ShardOutbox,
-    replica::Replica,
-    storage::LowTrees,
-    time::Now,
-    view::View,
-    wire::peer::{KeyRef, PeerMessage, Refusal, ReplicaState, Replicated},
-};
+use crate::durable::pending_acks::{PendingAck, Vote};
+use crate::durable::{Disk, Durability};
+use crate::id::{NamespaceId, NodeId, PartitionId};
+use crate::merkle::TreeName;
+use crate::namespace::Ack;
+use crate::origin::{OperationId, PeerShard};
+use crate::outbox::ShardOutbox;
+use crate::replica::Replica;
+use crate::storage::LowTrees;
+use crate::time::Now;
+use crate::view::View;
+use crate::wire::peer::{KeyRef, PeerMessage, Refusal, ReplicaState, Replicated};
 
 impl Shard {
     /// The replica, and the other state that it needs to write to the disk.

@@ -11,19 +11,18 @@
 //! | any other lock | no | gets `Conflict` |
 
 use super::Shard;
-use crate::coordinator::Origin;
-use crate::id::{KeyHash, NodeId};
-use crate::input::PeerShard;
+use crate::id::{KeyHash, NodeId, TransactionId};
 use crate::limits::WRITE_TIMEOUT;
 use crate::namespace::Mode;
+use crate::origin::{Origin, PeerShard, Sender};
 use crate::outbox::ShardOutbox;
 use crate::storage::Lookup;
 use crate::time::{Mono, Now};
 use crate::transaction::batch_log::Replay;
 use crate::transaction::effect::{Effect, with_new_run};
-use crate::transaction::locks::{Class, LOCK_BYTES, Lapsed, Sender, WAITER_BYTES, Waiter};
+use crate::transaction::locks::{Class, LOCK_BYTES, Lapsed, WAITER_BYTES, Waiter};
 use crate::transaction::step::{self, Step, Urgency};
-use crate::transaction::{LEASE_MAX, RETRY_WHEN_UNLOCKED, TransactionId};
+use crate::transaction::{LEASE_MAX, RETRY_WHEN_UNLOCKED};
 use crate::wire::client::{Condition, Consistency, Op, Quorum, Reply, Request, Status, Ttl};
 use crate::wire::frame::Decoder;
 use crate::wire::peer::{Found, KeyRef, PeerMessage, Refusal, ReplicaState, ReplicationKind};

@@ -2,17 +2,14 @@
 //! (protocol.md, "Incomplete copies").
 
 use super::Shard;
-use crate::{
-    anti_entropy::{
-        incomplete::{LOST_KEY_BYTES, Loss, LostKey},
-        readiness::{self, TreeName},
-    },
-    id::{KeyHash, NamespaceId, PartitionId},
-    tier::Stub,
-    time::Now,
-    value::{Body, Entry},
-    wire::peer::KeyRef,
-};
+use crate::anti_entropy::incomplete::{LOST_KEY_BYTES, Loss, LostKey};
+use crate::id::{KeyHash, NamespaceId, PartitionId};
+use crate::merkle::TreeName;
+use crate::owners;
+use crate::tier::Stub;
+use crate::time::Now;
+use crate::value::{Body, Entry};
+use crate::wire::peer::KeyRef;
 
 impl Shard {
     fn tree_of(&self, namespace: NamespaceId, hash: KeyHash) -> TreeName {
@@ -48,7 +45,7 @@ impl Shard {
         let Some(slot) = self.replica.slot(key.namespace) else { return };
         let Some((entry, stub)) = self.replica.stub(slot, key).filter(|(_, stub)| stub == damaged) else { return };
         let (entry, tree) = (Entry { body: Body::Value(&[]), ..entry }, self.tree_of(key.namespace, key.hash));
-        let has_others = readiness::rings(&self.view).is_some_and(|(ring, _)| readiness::owners(ring, tree).len() > 1);
+        let has_others = owners::rings(&self.view).is_some_and(|(ring, _)| owners::owners(ring, tree).len() > 1);
         if self.note_lost_key(key, &entry, !has_others) && has_others && self.replica.lose_stub(slot, key, &stub) {
             self.anti_entropy.distrust(tree);
         }

@@ -24,28 +24,32 @@ pub(crate) use gate::locked_reply;
 
 use crate::anti_entropy::{AntiEntropy, REPAIR_ID, backoff};
 use crate::config::ShardConfig;
-use crate::coordinator::{InFlight, OperationId, Origin, Peers, PrimaryState, Uses};
+use crate::coordinator::{InFlight, Peers, PrimaryState, Uses};
 use crate::features::Feature;
 use crate::hints::Hints;
 use crate::id::{ActorId, KeyHash, KeyHasher, NamespaceId, NodeId};
-use crate::input::{PeerShard, ShardInput};
+use crate::input::ShardInput;
 use crate::namespace::{Known, NamespaceTable};
+use crate::origin::{OperationId, Origin, PeerShard};
 use crate::outbox::ShardOutbox;
 use crate::prediction::ShardPrediction;
 use crate::pull::{Answer, Pulls, Snapshots};
-use crate::region::{Cause, Links, is_import};
+use crate::region_links::{Cause, Links, is_import};
 use crate::replica::Replica;
 use crate::stats::ShardStats;
 use crate::striped::Striped;
-use crate::tier::{hidden::HiddenStubs, in_use::InUse};
+use crate::tier::hidden::HiddenStubs;
+use crate::tier::in_use::InUse;
 use crate::time::{Mono, Now, Wall};
-use crate::transaction::{batch_log::BatchLog, locks::Locks};
+use crate::transaction::batch_log::BatchLog;
+use crate::transaction::locks::Locks;
 use crate::transfer::{ColdPulls, HashLists, Ownership, PartPull, ReceivedPart};
 use crate::value::large::Limits;
 use crate::value::{Hlc, Version};
 use crate::view::{MemberView, View};
 use crate::wire::peer::{PeerMessage, ReplicaState, Replicated};
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// How often the memtable is searched for expired entries.
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(100);

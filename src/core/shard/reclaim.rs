@@ -3,8 +3,8 @@
 //! Each is an ordinary request without a caller. The key's first live owner decides it, and replicates the result.
 
 use super::Shard;
-use crate::coordinator::Origin;
 use crate::limits::WRITE_TIMEOUT;
+use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::storage::ReclaimRequest;
 use crate::time::Now;

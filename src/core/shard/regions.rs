@@ -7,13 +7,12 @@ use crate::anti_entropy::incomplete::Loss;
 use crate::config::ShardConfig;
 use crate::features::Feature;
 use crate::id::{ActorId, KeyHash, NamespaceId, NodeId, PartitionId};
-use crate::input::PeerShard;
 use crate::limits::{REPAIR_END_MARGIN, WRITE_TIMEOUT};
 use crate::namespace::retirement::{Stage, Step};
+use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
-use crate::region::{
-    Cause, Held, Host, Links, LocalMarks, RegionCommand, RegionId, RegionInput, RegionStatus, StepProgress, framed,
-};
+use crate::region::{RegionCommand, RegionId, RegionInput, RegionStatus};
+use crate::region_links::{Cause, Held, Host, Links, LocalMarks, StepProgress, framed};
 use crate::replica::NamespaceRules;
 use crate::storage::{Lookup, NamespaceSlot, Watermarks};
 use crate::tier::loads::Staged;

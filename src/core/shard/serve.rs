@@ -10,26 +10,21 @@
 //! A replica asks no other node. The coordinator decides how its response counts (`coordinator::write_quorum`,
 //! `coordinator::read_quorum`).
 
-use crate::{
-    anti_entropy::REPAIR_ID,
-    clock::Skew,
-    durable::Durability,
-    id::{ActorId, NamespaceId, PartitionId},
-    input::PeerShard,
-    namespace::Ack,
-    outbox::ShardOutbox,
-    replica::{Merged, Replica},
-    shard::Shard,
-    storage::{LocalCopy, NamespaceSlot, Put},
-    time::Now,
-    transaction::TransactionId,
-    value::{
-        Body, Entry, Hlc, Kind, Version,
-        large::{Large, has_deltas},
-    },
-    wire::peer::{Found, Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind},
-    wire::region::ImportForm,
-};
+use super::Shard;
+use crate::anti_entropy::REPAIR_ID;
+use crate::clock::Skew;
+use crate::durable::Durability;
+use crate::id::{ActorId, NamespaceId, PartitionId, TransactionId};
+use crate::namespace::Ack;
+use crate::origin::PeerShard;
+use crate::outbox::ShardOutbox;
+use crate::replica::{Merged, Replica};
+use crate::storage::{LocalCopy, NamespaceSlot, Put};
+use crate::time::Now;
+use crate::value::large::{Large, has_deltas};
+use crate::value::{Body, Entry, Hlc, Kind, Version};
+use crate::wire::peer::{Found, Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
+use crate::wire::region::ImportForm;
 
 impl Shard {
     /// Checks the clock, layout and namespace of a peer's request, and merges its clock.

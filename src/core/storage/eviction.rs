@@ -32,20 +32,17 @@
 //! - Eviction terminates. Each cleaned segment evicts an entry, reclaims bytes or lowers a use count. After
 //!   [`SEGMENTS_PER_LEVEL`] segments use counts are ignored.
 
-use super::{
-    Evicted, NamespaceSlot,
-    demotion::{Demotable, Target},
-    ghosts::Ghost,
-    memtable::Memtable,
-    record::Header,
-    segments::{CLASSES, Class, Handle, Log, handle, slot_of},
-};
-use crate::{
-    anti_entropy::merkle::{entry_hash, gone_at},
-    id::KeyHash,
-    time::Wall,
-    value::{Entry, Hlc, Version, join::covers},
-};
+use super::demotion::{Demotable, Target};
+use super::ghosts::Ghost;
+use super::memtable::Memtable;
+use super::record::Header;
+use super::segments::{CLASSES, Class, Handle, Log, handle, slot_of};
+use super::{Evicted, NamespaceSlot};
+use crate::id::KeyHash;
+use crate::merkle::{entry_hash, gone_at};
+use crate::time::Wall;
+use crate::value::join::covers;
+use crate::value::{Entry, Hlc, Version};
 
 /// The small queue takes 1/`SMALL_SHARE` of the evictable segments.
 const SMALL_SHARE: u64 = 10;
@@ -104,7 +101,8 @@ impl Evicted {
     pub(crate) fn of(hash: KeyHash, entry: &Entry<'_>) -> Self {
         let Entry { version, expires_at, hold_until, .. } = *entry;
         let end = expires_at.unwrap_or(Wall(u64::MAX)).max(hold_until.unwrap_or_default());
-        let (gone_at, entry_hash) = (gone_at(end, super::GRACE_MS), entry_hash(hash, version, expires_at, hold_until));
+        let (gone_at, entry_hash) =
+            (gone_at(end, crate::merkle::GRACE_MS), entry_hash(hash, version, expires_at, hold_until));
         Self { hash, version, entry_hash, gone_at }
     }
 }
@@ -487,7 +485,7 @@ impl Memtable {
 
     /// Whether an expired value must stay as a tombstone, because the value that it replaced has not expired.
     pub(super) fn needs_tombstone(&self, header: &Header, record: &[u8]) -> bool {
-        let hold = gone_at(header.hold_until(record).unwrap_or(Wall(0)), super::GRACE_MS);
+        let hold = gone_at(header.hold_until(record).unwrap_or(Wall(0)), crate::merkle::GRACE_MS);
         !header.is_tombstone() && hold > self.wall && header.hold_until(record) > header.expires_at(record)
     }
 

@@ -7,19 +7,17 @@
 //! `work` frees the memory one partition at a time. Until then the void records stay in the trees, as on other owners
 //! that have not swept yet. See the tests below and `tests::flushes`.
 
-use super::{Evicted, NamespaceSlot, memtable::Memtable, record::Header, watermarks::Watermarks};
-use crate::{
-    id::{ActorId, PartitionId},
-    limits::EXCHANGE_EVERY,
-    value::{Hlc, Version, flush_marks},
-};
+use super::memtable::Memtable;
+use super::record::Header;
+use super::{Evicted, NamespaceSlot};
+use crate::id::PartitionId;
+use crate::limits::EXCHANGE_EVERY;
+use crate::value::{Hlc, Version, flush_marks};
+use crate::version::{FLUSHED, Watermarks};
 use std::time::Duration;
 
 /// The other owners have repaired a typed value with flushed elements within this time.
 const REPAIRED_WITHIN: Duration = EXCHANGE_EVERY.saturating_mul(3);
-
-/// The actor of the highest version that a flush timestamp covers. No process has this id.
-pub(crate) const FLUSHED: ActorId = ActorId(u64::MAX);
 
 /// Whether an entry is void because another node reported a flush. The report is `known`, the newest version that this
 /// node may have forgotten.
@@ -188,6 +186,7 @@ impl Memtable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id::ActorId;
     use crate::{
         id::{KeyHash, ShardId},
         storage::{Lookup, MemtableConfig, Put},

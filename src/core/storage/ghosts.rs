@@ -4,17 +4,13 @@
 //! Merkle tree, and tells S3-FIFO that a key has returned. Ghosts form a FIFO queue of chunks, and take at most 5 % of
 //! the limit. Dropping a ghost raises the eviction watermark to its version.
 
-use super::{
-    Evicted, NamespaceSlot,
-    expiry::PASSED_PER_DROP,
-    index::{Index, Placement},
-    memtable::Memtable,
-};
-use crate::{
-    anti_entropy::merkle::STEP_MS,
-    id::{KeyHash, PartitionId},
-    time::Wall,
-};
+use super::expiry::PASSED_PER_DROP;
+use super::index::{Index, Placement};
+use super::memtable::Memtable;
+use super::{Evicted, NamespaceSlot};
+use crate::id::{KeyHash, PartitionId};
+use crate::merkle::STEP_MS;
+use crate::time::Wall;
 use std::collections::{BTreeSet, VecDeque};
 
 /// One evicted entry, 32 bytes.

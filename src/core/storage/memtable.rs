@@ -4,37 +4,34 @@
 //! A put is a join: the larger version stays, and keeps the other's expiry as `hold_until`. A put first frees memory,
 //! which may move or evict any record, even the old one of the same key. So it looks up handles again afterwards.
 
+use super::actors::Actors;
+use super::changes::Changes;
+use super::demotion::Cold;
+use super::eviction::TOMBSTONE_SHARE;
+use super::expiry::Sweep;
+use super::garbage::CollectionWatermarks;
+use super::ghosts::{Ghost, Ghosts};
+use super::index::{Index, Placement, SEVERAL};
+use super::large::Collections;
+use super::prefetch::Prefetched;
+use super::quota::{NAMESPACE_BYTES, Namespace};
+use super::record::{Header, RecordDraft, SLACK_MAX};
+use super::sampling::Sampling;
+use super::segments::{Class, Handle, Log, namespace_bit, slot_of};
+use super::unevictable::Unevictable;
+use super::watermarks::WatermarkTable;
 use super::{
     Full, KEY_BYTES_MAX, LocalCopy, Lookup, MemtableConfig, MemtableStats, NAMESPACE_SLOTS_MAX, NamespaceSlot, Pin,
     Put, RECORD_SHARE, VALUE_BYTES_MAX,
-    actors::Actors,
-    changes::Changes,
-    demotion::Cold,
-    eviction::TOMBSTONE_SHARE,
-    expiry::Sweep,
-    garbage::CollectionWatermarks,
-    ghosts::{Ghost, Ghosts},
-    index::{Index, Placement, SEVERAL},
-    large::Collections,
-    prefetch::Prefetched,
-    quota::{NAMESPACE_BYTES, Namespace},
-    record::{Header, RecordDraft, SLACK_MAX},
-    sampling::Sampling,
-    segments::{Class, Handle, Log, namespace_bit, slot_of},
-    unevictable::Unevictable,
-    watermarks::{WatermarkTable, Watermarks},
 };
-use crate::{
-    anti_entropy::merkle::Trees,
-    id::KeyHash,
-    tier::Stub,
-    time::Wall,
-    value::{
-        Body, Entry, Hlc, Version,
-        field_expiry::has_expiring_field,
-        join::{order, wins},
-    },
-};
+use crate::id::KeyHash;
+use crate::merkle::Trees;
+use crate::tier::Stub;
+use crate::time::Wall;
+use crate::value::field_expiry::has_expiring_field;
+use crate::value::join::{order, wins};
+use crate::value::{Body, Entry, Hlc, Version};
+use crate::version::Watermarks;
 use std::cmp::Ordering;
 
 /// The entries of one shard. Single-threaded and deterministic: each result depends only on the earlier calls.

@@ -43,9 +43,10 @@ mod tree;
 mod unevictable;
 mod watermarks;
 
+pub use crate::{id::NamespaceSlot, merkle::Evicted, version::Watermarks};
 pub(crate) use changes::Changed;
 pub(crate) use exports::{Export, ExportKind};
-pub(crate) use flush::{FLUSHED, RetiredFlushes, is_flushed};
+pub(crate) use flush::{RetiredFlushes, is_flushed};
 pub(crate) use garbage::CollectionWatermark;
 pub(crate) use large::{LargeChange, Unstored};
 pub use memtable::Memtable;
@@ -55,13 +56,10 @@ pub use record::NAMESPACE_SLOTS_MAX;
 pub use scan::Scanned;
 pub use segments::SHARD_BYTES_MAX;
 pub(crate) use tree::{ALL_COPIES, Holding, LowTrees, TreeItem};
-pub use watermarks::Watermarks;
 
-use crate::{
-    id::{KeyHash, ShardId},
-    time::Wall,
-    value::{Entry, Version},
-};
+use crate::id::ShardId;
+use crate::time::Wall;
+use crate::value::{Entry, Version};
 
 /// Longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1 << 10;
@@ -70,14 +68,6 @@ pub const VALUE_BYTES_MAX: usize = 8 << 20;
 
 /// A record may take at most 1/`RECORD_SHARE` of the limit.
 pub(crate) const RECORD_SHARE: u64 = 4;
-
-/// The grace period of an expired entry, in milliseconds. The entry stays this long and until the next time step of the
-/// trees. So all replicas drop it at the same wall time, although their clocks differ (protocol.md, "Expiry").
-pub(crate) const GRACE_MS: u64 = 60_000;
-
-/// A small dense id of a namespace within one memtable, chosen by the caller; below [`NAMESPACE_SLOTS_MAX`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NamespaceSlot(pub u16);
 
 /// The settings of a memtable.
 #[derive(Clone, Copy, Debug)]
@@ -129,19 +119,6 @@ impl LocalCopy<'_> {
             Self::Entry(Entry { version, .. }) | Self::Cold(version) | Self::Absent { forgotten: version } => version,
         }
     }
-}
-
-/// An entry that a replica evicted and remembers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Evicted {
-    /// The key's hash.
-    pub hash: KeyHash,
-    /// The version of the entry.
-    pub version: Version,
-    /// The entry's hash in the tree.
-    pub entry_hash: u64,
-    /// When it leaves the trees; `u64::MAX` if it does not expire.
-    pub gone_at: Wall,
 }
 
 /// The result of a put. Only `Applied` leaves the entry in the memtable.

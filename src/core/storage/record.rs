@@ -15,13 +15,12 @@
 //!
 //! Invariant: the header's `capacity` is the distance to the next record, even after an overwrite in place.
 
-use crate::{
-    anti_entropy::merkle::gone_at,
-    id::ActorId,
-    tier::Stub,
-    time::Wall,
-    value::{Body, Entry, Hlc, Kind, Version, large::is_large},
-};
+use crate::id::ActorId;
+use crate::merkle::gone_at;
+use crate::tier::Stub;
+use crate::time::Wall;
+use crate::value::large::is_large;
+use crate::value::{Body, Entry, Hlc, Kind, Version};
 
 /// Bytes of the fixed part.
 pub(super) const HEADER: u32 = 32;
@@ -292,7 +291,7 @@ impl Header {
         }
         let before = (self.shape & (HOLD | WIDE)).count_ones() as usize * 8;
         let stored = Wall(word(record, HEADER as usize + before));
-        let over = self.expires_at(record).map_or(stored, |at| gone_at(at, super::GRACE_MS));
+        let over = self.expires_at(record).map_or(stored, |at| gone_at(at, crate::merkle::GRACE_MS));
         Some(stored.max(over))
     }
 
@@ -312,7 +311,7 @@ impl Header {
     pub(super) fn due(&self, record: &[u8]) -> u64 {
         let Some(expires) = self.expires_at(record) else { return u64::MAX };
         let end = if self.is_tombstone() { expires.max(self.hold_until(record).unwrap_or_default()) } else { expires };
-        gone_at(end, super::GRACE_MS).0
+        gone_at(end, crate::merkle::GRACE_MS).0
     }
 
     /// When the value expires, in wall milliseconds: `u64::MAX` for never, and for garbage.
@@ -323,7 +322,7 @@ impl Header {
     /// When this record's hash leaves the tree, in wall milliseconds: `u64::MAX` for never.
     pub(super) fn gone_at(&self, record: &[u8]) -> u64 {
         let Some(expires) = self.expires_at(record) else { return u64::MAX };
-        gone_at(expires.max(self.hold_until(record).unwrap_or_default()), super::GRACE_MS).0
+        gone_at(expires.max(self.hold_until(record).unwrap_or_default()), crate::merkle::GRACE_MS).0
     }
 
     pub(super) fn value_mut<'a>(&self, record: &'a mut [u8]) -> &'a mut [u8] {
@@ -515,7 +514,7 @@ mod tests {
 
     #[test]
     fn what_was_a_value_is_a_tombstone_since_its_end_or_since_it_came() {
-        let over = gone_at(Wall(7), super::super::GRACE_MS).0;
+        let over = gone_at(Wall(7), crate::merkle::GRACE_MS).0;
         for (stored, since) in [(5, over), (over + 1, over + 1)] {
             let draft = RecordDraft {
                 hash: 42,

@@ -9,21 +9,17 @@
 
 #![expect(clippy::cast_possible_truncation, reason = "estimates are floats, and become sizes")]
 
-use super::{
-    NamespaceSlot,
-    eviction::{GHOST_SHARE, HIGH_WATER},
-    memtable::Memtable,
-    quota::Namespace,
-    record::Header,
-    segments::{Class, Log},
-};
-use crate::{
-    anti_entropy::merkle::Trees,
-    id::{KeyHash, NamespaceId},
-    prediction::{Models, Observed, ReadKind, Room, SIZES, ShardPrediction},
-    time::Wall,
-    value::Hlc,
-};
+use super::NamespaceSlot;
+use super::eviction::{GHOST_SHARE, HIGH_WATER};
+use super::memtable::Memtable;
+use super::quota::Namespace;
+use super::record::Header;
+use super::segments::{Class, Log};
+use crate::id::{KeyHash, NamespaceId};
+use crate::merkle::Trees;
+use crate::prediction::{Models, Observed, ReadKind, Room, SIZES, ShardPrediction};
+use crate::time::Wall;
+use crate::value::Hlc;
 
 /// The interval at which the models are resized, in milliseconds.
 const MAINTAIN_MS: u64 = 100;

@@ -5,19 +5,15 @@
 //! memtable together, at a time step (`gone_at`). The trees cannot be compared until the sweep has finished the newest
 //! step (`trees_at`).
 
-use super::{
-    NamespaceSlot, Watermarks,
-    changes::Changed,
-    memtable::Memtable,
-    record::Header,
-    segments::{Handle, handle},
-};
-use crate::{
-    anti_entropy::merkle::{STEP_MS, entry_hash, leaf_of},
-    id::{KeyHash, PartitionId},
-    time::Wall,
-    value::{Entry, Hlc, Version},
-};
+use super::changes::Changed;
+use super::memtable::Memtable;
+use super::record::Header;
+use super::segments::{Handle, handle};
+use super::{NamespaceSlot, Watermarks};
+use crate::id::{KeyHash, PartitionId};
+use crate::merkle::{STEP_MS, entry_hash, leaf_of};
+use crate::time::Wall;
+use crate::value::{Entry, Hlc, Version};
 
 /// The form in which a replica holds an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,17 +5,10 @@
 //! version of a tombstone that was dropped before all owners agreed. Both only rise. This file only keeps them. The
 //! replica decides by the sender whether to reject an entry at or below a watermark.
 
-use super::{FLUSHED, NamespaceSlot, memtable::Memtable};
-use crate::{id::PartitionId, value::Version};
-
-/// Both watermarks of one namespace in one partition; [`Version::ZERO`]: nothing was forgotten.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Watermarks {
-    /// The eviction watermark: the highest evicted version that no longer has a ghost.
-    pub evicted: Version,
-    /// The tombstone watermark: the highest version of a tombstone that was dropped before all owners agreed.
-    pub tombstone: Version,
-}
+use super::NamespaceSlot;
+use super::memtable::Memtable;
+use crate::id::PartitionId;
+use crate::version::{FLUSHED, Version, Watermarks};
 
 /// The watermarks of one namespace in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

@@ -1,23 +1,19 @@
 //! A client of the rig: a request with the defaults most tests want, and the reply it got, owned.
 
 use super::rig::{Asked, Rig};
-use crate::value::Mutation;
+use crate::id::{KeyHash, NamespaceId};
+use crate::input::ShardInput;
+use crate::limits;
+use crate::namespace::Mode;
+use crate::origin::Caller;
+use crate::ring::LayoutName;
+use crate::time::{Mono, Wall};
+use crate::value::{Body, Mutation, Version};
 use crate::wire::RequestOptions;
-use crate::{
-    id::{KeyHash, NamespaceId},
-    input::{Caller, ShardInput},
-    limits,
-    namespace::Mode,
-    ring::LayoutName,
-    time::{Mono, Wall},
-    value::{Body, Version},
-    wire::{
-        carried_vote::{BYTES, CarriedVote},
-        client::{Condition, Consistency, Op, Quorum, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl},
-        frame::{Decoder, FrameType},
-        local::InlineMode,
-    },
-};
+use crate::wire::carried_vote::{BYTES, CarriedVote};
+use crate::wire::client::{Condition, Consistency, Op, Quorum, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
+use crate::wire::frame::{Decoder, FrameType};
+use crate::wire::local::InlineMode;
 use bytes::BytesMut;
 use std::time::Duration;
 

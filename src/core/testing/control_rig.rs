@@ -5,28 +5,23 @@
 //! death of one of them breaks it. Shards are simulated, and report what real ones would. Faults follow from the seed
 //! and the test's calls alone. `trace` hashes all deliveries, so equal runs have equal traces.
 
-use crate::{
-    config::NodeConfig,
-    id::{ActorId, ClusterId, NodeId},
-    input::{Caller, NodeInput},
-    node::Node,
-    outbox::{NodeEvent, NodeOutbox, ShardReport},
-    rng::Rng,
-    time::{Mono, Now, Wall},
-    value::Hlc,
-    view::View,
-    wire::{
-        control::{self, ClientControl, ControlReply, Meta, NodeStatus, PeerControl},
-        frame::Decoder,
-    },
-};
+use crate::config::NodeConfig;
+use crate::id::{ActorId, ClusterId, NodeId};
+use crate::input::NodeInput;
+use crate::node::Node;
+use crate::origin::Caller;
+use crate::outbox::{NodeEvent, NodeOutbox, ShardReport};
+use crate::rng::Rng;
+use crate::time::{Mono, Now, Wall};
+use crate::value::Hlc;
+use crate::view::View;
+use crate::wire::control::{self, ClientControl, ControlReply, Meta, NodeStatus, PeerControl};
+use crate::wire::frame::Decoder;
 use bytes::BytesMut;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    sync::Arc,
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Wall time at the start of the rig, milliseconds.
 const EPOCH: u64 = 1_800_000_000_000;

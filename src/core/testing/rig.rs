@@ -8,40 +8,33 @@
 //! The rig knows no membership. The test says which nodes are up, which are Ready and which layout holds, and `publish`
 //! tells the nodes. Links are faithful with a fixed latency, and reorder with a drawn one.
 
-use super::{
-    call::{Call, CallResult},
-    disk::{Content, NodeDisk},
-    tier::{Command, NodeTier},
-};
-use crate::{
-    clock::MeshTime,
-    config::ShardConfig,
-    features::FeatureSet,
-    id::{ActorId, ClusterId, KeyHasher, NodeId, ShardId},
-    input::{Caller, PeerShard, ShardInput},
-    limits,
-    namespace::{Ack, Namespace, NamespaceTable},
-    outbox::{ShardOutbox, ShardReport, StoreWrite},
-    ring::{Layout, LayoutMember, LayoutName, Ring},
-    rng::Rng,
-    shard::Shard,
-    stats::ShardStats,
-    tier::{TierCommand, TierConfig},
-    time::{Mono, Now, Wall},
-    value::{Hlc, Version},
-    view::{Fence, MemberView, View},
-    wire::{
-        client::Reply,
-        frame::{Decoder, FrameType},
-        peer::{PeerMessage, ReplicaState},
-    },
-};
+use super::call::{Call, CallResult};
+use super::disk::{Content, NodeDisk};
+use super::tier::{Command, NodeTier};
+use crate::clock::MeshTime;
+use crate::config::ShardConfig;
+use crate::features::FeatureSet;
+use crate::id::{ActorId, ClusterId, KeyHasher, NodeId, ShardId};
+use crate::input::ShardInput;
+use crate::limits;
+use crate::namespace::{Ack, Namespace, NamespaceTable};
+use crate::origin::{Caller, PeerShard};
+use crate::outbox::{ShardOutbox, ShardReport, StoreWrite};
+use crate::ring::{Layout, LayoutMember, LayoutName, Ring};
+use crate::rng::Rng;
+use crate::shard::Shard;
+use crate::stats::ShardStats;
+use crate::tier::{TierCommand, TierConfig};
+use crate::time::{Mono, Now, Wall};
+use crate::value::{Hlc, Version};
+use crate::view::{Fence, MemberView, View};
+use crate::wire::client::Reply;
+use crate::wire::frame::{Decoder, FrameType};
+use crate::wire::peer::{PeerMessage, ReplicaState};
 use bytes::BytesMut;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Wall time when a rig starts: 2026-01-01, milliseconds.
 const START: u64 = 1_767_225_600_000;

@@ -8,14 +8,13 @@
 //! - Dropping a stub is always safe, because its value is then fetched from a peer.
 
 use super::directory::{Item, take};
-use crate::{
-    anti_entropy::merkle::entry_hash,
-    id::{KeyHash, PartitionId},
-    time::Mono,
-    value::Version,
-    wire::anti_entropy::KeyItem,
-};
-use std::{collections::BTreeMap, time::Duration};
+use crate::id::{KeyHash, PartitionId};
+use crate::merkle::entry_hash;
+use crate::time::Mono;
+use crate::value::Version;
+use crate::wire::anti_entropy::KeyItem;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// All stubs are dropped after this long without a confirmation.
 const IDLE_MAX: Duration = Duration::from_secs(600);

@@ -6,17 +6,13 @@
 //! - The requests of a key resume in their order. Each has a time limit, however long its load takes.
 
 use super::{Stub, TierStats};
-use crate::{
-    id::{KeyHash, NamespaceId},
-    rng::SeededMap,
-    time::Mono,
-    transaction::locks::Sender,
-};
+use crate::id::{KeyHash, NamespaceId};
+use crate::origin::Sender;
+use crate::rng::SeededMap;
+use crate::time::Mono;
 use foldhash::fast::FixedState;
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 /// The most loads under way. Repair and range transfer may have a quarter.
 const LOADS_MAX: usize = 1_024;

@@ -10,9 +10,8 @@ use super::{
     stub::FINGERPRINT_BYTES,
 };
 use crate::{
+    id::NamespaceSlot,
     id::{KeyHash, NamespaceId},
-    outbox::ShardOutbox,
-    storage::NamespaceSlot,
     time::Mono,
     value::{Entry, Version},
 };
@@ -207,13 +206,13 @@ impl Ring {
     }
 
     /// Gives the new records to the driver.
-    pub(crate) fn flush(&mut self, out: &mut dyn ShardOutbox) {
+    pub(crate) fn flush(&mut self, mut give: impl FnMut(&TierCommand<'_>)) {
         let mut rest = self.outgoing.as_slice();
         for Place { position, length } in self.places.drain(..) {
             let record = rest.split_off(..length as usize).expect("each place has its bytes");
-            out.tier(&TierCommand::Append { position, record });
+            give(&TierCommand::Append { position, record });
             if let Some(place) = self.new_directory.take_if(|place| place.position == position) {
-                out.tier(&TierCommand::Directory(place));
+                give(&TierCommand::Directory(place));
             }
         }
         self.outgoing.clear();

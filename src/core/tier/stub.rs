@@ -1,11 +1,9 @@
 //! The description of a cold value: where it is, and enough about it to decide whether a request needs it.
 
 use super::Place;
-use crate::{
-    anti_entropy::merkle::entry_hash,
-    id::KeyHash,
-    value::{Kind, Version},
-};
+use crate::id::KeyHash;
+use crate::merkle::entry_hash;
+use crate::value::{Kind, Version};
 
 /// A value's record in the ring starts with its fingerprint.
 pub(super) const FINGERPRINT_BYTES: u32 = 8;

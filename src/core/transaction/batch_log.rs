@@ -7,8 +7,8 @@
 //! - Only a complete log is replayed.
 //! - Each write is repeated until it is acknowledged, or `GIVE_UP_AFTER` has passed.
 
-use super::TransactionId;
 use super::step::{LoggedWrite, Urgency};
+use crate::id::TransactionId;
 use crate::time::Mono;
 use bytes::Bytes;
 use std::collections::BTreeMap;

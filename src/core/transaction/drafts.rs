@@ -3,10 +3,10 @@
 //! A program opens a draft at its first use of a key. Drafts may be stale, so nothing that the program computes may
 //! leave before `commit` has accepted it.
 
+use super::LIST_TICKS;
 use super::draft::{Draft, Setting, Stored};
 use super::step::{KeyState, Reservation, Revision, Rules, Step};
-use super::{LIST_TICKS, TransactionId};
-use crate::id::{ActorId, NamespaceId};
+use crate::id::{ActorId, NamespaceId, TransactionId};
 use crate::limits::WRITE_TIMEOUT;
 use crate::time::Wall;
 use crate::value::Hlc;

@@ -8,10 +8,8 @@
 //! - Every waiter becomes ready: when its lock ends, or when it has waited its longest time.
 //! - Plain requests go before edits, edits before locks, and older transactions before younger ones.
 
-use super::TransactionId;
-use crate::coordinator::Origin;
-use crate::id::{KeyHash, NamespaceId, NodeId};
-use crate::input::PeerShard;
+use crate::id::{KeyHash, NamespaceId, NodeId, TransactionId};
+use crate::origin::{Origin, Sender};
 use crate::tier::in_use::InUse;
 use crate::time::Mono;
 use crate::value::Version;
@@ -37,15 +35,6 @@ pub(crate) enum Class {
     Edit,
     /// A request for the lock.
     Lock(TransactionId),
-}
-
-/// The sender of a waiting frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sender {
-    /// The frame is a request that this shard coordinates, until the deadline.
-    Client(Origin, Mono),
-    /// The frame is a message of another coordinator.
-    Peer(PeerShard),
 }
 
 /// A request that waits.

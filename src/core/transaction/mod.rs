@@ -22,11 +22,11 @@ pub mod step;
 #[cfg(test)]
 mod tests;
 
+pub use crate::id::TransactionId;
 pub use commit::{Abort, Call, CallError, Host, Response, Verdict};
 pub use draft::{Draft, DraftError, Stored};
 pub use drafts::{Access, Key, Transaction};
 
-use crate::time::Wall;
 use std::time::Duration;
 
 /// The shortest lease of a lock. A commit begins with half of its lease left, and its log is replayed after a quarter.
@@ -40,14 +40,3 @@ pub const EFFECTS_BYTES_MAX: usize = 32 << 20;
 pub const RETRY_WHEN_UNLOCKED: u32 = 0;
 /// Clock ticks that a grant leaves between a list and the reserved version. A draft names pushed elements by them.
 pub(crate) const LIST_TICKS: u64 = 512;
-
-/// Identifies the holder of a lock. The smaller id is the older transaction, which wins a conflict.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TransactionId {
-    /// When the transaction first began.
-    pub born: Wall,
-    /// A random number.
-    pub nonce: u64,
-    /// How often it has released its locks. A late unlock of an earlier round then frees nothing.
-    pub round: u32,
-}

@@ -3,10 +3,9 @@
 //! Only nodes and administrators may send them, because a step carries versions, and a log names any namespace.
 //! Integers are big-endian.
 
-use super::TransactionId;
 use super::effect::Effect;
 use super::remote::Try;
-use crate::id::NamespaceId;
+use crate::id::{NamespaceId, TransactionId};
 use crate::time::Wall;
 use crate::value::crdt::Reader;
 use crate::value::mutation::put;

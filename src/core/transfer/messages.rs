@@ -11,16 +11,14 @@
 //! the same (`anti_entropy::delta`). Writes from after this node became an owner stay. Once T is known, the copy
 //! accepts no such entry from any other source, and requests the first part again.
 
+use super::PartRequest;
 use super::cold_pulls::{self, ParkedPull};
 use super::hash_lists::{HashList, TransferName};
 use super::progress::{PartProgress, Transfer};
-use super::source::{MissingEntries, Part, PartPull};
-use super::{PartRequest, source};
-use crate::anti_entropy::{merkle, readiness};
-use crate::coordinator;
+use super::source::{self, MissingEntries, Part, PartPull};
 use crate::id::{KeyHash, NamespaceId, NodeId, PartitionId};
-use crate::input::PeerShard;
 use crate::limits::{CLOCK_OFFSET_MAX, WRITE_TIMEOUT};
+use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::shard::Shard;
 use crate::storage::{Evicted, Full, Lookup, Put, Watermarks};
@@ -29,10 +27,9 @@ use crate::value::{Entry, Hlc, Version};
 use crate::view::View;
 use crate::wire::peer::{Header, KeyRef, PeerMessage, Refusal, ReplicaState};
 use crate::wire::transfer::{self, Item};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use crate::{merkle, owners};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The low bits of a request's id name the partition, the others count its requests.
 const PARTITION_BITS: u32 = 16;
@@ -99,7 +96,7 @@ impl Shard {
             self.complete_partition(partition, transfer, sure);
         }
         let peers = &self.peers;
-        let reachable = |member: u16| coordinator::is_up(&view, member) && peers.may_ask(member, now.mono);
+        let reachable = |member: u16| owners::is_up(&view, member) && peers.may_ask(member, now.mono);
         let asks = self.ownership.due(now.mono, &view, reachable);
         // The clock is read only for messages, because reading it ticks it.
         if let Some(newest) = view.newest().map(|ring| ring.name()).filter(|_| !asks.is_empty()) {
@@ -145,7 +142,7 @@ impl Shard {
         let Some(newest) = view.newest() else { return };
         let Some(me) = newest.index_of(view.me) else { return };
         for tree in self.ownership.copies().into_iter().map(|copies| (copies, partition)) {
-            if readiness::is_thinned(&view, tree) && readiness::owners(newest, tree).contains(&me) {
+            if owners::is_thinned(&view, tree) && owners::owners(newest, tree).contains(&me) {
                 self.anti_entropy.distrust(tree);
             }
         }

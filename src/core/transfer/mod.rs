@@ -38,30 +38,26 @@ mod pacer;
 mod progress;
 mod source;
 
-pub(crate) use cleanup::PendingCleanup;
 pub(crate) use cold_pulls::ColdPulls;
 pub(crate) use hash_lists::HashLists;
 pub(crate) use messages::ReceivedPart;
 pub(crate) use source::PartPull;
 
-use crate::transfer::pacer::Pacer;
-use crate::transfer::progress::{PartProgress, RETRY_AFTER, Transfer};
-use crate::{
-    anti_entropy::readiness::{self, Readiness},
-    config::ShardConfig,
-    id::{NamespaceId, NodeId, PartitionId},
-    outbox::ShardReport,
-    ring::{LayoutName, Ring},
-    storage::{ALL_COPIES, LowTrees},
-    time::Mono,
-    value::{Hlc, Version},
-    view::View,
-    wire::peer::ReplicaState,
-};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use crate::anti_entropy::readiness::Readiness;
+use crate::config::ShardConfig;
+use crate::id::{NamespaceId, NodeId, PartitionId};
+use crate::outbox::ShardReport;
+use crate::owners;
+use crate::ring::{LayoutName, Ring};
+use crate::storage::{ALL_COPIES, LowTrees};
+use crate::time::Mono;
+use crate::value::{Hlc, Version};
+use crate::view::View;
+use crate::wire::peer::ReplicaState;
+use pacer::Pacer;
+use progress::{PartProgress, RETRY_AFTER, Transfer};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// A part that does not come within this is asked for again, perhaps elsewhere.
 const PART_TIMEOUT: Duration = Duration::from_secs(1);
@@ -124,7 +120,7 @@ pub(crate) fn copies_from(view: &View, node: NodeId, partition: PartitionId) -> 
 
 /// Whether an active layout assigns one of these trees to this node.
 pub(crate) fn assigns(view: &View, (partition, copies): LowTrees) -> bool {
-    let among = |ring: &Ring| readiness::owners(ring, (copies, partition)).iter().any(|it| ring.node(*it) == view.me);
+    let among = |ring: &Ring| owners::owners(ring, (copies, partition)).iter().any(|it| ring.node(*it) == view.me);
     view.ring.iter().chain(&view.other_layout).any(|ring| among(ring))
 }
 
@@ -183,9 +179,9 @@ impl Ownership {
     fn lacks(&self, view: &View, partition: PartitionId, readiness: &Readiness) -> bool {
         let Some(newest) = view.newest() else { return false };
         let Some(me) = newest.index_of(view.me) else { return false };
-        let thinned = |tree| readiness::is_thinned(view, tree) && self.filled.get(&partition) != Some(&newest.name());
+        let thinned = |tree| owners::is_thinned(view, tree) && self.filled.get(&partition) != Some(&newest.name());
         let mut trees = self.quorums.iter().map(|(copies, _)| (*copies, partition));
-        trees.any(|tree| readiness::owners(newest, tree).contains(&me) && (readiness.is_syncing(tree) || thinned(tree)))
+        trees.any(|tree| owners::owners(newest, tree).contains(&me) && (readiness.is_syncing(tree) || thinned(tree)))
     }
 
     /// Coordinators of an epoch below this one are refused, whatever is active.
@@ -516,7 +512,7 @@ impl Ownership {
             })
             .collect();
         for (partition, sure) in &complete {
-            if self.quorums.iter().any(|(copies, _)| readiness::is_thinned(view, (*copies, *partition))) {
+            if self.quorums.iter().any(|(copies, _)| owners::is_thinned(view, (*copies, *partition))) {
                 self.filled.insert(*partition, newest);
             }
             if *sure {

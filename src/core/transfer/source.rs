@@ -11,14 +11,16 @@
 //! the order of the partition.
 
 use super::hash_lists::{HashList, ListBasis};
-use crate::anti_entropy::readiness::{self, TreeName};
 use crate::id::{KeyHash, NamespaceId, PartitionId};
-use crate::input::PeerShard;
 use crate::limits::TRANSFER_PART_BYTES;
+use crate::merkle::TreeName;
+use crate::origin::PeerShard;
+use crate::owners;
 use crate::replica::{NamespaceRules, Replica};
 use crate::ring::LayoutName;
 use crate::storage::{LowTrees, Scanned, Watermarks};
-use crate::tier::{Stub, loads::Staged};
+use crate::tier::Stub;
+use crate::tier::loads::Staged;
 use crate::time::Mono;
 use crate::value::Version;
 use crate::view::View;
@@ -71,7 +73,7 @@ fn bytes_of(held: &Scanned<'_>) -> usize {
 
 /// Whether the oldest layout assigns a tree to this node.
 pub(crate) fn owns(view: &View, tree: TreeName) -> bool {
-    view.oldest().is_some_and(|ring| readiness::owners(ring, tree).iter().any(|owner| ring.node(*owner) == view.me))
+    view.oldest().is_some_and(|ring| owners::owners(ring, tree).iter().any(|owner| ring.node(*owner) == view.me))
 }
 
 /// The present state of this copy of a partition, for a list of its hashes.

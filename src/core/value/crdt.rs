@@ -19,9 +19,12 @@
 use super::join::merge_runs;
 use super::large;
 use super::partial_read::UnparsedElements;
-use super::version::{Hlc, Version};
-use crate::{id::ActorId, time::Wall};
-use std::{borrow::Cow, collections::BTreeMap, time::Duration};
+use crate::id::ActorId;
+use crate::time::Wall;
+use crate::version::{Hlc, Version};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The prefix of a typed value. It is invalid UTF-8, so no text starts with it.
 const MARK: [u8; 8] = [0xff, b'm', b'e', b's', b'h', 0xfe, 0xc0, 0x01];

@@ -7,8 +7,9 @@
 use super::crdt::{Changes, Kind, Reader, Typed};
 use super::mutation::{Base, MutationOp, begin, put};
 use super::stream::rebind_cursor;
-use super::version::{Hlc, Version};
-use crate::{id::ActorId, time::Wall};
+use crate::id::ActorId;
+use crate::time::Wall;
+use crate::version::{Hlc, Version};
 use std::borrow::Cow;
 
 /// The value that a delta starts from.

@@ -9,8 +9,7 @@
 
 use super::crdt::{CLEARED_AT, Head, Kind, Reader};
 use super::large::{DELTA_FIXED_BYTES, is_large, without_deltas};
-use super::version::{Hlc, Version};
-use crate::storage::FLUSHED;
+use crate::version::{FLUSHED, Hlc, Version};
 
 const VERSION_BYTES: usize = 16;
 

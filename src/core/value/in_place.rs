@@ -9,7 +9,7 @@ use super::field_expiry::has_expiries;
 use super::large::is_large;
 use super::mutation::{Mutation, MutationOp, MutationResult, PutCondition, decide};
 use super::partial_read::UnparsedElements;
-use super::version::Version;
+use crate::version::Version;
 
 /// Offset of the last mutation in a run. The sum follows it.
 const LAST: usize = 16;

@@ -19,7 +19,7 @@ use super::crdt::{Head, Kind, Run, Typed};
 use super::large::{Plan, Stays};
 use super::partial_read::UnparsedElements;
 use super::register::{Body, Entry, OwnedEntry};
-use super::version::Version;
+use crate::version::Version;
 use std::cmp::Ordering;
 
 /// Whether the write `version` wins over the write `other`. A write does not win over itself.

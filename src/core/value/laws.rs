@@ -10,12 +10,12 @@ use super::list::{End, ListChange};
 use super::mutation::{Base, Draw, Mutation, MutationOp, MutationResult, PutCondition, expiring, run};
 use super::query::{By, Query};
 use super::register::{Body, Entry, OwnedEntry};
-use super::version::{Hlc, Version};
-use crate::{id::ActorId, rng::Rng, time::Wall};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use crate::id::ActorId;
+use crate::rng::Rng;
+use crate::time::Wall;
+use crate::version::{Hlc, Version};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Long before anything expires.
 const NOW: Wall = Wall(1_000);

@@ -8,7 +8,7 @@
 use super::crdt::{Changes, Reader, Typed};
 use super::mutation::{MutationResult, put};
 use super::query::index_range;
-use super::version::Version;
+use crate::version::Version;
 use std::borrow::Cow;
 
 /// Names of elements pushed at the back rise from here; names of those pushed at the front fall from here.

@@ -33,8 +33,8 @@ pub mod patch;
 pub mod query;
 pub mod register;
 pub mod stream;
-pub mod version;
 
+pub use crate::version::{Hlc, Version};
 pub use crdt::{Kind, Typed};
 pub use delta::{Delta, Start};
 pub use field_expiry::{Field, FieldChange};
@@ -46,4 +46,3 @@ pub use no_op::NoOpAnswers;
 pub use query::Query;
 pub use register::{Body, Entry, OwnedEntry};
 pub use stream::{NoStreamId, Stream, StreamChange, StreamId};
-pub use version::{Hlc, Version};

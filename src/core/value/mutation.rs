@@ -19,8 +19,8 @@ use super::list::ListChange;
 use super::query::{Query, select_sorted};
 use super::register::{Body, Entry};
 use super::stream::{Refusal, State, StreamChange};
-use super::version::Version;
 use crate::time::Wall;
+use crate::version::Version;
 use std::borrow::Cow;
 
 /// Which names a `Put` changes, as the Redis flags `NX`, `XX`, `GT` and `LT` do.

@@ -5,7 +5,7 @@
 
 use super::crdt::{Head, Typed};
 use super::large::is_large;
-use super::version::Version;
+use crate::version::Version;
 
 /// Elements that were validated but not decoded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

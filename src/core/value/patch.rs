@@ -13,8 +13,8 @@
 use super::crdt::{Reader, Typed, first};
 use super::mutation::{Base, Mutation, run};
 use super::register::Entry;
-use super::version::Version;
 use crate::time::Wall;
+use crate::version::Version;
 
 /// Smaller values are sent whole, because a possible extra round trip costs more than their bytes.
 const FROM_BYTES: usize = 512;

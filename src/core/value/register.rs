@@ -8,9 +8,9 @@
 //! of equal versions takes the larger `hold_until`. Any other join folds the loser's expiry into the winner's
 //! `hold_until`.
 
-use super::version::Version;
 use super::{crdt, field_expiry, large};
 use crate::time::Wall;
+use crate::version::Version;
 
 /// The content of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

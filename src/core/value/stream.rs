@@ -33,9 +33,12 @@ pub use read_count::{Extent, ReadCount};
 
 use super::crdt::{Element, Kind, Reader, Typed, newest_of};
 use super::mutation::{MutationResult, put};
-use super::version::{Hlc, Version};
-use crate::{id::ActorId, time::Wall};
-use std::{collections::BTreeSet, fmt, str::FromStr};
+use crate::id::ActorId;
+use crate::time::Wall;
+use crate::version::{Hlc, Version};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
 
 /// The `from` of the page of a stream that begins with this entry. The consumer groups follow the last entry.
 pub fn page_from(id: StreamId) -> Vec<u8> {

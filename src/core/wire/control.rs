@@ -11,6 +11,7 @@ use super::{
     traffic::Traffic,
     watch::{Changes, Watch},
 };
+use crate::serde_bytes_vec;
 use crate::{
     features::Features,
     id::NodeId,
@@ -497,27 +498,4 @@ pub fn encode<T: Serialize>(out: &mut BytesMut, id: u64, message: &T) {
 pub fn decode<T: DeserializeOwned>(id: u64, decoder: &mut Decoder<'_>) -> Result<T, DecodeError> {
     let bytes = decoder.bytes()?;
     rmp_serde::from_slice(bytes).map_err(|_| DecodeError::Unknown { frame_type: FrameType::Control as u8, id })
-}
-
-/// Keys as MessagePack `bin`, not as arrays of integers.
-pub(crate) mod serde_bytes_vec {
-    use serde::{Deserializer, Serializer, de::Visitor};
-
-    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(bytes)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-        struct Bytes;
-        impl Visitor<'_> for Bytes {
-            type Value = Vec<u8>;
-            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("a byte string")
-            }
-            fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
-                Ok(bytes.to_vec())
-            }
-        }
-        deserializer.deserialize_bytes(Bytes)
-    }
 }

@@ -8,14 +8,11 @@ use super::anti_entropy::{self, Exchange};
 use super::client::{Reply, Request};
 use super::frame::{DecodeError, Decoder, ENTRY_FIELDS, Encoder, FrameType};
 use super::region::{BacklogMessage, ImportForm};
-use crate::{
-    id::{KeyHash, NamespaceId, NodeId, PartitionId},
-    region::RegionId,
-    ring::LayoutName,
-    time::Wall,
-    transaction::TransactionId,
-    value::{Entry, Hlc, Version},
-};
+use crate::id::{KeyHash, NamespaceId, NodeId, PartitionId, TransactionId};
+use crate::region::RegionId;
+use crate::ring::LayoutName;
+use crate::time::Wall;
+use crate::value::{Entry, Hlc, Version};
 use bytes::BytesMut;
 
 /// The header of every peer request.

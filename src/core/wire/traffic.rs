@@ -1,7 +1,7 @@
 //! A node's answer to `ClientControl::Traffic`: its hot keys and slow requests. It is not part of the node's status,
 //! because it contains keys, and the status needs no permission to read entries.
 
-use super::control::serde_bytes_vec;
+use crate::serde_bytes_vec;
 use crate::time::Wall;
 use serde::{Deserialize, Serialize};
 

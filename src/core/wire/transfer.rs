@@ -5,16 +5,13 @@
 //! source lists completely. The decoder visits borrowed items one by one, so it allocates nothing for a chunk of any
 //! size.
 
-use super::{
-    frame::{DecodeError, Decoder, ENTRY_FIELDS, Encoder, FrameType},
-    peer::KeyRef,
-};
-use crate::{
-    id::{KeyHash, NamespaceId},
-    storage::{Evicted, Watermarks},
-    time::Wall,
-    value::Entry,
-};
+use super::frame::{DecodeError, Decoder, ENTRY_FIELDS, Encoder, FrameType};
+use super::peer::KeyRef;
+use crate::id::{KeyHash, NamespaceId};
+use crate::merkle::Evicted;
+use crate::time::Wall;
+use crate::value::Entry;
+use crate::version::Watermarks;
 use bytes::BytesMut;
 
 /// The number of fields of every item, including its kind.

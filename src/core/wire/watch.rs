@@ -4,10 +4,8 @@
 //! A node without changes answers at once, and sends one [`nudge`] when a change occurs. The client then polls again. A
 //! lost nudge only adds delay, because the client also polls every few seconds.
 
-use super::{
-    control::serde_bytes_vec,
-    frame::{Encoder, FrameType},
-};
+use super::frame::{Encoder, FrameType};
+use crate::serde_bytes_vec;
 use crate::value::Version;
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};

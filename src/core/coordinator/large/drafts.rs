@@ -1,9 +1,10 @@
 //! Runs the mutations of a transaction's draft on a snapshot of a large collection (`transaction::remote`).
 
 use super::rejected;
-use crate::coordinator::{Origin, Refused, check_key, refused};
+use crate::coordinator::{Refused, check_key, refused};
 use crate::id::KeyHash;
 use crate::limits::VALUE_BYTES_MAX;
+use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::pull::{Holder, Snapshot};
 use crate::shard::Shard;

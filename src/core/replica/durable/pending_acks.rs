@@ -7,13 +7,10 @@
 //! `Superseded` waits too. Its recipient may drop an older version that is stored elsewhere, so the newer one must
 //! survive a crash of this process.
 
-use crate::{
-    coordinator::OperationId,
-    id::{NamespaceId, PartitionId},
-    input::PeerShard,
-    limits::IN_FLIGHT_PER_SHARD,
-    wire::peer::{ReplicaState, Replicated},
-};
+use crate::id::{NamespaceId, PartitionId};
+use crate::limits::IN_FLIGHT_PER_SHARD;
+use crate::origin::{OperationId, PeerShard};
+use crate::wire::peer::{ReplicaState, Replicated};
 use std::collections::VecDeque;
 
 /// A vote.

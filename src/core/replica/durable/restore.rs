@@ -6,16 +6,16 @@
 use super::deferred::{ColdValue, StoredRecord};
 use super::record::{self, Record, RestoreError};
 use super::{Replica, stored_shard};
-use crate::{
-    anti_entropy::readiness::TreeName,
-    id::{KeyHash, KeyHasher, NamespaceId, PartitionId},
-    replica::NamespaceRules,
-    storage::{Lookup, NamespaceSlot, Put, RECORD_SHARE, Watermarks},
-    tier::Stub,
-    time::Now,
-    value::{Entry, Joined, Version, join, join::covers},
-    wire::peer::KeyRef,
-};
+use crate::id::{KeyHash, KeyHasher, NamespaceId, PartitionId};
+use crate::merkle::TreeName;
+use crate::replica::NamespaceRules;
+use crate::storage::{Lookup, NamespaceSlot, Put, RECORD_SHARE, Watermarks};
+use crate::tier::Stub;
+use crate::time::Now;
+use crate::value::join;
+use crate::value::join::covers;
+use crate::value::{Entry, Joined, Version};
+use crate::wire::peer::KeyRef;
 
 impl Replica {
     /// Takes a record of an earlier process, before any input.

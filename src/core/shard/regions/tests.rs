@@ -3,8 +3,9 @@
 use super::ShardHost;
 use crate::id::NamespaceId;
 use crate::namespace::{Ack, Eviction, Namespace, NamespaceTable};
-use crate::region::{Host, StepProgress};
-use crate::testing::{Call, Fate, Rig, RigConfig, disk::DiskMode};
+use crate::region_links::{Host, StepProgress};
+use crate::testing::disk::DiskMode;
+use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::requests::mutations::{include, members};
 use crate::tests::schedules::{A, B, C, assert_written};
 use crate::tier::TierConfig;

@@ -2,13 +2,14 @@
 
 use super::sender::{Sender, assert_committed};
 use super::{SETTLED, locks_and_logs, read, rig};
+use crate::id::TransactionId;
 use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::requests::carried_votes;
 use crate::tests::requests::mutations::{add, answered, edit, include};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written, value};
 use crate::time::Wall;
 use crate::transaction::step::{LockRequest, Revision, Step};
-use crate::transaction::{LEASE, RETRY_WHEN_UNLOCKED, TransactionId};
+use crate::transaction::{LEASE, RETRY_WHEN_UNLOCKED};
 use crate::value::{Hlc, Kind, MutationOp, MutationResult, Query};
 use crate::wire::client::{Condition, Status, Ttl};
 use crate::wire::local::InlineMode;

@@ -1,9 +1,8 @@
 //! Steps, replies, logs and deltas survive their encoding, and truncated ones are rejected.
 
 use super::born;
-use crate::id::{ActorId, NamespaceId};
+use crate::id::{ActorId, NamespaceId, TransactionId};
 use crate::time::Wall;
-use crate::transaction::TransactionId;
 use crate::transaction::effect::Effect;
 use crate::transaction::step::{self, KeyState, LockRequest, LoggedWrite, Reservation, Revision, Rules, Step, Urgency};
 use crate::value::{Delta, Hlc, Kind, Mutation, MutationOp, Start, Version};

@@ -1,10 +1,9 @@
 //! The lock table on its own: the order of waiters, leases, waits and memory.
 
 use super::{at_ms, born};
-use crate::coordinator::Origin;
 use crate::id::{ActorId, KeyHash, NamespaceId, NodeId};
-use crate::input::Caller;
-use crate::transaction::locks::{Class, LOCK_BYTES, Lapsed, Locks, Sender, WAITER_BYTES, Waiter};
+use crate::origin::{Caller, Origin, Sender};
+use crate::transaction::locks::{Class, LOCK_BYTES, Lapsed, Locks, WAITER_BYTES, Waiter};
 use crate::value::{Hlc, Version};
 
 const KEY: KeyHash = KeyHash(1);

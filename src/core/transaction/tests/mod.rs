@@ -7,7 +7,7 @@ mod edits;
 mod effects;
 mod locks;
 
-use super::TransactionId;
+use crate::id::TransactionId;
 use crate::time::{Mono, Wall};
 use std::time::Duration;
 

@@ -1,17 +1,16 @@
 //! The parts that a source makes of one partition, and how often it reads that partition.
 
 use super::*;
-use crate::{
-    anti_entropy::merkle,
-    config::ShardConfig,
-    id::{ActorId, NodeId},
-    namespace::{Known, Namespace, NamespaceTable},
-    storage::{Evicted, NamespaceSlot, Put},
-    time::{Now, Wall},
-    transfer::HashLists,
-    value::{Body, Entry, Hlc},
-};
-use std::{sync::Arc, time::Duration};
+use crate::config::ShardConfig;
+use crate::id::{ActorId, NodeId};
+use crate::merkle;
+use crate::namespace::{Known, Namespace, NamespaceTable};
+use crate::storage::{Evicted, NamespaceSlot, Put};
+use crate::time::{Now, Wall};
+use crate::transfer::HashLists;
+use crate::value::{Body, Entry, Hlc};
+use std::sync::Arc;
+use std::time::Duration;
 
 const PARTITION: PartitionId = PartitionId(0);
 const TREES: LowTrees = (PARTITION, 1);

@@ -14,9 +14,8 @@ use crate::value::delta::{Delta, Start};
 use crate::value::field_expiry::all_fields;
 use crate::value::mutation::{Base, Draw, Mutation, MutationOp, MutationResult, WrongKind, begin, decide_on_fields};
 use crate::value::query::Query;
-
 use crate::value::stream::{rebind_cursor, window};
-use crate::value::version::Version;
+use crate::version::Version;
 use std::collections::BTreeMap;
 
 /// An edit also removes at most this many expired fields.

@@ -13,7 +13,7 @@
 use crate::time::Wall;
 use crate::value::crdt::{ELEMENTS_AT, FLAGS_AT, HEADER, Head, Kind, LARGE, NEVER, RUN, Reader, Typed};
 use crate::value::mutation::put;
-use crate::value::version::{Hlc, Version};
+use crate::version::{Hlc, Version};
 
 /// The bytes of a header behind its runs.
 const TOTALS: usize = 24;

@@ -6,7 +6,7 @@ use crate::time::Wall;
 use crate::value::list::{End, ListChange};
 use crate::value::mutation::{MutationOp, MutationResult};
 use crate::value::query::index_range;
-use crate::value::version::Version;
+use crate::version::Version;
 use std::ops::Range;
 
 fn length(of: usize) -> MutationResult {

@@ -332,3 +332,11 @@ impl Large {
         self.names.newer_than(after, until)
     }
 }
+
+/// No mutation adds more than this multiple of its size to a flat value.
+const GROWTH_MAX: usize = 10;
+
+/// Whether a mutation of `bytes` may take a flat value of `held` bytes close to `value_max`.
+pub(crate) fn may_outgrow(held: usize, bytes: usize, value_max: u32) -> bool {
+    held + GROWTH_MAX * bytes > value_max as usize / 4 * 3
+}

@@ -9,8 +9,9 @@
 use super::page::{put_varint, take_varint};
 use crate::time::Wall;
 use crate::value::crdt::{ELEMENT, Element, Head, NEVER, Reader};
-use crate::value::version::{Hlc, Version};
-use std::{borrow::Cow, cmp::Reverse};
+use crate::version::{Hlc, Version};
+use std::borrow::Cow;
+use std::cmp::Reverse;
 
 /// One value of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,8 +9,9 @@ use crate::time::Wall;
 use crate::value::crdt::{Kind, Reader, Typed};
 use crate::value::mutation::{Draw, MutationOp, MutationResult, put, score};
 use crate::value::query::{Query, select_sorted};
-use crate::value::version::Version;
-use std::{collections::BTreeMap, ops::Range};
+use crate::version::Version;
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// A query that nodes with the feature `large-collections` answer, for flat values too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

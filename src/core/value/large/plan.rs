@@ -5,7 +5,7 @@ use super::{Heap, Large, is_large};
 use crate::value::crdt::{Head, Kind, Typed};
 use crate::value::join::{newer_first, wins};
 use crate::value::register::{Body, Entry};
-use crate::value::version::Version;
+use crate::version::Version;
 
 /// The copy that is the result of a join as it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 use crate::id::ActorId;
 use crate::time::Wall;
 use crate::value::crdt::Reader;
-use crate::value::version::{Hlc, Version};
+use crate::version::{Hlc, Version};
 
 /// One reader's state of a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,8 +10,8 @@ use crate::value::join::merge;
 use crate::value::mutation::{self, Base, Draw, score_bytes};
 use crate::value::query::{By, Query};
 use crate::value::stream::{GroupChange, NewId, StreamChange, StreamId, StreamQuery, Trim};
-use crate::value::version::{Hlc, Version};
 use crate::value::{Body, End, Entry, ListChange, Mutation, MutationOp, MutationResult, PutCondition};
+use crate::version::{Hlc, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 const KINDS: [Kind; 5] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];

@@ -9,7 +9,7 @@ use crate::value::hyperloglog::Registers;
 use crate::value::list::ListChange;
 use crate::value::query::{EXPIRIES, FIELDS, PART, Query};
 use crate::value::stream::{ENTRIES_READ, Refusal, State, StreamChange, StreamId};
-use crate::value::version::Version;
+use crate::version::Version;
 
 /// The tag of `MutationOp::Query`.
 const QUERY: u8 = 9;

@@ -1,18 +1,16 @@
 //! Mutations of a stream and its consumer groups, such as `XADD`, `XREADGROUP` and `XACK`.
 
-use super::super::crdt::{Changes, Typed};
-use super::super::mutation::{MutationResult, put};
-use super::super::version::Version;
 use super::{
     BEHIND_ENTRIES, CONSUMER, Consumer, Cursor, Extent, Group, ImportedPart, LATE, PENDING, PendingEntry, ReadCount,
     Refusal, SUMMARY, Stream, StreamId, entry_name, group_name, imported_part, part_name,
 };
 use crate::time::Wall;
-use std::{
-    borrow::Cow,
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use crate::value::crdt::{Changes, Typed};
+use crate::value::mutation::{MutationResult, put};
+use crate::version::Version;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// An empty poll updates a consumer's `asked` time at most this often, because each update is a write.
 const ASKED_EVERY: Duration = Duration::from_secs(10);

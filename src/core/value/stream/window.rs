@@ -10,8 +10,9 @@ use crate::value::crdt::{Changes, NEVER};
 use crate::value::large::{Decision, Item, Large, Turn, packed};
 use crate::value::mutation::{MutationOp, MutationResult};
 use crate::value::query::Query;
-use crate::value::version::Version;
-use std::{collections::BTreeSet, ops::Range};
+use crate::version::Version;
+use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// `acknowledged` looks at this many entries, so that a long list of pending ones does not stall the shard.
 const SEARCHED_MAX: usize = 10_000;

@@ -5,11 +5,9 @@
 
 use super::backlog::{Item, Step};
 use super::{Host, owners};
-use crate::{
-    id::{KeyHash, NamespaceId, PartitionId},
-    time::Wall,
-    value::Body,
-};
+use crate::id::{KeyHash, NamespaceId, PartitionId};
+use crate::time::Wall;
+use crate::value::Body;
 use std::collections::VecDeque;
 
 /// The most items of one part.

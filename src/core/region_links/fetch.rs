@@ -5,18 +5,14 @@
 //! backlogs of all former owners but one were complete, the shard's is too. Otherwise its lanes resync.
 
 use super::{Host, owners};
-use crate::{
-    id::{KeyHash, PartitionId},
-    input::PeerShard,
-    time::Mono,
-    view::View,
-    wire::peer::PeerMessage,
-    wire::region::BacklogMessage,
-};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use crate::id::{KeyHash, PartitionId};
+use crate::origin::PeerShard;
+use crate::time::Mono;
+use crate::view::View;
+use crate::wire::peer::PeerMessage;
+use crate::wire::region::BacklogMessage;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// A request is sent again after this time.
 const ASK_EVERY: Duration = Duration::from_millis(250);

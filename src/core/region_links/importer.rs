@@ -11,24 +11,20 @@
 //! - The verdict names a cause if the owners reject an entry, or confirm a live value that none of them stores.
 
 use super::flushes::Gate;
-use super::refusals::Recent;
-use super::{Host, RefusalCause, RegionCommand, RegionId, owners};
-use crate::{
-    id::{KeyHash, NamespaceId, NodeId},
-    input::PeerShard,
-    limits::{CLOCK_FENCE, CLOCK_OFFSET_MAX, KEY_BYTES_MAX, MESSAGE_AGE_MAX, VALUE_BYTES_MAX, WRITE_TIMEOUT},
-    time::{Mono, Wall},
-    value::{Body, Entry},
-    wire::frame::Decoder,
-    wire::peer::{KeyRef, PeerMessage, Refusal, Replicated, ReplicationKind},
-    wire::region::{BatchItem, ImportForm, Listed, RegionFrame, Verdict},
-};
+use super::{Host, owners};
+use crate::id::{KeyHash, NamespaceId, NodeId};
+use crate::limits::{CLOCK_FENCE, CLOCK_OFFSET_MAX, KEY_BYTES_MAX, MESSAGE_AGE_MAX, VALUE_BYTES_MAX, WRITE_TIMEOUT};
+use crate::origin::PeerShard;
+use crate::region::{Recent, RefusalCause, RegionCommand, RegionId};
+use crate::time::{Mono, Wall};
+use crate::value::{Body, Entry};
+use crate::wire::frame::Decoder;
+use crate::wire::peer::{KeyRef, PeerMessage, Refusal, Replicated, ReplicationKind};
+use crate::wire::region::{BatchItem, ImportForm, Listed, RegionFrame, Verdict};
 use bytes::BytesMut;
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The ids of imports have these bits. The next ones number the batch, and the last `ITEM_BITS` its item.
 const IMPORT_IDS: u64 = 0b11 << 62;

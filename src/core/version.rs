@@ -1,7 +1,8 @@
 //! Versions: a total order of writes (protocol.md, "Versions"). A version is the id of the writing process and a hybrid
 //! logical clock reading (Kulkarni et al., "Logical Physical Clocks", 2014).
 
-use crate::{id::ActorId, time::Wall};
+use crate::id::ActorId;
+use crate::time::Wall;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -44,4 +45,16 @@ impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}.{:x}", self.hlc.0, self.actor.0)
     }
+}
+
+/// The actor of the highest version that a flush timestamp covers. No process has this id.
+pub(crate) const FLUSHED: ActorId = ActorId(u64::MAX);
+
+/// Both watermarks of one namespace in one partition; [`Version::ZERO`]: nothing was forgotten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub struct Watermarks {
+    /// The eviction watermark: the highest evicted version that no longer has a ghost.
+    pub evicted: Version,
+    /// The tombstone watermark: the highest version of a tombstone that was dropped before all owners agreed.
+    pub tombstone: Version,
 }

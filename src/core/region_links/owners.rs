@@ -1,6 +1,9 @@
 //! The owners of a partition, as the parts of `region` need them.
 
-use crate::{config::ShardConfig, id::PartitionId, input::PeerShard, view::View};
+use crate::config::ShardConfig;
+use crate::id::PartitionId;
+use crate::origin::PeerShard;
+use crate::view::View;
 
 /// The owners in all active layouts, each once, as member indexes. Those of the layout that is read come first.
 pub(super) fn all(view: &View, partition: PartitionId, copies: u8) -> impl Iterator<Item = u16> + '_ {

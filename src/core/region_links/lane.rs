@@ -6,18 +6,17 @@
 use super::backlog::{Backlog, Item, Step, Turn, bytes_of_deltas};
 use super::confirmations::Confirmations;
 use super::flushes::Flushes;
-use super::refusals::Recent;
 use super::resync::{Part, Scan};
-use super::{Host, LinkStamps, LinkState, LinkedNamespaceStatus, RefusalCause, RefusedEntries, RegionId, STANDBY};
-use crate::{
-    id::{KeyHash, NamespaceId},
-    namespace::SendMode,
-    time::{Mono, Wall},
-    value::{Hlc, OwnedEntry},
-    view::View,
-    wire::region::{Beat, Confirmation},
-};
-use std::{collections::BTreeMap, time::Duration};
+use super::{Host, STANDBY};
+use crate::id::{KeyHash, NamespaceId};
+use crate::namespace::SendMode;
+use crate::region::{LinkStamps, LinkState, LinkedNamespaceStatus, Recent, RefusalCause, RefusedEntries, RegionId};
+use crate::time::{Mono, Wall};
+use crate::value::{Hlc, OwnedEntry};
+use crate::view::View;
+use crate::wire::region::{Beat, Confirmation};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// A lane that lags by more than this holds back the collection of tombstones. It is well below their minimum age.
 const LAG_HOLDS_TOMBSTONES: Duration = Duration::from_secs(600);

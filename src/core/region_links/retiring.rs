@@ -3,10 +3,18 @@
 //! It asks the control plane to retire a timestamp that is local on some link, and reports each step that this shard
 //! has completed. It repeats both until the view shows the next step.
 
+use super::Host;
 use super::lane::Lane;
-use super::{FlushRetirement, Host, RegionCommand, RegionReport};
-use crate::{features::Feature, id::NamespaceId, namespace::retirement::Step, time::Mono, value::Hlc, view::View};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use crate::features::Feature;
+use crate::id::NamespaceId;
+use crate::namespace::retirement::Step;
+use crate::region::{FlushRetirement, RegionCommand, RegionReport};
+use crate::time::Mono;
+use crate::value::Hlc;
+use crate::view::View;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The time between two looks at a running step.
 const POLL_EVERY: Duration = Duration::from_millis(200);

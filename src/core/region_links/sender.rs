@@ -8,18 +8,19 @@
 use super::backlog::{Step, Turn};
 use super::lane::Lane;
 use super::window::Window;
-use super::{Held, Host, LinkState, LocalMarks, RefusalCause, RegionCommand, RegionId, RegionStatus, STANDBY, owners};
-use crate::{
-    id::{KeyHash, NamespaceId},
-    limits::REPAIR_END_MARGIN,
-    namespace::SendMode,
-    time::{Mono, Wall},
-    value::{Body, Entry, Version, join::covers},
-    wire::peer::KeyRef,
-    wire::region::{BatchItem, Beat, Confirmation, ImportForm, Listed, RegionFrame, Verdict},
-};
+use super::{Held, Host, LocalMarks, STANDBY, owners};
+use crate::id::{KeyHash, NamespaceId};
+use crate::limits::REPAIR_END_MARGIN;
+use crate::namespace::SendMode;
+use crate::region::{LinkState, RefusalCause, RegionCommand, RegionId, RegionStatus};
+use crate::time::{Mono, Wall};
+use crate::value::join::covers;
+use crate::value::{Body, Entry, Version};
+use crate::wire::peer::KeyRef;
+use crate::wire::region::{BatchItem, Beat, Confirmation, ImportForm, Listed, RegionFrame, Verdict};
 use bytes::BytesMut;
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// Writes wait for a batch for 1/`BATCHES_IN_ROUND_TRIP` of the round trip, within these bounds. Each batch costs

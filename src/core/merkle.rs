@@ -12,7 +12,29 @@
 //! An expired entry's hash leaves the tree at a wall time that all replicas compute alike (`gone_at`), in steps of 16
 //! s. Trees are compared only when both sides have finished the same step. So small clock differences do not matter.
 
-use crate::{id::KeyHash, time::Wall, value::Version};
+use crate::id::{KeyHash, PartitionId};
+use crate::time::Wall;
+use crate::value::Version;
+
+/// A tree: copies, and partition.
+pub(crate) type TreeName = (u8, PartitionId);
+
+/// The grace period of an expired entry, in milliseconds. The entry stays this long and until the next time step of the
+/// trees. So all replicas drop it at the same wall time, although their clocks differ (protocol.md, "Expiry").
+pub(crate) const GRACE_MS: u64 = 60_000;
+
+/// An entry that a replica evicted and remembers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Evicted {
+    /// The key's hash.
+    pub hash: KeyHash,
+    /// The version of the entry.
+    pub version: Version,
+    /// The entry's hash in the tree.
+    pub entry_hash: u64,
+    /// When it leaves the trees; `u64::MAX` if it does not expire.
+    pub gone_at: Wall,
+}
 
 /// Version of the entry hash and list format. Replicas of different versions do not compare their trees.
 pub(crate) const HASH_VERSION: u8 = 3;

@@ -11,27 +11,21 @@ use super::importer::{Arrival, Importer, nested};
 use super::lane::Lane;
 use super::retiring::Retiring;
 use super::sender::Sender;
-use super::{
-    Host, LinkStamps, LinkState, LinkedNamespaceStatus, RegionCommand, RegionId, RegionInput, RegionStatus, STANDBY,
-    owners,
-};
-use crate::{
-    id::{KeyHash, NamespaceId, NodeId, PartitionId},
-    input::PeerShard,
-    namespace::SendMode,
-    storage::{Export, ExportKind},
-    time::{Mono, Wall},
-    value::{OwnedEntry, Version},
-    view::View,
-    wire::peer::{PeerMessage, Replicated},
-    wire::region::{BacklogMessage, Beat, Confirmation, FetchedItem, Listed, RegionFrame},
-};
+use super::{Host, STANDBY, owners};
+use crate::id::{KeyHash, NamespaceId, NodeId, PartitionId};
+use crate::namespace::SendMode;
+use crate::origin::PeerShard;
+use crate::region::{LinkStamps, LinkState, LinkedNamespaceStatus, RegionCommand, RegionId, RegionInput, RegionStatus};
+use crate::storage::{Export, ExportKind};
+use crate::time::{Mono, Wall};
+use crate::value::{OwnedEntry, Version};
+use crate::view::View;
+use crate::wire::peer::{PeerMessage, Replicated};
+use crate::wire::region::{BacklogMessage, Beat, Confirmation, FetchedItem, Listed, RegionFrame};
 use bytes::BytesMut;
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The growth of the backlogs is judged over this many ticks.

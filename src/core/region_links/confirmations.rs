@@ -3,16 +3,16 @@
 //! Those owners wait for seconds before they offer an item themselves. So the confirmations of several batches share
 //! one message.
 
-use super::{Host, RegionId, STANDBY, owners};
-use crate::{
-    id::NamespaceId,
-    input::PeerShard,
-    time::{Mono, Wall},
-    wire::peer::PeerMessage,
-    wire::region::{BacklogMessage, Confirmation, Listed},
-};
+use super::{Host, STANDBY, owners};
+use crate::id::NamespaceId;
+use crate::origin::PeerShard;
+use crate::region::RegionId;
+use crate::time::{Mono, Wall};
+use crate::wire::peer::PeerMessage;
+use crate::wire::region::{BacklogMessage, Confirmation, Listed};
 use bytes::BytesMut;
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// A confirmation waits this long for others.
 const WAIT: Duration = Duration::from_millis(100);

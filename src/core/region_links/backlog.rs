@@ -6,16 +6,13 @@
 //! Invariants: an item leaves only by a confirmation of its version or a newer one, or when its owner gives it up. Each
 //! item is in a queue or in a batch that awaits its verdicts.
 
-use super::RefusalCause;
-use crate::{
-    id::KeyHash,
-    time::{Mono, Wall},
-    value::{OwnedEntry, Version, join::covers},
-};
-use std::{
-    collections::{BTreeMap, BTreeSet, btree_map},
-    ops::RangeInclusive,
-};
+use crate::id::KeyHash;
+use crate::region::RefusalCause;
+use crate::time::{Mono, Wall};
+use crate::value::join::covers;
+use crate::value::{OwnedEntry, Version};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::ops::RangeInclusive;
 
 /// The memory of an item beside its key, with its places in the maps.
 const ITEM_BYTES: u64 = 192;

@@ -8,14 +8,14 @@
 //!   would drop, or drop a part of, is not imported until the timestamp has retired.
 //! - No entry at or below the timestamp is confirmed.
 
-use super::{Host, LinkStamps, RegionCommand, RegionId, RegionReport};
-use crate::{
-    id::NamespaceId,
-    namespace::{NamespaceTable, retirement::Stage},
-    time::Wall,
-    value::{Entry, Hlc, flush_marks},
-    wire::region::{Beat, FlushState},
-};
+use super::Host;
+use crate::id::NamespaceId;
+use crate::namespace::NamespaceTable;
+use crate::namespace::retirement::Stage;
+use crate::region::{LinkStamps, RegionCommand, RegionId, RegionReport};
+use crate::time::Wall;
+use crate::value::{Entry, Hlc, flush_marks};
+use crate::wire::region::{Beat, FlushState};
 use std::time::Duration;
 
 /// Each shard of the other region gets an answer to a heartbeat within this time, or sends no batch.

@@ -1,0 +1,61 @@
+//! The senders of requests, and the ids by which replies find them.
+
+use crate::id::NodeId;
+use crate::time::Mono;
+
+/// The maximum number of times that a request is forwarded. The second and third hops come from nodes that cannot serve
+/// it.
+const HOPS_MAX: u8 = 3;
+
+/// The caller, as the driver names it. The core only returns it with the reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Caller {
+    /// The driver's name of the link.
+    pub link: u64,
+    /// The request's number on it.
+    pub id: u64,
+}
+
+/// One shard of one node: where peer messages go, and where they come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PeerShard {
+    /// The node.
+    pub node: NodeId,
+    /// Its shard.
+    pub shard: u16,
+}
+
+/// Identifies a request in flight at this shard, also on the wire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OperationId(pub(crate) u64);
+
+/// The recipient of a request's reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A client of this node.
+    Caller(Caller),
+    /// A node that forwarded the request, its id for the request, and the number of hops so far.
+    Peer(PeerShard, u64, u8),
+    /// The request has been answered, or its caller is gone.
+    Nobody,
+}
+
+impl Origin {
+    /// Whether a node that cannot serve a request of this origin may forward it.
+    pub(crate) fn may_be_forwarded(self) -> bool {
+        match self {
+            Self::Caller(_) => true,
+            Self::Peer(_, _, hops) => hops < HOPS_MAX,
+            Self::Nobody => false,
+        }
+    }
+}
+
+/// The sender of a waiting frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// The frame is a request that this shard coordinates, until the deadline.
+    Client(Origin, Mono),
+    /// The frame is a message of another coordinator.
+    Peer(PeerShard),
+}
