@@ -409,8 +409,10 @@ impl<'p> Cluster<'p> {
                 let most = self.plan.config.driver.link_bytes_max;
                 let key = [u64::from(process), plane as u64, self.at / (1_000 * MS)];
                 let link_bytes = below(draw(self.plan.seed, Purpose::Driver, &key), most + 1);
+                // S23 takes the memory after a shard's first call for that of an empty one.
+                let has_links = most > 0 && self.at > self.processes[process as usize].started + 1_000 * MS;
                 self.shard_call(site, &ObservedInput::Other, |shard, now, out| {
-                    if most > 0 {
+                    if has_links {
                         shard.hold_for_links(link_bytes);
                     }
                     shard.handle_timeout(now, out);
