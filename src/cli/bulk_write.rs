@@ -11,10 +11,13 @@ use meshwork_core::time::Wall;
 use meshwork_core::value::field_expiry::hides_expiries;
 use meshwork_core::value::mutation::{Base, MutationResult, run};
 use meshwork_core::value::{Field, FieldChange, Hlc, Kind, Mutation, MutationOp, Version};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Attempts per key, for a mesh that is busy or has just lost a node. With exponential backoff they span about 30 s.
 const ATTEMPTS: u32 = 8;
+/// The same while the memory is full, about 8 s. A node with a tier has room again when its disk has caught up.
+const FULL_ATTEMPTS: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// The result of writing one key.
@@ -52,6 +55,8 @@ pub(crate) struct Target {
     pub(crate) takes_large: bool,
     /// No retry of a key starts after this time.
     retry_for: Duration,
+    /// The memory has stayed full for a key, so later keys do not wait for it.
+    is_full: AtomicBool,
 }
 
 /// The encoded size of the collection that `edit` creates.
@@ -73,6 +78,7 @@ impl Target {
             value_max: usize::try_from(settings.value_max).unwrap_or(usize::MAX),
             takes_large: false,
             retry_for: Duration::MAX,
+            is_full: AtomicBool::new(false),
         }
     }
 
@@ -87,13 +93,22 @@ impl Target {
         let (begun, mut number) = (Instant::now(), 1);
         loop {
             match attempt(number > 1).await {
-                Err(error) if error.is_retryable() && number < ATTEMPTS && begun.elapsed() < self.retry_for => {
+                Err(error) if self.may_pass(&error, number) && begun.elapsed() < self.retry_for => {
                     tokio::time::sleep(error.retry_after().unwrap_or_default().max(PAUSE * (1 << (number - 1)))).await;
                     number += 1;
                 }
                 done => return done,
             }
         }
+    }
+
+    /// Whether the error of the attempt with this number is worth another one.
+    fn may_pass(&self, error: &Error, number: u32) -> bool {
+        if *error.kind() != ErrorKind::OutOfMemory {
+            return error.is_retryable() && number < ATTEMPTS;
+        }
+        let gives_up = number >= FULL_ATTEMPTS;
+        !(self.is_full.fetch_or(gives_up, Ordering::Relaxed) || gives_up)
     }
 
     /// The TTL of a key that is written now; zero if it has expired.
@@ -287,5 +302,16 @@ mod tests {
             let target = target(&mesh, false).retry_for(retry_for);
             assert_eq!(target.write(KEY.as_bytes(), &list(), None).await.is_ok(), succeeds, "{retry_for:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_write_waits_for_memory_unless_an_earlier_key_has_waited_in_vain() {
+        let (mesh, full) = (Mesh::fake(), || Error::new(ErrorKind::OutOfMemory, "memory is full"));
+        let target = target(&mesh, false);
+        mesh.faults().fail_next(full());
+        assert!(target.write(KEY.as_bytes(), &list(), None).await.is_ok());
+        assert!(!target.may_pass(&full(), FULL_ATTEMPTS));
+        mesh.faults().fail_next(full());
+        assert!(target.write(KEY.as_bytes(), &list(), None).await.is_err());
     }
 }

@@ -111,7 +111,11 @@ impl Run<'_> {
     pub(super) fn compare(&mut self, when: &str, readers: &[&Reader]) {
         self.workload.settle();
         let model = &self.workload.model;
-        let complaints: Vec<String> = readers.iter().filter_map(|it| complaint(&mut self.home, model, it)).collect();
+        // Another region or a hint can refill an evicted key, between a reader's miss and the look at its copies.
+        let keys = model.entries().map(|(key, _)| key.as_str()).filter(|_| self.home.setup.is_full_cache());
+        let evicted: Vec<&str> = keys.filter(|key| self.home.inspector.is_evicted(key)).collect();
+        let complaints: Vec<String> =
+            readers.iter().filter_map(|reader| complaint(&mut self.home, model, reader, &evicted)).collect();
         assert!(complaints.is_empty(), "{when}:\n{}", complaints.join("\n"));
     }
 
@@ -125,15 +129,15 @@ impl Run<'_> {
 
 /// Waits until the writes of the other region have arrived at `site`.
 pub(super) fn wait_until_equal(site: &mut Site, model: &Model, what: &str) {
-    wait_for(LIMIT, &format!("{what} to converge"), || complaint(site, model, PLAIN_CLIENT).map_or(Ok(()), Err));
+    wait_for(LIMIT, &format!("{what} to converge"), || complaint(site, model, PLAIN_CLIENT, &[]).map_or(Ok(()), Err));
 }
 
-/// Describes the keys in which the findings of a reader differ from the model.
-pub(super) fn complaint(site: &mut Site, model: &Model, reader: &Reader) -> Option<String> {
+/// Describes the keys in which the findings of a reader differ from the model. `were_evicted`: before it began.
+pub(super) fn complaint(site: &mut Site, model: &Model, reader: &Reader, were_evicted: &[&str]) -> Option<String> {
     let mut differences = (reader.compare)(site, model);
     if site.setup.is_full_cache() {
         // The excuse needs a ghost of the key (guarantees: "slow or full tier").
-        let is_evicted = |key: &str| site.inspector.copies(key).is_some_and(|copies| copies.is_evicted);
+        let is_evicted = |key: &str| were_evicted.contains(&key) || site.inspector.is_evicted(key);
         let evicted = differences.extract_if(.., |key, what| what == MISSING && is_evicted(key)).count();
         let keys = model.entries().count();
         assert!(

@@ -210,6 +210,11 @@ impl Inspector {
         report.map_or_else(|error| error.to_string(), |report| report.verdict.join(" "))
     }
 
+    /// See `Copies::is_evicted`.
+    pub(super) fn is_evicted(&self, key: &str) -> bool {
+        self.copies(key).is_some_and(|copies| copies.is_evicted)
+    }
+
     /// `None`: no node has answered.
     pub(super) fn copies(&self, key: &str) -> Option<Copies> {
         let report = run("explain", explain(&self.0, NAMESPACE, key.as_bytes())).ok()?;

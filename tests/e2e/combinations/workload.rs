@@ -282,7 +282,7 @@ impl Workload {
 
     fn is_evicted(&self, key: &str) -> bool {
         let inspector = self.inspector.as_ref().filter(|_| self.setup.is_full_cache());
-        inspector.is_some_and(|inspector| inspector.copies(key).is_some_and(|copies| copies.is_evicted))
+        inspector.is_some_and(|inspector| inspector.is_evicted(key))
     }
 }
 
