@@ -52,16 +52,20 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(not(feature = "node"), allow(dead_code, reason = "the control plane uses it"))]
 
+mod acceptor;
 pub mod anti_entropy;
 pub mod clock;
 pub mod config;
+mod context;
 #[cfg(feature = "node")]
 pub mod control;
 mod coordinator;
 pub mod features;
+mod handoff;
 pub mod hints;
 pub mod id;
 pub mod input;
+mod intent;
 pub mod limits;
 #[cfg(feature = "node")]
 pub mod membership;
@@ -80,6 +84,7 @@ pub mod region;
 mod region_links;
 mod replica;
 pub use replica::durable;
+mod restore;
 pub mod retry;
 pub mod ring;
 pub mod rng;

@@ -59,3 +59,46 @@ pub(crate) enum Sender {
     /// The frame is a message of another coordinator.
     Peer(PeerShard),
 }
+
+/// The request id of every repair of anti-entropy. No request waits for its response.
+pub(crate) const REPAIR_ID: u64 = 0;
+
+/// The ids of the other replications that no request waits for: hints and read repairs.
+#[derive(Debug)]
+pub(crate) struct BackgroundIds {
+    last: u64,
+}
+
+impl BackgroundIds {
+    /// The highest bit marks them. Request ids have 63 bits.
+    const MARK: u64 = 1 << 63;
+
+    /// `process` is a random number, so that ids differ from those of earlier processes.
+    pub(crate) fn new(process: u64) -> Self {
+        Self { last: process >> 2 }
+    }
+
+    pub(crate) fn next(&mut self) -> u64 {
+        self.last = self.last.wrapping_add(1);
+        Self::MARK | self.last
+    }
+
+    /// Whether `id` came from `next`, of this or another process.
+    #[inline]
+    pub(crate) fn contains(id: u64) -> bool {
+        id & Self::MARK != 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_of_hints_are_no_ids_of_requests() {
+        let mut ids = BackgroundIds::new(u64::MAX);
+        let first = ids.next();
+        assert!(BackgroundIds::contains(first) && ids.next() != first);
+        assert!(!BackgroundIds::contains(u64::MAX >> 1));
+    }
+}

@@ -8,13 +8,12 @@
 //! The client, coordinators and the simulator's clients all call these functions. Budgets, backoff and the choice of
 //! the next node are the client's own.
 
-use crate::{
-    limits::WRITE_TIMEOUT,
-    time::Wall,
-    transaction::step,
-    value::{Hlc, Mutation, MutationOp},
-    wire::{Condition, Op, Status},
-};
+use crate::intent::Intent;
+use crate::limits::WRITE_TIMEOUT;
+use crate::time::Wall;
+use crate::transaction::step;
+use crate::value::{Hlc, Mutation, MutationOp};
+use crate::wire::{Condition, Op, Status};
 use std::time::Duration;
 
 /// A write's deadline lies this long before its sender gives up. The margin covers the usual difference between the
@@ -50,11 +49,18 @@ pub(crate) fn may_restamp(deadline: Option<Wall>, now: Wall, superseding: Hlc) -
 
 /// Whether a sender may repeat `op` although an earlier attempt may have been applied.
 pub fn is_repeatable(op: &Op<'_>) -> bool {
-    match *op {
-        Op::Mutate { mutation, .. } => Mutation::decode(mutation).is_some_and(|edit| leaves_one_trace(&edit.change)),
-        Op::Transact { step } => step::is_repeatable(step),
-        Op::Put { condition, .. } | Op::Delete { condition } => condition == Condition::Always,
-        Op::Get | Op::Query { .. } | Op::Touch { .. } | Op::Inspect | Op::List { .. } | Op::Vote { .. } => true,
+    match Intent::of(op) {
+        Intent::Mutate { mutation, .. } => {
+            Mutation::decode(mutation).is_some_and(|edit| leaves_one_trace(&edit.change))
+        }
+        Intent::Step(step, _) => step::is_repeatable(step),
+        Intent::Replace(_, condition) => condition == Condition::Always,
+        Intent::Read
+        | Intent::Write { .. }
+        | Intent::Query(_)
+        | Intent::Vote { .. }
+        | Intent::Inspect
+        | Intent::List { .. } => true,
     }
 }
 

@@ -11,15 +11,15 @@
 //! Any owner may begin, because the others may have more memory. A member that is down stops all early collection: it
 //! may be a fallback with hints.
 
+use super::rounds::{is_shared, send_exchange};
 use super::tombstone_gc::{ITEM_BYTES, ITEMS_MAX};
+use super::{AntiEntropy, HeldByRegions};
+use crate::context::Context;
 use crate::features::Feature;
-use crate::id::{NamespaceId, PartitionId};
-use crate::limits;
+use crate::id::PartitionId;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
-use crate::shard::Shard;
-use crate::storage::CollectionWatermark;
-use crate::time::{Mono, Now};
+use crate::time::Mono;
 use crate::value::Hlc;
 use crate::view::View;
 use crate::wire::anti_entropy::Exchange;
@@ -27,8 +27,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A horizon is so far behind the clock that every write below it is acknowledged or has timed out.
-const HORIZON_LAG: Duration = limits::WRITE_TIMEOUT.saturating_add(limits::CLOCK_OFFSET_MAX);
 /// The shard asks again unless all members report their horizon within this time.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// The pause after a pass. It doubles after each pass that collected nothing, up to `PAUSE_DOUBLINGS_MAX` times.
@@ -56,7 +54,7 @@ enum Phase {
     Walking { horizon: Hlc, partition: u16 },
 }
 
-/// The early collection of one shard, and the horizon that it promised to others.
+/// The early collection of one shard.
 #[derive(Debug, Default)]
 pub(super) struct EarlyCollection {
     phase: Phase,
@@ -65,7 +63,6 @@ pub(super) struct EarlyCollection {
     /// Passes since an entry was last collected, and the number of collected entries then.
     idle_passes: u32,
     collected: u64,
-    promised: CollectionWatermark,
 }
 
 impl EarlyCollection {
@@ -107,106 +104,99 @@ impl EarlyCollection {
     }
 }
 
-impl Shard {
+impl AntiEntropy {
     /// Takes the next step of early collection, if one is due.
-    pub(super) fn run_early_collection(&mut self, now: Now, out: &mut dyn ShardOutbox) {
-        if now.mono < self.anti_entropy.early.due {
+    pub(super) fn run_early_collection(
+        &mut self,
+        cx: &mut Context,
+        is_held: HeldByRegions<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        if cx.now.mono < self.early.due {
             return;
         }
-        let view = Arc::clone(&self.view);
+        let view = Arc::clone(&cx.view);
         let is_steady = view.other_layout.is_none() && view.fence.is_none();
-        let early = &mut self.anti_entropy.early;
+        let early = &mut self.early;
         match (view.ring.as_deref().filter(|_| is_steady), &early.phase) {
-            (Some(_), Phase::Idle) => self.ask_for_horizons(now, &view, out),
+            (Some(_), Phase::Idle) => self.ask_for_horizons(cx, &view, out),
             (Some(_), Phase::Asking { waiting, horizon, .. }) if waiting.is_empty() => {
                 let horizon = *horizon;
-                self.collect_from(now, &view, horizon, self.config.shard.0, out);
+                self.collect_from(cx, &view, horizon, cx.config.shard.0, is_held, out);
             }
             (Some(_), &Phase::Walking { horizon, partition }) => {
-                self.collect_from(now, &view, horizon, partition, out);
+                self.collect_from(cx, &view, horizon, partition, is_held, out);
             }
-            (Some(_), Phase::Asking { .. }) | (None, _) => early.pause(now.mono, self.stats.collected_early),
+            (Some(_), Phase::Asking { .. }) | (None, _) => early.pause(cx.now.mono, cx.stats.collected_early),
         }
     }
 
     /// Begins a pass if there is much garbage and all members are up.
-    fn ask_for_horizons(&mut self, now: Now, view: &View, out: &mut dyn ShardOutbox) {
-        self.anti_entropy.early.due = now.mono + PAUSE / 2;
-        if !self.replica.has_much_garbage() || !view.all_know(Feature::EarlyCollection) {
+    fn ask_for_horizons(&mut self, cx: &mut Context, view: &View, out: &mut dyn ShardOutbox) {
+        self.early.due = cx.now.mono + PAUSE / 2;
+        if !cx.replica.has_much_garbage() || !view.all_know(Feature::EarlyCollection) {
             return;
         }
         let mut waiting = BTreeSet::new();
         for (index, member) in (0..).zip(&view.members).filter(|(_, member)| member.node != view.me) {
-            if !self.reachable(now, view, index) {
+            if !cx.reachable(index) {
                 return;
             }
             // A member keeps a hint in the shard of its partition. These shards repeat after `shards` partitions.
             let shards = member.shards.max(1);
-            let partitions = (self.config.shard.0..self.config.partitions).step_by(usize::from(self.config.shards));
+            let partitions = (cx.config.shard.0..cx.config.partitions).step_by(usize::from(cx.config.shards));
             let shard_of = |partition| PeerShard { node: member.node, shard: partition % shards };
             waiting.extend(partitions.take(usize::from(shards)).map(shard_of));
         }
-        if !self.make_room_in_background(ASKED_BYTES * waiting.len() as u64) {
+        if !self.make_room(cx, ASKED_BYTES * waiting.len() as u64) {
             return;
         }
-        let (id, horizon) = (self.anti_entropy.new_id(), self.promise_horizon(now, view));
+        let (id, horizon) = (self.new_id(), cx.promise_horizon());
         for peer in &waiting {
-            self.send_exchange(now, *peer, id, Exchange::Horizon, out);
+            send_exchange(cx, *peer, id, Exchange::Horizon, out);
         }
-        let early = &mut self.anti_entropy.early;
-        early.due = if waiting.is_empty() { now.mono } else { now.mono + ANSWERS_WITHIN };
+        let early = &mut self.early;
+        early.due = if waiting.is_empty() { cx.now.mono } else { cx.now.mono + ANSWERS_WITHIN };
         early.phase = Phase::Asking { id, waiting, horizon };
     }
 
-    /// This shard's hint horizon. From now on it keeps no hint from a late message below it.
-    pub(super) fn promise_horizon(&mut self, now: Now, view: &View) -> Hlc {
-        let at = self.replica.reading(now);
-        // The only member of a mesh has no writes in flight to other nodes.
-        let settled = if view.members.len() == 1 { at } else { Hlc::at(self.replica.wall(now) - HORIZON_LAG) };
-        let oldest = self.hints.store().oldest(|namespace| self.never_evicts(namespace));
-        let below = oldest.map_or(settled, |oldest| oldest.hlc.min(settled));
-        self.anti_entropy.early.promised.raise(CollectionWatermark { below, at });
-        below
-    }
-
-    /// Whether a hint from a message with the clock `sent_at` would break a horizon that this shard promised.
-    pub(crate) fn is_behind_horizon(&self, namespace: NamespaceId, version: Hlc, sent_at: Hlc) -> bool {
-        self.anti_entropy.early.promised.covers(version, Some(sent_at)) && self.never_evicts(namespace)
-    }
-
-    fn never_evicts(&self, namespace: NamespaceId) -> bool {
-        self.replica.rules(namespace).is_some_and(|rules| !rules.evictable)
-    }
-
     /// One step of a pass: begins collections in the partitions from `first` on.
-    fn collect_from(&mut self, now: Now, view: &View, horizon: Hlc, first: u16, out: &mut dyn ShardOutbox) {
-        let unevictable = self.replica.namespaces().filter(|(_, rules)| !rules.evictable);
+    fn collect_from(
+        &mut self,
+        cx: &mut Context,
+        view: &View,
+        horizon: Hlc,
+        first: u16,
+        is_held: HeldByRegions<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let unevictable = cx.replica.namespaces().filter(|(_, rules)| !rules.evictable);
         let copies: BTreeSet<u8> = unevictable.map(|(_, rules)| rules.n).collect();
-        let bytes_max = self.config.memory / MEMORY_SHARE;
+        let bytes_max = cx.config.memory / MEMORY_SHARE;
         let items_max = usize::try_from(bytes_max / ITEM_BYTES).map_or(ITEMS_MAX, |most| most.min(ITEMS_MAX));
         let mut walked = 0;
-        for partition in (first..self.config.partitions).step_by(usize::from(self.config.shards)) {
-            let collections = &mut self.anti_entropy.collections;
-            let running = collections.end_overdue(now.mono);
+        for partition in (first..cx.config.partitions).step_by(usize::from(cx.config.shards)) {
+            let collections = &mut self.collections;
+            let running = collections.end_overdue(cx.now.mono);
             if walked >= STEP_RECORDS || running >= RUNNING_MAX || running > 0 && collections.bytes() >= bytes_max {
-                let early = &mut self.anti_entropy.early;
-                (early.phase, early.due) = (Phase::Walking { horizon, partition }, now.mono + STEP);
+                let early = &mut self.early;
+                (early.phase, early.due) = (Phase::Walking { horizon, partition }, cx.now.mono + STEP);
                 return;
             }
             walked += PARTITION_RECORDS;
             for tree in copies.iter().map(|copies| (*copies, PartitionId(partition))) {
-                if self.replica.root(tree) == 0 || !self.is_shared(view, view.me, tree) {
+                if cx.replica.root(tree) == 0 || !is_shared(cx, view, view.me, tree) {
                     continue;
                 }
-                let find = |shard: &Self| {
-                    let (items, records) = shard.replica.garbage(tree, horizon, items_max);
+                let find = |cx: &Context| {
+                    let (items, records) = cx.replica.garbage(tree, horizon, items_max);
                     // Dropping an item takes longer than passing a record.
                     walked += records + 4 * items.len();
                     items
                 };
-                self.begin_collection(now, view, tree, Some(horizon), find, out);
+                self.begin_collection(cx, view, (tree, Some(horizon)), find, is_held, out);
             }
         }
-        self.anti_entropy.early.pause(now.mono, self.stats.collected_early);
+        self.early.pause(cx.now.mono, cx.stats.collected_early);
     }
 }

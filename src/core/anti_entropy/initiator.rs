@@ -7,21 +7,22 @@
 mod keys;
 
 use super::backoff::{ComparisonEnd, DiffSummary};
-use super::{AntiEntropy, MEMO_BYTES, REPEAT_AFTER, cold_repairs, readiness};
+use super::rounds::{send_exchange, shared_trees, sum_of};
+use super::{AntiEntropy, MEMO_BYTES, REPEAT_AFTER, cold_repairs};
+use crate::context::{Context, readiness};
 use crate::id::{NodeId, PartitionId};
 use crate::limits::EXCHANGE_BYTES_MAX;
-use crate::merkle::{self, TreeName};
+use crate::merkle::TreeName;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
-use crate::owners;
 use crate::ring::Ring;
-use crate::shard::Shard;
 use crate::storage::NamespaceSlot;
-use crate::time::{Mono, Now};
+use crate::time::Mono;
 use crate::value::Version;
 use crate::view::View;
 use crate::wire::anti_entropy::{Exchange, Packed, PullItem, RootItem, Verdict, pack};
 use crate::wire::peer::ReplicaState;
+use crate::{merkle, owners};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -175,18 +176,18 @@ impl AntiEntropy {
     }
 }
 
-impl Shard {
-    pub(super) fn begin_session(&mut self, now: Now, peer: PeerShard, out: &mut dyn ShardOutbox) {
-        let view = Arc::clone(&self.view);
+impl AntiEntropy {
+    pub(super) fn begin_session(&mut self, cx: &mut Context, peer: PeerShard, out: &mut dyn ShardOutbox) {
+        let view = Arc::clone(&cx.view);
         let Some(member) = view.ring.as_ref().and_then(|ring| ring.index_of(peer.node)) else { return };
-        if !self.reachable(now, &view, member) || !self.make_room_in_background(size_of::<Session>() as u64 + 256) {
+        if !cx.reachable(member) || !self.make_room(cx, size_of::<Session>() as u64 + 256) {
             return;
         }
-        let id = self.anti_entropy.new_id();
+        let id = self.new_id();
         let session = Session {
             peer,
-            due: now.mono,
-            began: now.mono,
+            due: cx.now.mono,
+            began: cx.now.mono,
             phase: Phase::Roots { asked: false },
             work: VecDeque::new(),
             tries: 0,
@@ -197,53 +198,53 @@ impl Shard {
             state: ReplicaState::Syncing,
             tombstone_watermarks: Vec::new(),
         };
-        self.anti_entropy.sessions.insert(id, session);
-        self.ask_roots(now, &view, id, out);
+        self.sessions.insert(id, session);
+        self.ask_roots(cx, &view, id, out);
     }
 
     fn end_session(&mut self, id: u64) {
-        self.anti_entropy.sessions.remove(&id);
+        self.sessions.remove(&id);
     }
 
     /// Ends a session that has covered all shared trees.
     fn complete_session(&mut self, id: u64) {
-        if let Some(session) = self.anti_entropy.sessions.remove(&id) {
-            self.anti_entropy.verification.on_compared(session.peer, session.began);
+        if let Some(session) = self.sessions.remove(&id) {
+            self.verification.on_compared(session.peer, session.began);
         }
     }
 
-    fn ask_roots(&mut self, now: Now, view: &View, id: u64, out: &mut dyn ShardOutbox) {
-        let Some(at) = self.replica.trees_at(now) else { return self.retry_later(now, id) };
-        let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
+    fn ask_roots(&mut self, cx: &mut Context, view: &View, id: u64, out: &mut dyn ShardOutbox) {
+        let Some(at) = cx.replica.trees_at(cx.now) else { return self.retry_later(cx, id) };
+        let Some(session) = self.sessions.get_mut(&id) else { return };
         session.phase = Phase::Roots { asked: true };
-        session.due = now.mono + RESPONSE_TIMEOUT;
+        session.due = cx.now.mono + RESPONSE_TIMEOUT;
         let peer = session.peer;
-        let trees = self.shared_trees(view, peer);
-        let full = trees.iter().any(|tree| self.anti_entropy.readiness.is_syncing(*tree));
-        let roots = Exchange::Roots { hash_version: merkle::HASH_VERSION, at, sum: self.sum_of(&trees), full };
-        self.send_exchange(now, peer, id, roots, out);
+        let trees = shared_trees(cx, view, peer);
+        let full = trees.iter().any(|tree| cx.readiness.is_syncing(*tree));
+        let roots = Exchange::Roots { hash_version: merkle::HASH_VERSION, at, sum: sum_of(cx, &trees), full };
+        send_exchange(cx, peer, id, roots, out);
     }
 
     /// The two sides have expired their entries up to different steps. Retries after `LATER`.
-    fn retry_later(&mut self, now: Now, id: u64) {
-        let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
+    fn retry_later(&mut self, cx: &mut Context, id: u64) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
         session.tries += 1;
         if session.tries > TRIES_MAX {
             return self.end_session(id);
         }
         session.work.clear();
         session.phase = Phase::Roots { asked: false };
-        session.due = now.mono + LATER;
+        session.due = cx.now.mono + LATER;
     }
 
-    pub(super) fn on_session_due(&mut self, now: Now, id: u64, out: &mut dyn ShardOutbox) {
-        let view = Arc::clone(&self.view);
-        let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
+    pub(super) fn on_session_due(&mut self, cx: &mut Context, id: u64, out: &mut dyn ShardOutbox) {
+        let view = Arc::clone(&cx.view);
+        let Some(session) = self.sessions.get_mut(&id) else { return };
         match &session.phase {
-            Phase::Roots { asked: false } => self.ask_roots(now, &view, id, out),
-            Phase::Leaves { asked: false, .. } => self.ask_leaves(now, id, out),
-            Phase::Pulling { step: PullStep::Throttled, .. } => self.pull(now, id, out),
-            Phase::Pulling { step: PullStep::Answered, .. } => self.check_pulled(now, id, out),
+            Phase::Roots { asked: false } => self.ask_roots(cx, &view, id, out),
+            Phase::Leaves { asked: false, .. } => self.ask_leaves(cx, id, out),
+            Phase::Pulling { step: PullStep::Throttled, .. } => self.pull(cx, id, out),
+            Phase::Pulling { step: PullStep::Answered, .. } => self.check_pulled(cx, id, out),
             Phase::Roots { asked: true }
             | Phase::Leaves { asked: true, .. }
             | Phase::Pulling { step: PullStep::Asked, .. } => {
@@ -254,24 +255,24 @@ impl Shard {
 
     pub(super) fn on_answer(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         view: &Arc<View>,
         from: PeerShard,
         id: u64,
         exchange: &Exchange<'_>,
         out: &mut dyn ShardOutbox,
     ) {
-        let Some(session) = self.anti_entropy.sessions.get_mut(&id).filter(|session| session.peer == from) else {
+        let Some(session) = self.sessions.get_mut(&id).filter(|session| session.peer == from) else {
             return;
         };
         let current = session.work.front().map(|work| work.tree);
         match (exchange, &mut session.phase) {
             (Exchange::Later, Phase::Roots { asked: true } | Phase::Leaves { asked: true, .. })
             | (Exchange::RootsAre { verdict: Verdict::Later, .. }, Phase::Roots { asked: true }) => {
-                self.retry_later(now, id);
+                self.retry_later(cx, id);
             }
             (Exchange::RootsAre { verdict, roots }, Phase::Roots { asked: true }) => {
-                self.on_roots(now, view, id, *verdict, roots, out);
+                self.on_roots(cx, view, id, *verdict, roots, out);
             }
             (
                 Exchange::Keys { copies, partition, state, from, until, leaves, watermarks, items },
@@ -281,11 +282,11 @@ impl Shard {
                 if *asked_from == 0 || *state != ReplicaState::Ready {
                     session.state = *state;
                 }
-                self.on_keys(now, id, *from, *until, leaves, watermarks, items, out);
+                self.on_keys(cx, id, *from, *until, leaves, watermarks, items, out);
             }
             (Exchange::Pulled { .. }, Phase::Pulling { step: step @ (PullStep::Asked | PullStep::Answered), .. }) => {
                 *step = PullStep::Answered;
-                self.check_pulled(now, id, out);
+                self.check_pulled(cx, id, out);
             }
             // The response is late, a duplicate, or for another phase.
             (_, Phase::Roots { .. } | Phase::Leaves { .. } | Phase::Pulling { .. }) => {}
@@ -294,168 +295,131 @@ impl Shard {
 
     fn on_roots(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         view: &Arc<View>,
         id: u64,
         verdict: Verdict,
         roots: &[u8],
         out: &mut dyn ShardOutbox,
     ) {
-        let Some(peer) = self.anti_entropy.sessions.get(&id).map(|session| session.peer) else { return };
+        let Some(peer) = self.sessions.get(&id).map(|session| session.peer) else { return };
         let listed: BTreeMap<TreeName, RootItem> =
             RootItem::list(roots).map(|item| ((item.copies, item.partition), item)).collect();
-        if verdict == Verdict::Equal && listed.is_empty() && self.anti_entropy.readiness.len() == 0 {
-            self.stats.exchanges_equal += 1;
-            if !self.anti_entropy.urgent.is_empty() {
-                for (_, partition) in self.shared_trees(view, peer) {
-                    self.anti_entropy.urgent.remove(&partition);
+        if verdict == Verdict::Equal && listed.is_empty() && cx.readiness.len() == 0 {
+            cx.stats.exchanges_equal += 1;
+            if !cx.urgent.is_empty() {
+                for (_, partition) in shared_trees(cx, view, peer) {
+                    cx.urgent.remove(&partition);
                 }
             }
             return self.complete_session(id);
         }
         let mut work: Vec<DifferingTree> = Vec::new();
-        for tree in self.shared_trees(view, peer) {
+        for tree in shared_trees(cx, view, peer) {
             let (state, theirs, dropped_tombstones) =
                 listed.get(&tree).map_or((ReplicaState::Ready, 0, false), |item| (item.state, item.root, item.shed));
-            let mine = self.replica.root(tree);
-            if self.is_being_moved(view, tree) || is_transferred_to(view, peer.node, tree, state) {
+            let mine = cx.replica.root(tree);
+            if is_being_moved(cx, view, tree) || is_transferred_to(view, peer.node, tree, state) {
                 continue;
             }
             // A syncing tree needs the peer's tombstone watermarks once, even if the roots are equal.
             let asks = dropped_tombstones
                 && view.ring.as_deref().is_some_and(|ring| {
                     let ready = state == ReplicaState::Ready;
-                    self.anti_entropy.readiness.is_to_compare(tree, ring, peer.node, ready)
+                    cx.readiness.is_to_compare(tree, ring, peer.node, ready)
                 });
             if mine == theirs && !asks {
-                self.anti_entropy.backoff.on_equal(tree, peer.node);
-                self.anti_entropy.urgent.remove(&tree.1);
-                self.note_compared(view, peer, tree, state);
+                self.backoff.on_equal(tree, peer.node);
+                cx.urgent.remove(&tree.1);
+                note_compared(cx, view, peer, tree, state);
                 continue;
             }
-            let syncs = self.anti_entropy.readiness.is_syncing(tree) || state != ReplicaState::Ready;
-            let backoff = self.anti_entropy.backoff.skips(tree, peer.node, (mine, theirs), syncs, now.mono);
+            let syncs = cx.readiness.is_syncing(tree) || state != ReplicaState::Ready;
+            let backoff = self.backoff.skips(tree, peer.node, (mine, theirs), syncs, cx.now.mono);
             if !backoff && work.len() < WORK_MAX {
                 work.push(DifferingTree { tree, mine, theirs, again: false });
             }
         }
-        self.stats.exchanges_equal += u64::from(work.is_empty());
+        cx.stats.exchanges_equal += u64::from(work.is_empty());
         // Comparisons begin at different trees, far apart by the golden ratio. Otherwise a restarted node gets each
         // entry from all its peers.
-        let partitions = u64::from(self.config.partitions);
+        let partitions = u64::from(cx.config.partitions);
         let first = ((id.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) * partitions) >> 32;
         let turn = |tree: TreeName| (u64::from(tree.1.0) + partitions - first) % partitions;
-        let urgent = &self.anti_entropy.urgent;
+        let urgent = &cx.urgent;
         work.sort_by_key(|work| (!urgent.contains(&work.tree.1), turn(work.tree), work.tree.0));
         for work in &work {
-            self.anti_entropy.urgent.remove(&work.tree.1);
+            cx.urgent.remove(&work.tree.1);
         }
         work.shrink_to_fit();
         if work.is_empty() {
             return self.complete_session(id);
         }
-        if !self.make_room_in_background((work.capacity() * size_of::<DifferingTree>()) as u64) {
+        if !self.make_room(cx, (work.capacity() * size_of::<DifferingTree>()) as u64) {
             return self.end_session(id);
         }
-        let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
+        let Some(session) = self.sessions.get_mut(&id) else { return };
         session.work = work.into();
         AntiEntropy::begin_work(session);
-        self.ask_leaves(now, id, out);
+        self.ask_leaves(cx, id, out);
     }
 
-    /// This copy of `tree` holds all that the peer's copy holds.
-    fn note_compared(&mut self, view: &View, peer: PeerShard, tree: TreeName, state: ReplicaState) {
-        let Some(ring) = view.ring.as_deref() else { return };
-        if !self.anti_entropy.readiness.is_syncing(tree) || self.is_being_moved(view, tree) {
-            return;
-        }
-        let gained = ring.index_of(view.me).is_some_and(|me| owners::is_gained(view, me, tree));
-        let rule = readiness::SyncRule { need: owners::needed(view, ring, tree), gained };
-        let ready = state == ReplicaState::Ready;
-        if self.anti_entropy.readiness.compared(tree, ring, view.me, peer.node, ready, rule) {
-            self.stats.partitions_warmed += 1;
-            self.ownership.on_compared(view, tree.1, &self.anti_entropy.readiness);
-        }
-    }
-
-    /// Whether a tree of a newer layout waits for range transfer. Comparisons before the transfer do not count, and the
-    /// transfer also brings the sources' watermarks. Comparison then completes unsure partitions.
-    fn is_being_moved(&self, view: &View, tree: TreeName) -> bool {
-        let gained = || view.ring.as_ref().and_then(|ring| ring.index_of(view.me));
-        view.other_layout.is_some()
-            && (!view.moving || self.ownership.is_wanted(tree.1))
-            && self.anti_entropy.readiness.is_syncing(tree)
-            && gained().is_some_and(|me| owners::is_gained(view, me, tree))
-    }
-
-    fn ask_leaves(&mut self, now: Now, id: u64, out: &mut dyn ShardOutbox) {
-        let Some(at) = self.replica.trees_at(now) else { return self.retry_later(now, id) };
-        let throttled = self.anti_entropy.budget.is_used_up();
-        let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
+    fn ask_leaves(&mut self, cx: &mut Context, id: u64, out: &mut dyn ShardOutbox) {
+        let Some(at) = cx.replica.trees_at(cx.now) else { return self.retry_later(cx, id) };
+        let throttled = self.budget.is_used_up();
+        let Some(session) = self.sessions.get_mut(&id) else { return };
         let Phase::Leaves { from, asked } = &mut session.phase else { return };
         let Some(work) = session.work.front() else { return self.complete_session(id) };
         if throttled {
-            session.due = now.mono + THROTTLE_DELAY;
+            session.due = cx.now.mono + THROTTLE_DELAY;
             return;
         }
-        if self.anti_entropy.cold.is_behind() {
-            session.due = now.mono + cold_repairs::RETRY_EVERY;
+        if self.cold.is_behind() {
+            session.due = cx.now.mono + cold_repairs::RETRY_EVERY;
             return;
         }
         *asked = true;
         let (peer, tree, from) = (session.peer, work.tree, *from);
-        session.due = now.mono + RESPONSE_TIMEOUT;
-        let leaves = merkle::to_bytes(&self.replica.leaves(tree, u32::MAX));
+        session.due = cx.now.mono + RESPONSE_TIMEOUT;
+        let leaves = merkle::to_bytes(&cx.replica.leaves(tree, u32::MAX));
         let (copies, partition) = tree;
-        self.anti_entropy.budget.charge(leaves.len());
-        self.send_exchange(now, peer, id, Exchange::Leaves { at, copies, partition, from, leaves: &leaves }, out);
+        self.budget.charge(leaves.len());
+        send_exchange(cx, peer, id, Exchange::Leaves { at, copies, partition, from, leaves: &leaves }, out);
     }
 
-    /// Adopts the peer's tombstone watermarks once all its entries are here. An entry that the peer may have deleted
-    /// must not come from other owners. Returns whether a watermark rose.
-    fn take_watermarks(&mut self, tree: TreeName, tombstone_watermarks: &[(NamespaceSlot, Version)]) -> bool {
-        let mut rose = false;
-        for (slot, tombstone) in
-            tombstone_watermarks.iter().copied().filter(|_| self.anti_entropy.readiness.is_syncing(tree))
-        {
-            rose |= self.replica.raise_tombstones(slot, tree.1, tombstone);
-        }
-        rose
-    }
-
-    fn pull(&mut self, now: Now, id: u64, out: &mut dyn ShardOutbox) {
-        let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
+    fn pull(&mut self, cx: &mut Context, id: u64, out: &mut dyn ShardOutbox) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
         let Some(partition) = session.work.front().map(|work| work.tree.1) else { return };
         let Phase::Pulling { wanted, step, .. } = &mut session.phase else { return };
-        if self.anti_entropy.budget.is_used_up() {
-            (*step, session.due) = (PullStep::Throttled, now.mono + THROTTLE_DELAY);
+        if self.budget.is_used_up() {
+            (*step, session.due) = (PullStep::Throttled, cx.now.mono + THROTTLE_DELAY);
             return;
         }
         (*step, session.arrived) = (PullStep::Asked, (0, 0));
-        session.due = now.mono + RESPONSE_TIMEOUT;
+        session.due = cx.now.mono + RESPONSE_TIMEOUT;
         let items: Vec<PullItem> = wanted.iter().map(|wanted| wanted.item).collect();
         let (items, peer) = (pack(&items), session.peer);
-        self.send_exchange(now, peer, id, Exchange::Pull { partition, items: &items }, out);
+        send_exchange(cx, peer, id, Exchange::Pull { partition, items: &items }, out);
     }
 
     /// Checks which requested entries have arrived. Requests the others again, or gives up.
-    fn check_pulled(&mut self, now: Now, id: u64, out: &mut dyn ShardOutbox) {
-        let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
+    fn check_pulled(&mut self, cx: &mut Context, id: u64, out: &mut dyn ShardOutbox) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
         let Phase::Pulling { next, wanted, .. } = &mut session.phase else { return };
         let (before, next) = (wanted.len(), *next);
         let mut left = std::mem::take(wanted);
-        left.retain(|wanted| !self.replica.has_seen(wanted.slot, wanted.item.hash, wanted.version));
+        left.retain(|wanted| !cx.replica.has_seen(wanted.slot, wanted.item.hash, wanted.version));
         let missing = left.len();
         // This shard has refused some of them.
-        let backoff = &self.anti_entropy.backoff;
-        left.retain(|wanted| !session.found.pauses(backoff.namespace_pauses(wanted.item.namespace, now.mono)));
+        let backoff = &self.backoff;
+        left.retain(|wanted| !session.found.pauses(backoff.namespace_pauses(wanted.item.namespace, cx.now.mono)));
         session.complete &= left.len() == missing;
         if left.is_empty() {
             session.tries = 0;
-            return self.advance(now, id, next, out);
+            return self.advance(cx, id, next, out);
         }
         let came = left.len() < before;
-        let first_look = session.due > now.mono;
+        let first_look = session.due > cx.now.mono;
         let Phase::Pulling { wanted, .. } = &mut session.phase else { return };
         *wanted = left;
         session.arrived.0 = 0;
@@ -463,29 +427,29 @@ impl Shard {
             session.tries = 0;
         }
         if came && session.has_full_response() {
-            return self.pull(now, id, out);
+            return self.pull(cx, id, out);
         }
         if came || first_look {
             // Links may reorder, so entries can arrive after `Pulled`.
-            session.due = now.mono + ARRIVES_WITHIN;
+            session.due = cx.now.mono + ARRIVES_WITHIN;
             return;
         }
         session.tries += 1;
         if session.tries >= TRIES_MAX {
             session.complete = false;
             session.note(Differences::Tried);
-            return self.advance(now, id, next, out);
+            return self.advance(cx, id, next, out);
         }
-        self.pull(now, id, out);
+        self.pull(cx, id, out);
     }
 
     /// Continues with the next range of the current tree, or with the next tree.
-    fn advance(&mut self, now: Now, id: u64, next: Option<u64>, out: &mut dyn ShardOutbox) {
-        let view = Arc::clone(&self.view);
-        let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
+    fn advance(&mut self, cx: &mut Context, id: u64, next: Option<u64>, out: &mut dyn ShardOutbox) {
+        let view = Arc::clone(&cx.view);
+        let Some(session) = self.sessions.get_mut(&id) else { return };
         if let Some(from) = next {
             session.phase = Phase::Leaves { from, asked: false };
-            return self.ask_leaves(now, id, out);
+            return self.ask_leaves(cx, id, out);
         }
         let Some(work) = session.work.pop_front() else { return self.end_session(id) };
         let (peer, state, complete, differences) = (session.peer, session.state, session.complete, session.differences);
@@ -493,31 +457,66 @@ impl Shard {
         let tombstone_watermarks = std::mem::take(&mut session.tombstone_watermarks);
         AntiEntropy::begin_work(session);
         if complete {
-            if self.take_watermarks(work.tree, &tombstone_watermarks) && !work.again {
+            if take_watermarks(cx, work.tree, &tombstone_watermarks) && !work.again {
                 // Entries that came from others before are now listed as differing, and dropped if the peer lacks them.
-                let work = DifferingTree { mine: self.replica.root(work.tree), again: true, ..work };
-                if let Some(session) = self.anti_entropy.sessions.get_mut(&id) {
+                let work = DifferingTree { mine: cx.replica.root(work.tree), again: true, ..work };
+                if let Some(session) = self.sessions.get_mut(&id) {
                     session.work.push_front(work);
                 }
-                return self.ask_leaves(now, id, out);
+                return self.ask_leaves(cx, id, out);
             }
-            self.note_compared(&view, peer, work.tree, state);
+            note_compared(cx, &view, peer, work.tree, state);
         }
         let again_at = match differences {
             Differences::Left => Some(Mono(u64::MAX)),
-            Differences::Tried => Some(now.mono + REPEAT_AFTER),
+            Differences::Tried => Some(cx.now.mono + REPEAT_AFTER),
             // The next round compares the tree again.
             Differences::None | Differences::Changed => None,
         };
         // Whether this side's tree is still the compared one.
-        let same = self.replica.root(work.tree) == work.mine;
+        let same = cx.replica.root(work.tree) == work.mine;
         let result = again_at.filter(|_| same).map(|again_at| ((work.mine, work.theirs), again_at));
         let found = if differences == Differences::Changed { DiffSummary::default() } else { found };
-        if self.make_room_in_background(MEMO_BYTES) {
-            let most = self.anti_entropy.memo_max;
-            self.anti_entropy.backoff.on_end(work.tree, peer.node, &ComparisonEnd { result, found }, most, now.mono);
+        if self.make_room(cx, MEMO_BYTES) {
+            let most = self.memo_max;
+            self.backoff.on_end(work.tree, peer.node, &ComparisonEnd { result, found }, most, cx.now.mono);
         }
-        self.stats.trees_compared += 1;
-        self.ask_leaves(now, id, out);
+        cx.stats.trees_compared += 1;
+        self.ask_leaves(cx, id, out);
     }
+}
+
+/// This copy of `tree` holds all that the peer's copy holds.
+fn note_compared(cx: &mut Context, view: &View, peer: PeerShard, tree: TreeName, state: ReplicaState) {
+    let Some(ring) = view.ring.as_deref() else { return };
+    if !cx.readiness.is_syncing(tree) || is_being_moved(cx, view, tree) {
+        return;
+    }
+    let gained = ring.index_of(view.me).is_some_and(|me| owners::is_gained(view, me, tree));
+    let rule = readiness::SyncRule { need: owners::needed(view, ring, tree), gained };
+    let ready = state == ReplicaState::Ready;
+    if cx.readiness.compared(tree, ring, view.me, peer.node, ready, rule) {
+        cx.stats.partitions_warmed += 1;
+        cx.ownership.on_compared(view, tree.1, &cx.readiness);
+    }
+}
+
+/// Whether a tree of a newer layout waits for range transfer. Comparisons before the transfer do not count, and the
+/// transfer also brings the sources' watermarks. Comparison then completes unsure partitions.
+fn is_being_moved(cx: &Context, view: &View, tree: TreeName) -> bool {
+    let gained = || view.ring.as_ref().and_then(|ring| ring.index_of(view.me));
+    view.other_layout.is_some()
+        && (!view.moving || cx.ownership.is_wanted(tree.1))
+        && cx.readiness.is_syncing(tree)
+        && gained().is_some_and(|me| owners::is_gained(view, me, tree))
+}
+
+/// Adopts the peer's tombstone watermarks once all its entries are here. An entry that the peer may have deleted
+/// must not come from other owners. Returns whether a watermark rose.
+fn take_watermarks(cx: &mut Context, tree: TreeName, tombstone_watermarks: &[(NamespaceSlot, Version)]) -> bool {
+    let mut rose = false;
+    for (slot, tombstone) in tombstone_watermarks.iter().copied().filter(|_| cx.readiness.is_syncing(tree)) {
+        rose |= cx.replica.raise_tombstones(slot, tree.1, tombstone);
+    }
+    rose
 }

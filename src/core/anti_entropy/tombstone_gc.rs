@@ -17,14 +17,16 @@
 //! agrees only to synced tombstones (`durable`). They must also be old enough for every older disk to be detected
 //! (`STORED_CONSENT_AGE`).
 
+use super::rounds::{is_shared, send_exchange};
+use super::{AntiEntropy, HeldByRegions};
+use crate::context::Context;
 use crate::id::{NodeId, PartitionId};
 use crate::merkle::TreeName;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::ring::Ring;
-use crate::shard::Shard;
 use crate::storage::Holding;
-use crate::time::{Mono, Now, Wall};
+use crate::time::{Mono, Wall};
 use crate::value::Hlc;
 use crate::view::View;
 use crate::wire::anti_entropy::{Exchange, GcItem, Packed, pack};
@@ -95,14 +97,14 @@ impl Collections {
     }
 }
 
-impl Shard {
+impl AntiEntropy {
     /// Plans the collections of this round.
-    pub(super) fn plan_collections(&mut self, now: Now, ring: &Ring) {
-        let view = Arc::clone(&self.view);
-        let collections = &mut self.anti_entropy.collections;
-        collections.end_overdue(now.mono);
+    pub(super) fn plan_collections(&mut self, cx: &mut Context, ring: &Ring) {
+        let view = Arc::clone(&cx.view);
+        let collections = &mut self.collections;
+        collections.end_overdue(cx.now.mono);
         let Some(me) = ring.index_of(view.me) else { return };
-        let shard = self.anti_entropy.shard;
+        let shard = self.shard;
         // During a transition the owners hold different data, so nothing is collected.
         if view.other_layout.is_some() || !collections.next.is_empty() {
             return;
@@ -114,44 +116,49 @@ impl Shard {
         let turns = mine.len().div_ceil(ROUNDS);
         let from = collections.turn;
         collections.turn = if mine.is_empty() { 0 } else { (from + turns) % mine.len() };
-        if !self.replica.has_tombstones() {
+        if !cx.replica.has_tombstones() {
             return;
         }
         let next = mine.iter().copied().cycle().skip(from).take(turns);
-        let next: VecDeque<TreeName> = next.filter(|tree| self.replica.root(*tree) != 0).collect();
-        if self.make_room_in_background((next.capacity() * size_of::<TreeName>()) as u64) {
-            self.anti_entropy.collections.next = next;
+        let next: VecDeque<TreeName> = next.filter(|tree| cx.replica.root(*tree) != 0).collect();
+        if self.make_room(cx, (next.capacity() * size_of::<TreeName>()) as u64) {
+            self.collections.next = next;
         }
     }
 
     /// Begins the collection of the tree that is next, if it is due.
-    pub(super) fn begin_next_collection(&mut self, now: Now, out: &mut dyn ShardOutbox) {
-        let collections = &mut self.anti_entropy.collections;
-        if collections.next_at > now.mono {
+    pub(super) fn begin_next_collection(
+        &mut self,
+        cx: &mut Context,
+        is_held: HeldByRegions<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let collections = &mut self.collections;
+        if collections.next_at > cx.now.mono {
             return;
         }
         let Some(tree) = collections.next.pop_front() else { return };
-        collections.next_at = now.mono + STEP;
-        let view = Arc::clone(&self.view);
+        collections.next_at = cx.now.mono + STEP;
+        let view = Arc::clone(&cx.view);
         if view.ring.is_some() && view.other_layout.is_none() && view.fence.is_none() {
-            let items = |shard: &Self| shard.collectable(tree, shard.replica.wall(now));
-            self.begin_collection(now, &view, tree, None, items, out);
+            let items = |cx: &Context| collectable(cx, tree, cx.wall());
+            self.begin_collection(cx, &view, (tree, None), items, is_held, out);
         }
     }
 
     /// Asks the other owners of a tree about the items that `find` returns.
     pub(super) fn begin_collection(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         view: &View,
-        tree: TreeName,
-        horizon: Option<Hlc>,
-        find: impl FnOnce(&Self) -> Vec<GcItem>,
+        (tree, horizon): (TreeName, Option<Hlc>),
+        find: impl FnOnce(&Context) -> Vec<GcItem>,
+        is_held: HeldByRegions<'_>,
         out: &mut dyn ShardOutbox,
     ) {
         let Some(ring) = view.ring.as_deref() else { return };
-        let running = self.anti_entropy.collections.running.values().any(|collection| collection.tree == tree);
-        if running || self.replica_state(tree) != ReplicaState::Ready {
+        let running = self.collections.running.values().any(|collection| collection.tree == tree);
+        if running || cx.replica_state(tree) != ReplicaState::Ready {
             return;
         }
         let owners = ring.owners(tree.1);
@@ -159,18 +166,18 @@ impl Shard {
         let others = owners.iter().copied().filter(|owner| ring.node(*owner) != view.me);
         let mut asked = Vec::new();
         for other in others {
-            if !self.reachable(now, view, other) {
+            if !cx.reachable(other) {
                 return;
             }
             let member = &view.members[usize::from(other)];
             asked.push(PeerShard { node: member.node, shard: tree.1.0 % member.shards.max(1) });
         }
-        let mut items = find(self);
-        items.retain(|item| self.may_agree(now.mono, item));
-        if items.is_empty() || !self.make_room_in_background(bytes_for(items.len())) {
+        let mut items = find(cx);
+        items.retain(|item| may_agree(cx, item, is_held));
+        if items.is_empty() || !self.make_room(cx, bytes_for(items.len())) {
             return;
         }
-        let id = self.anti_entropy.new_id();
+        let id = self.new_id();
         let packed = pack(&items);
         let collection = Collection {
             tree,
@@ -178,104 +185,60 @@ impl Shard {
             items: items.into_iter().collect(),
             waiting: asked.iter().map(|peer| peer.node).collect(),
             owners: asked.clone(),
-            due: now.mono + ANSWERS_WITHIN,
+            due: cx.now.mono + ANSWERS_WITHIN,
         };
-        self.anti_entropy.collections.running.insert(id, collection);
+        self.collections.running.insert(id, collection);
         for peer in asked {
-            self.send_exchange(now, peer, id, Exchange::Prepare { partition: tree.1, items: &packed, horizon }, out);
+            send_exchange(cx, peer, id, Exchange::Prepare { partition: tree.1, items: &packed, horizon }, out);
         }
-        self.finish_collection(now, id, out);
-    }
-
-    /// Tombstones of a tree that have been here, unchanged, for long enough.
-    fn collectable(&self, tree: TreeName, wall: Wall) -> Vec<GcItem> {
-        let mut items = Vec::new();
-        self.replica.visit_tree(tree, |namespace, item| {
-            if item.holding != Holding::Tombstone || items.len() >= ITEMS_MAX {
-                return;
-            }
-            let gc = GcItem { namespace, hash: item.hash, entry_hash: item.entry_hash };
-            if self.is_collectable(&gc, tree.1, None, wall, limits::TOMBSTONE_AGE_MIN) {
-                items.push(gc);
-            }
-        });
-        items
-    }
-
-    /// Whether this copy holds exactly this item, and may drop it: below the horizon if there is one, or else at `age`.
-    fn is_collectable(
-        &self,
-        item: &GcItem,
-        partition: PartitionId,
-        horizon: Option<Hlc>,
-        wall: Wall,
-        age: Duration,
-    ) -> bool {
-        let Some(rules) = self.replica.rules(item.namespace) else { return false };
-        if item.hash.partition(self.config.partitions) != partition {
-            return false;
-        }
-        if let Some(horizon) = horizon {
-            return self.replica.is_garbage(item, horizon, wall);
-        }
-        let stored = self.config.disk && rules.ack.is_durable();
-        let age = if stored { age.max(limits::STORED_CONSENT_AGE) } else { age };
-        self.replica.has_aged(rules.slot, item.hash, item.entry_hash, wall, age)
-    }
-
-    /// Whether the value that the item covers can no longer return to this copy. It could return from an unsynced disk,
-    /// with a write in flight that has read it, or from another region.
-    fn may_agree(&mut self, now: Mono, item: &GcItem) -> bool {
-        !self.in_flight.is_written(item.hash)
-            && !self.region_holds_tombstone(now, item.namespace, item.hash)
-            && self.replica.may_promise(item.namespace, item.hash)
+        self.finish_collection(cx, id, out);
     }
 
     /// Handles `Prepare`, `Prepared` and `Commit`.
     pub(super) fn answer_collection(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         view: &View,
-        from: PeerShard,
-        id: u64,
+        (from, id): (PeerShard, u64),
         exchange: &Exchange<'_>,
+        is_held: HeldByRegions<'_>,
         out: &mut dyn ShardOutbox,
     ) {
         if view.other_layout.is_some() {
             return;
         }
-        let wall = self.replica.wall(now);
+        let wall = cx.wall();
         match *exchange {
             Exchange::Prepare { partition, items, horizon } => {
                 let consents = |item: &GcItem| {
-                    let Some(rules) = self.replica.rules(item.namespace) else { return false };
+                    let Some(rules) = cx.replica.rules(item.namespace) else { return false };
                     let tree = (rules.n, partition);
-                    self.is_shared(view, from.node, tree)
-                        && self.replica_state(tree) == ReplicaState::Ready
-                        && self.is_collectable(item, partition, horizon, wall, limits::EXPIRY_GRACE)
+                    is_shared(cx, view, from.node, tree)
+                        && cx.replica_state(tree) == ReplicaState::Ready
+                        && is_collectable(cx, item, partition, horizon, wall, limits::EXPIRY_GRACE)
                 };
                 let mut held: Vec<GcItem> = GcItem::list(items).take(ITEMS_MAX).filter(consents).collect();
-                held.retain(|item| self.may_agree(now.mono, item));
+                held.retain(|item| may_agree(cx, item, is_held));
                 let held = pack(&held);
-                self.send_exchange(now, from, id, Exchange::Prepared { partition, items: &held }, out);
+                send_exchange(cx, from, id, Exchange::Prepared { partition, items: &held }, out);
             }
             Exchange::Commit { partition, items, horizon } => {
                 let consents = |item: &GcItem| {
-                    let Some(rules) = self.replica.rules(item.namespace) else { return false };
-                    self.is_shared(view, from.node, (rules.n, partition))
-                        && self.is_collectable(item, partition, horizon, wall, limits::EXPIRY_GRACE)
+                    let Some(rules) = cx.replica.rules(item.namespace) else { return false };
+                    is_shared(cx, view, from.node, (rules.n, partition))
+                        && is_collectable(cx, item, partition, horizon, wall, limits::EXPIRY_GRACE)
                 };
                 let agreed: Vec<GcItem> = GcItem::list(items).take(ITEMS_MAX).filter(consents).collect();
-                self.collect(now, &agreed, horizon);
+                collect(cx, &agreed, horizon);
             }
             Exchange::Prepared { partition, items } => {
-                let Some(collection) = self.anti_entropy.collections.running.get_mut(&id) else { return };
+                let Some(collection) = self.collections.running.get_mut(&id) else { return };
                 if collection.tree.1 != partition || !collection.waiting.remove(&from.node) {
                     return;
                 }
                 let held: BTreeSet<GcItem> = GcItem::list(items).collect();
                 collection.items.retain(|item| held.contains(item));
-                self.finish_collection(now, id, out);
+                self.finish_collection(cx, id, out);
             }
             Exchange::Roots { .. }
             | Exchange::RootsAre { .. }
@@ -290,33 +253,77 @@ impl Shard {
     }
 
     /// Once all owners have answered, commits the items that all of them hold.
-    fn finish_collection(&mut self, now: Now, id: u64, out: &mut dyn ShardOutbox) {
-        let running = &mut self.anti_entropy.collections.running;
+    fn finish_collection(&mut self, cx: &mut Context, id: u64, out: &mut dyn ShardOutbox) {
+        let running = &mut self.collections.running;
         if running.get(&id).is_none_or(|collection| !collection.waiting.is_empty()) {
             return;
         }
         let Some(collection) = running.remove(&id) else { return };
-        let (wall, partition, horizon) = (self.replica.wall(now), collection.tree.1, collection.horizon);
-        let still = |item: &GcItem| self.is_collectable(item, partition, horizon, wall, limits::TOMBSTONE_AGE_MIN);
+        let (wall, partition, horizon) = (cx.wall(), collection.tree.1, collection.horizon);
+        let still = |item: &GcItem| is_collectable(cx, item, partition, horizon, wall, limits::TOMBSTONE_AGE_MIN);
         let items: Vec<GcItem> = collection.items.into_iter().filter(still).collect();
-        if items.is_empty() || collection.due <= now.mono {
+        if items.is_empty() || collection.due <= cx.now.mono {
             return;
         }
         let packed = pack(&items);
         for peer in collection.owners {
-            self.send_exchange(now, peer, id, Exchange::Commit { partition, items: &packed, horizon }, out);
+            send_exchange(cx, peer, id, Exchange::Commit { partition, items: &packed, horizon }, out);
         }
-        self.collect(now, &items, horizon);
+        collect(cx, &items, horizon);
     }
+}
 
-    fn collect(&mut self, now: Now, items: &[GcItem], horizon: Option<Hlc>) {
-        for item in items {
-            if let Some(horizon) = horizon {
-                self.replica.collect_early(now, item, horizon);
-                self.stats.collected_early += 1;
-            } else {
-                self.stats.tombstones_collected += u64::from(self.replica.collect(item));
-            }
+/// Tombstones of a tree that have been here, unchanged, for long enough.
+fn collectable(cx: &Context, tree: TreeName, wall: Wall) -> Vec<GcItem> {
+    let mut items = Vec::new();
+    cx.replica.visit_tree(tree, |namespace, item| {
+        if item.holding != Holding::Tombstone || items.len() >= ITEMS_MAX {
+            return;
+        }
+        let gc = GcItem { namespace, hash: item.hash, entry_hash: item.entry_hash };
+        if is_collectable(cx, &gc, tree.1, None, wall, limits::TOMBSTONE_AGE_MIN) {
+            items.push(gc);
+        }
+    });
+    items
+}
+
+/// Whether this copy holds exactly this item, and may drop it: below the horizon if there is one, or else at `age`.
+fn is_collectable(
+    cx: &Context,
+    item: &GcItem,
+    partition: PartitionId,
+    horizon: Option<Hlc>,
+    wall: Wall,
+    age: Duration,
+) -> bool {
+    let Some(rules) = cx.replica.rules(item.namespace) else { return false };
+    if item.hash.partition(cx.config.partitions) != partition {
+        return false;
+    }
+    if let Some(horizon) = horizon {
+        return cx.replica.is_garbage(item, horizon, wall);
+    }
+    let stored = cx.config.disk && rules.ack.is_durable();
+    let age = if stored { age.max(limits::STORED_CONSENT_AGE) } else { age };
+    cx.replica.has_aged(rules.slot, item.hash, item.entry_hash, wall, age)
+}
+
+/// Whether the value that the item covers can no longer return to this copy. It could return from an unsynced disk,
+/// with a write in flight that has read it, or from another region.
+fn may_agree(cx: &mut Context, item: &GcItem, is_held: HeldByRegions<'_>) -> bool {
+    cx.open_writes.of(item.hash).next().is_none()
+        && !is_held(item.namespace, item.hash)
+        && cx.replica.may_promise(item.namespace, item.hash)
+}
+
+fn collect(cx: &mut Context, items: &[GcItem], horizon: Option<Hlc>) {
+    for item in items {
+        if let Some(horizon) = horizon {
+            cx.replica.collect_early(cx.now, item, horizon);
+            cx.stats.collected_early += 1;
+        } else {
+            cx.stats.tombstones_collected += u64::from(cx.replica.collect(item));
         }
     }
 }

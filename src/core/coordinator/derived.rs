@@ -4,7 +4,7 @@
 //! overwrite or flush, the derived write must lose to it. So its version follows the clock only if the read proves that
 //! the value is current. Otherwise it gets a version just above the one that it read.
 
-use super::{Refused, RequestKey, refused};
+use super::request::{Refused, RequestKey, refused};
 use crate::namespace::Mode;
 use crate::owners::is_up;
 use crate::replica::{Advance, NamespaceRules};

@@ -4,131 +4,148 @@
 //! connection. A node that receives a forwarded request coordinates it or answers `NotOwner`. It forwards again only if
 //! it must not coordinate, because its clock is unconfirmed or it is stopping. A request makes at most `HOPS_MAX` hops.
 
-use super::{Operation, Phase, Refused, RequestKey, refused};
+use super::Coordinator;
+use super::in_flight::Operation;
+use super::reply::deliver;
+use super::request::{Refused, RequestKey, Task, refused};
+use super::transactions::batch_log::BatchLog;
+use crate::context::Context;
 use crate::features::Feature;
 use crate::id::NodeId;
+use crate::intent::{Classified, Intent};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
-use crate::shard::Shard;
-use crate::time::Now;
+use crate::time::Mono;
 use crate::view::View;
 use crate::wire::client::{Op, Reply, Request, Status};
 use crate::wire::peer::PeerMessage;
 use crate::{limits, retry};
-use std::sync::Arc;
 use std::time::Duration;
 
+/// A request that waits for the reply of another coordinator.
+#[derive(Debug)]
+pub(super) struct Forwarded {
+    pub(super) task: Task,
+    pub(super) started: Mono,
+    /// That coordinator.
+    pub(super) to: u16,
+    /// Whether the request may change an entry there.
+    pub(super) writes: bool,
+}
+
 /// Whether `member` understands a request that needs this feature.
+#[inline]
 fn knows(view: &View, member: u16, feature: Option<Feature>) -> bool {
     feature.is_none_or(|feature| view.members.get(usize::from(member)).is_some_and(|known| known.knows(feature)))
 }
 
-impl Shard {
-    #[expect(clippy::too_many_arguments, reason = "the facts of a request, each used once")]
+/// An owner that can be asked: a near one, or else the one whose `turn` it is. A sloppy request may go to a fallback.
+fn choose(
+    cx: &Context,
+    subject: &RequestKey,
+    turn: usize,
+    from: Option<NodeId>,
+    feature: Option<Feature>,
+) -> Option<u16> {
+    let (view, now) = (&*cx.view, cx.now.mono);
+    let owners = view.owners(subject.partition, subject.copies).0;
+    let may_ask = |member: &u16| {
+        knows(view, *member, feature) && Some(view.members[usize::from(*member)].node) != from && cx.reachable(*member)
+    };
+    let live = owners.iter().copied().filter(may_ask);
+    let is_any_willing = live.clone().any(|owner| !cx.peers.refuses(owner, now));
+    let live = live.filter(|owner| !is_any_willing || !cx.peers.refuses(*owner, now));
+    let near = live.clone().find(|owner| view.members[usize::from(*owner)].near);
+    near.or_else(|| live.clone().nth(turn % live.clone().count().max(1)))
+        .or_else(|| view.fallbacks(subject.partition, owners.len()).take_while(|_| !subject.strict).find(may_ask))
+        .or_else(|| owners.iter().copied().find(|owner| knows(view, *owner, feature) && cx.follows(*owner)))
+}
+
+impl Coordinator {
+    /// Sends a request to another coordinator: to `first`, if that knows its operation.
     pub(super) fn forward(
         &mut self,
-        now: Now,
-        view: &Arc<View>,
+        cx: &mut Context,
         origin: Origin,
         mut subject: RequestKey,
-        request: &Request<'_>,
-        owners: &[u16],
+        classified: &Classified<'_>,
         first: Option<u16>,
-        unfit: Option<Refused>,
         out: &mut dyn ShardOutbox,
     ) -> Result<(), Refused> {
+        let (request, now) = (classified.request, cx.now.mono);
         let (from, hops) = match origin {
             Origin::Peer(from, _, hops) => (Some(from.node), hops),
             Origin::Caller(_) | Origin::Nobody => (None, 0),
         };
-        if from.is_some() && (!origin.may_be_forwarded() || unfit.is_none() && first.is_none()) {
+        if from.is_some() && (!origin.may_be_forwarded() || self.is_fit(cx) && first.is_none()) {
             let message = "this node does not own the key: the sender's layout is old";
-            return Err(unfit.unwrap_or_else(|| refused(Status::NotOwner, message)));
+            return Err(self.unfit(cx).unwrap_or_else(|| refused(Status::NotOwner, message)));
         }
-        let turn = self.peers.next_turn();
-        let feature = request.feature();
-        let knows = |member: &u16| knows(view, *member, feature);
-        if !owners.iter().any(knows) {
+        let (turn, feature) = (cx.peers.next_turn(), request.feature());
+        if !cx.view.owners(subject.partition, subject.copies).0.iter().any(|owner| knows(&cx.view, *owner, feature)) {
             let message = "the nodes that own the key run a version without this operation: upgrade them";
             return Err(refused(Status::Unsupported, message));
         }
-        let reach = |shard: &Self, owner: &u16| {
-            knows(owner) && Some(view.members[usize::from(*owner)].node) != from && shard.reachable(now, view, *owner)
+        let first = first.filter(|first| knows(&cx.view, *first, feature));
+        let Some(to) = first.or_else(|| choose(cx, &subject, turn, from, feature)) else {
+            let status = Status::Unavailable { need: subject.write, have: 0 };
+            return Err(self.unfit(cx).unwrap_or_else(|| refused(status, "no owner of the key can be reached")));
         };
-        let mut live: Vec<u16> = owners.iter().copied().filter(|owner| reach(self, owner)).collect();
-        if live.iter().any(|owner| !self.peers.refuses(*owner, now.mono)) {
-            live.retain(|owner| !self.peers.refuses(*owner, now.mono));
-        }
-        let near = live.iter().copied().find(|owner| view.members[usize::from(*owner)].near);
-        let mut to = first.filter(knows).or(near).or_else(|| live.get(turn % live.len().max(1)).copied());
-        if to.is_none() && !subject.strict {
-            to = view.fallbacks(subject.partition, owners.len()).find(|member| reach(self, member));
-        }
-        to = to.or_else(|| owners.iter().copied().find(|owner| knows(owner) && self.follows(now, view, *owner)));
-        let Some(to) = to else {
-            let need = subject.write;
-            let message = "no owner of the key can be reached";
-            return Err(unfit.unwrap_or_else(|| refused(Status::Unavailable { need, have: 0 }, message)));
-        };
-        let writes = !matches!(request.op, Op::Get);
+        let writes = !matches!(classified.intent, Intent::Read);
         let limit = if writes { limits::WRITE_TIMEOUT } else { limits::READ_TIMEOUT };
-        let deadline = now.mono + Duration::from_millis(u64::from(request.deadline_ms)).min(limit);
-        self.peers.on_ask(to, now.mono);
-        let peer = Self::shard_of(view, to, &subject);
-        if request.writes() {
-            // A fenced node's time may be wrong.
-            let own = view
-                .fence
-                .is_none()
-                .then(|| retry::forwarded_deadline(self.replica.wall(now), request.options.deadline));
-            subject.options.deadline = own.or(request.options.deadline);
+        let deadline = now + Duration::from_millis(u64::from(request.deadline_ms)).min(limit);
+        cx.peers.on_ask(to, now);
+        // A fenced node's time may be wrong.
+        if classified.intent.writes() && cx.view.fence.is_none() {
+            subject.options.deadline = Some(retry::forwarded_deadline(cx.wall(), request.options.deadline));
         }
-        let (hash, options) = (subject.hash, subject.options);
-        let operation =
-            Operation { origin, subject, started: now.mono, deadline, phase: Phase::Forwarded { to, writes } };
-        let id = self.in_flight.park(now.mono, operation);
-        self.stats.forwarded += 1;
-        let deadline_ms = u32::try_from(deadline.since(now.mono).as_millis()).unwrap_or(u32::MAX);
-        let mut request = Request { deadline_ms, sent: now.mono.millis(), options, ..*request };
+        let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);
+        let forwarded = Forwarded { task: Task { origin, subject, deadline }, started: now, to, writes };
+        let (id, _) = self.requests.park(cx, Operation::Forwarded(forwarded), None);
+        cx.stats.forwarded += 1;
+        let mut request = Request { deadline_ms: cx.millis_until(deadline), sent: now.millis(), options, ..*request };
         if let Op::Put { ttl, .. } | Op::Touch { ttl } | Op::Mutate { new_ttl: ttl, .. } = &mut request.op
-            && !self::knows(view, to, Some(Feature::ExactTimes))
+            && !knows(&cx.view, to, Some(Feature::ExactTimes))
         {
-            *ttl = ttl.relative_to(self.replica.wall(now));
+            *ttl = ttl.relative_to(cx.wall());
         }
-        out.send(peer, &PeerMessage::Forward { id: id.0, hash, hops: hops + 1, request });
+        out.send(peer, &PeerMessage::Forward { id: id.0, hash: classified.hash, hops: hops + 1, request });
         Ok(())
     }
 
-    pub(crate) fn on_forward_reply(&mut self, now: Now, from: NodeId, reply: &Reply<'_>, out: &mut dyn ShardOutbox) {
+    /// Another coordinator has answered a forwarded request, or the replay of a logged write.
+    pub(crate) fn on_forward_reply(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        reply: &Reply<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        if BatchLog::is_replay(reply.id) {
+            return self.on_replay_reply(cx, reply);
+        }
         let id = OperationId(reply.id);
-        let asked = self.view.ring.as_ref().and_then(|ring| ring.index_of(from));
-        let Some(operation) = self.in_flight.get_mut(id) else {
-            self.stats.late_votes += 1;
-            return;
-        };
-        let Phase::Forwarded { to, .. } = operation.phase else { return };
-        if Some(to) != asked {
-            return;
+        match self.requests.get(id) {
+            Some(Operation::Forwarded(Forwarded { task, started, to, .. })) if cx.member_of(from) == Some(*to) => {
+                cx.peers.on_answer(*to, *started, cx.now.mono);
+                if matches!(reply.status, Status::ClockSkew | Status::NotReady) {
+                    cx.peers.on_refused(*to, cx.now.mono);
+                }
+                deliver(task.origin, *reply, out);
+                self.requests.remove(cx, id);
+            }
+            Some(_) => {}
+            None => cx.stats.late_votes += 1,
         }
-        self.peers.on_answer(to, operation.started, now.mono);
-        if matches!(reply.status, Status::ClockSkew | Status::NotReady) {
-            self.peers.on_refused(to, now.mono);
-        }
-        let origin = operation.origin;
-        self.in_flight.take(id);
-        self.answer(origin, *reply, out);
     }
 
-    pub(super) fn on_forward_timeout(&mut self, now: Now, id: OperationId, out: &mut dyn ShardOutbox) {
-        let Some(operation) = self.in_flight.get_mut(id) else { return };
-        if now.mono < operation.deadline {
-            return;
+    pub(super) fn time_out_forwarded(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
+        if let Some(&Operation::Forwarded(Forwarded { ref task, started, to, writes })) = self.requests.get(id)
+            && task.deadline <= cx.now.mono
+        {
+            cx.peers.on_timeout(to, started, cx.now.mono);
+            let status = if writes { Status::Unknown } else { Status::Unavailable { need: 1, have: 0 } };
+            self.fail(cx, id, status, None, writes, out);
         }
-        let Phase::Forwarded { to, writes } = operation.phase else { return };
-        let (origin, asked) = (operation.origin, operation.started);
-        self.peers.on_timeout(to, asked, now.mono);
-        self.in_flight.take(id);
-        let status = if writes { Status::Unknown } else { Status::Unavailable { need: 1, have: 0 } };
-        self.answer_failure(origin, status, None, writes, out);
     }
 }

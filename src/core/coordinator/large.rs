@@ -4,21 +4,20 @@
 //! that has the elements serves the request. If no node has all of them, as after a network partition, the request is
 //! refused until the copies are joined, and its sender repeats it.
 
-mod drafts;
+pub(super) mod drafts;
 
 use super::conditional::ReadResult;
 use super::read_quorum::ReadQuorum;
-use super::reply::deliver_read;
-use super::{ConditionalOp, ConditionalWrite, Refused, RequestKey, refused};
+use super::reply::{count_lookup, deliver_read};
+use super::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, refused};
+use crate::context::Context;
 use crate::features::Feature;
 use crate::id::NodeId;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
-use crate::shard::Shard;
 use crate::storage::{NamespaceSlot, is_flushed};
-use crate::time::Now;
 use crate::transaction::effect::Effect;
 use crate::transaction::step::Step;
 use crate::value::field_expiry::visible_fields;
@@ -60,113 +59,109 @@ pub(super) fn rejected(rejection: Rejection, value_max: u32) -> Refused {
     }
 }
 
-impl Shard {
-    /// Whether an encoded mutation of this entry runs on a tree.
-    #[inline]
-    pub(super) fn needs_tree(&self, key: &KeyRef<'_>, entry: Option<&Entry<'_>>, mutation: &[u8]) -> bool {
-        entry.is_some_and(Entry::is_large)
-            || self.view.is_on(Feature::LargeCollections)
-                && self.replica.moves_into_tree(key, entry.map_or(0, |entry| entry.body.len()), mutation)
-    }
+/// Whether an encoded mutation of this entry runs on a tree.
+#[inline]
+pub(super) fn needs_tree(cx: &Context, key: &KeyRef<'_>, entry: Option<&Entry<'_>>, mutation: &[u8]) -> bool {
+    entry.is_some_and(Entry::is_large)
+        || cx.view.is_on(Feature::LargeCollections)
+            && cx.replica.moves_into_tree(key, entry.map_or(0, |entry| entry.body.len()), mutation)
+}
 
-    /// As `needs_tree`, for the local entry.
-    pub(super) fn is_for_tree(&self, slot: NamespaceSlot, key: &KeyRef<'_>, mutation: &[u8]) -> bool {
-        self.needs_tree(key, self.replica.held(slot, key).as_ref(), mutation)
-    }
+/// As `needs_tree`, for the local entry.
+pub(super) fn is_for_tree(cx: &Context, slot: NamespaceSlot, key: &KeyRef<'_>, mutation: &[u8]) -> bool {
+    needs_tree(cx, key, cx.replica.held(slot, key).as_ref(), mutation)
+}
 
-    /// Joins an entry that a read has found into the local copy. Returns whether the copy includes it now.
-    pub(super) fn catch_up(&mut self, now: Now, subject: &RequestKey, found: &Entry<'_>) -> bool {
-        let (slot, key) = (subject.slot, subject.key_ref());
-        self.replica.includes(slot, &key, found)
-            && self.replica.held(slot, &key).is_some_and(|held| held.version >= found.version)
-            || self.merge_entry(now, slot, &key, found).is_some() && self.replica.includes(slot, &key, found)
-    }
+/// Joins an entry that a read has found into the local copy. Returns whether the copy includes it now.
+pub(super) fn catch_up(cx: &mut Context, subject: &RequestKey, found: &Entry<'_>) -> bool {
+    let (slot, key) = (subject.slot, subject.key_ref());
+    cx.replica.includes(slot, &key, found)
+        && cx.replica.held(slot, &key).is_some_and(|held| held.version >= found.version)
+        || cx.merge_entry(slot, &key, found).is_some() && cx.replica.includes(slot, &key, found)
+}
 
-    /// Prepares the local copy for a conditional write that works on a tree.
-    #[inline]
-    pub(super) fn with_tree(
-        &mut self,
-        now: Now,
-        subject: &RequestKey,
-        conditional: &ConditionalWrite,
-        result: &ReadResult<'_>,
-    ) -> InTree {
-        let (slot, key) = (subject.slot, subject.key_ref());
-        let found = result.found.filter(|found| !is_flushed(found.version, result.known));
-        let mutation = match &conditional.change {
-            ConditionalOp::Mutate { mutation, .. } => &mutation[..],
-            ConditionalOp::Step { step, .. } => match Step::decode(step) {
-                Some(
-                    Step::Apply { effect: Effect::Delta(bytes), .. } | Step::Write { effect: Effect::Delta(bytes), .. },
-                ) => bytes,
-                _ => &[],
-            },
-            ConditionalOp::Put { .. } | ConditionalOp::Delete | ConditionalOp::Touch { .. } => &[],
-        };
-        let is_large = found.is_some_and(Entry::is_large) || self.replica.large(slot, &key).is_some();
-        if !is_large && !self.needs_tree(&key, result.since.or(found), mutation) {
-            return InTree::No;
+/// Prepares the local copy for a conditional write that works on a tree.
+#[inline]
+pub(super) fn with_tree(
+    cx: &mut Context,
+    subject: &RequestKey,
+    conditional: &ConditionalWrite,
+    result: &ReadResult<'_>,
+) -> InTree {
+    let (slot, key) = (subject.slot, subject.key_ref());
+    let found = result.found.filter(|found| !is_flushed(found.version, result.known));
+    let mutation = match &conditional.change {
+        ConditionalOp::Mutate { mutation, .. } => &mutation[..],
+        ConditionalOp::Step { step, .. } => match Step::decode(step) {
+            Some(
+                Step::Apply { effect: Effect::Delta(bytes), .. } | Step::Write { effect: Effect::Delta(bytes), .. },
+            ) => bytes,
+            _ => &[],
+        },
+        ConditionalOp::Put { .. } | ConditionalOp::Delete | ConditionalOp::Touch { .. } => &[],
+    };
+    let is_large = found.is_some_and(Entry::is_large) || cx.replica.large(slot, &key).is_some();
+    if !is_large && !needs_tree(cx, &key, result.since.or(found), mutation) {
+        return InTree::No;
+    }
+    // An expired collection needs no elements. As a tombstone it clears the same mutations.
+    let wall = cx.replica.served_until(cx.now);
+    let buried =
+        found.filter(|found| found.is_large() && !found.is_live(wall) && !cx.replica.includes(slot, &key, found));
+    let buried = buried.map(|found| Entry { body: Body::Tombstone, ..*found });
+    if buried.as_ref().or(found).is_some_and(|found| !catch_up(cx, subject, found)) {
+        return if is_large { InTree::NotYet } else { InTree::No };
+    }
+    let own = cx.replica.held(slot, &key).filter(|own| !is_flushed(own.version, result.known));
+    InTree::Yes(own.map(|own| OwnedEntry::from(&own)))
+}
+
+/// A node that holds `found`, if that includes the local copy. The local pull asks that node first.
+pub(super) fn holder_ahead(
+    cx: &mut Context,
+    subject: &RequestKey,
+    votes: &ReadQuorum,
+    found: &Entry<'_>,
+) -> Option<NodeId> {
+    let members =
+        votes.holders(found.version).filter_map(|at| cx.view.members.get(usize::from(votes.targets.member(at))));
+    let holder = members.map(|member| member.node).find(|node| *node != cx.view.me)?;
+    let is_ahead = cx.replica.is_behind(subject.slot, &subject.key_ref(), found);
+    cx.pulls.suggest(&subject.key_ref(), holder, is_ahead);
+    is_ahead.then_some(holder)
+}
+
+/// The member that decides on a key until the local pull of it has ended.
+#[inline]
+pub(super) fn node_ahead(cx: &Context, subject: &RequestKey, origin: Origin) -> Option<u16> {
+    let node = cx.pulls.node_ahead(subject.hash, subject.namespace).filter(|_| origin.may_be_forwarded())?;
+    cx.member_of(node).filter(|member| cx.reachable(*member))
+}
+
+/// Answers a plain read from the local copy. A large collection that fits its `value_max` is sent as a flat value,
+/// which every client can decode. Of a larger one, or with `takes_header`, only the header is sent. A client
+/// that may not know headers gets every flat value that fits a frame.
+#[cold]
+pub(super) fn answer_large(
+    cx: &mut Context,
+    origin: Origin,
+    (slot, key): (NamespaceSlot, &KeyRef<'_>),
+    options: RequestOptions,
+    quorum_info: QuorumInfo,
+    out: &mut dyn ShardOutbox,
+) {
+    let wall = cx.replica.served_until(cx.now);
+    let (held, large) = (cx.replica.held(slot, key), cx.replica.large(slot, key));
+    let most = if options.reads_pages { cx.replica.setting(key).value_max } else { VALUE_BYTES_MAX };
+    let fits = large.filter(|large| !options.takes_header && large.bytes() <= u64::from(most));
+    let flat = fits.and_then(|large| large.flat().encode()).map(|flat| visible_fields(&flat, wall).unwrap_or(flat));
+    let entry = held.filter(|held| held.is_live(wall)).map(|held| match large {
+        Some(_) => {
+            let body = flat.as_deref().map_or(held.body, Body::Value);
+            Entry { body, expires_at: held.key_expires_at(), ..held }
         }
-        // An expired collection needs no elements. As a tombstone it clears the same mutations.
-        let wall = self.replica.served_until(now);
-        let buried =
-            found.filter(|found| found.is_large() && !found.is_live(wall) && !self.replica.includes(slot, &key, found));
-        let buried = buried.map(|found| Entry { body: Body::Tombstone, ..*found });
-        if buried.as_ref().or(found).is_some_and(|found| !self.catch_up(now, subject, found)) {
-            return if is_large { InTree::NotYet } else { InTree::No };
-        }
-        let own = self.replica.held(slot, &key).filter(|own| !is_flushed(own.version, result.known));
-        InTree::Yes(own.map(|own| OwnedEntry::from(&own)))
-    }
-
-    /// A node that holds `found`, if that includes the local copy. The local pull asks that node first.
-    pub(super) fn holder_ahead(
-        &mut self,
-        subject: &RequestKey,
-        votes: &ReadQuorum,
-        found: &Entry<'_>,
-    ) -> Option<NodeId> {
-        let members =
-            votes.holders(found.version).filter_map(|at| self.view.members.get(usize::from(votes.targets.member(at))));
-        let holder = members.map(|member| member.node).find(|node| *node != self.view.me)?;
-        let is_ahead = self.replica.is_behind(subject.slot, &subject.key_ref(), found);
-        self.pulls.suggest(&subject.key_ref(), holder, is_ahead);
-        is_ahead.then_some(holder)
-    }
-
-    /// The member that decides on a key until the local pull of it has ended.
-    #[inline]
-    pub(super) fn node_ahead(&self, now: Now, subject: &RequestKey, origin: Origin) -> Option<u16> {
-        let node = self.pulls.node_ahead(subject.hash, subject.namespace).filter(|_| origin.may_be_forwarded())?;
-        self.view.ring.as_ref()?.index_of(node).filter(|member| self.reachable(now, &self.view, *member))
-    }
-
-    /// Answers a plain read from the local copy. A large collection that fits its `value_max` is sent as a flat value,
-    /// which every client can decode. Of a larger one, or with `takes_header`, only the header is sent. A client
-    /// that may not know headers gets every flat value that fits a frame.
-    #[cold]
-    pub(super) fn answer_large(
-        &mut self,
-        now: Now,
-        origin: Origin,
-        (slot, key): (NamespaceSlot, &KeyRef<'_>),
-        options: RequestOptions,
-        quorum_info: QuorumInfo,
-        out: &mut dyn ShardOutbox,
-    ) {
-        let wall = self.replica.served_until(now);
-        let (held, large) = (self.replica.held(slot, key), self.replica.large(slot, key));
-        let most = if options.reads_pages { self.replica.setting(key).value_max } else { VALUE_BYTES_MAX };
-        let fits = large.filter(|large| !options.takes_header && large.bytes() <= u64::from(most));
-        let flat = fits.and_then(|large| large.flat().encode()).map(|flat| visible_fields(&flat, wall).unwrap_or(flat));
-        let entry = held.filter(|held| held.is_live(wall)).map(|held| match large {
-            Some(_) => {
-                let body = flat.as_deref().map_or(held.body, Body::Value);
-                Entry { body, expires_at: held.key_expires_at(), ..held }
-            }
-            None => held,
-        });
-        let hit = deliver_read(origin, entry.as_ref(), wall, quorum_info, out);
-        self.count_lookup(key.hash, ReadKind::Get, hit);
-    }
+        None => held,
+    });
+    let hit = deliver_read(origin, entry.as_ref(), wall, quorum_info, out);
+    count_lookup(cx, key.hash, ReadKind::Get, hit);
 }

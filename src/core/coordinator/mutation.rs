@@ -6,21 +6,22 @@
 //! that this node has not seen merges both copies (`replica`). Its response counts as a vote, because it holds this
 //! mutation too. A mutation that changes nothing is answered at once.
 
-use super::large::rejected;
-use super::{
-    Refused, RequestKey, Route, Task,
-    derived::ReadProof,
-    refused,
-    write::{Expiry, NewWrite},
-};
+use super::Coordinator;
+use super::admission::{expiry_in, on_begun};
+use super::derived::ReadProof;
+use super::large::{needs_tree, rejected};
+use super::reply::{count_lookup, deliver};
+use super::request::{Refused, RequestKey, Task, refused};
+use super::write::{Expiry, NewWrite};
+use crate::context::Context;
+use crate::context::routes::Route;
+use crate::context::snapshots::Turn;
 use crate::features::Feature;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
-use crate::pull::Turn;
 use crate::replica::{Advance, Stamp};
-use crate::shard::Shard;
 use crate::storage::NamespaceSlot;
-use crate::time::{Now, Wall};
+use crate::time::Wall;
 use crate::value::crdt::{grows, latest_run};
 use crate::value::field_expiry::expires_within;
 use crate::value::join::newer_first;
@@ -55,10 +56,10 @@ pub(super) struct Mutated {
     pub(super) at: Version,
 }
 
-impl Shard {
-    /// Checks that all members know a feature of `conditional::MUTATION_FEATURES`.
-    pub(super) fn may_use(&self, now: Now, feature: Feature) -> Result<(), Refused> {
-        if self.view.is_on(feature) || self.view.all_know(feature) || self.precedence.knew(feature, now) {
+impl Coordinator {
+    /// Checks that all members know a feature of `primary::MUTATION_FEATURES`.
+    pub(super) fn may_use(&self, cx: &Context, feature: Feature) -> Result<(), Refused> {
+        if cx.view.is_on(feature) || cx.view.all_know(feature) || self.precedence.knew(feature, cx.now) {
             return Ok(());
         }
         let lacking = match feature {
@@ -75,160 +76,159 @@ impl Shard {
         Err(Refused(Status::Unsupported, message.into()))
     }
 
-    /// Checks that this node may mutate a key with these owners.
-    pub(super) fn check_owner(Route { view, owners, me, .. }: &Route<'_>) -> Result<(), Refused> {
-        if !owners.contains(me) && view.other_layout.is_some() {
-            // Nodes switch layouts at different times. The caller retries at another node.
-            return Err(refused(Status::NotOwner, "the layout changes, and the key has other owners now: ask again"));
-        }
-        if !owners.contains(me) {
-            // Without a replica this node would start from an empty value, and return wrong counts.
-            return Err(refused(
-                Status::Unavailable { need: 1, have: 0 },
-                "no owner of the key can be reached, and only they change counters, hashes and sets: repeat later",
-            ));
-        }
-        Ok(())
-    }
-
     /// Runs a mutation after its quorum read, on the quorum's value merged with the local one.
     pub(super) fn run_mutation(
         &mut self,
-        now: Now,
-        mut task: Task,
+        cx: &mut Context,
+        task: Task,
         input: MutationInput<'_>,
         quorum_info: QuorumInfo,
         out: &mut dyn ShardOutbox,
     ) {
         let origin = task.origin;
         let RequestKey { slot, copies, .. } = task.subject;
-        let written = self.apply_mutation(now, slot, &task.subject.key_ref(), copies, input);
+        let written = apply_mutation(cx, slot, &task.subject.key_ref(), copies, input);
         let (answer, version, new) = match written {
             Ok(written) => written,
-            Err(refused) => return self.on_begun(origin, Err(refused), out),
+            Err(refused) => return on_begun(cx, origin, Err(refused), out),
         };
         match new {
             Some(Mutated { value, patch, expiry, at }) => {
-                task.subject.answer = Some(answer.into());
-                let new =
-                    NewWrite { value: Some(&value), expiry, stamp: Stamp::Mutated(at.hlc), patch: patch.as_deref() };
-                self.write_decided(now, task, Ok(new), out);
+                let new = NewWrite {
+                    value: Some(&value),
+                    expiry,
+                    stamp: Stamp::Mutated(at.hlc),
+                    patch: patch.as_deref(),
+                    answer: Some(answer),
+                };
+                self.write_decided(cx, task, Ok(new), out);
             }
             None => {
                 if is_query(input.bytes) {
-                    self.count_lookup(task.subject.hash, ReadKind::Query, version != Version::ZERO);
+                    count_lookup(cx, task.subject.hash, ReadKind::Query, version != Version::ZERO);
                 }
                 let body = ReplyBody::Value { version, expires_at: None, value: &answer };
-                self.answer(origin, Reply { worth: quorum_info, body, ..Reply::status(0, Status::Ok) }, out);
+                deliver(origin, Reply { worth: quorum_info, body, ..Reply::status(0, Status::Ok) }, out);
             }
         }
     }
+}
 
-    /// Applies a mutation without storing anything. Returns its encoded result, the version that it found (`ZERO`: no
-    /// value), and the new value if there is one.
-    pub(super) fn apply_mutation(
-        &mut self,
-        now: Now,
-        slot: NamespaceSlot,
-        key: &KeyRef<'_>,
-        copies: u8,
-        MutationInput { bytes: mutation_bytes, new_ttl, found, known, proof }: MutationInput<'_>,
-    ) -> Result<(Vec<u8>, Version, Option<Mutated>), Refused> {
-        let Some(mutation) = Mutation::decode(mutation_bytes) else {
-            return Err(refused(Status::Unsupported, "this node does not know such a change of a value: upgrade it"));
-        };
-        let wall = self.replica.served_until(now);
-        let value_max = self.replica.rules(key.namespace).map_or(0, |rules| rules.value_max);
-        let new_key = self.expiry(now, key.namespace, if new_ttl == Ttl::Keep { Ttl::Default } else { new_ttl })?;
-        let has_own_mutations = self.replica.has_own_mutations(slot, key);
-        let has_value = found.is_some_and(|found| found.is_live(wall));
-        let advance = match proof.advance_of_mutation(&mutation.change) {
-            Err(_) if !has_value => Advance::Ticks(0),
-            advance => advance?,
-        };
+/// Applies a mutation without storing anything. Returns its encoded result, the version that it found (`ZERO`: no
+/// value), and the new value if there is one.
+pub(super) fn apply_mutation(
+    cx: &mut Context,
+    slot: NamespaceSlot,
+    key: &KeyRef<'_>,
+    copies: u8,
+    MutationInput { bytes: mutation_bytes, new_ttl, found, known, proof }: MutationInput<'_>,
+) -> Result<(Vec<u8>, Version, Option<Mutated>), Refused> {
+    let Some(mutation) = Mutation::decode(mutation_bytes) else {
+        return Err(refused(Status::Unsupported, "this node does not know such a change of a value: upgrade it"));
+    };
+    let wall = cx.replica.served_until(cx.now);
+    let value_max = cx.replica.rules(key.namespace).map_or(0, |rules| rules.value_max);
+    let new_key = expiry_in(cx, key.namespace, if new_ttl == Ttl::Keep { Ttl::Default } else { new_ttl })?;
+    let has_own_mutations = cx.replica.has_own_mutations(slot, key);
+    let has_value = found.is_some_and(|found| found.is_live(wall));
+    let advance = match proof.advance_of_mutation(&mutation.change) {
+        Err(_) if !has_value => Advance::Ticks(0),
+        advance => advance?,
+    };
 
-        let (at, has_own, forgotten) = self.replica.stamp_mutation(now, slot, key, known, has_value, advance);
-        let own = has_own.is_some().then(|| self.replica.held(slot, key)).flatten();
-        let mut joined = Vec::new();
-        let entry = match (own, found) {
-            (Some(own), Some(found)) => {
-                let (newer, older) = newer_first(*found, own, |entry| entry.version);
-                match join(&newer, &older) {
-                    // `with_tree` has joined large copies already.
-                    Joined::Newer | Joined::NeedsElements => Some(newer),
-                    Joined::Older => Some(older),
-                    Joined::Both(bytes) => {
-                        joined = bytes;
-                        Some(Entry { body: Body::Value(&joined), ..newer })
-                    }
+    let (at, has_own, forgotten) = cx.replica.stamp_mutation(cx.now, slot, key, known, has_value, advance);
+    let own = has_own.is_some().then(|| cx.replica.held(slot, key)).flatten();
+    let mut joined = Vec::new();
+    let entry = match (own, found) {
+        (Some(own), Some(found)) => {
+            let (newer, older) = newer_first(*found, own, |entry| entry.version);
+            match join(&newer, &older) {
+                // `with_tree` has joined large copies already.
+                Joined::Newer | Joined::NeedsElements => Some(newer),
+                Joined::Older => Some(older),
+                Joined::Both(bytes) => {
+                    joined = bytes;
+                    Some(Entry { body: Body::Value(&joined), ..newer })
                 }
             }
-            (own, found) => own.or(found.copied()),
-        };
-        // The value contains this node's last mutation, so an addition to a counter may continue the same run.
-        let ours = joined.is_empty()
-            && own
-                .is_some_and(|own| own.version.actor == at.actor && entry.is_some_and(|it| it.version == own.version));
-        let resumes = entry.filter(|_| has_own_mutations && own.is_some()).and_then(|entry| match entry.body {
-            Body::Value(value) => {
-                latest_run(value, at.actor).map(|(_, last)| last).filter(|last| *last != entry.version)
-            }
-            Body::Tombstone => None,
-        });
-        let base = Base { entry, wall, forgotten, ours, resumes, expires_at: new_key.of(Hlc::at(wall)) };
-        let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
-        let is_own = joined.is_empty() && entry.map(|it| it.version) == own.map(|it| it.version);
-        if let Some(query) = mutation.snapshot_query() {
-            let live = self.replica.large(slot, key).filter(|_| is_own && version != Version::ZERO).zip(Some(version));
-            let (setting, spare_bytes) = (self.replica.setting(key), self.replica.spare_bytes());
-            let turn = Turn { hash: key.hash, kind: mutation.kind, live, setting, now: now.mono, wall, spare_bytes };
-            if let Some(answer) = self.snapshots.readers.answer(query, &turn) {
-                return Ok((answer.map_err(|rejection| rejected(rejection, value_max))?.encode(), version, None));
-            }
         }
-        if is_own && self.needs_tree(key, entry.as_ref(), mutation_bytes) {
-            let ran = self.replica.setting(key).run(self.replica.large(slot, key), &mutation, &base, at);
-            let (answer, new) = ran.map_err(|rejection| rejected(rejection, value_max))?;
-            let new = new.map(|(value, expires_at)| Mutated {
-                value,
-                patch: None,
-                expiry: expires_at.map_or(Expiry::Never, Expiry::At),
-                at,
-            });
-            return Ok((answer.encode(), version, new));
+        (own, found) => own.or(found.copied()),
+    };
+    // The value contains this node's last mutation, so an addition to a counter may continue the same run.
+    let ours = joined.is_empty()
+        && own.is_some_and(|own| own.version.actor == at.actor && entry.is_some_and(|it| it.version == own.version));
+    let resumes = entry.filter(|_| has_own_mutations && own.is_some()).and_then(|entry| match entry.body {
+        Body::Value(value) => latest_run(value, at.actor).map(|(_, last)| last).filter(|last| *last != entry.version),
+        Body::Tombstone => None,
+    });
+    let base = Base { entry, wall, forgotten, ours, resumes, expires_at: new_key.of(Hlc::at(wall)) };
+    let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
+    let is_own = joined.is_empty() && entry.map(|it| it.version) == own.map(|it| it.version);
+    if let Some(query) = mutation.snapshot_query() {
+        let live = cx.replica.large(slot, key).filter(|_| is_own && version != Version::ZERO).zip(Some(version));
+        let (setting, spare_bytes) = (cx.replica.setting(key), cx.replica.spare_bytes());
+        let turn = Turn { hash: key.hash, kind: mutation.kind, live, setting, now: cx.now.mono, wall, spare_bytes };
+        if let Some(answer) = cx.snapshots.readers.answer(query, &turn) {
+            return Ok((answer.map_err(|rejection| rejected(rejection, value_max))?.encode(), version, None));
         }
-        let (answer, typed) =
-            run(&mutation, &base, at).map_err(|WrongKind| rejected(Rejection::WrongKind, value_max))?;
-        let Some(typed) = typed else { return Ok((answer.encode(), version, None)) };
-        // A value that already exceeds the limit may still shrink.
-        let grows = |after: &[u8]| match entry.map(|entry| entry.body) {
-            Some(Body::Value(before)) => grows(before, after),
-            Some(Body::Tombstone) | None => true,
-        };
-        let most = mutation.max_value_bytes(value_max);
-        let value = typed.encode().filter(|bytes| bytes.len() <= most as usize || !grows(bytes)).ok_or_else(|| {
-            let message = format!(
-                "the value would have more than {most} bytes, and its namespace allows {value_max} (value_max): remove elements, or \
-                 spread them over several keys"
-            );
-            Refused(Status::TooLarge, Cow::Owned(message))
-        })?;
-        let expiry = typed.expires_at().map_or(Expiry::Never, Expiry::At);
-        // The other owners usually hold the same value, so they can apply the mutation themselves.
-        let is_base = |entry: &Entry<'_>| {
-            // A patch runs without a clock, so it would keep expired fields.
-            let fits = |value| Kind::of_value(value) == Some(mutation.kind) && !expires_within(value, Wall(0)..=wall);
-            own.is_some_and(|own| own.version == entry.version)
-                && entry.is_live(wall)
-                && matches!(entry.body, Body::Value(value) if fits(value))
-        };
-        let short = self.view.all_know(Feature::Streams).then_some(at);
-        let has_others = copies > 1 || self.view.other_layout.is_some();
-        let time = (mutation.kind == Kind::Stream).then_some(wall);
-        let is_understood = time.is_none() || self.view.all_know(Feature::ExactTimes);
-        let patch = entry
-            .filter(|entry| has_others && is_understood && joined.is_empty() && resumes.is_none() && is_base(entry))
-            .and_then(|base| Patch::encode(base.version, ours, mutation_bytes, &typed, &value, short, time));
-        Ok((answer.encode(), version, Some(Mutated { value, patch, expiry, at })))
     }
+    if is_own && needs_tree(cx, key, entry.as_ref(), mutation_bytes) {
+        let ran = cx.replica.setting(key).run(cx.replica.large(slot, key), &mutation, &base, at);
+        let (answer, new) = ran.map_err(|rejection| rejected(rejection, value_max))?;
+        let new = new.map(|(value, expires_at)| Mutated {
+            value,
+            patch: None,
+            expiry: expires_at.map_or(Expiry::Never, Expiry::At),
+            at,
+        });
+        return Ok((answer.encode(), version, new));
+    }
+    let (answer, typed) = run(&mutation, &base, at).map_err(|WrongKind| rejected(Rejection::WrongKind, value_max))?;
+    let Some(typed) = typed else { return Ok((answer.encode(), version, None)) };
+    // A value that already exceeds the limit may still shrink.
+    let grows = |after: &[u8]| match entry.map(|entry| entry.body) {
+        Some(Body::Value(before)) => grows(before, after),
+        Some(Body::Tombstone) | None => true,
+    };
+    let most = mutation.max_value_bytes(value_max);
+    let value = typed.encode().filter(|bytes| bytes.len() <= most as usize || !grows(bytes)).ok_or_else(|| {
+        let message = format!(
+            "the value would have more than {most} bytes, and its namespace allows {value_max} (value_max): remove elements, or \
+             spread them over several keys"
+        );
+        Refused(Status::TooLarge, Cow::Owned(message))
+    })?;
+    let expiry = typed.expires_at().map_or(Expiry::Never, Expiry::At);
+    // The other owners usually hold the same value, so they can apply the mutation themselves.
+    let is_base = |entry: &Entry<'_>| {
+        // A patch runs without a clock, so it would keep expired fields.
+        let fits = |value| Kind::of_value(value) == Some(mutation.kind) && !expires_within(value, Wall(0)..=wall);
+        own.is_some_and(|own| own.version == entry.version)
+            && entry.is_live(wall)
+            && matches!(entry.body, Body::Value(value) if fits(value))
+    };
+    let short = cx.view.all_know(Feature::Streams).then_some(at);
+    let has_others = copies > 1 || cx.view.other_layout.is_some();
+    let time = (mutation.kind == Kind::Stream).then_some(wall);
+    let is_understood = time.is_none() || cx.view.all_know(Feature::ExactTimes);
+    let patch = entry
+        .filter(|entry| has_others && is_understood && joined.is_empty() && resumes.is_none() && is_base(entry))
+        .and_then(|base| Patch::encode(base.version, ours, mutation_bytes, &typed, &value, short, time));
+    Ok((answer.encode(), version, Some(Mutated { value, patch, expiry, at })))
+}
+
+/// Checks that this node may mutate a key with these owners.
+pub(super) fn check_owner(cx: &Context, Route { owners, me, .. }: &Route) -> Result<(), Refused> {
+    if !owners.contains(me) && cx.view.other_layout.is_some() {
+        // Nodes switch layouts at different times. The caller retries at another node.
+        return Err(refused(Status::NotOwner, "the layout changes, and the key has other owners now: ask again"));
+    }
+    if !owners.contains(me) {
+        // Without a replica this node would start from an empty value, and return wrong counts.
+        return Err(refused(
+            Status::Unavailable { need: 1, have: 0 },
+            "no owner of the key can be reached, and only they change counters, hashes and sets: repeat later",
+        ));
+    }
+    Ok(())
 }

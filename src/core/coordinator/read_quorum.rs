@@ -14,14 +14,10 @@
 //! `coordinator::tests` checks every order of responses, and `tests::requests` checks named schedules.
 
 use super::quorum::{READ_TARGETS_MAX, Targets};
-use crate::{
-    anti_entropy::incomplete::Loss,
-    value::{
-        Version,
-        join::{newest, wins},
-    },
-    wire::peer::ReplicaState,
-};
+use crate::context::incomplete::Loss;
+use crate::value::Version;
+use crate::value::join::{newest, wins};
+use crate::wire::peer::ReplicaState;
 
 /// One member's response to a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,9 +103,9 @@ impl ReadQuorum {
     }
 
     /// Sets the W of the namespace. A write may have asked for a majority instead.
-    pub(crate) fn with_write_quorum(self, write: u8) -> Self {
+    pub(crate) fn set_write_quorum(&mut self, write: u8) {
         let owners = u8::try_from(self.targets.owners()).expect("at most COPIES_MAX owners");
-        Self { overlap: owners - write.clamp(1, owners / 2 + 1) + 1, ..self }
+        self.overlap = owners - write.clamp(1, owners / 2 + 1) + 1;
     }
 
     /// Makes the read wait for all pending members, until the soft timeout.

@@ -9,17 +9,18 @@
 //! Repairs have a byte budget, and are skipped while the table of requests is half full. A lost repair is not retried,
 //! because the next read of the key finds the difference.
 
-use super::RequestKey;
+use super::Coordinator;
 use super::read_quorum::{ReadQuorum, ReadResponse};
-use crate::{
-    limits::{EXPIRY_GRACE, READ_REPAIR_BYTES_PER_SECOND, READ_REPAIR_BYTES_SAVED, REPAIR_ENDS_WITHIN, WRITE_TIMEOUT},
-    outbox::ShardOutbox,
-    shard::Shard,
-    time::{Mono, Now, Wall},
-    value::{Entry, Version, join::wins},
-    wire::peer::{PeerMessage, ReplicaState, ReplicationKind},
+use super::request::RequestKey;
+use crate::context::{Context, Source};
+use crate::limits::{
+    EXPIRY_GRACE, READ_REPAIR_BYTES_PER_SECOND, READ_REPAIR_BYTES_SAVED, REPAIR_ENDS_WITHIN, WRITE_TIMEOUT,
 };
-use std::sync::Arc;
+use crate::outbox::ShardOutbox;
+use crate::time::{Mono, Wall};
+use crate::value::join::wins;
+use crate::value::{Entry, Version};
+use crate::wire::peer::{PeerMessage, ReplicaState, ReplicationKind};
 
 /// The fixed cost of a repair in bytes, in addition to its key and value.
 const OVERHEAD: u64 = 256;
@@ -75,43 +76,38 @@ fn is_due(entry: &Entry<'_>, wall: Wall) -> bool {
     entry.version.hlc.wall() + 2 * WRITE_TIMEOUT <= wall && ends.is_none_or(|ends| wall + REPAIR_ENDS_WITHIN < ends)
 }
 
-impl Shard {
-    /// Whether any owner responded with a version older than `version`.
-    pub(super) fn found_stale(votes: &ReadQuorum, version: Version) -> bool {
-        stale(votes, version).next().is_some()
-    }
-
+impl Coordinator {
     /// Sends `entry` to the stale owners. Call it after the reply.
     pub(super) fn repair(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         subject: &RequestKey,
         votes: &ReadQuorum,
         entry: &Entry<'_>,
         out: &mut dyn ShardOutbox,
     ) {
-        if !is_due(entry, self.replica.wall(now)) {
+        if !is_due(entry, cx.wall()) {
             return;
         }
-        let view = Arc::clone(&self.view);
+
         let key = subject.key_ref();
         for at in stale(votes, entry.version) {
             let member = votes.targets.member(at);
-            let Some(known) = view.members.get(usize::from(member)) else { continue };
-            if known.node == view.me {
+            let Some(known) = cx.view.members.get(usize::from(member)) else { continue };
+            if known.node == cx.view.me {
                 // The local replica is repaired directly, and the result is no vote.
-                let _ = self.apply(now, subject.slot, &key, entry);
+                let _ = cx.accept(subject.slot, &key, entry, Source::Delayed);
                 continue;
             }
             let bytes = OVERHEAD + (subject.key.len() + entry.body.len()) as u64;
-            if !self.in_flight.may_repair(bytes, now.mono) {
-                self.stats.read_repairs_skipped += 1;
+            if self.is_crowded() || !self.repairs.take(bytes, cx.now.mono) {
+                cx.stats.read_repairs_skipped += 1;
                 continue;
             }
-            self.stats.read_repairs += 1;
-            let id = self.hints.next_id();
-            let header = self.header(now, &view, now.mono + WRITE_TIMEOUT);
-            let to = Self::shard_of(&view, member, subject);
+            cx.stats.read_repairs += 1;
+            let id = cx.background_ids.next();
+            let header = cx.header(cx.now.mono + WRITE_TIMEOUT);
+            let to = cx.shard_of(member, subject.partition);
             let (entry, kind) = (*entry, ReplicationKind::REPAIR);
             out.send(to, &PeerMessage::Replicate { id, header, key, entry, fallback_for: None, kind });
         }

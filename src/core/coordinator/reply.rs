@@ -3,69 +3,63 @@
 //! This file decides nothing. A reply borrows its value from the memtable or from a message, and never carries an
 //! expired value. An error has a message if its status is not specific enough.
 
+use crate::context::Context;
 use crate::id::KeyHash;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
-use crate::shard::Shard;
-use crate::time::{Now, Wall};
+use crate::time::Wall;
+use crate::transaction::RETRY_WHEN_UNLOCKED;
 use crate::value::crdt::counted;
 use crate::value::field_expiry::visible_fields;
-use crate::value::{Body, Entry, OwnedEntry};
+use crate::value::{Body, Entry, OwnedEntry, Version};
 use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
 use crate::wire::peer::PeerMessage;
 
-impl Shard {
-    pub(crate) fn answer(&self, origin: Origin, reply: Reply<'_>, out: &mut dyn ShardOutbox) {
-        deliver(origin, reply, out);
-    }
+/// Answers a read with the found entry, if that has not expired.
+pub(super) fn answer_read(
+    cx: &mut Context,
+    origin: Origin,
+    hash: KeyHash,
+    found: Option<&Entry<'_>>,
+    quorum_info: QuorumInfo,
+    out: &mut dyn ShardOutbox,
+) {
+    let wall = cx.replica.served_until(cx.now);
+    let hit = deliver_read(origin, found, wall, quorum_info, out);
+    count_lookup(cx, hash, ReadKind::QuorumGet, hit);
+}
 
-    /// Answers a read with the found entry, if that has not expired.
-    pub(super) fn answer_read(
-        &mut self,
-        now: Now,
-        origin: Origin,
-        hash: KeyHash,
-        found: Option<&Entry<'_>>,
-        quorum_info: QuorumInfo,
-        out: &mut dyn ShardOutbox,
-    ) {
-        let wall = self.replica.served_until(now);
-        let hit = deliver_read(origin, found, wall, quorum_info, out);
-        self.count_lookup(hash, ReadKind::QuorumGet, hit);
+pub(super) fn count_lookup(cx: &mut Context, hash: KeyHash, kind: ReadKind, hit: bool) {
+    cx.replica.sample_read(hash, kind, hit);
+    if hit {
+        cx.stats.hits += 1;
+    } else {
+        cx.stats.misses += 1;
     }
+}
 
-    pub(super) fn count_lookup(&mut self, hash: KeyHash, kind: ReadKind, hit: bool) {
-        self.replica.sample_read(hash, kind, hit);
-        if hit {
-            self.stats.hits += 1;
-        } else {
-            self.stats.misses += 1;
-        }
+/// Fails a request that has started. `message` adds detail to the status.
+pub(super) fn answer_failure(
+    cx: &mut Context,
+    origin: Origin,
+    status: Status,
+    message: Option<&str>,
+    maybe_applied: bool,
+    out: &mut dyn ShardOutbox,
+) {
+    if origin == Origin::Nobody {
+        return;
     }
-
-    /// Fails a request that has started. `message` adds detail to the status.
-    pub(super) fn answer_failure(
-        &mut self,
-        origin: Origin,
-        status: Status,
-        message: Option<&str>,
-        maybe_applied: bool,
-        out: &mut dyn ShardOutbox,
-    ) {
-        if origin == Origin::Nobody {
-            return;
-        }
-        self.stats.errors += 1;
-        match status {
-            Status::Unavailable { .. } => self.stats.unavailable += 1,
-            Status::Unknown => self.stats.unknown += 1,
-            _ => {}
-        }
-        let quorum_info = QuorumInfo { epoch: self.epoch(), ..QuorumInfo::default() };
-        let reply = message.map_or_else(|| Reply::status(0, status), |message| Reply::text(0, status, message));
-        self.answer(origin, Reply { maybe_applied, worth: quorum_info, ..reply }, out);
+    cx.stats.errors += 1;
+    match status {
+        Status::Unavailable { .. } => cx.stats.unavailable += 1,
+        Status::Unknown => cx.stats.unknown += 1,
+        _ => {}
     }
+    let quorum_info = QuorumInfo { epoch: cx.routes.epoch(), ..QuorumInfo::default() };
+    let reply = message.map_or_else(|| Reply::status(0, status), |message| Reply::text(0, status, message));
+    deliver(origin, Reply { maybe_applied, worth: quorum_info, ..reply }, out);
 }
 
 /// Sends a reply to its caller.
@@ -77,8 +71,7 @@ pub(super) fn deliver(origin: Origin, reply: Reply<'_>, out: &mut dyn ShardOutbo
     }
 }
 
-/// Sends the found entry if it is live at `wall`, else `NotFound`. Returns whether it was a hit. This is a free
-/// function so that the entry can borrow from the shard's memtable.
+/// Sends the found entry if it is live at `wall`, else `NotFound`. Returns whether it was a hit.
 pub(super) fn deliver_read(
     origin: Origin,
     found: Option<&Entry<'_>>,
@@ -127,5 +120,29 @@ impl CowEntry<'_> {
             Self::Borrowed(entry) => *entry,
             Self::Owned(entry) => entry.as_entry(),
         }
+    }
+}
+
+/// Acknowledges a write. `answer` is the encoded result of a mutation.
+#[inline]
+pub(super) fn deliver_written(
+    origin: Origin,
+    version: Version,
+    answer: Option<&[u8]>,
+    worth: QuorumInfo,
+    out: &mut dyn ShardOutbox,
+) {
+    let body =
+        answer.map_or(ReplyBody::Written { version }, |value| ReplyBody::Value { version, expires_at: None, value });
+    deliver(origin, Reply { worth, body, ..Reply::status(0, Status::Ok) }, out);
+}
+
+/// The reply to a request that must not pass a lock.
+pub(super) fn locked_reply(is_lock: bool) -> Reply<'static> {
+    let status = Status::Overloaded { retry_after_ms: RETRY_WHEN_UNLOCKED };
+    if is_lock {
+        Reply::status(0, Status::Conflict)
+    } else {
+        Reply::text(0, status, "a transaction has locked the key")
     }
 }

@@ -21,10 +21,8 @@ pub(super) const REQUEST_BYTES: u64 = 7 * BYTES + WRITE_BYTES;
 pub(super) enum TimerKind {
     /// A read may ask one more owner.
     Hedge,
-    /// Some nodes that a read asked are silent.
-    ReadSoftTimeout,
-    /// Some nodes that a write or a forwarded request asked are silent.
-    WriteSoftTimeout,
+    /// Some nodes that the request asked are silent.
+    SoftTimeout,
     /// Its timeout or deadline has passed.
     Timeout,
 }
@@ -95,10 +93,10 @@ impl RequestTimers {
         }
         self.hedges.set_delay(hedge_after);
         if let Some(id) = self.read_soft_timeout.pop(now) {
-            return Some((TimerKind::ReadSoftTimeout, id));
+            return Some((TimerKind::SoftTimeout, id));
         }
         if let Some(id) = self.write_soft_timeout.pop(now) {
-            return Some((TimerKind::WriteSoftTimeout, id));
+            return Some((TimerKind::SoftTimeout, id));
         }
         let timeout = self.read_timeout.pop(now).or_else(|| self.write_timeout.pop(now));
         timeout.or_else(|| self.own_deadline.pop(now)).map(|id| (TimerKind::Timeout, id))
@@ -149,7 +147,7 @@ mod tests {
             assert_eq!(times.next(), Some(Mono(0) + limits::HEDGE_AFTER_MIN));
             run(&mut times)
         };
-        let begins = [(hedge, TimerKind::Hedge), (soft_timeout, TimerKind::ReadSoftTimeout)];
+        let begins = [(hedge, TimerKind::Hedge), (soft_timeout, TimerKind::SoftTimeout)];
         assert_eq!(ends(timeout), [begins[0], begins[1], (timeout, TimerKind::Timeout)]);
         assert_eq!(
             ends(soft_timeout + 1),

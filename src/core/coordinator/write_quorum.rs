@@ -14,7 +14,10 @@
 //! `coordinator::tests` checks every order of responses, and `tests::requests` checks named schedules.
 
 use super::quorum::{Targets, WRITE_TARGETS_MAX};
-use crate::{time::Wall, value::Version, view::View, wire::peer::ReplicaState};
+use crate::time::Wall;
+use crate::value::Version;
+use crate::view::View;
+use crate::wire::peer::ReplicaState;
 
 /// One member's response to a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,6 +125,12 @@ impl WriteQuorum {
         }
     }
 
+    /// Marks the write as derived from an old value: W owners that applied it are enough, even if another reports
+    /// `Superseded`.
+    pub(crate) fn set_derived(&mut self, derived: bool) {
+        self.derived = derived;
+    }
+
     /// Adds the owners of the other active layout. `need` is W there, and `newest` says whether that layout is the
     /// newer one.
     pub(crate) fn other_layout(mut self, owners: &[u16], other_layout: &[u16], need: u8, newest: bool) -> Self {
@@ -141,12 +150,6 @@ impl WriteQuorum {
             }
             _ => u8::MAX,
         }
-    }
-
-    /// Marks the write as derived from an old value: W owners that applied it are enough, even if another reports
-    /// `Superseded`.
-    pub(crate) fn derived(self, derived: bool) -> Self {
-        Self { derived, ..self }
     }
 
     /// Whether the member at `position` owns the key only in a layout older than the one that is read.

@@ -4,11 +4,13 @@
 //! - `interface`: the driver's side of the links, and their status
 //! - `refusals`: why a region does not store an entry
 
+mod cause;
 mod interface;
 mod refusals;
 mod table;
 
 pub use crate::limits::REGIONS_MAX;
+pub(crate) use cause::Cause;
 pub use interface::{
     FlushRetirement, LinkState, LinkedNamespaceStatus, RegionCommand, RegionInput, RegionReport, RegionStatus,
 };

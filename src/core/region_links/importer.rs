@@ -21,7 +21,6 @@ use crate::value::{Body, Entry};
 use crate::wire::frame::Decoder;
 use crate::wire::peer::{KeyRef, PeerMessage, Refusal, Replicated, ReplicationKind};
 use crate::wire::region::{BatchItem, ImportForm, Listed, RegionFrame, Verdict};
-use bytes::BytesMut;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -407,11 +406,4 @@ fn obstacle(arrival: &Arrival, wall: Wall, form: ImportForm, key: &[u8], entry: 
 /// Whether an owner without this item could bring back an older value.
 fn needs_all_owners(form: ImportForm, entry: &Entry<'_>) -> bool {
     form == ImportForm::Invalidation || entry.body == Body::Tombstone || entry.outlasts_its_end()
-}
-
-/// The frame of a message, to nest it.
-pub(crate) fn framed(message: &PeerMessage<'_>) -> BytesMut {
-    let mut frame = BytesMut::new();
-    message.encode(&mut frame);
-    frame
 }

@@ -15,10 +15,11 @@ use super::{Host, STANDBY, owners};
 use crate::id::{KeyHash, NamespaceId, NodeId, PartitionId};
 use crate::namespace::SendMode;
 use crate::origin::PeerShard;
+use crate::region::Cause;
 use crate::region::{LinkStamps, LinkState, LinkedNamespaceStatus, RegionCommand, RegionId, RegionInput, RegionStatus};
 use crate::storage::{Export, ExportKind};
 use crate::time::{Mono, Wall};
-use crate::value::{OwnedEntry, Version};
+use crate::value::OwnedEntry;
 use crate::view::View;
 use crate::wire::peer::{PeerMessage, Replicated};
 use crate::wire::region::{BacklogMessage, Beat, Confirmation, FetchedItem, Listed, RegionFrame};
@@ -46,23 +47,6 @@ const SENDER_LEAD: Duration = Duration::from_millis(500);
 const FLUSH_APPLIED_WITHIN: Duration = Duration::from_secs(10);
 /// A region's old data counts as refused for this long after its last heartbeat.
 const OUTDATED_FOR: Duration = Duration::from_secs(5);
-
-/// Why entries have changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
-    /// A client's write.
-    Write,
-    /// An `if_absent` write, which this shard has decided.
-    Fill,
-    /// A repair, a hint or a pull. Another owner has probably sent the entry.
-    Repair,
-    /// The resync of this copy. The backlog comes separately.
-    Bulk,
-    /// Range transfer. The backlog comes separately too, but only for a partition that is new to this node.
-    Transfer,
-    /// This entry has come from another region.
-    Import { region: RegionId, version: Version, hold_until: Option<Wall>, is_lone: bool },
-}
 
 /// See the module.
 #[derive(Debug)]

@@ -26,8 +26,8 @@ mod sender;
 mod window;
 
 pub(crate) use flushes::LocalMarks;
-pub(crate) use importer::{framed, is_import};
-pub(crate) use links::{Cause, Links};
+pub(crate) use importer::is_import;
+pub(crate) use links::Links;
 pub(crate) use retiring::StepProgress;
 
 use crate::config::ShardConfig;

@@ -3,11 +3,13 @@
 use super::Replica;
 use crate::id::{KeyHash, NamespaceId, PartitionId};
 use crate::merkle::{self, TreeName};
+use crate::storage::Holding;
 use crate::storage::{Evicted, LowTrees, NamespaceSlot, Scanned, TreeItem, Watermarks};
 use crate::tier::Stub;
 use crate::tier::loads::Staged;
 use crate::time::{Mono, Now, Wall};
 use crate::value::{Body, Entry};
+use crate::wire::anti_entropy::KeyItem;
 use crate::wire::peer::KeyRef;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,6 +65,29 @@ impl Replica {
     /// The smallest number of copies of any namespace.
     pub(crate) fn copies_min(&self) -> u8 {
         self.table.copies_min()
+    }
+
+    /// The items of a tree, between two hashes and in the marked leaves, by hash.
+    pub(crate) fn listed(&self, tree: TreeName, bits: u32, leaves: &[u8], first: u64, until: u64) -> Vec<KeyItem> {
+        let mut items = Vec::new();
+        self.visit_tree(tree, |namespace, item| {
+            let inside = item.hash.0 >= first && item.hash.0 <= until;
+            let marked = leaves.get(self.leaf_of(item.hash, bits)).is_some_and(|leaf| *leaf != 0);
+            if !inside || !marked {
+                return;
+            }
+            items.push(KeyItem {
+                namespace,
+                hash: item.hash,
+                version: item.version,
+                entry_hash: item.entry_hash,
+                ghost: item.holding == Holding::Ghost,
+                gone: self.rules(namespace).is_some_and(|rules| rules.gone),
+                gone_at: item.gone_at,
+            });
+        });
+        items.sort_unstable_by_key(|item| (item.hash, item.namespace));
+        items
     }
 
     /// The largest number of copies of any namespace so far.

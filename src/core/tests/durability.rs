@@ -291,7 +291,7 @@ fn a_value_that_becomes_a_tombstone_is_not_promised_before_it_is_synced_either()
 /// The versions in a shard, by key hash.
 fn held(shard: &Shard, partitions: u16, shards: u16) -> BTreeMap<KeyHash, Version> {
     let mut held = BTreeMap::new();
-    let mine = (0..partitions).filter(|at| at % shards == shard.config.shard.0).map(PartitionId);
+    let mine = (0..partitions).filter(|at| at % shards == shard.context().config.shard.0).map(PartitionId);
     for partition in mine {
         for copies in 1..=3 {
             shard.holdings(copies, partition, |item| {

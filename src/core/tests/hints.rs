@@ -350,7 +350,8 @@ fn a_search_for_hints_of_a_replaced_target_goes_on_where_its_last_step_ended() {
             let version = Version { hlc: Hlc::at(now.wall), actor: crate::id::ActorId(9) };
             let entry = Entry { version, expires_at: None, hold_until: None, body: Body::Value(b"v") };
             let key = KeyRef { namespace, hash: hasher.hash(namespace, key), key };
-            assert!(shard.keep_hint(now, ids[usize::from(number < 10)], &key, &entry));
+            shard.context_mut().observe(now);
+            assert!(shard.context_mut().keep_hint(ids[usize::from(number < 10)], &key, &entry));
         }
     });
     rig.relayout(&[A, B, 3]);

@@ -112,7 +112,7 @@ fn a_restart_fetches_at_most_a_fifth_of_the_data_and_so_does_the_next() {
         assert_warm(resync(&mut rig, &[C]));
         assert!(rig.tier_stats(C).restored >= stats.cold_entries);
         rig.run_for(Duration::from_secs(2));
-        assert!(rig.nodes[C].shard.as_ref().unwrap().hidden.is_empty());
+        assert!(rig.nodes[C].shard.as_ref().unwrap().context().hidden.is_empty());
     }
     assert_holds(&mut rig, C, 0..KEYS);
 }
@@ -147,7 +147,7 @@ fn values_that_were_deleted_or_overwritten_while_the_node_was_down_do_not_return
     assert_written(&rig.call(A, &Call::put(2u32.to_be_bytes(), "new")));
     // No hint is left.
     for node in [A, B] {
-        *rig.nodes[node].shard.as_mut().unwrap().hints.store_mut() = crate::hints::HintStore::new(MEMORY / 16);
+        rig.nodes[node].shard.as_mut().unwrap().context_mut().hints = crate::hints::HintStore::new(MEMORY / 16);
     }
     rig.all_believe_down(C, false);
     assert_warm(resync(&mut rig, &[C]));

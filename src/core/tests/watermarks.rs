@@ -7,18 +7,14 @@
 use super::requests::{carried_votes, mutations};
 use super::schedules::{A, B, C, MILLI, assert_written, get, put, value};
 use super::transitions::{D, found};
+use crate::id::{ClusterId, KeyHasher, PartitionId};
+use crate::namespace::{Ack, Eviction, Namespace};
+use crate::origin::REPAIR_ID;
+use crate::ring::LayoutName;
 use crate::testing::{Call, Fate, Rig, RigConfig};
-use crate::{
-    anti_entropy::REPAIR_ID,
-    id::{ClusterId, KeyHasher, PartitionId},
-    namespace::{Ack, Eviction, Namespace},
-    ring::LayoutName,
-    value::{Body, Entry, Hlc, Version},
-    wire::{
-        client::Status,
-        peer::{Header, KeyRef, PeerMessage, ReplicaState, ReplicationKind},
-    },
-};
+use crate::value::{Body, Entry, Hlc, Version};
+use crate::wire::client::Status;
+use crate::wire::peer::{Header, KeyRef, PeerMessage, ReplicaState, ReplicationKind};
 use std::time::Duration;
 
 const PARTITIONS: u16 = 16;

@@ -7,20 +7,17 @@
 //! - `commit`: validates, locks, logs and writes. It is an `async fn` over a [`Host`], and needs no runtime.
 //! - `step`: the requests that it sends to shards, and their replies
 //!
-//! A shard keeps two parts for transactions. `coordinator::steps` and `shard::gate` use them:
-//! - `locks`: the locked keys, and the requests that wait for them
-//! - `batch_log`: the effects that this shard writes if their sender dies
+//! The owner's side is `coordinator::transactions`.
 
-pub(crate) mod batch_log;
 mod commit;
 mod draft;
 mod drafts;
 pub(crate) mod effect;
-pub(crate) mod locks;
+
 pub mod remote;
 pub mod step;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use crate::id::TransactionId;
 pub use commit::{Abort, Call, CallError, Host, Response, Verdict};

@@ -348,7 +348,7 @@ impl<'a> LoggedWrite<'a> {
     }
 
     /// The size of its encoding.
-    pub(super) fn encoded_len(&self) -> usize {
+    pub(crate) fn encoded_len(&self) -> usize {
         3 * size_of::<u32>() + self.key.len() + self.step.len()
     }
 

@@ -14,7 +14,7 @@ use crate::features::Feature;
 use crate::id::{ActorId, KeyHash, KeyHasher, NamespaceId};
 use crate::ring::LayoutName;
 use crate::time::Wall;
-use crate::transaction::step;
+
 use crate::value::{Hlc, Version, mutation};
 use bytes::BytesMut;
 
@@ -152,16 +152,6 @@ impl<'a> Op<'a> {
         if mutation::is_query(mutation) { Self::Query { query: mutation } } else { Self::Mutate { mutation, new_ttl } }
     }
 
-    /// Whether it may change an entry.
-    #[inline]
-    pub fn writes(&self) -> bool {
-        match self {
-            Self::Get | Self::Query { .. } | Self::Inspect | Self::List { .. } | Self::Vote { .. } => false,
-            Self::Put { .. } | Self::Mutate { .. } | Self::Delete { .. } | Self::Touch { .. } => true,
-            Self::Transact { step } => step::writes(step),
-        }
-    }
-
     /// The bytes of the value, mutation, query or step that it carries.
     #[inline]
     pub fn payload_bytes(&self) -> usize {
@@ -270,11 +260,6 @@ impl<'a> Request<'a> {
             | Op::Inspect
             | Op::Vote { .. } => hasher.hash(self.namespace, self.key),
         }
-    }
-
-    /// Whether it may change an entry.
-    pub fn writes(&self) -> bool {
-        self.op.writes()
     }
 
     /// Appends the frame.

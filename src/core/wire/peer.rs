@@ -747,3 +747,10 @@ impl<'a> PeerMessage<'a> {
         }))
     }
 }
+
+/// The frame of a message, to nest it.
+pub(crate) fn framed(message: &PeerMessage<'_>) -> BytesMut {
+    let mut frame = BytesMut::new();
+    message.encode(&mut frame);
+    frame
+}

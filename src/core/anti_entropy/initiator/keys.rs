@@ -1,20 +1,22 @@
 //! Compares one range of a tree key by key. Sends the entries that the peer lacks, and lists the entries to request.
 
 use super::{Differences, PendingPull, Phase, PullStep};
+use crate::anti_entropy::AntiEntropy;
 use crate::anti_entropy::backoff::DiffSummary;
 use crate::anti_entropy::cold_repairs::ColdKeys;
 use crate::anti_entropy::delta::{Action, DiffContext, ReplicaSide, watermarks_of};
+use crate::context::Context;
+use crate::context::ledger::Account;
 use crate::id::{KeyHash, NamespaceId};
 use crate::limits;
 use crate::merkle::TreeName;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
-use crate::shard::Shard;
 use crate::storage::{Evicted, NamespaceSlot};
-use crate::time::{Mono, Now, Wall};
+use crate::time::{Mono, Wall};
 use crate::value::Version;
 use crate::wire::anti_entropy::{KeyItem, Packed, PullItem, WatermarkItem};
-use crate::wire::peer::ReplicaState;
+use crate::wire::peer::{KeyRef, ReplicaState};
 use std::collections::BTreeMap;
 
 /// A key, and the items that this copy and the peer's have for it.
@@ -44,11 +46,11 @@ struct RangeDiff {
     cold: ColdKeys,
 }
 
-impl Shard {
+impl AntiEntropy {
     #[expect(clippy::too_many_arguments, reason = "the fields of the message")]
     pub(super) fn on_keys(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         id: u64,
         from: u64,
         until: u64,
@@ -57,10 +59,10 @@ impl Shard {
         items: &[u8],
         out: &mut dyn ShardOutbox,
     ) {
-        let Some(session) = self.anti_entropy.sessions.get(&id) else { return };
+        let Some(session) = self.sessions.get(&id) else { return };
         let (peer, syncing) = (session.peer, session.state != ReplicaState::Ready);
         let Some(tree) = session.work.front().map(|work| work.tree) else { return };
-        if !self.replica.marks_leaves(leaves) || until < from {
+        if !cx.replica.marks_leaves(leaves) || until < from {
             return self.end_session(id);
         }
         let theirs = PeerTree {
@@ -68,8 +70,8 @@ impl Shard {
             tree,
             syncing,
             watermarks: WatermarkItem::list(watermarks).collect(),
-            wall: self.replica.wall(now),
-            refuses_until: self.anti_entropy.backoff.peer_pauses(peer, now.mono),
+            wall: cx.wall(),
+            refuses_until: self.backoff.peer_pauses(peer, cx.now.mono),
         };
         let mut found = RangeDiff {
             differences: Differences::None,
@@ -79,22 +81,22 @@ impl Shard {
             cold: ColdKeys::default(),
         };
         let (mut sent, mut next) = (0, until.checked_add(1));
-        for (key, items) in self.paired(tree, leaves, from, until, items) {
+        for (key, items) in paired(cx, tree, leaves, from, until, items) {
             if sent >= limits::EXCHANGE_BYTES_MAX {
                 next = Some(key.0.0);
                 break;
             }
-            sent += self.compare_key(now, &theirs, key, items, &mut found, out);
+            sent += self.compare_key(cx, &theirs, key, items, &mut found, out);
         }
         let RangeDiff { differences, mut summary, complete, mut wanted, cold } = found;
-        self.end_repairs(now, peer, None, cold, out);
+        self.end_repairs(cx, peer, None, cold, out);
         summary.repaired |= sent > 0 || !wanted.is_empty();
         wanted.shrink_to_fit();
-        let tombstone_watermarks = self.tombstone_watermarks_of(tree, &theirs.watermarks);
+        let tombstone_watermarks = tombstone_watermarks_of(cx, tree, &theirs.watermarks);
         let more = wanted.capacity() * size_of::<PendingPull>()
             + tombstone_watermarks.capacity() * size_of::<(NamespaceSlot, Version)>();
-        let room = self.make_room_in_background(more as u64);
-        let Some(session) = self.anti_entropy.sessions.get_mut(&id) else { return };
+        let room = self.make_room(cx, more as u64);
+        let Some(session) = self.sessions.get_mut(&id) else { return };
         session.note(differences);
         session.found.add(&summary);
         session.complete &= complete && (room || tombstone_watermarks.is_empty());
@@ -102,30 +104,35 @@ impl Shard {
         session.tries = 0;
         if wanted.is_empty() || !room {
             session.complete &= wanted.is_empty();
-            return self.advance(now, id, next, out);
+            return self.advance(cx, id, next, out);
         }
         session.phase = Phase::Pulling { next, wanted, step: PullStep::Throttled };
-        self.pull(now, id, out);
+        self.pull(cx, id, out);
     }
 
-    /// All keys between two hashes that this copy or the peer's has in the marked leaves.
-    fn paired(&self, tree: TreeName, leaves: &[u8], from: u64, until: u64, theirs: &[u8]) -> Pairs {
-        let marked = leaves.iter().any(|leaf| *leaf != 0);
-        let mine = if marked { self.listed(tree, leaves.len().ilog2(), leaves, from, until) } else { Vec::new() };
-        let mut pairs = Pairs::new();
-        for item in mine {
-            pairs.entry((item.hash, item.namespace)).or_default().0 = Some(item);
-        }
-        for item in KeyItem::list(theirs).filter(|item| item.hash.partition(self.config.partitions) == tree.1) {
-            pairs.entry((item.hash, item.namespace)).or_default().1 = Some(item);
-        }
-        pairs
+    /// A peer lists an entry or ghost that this copy lacks. Returns whether a hidden stub has supplied it. The checks
+    /// are those for an entry that arrives.
+    fn confirm_hidden(&self, cx: &mut Context, listed: &KeyItem) -> bool {
+        let KeyItem { namespace, hash, version, .. } = *listed;
+        let partition = hash.partition(cx.config.partitions);
+        let rules = cx.replica.live_rules(namespace).filter(|rules| rules.uses_ring() && !listed.gone);
+        let Some(slot) = rules.map(|rules| rules.slot) else { return false };
+        let Some(confirmed) = cx.hidden.take(partition, listed) else { return false };
+        let Some(item) = confirmed.item() else { return false };
+        let watermark = cx.ownership.tombstone_watermark(partition, namespace);
+        let key = KeyRef { namespace, hash, key: item.key };
+        // The stub may need the memory that was just freed.
+        cx.ledger.post(Account::AntiEntropy, self.bytes());
+        cx.reserve();
+        !cx.locks.contains(hash)
+            && cx.replica.may_have_forgotten(slot, &key, version, watermark).is_none()
+            && cx.replica.restore_stub(cx.now, slot, hash, &item)
     }
 
     /// Decides on one key and carries out the action. Returns the bytes sent.
     fn compare_key(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         of: &PeerTree,
         (hash, namespace): (KeyHash, NamespaceId),
         (mine, theirs): (Option<KeyItem>, Option<KeyItem>),
@@ -134,15 +141,15 @@ impl Shard {
     ) -> usize {
         let tree = of.tree;
         // This node will learn the namespace later. Until then its copy lacks the peer's entries.
-        let Some(rules) = self.replica.rules(namespace).copied().filter(|rules| rules.n == tree.0) else {
+        let Some(rules) = cx.replica.rules(namespace).copied().filter(|rules| rules.n == tree.0) else {
             (found.differences, found.complete) = (Differences::Tried, false);
             return 0;
         };
-        let readiness = &self.anti_entropy.readiness;
+        let readiness = &cx.readiness;
         let me = ReplicaSide {
-            watermarks: self.replica.watermarks(rules.slot, tree.1),
+            watermarks: cx.replica.watermarks(rules.slot, tree.1),
             syncing: readiness.is_syncing(tree),
-            lost: readiness.has_lost(tree, self.config.disk && rules.ack.is_durable()),
+            lost: readiness.has_lost(tree, cx.config.disk && rules.ack.is_durable()),
         };
         let them =
             ReplicaSide { watermarks: watermarks_of(&of.watermarks, namespace), syncing: of.syncing, lost: false };
@@ -164,35 +171,35 @@ impl Shard {
             found.differences = found.differences.max(difference);
             // A copy that votes took part in all acknowledged writes, or was not needed.
             if let (true, true, Some(theirs)) = (me.syncing, agreed && !settled, theirs) {
-                self.replica.overlook(namespace, theirs.version);
+                cx.replica.overlook(namespace, theirs.version);
             }
             return 0;
         }
         found.differences = found.differences.max(difference);
-        self.stats.repairs_left += u64::from(action == Action::Leave);
+        cx.stats.repairs_left += u64::from(action == Action::Leave);
         found.summary.left |= action == Action::Leave;
         // A full peer still gets tombstones, because they replace their values in its memory.
-        let pause = of.refuses_until.filter(|_| !self.replica.is_deleted(rules.slot, hash));
+        let pause = of.refuses_until.filter(|_| !cx.replica.is_deleted(rules.slot, hash));
         let mut sent = 0;
         if matches!(action, Action::Push | Action::Both) && !found.summary.pauses(pause) {
-            sent = self.send_repair(now, of.peer, (rules.slot, hash), &mut found.cold, out).unwrap_or(0);
+            sent = self.send_repair(cx, of.peer, (rules.slot, hash), &mut found.cold, out).unwrap_or(0);
         }
         found.summary.repaired |= matches!(action, Action::Forget | Action::Adopt);
         if let (Action::Pull | Action::Adopt, None, Some(theirs)) = (action, mine, theirs)
-            && !self.hidden.is_empty()
-            && self.confirm_hidden(now, &theirs)
+            && !cx.hidden.is_empty()
+            && self.confirm_hidden(cx, &theirs)
         {
             found.summary.repaired = true;
             return sent;
         }
         if let (Action::Forget, Some(KeyItem { hash, version, entry_hash, .. })) = (action, mine) {
-            self.replica.forget(rules.slot, hash, version, entry_hash);
+            cx.replica.forget(rules.slot, hash, version, entry_hash);
         }
         if let (Action::Adopt, Some(KeyItem { hash, version, entry_hash, gone_at, .. })) = (action, theirs) {
-            found.complete &= self.replica.adopt(rules.slot, &Evicted { hash, version, entry_hash, gone_at });
+            found.complete &= cx.replica.adopt(rules.slot, &Evicted { hash, version, entry_hash, gone_at });
         }
         if let (Action::Pull | Action::Both, Some(theirs)) = (action, theirs) {
-            if found.summary.pauses(self.anti_entropy.backoff.namespace_pauses(namespace, now.mono)) {
+            if found.summary.pauses(self.backoff.namespace_pauses(namespace, cx.now.mono)) {
                 found.complete = false;
                 return sent;
             }
@@ -201,17 +208,35 @@ impl Shard {
         }
         sent
     }
+}
 
-    /// The peer's non-zero tombstone watermarks for the namespaces of a syncing tree.
-    fn tombstone_watermarks_of(&self, tree: TreeName, watermarks: &[WatermarkItem]) -> Vec<(NamespaceSlot, Version)> {
-        if !self.anti_entropy.readiness.is_syncing(tree) {
-            return Vec::new();
-        }
-        let slot = |namespace| self.replica.rules(namespace).filter(|rules| rules.n == tree.0).map(|rules| rules.slot);
-        let risen = watermarks.iter().filter(|item| item.tombstone > Version::ZERO);
-        let mut tombstone_watermarks: Vec<_> =
-            risen.filter_map(|item| Some((slot(item.namespace)?, item.tombstone))).collect();
-        tombstone_watermarks.shrink_to_fit();
-        tombstone_watermarks
+/// All keys between two hashes that this copy or the peer's has in the marked leaves.
+fn paired(cx: &Context, tree: TreeName, leaves: &[u8], from: u64, until: u64, theirs: &[u8]) -> Pairs {
+    let marked = leaves.iter().any(|leaf| *leaf != 0);
+    let mine = if marked { cx.replica.listed(tree, leaves.len().ilog2(), leaves, from, until) } else { Vec::new() };
+    let mut pairs = Pairs::new();
+    for item in mine {
+        pairs.entry((item.hash, item.namespace)).or_default().0 = Some(item);
     }
+    for item in KeyItem::list(theirs).filter(|item| item.hash.partition(cx.config.partitions) == tree.1) {
+        pairs.entry((item.hash, item.namespace)).or_default().1 = Some(item);
+    }
+    pairs
+}
+
+/// The peer's non-zero tombstone watermarks for the namespaces of a syncing tree.
+fn tombstone_watermarks_of(
+    cx: &Context,
+    tree: TreeName,
+    watermarks: &[WatermarkItem],
+) -> Vec<(NamespaceSlot, Version)> {
+    if !cx.readiness.is_syncing(tree) {
+        return Vec::new();
+    }
+    let slot = |namespace| cx.replica.rules(namespace).filter(|rules| rules.n == tree.0).map(|rules| rules.slot);
+    let risen = watermarks.iter().filter(|item| item.tombstone > Version::ZERO);
+    let mut tombstone_watermarks: Vec<_> =
+        risen.filter_map(|item| Some((slot(item.namespace)?, item.tombstone))).collect();
+    tombstone_watermarks.shrink_to_fit();
+    tombstone_watermarks
 }

@@ -1,128 +1,131 @@
 //! Runs the mutations of a transaction's draft on a snapshot of a large collection (`transaction::remote`).
 
 use super::rejected;
-use crate::coordinator::{Refused, check_key, refused};
-use crate::id::KeyHash;
+use crate::context::Context;
+use crate::context::snapshots::{Holder, Snapshot};
+use crate::coordinator::Coordinator;
+use crate::coordinator::admission::{check_key, on_begun};
+use crate::coordinator::reply::deliver;
+use crate::coordinator::request::{Refused, refused};
+use crate::intent::Classified;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
-use crate::pull::{Holder, Snapshot};
-use crate::shard::Shard;
 use crate::storage::NamespaceSlot;
-use crate::time::{Now, Wall};
+use crate::time::Wall;
 use crate::transaction::remote::{Tried, Try};
 use crate::value::large::Large;
 use crate::value::mutation::Base;
 use crate::value::{Kind, Mutation, Version};
-use crate::wire::client::{Reply, ReplyBody, Request, Status};
+use crate::wire::client::{Reply, ReplyBody, Status};
 use crate::wire::peer::KeyRef;
 use std::time::Duration;
 
 /// The snapshot of a draft ends this long after its last mutation. Until then, edits of the collection copy pages.
 const DRAFT_LEASE: Duration = Duration::from_millis(100);
 
-impl Shard {
+impl Coordinator {
     /// Runs a mutation of a draft, if this node owns the key and has the draft's snapshot or its base. Returns whether
     /// it did.
     pub(in crate::coordinator) fn try_alone(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         origin: Origin,
-        hash: KeyHash,
-        request: &Request<'_>,
+        &Classified { request, hash, .. }: &Classified<'_>,
         attempt: &Try<'_>,
         out: &mut dyn ShardOutbox,
     ) -> bool {
         let key = KeyRef { namespace: request.namespace, hash, key: request.key };
-        let Some((rules, ..)) = self.own_quorum_spec(key.namespace, hash, request.consistency) else { return false };
+        let Some((rules, ..)) = self.own_quorum_spec(cx, key.namespace, hash, request.consistency) else {
+            return false;
+        };
         let slot = rules.slot;
-        let is_ready =
-            self.snapshots.get(hash, Holder::Draft(attempt.before.actor)).is_some_and(|it| is_for(it, attempt))
-                || (attempt.states[0] == 0 || attempt.changes.is_some())
-                    && attempt
-                        .base
-                        .is_none_or(|base| self.replica.held(slot, &key).is_some_and(|held| held.version == base));
+        let is_ready = cx
+            .snapshots
+            .get(hash, Holder::Draft(attempt.before.actor))
+            .is_some_and(|it| is_for(it, attempt))
+            || (attempt.states[0] == 0 || attempt.changes.is_some())
+                && attempt.base.is_none_or(|base| cx.replica.held(slot, &key).is_some_and(|held| held.version == base));
         if !is_ready || check_key(key.key).is_err() {
             return false;
         }
-        let ran = self.run_try(now, origin, slot, &key, attempt, out);
-        self.on_begun(origin, ran, out);
-        self.reserve();
-        self.keep_limit();
+        let ran = run_try(cx, origin, slot, &key, attempt, out);
+        on_begun(cx, origin, ran, out);
+        cx.reserve();
+        cx.keep_limit();
         true
     }
+}
 
-    /// Runs a mutation of a draft. Without the draft's base it takes the local copy, and reports the draft as stale.
-    pub(in crate::coordinator) fn run_try(
-        &mut self,
-        now: Now,
-        origin: Origin,
-        slot: NamespaceSlot,
-        key: &KeyRef<'_>,
-        attempt: &Try<'_>,
-        out: &mut dyn ShardOutbox,
-    ) -> Result<(), Refused> {
-        let malformed = || refused(Status::Unsupported, "this node does not know such a change of a value: upgrade it");
-        let (mutation, holder) =
-            (Mutation::decode(attempt.mutation).ok_or_else(malformed)?, Holder::Draft(attempt.before.actor));
-        // A read of the header counts as a use of the collection.
-        self.replica.touch(std::iter::once(key.hash));
-        let (mut large, version) = match self.snapshots.take(key.hash, holder).filter(|kept| is_for(kept, attempt)) {
-            Some(kept) => (kept.large, kept.version),
-            None if attempt.states[0] != 0 && attempt.changes.is_none() => {
-                self.answer(origin, Reply::status(0, Status::Conflict), out);
-                return Ok(());
-            }
-            None => self.open_draft(slot, key, mutation.kind, attempt).ok_or_else(malformed)?,
-        };
-        let (setting, at) = (self.replica.setting(key), Version { hlc: attempt.at, ..attempt.before });
-        let decided = setting.decide(&large, &mutation.change, attempt.wall, at);
-        let (result, edits) = decided.map_err(|rejection| rejected(rejection, setting.value_max))?;
-        let mut header = None;
-        if !edits.is_empty() {
-            let update = large.update(&mutation.change, &edits, Some(attempt.before), at);
-            large.apply(&update);
-            header = update.header.encode().filter(|_| !update.header.is_empty());
+/// Runs a mutation of a draft. Without the draft's base it takes the local copy, and reports the draft as stale.
+pub(in crate::coordinator) fn run_try(
+    cx: &mut Context,
+    origin: Origin,
+    slot: NamespaceSlot,
+    key: &KeyRef<'_>,
+    attempt: &Try<'_>,
+    out: &mut dyn ShardOutbox,
+) -> Result<(), Refused> {
+    let malformed = || refused(Status::Unsupported, "this node does not know such a change of a value: upgrade it");
+    let (mutation, holder) =
+        (Mutation::decode(attempt.mutation).ok_or_else(malformed)?, Holder::Draft(attempt.before.actor));
+    // A read of the header counts as a use of the collection.
+    cx.replica.touch(std::iter::once(key.hash));
+    let (mut large, version) = match cx.snapshots.take(key.hash, holder).filter(|kept| is_for(kept, attempt)) {
+        Some(kept) => (kept.large, kept.version),
+        None if attempt.states[0] != 0 && attempt.changes.is_none() => {
+            deliver(origin, Reply::status(0, Status::Conflict), out);
+            return Ok(());
         }
-        let is_stale = attempt.base.is_some_and(|base| base != version);
-        let value = &Tried::encode(is_stale, &result, header.as_deref(), &edits);
-        if value.len() > VALUE_BYTES_MAX as usize + (32 << 10) {
-            return Err(refused(
-                Status::TooLarge,
-                "the command changes more than a transaction may: change less at a time",
-            ));
-        }
-        let (state, until) = (attempt.states[usize::from(!edits.is_empty())], now.mono + DRAFT_LEASE);
-        self.snapshots.keep(key.hash, holder, Snapshot { large, version, state, until });
-        let body = ReplyBody::Value { version: Version::ZERO, expires_at: None, value };
-        self.answer(origin, Reply { body, ..Reply::status(0, Status::Ok) }, out);
-        Ok(())
+        None => open_draft(cx, slot, key, mutation.kind, attempt).ok_or_else(malformed)?,
+    };
+    let (setting, at) = (cx.replica.setting(key), Version { hlc: attempt.at, ..attempt.before });
+    let decided = setting.decide(&large, &mutation.change, attempt.wall, at);
+    let (result, edits) = decided.map_err(|rejection| rejected(rejection, setting.value_max))?;
+    let mut header = None;
+    if !edits.is_empty() {
+        let update = large.update(&mutation.change, &edits, Some(attempt.before), at);
+        large.apply(&update);
+        header = update.header.encode().filter(|_| !update.header.is_empty());
     }
+    let is_stale = attempt.base.is_some_and(|base| base != version);
+    let value = &Tried::encode(is_stale, &result, header.as_deref(), &edits);
+    if value.len() > VALUE_BYTES_MAX as usize + (32 << 10) {
+        return Err(refused(
+            Status::TooLarge,
+            "the command changes more than a transaction may: change less at a time",
+        ));
+    }
+    let (state, until) = (attempt.states[usize::from(!edits.is_empty())], cx.now.mono + DRAFT_LEASE);
+    cx.snapshots.keep(key.hash, holder, Snapshot { large, version, state, until });
+    let body = ReplyBody::Value { version: Version::ZERO, expires_at: None, value };
+    deliver(origin, Reply { body, ..Reply::status(0, Status::Ok) }, out);
+    Ok(())
+}
 
-    /// The local copy with the earlier changes of a draft, and its version. `None`: the changes are malformed.
-    fn open_draft(
-        &self,
-        slot: NamespaceSlot,
-        key: &KeyRef<'_>,
-        kind: Kind,
-        attempt: &Try<'_>,
-    ) -> Option<(Large, Version)> {
-        let (setting, at) = (self.replica.setting(key), attempt.before);
-        let find = |entry| {
-            // The draft has found the value live, so it does not expire here.
-            let base =
-                Base { entry, wall: Wall(0), forgotten: Version::ZERO, ours: false, resumes: None, expires_at: None };
-            setting.base(self.replica.large(slot, key), kind, &base, at).ok()
-        };
-        let held = self.replica.held(slot, key).filter(|_| attempt.base.is_some());
-        let mut large = find(held).or_else(|| find(None))?;
-        if let Some(changes) = attempt.changes {
-            let change = Mutation::decode(changes)?.change;
-            let (_, edits) = setting.decide(&large, &change, Wall(0), at).ok()?;
-            large.apply(&large.update(&change, &edits, None, at));
-        }
-        Some((large, held.map_or(Version::ZERO, |held| held.version)))
+/// The local copy with the earlier changes of a draft, and its version. `None`: the changes are malformed.
+fn open_draft(
+    cx: &Context,
+    slot: NamespaceSlot,
+    key: &KeyRef<'_>,
+    kind: Kind,
+    attempt: &Try<'_>,
+) -> Option<(Large, Version)> {
+    let (setting, at) = (cx.replica.setting(key), attempt.before);
+    let find = |entry| {
+        // The draft has found the value live, so it does not expire here.
+        let base =
+            Base { entry, wall: Wall(0), forgotten: Version::ZERO, ours: false, resumes: None, expires_at: None };
+        setting.base(cx.replica.large(slot, key), kind, &base, at).ok()
+    };
+    let held = cx.replica.held(slot, key).filter(|_| attempt.base.is_some());
+    let mut large = find(held).or_else(|| find(None))?;
+    if let Some(changes) = attempt.changes {
+        let change = Mutation::decode(changes)?.change;
+        let (_, edits) = setting.decide(&large, &change, Wall(0), at).ok()?;
+        large.apply(&large.update(&change, &edits, None, at));
     }
+    Some((large, held.map_or(Version::ZERO, |held| held.version)))
 }
 
 /// Whether a snapshot is the draft as it is before this mutation.

@@ -45,7 +45,9 @@ fn completes(rig: &mut Rig, node: usize, seconds: u32) -> bool {
     (0..5 * seconds).any(|_| {
         rig.run_for(POLL);
         rig.input(node, b"poll", |shard, now, out| {
-            is_done = ShardHost { shard, now, out }.has_completed(id, &mut progress);
+            shard.cx.observe(now);
+            is_done =
+                ShardHost { cx: &mut shard.cx, coordinator: &shard.coordinator, out }.has_completed(id, &mut progress);
         });
         is_done
     })

@@ -105,7 +105,10 @@ fn a_hint_for_another_owner_needs_a_request_only_if_it_is_newer() {
     let key = KeyRef { namespace, hash: rig.hasher.hash(namespace, b"k"), key: b"k" };
     let version = Version { hlc: version.hlc.next(), ..version };
     let newer = Entry { version, expires_at: None, hold_until: None, body: Body::Value(b"newer") };
-    rig.input(A, &[], |shard, now, _| assert!(shard.keep_hint(now, node_id(C), &key, &newer)));
+    rig.input(A, &[], |shard, now, _| {
+        shard.context_mut().observe(now);
+        assert!(shard.context_mut().keep_hint(node_id(C), &key, &newer));
+    });
     assert_eq!(hit(&mut rig, A, &one("k")), None);
     assert_eq!(rig.call(A, &one("k")).value.as_deref(), Some(&b"newer"[..]));
 }

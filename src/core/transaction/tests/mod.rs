@@ -1,21 +1,19 @@
 //! Tests of the parts of a transaction. `crate::tests::transactions` tests whole commits.
 
-mod batch_log;
 mod codecs;
 mod drafts;
 mod edits;
 mod effects;
-mod locks;
 
 use crate::id::TransactionId;
 use crate::time::{Mono, Wall};
 use std::time::Duration;
 
 /// The transaction that began at this time.
-fn born(millis: u64) -> TransactionId {
+pub(crate) fn born(millis: u64) -> TransactionId {
     TransactionId { born: Wall(millis), nonce: 0, round: 0 }
 }
 
-fn at_ms(millis: u64) -> Mono {
+pub(crate) fn at_ms(millis: u64) -> Mono {
     Mono(0) + Duration::from_millis(millis)
 }

@@ -7,7 +7,7 @@ use crate::merkle;
 use crate::namespace::{Known, Namespace, NamespaceTable};
 use crate::storage::{Evicted, NamespaceSlot, Put};
 use crate::time::{Now, Wall};
-use crate::transfer::HashLists;
+use crate::transfer::hash_lists::HashLists;
 use crate::value::{Body, Entry, Hlc};
 use std::sync::Arc;
 use std::time::Duration;

@@ -76,7 +76,7 @@ fn a_join_moves_every_cold_value_at_the_rate_and_promotes_none() {
         assert!(took < due(64 << 20) * 5 / 4, "{namespace}: {took:?}");
         let after = rig.tier_stats(A);
         assert!(after.loads <= MANY.into() && after.cold_entries >= before.cold_entries, "{after:?}");
-        assert_eq!(rig.nodes[A].shard.as_ref().unwrap().hash_lists.reads, 4);
+        assert_eq!(rig.nodes[A].shard.as_ref().unwrap().part_sender().hash_lists().reads, 4);
         end_transition(&mut rig);
         assert_eq!(hits_alone(&mut rig, B, namespace, MANY), MANY, "{namespace}");
     }

@@ -92,7 +92,7 @@ fn a_join_reads_each_partition_once_although_pulls_and_parts_are_lost_or_repeate
     rig.transition(&[A, B, D]);
     assert_eq!(rig.stats(D).entries, KEYS);
     let lists = |rig: &Rig, node: usize| {
-        let lists = &rig.nodes[node].shard.as_ref().unwrap().hash_lists;
+        let lists = &rig.nodes[node].shard.as_ref().unwrap().part_sender().hash_lists();
         (lists.reads, lists.bytes())
     };
     let parts: u64 = [A, B, C].iter().map(|node| rig.stats(*node).parts_sent).sum();

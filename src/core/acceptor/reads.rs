@@ -1,0 +1,74 @@
+//! Answers the reads of other coordinators, and locks the local copy for their transactions.
+
+use crate::context::Context;
+use crate::context::gate::locks::LOCK_BYTES;
+use crate::id::{NodeId, TransactionId};
+use crate::origin::PeerShard;
+use crate::outbox::ShardOutbox;
+use crate::storage::LocalCopy;
+use crate::transaction::LEASE_MAX;
+use crate::wire::peer::{Found, Header, KeyRef, PeerMessage, Refusal, ReplicaState};
+use std::time::Duration;
+
+/// The fields of `PeerMessage::Read` or `PeerMessage::Lock`.
+pub(crate) struct ReadRequest<'a> {
+    pub(crate) from: PeerShard,
+    pub(crate) id: u64,
+    pub(crate) header: Header,
+    pub(crate) key: KeyRef<'a>,
+    pub(crate) full: bool,
+    pub(crate) decides: bool,
+    /// The transaction, and its lease in milliseconds.
+    pub(crate) lock: Option<(TransactionId, u32)>,
+}
+
+/// Answers a read. If the peer is about to decide on the key, `gives_way` says whether this node leaves that to it.
+#[inline]
+pub(crate) fn on_read(
+    cx: &mut Context,
+    read: &ReadRequest<'_>,
+    gives_way: impl FnOnce(&Context) -> bool,
+    out: &mut dyn ShardOutbox,
+) {
+    let ReadRequest { from, id, ref header, ref key, full, decides, lock } = *read;
+    cx.stats.replica_reads += 1;
+    let admitted = cx.admit_peer(header, key);
+    let (state, loss) = (cx.state_for(key), cx.loss_at(key.namespace, key.hash));
+    let hlc = cx.replica.reading(cx.now);
+    let found = match admitted {
+        Err(refusal) => Found::Refused(refusal),
+        Ok(_) if decides && !gives_way(cx) => Found::Refused(Refusal::Undecided),
+        Ok(_) if state != ReplicaState::Fallback && lock.is_some_and(|lock| !take_lock(cx, from.node, key, lock)) => {
+            Found::Refused(Refusal::Overloaded)
+        }
+        Ok(rules) => {
+            let own = match full {
+                true => cx.replica.read(&cx.hints, rules.slot, key).found,
+                false => cx.replica.read_version(&cx.hints, rules.slot, key),
+            };
+            match own {
+                LocalCopy::Entry(entry) if full => Found::Entry(entry),
+                LocalCopy::Entry(entry) => Found::Digest { version: entry.version },
+                LocalCopy::Cold(version) => Found::Cold { version },
+                LocalCopy::Absent { forgotten } => {
+                    loss.map_or(Found::Absent { forgotten }, |loss| Found::Refused(loss.refusal()))
+                }
+            }
+        }
+    };
+    let was_read = !matches!(found, Found::Refused(_));
+    out.send(from, &PeerMessage::ReadReply { id, hlc, state, found });
+    if was_read {
+        cx.replica.sample_use(key.hash);
+    }
+}
+
+/// Locks this copy for another node. Returns `false` if there is no memory.
+fn take_lock(cx: &mut Context, from: NodeId, key: &KeyRef<'_>, (id, lease_ms): (TransactionId, u32)) -> bool {
+    let fits = cx.make_room_for(LOCK_BYTES);
+    if fits {
+        let lease = Duration::from_millis(u64::from(lease_ms)).min(LEASE_MAX);
+        cx.locks.lock(key.hash, id, from, cx.now.mono + lease);
+    }
+    fits
+}

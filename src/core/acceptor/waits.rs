@@ -1,0 +1,81 @@
+//! Passes the messages of other coordinators through the gate.
+
+use crate::context::Context;
+use crate::context::gate::locks::Class;
+use crate::context::gate::{EDIT_WAIT, Need, Passage, READ_WAIT};
+use crate::origin::{PeerShard, Sender};
+use crate::outbox::ShardOutbox;
+use crate::wire::ReadPurpose;
+use crate::wire::peer::{Found, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
+use crate::wire::region::ImportForm;
+
+/// Queues or refuses a message, if its key is cold or locked. Returns whether it did.
+#[inline]
+pub(crate) fn stops(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) -> bool {
+    cx.replica.loads().is_some() && stops_at_tier(cx, from, message, out)
+        || cx.locks.len() > 0 && stops_at_lock(cx, from, message, out)
+}
+
+fn stops_at_tier(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) -> bool {
+    let (id, key, need) = match *message {
+        PeerMessage::Read { id, key, full: true, decides, is_for_write, .. } => {
+            let may_miss = !decides && !is_for_write && cx.replica.may_miss_cold(key.namespace, ReadPurpose::Cache);
+            (id, key, Need::Read(if may_miss { READ_WAIT } else { EDIT_WAIT }))
+        }
+        PeerMessage::Lock { id, key, .. } => (id, key, Need::Read(EDIT_WAIT)),
+        PeerMessage::Pull { id, key, round: 0, .. } => (id, key, Need::Value),
+        PeerMessage::Replicate {
+            kind: ReplicationKind::Import { form: ImportForm::Offer | ImportForm::Invalidation, .. },
+            ..
+        } => return false,
+        PeerMessage::Replicate { id, key, entry, fallback_for: None, kind, .. } => {
+            let joins = |slot| cx.replica.join_needs_load(slot, &key, &entry);
+            let needs = kind == ReplicationKind::Patch || cx.replica.slot(key.namespace).is_some_and(joins);
+            (id, key, if needs { Need::Value } else { Need::Nothing })
+        }
+        _ => return false,
+    };
+    let passage = cx.pass_tier_as_peer(from, &key, need, message);
+    if passage == Passage::Refused {
+        let (hlc, state, refusal) = (cx.replica.reading(cx.now), ReplicaState::Fallback, Refusal::Overloaded);
+        let refused = match message {
+            PeerMessage::Pull { .. } => {
+                let found = Found::Refused(refusal);
+                PeerMessage::Pulled { id, hlc, hash: key.hash, round: 0, found, answer: &[] }
+            }
+            _ => PeerMessage::Replicated { id, hlc, state, outcome: Replicated::Refused(refusal) },
+        };
+        out.send(from, &refused);
+    }
+    passage != Passage::Passes
+}
+
+fn stops_at_lock(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) -> bool {
+    let (id, hash, decides, is_for_write, own) = match *message {
+        PeerMessage::Read { id, key, decides, is_for_write, .. } => (id, key.hash, decides, is_for_write, None),
+        PeerMessage::Lock { id, key, holder, .. } => (id, key.hash, true, true, Some(holder)),
+        PeerMessage::Replicate {
+            id,
+            key,
+            fallback_for: None,
+            kind: ReplicationKind::Client | ReplicationKind::Patch,
+            ..
+        } => (id, key.hash, false, false, None),
+        _ => return false,
+    };
+    // The node that placed a lock obeys it, unless it has restarted since. A restarted node announces its decisions.
+    let passes = |(holder, decider)| own == Some(holder) || decider == from.node && !decides;
+    if cx.locks.holder(hash).is_none_or(passes) {
+        return false;
+    }
+    if cx.wait_at_lock(hash, Class::Plain, Sender::Peer(from), |frame| message.encode(frame)) {
+        return true;
+    }
+    // A node that was paused may not know that another one has taken over its keys, and announces nothing.
+    let is_refused = decides || is_for_write;
+    if is_refused {
+        let (hlc, found) = (cx.replica.reading(cx.now), Found::Refused(Refusal::Locked));
+        out.send(from, &PeerMessage::ReadReply { id, hlc, state: ReplicaState::Fallback, found });
+    }
+    is_refused
+}

@@ -1,0 +1,196 @@
+//! Stores the entries that peers send, and votes on them. `Context::accept` decides whether an entry is stored.
+//!
+//! Invariant: in a namespace with a log, a replica votes once the disk has the write, and refuses it if the store fails.
+
+use crate::context::{Context, Event, Source};
+use crate::durable::Durability;
+use crate::durable::pending_acks::{PendingAck, Vote};
+use crate::hints::is_dead;
+use crate::hints::is_over;
+use crate::id::NodeId;
+use crate::namespace::Ack;
+use crate::origin::{PeerShard, REPAIR_ID};
+use crate::outbox::ShardOutbox;
+use crate::replica::NamespaceRules;
+use crate::storage::NamespaceSlot;
+use crate::value::large::has_deltas;
+use crate::value::{Body, Entry};
+use crate::wire::peer::{Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
+use crate::wire::region::ImportForm;
+
+/// The fields of `PeerMessage::Replicate`.
+#[derive(Clone, Copy)]
+pub(crate) struct SentEntry<'a> {
+    pub(crate) from: PeerShard,
+    pub(crate) id: u64,
+    pub(crate) header: &'a Header,
+    pub(crate) key: &'a KeyRef<'a>,
+    pub(crate) entry: &'a Entry<'a>,
+    /// The owner for which this node is to keep the entry as a hint.
+    pub(crate) fallback_for: Option<NodeId>,
+    pub(crate) kind: ReplicationKind,
+}
+
+/// Stores an entry, and sends the vote: at once, or when the disk has the entry.
+#[inline]
+pub(crate) fn on_entry(cx: &mut Context, sent: &SentEntry<'_>, out: &mut dyn ShardOutbox) {
+    // A node can be reached at another node's address, and asked to be its own fallback. It then acts as the owner.
+    let sent = &SentEntry { fallback_for: sent.fallback_for.filter(|target| *target != cx.view.me), ..*sent };
+    let SentEntry { from, id, key, .. } = *sent;
+    let admitted = cx.admit_peer(sent.header, key);
+    let (mut state, mut outcome) = match &admitted {
+        Ok(rules) => store(cx, rules, sent),
+        Err(refusal) => (ReplicaState::Fallback, Replicated::Refused(*refusal)),
+    };
+    if outcome == Replicated::Refused(Refusal::Pulling) {
+        outcome = wait_for_pull(cx, sent);
+    } else if cx.locks.contains(key.hash)
+        && sent.fallback_for.is_none()
+        && !matches!(sent.kind, ReplicationKind::Import { .. })
+        && outcome != Replicated::Refused(Refusal::NoBase)
+    {
+        cx.locks.on_written(key.hash, sent.entry.version);
+    }
+    if matches!(sent.kind, ReplicationKind::Repair { .. } | ReplicationKind::Hint) && sent.fallback_for.is_none() {
+        let (place, bytes) =
+            ((key.namespace, key.hash.partition(cx.config.partitions)), key.key.len() + sent.entry.body.len());
+        cx.emit(Event::Arrived { from, key: place, kind: sent.kind, bytes, outcome });
+    }
+    // No request waits for the answer to a repair.
+    let ack = admitted.map_or(Ack::Mem, |rules| rules.ack);
+    if ack.is_durable() && id != REPAIR_ID && !matches!(outcome, Replicated::Refused(_)) {
+        let durability = match sent.fallback_for {
+            Some(target) => cx.hint_durability(ack, target, key, out),
+            None => cx.entry_durability(ack, key, out),
+        };
+        match durability {
+            Durability::Now => {}
+            Durability::After(ticket) => {
+                let (partition, vote) =
+                    (key.hash.partition(cx.config.partitions), Vote::Peer { to: from, id, outcome });
+                return cx.replica.park_vote(ticket, PendingAck { namespace: key.namespace, partition, state, vote });
+            }
+            Durability::Never(refusal) => (state, outcome) = (ReplicaState::Fallback, Replicated::Refused(refusal)),
+        }
+    }
+    send_vote(cx, from, id, state, outcome, out);
+}
+
+/// Sends a vote that has waited for the disk. `is_kept`: the disk has the entry.
+pub(crate) fn send_stored_vote(
+    cx: &mut Context,
+    (to, id): (PeerShard, u64),
+    (state, outcome): (ReplicaState, Replicated),
+    is_kept: bool,
+    out: &mut dyn ShardOutbox,
+) {
+    send_vote(cx, to, id, state, if is_kept { outcome } else { Replicated::Refused(Refusal::NotStored) }, out);
+}
+
+#[inline]
+fn send_vote(
+    cx: &mut Context,
+    to: PeerShard,
+    id: u64,
+    state: ReplicaState,
+    outcome: Replicated,
+    out: &mut dyn ShardOutbox,
+) {
+    cx.stats.replica_writes += u64::from(outcome == Replicated::Applied);
+    let hlc = cx.replica.reading(cx.now);
+    out.send(to, &PeerMessage::Replicated { id, hlc, state, outcome });
+}
+
+/// Stores an admitted entry in memory. Returns the state of this copy, and its response.
+#[inline]
+fn store(cx: &mut Context, rules: &NamespaceRules, sent: &SentEntry<'_>) -> (ReplicaState, Replicated) {
+    let SentEntry { key, entry, header, .. } = *sent;
+    // A node with a lagging disk takes no more writes, not even in memory: they would have to be stored later.
+    if rules.ack.is_durable() && cx.config.disk && cx.replica.is_disk_behind(entry.body == Body::Tombstone) {
+        cx.stats.votes_not_stored += 1;
+        return (ReplicaState::Fallback, Replicated::Refused(Refusal::NotStored));
+    }
+    if let Some(target) = sent.fallback_for {
+        return (ReplicaState::Fallback, store_as_hint(cx, rules, target, sent));
+    }
+    let (slot, state) = (rules.slot, cx.state_under(rules, key.hash.partition(cx.config.partitions)));
+    let outcome = match sent.kind {
+        _ if state == ReplicaState::Fallback => Replicated::Refused(Refusal::NotOwner),
+        ReplicationKind::Client => cx.accept(slot, key, entry, Source::Current(header.hlc)),
+        ReplicationKind::Patch => store_patch(cx, slot, sent),
+        ReplicationKind::Import { form, .. } => store_import(cx, slot, form, sent),
+        ReplicationKind::Hint if is_dead(entry, cx.wall()) || is_over(entry, cx.wall()) => {
+            Replicated::Refused(Refusal::Outlived)
+        }
+        ReplicationKind::Hint | ReplicationKind::Repair { .. } | ReplicationKind::Stream => {
+            store_repair(cx, slot, sent)
+        }
+    };
+    (state, outcome)
+}
+
+/// Keeps a write for its owner `target`.
+fn store_as_hint(cx: &mut Context, rules: &NamespaceRules, target: NodeId, sent: &SentEntry<'_>) -> Replicated {
+    let SentEntry { key, entry, header, .. } = *sent;
+    if rules.ack.is_durable() && !cx.config.disk {
+        Replicated::Refused(Refusal::NoDisk)
+    } else if cx.is_behind_horizon(key.namespace, entry.version.hlc, header.hlc) {
+        Replicated::Refused(Refusal::Outlived)
+    } else if entry.is_large() && !has_deltas(entry.value()) {
+        // A header alone does not keep a write.
+        Replicated::Refused(Refusal::NoBase)
+    } else if cx.keep_hint(target, key, entry) {
+        Replicated::Applied
+    } else {
+        Replicated::Refused(Refusal::OutOfMemory)
+    }
+}
+
+fn store_patch(cx: &mut Context, slot: NamespaceSlot, sent: &SentEntry<'_>) -> Replicated {
+    match cx.replica.patched(slot, sent.key, sent.entry) {
+        Some(patched) => cx.accept(slot, sent.key, &patched.as_entry(), Source::Current(sent.header.hlc)),
+        None => Replicated::Refused(Refusal::NoBase),
+    }
+}
+
+fn store_import(cx: &mut Context, slot: NamespaceSlot, form: ImportForm, sent: &SentEntry<'_>) -> Replicated {
+    let outcome = cx.apply_import(sent.from.node, slot, sent.key, (form, sent.entry), sent.header.hlc);
+    if !cx.replica.has_exports() {
+        cx.replica.note_if_newer(slot, sent.key, sent.entry.version);
+    }
+    outcome
+}
+
+/// Stores a repair or a replayed hint.
+fn store_repair(cx: &mut Context, slot: NamespaceSlot, sent: &SentEntry<'_>) -> Replicated {
+    // Hints and read repairs carry an entry that is older than their message.
+    let source = if sent.id == REPAIR_ID { Source::Current(sent.header.hlc) } else { Source::Delayed };
+    let outcome = cx.accept(slot, sent.key, sent.entry, source);
+    if (sent.kind, outcome) == (ReplicationKind::Repair { popular: true }, Replicated::Applied) {
+        cx.replica.credit(slot, sent.key);
+    }
+    outcome
+}
+
+/// The local copy of a large collection must be pulled first. A write waits for that. Returns the response for now.
+#[cold]
+fn wait_for_pull(cx: &mut Context, sent: &SentEntry<'_>) -> Replicated {
+    let SentEntry { from, id, header, key, entry, fallback_for, kind } = *sent;
+    let is_write = matches!(kind, ReplicationKind::Client | ReplicationKind::Patch);
+    match kind {
+        ReplicationKind::Import { form: ImportForm::PullingEntry, .. } => cx.pulls.route(key, from),
+        ReplicationKind::Import { .. } => {}
+        _ => {
+            let is_behind = |slot| cx.replica.is_behind(slot, key, entry);
+            cx.pulls.suggest(key, from.node, is_write && cx.replica.slot(key.namespace).is_some_and(is_behind));
+        }
+    }
+    let write = PeerMessage::Replicate { id, header: *header, key: *key, entry: *entry, fallback_for, kind };
+    if (is_write || matches!(kind, ReplicationKind::Import { .. })) && !cx.wait_for_pull(from, key, &write) {
+        Replicated::Refused(Refusal::Overloaded)
+    } else if kind == ReplicationKind::Hint && cx.pulls.gives_up_hint(cx.now.mono, key.hash, entry.version) {
+        Replicated::Refused(Refusal::Outlived)
+    } else {
+        Replicated::Refused(Refusal::Pulling)
+    }
+}

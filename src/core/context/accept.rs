@@ -1,0 +1,182 @@
+//! Stores the entries that come from elsewhere: from a peer, from the result of a read, or from the disk.
+//!
+//! | the entry is | it enters at | and is refused at or below |
+//! |---|---|---|
+//! | a write, a patch, a repair of anti-entropy, an import | `accept`, as `Source::Current` | the watermarks and a ghost; the collection watermark, if it was sent before that rose |
+//! | a hint, a read repair, the result of a read | `accept`, as `Source::Delayed` | the watermarks, a ghost, and the collection watermark |
+//! | in a part of a range transfer | `merge_entry` | the tombstone watermark, which `transfer` checks |
+//! | the result of a pull | `merge_now`, `merging` | a watermark that has risen during the pull, which `pull` checks |
+//! | a record on the disk | `merge_entry`, `merge_large` | nothing but a flush |
+//!
+//! Invariants:
+//! - `Applied` means that the entry, or a newer one, is in memory now.
+//! - A version that is not above the held *or forgotten* one is `Superseded`. So a slow clock cannot write below an
+//!   evicted entry.
+//! - A late write is refused if its tombstone may have been collected early.
+//! - A message with a clock or layout out of bounds changes nothing.
+
+use super::Context;
+use super::ledger::Account;
+use super::open_writes;
+use crate::id::ActorId;
+use crate::replica::{Merged, NamespaceRules, Replica};
+use crate::storage::{NamespaceSlot, Put};
+use crate::time::Now;
+use crate::value::large::Large;
+use crate::value::{Entry, Hlc, Kind, Version};
+use crate::wire::peer::{Header, KeyRef, Refusal, Replicated};
+
+/// How old an entry may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// It was its sender's current entry at this reading of the sender's clock.
+    Current(Hlc),
+    /// It may be older than its message.
+    Delayed,
+}
+
+impl Context {
+    /// Checks the clock, layout and namespace of a peer's request, and merges its clock.
+    #[inline]
+    pub(crate) fn admit_peer(&mut self, header: &Header, key: &KeyRef<'_>) -> Result<NamespaceRules, Refusal> {
+        if self.replica.receive(header.hlc, self.now).is_err() {
+            self.stats.clock_refusals += 1;
+            return Err(Refusal::ClockSkew);
+        }
+        // `NotOwner` would tell a coordinator that a layout retired.
+        let Some(oldest) = self.routes.oldest() else { return Err(Refusal::StaleEpoch) };
+        if header.layout.epoch < oldest.epoch.max(self.ownership.floor()) {
+            self.stats.stale_epochs += 1;
+            return Err(Refusal::StaleEpoch);
+        }
+        self.replica.live_rules(key.namespace).copied().ok_or(Refusal::NoSuchNamespace)
+    }
+
+    /// Joins an entry with the held one. Refuses versions that are not above the forgotten ones.
+    pub(crate) fn accept(
+        &mut self,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        entry: &Entry<'_>,
+        source: Source,
+    ) -> Replicated {
+        let sent_at = if let Source::Current(sent_at) = source { Some(sent_at) } else { None };
+        // No newer write exists. If the entry is live, anti-entropy brings it.
+        if self.replica.may_be_collected(slot, key, entry.version, sent_at) {
+            return Replicated::Refused(Refusal::Outlived);
+        }
+        let watermark = self.ownership.tombstone_watermark(key.hash.partition(self.config.partitions), key.namespace);
+        if let Some(version) = self.replica.may_have_forgotten(slot, key, entry.version, watermark) {
+            return Replicated::Superseded { version, hold_until: None };
+        }
+        let Some(put) = self.merge_entry(slot, key, entry) else {
+            // The held copy has a later mutation than this string or tombstone. With a new version it needs no join.
+            let held = self.replica.held(slot, key).filter(|_| Kind::of_value(entry.value()).is_none());
+            return held.map_or(Replicated::Refused(Refusal::Pulling), |held| Replicated::Superseded {
+                version: held.version,
+                hold_until: None,
+            });
+        };
+        match put {
+            Put::Applied { .. } => Replicated::Applied,
+            Put::Superseded { version, hold_until } => Replicated::Superseded { version, hold_until },
+            // The rejection is no vote. But older entries must no longer be served, and this one must not be sent again
+            // in every round.
+            Put::TooLarge if self.replica.evict_on_arrival(slot, key.hash, entry) => {
+                Replicated::Refused(Refusal::TooLarge)
+            }
+            Put::OutOfMemory | Put::TooLarge => Replicated::Refused(Refusal::OutOfMemory),
+        }
+    }
+
+    /// Merges an entry from another node with the local one, and stores the result. `None`: that takes a pull, which
+    /// has been started if possible.
+    #[inline]
+    pub(crate) fn merge_entry(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>) -> Option<Put> {
+        let unmarked = self.replica.without_retired_marks(slot, entry.value());
+        let entry = &entry.with_value(unmarked.as_deref());
+        if entry.is_large() || self.replica.large(slot, key).is_some() {
+            return self.merge_large(slot, key, entry, None);
+        }
+        Some(self.merge_by_value(slot, key, entry))
+    }
+
+    /// As `merge_entry`, if either copy is large. `elements` is the arriving copy, if it is here.
+    pub(crate) fn merge_large(
+        &mut self,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        entry: &Entry<'_>,
+        elements: Option<Large>,
+    ) -> Option<Put> {
+        let join = match self.merge_now(slot, key, entry, elements) {
+            Merged::Done { put, .. } => return Some(put),
+            Merged::Running(join) => Some(join),
+            Merged::ByHeaders | Merged::NeedsPull => None,
+        };
+        self.start_pull(slot, key, entry, join);
+        None
+    }
+
+    /// As `merge_large`, but starts no pull.
+    pub(crate) fn merge_now(
+        &mut self,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        entry: &Entry<'_>,
+        elements: Option<Large>,
+    ) -> Merged {
+        match self.merging(slot, key, |replica, now| replica.merge_large(now, slot, key, entry, elements)) {
+            Merged::ByHeaders => {
+                Merged::Done { put: self.merge_by_value(slot, key, &entry.without_deltas()), is_new: false }
+            }
+            merged => merged,
+        }
+    }
+
+    /// Runs `merge`, which may replace the entry of a large collection, with the steps that `merge_by_value` has.
+    pub(crate) fn merging(
+        &mut self,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        merge: impl FnOnce(&mut Replica, Now) -> Merged,
+    ) -> Merged {
+        self.keep_displaced(slot, key, Version { hlc: Hlc(u64::MAX), actor: ActorId(u64::MAX) });
+        self.replica.lend_cache_reserve(self.readiness.len() > 0);
+        let merged = merge(&mut self.replica, self.now);
+        self.replica.lend_cache_reserve(false);
+        if let Merged::Done { is_new: true, .. } = merged {
+            self.mark_urgent(key.hash);
+        }
+        merged
+    }
+
+    /// As `merge_entry`, if the two values are enough for it.
+    fn merge_by_value(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>) -> Put {
+        let joining = self.replica.join(self.now, slot, key, entry);
+        // A write in flight here may yet get a version above the entry that replaces it.
+        self.keep_displaced(slot, key, joining.as_entry().version);
+        if joining.is_merged {
+            self.mark_urgent(key.hash);
+        }
+        // A copy that resyncs must get all that its peers hold, or it never becomes ready.
+        self.replica.lend_cache_reserve(self.readiness.len() > 0);
+        let put = self.replica.take(self.now, slot, key, &joining);
+        self.replica.lend_cache_reserve(false);
+        put
+    }
+
+    /// A peer's entry of `version` is about to replace the held one. If the held entry is a write in flight, that write
+    /// keeps a copy. It may have begun after the peer's was acknowledged, and then needs a higher version.
+    #[inline]
+    fn keep_displaced(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>, version: Version) {
+        if !self.open_writes.may_have(key.hash) {
+            return;
+        }
+        let Some(held) = self.replica.displaced_by(slot, key, version) else { return };
+        let bytes = open_writes::bytes_of(Some(&held));
+        if self.may_buffer(bytes) && self.open_writes.keep(key.hash, held) {
+            self.ledger.add(Account::RequestHeap, bytes);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Makes requests wait at keys that transactions have locked.
+//!
+//! | request at a locked key | waits | and then |
+//! |---|---|---|
+//! | read, plain write | 40 ms | passes the lock |
+//! | edit, conditional write, validation | 100 ms | is refused, and its sender repeats it |
+//! | lock, of an older transaction or one without other locks | 100 ms | gets `Conflict` |
+//! | any other lock | no | gets `Conflict` |
+
+use super::locks::{Class, Lapsed, WAITER_BYTES, Waiter};
+use super::waiting;
+use crate::context::Context;
+use crate::id::{KeyHash, TransactionId};
+use crate::intent::{Classified, Intent};
+use crate::origin::{Origin, Sender};
+use crate::storage::Lookup;
+use crate::transaction::effect::{Effect, with_new_run};
+use crate::transaction::step::Step;
+use crate::wire::peer::KeyRef;
+use bytes::BytesMut;
+
+/// How a request behaves at a key that `holder` has locked.
+enum Conduct {
+    Passes,
+    Waits(Class),
+    /// It is the lock of a younger transaction, which must release its other locks first.
+    Dies,
+}
+
+/// As `Passage`, at a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockPassage {
+    Passes,
+    Waits,
+    /// `is_lock`: the request wants the lock itself.
+    Refused {
+        is_lock: bool,
+    },
+}
+
+fn conduct(intent: &Intent<'_>, holder: TransactionId) -> Conduct {
+    match *intent {
+        Intent::Inspect | Intent::List { .. } => Conduct::Passes,
+        Intent::Read | Intent::Query(_) | Intent::Vote { .. } | Intent::Write { .. } => Conduct::Waits(Class::Plain),
+        Intent::Replace(..) | Intent::Mutate { .. } => Conduct::Waits(Class::Edit),
+        Intent::Step(_, step) => match step {
+            Some(Step::Lock(request)) if request.id == holder => Conduct::Passes,
+            Some(Step::Lock(request)) if request.may_wait || request.id < holder => {
+                Conduct::Waits(Class::Lock(request.id))
+            }
+            Some(Step::Lock(_)) => Conduct::Dies,
+            Some(Step::Write { id, .. }) if id == holder => Conduct::Passes,
+            Some(Step::Apply { base: None, effect: Effect::Put { .. } | Effect::Delete, .. }) => {
+                Conduct::Waits(Class::Plain)
+            }
+            Some(Step::Read { .. } | Step::Apply { .. } | Step::Write { .. }) => Conduct::Waits(Class::Edit),
+            Some(Step::Peek { .. } | Step::Try(_) | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_)) | None => {
+                Conduct::Passes
+            }
+        },
+    }
+}
+
+impl Context {
+    /// Whether a request can be answered at once although its key may be locked, and resumes no other request.
+    #[inline]
+    pub(crate) fn passes_alone(&self, Classified { hash, intent, .. }: &Classified<'_>) -> bool {
+        self.locks.holder(*hash).is_none_or(|(holder, _)| {
+            matches!(intent, Intent::Step(_, Some(Step::Peek { .. } | Step::Try(_))))
+                || matches!(conduct(intent, holder), Conduct::Passes) && !self.locks.has_waiters(*hash)
+        })
+    }
+
+    /// Decides on a request that this shard coordinates, if its key is locked.
+    #[inline]
+    pub(crate) fn pass_lock(&mut self, origin: Origin, classified: &Classified<'_>) -> LockPassage {
+        let Some((holder, _)) = self.locks.holder(classified.hash) else { return LockPassage::Passes };
+        let class = match conduct(&classified.intent, holder) {
+            Conduct::Passes => return LockPassage::Passes,
+            Conduct::Waits(class) => class,
+            Conduct::Dies => return LockPassage::Refused { is_lock: true },
+        };
+        let (sender, encode) = waiting(self.now.mono, origin, classified.request);
+        match class {
+            _ if self.wait_at_lock(classified.hash, class, sender, encode) => LockPassage::Waits,
+            Class::Plain => LockPassage::Passes,
+            Class::Edit => LockPassage::Refused { is_lock: false },
+            Class::Lock(_) => LockPassage::Refused { is_lock: true },
+        }
+    }
+
+    /// Queues a frame at a locked key. Returns `false` if it has waited its longest time, or finds no memory.
+    #[cold]
+    pub(crate) fn wait_at_lock(
+        &mut self,
+        hash: KeyHash,
+        class: Class,
+        sender: Sender,
+        encode: impl FnOnce(&mut BytesMut),
+    ) -> bool {
+        let Some(mut until) = self.locks.wait_until(self.now.mono, class) else { return false };
+        if let Sender::Client(_, deadline) = sender {
+            until = until.min(deadline);
+        }
+        let mut frame = BytesMut::new();
+        encode(&mut frame);
+        let fits = until > self.now.mono && self.make_room_for(WAITER_BYTES + frame.len() as u64);
+        if fits {
+            self.locks.wait(Waiter { hash, class, sender, frame: frame[..].into(), until });
+        }
+        fits
+    }
+
+    /// Ends the leases and waits that are over. A key with an open reservation begins a new run.
+    pub(crate) fn expire_locks(&mut self) {
+        for Lapsed { namespace, hash, key } in self.locks.expire(self.now.mono) {
+            let Some(slot) = self.replica.slot(namespace) else { continue };
+            let Lookup::Found(held) = self.replica.peek(slot, hash, &key) else { continue };
+            if let Some(entry) = with_new_run(&held, self.config.actor) {
+                self.replica.raise_clock(entry.version.hlc, self.now);
+                // Without memory for the run, a late effect may be dropped.
+                let _ =
+                    self.replica.hold(self.now, slot, &KeyRef { namespace, hash, key: &key }, &entry.as_entry(), false);
+                self.mark_urgent(hash);
+            }
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! The gate: decides which requests wait at a key, and queues them.
+//!
+//! - `locked`, `locks`: a transaction has locked the key
+//! - `cold`: its value is on the disk
+//!
+//! A request waits before it changes anything, as its frame. The shard later starts it again from the beginning. A key
+//! without a lock in a shard without a tier costs two checks.
+
+mod cold;
+mod locked;
+pub(crate) mod locks;
+
+pub(super) use cold::Resumed;
+pub(crate) use cold::{EDIT_WAIT, Need, READ_WAIT};
+pub(crate) use locked::LockPassage;
+
+use crate::origin::{Origin, Sender};
+use crate::time::Mono;
+use crate::wire::client::Request;
+use bytes::BytesMut;
+use std::time::Duration;
+
+/// The gate's decision on a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Passage {
+    Passes,
+    /// The gate has queued it.
+    Waits,
+    /// The caller must answer it with an error.
+    Refused,
+}
+
+/// The sender of a client's request, and the function that encodes its frame.
+fn waiting<'a>(now: Mono, origin: Origin, request: &'a Request<'a>) -> (Sender, impl FnOnce(&mut BytesMut) + 'a) {
+    let deadline = now + Duration::from_millis(u64::from(request.deadline_ms));
+    // A carried vote is valid only for a moment.
+    (Sender::Client(origin, deadline), |frame: &mut BytesMut| Request { vote: None, ..*request }.encode(frame))
+}

@@ -1,0 +1,194 @@
+//! The state that the parts of a shard share. The shard owns it, and lends it to one part at a time.
+//!
+//! Each field is a type with private state. The methods of `Context` are the rules that span several of them:
+//!
+//! | module | decides |
+//! |---|---|
+//! | `routes`, `peers` | which nodes own a key, and which of them can be asked |
+//! | `copies`, `readiness`, `incomplete`, `losses` | whether the local copy votes, and whether it may say "absent" |
+//! | `ownership` | which partitions the shard has, waits for and drops |
+//! | `accept`, `imports` | whether an entry from elsewhere is stored |
+//! | `gate` | which requests wait at a locked or cold key |
+//! | `hints` | whether a write is kept for another node |
+//! | `pulls`, `snapshots` | which large collections are behind, and which old states others still read |
+//! | `open_writes` | which keys have a write in flight |
+//! | `memory`, `ledger` | whether more bytes fit under the limit |
+//! | `disk` | when a vote may be given in a durable namespace |
+//!
+//! Invariant: nothing here calls a part. A part that has news for another one leaves an `Event`.
+
+mod accept;
+mod copies;
+mod disk;
+pub(crate) mod gate;
+mod hints;
+mod imports;
+pub(crate) mod incomplete;
+pub(crate) mod ledger;
+mod losses;
+mod memory;
+pub(crate) mod open_writes;
+pub(crate) mod ownership;
+pub(crate) mod peers;
+pub(crate) mod pulls;
+pub(crate) mod readiness;
+pub(crate) mod routes;
+pub(crate) mod snapshots;
+
+pub(crate) use accept::Source;
+pub(crate) use memory::{REQUESTS_SHARE, may_own};
+
+use crate::config::ShardConfig;
+use crate::hints::HintStore;
+use crate::id::{KeyHash, KeyHasher, NamespaceId, PartitionId};
+use crate::namespace::NamespaceTable;
+use crate::origin::{BackgroundIds, PeerShard};
+use crate::region::Cause;
+use crate::replica::Replica;
+use crate::rng::Rng;
+use crate::stats::ShardStats;
+use crate::storage::{CollectionWatermark, Export};
+use crate::tier::hidden::HiddenStubs;
+use crate::tier::in_use::InUse;
+use crate::time::{Now, Wall};
+use crate::view::View;
+use crate::wire::peer::{Replicated, ReplicationKind};
+use gate::locks::Locks;
+use ledger::Ledger;
+use open_writes::OpenWrites;
+use ownership::Ownership;
+use peers::Peers;
+use pulls::Pulls;
+use readiness::Readiness;
+use routes::Routes;
+use snapshots::Snapshots;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// See the module.
+pub(crate) struct Context {
+    /// The time of the current input.
+    pub(crate) now: Now,
+    pub(crate) config: ShardConfig,
+    pub(crate) hasher: KeyHasher,
+    /// Only `set_view` replaces these two.
+    pub(crate) view: Arc<View>,
+    pub(crate) routes: Routes,
+    pub(crate) peers: Peers,
+    pub(crate) replica: Replica,
+    pub(crate) readiness: Readiness,
+    /// Partitions that may have lost a write. Anti-entropy fills it, and compares them first.
+    pub(crate) urgent: BTreeSet<PartitionId>,
+    pub(crate) ownership: Ownership,
+    pub(crate) locks: Locks,
+    pub(crate) hints: HintStore,
+    pub(crate) hidden: HiddenStubs,
+    pub(crate) pulls: Pulls,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) open_writes: OpenWrites,
+    pub(crate) background_ids: BackgroundIds,
+    pub(crate) ledger: Ledger,
+    pub(crate) stats: ShardStats,
+    /// The hint horizon that this shard has promised.
+    horizon: CollectionWatermark,
+    in_use: InUse,
+    resumed: Option<gate::Resumed>,
+    events: VecDeque<Event>,
+}
+
+/// News for another part. The shard delivers events in order, when the current part returns.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// For anti-entropy: an owner misses a write, and no hint exists for it.
+    Diverged { partition: PartitionId, spares_pauses: bool },
+    /// For anti-entropy: an entry of `bytes` has arrived late, as a repair or a hint.
+    Arrived {
+        from: PeerShard,
+        key: (NamespaceId, PartitionId),
+        kind: ReplicationKind,
+        bytes: usize,
+        outcome: Replicated,
+    },
+    /// For the region links: entries have changed.
+    Changed(Vec<Export>, Cause),
+}
+
+impl Context {
+    /// The state of an empty shard without a layout.
+    pub(crate) fn new(config: ShardConfig) -> Self {
+        let view = View::empty(config.node, Arc::new(NamespaceTable::default()));
+        Self {
+            now: Now::default(),
+            hasher: KeyHasher::new(config.cluster),
+            routes: Routes::of(&view),
+            view: Arc::new(view),
+            peers: Peers::default(),
+            replica: Replica::new(&config),
+            readiness: Readiness::default(),
+            urgent: BTreeSet::new(),
+            ownership: Ownership::default(),
+            locks: Locks::default(),
+            hints: hints::new_store(&config),
+            hidden: HiddenStubs::default(),
+            pulls: Pulls::default(),
+            snapshots: Snapshots::default(),
+            open_writes: OpenWrites::new(),
+            background_ids: BackgroundIds::new(
+                Rng::fork(config.seed, &format!("hints in flight of {}", config.actor.0)).next(),
+            ),
+            ledger: Ledger::default(),
+            stats: ShardStats::default(),
+            horizon: CollectionWatermark::default(),
+            in_use: InUse::default(),
+            resumed: None,
+            events: VecDeque::new(),
+            config,
+        }
+    }
+
+    /// Sets the time. Called with every input.
+    #[inline]
+    pub(crate) fn observe(&mut self, now: Now) {
+        self.now = now;
+        self.replica.observe(now);
+    }
+
+    /// The mesh's time.
+    #[inline]
+    pub(crate) fn wall(&self) -> Wall {
+        self.replica.wall(self.now)
+    }
+
+    /// Takes a new view, and returns the old one. The shard keeps a copy, whose reference count no other thread writes.
+    pub(crate) fn set_view(&mut self, view: &View) -> Arc<View> {
+        self.routes = Routes::of(view);
+        std::mem::replace(&mut self.view, Arc::new(view.clone()))
+    }
+
+    pub(crate) fn emit(&mut self, event: Event) {
+        self.events.push_back(event);
+    }
+
+    #[inline]
+    pub(crate) fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    pub(crate) fn next_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
+    }
+
+    /// An owner misses a write of this key, and no hint exists for it. Anti-entropy compares its partition first.
+    pub(crate) fn mark_urgent(&mut self, hash: KeyHash) {
+        self.emit(Event::Diverged { partition: hash.partition(self.config.partitions), spares_pauses: false });
+    }
+
+    /// Passes the entries that have changed since the last call to the region links.
+    #[inline]
+    pub(crate) fn export(&mut self, cause: Cause) {
+        if self.replica.has_exports() {
+            let exports = self.replica.take_exports();
+            self.emit(Event::Changed(exports, cause));
+        }
+    }
+}

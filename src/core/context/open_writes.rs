@@ -1,0 +1,148 @@
+//! An index of the writes in flight by key hash, including the reads of conditional writes.
+//!
+//! The coordinator fills it. A write normally finds its entry in the memtable, so `accept` leaves a copy here before a
+//! newer entry replaces it.
+
+use crate::id::KeyHash;
+use crate::value::{OwnedEntry, Version};
+
+/// The number of lists. The low bits of a key's hash select its list, and most entries of peers find an empty one.
+const LISTS: usize = 1024;
+
+/// One write, at the index of its request in the coordinator's table.
+#[derive(Debug)]
+struct OpenWrite {
+    hash: KeyHash,
+    /// The previous and the next write in its list.
+    neighbours: [Option<u16>; 2],
+    /// Its version, while a caller waits for its votes; otherwise `Version::ZERO`, which no entry has.
+    awaited: Version,
+    kept: Option<Box<OwnedEntry>>,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct OpenWrites {
+    heads: Box<[Option<u16>; LISTS]>,
+    writes: Vec<OpenWrite>,
+}
+
+#[inline]
+fn list_of(hash: KeyHash) -> usize {
+    usize::try_from(hash.0 % LISTS as u64).expect("below LISTS")
+}
+
+/// The heap bytes of a kept copy.
+pub(crate) fn bytes_of(entry: Option<&OwnedEntry>) -> u64 {
+    entry.and_then(|entry| entry.value.as_ref()).map_or(0, |value| value.len() as u64)
+}
+
+impl OpenWrites {
+    /// The memory of the lists, and of each index.
+    pub(crate) const BYTES: usize = size_of::<[Option<u16>; LISTS]>();
+    pub(crate) const BYTES_EACH: usize = size_of::<OpenWrite>();
+
+    pub(super) fn new() -> Self {
+        Self { heads: Box::new([None; LISTS]), writes: Vec::new() }
+    }
+
+    /// Makes the indexes below `len` usable.
+    pub(crate) fn grow(&mut self, len: usize) {
+        self.writes.reserve_exact(len - self.writes.len());
+        self.writes.resize_with(len, || OpenWrite {
+            hash: KeyHash(0),
+            neighbours: [None; 2],
+            awaited: Version::ZERO,
+            kept: None,
+        });
+    }
+
+    /// Adds a write. `kept` is its entry, if the memtable does not have it in that form.
+    #[inline]
+    pub(crate) fn open(&mut self, index: u16, hash: KeyHash, awaited: Option<Version>, kept: Option<Box<OwnedEntry>>) {
+        let next = self.heads[list_of(hash)].replace(index);
+        self.writes[usize::from(index)] =
+            OpenWrite { hash, neighbours: [None, next], awaited: awaited.unwrap_or(Version::ZERO), kept };
+        if let Some(next) = next {
+            self.writes[usize::from(next)].neighbours[0] = Some(index);
+        }
+    }
+
+    /// Removes a write, and returns the bytes of its kept copy.
+    #[inline]
+    pub(crate) fn close(&mut self, index: u16) -> u64 {
+        let write = &mut self.writes[usize::from(index)];
+        let ([before, next], hash, bytes) = (write.neighbours, write.hash, bytes_of(write.kept.take().as_deref()));
+        match before {
+            Some(before) => self.writes[usize::from(before)].neighbours[1] = next,
+            None => self.heads[list_of(hash)] = next,
+        }
+        if let Some(next) = next {
+            self.writes[usize::from(next)].neighbours[0] = before;
+        }
+        bytes
+    }
+
+    /// No caller waits for the write any more, so it needs no further copy.
+    #[inline]
+    pub(crate) fn on_answered(&mut self, index: u16) {
+        self.writes[usize::from(index)].awaited = Version::ZERO;
+    }
+
+    /// Whether a write of a key with this hash may be in flight. There are no false negatives.
+    #[inline]
+    pub(crate) fn may_have(&self, hash: KeyHash) -> bool {
+        self.heads[list_of(hash)].is_some()
+    }
+
+    /// The indexes of the writes of a key with this hash, the newest first.
+    pub(crate) fn of(&self, hash: KeyHash) -> impl Iterator<Item = u16> + '_ {
+        let list =
+            std::iter::successors(self.heads[list_of(hash)], |last| self.writes[usize::from(*last)].neighbours[1]);
+        list.filter(move |index| self.writes[usize::from(*index)].hash == hash)
+    }
+
+    /// The copy that a write has kept.
+    pub(crate) fn kept(&self, index: u16) -> Option<&OwnedEntry> {
+        self.writes[usize::from(index)].kept.as_deref()
+    }
+
+    /// Keeps `held`, if it is a write in flight with a waiting caller. Returns whether it is.
+    pub(super) fn keep(&mut self, hash: KeyHash, held: OwnedEntry) -> bool {
+        let needs = |write: &OpenWrite| write.kept.is_none() && write.awaited == held.version;
+        let Some(index) = self.of(hash).find(|index| needs(&self.writes[usize::from(*index)])) else { return false };
+        self.writes[usize::from(index)].kept = Some(Box::new(held));
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::value::Hlc;
+
+    #[test]
+    fn a_key_finds_its_own_writes_whichever_of_its_list_have_ended() {
+        let mut writes = OpenWrites::new();
+        writes.grow(4);
+        (0..).zip([1, 1 + LISTS as u64, 2, 1]).for_each(|(index, hash)| writes.open(index, KeyHash(hash), None, None));
+        for (ended, left) in [(2, &[3, 0][..]), (1, &[3, 0]), (3, &[0]), (0, &[])] {
+            writes.close(ended);
+            assert_eq!(writes.of(KeyHash(1)).collect::<Vec<_>>(), left);
+        }
+        assert!(!writes.may_have(KeyHash(1)));
+    }
+
+    #[test]
+    fn only_a_write_with_a_waiting_caller_keeps_its_displaced_entry() {
+        let version = |hlc: u64| Version { hlc: Hlc(hlc + 1), ..Version::ZERO };
+        let entry =
+            |hlc| OwnedEntry { version: version(hlc), expires_at: None, hold_until: None, value: Some([7; 3].into()) };
+        let mut writes = OpenWrites::new();
+        writes.grow(2);
+        (0..2).for_each(|index| writes.open(index, KeyHash(1), Some(version(index.into())), None));
+        writes.on_answered(0);
+        assert_eq!([0, 1, 2].map(|hlc| writes.keep(KeyHash(1), entry(hlc))), [false, true, false]);
+        assert_eq!((writes.close(0), writes.close(1)), (0, 3));
+    }
+}

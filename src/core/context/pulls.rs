@@ -1,0 +1,268 @@
+//! The running pulls of large collections, and the writes that wait for them. `accept` starts a pull, and `pull` takes its
+//! steps.
+//!
+//! Invariant: a key has at most one pull. A pull that fails is forgotten, and the next header starts another.
+
+use super::Context;
+use crate::id::{KeyHash, NamespaceId, NodeId};
+use crate::origin::PeerShard;
+use crate::replica::Join;
+use crate::storage::NamespaceSlot;
+use crate::time::Mono;
+use crate::value::{Entry, Hlc, OwnedEntry, Version};
+use crate::wire::peer::{KeyRef, PeerMessage};
+use bytes::BytesMut;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// The most pulls of one shard at a time.
+const PULLS_MAX: usize = 64;
+/// A hint waits this long for the mutations that it builds on. Anti-entropy repairs the key without it.
+const HINT_PATIENCE: Duration = Duration::from_secs(60);
+/// The most waiting hints that a shard remembers.
+const WAITING_HINTS_MAX: usize = 64;
+/// Waiting writes may take 1/`WAITING_SHARE` of the memory. Later ones need another pull.
+const WAITING_SHARE: u64 = 16;
+/// The memory of a pull and of a waiting write, beside their bytes.
+const PULL_BYTES: usize = 1 << 10;
+const WRITE_BYTES: usize = size_of::<WaitingWrite>() + 32;
+
+pub(crate) type PullKey = (KeyHash, NamespaceId);
+
+/// A write that waits for a pull, as its frame.
+#[derive(Debug)]
+pub(crate) struct WaitingWrite {
+    pub(crate) from: PeerShard,
+    pub(crate) frame: Box<[u8]>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Stage {
+    /// The next source is to be asked.
+    Start,
+    /// A source was asked for its snapshot.
+    Opening,
+    /// The ranges are being joined. `snapshot_at` is the source's clock at its snapshot.
+    Joining { join: Box<Join>, snapshot_at: Option<Hlc>, is_asked: bool },
+    /// The waiting writes are being applied.
+    Draining,
+}
+
+/// One pull. The table lends it to `pull` for each step.
+#[derive(Debug)]
+pub(crate) struct Pull {
+    pub(crate) id: u64,
+    pub(crate) key: Box<[u8]>,
+    /// The header that started it. A source with an older version is skipped.
+    pub(crate) wanted: OwnedEntry,
+    /// The tombstone watermark at the start. If it rises, the collection may have been deleted since.
+    pub(crate) tombstone: Version,
+    /// The node to ask first, and later the one that was asked.
+    pub(crate) source: Option<NodeId>,
+    /// The shard that passes the questions on to another region. Its node is then the `source`.
+    pub(crate) importer: Option<PeerShard>,
+    pub(crate) failed: Vec<NodeId>,
+    /// A node that has all mutations of the local copy. It decides on the key until the pull ends.
+    pub(crate) ahead: Option<NodeId>,
+    pub(crate) stage: Stage,
+    pub(crate) round: u32,
+    /// How often the current question was sent.
+    pub(crate) attempts: u8,
+    /// How often a waiting write has made it start again, since one was applied.
+    pub(crate) restarts: u8,
+    pub(crate) received: usize,
+    pub(crate) due: Mono,
+    pub(crate) writes: VecDeque<WaitingWrite>,
+}
+
+impl Pull {
+    pub(crate) fn key_ref(&self, (hash, namespace): PullKey) -> KeyRef<'_> {
+        KeyRef { namespace, hash, key: &self.key }
+    }
+
+    fn bytes(&self) -> usize {
+        let join = if let Stage::Joining { join, .. } = &self.stage { join.ranges.bytes() } else { 0 };
+        PULL_BYTES + self.key.len() + join
+    }
+}
+
+/// The pulls of one shard.
+#[derive(Debug, Default)]
+pub(crate) struct Pulls {
+    /// When each hint that needs a pull first arrived.
+    waiting_hints: BTreeMap<(KeyHash, Version), Mono>,
+    running: BTreeMap<PullKey, Pull>,
+
+    /// The bytes of all waiting writes.
+    waiting_bytes: usize,
+    /// A waiting write is being applied.
+    is_draining: bool,
+}
+
+impl Pulls {
+    /// Notes that a hint cannot be applied yet. Returns whether pulls have not helped it for `HINT_PATIENCE`: no owner
+    /// may have the mutations that it builds on any more.
+    pub(crate) fn gives_up_hint(&mut self, now: Mono, hash: KeyHash, version: Version) -> bool {
+        self.waiting_hints.retain(|_, first| now.since(*first) < 2 * HINT_PATIENCE);
+        let is_noted =
+            self.waiting_hints.len() < WAITING_HINTS_MAX || self.waiting_hints.contains_key(&(hash, version));
+        is_noted && now.since(*self.waiting_hints.entry((hash, version)).or_insert(now)) >= HINT_PATIENCE
+    }
+
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.running.len()
+    }
+
+    /// Whether a pull fetches a version of this namespace at or below `mark`.
+    pub(crate) fn any_flushed(&self, namespace: NamespaceId, mark: Hlc) -> bool {
+        self.running.iter().any(|(place, pull)| place.1 == namespace && pull.wanted.version.hlc <= mark)
+    }
+
+    /// The memory beside the pages of trees.
+    #[inline]
+    pub(crate) fn bytes(&self) -> u64 {
+        (self.waiting_bytes + self.running.values().map(Pull::bytes).sum::<usize>()) as u64
+    }
+
+    #[inline]
+    pub(crate) fn next_due(&self) -> Option<Mono> {
+        self.running.values().map(|pull| pull.due).min()
+    }
+
+    /// All pulls.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (PullKey, &Pull)> {
+        self.running.iter().map(|(place, pull)| (*place, pull))
+    }
+
+    /// Takes a pull out for a step. The caller then calls `put_back` or `Context::end_pull`.
+    pub(crate) fn take(&mut self, place: PullKey) -> Option<Pull> {
+        self.running.remove(&place)
+    }
+
+    pub(crate) fn put_back(&mut self, place: PullKey, pull: Pull) {
+        self.running.insert(place, pull);
+    }
+
+    /// The next waiting write of a pull that has its result. The caller applies it, and then calls `on_write_applied`.
+    /// The pull goes on at `due`, and ends after its last write.
+    pub(crate) fn next_write(&mut self, place: PullKey, is_first: bool, due: Mono) -> Option<WaitingWrite> {
+        let pull = self.running.get_mut(&place).filter(|it| matches!(it.stage, Stage::Draining))?;
+        (pull.restarts, pull.due) = (if is_first { pull.restarts } else { 0 }, due);
+        let Some(write) = pull.writes.pop_front() else {
+            self.running.remove(&place);
+            return None;
+        };
+        self.waiting_bytes -= WRITE_BYTES + write.frame.len();
+        self.is_draining = true;
+        Some(write)
+    }
+
+    /// See `next_write`.
+    pub(crate) fn on_write_applied(&mut self) {
+        self.is_draining = false;
+    }
+
+    /// The node that decides on a key in place of this one, because the local copy is behind.
+    #[inline]
+    pub(crate) fn node_ahead(&self, hash: KeyHash, namespace: NamespaceId) -> Option<NodeId> {
+        self.running.get(&(hash, namespace))?.ahead
+    }
+
+    /// Names the node that sent a key's header, so that its pull asks that node first. `is_ahead`: that node has the
+    /// elements, and all mutations of the local copy.
+    pub(crate) fn suggest(&mut self, key: &KeyRef<'_>, node: NodeId, is_ahead: bool) {
+        let Some(pull) = self.running.get_mut(&(key.hash, key.namespace)) else { return };
+        if matches!(pull.stage, Stage::Start) && pull.failed.is_empty() {
+            pull.source = Some(node);
+        }
+        if is_ahead {
+            pull.ahead = Some(node);
+        }
+    }
+
+    /// Makes a pull that has not begun ask another region first, through this shard.
+    pub(crate) fn route(&mut self, key: &KeyRef<'_>, importer: PeerShard) {
+        let pull = self.running.get_mut(&(key.hash, key.namespace));
+        if let Some(pull) = pull.filter(|pull| matches!(pull.stage, Stage::Start)) {
+            pull.importer = Some(importer);
+        }
+    }
+}
+
+impl Context {
+    /// Starts a pull for `entry`, or continues its local `join` in steps. Does nothing if the key has a pull.
+    pub(crate) fn start_pull(
+        &mut self,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        entry: &Entry<'_>,
+        join: Option<Box<Join>>,
+    ) {
+        let place = (key.hash, key.namespace);
+        let running = self.pulls.running.get(&place);
+        let is_stuck = self.pulls.is_draining && running.is_some_and(|pull| matches!(pull.stage, Stage::Draining));
+        let is_free = running.is_none() && self.pulls.len() < PULLS_MAX;
+        let may_begin = is_stuck || is_free && self.make_room_in_background((PULL_BYTES + key.key.len()) as u64);
+        if !may_begin {
+            return join.into_iter().for_each(|join| self.replica.abandon_join(slot, key.hash, &join));
+        }
+        let (writes, restarts) =
+            self.pulls.running.remove(&place).map_or((VecDeque::new(), 0), |it| (it.writes, it.restarts + 1));
+        self.stats.pulls += 1;
+        let pull = Pull {
+            id: 0,
+            key: key.key.into(),
+            wanted: OwnedEntry::from(&entry.without_deltas()),
+            tombstone: self.replica.watermarks(slot, key.hash.partition(self.config.partitions)).tombstone,
+            source: None,
+            importer: None,
+            failed: Vec::new(),
+            ahead: None,
+            stage: join.map_or(Stage::Start, |join| Stage::Joining { join, snapshot_at: None, is_asked: false }),
+            round: 0,
+            attempts: 0,
+            restarts,
+            received: 0,
+            due: self.now.mono,
+            writes,
+        };
+        self.pulls.running.insert(place, pull);
+    }
+
+    /// Keeps a write until the pull of its key has ended. Returns whether it does.
+    pub(crate) fn wait_for_pull(&mut self, from: PeerShard, key: &KeyRef<'_>, write: &PeerMessage<'_>) -> bool {
+        let mut frame = BytesMut::new();
+        write.encode(&mut frame);
+        let bytes = WRITE_BYTES + frame.len();
+        if (self.pulls.waiting_bytes + bytes) as u64 > self.config.memory / WAITING_SHARE
+            || !self.make_room_for(bytes as u64)
+        {
+            return false;
+        }
+        let Some(pull) = self.pulls.running.get_mut(&(key.hash, key.namespace)) else { return false };
+        let write = WaitingWrite { from, frame: frame[..].into() };
+        if self.pulls.is_draining {
+            pull.writes.push_front(write)
+        } else {
+            pull.writes.push_back(write)
+        }
+        self.pulls.waiting_bytes += bytes;
+        true
+    }
+
+    /// Drops all pulls, after a data reset or to free their memory.
+    pub(crate) fn drop_pulls(&mut self) {
+        while let Some((place, pull)) = self.pulls.running.pop_first() {
+            self.end_pull(place, pull);
+        }
+    }
+
+    /// Frees a pull that is not in the table.
+    pub(crate) fn end_pull(&mut self, (hash, namespace): PullKey, pull: Pull) {
+        self.pulls.waiting_bytes -= pull.writes.iter().map(|write| WRITE_BYTES + write.frame.len()).sum::<usize>();
+        if let (Stage::Joining { join, .. }, Some(slot)) = (&pull.stage, self.replica.slot(namespace)) {
+            self.replica.abandon_join(slot, hash, join);
+        }
+    }
+}

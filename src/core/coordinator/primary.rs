@@ -1,0 +1,201 @@
+//! Chooses the one node that decides on the conditional writes of a key.
+//!
+//! The key's first live owner decides, and other nodes forward to it. Its writes enter its memtable at once, so each
+//! decision sees the previous write.
+//!
+//! Nodes may briefly disagree about the first live owner, for example when a node starts or stops, or the layout
+//! changes. Two nodes may then coordinate the same key. During that time a coordinator is *careful*: it announces its
+//! decision to all other owners, and waits for them. An owner that has written the key answers with that entry. If an
+//! owner is about to decide on the same key, the node with the lower id proceeds. The owner either yields or answers
+//! `Undecided`. So one of two coordinators always sees the other's write.
+//!
+//! This is not consensus. A coordinator stops waiting at the soft timeout, so each side of a network partition may have
+//! a winner. See `tests::requests::conditional_writes`.
+
+use super::Coordinator;
+use super::in_flight::Operation;
+use super::read::Read;
+use super::read_quorum::{ReadQuorum, ReadResponse};
+use super::request::{Refused, RequestKey};
+use crate::context::Context;
+use crate::context::routes::Route;
+use crate::features::Feature;
+use crate::id::NodeId;
+use crate::owners::is_up;
+use crate::time::{Mono, Now};
+use crate::view::View;
+use crate::wire::client::Status;
+use crate::wire::peer::KeyRef;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long nodes may disagree about the first live owner after a change. Gossip and layouts reach all nodes sooner.
+const SETTLES_AFTER: Duration = Duration::from_secs(5);
+/// Features that mutations need.
+const MUTATION_FEATURES: [Feature; 6] = [
+    Feature::TypedValues,
+    Feature::Streams,
+    Feature::Transactions,
+    Feature::FieldExpiry,
+    Feature::LargeCollections,
+    Feature::ExactTimes,
+];
+/// A restarted node has announced its features to all members within this time.
+const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
+
+/// A shard's view of the nodes that decide on conditional writes.
+#[derive(Debug, Default)]
+pub(super) struct PrimaryState {
+    /// This node coordinates carefully until this time.
+    careful_until: Mono,
+    /// This node has just started. Until this time it may not know which nodes are alive, and asks all owners.
+    new_until: Mono,
+    /// Nodes that recently announced a decision, and when each announcement expires.
+    deciders: BTreeMap<NodeId, Mono>,
+    /// This node is stopping, and forwards every request that another node can serve.
+    resigned: bool,
+    /// For each of `MUTATION_FEATURES`: all members count as supporting it until this time. A restarted member may not
+    /// have announced it again yet.
+    known_until: [Mono; MUTATION_FEATURES.len()],
+}
+
+impl PrimaryState {
+    /// Whether all members recently supported this feature of `MUTATION_FEATURES`.
+    pub(super) fn knew(&self, feature: Feature, now: Now) -> bool {
+        MUTATION_FEATURES.iter().zip(&self.known_until).any(|(known, until)| *known == feature && now.mono < *until)
+    }
+
+    fn decides(&self, node: NodeId, now: Mono) -> bool {
+        self.deciders.get(&node).is_some_and(|until| *until > now)
+    }
+}
+
+/// The first of `owners` that is up. `me` is this node's member index.
+fn first_up(view: &View, owners: &[u16], me: Option<u16>) -> Option<u16> {
+    owners.iter().copied().find(|owner| Some(*owner) == me || is_up(view, *owner))
+}
+
+impl Coordinator {
+    /// The node is stopping: from now on it forwards requests, as long as another node is reachable.
+    pub(crate) fn resign(&mut self) {
+        self.precedence.resigned = true;
+    }
+
+    /// The view has changed: remembers the features that all members supported `before`.
+    pub(crate) fn remember_features(&mut self, now: Mono, before: &View) {
+        for (until, feature) in self.precedence.known_until.iter_mut().zip(MUTATION_FEATURES) {
+            if before.all_know(feature) {
+                *until = now + ANNOUNCED_WITHIN;
+            }
+        }
+    }
+
+    /// The live nodes, the layouts or this node's own state changed. `first`: the node has its first layout.
+    pub(crate) fn become_careful(&mut self, now: Mono, first: bool) {
+        let precedence = &mut self.precedence;
+        precedence.careful_until = now + SETTLES_AFTER;
+        if first {
+            precedence.new_until = precedence.careful_until;
+        }
+        precedence.deciders.retain(|_, until| *until > now);
+    }
+
+    /// `node` stopped or went down: its earlier decisions no longer attract requests.
+    pub(crate) fn forget_decider(&mut self, node: NodeId) {
+        self.precedence.deciders.remove(&node);
+    }
+
+    /// Whether this node may coordinate now.
+    #[inline]
+    pub(super) fn is_fit(&self, cx: &Context) -> bool {
+        cx.view.fence.is_none() && !self.precedence.resigned
+    }
+
+    /// Why this node must not coordinate now; `None` if it may.
+    pub(super) fn unfit(&self, cx: &Context) -> Option<Refused> {
+        let fenced = cx.view.fence.map(|fence| Refused(Status::ClockSkew, fence.to_string().into()));
+        let stops = || Refused(Status::NotReady, Cow::Borrowed("this node is stopping: ask another"));
+        fenced.or_else(|| self.precedence.resigned.then(stops))
+    }
+
+    /// The first of `owners` that can coordinate. This node counts only if it is `fit`.
+    pub(super) fn first_live(&self, cx: &Context, owners: &[u16], me: Option<u16>, fit: bool) -> Option<u16> {
+        let live = |owner: &u16| {
+            let decides = || self.precedence.decides(cx.view.members[usize::from(*owner)].node, cx.now.mono);
+            !cx.peers.refuses(*owner, cx.now.mono) && (cx.may_be_back(*owner) || decides())
+        };
+        owners.iter().copied().find(|owner| if Some(*owner) == me { fit } else { live(owner) })
+    }
+
+    /// Whether the live nodes or layouts changed recently, so that other nodes may still coordinate this node's keys.
+    pub(super) fn is_settling(&self, cx: &Context) -> bool {
+        cx.now.mono < self.precedence.careful_until
+    }
+
+    /// Whether another node may coordinate the same key.
+    pub(super) fn must_be_careful(&self, cx: &Context, route: &Route) -> bool {
+        self.is_settling(cx) || first_up(&cx.view, &route.owners, Some(route.me)) != Some(route.me)
+    }
+
+    /// Adds every node that may also decide on the key to the read, and makes the read wait for all of them.
+    pub(super) fn call_deciders(&self, cx: &Context, subject: &RequestKey, votes: &mut ReadQuorum) {
+        votes.wait_for_all();
+        for at in 0..votes.targets.owners() {
+            if votes.targets.answer(at) == ReadResponse::Unasked && self.may_decide(cx, votes.targets.member(at)) {
+                votes.targets.set(at, ReadResponse::Pending);
+            }
+        }
+        // Include the owners of the other active layout, because nodes switch layouts at different times.
+        let copies = cx.replica.copies(subject.namespace);
+        for member in cx.view.owners(subject.partition, copies).1 {
+            if self.may_decide(cx, *member) {
+                // `None` means that the member is a target already.
+                let _ = votes.targets.add_fallback(*member, None, ReadResponse::Pending);
+            }
+        }
+    }
+
+    /// Whether a careful coordinator asks `member`, because it may be alive.
+    fn may_decide(&self, cx: &Context, member: u16) -> bool {
+        let Some(known) = cx.view.members.get(usize::from(member)) else { return false };
+        let precedence = &self.precedence;
+        known.node != cx.view.me
+            && (known.up || cx.now.mono < precedence.new_until || precedence.decides(known.node, cx.now.mono))
+    }
+
+    /// `node` is about to decide on this key. If its id is lower, this node yields its own pending decisions to it.
+    /// Returns `false` if this node keeps a pending decision.
+    pub(crate) fn yield_decision(&mut self, cx: &Context, node: NodeId, key: &KeyRef<'_>) -> bool {
+        let until = cx.now.mono + SETTLES_AFTER;
+        self.precedence.deciders.insert(node, until);
+        // If both nodes agree on the first owner, this one need not become careful. Otherwise two nodes would keep each
+        // other careful forever.
+        if !is_first_up(cx, node, key) {
+            self.precedence.careful_until = until;
+        }
+        let stands_before = cx.view.me < node && self.is_fit(cx);
+        let mut gives_way = true;
+        for index in cx.open_writes.of(key.hash) {
+            if let Some(Operation::Read(Read { task, conditional: Some(conditional), .. })) =
+                self.requests.at_mut(index)
+                && task.subject.key_ref() == *key
+            {
+                gives_way = !stands_before;
+                if gives_way {
+                    conditional.left_to = Some(node);
+                }
+            }
+        }
+        gives_way
+    }
+}
+
+/// Whether `node` is the first live owner of a key, as this node sees it.
+fn is_first_up(cx: &Context, node: NodeId, key: &KeyRef<'_>) -> bool {
+    let Some(ring) = cx.view.ring.as_deref() else { return false };
+    let owners = ring.owners(key.hash.partition(cx.config.partitions));
+    let copies = usize::from(cx.replica.copies(key.namespace)).min(owners.len());
+    let first = first_up(&cx.view, &owners[..copies], ring.index_of(cx.view.me));
+    first.is_some_and(|first| ring.node(first) == node)
+}

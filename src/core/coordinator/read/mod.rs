@@ -1,0 +1,305 @@
+//! The read path (protocol.md, "Reads"). The coordinator reads its own copy, asks R−1 other owners, and hedges if they
+//! are slow.
+//!
+//! If this node holds the key, it asks its peers only for a digest: the version of their entry. Equal versions mean
+//! equal entries, so most reads end there. Every byte sent is encrypted twice, so a digest is cheaper at any value
+//! size. If a peer holds a newer version, the coordinator fetches the value from its holders in turn. If all of them
+//! have dropped it, the read is a miss. If the value is cold and not loaded in time, only a cache read is a miss.
+//!
+//! This file starts and ends a read. `asking` chooses the members to ask, and `responses` handles their answers.
+
+mod asking;
+mod responses;
+
+pub(crate) use responses::ReadVote;
+
+use super::admission::{on_begun, refuse_not_loaded};
+use super::conditional::{ReadResult, is_overtaken, reject_locked, written_since};
+use super::in_flight::Operation;
+use super::large::{answer_large, catch_up, holder_ahead, is_being_joined};
+use super::local::votes::count_carried;
+use super::read_quorum::{Outcome, ReadQuorum, ReadResponse, Verdict};
+use super::reply::{CowEntry, answer_failure, answer_read, count_lookup, deliver_read};
+use super::request::{ConditionalWrite, Refused, RequestKey, Task};
+use super::{Coordinator, timeouts};
+use crate::context::incomplete::Loss;
+use crate::context::routes::Route;
+use crate::context::{Context, open_writes};
+use crate::origin::OperationId;
+use crate::outbox::ShardOutbox;
+use crate::prediction::ReadKind;
+use crate::storage::LocalCopy;
+use crate::time::Mono;
+use crate::value::join::wins;
+use crate::value::{Entry, OwnedEntry, Version};
+use crate::wire::carried_vote::CarriedVote;
+use crate::wire::client::{Op, QuorumInfo, Status};
+use crate::wire::peer::ReplicaState;
+
+/// A read that collects its votes.
+#[derive(Debug)]
+pub(super) struct Read {
+    pub(super) task: Task,
+    pub(super) started: Mono,
+    pub(super) votes: ReadQuorum,
+    /// The newest entry that arrived with its value.
+    body: Option<Box<OwnedEntry>>,
+    /// The version that is being fetched, and the position of the holder that was asked last.
+    fetching: Option<(Version, usize)>,
+    /// The write that follows the read; `None` for a plain read.
+    pub(super) conditional: Option<ConditionalWrite>,
+}
+
+/// What the table of requests must do with a read.
+#[must_use]
+pub(super) enum ReadStep<'a> {
+    Wait,
+    /// R votes are out of reach.
+    Fail {
+        have: u8,
+    },
+    /// The caller has its reply. The entry is there if a replica needs repair.
+    Answered(Option<OwnedEntry>),
+    /// The read has this result.
+    End(Option<CowEntry<'a>>, QuorumInfo),
+}
+
+impl Read {
+    /// The heap bytes that it is charged for, including those reserved for its write.
+    #[inline]
+    pub(super) fn heap_bytes(&self) -> u64 {
+        let write = self.conditional.as_ref().map_or(0, |it| timeouts::WRITE_BYTES + it.change.payload_bytes() as u64);
+        open_writes::bytes_of(self.body.as_deref()) + write
+    }
+}
+
+impl Coordinator {
+    /// Reads a quorum, and then replies or runs `conditional`. `need` is R, and `vote` came with the request.
+    pub(super) fn start_read(
+        &mut self,
+        cx: &mut Context,
+        route: &Route,
+        task: Task,
+        (need, vote): (u8, Option<CarriedVote<'_>>),
+        mut conditional: Option<ConditionalWrite>,
+        out: &mut dyn ShardOutbox,
+    ) -> Result<(), Refused> {
+        let (Route { owners, me, .. }, subject) = (route, &task.subject);
+        cx.peers.earn_hedges(1);
+        let mut votes = ReadQuorum::new(owners, need, subject.strict);
+        votes.set_write_quorum(subject.write);
+        let locks = conditional.as_ref().is_some_and(|conditional| conditional.change.lock().is_some());
+        // A lock covers the owners of both active layouts, which only a careful read asks.
+        let careful =
+            conditional.is_some() && self.must_be_careful(cx, route) || locks && cx.view.other_layout.is_some();
+        conditional.iter_mut().for_each(|conditional| conditional.careful = careful);
+        let state = if owners.contains(me) {
+            cx.state_of(subject.namespace, subject.partition)
+        } else {
+            ReplicaState::Fallback
+        };
+        let loss = cx.loss_at(subject.namespace, subject.hash);
+        let mut own = cx.replica.read(&cx.hints, subject.slot, &subject.key_ref());
+        let (mine, in_memory) = match own.found {
+            LocalCopy::Entry(entry) => (ReadResponse::Holds(state, entry.version), Some(entry)),
+            LocalCopy::Cold(version) => (ReadResponse::Cold(state, version), None),
+            LocalCopy::Absent { forgotten } => (ReadResponse::Absent(state, forgotten), None),
+        };
+        let is_cold = matches!(mine, ReadResponse::Cold(..));
+        let (full, held) = (in_memory.is_none(), in_memory.map(|entry| entry.version));
+        votes.loss = loss.filter(|_| matches!(mine, ReadResponse::Absent(..)));
+        let mine = if votes.loss.is_some() { ReadResponse::Lost } else { mine };
+        match votes.targets.position(*me) {
+            Some(at) => votes.targets.set(at, mine),
+            None => {
+                votes.targets.add_fallback(*me, None, mine).expect("there is room for one beside the owners");
+            }
+        }
+        let vote_counts = !careful && cx.view.other_layout.is_none();
+        if let Some((vote, ring)) = vote.zip(cx.view.ring.as_ref()).filter(|_| vote_counts) {
+            count_carried(&mut votes, vote, ring.name(), *me, held);
+        }
+        // Without a local copy a mutation would start from an empty value, so it asks all other owners.
+        let begins = full && conditional.as_ref().is_some_and(|conditional| conditional.change.mutates());
+        // The local vote may be enough, with the carried one.
+        if (need == 1 || vote.is_some())
+            && !is_cold
+            && !careful
+            && (!begins || owners.len() == 1)
+            && let Verdict::Decided(outcome) = votes.verdict()
+            && !outcome.sloppy
+        {
+            let quorum_info = quorum_info_of(&outcome, subject, cx.routes.epoch());
+            if let Some(conditional) = &conditional {
+                let found = in_memory.map(|entry| OwnedEntry::from(&entry));
+                let found = found.as_ref().map(OwnedEntry::as_entry);
+                let (known, is_divergent) = (votes.highest(), outcome.divergent);
+                let result = ReadResult { found: found.as_ref(), since: None, known, quorum_info, is_divergent };
+                self.conditional_write(cx, task, conditional, result, out);
+            } else if in_memory.is_some_and(|entry| entry.is_large()) {
+                answer_large(cx, task.origin, (subject.slot, &subject.key_ref()), subject.options, quorum_info, out);
+            } else {
+                let hit = deliver_read(task.origin, in_memory.as_ref(), own.served_until(cx.now), quorum_info, out);
+                count_lookup(cx, subject.hash, ReadKind::Get, hit);
+            }
+            return Ok(());
+        }
+        if vote.is_some() && held.is_none() {
+            // A carried vote for "absent" does not say which versions that replica may have forgotten. So ask that
+            // owner too.
+            for at in (0..owners.len()).filter(|at| owners[*at] != *me) {
+                votes.targets.set(at, ReadResponse::Unasked);
+            }
+        }
+        if begins {
+            votes.wait_for_all();
+        }
+        if careful {
+            self.call_deciders(cx, subject, &mut votes);
+        }
+        let missing = usize::from(need).saturating_sub(usize::from(state.votes(subject.strict)));
+        let wanted = if careful { 0 } else { missing.max(usize::from(begins) * owners.len()) };
+        let read = Read { task, started: cx.now.mono, votes, body: None, fetching: None, conditional };
+        let (id, Operation::Read(read)) = self.requests.park(cx, Operation::Read(read), None) else { unreachable!() };
+        read.ask_first(cx, id, wanted, full, out);
+        let next = read.advance(cx, id, out);
+        self.continue_read(cx, id, next, out);
+        Ok(())
+    }
+
+    /// Carries out the next step of a read.
+    #[inline]
+    pub(super) fn continue_read(
+        &mut self,
+        cx: &mut Context,
+        id: OperationId,
+        next: ReadStep<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        match next {
+            ReadStep::Wait => {}
+            ReadStep::Answered(None) => self.requests.remove(cx, id),
+            next => self.end_read(cx, id, next, out),
+        }
+    }
+
+    fn end_read(&mut self, cx: &mut Context, id: OperationId, last: ReadStep<'_>, out: &mut dyn ShardOutbox) {
+        let Some(Operation::Read(read)) = self.requests.take(cx, id) else { return };
+        let Task { origin, ref subject, .. } = read.task;
+        match last {
+            ReadStep::Wait | ReadStep::Answered(None) => {}
+            ReadStep::Answered(Some(entry)) => self.repair(cx, subject, &read.votes, &entry.as_entry(), out),
+            ReadStep::Fail { have } => {
+                if !read.conditional.as_ref().is_some_and(|it| reject_locked(cx, origin, subject, it, out)) {
+                    let status = Status::Unavailable { need: read.votes.need(), have };
+                    answer_failure(cx, origin, status, read.votes.loss.map(Loss::message), false, out);
+                }
+            }
+            ReadStep::End(found, quorum_info) => {
+                self.use_result(cx, read, found.as_ref().map(CowEntry::as_entry), quorum_info, out);
+            }
+        }
+    }
+
+    /// Replies with the result of a read, or starts the write that follows it.
+    #[inline]
+    fn use_result(
+        &mut self,
+        cx: &mut Context,
+        read: Read,
+        entry: Option<Entry<'_>>,
+        quorum_info: QuorumInfo,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let Read { task, votes, conditional, .. } = read;
+        let (origin, subject) = (task.origin, &task.subject);
+        let is_divergent = matches!(votes.verdict(), Verdict::Decided(Outcome { divergent: true, .. }));
+        cx.stats.divergent_reads += u64::from(is_divergent);
+        if lacks_cold_value(cx, subject, &votes, entry.as_ref()) {
+            return end_without_value(cx, &task, conditional.as_ref(), quorum_info, out);
+        }
+        let large = entry.filter(|entry| entry.is_large() && entry.is_live(cx.wall()));
+        if let Some(large) = large.filter(|large| !catch_up(cx, subject, large)) {
+            let holder = holder_ahead(cx, subject, &votes, &large).filter(|_| origin.may_be_forwarded());
+            return match (holder, &conditional) {
+                (Some(_), Some(conditional)) => self.begin_again(cx, &task, conditional, holder, votes.need(), out),
+                (Some(_), None) => self.restart(cx, &task, Op::Get, holder, votes.need(), out),
+                (None, _) => {
+                    conditional.iter().for_each(|conditional| conditional.give_up_lock(cx, subject, out));
+                    on_begun(cx, origin, Err(is_being_joined()), out);
+                }
+            };
+        }
+        let Some(conditional) = conditional else {
+            if large.is_some() {
+                answer_large(cx, origin, (subject.slot, &subject.key_ref()), subject.options, quorum_info, out);
+            } else {
+                answer_read(
+                    cx,
+                    origin,
+                    subject.hash,
+                    entry.filter(|entry| !entry.is_large()).as_ref(),
+                    quorum_info,
+                    out,
+                );
+            }
+            return entry.iter().for_each(|entry| self.repair(cx, subject, &votes, entry, out));
+        };
+        if conditional.left_to.is_some() || is_overtaken(cx, subject, &conditional.change) {
+            return self.begin_again(cx, &task, &conditional, conditional.left_to, votes.need(), out);
+        }
+        let (known, entry) = (votes.highest(), entry.as_ref());
+        let since = written_since(cx, subject, votes.version_known_to(cx.routes.me()), entry, known);
+        let since = since.as_ref().map(OwnedEntry::as_entry);
+        let result = ReadResult { found: entry, since: since.as_ref(), known, quorum_info, is_divergent };
+        self.conditional_write(cx, task, &conditional, result, out);
+    }
+
+    /// The deadline of a read has come. It ends with the votes that it has.
+    pub(super) fn time_out_read(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
+        let Some(Operation::Read(read)) = self.requests.get_mut(id) else { return };
+        let status = read.give_up_waiting(cx);
+        match read.advance(cx, id, out) {
+            // No time is left to fetch the value. A value that exists but did not arrive is an error, not a miss.
+            ReadStep::Wait => self.fail(cx, id, status, None, false, out),
+            next => self.continue_read(cx, id, next, out),
+        }
+    }
+}
+
+/// Whether a member or the local copy has a cold value that is newer than `found`.
+#[inline]
+fn lacks_cold_value(cx: &Context, subject: &RequestKey, votes: &ReadQuorum, found: Option<&Entry<'_>>) -> bool {
+    let own = cx.replica.stub(subject.slot, &subject.key_ref()).map(|(entry, _)| entry.version);
+    votes.newest_cold().into_iter().chain(own).any(|cold| found.is_none_or(|found| wins(cold, found.version)))
+}
+
+/// Ends a read whose value exists, but was not loaded in time.
+#[cold]
+fn end_without_value(
+    cx: &mut Context,
+    Task { origin, subject, .. }: &Task,
+    conditional: Option<&ConditionalWrite>,
+    quorum_info: QuorumInfo,
+    out: &mut dyn ShardOutbox,
+) {
+    if conditional.is_none() && cx.replica.may_miss_cold(subject.namespace, subject.options.purpose) {
+        return answer_read(cx, *origin, subject.hash, None, quorum_info, out);
+    }
+    conditional.iter().for_each(|conditional| conditional.give_up_lock(cx, subject, out));
+    refuse_not_loaded(cx, *origin, &subject.key_ref(), out);
+}
+
+#[inline]
+fn quorum_info_of(outcome: &Outcome, subject: &RequestKey, epoch: u64) -> QuorumInfo {
+    QuorumInfo {
+        acks: outcome.acks,
+        fallbacks: outcome.fallbacks,
+        epoch,
+        sloppy: outcome.sloppy,
+        degraded: subject.degraded,
+        warming: outcome.warming,
+        stale: outcome.sloppy,
+        superseded: false,
+    }
+}

@@ -1,0 +1,105 @@
+//! Writes the effect of a committed transaction at an owner that holds its lock.
+
+use super::steps::{give_up_lock, send_unlock};
+use crate::context::{Context, Source};
+use crate::coordinator::Coordinator;
+use crate::coordinator::admission::{on_begun, refuse_not_loaded};
+use crate::coordinator::large::{is_being_joined, is_for_tree};
+use crate::coordinator::reply::deliver;
+use crate::coordinator::request::{RequestKey, Task, refused};
+use crate::coordinator::write::{Expiry, NewWrite};
+use crate::id::TransactionId;
+use crate::outbox::ShardOutbox;
+use crate::replica::Stamp;
+use crate::storage::{LocalCopy, Lookup};
+use crate::transaction::effect::{Effect, Resolution};
+use crate::transaction::step::Reservation;
+use crate::value::{Body, OwnedEntry, Version};
+use crate::wire::client::{QuorumInfo, Reply, Status};
+
+impl Coordinator {
+    /// Stores and replicates an effect, and ends its lock. `known` is the newest version that a quorum read has
+    /// reported.
+    pub(super) fn write_effect(
+        &mut self,
+        cx: &mut Context,
+        task: Task,
+        id: TransactionId,
+        (reservation, effect): (&Reservation, Effect<'_>),
+        known: Version,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let (origin, subject) = (task.origin, task.subject.clone());
+        let (slot, key) = (subject.slot, subject.key_ref());
+        cx.replica.raise_clock(reservation.at.hlc, cx.now);
+        let known = match cx.replica.read(&cx.hints, slot, &key).found {
+            LocalCopy::Entry(_) => known,
+            LocalCopy::Cold(_) => return refuse_not_loaded(cx, origin, &key, out),
+            LocalCopy::Absent { forgotten } => known.max(forgotten),
+        };
+        let resolution = match effect {
+            Effect::Delta(bytes) if is_for_tree(cx, slot, &key, bytes) => {
+                let tree = Some((cx.replica.setting(&key), cx.replica.large(slot, &key)));
+                effect.resolve(reservation, cx.replica.held(slot, &key).as_ref(), known, tree)
+            }
+            _ => match cx.replica.read(&cx.hints, slot, &key).found {
+                LocalCopy::Entry(held) => effect.resolve(reservation, Some(&held), known, None),
+                LocalCopy::Cold(_) | LocalCopy::Absent { .. } => effect.resolve(reservation, None, known, None),
+            },
+        };
+        let Some(resolution) = resolution else {
+            return on_begun(
+                cx,
+                origin,
+                Err(refused(Status::Invalid, "the effect of a transaction is malformed")),
+                out,
+            );
+        };
+        // The other effects of the transaction may be written already, so this one may use the reserve.
+        cx.replica.lend_cache_reserve(true);
+        let written = match resolution {
+            Resolution::Write { entry, patch } => Some((entry, patch)),
+            Resolution::Rebased(entry) => cx.replica.stamp_join(cx.now, entry).map(|entry| (entry, None)),
+            Resolution::Join(entry) => {
+                cx.accept(slot, &key, &entry.as_entry(), Source::Delayed);
+                if cx.replica.large(slot, &key).is_some() && !cx.replica.includes(slot, &key, &entry.as_entry()) {
+                    cx.replica.lend_cache_reserve(false);
+                    return on_begun(cx, origin, Err(is_being_joined()), out);
+                }
+                replicable_entry(cx, &subject).map(|entry| (entry, None))
+            }
+            Resolution::Included => replicable_entry(cx, &subject).map(|entry| (entry, None)),
+            Resolution::Superseded => None,
+        };
+        match written.filter(|(entry, _)| !cx.replica.is_void(key.namespace, entry.version)) {
+            Some((entry, patch)) => {
+                send_unlock(cx, &subject, id, Some(entry.version), out);
+                cx.locks.expect_effect(key.hash, id, cx.view.me, entry.version);
+                let (value, expiry) = (entry.value.as_deref(), entry.expires_at.map_or(Expiry::Never, Expiry::At));
+                let new = NewWrite {
+                    value,
+                    expiry,
+                    stamp: Stamp::Reserved(entry.version),
+                    patch: patch.as_deref(),
+                    answer: None,
+                };
+                self.write_decided(cx, task, Ok(new), out);
+                if let Lookup::Found(held) = cx.replica.peek(slot, key.hash, key.key) {
+                    cx.locks.on_written(key.hash, held.version);
+                }
+            }
+            None => {
+                give_up_lock(cx, &subject, id, out);
+                let worth = QuorumInfo { acks: 1, epoch: cx.routes.epoch(), superseded: true, ..QuorumInfo::default() };
+                deliver(origin, Reply { worth, ..Reply::status(0, Status::Ok) }, out);
+            }
+        }
+        cx.replica.lend_cache_reserve(false);
+    }
+}
+
+/// The local entry, unless it is an expired value that has become a tombstone. A write cannot express that.
+fn replicable_entry(cx: &Context, subject: &RequestKey) -> Option<OwnedEntry> {
+    let Lookup::Found(held) = cx.replica.peek(subject.slot, subject.hash, &subject.key) else { return None };
+    (held.body != Body::Tombstone || held.expires_at.is_none()).then(|| OwnedEntry::from(&held))
+}

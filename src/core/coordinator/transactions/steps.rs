@@ -1,0 +1,439 @@
+//! Runs the steps of transactions at an owner (protocol.md, "Transactions").
+//!
+//! `Read`, `Apply` and `Lock` are conditional operations: the deciding owner reads a quorum, and then decides here. The
+//! read of a `Lock` also locks the copies that it asks. A `Write` needs no read at an owner that holds its lock and its
+//! base. `context::gate` has made each step wait for the locks of other transactions.
+
+use super::batch_log::LOG_BYTES;
+use crate::clock::OFFSETS;
+use crate::context::gate::locks::LOCK_BYTES;
+use crate::context::routes::Route;
+use crate::context::{Context, Source};
+use crate::coordinator::Coordinator;
+use crate::coordinator::admission::{check_key, no_layout, not_loaded, on_begun, refuse_not_loaded, rules_of};
+use crate::coordinator::conditional::ReadResult;
+use crate::coordinator::derived::ReadProof;
+use crate::coordinator::large::drafts::run_try;
+use crate::coordinator::mutation::{MutationInput, check_owner};
+use crate::coordinator::reply::{count_lookup, deliver};
+use crate::coordinator::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, Task, refused};
+use crate::coordinator::write::{Expiry, NewWrite};
+use crate::features::Feature;
+use crate::id::{NamespaceId, TransactionId};
+use crate::intent::Classified;
+use crate::origin::Origin;
+use crate::outbox::ShardOutbox;
+use crate::owners::is_up;
+use crate::prediction::ReadKind;
+use crate::replica::{Advance, Stamp};
+use crate::storage::{LocalCopy, Lookup, RECORD_SHARE, is_flushed};
+use crate::transaction::effect::Effect;
+use crate::transaction::step::{KeyState, LockRequest, Reservation, Revision, Rules, Step, Urgency};
+use crate::transaction::{LEASE, LEASE_MAX, LIST_TICKS};
+use crate::value::crdt::latest_run;
+use crate::value::join::wins;
+use crate::value::{Body, Entry, Hlc, Kind, OwnedEntry, Version};
+use crate::wire::carried_vote::CarriedVote;
+use crate::wire::client::{Condition, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
+use crate::wire::peer::{KeyRef, PeerMessage};
+use std::time::Duration;
+
+/// Clock ticks that a grant leaves free above the base, for `effect::with_new_run` and the first edit after a lease.
+/// A run that began with the reserved version would count as the effect.
+const SPARE_TICKS: u64 = 2 + OFFSETS;
+
+/// A decoded step, or why it cannot run.
+pub(in crate::coordinator) fn known_step(step: Option<Step<'_>>) -> Result<Step<'_>, Refused> {
+    step.ok_or_else(|| refused(Status::Unsupported, "this node does not know this step of a transaction: upgrade it"))
+}
+
+/// The state of a key with this entry at `wall`.
+fn revision_of(entry: Option<&Entry<'_>>, wall: crate::time::Wall) -> Revision {
+    entry.map_or_else(Revision::default, |entry| Revision { version: entry.version, is_live: entry.is_live(wall) })
+}
+
+/// Whether a key of a namespace with eviction may have had a newer value, if its owners have forgotten up to `known`.
+fn may_be_evicted(rules: &Rules, revision: Revision, known: Version) -> bool {
+    !revision.is_live && known > revision.version && known.hlc > rules.flushed
+}
+
+/// A key's state for a reply. The value is left out if the sender has it.
+fn with_entry<'a>(state: KeyState<'a>, entry: Option<&Entry<'a>>, known: Option<Revision>) -> KeyState<'a> {
+    let revision = revision_of(entry, state.now);
+    let value = match entry.map(|entry| entry.body) {
+        Some(Body::Value(value)) if revision.is_live && known != Some(revision) => Some(value),
+        _ => None,
+    };
+    KeyState { revision: Some(revision), expires_at: entry.and_then(|entry| entry.expires_at), value, ..state }
+}
+
+impl Coordinator {
+    /// Answers a step that needs no owner. `None`: the step needs one.
+    pub(in crate::coordinator) fn answer_step_here(
+        &mut self,
+        cx: &mut Context,
+        origin: Origin,
+        request: &Request<'_>,
+        step: &Step<'_>,
+        out: &mut dyn ShardOutbox,
+    ) -> Option<Result<(), Refused>> {
+        match *step {
+            Step::Peek { wants_value: false } => {
+                let known = self.may_transact(cx).and_then(|()| rules_of(cx, request).map(drop));
+                let state = known.map(|()| empty_state(cx, request.namespace));
+                Some(state.map(|state| answer_state(origin, Status::Ok, &state, QuorumInfo::default(), out)))
+            }
+            Step::Log { id, part, parts, replay_after_ms, writes } => {
+                if !self.is_fit(cx) {
+                    return Some(Err(refused(Status::NotReady, "this node cannot replay a log now: ask another")));
+                }
+                let due = cx.now.mono + Duration::from_millis(u64::from(replay_after_ms)).min(LEASE_MAX);
+                let is_stored = cx.make_room_for(LOG_BYTES + writes.len() as u64)
+                    && self.batch_log.store(cx.now.mono, id, [part, parts], due, writes);
+                self.post_logs(cx);
+                if !is_stored {
+                    let message = "the node has no memory for the log of a transaction: raise memory.limit";
+                    return Some(Err(refused(Status::OutOfMemory, message)));
+                }
+                deliver(origin, Reply::status(0, Status::Ok), out);
+                Some(Ok(()))
+            }
+            Step::Forget(id) => {
+                self.batch_log.forget(id);
+                self.post_logs(cx);
+                deliver(origin, Reply::status(0, Status::Ok), out);
+                Some(Ok(()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Answers a `Peek` from the local copy, if this node owns the key. Returns whether it did.
+    pub(in crate::coordinator) fn peek_alone(
+        &mut self,
+        cx: &mut Context,
+        origin: Origin,
+        &Classified { request, hash, .. }: &Classified<'_>,
+        wants_value: bool,
+        out: &mut dyn ShardOutbox,
+    ) -> bool {
+        let is_owner = self.own_quorum_spec(cx, request.namespace, hash, request.consistency).is_some();
+        if !is_owner || self.may_transact(cx).is_err() || check_key(request.key).is_err() {
+            return false;
+        }
+        peek(cx, origin, &KeyRef { namespace: request.namespace, hash, key: request.key }, wants_value, out);
+        true
+    }
+
+    /// Checks that all members know transactions.
+    fn may_transact(&self, cx: &Context) -> Result<(), Refused> {
+        if cx.view.ring.is_none() {
+            return Err(no_layout());
+        }
+        self.may_use(cx, Feature::Transactions)
+    }
+
+    /// Starts a step at this owner. `quorum` is R, and the vote that the request carried.
+    pub(in crate::coordinator) fn start_step(
+        &mut self,
+        cx: &mut Context,
+        route: &Route,
+        task: Task,
+        (bytes, step): (&[u8], Step<'_>),
+        (read, vote): (u8, Option<CarriedVote<'_>>),
+        out: &mut dyn ShardOutbox,
+    ) -> Result<(), Refused> {
+        let hash = task.subject.hash;
+        // A transaction that holds locks must be able to end, whatever the members have announced since.
+        if !matches!(step, Step::Unlock(_) | Step::Write { .. }) {
+            self.may_transact(cx)?;
+        }
+        check_owner(cx, route)?;
+        let lock = match step {
+            Step::Peek { wants_value } => {
+                peek(cx, task.origin, &task.subject.key_ref(), wants_value, out);
+                return Ok(());
+            }
+            Step::Apply { base: None, effect: effect @ (Effect::Put { .. } | Effect::Delete), .. } => {
+                let (value, expiry) = plain_write(effect);
+                return self.start_write(cx, route, task, NewWrite::plain(value, expiry), out);
+            }
+            Step::Try(attempt) => {
+                return run_try(cx, task.origin, task.subject.slot, &task.subject.key_ref(), &attempt, out);
+            }
+            Step::Unlock(id) => {
+                give_up_lock(cx, &task.subject, id, out);
+                deliver(task.origin, Reply::status(0, Status::Ok), out);
+                return Ok(());
+            }
+            Step::Write { id, reservation, effect, .. } if cx.locks.is_held_by(hash, id) => {
+                let held = match cx.replica.peek(task.subject.slot, hash, &task.subject.key) {
+                    Lookup::Found(entry) => entry.version,
+                    Lookup::Cold(_) => return Err(not_loaded(cx, task.subject.namespace, hash)),
+                    Lookup::Ghost(_) | Lookup::Absent => Version::ZERO,
+                };
+                if held == reservation.base {
+                    self.write_effect(cx, task, id, (&reservation, effect), Version::ZERO, out);
+                    return Ok(());
+                }
+                Some((id, LEASE))
+            }
+            Step::Write { id, .. } => Some((id, LEASE)),
+            Step::Lock(request) => {
+                check_memory(cx, &task.subject, &request)?;
+                Some((request.id, Duration::from_millis(u64::from(request.lease_ms)).min(LEASE_MAX)))
+            }
+            Step::Read { .. } | Step::Apply { .. } => None,
+            Step::Log { .. } | Step::Forget(_) => unreachable!("`answer_step_here` has answered it"),
+        };
+        let conditional = ConditionalWrite::new(ConditionalOp::Step { step: bytes.into(), lock }, Condition::Always);
+        let Some((id, lease)) = lock else {
+            return self.start_read(cx, route, task, (read, vote), Some(conditional), out);
+        };
+        if !cx.make_room_for(LOCK_BYTES + task.subject.key.len() as u64) {
+            return Err(refused(Status::Overloaded { retry_after_ms: 20 }, "too many keys are locked here"));
+        }
+        cx.locks.lock(hash, id, cx.view.me, cx.now.mono + lease);
+        // Every read quorum, every write quorum and every other lock must meet one of the locked copies.
+        let (copies, write) = (task.subject.copies, task.subject.write);
+        let need = (copies + 1 - read.min(write)).max(copies / 2 + 1);
+        self.start_read(cx, route, task, (need, None), Some(conditional), out)
+    }
+
+    /// Decides a step after its quorum read.
+    pub(in crate::coordinator) fn decide_step(
+        &mut self,
+        cx: &mut Context,
+        task: Task,
+        conditional: &ConditionalWrite,
+        step: &[u8],
+        ReadResult { found, known, quorum_info, is_divergent, .. }: ReadResult<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let Some(step) = Step::decode(step) else { unreachable!("`start_step` has decoded it") };
+        let (origin, subject) = (task.origin, &task.subject);
+        let answered = quorum_info.acks - quorum_info.fallbacks;
+        let is_overdue = matches!(step, Step::Write { urgency: Urgency::Overdue | Urgency::LastChance, .. });
+        // A strict read always has R responses. It lacks votes only from owners that have evicted the key.
+        if quorum_info.sloppy && !subject.strict && !is_overdue && is_cut_off(cx, subject, answered) {
+            conditional.change.lock().into_iter().for_each(|(id, _)| cx.locks.unlock(subject.hash, id));
+            let status = Status::Unavailable { need: subject.copies.div_ceil(2), have: answered };
+            return on_begun(cx, origin, Err(refused(status, "most owners of the key did not answer: retry")), out);
+        }
+        let found = found.filter(|found| !is_flushed(found.version, known));
+        let newer = merge_found(cx, subject, found, known);
+        let newer = newer.as_ref().map(OwnedEntry::as_entry);
+        let current = newer.as_ref().or(found);
+        let known = current.map_or(known, |entry| known.max(entry.version));
+        cx.replica.raise_clock(known.hlc, cx.now);
+        let rules = cx.replica.rules(subject.namespace).expect("a request has a known namespace");
+        let proof = ReadProof::new(&cx.view, rules, subject, quorum_info, conditional.careful);
+        let evicts = rules.evictable;
+        let state = empty_state(cx, subject.namespace);
+        let revision = revision_of(current, state.now);
+        let state = KeyState { may_be_evicted: evicts && may_be_evicted(&state.rules, revision, known), ..state };
+        match step {
+            Step::Read { known } => {
+                count_lookup(cx, subject.hash, ReadKind::Query, revision.is_live);
+                answer_state(origin, Status::Ok, &with_entry(state, current, Some(known)), quorum_info, out);
+            }
+            Step::Apply { base: Some(base), .. } if base != revision => {
+                answer_state(origin, Status::Conflict, &with_entry(state, current, None), quorum_info, out);
+            }
+            Step::Apply { floor, effect: Effect::Delta(bytes), .. } => {
+                cx.replica.raise_clock(floor, cx.now);
+                let known = if revision.is_live { known.max(Version { hlc: floor, ..known }) } else { known };
+                let input = MutationInput { bytes, new_ttl: Ttl::Never, found: current, known, proof };
+                self.run_mutation(cx, task, input, quorum_info, out);
+            }
+            Step::Apply { effect, .. } => {
+                let (value, expiry) = plain_write(effect);
+                let stamp =
+                    if revision.is_live { Stamp::After(known, proof.advance_of_replacement()) } else { Stamp::Newest };
+                self.write_decided(cx, task, Ok(NewWrite { value, expiry, stamp, patch: None, answer: None }), out);
+            }
+            Step::Lock(request) => match reserve_version(cx, subject, &request, current, known, proof) {
+                Ok(reservation) => {
+                    let key = reservation.run.map(|_| (subject.namespace, &*subject.key));
+                    cx.locks.grant(subject.hash, key);
+                    let mut state = KeyState { reservation: Some(reservation), ..state };
+                    if request.known.is_some() {
+                        state = with_entry(state, current, request.known);
+                    }
+                    answer_state(origin, Status::Ok, &state, quorum_info, out);
+                }
+                Err(refused) => on_begun(cx, origin, Err(refused), out),
+            },
+            // An owner with the base may have applied the effect already, in another run. It would then count twice.
+            Step::Write { id, reservation, effect, urgency: Urgency::Normal | Urgency::Overdue }
+                if (answered < subject.copies || is_divergent) && effect.lacks_base(&reservation, current, known) =>
+            {
+                give_up_lock(cx, subject, id, out);
+                let status = Status::Unavailable { need: subject.copies, have: answered };
+                let message = "this owner lacks the value that the transaction has changed: ask another";
+                on_begun(cx, origin, Err(refused(status, message)), out);
+            }
+            Step::Write { id, reservation, effect, .. } => {
+                self.write_effect(cx, task, id, (&reservation, effect), known, out)
+            }
+            Step::Peek { .. } | Step::Try(_) | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_) => {
+                unreachable!("these steps read no quorum")
+            }
+        }
+    }
+}
+
+fn peek(cx: &mut Context, origin: Origin, key: &KeyRef<'_>, wants_value: bool, out: &mut dyn ShardOutbox) {
+    let mut state = empty_state(cx, key.namespace);
+    if let Some(slot) = cx.replica.slot(key.namespace).filter(|_| wants_value) {
+        let evicts = cx.replica.rules(key.namespace).is_some_and(|rules| rules.evictable);
+        state = match cx.replica.read(&cx.hints, slot, key).found {
+            LocalCopy::Entry(entry) => with_entry(state, Some(&entry), None),
+            LocalCopy::Cold(_) => return refuse_not_loaded(cx, origin, key, out),
+            LocalCopy::Absent { forgotten } => {
+                let may_be_evicted = evicts && may_be_evicted(&state.rules, Revision::default(), forgotten);
+                with_entry(KeyState { may_be_evicted, ..state }, None, None)
+            }
+        };
+    }
+    answer_state(origin, Status::Ok, &state, QuorumInfo::default(), out);
+}
+
+/// The rules and the time for a reply, without an entry.
+fn empty_state<'a>(cx: &mut Context, namespace: NamespaceId) -> KeyState<'a> {
+    let own = *cx.replica.rules(namespace).expect("a request has a known namespace");
+    let rules = Rules {
+        value_max: own.value_max,
+        ttl_default: own.ttl_default,
+        ttl_max: own.ttl_max,
+        write_quorum: own.w,
+        is_durable: own.ack.is_durable(),
+        flushed: cx.replica.flushed(own.slot).hlc,
+        large_from: cx
+            .view
+            .is_on(Feature::LargeCollections)
+            .then(|| u32::try_from(cx.replica.large_limits().large_from).unwrap_or(u32::MAX)),
+    };
+    let now = cx.replica.served_until(cx.now);
+    KeyState { now, rules, revision: None, reservation: None, expires_at: None, value: None, may_be_evicted: false }
+}
+
+/// Refuses a lock if the effect would not fit. Afterwards it would be too late to give up the other effects.
+fn check_memory(cx: &mut Context, subject: &RequestKey, request: &LockRequest) -> Result<(), Refused> {
+    let key = subject.key.len() as u64;
+    if u64::from(request.bytes) + key + LOCK_BYTES > cx.config.memory / RECORD_SHARE {
+        return Err(refused(Status::TooLarge, "the value is too large for this node's memory limit"));
+    }
+    match request.growth {
+        0 => Ok(()),
+        growth => cx
+            .replica
+            .may_grow(subject.slot, subject.hash, growth.into())
+            .and_then(|()| cx.replica.room_to_grow(subject.slot, u64::from(request.bytes) + key, u64::from(growth)))
+            .map_err(|full| Refused(Status::OutOfMemory, cx.replica.out_of_memory(subject.slot, full.message()))),
+    }
+}
+
+/// Releases a lock at all owners, without a write.
+pub(in crate::coordinator) fn give_up_lock(
+    cx: &mut Context,
+    subject: &RequestKey,
+    id: TransactionId,
+    out: &mut dyn ShardOutbox,
+) {
+    cx.locks.unlock(subject.hash, id);
+    send_unlock(cx, subject, id, None, out);
+}
+
+/// Tells the other owners to release a lock: at once, or when they have stored the version `after`.
+pub(super) fn send_unlock(
+    cx: &Context,
+    subject: &RequestKey,
+    id: TransactionId,
+    after: Option<Version>,
+    out: &mut dyn ShardOutbox,
+) {
+    let view = &cx.view;
+    let (owners, other_layout) = view.owners(subject.partition, cx.replica.copies(subject.namespace));
+    let others = other_layout.iter().filter(|member| !owners.contains(member));
+    for member in owners.iter().chain(others).filter(|member| is_up(view, **member)) {
+        out.send(
+            cx.shard_of(*member, subject.partition),
+            &PeerMessage::Unlock { hash: subject.hash, holder: id, after },
+        );
+    }
+}
+
+/// Whether fewer than half of the key's owners have answered, although more are up. The others may then hold a lock
+/// or a newer value. A node that has just restarted is in this state until its peers have dropped its old links.
+fn is_cut_off(cx: &Context, subject: &RequestKey, answered: u8) -> bool {
+    let (owners, _) = cx.view.owners(subject.partition, subject.copies);
+    let others_up = owners.iter().filter(|owner| is_up(&cx.view, **owner)).count();
+    2 * answered < subject.copies && others_up >= usize::from(answered)
+}
+
+/// Joins the quorum's entry into the local copy, so that one version names all that is known. Returns the local
+/// entry if it is newer than `found`.
+fn merge_found(
+    cx: &mut Context,
+    subject: &RequestKey,
+    found: Option<&Entry<'_>>,
+    known: Version,
+) -> Option<OwnedEntry> {
+    let (slot, key) = (subject.slot, subject.key_ref());
+    let is_held = |found: &&Entry<'_>| matches!(cx.replica.peek(slot, key.hash, key.key), Lookup::Found(held) if held.version == found.version);
+    if let Some(found) = found.filter(|found| !is_held(found)) {
+        cx.accept(slot, &key, found, Source::Delayed);
+    }
+    let Lookup::Found(held) = cx.replica.peek(slot, key.hash, key.key) else { return None };
+    let is_newer = !is_flushed(held.version, known) && found.is_none_or(|found| wins(held.version, found.version));
+    is_newer.then(|| OwnedEntry::from(&held))
+}
+
+/// Chooses the version and the run of a lock's effect, by the rules for an edit of the entry `current`.
+fn reserve_version(
+    cx: &mut Context,
+    subject: &RequestKey,
+    request: &LockRequest,
+    current: Option<&Entry<'_>>,
+    known: Version,
+    proof: ReadProof,
+) -> Result<Reservation, Refused> {
+    let (slot, key) = (subject.slot, subject.key_ref());
+    let Revision { version: base, is_live } = revision_of(current, cx.replica.served_until(cx.now));
+    let value = if let Some(Entry { body: Body::Value(value), .. }) = current { value } else { &[][..] };
+    let (kind, has_own_mutations) = (Kind::of_value(value), cx.replica.has_own_mutations(slot, &key));
+    let spare = SPARE_TICKS + if kind == Some(Kind::List) { LIST_TICKS } else { 0 };
+    let least = Hlc(known.hlc.0.saturating_add(spare)).max(request.floor);
+    cx.replica.raise_clock(least, cx.now);
+    // New elements must survive a delete that the read has missed. A string or a sum derives from the old one.
+    let is_collection = kind.is_some_and(|kind| kind != Kind::Counter);
+    let advance = if is_collection { Advance::ToClock } else { proof.advance_of_replacement() };
+    let seen = if is_live { Version { hlc: least, ..known } } else { known };
+    let (mut at, own, forgotten) = cx.replica.stamp_mutation(cx.now, slot, &key, seen, is_live, advance);
+    let is_own = own.is_some_and(|own| own.version == base);
+    if request.known.is_none() || !is_live {
+        at = cx.replica.stamp(cx.now, at.hlc);
+    }
+    if at.hlc <= least || at <= cx.replica.flushed(slot) {
+        return Err(refused(
+            Status::ClockSkew,
+            "the key has a version that this node's clock must not pass yet: retry",
+        ));
+    }
+    let run = latest_run(value, at.actor).filter(|(_, last)| is_own && (has_own_mutations || *last == base));
+    Ok(Reservation { base, at, run, forgotten: if current.is_some() { base } else { forgotten } })
+}
+
+/// The value and the expiry of an effect that is no delta.
+fn plain_write(effect: Effect<'_>) -> (Option<&[u8]>, Expiry) {
+    match effect {
+        Effect::Put { value, expires_at } => (Some(value), expires_at.map_or(Expiry::Never, Expiry::At)),
+        Effect::Delete | Effect::Delta(_) => (None, Expiry::Never),
+    }
+}
+
+fn answer_state(origin: Origin, status: Status, state: &KeyState<'_>, worth: QuorumInfo, out: &mut dyn ShardOutbox) {
+    let body = ReplyBody::Value { version: Version::ZERO, expires_at: None, value: &state.encode() };
+    deliver(origin, Reply { worth, body, ..Reply::status(0, status) }, out);
+}
