@@ -373,7 +373,7 @@ impl Observer {
             | PeerMessage::ForwardReply(_)
             | PeerMessage::Forward { .. }
             | PeerMessage::Replicate { .. }
-            | PeerMessage::StreamPull { .. }
+            | PeerMessage::StreamRequest { .. }
             | PeerMessage::StreamRefused { .. }
             | PeerMessage::Lock { .. }
             | PeerMessage::Unlock { .. }
@@ -431,7 +431,7 @@ impl Observer {
                 }
             }
             PeerMessage::ForwardReply(reply) => self.finish(at, site, Origin::Peer(to, reply.id), reply),
-            PeerMessage::StreamPull { header, .. } => {
+            PeerMessage::StreamRequest { header, .. } => {
                 self.probe("part of a partition asked for");
                 if let Some(view) = self.observed.get(&site).and_then(|observed| observed.view.as_ref()) {
                     self.behind = self.layouts.behind(view, header.layout);

@@ -5,7 +5,7 @@
 //!   this, or when the owners agreed to collect the key early, or its only owner collected early.
 //!   A replica does not accept again a version that it said it forgot, nor one that a delete it took had buried.
 //! - A version names one key, value and expiry wherever it is seen; an expiry that differs was restarted (S18).
-//!   In a linked namespace a flush mark is no part of the value (protocol.md, "Local flushes").
+//!   In a linked namespace a flush mark is no part of the value (region_links/README.md, "Local flushes").
 //! - The clock that a shard reports only rises. A node's new versions are above all versions of its earlier processes,
 //!   unless they derive from an older version.
 //!   Nothing is ahead of true time by more than the bound.
@@ -235,7 +235,7 @@ impl Replicas {
             | PeerMessage::Forward { .. }
             | PeerMessage::ForwardReply(_)
             | PeerMessage::Exchange { .. }
-            | PeerMessage::StreamPull { .. }
+            | PeerMessage::StreamRequest { .. }
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
             | PeerMessage::Unlock { .. }
@@ -281,7 +281,7 @@ impl Replicas {
             | PeerMessage::Lock { header, .. }
             | PeerMessage::Exchange { header, .. }
             | PeerMessage::Pull { header, .. }
-            | PeerMessage::StreamPull { header, .. } => header.hlc,
+            | PeerMessage::StreamRequest { header, .. } => header.hlc,
             PeerMessage::Replicated { hlc, .. }
             | PeerMessage::ReadReply { hlc, .. }
             | PeerMessage::Pulled { hlc, .. }
@@ -324,7 +324,7 @@ impl Replicas {
             | PeerMessage::Forward { .. }
             | PeerMessage::ForwardReply(_)
             | PeerMessage::Exchange { .. }
-            | PeerMessage::StreamPull { .. }
+            | PeerMessage::StreamRequest { .. }
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
             | PeerMessage::Unlock { .. }

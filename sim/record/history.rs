@@ -78,7 +78,7 @@ pub enum Event {
         what: String,
     },
     /// The mesh bootstrapped a second time, because all nodes that met had lost the old layout. Earlier acknowledged
-    /// writes may be gone, in strict mode too (protocol.md, "Layouts").
+    /// writes may be gone, in strict mode too (ring/README.md, "Layouts").
     Founded {
         /// Microseconds.
         t: u64,

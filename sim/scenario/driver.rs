@@ -16,6 +16,8 @@ pub struct DriverOptions {
     pub predicts: bool,
     /// The links of a shard take a changing amount of memory, up to this many bytes.
     pub link_bytes_max: u64,
+    /// Most requests and messages leave their batch open, until a later input or timer ends it.
+    pub batches: bool,
 }
 
 /// Draws the options. A shard with a tier has no memory to spare: its stubs would be evicted (S31).
@@ -27,5 +29,6 @@ pub fn draw(seed: u64, config: &Config) -> DriverOptions {
         answers_inline: stream.chance(400),
         predicts: stream.chance(300) && has_memory,
         link_bytes_max: if stream.chance(300) && has_memory { config.memory / 16 } else { 0 },
+        batches: stream.chance(500),
     }
 }

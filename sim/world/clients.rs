@@ -90,9 +90,13 @@ impl Cluster<'_> {
         let caller = Caller { link, id };
         let observed = ObservedInput::Client(caller, hash, &request);
         let answers_inline = self.plan.config.driver.answers_inline;
+        let ends_batch = self.ends_batch();
         self.shard_call(site, &observed, |shard, now, out| {
             if !(answers_inline && super::inline::answer(shard, now, caller, hash, &request, out)) {
-                shard.handle(now, ShardInput::Client { caller, hash, request }, out);
+                shard.handle_in_batch(now, ShardInput::Client { caller, hash, request }, out);
+                if ends_batch {
+                    shard.end_batch(out);
+                }
             }
         });
     }

@@ -461,6 +461,11 @@ impl<'p> Cluster<'p> {
         self.arm(site.process, usize::from(site.shard) + 1);
     }
 
+    /// Whether the current input is the last one of its batch.
+    pub(crate) fn ends_batch(&self) -> bool {
+        !self.plan.config.driver.batches || below(draw(self.plan.seed, Purpose::Driver, &[self.at]), 4) == 0
+    }
+
     /// S19: no range transfer may start before all members coordinate with the new layout. Members that the requesting
     /// node knows to be removed do not count. It forgets them once no layout has them.
     fn asked_early(&mut self, site: Site) {
@@ -638,7 +643,7 @@ impl<'p> Cluster<'p> {
             | FrameType::Forward
             | FrameType::ForwardReply
             | FrameType::Exchange
-            | FrameType::StreamPull
+            | FrameType::StreamRequest
             | FrameType::StreamChunk
             | FrameType::Lock
             | FrameType::Unlock
@@ -659,8 +664,12 @@ impl<'p> Cluster<'p> {
                 let shards = self.processes[to.process as usize].shards.len();
                 if usize::from(to.shard) < shards {
                     let observed = ObservedInput::Peer(from, &message);
+                    let ends_batch = self.ends_batch();
                     self.shard_call(to, &observed, |shard, now, out| {
-                        shard.handle(now, ShardInput::Peer { from, message }, out)
+                        shard.handle_in_batch(now, ShardInput::Peer { from, message }, out);
+                        if ends_batch {
+                            shard.end_batch(out);
+                        }
                     });
                 }
                 Ok(())

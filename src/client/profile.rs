@@ -1,8 +1,8 @@
 //! The settings of calls: deadline, attempt timeouts, retries, and the limit on calls in flight.
 //!
 //! Calls have a deadline by default, and every request carries it. Only the client retries, never a node
-//! (`src/core/protocol.md`, "Deadlines and limits"). Retries draw on a budget that the whole `Mesh` shares, so clients
-//! do not overwhelm a slow mesh.
+//! (`src/core/coordinator/README.md`, "Deadlines and limits"). Retries draw on a budget that the whole `Mesh` shares,
+//! so clients do not overwhelm a slow mesh.
 
 use std::time::Duration;
 

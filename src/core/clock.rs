@@ -1,4 +1,5 @@
-//! The hybrid logical clock with bounds (protocol.md, "Versions"; Kulkarni et al., "Logical Physical Clocks", 2014).
+//! The hybrid logical clock with bounds (control/README.md, "Versions"; Kulkarni et al., "Logical Physical Clocks",
+//! 2014).
 //!
 //! The clock follows mesh time, not the machine's wall clock. The control plane (`control::mesh_time`) derives
 //! `MeshTime` from the clocks of its peers and gives the same value to every shard. A step of the machine's wall clock

@@ -1,4 +1,4 @@
-//! Feature flags for rolling upgrades (protocol.md, "Features and upgrades").
+//! Feature flags for rolling upgrades (control/README.md, "Features and upgrades").
 //!
 //! Every node announces the features that its version knows. The mesh remembers the newest announcement of each node,
 //! including down ones. A feature is *on* once all members have announced it and an operator has run `upgrade

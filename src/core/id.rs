@@ -1,5 +1,5 @@
-//! Ids and key hashes. Every id is a newtype, so that a partition is never passed where a shard is meant (protocol.md,
-//! "Identities").
+//! Ids and key hashes. Every id is a newtype, so that a partition is never passed where a shard is meant
+//! (control/README.md, "Identities").
 //!
 //! Ids are plain integers on the wire. None of them is derived from an address: a node that moves keeps its `NodeId`.
 

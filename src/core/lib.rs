@@ -11,6 +11,7 @@
 //!     wait for an input, or until poll_timeout()
 //!     let now = both clocks, read once a batch
 //!     handle(now, input, &mut outbox)          // one input in; effects come out through the outbox
+//!                                              // a shard also has handle_in_batch and end_batch
 //!     handle_timeout(now, &mut outbox)         // whatever is due
 //!     flush every link the outbox touched, once
 //! }
@@ -22,20 +23,22 @@
 //!
 //! # Where to start
 //!
-//! [`protocol`] has the rules, their reasons and a glossary. A request passes from [`shard`] to `coordinator`, then to
-//! `replica`, then to [`storage`].
+//! [`protocol`] is the overview of the rules, and each folder has a page with its own. [`shard`] passes a request to
+//! `coordinator`, and its copies reach the `acceptor` of other nodes. These parts borrow a `context`, which has the
+//! `replica` and its [`storage`].
 //!
 //! | topic | modules |
 //! |---|---|
-//! | quorum reads and writes, read repair | `coordinator` |
-//! | the local copy: entries, eviction, disk records | `replica`, [`storage`], [`durable`] |
+//! | quorum reads and writes, read repair | `intent`, `coordinator`, `acceptor` |
+//! | the state that the parts of a shard share | `context` |
+//! | the local copy: entries, eviction, disk records | `replica`, [`storage`], [`durable`], `restore` |
 //! | cold values on an SSD | [`tier`] |
 //! | hit ratios with more or less memory | [`prediction`] |
-//! | drafts, locks and the batch log | [`transaction`] |
-//! | hinted handoff | [`hints`] |
-//! | Merkle trees, resync, tombstone collection | [`anti_entropy`] |
-//! | range transfer to new owners | `transfer` |
-//! | links to other meshes: backlog, sender, imports | [`region`] |
+//! | drafts and the commit | [`transaction`] |
+//! | hinted handoff | [`hints`], `handoff` |
+//! | Merkle trees, resync, tombstone collection | `merkle`, [`anti_entropy`] |
+//! | range transfer to new owners; pulls of large collections | `transfer`; `pull` |
+//! | links to other meshes: backlog, sender, imports | [`region`], `region_links` |
 //! | partitions, roles and layouts | [`ring`] |
 //! | the control plane and its failure detector | [`node`], [`control`], [`membership`] |
 //! | the snapshot that the control plane gives to shards | [`view`] |

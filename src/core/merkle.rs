@@ -1,4 +1,4 @@
-//! Merkle trees: a replica's entries of a partition as sums of their hashes (protocol.md, "Comparison").
+//! Merkle trees: a replica's entries of a partition as sums of their hashes (anti_entropy/README.md, "Comparison").
 //!
 //! A tree has up to 256 leaves and a root. A leaf is the wrapping sum of the hashes of the entries in its range of key
 //! hashes, and the root is the sum of the leaves. A sum needs no order, and each put changes it in O(1). So trees are
@@ -20,7 +20,7 @@ use crate::value::Version;
 pub(crate) type TreeName = (u8, PartitionId);
 
 /// The grace period of an expired entry, in milliseconds. The entry stays this long and until the next time step of the
-/// trees. So all replicas drop it at the same wall time, although their clocks differ (protocol.md, "Expiry").
+/// trees. So all replicas drop it at the same wall time, although their clocks differ (storage/README.md, "Expiry").
 pub(crate) const GRACE_MS: u64 = 60_000;
 
 /// An entry that a replica evicted and remembers.

@@ -26,7 +26,7 @@ pub struct PeerShard {
 }
 
 /// Identifies a request in flight at this shard, also on the wire.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OperationId(pub(crate) u64);
 
 /// The recipient of a request's reply.

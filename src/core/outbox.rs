@@ -17,7 +17,7 @@ use crate::wire::peer::PeerMessage;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// A shard's progress in a transition. The control plane derives the member's stage from these reports (protocol.md,
+/// A shard's progress in a transition. The control plane derives the member's stage from these reports (ring/README.md,
 /// "Transitions").
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardReport {

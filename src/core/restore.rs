@@ -1,4 +1,4 @@
-//! Loads the records that an earlier process stored (protocol.md, "Disks").
+//! Loads the records that an earlier process stored (replica/durable/README.md).
 //!
 //! The driver passes every record before the first input. The records are checked at once, and moved into the memtable
 //! when a view names their namespaces. That takes seconds for a few million records. So a starting shard loads a few
@@ -10,7 +10,7 @@
 //! A restored replica is Syncing like an empty one, but its peers have less to send. If all owners restart together, no
 //! acknowledged write is lost. Unusable records are counted, and void or useless ones are removed from the disk.
 //!
-//! The directories of the SSD tier become hidden stubs, which resync confirms (protocol.md, "SSD tier").
+//! The directories of the SSD tier become hidden stubs, which resync confirms (tier/README.md).
 
 use crate::context::Context;
 use crate::context::incomplete::Loss;

@@ -1,4 +1,4 @@
-//! The rules for retries and late requests (protocol.md, "Retries and late requests").
+//! The rules for retries and late requests (coordinator/README.md, "Retries and late requests").
 //!
 //! Two rules keep an abandoned attempt from undoing a later acknowledged write:
 //! - Each attempt of a write carries a deadline in mesh time. No node gives the attempt a version after that deadline.

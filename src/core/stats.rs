@@ -199,7 +199,7 @@ stats! {
     encryption_active_key,
     /// Gauge of the node: other keys that its files still need.
     encryption_old_keys_used,
-    /// Gauge of the node: those among them that open a store or ring that the node does not use.
+    /// Gauge of the node: those among them that open a store or ring file that the node does not use.
     encryption_old_keys_of_copies,
     /// Gauge of the node: 1 if the last reload rejected the key file.
     encryption_keys_broken,
@@ -213,7 +213,7 @@ stats! {
     encryption_failing,
     /// Gauge of the node: 1 while only that rewrap fails, so that the store holds no plain text.
     encryption_rewrap_failing,
-    /// Gauge of the node: stores and rings that it does not use, and that may hold plain text.
+    /// Gauge of the node: stores and ring files that it does not use, and that may hold plain text.
     encryption_plain_copies,
     /// Gauge: requests in flight now.
     in_flight,
@@ -251,7 +251,7 @@ stats! {
     tier_entries,
     /// Gauge: bytes of those values.
     tier_value_bytes,
-    /// Gauge: the part of those bytes that is in the store, and takes no space in the ring.
+    /// Gauge: the part of those bytes that is in the store, and takes no space in the ring file.
     tier_store_value_bytes,
     /// Reads of clients that got a value from the disk.
     tier_hits,
@@ -295,7 +295,7 @@ stats! {
     tier_skips_large_values,
     /// Gauge of the node: 1 while most of its demotions or loads come too late.
     tier_is_slow,
-    /// Gauge of the node: 1 while it finds damaged records in its rings.
+    /// Gauge of the node: 1 while it finds damaged records in its ring files.
     tier_is_damaged,
 }
 

@@ -4,11 +4,12 @@
 //! adding and expiring cost O(1). Each push drops completed requests from the front, so a queue is about as long as the
 //! number of requests in flight. A heap would hold every request of the last half second.
 //!
-//! A request with its own deadline goes into a sorted map (`OddQueue`). Equal deadlines fire in the order of insertion.
+//! A request with its own deadline goes into a heap (`OddQueue`). Equal deadlines fire in the order of insertion.
 
 use crate::time::Mono;
+use std::cmp::Reverse;
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BinaryHeap, VecDeque},
     time::Duration,
 };
 
@@ -75,35 +76,36 @@ impl<T: Copy> DelayQueue<T> {
 /// Arbitrary deadlines, for the few requests that fit no fixed delay.
 #[derive(Debug)]
 pub struct OddQueue<T> {
-    due: BTreeMap<(Mono, u64), T>,
+    /// The sequence keeps items of one deadline in their order.
+    due: BinaryHeap<Reverse<(Mono, u64, T)>>,
     sequence: u64,
 }
 
-impl<T> Default for OddQueue<T> {
+impl<T: Ord> Default for OddQueue<T> {
     fn default() -> Self {
-        Self { due: BTreeMap::new(), sequence: 0 }
+        Self { due: BinaryHeap::new(), sequence: 0 }
     }
 }
 
-impl<T: Copy> OddQueue<T> {
+impl<T: Ord> OddQueue<T> {
     /// Adds `item`, due at `due`.
     pub fn push(&mut self, due: Mono, item: T) {
-        self.due.insert((due, self.sequence), item);
+        self.due.push(Reverse((due, self.sequence, item)));
         self.sequence += 1;
     }
 
     /// The next item that is due.
     pub fn pop(&mut self, now: Mono) -> Option<T> {
-        let (key, _) = self.due.first_key_value()?;
-        if key.0 > now {
-            return None;
+        self.next_due().filter(|due| *due <= now)?;
+        if self.due.len() < self.due.capacity() / 4 {
+            self.due.shrink_to(2 * self.due.len());
         }
-        self.due.pop_first().map(|(_, item)| item)
+        self.due.pop().map(|Reverse((_, _, item))| item)
     }
 
     /// When the next item is due.
     pub fn next_due(&self) -> Option<Mono> {
-        self.due.first_key_value().map(|((due, _), _)| *due)
+        self.due.peek().map(|Reverse((due, ..))| *due)
     }
 
     /// How many wait.

@@ -1,5 +1,5 @@
-//! Versions: a total order of writes (protocol.md, "Versions"). A version is the id of the writing process and a hybrid
-//! logical clock reading (Kulkarni et al., "Logical Physical Clocks", 2014).
+//! Versions: a total order of writes (control/README.md, "Versions"). A version is the id of the writing process and a
+//! hybrid logical clock reading (Kulkarni et al., "Logical Physical Clocks", 2014).
 
 use crate::id::ActorId;
 use crate::time::Wall;

@@ -2,7 +2,7 @@
 //!
 //! A `View` is immutable, and the control plane publishes a new one after any change. A shard decides by its newest
 //! view alone, and never calls the control plane. `members` is parallel to `ring.members()`, so an owner's index works
-//! for both. In a transition both rings number the members of both layouts alike (protocol.md, "Transitions").
+//! for both. In a transition both rings number the members of both layouts alike (ring/README.md, "Transitions").
 
 #[cfg(test)]
 use crate::ring::{Layout, LayoutMember};
@@ -40,7 +40,7 @@ impl MemberView {
     }
 }
 
-/// Why a node does not coordinate, though it is up (protocol.md, "Fences").
+/// Why a node does not coordinate, though it is up (control/README.md, "Fences").
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fence {
     /// The node does not know the mesh's time yet.
@@ -149,11 +149,13 @@ impl View {
 
     /// Owners of `partition` for a namespace of `copies`, in either active layout, as member indexes: of the one that
     /// is read, and of the other.
+    #[inline]
     pub fn owners(&self, partition: PartitionId, copies: u8) -> (&[u16], &[u16]) {
-        let of = |ring: &Ring| ring.owners(partition).len().min(usize::from(copies));
-        let read = self.ring.as_deref().map_or(&[][..], |ring| &ring.owners(partition)[..of(ring)]);
-        let other = self.other_layout.as_deref().map_or(&[][..], |ring| &ring.owners(partition)[..of(ring)]);
-        (read, other)
+        fn of(ring: Option<&Ring>, partition: PartitionId, copies: u8) -> &[u16] {
+            let owners = ring.map_or(&[][..], |ring| ring.owners(partition));
+            &owners[..owners.len().min(usize::from(copies))]
+        }
+        (of(self.ring.as_deref(), partition, copies), of(self.other_layout.as_deref(), partition, copies))
     }
 
     /// Fallbacks of `partition` for a namespace of `copies`, in order and some of them twice. In a transition these are

@@ -1,7 +1,7 @@
 //! Checks that comments cite only pages and headings of this repository. Issue numbers, seeds and reviews belong in
 //! tests and commits.
 //!
-//! A page is named by its file, and a heading follows it in quotes: `protocol.md, "Votes"`.
+//! A page is named by its file, and a heading follows it in quotes: `coordinator/README.md, "Votes"`.
 
 use super::{Complaint, Source, anchors, complaint, markdown, rust};
 use std::collections::BTreeSet;

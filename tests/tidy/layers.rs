@@ -15,7 +15,40 @@ struct Crate {
     layers: &'static [&'static [&'static str]],
 }
 
+const CORE: &str = "src/core/";
+
 const CRATES: &[Crate] = &[
+    Crate {
+        folder: CORE,
+        root: "lib.rs",
+        layers: &[
+            &["testing/"],
+            &["shard/", "node/"],
+            &[
+                "coordinator/",
+                "acceptor/",
+                "handoff/",
+                "anti_entropy/",
+                "transfer/",
+                "pull/",
+                "region_links/",
+                "restore.rs",
+                "control/",
+            ],
+            &["context/", "membership/", "retry.rs", "input.rs"],
+            &["replica/", "intent.rs"],
+            &["storage/", "hints/", "transaction/", "outbox.rs", "owners.rs", "config.rs"],
+            &["tier/", "prediction/", "view.rs"],
+            &["wire/", "clock.rs"],
+            &["ring/", "region/", "merkle.rs"],
+            &["namespace/"],
+            &["value/"],
+            &["features.rs", "timers.rs"],
+            &["version.rs", "origin.rs"],
+            &["id.rs"],
+            &["*.rs"],
+        ],
+    },
     Crate {
         folder: "src/gateway/",
         root: "lib.rs",
@@ -63,7 +96,7 @@ const CRATES: &[Crate] = &[
 /// A crate of its own: `crate::` means the binary there, and the library cannot import it.
 const SIMULATOR_BINARY: &str = "sim/cli/";
 
-/// Folders that share a layer and must not import each other.
+/// Folders that share a layer and must not import each other. In the core that holds for all, so it has no cycle.
 const INDEPENDENT: &[[&str; 2]] = &[["src/node/http/", "src/node/local/"]];
 
 /// File, the higher layer that it may import, reason.
@@ -84,6 +117,17 @@ pub(super) fn layers(tree: &[Source]) -> Vec<Complaint> {
             let Some(path) = file.path.strip_prefix(krate.folder) else { continue };
             complaints.extend(krate.check(path, file, &names).into_iter().map(|what| complaint("layers", file, what)));
         }
+    }
+    let extends_shard = |file: &&Source| product_tokens(&file.text).windows(3).any(|it| it == ["impl", "Shard", "{"]);
+    for file in product(tree)
+        .filter(|file| file.path.starts_with(CORE) && !file.path.starts_with("src/core/shard/"))
+        .filter(extends_shard)
+    {
+        complaints.push(complaint(
+            "layers",
+            file,
+            "has methods of `Shard`: give them to a part, or to `Context`".to_owned(),
+        ));
     }
     complaints
 }
@@ -147,7 +191,8 @@ impl Crate {
         }
         let is_independent = |part: &str| {
             let pair = [own, part].map(|it| format!("{}{it}", self.folder));
-            part != own && INDEPENDENT.iter().any(|both| pair.iter().all(|it| both.contains(&it.as_str())))
+            let is_named = INDEPENDENT.iter().any(|both| pair.iter().all(|it| both.contains(&it.as_str())));
+            part != own && (is_named || self.folder == CORE && self.layer(part) == Some(own_layer))
         };
         let mut forbidden: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
         for import in paths_from_root(path, &file.text) {
@@ -316,6 +361,18 @@ mod tests {
     fn an_import_between_independent_folders_is_found() {
         assert_eq!(found("src/node/http/a.rs", "use crate::{http, local};").len(), 1);
         assert_eq!(found("src/node/local/a.rs", "use crate::{http, local};").len(), 1);
+    }
+
+    #[test]
+    fn a_part_of_the_shard_imports_no_other_part_and_has_no_methods_of_the_shard() {
+        let found = |text: &str| {
+            let others =
+                ["src/core/context/mod.rs", "src/core/handoff/mod.rs", "src/core/shard/mod.rs"].map(|it| (it, ""));
+            let files = others.into_iter().chain([("src/core/coordinator/a.rs", text)]);
+            layers(&files.flat_map(|(path, text)| planted(path, text)).collect::<Vec<_>>()).len()
+        };
+        let texts = ["use crate::context;", "use crate::handoff;", "use crate::shard;", "impl Shard {}"];
+        assert_eq!(texts.map(found), [0, 1, 1, 1]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Decides whether it is safe to stop the next node (protocol.md, "Ready and syncing copies").
+//! Decides whether it is safe to stop the next node (context/README.md, "Ready and syncing copies").
 //!
 //! Every member is queried, because only a node knows which of its replicas are ready. Stopping one is safe when:
 //!

@@ -1,4 +1,4 @@
-//! Reads one state of a large collection in several requests (protocol.md, "Large collections").
+//! Reads one state of a large collection in several requests (value/large/README.md).
 //!
 //! Invariant: all results of a [`Snapshot`] are of one state. If no owner has that state any more, the snapshot is
 //! *lost*, and its reader starts again or fails.

@@ -1,5 +1,5 @@
-//! Quorum reads in one round trip: the client asks two owners itself, without a coordinator (`coordinator::direct_read`
-//! in the core).
+//! Quorum reads in one round trip: the client asks two owners itself, without a coordinator
+//! (`coordinator::local::votes` in the core).
 //!
 //! With R = 2 the client sends a full read to one owner and a digest read, for the version alone, to another. Each
 //! response is a vote. If both owners have the same version, or both have none, that is the result. Otherwise the call

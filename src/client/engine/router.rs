@@ -1,4 +1,4 @@
-//! Chooses the link for a key's request (`src/core/protocol.md`, "Coordinators").
+//! Chooses the link for a key's request (`src/core/coordinator/README.md`, "Coordinators").
 //!
 //! The client derives the ring from the layout, as every node does, and asks the shard of an owner directly. It prefers
 //! the embedded node, then owners in its zone, then the ring's order. So one coordinator sees all writes of a key and

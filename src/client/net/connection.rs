@@ -575,7 +575,7 @@ impl State {
             | FrameType::Forward
             | FrameType::ForwardReply
             | FrameType::Exchange
-            | FrameType::StreamPull
+            | FrameType::StreamRequest
             | FrameType::StreamChunk
             | FrameType::Lock
             | FrameType::Unlock

@@ -1,6 +1,7 @@
 //! Stores the entries that peers send, and votes on them. `Context::accept` decides whether an entry is stored.
 //!
-//! Invariant: in a namespace with a log, a replica votes once the disk has the write, and refuses it if the store fails.
+//! Invariant: in a namespace with a log, a replica votes once the disk has the write, and refuses it if the store
+//! fails.
 
 use crate::context::{Context, Event, Source};
 use crate::durable::Durability;

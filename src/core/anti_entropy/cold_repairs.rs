@@ -1,4 +1,4 @@
-//! Repairs that wait for their cold values (protocol.md, "Comparison").
+//! Repairs that wait for their cold values (anti_entropy/README.md, "Comparison").
 //!
 //! The cold keys of one step of a comparison form a batch. The shard loads many values of a batch at once, and sends
 //! each key's present entry. A peer's request is answered after its batch, so that the peer does not repeat it.

@@ -1,4 +1,4 @@
-//! Decides how to repair one key that differs between two replicas (protocol.md, "Comparison").
+//! Decides how to repair one key that differs between two replicas (anti_entropy/README.md, "Comparison").
 //!
 //! The decision is a pure function of the two sides' items. T is the tombstone watermark, and E the eviction watermark.
 //! - A copy with an older entry gets the newer one, whichever side compares.
@@ -37,12 +37,12 @@ pub(super) enum Action {
     /// Send the local entry to the peer.
     Push,
     /// Request the peer's entry.
-    Pull,
+    Fetch,
     /// Store the peer's ghost.
     Adopt,
     /// Drop the local entry.
     Forget,
-    /// Push and pull: the copies have one version with different expiries, which are merged.
+    /// Push and fetch: the copies have one version with different expiries, which are merged.
     Both,
 }
 
@@ -91,13 +91,13 @@ impl DiffContext {
             (None, None) => Action::Equal,
             (Some(mine), None) if self.is_doubtful(mine, me, them) => Action::Forget,
             (Some(mine), None) => self.give(mine, None, them, Action::Push),
-            (None, Some(theirs)) => self.give(theirs, None, me, Action::Pull),
+            (None, Some(theirs)) => self.give(theirs, None, me, Action::Fetch),
             (Some(mine), Some(theirs)) if mine.entry_hash == theirs.entry_hash => Action::Equal,
             (Some(mine), Some(theirs)) if wins(mine.version, theirs.version) => {
                 self.give(mine, Some(theirs), them, Action::Push)
             }
             (Some(mine), Some(theirs)) if wins(theirs.version, mine.version) => {
-                self.give(theirs, Some(mine), me, Action::Pull)
+                self.give(theirs, Some(mine), me, Action::Fetch)
             }
             (Some(mine), Some(theirs)) if mine.ghost || theirs.ghost => Action::Leave,
             (Some(mine), Some(theirs)) if self.is_ending(mine) || self.is_ending(theirs) => Action::Wait,
@@ -118,7 +118,7 @@ impl DiffContext {
             return Action::Leave;
         }
         if newer.ghost {
-            let adopts = action == Action::Pull && taker.syncing && self.evictable;
+            let adopts = action == Action::Fetch && taker.syncing && self.evictable;
             return if adopts { Action::Adopt } else { Action::Leave };
         }
         if self.is_ending(newer) || (self.is_young(newer.version) && !taker.syncing) {
@@ -181,8 +181,8 @@ mod tests {
             "below the watermarks too: it holds an older one"
         );
         assert_eq!(judge(Some(item(60)), Some(ghost)), Action::Push);
-        assert_eq!(judge(Some(item(5)), Some(item(10))), Action::Pull);
-        assert_eq!(judge(Some(ghost), Some(item(60))), Action::Pull);
+        assert_eq!(judge(Some(item(5)), Some(item(10))), Action::Fetch);
+        assert_eq!(judge(Some(ghost), Some(item(60))), Action::Fetch);
         assert_eq!(judge(Some(item(5)), Some(item(5))), Action::Equal);
     }
 
@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(judge(Some(item(99_500)), None), Action::Wait);
         assert_eq!(judge(Some(KeyItem { gone_at: NOW.wall, ..item(60) }), None), Action::Wait);
         let syncing_side = ReplicaSide { syncing: true, ..side(50, 20) };
-        assert_eq!(NOW.judge(None, Some(&item(99_500)), &syncing_side, &side(0, 0)), Action::Pull);
+        assert_eq!(NOW.judge(None, Some(&item(99_500)), &syncing_side, &side(0, 0)), Action::Fetch);
         assert_eq!(NOW.judge(Some(&item(99_500)), None, &syncing_side, &side(0, 0)), Action::Wait, "they do not warm");
     }
 

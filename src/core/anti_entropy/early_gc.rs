@@ -1,4 +1,5 @@
-//! Collects the garbage of namespaces without eviction early, to free memory (protocol.md, "Early collection").
+//! Collects the garbage of namespaces without eviction early, to free memory (anti_entropy/README.md, "Early
+//! collection").
 //!
 //! A tombstone normally outlives every hint and message that could carry the deleted value. An early collection rules
 //! these out instead of waiting for them:

@@ -20,7 +20,7 @@ use crate::storage::NamespaceSlot;
 use crate::time::Mono;
 use crate::value::Version;
 use crate::view::View;
-use crate::wire::anti_entropy::{Exchange, Packed, PullItem, RootItem, Verdict, pack};
+use crate::wire::anti_entropy::{Exchange, FetchItem, Packed, RootItem, Verdict, pack};
 use crate::wire::peer::ReplicaState;
 use crate::{merkle, owners};
 use std::collections::{BTreeMap, VecDeque};
@@ -52,9 +52,9 @@ struct DifferingTree {
 
 /// A requested entry that has not arrived yet.
 #[derive(Clone, Copy, Debug)]
-struct PendingPull {
+struct PendingFetch {
     slot: NamespaceSlot,
-    item: PullItem,
+    item: FetchItem,
     version: Version,
 }
 
@@ -65,12 +65,12 @@ enum Phase {
     /// Leaves of the first tree were sent, from this hash on, or are to be.
     Leaves { from: u64, asked: bool },
     /// Entries were asked for; the next range begins at `next`, if there is one.
-    Pulling { next: Option<u64>, wanted: Vec<PendingPull>, step: PullStep },
+    Fetching { next: Option<u64>, wanted: Vec<PendingFetch>, step: FetchStep },
 }
 
 /// The state of a request for entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PullStep {
+enum FetchStep {
     /// The request waits for the repair budget.
     Throttled,
     /// The request was sent.
@@ -117,12 +117,12 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn bytes(&self) -> u64 {
         let wanted = match &self.phase {
-            Phase::Pulling { wanted, .. } => wanted.capacity(),
+            Phase::Fetching { wanted, .. } => wanted.capacity(),
             Phase::Roots { .. } | Phase::Leaves { .. } => 0,
         };
         let tombstone_watermarks = self.tombstone_watermarks.capacity() * size_of::<(NamespaceSlot, Version)>();
         256 + (self.work.capacity() * size_of::<DifferingTree>()
-            + wanted * size_of::<PendingPull>()
+            + wanted * size_of::<PendingFetch>()
             + tombstone_watermarks) as u64
     }
 
@@ -135,13 +135,13 @@ impl Session {
 
     /// Counts a repair that arrived, and returns whether this session waits for it.
     pub(super) fn on_repair(&mut self, now: Mono, from: PeerShard, partition: PartitionId, bytes: usize) -> bool {
-        let Phase::Pulling { wanted, step, .. } = &self.phase else { return false };
+        let Phase::Fetching { wanted, step, .. } = &self.phase else { return false };
         let is_current = self.work.front().is_some_and(|work| work.tree.1 == partition);
-        if self.peer != from || !is_current || *step == PullStep::Throttled {
+        if self.peer != from || !is_current || *step == FetchStep::Throttled {
             return false;
         }
         self.arrived = (self.arrived.0 + 1, self.arrived.1 + bytes);
-        if *step == PullStep::Answered && (self.arrived.0 == wanted.len() || self.has_full_response()) {
+        if *step == FetchStep::Answered && (self.arrived.0 == wanted.len() || self.has_full_response()) {
             self.due = now;
         }
         true
@@ -174,9 +174,7 @@ impl AntiEntropy {
             (0, Differences::None, true, Vec::new());
         session.found = DiffSummary::default();
     }
-}
 
-impl AntiEntropy {
     pub(super) fn begin_session(&mut self, cx: &mut Context, peer: PeerShard, out: &mut dyn ShardOutbox) {
         let view = Arc::clone(&cx.view);
         let Some(member) = view.ring.as_ref().and_then(|ring| ring.index_of(peer.node)) else { return };
@@ -243,11 +241,11 @@ impl AntiEntropy {
         match &session.phase {
             Phase::Roots { asked: false } => self.ask_roots(cx, &view, id, out),
             Phase::Leaves { asked: false, .. } => self.ask_leaves(cx, id, out),
-            Phase::Pulling { step: PullStep::Throttled, .. } => self.pull(cx, id, out),
-            Phase::Pulling { step: PullStep::Answered, .. } => self.check_pulled(cx, id, out),
+            Phase::Fetching { step: FetchStep::Throttled, .. } => self.fetch(cx, id, out),
+            Phase::Fetching { step: FetchStep::Answered, .. } => self.check_fetched(cx, id, out),
             Phase::Roots { asked: true }
             | Phase::Leaves { asked: true, .. }
-            | Phase::Pulling { step: PullStep::Asked, .. } => {
+            | Phase::Fetching { step: FetchStep::Asked, .. } => {
                 self.end_session(id);
             }
         }
@@ -284,12 +282,15 @@ impl AntiEntropy {
                 }
                 self.on_keys(cx, id, *from, *until, leaves, watermarks, items, out);
             }
-            (Exchange::Pulled { .. }, Phase::Pulling { step: step @ (PullStep::Asked | PullStep::Answered), .. }) => {
-                *step = PullStep::Answered;
-                self.check_pulled(cx, id, out);
+            (
+                Exchange::Fetched { .. },
+                Phase::Fetching { step: step @ (FetchStep::Asked | FetchStep::Answered), .. },
+            ) => {
+                *step = FetchStep::Answered;
+                self.check_fetched(cx, id, out);
             }
             // The response is late, a duplicate, or for another phase.
-            (_, Phase::Roots { .. } | Phase::Leaves { .. } | Phase::Pulling { .. }) => {}
+            (_, Phase::Roots { .. } | Phase::Leaves { .. } | Phase::Fetching { .. }) => {}
         }
     }
 
@@ -360,7 +361,7 @@ impl AntiEntropy {
         }
         let Some(session) = self.sessions.get_mut(&id) else { return };
         session.work = work.into();
-        AntiEntropy::begin_work(session);
+        Self::begin_work(session);
         self.ask_leaves(cx, id, out);
     }
 
@@ -387,25 +388,25 @@ impl AntiEntropy {
         send_exchange(cx, peer, id, Exchange::Leaves { at, copies, partition, from, leaves: &leaves }, out);
     }
 
-    fn pull(&mut self, cx: &mut Context, id: u64, out: &mut dyn ShardOutbox) {
+    fn fetch(&mut self, cx: &mut Context, id: u64, out: &mut dyn ShardOutbox) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let Some(partition) = session.work.front().map(|work| work.tree.1) else { return };
-        let Phase::Pulling { wanted, step, .. } = &mut session.phase else { return };
+        let Phase::Fetching { wanted, step, .. } = &mut session.phase else { return };
         if self.budget.is_used_up() {
-            (*step, session.due) = (PullStep::Throttled, cx.now.mono + THROTTLE_DELAY);
+            (*step, session.due) = (FetchStep::Throttled, cx.now.mono + THROTTLE_DELAY);
             return;
         }
-        (*step, session.arrived) = (PullStep::Asked, (0, 0));
+        (*step, session.arrived) = (FetchStep::Asked, (0, 0));
         session.due = cx.now.mono + RESPONSE_TIMEOUT;
-        let items: Vec<PullItem> = wanted.iter().map(|wanted| wanted.item).collect();
+        let items: Vec<FetchItem> = wanted.iter().map(|wanted| wanted.item).collect();
         let (items, peer) = (pack(&items), session.peer);
-        send_exchange(cx, peer, id, Exchange::Pull { partition, items: &items }, out);
+        send_exchange(cx, peer, id, Exchange::Fetch { partition, items: &items }, out);
     }
 
     /// Checks which requested entries have arrived. Requests the others again, or gives up.
-    fn check_pulled(&mut self, cx: &mut Context, id: u64, out: &mut dyn ShardOutbox) {
+    fn check_fetched(&mut self, cx: &mut Context, id: u64, out: &mut dyn ShardOutbox) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
-        let Phase::Pulling { next, wanted, .. } = &mut session.phase else { return };
+        let Phase::Fetching { next, wanted, .. } = &mut session.phase else { return };
         let (before, next) = (wanted.len(), *next);
         let mut left = std::mem::take(wanted);
         left.retain(|wanted| !cx.replica.has_seen(wanted.slot, wanted.item.hash, wanted.version));
@@ -420,17 +421,17 @@ impl AntiEntropy {
         }
         let came = left.len() < before;
         let first_look = session.due > cx.now.mono;
-        let Phase::Pulling { wanted, .. } = &mut session.phase else { return };
+        let Phase::Fetching { wanted, .. } = &mut session.phase else { return };
         *wanted = left;
         session.arrived.0 = 0;
         if came {
             session.tries = 0;
         }
         if came && session.has_full_response() {
-            return self.pull(cx, id, out);
+            return self.fetch(cx, id, out);
         }
         if came || first_look {
-            // Links may reorder, so entries can arrive after `Pulled`.
+            // Links may reorder, so entries can arrive after `Fetched`.
             session.due = cx.now.mono + ARRIVES_WITHIN;
             return;
         }
@@ -440,7 +441,7 @@ impl AntiEntropy {
             session.note(Differences::Tried);
             return self.advance(cx, id, next, out);
         }
-        self.pull(cx, id, out);
+        self.fetch(cx, id, out);
     }
 
     /// Continues with the next range of the current tree, or with the next tree.
@@ -455,7 +456,7 @@ impl AntiEntropy {
         let (peer, state, complete, differences) = (session.peer, session.state, session.complete, session.differences);
         let found = session.found;
         let tombstone_watermarks = std::mem::take(&mut session.tombstone_watermarks);
-        AntiEntropy::begin_work(session);
+        Self::begin_work(session);
         if complete {
             if take_watermarks(cx, work.tree, &tombstone_watermarks) && !work.again {
                 // Entries that came from others before are now listed as differing, and dropped if the peer lacks them.

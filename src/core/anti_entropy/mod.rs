@@ -1,4 +1,5 @@
-//! Anti-entropy: owners of a partition compare their copies and repair differences (protocol.md, "Comparison").
+//! Anti-entropy: owners of a partition compare their copies and repair differences (anti_entropy/README.md,
+//! "Comparison").
 //!
 //! This file holds the state of all comparisons.
 //!

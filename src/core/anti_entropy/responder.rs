@@ -15,14 +15,14 @@ use crate::outbox::ShardOutbox;
 use crate::storage::Watermarks;
 use crate::value::Version;
 use crate::view::View;
-use crate::wire::anti_entropy::{Exchange, Packed, PullItem, RootItem, Verdict, WatermarkItem, pack};
+use crate::wire::anti_entropy::{Exchange, FetchItem, Packed, RootItem, Verdict, WatermarkItem, pack};
 use crate::wire::peer::ReplicaState;
 use crate::{limits, merkle};
 
 /// Most items of one list of keys; equal hashes stay together.
 const ITEMS_MAX: usize = 1_700;
 /// Most entries sent for one request.
-const PULLS_MAX: usize = 4_096;
+const FETCHES_MAX: usize = 4_096;
 
 /// The last key hash of a leaf: one of `2^bits` in `partition`, one of `2^partition_bits`.
 pub(super) fn leaf_end(partition: PartitionId, partition_bits: u32, bits: u32, leaf: usize) -> u64 {
@@ -88,7 +88,7 @@ impl AntiEntropy {
     }
 
     #[expect(clippy::too_many_arguments, reason = "the fields of the message")]
-    pub(super) fn answer_pull(
+    pub(super) fn answer_fetch(
         &mut self,
         cx: &mut Context,
         view: &View,
@@ -99,7 +99,7 @@ impl AntiEntropy {
         out: &mut dyn ShardOutbox,
     ) {
         let (mut bytes, mut cold) = (0, ColdKeys::default());
-        for PullItem { namespace, hash } in PullItem::list(items).take(PULLS_MAX) {
+        for FetchItem { namespace, hash } in FetchItem::list(items).take(FETCHES_MAX) {
             let Some(rules) = cx.replica.live_rules(namespace).copied() else { continue };
             let tree = (rules.n, partition);
             if !is_shared(cx, view, from.node, tree) || hash.partition(cx.config.partitions) != partition {

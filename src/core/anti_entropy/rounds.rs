@@ -106,8 +106,8 @@ impl AntiEntropy {
             Exchange::Leaves { at, copies, partition, from: first, leaves } => {
                 self.answer_leaves(cx, &view, from, id, at, (copies, partition), first, leaves, out);
             }
-            Exchange::Pull { partition, items } => self.answer_pull(cx, &view, from, id, partition, items, out),
-            Exchange::RootsAre { .. } | Exchange::Keys { .. } | Exchange::Pulled { .. } | Exchange::Later => {
+            Exchange::Fetch { partition, items } => self.answer_fetch(cx, &view, from, id, partition, items, out),
+            Exchange::RootsAre { .. } | Exchange::Keys { .. } | Exchange::Fetched { .. } | Exchange::Later => {
                 self.on_answer(cx, &view, from, id, exchange, out);
             }
             Exchange::Prepare { .. } | Exchange::Prepared { .. } | Exchange::Commit { .. } => {
@@ -156,7 +156,7 @@ impl AntiEntropy {
             self.cold.add(cx.now.mono, to, request, cold);
             self.send_cold_repairs(cx, out);
         } else if let Some((id, partition)) = request {
-            send_exchange(cx, to, id, Exchange::Pulled { partition }, out);
+            send_exchange(cx, to, id, Exchange::Fetched { partition }, out);
         }
     }
 
@@ -166,7 +166,7 @@ impl AntiEntropy {
             match step {
                 ColdStep::Send(to, place) => drop(send_entry(cx, to, place, out)),
                 ColdStep::Answer(to, id, partition) => {
-                    send_exchange(cx, to, id, Exchange::Pulled { partition }, out);
+                    send_exchange(cx, to, id, Exchange::Fetched { partition }, out);
                 }
             }
         }

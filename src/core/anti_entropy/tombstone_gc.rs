@@ -1,4 +1,4 @@
-//! Collects tombstones in two phases: all owners agree, then all drop them (protocol.md, "Tombstones").
+//! Collects tombstones in two phases: all owners agree, then all drop them (anti_entropy/README.md, "Tombstones").
 //!
 //! With `Prepare`, the first owner of a partition asks all others about tombstones that have been here for 15 min. Each
 //! owner with a Ready copy names the ones that it has held unchanged under the same hash for a minute. With `Commit`,
@@ -244,8 +244,8 @@ impl AntiEntropy {
             | Exchange::RootsAre { .. }
             | Exchange::Leaves { .. }
             | Exchange::Keys { .. }
-            | Exchange::Pull { .. }
-            | Exchange::Pulled { .. }
+            | Exchange::Fetch { .. }
+            | Exchange::Fetched { .. }
             | Exchange::Horizon
             | Exchange::HorizonIs { .. }
             | Exchange::Later => {}

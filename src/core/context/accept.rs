@@ -1,12 +1,14 @@
 //! Stores the entries that come from elsewhere: from a peer, from the result of a read, or from the disk.
 //!
-//! | the entry is | it enters at | and is refused at or below |
-//! |---|---|---|
-//! | a write, a patch, a repair of anti-entropy, an import | `accept`, as `Source::Current` | the watermarks and a ghost; the collection watermark, if it was sent before that rose |
-//! | a hint, a read repair, the result of a read | `accept`, as `Source::Delayed` | the watermarks, a ghost, and the collection watermark |
-//! | in a part of a range transfer | `merge_entry` | the tombstone watermark, which `transfer` checks |
-//! | the result of a pull | `merge_now`, `merging` | a watermark that has risen during the pull, which `pull` checks |
-//! | a record on the disk | `merge_entry`, `merge_large` | nothing but a flush |
+//! Every source obeys the flush timestamp. They differ in the other limits at or below which they are refused:
+//!
+//! | the entry is | it enters at | ghost, eviction and tombstone watermarks | collection watermark |
+//! |---|---|---|---|
+//! | a write, patch, repair or import | `accept`, as `Current` | yes | if it was sent before that rose |
+//! | a hint, read repair or result of a read | `accept`, as `Delayed` | yes | yes |
+//! | in a range transfer | `merge_entry` | `transfer` checks the tombstone watermark | no |
+//! | the result of a pull | `merge_now`, `merging` | `pull` checks whether that has risen | as `Current` |
+//! | a record on the disk | `merge_entry`, `merge_large` | no | no |
 //!
 //! Invariants:
 //! - `Applied` means that the entry, or a newer one, is in memory now.

@@ -1,5 +1,5 @@
-//! The state of this node's copy of a partition: whether it is an owner's, and whether it votes (protocol.md, "Ready and
-//! syncing copies").
+//! The state of this node's copy of a partition: whether it is an owner's, and whether it votes (context/README.md,
+//! "Ready and syncing copies").
 
 use super::Context;
 use crate::id::{NamespaceId, PartitionId};
@@ -63,8 +63,8 @@ impl Context {
         if owns { self.state_with_disk(ack, tree) } else { ReplicaState::Fallback }
     }
 
-    /// The state of this node's copy of a tree for a namespace with this `ack`. If the disk kept all acknowledged writes,
-    /// it votes while the rest of the tree syncs.
+    /// The state of this node's copy of a tree for a namespace with this `ack`. If the disk kept all acknowledged
+    /// writes, it votes while the rest of the tree syncs.
     #[inline]
     fn state_with_disk(&self, ack: Ack, tree: TreeName) -> ReplicaState {
         match self.replica_state(tree) {

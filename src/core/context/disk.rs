@@ -1,5 +1,5 @@
-//! Lends the replica the hints and the counters that it needs to write to the disk. `replica::durable` writes the records,
-//! and knows when they are stored (protocol.md, "Disks").
+//! Lends the replica the hints and the counters that it needs to write to the disk. `replica::durable` writes the
+//! records, and knows when they are stored (replica/durable/README.md).
 
 use super::Context;
 use crate::durable::{Disk, Durability};

@@ -74,7 +74,7 @@ impl Context {
 
 /// The hint that replaces `held` if either entry is large; `Ok(None)`: the newer of the two serves as it is.
 ///
-/// A fallback has no tree, so its hint is the series of deltas since the owner was lost.
+/// A fallback has no B-tree, so its hint is the series of deltas since the owner was lost.
 ///
 /// # Errors
 /// One hint cannot keep both writes.

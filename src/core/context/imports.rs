@@ -1,4 +1,4 @@
-//! Applies the entries of other regions to the local copy (protocol.md, "Regions").
+//! Applies the entries of other regions to the local copy (region_links/README.md).
 
 use super::incomplete::Loss;
 use super::{Context, Source};

@@ -1,4 +1,5 @@
-//! The copies that may lack stored entries, and therefore must not say "absent" (protocol.md, "Incomplete copies").
+//! The copies that may lack stored entries, and therefore must not say "absent" (context/README.md, "Incomplete
+//! copies").
 //!
 //! Only durable namespaces without eviction are tracked. In the others a lost entry counts as evicted.
 

@@ -1,5 +1,5 @@
-//! The memory of the shard's parts. A part posts its bytes before it asks for more, and before it returns. So the total
-//! is known without asking any part.
+//! The memory of the shard's parts. A part posts its bytes before it asks for more, so the total is known without
+//! asking any part. The coordinator posts every change. The shard posts for a background part when that returns.
 
 /// A use of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

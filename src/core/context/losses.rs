@@ -1,5 +1,5 @@
 //! Connects `IncompleteCopies` with the replica: records lost entries, and says when "absent" would be a guess
-//! (protocol.md, "Incomplete copies").
+//! (context/README.md, "Incomplete copies").
 
 use super::Context;
 use super::incomplete::{LOST_KEY_BYTES, Loss, LostKey};

@@ -70,6 +70,12 @@ impl Context {
         self.set_aside(self.held());
     }
 
+    /// Whether a snapshot or a pull may keep the pages that an edit replaces.
+    #[inline]
+    pub(crate) fn has_snapshots(&self) -> bool {
+        self.snapshots.bytes() > 0 || self.pulls.len() > 0
+    }
+
     /// Drops snapshots and pulls if their pages keep the shard above its limit.
     #[inline]
     pub(crate) fn keep_limit(&mut self) {

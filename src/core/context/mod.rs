@@ -1,6 +1,7 @@
 //! The state that the parts of a shard share. The shard owns it, and lends it to one part at a time.
 //!
-//! Each field is a type with private state. The methods of `Context` are the rules that span several of them:
+//! Each shared mechanism is a field with private state. The methods of `Context` are the rules that span several of
+//! them:
 //!
 //! | module | decides |
 //! |---|---|

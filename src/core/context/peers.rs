@@ -1,4 +1,4 @@
-//! Circuit breakers and latency estimates for the peers of a shard (protocol.md, "Membership"). This file also rotates
+//! Circuit breakers and latency estimates for the peers of a shard (membership/README.md). This file also rotates
 //! among equal peers, and keeps the budget for hedged reads.
 //!
 //! A peer can be asked if membership considers it alive and its breaker is closed. A breaker opens after

@@ -1,5 +1,5 @@
-//! The running pulls of large collections, and the writes that wait for them. `accept` starts a pull, and `pull` takes its
-//! steps.
+//! The running pulls of large collections, and the writes that wait for them. `accept` starts a pull, and `pull` takes
+//! its steps.
 //!
 //! Invariant: a key has at most one pull. A pull that fails is forgotten, and the next header starts another.
 
@@ -119,10 +119,11 @@ impl Pulls {
         self.running.iter().any(|(place, pull)| place.1 == namespace && pull.wanted.version.hlc <= mark)
     }
 
-    /// The memory beside the pages of trees.
+    /// The memory beside the pages of B-trees.
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {
-        (self.waiting_bytes + self.running.values().map(Pull::bytes).sum::<usize>()) as u64
+        let running = if self.running.is_empty() { 0 } else { self.running.values().map(Pull::bytes).sum() };
+        (self.waiting_bytes + running) as u64
     }
 
     #[inline]

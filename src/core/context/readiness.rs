@@ -1,5 +1,5 @@
 //! Tracks which of this shard's copies vote. A copy that may lack acknowledged writes is Syncing until it has resynced
-//! (protocol.md, "Ready and syncing copies").
+//! (context/README.md, "Ready and syncing copies").
 //!
 //! This is decided for each tree: a partition, for namespaces of one number of copies. While the control plane says
 //! that the whole node is Syncing or SloppyOnly, each tree becomes Ready by itself once it has compared with:

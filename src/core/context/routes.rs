@@ -18,6 +18,7 @@ pub(crate) struct Routes {
     epoch: u64,
     newest: Option<LayoutName>,
     oldest: Option<LayoutName>,
+    has_sole_copies: bool,
 }
 
 impl Routes {
@@ -27,7 +28,15 @@ impl Routes {
             epoch: view.ring.as_ref().map_or(0, |ring| ring.name().epoch),
             newest: view.newest().map(|ring| ring.name()),
             oldest: view.oldest().map(|ring| ring.name()),
+            has_sole_copies: view.namespaces.iter().any(|(_, namespace)| namespace.n == 1)
+                || view.ring.as_ref().is_some_and(|ring| ring.width() == 1),
         }
+    }
+
+    /// Whether any key has only one owner.
+    #[inline]
+    pub(crate) fn has_sole_copies(&self) -> bool {
+        self.has_sole_copies
     }
 
     /// This node's member index.
@@ -90,12 +99,6 @@ impl Context {
         let (owners, other_layout) = self.view.owners(partition, rules.n);
         let (owners, other_layout) = (Members::of(owners), Members::of(other_layout));
         Some(Route { rules: *rules, owners, other_layout, me: self.routes.me? })
-    }
-
-    /// Whether any key may have only one owner.
-    #[inline]
-    pub(crate) fn has_sole_copies(&self) -> bool {
-        self.replica.copies_min() <= 1 || self.view.ring.as_ref().is_some_and(|ring| ring.width() == 1)
     }
 
     /// The member index of a node.

@@ -1,4 +1,4 @@
-//! The control plane's state on disk, and its use after a restart (protocol.md, "Disks").
+//! The control plane's state on disk, and its use after a restart (replica/durable/README.md).
 //!
 //! The node stores the replicated state and a *life stamp*: a clock reading that it renews every few minutes. Peers
 //! learn a stamp once it is stored. A disk with an older stamp than the peers remember is an old copy. Such a disk

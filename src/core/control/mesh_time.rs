@@ -1,4 +1,4 @@
-//! Decides the mesh's time for this node, and the clock bound on disk (protocol.md, "The time of the mesh").
+//! Decides the mesh's time for this node, and the clock bound on disk (control/README.md, "The time of the mesh").
 //!
 //! A starting node takes the time of its peers. If no peer has a time yet, it comes from the first machines with
 //! matching clocks. If no peer answers for `WAIT`, the node uses its machine's clock. In a mesh of one it does so at

@@ -1,4 +1,4 @@
-//! Chooses the members of the next layout (protocol.md, "Layouts").
+//! Chooses the members of the next layout (ring/README.md, "Layouts").
 //!
 //! The role map lists all nodes. A layout lists only the nodes that hold data, each with a ring position (`token_id`).
 //! A member keeps its position while it is active. After its removal, the position goes to a node that declares to

@@ -1,4 +1,4 @@
-//! Measures the clocks of peers with pings (protocol.md, "The time of the mesh").
+//! Measures the clocks of peers with pings (control/README.md, "The time of the mesh").
 //!
 //! The node pings peers every second, and at once when its machine's clock or mesh time has jumped. A peer reads its
 //! clocks between the ping and the pong, so each sample is a range as wide as the round trip. The time in a `Hello` is

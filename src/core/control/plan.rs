@@ -1,4 +1,4 @@
-//! Reports the progress of a layout change, and the data that the next one would move (protocol.md, "Transitions").
+//! Reports the progress of a layout change, and the data that the next one would move (ring/README.md, "Transitions").
 //!
 //! Roles are the desired state, and layouts the present one. Changes of roles that no layout has yet are *staged*. They
 //! become the next layout after a few seconds, or by `plan commit` with `layout = "manual"`. This file only reads.

@@ -1,4 +1,4 @@
-//! Whether this node's copies vote (protocol.md, "Ready and syncing copies").
+//! Whether this node's copies vote (context/README.md, "Ready and syncing copies").
 //!
 //! A member of a first layout is `Ready`, since no write was acknowledged before. So is a node that joins with a
 //! transition. Its new partitions sync one by one, and its shards know which of them were transferred (`transfer`) or

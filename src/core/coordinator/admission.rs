@@ -266,8 +266,8 @@ fn stops_at_lock(cx: &mut Context, origin: Origin, classified: &Classified<'_>, 
     passage != LockPassage::Passes
 }
 
-/// Rejects a write after its deadline, and returns `true` then. The reply carries this node's time, because the sender's
-/// estimate may be behind.
+/// Rejects a write after its deadline, and returns `true` then. The reply carries this node's time, because the
+/// sender's estimate may be behind.
 #[inline]
 pub(super) fn reject_late(
     cx: &mut Context,

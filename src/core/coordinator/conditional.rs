@@ -1,12 +1,12 @@
-//! Conditional writes: checks the condition on the result of a quorum read, and writes (protocol.md, "Conditional
-//! writes").
+//! Conditional writes: checks the condition on the result of a quorum read, and writes (coordinator/README.md,
+//! "Conditional writes").
 //!
 //! `primary` chooses the node that decides. A write that meets another decision or a lock during its read starts again.
 
 use super::Coordinator;
 use super::admission::{expiry_in, on_begun, reject_late};
 use super::derived::ReadProof;
-use super::large::{InTree, is_being_joined, with_tree};
+use super::large::{InBTree, is_being_joined, with_btree};
 use super::mutation::MutationInput;
 use super::reply::{deliver, locked_reply};
 use super::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, Task, refused};
@@ -100,13 +100,13 @@ impl Coordinator {
         if (!is_effect || result.quorum_info.sloppy) && reject_locked(cx, origin, subject, conditional, out) {
             return;
         }
-        match with_tree(cx, subject, conditional, &result) {
-            InTree::No => self.decide(cx, task, conditional, result, out),
-            InTree::Yes(own) => {
+        match with_btree(cx, subject, conditional, &result) {
+            InBTree::No => self.decide(cx, task, conditional, result, out),
+            InBTree::Yes(own) => {
                 let own = own.as_ref().map(OwnedEntry::as_entry);
                 self.decide(cx, task, conditional, ReadResult { found: own.as_ref(), since: None, ..result }, out);
             }
-            InTree::NotYet => {
+            InBTree::NotYet => {
                 conditional.give_up_lock(cx, subject, out);
                 on_begun(cx, origin, Err(is_being_joined()), out);
             }

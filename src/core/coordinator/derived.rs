@@ -1,4 +1,5 @@
-//! Chooses the version of a *derived* write: one that is computed from an old value (protocol.md, "Derived writes").
+//! Chooses the version of a *derived* write: one that is computed from an old value (coordinator/README.md, "Derived
+//! writes").
 //!
 //! A touch, an `APPEND` or an increment writes back the value that it read. If that read missed a later delete,
 //! overwrite or flush, the derived write must lose to it. So its version follows the clock only if the read proves that

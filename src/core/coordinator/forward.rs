@@ -1,4 +1,4 @@
-//! Forwards a client's request to an owner of the key (protocol.md, "Coordinators").
+//! Forwards a client's request to an owner of the key (coordinator/README.md, "Coordinators").
 //!
 //! A client with a current ring asks an owner directly. Forwarding serves clients with a stale ring or a single
 //! connection. A node that receives a forwarded request coordinates it or answers `NotOwner`. It forwards again only if

@@ -37,7 +37,6 @@ impl OperationId {
 
 /// One request in flight.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a box would be an allocation for each request")]
 pub(super) enum Operation {
     Read(Read),
     Write(Write),

@@ -1,4 +1,4 @@
-//! Requests for a large collection. Its entries carry only a header, so the coordinator works on its own tree.
+//! Requests for a large collection. Its entries carry only a header, so the coordinator works on its own B-tree.
 //!
 //! Before it answers or decides, it joins the newest entry of the quorum into its copy. If that takes a pull, a node
 //! that has the elements serves the request. If no node has all of them, as after a network partition, the request is
@@ -27,8 +27,8 @@ use crate::wire::client::{QuorumInfo, Status};
 use crate::wire::peer::KeyRef;
 use crate::wire::request_options::RequestOptions;
 
-/// Whether a conditional write works on the local tree.
-pub(super) enum InTree {
+/// Whether a conditional write works on the local B-tree.
+pub(super) enum InBTree {
     No,
     /// It does, and this local entry includes all that its read has found.
     Yes(Option<OwnedEntry>),
@@ -59,17 +59,17 @@ pub(super) fn rejected(rejection: Rejection, value_max: u32) -> Refused {
     }
 }
 
-/// Whether an encoded mutation of this entry runs on a tree.
+/// Whether an encoded mutation of this entry runs on a B-tree.
 #[inline]
-pub(super) fn needs_tree(cx: &Context, key: &KeyRef<'_>, entry: Option<&Entry<'_>>, mutation: &[u8]) -> bool {
+pub(super) fn needs_btree(cx: &Context, key: &KeyRef<'_>, entry: Option<&Entry<'_>>, mutation: &[u8]) -> bool {
     entry.is_some_and(Entry::is_large)
         || cx.view.is_on(Feature::LargeCollections)
-            && cx.replica.moves_into_tree(key, entry.map_or(0, |entry| entry.body.len()), mutation)
+            && cx.replica.moves_into_btree(key, entry.map_or(0, |entry| entry.body.len()), mutation)
 }
 
-/// As `needs_tree`, for the local entry.
-pub(super) fn is_for_tree(cx: &Context, slot: NamespaceSlot, key: &KeyRef<'_>, mutation: &[u8]) -> bool {
-    needs_tree(cx, key, cx.replica.held(slot, key).as_ref(), mutation)
+/// As `needs_btree`, for the local entry.
+pub(super) fn is_for_btree(cx: &Context, slot: NamespaceSlot, key: &KeyRef<'_>, mutation: &[u8]) -> bool {
+    needs_btree(cx, key, cx.replica.held(slot, key).as_ref(), mutation)
 }
 
 /// Joins an entry that a read has found into the local copy. Returns whether the copy includes it now.
@@ -80,14 +80,14 @@ pub(super) fn catch_up(cx: &mut Context, subject: &RequestKey, found: &Entry<'_>
         || cx.merge_entry(slot, &key, found).is_some() && cx.replica.includes(slot, &key, found)
 }
 
-/// Prepares the local copy for a conditional write that works on a tree.
+/// Prepares the local copy for a conditional write that works on a B-tree.
 #[inline]
-pub(super) fn with_tree(
+pub(super) fn with_btree(
     cx: &mut Context,
     subject: &RequestKey,
     conditional: &ConditionalWrite,
     result: &ReadResult<'_>,
-) -> InTree {
+) -> InBTree {
     let (slot, key) = (subject.slot, subject.key_ref());
     let found = result.found.filter(|found| !is_flushed(found.version, result.known));
     let mutation = match &conditional.change {
@@ -101,8 +101,8 @@ pub(super) fn with_tree(
         ConditionalOp::Put { .. } | ConditionalOp::Delete | ConditionalOp::Touch { .. } => &[],
     };
     let is_large = found.is_some_and(Entry::is_large) || cx.replica.large(slot, &key).is_some();
-    if !is_large && !needs_tree(cx, &key, result.since.or(found), mutation) {
-        return InTree::No;
+    if !is_large && !needs_btree(cx, &key, result.since.or(found), mutation) {
+        return InBTree::No;
     }
     // An expired collection needs no elements. As a tombstone it clears the same mutations.
     let wall = cx.replica.served_until(cx.now);
@@ -110,10 +110,10 @@ pub(super) fn with_tree(
         found.filter(|found| found.is_large() && !found.is_live(wall) && !cx.replica.includes(slot, &key, found));
     let buried = buried.map(|found| Entry { body: Body::Tombstone, ..*found });
     if buried.as_ref().or(found).is_some_and(|found| !catch_up(cx, subject, found)) {
-        return if is_large { InTree::NotYet } else { InTree::No };
+        return if is_large { InBTree::NotYet } else { InBTree::No };
     }
     let own = cx.replica.held(slot, &key).filter(|own| !is_flushed(own.version, result.known));
-    InTree::Yes(own.map(|own| OwnedEntry::from(&own)))
+    InBTree::Yes(own.map(|own| OwnedEntry::from(&own)))
 }
 
 /// A node that holds `found`, if that includes the local copy. The local pull asks that node first.

@@ -1,4 +1,4 @@
-//! Coordinates requests: sends them to the owners of the key, counts the votes, and replies (protocol.md, "Requests").
+//! Coordinates requests: sends them to the owners of the key, counts the votes, and replies (coordinator/README.md).
 //!
 //! This file has the part's state, and passes timers and changes of peers to the requests in flight.
 //!
@@ -8,7 +8,7 @@
 //! - `read_repair`: updates stale replicas after a read
 //! - `primary`, `conditional`, `mutation`, `derived`: writes that depend on the current value
 //! - `reclaim`: mutations that remove dead elements
-//! - `transactions`: their steps, and the batch logs
+//! - `transactions`: the steps of transactions, and their batch logs
 //! - `large`: requests for a large collection that the local copy may lack
 //! - `local`: requests that the local copy answers alone
 //! - `request`, `in_flight`, `timeouts`: the waiting requests and their timers

@@ -9,7 +9,7 @@
 use super::Coordinator;
 use super::admission::{expiry_in, on_begun};
 use super::derived::ReadProof;
-use super::large::{needs_tree, rejected};
+use super::large::{needs_btree, rejected};
 use super::reply::{count_lookup, deliver};
 use super::request::{Refused, RequestKey, Task, refused};
 use super::write::{Expiry, NewWrite};
@@ -143,7 +143,7 @@ pub(super) fn apply_mutation(
         (Some(own), Some(found)) => {
             let (newer, older) = newer_first(*found, own, |entry| entry.version);
             match join(&newer, &older) {
-                // `with_tree` has joined large copies already.
+                // `with_btree` has joined large copies already.
                 Joined::Newer | Joined::NeedsElements => Some(newer),
                 Joined::Older => Some(older),
                 Joined::Both(bytes) => {
@@ -172,7 +172,7 @@ pub(super) fn apply_mutation(
             return Ok((answer.map_err(|rejection| rejected(rejection, value_max))?.encode(), version, None));
         }
     }
-    if is_own && needs_tree(cx, key, entry.as_ref(), mutation_bytes) {
+    if is_own && needs_btree(cx, key, entry.as_ref(), mutation_bytes) {
         let ran = cx.replica.setting(key).run(cx.replica.large(slot, key), &mutation, &base, at);
         let (answer, new) = ran.map_err(|rejection| rejected(rejection, value_max))?;
         let new = new.map(|(value, expires_at)| Mutated {

@@ -1,4 +1,4 @@
-//! The target members of a request and their responses, for both reads and writes (protocol.md, "Votes").
+//! The target members of a request and their responses, for both reads and writes (coordinator/README.md, "Votes").
 //!
 //! Invariants:
 //! - Each member has one vote, even if its response arrives twice.

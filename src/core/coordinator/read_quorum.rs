@@ -1,4 +1,5 @@
-//! Counts the votes of one read, and returns a verdict. It sends nothing and reads no clock (protocol.md, "Reads").
+//! Counts the votes of one read, and returns a verdict. It sends nothing and reads no clock (coordinator/README.md,
+//! "Reads").
 //!
 //! Invariants:
 //! - Strict: only Ready owners vote, with a version or with "absent". An "absent" does not count if the owner's ghost

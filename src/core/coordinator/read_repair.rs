@@ -1,5 +1,5 @@
-//! Read repair: after the reply, owners that answered with an older version get the newest one (protocol.md, "Read
-//! repair").
+//! Read repair: after the reply, owners that answered with an older version get the newest one (coordinator/README.md,
+//! "Read repair").
 //!
 //! Only the owners that the read asked are repaired; anti-entropy finds the others. An owner is stale if it holds an
 //! older version, or is absent without having forgotten a version as new. An owner that evicted the entry, or has a

@@ -1,4 +1,5 @@
-//! Checks the quorum verdicts for every order of responses against a second implementation of protocol.md, "Votes".
+//! Checks the quorum verdicts for every order of responses against a second implementation of coordinator/README.md,
+//! "Votes".
 //!
 //! There are three owners, and the first may be the coordinator. Each gives every possible response in every state and
 //! order, with and without soft timeouts and fallbacks. The rules here depend on the responses alone.

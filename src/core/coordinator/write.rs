@@ -1,5 +1,5 @@
-//! The write path (protocol.md, "Writes"). The coordinator assigns a version, stores the entry, sends it to every owner
-//! and counts the votes.
+//! The write path (coordinator/README.md, "Writes"). The coordinator assigns a version, stores the entry, sends it to
+//! every owner and counts the votes.
 //!
 //! The coordinator pins its own copy until enough replicas hold the write, so that eviction cannot undo an
 //! acknowledgement. A new version gets a new request id, so a response to the old version never counts for the new one.
@@ -113,7 +113,7 @@ pub(super) enum WriteStep {
 }
 
 impl Coordinator {
-    /// Versions a write, stores it, and sends it to the other owners. Every write takes this path.
+    /// Versions a write, stores it, and sends it to the other owners. Only `local::single_owner` has a shorter path.
     pub(super) fn start_write(
         &mut self,
         cx: &mut Context,

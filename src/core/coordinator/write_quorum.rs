@@ -1,4 +1,5 @@
-//! Counts the votes of one write, and returns a verdict. It sends nothing and reads no clock (protocol.md, "Writes").
+//! Counts the votes of one write, and returns a verdict. It sends nothing and reads no clock (coordinator/README.md,
+//! "Writes").
 //!
 //! Invariants:
 //! - `Superseded` is not an acknowledgement. If it is among the first W eligible responses, the write gets a version

@@ -1,4 +1,4 @@
-//! Hinted handoff: replays hints to their targets, and retargets them when the layout changes (protocol.md, "Hints").
+//! Hinted handoff: replays hints to their targets, and retargets them when the layout changes (handoff/README.md).
 //!
 //! A hint leaves its store for four reasons only:
 //! - Its target holds the entry or something newer.

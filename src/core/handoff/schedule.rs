@@ -1,4 +1,4 @@
-//! Decides when a target's hints are sent, and how many at once (protocol.md, "Hints").
+//! Decides when a target's hints are sent, and how many at once (handoff/README.md).
 //!
 //! A target is *steady* once it has been up for its wait. The wait is 10 s at first. It doubles each time that the
 //! target comes back and soon goes down again, to at most 5 min. It is 10 s again once the target was up for 5 min. A

@@ -1,4 +1,4 @@
-//! The hint store: writes kept for unreachable owners (protocol.md, "Hints").
+//! The hint store: writes kept for unreachable owners (handoff/README.md).
 //!
 //! A hint is an entry under `(target, namespace, key)`. Another version for the same target and key is merged with it,
 //! so the order of arrival does not matter. The store is bounded for each target and in total, and drops hints older

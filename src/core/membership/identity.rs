@@ -1,4 +1,4 @@
-//! A process as SWIM sees it (protocol.md, "Membership"): the node, its incarnation, its renewals, and its address.
+//! A process as SWIM sees it (membership/README.md): the node, its incarnation, its renewals, and its address.
 //!
 //! SWIM keeps one identity for each `addr()`, which is the `NodeId`. So a node stays one member when its address
 //! changes. Of two identities of one node the larger (incarnation, renewal) wins. So a newer process beats an older

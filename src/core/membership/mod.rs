@@ -1,4 +1,4 @@
-//! Finds out which nodes answer: SWIM with suspicion, as foca implements it (protocol.md, "Membership"; Das, Gupta,
+//! Finds out which nodes answer: SWIM with suspicion, as foca implements it (membership/README.md; Das, Gupta,
 //! Motivala, DSN 2002). No other file knows foca.
 //!
 //! Packets, announcements and due timers go in. Packets and changes come out, through `Effects`. Timers wait in a queue

@@ -1,4 +1,4 @@
-//! Namespaces: the settings by which keys are stored and answered (protocol.md, "Namespaces").
+//! Namespaces: the settings by which keys are stored and answered (namespace/README.md).
 //!
 //! This file has the settings of one namespace, `access` its readers and writers, and `extensions` the settings that
 //! only newer versions know. `table` is the replicated list of all namespaces, and `retirement` ends a flush

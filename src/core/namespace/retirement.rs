@@ -1,4 +1,5 @@
-//! The retirement of a flush timestamp: a mergeable state in the record of a namespace (protocol.md, "Local flushes").
+//! The retirement of a flush timestamp: a mergeable state in the record of a namespace (region_links/README.md, "Local
+//! flushes").
 //!
 //! A flush timestamp rejects every older version, also those of a region that the flush never applied to. So a mesh
 //! *retires* the timestamp once it holds nothing that was flushed. That takes two steps, and every member acks each.
@@ -43,7 +44,7 @@ pub struct Retirement {
     pub(super) late: Hlc,
     /// A message with a clock below this reading may carry flushed entries.
     pub(crate) swept_at: Hlc,
-    /// When the last retirement was done. It serves as a request for a resync.
+    /// When the last retirement was done. It serves as a request for a full sync.
     pub(crate) done_at: Hlc,
     step: Step,
     /// The value of `crossed` after this retirement.

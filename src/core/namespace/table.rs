@@ -1,4 +1,4 @@
-//! The table of all namespaces: a mergeable state that every node holds (protocol.md, "Namespaces").
+//! The table of all namespaces: a mergeable state that every node holds (namespace/README.md).
 //!
 //! A namespace has *lives*. A new life begins when it is created after a deletion, or when its settings change. A later
 //! life beats an earlier one. Within one life the older of two creations wins, since kind, n and ack are fixed at

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Liveness never changes a role. A layout changes only by bootstrap, by a change of roles, or by a merge with a
-//!   peer's layout (protocol.md, "Layouts").
+//!   peer's layout (ring/README.md, "Layouts").
 //! - A node acks the newest layout that it is a member of, once its shards use it and no older request is in flight.
 //! - A superseded or removed node reports that once, and then only answers control requests.
 //! - All messages go through the outbox. The next tick repeats a lost one.

@@ -1,4 +1,4 @@
-//! Changes of namespaces by an administrator: create, change, flush, delete (protocol.md, "Namespaces").
+//! Changes of namespaces by an administrator: create, change, flush, delete (namespace/README.md).
 //!
 //! A change is one write to the table with a new version. Nodes learn it with the replicated state, and their shards
 //! with the next view. A flush removes every earlier acknowledged write, because its timestamp is above every clock in

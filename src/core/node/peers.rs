@@ -1,4 +1,4 @@
-//! Peer discovery: dials other nodes, and announces this node to them (protocol.md, "Membership").
+//! Peer discovery: dials other nodes, and announces this node to them (membership/README.md).
 //!
 //! SWIM watches only the nodes that it knows, and this file makes nodes known to it. It dials seeds and members while
 //! too few answer. It announces this node on new links, and to nodes that are considered down. foca does the latter

@@ -1,4 +1,4 @@
-//! Changes of the region table: by an administrator, and by the heartbeats of other regions (protocol.md, "Regions").
+//! Changes of the region table: by an administrator, and by the heartbeats of other regions (region_links/README.md).
 //!
 //! The reports of the shards also drive the retirement of flush timestamps (`namespace::retirement`).
 

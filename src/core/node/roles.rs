@@ -1,5 +1,5 @@
 //! Changes of roles by an administrator: leave, remove, weight, zone, replace, drain. Also takes back staged changes,
-//! and abandons the data of dead members (protocol.md, "Transitions").
+//! and abandons the data of dead members (ring/README.md, "Transitions").
 //!
 //! A change is one write to the role map with a new version. On every node that learns of it, `reconcile` then derives
 //! the new layout and runs its transition.

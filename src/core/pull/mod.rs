@@ -1,5 +1,5 @@
 //! Pulls: a replica that lacks mutations of a large collection fetches the ranges in which another copy differs
-//! (protocol.md, "Large collections").
+//! (value/large/README.md).
 //!
 //! A header that the local copy does not include starts a pull, whatever brought it: a write, a read, a comparison, a
 //! hint or a range transfer. The source answers from a snapshot, so the pull ends under any load. Writes that arrive

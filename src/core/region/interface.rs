@@ -79,9 +79,9 @@ pub enum RegionReport {
         namespace: NamespaceId,
         /// Its flush timestamp there.
         flushed: Hlc,
-        /// The region's newest request for a resync.
+        /// The region's newest request for a full sync.
         resync: Hlc,
-        /// Its newest request for a purge: a resync that also drops the entries which it has forgotten.
+        /// Its newest request for a purge: a full sync that also drops the entries which it has forgotten.
         purge: Hlc,
     },
     /// A linked region does not share a flush timestamp, so it must retire.
@@ -117,7 +117,7 @@ pub enum LinkState {
     Resyncing,
     /// One side does not store some entries of the other.
     Refused,
-    /// The backlog was full, and was dropped. A resync follows when the region answers.
+    /// The backlog was full, and was dropped. A full sync follows when the region answers.
     Overflowed,
     /// The region has no such namespace, or does not name this region for it.
     OneSided,

@@ -1,4 +1,4 @@
-//! The entries that a region does not store, by their causes (protocol.md, "Refused entries").
+//! The entries that a region does not store, by their causes (region_links/README.md, "Refused entries").
 //!
 //! A refused entry either stays in the backlog and is sent again, or is *dropped*: the region confirms it, because
 //! another attempt would change nothing. Both sides remember a refusal for a while, so that the status can show it.

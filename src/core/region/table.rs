@@ -89,7 +89,7 @@ pub struct LinkStamps {
     pub linked: Hlc,
     /// When this mesh last adopted a flush of any region.
     pub flush_adopted: Hlc,
-    /// The region's newest request for a resync.
+    /// The region's newest request for a full sync.
     pub resync: Hlc,
     /// The region's newest request for a purge.
     pub purge: Hlc,

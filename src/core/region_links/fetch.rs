@@ -2,7 +2,7 @@
 //!
 //! Restored and transferred entries add nothing to a backlog, or each restart would offer the whole data. So a shard
 //! copies the items of the former owners. An acknowledged write is in the backlog of all owners that have it. If the
-//! backlogs of all former owners but one were complete, the shard's is too. Otherwise its lanes resync.
+//! backlogs of all former owners but one were complete, the shard's is too. Otherwise its lanes run a full sync.
 
 use super::{Host, owners};
 use crate::id::{KeyHash, PartitionId};
@@ -73,7 +73,7 @@ impl Fetch {
     }
 
     /// Follows the ownership in a new view. `fetched` are the numbers of copies of the lanes that existed before. Other
-    /// lanes begin with a resync.
+    /// lanes begin with a full sync.
     pub(super) fn on_view(&mut self, host: &dyn Host, fetched: &BTreeSet<u8>) {
         let view = host.view();
         let of = |copies| owners::owned(view, host.config(), copies).map(move |partition| (copies, partition));

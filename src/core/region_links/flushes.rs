@@ -1,5 +1,5 @@
-//! The flushes of one namespace on one link: which ones cross, and what the others hold back (protocol.md, "Local
-//! flushes").
+//! The flushes of one namespace on one link: which ones cross, and what the others hold back (region_links/README.md,
+//! "Local flushes").
 //!
 //! A flush timestamp is *shared* on a link if the other region applies it too, and *local* otherwise.
 //!

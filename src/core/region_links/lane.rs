@@ -1,4 +1,4 @@
-//! A *lane*: one namespace on the link to one region. It has the backlog, and decides when a resync is needed.
+//! A *lane*: one namespace on the link to one region. It has the backlog, and decides when a full sync is needed.
 //!
 //! Invariant: each write of this copy that the region lacks is in the backlog, or a scan will offer it. If this copy
 //! may have forgotten such a write, the lane asks the region for a purge after its scan.
@@ -6,7 +6,7 @@
 use super::backlog::{Backlog, Item, Step, Turn, bytes_of_deltas};
 use super::confirmations::Confirmations;
 use super::flushes::Flushes;
-use super::resync::{Part, Scan};
+use super::full_sync::{Part, Scan};
 use super::{Host, STANDBY};
 use crate::id::{KeyHash, NamespaceId};
 use crate::namespace::SendMode;
@@ -65,7 +65,7 @@ pub(super) struct Lane {
     is_overflowed: bool,
     /// The items of scans are at most this young.
     scanned_since: Option<Wall>,
-    /// This shard's newest requests for a resync and for a purge.
+    /// This shard's newest requests for a full sync and for a purge.
     requests: (Hlc, Hlc),
     /// The time of the oldest lost item that the requested purge stands for.
     lost_since: Option<Wall>,
@@ -261,7 +261,7 @@ impl Lane {
             Part::Items(items) => {
                 self.scanned_since = self.scanned_since.max(Some(since));
                 for (hash, item) in items {
-                    // Another key with this hash is being sent. Both cannot be tracked, so the next resync has it.
+                    // Another key with this hash is being sent. Both cannot be tracked, so the next full sync has it.
                     self.backlog.add(hash, item, Turn { is_standby: false, due: now });
                 }
             }
@@ -278,7 +278,7 @@ impl Lane {
     }
 
     /// Whether a scan, its items or a request for one are still open.
-    pub(super) fn is_resyncing(&self) -> bool {
+    pub(super) fn is_in_full_sync(&self) -> bool {
         let has_scanned =
             self.scanned_since.is_some() && self.backlog.oldest().is_some_and(|at| Some(at) <= self.scanned_since);
         let adopted = self.answer.map_or((Hlc(0), Hlc(0)), |beat| (beat.resync, beat.purge));
@@ -304,17 +304,17 @@ impl Lane {
 
     /// Runs about once a second. `is_fetching`: the backlog of other owners has not arrived yet.
     pub(super) fn tick(&mut self, now: Mono, wall: Wall, is_fetching: bool) {
-        if !self.is_resyncing() {
+        if !self.is_in_full_sync() {
             self.scanned_since = None;
         }
-        if is_fetching || self.is_resyncing() || self.lag(wall) > LAG_HOLDS_TOMBSTONES {
+        if is_fetching || self.is_in_full_sync() || self.lag(wall) > LAG_HOLDS_TOMBSTONES {
             self.holds_tombstones_until = now + TOMBSTONES_LINGER;
         }
     }
 
     /// Whether the region may still send a value that the tombstone under this hash covers.
     pub(super) fn holds_tombstone(&self, now: Mono, hash: KeyHash) -> bool {
-        now < self.holds_tombstones_until || self.is_resyncing() || self.backlog.get(hash).is_some()
+        now < self.holds_tombstones_until || self.is_in_full_sync() || self.backlog.get(hash).is_some()
     }
 
     /// Applies a confirmation. The item's later writes are from `since` on.
@@ -340,7 +340,7 @@ impl Lane {
             Err(refusal) if refusal != LinkState::Linked => refusal,
             _ if self.is_overflowed => LinkState::Overflowed,
             _ if refused.values().any(RefusedEntries::is_current) => LinkState::Refused,
-            _ if self.is_resyncing() => LinkState::Resyncing,
+            _ if self.is_in_full_sync() => LinkState::Resyncing,
             _ => LinkState::Linked,
         };
         LinkedNamespaceStatus {

@@ -399,7 +399,7 @@ impl Links {
                 let partitions: Vec<_> =
                     partitions.as_chunks().0.iter().map(|it| PartitionId(u16::from_be_bytes(*it))).collect();
                 let copies = self.copies(host);
-                let is_complete = !self.lanes().any(Lane::is_resyncing)
+                let is_complete = !self.lanes().any(Lane::is_in_full_sync)
                     && !partitions.iter().any(|partition| self.fetch.lacks(*partition, &copies));
                 let (items, next) = self.part(&partitions, host.config().partitions, start);
                 host.send(

@@ -1,10 +1,10 @@
-//! Links to other meshes, which are called regions (protocol.md, "Regions").
+//! Links to other meshes, which are called regions (region_links/README.md).
 //!
 //! Each owner keeps a backlog of the keys that a region has not confirmed. The first live owner sends their entries,
 //! and the other region imports them under their own versions. No request of a client waits for a link.
 //!
 //! - `links`: the state of one shard, and its entry points
-//! - `lane`, `backlog`, `resync`, `confirmations`: one namespace on one link
+//! - `lane`, `backlog`, `full_sync`, `confirmations`: one namespace on one link
 //! - `sender`, `window`: the outgoing link
 //! - `importer`: the incoming links
 //! - `fetch`: the backlog of a new owner
@@ -16,11 +16,11 @@ mod backlog;
 mod confirmations;
 mod fetch;
 mod flushes;
+mod full_sync;
 mod importer;
 mod lane;
 mod links;
 mod owners;
-mod resync;
 mod retiring;
 mod sender;
 mod window;
@@ -74,7 +74,7 @@ pub(crate) trait Host {
 
     fn hash(&self, namespace: NamespaceId, key: &[u8]) -> KeyHash;
 
-    /// Whether the local copy of a partition has ended its resync or transfer; `None` if this shard is no owner.
+    /// Whether the local copy of a partition has ended its full sync or transfer; `None` if this shard is no owner.
     fn is_synced(&self, namespace: NamespaceId, partition: PartitionId) -> Option<bool>;
 
     fn is_flushed(&self, namespace: NamespaceId, version: Version) -> bool;

@@ -1,4 +1,4 @@
-//! One shard's part in the retirement of flush timestamps (protocol.md, "Local flushes").
+//! One shard's part in the retirement of flush timestamps (region_links/README.md, "Local flushes").
 //!
 //! It asks the control plane to retire a timestamp that is local on some link, and reports each step that this shard
 //! has completed. It repeats both until the view shows the next step.

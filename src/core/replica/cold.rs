@@ -1,4 +1,4 @@
-//! The replica's cold values: finds their stubs, loads them, and returns them to memory (protocol.md, "SSD tier").
+//! The replica's cold values: finds their stubs, loads them, and returns them to memory (tier/README.md).
 
 use super::{Replica, durable::record};
 use crate::{
@@ -40,18 +40,19 @@ impl Replica {
         self.durable.open_tier(config.value_min, self.tier_bytes());
     }
 
-    /// The ring continues after this directory of an earlier process. Returns `false` if the ring does not have it.
+    /// The ring file continues after this directory of an earlier process. Returns `false` if the ring file does not
+    /// have it.
     pub(crate) fn continue_ring(&mut self, directory: Place) -> bool {
         let ring = self.table.ring_mut().filter(|ring| ring.is_readable(directory.position));
         ring.map(|ring| ring.continue_after(directory)).is_some()
     }
 
-    /// Whether the ring still has a record.
+    /// Whether the ring file still has a record.
     pub(crate) fn is_in_ring(&self, place: Place) -> bool {
         self.table.ring().is_some_and(|ring| ring.is_readable(place.position))
     }
 
-    /// Adds the stub of a value that an earlier process left in the ring. Returns whether it did.
+    /// Adds the stub of a value that an earlier process left in the ring file. Returns whether it did.
     pub(crate) fn restore_stub(&mut self, now: Now, slot: NamespaceSlot, hash: KeyHash, item: &Item<'_>) -> bool {
         let (wall, stub) = (self.clock.wall(now), Stub::in_ring(item.place, item.kind));
         let is_added = self.is_in_ring(item.place)
@@ -113,7 +114,7 @@ impl Replica {
         self.table.put_needs_load(slot, key.hash, key.key, entry)
     }
 
-    /// Whether the ring has overwritten the value of a stub.
+    /// Whether the ring file has overwritten the value of a stub.
     pub(crate) fn is_overwritten(&self, stub: &Stub) -> bool {
         stub.position.zip(self.table.ring()).is_some_and(|(position, ring)| !ring.is_readable(position))
     }

@@ -58,7 +58,8 @@ impl Replica {
     }
 
     /// Trees in which a ghost got its value back since the last call.
-    pub(crate) fn take_filled(&mut self) -> BTreeSet<TreeName> {
+    #[inline]
+    pub(crate) fn take_filled(&mut self) -> Option<BTreeSet<TreeName>> {
         self.table.take_filled()
     }
 

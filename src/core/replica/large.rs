@@ -1,4 +1,4 @@
-//! Stores and joins the entries of large collections (protocol.md, "Large collections").
+//! Stores and joins the entries of large collections (value/large/README.md).
 //!
 //! A join with a large copy has the same result as one of flat values, and gets its version by the same rules
 //! (`write`). It takes one of three ways:
@@ -117,9 +117,9 @@ impl Replica {
         if let Lookup::Found(entry) = self.table.peek(slot, key.hash, key.key) { Some(entry) } else { None }
     }
 
-    /// Whether an encoded mutation moves a flat value of `held` bytes into a tree.
+    /// Whether an encoded mutation moves a flat value of `held` bytes into a B-tree.
     #[inline]
-    pub(crate) fn moves_into_tree(&self, key: &KeyRef<'_>, held: usize, mutation: &[u8]) -> bool {
+    pub(crate) fn moves_into_btree(&self, key: &KeyRef<'_>, held: usize, mutation: &[u8]) -> bool {
         is_for_collection(mutation) && !is_query(mutation) && {
             let setting = self.setting(key);
             held + mutation.len() > setting.large_from() || may_outgrow(held, mutation.len(), setting.value_max)

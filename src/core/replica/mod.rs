@@ -364,8 +364,9 @@ impl Replica {
     }
 
     /// Bytes of the disk's queues.
+    #[inline]
     pub(crate) fn disk_bytes(&self) -> u64 {
-        self.durable.bytes()
+        if self.config.disk { self.durable.bytes() } else { 0 }
     }
 
     /// Whether the accounted memory exceeds the limit, because snapshots keep pages that edits have replaced.

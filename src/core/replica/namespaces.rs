@@ -35,7 +35,7 @@ pub(crate) struct NamespaceRules {
 }
 
 impl NamespaceRules {
-    /// Whether the cold values of the namespace are in the ring of the SSD tier.
+    /// Whether the cold values of the namespace are in the ring file of the SSD tier.
     pub(crate) fn uses_ring(&self) -> bool {
         self.evictable && !self.ack.is_durable()
     }

@@ -1,4 +1,4 @@
-//! Assigns the partitions of a layout to its members (protocol.md, "Partitions and owners").
+//! Assigns the partitions of a layout to its members (ring/README.md, "Partitions and owners").
 //!
 //! Each member puts tokens on the 64-bit ring. A partition walks clockwise from its start, and takes owners in passes.
 //! The passes prefer a member of a new zone under its cap, then any of a new zone, then any under its cap, then any. A

@@ -1,4 +1,4 @@
-//! Layouts: the owners of partitions, derived from the role map (protocol.md, "Layouts").
+//! Layouts: the owners of partitions, derived from the role map (ring/README.md, "Layouts").
 //!
 //! A layout's name is (epoch, hash of the content), so equal names are equal layouts on every node. Invariants: members
 //! are sorted by `NodeId` and distinct, and `partitions` is a power of two. `transition` knows which layouts are

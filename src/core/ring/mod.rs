@@ -1,4 +1,4 @@
-//! The ring: the owners of each partition, as an immutable snapshot of one layout (protocol.md, "Partitions and
+//! The ring: the owners of each partition, as an immutable snapshot of one layout (ring/README.md, "Partitions and
 //! owners").
 //!
 //! `role` has the declarations of nodes, `layout` names sets of owners, and `transition` leads from one to the next.

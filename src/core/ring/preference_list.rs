@@ -1,4 +1,4 @@
-//! Preference lists: a partition's owners, then its fallbacks in walk order (protocol.md, "Partitions and owners").
+//! Preference lists: a partition's owners, then its fallbacks in walk order (ring/README.md, "Partitions and owners").
 //!
 //! Owners are looked up. Fallbacks are walked on demand, because they are needed only while an owner is unreachable,
 //! and a table of them would take partitions × members entries. Every member is in a preference list exactly once. The

@@ -1,4 +1,4 @@
-//! Roles: the declarations of all nodes, in one map that merges (protocol.md, "Roles").
+//! Roles: the declarations of all nodes, in one map that merges (ring/README.md, "Roles").
 //!
 //! A role map is a last-writer-wins register for each `NodeId`, stamped with a version. So maps may arrive by gossip in
 //! any order, twice, or through other nodes.

@@ -1,4 +1,5 @@
-//! Transitions from one layout to the next: the active layouts, and each member's stage (protocol.md, "Transitions").
+//! Transitions from one layout to the next: the active layouts, and each member's stage (ring/README.md,
+//! "Transitions").
 //!
 //! At most two layouts are active, the older one first. Each member passes three stages towards the newest one: it
 //! coordinates with it (`Acked`), it has all its partitions (`Synced`), and it reads by it (`Settled`). A later stage

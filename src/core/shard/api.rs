@@ -146,8 +146,8 @@ impl Shard {
         self.cx.replica.note_store_lost();
     }
 
-    /// Takes a directory of an earlier process's ring, and returns the one before it, if the shard wants that too. Call
-    /// it after `open_tier` and before any input, first with the last `TierCommand::Directory`.
+    /// Takes a directory of an earlier process's ring file, and returns the one before it, if the shard wants that too.
+    /// Call it after `open_tier` and before any input, first with the last `TierCommand::Directory`.
     ///
     /// Stored records take memory from directories, so a large store should be restored first.
     pub fn restore_directory(&mut self, record: &[u8]) -> Option<Place> {

@@ -1,7 +1,7 @@
 //! The data plane: one core's partitions as a single-threaded state machine.
 //!
-//! `Shard` owns the parts and their `Context`. It dispatches inputs, and passes events from one part to another. It has no
-//! rule of the protocol.
+//! `Shard` owns the parts and their `Context`. It dispatches inputs, and passes events from one part to another. It has
+//! no rule of the protocol.
 //!
 //! - this file: inputs, timers, and the steps that end a batch
 //! - `views`: new views, and peers that come and go
@@ -40,7 +40,7 @@ use crate::pull::{Answer, Puller};
 use crate::region::{Cause, RegionCommand, RegionInput};
 use crate::region_links::{Host, Links, is_import};
 use crate::time::{Mono, Now};
-use crate::transfer::{PartPull, PartSender, ReceivedPart};
+use crate::transfer::{ArrivedRequest, PartSender, ReceivedPart};
 use crate::wire::peer::{PeerMessage, ReplicaState};
 use crate::wire::region::RegionFrame;
 use crate::{acceptor, limits, pull, restore, transfer};
@@ -130,8 +130,9 @@ impl Shard {
         }
         self.finish_input(out);
         self.is_unsettled = true;
-        // Changes for the disk and commands of the tier take memory until the driver has them.
-        if self.cx.replica.has_changes() || self.cx.replica.has_tier_work() {
+        // Changes for the disks take memory until the driver has them. So do the pages that an edit copies for a
+        // snapshot.
+        if self.cx.replica.has_changes() || self.cx.has_snapshots() {
             self.settle(out);
         }
     }
@@ -251,8 +252,8 @@ impl Shard {
             PeerMessage::Pulled { id, hlc, hash, round, found, answer } => {
                 self.puller.on_pulled(cx, from.node, &Answer { id, hlc, hash, round, found, body: answer }, out);
             }
-            PeerMessage::StreamPull { id, header, partition, after, leaves } => {
-                self.part_sender.on_request(cx, &PartPull { from, id, header, partition, after, leaves }, out);
+            PeerMessage::StreamRequest { id, header, partition, after, leaves } => {
+                self.part_sender.on_request(cx, &ArrivedRequest { from, id, header, partition, after, leaves }, out);
             }
             PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body } => {
                 if transfer::on_part(
@@ -373,8 +374,8 @@ impl Shard {
             self.resume_unlocked(out);
         }
         self.export(Cause::Write, out);
-        for tree in self.cx.replica.take_filled() {
-            self.anti_entropy.on_filled(tree);
+        if let Some(trees) = self.cx.replica.take_filled() {
+            trees.into_iter().for_each(|tree| self.anti_entropy.on_filled(tree));
             self.after_background(out);
         }
     }

@@ -1,4 +1,4 @@
-//! Holds the region links of a shard, and lends them the shard as their `Host` (protocol.md, "Regions").
+//! Holds the region links of a shard, and lends them the shard as their `Host` (region_links/README.md).
 //!
 //! A shard of a mesh without regions has no `Links`, and pays one check for each input.
 

@@ -1,5 +1,5 @@
-//! Passes a new view, and the changes of peers, to the parts. The order matters: which copies vote is decided before any
-//! request continues under new layouts.
+//! Passes a new view, and the changes of peers, to the parts. The order matters: which copies vote is decided before
+//! any request continues under new layouts.
 
 use super::Shard;
 use super::waiters::send_vote;

@@ -1,4 +1,4 @@
-//! Demotion: chooses the values that leave memory for the disk, and leaves stubs of them (protocol.md, "SSD tier").
+//! Demotion: chooses the values that leave memory for the disk, and leaves stubs of them (tier/README.md).
 //!
 //! - With eviction, a value is demoted when S3-FIFO would evict it. Stubs have a queue of their own, and are evicted
 //!   from it when they crowd out the values.
@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - A value of a durable namespace is demoted only after the store has confirmed it. Its stub points to the store.
-//! - A value of a namespace without eviction never goes to the ring, which may lose it.
+//! - A value of a namespace without eviction never goes to the ring file, which may lose it.
 
 use super::{
     NamespaceSlot,
@@ -21,7 +21,7 @@ use crate::{
     tier::{
         SkippedValues, TierConfig, TierStats,
         in_use::InUse,
-        ring::{Demoted, Ring},
+        ring::{Demoted, RingFile},
     },
     time::Wall,
 };
@@ -35,14 +35,14 @@ const DEMOTE_PERCENT: u64 = 60;
 const ROUND_PAUSE_MS: u64 = 200;
 /// The most segments that the hand passes for one write.
 const WRITE_SEGMENTS_MAX: usize = 8;
-/// Stubs are checked for overwritten values whenever the tail has moved by 1/`TAIL_STEPS` of the ring.
+/// Stubs are checked for overwritten values whenever the tail has moved by 1/`TAIL_STEPS` of the ring file.
 const TAIL_STEPS: u64 = 32;
 /// The ticket of a write that has failed.
 const FAILED: u64 = u64::MAX;
 
 /// The memtable's state for the tier.
 pub(super) struct Cold {
-    ring: Ring,
+    ring: RingFile,
     in_use: InUse,
     /// Every node can restore a store that is larger than memory.
     demotes_stored: bool,
@@ -66,9 +66,9 @@ pub(super) struct Cold {
 /// Where a value can go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
-    /// It is appended to the ring.
+    /// It is appended to the ring file.
     Ring,
-    /// The ring still has it at this position.
+    /// The ring file still has it at this position.
     Position(u64),
     /// The store has it.
     Store,
@@ -80,7 +80,7 @@ pub(super) enum Demotable {
     Now(Target),
     /// The store has not confirmed it yet.
     Soon,
-    /// The ring is behind, or its budget is used up.
+    /// The ring file is behind, or its budget is used up.
     NoRoom,
     Never,
 }
@@ -90,7 +90,7 @@ impl Memtable {
     pub(crate) fn open_tier(&mut self, config: TierConfig, in_use: InUse, seed: u64) {
         self.log.add_stub_queue();
         self.cold = Some(Box::new(Cold {
-            ring: Ring::new(config, self.limit),
+            ring: RingFile::new(config, self.limit),
             in_use,
             demotes_stored: false,
             changed: SeededMap::with_hasher(FixedState::with_seed(seed)),
@@ -106,14 +106,14 @@ impl Memtable {
         }));
     }
 
-    /// The ring, if the tier is on.
+    /// The ring file, if the tier is on.
     #[inline]
-    pub(crate) fn ring(&self) -> Option<&Ring> {
+    pub(crate) fn ring(&self) -> Option<&RingFile> {
         self.cold.as_ref().map(|cold| &cold.ring)
     }
 
     /// As `ring`.
-    pub(crate) fn ring_mut(&mut self) -> Option<&mut Ring> {
+    pub(crate) fn ring_mut(&mut self) -> Option<&mut RingFile> {
         self.cold.as_mut().map(|cold| &mut cold.ring)
     }
 
@@ -129,7 +129,7 @@ impl Memtable {
         self.cold.as_ref().filter(|cold| cold.demotes_stored).map(|cold| cold.ring.value_min())
     }
 
-    /// `stats` with the figures of stubs and of the ring.
+    /// `stats` with the figures of stubs and of the ring file.
     pub(crate) fn tier_counted(&self, stats: TierStats) -> TierStats {
         let Some(cold) = &self.cold else { return stats };
         cold.ring.counted(TierStats {
@@ -277,9 +277,9 @@ impl Memtable {
         self.log.class_bytes(Class::Stubs) > STUBS_PER_VALUE_BYTE * values.max(u64::from(self.log.segment_bytes()))
     }
 
-    /// Whether the ring has overwritten the value of this stub.
+    /// Whether the ring file has overwritten the value of this stub.
     pub(super) fn is_overwritten(&self, header: &Header, record: &[u8]) -> bool {
-        let is_gone = |(position, ring): (u64, &Ring)| !ring.is_readable(position);
+        let is_gone = |(position, ring): (u64, &RingFile)| !ring.is_readable(position);
         header.is_stub() && header.position(record).zip(self.ring()).is_some_and(is_gone)
     }
 
@@ -288,7 +288,7 @@ impl Memtable {
         self.cold.is_some() && (self.evict_overwritten(budget) | self.demote_unevictable(budget))
     }
 
-    /// Evicts the stubs behind the ring's tail.
+    /// Evicts the stubs behind the ring file's tail.
     fn evict_overwritten(&mut self, budget: &mut usize) -> bool {
         let Some(cold) = &mut self.cold else { return false };
         if cold.tail_check.is_none() && cold.ring.tail() > cold.checked_tail + cold.ring.capacity() / TAIL_STEPS {

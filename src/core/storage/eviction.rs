@@ -91,7 +91,8 @@ pub(super) enum CleanOutcome {
     Tombstoned,
     /// It becomes a stub.
     Demoted(Target),
-    /// It is evicted, because it is too small for the tier, the ring has no room, or the store has not confirmed it.
+    /// It is evicted, because it is too small for the tier, the ring file has no room, or the store has not confirmed
+    /// it.
     Skipped,
     Kept(Class, u8),
 }
@@ -397,8 +398,8 @@ impl Memtable {
         self.stats.moved_bytes += u64::from(needed);
     }
 
-    /// Turns an expired value into a tombstone that lasts until the expiry of the value that it replaced (protocol.md,
-    /// "Expiry").
+    /// Turns an expired value into a tombstone that lasts until the expiry of the value that it replaced
+    /// (storage/README.md, "Expiry").
     pub(super) fn make_tombstone(&mut self, header: &Header, record: &mut [u8]) {
         self.count(header, false);
         Header::read(record).make_tombstone(record);

@@ -1,8 +1,8 @@
 //! Expiry: a bounded background sweep over the segments that contain expired entries.
 //!
 //! Each segment knows when its first record is due, including a minute of grace, and is walked only then. An entry that
-//! replaced a longer-lived one becomes a tombstone until that one's expiry (protocol.md, "Expiry"). This file does not
-//! decide which entries clients see.
+//! replaced a longer-lived one becomes a tombstone until that one's expiry (storage/README.md, "Expiry"). This file
+//! does not decide which entries clients see.
 
 use super::{
     memtable::Memtable,

@@ -1,4 +1,4 @@
-//! Flushes a namespace: voids all entries with a version up to its flush timestamp (protocol.md, "Namespaces").
+//! Flushes a namespace: voids all entries with a version up to its flush timestamp (namespace/README.md).
 //!
 //! Invariants: no entry at or below the flush timestamp is found, listed, stored or adopted, from any source. Newer
 //! entries stay. The timestamp rises until it retires (`namespace::retirement`). It counts as a watermark of every

@@ -1,4 +1,5 @@
-//! Early collection of garbage in namespaces without eviction, and its watermark (protocol.md, "Early collection").
+//! Early collection of garbage in namespaces without eviction, and its watermark (anti_entropy/README.md, "Early
+//! collection").
 //!
 //! Garbage is an entry that clients can never see again: a tombstone, an emptied collection or an expired value.
 //! `anti_entropy::early_gc` decides when it may be dropped, after asking the other nodes.

@@ -1,4 +1,4 @@
-//! Ghosts: the remembered key hash, version and entry hash of evicted entries (protocol.md, "Eviction").
+//! Ghosts: the remembered key hash, version and entry hash of evicted entries (storage/README.md, "Eviction").
 //!
 //! A ghost stops a replica from accepting a version older than the evicted one. It also keeps the entry's hash in the
 //! Merkle tree, and tells S3-FIFO that a key has returned. Ghosts form a FIFO queue of chunks, and take at most 5 % of
@@ -285,8 +285,9 @@ impl Memtable {
     }
 
     /// Takes the trees that `note_filled` recorded.
-    pub(crate) fn take_filled(&mut self) -> BTreeSet<(u8, PartitionId)> {
-        std::mem::take(&mut self.ghosts.filled)
+    #[inline]
+    pub(crate) fn take_filled(&mut self) -> Option<BTreeSet<(u8, PartitionId)>> {
+        (!self.ghosts.filled.is_empty()).then(|| std::mem::take(&mut self.ghosts.filled))
     }
 }
 

@@ -1,8 +1,8 @@
-//! The trees of large collections (`value::large`). Each belongs to a record that holds its header.
+//! The B-trees of large collections (`value::large`). Each belongs to a record that holds its header.
 //!
 //! Invariants:
-//! - A record is a header exactly while its tree is here, and in the state that the header names.
-//! - A record that ends or becomes another value *detaches* its tree at once. The pages are freed gradually.
+//! - A record is a header exactly while its B-tree is here, and in the state that the header names.
+//! - A record that ends or becomes another value *detaches* its B-tree at once. The pages are freed gradually.
 //! - The shard's limit counts the exact memory of all pages, including those of snapshots. Quotas count the weight of
 //!   each header.
 //!
@@ -32,9 +32,9 @@ type Place = (u64, u16);
 /// A new state of a large collection.
 #[derive(Debug)]
 pub(crate) enum LargeChange {
-    /// An update of the held tree. `is_delta`: it is one mutation, and not the result of a longer join.
+    /// An update of the held B-tree. `is_delta`: it is one mutation, and not the result of a longer join.
     Update { update: Update, is_delta: bool },
-    /// Another tree. `is_awaited`: a vote may wait for it to be stored.
+    /// Another B-tree. `is_awaited`: a vote may wait for it to be stored.
     Replace { large: Large, is_awaited: bool },
 }
 
@@ -125,7 +125,7 @@ impl Collections {
         self.writing == Some((header.hash, header.namespace()))
     }
 
-    /// The tree under a key hash.
+    /// The B-tree under a key hash.
     pub(super) fn get(&self, slot: NamespaceSlot, hash: KeyHash) -> Option<&Large> {
         self.held.get(&(hash.0, slot.0)).map(|held| &held.large)
     }
@@ -136,7 +136,7 @@ impl Collections {
         all.filter(|(_, _, large)| large.is_stream())
     }
 
-    /// Removes a retired flush mark from the tree of a record, if it has one.
+    /// Removes a retired flush mark from the B-tree of a record, if it has one.
     pub(super) fn remove_flush_mark(&mut self, header: &record::Header, retired: RetiredFlushes) {
         let held = self.held.get_mut(&(header.hash, header.namespace()));
         held.into_iter().for_each(|held| held.large.remove_flush_mark(|mark| retired.has_made(mark)));
@@ -150,12 +150,12 @@ impl Collections {
 }
 
 impl Memtable {
-    /// The heap for all trees of this shard.
+    /// The heap for all B-trees of this shard.
     pub(crate) fn heap(&self) -> &Heap {
         &self.large.heap
     }
 
-    /// The tree of a large collection.
+    /// The B-tree of a large collection.
     #[inline]
     pub(crate) fn large(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Option<&Large> {
         let held = self.large.held.get(&(hash.0, slot.0))?;
@@ -163,7 +163,7 @@ impl Memtable {
         record::Header::read(self.log.record(handle)).is_large().then_some(&held.large)
     }
 
-    /// All trees, with the hashes of their keys.
+    /// All B-trees, with the hashes of their keys.
     pub(crate) fn all_large(&self) -> impl Iterator<Item = (KeyHash, &Large)> {
         self.large.held.iter().map(|((hash, _), held)| (KeyHash(*hash), &held.large))
     }
@@ -258,7 +258,7 @@ impl Memtable {
     }
 
     fn room_for_large(&mut self, place: Place, key: &[u8], weight: u64, change: &LargeChange) -> Result<(), Full> {
-        // Another key with the same hash has a tree.
+        // Another key with the same hash has a B-tree.
         if self.large.held.get(&place).is_some_and(|held| *held.key != *key) {
             return Err(Full::Memory);
         }
@@ -300,7 +300,7 @@ impl Memtable {
         }
     }
 
-    /// Drops the trees that have no header any more.
+    /// Drops the B-trees that have no header any more.
     #[inline]
     pub(super) fn detach_large(&mut self) {
         while let Some(place) = self.large.gone.pop() {
@@ -322,7 +322,7 @@ impl Memtable {
         }
     }
 
-    /// Frees at most `pages` pages of dropped trees. Returns whether there were any.
+    /// Frees at most `pages` pages of dropped B-trees. Returns whether there were any.
     pub(super) fn free_large(&mut self, pages: usize) -> bool {
         self.detach_large();
         self.large.bytes() > 0 && self.large.heap.free(pages)

@@ -1,4 +1,4 @@
-//! The memtable of one shard: all of its entries in memory, under a hard byte limit (protocol.md, "Eviction").
+//! The memtable of one shard: all of its entries in memory, under a hard byte limit (storage/README.md, "Eviction").
 //!
 //! Start at [`Memtable`]. Its parts:
 //! - `memtable`: lookups, puts, pins, and updates in place

@@ -1,4 +1,4 @@
-//! Finds the collections whose dead elements should be removed (protocol.md, "Reclaiming elements").
+//! Finds the collections whose dead elements should be removed (value/README.md, "Reclaiming elements").
 //!
 //! Dead elements are expired hash fields, and stream entries that all groups have acknowledged. A replica may not
 //! remove them by itself, because one version names one content. So the memtable only lists keys, and the shard sends a

@@ -11,7 +11,8 @@
 //! round-trips. The tombstone of a delete keeps its arrival time in the expiry field, so it is never longer than the
 //! value that it replaces.
 //!
-//! A stub keeps the length of its value, but not the bytes. `position` is the value's place in the SSD tier's ring.
+//! A stub keeps the length of its value, but not the bytes. `position` is the value's place in the SSD tier's ring
+//! file.
 //!
 //! Invariant: the header's `capacity` is the distance to the next record, even after an overwrite in place.
 
@@ -97,7 +98,7 @@ impl Header {
         self.rest & STUB != 0
     }
 
-    /// Whether the record has room for a position in the ring. A stub without it points to the store.
+    /// Whether the record has room for a position in the ring file. A stub without it points to the store.
     pub(super) fn has_position(&self) -> bool {
         self.rest & POSITION != 0
     }
@@ -121,13 +122,13 @@ impl Header {
         header.write_stamp(record);
     }
 
-    /// Where the ring has the value.
+    /// Where the ring file has the value.
     pub(super) fn position(&self, record: &[u8]) -> Option<u64> {
         let position = (self.rest & POSITION != 0).then(|| word(record, (HEADER + self.extras() - 8) as usize));
         position.filter(|position| *position != POSITION_NONE)
     }
 
-    /// The value has changed in place, so its copy in the ring is outdated.
+    /// The value has changed in place, so its copy in the ring file is outdated.
     #[inline]
     pub(super) fn forget_position(&self, record: &mut [u8]) {
         if self.rest & POSITION != 0 {
@@ -307,7 +308,7 @@ impl Header {
     }
 
     /// When the sweep must handle this record, in wall milliseconds; `u64::MAX` for never. The grace period is the same
-    /// on every replica (protocol.md, "Expiry").
+    /// on every replica (storage/README.md, "Expiry").
     pub(super) fn due(&self, record: &[u8]) -> u64 {
         let Some(expires) = self.expires_at(record) else { return u64::MAX };
         let end = if self.is_tombstone() { expires.max(self.hold_until(record).unwrap_or_default()) } else { expires };

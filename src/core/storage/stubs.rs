@@ -1,4 +1,4 @@
-//! Stubs: records whose value is only on the disk (protocol.md, "SSD tier").
+//! Stubs: records whose value is only on the disk (tier/README.md).
 //!
 //! A stub has the key, version and times of its entry, so trees, expiry and flushes treat it as any record. Lookups of
 //! values report it as `Cold`, so each caller decides what it does without the value.

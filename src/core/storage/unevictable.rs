@@ -1,4 +1,4 @@
-//! The memory of namespaces without eviction (protocol.md, "Eviction").
+//! The memory of namespaces without eviction (storage/README.md, "Eviction").
 //!
 //! Their entries may not use the *cache reserve*, a tenth of the limit that is kept for namespaces that evict. Restored
 //! records and resync may use it, so that data which fitted before still fits.

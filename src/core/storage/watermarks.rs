@@ -1,5 +1,5 @@
-//! Watermarks: the versions up to which a shard may have forgotten entries, per namespace and partition (protocol.md,
-//! "Watermarks").
+//! Watermarks: the versions up to which a shard may have forgotten entries, per namespace and partition
+//! (storage/README.md, "Watermarks").
 //!
 //! The eviction watermark is the highest evicted version without a ghost. The tombstone watermark is the highest
 //! version of a tombstone that was dropped before all owners agreed. Both only rise. This file only keeps them. The

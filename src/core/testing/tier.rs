@@ -1,4 +1,4 @@
-//! The SSD tier of the rig's nodes: a ring in memory that answers after a fixed time, and survives a crash.
+//! The SSD tier of the rig's nodes: a ring file in memory that answers after a fixed time, and survives a crash.
 
 use super::rig::Rig;
 use crate::{
@@ -48,7 +48,7 @@ impl From<&TierCommand<'_>> for Command {
     }
 }
 
-/// A node's ring, and the commands on their way there.
+/// A node's ring file, and the commands on their way there.
 #[derive(Default)]
 pub(crate) struct NodeTier {
     capacity: u64,
@@ -59,7 +59,7 @@ pub(crate) struct NodeTier {
 }
 
 impl NodeTier {
-    /// Opens the tier of a starting shard, with the ring of the last process.
+    /// Opens the tier of a starting shard, with the ring file of the last process.
     pub(super) fn open(&mut self, shard: &mut Shard, config: TierConfig) {
         let head = self.directory.map_or(0, |place| place.position + extent(place.length as usize));
         self.records.retain(|position, _| *position < head);
@@ -86,7 +86,7 @@ impl Rig {
         self.tiers[node].mode = mode;
     }
 
-    /// The records in the ring of `node` by position, to be damaged or dropped.
+    /// The records in the ring file of `node` by position, to be damaged or dropped.
     pub fn ring_records(&mut self, node: usize) -> &mut BTreeMap<u64, Vec<u8>> {
         &mut self.tiers[node].records
     }

@@ -1,4 +1,4 @@
-//! Anti-entropy: the entries that it must repair, and the ones that it must never bring back (protocol.md,
+//! Anti-entropy: the entries that it must repair, and the ones that it must never bring back (anti_entropy/README.md,
 //! "Comparison").
 //!
 //! N = 3, R = W = 2, nodes A, B, C, which own every key, unless said otherwise. Only comparison repairs here: reads ask

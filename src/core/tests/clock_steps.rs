@@ -1,4 +1,4 @@
-//! The mesh's time changes by minutes: what expires, and which write wins (protocol.md, "The time of the mesh").
+//! The mesh's time changes by minutes: what expires, and which write wins (control/README.md, "The time of the mesh").
 
 use crate::testing::{Call, Rig};
 use crate::wire::client::{Status, Ttl};

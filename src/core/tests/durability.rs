@@ -1,4 +1,4 @@
-//! Durability: votes that wait for the disk, restarts from it, and old copies of a disk (protocol.md, "Disks").
+//! Durability: votes that wait for the disk, restarts from it, and old copies of a disk (replica/durable/README.md).
 //!
 //! N = 3, R = W = 2, nodes A, B, C with disks, namespace `kept` with `ack = log`, unless said otherwise.
 

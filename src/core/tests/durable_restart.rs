@@ -1,5 +1,5 @@
-//! Copies with all acknowledged writes on disk: they vote as soon as their process is back (protocol.md, "Ready and
-//! syncing copies").
+//! Copies with all acknowledged writes on disk: they vote as soon as their process is back (context/README.md, "Ready
+//! and syncing copies").
 //!
 //! N = 3, R = W = 2, nodes A, B, C with disks.
 

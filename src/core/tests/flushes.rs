@@ -1,4 +1,4 @@
-//! Namespaces that are flushed or deleted while nodes are down: nothing of theirs returns (protocol.md, "Namespaces").
+//! Namespaces that are flushed or deleted while nodes are down: nothing of theirs returns (namespace/README.md).
 //!
 //! N = 3, R = W = 2, nodes A, B, C, which own every key.
 

@@ -1,4 +1,4 @@
-//! A copy that may lack stored entries never says "absent" (protocol.md, "Incomplete copies").
+//! A copy that may lack stored entries never says "absent" (context/README.md, "Incomplete copies").
 
 use super::requests::mutations::include;
 use super::schedules::{A, B, C, assert_written};

@@ -1,4 +1,4 @@
-//! Partitions that a node loses and gets back, and the old data that it may still hold (protocol.md, "Transitions";
+//! Partitions that a node loses and gets back, and the old data that it may still hold (ring/README.md, "Transitions";
 //! `transfer`).
 //!
 //! The old copies are from before the others dropped tombstones. So each test deletes in the meantime, waits until no

@@ -451,11 +451,9 @@ fn a_syncing_owner_counts_for_no_read_until_its_partition_is_moved() {
     // A node believes too early that all have synced.
     rig.flip();
     rig.heal();
-    rig.set_fate(
-        |_, to, message| {
-            if matches!(message, PeerMessage::StreamPull { .. }) || to == B { Fate::Drop } else { Fate::Deliver }
-        },
-    );
+    rig.set_fate(|_, to, message| {
+        if matches!(message, PeerMessage::StreamRequest { .. }) || to == B { Fate::Drop } else { Fate::Deliver }
+    });
     let answer = rig.call(A, &get());
     assert!(matches!(answer.status, Status::Unavailable { .. }), "D has nothing yet: {answer:?}");
 }

@@ -1,5 +1,5 @@
-//! Restarts with an SSD tier: cold values are not fetched again, and a store may be larger than memory (protocol.md,
-//! "SSD tier").
+//! Restarts with an SSD tier: cold values are not fetched again, and a store may be larger than memory
+//! (tier/README.md).
 
 use super::schedules::{A, B, C, assert_written};
 use crate::{

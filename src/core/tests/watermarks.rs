@@ -1,4 +1,5 @@
-//! Deletes that were forgotten under pressure, and an owner that was away all the time (protocol.md, "Watermarks").
+//! Deletes that were forgotten under pressure, and an owner that was away all the time (storage/README.md,
+//! "Watermarks").
 //!
 //! Nodes A, B, C own every key; N = 3, R = W = 2. C missed the delete of `k`, and A and B dropped its tombstone when
 //! theirs took more than their share of the memory. Both know up to which version (T), and refuse what C still holds.
@@ -178,7 +179,7 @@ fn d_pulls_from(rig: &mut Rig, first: usize, other: usize) {
     rig.begin_transition(&[A, C, D]);
     rig.cut(D, B);
     rig.set_fate(move |_, to, message| match message {
-        PeerMessage::StreamPull { .. } if to == other => Fate::Drop,
+        PeerMessage::StreamRequest { .. } if to == other => Fate::Drop,
         _ => Fate::Deliver,
     });
     rig.begin_moving();
@@ -203,7 +204,7 @@ fn a_new_owner_keeps_what_was_written_to_it() {
     rig.begin_transition(&[A, C, D]);
     let drop = |all: bool| {
         move |_: usize, to: usize, message: &PeerMessage<'_>| match message {
-            PeerMessage::StreamPull { .. } if all => Fate::Drop,
+            PeerMessage::StreamRequest { .. } if all => Fate::Drop,
             PeerMessage::Replicate { kind: ReplicationKind::Hint | ReplicationKind::Repair { .. }, .. } if to == A => {
                 Fate::Drop
             }
@@ -248,7 +249,7 @@ fn what_others_give_while_a_part_is_on_its_way_is_given_up_or_refused() {
         assert_written(&rig.call(A, &Call::put(near.unwrap(), "v").w(2)));
         let mut parts = 0;
         rig.set_fate(move |_, to, message| match message {
-            PeerMessage::StreamPull { partition, .. } if to == C && *partition == partition_of("k") => Fate::Drop,
+            PeerMessage::StreamRequest { partition, .. } if to == C && *partition == partition_of("k") => Fate::Drop,
             PeerMessage::StreamChunk { partition, .. } if *partition == partition_of("k") => {
                 parts += 1;
                 if parts == which { Fate::Hold } else { Fate::Deliver }

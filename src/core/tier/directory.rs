@@ -1,4 +1,4 @@
-//! Directories: ring records that list the values before them, for a warm restart (protocol.md, "SSD tier").
+//! Directories: ring-file records that list the values before them, for a warm restart (tier/README.md).
 //!
 //! ```text
 //! directory  format 1 | position 8 | previous position 8 | previous length 4 | items
@@ -38,7 +38,7 @@ const HOLD: u8 = 0x20;
 /// The hold is `Wall(u64::MAX)`, and has no field.
 const HOLD_FOREVER: u8 = 0x40;
 
-/// An entry whose value is in the ring.
+/// An entry whose value is in the ring file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Item<'a> {
     pub(crate) namespace: NamespaceId,
@@ -250,7 +250,7 @@ pub(super) mod tests {
 
     const WRITTEN_AT: u64 = 1_767_225_600_000;
 
-    /// The item of the `at`th value of 1 KiB in a ring.
+    /// The item of the `at`th value of 1 KiB in a ring file.
     pub(in crate::tier) fn item(key: &[u8], at: u64) -> Item<'_> {
         Item {
             namespace: NamespaceId(7),

@@ -1,4 +1,4 @@
-//! Hidden stubs: the items of an earlier process's directories, until a peer confirms them (protocol.md, "SSD tier").
+//! Hidden stubs: the items of an earlier process's directories, until a peer confirms them (tier/README.md).
 //!
 //! They are outside the memtable, so no request and no Merkle tree sees them. Each partition packs its stubs, and
 //! finds them through a sorted index. A stub keeps no version or namespace: the peer lists those with the entry hash.
@@ -151,7 +151,7 @@ impl HiddenStubs {
     /// that by one growth step of its partition.
     pub(crate) fn push(&mut self, partition: PartitionId, hash: KeyHash, item: &Item<'_>, bytes_max: u64) -> bool {
         if self.bytes >= bytes_max && !self.is_full {
-            // The ring also has the overwritten values of each key.
+            // The ring file also has the overwritten values of each key.
             self.partitions.values_mut().for_each(Partition::compact);
             self.count_bytes();
             self.is_full = self.bytes >= bytes_max - bytes_max / 8;

@@ -1,6 +1,6 @@
-//! The interface between a shard and the driver of its SSD tier (protocol.md, "SSD tier").
+//! The interface between a shard and the driver of its SSD tier (tier/README.md).
 //!
-//! Each shard has a *ring*: an endless log of which the driver keeps the last `TierConfig::capacity` bytes. A
+//! Each shard has a *ring file*: an endless log of which the driver keeps the last `TierConfig::capacity` bytes. A
 //! *position* is a byte offset in that log. The core assigns positions, and records follow each other without gaps.
 //!
 //! The driver's duties:
@@ -15,7 +15,7 @@ pub const ALIGNMENT: u64 = 16;
 /// Smaller values stay in memory by default, because their stubs would free too little.
 pub const VALUE_BYTES_MIN: u32 = 512;
 
-/// The bytes of the ring that a record of `length` bytes takes, with its trailer and padding.
+/// The bytes of the ring file that a record of `length` bytes takes, with its trailer and padding.
 pub fn extent(length: usize) -> u64 {
     (length as u64 + TRAILER_BYTES).next_multiple_of(ALIGNMENT)
 }
@@ -30,7 +30,7 @@ pub fn buffer_bytes(memory: u64) -> u64 {
 /// The settings of one shard's tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TierConfig {
-    /// Bytes of the ring.
+    /// Bytes of the ring file.
     pub capacity: u64,
     /// The position of the first new record, a multiple of [`ALIGNMENT`]: 0, or the end of an earlier process's log.
     pub head: u64,
@@ -40,7 +40,7 @@ pub struct TierConfig {
     pub value_min: u32,
 }
 
-/// A record in the ring.
+/// A record in the ring file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     /// Where it starts.
@@ -52,7 +52,7 @@ pub struct Place {
 /// Where a cold value is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source<'a> {
-    /// In the ring.
+    /// In the ring file.
     Ring(Place),
     /// In the store, as the value of a `StoreWrite` with this key. That write was confirmed, or restored.
     Store(&'a [u8]),
@@ -68,7 +68,7 @@ pub enum TierCommand<'a> {
         /// Its bytes.
         record: &'a [u8],
     },
-    /// The record that was just appended is the newest directory. Once the ring is on the disk up to its end, the
+    /// The record that was just appended is the newest directory. Once the ring file is on the disk up to its end, the
     /// driver remembers it for the next process (`Shard::restore_directory`).
     Directory(Place),
     /// Reads a record.
@@ -105,7 +105,7 @@ pub enum TierEvent<'a> {
         /// The record is overwritten, damaged or missing. Otherwise a later load may succeed.
         is_lost: bool,
     },
-    /// The ring stopped or resumed taking records, because of I/O errors. Positions continue where they were.
+    /// The ring file stopped or resumed taking records, because of I/O errors. Positions continue where they were.
     Writable(bool),
 }
 
@@ -114,13 +114,13 @@ pub enum TierEvent<'a> {
 pub struct SkippedValues {
     /// The write budget was used up.
     pub over_budget: u64,
-    /// The bytes of the ring that those would have taken.
+    /// The bytes of the ring file that those would have taken.
     pub over_budget_bytes: u64,
     /// They were smaller than `TierConfig::value_min`.
     pub too_small: u64,
     /// The bytes of memory that those took.
     pub too_small_bytes: u64,
-    /// They did not fit the write buffer or the ring.
+    /// They did not fit the write buffer or the ring file.
     pub too_large: u64,
     /// The write buffer was full, or the store had not confirmed them.
     pub disk_behind: u64,
@@ -133,13 +133,13 @@ pub struct TierStats {
     pub cold_entries: u64,
     /// Bytes of their values.
     pub cold_bytes: u64,
-    /// The part of these bytes that is in the store, and not in the ring.
+    /// The part of these bytes that is in the store, and not in the ring file.
     pub cold_store_bytes: u64,
     /// Values that left memory for the disk.
     pub demotions: u64,
-    /// Bytes of the keys and values that were appended to the ring.
+    /// Bytes of the keys and values that were appended to the ring file.
     pub demoted_bytes: u64,
-    /// Bytes of the ring that were used, with trailers and directories.
+    /// Bytes of the ring file that were used, with trailers and directories.
     pub appended_bytes: u64,
     /// Bytes that the write budget has left.
     pub budget_left: u64,

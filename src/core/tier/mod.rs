@@ -1,14 +1,14 @@
-//! The SSD tier: keys and versions stay in memory, and cold values go to the disk (protocol.md, "SSD tier").
+//! The SSD tier: keys and versions stay in memory, and cold values go to the disk (tier/README.md).
 //!
 //! - `interface`: the commands and events between a shard and its driver
 //! - `stub`: the place of a cold value
 //! - `ring`: positions, write buffers and the write budget
-//! - `directory`, `hidden`: the list of the ring's values, and their stubs after a restart
+//! - `directory`, `hidden`: the list of the ring file's values, and their stubs after a restart
 //! - `loads`: loads under way, the requests that wait for them, and values for repair
 //! - `in_use`: the keys that must stay in memory
 //! - `shortfall`: why the tier does not keep values, for the operator
 //!
-//! `storage::demotion` chooses the values that leave memory, and `shard::cold` makes requests wait for theirs.
+//! `storage::demotion` chooses the values that leave memory, and `context::gate` makes requests wait for theirs.
 
 pub(crate) mod directory;
 pub(crate) mod hidden;

@@ -1,4 +1,4 @@
-//! The core's side of the ring: assigns positions, buffers records for the driver, and bounds wear.
+//! The core's side of the ring file: assigns positions, buffers records for the driver, and bounds wear.
 //!
 //! Invariants:
 //! - Appended bytes stay within a token bucket of one day's budget.
@@ -24,7 +24,7 @@ const STALLED_TICKS: u32 = 5;
 /// The outgoing buffer keeps at most this capacity between inputs.
 const OUTGOING_KEPT: usize = 16 << 10;
 
-/// A value that was appended to the ring.
+/// A value that was appended to the ring file.
 pub(crate) struct Demoted<'a> {
     pub(crate) slot: NamespaceSlot,
     pub(crate) key: &'a [u8],
@@ -34,7 +34,7 @@ pub(crate) struct Demoted<'a> {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Ring {
+pub(crate) struct RingFile {
     config: TierConfig,
     buffer_bytes: u64,
     /// The position of the next record.
@@ -56,8 +56,8 @@ pub(crate) struct Ring {
     namespaces: Vec<NamespaceId>,
 }
 
-impl Ring {
-    /// The ring of a shard with this memory limit.
+impl RingFile {
+    /// The ring file of a shard with this memory limit.
     pub(crate) fn new(config: TierConfig, memory: u64) -> Self {
         Self {
             config,
@@ -97,7 +97,7 @@ impl Ring {
         self.directory.continue_after(directory);
     }
 
-    /// Bytes of the ring.
+    /// Bytes of the ring file.
     pub(crate) fn capacity(&self) -> u64 {
         self.config.capacity
     }
@@ -107,12 +107,13 @@ impl Ring {
         self.head.saturating_sub(self.config.capacity)
     }
 
-    /// Whether the record at `position` is still in the ring.
+    /// Whether the record at `position` is still in the ring file.
     pub(crate) fn is_readable(&self, position: u64) -> bool {
         (self.tail()..self.head).contains(&position)
     }
 
-    /// Whether the record at `position` is in the newer half of the ring, so that its value need not be written again.
+    /// Whether the record at `position` is in the newer half of the ring file, so that its value need not be written
+    /// again.
     pub(crate) fn is_fresh(&self, position: u64) -> bool {
         position < self.head && self.head - position <= self.config.capacity / 2
     }
@@ -142,7 +143,7 @@ impl Ring {
             && (was_read || self.budget >= self.config.write_per_day / READ_SHARE)
     }
 
-    /// Counts a value that is evicted because `takes` refused it. A closed ring reports its own fault.
+    /// Counts a value that is evicted because `takes` refused it. A closed ring file reports its own fault.
     pub(crate) fn count_refused(&self, value_len: u32, skipped: &mut SkippedValues) {
         let extent = extent((FINGERPRINT_BYTES + value_len) as usize + self.directory.length_with_next());
         if !self.is_writable {
@@ -240,7 +241,7 @@ impl Ring {
         }
     }
 
-    /// `stats` with the figures of the ring.
+    /// `stats` with the figures of the ring file.
     pub(crate) fn counted(&self, stats: TierStats) -> TierStats {
         let appended_bytes = self.head - self.config.head;
         TierStats { demoted_bytes: self.demoted_bytes, appended_bytes, budget_left: self.budget, ..stats }

@@ -22,7 +22,7 @@ pub enum Shortfall {
     LargeValues,
     /// Most demotions or loads come too late.
     SlowDisk,
-    /// Records of the ring fail their checksum.
+    /// Records of the ring file fail their checksum.
     DamagedRecords,
 }
 

@@ -1,4 +1,4 @@
-//! Commits the drafts of a transaction, or finds that its program must run again (protocol.md, "Transactions").
+//! Commits the drafts of a transaction, or finds that its program must run again (transaction/README.md).
 //!
 //! | the attempt | steps |
 //! |---|---|

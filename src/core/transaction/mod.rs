@@ -1,4 +1,4 @@
-//! Transactions over any keys: draft, lock, log, write (protocol.md, "Transactions").
+//! Transactions over any keys: draft, lock, log, write (transaction/README.md).
 //!
 //! The sender of a transaction, the Redis gateway or the simulator, runs a program on private drafts and commits them:
 //! - `draft`: one key's value with the transaction's changes

@@ -1,6 +1,6 @@
 //! The messages by which the draft of a large collection runs its mutations at an owner.
 //!
-//! The draft keeps only the header and its changes. The owner applies each mutation to a snapshot of its tree, and
+//! The draft keeps only the header and its changes. The owner applies each mutation to a snapshot of its B-tree, and
 //! keeps that snapshot for the next one. If it has lost the snapshot, it answers `Conflict`, and the draft sends all
 //! its changes along. So any owner can serve any mutation, and no entry changes before the commit.
 

@@ -376,7 +376,7 @@ pub struct Rules {
     pub is_durable: bool,
     /// The flush timestamp that the node knows.
     pub flushed: Hlc,
-    /// The size above which a collection moves into a tree; `None` until the feature is on.
+    /// The size above which a collection moves into a B-tree; `None` until the feature is on.
     pub large_from: Option<u32>,
 }
 

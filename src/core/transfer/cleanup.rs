@@ -1,4 +1,4 @@
-//! Drops the partitions and trees that no active layout assigns here any more (protocol.md, "Transitions").
+//! Drops the partitions and trees that no active layout assigns here any more (ring/README.md, "Transitions").
 //!
 //! At the end of a transition, every former owner drops a fourth of its entries or more. In one step that would block
 //! all requests of the mesh, for 0.1 s with a million entries. So the entries go one partition at a time, with requests

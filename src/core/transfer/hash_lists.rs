@@ -1,5 +1,5 @@
 //! Sorted key hashes of the partitions that this shard sends, so that a range transfer reads its partition once
-//! (protocol.md, "Range transfer").
+//! (transfer/README.md).
 //!
 //! A list has only hashes. Each part looks them up, so it has the present entry or ghost of each listed key. A key that
 //! was created after the list is missing from the part, as if the part had been made with the list and then delayed.
@@ -7,7 +7,7 @@
 //! - if its `ListBasis` has changed;
 //! - if a transfer starts, because the asker may have lost the writes that it received directly.
 //!
-//! Lists are a cache. They are bounded and expire, and a pull without a list reads the partition again.
+//! Lists are a cache. They are bounded and expire, and a request without a list reads the partition again.
 
 use crate::{
     id::{NamespaceId, NodeId, PartitionId},
@@ -19,7 +19,7 @@ use crate::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// An unused list is dropped after this time. At the lowest rate, pulls of one partition are 16 s apart.
+/// An unused list is dropped after this time. At the lowest rate, requests of one partition are 16 s apart.
 const KEPT_FOR: Duration = Duration::from_secs(30);
 /// The memory limit divided by these bounds one list, and all lists.
 const LIST_SHARE: u64 = 128;
@@ -131,7 +131,7 @@ impl HashLists {
         (most > 0).then_some(list)
     }
 
-    /// Keeps a list for the next pull. The caller has reserved its bytes.
+    /// Keeps a list for the next request. The caller has reserved its bytes.
     pub(super) fn keep(&mut self, now: Mono, name: TransferName, list: HashList) {
         self.remove(name);
         self.bytes += list.bytes();

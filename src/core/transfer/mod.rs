@@ -1,21 +1,21 @@
-//! Range transfer: copies the partitions that a new layout assigns to this node (protocol.md, "Range transfer").
+//! Range transfer: copies the partitions that a new layout assigns to this node (transfer/README.md).
 //!
-//! A new owner pulls a partition part by part, in the order of key hashes. Each pull asks for one part, and a cursor
-//! resumes an interrupted transfer. It pulls from `n − w + 1` former owners that are Ready, because that many overlap
-//! with every write quorum. Each pull carries the leaves of the new owner's own tree, and the source leaves out equal
-//! ones. So the first source sends everything, and the next ones send the rest. With W = 1 or a single copy, a former
-//! owner that was replaced does not count.
+//! A new owner copies a partition part by part, in the order of key hashes. Each request asks for one part, and a
+//! cursor resumes an interrupted transfer. It asks `n − w + 1` former owners that are Ready, because that many overlap
+//! with every write quorum. Each request carries the leaves of the new owner's own tree, and the source leaves out
+//! equal ones. So the first source sends everything, and the next ones send the rest. With W = 1 or a single copy, a
+//! former owner that was replaced does not count.
 //!
 //! If too few former owners are Ready, the new owner takes what all others have, and the transition continues. Such a
 //! copy may lack acknowledged writes. It votes in sloppy requests only, until comparison (`anti_entropy`) makes it
 //! Ready. Concurrent writes go to the owners of both layouts, so an old part does no harm.
 //!
 //! - `receiver`: the new owner's side. `context::ownership` tracks its partitions.
-//! - `sender`, `source`, `hash_lists`, `cold_pulls`: the former owner's side
+//! - `sender`, `source`, `hash_lists`, `cold_requests`: the former owner's side
 //! - `cleanup`: drops the partitions that have moved away
 //!
 //! Invariants:
-//! - Pulling begins once all members coordinate with the newest layout (`View::moving`). A source then refuses
+//! - The transfer begins once all members coordinate with the newest layout (`View::moving`). A source then refuses
 //!   coordinators of an older layout, so each write that they had acknowledged is in the parts. The acks alone would
 //!   not stop a removed node that does not know of its removal.
 //! - A partition is Ready here once its parts are complete, with their watermarks.
@@ -29,7 +29,7 @@
 //! Not here: comparison of replicas that differ for other reasons (`anti_entropy`).
 
 mod cleanup;
-mod cold_pulls;
+mod cold_requests;
 mod hash_lists;
 mod receiver;
 mod sender;
@@ -40,4 +40,4 @@ mod tests;
 pub(crate) use cleanup::{empty_assigned, on_layouts};
 pub(crate) use receiver::{ReceivedPart, on_part, on_refused, report, request_parts};
 pub(crate) use sender::PartSender;
-pub(crate) use source::PartPull;
+pub(crate) use source::ArrivedRequest;

@@ -1,7 +1,7 @@
-//! The new owner's side of range transfer: requests parts, and applies them (protocol.md, "Range transfer").
+//! The new owner's side of range transfer: requests parts, and applies them (transfer/README.md).
 //!
 //! `Ownership` decides which part to request from which source, and when a partition is complete.
-//! T is the tombstone watermark, and E the eviction watermark (protocol.md, "Watermarks").
+//! T is the tombstone watermark, and E the eviction watermark (storage/README.md, "Watermarks").
 //!
 //! - A part is merged like a repair into a syncing replica. Entries at or below T are rejected, and E does not matter.
 //! - If a part does not fit, it is asked for again later. The cursor moves on only when the whole part is held.
@@ -90,7 +90,7 @@ pub(crate) fn request_parts(cx: &mut Context, only: Option<PartitionId>, out: &m
             let id = u64::from(partition.0) | number << PARTITION_BITS;
             let trees = (partition, copies_from(&view, view.me, partition));
             let leaves = merkle::to_bytes(&cx.replica.leaf_sums(trees, u32::MAX));
-            out.send(to, &PeerMessage::StreamPull { id, header, partition, after, leaves: &leaves });
+            out.send(to, &PeerMessage::StreamRequest { id, header, partition, after, leaves: &leaves });
         }
     }
 }
@@ -313,8 +313,8 @@ fn apply_ghost(cx: &mut Context, partition: PartitionId, namespace: NamespaceId,
     cx.replica.slot(namespace).is_some_and(|slot| cx.replica.adopt(slot, ghost))
 }
 
-/// Tells the circuit breaker that a pull was answered. Otherwise pulls would use up every probe of an open breaker,
-/// and it would never close (simulator, `bug-pulls-keep-a-breaker-open`).
+/// Tells the circuit breaker that a request for a part was answered. Otherwise those would use up every probe of an
+/// open breaker, and it would never close (simulator, `bug-pulls-keep-a-breaker-open`).
 fn note_response(cx: &mut Context, from: NodeId) {
     if let Some(member) = cx.member_of(from) {
         cx.peers.on_heard(member, cx.now.mono);

@@ -1,9 +1,9 @@
 //! The former owner's side of range transfer: answers requests for parts. `source` reads them.
 
-use super::cold_pulls::{ColdPulls, ParkedPull};
+use super::cold_requests::{ColdRequests, ParkedRequest};
 use super::hash_lists::{HashList, HashLists, TransferName};
-use super::source::{MissingEntries, Part, PartPull};
-use super::{cold_pulls, source};
+use super::source::{ArrivedRequest, MissingEntries, Part};
+use super::{cold_requests, source};
 use crate::context::Context;
 use crate::context::ledger::Account;
 use crate::context::ownership::copies_from;
@@ -16,17 +16,17 @@ use crate::wire::peer::{Header, PeerMessage, Refusal, ReplicaState};
 #[derive(Debug, Default)]
 pub(crate) struct PartSender {
     hash_lists: HashLists,
-    cold_pulls: ColdPulls,
+    cold_requests: ColdRequests,
 }
 
 impl PartSender {
     pub(crate) fn bytes(&self) -> u64 {
-        self.hash_lists.bytes() + self.cold_pulls.bytes()
+        self.hash_lists.bytes() + self.cold_requests.bytes()
     }
 
     /// When `resume` is due.
     pub(crate) fn next_due(&self) -> Option<Mono> {
-        self.cold_pulls.next_due()
+        self.cold_requests.next_due()
     }
 
     /// Drops the lists that no transfer has used for a while.
@@ -45,25 +45,31 @@ impl PartSender {
     }
 
     /// Answers a request for a part.
-    pub(crate) fn on_request(&mut self, cx: &mut Context, pull: &PartPull<'_>, out: &mut dyn ShardOutbox) {
-        let name = (pull.from.node, pull.partition);
-        if pull.after.is_none() {
+    pub(crate) fn on_request(&mut self, cx: &mut Context, request: &ArrivedRequest<'_>, out: &mut dyn ShardOutbox) {
+        let name = (request.from.node, request.partition);
+        if request.after.is_none() {
             self.hash_lists.remove(name);
         }
-        self.serve_pull(cx, pull, cx.now.mono + cold_pulls::WAIT, out);
+        self.serve_request(cx, request, cx.now.mono + cold_requests::WAIT, out);
     }
 
-    /// Runs the pulls again that wait for cold values.
+    /// Runs the requests again that wait for cold values.
     pub(crate) fn resume(&mut self, cx: &mut Context, out: &mut dyn ShardOutbox) {
-        for parked in self.cold_pulls.take() {
-            self.serve_pull(cx, &parked.pull(), parked.deadline, out);
+        for parked in self.cold_requests.take() {
+            self.serve_request(cx, &parked.request(), parked.deadline, out);
         }
     }
 
-    /// Answers a pull, or parks it while cold values are missing and `deadline` has not passed.
-    fn serve_pull(&mut self, cx: &mut Context, pull: &PartPull<'_>, deadline: Mono, out: &mut dyn ShardOutbox) {
-        let PartPull { from, id, ref header, partition, after, leaves } = *pull;
-        let state = match admit_pull(cx, header, partition) {
+    /// Answers a request, or parks it while cold values are missing and `deadline` has not passed.
+    fn serve_request(
+        &mut self,
+        cx: &mut Context,
+        request: &ArrivedRequest<'_>,
+        deadline: Mono,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let ArrivedRequest { from, id, ref header, partition, after, leaves } = *request;
+        let state = match admit_request(cx, header, partition) {
             Ok(state) => state,
             Err(refusal) => return out.send(from, &PeerMessage::StreamRefused { id, refusal }),
         };
@@ -87,7 +93,7 @@ impl PartSender {
         let part = (!is_loading && !is_stale).then(|| missing.part(&cx.replica, &cx.view, list.as_ref(), most));
         let Some(Part { body, last, staged }) = part.flatten() else {
             self.keep_list(cx, name, list);
-            return self.park_pull(cx, pull, deadline, out);
+            return self.park_request(cx, request, deadline, out);
         };
         let (hlc, epoch) = (cx.replica.reading(cx.now), header.layout.epoch);
         cx.stats.parts_sent += 1;
@@ -96,15 +102,21 @@ impl PartSender {
         self.keep_list(cx, name, list.filter(|_| last.is_some()));
     }
 
-    /// Makes a pull wait for its cold values. Refuses it after its deadline, or without memory.
-    fn park_pull(&mut self, cx: &mut Context, pull: &PartPull<'_>, deadline: Mono, out: &mut dyn ShardOutbox) {
+    /// Makes a request wait for its cold values. Refuses it after its deadline, or without memory.
+    fn park_request(
+        &mut self,
+        cx: &mut Context,
+        request: &ArrivedRequest<'_>,
+        deadline: Mono,
+        out: &mut dyn ShardOutbox,
+    ) {
         if cx.now.mono < deadline {
-            let parked = ParkedPull::new(pull, deadline);
-            if !self.cold_pulls.is_full() && self.make_room(cx, parked.bytes()) {
-                return self.cold_pulls.park(cx.now.mono, parked);
+            let parked = ParkedRequest::new(request, deadline);
+            if !self.cold_requests.is_full() && self.make_room(cx, parked.bytes()) {
+                return self.cold_requests.park(cx.now.mono, parked);
             }
         }
-        out.send(pull.from, &PeerMessage::StreamRefused { id: pull.id, refusal: Refusal::Overloaded });
+        out.send(request.from, &PeerMessage::StreamRefused { id: request.id, refusal: Refusal::Overloaded });
     }
 
     /// Keeps as much of a list as fits into memory.
@@ -117,8 +129,8 @@ impl PartSender {
     }
 }
 
-/// Checks whether this node may serve a pull, and returns the state of its copy.
-fn admit_pull(cx: &mut Context, header: &Header, partition: PartitionId) -> Result<ReplicaState, Refusal> {
+/// Checks whether this node may serve a request, and returns the state of its copy.
+fn admit_request(cx: &mut Context, header: &Header, partition: PartitionId) -> Result<ReplicaState, Refusal> {
     if cx.replica.receive(header.hlc, cx.now).is_err() {
         cx.stats.clock_refusals += 1;
         return Err(Refusal::ClockSkew);

@@ -1,14 +1,13 @@
-//! The source's side of range transfer: reads the next part of a partition for its new owner (protocol.md, "Range
-//! transfer").
+//! The source's side of range transfer: reads the next part of a partition for its new owner (transfer/README.md).
 //!
 //! - Only trees that an active layout assigns to the asker are sent. It may own none of a namespace with fewer copies.
 //! - Ghosts travel with the entries. The new owner remembers an evicted version in place of any older entry, whatever
 //!   source that came from.
 //! - Each entry says whether it is popular, so that it stays if not all entries fit (`storage::scan`).
-//! - A part ends before a cold value that is not staged. It never skips one (`cold_pulls`).
+//! - A part ends before a cold value that is not staged. It never skips one (`cold_requests`).
 //!
-//! This file keeps no state. Each pull carries the cursor and the leaves of the new owner's tree, and `hash_lists` has
-//! the order of the partition.
+//! This file keeps no state. Each request carries the cursor and the leaves of the new owner's tree, and `hash_lists`
+//! has the order of the partition.
 
 use super::hash_lists::{HashList, ListBasis};
 use crate::id::{KeyHash, NamespaceId, PartitionId};
@@ -27,9 +26,9 @@ use crate::view::View;
 use crate::wire::peer::{Header, KeyRef, ReplicaState};
 use crate::wire::transfer::{self, Item};
 
-/// A pull as it arrived.
+/// A request as it arrived.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PartPull<'a> {
+pub(crate) struct ArrivedRequest<'a> {
     pub(crate) from: PeerShard,
     pub(crate) id: u64,
     pub(crate) header: Header,

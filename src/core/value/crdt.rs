@@ -22,8 +22,10 @@ use super::partial_read::UnparsedElements;
 use crate::id::ActorId;
 use crate::time::Wall;
 use crate::version::{Hlc, Version};
+use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::time::Duration;
 
 /// The prefix of a typed value. It is invalid UTF-8, so no text starts with it.
@@ -37,7 +39,7 @@ pub(super) const EXPIRY_AT: usize = 48;
 pub(super) const HAS_EXPIRIES: u8 = 1;
 /// Flag: the value was made for a reply, and is never stored (`field_expiry::visible_fields`).
 pub(super) const HIDES_EXPIRIES: u8 = 2;
-/// Flag: the value is a header, and a tree has its elements (`large`).
+/// Flag: the value is a header, and a B-tree has its elements (`large`).
 pub(super) const LARGE: u8 = 4;
 /// The bit of a value length that marks an element with an expiry.
 const EXPIRES: u32 = 1 << 31;
@@ -138,18 +140,33 @@ impl Element<'_> {
 
 /// The header of a typed value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct Head<R = Vec<Run>> {
     pub(super) kind: Kind,
     pub(super) elements: u32,
     /// Mutations at or below it are gone.
     pub(super) cleared: Version,
     /// The version of the mutation that set the expiry, and the expiry.
     pub(super) expiry: (Version, Option<Wall>),
-    pub(super) runs: Vec<Run>,
+    pub(super) runs: R,
 }
 
-impl Head {
-    pub(super) fn decode(value: &[u8]) -> Option<(Self, Reader<'_>)> {
+/// A head that is only looked at. Its first runs need no allocation.
+pub(super) type PeekedHead = Head<SmallVec<[Run; 4]>>;
+
+impl PeekedHead {
+    /// The head of a typed value.
+    pub(super) fn peek(value: &[u8]) -> Option<Self> {
+        Self::decode_into(value, SmallVec::with_capacity, SmallVec::push).map(|(head, _)| head)
+    }
+}
+
+impl<R: Deref<Target = [Run]>> Head<R> {
+    #[inline]
+    fn decode_into(
+        value: &[u8],
+        new: impl FnOnce(usize) -> R,
+        push: impl Fn(&mut R, Run),
+    ) -> Option<(Self, Reader<'_>)> {
         let kind = Kind::of_value(value)?;
         let mut rest = Reader(&value[MARK.len() + 2..]);
         let (runs, elements) = (rest.u16()?, rest.u32()?);
@@ -158,10 +175,10 @@ impl Head {
         if rest.0.len() < usize::from(runs) * RUN {
             return None;
         }
-        let mut known = Vec::with_capacity(usize::from(runs) + 1);
+        let mut known = new(usize::from(runs));
         for _ in 0..runs {
             let (id, last) = (rest.version()?, Hlc(rest.u64()?));
-            known.push(Run { id, last, sum: rest.u64()?.cast_signed() });
+            push(&mut known, Run { id, last, sum: rest.u64()?.cast_signed() });
         }
         Some((Self { kind, elements, cleared, expiry, runs: known }, rest))
     }
@@ -186,6 +203,12 @@ impl Head {
     /// The newest mutation in it.
     pub(super) fn newest(&self) -> Version {
         self.runs.iter().map(Run::last).max().unwrap_or_default().max(self.cleared).max(self.expiry.0)
+    }
+}
+
+impl Head {
+    pub(super) fn decode(value: &[u8]) -> Option<(Self, Reader<'_>)> {
+        Self::decode_into(value, |runs| Vec::with_capacity(runs + 1), Vec::push)
     }
 
     /// The head of the join with a copy of the same kind.
@@ -484,7 +507,7 @@ pub(crate) fn bytes_without_runs(value: &[u8]) -> usize {
 
 /// The first and the last mutation of the latest run of `actor` in a typed value.
 pub(crate) fn latest_run(value: &[u8], actor: ActorId) -> Option<(Version, Version)> {
-    let (head, _) = Head::decode(value)?;
+    let head = PeekedHead::peek(value)?;
     // Skip the run that was converted from a string: it has the string's version, but no mutation of its writer.
     let runs = head.runs.iter().filter(|run| run.id.actor == actor && run.id != head.cleared);
     runs.max_by_key(|run| run.last).map(|run| (run.id, run.last()))
@@ -504,7 +527,7 @@ pub(crate) fn has_seen(value: &[u8], run: Version, at: Hlc) -> bool {
 
 /// The last mutation of the run that began with `run`, in a typed value.
 pub(crate) fn last_of_run(value: &[u8], run: Version) -> Option<Version> {
-    Head::decode(value)?.0.run(run).map(Run::last)
+    PeekedHead::peek(value)?.run(run).map(Run::last)
 }
 
 /// Reads integers and bytes off the front.

@@ -1,4 +1,4 @@
-//! Hash fields that expire: `HEXPIRE`, `HSETEX` and their family (protocol.md, "Expiry of fields").
+//! Hash fields that expire: `HEXPIRE`, `HSETEX` and their family (value/README.md, "Expiry of fields").
 //!
 //! An expiry is a time on the mesh's clock, and part of the field's element. A new expiry rewrites the element, so the
 //! join needs no rule for it.

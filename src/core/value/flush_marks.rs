@@ -1,4 +1,4 @@
-//! Flush timestamps inside typed values (protocol.md, "Local flushes").
+//! Flush timestamps inside typed values (region_links/README.md, "Local flushes").
 //!
 //! A typed value that is created or joined after a flush has the flush timestamp as its `cleared` version. That *flush
 //! mark* drops the older elements of every copy that the value is joined with. So it must not reach a region that does

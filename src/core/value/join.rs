@@ -15,6 +15,7 @@
 //! If the result equals neither copy, the caller gives it a version above both. So a version identifies the same
 //! content on every node.
 
+use super::crdt::PeekedHead;
 use super::crdt::{Head, Kind, Run, Typed};
 use super::large::{Plan, Stays};
 use super::partial_read::UnparsedElements;
@@ -99,7 +100,7 @@ fn decode_typed<'a>(entry: &Entry<'a>) -> Result<Typed<'a>, Version> {
 
 fn join_typed(newer: &Entry<'_>, older: &Entry<'_>) -> Joined {
     let head = |entry: &Entry<'_>| match entry.body {
-        Body::Value(value) => Head::decode(value).map(|(head, _)| head),
+        Body::Value(value) => PeekedHead::peek(value),
         Body::Tombstone => None,
     };
     // Fast path: the headers usually show that the newer copy has seen everything.
@@ -157,7 +158,7 @@ pub fn unseen(held: &Entry<'_>, newer: &Entry<'_>) -> Option<Vec<u8>> {
 /// Whether `held` contains the newest mutation of `arriving`, although the copies differ.
 pub fn includes(held: &Entry<'_>, arriving: &Entry<'_>) -> bool {
     let head = |entry: &Entry<'_>| match entry.body {
-        Body::Value(value) => Head::decode(value).map(|(head, _)| head),
+        Body::Value(value) => PeekedHead::peek(value),
         Body::Tombstone => None,
     };
     let both = head(held).zip(head(arriving));

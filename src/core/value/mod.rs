@@ -1,4 +1,4 @@
-//! Values and how replicas merge them (protocol.md, "Data types"). Every merge is a join: commutative, associative and
+//! Values and how replicas merge them (value/README.md). Every merge is a join: commutative, associative and
 //! idempotent.
 //!
 //! - `version`: the order of writes
@@ -7,7 +7,7 @@
 //! - `mutation`: changes a typed value; `in_place` does so without copying
 //! - `delta`: the net result of several mutations, as one
 //! - `field_expiry`: hash fields that expire
-//! - `large`: keeps a large collection in a tree
+//! - `large`: keeps a large collection in a B-tree
 //! - `query`: reads from a typed value
 //! - `partial_read`: decodes only the elements that an operation needs
 //! - `join`: merges two copies that diverged

@@ -80,15 +80,15 @@ pub enum Exchange<'a> {
         /// Its entries, [`KeyItem`]s by key hash.
         items: &'a [u8],
     },
-    /// Requests entries. They arrive as repairs, followed by `Pulled`.
-    Pull {
+    /// Requests entries. They arrive as repairs, followed by `Fetched`.
+    Fetch {
         /// The partition.
         partition: PartitionId,
-        /// The requested entries, as [`PullItem`]s.
+        /// The requested entries, as [`FetchItem`]s.
         items: &'a [u8],
     },
-    /// All entries of a `Pull` have been sent.
-    Pulled {
+    /// All entries of a `Fetch` have been sent.
+    Fetched {
         /// The partition.
         partition: PartitionId,
     },
@@ -267,14 +267,14 @@ impl Packed for WatermarkItem {
 
 /// A requested entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PullItem {
+pub struct FetchItem {
     /// The namespace.
     pub namespace: NamespaceId,
     /// The key's hash.
     pub hash: KeyHash,
 }
 
-impl Packed for PullItem {
+impl Packed for FetchItem {
     const LENGTH: usize = 12;
 
     fn pack(&self, out: &mut Vec<u8>) {
@@ -329,8 +329,8 @@ pub(super) fn encode(out: &mut BytesMut, id: u64, header: &Header, exchange: &Ex
         Exchange::RootsAre { .. } => (1, 2),
         Exchange::Leaves { .. } => (2, 5),
         Exchange::Keys { .. } => (3, 8),
-        Exchange::Pull { .. } => (4, 2),
-        Exchange::Pulled { .. } => (5, 1),
+        Exchange::Fetch { .. } => (4, 2),
+        Exchange::Fetched { .. } => (5, 1),
         Exchange::Later => (6, 0),
         Exchange::Prepare { horizon: None, .. } => (7, 2),
         Exchange::Prepared { .. } => (8, 2),
@@ -362,14 +362,14 @@ pub(super) fn encode(out: &mut BytesMut, id: u64, header: &Header, exchange: &Ex
             encoder.uint(u64::from(copies)).uint(u64::from(partition.0)).uint(u64::from(state.byte()));
             encoder.fixed(from).fixed(until).bytes(leaves).bytes(watermarks).bytes(items)
         }
-        Exchange::Pulled { partition } => encoder.uint(u64::from(partition.0)),
+        Exchange::Fetched { partition } => encoder.uint(u64::from(partition.0)),
         Exchange::Later | Exchange::Horizon => &mut encoder,
         Exchange::HorizonIs { horizon } => encoder.fixed(horizon.0),
         Exchange::Prepare { partition, items, horizon: Some(horizon) }
         | Exchange::Commit { partition, items, horizon: Some(horizon) } => {
             encoder.uint(u64::from(partition.0)).bytes(items).fixed(horizon.0)
         }
-        Exchange::Pull { partition, items }
+        Exchange::Fetch { partition, items }
         | Exchange::Prepare { partition, items, horizon: None }
         | Exchange::Prepared { partition, items }
         | Exchange::Commit { partition, items, horizon: None } => encoder.uint(u64::from(partition.0)).bytes(items),
@@ -419,8 +419,8 @@ pub(super) fn decode<'a>(id: u64, decoder: &mut Decoder<'a>) -> Result<(Header, 
             watermarks: decoder.bytes()?,
             items: decoder.bytes()?,
         },
-        4 => Exchange::Pull { partition: PartitionId(decoder.small()?), items: decoder.bytes()? },
-        5 => Exchange::Pulled { partition: PartitionId(decoder.small()?) },
+        4 => Exchange::Fetch { partition: PartitionId(decoder.small()?), items: decoder.bytes()? },
+        5 => Exchange::Fetched { partition: PartitionId(decoder.small()?) },
         6 => Exchange::Later,
         kind @ (7 | 12) => Exchange::Prepare {
             partition: PartitionId(decoder.small()?),

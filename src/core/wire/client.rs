@@ -135,7 +135,7 @@ pub enum Op<'a> {
         most: u32,
     },
     /// Asks this owner alone for its vote on a read, for a client that counts the votes itself
-    /// (`coordinator::direct_read`). The status is `NotOwner` if it may not vote. The reply's `acks` is the number of
+    /// (`coordinator::local::votes`). The status is `NotOwner` if it may not vote. The reply's `acks` is the number of
     /// votes that the read needs.
     Vote {
         /// The layout by which the client chose the owners.

@@ -136,7 +136,7 @@ pub enum ClientControl {
     RegionList,
 }
 
-/// A change of roles or of a running transition (protocol.md, "Transitions").
+/// A change of roles or of a running transition (ring/README.md, "Transitions").
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LayoutChange {
     /// The member hands over its partitions, and leaves the layout.

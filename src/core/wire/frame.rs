@@ -35,8 +35,8 @@ pub enum FrameType {
     /// An anti-entropy message.
     Exchange = 22,
     /// Asks for the next chunk of a range transfer.
-    StreamPull = 24,
-    /// The response to `StreamPull`.
+    StreamRequest = 24,
+    /// The response to `StreamRequest`.
     StreamChunk = 25,
     /// A message on a channel.
     Publish = 26,
@@ -71,7 +71,7 @@ impl FrameType {
             FrameType::Forward,
             FrameType::ForwardReply,
             FrameType::Exchange,
-            FrameType::StreamPull,
+            FrameType::StreamRequest,
             FrameType::StreamChunk,
             FrameType::Publish,
             FrameType::Lock,

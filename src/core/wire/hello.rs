@@ -1,4 +1,4 @@
-//! The first frame on each side of a link: node, cluster and time (protocol.md, "The wire").
+//! The first frame on each side of a link: node, cluster and time (wire/README.md).
 //!
 //! The dialer sends `Hello`, and the other side answers `HelloReply`. Role and name come from the certificate, never
 //! from here. Fields are encoded with their names, so a newer side may add some.

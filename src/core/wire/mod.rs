@@ -1,4 +1,4 @@
-//! The wire format: frames, and the messages in them (protocol.md, "The wire").
+//! The wire format: frames, and the messages in them (wire/README.md).
 //!
 //! - `frame`: encodes and decodes a frame, one MessagePack array `[type, id, …]`
 //! - `client`: requests and replies; `consistency`, `carried_vote` and `request_options` are fields of a request

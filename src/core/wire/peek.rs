@@ -36,7 +36,7 @@ impl<'a> PeerMessage<'a> {
             FrameType::ReadReply | FrameType::Replicated => Some(Ahead::Answer(id)),
             FrameType::ForwardReply
             | FrameType::Exchange
-            | FrameType::StreamPull
+            | FrameType::StreamRequest
             | FrameType::StreamChunk
             | FrameType::Unsupported
             | FrameType::Request

@@ -1,4 +1,4 @@
-//! The data plane's messages between nodes (protocol.md, "The wire"). They replicate whole entries, or patches that
+//! The data plane's messages between nodes (wire/README.md). They replicate whole entries, or patches that
 //! apply to one exact version.
 //!
 //! The link's `Hello` identifies the sender and its incarnation, so frames do not repeat them. Every request carries
@@ -141,14 +141,14 @@ impl Refusal {
     }
 }
 
-/// Whether a replica's "absent" and "applied" count (protocol.md, "Votes").
+/// Whether a replica's "absent" and "applied" count (coordinator/README.md, "Votes").
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
     /// It has everything it acknowledged: it votes.
     Ready,
     /// It may have lost acknowledged writes: it does not vote yet.
     Syncing,
-    /// Syncing for longer than `warming_max`: it votes in sloppy requests only.
+    /// Syncing, with no prospect of finishing soon: it votes in sloppy requests only.
     SloppyOnly,
     /// It is no owner, and answers only from its hints.
     Fallback,
@@ -481,7 +481,7 @@ pub enum PeerMessage<'a> {
         exchange: Exchange<'a>,
     },
     /// Range transfer: a new owner asks a former one for the next chunk of a partition, in hash order.
-    StreamPull {
+    StreamRequest {
         /// The request id.
         id: u64,
         /// The newest layout: from now on the receiver refuses coordinators of older ones.
@@ -494,7 +494,7 @@ pub enum PeerMessage<'a> {
         /// leaves. Empty if the sender holds nothing.
         leaves: &'a [u8],
     },
-    /// The response to `StreamPull`.
+    /// The response to `StreamRequest`.
     StreamChunk {
         /// The request id.
         id: u64,
@@ -623,8 +623,8 @@ impl<'a> PeerMessage<'a> {
                 request.encode(&mut nested);
                 Encoder::start(out, FrameType::Forward, *id, 3).fixed(hash.0).bytes(&nested).uint(u64::from(*hops));
             }
-            Self::StreamPull { id, header, partition, after, leaves } => {
-                let mut encoder = Encoder::start(out, FrameType::StreamPull, *id, 7);
+            Self::StreamRequest { id, header, partition, after, leaves } => {
+                let mut encoder = Encoder::start(out, FrameType::StreamRequest, *id, 7);
                 encoder.uint(header.layout.epoch).fixed(header.layout.hash).fixed(header.hlc.0);
                 encoder.uint(u64::from(header.deadline_ms)).uint(u64::from(partition.0));
                 encoder.time(after.map(Wall)).bytes(leaves);
@@ -717,14 +717,14 @@ impl<'a> PeerMessage<'a> {
                 let (header, exchange) = anti_entropy::decode(id, decoder)?;
                 Self::Exchange { id, header, exchange }
             }
-            FrameType::StreamPull => {
+            FrameType::StreamRequest => {
                 let layout = LayoutName { epoch: decoder.uint()?, hash: decoder.uint()? };
                 let header = Header { layout, hlc: Hlc(decoder.uint()?), deadline_ms: decoder.small()? };
                 let partition = PartitionId(decoder.small()?);
                 let after = decoder.time()?.map(|hash| hash.0);
                 // An asker without leaves gets everything.
                 let leaves = if decoder.has_more() { decoder.bytes()? } else { &[] };
-                Self::StreamPull { id, header, partition, after, leaves }
+                Self::StreamRequest { id, header, partition, after, leaves }
             }
             FrameType::StreamChunk => match decoder.uint()? {
                 0 => Self::StreamChunk {

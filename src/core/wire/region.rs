@@ -1,4 +1,4 @@
-//! The frames between regions, and the messages about backlogs between the shards of one mesh (protocol.md, "Regions").
+//! The frames between regions, and the messages about backlogs between the shards of one mesh (region_links/README.md).
 //!
 //! Regions upgrade alone, so their frames follow the rules of all others: a receiver skips unknown fields at the end,
 //! and ignores unknown kinds. A list is a byte string of nested frames, each behind its length.
@@ -189,7 +189,7 @@ pub struct Beat {
     pub flushed: Hlc,
     /// When the sender's mesh made that flush, or heard of it. In an answer it belongs to `FlushState::crossed`.
     pub flush_known: Hlc,
-    /// The newest request for a resync.
+    /// The newest request for a full sync.
     pub resync: Hlc,
     /// The newest request for a purge.
     pub purge: Hlc,

@@ -1,5 +1,5 @@
 //! The two notices that a stopping node sends on each link, so that no request ends with an unknown outcome
-//! (protocol.md, "Graceful stop").
+//! (membership/README.md, "Graceful stop").
 //!
 //! A notice is a `NotReady` reply with a reserved id. Older versions drop it as a late reply.
 

@@ -1,7 +1,7 @@
-//! Property tests of the codec (protocol.md, "The wire"). Messages round-trip, damaged frames return errors, and
+//! Property tests of the codec (wire/README.md). Messages round-trip, damaged frames return errors, and
 //! unknown trailing fields are skipped.
 
-use super::anti_entropy::{Exchange, GcItem, KeyItem, Packed, PullItem, RootItem, Verdict, WatermarkItem, pack};
+use super::anti_entropy::{Exchange, FetchItem, GcItem, KeyItem, Packed, RootItem, Verdict, WatermarkItem, pack};
 use super::carried_vote::{BYTES, CarriedVote};
 use super::client::{Condition, Consistency, Op, Quorum, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
 use super::control;
@@ -167,8 +167,8 @@ impl<'a> Draw<'a> {
             Exchange::RootsAre { verdict, roots: items },
             Exchange::Leaves { at, copies, partition, from, leaves },
             Exchange::Keys { copies, partition, state, from, until, leaves, watermarks: items, items },
-            Exchange::Pull { partition, items },
-            Exchange::Pulled { partition },
+            Exchange::Fetch { partition, items },
+            Exchange::Fetched { partition },
             Exchange::Later,
             Exchange::Prepare { partition, items, horizon: None },
             Exchange::Prepared { partition, items },
@@ -233,7 +233,7 @@ impl<'a> Draw<'a> {
             PeerMessage::Forward { id, hash, hops: 1 + u8::from(full), request: self.request() },
             PeerMessage::ForwardReply(self.reply()),
             PeerMessage::Exchange { id, header: Header { deadline_ms: 0, ..header }, exchange: self.exchange(state) },
-            PeerMessage::StreamPull { id, header, partition, after, leaves: body },
+            PeerMessage::StreamRequest { id, header, partition, after, leaves: body },
             PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body },
             PeerMessage::StreamRefused { id, refusal },
             PeerMessage::Unsupported { id },
@@ -277,7 +277,7 @@ fn decode(frame: &[u8]) -> Result<(), DecodeError> {
         | FrameType::Forward
         | FrameType::ForwardReply
         | FrameType::Exchange
-        | FrameType::StreamPull
+        | FrameType::StreamRequest
         | FrameType::StreamChunk
         | FrameType::Lock
         | FrameType::Unlock
@@ -341,7 +341,7 @@ fn what_a_frame_is_about_is_known_before_it_is_decoded() {
             PeerMessage::Replicated { id, .. } | PeerMessage::ReadReply { id, .. } => Some(Ahead::Answer(*id)),
             PeerMessage::ForwardReply(_)
             | PeerMessage::Exchange { .. }
-            | PeerMessage::StreamPull { .. }
+            | PeerMessage::StreamRequest { .. }
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
             | PeerMessage::Unlock { .. }
@@ -392,12 +392,12 @@ fn packed_lists_come_out_as_they_went_in_and_what_is_cut_off_is_left_out() {
     let key = KeyItem { namespace, hash, version, entry_hash: 9, ghost: true, gone: false, gone_at: Wall(7) };
     let watermark = WatermarkItem { namespace, evicted: version, tombstone: Version::ZERO };
     let gc = GcItem { namespace, hash, entry_hash: 9 };
-    let pull = PullItem { namespace, hash };
+    let pull = FetchItem { namespace, hash };
     let other = KeyItem { ghost: false, gone: true, gone_at: Wall(u64::MAX), ..key };
     assert_eq!(RootItem::list(&pack(&[root])).collect::<Vec<_>>(), [root]);
     assert_eq!(WatermarkItem::list(&pack(&[watermark, watermark])).collect::<Vec<_>>(), [watermark, watermark]);
     assert_eq!(GcItem::list(&pack(&[gc])).collect::<Vec<_>>(), [gc]);
-    assert_eq!(PullItem::list(&pack(&[pull])).collect::<Vec<_>>(), [pull]);
+    assert_eq!(FetchItem::list(&pack(&[pull])).collect::<Vec<_>>(), [pull]);
     let packed = pack(&[key, other]);
     assert_eq!(KeyItem::list(&packed).collect::<Vec<_>>(), [key, other]);
     assert_eq!(KeyItem::list(&packed[..packed.len() - 1]).collect::<Vec<_>>(), [key]);

@@ -1,4 +1,4 @@
-//! The body of one chunk of a range transfer: entries, ghosts and watermarks (protocol.md, "Range transfer").
+//! The body of one chunk of a range transfer: entries, ghosts and watermarks (transfer/README.md).
 //!
 //! The body is a nested frame. It lists entries and ghosts in hash order, and the last chunk adds the watermarks of
 //! each namespace. If the source has a tombstone watermark, every chunk carries it, and starts with the leaves that the

@@ -2,7 +2,7 @@
 //!
 //! A request takes one of three paths:
 //! - A read that the local replica can answer alone runs on the caller's thread, under the shard's lock
-//!   (`shared::shard_lock`). `meshwork_core::coordinator::local_read` says which reads qualify.
+//!   (`shared::shard_lock`). `meshwork_core::coordinator::local::hits` says which reads qualify.
 //! - A write that this node decides alone also runs on the caller's thread (`inline`).
 //! - Other requests, and all that find the shard busy, go through the worker's mailbox in batches. The worker handles
 //!   them like a remote client's, and returns one batch of replies. No single request costs an allocation or a wake-up.

@@ -1,4 +1,4 @@
-//! Keeps a node's id and clock bound across restarts, in `node.json` (protocol.md, "Identities").
+//! Keeps a node's id and clock bound across restarts, in `node.json` (control/README.md, "Identities").
 //!
 //! The file is replaced atomically. A lock on `node.lock` keeps a second process out, and ends with the process.
 //! Without a data directory, each start draws a new identity. An unreadable file, or one of another cluster, is an

@@ -1,4 +1,4 @@
-//! The file of a ring: allocation, and aligned reads and writes past the page cache.
+//! The file of a ring file: allocation, and aligned reads and writes past the page cache.
 //!
 //! A file system without `O_DIRECT`, and any system but Linux, gets the same reads and writes through the page cache.
 
@@ -69,7 +69,8 @@ impl RingFile {
         (open.dev(), open.ino(), open.len()) == (named.dev(), named.ino(), HEADERS_BYTES + self.data_bytes)
     }
 
-    /// Splits `length` bytes at `position` where the ring wraps. Returns the offset, and the bytes before the wrap.
+    /// Splits `length` bytes at `position` where the ring file wraps. Returns the offset, and the bytes before the
+    /// wrap.
     fn locate(&self, position: u64, length: usize) -> (u64, usize) {
         let offset = position % self.data_bytes;
         (HEADERS_BYTES + offset, length.min(usize::try_from(self.data_bytes - offset).unwrap_or(length)))
@@ -110,7 +111,7 @@ impl RingFile {
     }
 }
 
-/// The bytes that the disk must still give to the ring at `path`.
+/// The bytes that the disk must still give to the ring file at `path`.
 pub(super) fn unallocated(path: &Path, data_bytes: u64) -> u64 {
     (HEADERS_BYTES + data_bytes).saturating_sub(fs::metadata(path).map_or(0, |file| file.blocks() * 512))
 }

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The space that rings leave free on the disk of the store. It is the store's largest reserve.
+/// The space that ring files leave free on the disk of the store. It is the store's largest reserve.
 const STORE_RESERVE_BYTES: u64 = 256 << 20;
 
 /// See the module.
@@ -43,7 +43,7 @@ impl TierFolder {
         *self.lock.lock() = None;
     }
 
-    /// Deletes the rings of shards that the node no longer has.
+    /// Deletes the ring files of shards that the node no longer has.
     pub(super) fn remove_rings_from(&self, shards: u16) -> io::Result<()> {
         ring_files(&self.path).filter(|(shard, _)| *shard >= shards).try_for_each(|(_, path)| fs::remove_file(path))
     }
@@ -65,7 +65,7 @@ impl TierFolder {
         fs::remove_file(&path).map(|()| Header::new(identity))
     }
 
-    /// The bytes that rings may still take; `None` if the file system does not say.
+    /// The bytes that ring files may still take; `None` if the file system does not say.
     pub(super) fn free_bytes(&self) -> Option<u64> {
         let space = rustix::fs::statvfs(&self.path).ok().filter(|space| space.f_blocks > 0)?;
         let device = |path: &Path| fs::metadata(path).ok().map(|about| about.dev());

@@ -1,8 +1,8 @@
 //! The driver of the SSD tier: it moves the bytes that the core demotes and loads (`meshwork_core::tier`).
 //!
 //! Each shard has one `ring`, a `file` of fixed size. The shard appends records to a `buffer`, from which a `writer`
-//! thread takes them, adds a `seal` and writes blocks. Loads go to a pool of `readers`. Answers wait in the ring, and
-//! the shard takes them in batches. One more thread syncs headers and reopens closed rings (`threads`).
+//! thread takes them, adds a `seal` and writes blocks. Loads go to a pool of `readers`. Answers wait in the ring file,
+//! and the shard takes them in batches. One more thread syncs headers and reopens closed ring files (`threads`).
 //!
 //! Invariant: after its start, a shard does no I/O, and takes no lock that another thread holds during I/O.
 
@@ -117,7 +117,7 @@ pub(crate) struct Tier {
 }
 
 impl Tier {
-    /// Opens or creates the rings; `None` without `tier.size`. A full or failing disk only leaves them closed.
+    /// Opens or creates the ring files; `None` without `tier.size`. A full or failing disk only leaves them closed.
     pub(crate) fn open(
         config: &Config,
         owner: StoreOwner,
@@ -156,7 +156,7 @@ impl Tier {
         Ok(Some(tier))
     }
 
-    /// Opens closed rings, if the folder is `prepared` and has space for all of them. Logs the result.
+    /// Opens closed ring files, if the folder is `prepared` and has space for all of them. Logs the result.
     fn open_rings(&self, rings: &[&Ring], prepared: io::Result<()>) {
         let dir = self.folder.path.display();
         let needed: u64 = rings.iter().map(|ring| file::unallocated(&ring.path, ring.data_bytes)).sum();
@@ -193,7 +193,7 @@ impl Tier {
         keyring.set_old_copies(KEYRING_PART, copies);
     }
 
-    /// Periodic work: saves directories, replaces vanished files, reopens closed rings, and rewraps data keys.
+    /// Periodic work: saves directories, replaces vanished files, reopens closed ring files, and rewraps data keys.
     fn maintain(&self, shared: &Shared) {
         for ring in &self.rings {
             if ring.has_vanished() && ring.close(shared) {
@@ -228,7 +228,7 @@ impl Tier {
         self.rings[usize::from(shard)].config
     }
 
-    /// Gives a starting shard the directories of its ring, newest first. Calls `alive` periodically.
+    /// Gives a starting shard the directories of its ring file, newest first. Calls `alive` periodically.
     pub(crate) fn restore(&self, shared: &Shared, number: u16, shard: &mut Shard, alive: impl Fn(&Shard)) {
         let (ring, mut buffer) = (&self.rings[usize::from(number)], AlignedBuffer::default());
         let (mut next, mut directories, begun) = (ring.last_directory, 0u64, Instant::now());

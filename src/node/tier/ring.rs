@@ -1,7 +1,7 @@
-//! One shard's ring: its file, its header and its health.
+//! One shard's ring file: its file, its header and its health.
 //!
-//! A ring is open or closed. A closed ring takes no records, and reports each load as lost. Its values may be evicted
-//! at any time anyway, and a stub that never loads would block the edits of its key.
+//! A ring file is open or closed. A closed ring file takes no records, and reports each load as lost. Its values may be
+//! evicted at any time anyway, and a stub that never loads would block the edits of its key.
 
 use super::{
     Answer,
@@ -30,14 +30,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// This many failed reads in a row, or failed writes, close the ring.
+/// This many failed reads in a row, or failed writes, close the ring file.
 const ERRORS_MAX: u64 = 10;
-/// A closed ring is opened again after this time.
+/// A closed ring file is opened again after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// A write counts as stalled after this time.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
-/// Why a ring is closed.
+/// Why a ring file is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RingFault {
     NoSpace,
@@ -84,11 +84,11 @@ pub(super) struct Ring {
     /// The reason for the last time that it was closed, or could not be opened.
     fault: Mutex<RingFault>,
     data_key: Option<DataKey>,
-    /// `None`: the ring is closed.
+    /// `None`: the ring file is closed.
     file: ArcSwapOption<RingFile>,
     /// Held during I/O, so shards never take it.
     header: Mutex<Header>,
-    /// The ring is not opened again before this time.
+    /// The ring file is not opened again before this time.
     retry_at: Mutex<Instant>,
     /// When the running write began.
     writing_since: Mutex<Option<Instant>>,
@@ -101,7 +101,7 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// A closed ring that continues `header` with a new generation.
+    /// A closed ring file that continues `header` with a new generation.
     pub(super) fn new(
         path: PathBuf,
         mut header: Header,
@@ -172,7 +172,7 @@ impl Ring {
         *self.retry_at.lock() <= Instant::now()
     }
 
-    /// Records why the ring is closed, and delays the next attempt to open it.
+    /// Records why the ring file is closed, and delays the next attempt to open it.
     pub(super) fn fail(&self, fault: RingFault) {
         *self.fault.lock() = fault;
         *self.retry_at.lock() = Instant::now() + RETRY_AFTER;
@@ -183,7 +183,7 @@ impl Ring {
         self.file.load_full().is_some_and(|file| !file.is_intact(&self.path))
     }
 
-    /// Counts the result of an operation, and closes the ring after too many errors.
+    /// Counts the result of an operation, and closes the ring file after too many errors.
     fn count<T>(&self, shared: &Shared, in_a_row: &AtomicU64, result: io::Result<T>) -> Option<T> {
         let error = match result {
             Ok(value) => {
@@ -211,7 +211,7 @@ impl Ring {
         None
     }
 
-    /// Writes whole pages. A closed ring drops them.
+    /// Writes whole pages. A closed ring file drops them.
     pub(super) fn write(&self, shared: &Shared, position: u64, pages: &[u8]) {
         let Some(file) = self.file.load_full() else { return };
         *self.writing_since.lock() = Some(Instant::now());
@@ -300,7 +300,7 @@ impl Ring {
         std::mem::take(&mut self.answers.lock())
     }
 
-    /// Adds the driver's figures to the statistics of the ring's shard.
+    /// Adds the driver's figures to the statistics of the ring file's shard.
     pub(super) fn report(&self, stats: &mut ShardStats) {
         let fault = (!self.is_open()).then(|| *self.fault.lock());
         stats.tier_size_bytes = self.data_bytes;

@@ -16,7 +16,7 @@ enum Key {
     Cipher(DataKey),
 }
 
-/// The keys of a ring's generations, each with its first position, oldest first.
+/// The keys of a ring file's generations, each with its first position, oldest first.
 #[derive(Debug)]
 pub(super) struct Sealer(Vec<(u64, Key)>);
 
@@ -30,7 +30,7 @@ impl Sealer {
         Self(generations.iter().map(|generation| (generation.start, key(generation.salt.to_be_bytes()))).collect())
     }
 
-    /// Returns the trailer of a new record, and encrypts the record if the ring is encrypted.
+    /// Returns the trailer of a new record, and encrypts the record if the ring file is encrypted.
     pub(super) fn seal(&self, position: u64, record: &mut [u8]) -> [u8; TRAILER] {
         match &self.0.last().expect("this process has a generation").1 {
             Key::Checksum(key) => checksum(key, position, record),

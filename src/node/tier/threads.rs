@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-/// Readers of the rings for each shard, and their least and most number. The store gets half as many.
+/// Readers of the ring files for each shard, and their least and most number. The store gets half as many.
 const READERS_PER_SHARD: usize = 4;
 const READERS: (usize, usize) = (8, 64);
 /// A reader keeps its buffer after records up to this size.

@@ -15,7 +15,7 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(60);
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 /// Fewer evictions or late loads say nothing about the workload or the disk.
 const EVENTS_MIN: u64 = 100;
-/// A ring that wraps may overwrite a few records while they are read.
+/// A ring file that wraps may overwrite a few records while they are read.
 const DAMAGED_MIN: u64 = 10;
 
 /// The counters of one shard since the start.

@@ -1,4 +1,4 @@
-//! The thread that writes one ring: it seals records, packs them into blocks, and writes each block at once.
+//! The thread that writes one ring file: it seals records, packs them into blocks, and writes each block at once.
 //!
 //! Each byte is written once, except for the last page of a partial block, which the next write completes. A failed
 //! write loses its records, and their trailers reveal that when they are loaded.
@@ -45,7 +45,7 @@ impl Block<'_> {
     }
 }
 
-/// Writes the ring's records until its buffer is closed and empty.
+/// Writes the ring file's records until its buffer is closed and empty.
 pub(super) fn run(ring: &Ring, shared: &Shared, block_bytes: usize) {
     let mut buffer = AlignedBuffer::default();
     let mut block = Block { ring, shared, bytes: buffer.first(block_bytes), start: ring.config.head, filled: 0 };

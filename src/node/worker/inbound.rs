@@ -136,7 +136,7 @@ impl Worker {
             | FrameType::Forward
             | FrameType::ForwardReply
             | FrameType::Exchange
-            | FrameType::StreamPull
+            | FrameType::StreamRequest
             | FrameType::StreamChunk
             | FrameType::Lock
             | FrameType::Unlock
@@ -198,7 +198,7 @@ impl Worker {
         }
         self.out.traces.coordinates(now.mono, caller, &request);
         self.out.set_caller(Some(LinkId(caller.link)));
-        self.shard.handle(now, ShardInput::Client { caller, hash, request }, &mut self.out);
+        self.shard.handle_in_batch(now, ShardInput::Client { caller, hash, request }, &mut self.out);
         self.out.set_caller(None);
         self.out.traces.pauses();
         self.out.request_stats.settle(request.key);
@@ -297,7 +297,7 @@ impl Worker {
             | FrameType::Forward
             | FrameType::ForwardReply
             | FrameType::Exchange
-            | FrameType::StreamPull
+            | FrameType::StreamRequest
             | FrameType::StreamChunk
             | FrameType::Lock
             | FrameType::Unlock
@@ -341,7 +341,7 @@ impl Worker {
             PeerMessage::Forward { hash, .. } | PeerMessage::Unlock { hash, .. } | PeerMessage::Pulled { hash, .. } => {
                 self.shard_of(*hash)
             }
-            PeerMessage::StreamPull { partition, .. } => partition.0 % shards,
+            PeerMessage::StreamRequest { partition, .. } => partition.0 % shards,
             // Replies arrive at the shard that sent the request: it dialled the link, or the link's `Hello` names it.
             PeerMessage::Replicated { .. }
             | PeerMessage::ReadReply { .. }
@@ -384,7 +384,7 @@ impl Worker {
             return self.out.send_to_peer(from, None, |buffer| refusal.encode(buffer));
         }
         self.out.traces.hears(now.mono, from, &message);
-        self.shard.handle(now, ShardInput::Peer { from, message }, &mut self.out);
+        self.shard.handle_in_batch(now, ShardInput::Peer { from, message }, &mut self.out);
         self.out.traces.pauses();
     }
 

@@ -251,6 +251,7 @@ impl Worker {
     /// Ends a batch: runs due timeouts, releases the shard, and flushes the output. The flush wakes callers, which may
     /// preempt this thread. So the shard is released first, or they would all find it busy.
     pub(crate) fn finish(&mut self, now: Now, worker_ref: &WorkerRef) {
+        self.shard.end_batch(&mut self.out);
         if self.shard.poll_timeout().is_some_and(|due| due <= now.mono) {
             self.shard.handle_timeout(now, &mut self.out);
         }

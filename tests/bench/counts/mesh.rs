@@ -206,8 +206,9 @@ impl Mesh {
                     let from = PeerShard { node: node_id(from), shard: 0 };
                     ShardInput::Peer { from, message: message.expect("our own message") }
                 };
-                shard.handle(now, input, out);
+                shard.handle_in_batch(now, input, out);
             }
+            shard.end_batch(out);
             if shard.poll_timeout().is_some_and(|due| due <= now.mono) {
                 shard.handle_timeout(now, out);
             }

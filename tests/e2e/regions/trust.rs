@@ -97,8 +97,8 @@ fn a_foreign_certificate_can_only_send_region_frames() {
                 "{files:?}: {error:?}"
             );
         }
-        use FrameType::{Backlog, Control, Forward, Publish, Read, Replicate, Request, StreamPull};
-        for frame_type in [Request, Control, Replicate, Read, Forward, StreamPull, Publish, Backlog] {
+        use FrameType::{Backlog, Control, Forward, Publish, Read, Replicate, Request, StreamRequest};
+        for frame_type in [Request, Control, Replicate, Read, Forward, StreamRequest, Publish, Backlog] {
             for files in [&us.node, &ap_node] {
                 let Established { link, .. } = dial_region(&eu, files).await.unwrap();
                 assert_eq!(link.send_datagram(b"gossip"), Err(DatagramError::Unsupported));

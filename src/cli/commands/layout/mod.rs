@@ -1,4 +1,5 @@
-//! The commands that change which nodes own which partitions: `plan`, `node` and `layout` (protocol.md, "Transitions").
+//! The commands that change which nodes own which partitions: `plan`, `node` and `layout` (ring/README.md,
+//! "Transitions").
 //!
 //! A change is one request by an administrator to any node; the mesh completes it on its own. A node is named by its
 //! name, or by its id if two nodes share a name. This file has `meshwork layout` and the requests that all three use.

@@ -1,6 +1,6 @@
 //! Compares one range of a tree key by key. Sends the entries that the peer lacks, and lists the entries to request.
 
-use super::{Differences, PendingPull, Phase, PullStep};
+use super::{Differences, FetchStep, PendingFetch, Phase};
 use crate::anti_entropy::AntiEntropy;
 use crate::anti_entropy::backoff::DiffSummary;
 use crate::anti_entropy::cold_repairs::ColdKeys;
@@ -15,7 +15,7 @@ use crate::outbox::ShardOutbox;
 use crate::storage::{Evicted, NamespaceSlot};
 use crate::time::{Mono, Wall};
 use crate::value::Version;
-use crate::wire::anti_entropy::{KeyItem, Packed, PullItem, WatermarkItem};
+use crate::wire::anti_entropy::{FetchItem, KeyItem, Packed, WatermarkItem};
 use crate::wire::peer::{KeyRef, ReplicaState};
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ struct RangeDiff {
     summary: DiffSummary,
     /// This copy lacks nothing but the wanted entries.
     complete: bool,
-    wanted: Vec<PendingPull>,
+    wanted: Vec<PendingFetch>,
     /// The entries to send whose values are on the disk.
     cold: ColdKeys,
 }
@@ -93,7 +93,7 @@ impl AntiEntropy {
         summary.repaired |= sent > 0 || !wanted.is_empty();
         wanted.shrink_to_fit();
         let tombstone_watermarks = tombstone_watermarks_of(cx, tree, &theirs.watermarks);
-        let more = wanted.capacity() * size_of::<PendingPull>()
+        let more = wanted.capacity() * size_of::<PendingFetch>()
             + tombstone_watermarks.capacity() * size_of::<(NamespaceSlot, Version)>();
         let room = self.make_room(cx, more as u64);
         let Some(session) = self.sessions.get_mut(&id) else { return };
@@ -106,8 +106,8 @@ impl AntiEntropy {
             session.complete &= wanted.is_empty();
             return self.advance(cx, id, next, out);
         }
-        session.phase = Phase::Pulling { next, wanted, step: PullStep::Throttled };
-        self.pull(cx, id, out);
+        session.phase = Phase::Fetching { next, wanted, step: FetchStep::Throttled };
+        self.fetch(cx, id, out);
     }
 
     /// A peer lists an entry or ghost that this copy lacks. Returns whether a hidden stub has supplied it. The checks
@@ -158,7 +158,7 @@ impl AntiEntropy {
         let difference = match action {
             Action::Equal => Differences::None,
             Action::Leave => Differences::Left,
-            Action::Wait | Action::Push | Action::Pull | Action::Adopt | Action::Forget | Action::Both => {
+            Action::Wait | Action::Push | Action::Fetch | Action::Adopt | Action::Forget | Action::Both => {
                 Differences::Tried
             }
         };
@@ -185,7 +185,7 @@ impl AntiEntropy {
             sent = self.send_repair(cx, of.peer, (rules.slot, hash), &mut found.cold, out).unwrap_or(0);
         }
         found.summary.repaired |= matches!(action, Action::Forget | Action::Adopt);
-        if let (Action::Pull | Action::Adopt, None, Some(theirs)) = (action, mine, theirs)
+        if let (Action::Fetch | Action::Adopt, None, Some(theirs)) = (action, mine, theirs)
             && !cx.hidden.is_empty()
             && self.confirm_hidden(cx, &theirs)
         {
@@ -198,13 +198,13 @@ impl AntiEntropy {
         if let (Action::Adopt, Some(KeyItem { hash, version, entry_hash, gone_at, .. })) = (action, theirs) {
             found.complete &= cx.replica.adopt(rules.slot, &Evicted { hash, version, entry_hash, gone_at });
         }
-        if let (Action::Pull | Action::Both, Some(theirs)) = (action, theirs) {
+        if let (Action::Fetch | Action::Both, Some(theirs)) = (action, theirs) {
             if found.summary.pauses(self.backoff.namespace_pauses(namespace, cx.now.mono)) {
                 found.complete = false;
                 return sent;
             }
-            let item = PullItem { namespace, hash };
-            found.wanted.push(PendingPull { slot: rules.slot, item, version: theirs.version });
+            let item = FetchItem { namespace, hash };
+            found.wanted.push(PendingFetch { slot: rules.slot, item, version: theirs.version });
         }
         sent
     }

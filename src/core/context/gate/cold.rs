@@ -1,11 +1,11 @@
-//! Makes requests wait for cold values (protocol.md, "SSD tier").
+//! Makes requests wait for cold values (tier/README.md).
 //!
 //! Later requests of clients for a key wait behind the first one.
 //!
 //! | request for a cold value | waits | and then |
 //! |---|---|---|
 //! | plain write of a string, delete, read of a version | no | |
-//! | cache read, vote, plain read of another coordinator | 40 ms | goes on, and finds the copy `Cold` |
+//! | cache read, a client's direct read, plain read of another coordinator | 40 ms | goes on, and finds the copy `Cold` |
 //! | any other get; read or lock for another coordinator's write | 200 ms | the same |
 //! | any other | 200 ms | is refused as `Overloaded` |
 //!
@@ -168,10 +168,11 @@ impl Context {
         self.resumed = resumed.map(|(hash, until)| Resumed { hash, until });
     }
 
-    /// Drops a stub whose value the ring has overwritten. Returns whether it did.
+    /// Drops a stub whose value the ring file has overwritten. Returns whether it did.
     fn drop_overwritten(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>, stub: &Stub) -> bool {
         let is_dropped = self.replica.is_overwritten(stub) && self.replica.lose_stub(slot, key, stub);
-        // A namespace without eviction has no ghosts. So a copy that has lost a value must resync before it votes again.
+        // A namespace without eviction has no ghosts. So a copy that has lost a value must resync before it votes
+        // again.
         if let Some(rules) = self.replica.rules(key.namespace).filter(|rules| is_dropped && !rules.evictable) {
             self.readiness.distrust((rules.n, key.hash.partition(self.config.partitions)));
         }

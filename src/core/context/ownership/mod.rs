@@ -1,5 +1,5 @@
-//! The partitions of this shard in the active layouts: which of them it waits for, from which sources, and which it drops.
-//! `transfer` sends and applies the parts (protocol.md, "Range transfer").
+//! The partitions of this shard in the active layouts: which of them it waits for, from which sources, and which it
+//! drops. `transfer` sends and applies the parts (transfer/README.md).
 //!
 //! `readiness` decides which copies vote. This file tracks which partitions are being transferred:
 //! - A partition is wanted while the newest layout assigns it here and one of its trees is Syncing. A complete transfer
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 /// A part that does not come within this is asked for again, perhaps elsewhere.
 const PART_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause of all pulls after a part did not fit into memory.
+/// Pause of all requests after a part did not fit into memory.
 const FULL_PAUSE: Duration = Duration::from_secs(5);
 /// Sources that were not Ready are asked again after this.
 const START_OVER_AFTER: Duration = Duration::from_secs(5);
@@ -113,7 +113,7 @@ pub(crate) struct Cleanup {
 }
 
 impl Ownership {
-    /// Sets the bytes a second that this shard pulls.
+    /// Sets the bytes a second that this shard receives.
     pub(crate) fn set_rate(&mut self, rate: u64, config: &ShardConfig) {
         self.pacer.set_rate(rate, config);
     }
@@ -157,7 +157,7 @@ impl Ownership {
         self.floor
     }
 
-    /// This node served a pull for the layout of `epoch`.
+    /// This node served a request for the layout of `epoch`.
     pub(crate) fn on_served(&mut self, epoch: u64) {
         self.floor = self.floor.max(epoch);
     }
@@ -363,7 +363,7 @@ impl Ownership {
                     self.asks += 1;
                     transfer.ask = self.asks;
                     under_way += 1;
-                    self.pacer.on_pull(now);
+                    self.pacer.on_request(now);
                     asks.push(PartRequest { partition, member, after: transfer.after, number: transfer.ask });
                 }
                 None if next.is_empty() => {
@@ -431,7 +431,7 @@ impl Ownership {
         }
     }
 
-    /// The source rejected a pull, or its part could not be applied.
+    /// The source rejected a request, or its part could not be applied.
     pub(crate) fn on_refused(&mut self, now: Mono, from: NodeId, partition: PartitionId, ask: u64) {
         if let Some(transfer) = self.wanted.get_mut(&partition).filter(|it| it.is_from(from, ask)) {
             transfer.fail(now);
@@ -445,12 +445,12 @@ impl Ownership {
         }
     }
 
-    /// A part did not fit into memory, so all pulls pause.
+    /// A part did not fit into memory, so all requests pause.
     pub(crate) fn on_full(&mut self, now: Mono) {
         self.pacer.pause_until(now + FULL_PAUSE);
     }
 
-    /// Fails all pulls in flight to `node`, so that they go to other sources.
+    /// Fails all requests in flight to `node`, so that they go to other sources.
     pub(crate) fn on_lost(&mut self, now: Mono, node: NodeId) {
         for transfer in self.wanted.values_mut().filter(|it| it.source == Some(node) && it.asked.is_some()) {
             transfer.fail(now);

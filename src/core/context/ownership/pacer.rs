@@ -1,6 +1,6 @@
 //! The rate limit of range transfer into one shard, and its window of parts in flight.
 //!
-//! Each pull is charged as a full part, so that parts arrive evenly and not in bursts. The part's real size corrects
+//! Each request is charged as a full part, so that parts arrive evenly and not in bursts. The part's real size corrects
 //! the charge. The window grows with the rate, so that round trips do not limit a high rate. It shrinks again while
 //! parts are slow, because a rate above that of the network would fill the links that requests use, too.
 
@@ -16,10 +16,10 @@ const WINDOW_MAX: u64 = 32;
 const MEMORY_PER_PART: u64 = 2 << 20;
 /// A part that takes longer shrinks the window.
 const SLOW_PART: Duration = Duration::from_millis(100);
-/// Timers are coarse, so pulls may catch up on this many nanoseconds, or on one part.
+/// Timers are coarse, so requests may catch up on this many nanoseconds, or on one part.
 const CATCH_UP_NANOS: u64 = 3_000_000;
 
-/// Decides when a shard may pull the next part.
+/// Decides when a shard may request the next part.
 #[derive(Debug)]
 pub(super) struct Pacer {
     /// Bytes a second, of this shard.
@@ -44,23 +44,23 @@ impl Pacer {
         self.window = self.window.min(self.window_max);
     }
 
-    /// Whether another pull may join `in_flight` ones.
+    /// Whether another request may join `in_flight` ones.
     pub(super) fn has_room(&self, in_flight: usize) -> bool {
         (in_flight as u64) < self.window
     }
 
-    /// The earliest time of the next pull.
+    /// The earliest time of the next request.
     pub(super) fn free_at(&self) -> Mono {
         self.free_at
     }
 
-    pub(super) fn on_pull(&mut self, now: Mono) {
+    pub(super) fn on_request(&mut self, now: Mono) {
         let part = self.nanos(TRANSFER_PART_BYTES as u64);
         let earliest = Mono(now.0.saturating_sub(part.max(CATCH_UP_NANOS)));
         self.free_at = self.free_at.max(earliest) + Duration::from_nanos(part);
     }
 
-    /// A part of `bytes` bytes arrived `took` after its pull.
+    /// A part of `bytes` bytes arrived `took` after its request.
     pub(super) fn on_part(&mut self, bytes: u64, took: Duration) {
         let charged = self.nanos(TRANSFER_PART_BYTES as u64);
         self.free_at = Mono((self.free_at.0 + self.nanos(bytes)).saturating_sub(charged));

@@ -1,4 +1,4 @@
-//! Node 4 joins nodes 1 to 3: which partitions it pulls from which of them, and when they are complete.
+//! Node 4 joins nodes 1 to 3: which partitions it copies from which of them, and when they are complete.
 
 use super::*;
 use crate::namespace::NamespaceTable;
@@ -16,9 +16,9 @@ fn joining() -> (View, Ownership) {
     (view, ownership)
 }
 
-/// Answers all pulls of two seconds with whole partitions. Returns the complete ones, and whether enough sources were
-/// Ready.
-fn pull(ownership: &mut Ownership, view: &View, state: ReplicaState) -> BTreeMap<PartitionId, bool> {
+/// Answers all requests of two seconds with whole partitions. Returns the complete ones, and whether enough sources
+/// were Ready.
+fn answer_all(ownership: &mut Ownership, view: &View, state: ReplicaState) -> BTreeMap<PartitionId, bool> {
     let mut complete = BTreeMap::new();
     for now in (0..2_000).map(|millis| NOW + Duration::from_millis(millis)) {
         for ask in ownership.due(now, view, |_| true) {
@@ -34,7 +34,7 @@ fn pull(ownership: &mut Ownership, view: &View, state: ReplicaState) -> BTreeMap
 fn partitions_are_complete_once_enough_ready_owners_sent_them() {
     let (view, mut ownership) = joining();
     let missing = ownership.missing();
-    let complete = pull(&mut ownership, &view, ReplicaState::Ready);
+    let complete = answer_all(&mut ownership, &view, ReplicaState::Ready);
     assert!(complete.len() == missing && complete.values().all(|sure| *sure), "{complete:?}");
     assert_eq!(ownership.missing(), 0);
 }
@@ -43,13 +43,13 @@ fn partitions_are_complete_once_enough_ready_owners_sent_them() {
 fn partitions_from_syncing_owners_are_complete_and_unsure() {
     let (view, mut ownership) = joining();
     let missing = ownership.missing();
-    let complete = pull(&mut ownership, &view, ReplicaState::Syncing);
+    let complete = answer_all(&mut ownership, &view, ReplicaState::Syncing);
     assert!(complete.len() == missing && complete.values().all(|sure| !*sure), "{complete:?}");
     assert!(complete.keys().all(|partition| ownership.is_unsure(*partition)));
 }
 
 #[test]
-fn a_pull_without_an_answer_goes_to_another_owner() {
+fn a_request_without_an_answer_goes_to_another_owner() {
     let (view, mut ownership) = joining();
     let silent = ownership.due(NOW, &view, |_| true)[0];
     ownership.due(NOW + PART_TIMEOUT, &view, |_| true);

@@ -1,5 +1,5 @@
 //! Snapshots of large collections that a shard keeps for others: for a replica that pulls, and for the draft of a
-//! transaction. A snapshot shares its pages with the live tree, and ends with a short lease.
+//! transaction. A snapshot shares its pages with the live B-tree, and ends with a short lease.
 
 mod readers;
 

@@ -1,4 +1,4 @@
-//! Wrong, stepped and frozen machine clocks: the mesh keeps serving, with one time (protocol.md, "The time of the
+//! Wrong, stepped and frozen machine clocks: the mesh keeps serving, with one time (control/README.md, "The time of the
 //! mesh").
 
 use super::cases;

@@ -1,5 +1,5 @@
 //! Tests which members reset their data after `layout skip-dead`. They were down, partitioned, or in conflict with the
-//! others (protocol.md, "Transitions"; `node::reconcile`).
+//! others (ring/README.md, "Transitions"; `node::reconcile`).
 
 use super::transitions::{change, epoch, id, members, mesh, on, seconds};
 use crate::{

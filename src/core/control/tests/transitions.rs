@@ -1,5 +1,5 @@
 //! Transitions in the control plane: joining, leaving, removing, and the conditions that stall a transition
-//! (protocol.md, "Transitions"). The control rig simulates the shards' reports.
+//! (ring/README.md, "Transitions"). The control rig simulates the shards' reports.
 
 use super::cases;
 use crate::{

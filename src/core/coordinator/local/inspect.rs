@@ -73,7 +73,7 @@ fn inspection(cx: &Context, hash: KeyHash, request: &Request<'_>) -> Result<(Ins
                 cold.map_or_else(|| size_of_value(entry.value()), |(_, stub)| stub.value_len().into());
             inspection.expires_at = entry.expires_at.map(|at| at.0);
         }
-        // The ring has overwritten this cold value.
+        // The ring file has overwritten this cold value.
         Lookup::Cold(version) | Lookup::Ghost(version) => {
             (inspection.held, inspection.version) = (ReplicaCopy::Ghost, Some(version))
         }

@@ -51,7 +51,9 @@ impl Coordinator {
                 let hit = self.hit_alone(cx, request.namespace, hash, request.key, request.consistency);
                 hit.map(|(entry, quorum_info)| deliver_entry(origin, &entry, quorum_info, out)).is_some()
             }
-            Intent::Write { .. } | Intent::Mutate { .. } | Intent::Query(_) if cx.has_sole_copies() && is_free(cx) => {
+            Intent::Write { .. } | Intent::Mutate { .. } | Intent::Query(_)
+                if cx.routes.has_sole_copies() && is_free(cx) =>
+            {
                 return self.run_alone(cx, classified).map_or(Alone::No, Alone::Written);
             }
             &Intent::Vote { layout, digest } if is_free(cx) => {

@@ -52,9 +52,9 @@ impl Read {
         is_any
     }
 
-    /// The last resort: asks the skipped owners that are reachable again. With `probes` it also asks owners with an open
-    /// breaker, as a probe or while one is in flight. It asks only if their votes could complete the quorum. Returns
-    /// whether it asked any owner.
+    /// The last resort: asks the skipped owners that are reachable again. With `probes` it also asks owners with an
+    /// open breaker, as a probe or while one is in flight. It asks only if their votes could complete the quorum.
+    /// Returns whether it asked any owner.
     pub(super) fn ask_unreached(
         &mut self,
         cx: &mut Context,

@@ -1,5 +1,5 @@
-//! The read path (protocol.md, "Reads"). The coordinator reads its own copy, asks R−1 other owners, and hedges if they
-//! are slow.
+//! The read path (coordinator/README.md, "Reads"). The coordinator reads its own copy, asks R−1 other owners, and
+//! hedges if they are slow.
 //!
 //! If this node holds the key, it asks its peers only for a digest: the version of their entry. Equal versions mean
 //! equal entries, so most reads end there. Every byte sent is encrypted twice, so a digest is cheaper at any value

@@ -1,4 +1,5 @@
-//! Records the responses to a read, and finds the value of the winning version. `read_quorum` decides which votes count.
+//! Records the responses to a read, and finds the value of the winning version. `read_quorum` decides which votes
+//! count.
 
 use super::{Read, ReadStep, quorum_info_of};
 use crate::context::incomplete::Loss;

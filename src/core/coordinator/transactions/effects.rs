@@ -4,7 +4,7 @@ use super::steps::{give_up_lock, send_unlock};
 use crate::context::{Context, Source};
 use crate::coordinator::Coordinator;
 use crate::coordinator::admission::{on_begun, refuse_not_loaded};
-use crate::coordinator::large::{is_being_joined, is_for_tree};
+use crate::coordinator::large::{is_being_joined, is_for_btree};
 use crate::coordinator::reply::deliver;
 use crate::coordinator::request::{RequestKey, Task, refused};
 use crate::coordinator::write::{Expiry, NewWrite};
@@ -38,7 +38,7 @@ impl Coordinator {
             LocalCopy::Absent { forgotten } => known.max(forgotten),
         };
         let resolution = match effect {
-            Effect::Delta(bytes) if is_for_tree(cx, slot, &key, bytes) => {
+            Effect::Delta(bytes) if is_for_btree(cx, slot, &key, bytes) => {
                 let tree = Some((cx.replica.setting(&key), cx.replica.large(slot, &key)));
                 effect.resolve(reservation, cx.replica.held(slot, &key).as_ref(), known, tree)
             }

@@ -1,4 +1,4 @@
-//! Runs the steps of transactions at an owner (protocol.md, "Transactions").
+//! Runs the steps of transactions at an owner (transaction/README.md).
 //!
 //! `Read`, `Apply` and `Lock` are conditional operations: the deciding owner reads a quorum, and then decides here. The
 //! read of a `Lock` also locks the copies that it asks. A `Write` needs no read at an owner that holds its lock and its

@@ -1,4 +1,5 @@
-//! Proves that the disk has no flushed record left, before a flush timestamp retires (protocol.md, "Local flushes").
+//! Proves that the disk has no flushed record left, before a flush timestamp retires (region_links/README.md, "Local
+//! flushes").
 //!
 //! Until then a flushed record is void by its version, so its removal may be lost. This part remembers where that may
 //! have happened. Only the next start finds and removes such records.

@@ -1,4 +1,5 @@
-//! Stores a large collection as a checkpoint and the changes since (protocol.md, "Large collections on disk").
+//! Stores a large collection as a checkpoint and the changes since (replica/durable/README.md, "Large collections on
+//! disk").
 //!
 //! The bytes are cut into *pieces*, and each piece is a record. The pieces of a checkpoint, and those of the changes,
 //! form one *series* each. The entry's own record is the *root*: it has the checkpoint's header, and names both series.

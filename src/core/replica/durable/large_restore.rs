@@ -1,7 +1,7 @@
 //! Rebuilds large collections from the logs of an earlier process (`large_log`).
 //!
 //! The driver passes the pieces in any order, so they wait here until their root is loaded. They do not count against
-//! the memory limit: each is freed as it enters the tree. Pieces that no root names are removed from the disk.
+//! the memory limit: each is freed as it enters the B-tree. Pieces that no root names are removed from the disk.
 
 use super::Replica;
 use super::large_log::Series;

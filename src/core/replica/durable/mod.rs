@@ -1,4 +1,5 @@
-//! Persistence: decides which records a shard writes to disk, and restores them after a restart (protocol.md, "Disks").
+//! Persistence: decides which records a shard writes to disk, and restores them after a restart
+//! (replica/durable/README.md).
 //!
 //! The core chooses the records and their format (`record`). The driver provides a durable ordered map from bytes to
 //! bytes. After a crash the map contains a prefix of the writes that it was given. Each write has a *ticket*, a rising
@@ -7,7 +8,7 @@
 //! Namespaces with `ack = log` or `fsync` store entries, hints and watermarks. The generation (`term`) of each tree is
 //! stored too; it voids the records of dropped trees. `storage::changes` and `HintStore` track the changed keys.
 //!
-//! - `log`: after every input the shard writes the current state of those keys
+//! - `log`: after every batch of inputs the shard writes the current state of those keys
 //! - `pending_acks`: votes that wait for these writes
 //! - `restore`, `deferred`: restored records wait for their namespaces, and then enter a Syncing replica
 //! - `large_log`, `large_restore`: a large collection is stored as a checkpoint and its changes since
@@ -227,7 +228,7 @@ impl Replica {
         self.config.kept.is_some_and(|least| ack >= least) && !self.durable.has_unusable_record
     }
 
-    /// Writes the current state of all changed records. Called after every input, and before a vote.
+    /// Writes the current state of all changed records. Called after every batch of inputs, and before a vote.
     pub(crate) fn store_changes(&mut self, disk: &mut Disk<'_>) {
         if !self.config.disk || self.table.is_unchanged() && disk.hints.is_unchanged() {
             return;
@@ -359,7 +360,7 @@ impl Replica {
                         let covers_older = !entry.is_live(Wall(0)) || entry.hold_until.is_some();
                         tombstone = covers_older.then_some(*hash);
                     }
-                    // A cold value here is in the ring, so its namespace keeps nothing in the store.
+                    // A cold value here is in the ring file, so its namespace keeps nothing in the store.
                     Lookup::Cold(_) | Lookup::Ghost(_) | Lookup::Absent => held = false,
                 }
             }

@@ -1,7 +1,7 @@
-//! Restores the records of an earlier process (protocol.md, "Disks").
+//! Restores the records of an earlier process (replica/durable/README.md).
 //!
 //! Each record is validated when the driver passes it in, and waits until the view knows its namespace. The shard then
-//! loads it into the memtable (`shard::restore`).
+//! loads it into the memtable (`restore`).
 
 use super::deferred::{ColdValue, StoredRecord};
 use super::record::{self, Record, RestoreError};

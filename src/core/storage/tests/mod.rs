@@ -602,7 +602,7 @@ fn a_ghost_that_its_own_version_fills_is_noted_though_the_room_for_it_took_the_g
     let keys = 1_000..30_000u64;
     let put_again = |table: &mut Memtable, n: u64| put(table, 1_000, EVICTABLE, &n.to_be_bytes(), &value(n, &[0; 100]));
     keys.clone().for_each(|n| assert!(matches!(put_again(&mut table, n), Put::Applied { .. })));
-    assert_eq!(table.take_filled(), [].into(), "nothing was a ghost of these");
+    assert_eq!(table.take_filled(), None, "nothing was a ghost of these");
     let (mut filled, mut taken) = (0, 0);
     for n in keys {
         let partition = hash_of(EVICTABLE, &n.to_be_bytes()).partition(16);
@@ -611,7 +611,7 @@ fn a_ghost_that_its_own_version_fills_is_noted_though_the_room_for_it_took_the_g
             continue;
         }
         assert!(matches!(put_again(&mut table, n), Put::Applied { .. }));
-        assert_eq!(table.take_filled(), [(3, partition)].into(), "{n}");
+        assert_eq!(table.take_filled(), Some([(3, partition)].into()), "{n}");
         filled += 1;
         taken += u32::from(forgotten(&table));
     }

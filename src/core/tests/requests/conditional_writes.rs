@@ -1,5 +1,5 @@
-//! Exactly one of several writers with the same condition succeeds, whichever nodes they ask (protocol.md, "Conditional
-//! writes").
+//! Exactly one of several writers with the same condition succeeds, whichever nodes they ask (coordinator/README.md,
+//! "Conditional writes").
 //!
 //! Joins, leaves and planned restarts are no faults: nodes hear of them at different moments, and two may coordinate
 //! one key.

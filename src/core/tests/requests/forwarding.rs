@@ -1,4 +1,4 @@
-//! Requests at a node that does not own the key (protocol.md, "Coordinators").
+//! Requests at a node that does not own the key (coordinator/README.md, "Coordinators").
 
 use super::quorums::five;
 use crate::testing::Fate;

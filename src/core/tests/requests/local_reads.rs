@@ -1,4 +1,4 @@
-//! Reads that a copy answers alone, on any thread (`coordinator::local_read`), and reads that need a request.
+//! Reads that a copy answers alone, on any thread (`coordinator::local::hits`), and reads that need a request.
 //!
 //! N = 3, R = W = 2, nodes A, B, C, which own every key; D owns nothing. Reads ask for R = 1.
 

@@ -1,5 +1,4 @@
-//! Promises of replies: quorums, fallbacks, deadlines, conditions, expiries, refusals, bounds (protocol.md,
-//! "Requests").
+//! Promises of replies: quorums, fallbacks, deadlines, conditions, expiries, refusals, bounds (coordinator/README.md).
 //!
 //! N = 3, R = W = 2, nodes A, B, C, which own every key, unless said otherwise. The schedules that broke earlier rules
 //! are in `schedules`.

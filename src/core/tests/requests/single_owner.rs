@@ -1,5 +1,5 @@
-//! Tests which requests a node answers on the caller's thread (`coordinator::single_owner`,
-//! `coordinator::direct_read`). All others need a message.
+//! Tests which requests a node answers on the caller's thread (`coordinator::local::single_owner`,
+//! `coordinator::local::votes`). All others need a message.
 
 use super::mutations::{add, edit, include};
 use crate::testing::{Call, Rig, RigConfig};

@@ -1,4 +1,4 @@
-//! Requests at a locked key: which wait, which pass and which are refused (`shard::gate`).
+//! Requests at a locked key: which wait, which pass and which are refused (`context::gate`).
 
 use super::sender::{Sender, assert_committed};
 use super::{SETTLED, locks_and_logs, read, rig};

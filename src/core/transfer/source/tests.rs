@@ -58,7 +58,7 @@ impl Source {
         assert!(matches!(self.replica.hold(NOW, SLOT, &key, &entry, false), Put::Applied { .. }));
     }
 
-    fn pull(&mut self, after: Option<u64>, leaves: &[u8]) -> Received {
+    fn request(&mut self, after: Option<u64>, leaves: &[u8]) -> Received {
         let (view, name) = (View::empty(NodeId(1), Arc::new(NamespaceTable::default())), (NodeId(2), PARTITION));
         let basis = basis(&self.replica, &view, LayoutName { epoch: 1, hash: 1 }, PARTITION, self.state);
         let list = self.lists.take(&self.replica, name, basis, after);
@@ -80,10 +80,10 @@ impl Source {
     }
 
     /// All parts after `after`, joined.
-    fn pull_rest(&mut self, after: Option<u64>) -> Received {
-        let mut all = self.pull(after, &[]);
+    fn request_rest(&mut self, after: Option<u64>) -> Received {
+        let mut all = self.request(after, &[]);
         while all.last.is_some() {
-            let part = self.pull(all.last, &[]);
+            let part = self.request(all.last, &[]);
             all.entries.extend(part.entries);
             all.ghosts.extend(part.ghosts);
             all.last = part.last;
@@ -95,7 +95,7 @@ impl Source {
 #[test]
 fn all_parts_follow_each_other_by_hash_after_one_read() {
     let mut source = Source::new(1_000);
-    let sent = source.pull_rest(None).entries;
+    let sent = source.request_rest(None).entries;
     assert!(sent.len() == 1_000 && sent.is_sorted());
     assert_eq!(source.lists.reads, 1);
 }
@@ -104,36 +104,36 @@ fn all_parts_follow_each_other_by_hash_after_one_read() {
 fn an_asker_gets_only_what_its_leaves_lack() {
     let sent_to = |count| {
         let leaves = merkle::to_bytes(&Source::new(count).replica.leaf_sums(TREES, u32::MAX));
-        Source::new(20).pull(None, &leaves).entries.len()
+        Source::new(20).request(None, &leaves).entries.len()
     };
     assert_eq!((sent_to(0), sent_to(20)), (20, 0));
     assert!((1..20).contains(&sent_to(19)));
 }
 
 #[test]
-fn a_repeated_pull_gets_the_same_part_also_after_the_list_expired() {
+fn a_repeated_request_gets_the_same_part_also_after_the_list_expired() {
     let mut source = Source::new(300);
-    let after = source.pull(None, &[]).last;
-    let second = source.pull(after, &[]);
-    source.pull(second.last, &[]);
-    assert_eq!((source.pull(after, &[]).entries, source.lists.reads), (second.entries.clone(), 1));
+    let after = source.request(None, &[]).last;
+    let second = source.request(after, &[]);
+    source.request(second.last, &[]);
+    assert_eq!((source.request(after, &[]).entries, source.lists.reads), (second.entries.clone(), 1));
     source.lists.expire(NOW.mono + Duration::from_secs(31));
     assert_eq!(source.lists.bytes(), 0);
-    assert_eq!((source.pull(after, &[]).entries, source.lists.reads), (second.entries, 2));
-    assert_eq!(source.pull_rest(None).entries.len(), 300, "the new list starts too late for this pull");
+    assert_eq!((source.request(after, &[]).entries, source.lists.reads), (second.entries, 2));
+    assert_eq!(source.request_rest(None).entries.len(), 300, "the new list starts too late for this request");
 }
 
 #[test]
 fn a_part_has_the_present_entries_and_ghosts_of_listed_keys() {
     let mut source = Source::new(300);
-    let after = source.pull(None, &[]).last;
+    let after = source.request(None, &[]).last;
     let mut ahead = (0..300).filter(|number| Some(hash(*number).0) > after);
     let [written, evicted, shared] = [(); 3].map(|()| ahead.next().unwrap());
     source.write(hash(written), &written.to_be_bytes(), 2_000);
     source.write(hash(shared), b"another key", 2_000);
     let ghost = Evicted { hash: hash(evicted), version: version(2_000), entry_hash: 1, gone_at: Wall(u64::MAX) };
     assert!(source.replica.adopt(SLOT, &ghost));
-    let rest = source.pull_rest(after);
+    let rest = source.request_rest(after);
     let count = |number| rest.entries.iter().filter(|entry| entry.0 == hash(number)).count();
     assert!(rest.entries.contains(&(hash(written), version(2_000))));
     assert_eq!([written, evicted, shared].map(count), [1, 0, 2]);
@@ -148,10 +148,10 @@ fn a_list_is_taken_again_when_the_copy_becomes_ready_or_drops_tombstones() {
     ];
     for change in changes {
         let mut source = Source { state: ReplicaState::Syncing, ..Source::new(300) };
-        let after = source.pull(None, &[]).last;
+        let after = source.request(None, &[]).last;
         source.write(KeyHash(u64::MAX), b"new", 2_000);
         change(&mut source);
-        assert_eq!(source.pull_rest(after).entries.last(), Some(&(KeyHash(u64::MAX), version(2_000))));
+        assert_eq!(source.request_rest(after).entries.last(), Some(&(KeyHash(u64::MAX), version(2_000))));
         assert_eq!(source.lists.reads, 2);
     }
 }
@@ -160,7 +160,7 @@ fn a_list_is_taken_again_when_the_copy_becomes_ready_or_drops_tombstones() {
 fn a_partition_is_sent_whole_if_its_list_is_truncated_or_not_kept() {
     for (memory, reads) in [(300 << 10, 4..=4), (40 << 10, 16..=18), (0, 16..=18)] {
         let mut source = Source { memory, ..Source::new(1_000) };
-        let sent = source.pull_rest(None).entries;
+        let sent = source.request_rest(None).entries;
         assert!(sent.len() == 1_000 && sent.is_sorted());
         assert!(reads.contains(&source.lists.reads), "{} reads with {memory} bytes", source.lists.reads);
     }

@@ -75,11 +75,11 @@ fn a_resync_runs_at_a_low_and_at_a_high_rate() {
 }
 
 #[test]
-fn a_join_reads_each_partition_once_although_pulls_and_parts_are_lost_or_repeated() {
+fn a_join_reads_each_partition_once_although_requests_and_parts_are_lost_or_repeated() {
     let mut rig = filled(4);
     let seen = Rc::new(Cell::new(0));
     rig.set_fate(move |_, _, message| match message {
-        PeerMessage::StreamPull { after: Some(_), .. } | PeerMessage::StreamChunk { last: Some(_), .. } => {
+        PeerMessage::StreamRequest { after: Some(_), .. } | PeerMessage::StreamChunk { last: Some(_), .. } => {
             seen.set(seen.get() + 1);
             match seen.get() {
                 20..=30 => Fate::Twice,

@@ -77,7 +77,7 @@ impl Turn {
 }
 
 impl Setting<'_> {
-    /// The size above which a flat value moves into a tree.
+    /// The size above which a flat value moves into a B-tree.
     pub(crate) fn large_from(&self) -> usize {
         self.limits.large_from.min(self.value_max as usize / 2)
     }
@@ -147,7 +147,7 @@ impl Setting<'_> {
         Ok((result, Some(new.ok_or(Rejection::TooLarge)?)))
     }
 
-    /// Whether a collection with this header keeps its tree.
+    /// Whether a collection with this header keeps its B-tree.
     pub(crate) fn stays_large(&self, header: &Header) -> bool {
         header.head.elements > 0 && header.bytes > self.large_from() as u64 / 4
     }

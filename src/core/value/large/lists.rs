@@ -1,4 +1,4 @@
-//! The operations of a large list. An index is a rank in the tree.
+//! The operations of a large list. An index is a rank in the B-tree.
 
 use super::edit::{Decision, Edits, Turn};
 use super::{Item, Large, packed};

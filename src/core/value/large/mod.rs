@@ -1,16 +1,17 @@
-//! Large collections: the elements live in a B+ tree beside the memtable, and the entry keeps only a header
-//! (protocol.md, "Large collections").
+//! Large collections: the elements live in a B-tree beside the memtable, and the entry keeps only a header
+//! (value/large/README.md).
 //!
 //! A [`Large`] is the same CRDT as a *flat* typed value (`crdt`), in another form. Every copy is a whole state, so a
 //! version still identifies its content, whichever form a node holds.
 //!
-//! - `tree`, `page`: the tree and its memory
+//! - `btree`, `page`: the B-tree and its memory
 //! - `packed`: the values of a name; `format`: headers and deltas
 //! - `edit`: runs a mutation; `lists`, `sorted_sets`: their ranges; `parts`: pages, samples and long ranges
 //! - `snapshot_query`: reads of one state in several turns
 //! - `plan`: decides from two headers what a join needs
 //! - `reconcile`: joins two copies range by range
 
+mod btree;
 mod edit;
 mod format;
 mod lists;
@@ -23,7 +24,6 @@ mod snapshot_query;
 mod sorted_sets;
 #[cfg(test)]
 mod tests;
-mod tree;
 
 pub(in crate::value) use edit::{Decision, Turn};
 pub(crate) use edit::{Edits, Rejection, Setting};
@@ -39,10 +39,10 @@ pub use snapshot_query::{SnapshotId, SnapshotQuery};
 use super::crdt::{Element, HEADER, Head, Kind, NEVER, Typed, first};
 use super::mutation::score;
 use crate::time::Wall;
+use btree::BTree;
+pub(in crate::value) use btree::Item;
 use packed::Value;
 use std::ops::Range;
-pub(in crate::value) use tree::Item;
-use tree::Tree;
 
 /// The bytes of the hash that precedes a name in the key of a hash, set or sorted set.
 const HASH_BYTES: usize = 8;
@@ -50,7 +50,7 @@ const HASH_BYTES: usize = 8;
 /// Sizes that the simulator lowers, so that a few elements take every path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// An edit of a collection above this size moves it into a tree. Below a quarter of it, it becomes flat again.
+    /// An edit of a collection above this size moves it into a B-tree. Below a quarter of it, it becomes flat again.
     pub large_from: usize,
     /// One step of a join sends about this many bytes.
     pub step_bytes: usize,
@@ -66,15 +66,15 @@ impl Default for Limits {
     }
 }
 
-/// A collection in trees. A clone is a snapshot, and shares all pages.
+/// A collection in B-trees. A clone is a snapshot, and shares all pages.
 #[derive(Clone, Debug)]
 pub(crate) struct Large {
     head: Head,
     /// The packed values by key. Lists and streams use the name as the key. The other kinds put 63 bits of its hash
     /// first, which serve as a scan's cursor.
-    names: Tree,
+    names: BTree,
     /// The members of a sorted set by score, or the expiring fields of a hash by expiry. Its values are empty.
-    index: Tree,
+    index: BTree,
     /// It derives from the collection's key alone, so all copies agree on it, in any mesh.
     hash_key: [u8; 32],
     /// The size of the elements in a flat value.
@@ -105,7 +105,7 @@ impl Large {
     /// A collection without elements, for the key `key`.
     fn empty(head: Head, key: &[u8], heap: &Heap) -> Self {
         let hash_key = *blake3::hash(key).as_bytes();
-        let (names, index) = (Tree::new(heap, Some(hash_key)), Tree::new(heap, None));
+        let (names, index) = (BTree::new(heap, Some(hash_key)), BTree::new(heap, None));
         Self { head: Head { elements: 0, ..head }, names, index, hash_key, flat_bytes: 0, largest: 0 }
     }
 

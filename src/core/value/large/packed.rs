@@ -1,4 +1,4 @@
-//! The values of one name in a tree, and their join. Trees, messages and the disk all use this format.
+//! The values of one name in a B-tree, and their join. B-trees, messages and the disk all use this format.
 //!
 //! ```text
 //! mutation 8 | run 16 | value length × 2 + whether it expires, as a varint | value | [expiry 8]

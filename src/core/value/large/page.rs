@@ -1,4 +1,4 @@
-//! The nodes of a `Tree`, and the heap that counts their memory and frees them gradually.
+//! The nodes of a `BTree`, and the heap that counts their memory and frees them gradually.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,16 +14,16 @@ const STEP_ITEMS: usize = 16;
 /// The longest separator that needs no allocation.
 const INLINE_BYTES: usize = 30;
 
-/// The memory of all trees of a shard. Trees share pages, so only the heap knows the exact total.
+/// The memory of all B-trees of a shard. B-trees share pages, so only the heap knows the exact total.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heap {
     bytes: Arc<AtomicU64>,
-    /// The roots of dropped trees.
+    /// The roots of dropped B-trees.
     garbage: Arc<Mutex<Vec<Arc<Node>>>>,
 }
 
 impl Heap {
-    /// The allocated bytes, including those of dropped trees.
+    /// The allocated bytes, including those of dropped B-trees.
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
@@ -34,7 +34,7 @@ impl Heap {
         Charge { total: Arc::clone(&self.bytes), bytes: 0 }
     }
 
-    /// Frees at most `pages` pages of dropped trees. Returns whether there were any.
+    /// Frees at most `pages` pages of dropped B-trees. Returns whether there were any.
     pub(crate) fn free(&self, pages: usize) -> bool {
         let mut garbage = self.garbage.lock().unwrap_or_else(PoisonError::into_inner);
         let had_any = !garbage.is_empty();
@@ -47,12 +47,13 @@ impl Heap {
         had_any
     }
 
-    /// Whether dropped trees wait for `free`.
+    /// Whether dropped B-trees wait for `free`.
     pub(crate) fn has_garbage(&self) -> bool {
         self.bytes() > 0 && self.free(0)
     }
 
-    /// Takes the root of a dropped tree. A shared root is released at once, so that its other holder need not copy it.
+    /// Takes the root of a dropped B-tree. A shared root is released at once, so that its other holder need not copy
+    /// it.
     pub(super) fn discard(&self, root: Arc<Node>) {
         if Arc::strong_count(&root) == 1 && matches!(root.body, Body::Inner(_)) {
             self.garbage.lock().unwrap_or_else(PoisonError::into_inner).push(root);
@@ -151,7 +152,7 @@ pub(super) enum Body {
     Inner(Vec<Child>),
 }
 
-/// A page of a tree.
+/// A page of a B-tree.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) body: Body,

@@ -24,7 +24,7 @@ const PARTS: usize = 16;
 const RANGES_MAX: usize = 32;
 /// A sum counts as this many bytes of an answer, because both sides hash a part of a page for it.
 const SUM_COST: usize = 256;
-/// Up to this many bytes of changes are applied to the local tree. With more, the result replaces it.
+/// Up to this many bytes of changes are applied to the local B-tree. With more, the result replaces it.
 const UPDATE_BYTES_MAX: usize = 128 << 10;
 
 const SUM: u8 = 0;

@@ -1,6 +1,6 @@
 //! The queries by which a client reads one state of a large collection in several turns.
 //!
-//! Each turn names the version of that state. An owner answers from its snapshot, or from its live tree if that still
+//! Each turn names the version of that state. An owner answers from its snapshot, or from its live B-tree if that still
 //! has the version. So no turn ever sees another state, whichever owner it reaches.
 
 use crate::id::ActorId;

@@ -1,6 +1,6 @@
-//! The tree against a map, large collections against flat ones, and reconciliation against the join of flat values.
+//! The B-tree against a map, large collections against flat ones, and reconciliation against the join of flat values.
 
-use super::{Heap, Large, Limits, Reconciliation, Setting, Side, Tree, deltas};
+use super::{BTree, Heap, Large, Limits, Reconciliation, Setting, Side, deltas};
 use crate::id::ActorId;
 use crate::rng::Rng;
 use crate::time::Wall;
@@ -20,7 +20,7 @@ const TINY: Limits = Limits { large_from: 0, step_bytes: 600, step_names: 7, few
 #[test]
 fn a_tree_equals_a_map_and_its_snapshots_do_not_change() {
     let (heap, mut rng) = (Heap::default(), Rng::new(1));
-    let (mut tree, mut map) = (Tree::new(&heap, Some([7; 32])), BTreeMap::<Vec<u8>, Vec<u8>>::new());
+    let (mut tree, mut map) = (BTree::new(&heap, Some([7; 32])), BTreeMap::<Vec<u8>, Vec<u8>>::new());
     let mut snapshots = Vec::new();
     for step in 0..120_000_u64 {
         let key = rng.below(20_000).to_string().into_bytes();
@@ -40,7 +40,7 @@ fn a_tree_equals_a_map_and_its_snapshots_do_not_change() {
         let items = || map.iter().map(|(key, value)| (&key[..], &value[..]));
         assert!(tree.range(0..usize::MAX).eq(items()) && tree.range(0..usize::MAX).rev().eq(items().rev()));
         assert!(items().enumerate().all(|(rank, item)| tree.rank(item.0) == rank && tree.item(item.0) == Some(item)));
-        let mut rebuilt = Tree::new(&heap, Some([7; 32]));
+        let mut rebuilt = BTree::new(&heap, Some([7; 32]));
         items().for_each(|(key, value)| rebuilt.set(key, Some(value)));
         assert_eq!(tree.sum(b"13", b"77"), rebuilt.sum(b"13", b"77"), "a sum does not depend on the pages");
         rebuilt.set(b"5 more", Some(b""));

@@ -1,4 +1,4 @@
-//! A region resync: a shard offers all its entries of a namespace, because its backlog may lack some writes.
+//! A full sync: a shard offers all its entries of a namespace, because its backlog may lack some writes.
 //!
 //! The scan fills the backlog in small parts, so the link paces it. Each owner scans its own copy, and begins with the
 //! partitions that it sends for. Its later offers therefore mostly find values that another owner has sent.

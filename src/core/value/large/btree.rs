@@ -1,4 +1,4 @@
-//! A counted B+ tree from byte strings to byte strings, with packed pages that are copied on write.
+//! A counted B-tree from byte strings to byte strings, with packed pages that are copied on write.
 //!
 //! Each child pointer has the number of its items, which gives ranks, and the sum of their hashes, which lets two
 //! copies compare a range. A clone shares all pages, so it is a snapshot that costs nothing until one side changes.
@@ -12,13 +12,13 @@ pub(in crate::value) type Item<'t> = (&'t [u8], &'t [u8]);
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(super) struct Tree {
+pub(super) struct BTree {
     root: Option<Arc<Node>>,
     sum: Sum,
     pages: Pages,
 }
 
-/// How a tree makes its pages.
+/// How a B-tree makes its pages.
 #[derive(Clone, Debug)]
 struct Pages {
     heap: Heap,
@@ -179,7 +179,7 @@ fn merge(children: &mut Vec<Child>, at: usize) {
     node.recharge();
 }
 
-impl Tree {
+impl BTree {
     pub(super) fn new(heap: &Heap, hash_key: Option<[u8; 32]>) -> Self {
         Self { root: None, sum: Sum::default(), pages: Pages { heap: heap.clone(), hash_key } }
     }
@@ -287,15 +287,15 @@ impl Tree {
     }
 }
 
-impl Drop for Tree {
+impl Drop for BTree {
     fn drop(&mut self) {
         self.root.take().into_iter().for_each(|root| self.pages.heap.discard(root));
     }
 }
 
-/// The result of `Tree::range`.
+/// The result of `BTree::range`.
 pub(super) struct Items<'t> {
-    tree: &'t Tree,
+    tree: &'t BTree,
     ranks: Range<usize>,
     /// The leaf of the last item, and the rank of its first one.
     leaf: Option<(&'t Leaf, usize)>,
