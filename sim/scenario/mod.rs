@@ -143,7 +143,8 @@ impl Plan {
 
     /// The plan that `seed` has if it draws no SSD tier.
     pub fn without_tier(seed: u64, mix: Option<Mix>) -> Self {
-        Self::of_config(seed, mix, config::draw(seed, mix))
+        let config = config::draw(seed, mix);
+        Self::of_config(seed, mix, Config { driver: driver::draw(seed, &config), ..config })
     }
 
     fn of_config(seed: u64, mix: Option<Mix>, mut config: Config) -> Self {
