@@ -5,7 +5,7 @@
 //! | request for a cold value | waits | and then |
 //! |---|---|---|
 //! | plain write of a string, delete, read of a version | no | |
-//! | cache read, a client's direct read, plain read of another coordinator | 40 ms | goes on, and finds the copy `Cold` |
+//! | cache read, direct read, plain read of another coordinator | 40 ms | goes on, and finds the copy `Cold` |
 //! | any other get; read or lock for another coordinator's write | 200 ms | the same |
 //! | any other | 200 ms | is refused as `Overloaded` |
 //!
