@@ -7,7 +7,7 @@
 //! - No mutation, query or read sees an expired field.
 //! - Only a mutation removes expired fields. Replicas that went by their own clocks would differ under one version.
 //! - If all fields expire, the entry expires with the last one. So a live hash has a live field.
-//! - A plain read gets the [`visible_fields`] in the format without expiries, which every client can decode.
+//! - A plain read gets the `visible_fields` in the format without expiries, which every client can decode.
 
 use super::crdt::{
     Changes, EXPIRY_AT, FLAGS_AT, HAS_EXPIRIES, HIDES_EXPIRIES, Head, Kind, LARGE, NEVER, Reader, Typed, newest_of,

@@ -1,7 +1,7 @@
 //! Large collections: the elements live in a B-tree beside the memtable, and the entry keeps only a header
 //! (value/large/README.md).
 //!
-//! A [`Large`] is the same CRDT as a *flat* typed value (`crdt`), in another form. Every copy is a whole state, so a
+//! A `Large` is the same CRDT as a *flat* typed value (`crdt`), in another form. Every copy is a whole state, so a
 //! version still identifies its content, whichever form a node holds.
 //!
 //! - `btree`, `page`: the B-tree and its memory
