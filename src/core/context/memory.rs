@@ -95,7 +95,8 @@ impl Context {
     /// Bytes of the state of repair: hints in flight, anti-entropy, pulls and range transfer.
     #[inline]
     fn background(&self) -> u64 {
-        self.ledger.background() + self.readiness.incomplete().bytes() + self.pulls.bytes() + self.snapshots.bytes()
+        let pulls = self.pulls.bytes() + self.waiters.for_pulls().bytes;
+        self.ledger.background() + self.readiness.incomplete().bytes() + pulls + self.snapshots.bytes()
     }
 
     /// Bytes reserved for lists of partitions, which grow at moments when no memory can be requested.
@@ -109,7 +110,8 @@ impl Context {
     fn held(&self) -> u64 {
         let background = self.background().max(self.config.memory / BACKGROUND_SHARE) + self.listed_partitions();
         let disks = self.replica.disk_bytes() + self.replica.tier_bytes() + self.hidden.bytes();
-        self.ledger.foreground() + self.hints.bytes() + self.locks.bytes() + disks + background
+        let gate = self.locks.bytes() + self.waiters.for_locks().bytes + self.waiters.for_loads().bytes;
+        self.ledger.foreground() + self.hints.bytes() + gate + disks + background
     }
 
     /// Charges `held` bytes to the memtable. It rounds up, unless the rounding would exceed the limit. The minimum lets

@@ -55,6 +55,7 @@ use crate::time::{Now, Wall};
 use crate::view::View;
 use crate::wire::peer::{Replicated, ReplicationKind};
 use gate::locks::Locks;
+use gate::queue::WaitQueue;
 use ledger::Ledger;
 use open_writes::OpenWrites;
 use ownership::Ownership;
@@ -82,6 +83,7 @@ pub(crate) struct Context {
     pub(crate) urgent: BTreeSet<PartitionId>,
     pub(crate) ownership: Ownership,
     pub(crate) locks: Locks,
+    pub(crate) waiters: WaitQueue,
     pub(crate) hints: HintStore,
     pub(crate) hidden: HiddenStubs,
     pub(crate) pulls: Pulls,
@@ -93,7 +95,6 @@ pub(crate) struct Context {
     /// The hint horizon that this shard has promised.
     horizon: CollectionWatermark,
     in_use: InUse,
-    resumed: Option<gate::Resumed>,
     events: VecDeque<Event>,
 }
 
@@ -129,6 +130,7 @@ impl Context {
             urgent: BTreeSet::new(),
             ownership: Ownership::default(),
             locks: Locks::default(),
+            waiters: WaitQueue::default(),
             hints: hints::new_store(&config),
             hidden: HiddenStubs::default(),
             pulls: Pulls::default(),
@@ -141,7 +143,6 @@ impl Context {
             stats: ShardStats::default(),
             horizon: CollectionWatermark::default(),
             in_use: InUse::default(),
-            resumed: None,
             events: VecDeque::new(),
             config,
         }

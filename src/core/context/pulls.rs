@@ -1,18 +1,18 @@
-//! The running pulls of large collections, and the writes that wait for them. `accept` starts a pull, and `pull` takes
-//! its steps.
+//! The running pulls of large collections. `accept` starts a pull, and `pull` takes its steps. Writes wait for its
+//! result in the gate's queue.
 //!
 //! Invariant: a key has at most one pull. A pull that fails is forgotten, and the next header starts another.
 
 use super::Context;
+use super::gate::queue::{Place, Reason, Waiter};
 use crate::id::{KeyHash, NamespaceId, NodeId};
-use crate::origin::PeerShard;
+use crate::origin::{PeerShard, Sender};
 use crate::replica::Join;
 use crate::storage::NamespaceSlot;
 use crate::time::Mono;
 use crate::value::{Entry, Hlc, OwnedEntry, Version};
 use crate::wire::peer::{KeyRef, PeerMessage};
-use bytes::BytesMut;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The most pulls of one shard at a time.
@@ -21,19 +21,14 @@ const PULLS_MAX: usize = 64;
 const HINT_PATIENCE: Duration = Duration::from_secs(60);
 /// The most waiting hints that a shard remembers.
 const WAITING_HINTS_MAX: usize = 64;
-/// Waiting writes may take 1/`WAITING_SHARE` of the memory. Later ones need another pull.
-const WAITING_SHARE: u64 = 16;
-/// The memory of a pull and of a waiting write, beside their bytes.
+/// The memory of a pull, beside its bytes.
 const PULL_BYTES: usize = 1 << 10;
-const WRITE_BYTES: usize = size_of::<WaitingWrite>() + 32;
 
 pub(crate) type PullKey = (KeyHash, NamespaceId);
 
-/// A write that waits for a pull, as its frame.
-#[derive(Debug)]
-pub(crate) struct WaitingWrite {
-    pub(crate) from: PeerShard,
-    pub(crate) frame: Box<[u8]>,
+/// Where the writes wait for a pull.
+pub(crate) fn waiting_place((hash, namespace): PullKey) -> Place {
+    (hash, Reason::Pull(namespace))
 }
 
 #[derive(Debug)]
@@ -72,7 +67,6 @@ pub(crate) struct Pull {
     pub(crate) restarts: u8,
     pub(crate) received: usize,
     pub(crate) due: Mono,
-    pub(crate) writes: VecDeque<WaitingWrite>,
 }
 
 impl Pull {
@@ -92,11 +86,6 @@ pub(crate) struct Pulls {
     /// When each hint that needs a pull first arrived.
     waiting_hints: BTreeMap<(KeyHash, Version), Mono>,
     running: BTreeMap<PullKey, Pull>,
-
-    /// The bytes of all waiting writes.
-    waiting_bytes: usize,
-    /// A waiting write is being applied.
-    is_draining: bool,
 }
 
 impl Pulls {
@@ -122,8 +111,7 @@ impl Pulls {
     /// The memory beside the pages of B-trees.
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {
-        let running = if self.running.is_empty() { 0 } else { self.running.values().map(Pull::bytes).sum() };
-        (self.waiting_bytes + running) as u64
+        if self.running.is_empty() { 0 } else { self.running.values().map(|pull| pull.bytes() as u64).sum() }
     }
 
     #[inline]
@@ -143,25 +131,6 @@ impl Pulls {
 
     pub(crate) fn put_back(&mut self, place: PullKey, pull: Pull) {
         self.running.insert(place, pull);
-    }
-
-    /// The next waiting write of a pull that has its result. The caller applies it, and then calls `on_write_applied`.
-    /// The pull goes on at `due`, and ends after its last write.
-    pub(crate) fn next_write(&mut self, place: PullKey, is_first: bool, due: Mono) -> Option<WaitingWrite> {
-        let pull = self.running.get_mut(&place).filter(|it| matches!(it.stage, Stage::Draining))?;
-        (pull.restarts, pull.due) = (if is_first { pull.restarts } else { 0 }, due);
-        let Some(write) = pull.writes.pop_front() else {
-            self.running.remove(&place);
-            return None;
-        };
-        self.waiting_bytes -= WRITE_BYTES + write.frame.len();
-        self.is_draining = true;
-        Some(write)
-    }
-
-    /// See `next_write`.
-    pub(crate) fn on_write_applied(&mut self) {
-        self.is_draining = false;
     }
 
     /// The node that decides on a key in place of this one, because the local copy is behind.
@@ -202,14 +171,14 @@ impl Context {
     ) {
         let place = (key.hash, key.namespace);
         let running = self.pulls.running.get(&place);
-        let is_stuck = self.pulls.is_draining && running.is_some_and(|pull| matches!(pull.stage, Stage::Draining));
+        let is_stuck = self.waiters.is_resuming(waiting_place(place))
+            && running.is_some_and(|pull| matches!(pull.stage, Stage::Draining));
         let is_free = running.is_none() && self.pulls.len() < PULLS_MAX;
         let may_begin = is_stuck || is_free && self.make_room_in_background((PULL_BYTES + key.key.len()) as u64);
         if !may_begin {
             return join.into_iter().for_each(|join| self.replica.abandon_join(slot, key.hash, &join));
         }
-        let (writes, restarts) =
-            self.pulls.running.remove(&place).map_or((VecDeque::new(), 0), |it| (it.writes, it.restarts + 1));
+        let restarts = self.pulls.running.remove(&place).map_or(0, |it| it.restarts + 1);
         self.stats.pulls += 1;
         let pull = Pull {
             id: 0,
@@ -226,30 +195,26 @@ impl Context {
             restarts,
             received: 0,
             due: self.now.mono,
-            writes,
         };
         self.pulls.running.insert(place, pull);
     }
 
     /// Keeps a write until the pull of its key has ended. Returns whether it does.
     pub(crate) fn wait_for_pull(&mut self, from: PeerShard, key: &KeyRef<'_>, write: &PeerMessage<'_>) -> bool {
-        let mut frame = BytesMut::new();
-        write.encode(&mut frame);
-        let bytes = WRITE_BYTES + frame.len();
-        if (self.pulls.waiting_bytes + bytes) as u64 > self.config.memory / WAITING_SHARE
-            || !self.make_room_for(bytes as u64)
-        {
-            return false;
+        let place = (key.hash, key.namespace);
+        self.pulls.running.contains_key(&place)
+            && self.wait(waiting_place(place), Waiter::new(Sender::Peer(from), None, |frame| write.encode(frame)))
+    }
+
+    /// The next waiting write of a pull that has its result. The pull goes on at `due`, and ends after its last write.
+    pub(crate) fn next_pulled_write(&mut self, place: PullKey, is_first: bool, due: Mono) -> Option<Waiter> {
+        let pull = self.pulls.running.get_mut(&place).filter(|it| matches!(it.stage, Stage::Draining))?;
+        (pull.restarts, pull.due) = (if is_first { pull.restarts } else { 0 }, due);
+        let write = self.waiters.take_first(waiting_place(place));
+        if write.is_none() {
+            self.pulls.running.remove(&place);
         }
-        let Some(pull) = self.pulls.running.get_mut(&(key.hash, key.namespace)) else { return false };
-        let write = WaitingWrite { from, frame: frame[..].into() };
-        if self.pulls.is_draining {
-            pull.writes.push_front(write)
-        } else {
-            pull.writes.push_back(write)
-        }
-        self.pulls.waiting_bytes += bytes;
-        true
+        write
     }
 
     /// Drops all pulls, after a data reset or to free their memory.
@@ -259,9 +224,9 @@ impl Context {
         }
     }
 
-    /// Frees a pull that is not in the table.
+    /// Frees a pull that is not in the table, and drops its waiting writes.
     pub(crate) fn end_pull(&mut self, (hash, namespace): PullKey, pull: Pull) {
-        self.pulls.waiting_bytes -= pull.writes.iter().map(|write| WRITE_BYTES + write.frame.len()).sum::<usize>();
+        self.waiters.take_all(waiting_place((hash, namespace)));
         if let (Stage::Joining { join, .. }, Some(slot)) = (&pull.stage, self.replica.slot(namespace)) {
             self.replica.abandon_join(slot, hash, join);
         }

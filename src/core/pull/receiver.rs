@@ -1,7 +1,8 @@
 //! The steps of a pull at the replica that lacks mutations.
 
 use crate::context::Context;
-use crate::context::pulls::{Pull, PullKey, Stage, WaitingWrite};
+use crate::context::gate::queue::Waiter;
+use crate::context::pulls::{Pull, PullKey, Stage};
 use crate::id::{KeyHash, NodeId};
 use crate::limits::{REPAIR_BYTES_PER_SECOND, WRITE_TIMEOUT};
 use crate::origin::PeerShard;
@@ -58,9 +59,9 @@ pub(crate) fn due(cx: &Context) -> Vec<PullKey> {
     cx.pulls.iter().filter(|(_, pull)| pull.due <= cx.now.mono).map(|(place, _)| place).collect()
 }
 
-/// See `Pulls::next_write`. `number` counts the writes of this step.
-pub(crate) fn next_write(cx: &mut Context, place: PullKey, number: usize) -> Option<WaitingWrite> {
-    (number < DRAIN_WRITES).then(|| cx.pulls.next_write(place, number == 0, cx.now.mono + PAUSE)).flatten()
+/// See `Context::next_pulled_write`. `number` counts the writes of this step.
+pub(crate) fn next_write(cx: &mut Context, place: PullKey, number: usize) -> Option<Waiter> {
+    (number < DRAIN_WRITES).then(|| cx.next_pulled_write(place, number == 0, cx.now.mono + PAUSE)).flatten()
 }
 
 /// Calls `step` on a pull, and ends the pull unless that returns `true`.

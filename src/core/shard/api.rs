@@ -161,7 +161,7 @@ impl Shard {
 
     /// Whether a caller waits for a request that this node coordinates.
     pub fn is_coordinating(&self) -> bool {
-        self.coordinator.has_callers() || self.cx.locks.any_caller_waits()
+        self.coordinator.has_callers() || self.cx.waiters.has_clients()
     }
 
     /// Whether another member is up, and so could coordinate.
@@ -236,7 +236,7 @@ impl Shard {
         let cx = &self.cx;
         let stats = ShardStats {
             partitions_missing: cx.ownership.missing() as u64,
-            in_flight: (self.coordinator.open().0 + cx.replica.loads().map_or(0, |loads| loads.waiting())) as u64,
+            in_flight: (self.coordinator.open().0 + cx.waiters.for_loads().count) as u64,
             pulls_running: cx.pulls.len() as u64,
             hints: cx.hints.len() as u64,
             hint_bytes: cx.hints.bytes(),
@@ -273,10 +273,12 @@ impl Shard {
         self.cx.replica.tier_stats()
     }
 
-    /// The bytes in the buffers of loads and their waiting requests, and the bytes that are accounted for them. It
+    /// The bytes in the buffers of loads and of waiting requests, and the bytes that are accounted for them. It
     /// walks all buffers.
     pub fn audit_loads(&self) -> Option<(u64, u64)> {
-        self.cx.replica.loads().map(|loads| (loads.buffered_bytes(), loads.bytes()))
+        let (loads, waiters) = (self.cx.replica.loads()?, &self.cx.waiters);
+        let waiting = waiters.for_locks().bytes + waiters.for_loads().bytes + waiters.for_pulls().bytes;
+        Some((loads.buffered_bytes() + waiters.frame_bytes(), loads.bytes() + waiting))
     }
 
     /// The state of this shard's link to each region.

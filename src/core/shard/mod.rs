@@ -115,8 +115,7 @@ impl Shard {
             ShardInput::View(view) => self.receive_view(&view, out),
             ShardInput::PeerLost(node) => self.stop_waiting_for(node, false, out),
             ShardInput::CallerLost { link } => {
-                self.cx.forget_cold_caller(link);
-                self.cx.locks.on_caller_lost(link);
+                self.cx.waiters.on_caller_lost(link);
                 self.coordinator.on_caller_lost(&mut self.cx, link);
             }
             ShardInput::Stored { through } => self.on_stored(through, out),
@@ -370,7 +369,7 @@ impl Shard {
         if self.cx.pulls.len() > 0 {
             self.run_pulls(out);
         }
-        if self.cx.locks.any_ready() {
+        if self.cx.locks.any_ended() {
             self.resume_unlocked(out);
         }
         self.export(Cause::Write, out);
@@ -409,6 +408,7 @@ impl Shard {
         self.cx.expire_locks();
         self.coordinator.replay_logs(&mut self.cx, out);
         self.resume_unlocked(out);
+        self.on_lock_waits_due(out);
         self.handoff.on_timeout(&mut self.cx, self.coordinator.is_crowded(), out);
         self.after_background(out);
         if is_due(self.part_sender.next_due()) {
@@ -470,7 +470,7 @@ impl Shard {
             self.part_sender.next_due(),
             self.cx.replica.next_removal(),
             self.regions.next_due(&self.cx.view),
-            self.cx.replica.loads().and_then(|loads| loads.next_limit()).map(|(until, _)| until),
+            self.cx.waiters.next_due(),
         ];
         queues.into_iter().flatten().min()
     }

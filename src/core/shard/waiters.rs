@@ -4,7 +4,8 @@
 
 use super::Shard;
 use crate::context::Context;
-use crate::context::gate::locks;
+use crate::context::gate::queue::{Place, Reason, Waiter};
+use crate::context::pulls::waiting_place;
 use crate::coordinator::Coordinator;
 use crate::durable::pending_acks::{PendingAck, Vote};
 use crate::id::KeyHash;
@@ -12,8 +13,8 @@ use crate::intent::{Classified, Intent};
 use crate::origin::Sender;
 use crate::outbox::ShardOutbox;
 use crate::replica::LoadResult;
+use crate::tier::TierEvent;
 use crate::tier::loads::Loads;
-use crate::tier::{TierEvent, loads};
 use crate::wire::client::Request;
 use crate::wire::frame::Decoder;
 use crate::wire::peer::{KeyRef, PeerMessage};
@@ -60,19 +61,34 @@ impl Shard {
         }
     }
 
-    /// Starts the requests again whose lock or wait has ended.
+    /// Starts the requests again whose lock has ended.
     #[cold]
     pub(super) fn resume_unlocked(&mut self, out: &mut dyn ShardOutbox) {
         self.deliver_events(out);
-        while let Some(locks::Waiter { hash, sender, frame, .. }) = self.cx.locks.resume_next() {
-            self.resume(hash, sender, &frame, out);
+        while let Some((hash, waiters)) = self.cx.take_unlocked() {
+            self.resume_all((hash, Reason::Lock), waiters, out);
         }
     }
 
-    /// Starts a request again from its frame. Returns whether it is a client's read of the value.
-    fn resume(&mut self, hash: KeyHash, sender: Sender, frame: &[u8], out: &mut dyn ShardOutbox) -> bool {
+    /// Starts the requests again that have waited their longest time at a lock.
+    pub(super) fn on_lock_waits_due(&mut self, out: &mut dyn ShardOutbox) {
+        while let Some((hash, waiters)) = self.cx.take_overdue_at_lock() {
+            self.resume_all((hash, Reason::Lock), waiters, out);
+            self.resume_unlocked(out);
+        }
+    }
+
+    /// Starts waiters again, in their order. Returns how many of them are reads of clients.
+    fn resume_all(&mut self, place: Place, waiters: Vec<Waiter>, out: &mut dyn ShardOutbox) -> u64 {
+        waiters.iter().map(|waiter| u64::from(self.resume(place, waiter, out))).sum()
+    }
+
+    /// Starts a waiter again from its frame. Returns whether it is a client's read of the value.
+    fn resume(&mut self, place: Place, waiter: &Waiter, out: &mut dyn ShardOutbox) -> bool {
+        let (Waiter { sender, frame, until, .. }, (hash, _)) = (waiter, place);
+        self.cx.waiters.set_resumed(Some((place, *until)));
         let (frame_type, id, mut decoder) = Decoder::start(frame).expect("this shard encoded the frame");
-        let is_read = match sender {
+        let is_read = match *sender {
             Sender::Client(origin, deadline) => {
                 let request = Request::decode(id, &mut decoder).expect("this shard encoded the request");
                 let request = Request { deadline_ms: self.cx.millis_until(deadline), ..request };
@@ -87,6 +103,7 @@ impl Shard {
             }
         };
         self.deliver_events(out);
+        self.cx.waiters.set_resumed(None);
         is_read
     }
 
@@ -98,8 +115,7 @@ impl Shard {
             self.deliver_events(out);
             for number in 0.. {
                 let Some(write) = pull::next_write(&mut self.cx, place, number) else { break };
-                self.resume(place.0, Sender::Peer(write.from), &write.frame, out);
-                self.cx.pulls.on_write_applied();
+                self.resume(waiting_place(place), &write, out);
             }
         }
     }
@@ -153,9 +169,7 @@ impl Shard {
 
     /// Resumes the requests whose time limit has passed.
     pub(super) fn on_loads_due(&mut self, out: &mut dyn ShardOutbox) {
-        let due =
-            |shard: &Self| shard.cx.replica.loads()?.next_limit().filter(|(until, _)| *until <= shard.cx.now.mono);
-        while let Some((_, hash)) = due(self) {
+        while let Some(hash) = self.cx.waiters.first_overdue(Reason::Load, self.cx.now.mono) {
             self.resume_cold(hash, false, out);
         }
     }
@@ -163,13 +177,8 @@ impl Shard {
     /// Starts the requests of a key again. With `gives_up` they wait no longer. Returns their number, and how many of
     /// them are reads of clients.
     fn resume_cold(&mut self, hash: KeyHash, gives_up: bool, out: &mut dyn ShardOutbox) -> (usize, u64) {
-        let waiters = self.cx.replica.loads_mut().map(|loads| loads.take_waiters(hash)).unwrap_or_default();
-        let (resumed, mut reads) = (waiters.len(), 0);
-        for loads::Waiter { sender, frame, until } in waiters {
-            self.cx.set_resumed(Some((hash, if gives_up { self.cx.now.mono } else { until })));
-            reads += u64::from(self.resume(hash, sender, &frame, out));
-        }
-        self.cx.set_resumed(None);
-        (resumed, reads)
+        let mut waiters = self.cx.take_cold_waiters(hash);
+        waiters.iter_mut().filter(|_| gives_up).for_each(|waiter| waiter.until = Some(self.cx.now.mono));
+        (waiters.len(), self.resume_all((hash, Reason::Load), waiters, out))
     }
 }

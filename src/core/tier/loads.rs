@@ -1,31 +1,25 @@
-//! Running loads of cold values, the requests that wait for them, and the values that were staged for repair.
+//! Running loads of cold values, the keys that wait for their turn, and the values that were staged for repair.
 //!
-//! Invariants:
-//! - A value has one load at a time. A load stays here until the driver answers it, so a stalled disk is asked for a
-//!   bounded number of bytes.
-//! - The requests of a key resume in their order. Each has a time limit, however long its load takes.
+//! Invariant: a value has one load at a time. A load stays here until the driver answers it, so a stalled disk is asked
+//! for a bounded number of bytes.
 
 use super::{Stub, TierStats};
 use crate::id::{KeyHash, NamespaceId};
-use crate::origin::Sender;
 use crate::rng::SeededMap;
 use crate::time::Mono;
 use foldhash::fast::FixedState;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The most loads under way. Repair and range transfer may have a quarter.
 const LOADS_MAX: usize = 1_024;
 const BACKGROUND_LOADS_MAX: usize = LOADS_MAX / 4;
-/// The most requests that wait.
-const WAITERS_MAX: usize = 4_096;
-/// The loads of requests may take 1/`FOREGROUND_SHARE` of the memory, waiting requests 1/`WAITER_SHARE`, and staged
-/// values 1/`STAGING_SHARE`. One of each is allowed whatever its size.
+/// The loads of requests may take 1/`FOREGROUND_SHARE` of the memory, and staged values 1/`STAGING_SHARE`. One of each
+/// is allowed whatever its size.
 const FOREGROUND_SHARE: u64 = 16;
-const WAITER_SHARE: u64 = 32;
 const STAGING_SHARE: u64 = 32;
 const STAGING_BYTES_MAX: u64 = 16 << 20;
-/// Bytes of the bookkeeping of a load, a waiting request or a staged value.
+/// Bytes of the bookkeeping of a load or a staged value.
 const ITEM_BYTES: u64 = 192;
 /// A staged value is dropped after this time.
 const STAGED_FOR: Duration = Duration::from_secs(2);
@@ -55,28 +49,6 @@ impl Load {
     }
 }
 
-/// A request that waits, as its frame.
-#[derive(Debug)]
-pub(crate) struct Waiter {
-    pub(crate) sender: Sender,
-    pub(crate) frame: Box<[u8]>,
-    pub(crate) until: Mono,
-}
-
-impl Waiter {
-    pub(crate) fn bytes(&self) -> u64 {
-        ITEM_BYTES + self.frame.len() as u64
-    }
-
-    /// When it resumes at the latest. A client's deadline also ends the wait behind other requests.
-    fn limit(&self) -> Mono {
-        match self.sender {
-            Sender::Client(_, deadline) => self.until.min(deadline),
-            Sender::Peer(_) => self.until,
-        }
-    }
-}
-
 /// The state of a cold value that repair or range transfer wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Staged {
@@ -102,10 +74,6 @@ pub(crate) struct Loads {
     background_loads: usize,
     /// The loads that the driver has not got yet.
     unsent: Vec<u64>,
-    waiters: SeededMap<KeyHash, VecDeque<Waiter>>,
-    waiting: usize,
-    /// The time limits of the waiters, with their keys.
-    limits: BTreeSet<(Mono, KeyHash)>,
     /// The queue of keys whose loads could not start yet.
     deferred: BTreeMap<u64, KeyHash>,
     /// The position of each key in `deferred`.
@@ -114,7 +82,6 @@ pub(crate) struct Loads {
     /// By fingerprint.
     staged: BTreeMap<u64, StagedValue>,
     foreground_bytes: u64,
-    waiter_bytes: u64,
     staging_bytes: u64,
     pub(crate) stats: TierStats,
 }
@@ -127,15 +94,11 @@ impl Loads {
             running: SeededMap::with_hasher(FixedState::with_seed(seed)),
             background_loads: 0,
             unsent: Vec::new(),
-            waiters: SeededMap::with_hasher(FixedState::with_seed(seed)),
-            waiting: 0,
-            limits: BTreeSet::new(),
             deferred: BTreeMap::new(),
             turns: SeededMap::with_hasher(FixedState::with_seed(seed)),
             next_turn: 0,
             staged: BTreeMap::new(),
             foreground_bytes: 0,
-            waiter_bytes: 0,
             staging_bytes: 0,
             stats: TierStats::default(),
         }
@@ -143,14 +106,13 @@ impl Loads {
 
     /// Bytes of memory to reserve. They include values that the driver is reading.
     pub(crate) fn bytes(&self) -> u64 {
-        self.foreground_bytes + self.waiter_bytes + self.staging_bytes
+        self.foreground_bytes + self.staging_bytes
     }
 
     /// A recount of the bytes that `bytes` must cover.
     pub(crate) fn buffered_bytes(&self) -> u64 {
-        let frames = self.waiters.values().flatten().map(|waiter| waiter.frame.len());
         let staged = self.staged.values().filter_map(|(_, value)| value.as_ref()).map(|value| value.len());
-        self.running.values().map(Load::bytes).sum::<u64>() + frames.chain(staged).sum::<usize>() as u64
+        self.running.values().map(Load::bytes).sum::<u64>() + staged.sum::<usize>() as u64
     }
 
     /// The most bytes of staged values and their loads.
@@ -239,47 +201,6 @@ impl Loads {
         }
     }
 
-    /// The number of requests that wait.
-    pub(crate) fn waiting(&self) -> usize {
-        self.waiting
-    }
-
-    /// Whether requests wait at this key.
-    #[inline]
-    pub(crate) fn has_waiters(&self, hash: KeyHash) -> bool {
-        self.waiting > 0 && self.waiters.contains_key(&hash)
-    }
-
-    /// Whether another request may wait.
-    pub(crate) fn may_wait(&self, waiter: &Waiter) -> bool {
-        self.waiting == 0
-            || self.waiting < WAITERS_MAX && self.waiter_bytes + waiter.bytes() <= self.memory / WAITER_SHARE
-    }
-
-    /// Queues a request behind the others of its key. It waits as long as they do, or until its deadline.
-    pub(crate) fn wait(&mut self, hash: KeyHash, mut waiter: Waiter) {
-        self.waiter_bytes += waiter.bytes();
-        self.waiting += 1;
-        let queue = self.waiters.entry(hash).or_default();
-        waiter.until = queue.back().map_or(waiter.until, |last| waiter.until.max(last.until));
-        self.limits.insert((waiter.limit(), hash));
-        queue.push_back(waiter);
-    }
-
-    /// Takes the requests of a key, in their order.
-    pub(crate) fn take_waiters(&mut self, hash: KeyHash) -> VecDeque<Waiter> {
-        let queue = self.waiters.remove(&hash).unwrap_or_default();
-        for waiter in &queue {
-            self.limits.remove(&(waiter.limit(), hash));
-        }
-        if let Some(turn) = self.turns.remove(&hash) {
-            self.deferred.remove(&turn);
-        }
-        self.waiter_bytes -= queue.iter().map(Waiter::bytes).sum::<u64>();
-        self.waiting -= queue.len();
-        queue
-    }
-
     /// The load of a key with waiters could not start. It gets a turn after the other such keys.
     pub(crate) fn defer(&mut self, hash: KeyHash) {
         let turn = *self.turns.entry(hash).or_insert(self.next_turn);
@@ -287,7 +208,14 @@ impl Loads {
         self.next_turn += 1;
     }
 
-    /// The first turn and its key. `take_waiters` removes it.
+    /// The waiters of a key are resumed, so it needs no turn.
+    pub(crate) fn end_turn(&mut self, hash: KeyHash) {
+        if let Some(turn) = self.turns.remove(&hash) {
+            self.deferred.remove(&turn);
+        }
+    }
+
+    /// The first turn and its key. `end_turn` removes it.
     pub(crate) fn first_deferred(&self) -> Option<(u64, KeyHash)> {
         self.deferred.first_key_value().map(|(turn, hash)| (*turn, *hash))
     }
@@ -298,15 +226,5 @@ impl Loads {
         self.deferred.remove(&std::mem::replace(later, turn));
         self.deferred.insert(turn, hash);
         true
-    }
-
-    /// The earliest time limit of a request, and its key.
-    pub(crate) fn next_limit(&self) -> Option<(Mono, KeyHash)> {
-        self.limits.first().copied()
-    }
-
-    /// The senders of all requests that wait, in no meaningful order.
-    pub(crate) fn senders(&mut self) -> impl Iterator<Item = &mut Sender> {
-        self.waiters.values_mut().flatten().map(|waiter| &mut waiter.sender)
     }
 }

@@ -11,6 +11,7 @@
 //!
 //! A request also waits while too many loads are under way to start its own.
 
+use super::queue::{Reason, Waiter};
 use super::{Passage, waiting};
 use crate::context::Context;
 use crate::id::KeyHash;
@@ -19,7 +20,7 @@ use crate::origin::{Origin, PeerShard, Sender};
 use crate::outbox::ShardOutbox;
 use crate::storage::NamespaceSlot;
 use crate::tier::in_use::InUse;
-use crate::tier::loads::{Load, Waiter};
+use crate::tier::loads::Load;
 use crate::tier::{Stub, TierConfig};
 use crate::time::Mono;
 use crate::transaction::step::Step;
@@ -39,13 +40,6 @@ pub(crate) enum Need {
     /// Another owner can send it instead. The request waits this long.
     Read(Duration),
     Value,
-}
-
-/// The waiting request that is being resumed.
-#[derive(Clone, Copy)]
-pub(in crate::context) struct Resumed {
-    hash: KeyHash,
-    until: Mono,
 }
 
 /// `None`: the request touches no entry.
@@ -81,16 +75,18 @@ impl Context {
     /// Whether requests wait at this key. A shortcut must not overtake them.
     #[inline]
     pub(crate) fn waits_for_load(&self, hash: KeyHash) -> bool {
-        self.replica.loads().is_some_and(|loads| loads.has_waiters(hash))
+        self.waiters.has_waiters((hash, Reason::Load))
     }
 
     /// Whether a request can run without waiting for the tier. Its key then stays in memory during this input.
     #[inline]
     pub(crate) fn runs_without_load(&self, classified: &Classified<'_>) -> bool {
-        let Some(loads) = self.replica.loads() else { return true };
+        if self.replica.loads().is_none() {
+            return true;
+        }
         let Some(need) = need_of(&classified.intent) else { return true };
         self.in_use.set_current(classified.hash);
-        !loads.has_waiters(classified.hash) && (need == Need::Nothing || self.stub_of(&classified.key()).is_none())
+        !self.waits_for_load(classified.hash) && (need == Need::Nothing || self.stub_of(&classified.key()).is_none())
     }
 
     /// The stub of a key whose value is cold.
@@ -139,7 +135,8 @@ impl Context {
         encode: impl FnOnce(&mut BytesMut),
     ) -> Passage {
         let (now, timeout) = (self.now.mono, if let Need::Read(timeout) = need { timeout } else { EDIT_WAIT });
-        let mut until = self.resumed.filter(|it| it.hash == key.hash).map_or(now + timeout, |it| it.until);
+        let place = (key.hash, Reason::Load);
+        let mut until = self.waiters.kept_limit(place).unwrap_or(now + timeout);
         if let Sender::Client(_, deadline) = sender {
             until = until.min(deadline);
         }
@@ -155,7 +152,7 @@ impl Context {
             None if !is_behind_others => return Passage::Passes,
             Some(_) | None => {}
         }
-        if (until > now || is_behind_others) && self.wait_for_load(key.hash, sender, until, encode) {
+        if (until > now || is_behind_others) && self.wait(place, Waiter::new(sender, Some(until), encode)) {
             self.replica.loads_mut().filter(|_| is_deferred).into_iter().for_each(|loads| loads.defer(key.hash));
             return Passage::Waits;
         }
@@ -163,9 +160,10 @@ impl Context {
         if matches!(need, Need::Read(_)) && !is_behind_others { Passage::Passes } else { Passage::Refused }
     }
 
-    /// Names the key and the time limit of the request that is being resumed. If it waits again, it keeps that limit.
-    pub(crate) fn set_resumed(&mut self, resumed: Option<(KeyHash, Mono)>) {
-        self.resumed = resumed.map(|(hash, until)| Resumed { hash, until });
+    /// Takes the requests that wait for the value of a key, in their order.
+    pub(crate) fn take_cold_waiters(&mut self, hash: KeyHash) -> Vec<Waiter> {
+        self.replica.loads_mut().into_iter().for_each(|loads| loads.end_turn(hash));
+        self.waiters.take_all((hash, Reason::Load))
     }
 
     /// Drops a stub whose value the ring file has overwritten. Returns whether it did.
@@ -184,36 +182,6 @@ impl Context {
         let is_running = self.replica.loads_mut()?.running(&stub).is_some();
         (is_running || self.make_room_for(Load::bytes_for(key.key, &stub))).then_some(())?;
         self.replica.load(self.now.mono, key, stub)
-    }
-
-    /// Queues a request. Returns `false` if it finds no memory.
-    fn wait_for_load(
-        &mut self,
-        hash: KeyHash,
-        sender: Sender,
-        until: Mono,
-        encode: impl FnOnce(&mut BytesMut),
-    ) -> bool {
-        let mut frame = BytesMut::new();
-        encode(&mut frame);
-        let waiter = Waiter { sender, frame: Vec::from(frame).into(), until };
-        let fits =
-            self.replica.loads().is_some_and(|loads| loads.may_wait(&waiter)) && self.make_room_for(waiter.bytes());
-        if let Some(loads) = self.replica.loads_mut().filter(|_| fits) {
-            loads.wait(hash, waiter);
-        }
-        fits
-    }
-
-    /// A client's link has closed: its requests that wait for loads get no reply.
-    pub(crate) fn forget_cold_caller(&mut self, link: u64) {
-        for sender in self.replica.loads_mut().into_iter().flat_map(|loads| loads.senders()) {
-            if let Sender::Client(origin, _) = sender
-                && matches!(origin, Origin::Caller(caller) if caller.link == link)
-            {
-                *origin = Origin::Nobody;
-            }
-        }
     }
 
     /// Starts the loads that no request waits for, and gives the driver the tier's commands.

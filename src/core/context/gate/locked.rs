@@ -7,7 +7,8 @@
 //! | lock, of an older transaction or one without other locks | 100 ms | gets `Conflict` |
 //! | any other lock | no | gets `Conflict` |
 
-use super::locks::{Class, Lapsed, WAITER_BYTES, Waiter};
+use super::locks::{Class, Lapsed};
+use super::queue::{Reason, Waiter};
 use super::waiting;
 use crate::context::Context;
 use crate::id::{KeyHash, TransactionId};
@@ -18,6 +19,14 @@ use crate::transaction::effect::{Effect, with_new_run};
 use crate::transaction::step::Step;
 use crate::wire::peer::KeyRef;
 use bytes::BytesMut;
+use std::time::Duration;
+
+/// A plain request passes a lock after this time. It is below the soft timeout of a read, so no breaker opens.
+const PLAIN_WAIT: Duration = Duration::from_millis(40);
+/// An edit or a lock request is refused after this time. It is below the soft timeout of a forwarded write.
+const EDIT_WAIT: Duration = Duration::from_millis(100);
+/// Waits end up to this much early, so that one timeout serves many of them.
+const TIMER_SLACK: Duration = Duration::from_millis(4);
 
 /// How a request behaves at a key that `holder` has locked.
 enum Conduct {
@@ -67,7 +76,8 @@ impl Context {
     pub(crate) fn passes_alone(&self, Classified { hash, intent, .. }: &Classified<'_>) -> bool {
         self.locks.holder(*hash).is_none_or(|(holder, _)| {
             matches!(intent, Intent::Step(_, Some(Step::Peek { .. } | Step::Try(_))))
-                || matches!(conduct(intent, holder), Conduct::Passes) && !self.locks.has_waiters(*hash)
+                || matches!(conduct(intent, holder), Conduct::Passes)
+                    && !self.waiters.has_waiters((*hash, Reason::Lock))
         })
     }
 
@@ -98,20 +108,35 @@ impl Context {
         sender: Sender,
         encode: impl FnOnce(&mut BytesMut),
     ) -> bool {
-        let Some(mut until) = self.locks.wait_until(self.now.mono, class) else { return false };
-        if let Sender::Client(_, deadline) = sender {
-            until = until.min(deadline);
+        let (place, now) = ((hash, Reason::Lock), self.now.mono);
+        let longest = if class == Class::Plain { PLAIN_WAIT } else { EDIT_WAIT };
+        let until = self.waiters.kept_limit(place).unwrap_or(now + longest);
+        let has_time = until > now + TIMER_SLACK && !matches!(sender, Sender::Client(_, deadline) if deadline <= now);
+        let until = if let Sender::Client(_, deadline) = sender { until.min(deadline) } else { until };
+        let waits = has_time && self.wait(place, Waiter { class, ..Waiter::new(sender, Some(until), encode) });
+        if waits {
+            self.locks.report_end(hash);
         }
-        let mut frame = BytesMut::new();
-        encode(&mut frame);
-        let fits = until > self.now.mono && self.make_room_for(WAITER_BYTES + frame.len() as u64);
-        if fits {
-            self.locks.wait(Waiter { hash, class, sender, frame: frame[..].into(), until });
-        }
-        fits
+        waits
     }
 
-    /// Ends the leases and waits that are over. A key with an open reservation begins a new run.
+    /// Takes the waiters of the next lock that has ended: plain requests before edits, edits before locks, and older
+    /// transactions before younger ones.
+    pub(crate) fn take_unlocked(&mut self) -> Option<(KeyHash, Vec<Waiter>)> {
+        let hash = self.locks.next_ended()?;
+        let mut waiters = self.waiters.take_all((hash, Reason::Lock));
+        waiters.sort_by_key(|waiter| waiter.class);
+        Some((hash, waiters))
+    }
+
+    /// Takes the waiters of the next lock that have waited their longest time.
+    pub(crate) fn take_overdue_at_lock(&mut self) -> Option<(KeyHash, Vec<Waiter>)> {
+        let time = self.now.mono + TIMER_SLACK;
+        let hash = self.waiters.first_overdue(Reason::Lock, time)?;
+        Some((hash, self.waiters.take_overdue((hash, Reason::Lock), time)))
+    }
+
+    /// Ends the leases that are over. A key with an open reservation begins a new run.
     pub(crate) fn expire_locks(&mut self) {
         for Lapsed { namespace, hash, key } in self.locks.expire(self.now.mono) {
             let Some(slot) = self.replica.slot(namespace) else { continue };
@@ -126,3 +151,6 @@ impl Context {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

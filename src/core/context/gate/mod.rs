@@ -2,6 +2,7 @@
 //!
 //! - `locked`, `locks`: a transaction has locked the key
 //! - `cold`: its value is on the disk
+//! - `queue`: holds all that waits, also the writes that wait for a pull (`context::pulls`)
 //!
 //! A request waits before it changes anything, as its frame. The shard later starts it again from the beginning. A key
 //! without a lock in a shard without a tier costs two checks.
@@ -9,15 +10,17 @@
 mod cold;
 mod locked;
 pub(crate) mod locks;
+pub(crate) mod queue;
 
-pub(super) use cold::Resumed;
 pub(crate) use cold::{EDIT_WAIT, Need, READ_WAIT};
 pub(crate) use locked::LockPassage;
 
+use super::Context;
 use crate::origin::{Origin, Sender};
 use crate::time::Mono;
 use crate::wire::client::Request;
 use bytes::BytesMut;
+use queue::{Place, Waiter};
 use std::time::Duration;
 
 /// The gate's decision on a request.
@@ -35,4 +38,16 @@ fn waiting<'a>(now: Mono, origin: Origin, request: &'a Request<'a>) -> (Sender, 
     let deadline = now + Duration::from_millis(u64::from(request.deadline_ms));
     // A carried vote is valid only for a moment.
     (Sender::Client(origin, deadline), |frame: &mut BytesMut| Request { vote: None, ..*request }.encode(frame))
+}
+
+impl Context {
+    /// Queues a waiter. Returns `false` if it finds no memory.
+    #[cold]
+    pub(super) fn wait(&mut self, place: Place, waiter: Waiter) -> bool {
+        let fits = self.waiters.has_room(place.1, &waiter, self.config.memory) && self.make_room_for(waiter.bytes());
+        if fits {
+            self.waiters.push(place, waiter);
+        }
+        fits
+    }
 }
