@@ -36,14 +36,66 @@ pub(super) struct Changes {
     largest_value: Arc<AtomicU32>,
 }
 
+/// A position in the list of changed keys.
+pub(super) struct Savepoint(usize);
+
 impl Changes {
-    pub(super) fn len(&self) -> usize {
-        self.entries.len()
+    #[inline]
+    pub(super) fn largest_value(&self) -> &Arc<AtomicU32> {
+        &self.largest_value
     }
 
-    /// Forgets all notes after the first `len`.
-    pub(super) fn truncate(&mut self, len: usize) {
-        self.entries.truncate(len);
+    #[inline]
+    pub(super) fn is_quiet(&self) -> bool {
+        self.quiet
+    }
+
+    pub(super) fn set_quiet(&mut self, quiet: bool) {
+        self.quiet = quiet;
+    }
+
+    /// Notes the key of a record, unless it is the last noted one.
+    #[inline]
+    pub(super) fn note_key(&mut self, header: &Header, key: Box<[u8]>) {
+        let changed = Changed { slot: NamespaceSlot(header.namespace()), hash: KeyHash(header.hash), key };
+        if self.entries.last() != Some(&changed) {
+            self.entries.push(changed);
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_keys(&self) -> bool {
+        !self.entries.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn take_keys(&mut self) -> Vec<Changed> {
+        std::mem::take(&mut self.entries)
+    }
+
+    pub(super) fn savepoint(&self) -> Savepoint {
+        Savepoint(self.entries.len())
+    }
+
+    /// Forgets the keys that were noted after `savepoint`.
+    pub(super) fn roll_back(&mut self, savepoint: Savepoint) {
+        self.entries.truncate(savepoint.0);
+    }
+
+    #[inline]
+    pub(super) fn note_watermark(&mut self, slot: u16, partition: PartitionId) {
+        self.watermarks.insert((slot, partition));
+    }
+
+    #[inline]
+    pub(super) fn take_watermarks(&mut self, most: usize) -> Vec<(NamespaceSlot, PartitionId)> {
+        let mut taken = Vec::new();
+        while taken.len() < most
+            && let Some((slot, partition)) = self.watermarks.pop_first()
+        {
+            taken.push((NamespaceSlot(slot), partition));
+        }
+        taken
     }
 }
 
@@ -58,22 +110,17 @@ impl Memtable {
         self.namespaces[usize::from(slot)].is_some_and(|namespace| namespace.stored)
     }
 
-    /// An upper bound of the sizes of all values, which stays up to date.
-    pub(crate) fn largest_value(&self) -> &Arc<AtomicU32> {
-        &self.changes.largest_value
-    }
-
     /// Notes a new record.
     #[inline]
     pub(super) fn note_held(&mut self, header: &Header, handle: super::segments::Handle) {
-        if header.cold_len() > self.changes.largest_value.load(Ordering::Relaxed) {
-            self.changes.largest_value.store(header.cold_len(), Ordering::Relaxed);
+        if header.cold_len() > self.largest_value().load(Ordering::Relaxed) {
+            self.largest_value().store(header.cold_len(), Ordering::Relaxed);
         }
         let is_stored = self.is_stored(header.namespace());
-        if self.cold.is_some() {
+        if self.has_tier() {
             Header::set_in_store(self.log.record_mut(handle), is_stored);
         }
-        if is_stored && !self.changes.quiet {
+        if is_stored && !self.is_quiet() {
             let key = header.key(self.log.record(handle)).into();
             self.note_change(header, key);
         }
@@ -95,57 +142,5 @@ impl Memtable {
             let key = header.key(self.log.record(handle)).into();
             self.note_change(&header, key);
         }
-    }
-
-    fn note_change(&mut self, header: &Header, key: Box<[u8]>) {
-        let (slot, hash) = (NamespaceSlot(header.namespace()), KeyHash(header.hash));
-        let changed = Changed { slot, hash, key };
-        self.note_unstored(header.hash);
-        if self.changes.entries.last() != Some(&changed) {
-            self.changes.entries.push(changed);
-        }
-    }
-
-    /// Whether the current entries are being restored from the disk.
-    pub(super) fn is_quiet(&self) -> bool {
-        self.changes.quiet
-    }
-
-    /// Notes a raised watermark, even during a restore.
-    pub(super) fn note_watermark(&mut self, slot: u16, local: usize) {
-        if self.is_stored(slot) {
-            self.changes.watermarks.insert((slot, self.placement.partition(local)));
-        }
-    }
-
-    /// Runs `change` without noting new entries: they are stored already. Entries that it evicts are noted.
-    pub(crate) fn quietly<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
-        self.changes.quiet = true;
-        let done = change(self);
-        self.changes.quiet = false;
-        done
-    }
-
-    /// The keys that changed, in order; some of them twice.
-    pub(crate) fn take_changes(&mut self) -> Vec<Changed> {
-        self.forget_unstored();
-        std::mem::take(&mut self.changes.entries)
-    }
-
-    /// Takes at most `most` raised watermarks. They must be stored before the changes that raised them.
-    pub(crate) fn take_risen(&mut self, most: usize) -> Vec<(NamespaceSlot, PartitionId)> {
-        let mut taken = Vec::new();
-        while taken.len() < most
-            && let Some((slot, partition)) = self.changes.watermarks.pop_first()
-        {
-            taken.push((NamespaceSlot(slot), partition));
-        }
-        taken
-    }
-
-    /// Whether no entry has changed.
-    #[inline]
-    pub(crate) fn is_unchanged(&self) -> bool {
-        self.changes.entries.is_empty()
     }
 }

@@ -37,6 +37,8 @@ const ROUND_PAUSE_MS: u64 = 200;
 const WRITE_SEGMENTS_MAX: usize = 8;
 /// Stubs are checked for overwritten values whenever the tail has moved by 1/`TAIL_STEPS` of the ring file.
 const TAIL_STEPS: u64 = 32;
+/// The most stubs that wait for `take_wanted`.
+const WANTED_MAX: usize = 256;
 /// The ticket of a write that has failed.
 const FAILED: u64 = u64::MAX;
 
@@ -51,7 +53,7 @@ pub(super) struct Cold {
     /// Key hashes with a write that the store has not confirmed, and its ticket.
     storing: SeededMap<u64, u64>,
     /// See `Memtable::take_wanted`.
-    pub(super) wanted: Vec<(NamespaceSlot, KeyHash)>,
+    wanted: Vec<(NamespaceSlot, KeyHash)>,
     /// The next segment of the hand, and when its next round may begin.
     hand: u16,
     next_round_at: Wall,
@@ -90,7 +92,7 @@ impl Memtable {
     pub(crate) fn open_tier(&mut self, config: TierConfig, in_use: InUse, seed: u64) {
         self.log.add_stub_queue();
         self.cold = Some(Box::new(Cold {
-            ring: RingFile::new(config, self.limit),
+            ring: RingFile::new(config, self.limit()),
             in_use,
             demotes_stored: false,
             changed: SeededMap::with_hasher(FixedState::with_seed(seed)),
@@ -104,6 +106,12 @@ impl Memtable {
             demotions_skipped: 0,
             skipped: SkippedValues::default(),
         }));
+    }
+
+    /// Whether the tier is on.
+    #[inline]
+    pub(super) fn has_tier(&self) -> bool {
+        self.cold.is_some()
     }
 
     /// The ring file, if the tier is on.
@@ -180,6 +188,24 @@ impl Memtable {
     pub(crate) fn on_store_failed(&mut self, from: u64) {
         let tickets = self.cold.iter_mut().flat_map(|cold| cold.storing.values_mut());
         tickets.filter(|ticket| **ticket >= from).for_each(|ticket| *ticket = FAILED);
+    }
+
+    /// Asks for the cold value of a key: see `take_wanted`.
+    pub(super) fn want(&mut self, slot: NamespaceSlot, hash: KeyHash) {
+        if let Some(cold) = self.cold.as_mut().filter(|cold| cold.wanted.len() < WANTED_MAX) {
+            cold.wanted.push((slot, hash));
+        }
+    }
+
+    /// Whether `take_wanted` has work.
+    #[inline]
+    pub(crate) fn has_wanted(&self) -> bool {
+        self.cold.as_ref().is_some_and(|cold| !cold.wanted.is_empty())
+    }
+
+    /// The keys whose values should be loaded, although no request waits for them.
+    pub(crate) fn take_wanted(&mut self) -> Vec<(NamespaceSlot, KeyHash)> {
+        self.cold.as_mut().map(|cold| std::mem::take(&mut cold.wanted)).unwrap_or_default()
     }
 
     /// Whether a running request or a lock may need the record of this key hash.

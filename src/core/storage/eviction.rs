@@ -37,7 +37,7 @@ use super::ghosts::Ghost;
 use super::memtable::Memtable;
 use super::record::Header;
 use super::segments::{CLASSES, Class, Handle, Log, handle, slot_of};
-use super::{Evicted, NamespaceSlot};
+use super::{Evicted, NamespaceSlot, Pin};
 use crate::id::KeyHash;
 use crate::merkle::{entry_hash, gone_at};
 use crate::time::Wall;
@@ -109,6 +109,20 @@ impl Evicted {
 }
 
 impl Memtable {
+    /// Evicts entries until `bytes` more fit. Returns whether they do.
+    pub fn room_for(&mut self, bytes: u64) -> bool {
+        let made = self.free(bytes);
+        self.stats.out_of_memory += u64::from(!made);
+        made
+    }
+
+    /// As `room_for`, but a failure does not count as out of memory.
+    pub fn free(&mut self, bytes: u64) -> bool {
+        let made = self.make_room(bytes);
+        self.settle();
+        made
+    }
+
     /// Frees memory to append a record of `needed` bytes and index it under `hash`. It allows for a new tree, because
     /// eviction may take the partition's last entry.
     pub(super) fn room_to_append(&mut self, class: Class, needed: u32, hash: u64) -> bool {
@@ -122,7 +136,7 @@ impl Memtable {
                     false => return false,
                 },
             };
-            if self.accounted() + need <= self.limit {
+            if self.accounted() + need <= self.limit() {
                 return true;
             }
             if !self.make_room(need) {
@@ -134,7 +148,7 @@ impl Memtable {
     /// Evicts until `need` more bytes fit. Returns `false` if that is impossible.
     pub(super) fn make_room(&mut self, need: u64) -> bool {
         let (mut cleaned, mut futile) = (0, 0);
-        while self.accounted() + need > self.limit {
+        while self.accounted() + need > self.limit() {
             if self.free_large(1) {
                 continue;
             }
@@ -157,7 +171,7 @@ impl Memtable {
     /// for this request may be larger than their entries were, and must not exceed the limit.
     fn make_room_of_ghosts(&mut self, need: u64) -> bool {
         let others = self.accounted() - self.ghosts.bytes();
-        let target = if others + need < self.limit { self.limit - need } else { self.limit };
+        let target = if others + need < self.limit() { self.limit() - need } else { self.limit() };
         while self.accounted() > target {
             match self.ghosts.pop() {
                 Some(ghost) => self.forget_ghost(&ghost),
@@ -167,7 +181,7 @@ impl Memtable {
                 }
             }
         }
-        self.accounted() + need <= self.limit
+        self.accounted() + need <= self.limit()
     }
 
     /// Cleans the next segment. With a `budget` of records it may stop early. Returns `false` if no segment can free
@@ -262,7 +276,7 @@ impl Memtable {
             };
             let survives =
                 matches!(outcome, CleanOutcome::Kept(..) | CleanOutcome::Tombstoned | CleanOutcome::Demoted(_));
-            let fits = |growth| self.accounted() + growth <= self.limit;
+            let fits = |growth| self.accounted() + growth <= self.limit();
             if survives && !self.log.growth(class, header.needed()).is_some_and(fits) {
                 return self.clean(slot, cleaning) || progress;
             }
@@ -411,8 +425,7 @@ impl Memtable {
     #[inline]
     fn clean_outcome(&self, header: &Header, record: &[u8], class: Class, cleaning: Cleaning) -> CleanOutcome {
         let outcome = self.policy_outcome(header, record, class, cleaning);
-        if self.cold.is_none() || !matches!(outcome, CleanOutcome::Evicted) || header.live_until(record) <= self.wall.0
-        {
+        if !self.has_tier() || !matches!(outcome, CleanOutcome::Evicted) || header.live_until(record) <= self.wall.0 {
             return outcome;
         }
         let can_wait = cleaning != Cleaning::All;
@@ -429,7 +442,7 @@ impl Memtable {
 
     fn policy_outcome(&self, header: &Header, record: &[u8], class: Class, cleaning: Cleaning) -> CleanOutcome {
         let evictable = self.is_evictable(header.namespace());
-        if self.flushing && self.is_void(header.namespace(), header.hlc) {
+        if self.is_unswept(header.namespace(), header.hlc) {
             return CleanOutcome::Expired;
         }
         if header.due(record) <= self.wall.0 {
@@ -612,7 +625,7 @@ impl Memtable {
 
     /// Drops the oldest ghosts until `growth` more bytes fit in their share. Returns `false` if that is impossible.
     pub(super) fn trim_ghosts(&mut self, growth: u64) -> bool {
-        while self.ghosts.bytes() + growth > self.limit / GHOST_SHARE {
+        while self.ghosts.bytes() + growth > self.limit() / GHOST_SHARE {
             match self.ghosts.pop() {
                 Some(ghost) => self.forget_ghost(&ghost),
                 None => return false,
@@ -636,7 +649,7 @@ impl Memtable {
     /// Drops the oldest tombstones, a segment at a time, until evictable namespaces are within their tombstone quota.
     pub(super) fn shed_tombstones(&mut self) {
         let mut left = self.log.count(Class::Tombstones);
-        let quota = self.limit / TOMBSTONE_SHARE;
+        let quota = self.limit() / TOMBSTONE_SHARE;
         // The tombstones of a namespace that recently became evictable are in other queues.
         while self.stats.tombstone_bytes.min(self.log.class_bytes(Class::Tombstones)) > quota && left > 0 {
             left -= 1;
@@ -655,13 +668,52 @@ impl Memtable {
         let (evictable, unevictable) = (self.large_bytes(true), self.large_bytes(false));
         let all = self.log.segments_bytes() + evictable + unevictable;
         let held = self.log.class_bytes(Class::Held) + self.log.class_bytes(Class::Stubs) + unevictable;
-        let free = u128::from(self.limit.saturating_sub(self.accounted()));
-        let rest = u128::from(self.limit.saturating_sub(self.reserved)) * u128::from(all - held);
+        let free = u128::from(self.limit().saturating_sub(self.accounted()));
+        let rest = u128::from(self.limit().saturating_sub(self.reserved())) * u128::from(all - held);
         free * 100 * u128::from(all) < rest * (100 - HIGH_WATER)
     }
 
     /// One step of background eviction, which takes its records off `budget`; false when there is nothing to evict.
     pub(super) fn evict_in_background(&mut self, budget: &mut usize) -> bool {
         self.clean_one(Cleaning::Evict, Some(budget))
+    }
+
+    pub(super) fn pin_of(&self, handle: Handle) -> Pin {
+        let hlc = Header::read(self.log.record(handle)).hlc;
+        Pin { handle, generation: self.log.generation(handle).expect("the handle is live"), hlc }
+    }
+
+    pub(super) fn pin_of_key(&self, slot: NamespaceSlot, hash: u64, key: &[u8]) -> Option<Pin> {
+        self.find(slot, hash, key).map(|handle| self.pin_of(handle))
+    }
+
+    pub(super) fn set_pinned(&mut self, handle: Handle, pinned: bool) {
+        let record = self.log.record_mut(handle);
+        let mut header = Header::read(record);
+        header.set_pinned(record, pinned);
+        if pinned {
+            self.log.note(handle, u64::MAX, header.capacity());
+        } else {
+            self.log.note_unpinned(handle, header.capacity());
+        }
+    }
+
+    /// Makes a pinned write evictable again. Does nothing if the write was replaced or dropped.
+    pub fn unpin(&mut self, pin: Pin, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) {
+        let is_match = |handle| {
+            let record = self.log.record(handle);
+            let header = Header::read(record);
+            let same = header.hash == hash.0 && header.namespace() == slot.0 && header.hlc == pin.hlc;
+            (same && !header.is_dead() && header.key(record) == key).then_some(header.is_pinned())
+        };
+        // A slot keeps its generation while its records stay where they are, so the handle still starts a record.
+        let there = self.log.generation(pin.handle) == Some(pin.generation);
+        let found = match there.then(|| is_match(pin.handle)).flatten() {
+            Some(pinned) => Some((pin.handle, pinned)),
+            None => self.find(slot, hash.0, key).and_then(|handle| Some((handle, is_match(handle)?))),
+        };
+        if let Some((handle, true)) = found {
+            self.set_pinned(handle, false);
+        }
     }
 }

@@ -27,8 +27,16 @@ pub(super) struct Sweep {
     due: u64,
     /// No pass begins before this wall time.
     not_before: u64,
-    /// During a pass: the next slot, and the earliest due time seen so far.
-    pass: Option<(u16, u64)>,
+    pass: Option<SweepPass>,
+}
+
+/// The position of a pass of the sweep.
+#[derive(Clone, Copy)]
+pub(super) struct SweepPass {
+    /// The next segment.
+    slot: u16,
+    /// The earliest due time seen so far.
+    earliest: u64,
 }
 
 impl Default for Sweep {
@@ -41,7 +49,7 @@ impl Sweep {
     /// A record with this due time was written.
     pub(super) fn expect(&mut self, due: u64) {
         self.due = self.due.min(due);
-        if let Some((_, earliest)) = &mut self.pass {
+        if let Some(SweepPass { earliest, .. }) = &mut self.pass {
             *earliest = (*earliest).min(due);
         }
     }
@@ -49,6 +57,22 @@ impl Sweep {
     /// Whether a record that was due by `wall` may still exist.
     pub(super) fn has_due(&self, wall: u64) -> bool {
         self.due <= wall
+    }
+
+    /// The pass under way, or a new one if it is due.
+    #[inline]
+    pub(super) fn due_pass(&self, now: Wall) -> Option<SweepPass> {
+        let is_due = self.due <= now.0 && self.not_before <= now.0;
+        self.pass.or(is_due.then_some(SweepPass { slot: 0, earliest: u64::MAX }))
+    }
+
+    /// Keeps the position that a pass has reached. A pass that `has_more` continues there; any other ends.
+    pub(super) fn advance(&mut self, pass: SweepPass, has_more: bool, now: Wall) {
+        if has_more {
+            self.pass = Some(pass);
+        } else {
+            *self = Self { due: pass.earliest, not_before: now.0.saturating_add(PASS_MS), pass: None };
+        }
     }
 }
 
@@ -93,26 +117,19 @@ impl Memtable {
             || (!stuck && self.is_high())
     }
 
-    fn sweep_step(&mut self, budget: &mut usize) -> bool {
-        let now = self.wall.0;
-        let (mut slot, mut earliest) = match self.sweep.pass {
-            Some(pass) => pass,
-            None if self.sweep.due <= now && self.sweep.not_before <= now => (0, u64::MAX),
-            None => return false,
-        };
-        while slot < self.log.slots() {
+    /// Moves `pass` through the segments. Returns whether `budget` has ended first.
+    pub(super) fn sweep_segments(&mut self, pass: &mut SweepPass, budget: &mut usize) -> bool {
+        while pass.slot < self.log.slots() {
             if *budget == 0 {
-                self.sweep.pass = Some((slot, earliest));
                 return true;
             }
-            if self.log.segment(slot).due <= now && !self.sweep_segment(slot, budget) {
+            if self.log.segment(pass.slot).due <= self.wall.0 && !self.sweep_segment(pass.slot, budget) {
                 continue;
             }
             *budget = budget.saturating_sub(1);
-            earliest = earliest.min(self.log.segment(slot).due);
-            slot += 1;
+            pass.earliest = pass.earliest.min(self.log.segment(pass.slot).due);
+            pass.slot += 1;
         }
-        self.sweep = Sweep { due: earliest, not_before: now.saturating_add(PASS_MS), pass: None };
         false
     }
 

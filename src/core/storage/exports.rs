@@ -3,11 +3,11 @@
 //! Only a change of an entry is noted: a new version, or a later `hold_until`. So a duplicate causes no export, and
 //! links fall quiet. Entries from the disks are not noted. Other namespaces pay one check.
 
-use super::{NamespaceSlot, Put, memtable::Memtable};
+use super::NamespaceSlot;
 use crate::{
     id::KeyHash,
     time::Wall,
-    value::{Body, Entry, OwnedEntry, Version},
+    value::{Entry, OwnedEntry, Version},
 };
 
 /// The kind of a change.
@@ -45,10 +45,9 @@ pub(super) struct Exports {
     noted: Vec<Export>,
 }
 
-impl Memtable {
-    /// Sets whether the changes of a namespace are noted.
-    pub(crate) fn set_linked(&mut self, slot: NamespaceSlot, is_linked: bool) {
-        let (slots, at) = (&mut self.exports.is_linked, usize::from(slot.0));
+impl Exports {
+    pub(super) fn set_linked(&mut self, slot: NamespaceSlot, is_linked: bool) {
+        let (slots, at) = (&mut self.is_linked, usize::from(slot.0));
         if is_linked && slots.len() <= at {
             slots.resize(at + 1, false);
         }
@@ -56,49 +55,31 @@ impl Memtable {
     }
 
     #[inline]
-    fn is_linked(&self, slot: NamespaceSlot) -> bool {
-        self.exports.is_linked.get(usize::from(slot.0)) == Some(&true)
+    pub(super) fn is_linked(&self, slot: NamespaceSlot) -> bool {
+        self.is_linked.get(usize::from(slot.0)) == Some(&true)
     }
 
-    /// Notes `entry` if `put` has stored it. Returns `put`.
     #[inline]
-    pub(super) fn exported(&mut self, put: Put, slot: NamespaceSlot, hash: u64, key: &[u8], entry: &Entry<'_>) -> Put {
-        if self.is_linked(slot) && matches!(put, Put::Applied { .. }) && !self.is_quiet() && self.restoring.is_none() {
-            let kind = if entry.body == Body::Tombstone { ExportKind::Tombstone } else { ExportKind::Value };
-            self.note_export(slot, KeyHash(hash), key, entry, kind);
-        }
-        put
-    }
-
-    /// Notes a change.
-    pub(crate) fn note_export(
-        &mut self,
-        slot: NamespaceSlot,
-        hash: KeyHash,
-        key: &[u8],
-        entry: &Entry<'_>,
-        kind: ExportKind,
-    ) {
+    pub(super) fn note(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8], entry: &Entry<'_>, kind: ExportKind) {
         let Entry { version, expires_at, hold_until, .. } = *entry;
-        let export = Export { slot, hash, key: key.into(), kind, version, expires_at, hold_until, deltas: None };
-        self.exports.noted.push(export);
+        self.noted.push(Export { slot, hash, key: key.into(), kind, version, expires_at, hold_until, deltas: None });
     }
 
-    /// Attaches a write with deltas to the change that it has just made.
-    pub(crate) fn note_deltas(&mut self, hash: KeyHash, write: &Entry<'_>) {
-        if let Some(export) = self.exports.noted.last_mut().filter(|export| export.hash == hash) {
+    /// Attaches `write` to the last change, if that has this key hash.
+    #[inline]
+    pub(super) fn attach_deltas(&mut self, hash: KeyHash, write: &Entry<'_>) {
+        if let Some(export) = self.noted.last_mut().filter(|export| export.hash == hash) {
             export.deltas = Some(Box::new(OwnedEntry::from(write)));
         }
     }
 
-    /// Whether changes were noted.
     #[inline]
-    pub(crate) fn has_exports(&self) -> bool {
-        !self.exports.noted.is_empty()
+    pub(super) fn is_empty(&self) -> bool {
+        self.noted.is_empty()
     }
 
-    /// Takes the changes, oldest first.
-    pub(crate) fn take_exports(&mut self) -> Vec<Export> {
-        std::mem::take(&mut self.exports.noted)
+    #[inline]
+    pub(super) fn take(&mut self) -> Vec<Export> {
+        std::mem::take(&mut self.noted)
     }
 }

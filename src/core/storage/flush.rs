@@ -59,7 +59,7 @@ impl Memtable {
             return false;
         }
         (namespace.flush_timestamp, namespace.swept) = (flush_timestamp, Some(0));
-        self.flushing = true;
+        self.begin_flush_sweep();
         self.sample_flush(slot);
         true
     }
@@ -77,7 +77,7 @@ impl Memtable {
         let namespace = self.namespaces[usize::from(slot.0)].as_mut().expect("it was read above");
         (namespace.retired, namespace.swept) = (retired, Some(0));
         namespace.flush_timestamp = if falls { Hlc::default() } else { before.flush_timestamp };
-        self.flushing = true;
+        self.begin_flush_sweep();
     }
 
     /// The retired flush timestamps of a namespace, if it has any.
@@ -124,16 +124,8 @@ impl Memtable {
         Watermarks { tombstone: row.tombstone.max(self.flushed(slot)), ..row }
     }
 
-    /// Frees the memory of flushed entries, a whole partition at a time. Returns whether there is more to do.
-    pub(super) fn sweep_flushed(&mut self, budget: &mut usize) -> bool {
-        if !self.flushing {
-            return false;
-        }
-        self.flushing = (0..self.namespaces.len()).any(|slot| self.sweep_flushed_of(slot, budget));
-        self.flushing
-    }
-
-    fn sweep_flushed_of(&mut self, slot: usize, budget: &mut usize) -> bool {
+    /// As `sweep_flushed`, for one namespace.
+    pub(super) fn sweep_flushed_of(&mut self, slot: usize, budget: &mut usize) -> bool {
         while let Some(local) = self.namespaces[slot].and_then(|known| known.swept) {
             if *budget == 0 {
                 return true;

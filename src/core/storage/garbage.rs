@@ -34,60 +34,12 @@ impl CollectionWatermark {
     }
 }
 
-/// One watermark per partition, shared by all namespaces without eviction. Empty until such a namespace exists.
-#[derive(Debug, Default)]
-pub(super) struct CollectionWatermarks {
-    partitions: Vec<CollectionWatermark>,
-    /// The highest `below`. New writes are above it, and skip the table.
-    highest: Hlc,
-}
-
-impl CollectionWatermarks {
-    /// Bytes that `declare` adds.
-    pub(super) fn growth(&self, partitions: usize) -> u64 {
-        (partitions * size_of::<CollectionWatermark>()) as u64 - self.bytes()
-    }
-
-    pub(super) fn declare(&mut self, partitions: usize) {
-        if self.partitions.is_empty() {
-            self.partitions = vec![CollectionWatermark::default(); partitions];
-        }
-    }
-
-    pub(super) fn bytes(&self) -> u64 {
-        size_of_val(self.partitions.as_slice()) as u64
-    }
-}
-
 impl Memtable {
-    pub(super) fn collection_watermark(&self, partition: PartitionId) -> CollectionWatermark {
-        self.collected.partitions.get(self.placement.local_partition(partition)).copied().unwrap_or_default()
-    }
-
-    /// Raises the watermark of a partition. A namespace without eviction must be declared.
-    pub(crate) fn raise_collection_watermark(&mut self, partition: PartitionId, watermark: CollectionWatermark) {
-        self.collected.partitions[self.placement.local_partition(partition)].raise(watermark);
-        self.collected.highest = self.collected.highest.max(watermark.below);
-    }
-
-    /// Whether an arriving write may have been superseded by garbage that was collected. See
-    /// `CollectionWatermark::covers`.
-    #[inline]
-    pub(crate) fn may_be_collected(
-        &self,
-        slot: NamespaceSlot,
-        hash: KeyHash,
-        version: Hlc,
-        sent_at: Option<Hlc>,
-    ) -> bool {
-        if version >= self.collected.highest || self.is_evictable(slot.0) {
-            return false;
-        }
-        let watermark = self.collected.partitions[self.placement.local(hash.0)];
-        // A held entry below the watermark proves that the key was not collected. A newer entry proves nothing, and
-        // would merge with the elements of a deleted collection.
-        let is_uncollected = |handle| Hlc(Header::read(self.log.record(handle)).hlc) < watermark.below;
-        watermark.covers(version, sent_at) && !self.find_by_hash(slot, hash).is_some_and(is_uncollected)
+    /// The time since which the tombstone of `key` has been held, also one made by expiry. `None`: there is no
+    /// tombstone, or it expires by itself.
+    pub fn tombstone_since(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Option<Wall> {
+        let record = self.log.record(self.find_valid(slot, hash.0, key)?);
+        Header::read(record).since(record)
     }
 
     /// Calls `visit` with namespace, key hash and entry hash of a tree's garbage below `horizon`, in namespaces without

@@ -11,6 +11,7 @@ use super::{Evicted, NamespaceSlot};
 use crate::id::{KeyHash, PartitionId};
 use crate::merkle::STEP_MS;
 use crate::time::Wall;
+use crate::value::{Hlc, Version};
 use std::collections::{BTreeSet, VecDeque};
 
 /// One evicted entry, 32 bytes.
@@ -256,6 +257,10 @@ impl Ghosts {
 }
 
 impl Memtable {
+    pub(super) fn ghost_version(&self, ghost: &Ghost) -> Version {
+        Version { hlc: Hlc(ghost.hlc), actor: self.actors.resolve(ghost.actor) }
+    }
+
     /// Calls `visit` with every ghost of a partition, in an arbitrary but deterministic order.
     pub(crate) fn scan_ghosts(&self, partition: PartitionId, mut visit: impl FnMut(NamespaceSlot, Evicted)) {
         let ghosts = self.ghosts.of_partition(self.placement.local_partition(partition));
@@ -273,7 +278,7 @@ impl Memtable {
     fn scanned_ghost(&self, ghost: &Ghost) -> Option<(NamespaceSlot, Evicted)> {
         let (version, gone_at) = (self.ghost_version(ghost), Wall(ghost.gone_at()));
         let evicted = Evicted { hash: KeyHash(ghost.hash), version, entry_hash: ghost.entry_hash, gone_at };
-        let is_void = self.flushing && self.is_void(ghost.namespace, ghost.hlc);
+        let is_void = self.is_unswept(ghost.namespace, ghost.hlc);
         (!is_void).then_some((NamespaceSlot(ghost.namespace), evicted))
     }
 

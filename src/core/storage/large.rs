@@ -197,7 +197,7 @@ impl Memtable {
     pub(crate) fn may_weigh(&self, slot: NamespaceSlot, hash: KeyHash, weight: u64) -> Result<(), Full> {
         let growth = weight.saturating_sub(self.large_weight(slot, hash));
         let Some(namespace) = self.namespaces[usize::from(slot.0)].filter(|_| growth > 0) else { return Ok(()) };
-        if weight > self.limit / 100 * SHARE_PERCENT || namespace.evictable && weight > namespace.quota {
+        if weight > self.limit() / 100 * SHARE_PERCENT || namespace.evictable && weight > namespace.quota {
             return Err(Full::Collection);
         }
         if namespace.evictable {
@@ -229,8 +229,8 @@ impl Memtable {
         let put = match self.room_for_large(place, key, weight, &change) {
             Ok(()) => self.put(now, slot, hash, key, entry, pin),
             Err(full) => {
-                (self.full, self.stats.out_of_memory) = (full, self.stats.out_of_memory + 1);
-                Put::OutOfMemory
+                self.stats.out_of_memory += 1;
+                self.refuse(full)
             }
         };
         if let Put::Applied { .. } = put {
@@ -253,7 +253,7 @@ impl Memtable {
     /// Whether `may_weigh` will soon refuse a collection of this weight.
     fn is_nearly_too_heavy(&self, slot: NamespaceSlot, weight: u64) -> bool {
         let Some(namespace) = self.namespaces[usize::from(slot.0)] else { return false };
-        weight > (self.limit / 100 * SHARE_PERCENT).min(namespace.quota) / 8 * 7
+        weight > (self.limit() / 100 * SHARE_PERCENT).min(namespace.quota) / 8 * 7
             || !namespace.evictable && namespace.trims_streams && self.is_nearly_refusing(slot)
     }
 

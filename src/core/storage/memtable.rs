@@ -1,31 +1,32 @@
-//! The operations of the memtable: lookup, put, update in place, pin and memory accounting. The parent module lists its
+//! The operations of the memtable: lookup, put, update in place and memory accounting. The parent module lists its
 //! other parts.
 //!
 //! A put is a join: the larger version stays, and keeps the other's expiry as `hold_until`. A put first frees memory,
 //! which may move or evict any record, even the old one of the same key. So it looks up handles again afterwards.
 
 use super::actors::Actors;
-use super::changes::Changes;
+use super::changes::{Changed, Changes};
 use super::demotion::Cold;
 use super::eviction::TOMBSTONE_SHARE;
 use super::expiry::Sweep;
-use super::garbage::CollectionWatermarks;
-use super::ghosts::{Ghost, Ghosts};
+use super::exports::{Export, ExportKind, Exports};
+use super::ghosts::Ghosts;
 use super::index::{Index, Placement, SEVERAL};
 use super::large::Collections;
 use super::prefetch::Prefetched;
 use super::quota::{NAMESPACE_BYTES, Namespace};
+use super::reclaim::Reclaim;
 use super::record::{Header, RecordDraft, SLACK_MAX};
 use super::sampling::Sampling;
 use super::segments::{Class, Handle, Log, namespace_bit, slot_of};
 use super::unevictable::Unevictable;
 use super::watermarks::WatermarkTable;
 use super::{
-    Full, KEY_BYTES_MAX, LocalCopy, Lookup, MemtableConfig, MemtableStats, NAMESPACE_SLOTS_MAX, NamespaceSlot, Pin,
-    Put, RECORD_SHARE, VALUE_BYTES_MAX,
+    Full, KEY_BYTES_MAX, LocalCopy, Lookup, MemtableConfig, MemtableStats, NamespaceSlot, Put, RECORD_SHARE,
+    VALUE_BYTES_MAX,
 };
-use crate::id::KeyHash;
-use crate::merkle::Trees;
+use crate::id::{KeyHash, PartitionId};
+use crate::merkle::{STEP_MS, Trees};
 use crate::tier::Stub;
 use crate::time::Wall;
 use crate::value::field_expiry::has_expiring_field;
@@ -33,11 +34,13 @@ use crate::value::join::{order, wins};
 use crate::value::{Body, Entry, Hlc, Version};
 use crate::version::Watermarks;
 use std::cmp::Ordering;
+use std::sync::{Arc, atomic::AtomicU32};
 
 /// The entries of one shard. Single-threaded and deterministic: each result depends only on the earlier calls.
+///
+/// storage/README.md, "State of the memtable", says why some fields are open to the other files of this module.
 pub struct Memtable {
-    pub(super) limit: u64,
-    pub(super) reserved: u64,
+    // The entries and their accounting. Puts, eviction, expiry, flushes and demotion all change these together.
     pub(super) placement: Placement,
     pub(super) log: Log,
     pub(super) index: Index<SEVERAL>,
@@ -47,24 +50,28 @@ pub struct Memtable {
     pub(super) actors: Actors,
     pub(super) namespaces: Vec<Option<Namespace>>,
     pub(super) stats: MemtableStats,
-    pub(super) sweep: Sweep,
-    /// Flushed entries may still be in memory (`flush`).
-    pub(super) flushing: bool,
-    pub(super) changes: Changes,
-    pub(super) exports: super::exports::Exports,
     /// The wall time that the last call passed in.
     pub(super) wall: Wall,
-    pub(super) unevictable: Unevictable,
-    pub(super) collected: CollectionWatermarks,
+
+    // Parts whose steps alternate between their own state and the entries. Their fields are private to their files.
     pub(super) large: Collections,
-    pub(super) reclaim: super::reclaim::Reclaim,
-    pub(super) sampling: Sampling,
-    /// The limit that the last put reached, if it was `OutOfMemory`.
-    pub(super) full: Full,
     /// `None`: there is no SSD tier.
     pub(super) cold: Option<Box<Cold>>,
+    pub(super) reclaim: Reclaim,
+    pub(super) sampling: Sampling,
+
+    limit: u64,
+    reserved: u64,
+    /// The limit that the last put reached, if it was `OutOfMemory`.
+    full: Full,
     /// The current put stores this stub instead of a value.
-    pub(super) restoring: Option<Stub>,
+    restoring: Option<Stub>,
+    /// Flushed entries may still be in memory (`flush`).
+    flushing: bool,
+    sweep: Sweep,
+    unevictable: Unevictable,
+    changes: Changes,
+    exports: Exports,
 }
 
 /// An entry that won the join, and must be stored.
@@ -99,12 +106,11 @@ impl Memtable {
             sweep: Sweep::default(),
             flushing: false,
             changes: Changes::default(),
-            exports: super::exports::Exports::default(),
+            exports: Exports::default(),
             wall: Wall(0),
             unevictable: Unevictable::default(),
-            collected: CollectionWatermarks::default(),
             large: Collections::default(),
-            reclaim: Default::default(),
+            reclaim: Reclaim::default(),
             sampling: Sampling::default(),
             full: Full::Memory,
             cold: None,
@@ -112,61 +118,6 @@ impl Memtable {
         };
         made.settle();
         made
-    }
-
-    /// Declares a namespace before its first use, or changes its settings. The watermarks of an evictable namespace
-    /// take 32 bytes per partition, and so do the trees of each number of copies.
-    ///
-    /// # Panics
-    /// If `slot` is not below [`NAMESPACE_SLOTS_MAX`].
-    pub fn namespace(&mut self, slot: NamespaceSlot, evictable: bool, copies: u8) {
-        assert!(slot.0 < NAMESPACE_SLOTS_MAX, "a namespace slot has 13 bits");
-        let at = usize::from(slot.0);
-        // If nothing can be evicted, the new tables exceed the limit. Puts are then rejected until memory is free
-        // again.
-        let growth = self.watermarks.growth(slot, self.placement.count()) + self.trees.declare_growth(copies);
-        let collected = if evictable { 0 } else { self.collected.growth(self.placement.count()) };
-        self.make_room(growth + collected + NAMESPACE_BYTES * (at as u64 + 1));
-        self.trees.declare(copies);
-        if self.namespaces.len() <= at {
-            self.namespaces.reserve_exact(at + 1 - self.namespaces.len());
-            self.namespaces.resize(at + 1, None);
-        }
-        let before = self.namespaces[at];
-        let fresh = Namespace::new(evictable, copies);
-        self.namespaces[at] = Some(before.map_or(fresh, |before| Namespace { evictable, copies, ..before }));
-        if let Some(before) = before.filter(|before| before.copies != copies) {
-            self.move_between_trees(slot.0, before.copies, copies);
-        }
-        if let Some(before) = before.filter(|before| before.evictable != evictable) {
-            self.change_kind(&before, evictable);
-        }
-        if evictable {
-            self.watermarks.declare(slot, self.placement.count());
-        } else {
-            self.collected.declare(self.placement.count());
-        }
-        self.settle();
-    }
-
-    /// A namespace became evictable or unevictable, so its tombstones count against the other quota. If it became
-    /// evictable, the segments that are never evicted join the main queue. Cleaning later moves the unevictable entries
-    /// of other namespaces back.
-    fn change_kind(&mut self, namespace: &Namespace, evictable: bool) {
-        let Namespace { bytes, deleted, buried, .. } = *namespace;
-        let stats = &mut self.stats;
-        if evictable {
-            stats.tombstone_bytes += deleted + buried;
-            stats.held_tombstone_bytes -= deleted;
-            while bytes > 0
-                && let Some(slot) = self.log.oldest(Class::Held)
-            {
-                self.log.requeue(slot, Class::Main);
-            }
-        } else {
-            stats.tombstone_bytes -= deleted + buried;
-            stats.held_tombstone_bytes += deleted;
-        }
     }
 
     pub(super) fn is_evictable(&self, namespace: u16) -> bool {
@@ -221,12 +172,8 @@ impl Memtable {
         self.resident(handle)
     }
 
-    pub(super) fn ghost_version(&self, ghost: &Ghost) -> Version {
-        Version { hlc: Hlc(ghost.hlc), actor: self.actors.resolve(ghost.actor) }
-    }
-
     fn lookup_absent(&self, hash: u64) -> Lookup<'_> {
-        match self.ghosts.lookup(hash).filter(|ghost| !self.flushing || !self.is_void(ghost.namespace, ghost.hlc)) {
+        match self.ghosts.lookup(hash).filter(|ghost| !self.is_unswept(ghost.namespace, ghost.hlc)) {
             Some(ghost) => Lookup::Ghost(self.ghost_version(ghost)),
             None => Lookup::Absent,
         }
@@ -353,8 +300,8 @@ impl Memtable {
             return self.exported(stored, slot, hash, key, entry);
         };
         let is_stub = Header::read(self.log.record(handle)).is_stub();
-        if is_stub && self.refuse_without_value(slot, handle, entry) {
-            return Put::OutOfMemory;
+        if is_stub && self.want_for_put(slot, handle, entry) {
+            return self.refuse(Full::Cold);
         }
         let old = self.entry(handle);
         match order(entry.version, old.version) {
@@ -396,6 +343,27 @@ impl Memtable {
                 Put::Superseded { version, hold_until }
             }
         }
+    }
+
+    /// Adds an entry whose value an earlier process left on the disk. The value of `entry` is ignored. The result is
+    /// `Superseded` if the key has a record of any version, or a newer ghost.
+    pub(crate) fn put_stub(
+        &mut self,
+        now: Wall,
+        slot: NamespaceSlot,
+        hash: KeyHash,
+        key: &[u8],
+        entry: &Entry<'_>,
+        stub: Stub,
+    ) -> Put {
+        if let Some(handle) = self.find_valid(slot, hash.0, key) {
+            let held = self.entry(handle);
+            return Put::Superseded { version: held.version, hold_until: held.hold_until };
+        }
+        self.restoring = Some(stub);
+        let put = self.put(now, slot, hash, key, &Entry { body: Body::Value(&[]), ..*entry }, false);
+        self.restoring = None;
+        put
     }
 
     /// Rewrites the entry at `handle` with another `hold_until`. This is rare, so it may copy the entry.
@@ -498,13 +466,6 @@ impl Memtable {
         self.append(winner, &draft, found, class)
     }
 
-    /// Whether replacing `found` with a value of `needed` bytes grows its namespace beyond the quota.
-    fn outgrows_quota(&self, slot: NamespaceSlot, found: Option<Handle>, needed: u32) -> bool {
-        let old = found.map(|handle| Header::read(self.log.record(handle))).filter(|old| !old.is_tombstone());
-        let before = old.map_or(0, |old| old.needed());
-        needed > before && self.exceeds_quota(slot.0, u64::from(needed - before))
-    }
-
     /// Writes the entry over an old record that is large enough.
     fn overwrite(&mut self, handle: Handle, old: &Header, draft: &RecordDraft<'_>) {
         self.count(old, false);
@@ -560,7 +521,8 @@ impl Memtable {
         Put::Applied { pin: pin.then(|| self.pin_of_key(slot, hash, key)).flatten() }
     }
 
-    fn refuse(&mut self, full: Full) -> Put {
+    /// Rejects a put, and remembers the limit that it reached.
+    pub(super) fn refuse(&mut self, full: Full) -> Put {
         self.full = full;
         Put::OutOfMemory
     }
@@ -664,39 +626,6 @@ impl Memtable {
         self.note_suited(&header, handle);
     }
 
-    /// Adds a record to the statistics, or subtracts it.
-    pub(super) fn count(&mut self, header: &Header, added: bool) {
-        let namespace = self.namespaces[usize::from(header.namespace())].as_mut();
-        let namespace = namespace.expect("a namespace is declared before its first use");
-        let (stats, size) = (&mut self.stats, u64::from(header.needed()));
-        let step = |gauge: &mut u64, by: u64| *gauge = if added { *gauge + by } else { *gauge - by };
-        if !header.is_tombstone() {
-            step(&mut stats.entries, 1);
-            if header.is_garbage() {
-                step(&mut namespace.absent, size);
-            }
-            if header.is_stub() {
-                step(&mut stats.stubs, 1);
-                step(&mut stats.stub_value_bytes, u64::from(header.cold_len()));
-                step(&mut stats.stub_store_bytes, if header.has_position() { 0 } else { header.cold_len().into() });
-            }
-            if header.is_counter() {
-                step(&mut namespace.counters, size);
-            }
-            if header.is_large() && !added {
-                self.large.note_gone(header);
-            }
-            return step(&mut namespace.bytes, size);
-        }
-        step(&mut stats.tombstones, 1);
-        step(if header.has_expiry() { &mut namespace.buried } else { &mut namespace.deleted }, size);
-        if namespace.evictable {
-            step(&mut stats.tombstone_bytes, size);
-        } else if !header.has_expiry() {
-            step(&mut stats.held_tombstone_bytes, size);
-        }
-    }
-
     /// Removes a record from the index, and frees it.
     pub(super) fn drop_record(&mut self, handle: Handle) {
         let hash = Header::read(self.log.record(handle)).hash;
@@ -714,52 +643,6 @@ impl Memtable {
         self.count(&header, false);
         self.actors.release(header.actor());
         self.log.kill(handle);
-    }
-
-    fn pin_of(&self, handle: Handle) -> Pin {
-        let hlc = Header::read(self.log.record(handle)).hlc;
-        Pin { handle, generation: self.log.generation(handle).expect("the handle is live"), hlc }
-    }
-
-    fn pin_of_key(&self, slot: NamespaceSlot, hash: u64, key: &[u8]) -> Option<Pin> {
-        self.find(slot, hash, key).map(|handle| self.pin_of(handle))
-    }
-
-    fn set_pinned(&mut self, handle: Handle, pinned: bool) {
-        let record = self.log.record_mut(handle);
-        let mut header = Header::read(record);
-        header.set_pinned(record, pinned);
-        if pinned {
-            self.log.note(handle, u64::MAX, header.capacity());
-        } else {
-            self.log.note_unpinned(handle, header.capacity());
-        }
-    }
-
-    /// Makes a pinned write evictable again. Does nothing if the write was replaced or dropped.
-    pub fn unpin(&mut self, pin: Pin, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) {
-        let is_match = |handle| {
-            let record = self.log.record(handle);
-            let header = Header::read(record);
-            let same = header.hash == hash.0 && header.namespace() == slot.0 && header.hlc == pin.hlc;
-            (same && !header.is_dead() && header.key(record) == key).then_some(header.is_pinned())
-        };
-        // A slot keeps its generation while its records stay where they are, so the handle still starts a record.
-        let there = self.log.generation(pin.handle) == Some(pin.generation);
-        let found = match there.then(|| is_match(pin.handle)).flatten() {
-            Some(pinned) => Some((pin.handle, pinned)),
-            None => self.find(slot, hash.0, key).and_then(|handle| Some((handle, is_match(handle)?))),
-        };
-        if let Some((handle, true)) = found {
-            self.set_pinned(handle, false);
-        }
-    }
-
-    /// The time since which the tombstone of `key` has been held, also one made by expiry. `None`: there is no
-    /// tombstone, or it expires by itself.
-    pub fn tombstone_since(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Option<Wall> {
-        let record = self.log.record(self.find_valid(slot, hash.0, key)?);
-        Header::read(record).since(record)
     }
 
     /// Sets the bytes that the shard holds outside the memtable: hints, requests in flight and buffers. Evicts entries
@@ -781,20 +664,6 @@ impl Memtable {
     #[inline]
     pub(crate) fn reserved(&self) -> u64 {
         self.reserved
-    }
-
-    /// Evicts entries until `bytes` more fit. Returns whether they do.
-    pub fn room_for(&mut self, bytes: u64) -> bool {
-        let made = self.free(bytes);
-        self.stats.out_of_memory += u64::from(!made);
-        made
-    }
-
-    /// As `room_for`, but a failure does not count as out of memory.
-    pub fn free(&mut self, bytes: u64) -> bool {
-        let made = self.make_room(bytes);
-        self.settle();
-        made
     }
 
     /// Changes the limit. Entries that no longer fit are evicted at once, in linear time.
@@ -819,11 +688,11 @@ impl Memtable {
     }
 
     fn small_tables_bytes(&self) -> u64 {
-        let watermarks = self.watermarks.bytes() + self.collected.bytes();
-        watermarks + self.actors.bytes() + self.namespaces.capacity() as u64 * NAMESPACE_BYTES
+        self.watermarks.bytes() + self.actors.bytes() + self.namespaces.capacity() as u64 * NAMESPACE_BYTES
     }
 
     /// The hard limit, in bytes.
+    #[inline]
     pub fn limit(&self) -> u64 {
         self.limit
     }
@@ -842,5 +711,178 @@ impl Memtable {
         self.stats.ghost_bytes = self.ghosts.bytes();
         self.stats.tree_bytes = self.trees.bytes();
         self.stats.table_bytes = self.small_tables_bytes();
+    }
+}
+
+// The entry points of the parts that are private fields. Each part has its state and its rules in its own file.
+impl Memtable {
+    /// Whether a record or ghost that is still in memory is void. Only a running flush sweep leaves such ones.
+    #[inline]
+    pub(super) fn is_unswept(&self, namespace: u16, hlc: u64) -> bool {
+        self.flushing && self.is_void(namespace, hlc)
+    }
+
+    /// A namespace has partitions for `sweep_flushed`.
+    pub(super) fn begin_flush_sweep(&mut self) {
+        self.flushing = true;
+    }
+
+    /// Frees the memory of flushed entries, a whole partition at a time. Returns whether there is more to do.
+    pub(super) fn sweep_flushed(&mut self, budget: &mut usize) -> bool {
+        if !self.flushing {
+            return false;
+        }
+        self.flushing = (0..self.namespaces.len()).any(|slot| self.sweep_flushed_of(slot, budget));
+        self.flushing
+    }
+
+    /// Continues the sweep of expired records. Returns whether more work is due now.
+    pub(super) fn sweep_step(&mut self, budget: &mut usize) -> bool {
+        let Some(mut pass) = self.sweep.due_pass(self.wall) else { return false };
+        let has_more = self.sweep_segments(&mut pass, budget);
+        self.sweep.advance(pass, has_more, self.wall);
+        has_more
+    }
+
+    /// The time step that the trees have reached; `None` while they contain entries that expired before it.
+    pub(crate) fn trees_at(&self, wall: Wall) -> Option<u64> {
+        let step = wall.0 / STEP_MS;
+        (!self.sweep.has_due(step * STEP_MS) && !self.ghosts.is_due(wall.0)).then_some(step)
+    }
+
+    /// Releases expired values while usage exceeds half of a limit. Returns whether more work is due now.
+    pub(super) fn release_expired_in_background(&mut self, budget: &mut usize) -> bool {
+        let Some(mut pass) = self.unevictable.due_pass(self) else { return false };
+        let has_more = self.release_segments(&mut pass, budget);
+        self.unevictable.advance(pass, has_more, self.wall);
+        has_more
+    }
+
+    /// Turns the cache reserve on or off. It is on at first.
+    pub(crate) fn set_cache_reserve(&mut self, is_on: bool) {
+        self.unevictable.set_reserve(is_on);
+    }
+
+    /// Sets whether the next puts may use the cache reserve.
+    #[inline]
+    pub(crate) fn lend_cache_reserve(&mut self, is_lent: bool) {
+        self.unevictable.lend_reserve(is_lent);
+    }
+
+    /// Whether the current put must leave the cache reserve free.
+    #[inline]
+    pub(super) fn keeps_cache_reserve(&self) -> bool {
+        self.unevictable.keeps_reserve() && !self.is_quiet()
+    }
+
+    /// Sets a fixed threshold for early collection, in bytes of garbage.
+    pub(crate) fn set_garbage_max(&mut self, bytes: u64) {
+        self.unevictable.set_garbage_max(bytes);
+    }
+
+    /// Whether garbage of namespaces without eviction takes enough memory to be collected early.
+    pub(crate) fn has_much_garbage(&self) -> bool {
+        self.unevictable.has_much_garbage(self)
+    }
+
+    /// An upper bound of the sizes of all values, which stays up to date.
+    #[inline]
+    pub(crate) fn largest_value(&self) -> &Arc<AtomicU32> {
+        self.changes.largest_value()
+    }
+
+    /// Notes a changed key of a namespace that is stored on disk.
+    pub(super) fn note_change(&mut self, header: &Header, key: Box<[u8]>) {
+        self.note_unstored(header.hash);
+        self.changes.note_key(header, key);
+    }
+
+    /// Notes a raised watermark, even during a restore.
+    pub(super) fn note_watermark(&mut self, slot: u16, local: usize) {
+        if self.is_stored(slot) {
+            self.changes.note_watermark(slot, self.placement.partition(local));
+        }
+    }
+
+    /// Whether the current entries are being restored from the disk.
+    #[inline]
+    pub(super) fn is_quiet(&self) -> bool {
+        self.changes.is_quiet()
+    }
+
+    /// Runs `change` without noting new entries: they are stored already. Entries that it evicts are noted.
+    pub(crate) fn quietly<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+        self.changes.set_quiet(true);
+        let done = change(self);
+        self.changes.set_quiet(false);
+        done
+    }
+
+    /// Runs `change`, and forgets the keys that it notes for the disk.
+    pub(super) fn untracked(&mut self, change: impl FnOnce(&mut Self)) {
+        let savepoint = self.changes.savepoint();
+        change(self);
+        self.changes.roll_back(savepoint);
+    }
+
+    /// The keys that changed, in order; some of them twice.
+    pub(crate) fn take_changes(&mut self) -> Vec<Changed> {
+        self.forget_unstored();
+        self.changes.take_keys()
+    }
+
+    /// Takes at most `most` raised watermarks. They must be stored before the changes that raised them.
+    pub(crate) fn take_risen(&mut self, most: usize) -> Vec<(NamespaceSlot, PartitionId)> {
+        self.changes.take_watermarks(most)
+    }
+
+    /// Whether no entry has changed.
+    #[inline]
+    pub(crate) fn is_unchanged(&self) -> bool {
+        !self.changes.has_keys()
+    }
+
+    /// Sets whether the changes of a namespace are exported.
+    pub(crate) fn set_linked(&mut self, slot: NamespaceSlot, is_linked: bool) {
+        self.exports.set_linked(slot, is_linked);
+    }
+
+    /// Notes `entry` for export if `put` has stored it. Returns `put`.
+    #[inline]
+    fn exported(&mut self, put: Put, slot: NamespaceSlot, hash: u64, key: &[u8], entry: &Entry<'_>) -> Put {
+        let is_linked = self.exports.is_linked(slot);
+        if is_linked && matches!(put, Put::Applied { .. }) && !self.is_quiet() && self.restoring.is_none() {
+            let kind = if entry.body == Body::Tombstone { ExportKind::Tombstone } else { ExportKind::Value };
+            self.note_export(slot, KeyHash(hash), key, entry, kind);
+        }
+        put
+    }
+
+    /// Notes a change for export.
+    pub(crate) fn note_export(
+        &mut self,
+        slot: NamespaceSlot,
+        hash: KeyHash,
+        key: &[u8],
+        entry: &Entry<'_>,
+        kind: ExportKind,
+    ) {
+        self.exports.note(slot, hash, key, entry, kind);
+    }
+
+    /// Attaches a write with deltas to the export that it has just made.
+    pub(crate) fn note_deltas(&mut self, hash: KeyHash, write: &Entry<'_>) {
+        self.exports.attach_deltas(hash, write);
+    }
+
+    /// Whether exports were noted.
+    #[inline]
+    pub(crate) fn has_exports(&self) -> bool {
+        !self.exports.is_empty()
+    }
+
+    /// Takes the exports, oldest first.
+    pub(crate) fn take_exports(&mut self) -> Vec<Export> {
+        self.exports.take()
     }
 }

@@ -1,17 +1,17 @@
 //! The memtable of one shard: all of its entries in memory, under a hard byte limit (storage/README.md, "Eviction").
 //!
 //! Start at [`Memtable`]. Its parts:
-//! - `memtable`: lookups, puts, pins, and updates in place
+//! - `memtable`: lookups, puts, updates in place, and the entry points of its private parts
 //! - `record`: the format of an entry; `segments`: the log of records; `index`: finds a record by its hash; `prefetch`:
 //!   overlaps the cache misses of a batch
-//! - `eviction`: frees memory; `quota`: memory limits of single namespaces; `expiry`: drops expired entries; `flush`:
-//!   voids flushed ones
+//! - `eviction`: frees memory, and pins writes against that; `quota`: namespaces and their memory limits
+//! - `expiry`: drops expired entries; `flush`: voids flushed ones
 //! - `unevictable`: the memory of namespaces without eviction; `garbage`: drops their dead entries early
 //! - `large`: the trees of large collections, beside their records; `reclaim`: finds their dead elements
 //! - `demotion`: moves cold values to the SSD tier; `stubs`: the records that they leave
 //! - `ghosts` and `watermarks`: remember the versions of dropped entries; `actors`: process ids in 16 bits
 //! - `changes`: records to store on disk; `tree`: Merkle trees for anti-entropy; `scan`: entries for range transfer
-//! - `sampling`: feeds the models that predict hit ratios
+//! - `exports`: changes to send to other regions; `sampling`: feeds the models that predict hit ratios
 //!
 //! Invariant: after every call the accounted bytes are within the limit. The exception is a new limit or reservation
 //! that eviction cannot meet. The memtable reads no clock, so the caller checks [`Entry::is_live`]. It sends nothing,

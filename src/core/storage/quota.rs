@@ -1,4 +1,4 @@
-//! Memory accounting per namespace, and quotas (`memory_max`).
+//! Declares namespaces, accounts their memory, and keeps their quotas (`memory_max`).
 //!
 //! A namespace above its quota evicts its own entries with the CLOCK (second chance) algorithm. Its hand visits only
 //! segments that have its records, so the size of other namespaces does not matter. An entry stays if it was used since
@@ -14,7 +14,7 @@ use super::{
     expiry::PASSED_PER_DROP,
     memtable::Memtable,
     record::Header,
-    segments::{Handle, handle, namespace_bit},
+    segments::{Class, Handle, handle, namespace_bit},
 };
 use crate::{id::KeyHash, time::Wall, value::Hlc};
 
@@ -118,6 +118,90 @@ struct Trim {
 }
 
 impl Memtable {
+    /// Declares a namespace before its first use, or changes its settings. The watermarks of an evictable namespace
+    /// take 32 bytes per partition, and so do the trees of each number of copies.
+    ///
+    /// # Panics
+    /// If `slot` is not below [`NAMESPACE_SLOTS_MAX`].
+    pub fn namespace(&mut self, slot: NamespaceSlot, evictable: bool, copies: u8) {
+        assert!(slot.0 < NAMESPACE_SLOTS_MAX, "a namespace slot has 13 bits");
+        let at = usize::from(slot.0);
+        // If nothing can be evicted, the new tables exceed the limit. Puts are then rejected until memory is free
+        // again.
+        let growth =
+            self.watermarks.growth(slot, evictable, self.placement.count()) + self.trees.declare_growth(copies);
+        self.make_room(growth + NAMESPACE_BYTES * (at as u64 + 1));
+        self.trees.declare(copies);
+        if self.namespaces.len() <= at {
+            self.namespaces.reserve_exact(at + 1 - self.namespaces.len());
+            self.namespaces.resize(at + 1, None);
+        }
+        let before = self.namespaces[at];
+        let fresh = Namespace::new(evictable, copies);
+        self.namespaces[at] = Some(before.map_or(fresh, |before| Namespace { evictable, copies, ..before }));
+        if let Some(before) = before.filter(|before| before.copies != copies) {
+            self.move_between_trees(slot.0, before.copies, copies);
+        }
+        if let Some(before) = before.filter(|before| before.evictable != evictable) {
+            self.change_kind(&before, evictable);
+        }
+        self.watermarks.declare(slot, evictable, self.placement.count());
+        self.settle();
+    }
+
+    /// A namespace became evictable or unevictable, so its tombstones count against the other quota. If it became
+    /// evictable, the segments that are never evicted join the main queue. Cleaning later moves the unevictable entries
+    /// of other namespaces back.
+    fn change_kind(&mut self, namespace: &Namespace, evictable: bool) {
+        let Namespace { bytes, deleted, buried, .. } = *namespace;
+        let stats = &mut self.stats;
+        if evictable {
+            stats.tombstone_bytes += deleted + buried;
+            stats.held_tombstone_bytes -= deleted;
+            while bytes > 0
+                && let Some(slot) = self.log.oldest(Class::Held)
+            {
+                self.log.requeue(slot, Class::Main);
+            }
+        } else {
+            stats.tombstone_bytes -= deleted + buried;
+            stats.held_tombstone_bytes += deleted;
+        }
+    }
+
+    /// Adds a record to the statistics, or subtracts it.
+    pub(super) fn count(&mut self, header: &Header, added: bool) {
+        let namespace = self.namespaces[usize::from(header.namespace())].as_mut();
+        let namespace = namespace.expect("a namespace is declared before its first use");
+        let (stats, size) = (&mut self.stats, u64::from(header.needed()));
+        let step = |gauge: &mut u64, by: u64| *gauge = if added { *gauge + by } else { *gauge - by };
+        if !header.is_tombstone() {
+            step(&mut stats.entries, 1);
+            if header.is_garbage() {
+                step(&mut namespace.absent, size);
+            }
+            if header.is_stub() {
+                step(&mut stats.stubs, 1);
+                step(&mut stats.stub_value_bytes, u64::from(header.cold_len()));
+                step(&mut stats.stub_store_bytes, if header.has_position() { 0 } else { header.cold_len().into() });
+            }
+            if header.is_counter() {
+                step(&mut namespace.counters, size);
+            }
+            if header.is_large() && !added {
+                self.large.note_gone(header);
+            }
+            return step(&mut namespace.bytes, size);
+        }
+        step(&mut stats.tombstones, 1);
+        step(if header.has_expiry() { &mut namespace.buried } else { &mut namespace.deleted }, size);
+        if namespace.evictable {
+            step(&mut stats.tombstone_bytes, size);
+        } else if !header.has_expiry() {
+            step(&mut stats.held_tombstone_bytes, size);
+        }
+    }
+
     /// Limits the memory for entries of a declared namespace, in bytes of this shard; `None`: there is no limit.
     pub(crate) fn set_quota(&mut self, slot: NamespaceSlot, quota: Option<u64>) {
         let namespace = self.namespaces[usize::from(slot.0)].as_mut();
@@ -151,10 +235,17 @@ impl Memtable {
         self.namespaces[usize::from(namespace)].is_some_and(|space| space.bytes + more > space.quota)
     }
 
+    /// Whether replacing `found` with a value of `needed` bytes grows its namespace beyond the quota.
+    pub(super) fn outgrows_quota(&self, slot: NamespaceSlot, found: Option<Handle>, needed: u32) -> bool {
+        let old = found.map(|handle| Header::read(self.log.record(handle))).filter(|old| !old.is_tombstone());
+        let before = old.map_or(0, |old| old.needed());
+        needed > before && self.exceeds_quota(slot.0, u64::from(needed - before))
+    }
+
     /// Whether `more` bytes of tombstones would exceed the limit of a namespace without eviction. Without a quota,
     /// tombstones may take all free memory.
     pub(super) fn exceeds_tombstone_quota(&self, namespace: u16, more: u64) -> bool {
-        let share = self.limit / TOMBSTONE_SHARE;
+        let share = self.limit() / TOMBSTONE_SHARE;
         self.namespaces[usize::from(namespace)].is_some_and(|space| space.deleted + more > space.quota.max(share))
     }
 

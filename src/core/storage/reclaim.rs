@@ -142,7 +142,7 @@ impl Memtable {
     /// Begins a pass if one is due, and lists the streams of full namespaces without eviction.
     fn begin_reclaim_pass(&mut self) -> Option<usize> {
         let is_half_full = |namespace: &Namespace| namespace.bytes > namespace.quota / 2;
-        let is_tight = self.accounted() > self.limit / 2 || self.namespaces.iter().flatten().any(is_half_full);
+        let is_tight = self.accounted() > self.limit() / 2 || self.namespaces.iter().flatten().any(is_half_full);
         let pause = if is_tight { TIGHT_PASS_EVERY } else { PASS_EVERY };
         if !self.reclaim.is_on || self.wall < self.reclaim.passed_at + pause {
             return None;

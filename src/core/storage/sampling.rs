@@ -77,9 +77,9 @@ impl Memtable {
 
     fn allocate_models(&mut self) {
         // Twice their size must be free, or the next write would free them again.
-        let fits = |bytes: &u64| self.accounted() + 2 * bytes <= self.limit;
-        if let Some(bytes) = Models::bytes_for(self.limit).filter(fits).filter(|_| self.sampling.models.is_none()) {
-            let models = Box::new(Models::new(self.limit));
+        let fits = |bytes: &u64| self.accounted() + 2 * bytes <= self.limit();
+        if let Some(bytes) = Models::bytes_for(self.limit()).filter(fits).filter(|_| self.sampling.models.is_none()) {
+            let models = Box::new(Models::new(self.limit()));
             (self.sampling.threshold, self.sampling.bytes) = (models.threshold(), bytes);
             self.sampling.models = Some(models);
             self.sampling.starts += 1;
@@ -196,7 +196,7 @@ impl Memtable {
             float(selected.map(|namespace| namespace.bytes.saturating_sub(namespace.large)).sum())
         };
         let idle = |limit: u64| IDLE_SEGMENTS * f64::from(Log::segment_bytes_for(limit));
-        let (limit, segments) = (float(self.limit), float(self.log.segments_bytes()));
+        let (limit, segments) = (float(self.limit()), float(self.log.segments_bytes()));
         let kept = self.log.class_bytes(Class::Held) + self.log.class_bytes(Class::Stubs);
         let held = float(kept + self.large_bytes(false));
         let stubs = float(self.log.class_bytes(Class::Stubs) - self.log.class_waste(Class::Stubs));
@@ -206,21 +206,21 @@ impl Memtable {
         let index = float(self.index.bytes()) * (1.0 - float(self.stats.stubs) / entries.max(1.0));
         let cache = evictable * (1.0 + index / (segments - float(self.log.class_bytes(Class::Stubs))).max(1.0));
         let density = match cache > limit / 8.0 {
-            true => ((records(|namespace| namespace.evictable) - stubs) / (cache - idle(self.limit))).clamp(0.5, 1.0),
+            true => ((records(|namespace| namespace.evictable) - stubs) / (cache - idle(self.limit()))).clamp(0.5, 1.0),
             false => DENSITY_DEFAULT,
         };
         let at_quota = records(|namespace| namespace.evictable && !is_modelled(namespace));
-        let proportional = float(self.reserved);
+        let proportional = float(self.reserved());
         let leaves = |limit: u64| float(Trees::new(limit, 1, self.placement.count()).leaves_bytes());
         let fixed = float(self.accounted() - self.ghosts.bytes() - self.sampling.bytes) - proportional - cache;
         // Background eviction keeps these bytes free, in proportion to the cache's share of the entries.
-        let headroom = float(self.limit.saturating_sub(self.reserved)) * (1.0 - HIGH_WATER as f64 / 100.0);
+        let headroom = float(self.limit().saturating_sub(self.reserved())) * (1.0 - HIGH_WATER as f64 / 100.0);
         let cache_share = |cache: f64| cache / (cache + held).max(1.0);
         std::array::from_fn(|at| {
             let (size, other) = (SIZES[at], (limit * SIZES[at]) as u64);
             let ghosts = float(other / GHOST_SHARE) / GHOST_BYTES;
             let overheads = ghosts.min(evictions[at]) * GHOST_BYTES + float(Models::bytes_for(other).unwrap_or(0));
-            let more_trees = float(self.trees.bytes()) * (leaves(other) / leaves(self.limit) - 1.0);
+            let more_trees = float(self.trees.bytes()) * (leaves(other) / leaves(self.limit()) - 1.0);
             let most = ((limit - proportional) * size - fixed - more_trees - overheads).max(0.0);
             let cache = (0..4).fold(most, |cache, _| (most - headroom * size * cache_share(cache)).max(0.0));
             Room { bytes: ((cache - idle(other)) * density - at_quota).max(0.0), ghosts }

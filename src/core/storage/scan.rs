@@ -65,7 +65,7 @@ impl Memtable {
     fn scanned(&self, handle: Handle) -> Option<Scanned<'_>> {
         let record = self.log.record(handle);
         let header = Header::read(record);
-        (!self.flushing || !self.is_void(header.namespace(), header.hlc)).then(|| Scanned {
+        (!self.is_unswept(header.namespace(), header.hlc)).then(|| Scanned {
             slot: NamespaceSlot(header.namespace()),
             hash: KeyHash(header.hash),
             key: header.key(record),

@@ -6,7 +6,7 @@
 //! Invariant: a put never replaces a stub whose value the join needs. It is refused, and the value is wanted.
 
 use super::{
-    Full, NamespaceSlot, Put,
+    NamespaceSlot,
     eviction::CleanOutcome,
     memtable::Memtable,
     record::Header,
@@ -15,13 +15,9 @@ use super::{
 use crate::{
     id::KeyHash,
     tier::{Stub, fingerprint},
-    time::Wall,
     value::{Body, Entry, Kind, join::order},
 };
 use std::cmp::Ordering;
-
-/// The most stubs that wait for `take_wanted`.
-const WANTED_MAX: usize = 256;
 
 impl Memtable {
     /// The stub at `handle`; `None` for any other record.
@@ -59,21 +55,14 @@ impl Memtable {
         self.stub(slot, hash, key).is_some_and(|(held, stub)| join_needs_value(&held, &stub, entry))
     }
 
-    /// Refuses a put of `entry` that needs the cold value at `handle`.
+    /// Whether a put of `entry` needs the cold value at `handle`. If so, the value is wanted.
     #[cold]
-    pub(super) fn refuse_without_value(&mut self, slot: NamespaceSlot, handle: Handle, entry: &Entry<'_>) -> bool {
-        let is_refused = self.stub_at(handle).is_some_and(|stub| join_needs_value(&self.entry(handle), &stub, entry));
-        if is_refused {
-            self.full = Full::Cold;
+    pub(super) fn want_for_put(&mut self, slot: NamespaceSlot, handle: Handle, entry: &Entry<'_>) -> bool {
+        let is_needed = self.stub_at(handle).is_some_and(|stub| join_needs_value(&self.entry(handle), &stub, entry));
+        if is_needed {
             self.want(slot, KeyHash(Header::read(self.log.record(handle)).hash));
         }
-        is_refused
-    }
-
-    fn want(&mut self, slot: NamespaceSlot, hash: KeyHash) {
-        if let Some(cold) = self.cold.as_mut().filter(|cold| cold.wanted.len() < WANTED_MAX) {
-            cold.wanted.push((slot, hash));
-        }
+        is_needed
     }
 
     /// Counts a read of a stub's version. From the second one on the value is wanted. Otherwise only the owner that
@@ -86,17 +75,6 @@ impl Memtable {
         if header.frequency() > 0 {
             self.want(slot, hash);
         }
-    }
-
-    /// Whether `take_wanted` has work.
-    #[inline]
-    pub(crate) fn has_wanted(&self) -> bool {
-        self.cold.as_ref().is_some_and(|cold| !cold.wanted.is_empty())
-    }
-
-    /// The keys whose values should be loaded, although no request waits for them.
-    pub(crate) fn take_wanted(&mut self) -> Vec<(NamespaceSlot, KeyHash)> {
-        self.cold.as_mut().map(|cold| std::mem::take(&mut cold.wanted)).unwrap_or_default()
     }
 
     /// The record of a key, if it is still this stub. A write may have overtaken the load.
@@ -167,27 +145,6 @@ impl Memtable {
         self.index.remove(self.placement.local(header.hash), header.hash, handle);
         self.lose(&header, &record, &CleanOutcome::Evicted);
         self.log.kill(handle);
-    }
-
-    /// Adds an entry whose value an earlier process left on the disk. The value of `entry` is ignored. The result is
-    /// `Superseded` if the key has a record of any version, or a newer ghost.
-    pub(crate) fn put_stub(
-        &mut self,
-        now: Wall,
-        slot: NamespaceSlot,
-        hash: KeyHash,
-        key: &[u8],
-        entry: &Entry<'_>,
-        stub: Stub,
-    ) -> Put {
-        if let Some(handle) = self.find_valid(slot, hash.0, key) {
-            let held = self.entry(handle);
-            return Put::Superseded { version: held.version, hold_until: held.hold_until };
-        }
-        self.restoring = Some(stub);
-        let put = self.put(now, slot, hash, key, &Entry { body: Body::Value(&[]), ..*entry }, false);
-        self.restoring = None;
-        put
     }
 
     /// The queue for the stubs of a namespace.

@@ -11,7 +11,7 @@ use super::record::Header;
 use super::segments::{Handle, handle};
 use super::{NamespaceSlot, Watermarks};
 use crate::id::{KeyHash, PartitionId};
-use crate::merkle::{STEP_MS, entry_hash, leaf_of};
+use crate::merkle::{entry_hash, leaf_of};
 use crate::time::Wall;
 use crate::value::{Entry, Hlc, Version};
 
@@ -96,12 +96,6 @@ impl Memtable {
         self.wall
     }
 
-    /// The time step that the trees have reached; `None` while they contain entries that expired before it.
-    pub(crate) fn trees_at(&self, wall: Wall) -> Option<u64> {
-        let step = wall.0 / STEP_MS;
-        (!self.sweep.has_due(step * STEP_MS) && !self.ghosts.is_due(wall.0)).then_some(step)
-    }
-
     /// The root of the tree of namespaces with `copies` copies in `partition`.
     pub(crate) fn root(&self, copies: u8, partition: PartitionId) -> u64 {
         self.trees.root(copies, self.placement.local_partition(partition))
@@ -150,7 +144,7 @@ impl Memtable {
     /// deterministic. Walks the whole partition.
     pub(crate) fn visit_tree(&self, copies: u8, partition: PartitionId, mut visit: impl FnMut(TreeItem)) {
         self.visit_summands(copies, partition, |item| {
-            if !self.flushing || !self.is_void(item.slot.0, item.version.hlc.0) {
+            if !self.is_unswept(item.slot.0, item.version.hlc.0) {
                 visit(item);
             }
         });
@@ -205,7 +199,7 @@ impl Memtable {
         let handle = self.find_by_hash(slot, hash)?;
         let record = self.log.record(handle);
         let header = Header::read(record);
-        if self.flushing && self.is_void(slot.0, header.hlc) {
+        if self.is_unswept(slot.0, header.hlc) {
             return None;
         }
         let entry = header.entry(record, self.actors.resolve(header.actor()));
@@ -247,9 +241,23 @@ impl Memtable {
     /// adopts the watermarks of the other owners; its own would reject their older entries. `noted`: whether each key
     /// is tracked as a change for the disk.
     pub(crate) fn remove_trees(&mut self, (partition, copies): LowTrees, noted: bool) {
-        let changed = self.changes.len();
         let local = self.placement.local_partition(partition);
         self.sample_removal(local, copies);
+        if noted {
+            self.drop_entries(local, copies);
+        } else {
+            self.untracked(|table| table.drop_entries(local, copies));
+        }
+        for slot in 0..self.namespaces.len() {
+            if self.namespaces[slot].is_some_and(|known| known.copies <= copies) {
+                self.reset_watermarks(u16::try_from(slot).expect("slots have 13 bits"), local);
+            }
+        }
+        self.settle();
+    }
+
+    /// Drops the records and ghosts of a partition's namespaces with up to `copies` copies.
+    fn drop_entries(&mut self, local: usize, copies: u8) {
         if self.copies_max() <= copies {
             for handle in self.index.take(local) {
                 self.note_gone_at(handle);
@@ -270,15 +278,6 @@ impl Memtable {
                 self.drop_ghost(hash);
             }
         }
-        if !noted {
-            self.changes.truncate(changed);
-        }
-        for slot in 0..self.namespaces.len() {
-            if self.namespaces[slot].is_some_and(|known| known.copies <= copies) {
-                self.reset_watermarks(u16::try_from(slot).expect("slots have 13 bits"), local);
-            }
-        }
-        self.settle();
     }
 
     /// Drops all records one segment at a time, so that each frees its memory before the next. `gone` receives the keys

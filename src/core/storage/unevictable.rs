@@ -36,16 +36,81 @@ const WRITE_SEGMENTS_MAX: usize = 64;
 const PAUSE_FACTOR: u64 = 8;
 const PAUSE_MS_MIN: u64 = 200;
 
-/// The setting of the cache reserve, and the progress of the search for expired values.
+/// The settings for namespaces without eviction, and the progress of the search for expired values.
 #[derive(Debug, Default)]
 pub(super) struct Unevictable {
     is_reserve_off: bool,
     is_reserve_lent: bool,
     /// A fixed threshold for early collection, which replaces the shares of the limit.
     garbage_max: Option<u64>,
-    /// The background pass under way: when it began, and its next segment.
-    pass: Option<(Wall, u16)>,
+    pass: Option<ReleasePass>,
     next_pass_at: Wall,
+}
+
+/// The position of a background pass that releases expired values.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReleasePass {
+    began: Wall,
+    /// The next segment.
+    slot: u16,
+}
+
+impl Unevictable {
+    pub(super) fn set_reserve(&mut self, is_on: bool) {
+        self.is_reserve_off = !is_on;
+    }
+
+    #[inline]
+    pub(super) fn lend_reserve(&mut self, is_lent: bool) {
+        self.is_reserve_lent = is_lent;
+    }
+
+    /// Whether puts must leave the cache reserve free.
+    #[inline]
+    pub(super) fn keeps_reserve(&self) -> bool {
+        !self.is_reserve_off && !self.is_reserve_lent
+    }
+
+    pub(super) fn set_garbage_max(&mut self, bytes: u64) {
+        self.garbage_max = Some(bytes);
+    }
+
+    /// Whether the garbage of `table` takes enough memory to be collected early.
+    pub(super) fn has_much_garbage(&self, table: &Memtable) -> bool {
+        let usage = table.unevictable_usage();
+        let fills_quota = |namespace: &Namespace| {
+            let is_nearly_full = reaches(namespace.bytes, NEARLY_FULL_PERCENT, namespace.quota);
+            let share = if is_nearly_full { NEARLY_FULL_GARBAGE_SHARE } else { QUOTA_GARBAGE_SHARE };
+            namespace.absent > namespace.quota / share
+        };
+        let share = if usage.is_nearly_full() { NEARLY_FULL_GARBAGE_SHARE } else { TOMBSTONE_SHARE };
+        let most = self.garbage_max.unwrap_or(table.limit() / share);
+        usage.garbage > most || table.unevictable_namespaces().any(fills_quota)
+    }
+
+    /// The pass under way, or a new one if the pause has ended and the memory of `table` is tight.
+    #[inline]
+    pub(super) fn due_pass(&self, table: &Memtable) -> Option<ReleasePass> {
+        let is_due = || self.next_pass_at <= table.wall && self.is_memory_tight(table);
+        self.pass.or_else(|| is_due().then_some(ReleasePass { began: table.wall, slot: 0 }))
+    }
+
+    fn is_memory_tight(&self, table: &Memtable) -> bool {
+        let usage = table.unevictable_usage();
+        self.garbage_max.is_some()
+            || reaches(usage.bytes, RELEASE_PERCENT, usage.limit)
+            || table.unevictable_namespaces().any(|it| reaches(it.bytes, RELEASE_PERCENT, it.quota))
+    }
+
+    /// Keeps the position that a pass has reached. A pass that `has_more` continues there; any other ends.
+    pub(super) fn advance(&mut self, pass: ReleasePass, has_more: bool, now: Wall) {
+        if has_more {
+            self.pass = Some(pass);
+        } else {
+            let pause = (now.0.saturating_sub(pass.began.0) * PAUSE_FACTOR).max(PAUSE_MS_MIN);
+            (self.pass, self.next_pass_at) = (None, Wall(now.0 + pause));
+        }
+    }
 }
 
 /// How full the namespaces without eviction are.
@@ -73,27 +138,9 @@ fn reaches(bytes: u64, percent: u64, limit: u64) -> bool {
 }
 
 impl Memtable {
-    /// Turns the cache reserve on or off. It is on at first.
-    pub(crate) fn set_cache_reserve(&mut self, is_on: bool) {
-        self.unevictable.is_reserve_off = !is_on;
-    }
-
-    /// Sets a fixed threshold for early collection, in bytes of garbage.
-    pub(crate) fn set_garbage_max(&mut self, bytes: u64) {
-        self.unevictable.garbage_max = Some(bytes);
-    }
-
-    /// Sets whether the next puts may use the cache reserve.
-    #[inline]
-    pub(crate) fn lend_cache_reserve(&mut self, is_lent: bool) {
-        self.unevictable.is_reserve_lent = is_lent;
-    }
-
     fn cache_reserve(&self) -> u64 {
-        let Unevictable { is_reserve_off, is_reserve_lent, .. } = self.unevictable;
         let has_cache = self.namespaces.iter().flatten().any(|namespace| namespace.evictable);
-        let is_kept = has_cache && !is_reserve_off && !is_reserve_lent && !self.is_quiet();
-        if is_kept { self.limit / CACHE_RESERVE_SHARE } else { 0 }
+        if has_cache && self.keeps_cache_reserve() { self.limit() / CACHE_RESERVE_SHARE } else { 0 }
     }
 
     /// Bytes that the segments and trees of namespaces without eviction may take.
@@ -101,7 +148,7 @@ impl Memtable {
         let droppable = self.ghosts.bytes() + self.sampling.bytes();
         let tables = self.accounted() - self.log.segments_bytes() - droppable - self.large.bytes();
         let spare = u64::from(self.log.segment_bytes());
-        self.limit.saturating_sub(tables + spare + self.cache_reserve())
+        self.limit().saturating_sub(tables + spare + self.cache_reserve())
     }
 
     fn unevictable_namespaces(&self) -> impl Iterator<Item = &Namespace> {
@@ -114,7 +161,7 @@ impl Memtable {
         for namespace in self.unevictable_namespaces() {
             usage.bytes += namespace.bytes + namespace.deleted + namespace.buried;
             usage.garbage += namespace.garbage();
-            let most = namespace.bytes.max(namespace.deleted.saturating_sub(self.limit / TOMBSTONE_SHARE));
+            let most = namespace.bytes.max(namespace.deleted.saturating_sub(self.limit() / TOMBSTONE_SHARE));
             usage.quotas_nearly_full += u64::from(reaches(most, NEARLY_FULL_PERCENT, namespace.quota));
         }
         // Large values leave the ends of their segments unused.
@@ -128,19 +175,6 @@ impl Memtable {
     pub(super) fn is_nearly_refusing(&self, slot: NamespaceSlot) -> bool {
         self.namespaces[usize::from(slot.0)].is_some_and(|it| reaches(it.bytes, NEARLY_FULL_PERCENT, it.quota))
             || self.unevictable_usage().is_nearly_full()
-    }
-
-    /// Whether garbage of namespaces without eviction takes enough memory to be collected early.
-    pub(crate) fn has_much_garbage(&self) -> bool {
-        let usage = self.unevictable_usage();
-        let fills_quota = |namespace: &Namespace| {
-            let is_nearly_full = reaches(namespace.bytes, NEARLY_FULL_PERCENT, namespace.quota);
-            let share = if is_nearly_full { NEARLY_FULL_GARBAGE_SHARE } else { QUOTA_GARBAGE_SHARE };
-            namespace.absent > namespace.quota / share
-        };
-        let share = if usage.is_nearly_full() { NEARLY_FULL_GARBAGE_SHARE } else { TOMBSTONE_SHARE };
-        let most = self.unevictable.garbage_max.unwrap_or(self.limit / share);
-        usage.garbage > most || self.unevictable_namespaces().any(fills_quota)
     }
 
     /// Checks that an entry may grow by `growth` to `bytes`. May evict entries of other namespaces, and move any
@@ -200,32 +234,18 @@ impl Memtable {
         }
     }
 
-    /// Releases expired values while usage exceeds half of a limit. Returns whether more work is due now.
-    pub(super) fn release_expired_in_background(&mut self, budget: &mut usize) -> bool {
-        let (began, first) = match self.unevictable.pass {
-            Some(pass) => pass,
-            None if self.unevictable.next_pass_at <= self.wall && self.is_memory_tight() => (self.wall, 0),
-            None => return false,
-        };
-        for slot in first..self.log.slots() {
+    /// Moves `pass` through the segments. Returns whether `budget` has ended first.
+    pub(super) fn release_segments(&mut self, pass: &mut ReleasePass, budget: &mut usize) -> bool {
+        for slot in pass.slot..self.log.slots() {
             if *budget == 0 {
-                self.unevictable.pass = Some((began, slot));
+                pass.slot = slot;
                 return true;
             }
             if self.has_expired(slot) {
                 *budget = budget.saturating_sub(self.release_expired(slot));
             }
         }
-        let pause = (self.wall.0.saturating_sub(began.0) * PAUSE_FACTOR).max(PAUSE_MS_MIN);
-        (self.unevictable.pass, self.unevictable.next_pass_at) = (None, Wall(self.wall.0 + pause));
         false
-    }
-
-    fn is_memory_tight(&self) -> bool {
-        let usage = self.unevictable_usage();
-        self.unevictable.garbage_max.is_some()
-            || reaches(usage.bytes, RELEASE_PERCENT, usage.limit)
-            || self.unevictable_namespaces().any(|it| reaches(it.bytes, RELEASE_PERCENT, it.quota))
     }
 
     fn has_expired(&self, slot: u16) -> bool {

@@ -4,10 +4,14 @@
 //! The eviction watermark is the highest evicted version without a ghost. The tombstone watermark is the highest
 //! version of a tombstone that was dropped before all owners agreed. Both only rise. This file only keeps them. The
 //! replica decides by the sender whether to reject an entry at or below a watermark.
+//!
+//! Namespaces without eviction have neither. They share one collection watermark per partition (`garbage`).
 
-use super::NamespaceSlot;
 use super::memtable::Memtable;
-use crate::id::PartitionId;
+use super::record::Header;
+use super::{CollectionWatermark, NamespaceSlot};
+use crate::id::{KeyHash, PartitionId};
+use crate::value::Hlc;
 use crate::version::{FLUSHED, Version, Watermarks};
 
 /// The watermarks of one namespace in one partition.
@@ -19,24 +23,36 @@ struct WatermarkCell {
     ghosted: Version,
 }
 
-/// All watermarks of one memtable: a dense row per declared evictable namespace.
+/// All watermarks of one memtable: a dense row per declared evictable namespace, and one row for all others.
 #[derive(Default)]
 pub(super) struct WatermarkTable {
     rows: Vec<Vec<WatermarkCell>>,
     /// Whether any watermark was ever raised. Until then lookups skip the rows, which are seldom in the processor's
     /// cache.
     is_used: bool,
+    /// Bytes of `rows`.
     bytes: u64,
+    /// The collection watermark of each partition. Empty until a namespace without eviction exists.
+    collected: Vec<CollectionWatermark>,
+    /// The highest `below` in `collected`. New writes are above it, and skip the row.
+    highest_collected: Hlc,
 }
 
 impl WatermarkTable {
-    /// Bytes that declaring `slot` adds.
-    pub(super) fn growth(&self, slot: NamespaceSlot, partitions: usize) -> u64 {
+    /// The most bytes that declaring `slot` adds.
+    pub(super) fn growth(&self, slot: NamespaceSlot, evictable: bool, partitions: usize) -> u64 {
         let slots = (usize::from(slot.0) + 1).saturating_sub(self.rows.len()) * size_of::<Vec<WatermarkCell>>();
-        (slots * 2 + partitions * size_of::<WatermarkCell>()) as u64
+        let collected = if evictable { 0 } else { partitions - self.collected.len() };
+        (slots * 2 + partitions * size_of::<WatermarkCell>() + collected * size_of::<CollectionWatermark>()) as u64
     }
 
-    pub(super) fn declare(&mut self, slot: NamespaceSlot, partitions: usize) {
+    pub(super) fn declare(&mut self, slot: NamespaceSlot, evictable: bool, partitions: usize) {
+        if !evictable {
+            if self.collected.is_empty() {
+                self.collected = vec![CollectionWatermark::default(); partitions];
+            }
+            return;
+        }
         let at = usize::from(slot.0);
         if self.rows.len() <= at {
             self.rows.reserve_exact(at + 1 - self.rows.len());
@@ -106,12 +122,43 @@ impl WatermarkTable {
         *cell != before
     }
 
+    #[inline]
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.bytes + size_of_val(self.collected.as_slice()) as u64
     }
 }
 
 impl Memtable {
+    fn collection_watermark(&self, partition: PartitionId) -> CollectionWatermark {
+        self.watermarks.collected.get(self.placement.local_partition(partition)).copied().unwrap_or_default()
+    }
+
+    /// Raises the watermark of a partition. A namespace without eviction must be declared.
+    pub(crate) fn raise_collection_watermark(&mut self, partition: PartitionId, watermark: CollectionWatermark) {
+        self.watermarks.collected[self.placement.local_partition(partition)].raise(watermark);
+        self.watermarks.highest_collected = self.watermarks.highest_collected.max(watermark.below);
+    }
+
+    /// Whether an arriving write may have been superseded by garbage that was collected. See
+    /// `CollectionWatermark::covers`.
+    #[inline]
+    pub(crate) fn may_be_collected(
+        &self,
+        slot: NamespaceSlot,
+        hash: KeyHash,
+        version: Hlc,
+        sent_at: Option<Hlc>,
+    ) -> bool {
+        if version >= self.watermarks.highest_collected || self.is_evictable(slot.0) {
+            return false;
+        }
+        let watermark = self.watermarks.collected[self.placement.local(hash.0)];
+        // A held entry below the watermark proves that the key was not collected. A newer entry proves nothing, and
+        // would merge with the elements of a deleted collection.
+        let is_uncollected = |handle| Hlc(Header::read(self.log.record(handle)).hlc) < watermark.below;
+        watermark.covers(version, sent_at) && !self.find_by_hash(slot, hash).is_some_and(is_uncollected)
+    }
+
     /// Whether the tombstone watermark of a namespace is above zero in a partition.
     pub(crate) fn has_dropped_tombstones(&self, slot: NamespaceSlot, partition: PartitionId) -> bool {
         self.watermarks.row(slot, self.placement.local_partition(partition)).tombstone > Version::ZERO
