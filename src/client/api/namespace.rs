@@ -164,7 +164,8 @@ impl Namespace {
         Delete { call: self.call(key, Payload::Delete { condition: Condition::Always }) }
     }
 
-    /// Sets a value's TTL. Returns `false` if the key has no value.
+    /// Sets a value's TTL. Returns `false` if the key has no value. If the TTL is shorter than the call's deadline
+    /// and only a retry finds no value, the call fails with `Unknown`: an earlier attempt may have let it expire.
     pub fn touch<K: AsRef<[u8]>>(&self, key: K, ttl: Duration) -> Touch<'static, K> {
         self.touch_with_ttl(key, operations::millis(ttl))
     }

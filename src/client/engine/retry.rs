@@ -5,13 +5,18 @@
 
 use crate::clock::millis;
 use crate::engine::call::{Call, FOREVER, Stage};
+use crate::engine::op::Payload;
 use crate::net::connection::Connection;
 use crate::net::pending::{Body, Failure, Outcome, Response};
-use crate::{Error, ErrorKind};
-use meshwork_core::{retry, transaction::RETRY_WHEN_UNLOCKED, wire::Status};
+use crate::{Deadline, Error, ErrorKind};
+use meshwork_core::{
+    retry,
+    transaction::RETRY_WHEN_UNLOCKED,
+    wire::{Status, Ttl},
+};
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 /// Whether another attempt may follow one that failed.
@@ -44,6 +49,10 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         link: Arc<Connection>,
     ) -> Option<Result<(Response, Arc<Connection>), Error>> {
         match outcome {
+            Ok(answer) if self.maybe_applied && self.may_have_expired(&answer) => {
+                let text = "the key is gone, and an attempt before got no reply: it may have set the expiry";
+                Some(Err(self.over(Error::new(ErrorKind::Unknown, text).at(link.address))))
+            }
             Ok(answer) if answer.is_success() => {
                 self.mesh.observe_epoch(answer.worth.epoch);
                 self.learn_quorum(answer.worth);
@@ -52,6 +61,19 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             }
             failed => self.after_failure(failed, &link).map(Err),
         }
+    }
+
+    /// Whether a repeated touch has found no value, which the TTL of its earlier attempt may have ended.
+    #[cold]
+    fn may_have_expired(&self, answer: &Response) -> bool {
+        let (Status::NotFound, Payload::Touch { ttl }) = (answer.status, &self.payload) else { return false };
+        let lasts = match *ttl {
+            Ttl::Never | Ttl::Keep => return false,
+            Ttl::Millis(ttl) => ttl,
+            Ttl::At(at) => at.0.saturating_sub(millis(UNIX_EPOCH.elapsed().unwrap_or_default())),
+            Ttl::Default => 0,
+        };
+        !matches!(self.deadline.unwrap_or(self.profile().deadline), Deadline::After(limit) if millis(limit) < lasts)
     }
 
     /// Returns the error that ends the call, or `None` if the call continues.

@@ -36,6 +36,19 @@ async fn a_test_can_make_calls_fail() {
 }
 
 #[tokio::test]
+async fn a_repeated_touch_does_not_deny_the_value_that_it_let_expire() {
+    let mesh = Mesh::fake();
+    mesh.set("k", "v").await.unwrap();
+    mesh.faults().lose_next_reply();
+    assert!(mesh.touch("k", TTL).await.unwrap());
+    mesh.faults().lose_next_reply();
+    let error = mesh.touch("k", Duration::from_millis(1)).await.unwrap_err();
+    assert!(*error.kind() == ErrorKind::Unknown && error.maybe_applied(), "{error}");
+    mesh.faults().lose_next_reply();
+    assert!(!mesh.touch("k", TTL).await.unwrap(), "this TTL cannot have ended during the call");
+}
+
+#[tokio::test]
 async fn a_test_can_take_all_nodes_away() {
     let mesh = Mesh::fake();
     let (faults, mut state) = (mesh.faults(), mesh.state());

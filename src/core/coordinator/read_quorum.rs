@@ -166,6 +166,12 @@ impl ReadQuorum {
         asked.map(|at| self.targets.member(at)).collect()
     }
 
+    /// The owners that could not be asked, or whose vote was lost.
+    pub(crate) fn unheard_owners(&self) -> impl Iterator<Item = u16> + '_ {
+        let is_unheard = |at: &usize| matches!(self.targets.answer(*at), ReadResponse::Lost | ReadResponse::Unreached);
+        (0..self.targets.owners()).filter(is_unheard).map(|at| self.targets.member(at))
+    }
+
     /// The newest version that `member` held or may have forgotten when it responded.
     pub(crate) fn version_known_to(&self, member: Option<u16>) -> Version {
         match member.and_then(|member| self.targets.position(member)).map(|at| self.targets.answer(at)) {

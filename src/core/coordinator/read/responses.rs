@@ -14,11 +14,13 @@ use crate::coordinator::request::{ConditionalOp, ConditionalWrite};
 use crate::id::NodeId;
 use crate::origin::OperationId;
 use crate::outbox::ShardOutbox;
+use crate::owners::is_up;
 use crate::prediction::ReadKind;
 use crate::storage::{LocalCopy, Lookup};
 use crate::value::crdt::latest_run;
 use crate::value::join::{covers, wins};
 use crate::value::{Body, Entry, Hlc, Kind, OwnedEntry, Version};
+use crate::wire::ReadPurpose;
 use crate::wire::client::QuorumInfo;
 use crate::wire::peer::{Found, Refusal, ReplicaState, Replicated};
 
@@ -227,6 +229,12 @@ impl Read {
         while self.fetching.is_none() {
             match self.votes.verdict() {
                 Verdict::Wait => break,
+                Verdict::Decided(outcome) if outcome.sloppy && self.is_doubtful_miss(cx, &outcome) => {
+                    if self.ask_unreached(cx, id, true, out) {
+                        break;
+                    }
+                    return ReadStep::Fail { have: outcome.acks.min(self.votes.need() - 1) };
+                }
                 Verdict::Decided(outcome) => return self.conclude(cx, id, &outcome, None, out),
                 Verdict::Unavailable { .. } if self.ask_unreached(cx, id, true, out) => break,
                 Verdict::Unavailable { have } => return ReadStep::Fail { have },
@@ -237,6 +245,19 @@ impl Read {
             }
         }
         ReadStep::Wait
+    }
+
+    /// Whether a sloppy get without R votes would report a miss that it cannot stand for: a voter may have evicted the
+    /// key, and an owner that is up has not answered. Only a cache read may miss then.
+    #[cold]
+    fn is_doubtful_miss(&self, cx: &Context, outcome: &Outcome) -> bool {
+        let subject = &self.task.subject;
+        outcome.version.is_none()
+            && self.conditional.is_none()
+            && subject.options.purpose == ReadPurpose::Exact
+            && cx.replica.live_rules(subject.namespace).is_some_and(|rules| rules.evictable)
+            && wins(self.votes.highest(), cx.replica.flushed(subject.slot))
+            && self.votes.unheard_owners().any(|member| is_up(&cx.view, member))
     }
 
     /// The quorum is complete: finds the value of the winning version, or asks a holder for it.

@@ -4,7 +4,7 @@
 //! N = 3, R = W = 2, nodes A, B, C, which own every key, unless said otherwise.
 
 use crate::testing::{Call, Fate, Rig, RigConfig};
-use crate::tests::schedules::{A, B, C, MILLI, WATERMARK, assert_written, evict_at_a, put};
+use crate::tests::schedules::{A, B, C, GHOST, MILLI, WATERMARK, assert_written, evict_at_a, put};
 use crate::{
     namespace::Namespace,
     wire::{
@@ -377,6 +377,23 @@ fn a_strict_read_of_what_one_owner_evicted_follows_the_probe_of_the_last() {
     let get = Call::get("k").strict().r(3);
     let (probe, follower) = (rig.ask(B, &get), rig.ask(B, &get));
     assert_eq!([probe, follower].map(|asked| rig.wait(asked).status), [Status::NotFound; 2]);
+}
+
+#[test]
+fn a_sloppy_get_of_an_evicted_key_fails_while_live_owners_are_silent_unless_it_is_a_cache_read() {
+    for others in [GHOST, WATERMARK] {
+        let mut rig = Rig::new(RigConfig { memory: 2 << 20, ..RigConfig::default() });
+        evict_at_a(&mut rig, others);
+        [B, C].into_iter().for_each(|owner| rig.cut(A, owner));
+        // The first reads time out, and the later ones meet open breakers.
+        for _ in 0..8 {
+            assert_eq!(rig.call(A, &Call::get("k")).status, Status::Unavailable { need: 2, have: 1 });
+        }
+        assert_eq!(rig.call(A, &Call::get("k").as_cache_read()).status, Status::NotFound);
+        [B, C].into_iter().for_each(|owner| rig.believe_down(A, owner, true));
+        let alone = rig.call(A, &Call::get("k"));
+        assert!(alone.status == Status::NotFound && alone.worth.sloppy, "no other owner is up: {alone:?}");
+    }
 }
 
 /// Two of three nodes are left, and the other one is no owner.
