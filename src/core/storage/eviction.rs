@@ -235,7 +235,15 @@ impl Memtable {
             }
         }
         let can_wait = budget.is_some();
-        self.demote_for_write() || self.evict_stubs(budget) || self.evict_large(can_wait)
+        if self.demote_for_write() {
+            return true;
+        }
+        // The values that are left wait for the store or for a request. A segment of stubs has far more entries than
+        // one of values, so background eviction waits too, and a write evicts the values first.
+        if small + main > 0 && cleaning != Cleaning::All && self.log.count(Class::Stubs) > 0 {
+            return if can_wait { self.evict_large(true) } else { self.clean_one(Cleaning::All, None) };
+        }
+        self.evict_stubs(budget) || self.evict_large(can_wait)
     }
 
     /// Evicts the oldest segment of stubs. Returns whether that made progress.
