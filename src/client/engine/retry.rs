@@ -50,7 +50,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     ) -> Option<Result<(Response, Arc<Connection>), Error>> {
         match outcome {
             Ok(answer) if self.maybe_applied && self.may_have_expired(&answer) => {
-                let text = "the key is gone, and an attempt before got no reply: it may have set the expiry";
+                let text = "the key has no value now, and an earlier attempt may have set its expiry";
                 Some(Err(self.over(Error::new(ErrorKind::Unknown, text).at(link.address))))
             }
             Ok(answer) if answer.is_success() => {

@@ -70,8 +70,12 @@ impl Shard {
         }
     }
 
-    /// Starts the requests again that have waited their longest time at a lock.
+    /// Starts the requests again that have waited their longest time at a lock. The first of them takes along
+    /// those that are nearly due.
     pub(super) fn on_lock_waits_due(&mut self, out: &mut dyn ShardOutbox) {
+        if self.cx.waiters.first_overdue(Reason::Lock, self.cx.now.mono).is_none() {
+            return;
+        }
         while let Some((hash, waiters)) = self.cx.take_overdue_at_lock() {
             self.resume_all((hash, Reason::Lock), waiters, out);
             self.resume_unlocked(out);

@@ -241,7 +241,7 @@ impl Memtable {
         // The values that are left wait for the store or for a request. A segment of stubs has far more entries than
         // one of values, so background eviction waits too, and a write evicts the values first.
         if small + main > 0 && cleaning != Cleaning::All && self.log.count(Class::Stubs) > 0 {
-            return if can_wait { self.evict_large(true) } else { self.clean_one(Cleaning::All, None) };
+            return !can_wait && self.clean_one(Cleaning::All, None);
         }
         self.evict_stubs(budget) || self.evict_large(can_wait)
     }

@@ -13,7 +13,7 @@ const TAKES_HEADER: u64 = 1 << 24;
 const CACHE_READ: u64 = 1 << 25;
 const READS_PAGES: u64 = 1 << 26;
 
-/// The result of a read when a cold value is not loaded in time.
+/// The result of a read when a cold value is not loaded in time, or when only silent owners may have an evicted key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum ReadPurpose {
     /// An error. A miss then means that the key has no value.

@@ -122,9 +122,11 @@ impl WaitQueue {
         !self.waiters.is_empty() && self.waiters.contains_key(&place)
     }
 
-    /// Whether a client's request waits.
+    /// Whether a request waits that someone wants a reply to.
     pub(crate) fn has_clients(&self) -> bool {
-        self.waiters.values().flatten().any(|waiter| matches!(waiter.sender, Sender::Client(..)))
+        let is_wanted =
+            |waiter: &Waiter| matches!(waiter.sender, Sender::Client(origin, _) if origin != Origin::Nobody);
+        self.waiters.values().flatten().any(is_wanted)
     }
 
     /// Whether the waiters of `reason` stay within their share of a shard's `memory` with one more.
@@ -176,6 +178,7 @@ impl WaitQueue {
 
     fn take_if(&mut self, place: Place, is_taken: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
         let (taken, left): (Vec<_>, Vec<_>) = self.waiters.remove(&place).into_iter().flatten().partition(is_taken);
+        let latest = taken.iter().filter_map(Waiter::limit).max();
         for waiter in &taken {
             self.discount(place.1, waiter);
             if let Some(limit) = waiter.limit() {
@@ -184,7 +187,8 @@ impl WaitQueue {
         }
         if !left.is_empty() {
             // Waiters with the same limit share its entry.
-            self.limits.extend(left.iter().filter_map(|waiter| Some((waiter.limit()?, place))));
+            let shared = left.iter().filter_map(Waiter::limit).filter(|limit| Some(*limit) <= latest);
+            self.limits.extend(shared.map(|limit| (limit, place)));
             self.waiters.insert(place, left.into());
         }
         taken

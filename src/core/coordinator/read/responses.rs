@@ -247,16 +247,23 @@ impl Read {
         ReadStep::Wait
     }
 
-    /// Whether a sloppy get without R votes would report a miss that it cannot stand for: a voter may have evicted the
-    /// key, and an owner that is up has not answered. Only a cache read may miss then.
+    /// Whether a sloppy get without R votes would report a miss that it cannot stand for: this copy may have evicted
+    /// the key, and an owner that is up has not answered. A cache read and a query still miss.
     #[cold]
     fn is_doubtful_miss(&self, cx: &Context, outcome: &Outcome) -> bool {
         let subject = &self.task.subject;
+        let may_have_evicted = || {
+            matches!(cx.replica.peek(subject.slot, subject.hash, subject.key_ref().key), Lookup::Ghost(_))
+                || wins(
+                    cx.replica.watermarks(subject.slot, subject.partition).evicted,
+                    cx.replica.flushed(subject.slot),
+                )
+        };
         outcome.version.is_none()
+            && !subject.strict
             && self.conditional.is_none()
             && subject.options.purpose == ReadPurpose::Exact
-            && cx.replica.live_rules(subject.namespace).is_some_and(|rules| rules.evictable)
-            && wins(self.votes.highest(), cx.replica.flushed(subject.slot))
+            && may_have_evicted()
             && self.votes.unheard_owners().any(|member| is_up(&cx.view, member))
     }
 

@@ -100,8 +100,9 @@ fn the_requests_of_a_closed_link_are_dropped_at_locks_and_get_no_reply_elsewhere
     queue.push(COLD, waiter(1, Some(200)));
     queue.on_caller_lost(1);
     assert_eq!(queue.next_due(), Some(at_ms(40)), "the waiter of the other link has the same limit");
-    assert_eq!(numbers(queue.take_all(LOCKED)), [2]);
     assert!(queue.has_clients());
+    assert_eq!(numbers(queue.take_all(LOCKED)), [2]);
+    assert!(!queue.has_clients());
     assert_eq!(queue.take_all(COLD)[0].sender, Sender::Client(Origin::Nobody, at_ms(DEADLINE_MS)));
     assert_empty(&queue);
 }
