@@ -146,6 +146,11 @@ fn judge(replicas: &[ReplicaReport], name_of: &dyn Fn(meshwork_client::NodeId) -
             None => verdict.push(format!("{name} lacks it: a hint brings it, or the next comparison ({soon})")),
         }
     }
+    let is_unsure = |owner: &&ReplicaReport| owner.copy.as_ref().is_none_or(|it| it.standing != ReplicaStanding::Ready);
+    if newest.is_none() && owners.iter().any(is_unsure) {
+        let text = "no owner shows the key, but one that is silent or syncing may have stored it: run `meshwork check`";
+        verdict.push(text.to_owned());
+    }
     for replica in replicas {
         let hints = replica.copy.iter().flat_map(|copy| &copy.hints);
         verdict.extend(hints.map(|hint| format!("{} keeps a hint for {}", replica.name, name_of(hint.target))));
@@ -207,6 +212,13 @@ mod tests {
         let words = [replica("a", true, Some(version(5))), replica("b", true, Some(version(5)))];
         assert_eq!(judged(&words), ["all 2 owners have the same version"]);
         assert!(judged(&[replica("a", true, None), replica("b", true, None)])[0].starts_with("none of 2"));
+    }
+
+    #[test]
+    fn a_key_may_exist_while_an_owner_is_syncing() {
+        let mut syncing = replica("a", true, None);
+        syncing.copy.as_mut().unwrap().standing = ReplicaStanding::Warming;
+        assert!(judged(&[syncing]).last().unwrap().contains("may have stored it"));
     }
 
     #[test]

@@ -184,7 +184,7 @@ fn memory(status: &NodeStatus) -> Option<Finding> {
     let short = status.stats.partitions_short;
     (short > 0).then(|| {
         let what = format!(
-            "{} has too little memory for {short} partitions of its disk, so reads of missing keys there need other owners",
+            "{} has too little memory for {short} partitions of its disk, so the keys that do not fit fail unless another owner has them",
             status.name
         );
         let tier = if status.stats.tier_size_bytes == 0 { ", or set tier.size if it had a tier" } else { "" };

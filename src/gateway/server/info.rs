@@ -103,21 +103,35 @@ fn cpu_fields() -> Option<[(&'static str, String); 2]> {
     Some([("used_cpu_sys", system), ("used_cpu_user", user)])
 }
 
-/// The fields of `INFO keyspace`, for the non-empty databases that the client may read.
+/// The fields of `INFO keyspace`, for the non-empty databases that the client may read. Those that cannot be counted
+/// now are listed in a field of their own, because a database without a line looks empty.
 async fn keyspace(shared: &Shared, rights: &Rights, slots: Slots, is_fresh: bool) -> Vec<(String, String)> {
     let known = shared.mesh.local_node().map(|node| node.namespaces().unwrap_or_default());
     let exists = |database: usize| known.as_ref().is_none_or(|all| all.get(shared.namespace_ids[database]).is_some());
     let databases = (0..shared.options.databases.len()).filter(|it| exists(*it) && rights.may_read_database(*it));
-    let field = async |database: usize| {
+    let count_of = async |database: usize| {
         let namespace = shared.namespace(database);
         let count = match is_fresh {
             true => key_counts::count(&namespace, slots).await.ok(),
             false => shared.key_counts.recent(database, namespace, slots).await,
         };
-        let KeyCount { keys, expires, average_ttl_ms } = count.filter(|count| count.keys > 0)?;
-        Some((format!("db{database}"), format!("keys={keys},expires={expires},avg_ttl={average_ttl_ms}")))
+        (database, count)
     };
-    join_all(databases.map(field)).await.into_iter().flatten().collect()
+    let (mut fields, mut uncounted) = (Vec::new(), Vec::new());
+    for (database, count) in join_all(databases.map(count_of)).await {
+        match count {
+            None => uncounted.push(database.to_string()),
+            Some(KeyCount { keys: 0, .. }) => {}
+            Some(KeyCount { keys, expires, average_ttl_ms }) => {
+                fields
+                    .push((format!("db{database}"), format!("keys={keys},expires={expires},avg_ttl={average_ttl_ms}")));
+            }
+        }
+    }
+    if !uncounted.is_empty() {
+        fields.push(("uncounted_databases".to_owned(), uncounted.join(" ")));
+    }
+    fields
 }
 
 fn server_fields(shared: &Shared, status: Option<&NodeStatus>) -> [(&'static str, String); 11] {

@@ -84,6 +84,10 @@ fn without_its_tier_a_node_answers_errors_for_the_keys_that_do_not_fit() {
         let answer = client.ask(&command.replace('_', &lost));
         assert!(answer.starts_with('-') && answer.contains("tier.size"), "{command}: {answer}");
     }
+    let keyspace = client.ask("INFO keyspace");
+    assert!(keyspace.contains("uncounted_databases:1") && !keyspace.contains("db1:"), "{keyspace}");
+    let explained = mesh.admin(&["explain", "-n", "db1", &lost]);
+    assert!(explained.out.contains("may have stored it"), "{explained:?}");
     let backup = mesh.admin(&["backup", "db1", "orders.backup"]);
     assert!(backup.code() != 0 && backup.err.contains("tier.size"), "{backup:?}");
     mesh.kill(0);
