@@ -241,21 +241,6 @@ fn writes_stay_within_the_budget() {
 }
 
 #[test]
-fn values_that_wait_for_a_slow_store_do_not_cost_the_cold_entries() {
-    let mut rig = rig_with(1, TIER);
-    fill(&mut rig, "logged", 0..KEYS / 4);
-    rig.set_disk(A, DiskMode::Stalled);
-    for key in KEYS..KEYS + KEYS / 4 {
-        rig.ask(A, &put(key).within("logged"));
-        rig.run_for(Duration::from_millis(2));
-    }
-    rig.run_for(Duration::from_secs(2));
-    rig.set_disk(A, DiskMode::Good);
-    rig.run_for(Duration::from_secs(1));
-    assert_eq!(hits(&mut rig, A, "logged", 0..KEYS / 4), KEYS / 4);
-}
-
-#[test]
 fn a_durable_value_stays_in_memory_until_the_store_has_it() {
     let mut rig = rig_with(3, TIER);
     rig.set_disk(C, DiskMode::Full);

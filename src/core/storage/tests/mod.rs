@@ -5,6 +5,7 @@
 mod amend;
 pub(super) mod audit;
 mod full_memory;
+mod stubs;
 
 use super::*;
 use crate::id::{ActorId, KeyHash, PartitionId};
