@@ -103,8 +103,8 @@ fn cpu_fields() -> Option<[(&'static str, String); 2]> {
     Some([("used_cpu_sys", system), ("used_cpu_user", user)])
 }
 
-/// The fields of `INFO keyspace`, for the non-empty databases that the client may read. Those that cannot be counted
-/// now are listed in a field of their own, because a database without a line looks empty.
+/// The fields of `INFO keyspace`, for the non-empty databases that the client may read. A database without a line looks
+/// empty, so `uncounted_databases` lists those without a count.
 async fn keyspace(shared: &Shared, rights: &Rights, slots: Slots, is_fresh: bool) -> Vec<(String, String)> {
     let known = shared.mesh.local_node().map(|node| node.namespaces().unwrap_or_default());
     let exists = |database: usize| known.as_ref().is_none_or(|all| all.get(shared.namespace_ids[database]).is_some());

@@ -155,7 +155,7 @@ impl WaitQueue {
         if is_first { queue.push_front(waiter) } else { queue.push_back(waiter) }
     }
 
-    /// Takes the first waiter of a place whose waiters have no time limits.
+    /// Takes the first waiter. Use it only for pulls: it does not remove time limits.
     pub(crate) fn take_first(&mut self, place: Place) -> Option<Waiter> {
         let queue = self.waiters.get_mut(&place)?;
         let waiter = queue.pop_front()?;
@@ -171,7 +171,7 @@ impl WaitQueue {
         self.take_if(place, |_| true)
     }
 
-    /// Takes the waiters of a place whose time limit is not after `time`.
+    /// Takes the waiters that are due at `time`.
     pub(crate) fn take_overdue(&mut self, place: Place, time: Mono) -> Vec<Waiter> {
         self.take_if(place, |waiter| waiter.limit().is_some_and(|limit| limit <= time))
     }
@@ -205,7 +205,7 @@ impl WaitQueue {
         self.limits.first().map(|(limit, _)| *limit)
     }
 
-    /// The first key with a waiter for `reason` whose time limit is not after `time`.
+    /// The first key at which a wait for `reason` is due at `time`.
     pub(crate) fn first_overdue(&self, reason: Reason, time: Mono) -> Option<KeyHash> {
         let mut overdue = self.limits.iter().take_while(|(limit, _)| *limit <= time);
         overdue.find_map(|(_, (hash, of))| (*of == reason).then_some(*hash))
@@ -226,8 +226,8 @@ impl WaitQueue {
         self.resumed.filter(|(at, _)| *at == place)?.1
     }
 
-    /// A client's link has closed. Its requests at locks are dropped, because one of them could take a lock that nobody
-    /// releases. The others still run, without a reply.
+    /// A client's link has closed. Its requests at locks are dropped: they could take a lock and never release it.
+    /// The others still run, without a reply.
     pub(crate) fn on_caller_lost(&mut self, link: u64) {
         let is_hit = |place: &Place, queue: &VecDeque<Waiter>| {
             place.1 == Reason::Lock && queue.iter().any(|waiter| waiter.is_of_link(link))
