@@ -78,6 +78,10 @@ stats! {
     pulled_bytes,
     /// Gauge: pulls that are running.
     pulls_running,
+    /// Reads that gave the header of a collection above 8 MiB to a client that may take it for the value.
+    old_client_headers,
+    /// Gauge of the node: shards with such a read in the last 25 hours.
+    old_client_headers_recent,
     /// Replica reads answered.
     replica_reads,
     /// Rounds of comparisons begun.

@@ -88,7 +88,7 @@ type NodeRule = fn(&NodeStatus, SystemTime) -> Vec<Finding>;
 type MeshRule = fn(&MeshStatus) -> Vec<Finding>;
 
 /// Rules for one node's own status.
-const NODE_RULES: [(&str, NodeRule); 7] = [
+const NODE_RULES: [(&str, NodeRule); 8] = [
     ("certificate", |status, now| certificate(status, now).into_iter().collect()),
     ("disk", disk),
     ("tier", tier),
@@ -96,6 +96,7 @@ const NODE_RULES: [(&str, NodeRule); 7] = [
     ("memory", |status, _| nearly_full(status).into_iter().collect()),
     ("tokens", |status, _| tokens(status).into_iter().collect()),
     ("encryption", encryption),
+    ("clients", |status, _| old_clients(status).into_iter().collect()),
 ];
 
 /// Rules that compare what several nodes say.
@@ -161,6 +162,18 @@ fn tokens(status: &NodeStatus) -> Option<Finding> {
     (!problems.is_empty()).then(|| {
         let what = format!("{} keeps its last good tokens: {}", status.name, problems.join(", and "));
         let fix = "correct the file before the node restarts; the node's log has the path and the reason";
+        Finding::warning(what, fix.to_owned())
+    })
+}
+
+fn old_clients(status: &NodeStatus) -> Option<Finding> {
+    (status.stats.old_client_headers_recent > 0).then(|| {
+        let what = format!(
+            "a client older than 0.1.3 has read a collection above 8 MiB at {}: a client of 0.1.1 gets only its header, \
+             and its backup lacks the elements",
+            status.name
+        );
+        let fix = "upgrade the client, and repeat the backup; this warning ends 25 hours after the last such read";
         Finding::warning(what, fix.to_owned())
     })
 }

@@ -162,6 +162,8 @@ pub(super) fn answer_large(
         }
         None => held,
     });
+    let is_header = entry.is_some_and(|entry| entry.is_large());
     let hit = deliver_read(origin, entry.as_ref(), wall, quorum_info, out);
+    cx.stats.old_client_headers += u64::from(is_header && !options.reads_pages && !options.takes_header);
     count_lookup(cx, key.hash, ReadKind::Get, hit);
 }

@@ -10,6 +10,7 @@
 //! - Links to other meshes: `regions`.
 //! - Notifications: `watch` (changed keys), `pubsub` (channels).
 //! - Node-wide tasks, run by shard 0: `control_plane`, `discovery`, `cert_reload`.
+//! - Warnings for the operator: `old_clients`.
 //! - The graceful stop: `shutdown`.
 
 mod acl;
@@ -21,6 +22,7 @@ pub(crate) mod handshake;
 pub(crate) mod inbound;
 pub(crate) mod link_memory;
 pub(crate) mod links;
+mod old_clients;
 pub(crate) mod outbox;
 mod predictions;
 mod pubsub;
@@ -37,6 +39,7 @@ use crate::shared::shard_lock::ShardGuard;
 use crate::telemetry::log::LogRateLimiter;
 use crate::worker::control_plane::ControlPlane;
 use crate::worker::links::{LinkId, LinkKind, LocalCaller};
+use crate::worker::old_clients::OldClients;
 use crate::worker::outbox::{Outbox, RETRY_AFTER_MS};
 use crate::worker::watch::Watchers;
 use bytes::BytesMut;
@@ -115,6 +118,7 @@ pub(crate) struct Worker {
     ticked: Mono,
     /// The hits of local callers that the shard's statistics already include.
     hits_counted: u64,
+    old_clients: OldClients,
     rearm: Rc<Notify>,
     /// Wakes `run_held_copies`; `None` while that task is awake.
     flush_later: Option<Waker>,
@@ -158,6 +162,7 @@ impl Worker {
             armed: Mono(u64::MAX),
             ticked: Mono::default(),
             hits_counted: 0,
+            old_clients: OldClients::default(),
             rearm: Rc::new(Notify::new()),
             flush_later: None,
         }
@@ -303,6 +308,7 @@ impl Worker {
             let hits = self.out.shared.local_hits[usize::from(self.out.shard)].hits().map(|(_, hits)| hits).sum();
             self.shard.count_hits(hits - std::mem::replace(&mut self.hits_counted, hits));
             let mut stats = self.shard.stats();
+            self.old_clients.report(now.mono, &mut stats);
             if let Some((tier, of_core)) = self.out.shared.tier.as_ref().zip(self.shard.tier_stats()) {
                 tier.report(self.out.shard, of_core, &mut stats);
             }

@@ -7,11 +7,11 @@
 
 use crate::support::{
     command::{alone, finish},
-    mesh::{Mesh, Plan, tcp_port, udp_block},
+    mesh::{Mesh, Node, Plan, tcp_port, udp_block},
     process::{BINARY, Process, binary, clean},
     redis_history::{Disruption, Endpoint, History, NAMESPACES, Workload},
     releases::{Release, V0_1_0, V0_1_1, V0_1_2, with_binary},
-    resp::{Client, is_late},
+    resp::{Client, is_late, port},
     wait::{LIMIT, run, wait_for, wait_until},
 };
 use meshwork_client::{Namespace, Profile, Tls};
@@ -393,6 +393,38 @@ fn serves_the_client_of(release: Release) {
 #[ignore = "needs the released binaries: bash .ci/run upgrades"]
 fn the_clients_of_all_released_versions_are_served() {
     [V0_1_0, V0_1_1, V0_1_2].into_iter().for_each(serves_the_client_of);
+}
+
+#[test]
+#[ignore = "needs the released binaries: bash .ci/run upgrades"]
+fn the_node_reports_a_backup_of_0_1_1_that_cannot_hold_a_collection() {
+    let Some(version) = &V0_1_1.binary("upgrade") else { return };
+    let mesh = Mesh::start(Plan { memory: "256MiB", sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
+    finalize(&mesh);
+    let mut client = Client::connect(port(&mesh.nodes[0]));
+    let mut grow = |fields: std::ops::Range<u32>| {
+        fields.for_each(|field| assert_eq!(client.ask(&format!("HSET big {field} {}", "x".repeat(50_000))), ":1"));
+    };
+    let old_backup = |file: &str| {
+        let command = mesh.command(&mesh.seeds(), &mesh.admin, &["backup", "default", file]);
+        finish(with_binary(&command, version, mesh.home()), LIMIT).done();
+    };
+    let headers = || {
+        let of = |node: &Node| node.status().ok()?["stats"]["old_client_headers"].as_u64();
+        mesh.nodes.iter().filter_map(of).sum::<u64>()
+    };
+    grow(0..100);
+    old_backup("whole");
+    grow(100..200);
+    mesh.admin(&["backup", "default", "today"]).done();
+    // A node publishes its statistics twice a second.
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(headers(), 0, "both backups are whole");
+    old_backup("header");
+    wait_until("a node to count the header", || headers() > 0);
+    let checked = mesh.admin(&["check"]).ended(1).out;
+    assert!(checked.contains("a collection above 8 MiB") && checked.contains("repeat the backup"), "{checked}");
+    assert!(mesh.nodes.iter().any(|node| node.said().contains("its backup lacks the elements")));
 }
 
 /// The data that the first release left in `data_dir`.
