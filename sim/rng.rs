@@ -54,6 +54,8 @@ pub enum Purpose {
     Regions = 29,
     /// The optional calls of the driver, and the memory of links.
     Driver = 30,
+    /// Pipelines of simple commands.
+    Pipelines = 31,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

@@ -106,6 +106,8 @@ pub enum Invariant {
     S36,
     /// The reported lag is at least the age of the oldest unconfirmed write.
     S37,
+    /// The commands of a pipeline get the replies that they would get one after the other.
+    S38,
     /// All live owners of a key get the newest version.
     L1,
     /// Repairs and hints stop once the owners agree.
@@ -165,6 +167,7 @@ impl Invariant {
             Self::S35 => "S35 region-local",
             Self::S36 => "S36 link-frugal",
             Self::S37 => "S37 lag-honest",
+            Self::S38 => "S38 pipeline-ordered",
             Self::L1 => "L1 converges",
             Self::L2 => "L2 quiesces",
             Self::L3 => "L3 garbage-goes",
@@ -223,7 +226,8 @@ impl Invariant {
             | Self::S34
             | Self::S35
             | Self::S36
-            | Self::S37 => 11,
+            | Self::S37
+            | Self::S38 => 11,
         }
     }
 }

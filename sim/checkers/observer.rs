@@ -14,6 +14,7 @@ use super::layout::Layouts;
 use super::replicas::Replicas;
 use super::sync_state::{SyncState, Tree};
 use super::tier::Tiers;
+use super::votes::EarlyReply;
 use super::votes::{is_vote, judge, misses_newer_quorum};
 use super::writable::REPLICA_OUT_OF_MEMORY;
 use super::{Finding, Invariant};
@@ -110,6 +111,8 @@ pub(super) struct ShardObservation {
 enum Cause {
     Request(Origin),
     Answer(u64),
+    /// `PeerMessage::Decided`.
+    Decision,
     Other,
 }
 
@@ -137,6 +140,8 @@ pub struct Observer {
     nodes: Vec<(NodeId, ActorId)>,
     observed: BTreeMap<Site, ShardObservation>,
     cause: Cause,
+    /// A reply of the current call that counts this shard's copy before the deciding owner has.
+    early_reply: Option<EarlyReply>,
     /// The sender of the current input, if it is a peer.
     peer: Option<PeerShard>,
 }
@@ -157,6 +162,7 @@ impl Observer {
             nodes: Vec::new(),
             observed: BTreeMap::new(),
             cause: Cause::Other,
+            early_reply: None,
             peer: None,
         }
     }
@@ -364,6 +370,7 @@ impl Observer {
                 }
                 Cause::Answer(*id)
             }
+            PeerMessage::Decided { .. } => Cause::Decision,
             PeerMessage::Exchange { .. } | PeerMessage::StreamChunk { .. } => {
                 observed.sync_state.on_heard(from.node);
                 Cause::Other
@@ -423,7 +430,7 @@ impl Observer {
                     }
                     // The shard passed on a request that it had begun. The message does not identify it, so mark all
                     // for this key.
-                    Cause::Answer(_) | Cause::Other => {
+                    Cause::Answer(_) | Cause::Decision | Cause::Other => {
                         let of_key =
                             observed.requests.values_mut().filter(|tracked| tracked.key == (request.namespace, *hash));
                         of_key.for_each(|tracked| tracked.forwarded = true);
@@ -443,6 +450,7 @@ impl Observer {
                 self.probe(REPLICA_OUT_OF_MEMORY);
             }
             PeerMessage::StreamChunk { .. }
+            | PeerMessage::Decided { .. }
             | PeerMessage::Unlock { .. }
             | PeerMessage::Pull { .. }
             | PeerMessage::Pulled { .. }
@@ -463,7 +471,7 @@ impl Observer {
         let origin = match self.cause {
             Cause::Request(origin) => Some(origin),
             Cause::Answer(other) => observed.tallies.get(&other).map(|tally| tally.origin),
-            Cause::Other => None,
+            Cause::Decision | Cause::Other => None,
         };
         let same = |origin: &Origin| observed.requests.get(origin).is_some_and(|tracked| tracked.key == key);
         let origin = origin.filter(same).or_else(|| {
@@ -525,6 +533,9 @@ impl Observer {
             ReplyBody::Value { version, .. } if edits => Some(version),
             ReplyBody::Empty | ReplyBody::Value { .. } | ReplyBody::Text(_) => None,
         };
+        if let (Cause::Decision, true, Some(view), Some(version)) = (self.cause, tracked.forwarded, &view, written) {
+            self.early_reply = Some(EarlyReply::new(&tracked, version, view, observed));
+        }
         // A mutation that changes nothing is answered like a read.
         let idle = edits && !observed.tallies.values().any(|tally| tally.origin == origin && tally.version == written);
         let mine: Vec<u64> =
@@ -609,6 +620,12 @@ impl Observer {
 
     /// A call has ended.
     pub fn after(&mut self, at: Time, site: Site, shard: &Shard, stats: &ShardStats) {
+        if let Some(early_reply) = self.early_reply.take() {
+            self.probe("a forwarded edit was answered early");
+            if let Some((invariant, what)) = early_reply.judge(shard) {
+                self.report_violation(invariant, at, format!("{site:?} {what}"));
+            }
+        }
         let tier = shard.tier_stats();
         if let Some(what) = tier.and_then(|tier| self.tiers.after(site, tier, stats, self.peer.is_some())) {
             self.report_violation(Invariant::S14, at, what);

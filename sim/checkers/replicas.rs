@@ -242,6 +242,7 @@ impl Replicas {
             | PeerMessage::Pull { .. }
             | PeerMessage::Pulled { .. }
             | PeerMessage::Backlog(_)
+            | PeerMessage::Decided { .. }
             | PeerMessage::Unsupported { .. } => None,
         };
     }
@@ -288,7 +289,7 @@ impl Replicas {
             | PeerMessage::StreamChunk { hlc, .. } => *hlc,
             PeerMessage::StreamRefused { .. } | PeerMessage::Unlock { .. } => return None,
             PeerMessage::Forward { .. } => return None,
-            PeerMessage::ForwardReply(_) => return None,
+            PeerMessage::ForwardReply(_) | PeerMessage::Decided { .. } => return None,
             PeerMessage::Backlog(_) | PeerMessage::Unsupported { .. } => return None,
         };
         if let Some(broken) = self.clock(at, site, hlc) {
@@ -331,6 +332,7 @@ impl Replicas {
             | PeerMessage::Pull { .. }
             | PeerMessage::Pulled { .. }
             | PeerMessage::Backlog(_)
+            | PeerMessage::Decided { .. }
             | PeerMessage::Unsupported { .. } => None,
         }
     }

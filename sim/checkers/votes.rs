@@ -5,7 +5,9 @@
 use super::Invariant;
 use super::observer::{ShardObservation, TrackedRequest};
 use meshwork_core::{
-    id::NodeId,
+    id::{KeyHash, NodeId, PartitionId},
+    shard::Shard,
+    value::Version,
     view::View,
     wire::{
         client::{Reply, Status},
@@ -35,6 +37,34 @@ pub(super) fn misses_newer_quorum(
     let have = owners.iter().filter(|owner| **owner == me || applied.contains_key(owner)).count();
     let need = usize::from(tracked.w).min(owners.len());
     (have < need).then(|| format!("{have} of {need} owners in layout {epoch}: {applied:?}, owners {owners:?}"))
+}
+
+/// The reply of a forwarding owner that counts its own copy beside that of the deciding owner.
+#[derive(Debug)]
+pub(super) struct EarlyReply {
+    tree: (u8, PartitionId),
+    hash: KeyHash,
+    version: Version,
+    w: u8,
+    state: ReplicaState,
+}
+
+impl EarlyReply {
+    pub(super) fn new(tracked: &TrackedRequest, version: Version, view: &View, observed: &ShardObservation) -> Self {
+        let state = observed.sync_state.own_state(tracked.tree, view);
+        Self { tree: tracked.tree, hash: tracked.key.1, version, w: tracked.w, state }
+    }
+
+    /// Whether the shard's copy does not back the reply. Call it at the end of the input.
+    pub(super) fn judge(&self, shard: &Shard) -> Option<(Invariant, String)> {
+        let (mut is_held, version) = (false, self.version);
+        shard.holdings(self.tree.0, self.tree.1, |held| is_held |= (held.hash, held.version) == (self.hash, version));
+        if !is_held || self.w > 2 {
+            return Some((Invariant::S6, format!("acknowledged {version:?} with W = {}; held: {is_held}", self.w)));
+        }
+        (self.state != ReplicaState::Ready)
+            .then(|| (Invariant::S7, format!("acknowledged {version:?} with its own copy, which is {:?}", self.state)))
+    }
 }
 
 /// Whether a reply claims more than the votes behind it.

@@ -73,6 +73,9 @@ pub struct Config {
     /// Sessions that write a key step by step during the chaos.
     #[serde(default)]
     pub sessions: u32,
+    /// Pipelines of simple commands during the chaos.
+    #[serde(default)]
+    pub pipelines: u32,
     /// Transactions during the chaos, and at the end of the run.
     #[serde(default)]
     pub transactions: Transactions,
@@ -254,6 +257,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         tier: None,
         edits: 0,
         sessions: 0,
+        pipelines: 0,
         transactions: Transactions::default(),
         core,
         shuffle: stream.chance(250),

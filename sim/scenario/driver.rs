@@ -18,6 +18,8 @@ pub struct DriverOptions {
     pub link_bytes_max: u64,
     /// Most requests and messages leave their batch open, until a later input or timer ends it.
     pub batches: bool,
+    /// Each client runs in the process of the node that it asks, as those of the Redis port do.
+    pub embeds_clients: bool,
 }
 
 /// Draws the options. A shard with a tier has no memory to spare: its stubs would be evicted (S31).
@@ -30,5 +32,6 @@ pub fn draw(seed: u64, config: &Config) -> DriverOptions {
         predicts: stream.chance(300) && has_memory,
         link_bytes_max: if stream.chance(300) && has_memory { config.memory / 16 } else { 0 },
         batches: stream.chance(500),
+        embeds_clients: stream.chance(500),
     }
 }

@@ -174,6 +174,7 @@ impl Plan {
         config.silence_ms = tombstone_gc::draw(seed, &config);
         config.edits = mutations::draw(seed, &config, &faults);
         config.sessions = if mix == Some(Mix::F23) { 0 } else { config.edits / 2 };
+        config.pipelines = config.sessions / 4;
         config.transactions = transactions::draw(seed, &config, &faults);
         Self { version: PLAN_VERSION, note: String::new(), seed, config, faults, ops, regions: None }
     }

@@ -8,7 +8,7 @@
 
 use crate::checkers::Invariant::{
     self, L2, L3, L4, L5, L6, L8, L9, L10, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21, S22,
-    S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37,
+    S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38,
 };
 use crate::scenario::{Mix, Plan};
 use crate::search::runner;
@@ -131,6 +131,9 @@ pub const ALL: &[Canary] = &[
     bug("K99", "a lone write is not offered back", &[L10], Some(Mix::F25)),
     bug("K100", "a value crosses with the mark of a local flush", &[S34], Some(Mix::F25)),
     bug("K101", "values keep the mark of a retired flush", &[S34], Some(Mix::F25)),
+    bug("K102", "a forwarding owner replies before it has stored the edit", &[S6], None),
+    bug("K103", "a forwarding owner counts its syncing copy", &[S7], None),
+    bug("K104", "a read runs beside an earlier write of its key", &[S38], None),
 ];
 
 /// The result of the hunt for one bug.

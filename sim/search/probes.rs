@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub const SEEDS_FOR_PROBES: u64 = 10_000;
 
 /// Events that must happen at least once.
-pub const MUST_HIT: [&str; 103] = [
+pub const MUST_HIT: [&str; 105] = [
     // Machines and faults.
     "a burst at the end",
     "a disk image runs twice",
@@ -72,6 +72,8 @@ pub const MUST_HIT: [&str; 103] = [
     "a sender died during a commit",
     "a transaction met a conflict",
     "an edit waited for a lock in vain",
+    "a forwarded edit was answered early",
+    "a pipeline ended",
     "effects_replayed",
     "transactions of the chaos were judged",
     "transactions with one crash were judged",

@@ -82,7 +82,8 @@ impl Cluster<'_> {
             let caller = Caller { link, id };
             return self.node_input(process, NodeInput::Client { caller, admin: true, request });
         }
-        let request = Request::decode(id, &mut decoder).expect("clients send whole frames");
+        let mut request = Request::decode(id, &mut decoder).expect("clients send whole frames");
+        request.options.embedded |= self.plan.config.driver.embeds_clients;
         let hash = self.hasher.hash(request.namespace, request.key);
         let shards = self.processes[process as usize].shards.len() as u16;
         let partition = hash.partition(self.plan.config.partitions);

@@ -6,7 +6,7 @@
 //! - Environment: `clock`, `network`, `disk`, `tier`, `process`, `queue`.
 //! - Driver: `links` (connections), `control_output` (views and node events), `sync_state`, `inline`,
 //!   `graceful_stop`.
-//! - Load and faults: `clients`, `direct_reads`, `mutations`, `sessions`, `transactions`, `inject`.
+//! - Load and faults: `clients`, `direct_reads`, `mutations`, `sessions`, `pipelines`, `transactions`, `inject`.
 //! - Course of a run: `phases`, `after_heal`, `tombstone_gc`, and `replica_state`, which compares replicas.
 //! - Several linked clusters: `regions`.
 
@@ -23,6 +23,7 @@ mod links;
 mod mutations;
 pub mod network;
 pub mod phases;
+mod pipelines;
 pub mod process;
 pub(crate) mod queue;
 pub mod regions;
@@ -48,6 +49,7 @@ use crate::world::clock::MachineClock;
 use crate::world::disk::Disk;
 use crate::world::mutations::MutationClient;
 use crate::world::network::Network;
+use crate::world::pipelines::Pipelines;
 use crate::world::process::{Effect, NodeOut, Process, ShardOut, address_of};
 use crate::world::queue::Queue;
 use crate::world::regions::driver::{Output, RegionDriver};
@@ -173,6 +175,7 @@ pub(crate) struct Cluster<'p> {
     pub(crate) clients: Clients,
     pub(crate) mutations: MutationClient,
     pub(crate) sessions: Sessions,
+    pub(crate) pipelines: Pipelines,
     pub(crate) transactions: Senders,
     pub(crate) observer: Observer,
     pub(crate) recorded: Vec<Recorded>,
@@ -232,6 +235,7 @@ impl<'p> Cluster<'p> {
             clients: Clients::default(),
             mutations: MutationClient::default(),
             sessions: Sessions::default(),
+            pipelines: Pipelines::default(),
             transactions: Senders::default(),
             observer: Observer::new(assumptions, config.skew_max_ms(), config.memory, evictable),
             recorded: Vec::new(),
@@ -365,6 +369,9 @@ impl<'p> Cluster<'p> {
             Event::Reply { op, frame } if op >= direct_reads::VOTE => self.on_vote(op, frame),
             Event::ClientTimeout { op } if op >= direct_reads::VOTE => self.ask_coordinator(op & !direct_reads::VOTE),
             Event::Reply { op, frame } if op >= transactions::FIRST => self.on_transaction_reply(op, frame),
+            Event::Invoke { op } if op >= pipelines::FIRST => self.send_group(op),
+            Event::Reply { op, frame } if op >= pipelines::FIRST => self.on_pipeline_reply(op, &frame),
+            Event::ClientTimeout { op } if op >= pipelines::FIRST => self.abandon_pipeline(op),
             Event::Invoke { op } if op >= sessions::FIRST => self.send_step(op),
             Event::Reply { op, frame } if op >= sessions::FIRST => self.on_step_reply(op, &frame),
             Event::ClientTimeout { op } if op >= sessions::FIRST => self.on_step_timeout(op),
@@ -651,6 +658,8 @@ impl<'p> Cluster<'p> {
             | FrameType::Pulled
             | FrameType::Backlog
             | FrameType::Region
+            | FrameType::Batch
+            | FrameType::Decided
             | FrameType::Unsupported => {
                 let Some(message) = PeerMessage::decode(frame_type, id, &mut decoder)? else {
                     return Err(DecodeError::Malformed("a client's frame on a node's link"));

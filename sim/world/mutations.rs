@@ -20,7 +20,7 @@ use meshwork_core::{
     id::NamespaceId,
     input::{Caller, PeerShard},
     outbox::{ShardOutbox, ShardReport, StoreWrite},
-    value::{Kind, Mutation, MutationOp, MutationResult, PutCondition, Typed, Version},
+    value::{Kind, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Typed, Version},
     wire::{
         carried_vote::{BYTES, CarriedVote},
         client::{Consistency, Op as WireOp, Quorum, Reply, ReplyBody, Request, Status, Ttl},
@@ -122,7 +122,7 @@ impl Cluster<'_> {
             Step::Add => MutationOp::Add(1),
             Step::Exclude(_) => MutationOp::Remove(vec![&member]),
             Step::Include(_) | Step::Read(_) => {
-                MutationOp::Put { pairs: vec![(&member, &[])], only: PutCondition::default() }
+                MutationOp::Put { pairs: Pairs::one(&member, &[]), only: PutCondition::default() }
             }
         };
         let edit = Mutation { kind: if is_count { Kind::Counter } else { Kind::Set }, change }.encode();
@@ -260,6 +260,7 @@ impl Cluster<'_> {
             self.mutations.expected.entry(key_id).or_default().unknown += i64::from(what == Step::Add);
         }
         self.phase("read edits");
+        self.judge_pipelines();
         self.read_sessions();
         let key_ids: Vec<KeyId> = self.mutations.expected.keys().copied().collect();
         let mut number = READS;

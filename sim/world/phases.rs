@@ -246,6 +246,7 @@ impl Cluster<'_> {
         }
         self.schedule_mutations();
         self.schedule_sessions();
+        self.schedule_pipelines();
         self.schedule_transactions();
     }
 

@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use meshwork_core::{
     id::NamespaceId,
     retry,
-    value::{Kind, Mutation, MutationOp, MutationResult, PutCondition, Typed, Version},
+    value::{Kind, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Typed, Version},
     wire::{
         Condition, Consistency, Op, Quorum, Reply, ReplyBody, Request, RequestOptions, Status, Ttl, frame::Decoder,
     },
@@ -92,7 +92,7 @@ impl Session {
             Step::Add(amount) => Mutation { kind: Kind::Counter, change: MutationOp::Add(amount) },
             Step::Include => Mutation {
                 kind: Kind::Set,
-                change: MutationOp::Put { pairs: vec![(b"old", b"")], only: PutCondition::default() },
+                change: MutationOp::Put { pairs: Pairs::one(b"old", b""), only: PutCondition::default() },
             },
             Step::Exclude => Mutation { kind: Kind::Set, change: MutationOp::Remove(vec![b"old"]) },
         };

@@ -148,7 +148,8 @@ mod tests {
     use meshwork_core::value::{Mutation, MutationOp, PutCondition, Version};
 
     fn made(kind: Kind, pairs: &[(&[u8], &[u8])]) -> Vec<u8> {
-        let edit = Mutation { kind, change: MutationOp::Put { pairs: pairs.to_vec(), only: PutCondition::default() } };
+        let edit =
+            Mutation { kind, change: MutationOp::Put { pairs: pairs.to_vec().into(), only: PutCondition::default() } };
         let base =
             Base { entry: None, wall: Wall(1), forgotten: Version::ZERO, ours: true, resumes: None, expires_at: None };
         run(&edit, &base, Version::default()).unwrap().1.unwrap().encode().unwrap()

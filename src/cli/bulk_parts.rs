@@ -48,7 +48,7 @@ fn mutation<'a>(kind: Kind, part: &[Field<'a>]) -> Mutation<'a> {
         }
         Kind::Stream => MutationOp::Stream(StreamChange::Fill(pairs())),
         _ if part.iter().any(|it| it.expires_at.is_some()) => MutationOp::Fields(FieldChange::fill(part.to_vec())),
-        _ => MutationOp::Put { pairs: pairs(), only: PutCondition::default() },
+        _ => MutationOp::Put { pairs: pairs().into(), only: PutCondition::default() },
     };
     Mutation { kind, change }
 }

@@ -152,13 +152,13 @@ pub use meshwork_core::namespace::NamespaceKind as Kind;
 pub use meshwork_core::wire::inspect::ReplicaStanding as Standing;
 
 #[doc(hidden)]
-pub use api::embedded::InlineBatch;
-#[doc(hidden)]
 pub use api::permissions::Permissions;
 #[doc(hidden)]
 pub use api::transaction::{LogHolder, TransactionHost};
 #[doc(hidden)]
 pub use collections::snapshot::Snapshot;
+#[doc(hidden)]
+pub use engine::first_attempt::FirstAttempt;
 
 #[doc(hidden)]
 pub use engine::subscription::{Listener, WatchEvent};

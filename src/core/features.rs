@@ -66,11 +66,13 @@ pub enum Feature {
     Reclaim,
     /// A flush timestamp from before a link may retire. Other nodes would keep rejecting older versions.
     RetiredFlushes,
+    /// The messages of one turn may share a frame. Other nodes get a frame for each.
+    Batches,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -87,6 +89,7 @@ impl Feature {
         Self::Regions,
         Self::Reclaim,
         Self::RetiredFlushes,
+        Self::Batches,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -108,6 +111,7 @@ impl Feature {
             Self::Regions => "regions",
             Self::Reclaim => "reclaim",
             Self::RetiredFlushes => "retired-flushes",
+            Self::Batches => "batches",
         }
     }
 
@@ -355,6 +359,7 @@ mod tests {
     #[test]
     fn features_of_newer_versions_are_kept_by_name_and_known_to_nobody_here() {
         let newer = names(&[
+            "batches",
             "channels",
             "early-collection",
             "encrypted-store",

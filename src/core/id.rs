@@ -184,6 +184,9 @@ pub(crate) fn is_region_name(name: &str) -> bool {
     (1..=REGION_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
+/// The bytes of a key. Short keys need no allocation.
+pub(crate) type KeyBytes = smallvec::SmallVec<[u8; 24]>;
+
 #[cfg(test)]
 mod tests {
     use super::*;

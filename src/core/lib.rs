@@ -44,6 +44,7 @@
 //! | the snapshot that the control plane gives to shards | [`view`] |
 //! | versions and data types | [`value`], [`clock`] |
 //! | messages, and when a request may be repeated | [`wire`], [`retry`] |
+//! | pipelines of callers on a shard's thread | [`pipeline`] |
 //! | the driver's interface | [`config`], [`input`], [`outbox`], [`mod@stats`], [`time`] |
 //! | namespace settings, rolling upgrades, constants | [`namespace`], [`features`], [`limits`] |
 //!
@@ -57,6 +58,7 @@
 
 mod acceptor;
 pub mod anti_entropy;
+mod cache_line;
 pub mod clock;
 pub mod config;
 mod context;
@@ -81,6 +83,7 @@ pub mod outbox;
 mod owners;
 #[doc = include_str!("protocol.md")]
 pub mod protocol {}
+pub mod pipeline;
 pub mod prediction;
 mod pull;
 pub mod region;
@@ -91,6 +94,7 @@ mod restore;
 pub mod retry;
 pub mod ring;
 pub mod rng;
+pub mod scratch;
 mod serde_bytes_vec;
 pub mod shard;
 pub mod stats;

@@ -59,6 +59,7 @@ fn mix(a: u64, b: u64) -> u64 {
 
 /// The hash of an entry's key, version, expiry and `hold_until`. It ignores the value, so an expired entry that stays
 /// as a tombstone keeps its hash. With 64 bits, a difference is missed once in 2^64 comparisons.
+#[inline]
 pub(crate) fn entry_hash(hash: KeyHash, version: Version, expires_at: Option<Wall>, hold_until: Option<Wall>) -> u64 {
     let end = |end: Option<Wall>| end.map_or(0x5bd1_e995_7b93_a3c1, |at| at.0);
     let key = mix(hash.0 ^ 0x9e37_79b9_7f4a_7c15, version.hlc.0 ^ 0xc2b2_ae3d_27d4_eb4f);
@@ -166,12 +167,12 @@ impl Trees {
         8 << self.leaf_bits
     }
 
-    /// Prefetches the leaves that a write under this hash will change. The result only keeps the reads alive.
+    /// Prefetches the leaves that a write under this hash will change.
     #[inline]
-    pub(crate) fn prefetch(&self, local: usize, hash: u64) -> u64 {
+    pub(crate) fn prefetch(&self, local: usize, hash: u64) {
         let leaf = leaf_of(hash, self.partition_bits, self.leaf_bits);
-        let leaf = |tree: &Tree| tree.leaves.as_ref().map_or(0, |leaves| leaves[leaf]);
-        self.classes.iter().filter_map(|class| class.get(local)).fold(0, |seen, tree| seen ^ leaf(tree))
+        let leaves = self.classes.iter().filter_map(|class| class.get(local)?.leaves.as_ref());
+        leaves.for_each(|leaves| crate::cache_line::prefetch(&leaves[leaf]));
     }
 
     /// Adds an entry's hash.

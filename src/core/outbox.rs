@@ -67,6 +67,9 @@ pub trait ShardOutbox {
     /// about a millisecond, so that they share a packet with later ones. Messages to one peer keep their order.
     fn end_copies(&mut self, _needed: u8) {}
 
+    /// No caller waits for the last message to this peer. The driver may hold it back like a spare copy.
+    fn may_hold_last(&mut self, _to: PeerShard) {}
+
     /// Replies to a caller. Each caller gets exactly one reply.
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>);
 

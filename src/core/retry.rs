@@ -121,7 +121,7 @@ pub fn is_transient(status: Status) -> bool {
 mod tests {
     use super::*;
     use crate::{
-        value::{Kind, PutCondition},
+        value::{Kind, Pairs, PutCondition},
         wire::Ttl,
     };
 
@@ -151,7 +151,7 @@ mod tests {
             let status = Status::Unavailable { need: 2, have: 1 };
             may_retry(&Op::of_mutation(value, Ttl::Default), status, maybe_applied)
         };
-        let add = || MutationOp::Put { pairs: vec![(b"member", b"")], only: PutCondition::default() };
+        let add = || MutationOp::Put { pairs: Pairs::one(b"member", b""), only: PutCondition::default() };
         assert!(retries(add(), false) && !retries(add(), true));
         assert!(retries(MutationOp::Remove(vec![b"member"]), true));
     }

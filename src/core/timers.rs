@@ -1,10 +1,10 @@
-//! Timer queues for the deadlines of requests in flight.
+//! Timer queues for the requests in flight.
 //!
-//! Nearly every request waits for one of a few fixed delays. So each delay has a FIFO queue (`DelayQueue`), in which
-//! adding and expiring cost O(1). Each push drops completed requests from the front, so a queue is about as long as the
-//! number of requests in flight. A heap would hold every request of the last half second.
+//! Nearly every request ends before its first timer, which has a fixed delay. So that timer is in a FIFO queue
+//! (`DelayQueue`), where the requests of a batch share it. Each new batch drops completed requests from the front, so
+//! the queue is about as long as the number of requests in flight.
 //!
-//! A request with its own deadline goes into a heap (`OddQueue`). Equal deadlines fire in the order of insertion.
+//! All other timers are in a heap (`OddQueue`). Equal deadlines fire in the order of insertion.
 
 use crate::time::Mono;
 use std::cmp::Reverse;
@@ -13,22 +13,26 @@ use std::{
     time::Duration,
 };
 
-/// Due times that all lie one fixed delay after they were added.
+/// The timer of the items that were added at one time.
+#[derive(Debug)]
+struct Batch {
+    added: Mono,
+    due: Mono,
+    len: usize,
+}
+
+/// Items that are due one fixed delay after they were added.
 #[derive(Debug)]
 pub struct DelayQueue<T> {
     delay: Duration,
-    queue: VecDeque<(Mono, T)>,
+    items: VecDeque<T>,
+    batches: VecDeque<Batch>,
 }
 
 impl<T: Copy> DelayQueue<T> {
     /// A queue for one delay.
     pub fn new(delay: Duration) -> Self {
-        Self { delay, queue: VecDeque::new() }
-    }
-
-    /// The delay.
-    pub fn delay(&self) -> Duration {
-        self.delay
+        Self { delay, items: VecDeque::new(), batches: VecDeque::new() }
     }
 
     /// Changes the delay of entries to come. Entries stay in order: a shorter delay takes effect as the longer ones run
@@ -37,39 +41,57 @@ impl<T: Copy> DelayQueue<T> {
         self.delay = delay;
     }
 
-    /// Adds `item`, due one delay from `now`; forgets items at the front for which `is_over` holds.
+    /// Adds `item`, unless it would not be due `before` that time. Returns whether it did. It may forget items at the
+    /// front for which `is_over` holds.
     #[inline]
-    pub fn push(&mut self, now: Mono, item: T, is_over: impl Fn(T) -> bool) {
-        while self.queue.front().is_some_and(|(_, item)| is_over(*item)) {
-            self.queue.pop_front();
+    pub fn push(&mut self, now: Mono, item: T, before: Mono, is_over: impl Fn(T) -> bool) -> bool {
+        match self.batches.back_mut().filter(|last| last.added == now) {
+            Some(last) if last.due >= before => return false,
+            Some(last) => last.len += 1,
+            None => {
+                while self.items.front().is_some_and(|item| is_over(*item)) {
+                    self.pop_front();
+                }
+                let due = self.batches.back().map_or(now, |last| last.due).max(now + self.delay);
+                if due >= before {
+                    return false;
+                }
+                self.batches.push_back(Batch { added: now, due, len: 1 });
+            }
         }
-        let due = now + self.delay;
-        let due = self.queue.back().map_or(due, |(last, _)| due.max(*last));
-        self.queue.push_back((due, item));
+        self.items.push_back(item);
+        true
     }
 
-    /// The next item that is due.
-    pub fn pop(&mut self, now: Mono) -> Option<T> {
-        let (due, _) = self.queue.front()?;
-        if *due > now {
-            return None;
+    /// The next item that is due, and when it was added.
+    pub fn pop(&mut self, now: Mono) -> Option<(T, Mono)> {
+        self.next_due().filter(|due| *due <= now).and_then(|_| self.pop_front())
+    }
+
+    #[inline]
+    fn pop_front(&mut self) -> Option<(T, Mono)> {
+        let first = self.batches.front_mut()?;
+        let added = first.added;
+        first.len -= 1;
+        if first.len == 0 {
+            self.batches.pop_front();
         }
-        self.queue.pop_front().map(|(_, item)| item)
+        self.items.pop_front().map(|item| (item, added))
     }
 
     /// When the next item is due.
     pub fn next_due(&self) -> Option<Mono> {
-        self.queue.front().map(|(due, _)| *due)
+        self.batches.front().map(|first| first.due)
     }
 
     /// How many wait.
     pub fn len(&self) -> usize {
-        self.queue.len()
+        self.items.len()
     }
 
     /// Whether none waits.
     pub fn is_empty(&self) -> bool {
-        self.queue.is_empty()
+        self.items.is_empty()
     }
 }
 
@@ -123,21 +145,34 @@ impl<T: Ord> OddQueue<T> {
 mod tests {
     use super::*;
 
+    const NEVER: Mono = Mono(u64::MAX);
+
     #[test]
-    fn items_come_out_in_order_once_they_are_due() {
+    fn items_come_out_in_order_once_they_are_due_and_a_batch_shares_its_timer() {
         let mut queue = DelayQueue::new(Duration::from_nanos(10));
-        queue.push(Mono(0), 'a', |_| false);
-        queue.push(Mono(5), 'b', |_| false);
-        assert_eq!(queue.next_due(), Some(Mono(10)));
-        assert_eq!((queue.pop(Mono(9)), queue.pop(Mono(10)), queue.pop(Mono(10))), (None, Some('a'), None));
-        assert_eq!(queue.pop(Mono(15)), Some('b'));
+        for (now, item) in [(0, 'a'), (0, 'b'), (5, 'c')] {
+            assert!(queue.push(Mono(now), item, NEVER, |_| false));
+        }
+        assert_eq!((queue.next_due(), queue.batches.len()), (Some(Mono(10)), 2));
+        let popped = [9, 10, 10, 10, 15].map(|now| queue.pop(Mono(now)));
+        assert_eq!(popped, [None, Some(('a', Mono(0))), Some(('b', Mono(0))), None, Some(('c', Mono(5)))]);
+    }
+
+    #[test]
+    fn an_item_with_an_earlier_deadline_is_not_added() {
+        let mut queue = DelayQueue::new(Duration::from_nanos(10));
+        assert_eq!(
+            [10, 11, 10].map(|before| queue.push(Mono(0), before, Mono(before), |_| false)),
+            [false, true, false]
+        );
+        assert_eq!(queue.len(), 1);
     }
 
     #[test]
     fn what_is_over_leaves_from_the_front_when_another_is_added() {
         let mut queue = DelayQueue::new(Duration::from_nanos(10));
         for item in 0..100 {
-            queue.push(Mono(item), item, |earlier| earlier < item);
+            queue.push(Mono(item), item, NEVER, |earlier| earlier < item);
         }
         assert_eq!(queue.len(), 1);
     }
@@ -145,11 +180,10 @@ mod tests {
     #[test]
     fn a_shorter_delay_keeps_the_order() {
         let mut queue = DelayQueue::new(Duration::from_nanos(100));
-        queue.push(Mono(0), 'a', |_| false);
+        queue.push(Mono(0), 'a', NEVER, |_| false);
         queue.set_delay(Duration::from_nanos(1));
-        queue.push(Mono(1), 'b', |_| false);
-        assert_eq!(queue.pop(Mono(50)), None);
-        assert_eq!((queue.pop(Mono(100)), queue.pop(Mono(100))), (Some('a'), Some('b')));
+        queue.push(Mono(1), 'b', NEVER, |_| false);
+        assert_eq!([50, 100, 100].map(|now| queue.pop(Mono(now)).map(|(item, _)| item)), [None, Some('a'), Some('b')]);
     }
 
     #[test]

@@ -25,8 +25,11 @@ mod pubsub;
 mod resp;
 mod scripting;
 mod server;
+mod spare;
 
 pub use server::auth::Access;
+#[doc(hidden)]
+pub use server::offline::{OfflineConnection, OfflinePort};
 pub use server::{Gateway, StartError};
 use std::{net::IpAddr, time::Duration};
 

@@ -444,9 +444,11 @@ async fn run(go: ShardStart, endpoint: Endpoint) {
     }
     let worker = Worker::new(shared.clone(), shard, number, partitions, memory, endpoint.clone(), control);
     let worker_ref = Rc::new(RefCell::new(worker));
+    crate::local::port::offer(&worker_ref);
     worker::spawn(&worker_ref, worker::run_timer(worker_ref.clone()));
     worker::spawn(&worker_ref, worker::run_mailbox(worker_ref.clone()));
-    worker::spawn(&worker_ref, worker::run_held_copies(worker_ref.clone()));
+    worker::spawn(&worker_ref, worker::turn::run_turns(worker_ref.clone()));
+    worker::spawn(&worker_ref, worker::turn::run_held_copies(worker_ref.clone()));
     worker::spawn(&worker_ref, handshake::run_accept(worker_ref.clone()));
     if let Some((seeds, watch)) = rest {
         worker::spawn(&worker_ref, crate::worker::control_plane::run_stored(worker_ref.clone()));

@@ -225,20 +225,28 @@ def page(samples: dict, figures: Figures) -> str:
     )
 
 
-def headline(figures: Figures) -> str:
+def headline(figures: Figures, costs: dict) -> str:
+    def processor_time(ours: str, theirs: str) -> str:
+        return f"{statistics.geometric_mean(found[ours]['us'] / found[theirs]['us'] for found in costs.values()):.2f}"
+
+    reads, commands = "95 % reads", "`GET`, `SET`, `INCR` and `HSET`, singly and in pipelines"
     rows = {
-        "one node, the Rust client": f"{figures.ratio('T1')} × the requests of Redis over TLS with 50 in flight, and "
-        f"{figures.ratio('T2')} × with 800",
-        "one node, a Redis client": f"{figures.port_range('plain')} × the `GET`, `SET`, `INCR` and `HSET` of Redis "
-        f"over plain TCP, and {figures.port_range('TLS')} × over TLS",
-        "three nodes, R = W = 2, the Rust client": f"{figures.side('T3')} requests a second",
-        "three nodes, R = W = 2, a Redis client": f"{figures.ratio('T5R')} × the requests of Redis with two replicas",
-        "a node inside your program": f"one thread reads {figures.side('T7')} values a second, and "
+        f"one node, the Rust client | {reads}": f"{figures.ratio('T1')} × the requests of Redis over TLS with 50 in "
+        f"flight, and {figures.ratio('T2')} × with 800",
+        f"one node, a Redis client | {commands}": f"{figures.port_range('plain')} × the requests of Redis over plain "
+        f"TCP, and {figures.port_range('TLS')} × over TLS; {processor_time('1 node', 'Redis')} × its processor time",
+        f"three nodes, R = W = 2, the Rust client | {reads}": f"{figures.side('T3')} requests a second",
+        f"three nodes, R = W = 2, a Redis client | {reads}, in pipelines": f"{figures.ratio('T5R')} × the requests of "
+        "Redis with two replicas and `WAIT 1`",
+        f"three nodes, R = W = 2, a Redis client | {commands}": f"{processor_time('3 nodes, R = W = 2', cost.REPLICATED)}"
+        " × the processor time of Redis with two replicas",
+        "a node inside your program | only reads": f"one thread reads {figures.side('T7')} values a second, and "
         f"{figures.side('T7 get_many')} with `get_many`",
-        "memory": f"{figures.side('T6')} bytes for each entry beside its key and value; Redis takes "
+        "memory | values of 100 bytes with a TTL": f"{figures.side('T6')} bytes for each entry beside its key and value; Redis takes "
         f"{figures.side('T6', 'theirs')}",
     }
-    return "".join(["\n| | measured |\n|---|---|\n", *(f"| {name} | {text} |\n" for name, text in rows.items()), "\n"])
+    head = "\n| | mix | measured |\n|---|---|---|\n"
+    return "".join([head, *(f"| {name} | {text} |\n" for name, text in rows.items()), "\n"])
 
 
 def main() -> int:
@@ -255,7 +263,8 @@ def main() -> int:
         figures = Figures(samples)
         if figures.rows["T1"]["ratio"] is None:
             raise Missing("Redis was not measured: install redis-server, redis-tools and openssl")
-        readme, blocks = README_BLOCK.subn(lambda it: it[1] + headline(figures) + it[2], README.read_text())
+        rows = headline(figures, samples["cost"]["costs"])
+        readme, blocks = README_BLOCK.subn(lambda it: it[1] + rows + it[2], README.read_text())
         if blocks != 1:
             raise Missing("README.md lacks the comments around its figures: restore them")
         PAGE.write_text(page(samples, figures))

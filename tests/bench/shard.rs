@@ -119,7 +119,7 @@ fn main() {
     run("add to a counter, new keys", add, keys / 10, &mut |number| 2 * keys + number);
     run("add to a counter", add, keys, &mut |_| 2 * keys + rng.below(keys / 10));
     let pairs = vec![(&b"name"[..], &value[..])];
-    let set = edit(Kind::Hash, MutationOp::Put { pairs, only: PutCondition::default() });
+    let set = edit(Kind::Hash, MutationOp::Put { pairs: pairs.into(), only: PutCondition::default() });
     let set = Op::of_mutation(&set, Ttl::Default);
     run("set a field, new keys", set, keys / 10, &mut |number| 3 * keys + number);
     run("set a field", set, keys, &mut |_| 3 * keys + rng.below(keys / 10));

@@ -38,7 +38,7 @@ const CRATES: &[Crate] = &[
             &["context/", "membership/", "retry.rs", "input.rs"],
             &["replica/", "intent.rs"],
             &["storage/", "hints/", "transaction/", "outbox.rs", "owners.rs", "config.rs"],
-            &["tier/", "prediction/", "view.rs"],
+            &["tier/", "prediction/", "pipeline/", "view.rs"],
             &["wire/", "clock.rs"],
             &["ring/", "region/", "merkle.rs"],
             &["namespace/"],

@@ -10,7 +10,7 @@ use crate::time::{EPOCH_MS, MS};
 use meshwork_core::{
     id::NamespaceId,
     namespace::Mode,
-    value::{Kind, Mutation, MutationOp, MutationResult, PutCondition, Typed},
+    value::{Kind, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Typed},
     wire::{
         RequestOptions,
         client::{Condition, Consistency, Op, Quorum, Reply, ReplyBody, Request, Status, Ttl},
@@ -64,7 +64,7 @@ impl World<'_> {
         let payload = match op.act {
             Act::Put { size, .. } => value_of(op.id, size),
             Act::Increment => Mutation { kind: Kind::Counter, change: MutationOp::Add(1) }.encode(),
-            Act::Include => set(MutationOp::Put { pairs: vec![(&name, &[])], only: PutCondition::default() }),
+            Act::Include => set(MutationOp::Put { pairs: Pairs::one(&name, &[]), only: PutCondition::default() }),
             Act::Exclude(_) => set(MutationOp::Remove(vec![&name])),
             Act::Get | Act::Delete | Act::Touch(_) => Vec::new(),
         };

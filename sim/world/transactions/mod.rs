@@ -27,7 +27,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// The first request id of transactions, above those of `sessions`.
+/// The first request id of transactions, above those of `sessions` and `pipelines`.
 pub(crate) const FIRST: u64 = sessions::FIRST + (1 << 55);
 
 /// An event of this module.

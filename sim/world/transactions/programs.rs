@@ -11,7 +11,7 @@ use meshwork_core::value::Query;
 use meshwork_core::value::large::{Page, PartQuery, is_large};
 use meshwork_core::{
     transaction::{Abort, Access, CallError, Draft, Host, Key, Transaction, Verdict},
-    value::{End, Kind, ListChange, Mutation, MutationOp, MutationResult, PutCondition, Typed, Version},
+    value::{End, Kind, ListChange, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Typed, Version},
     wire::Ttl,
 };
 use std::rc::Rc;
@@ -124,7 +124,10 @@ fn addition(kind: KeyKind, element: &[u8]) -> Mutation<'_> {
         let push = ListChange::Push { end: End::Last, present: false, values: vec![element] };
         return Mutation { kind: Kind::List, change: MutationOp::List(push) };
     }
-    Mutation { kind: Kind::Set, change: MutationOp::Put { pairs: vec![(element, b"")], only: PutCondition::default() } }
+    Mutation {
+        kind: Kind::Set,
+        change: MutationOp::Put { pairs: Pairs::one(element, b""), only: PutCondition::default() },
+    }
 }
 
 impl Run {

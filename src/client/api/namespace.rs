@@ -6,10 +6,11 @@
 use crate::api::operations::{self, NoValue};
 use crate::engine::call::{self, Call};
 use crate::engine::decode;
+use crate::engine::first_attempt::FirstAttempt;
 use crate::engine::op::Payload;
 use crate::engine::session::SessionVersions;
 use crate::engine::shared::Shared;
-use crate::engine::shortcut::{BatchView, Shortcut};
+use crate::engine::shortcut::BatchView;
 use crate::{
     Batch, Codec, Delete, Entry, Error, ErrorKind, Get, GetEntry, GetMany, Key, Mesh, Set, ToKey, Touch, Typed,
 };
@@ -17,7 +18,11 @@ use meshwork_core::{
     id::NamespaceId,
     wire::{Condition, ReadPurpose, Ttl, inspect::Inspection},
 };
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 /// A view of one namespace. Each key holds one value, and the last write wins. Cheap to clone.
 #[derive(Clone)]
@@ -31,13 +36,15 @@ pub struct Namespace {
     watched: bool,
     /// In a session, the versions that it has seen.
     pub(crate) session: Option<Arc<SessionVersions>>,
+    /// See `after`.
+    pub(super) first_attempt: Option<Arc<Mutex<Option<Box<FirstAttempt>>>>>,
 }
 
 impl Namespace {
     pub(crate) fn new(shared: Arc<Shared>, name: &str) -> Self {
         let id = NamespaceId::of(name);
         let name = shared.names.keep(id, name);
-        Self { shared, id, name, near: None, watched: false, session: None }
+        Self { shared, id, name, near: None, watched: false, session: None, first_attempt: None }
     }
 
     /// The same namespace, in this session.
@@ -45,11 +52,15 @@ impl Namespace {
         Self { session, ..self }
     }
 
-    /// Whether a batch in this view may take the shortcut.
     #[inline]
-    pub(super) fn batch_may_take(&self, shortcut: Shortcut) -> bool {
-        let view = BatchView { namespace: self.id, is_near: self.near.is_some(), in_session: self.session.is_some() };
-        self.shared.batch_may_take(shortcut, view)
+    pub(super) fn view(&self) -> BatchView {
+        BatchView { namespace: self.id, is_near: self.near.is_some(), in_session: self.session.is_some() }
+    }
+
+    /// The first attempt of the next call, if `after` has made this view.
+    #[inline]
+    pub(crate) fn take_first_attempt(&self) -> Option<Box<FirstAttempt>> {
+        self.first_attempt.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Its name.
@@ -72,6 +83,7 @@ impl Namespace {
         let near_state = payload.near_state(&self.shared.near, self.near);
         let mut call = Call::new(&self.shared, self.id, key, payload);
         (call.near_state, call.session) = (near_state, self.session.clone());
+        call.first_attempt = self.take_first_attempt();
         call
     }
 

@@ -19,7 +19,7 @@ pub(crate) mod streams;
 
 use crate::collections::mutation::{added, collection, is_new, length, number, removed, value};
 use crate::{Bytes, EditCall, Error, ErrorKind, Mesh, Namespace, ToKey};
-use meshwork_core::value::{Kind, MutationOp, PutCondition, Query};
+use meshwork_core::value::{Kind, MutationOp, Pairs, PutCondition, Query};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Counters of one namespace, by key. `namespace().get(key)` reads one as text.
@@ -199,7 +199,8 @@ impl Maps {
         field: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> EditCall<'static, bool> {
-        let change = MutationOp::Put { pairs: vec![(field.as_ref(), value.as_ref())], only: PutCondition::default() };
+        let change =
+            MutationOp::Put { pairs: Pairs::one(field.as_ref(), value.as_ref()), only: PutCondition::default() };
         self.0.change(key, Kind::Hash, change, is_new)
     }
 

@@ -4,7 +4,6 @@
 //! be repeated. A query travels as a mutation that changes nothing. The handles in this folder return these calls as
 //! `EditCall`s.
 
-use crate::api::batch::Join;
 use crate::api::operations::{Options, common_options, millis};
 use crate::api::typed::BoxCall;
 use crate::collections::snapshot::Snapshot;
@@ -116,33 +115,10 @@ impl Namespace {
         key: K,
         edit: &Mutation<'_>,
     ) -> Result<(MutationResult, QuorumInfo), Error> {
-        self.mutation_future(key.as_ref(), edit, &edit.encode()).await
-    }
-
-    /// As `edit`, for several keys at once. The mutations share one buffer and one future.
-    #[doc(hidden)]
-    pub async fn edit_many(&self, edits: &[(&[u8], Mutation<'_>)]) -> Vec<Result<(MutationResult, QuorumInfo), Error>> {
-        let (mut encoded, mut one, mut ends) = (Vec::new(), Vec::new(), Vec::with_capacity(edits.len()));
-        for (_, edit) in edits {
-            one = edit.encode_in(one);
-            encoded.extend_from_slice(&one);
-            ends.push(encoded.len());
-        }
-        let mut start = 0;
-        let futures = edits.iter().zip(ends).map(|((key, edit), end)| {
-            let bytes = &encoded[std::mem::replace(&mut start, end)..end];
-            self.mutation_future(key, edit, bytes)
-        });
-        Join::new(futures.collect()).await
-    }
-
-    /// `bytes` are the encoding of `edit`.
-    #[inline]
-    fn mutation_future<'a>(&self, key: &'a [u8], edit: &Mutation<'_>, bytes: &'a [u8]) -> MutationFuture<'a> {
-        let is_query = matches!(edit.change, MutationOp::Query(_));
-        let mut call = self.mutation_call(key, bytes, Ttl::Default, is_query);
+        let (bytes, is_query) = (edit.encode(), matches!(edit.change, MutationOp::Query(_)));
+        let mut call = self.mutation_call(key.as_ref(), &bytes, Ttl::Default, is_query);
         call.may_be_forwarded = true;
-        MutationFuture { call, counted: removed_names(edit), is_query }
+        MutationFuture { call, counted: removed_names(edit), is_query }.await
     }
 
     /// As `edit`. A value that it creates expires after `ttl`, or never, whatever the namespace says.
@@ -247,7 +223,12 @@ impl Namespace {
         is_query: bool,
     ) -> Call<'a, &'a [u8], &'a [u8]> {
         let payload = Payload::Mutation { bytes, new_ttl };
-        if is_query { Call::new(&self.shared, self.id, key, payload) } else { self.call(key, payload) }
+        if !is_query {
+            return self.call(key, payload);
+        }
+        let mut call = Call::new(&self.shared, self.id, key, payload);
+        call.first_attempt = self.take_first_attempt();
+        call
     }
 
     async fn send(

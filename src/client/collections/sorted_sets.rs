@@ -8,7 +8,7 @@ use crate::collections::mutation::{count, is_new, length, removed, unexpected_re
 use crate::{Bytes, EditCall, Error, ErrorKind, Mesh, Namespace, ToKey};
 use meshwork_core::value::mutation::{score, score_bytes};
 use meshwork_core::value::query::By;
-use meshwork_core::value::{Kind, MutationOp, MutationResult, PutCondition, Query};
+use meshwork_core::value::{Kind, MutationOp, MutationResult, Pairs, PutCondition, Query};
 
 /// Sorted sets of one namespace, by key. The highest score comes first; equal scores are in the reverse order of their
 /// names.
@@ -59,7 +59,7 @@ impl SortedSets {
     /// Sets a member's score, and returns whether the member is new. It is safe to repeat.
     pub fn add<K: ToKey<F>, F>(&self, key: K, member: impl AsRef<[u8]>, score: f64) -> EditCall<'static, bool> {
         let bytes = score_bytes(score);
-        let change = MutationOp::Put { pairs: vec![(member.as_ref(), &bytes)], only: PutCondition::default() };
+        let change = MutationOp::Put { pairs: Pairs::one(member.as_ref(), &bytes), only: PutCondition::default() };
         let call = self.0.change(key, Kind::SortedSet, change, is_new);
         if score.is_nan() { call.refused(no_number()) } else { call }
     }

@@ -11,6 +11,7 @@
 
 use crate::clock::millis;
 use crate::engine::direct_read::DirectRead;
+use crate::engine::first_attempt::FirstAttempt;
 use crate::engine::near_cache::NearCacheState;
 use crate::engine::op::Payload;
 
@@ -19,7 +20,7 @@ use crate::engine::session::SessionVersions;
 use crate::engine::shared::Shared;
 use crate::engine::shortcut::Shortcut;
 use crate::engine::traces::Trace;
-use crate::net::connection::{Connection, SubmitError};
+use crate::net::connection::{Connection, Outgoing, SubmitError};
 use crate::net::pending::{Body, RequestId, Response};
 use crate::profile::{Deadline, Profile};
 use crate::{Error, ErrorKind};
@@ -130,6 +131,8 @@ pub(crate) struct Call<'a, K, V> {
     /// The key's hash, kept after routing for later attempts and for the embedded node.
     pub(crate) hash: Option<KeyHash>,
     pub(crate) trace: Trace,
+    /// The result of an attempt that was made before the call.
+    pub(crate) first_attempt: Option<Box<FirstAttempt>>,
 }
 
 // Nothing in it is ever pinned in place.
@@ -178,6 +181,7 @@ impl<'a, K, V> Call<'a, K, V> {
             now: None,
             hash: None,
             trace: Trace::default(),
+            first_attempt: None,
         }
     }
 }
@@ -406,6 +410,10 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// Makes one attempt.
     fn attempt(&mut self, context: &mut Context<'_>) -> Result<Attempt, Error> {
         let now = self.now.take().unwrap_or_else(|| self.mesh.dialer.clock.now());
+        if let Some(first) = self.first_attempt.take() {
+            let (answer, link) = self.adopt(*first);
+            return Ok(Attempt::Answered(answer, link));
+        }
         if now >= self.end {
             return Err(self.mesh.last_error(ErrorKind::Timeout, "the deadline passed before a node could be asked"));
         }
@@ -429,19 +437,22 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let (end, deadline_ms) = self.attempt_end(now);
         let (namespace, consistency, key) = (self.namespace, self.consistency, self.key.as_ref());
         let (payload, trace) = (&self.payload, &self.trace);
-        let (vote, options) = (self.own_vote(&link), self.request_options(now, deadline_ms));
-        let link = self.forwarding_link().unwrap_or(link);
-        let bytes = key.len() + payload.op().map_or(0, |op| op.payload_bytes());
-        let encode = |out: &mut BytesMut, id: u64| {
-            let Some(op) = payload.op() else {
-                let Payload::Control(message) = payload else { unreachable!("all others are operations on keys") };
-                return control::encode(out, id, message);
-            };
-            let vote = vote.as_ref().map(CarriedVote);
-            let request = Request { id, deadline_ms, sent: now.max(1), consistency, namespace, key, op, vote, options };
-            trace.encode(out, |out| request.encode(out));
+        // A node that forwards the request adds its own vote.
+        let forwarding = self.forwarding_link();
+        let vote = if forwarding.is_none() { self.own_vote(&link) } else { None };
+        let options = RequestOptions { embedded: forwarding.is_some(), ..self.request_options(now, deadline_ms) };
+        let link = forwarding.unwrap_or(link);
+        let (vote, sent) = (vote.as_ref().map(CarriedVote), now.max(1));
+        let request =
+            payload.op().map(|op| Request { id: 0, deadline_ms, sent, consistency, namespace, key, op, vote, options });
+        let bytes = key.len() + request.as_ref().map_or(0, |request| request.op.payload_bytes());
+        let encode = |out: &mut BytesMut, id: u64| match (&request, payload) {
+            (Some(request), _) => trace.encode(out, |out| Request { id, ..*request }.encode(out)),
+            (None, Payload::Control(message)) => control::encode(out, id, message),
+            (None, _) => unreachable!("all others are operations on keys"),
         };
-        match link.submit(now, end, bytes, self.hash, context.waker(), encode) {
+        let outgoing = Outgoing { bytes, request: request.as_ref().filter(|_| !trace.is_on()), encode };
+        match link.submit(now, end, self.hash, context.waker(), outgoing) {
             Ok(request_id) => {
                 (self.attempts, self.attempt_ends) = (self.attempts + 1, end);
                 self.stage = Stage::Waiting { link, request_id };
@@ -569,6 +580,9 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// Adds the call's namespace and key to the error.
     #[cold]
     pub(crate) fn about(&self, error: Error) -> Error {
+        // A call that ends before it has adopted its first attempt must still report that attempt's write.
+        let may_have_run = self.first_attempt.as_ref().is_some_and(|first| first.may_be_applied());
+        let error = if may_have_run && self.payload.is_write() { error.with_maybe_applied(true) } else { error };
         let Some(name) = self.mesh.names.get(self.namespace) else { return error };
         let key = match self.payload {
             Payload::Control(_) | Payload::List { .. } => None,

@@ -17,7 +17,7 @@ use crate::engine::op::Payload;
 use crate::engine::router::RoutingTable;
 use crate::engine::shared::Shared;
 use crate::engine::traces::Trace;
-use crate::net::connection::{Connection, answer};
+use crate::net::connection::{Connection, Outgoing, answer};
 use crate::net::pending::{Body, Failure, Outcome, RequestId, Response};
 use bytes::BytesMut;
 use meshwork_core::id::{KeyHash, NamespaceId};
@@ -299,8 +299,8 @@ impl Shared {
         // Half of the time is left for a coordinator.
         let within = TIMEOUT_MS.min(end.saturating_sub(now) / 2);
         let layout = table.name();
-        let vote = |id, digest| Request {
-            id,
+        let vote = |digest| Request {
+            id: 0,
             deadline_ms: within as u32,
             sent: now.max(1),
             consistency: Consistency::default(),
@@ -313,7 +313,7 @@ impl Shared {
         if let Some((shard, _)) = table.here(hash, self).filter(|_| !trace.is_on())
             && let Some(node) = &self.dialer.local
         {
-            let (mut own, mut what) = (vote(0, false), InlineMode::Quick);
+            let (mut own, mut what) = (vote(false), InlineMode::Quick);
             if let Some(query) = query {
                 own.op = Op::Query { query };
                 what = InlineMode::Query(layout);
@@ -331,9 +331,11 @@ impl Shared {
         }
         // The first response wakes the call, which then polls for the second.
         for (at, waker) in (direct.given()..2).zip([waker, Waker::noop()]) {
-            let encode = |out: &mut BytesMut, id| trace.encode(out, |out| vote(id, at > 0).encode(out));
+            let request = vote(at > 0);
+            let encode = |out: &mut BytesMut, id| trace.encode(out, |out| Request { id, ..request }.encode(out));
+            let outgoing = Outgoing { bytes: key.len(), request: (!trace.is_on()).then_some(&request), encode };
             direct.request_ids[at] =
-                Some(direct.links[at].submit(now, now + within, key.len(), Some(hash), waker, encode).ok()?);
+                Some(direct.links[at].submit(now, now + within, Some(hash), waker, outgoing).ok()?);
         }
         Some(direct)
     }

@@ -18,10 +18,6 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-/// The most keys that a batch prefetches together. 64 entries of a few hundred bytes stay in the processor's caches
-/// until they are read.
-pub(crate) const PREFETCH_MAX: usize = 64;
-
 /// A request that is handed to the embedded node as a function argument. It crosses no link, so it has no id and no
 /// send time.
 #[inline]

@@ -12,6 +12,7 @@
 pub(crate) mod call;
 pub(crate) mod decode;
 pub(crate) mod direct_read;
+pub(crate) mod first_attempt;
 mod health;
 mod hot_keys;
 pub(crate) mod inline;

@@ -3,14 +3,15 @@
 //! A shortcut never changes a result. If it is not allowed, or gives no answer, nothing has happened and the request
 //! takes the normal path.
 //!
-//! | shortcut | quorum | ruled out for a call by | ruled out for a batch by |
-//! |---|---|---|---|
-//! | local read | 1 | a closed mesh | a session, a near view, a closed mesh |
-//! | inline write | 1 | a retry, a trace | a session, any near view, tracing, a closed mesh |
-//! | direct read | 2 | a retry, an earlier direct read | a session, a near view, tracing |
+//! | shortcut | quorum | ruled out by |
+//! |---|---|---|
+//! | local read | 1 | a closed mesh; for a batch also a session or a near view |
+//! | inline write | 1 | a retry, a trace |
+//! | direct read | 2 | a retry, an earlier direct read |
+//! | the port of a shard | any | a session, any near view, tracing, a closed mesh |
 //!
-//! A call that is pinned to one link takes no shortcut. A batch has no `Call`, so it cannot update a session, the near
-//! cache or a span. Every shortcut but the direct read of a call needs an embedded node.
+//! A call that is pinned to one link takes no shortcut. A batch and a port have no `Call`, so they cannot update a
+//! session, the near cache or a span. Every shortcut but the direct read needs an embedded node.
 //!
 //! Two checks depend on the key, and follow after routing: the embedded node must own the key, and the inline write of
 //! a call must not overtake an unanswered request (`Connection::is_settled`). The node itself may still decline.
@@ -49,7 +50,10 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let is_first = self.attempts == 0;
         self.pinned.is_none()
             && match shortcut {
-                Shortcut::LocalRead => matches!(self.payload, Payload::Get(_)) && may_be_local() && !mesh.is_closed(),
+                Shortcut::LocalRead => {
+                    let is_new = self.first_attempt.is_none();
+                    matches!(self.payload, Payload::Get(_)) && is_new && may_be_local() && !mesh.is_closed()
+                }
                 Shortcut::InlineWrite => self.payload.is_write() && is_first && may_be_local() && !self.trace.is_on(),
                 Shortcut::DirectRead { now } => {
                     is_first
@@ -62,20 +66,18 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
 }
 
 impl Shared {
-    /// Whether a batch of requests with default options may take the shortcut.
+    /// Whether a batch of gets with default options may read the embedded node's replica.
     #[inline]
-    pub(crate) fn batch_may_take(&self, shortcut: Shortcut, view: BatchView) -> bool {
-        let may_be_local = || self.may_answer_locally(view.namespace, Consistency::default()) && !self.is_closed();
-        !view.in_session
-            && match shortcut {
-                Shortcut::LocalRead => may_be_local() && !view.is_near,
-                // A write must invalidate the near cache, whichever view filled it.
-                Shortcut::InlineWrite => may_be_local() && !self.near.is_used() && !traces::may_begin(),
-                Shortcut::DirectRead { now } => {
-                    let is_open = self.dialer.local.is_some() && self.quorums.allows_direct_reads(view.namespace, now);
-                    is_open && !view.is_near && !traces::may_begin()
-                }
-            }
+    pub(crate) fn batch_may_read_locally(&self, view: BatchView) -> bool {
+        let is_plain = !view.in_session && !view.is_near;
+        is_plain && self.may_answer_locally(view.namespace, Consistency::default()) && !self.is_closed()
+    }
+
+    /// Whether requests may go to the embedded node without a `Call`. A write must invalidate the near cache, whichever
+    /// view filled it.
+    #[inline]
+    pub(crate) fn may_skip_calls(&self, view: BatchView) -> bool {
+        !view.in_session && !self.near.is_used() && !traces::may_begin() && !self.is_closed()
     }
 
     /// Whether there is an embedded node, and the request is not known to need a second replica.

@@ -1,7 +1,7 @@
 //! One link to one shard of a node: its pending requests, its phase and its health.
 //!
-//! Callers on any thread submit under one short lock. The frame is encoded straight into the send buffer, and the first
-//! frame after a flush wakes the link's task. So all requests of one runtime turn leave in one batch.
+//! Callers on any thread submit under one short lock. The request is encoded straight into the link's batch, and the
+//! first one after a flush wakes the link's task. So all requests of one runtime turn leave in one frame.
 //!
 //! Invariants:
 //! - A frame is encoded only while the link is up, so a request that timed out before that was never sent.
@@ -17,6 +17,7 @@ use meshwork_core::{
     id::{KeyHash, NamespaceId, NodeId},
     wire::{
         Consistency, DecodeError, FrameType, Op, Reply, ReplyBody, Request,
+        batch::{BatchReader, BatchWriter},
         control::{self, ControlReply},
         frame::Decoder,
         local::{self, LocalSender},
@@ -81,8 +82,32 @@ impl Batch for LocalBatch {
 
 /// The sending side of a link.
 pub(crate) enum Wire {
-    Quic(Link),
-    Local { sender: Box<dyn LocalSender>, buffer: BytesMut },
+    /// The batch has the requests that are not in the link's queue yet; `None` if the node knows no batches.
+    Quic(Link, Option<BatchWriter>),
+    Local {
+        sender: Box<dyn LocalSender>,
+        buffer: BytesMut,
+    },
+}
+
+/// Moves the open batch into the link's queue. The link's task notices if the link has ended.
+#[inline]
+fn finish_batch(link: &Link, batch: &mut Option<BatchWriter>) {
+    if let Some(batch) = batch.as_mut().filter(|batch| !batch.is_empty())
+        && link.frame(|out| batch.finish(out)).is_err()
+    {
+        batch.clear();
+    }
+}
+
+/// A message for a node.
+pub(crate) struct Outgoing<'a, F> {
+    /// The bytes of its key and value.
+    pub(crate) bytes: usize,
+    /// The request, unless it needs a frame of its own. Its id is ignored.
+    pub(crate) request: Option<&'a Request<'a>>,
+    /// Appends its frame, given its id.
+    pub(crate) encode: F,
 }
 
 impl Wire {
@@ -102,7 +127,7 @@ impl Wire {
         };
         match self {
             // The link's task notices if the link has ended.
-            Self::Quic(link) => drop(link.frame(|out| request.encode(out))),
+            Self::Quic(link, _) => drop(link.frame(|out| request.encode(out))),
             Self::Local { buffer, .. } => local::append_request(buffer, None, |out| request.encode(out)),
         }
     }
@@ -221,16 +246,15 @@ impl Connection {
         let _ = self.task.set(task);
     }
 
-    /// Submits a request. `encode` appends its payload, given its id. `hash` is the key's hash, if the caller has
-    /// computed it. While the link is down the request is parked, and ends with `LinkUp` after the link connects.
+    /// Submits a request. `hash` is the key's hash, if the caller has computed it.
+    /// While the link is down the request is parked, and ends with `LinkUp` after the link connects.
     pub(crate) fn submit(
         &self,
         now: u64,
         due: u64,
-        bytes: usize,
         hash: Option<KeyHash>,
         waker: &Waker,
-        encode: impl FnOnce(&mut BytesMut, u64),
+        Outgoing { bytes, request, encode }: Outgoing<'_, impl FnOnce(&mut BytesMut, u64)>,
     ) -> Result<RequestId, SubmitError> {
         let mut guard = self.lock();
         let state = &mut *guard;
@@ -238,12 +262,17 @@ impl Connection {
             state.heard = now;
         }
         let request_id = match &mut state.phase {
-            Phase::Up(Wire::Quic(link)) => {
+            Phase::Up(Wire::Quic(link, batch)) => {
                 if bytes > COUNTED_BYTES_MIN && link.queued_bytes() > QUEUED_BYTES_MAX {
                     return Err(SubmitError::Full);
                 }
                 let request_id = state.pending.wait(waker.clone(), due);
-                if let Err(error) = link.frame(|out| encode(out, request_id.0)) {
+                let is_batched =
+                    batch.as_mut().zip(request).is_some_and(|(batch, it)| batch.push_request(request_id.0, it));
+                if !is_batched || batch.as_ref().is_some_and(BatchWriter::is_full) {
+                    finish_batch(link, batch);
+                }
+                if !is_batched && let Err(error) = link.frame(|out| encode(out, request_id.0)) {
                     state.pending.abandon(request_id);
                     if let meshwork_transport::FrameError::TooLarge { .. } = error {
                         return Err(SubmitError::TooLarge(error.to_string()));
@@ -322,7 +351,8 @@ impl Connection {
         (state.dirty, state.unsent) = (false, 0);
         self.batches.fetch_add(1, Ordering::Relaxed);
         match &mut state.phase {
-            Phase::Up(Wire::Quic(link)) => {
+            Phase::Up(Wire::Quic(link, batch)) => {
+                finish_batch(link, batch);
                 let link = link.clone();
                 drop(guard);
                 link.flush();
@@ -410,7 +440,7 @@ impl Connection {
     /// Closes the link permanently.
     pub(crate) fn close(&self) {
         let phase = std::mem::replace(&mut self.lock().phase, Phase::Closed);
-        if let Phase::Up(Wire::Quic(link)) = phase {
+        if let Phase::Up(Wire::Quic(link, _)) = phase {
             link.close(0, "the client closed the mesh");
         }
         self.lose(Error::new(ErrorKind::Closed, "this program closed the mesh"));
@@ -525,6 +555,15 @@ impl State {
         (heard, Ok(()))
     }
 
+    #[inline(always)] // As `answer`.
+    fn receive_reply(&mut self, reply: &Reply<'_>, wakers: &mut Vec<Waker>) {
+        if self.pending.awaits(RequestId(reply.id)) {
+            self.pending.complete(RequestId(reply.id), Ok(answer(reply)), wakers);
+        } else if let Some(notice) = StopNotice::of(reply.id) {
+            self.stop_notice = Some(notice);
+        }
+    }
+
     #[inline]
     fn receive_frame(&mut self, frame: &[u8], wakers: &mut Vec<Waker>) -> Result<(), DecodeError> {
         let (frame_type, id, mut decoder) = match Decoder::start(frame) {
@@ -539,11 +578,13 @@ impl State {
         let request_id = RequestId(id);
         let outcome = match frame_type {
             FrameType::Reply => {
-                let reply = Reply::decode(id, &mut decoder)?;
-                if self.pending.awaits(request_id) {
-                    self.pending.complete(request_id, Ok(answer(&reply)), wakers);
-                } else if let Some(notice) = StopNotice::of(id) {
-                    self.stop_notice = Some(notice);
+                self.receive_reply(&Reply::decode(id, &mut decoder)?, wakers);
+                return Ok(());
+            }
+            FrameType::Batch => {
+                let mut batch = BatchReader::new(&mut decoder)?;
+                while !batch.is_empty() {
+                    self.receive_reply(&batch.read_reply()?, wakers);
                 }
                 return Ok(());
             }
@@ -583,6 +624,7 @@ impl State {
             | FrameType::Pulled
             | FrameType::Backlog
             | FrameType::Region
+            | FrameType::Decided
             | FrameType::Publish => {
                 return Err(DecodeError::Malformed("a node sends replies to its clients, nothing else"));
             }

@@ -14,9 +14,11 @@ use crate::net::runtime;
 use crate::{Error, ErrorKind};
 use bytes::Bytes;
 use meshwork_core::{
+    features::Feature,
     id::ClusterId,
     time::Wall,
     wire::{
+        batch::BatchWriter,
         hello::{Hello, HelloReply, PROTOCOL, Welcome},
         local::LocalLink,
     },
@@ -148,7 +150,8 @@ fn link_error(error: &LinkError) -> Error {
 
 async fn serve_remote(connection: &Arc<Connection>, parts: Established, welcome: Welcome, dialer: &Dialer) -> Error {
     let Established { link, mut small, mut bulk, .. } = parts;
-    connection.establish(Wire::Quic(link.clone()), welcome.node.node, dialer.clock.now());
+    let batch = welcome.node.features.known().has(Feature::Batches).then(BatchWriter::default);
+    connection.establish(Wire::Quic(link.clone(), batch), welcome.node.node, dialer.clock.now());
     dialer.time.set(welcome.wall);
     dialer.events.welcomed(&welcome);
     let cause = OnceLock::new();

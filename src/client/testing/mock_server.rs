@@ -322,8 +322,19 @@ fn answer(frame: &[u8], link: &Link, node: &FakeNode, routing: &Routing, store: 
         }
         return;
     }
+    if frame_type == FrameType::Batch {
+        let mut batch = meshwork_core::wire::batch::BatchReader::new(&mut decoder).unwrap();
+        while !batch.is_empty() {
+            answer_request(batch.read_request().unwrap(), link, node, store);
+        }
+        return;
+    }
     assert_eq!(frame_type, FrameType::Request);
-    let request = Request::decode(id, &mut decoder).unwrap();
+    answer_request(Request::decode(id, &mut decoder).unwrap(), link, node, store);
+}
+
+fn answer_request(request: Request<'_>, link: &Link, node: &FakeNode, store: &Store) {
+    let id = request.id;
     if let Op::Inspect = request.op {
         // The client asks by itself whether the node answers: no test counts that.
         if *node.fault.lock().unwrap() != Fault::Mute {

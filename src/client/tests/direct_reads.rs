@@ -83,12 +83,7 @@ async fn a_client_in_a_nodes_process_asks_one_other_node_for_its_vote() {
     let before = (here.batches(), fake.requests());
     assert_eq!((mesh.get("k").await.unwrap().unwrap(), mesh.get("none").await.unwrap()), ("v".into(), None));
     assert_eq!((here.batches(), fake.requests()), (before.0, before.1 + 2));
-    let together = namespace.read_together(&["k", "none", "k"]).await;
-    let values: Vec<_> = together.into_iter().map(|value| value.expect("two voted").unwrap()).collect();
-    assert_eq!(values, [Some("v".into()), None, Some("v".into())]);
-    assert_eq!((here.batches(), fake.requests()), (before.0, before.1 + 5));
     // A node that gives no vote: a call asks a coordinator.
     fake.set_all(&Fault::Always(Status::NotOwner, false));
-    assert!(namespace.read_together(&["k"]).await[0].is_none());
     assert_eq!(mesh.get("k").await.unwrap().unwrap(), "v");
 }

@@ -25,7 +25,7 @@ use crate::replica::{Merged, NamespaceRules, Replica};
 use crate::storage::{NamespaceSlot, Put};
 use crate::time::Now;
 use crate::value::large::Large;
-use crate::value::{Entry, Hlc, Kind, Version};
+use crate::value::{Entry, Hlc, Kind, OwnedEntry, Version};
 use crate::wire::peer::{Header, KeyRef, Refusal, Replicated};
 
 /// How old an entry may be.
@@ -66,6 +66,10 @@ impl Context {
         // No newer write exists. If the entry is live, anti-entropy brings it.
         if self.replica.may_be_collected(slot, key, entry.version, sent_at) {
             return Replicated::Refused(Refusal::Outlived);
+        }
+        // The usual case takes one lookup. A write in flight may need a copy of the held entry.
+        if self.open_writes.of(key.hash).next().is_none() && self.replica.replace_older(self.now, slot, key, entry) {
+            return Replicated::Applied;
         }
         let watermark = self.ownership.tombstone_watermark(key.hash.partition(self.config.partitions), key.namespace);
         if let Some(version) = self.replica.may_have_forgotten(slot, key, entry.version, watermark) {
@@ -176,6 +180,10 @@ impl Context {
             return;
         }
         let Some(held) = self.replica.displaced_by(slot, key, version) else { return };
+        if !self.open_writes.needs_copy(key.hash, held.version) {
+            return;
+        }
+        let held = OwnedEntry::from(&held);
         let bytes = open_writes::bytes_of(Some(&held));
         if self.may_buffer(bytes) && self.open_writes.keep(key.hash, held) {
             self.ledger.add(Account::RequestHeap, bytes);

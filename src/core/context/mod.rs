@@ -48,7 +48,7 @@ use crate::region::Cause;
 use crate::replica::Replica;
 use crate::rng::Rng;
 use crate::stats::ShardStats;
-use crate::storage::{CollectionWatermark, Export};
+use crate::storage::{CollectionWatermark, ExportList};
 use crate::tier::hidden::HiddenStubs;
 use crate::tier::in_use::InUse;
 use crate::time::{Now, Wall};
@@ -112,7 +112,7 @@ pub(crate) enum Event {
         outcome: Replicated,
     },
     /// For the region links: entries have changed.
-    Changed(Vec<Export>, Cause),
+    Changed(ExportList, Cause),
 }
 
 impl Context {

@@ -107,10 +107,20 @@ impl OpenWrites {
         self.writes[usize::from(index)].kept.as_deref()
     }
 
+    /// The write of this version, if its caller waits and it has no copy yet.
+    fn without_copy(&self, hash: KeyHash, version: Version) -> Option<u16> {
+        let needs = |write: &OpenWrite| write.kept.is_none() && write.awaited == version;
+        self.of(hash).find(|index| needs(&self.writes[usize::from(*index)]))
+    }
+
+    /// Whether `keep` would keep an entry of this version.
+    pub(super) fn needs_copy(&self, hash: KeyHash, version: Version) -> bool {
+        self.without_copy(hash, version).is_some()
+    }
+
     /// Keeps `held`, if it is a write in flight with a waiting caller. Returns whether it is.
     pub(super) fn keep(&mut self, hash: KeyHash, held: OwnedEntry) -> bool {
-        let needs = |write: &OpenWrite| write.kept.is_none() && write.awaited == held.version;
-        let Some(index) = self.of(hash).find(|index| needs(&self.writes[usize::from(*index)])) else { return false };
+        let Some(index) = self.without_copy(hash, held.version) else { return false };
         self.writes[usize::from(index)].kept = Some(Box::new(held));
         true
     }

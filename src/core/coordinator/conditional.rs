@@ -196,7 +196,7 @@ impl Coordinator {
             | ConditionalOp::Step { .. } => proof.advance_of_replacement(),
         };
         let stamp = if live.is_some() { Stamp::After(known, advance) } else { Stamp::Newest };
-        let new = expiry.map(|expiry| NewWrite { value, expiry, stamp, patch: None, answer: None });
+        let new = expiry.map(|expiry| NewWrite { stamp, ..NewWrite::plain(value, expiry) });
         let cause = if conditional.condition == Condition::IfAbsent { Cause::Fill } else { Cause::Write };
         cx.export(Cause::Write);
         self.write_decided(cx, task, new, out);

@@ -17,6 +17,7 @@ use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::time::Mono;
 use crate::view::View;
+use crate::wire::carried_vote::CarriedVote;
 use crate::wire::client::{Op, Reply, Request, Status};
 use crate::wire::peer::PeerMessage;
 use crate::{limits, retry};
@@ -99,11 +100,18 @@ impl Coordinator {
         if classified.intent.writes() && cx.view.fence.is_none() {
             subject.options.deadline = Some(retry::forwarded_deadline(cx.wall(), request.options.deadline));
         }
+        // Only the client's own node has a vote that is as fresh as the request.
+        let is_edit = matches!(classified.intent, Intent::Mutate { .. } | Intent::Query(_));
+        subject.options.embedded &= from.is_none() && is_edit;
+        let wants_vote = subject.options.embedded && request.vote.is_none();
+        let own_vote = if wants_vote { self.vote_to_carry(cx, classified) } else { None };
+        let vote = own_vote.as_ref().map(CarriedVote).or(request.vote);
         let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);
         let forwarded = Forwarded { task: Task { origin, subject, deadline }, started: now, to, writes };
         let (id, _) = self.requests.park(cx, Operation::Forwarded(forwarded), None);
         cx.stats.forwarded += 1;
-        let mut request = Request { deadline_ms: cx.millis_until(deadline), sent: now.millis(), options, ..*request };
+        let (deadline_ms, sent) = (cx.millis_until(deadline), now.millis());
+        let mut request = Request { deadline_ms, sent, vote, options, ..*request };
         if let Op::Put { ttl, .. } | Op::Touch { ttl } | Op::Mutate { new_ttl: ttl, .. } = &mut request.op
             && !knows(&cx.view, to, Some(Feature::ExactTimes))
         {
@@ -127,6 +135,10 @@ impl Coordinator {
         let id = OperationId(reply.id);
         match self.requests.get(id) {
             Some(Operation::Forwarded(Forwarded { task, started, to, .. })) if cx.member_of(from) == Some(*to) => {
+                // The reply that follows an early one was held back, so it is no sample of the latency.
+                if task.origin == Origin::Nobody && task.subject.options.embedded {
+                    return self.requests.remove(cx, id);
+                }
                 cx.peers.on_answer(*to, *started, cx.now.mono);
                 if matches!(reply.status, Status::ClockSkew | Status::NotReady) {
                     cx.peers.on_refused(*to, cx.now.mono);

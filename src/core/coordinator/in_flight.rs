@@ -8,7 +8,7 @@ use super::forward::Forwarded;
 use super::read::Read;
 use super::request::Task;
 use super::timeouts;
-use super::timeouts::{RequestTimers, TimerKind};
+use super::timeouts::{RequestTimers, Timer};
 use super::write::Write;
 use crate::context::ledger::Account;
 use crate::context::open_writes::OpenWrites;
@@ -192,16 +192,23 @@ impl InFlight {
         self.at_mut(id.index()).expect("it was just parked")
     }
 
-    /// Restarts the soft timeout of a request that keeps waiting.
-    pub(super) fn rearm_soft_timeout(&mut self, cx: &mut Context, id: OperationId, is_read: bool) {
-        let slots = &self.slots;
-        self.due.add_soft_timeout(cx.now.mono, id, is_read, |id| find(slots, id).is_none());
-        self.post(cx);
+    /// Takes the next timer that is due. The caller handles it, and then calls `rearm`.
+    pub(super) fn due(&mut self, cx: &Context) -> Option<Timer> {
+        self.due.pop(cx.now.mono, cx.peers.hedge_after())
     }
 
-    /// Takes the next timer that is due.
-    pub(super) fn due(&mut self, cx: &mut Context) -> Option<(TimerKind, OperationId)> {
-        self.due.pop(cx.now.mono, cx.peers.hedge_after()).inspect(|_| self.post(cx))
+    /// Starts the next timer of a request, if it is still in flight.
+    pub(super) fn rearm(&mut self, cx: &mut Context, fired: Timer) {
+        if let Some(operation) = find(&self.slots, fired.id) {
+            let repeats = match operation {
+                // The next soft timeout asks owners that have come back.
+                Operation::Read(_) => true,
+                Operation::Write(write) => write.task.origin != Origin::Nobody,
+                Operation::Forwarded(_) => false,
+            };
+            self.due.add_next(cx.now.mono, fired, operation.task().deadline, repeats);
+        }
+        self.post(cx);
     }
 
     /// When the next timer is due.
@@ -283,8 +290,8 @@ fn find(slots: &[Slot], id: OperationId) -> Option<&Operation> {
 mod tests {
     use super::*;
     use crate::config::ShardConfig;
-    use crate::coordinator::request::{KeyBytes, RequestKey};
-    use crate::id::{KeyHash, NamespaceId, NamespaceSlot, PartitionId};
+    use crate::coordinator::request::RequestKey;
+    use crate::id::{KeyBytes, KeyHash, NamespaceId, NamespaceSlot, PartitionId};
 
     const MEMORY: u64 = 1 << 20;
 

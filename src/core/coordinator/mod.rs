@@ -5,6 +5,7 @@
 //! - `admission`: admits or rejects a request, and chooses its path
 //! - `read`, `write`, `replicate`, `forward`: send the messages of a request
 //! - `read_quorum`, `write_quorum`, `quorum`: count votes and decide; they send nothing
+//! - `early_reply`: answers a forwarded edit in one round trip
 //! - `read_repair`: updates stale replicas after a read
 //! - `primary`, `conditional`, `mutation`, `derived`: writes that depend on the current value
 //! - `reclaim`: mutations that remove dead elements
@@ -20,6 +21,7 @@
 mod admission;
 mod conditional;
 mod derived;
+mod early_reply;
 mod forward;
 mod in_flight;
 mod large;
@@ -41,6 +43,7 @@ mod transactions;
 mod write;
 mod write_quorum;
 
+pub(crate) use early_reply::Decision;
 pub use local::BatchHits;
 pub(crate) use local::{Alone, value_size};
 pub(crate) use read::ReadVote;
@@ -59,7 +62,7 @@ use primary::PrimaryState;
 use read_quorum::ReadResponse;
 use read_repair::RepairBudget;
 use reply::answer_failure;
-use timeouts::TimerKind;
+use timeouts::{Timer, TimerKind};
 use transactions::batch_log::BatchLog;
 use write_quorum::WriteResponse;
 
@@ -127,23 +130,18 @@ impl Coordinator {
 
     /// Fires all request timers that are due.
     pub(crate) fn on_timeout(&mut self, cx: &mut Context, out: &mut dyn ShardOutbox) {
-        while let Some((timer, id)) = self.requests.due(cx) {
-            match (self.requests.get_mut(id), timer) {
+        while let Some(timer @ Timer { id, kind, .. }) = self.requests.due(cx) {
+            match (self.requests.get_mut(id), kind) {
                 (None, _) => {}
                 (Some(Operation::Read(read)), TimerKind::Hedge) => read.on_hedge(cx, id, out),
                 (Some(Operation::Read(read)), TimerKind::SoftTimeout) => {
                     let next = read.on_soft_timeout(cx, id, out);
                     self.continue_read(cx, id, next, out);
-                    // The next soft timeout asks owners that have come back.
-                    self.requests.rearm_soft_timeout(cx, id, true);
                 }
                 (Some(Operation::Read(_)), TimerKind::Timeout) => self.time_out_read(cx, id, out),
                 (Some(Operation::Write(write)), TimerKind::SoftTimeout) => {
                     let next = write.on_soft_timeout(cx, id, out);
                     self.continue_write(cx, id, next, out);
-                    if self.requests.get(id).is_some_and(|operation| operation.task().origin != Origin::Nobody) {
-                        self.requests.rearm_soft_timeout(cx, id, false);
-                    }
                 }
                 (Some(Operation::Write(write)), TimerKind::Timeout) => {
                     let next = write.on_timeout(cx, id, out);
@@ -157,6 +155,7 @@ impl Coordinator {
                     unreachable!("only a read has this timer")
                 }
             }
+            self.requests.rearm(cx, timer);
         }
     }
 

@@ -20,6 +20,7 @@ use crate::features::Feature;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::replica::{Advance, Stamp};
+use crate::scratch::Scratch;
 use crate::storage::NamespaceSlot;
 use crate::time::Wall;
 use crate::value::crdt::{grows, latest_run};
@@ -27,8 +28,8 @@ use crate::value::field_expiry::expires_within;
 use crate::value::join::newer_first;
 use crate::value::large::Rejection;
 use crate::value::mutation::{Base, WrongKind, is_query, run};
-use crate::value::patch::Patch;
-use crate::value::{Body, Entry, Hlc, Joined, Kind, Mutation, Version, join};
+use crate::value::patch::{self, Patch};
+use crate::value::{Body, Entry, Hlc, Joined, Kind, Mutation, MutationOp, MutationResult, Version, in_place, join};
 use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status, Ttl};
 use crate::wire::peer::KeyRef;
 use std::borrow::Cow;
@@ -49,7 +50,7 @@ pub(super) struct MutationInput<'a> {
 
 /// The new value that a mutation produced.
 pub(super) struct Mutated {
-    pub(super) value: Vec<u8>,
+    pub(super) value: Scratch,
     /// A patch for owners that hold the previous value, if it is much shorter than the new value.
     patch: Option<Vec<u8>>,
     pub(super) expiry: Expiry,
@@ -100,6 +101,7 @@ impl Coordinator {
                     stamp: Stamp::Mutated(at.hlc),
                     patch: patch.as_deref(),
                     answer: Some(answer),
+                    is_edit: true,
                 };
                 self.write_decided(cx, task, Ok(new), out);
             }
@@ -122,14 +124,13 @@ pub(super) fn apply_mutation(
     key: &KeyRef<'_>,
     copies: u8,
     MutationInput { bytes: mutation_bytes, new_ttl, found, known, proof }: MutationInput<'_>,
-) -> Result<(Vec<u8>, Version, Option<Mutated>), Refused> {
+) -> Result<(Scratch, Version, Option<Mutated>), Refused> {
     let Some(mutation) = Mutation::decode(mutation_bytes) else {
         return Err(refused(Status::Unsupported, "this node does not know such a change of a value: upgrade it"));
     };
     let wall = cx.replica.served_until(cx.now);
     let value_max = cx.replica.rules(key.namespace).map_or(0, |rules| rules.value_max);
     let new_key = expiry_in(cx, key.namespace, if new_ttl == Ttl::Keep { Ttl::Default } else { new_ttl })?;
-    let has_own_mutations = cx.replica.has_own_mutations(slot, key);
     let has_value = found.is_some_and(|found| found.is_live(wall));
     let advance = match proof.advance_of_mutation(&mutation.change) {
         Err(_) if !has_value => Advance::Ticks(0),
@@ -157,6 +158,13 @@ pub(super) fn apply_mutation(
     // The value contains this node's last mutation, so an addition to a counter may continue the same run.
     let ours = joined.is_empty()
         && own.is_some_and(|own| own.version.actor == at.actor && entry.is_some_and(|it| it.version == own.version));
+    let small = entry.filter(|entry| ours && entry.is_live(wall) && entry.body.len() < patch::FROM_BYTES);
+    if let Some(entry) = small.filter(|entry| !needs_btree(cx, key, Some(entry), mutation_bytes))
+        && let Some((answer, new)) = edit_copy(&mutation, &entry, at)
+    {
+        return Ok((answer.encode_reused(), entry.version, Some(new)));
+    }
+    let has_own_mutations = cx.replica.has_own_mutations(slot, key);
     let resumes = entry.filter(|_| has_own_mutations && own.is_some()).and_then(|entry| match entry.body {
         Body::Value(value) => latest_run(value, at.actor).map(|(_, last)| last).filter(|last| *last != entry.version),
         Body::Tombstone => None,
@@ -169,22 +177,22 @@ pub(super) fn apply_mutation(
         let (setting, spare_bytes) = (cx.replica.setting(key), cx.replica.spare_bytes());
         let turn = Turn { hash: key.hash, kind: mutation.kind, live, setting, now: cx.now.mono, wall, spare_bytes };
         if let Some(answer) = cx.snapshots.readers.answer(query, &turn) {
-            return Ok((answer.map_err(|rejection| rejected(rejection, value_max))?.encode(), version, None));
+            return Ok((answer.map_err(|rejection| rejected(rejection, value_max))?.encode_reused(), version, None));
         }
     }
     if is_own && needs_btree(cx, key, entry.as_ref(), mutation_bytes) {
         let ran = cx.replica.setting(key).run(cx.replica.large(slot, key), &mutation, &base, at);
         let (answer, new) = ran.map_err(|rejection| rejected(rejection, value_max))?;
         let new = new.map(|(value, expires_at)| Mutated {
-            value,
+            value: value.into(),
             patch: None,
             expiry: expires_at.map_or(Expiry::Never, Expiry::At),
             at,
         });
-        return Ok((answer.encode(), version, new));
+        return Ok((answer.encode_reused(), version, new));
     }
     let (answer, typed) = run(&mutation, &base, at).map_err(|WrongKind| rejected(Rejection::WrongKind, value_max))?;
-    let Some(typed) = typed else { return Ok((answer.encode(), version, None)) };
+    let Some(typed) = typed else { return Ok((answer.encode_reused(), version, None)) };
     // A value that already exceeds the limit may still shrink.
     let grows = |after: &[u8]| match entry.map(|entry| entry.body) {
         Some(Body::Value(before)) => grows(before, after),
@@ -214,7 +222,18 @@ pub(super) fn apply_mutation(
     let patch = entry
         .filter(|entry| has_others && is_understood && joined.is_empty() && resumes.is_none() && is_base(entry))
         .and_then(|base| Patch::encode(base.version, ours, mutation_bytes, &typed, &value, short, time));
-    Ok((answer.encode(), version, Some(Mutated { value, patch, expiry, at })))
+    Ok((answer.encode_reused(), version, Some(Mutated { value: value.into(), patch, expiry, at })))
+}
+
+/// Applies a mutation to a copy of the bytes of `entry`, without decoding them. `None`: the length would change.
+#[inline]
+fn edit_copy(mutation: &Mutation<'_>, entry: &Entry<'_>, at: Version) -> Option<(MutationResult, Mutated)> {
+    if matches!(mutation.change, MutationOp::Query(_)) {
+        return None;
+    }
+    let mut value = Scratch::from(entry.value());
+    let answer = in_place::run(mutation, &mut value, entry.version, at)?;
+    Some((answer, Mutated { value, patch: None, expiry: entry.expires_at.map_or(Expiry::Never, Expiry::At), at }))
 }
 
 /// Checks that this node may mutate a key with these owners.

@@ -55,7 +55,8 @@ impl Write {
                 is_short |= member != me;
             }
         }
-        out.end_copies(needed);
+        // The decision hurries the forwarder's copy, and the reply waits for no other.
+        out.end_copies(if self.sends_decision { 0 } else { needed });
         // The deltas of a busy collection would fill the hints, so it asks fallbacks only if W needs them.
         if is_short && !entry.is_large() {
             self.send_to_fallbacks(cx, id, entry, out);

@@ -8,11 +8,12 @@ use crate::id::KeyHash;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
+use crate::scratch::Scratch;
 use crate::time::Wall;
 use crate::transaction::RETRY_WHEN_UNLOCKED;
 use crate::value::crdt::counted;
 use crate::value::field_expiry::visible_fields;
-use crate::value::{Body, Entry, OwnedEntry, Version};
+use crate::value::{Body, Entry, Version};
 use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
 use crate::wire::peer::PeerMessage;
 
@@ -111,14 +112,25 @@ pub(super) fn deliver_entry(origin: Origin, entry: &Entry<'_>, quorum_info: Quor
 /// An entry that borrows from a frame, or owns its value.
 pub(super) enum CowEntry<'a> {
     Borrowed(Entry<'a>),
-    Owned(OwnedEntry),
+    /// The entry without its value, and the value unless it is a tombstone.
+    Copied(Entry<'static>, Option<Scratch>),
 }
 
 impl CowEntry<'_> {
+    #[inline]
+    pub(super) fn copy_of(entry: &Entry<'_>) -> Self {
+        let Entry { version, expires_at, hold_until, body } = *entry;
+        let value = if let Body::Value(value) = body { Some(value.into()) } else { None };
+        Self::Copied(Entry { version, expires_at, hold_until, body: Body::Tombstone }, value)
+    }
+
+    #[inline]
     pub(super) fn as_entry(&self) -> Entry<'_> {
         match self {
             Self::Borrowed(entry) => *entry,
-            Self::Owned(entry) => entry.as_entry(),
+            Self::Copied(entry, value) => {
+                Entry { body: value.as_deref().map_or(Body::Tombstone, Body::Value), ..*entry }
+            }
         }
     }
 }

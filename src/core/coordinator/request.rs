@@ -1,21 +1,18 @@
 //! The description of a request that the paths of the coordinator share: its key, its quorums, and its refusal.
 
-use crate::id::{KeyHash, NamespaceId, NodeId, PartitionId, TransactionId};
+use crate::id::{KeyBytes, KeyHash, NamespaceId, NodeId, PartitionId, TransactionId};
 use crate::namespace::Mode;
 use crate::origin::Origin;
 use crate::replica::NamespaceRules;
+use crate::scratch::Scratch;
 use crate::storage::NamespaceSlot;
 use crate::time::Mono;
 use crate::value::mutation::is_query;
 use crate::wire::client::{Condition, Consistency, Quorum, Status, Ttl};
 use crate::wire::peer::KeyRef;
 use crate::wire::request_options::RequestOptions;
-use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::time::Duration;
-
-/// The bytes of a key. Short keys need no allocation.
-pub(super) type KeyBytes = SmallVec<[u8; 24]>;
 
 /// A request that this node coordinates: its caller, its key, and its deadline.
 #[derive(Debug)]
@@ -93,7 +90,7 @@ pub(super) enum ConditionalOp {
     /// The same value with a new expiry.
     Touch { ttl: Ttl },
     /// A mutation of a typed value (`value::mutation`), or a query.
-    Mutate { mutation: Box<[u8]>, new_ttl: Ttl },
+    Mutate { mutation: Scratch, new_ttl: Ttl },
     /// A step of a transaction. With `lock`, its read locks the copies for this transaction and this time.
     Step { step: Box<[u8]>, lock: Option<(TransactionId, Duration)> },
 }
@@ -116,9 +113,8 @@ impl ConditionalOp {
     /// The bytes that it buffers.
     pub(super) fn payload_bytes(&self) -> usize {
         match self {
-            Self::Put { value: bytes, .. } | Self::Mutate { mutation: bytes, .. } | Self::Step { step: bytes, .. } => {
-                bytes.len()
-            }
+            Self::Put { value: bytes, .. } | Self::Step { step: bytes, .. } => bytes.len(),
+            Self::Mutate { mutation, .. } => mutation.len(),
             Self::Delete | Self::Touch { .. } => 0,
         }
     }

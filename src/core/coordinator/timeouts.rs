@@ -1,6 +1,9 @@
 //! The timers of requests in flight: hedges, soft timeouts and timeouts.
 //!
 //! At a soft timeout a request turns to other nodes and keeps running. At its timeout it ends.
+//!
+//! A request has one timer at a time. It shares the first with its batch, and gets the next only if it is still in
+//! flight then.
 
 use crate::limits;
 use crate::origin::OperationId;
@@ -8,16 +11,16 @@ use crate::time::Mono;
 use crate::timers::{DelayQueue, OddQueue};
 use std::time::Duration;
 
-/// Bytes of one timer. A timer in the `OddQueue` takes four times as much.
-const BYTES: u64 = 24;
-/// Bytes of a write's timers. A conditional write reserves them with its read, because it cannot request memory between
+/// Bytes of a request's timer. That is its size in a heap that is a quarter full, so the next timer needs no more.
+const BYTES: u64 = 160;
+/// Bytes of a write's timer. A conditional write reserves them with its read, because it cannot request memory between
 /// the phases.
-pub(super) const WRITE_BYTES: u64 = 6 * BYTES;
+pub(super) const WRITE_BYTES: u64 = BYTES;
 /// Bytes of the timers of any admitted request: a read, and the write that may follow it.
-pub(super) const REQUEST_BYTES: u64 = 7 * BYTES + WRITE_BYTES;
+pub(super) const REQUEST_BYTES: u64 = BYTES + WRITE_BYTES;
 
 /// The kind of a timer that fired.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TimerKind {
     /// A read may ask one more owner.
     Hedge,
@@ -27,31 +30,35 @@ pub(super) enum TimerKind {
     Timeout,
 }
 
+/// The timer of one request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Timer {
+    pub(super) kind: TimerKind,
+    pub(super) id: OperationId,
+    is_read: bool,
+    /// When the request got its first timer.
+    added: Mono,
+}
+
 /// All timers of a shard's requests.
 #[derive(Debug)]
 pub(super) struct RequestTimers {
     hedges: DelayQueue<OperationId>,
-    read_soft_timeout: DelayQueue<OperationId>,
-    write_soft_timeout: DelayQueue<OperationId>,
-    read_timeout: DelayQueue<OperationId>,
-    write_timeout: DelayQueue<OperationId>,
-    /// Requests with a deadline before the timeout.
-    own_deadline: OddQueue<OperationId>,
+    write_soft_timeouts: DelayQueue<OperationId>,
+    others: OddQueue<Timer>,
 }
 
 impl RequestTimers {
     pub(super) fn new() -> Self {
         Self {
             hedges: DelayQueue::new(limits::HEDGE_AFTER_MIN),
-            read_soft_timeout: DelayQueue::new(limits::READ_SOFT_TIMEOUT),
-            write_soft_timeout: DelayQueue::new(limits::WRITE_SOFT_TIMEOUT),
-            read_timeout: DelayQueue::new(limits::READ_TIMEOUT),
-            write_timeout: DelayQueue::new(limits::WRITE_TIMEOUT),
-            own_deadline: OddQueue::default(),
+            write_soft_timeouts: DelayQueue::new(limits::WRITE_SOFT_TIMEOUT),
+            others: OddQueue::default(),
         }
     }
 
-    /// Starts the timers of a new request. Also drops the timers of requests for which `is_over` is true.
+    /// Starts the timer of a new request. Also drops the timers of requests for which `is_over` is true.
+    #[inline]
     pub(super) fn add(
         &mut self,
         now: Mono,
@@ -60,98 +67,96 @@ impl RequestTimers {
         deadline: Mono,
         is_over: impl Fn(OperationId) -> bool,
     ) {
-        let timeout = if is_read {
-            self.hedges.push(now, id, &is_over);
-            self.read_soft_timeout.push(now, id, &is_over);
-            &mut self.read_timeout
-        } else {
-            self.write_soft_timeout.push(now, id, &is_over);
-            &mut self.write_timeout
-        };
-        timeout.push(now, id, &is_over);
-        if deadline < now + timeout.delay() {
-            self.own_deadline.push(deadline, id);
+        let first = if is_read { &mut self.hedges } else { &mut self.write_soft_timeouts };
+        if !first.push(now, id, deadline, is_over) {
+            self.others.push(deadline, Timer { kind: TimerKind::Timeout, id, is_read, added: now });
         }
     }
 
-    /// Restarts the soft timeout of a request.
-    pub(super) fn add_soft_timeout(
-        &mut self,
-        now: Mono,
-        id: OperationId,
-        is_read: bool,
-        is_over: impl Fn(OperationId) -> bool,
-    ) {
-        let soft_timeout = if is_read { &mut self.read_soft_timeout } else { &mut self.write_soft_timeout };
-        soft_timeout.push(now, id, is_over);
+    /// Starts the timer that follows `fired`. A soft timeout follows another only if it `repeats`.
+    pub(super) fn add_next(&mut self, now: Mono, fired: Timer, deadline: Mono, repeats: bool) {
+        let (soft_timeout, timeout) = match fired.is_read {
+            true => (limits::READ_SOFT_TIMEOUT, limits::READ_TIMEOUT),
+            false => (limits::WRITE_SOFT_TIMEOUT, limits::WRITE_TIMEOUT),
+        };
+        let soft = match fired.kind {
+            TimerKind::Hedge => Some(fired.added + soft_timeout),
+            TimerKind::SoftTimeout => repeats.then(|| now + soft_timeout),
+            TimerKind::Timeout => return,
+        };
+        let end = deadline.min(fired.added + timeout);
+        let (due, kind) =
+            soft.filter(|at| *at <= end).map_or((end, TimerKind::Timeout), |at| (at, TimerKind::SoftTimeout));
+        self.others.push(due, Timer { kind, ..fired });
     }
 
-    /// Takes the next timer that is due, timeouts last. Sets the hedge delay of later reads to `hedge_after`.
-    pub(super) fn pop(&mut self, now: Mono, hedge_after: Duration) -> Option<(TimerKind, OperationId)> {
-        if let Some(id) = self.hedges.pop(now) {
-            return Some((TimerKind::Hedge, id));
+    /// Takes the next timer that is due. Sets the hedge delay of later reads to `hedge_after`.
+    pub(super) fn pop(&mut self, now: Mono, hedge_after: Duration) -> Option<Timer> {
+        if let Some((id, added)) = self.hedges.pop(now) {
+            return Some(Timer { kind: TimerKind::Hedge, id, is_read: true, added });
         }
         self.hedges.set_delay(hedge_after);
-        if let Some(id) = self.read_soft_timeout.pop(now) {
-            return Some((TimerKind::SoftTimeout, id));
+        match self.write_soft_timeouts.pop(now) {
+            Some((id, added)) => Some(Timer { kind: TimerKind::SoftTimeout, id, is_read: false, added }),
+            None => self.others.pop(now),
         }
-        if let Some(id) = self.write_soft_timeout.pop(now) {
-            return Some((TimerKind::SoftTimeout, id));
-        }
-        let timeout = self.read_timeout.pop(now).or_else(|| self.write_timeout.pop(now));
-        timeout.or_else(|| self.own_deadline.pop(now)).map(|id| (TimerKind::Timeout, id))
     }
 
     /// When the next timer is due.
+    #[inline]
     pub(super) fn next(&self) -> Option<Mono> {
-        let queues =
-            [&self.hedges, &self.read_soft_timeout, &self.write_soft_timeout, &self.read_timeout, &self.write_timeout];
-        queues.into_iter().filter_map(DelayQueue::next_due).chain(self.own_deadline.next_due()).min()
+        [self.hedges.next_due(), self.write_soft_timeouts.next_due(), self.others.next_due()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Bytes that the timers take.
+    #[inline]
     pub(super) fn bytes(&self) -> u64 {
-        let queues =
-            [&self.hedges, &self.read_soft_timeout, &self.write_soft_timeout, &self.read_timeout, &self.write_timeout];
-        let queued: usize = queues.into_iter().map(DelayQueue::len).sum();
-        BYTES * (queued + 4 * self.own_deadline.len()) as u64
+        BYTES * (self.hedges.len() + self.write_soft_timeouts.len() + self.others.len()) as u64
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::TimerKind::{Hedge, SoftTimeout, Timeout};
     use super::*;
 
-    const ID: OperationId = OperationId(1);
-
-    /// All due times, by millisecond.
-    fn run(times: &mut RequestTimers) -> Vec<(u64, TimerKind)> {
-        let mut seen = Vec::new();
-        for millis in 0..=1_000 {
-            while let Some((due, _)) = times.pop(Mono(millis * 1_000_000), limits::HEDGE_AFTER_MIN) {
-                seen.push((millis, due));
-            }
+    /// The timers of a request that only its timeout ends, by millisecond.
+    fn run(is_read: bool, deadline_ms: u64, repeats: bool) -> Vec<(u64, TimerKind)> {
+        let (mut timers, mut seen, deadline) = (RequestTimers::new(), Vec::new(), Mono(deadline_ms * 1_000_000));
+        timers.add(Mono(0), OperationId(1), is_read, deadline, |_| false);
+        while let Some(now) = timers.next() {
+            assert_eq!(timers.bytes(), BYTES);
+            let timer = timers.pop(now, limits::HEDGE_AFTER_MIN).unwrap();
+            seen.push((now.millis(), timer.kind));
+            timers.add_next(now, timer, deadline, repeats);
         }
-        assert_eq!((times.next(), times.bytes()), (None, 0));
         seen
+    }
+
+    fn millis(time: Duration) -> u64 {
+        u64::try_from(time.as_millis()).unwrap()
     }
 
     #[test]
     fn a_read_is_hedged_then_impatient_and_ends_at_its_own_deadline_if_that_is_earlier() {
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap();
-        let (hedge, soft_timeout) = (millis(limits::HEDGE_AFTER_MIN), millis(limits::READ_SOFT_TIMEOUT));
-        let timeout = millis(limits::READ_TIMEOUT);
-        let ends = |own| {
-            let mut times = RequestTimers::new();
-            times.add(Mono(0), ID, true, Mono(own * 1_000_000), |_| false);
-            assert_eq!(times.next(), Some(Mono(0) + limits::HEDGE_AFTER_MIN));
-            run(&mut times)
-        };
-        let begins = [(hedge, TimerKind::Hedge), (soft_timeout, TimerKind::SoftTimeout)];
-        assert_eq!(ends(timeout), [begins[0], begins[1], (timeout, TimerKind::Timeout)]);
+        let (hedge, soft) = (millis(limits::HEDGE_AFTER_MIN), millis(limits::READ_SOFT_TIMEOUT));
+        let begins = [(hedge, Hedge), (soft, SoftTimeout)];
+        assert_eq!(run(true, 9_000, false), [begins[0], begins[1], (millis(limits::READ_TIMEOUT), Timeout)]);
+        assert_eq!(run(true, soft + 1, true), [begins[0], begins[1], (soft + 1, Timeout)]);
+        assert_eq!(run(true, hedge + 1, true), [begins[0], (hedge + 1, Timeout)]);
+    }
+
+    #[test]
+    fn the_soft_timeout_of_a_write_repeats_until_its_deadline() {
+        let soft = millis(limits::WRITE_SOFT_TIMEOUT);
         assert_eq!(
-            ends(soft_timeout + 1),
-            [begins[0], begins[1], (soft_timeout + 1, TimerKind::Timeout), (timeout, TimerKind::Timeout)]
+            run(false, 2 * soft + 1, true),
+            [(soft, SoftTimeout), (2 * soft, SoftTimeout), (2 * soft + 1, Timeout)]
         );
+        assert_eq!(run(false, 9_000, false), [(soft, SoftTimeout), (millis(limits::WRITE_TIMEOUT), Timeout)]);
+        assert_eq!(run(false, 1, true), [(1, Timeout)]);
     }
 }

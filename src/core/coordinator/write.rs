@@ -21,6 +21,7 @@ use crate::limits::{VALUE_BYTES_MAX, WRITE_SOFT_TIMEOUT};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::replica::Stamp;
+use crate::scratch::Scratch;
 use crate::storage::{LocalCopy, Pin, Put};
 use crate::time::{Mono, Wall};
 use crate::value::join::wins;
@@ -68,14 +69,16 @@ pub(super) struct NewWrite<'a> {
     /// A patch for owners that hold the previous value.
     pub(super) patch: Option<&'a [u8]>,
     /// The encoded result of a mutation, sent once the write is acknowledged.
-    pub(super) answer: Option<Vec<u8>>,
+    pub(super) answer: Option<Scratch>,
+    /// The write is an edit, whose forwarder may reply early (`early_reply`).
+    pub(super) is_edit: bool,
 }
 
 impl<'a> NewWrite<'a> {
     /// A write that does not depend on the old value.
     #[inline]
     pub(super) fn plain(value: Option<&'a [u8]>, expiry: Expiry) -> Self {
-        Self { value, expiry, stamp: Stamp::Newest, patch: None, answer: None }
+        Self { value, expiry, stamp: Stamp::Newest, patch: None, answer: None, is_edit: false }
     }
 }
 
@@ -92,7 +95,9 @@ pub(super) struct Write {
     /// Protects the coordinator's own copy from eviction.
     pub(super) pin: Option<Pin>,
     /// See `NewWrite::answer`.
-    pub(super) answer: Option<Vec<u8>>,
+    pub(super) answer: Option<Scratch>,
+    /// The forwarding node gets `PeerMessage::Decided`.
+    pub(super) sends_decision: bool,
 }
 
 /// The fields of `PeerMessage::Replicated`.
@@ -122,7 +127,7 @@ impl Coordinator {
         new: NewWrite<'_>,
         out: &mut dyn ShardOutbox,
     ) -> Result<(), Refused> {
-        let (subject, NewWrite { value, expiry, stamp, patch, answer }) = (&task.subject, new);
+        let (subject, NewWrite { value, expiry, stamp, patch, answer, is_edit }) = (&task.subject, new);
         if route.rules.ack.is_durable() && cx.config.disk && cx.replica.is_disk_behind(value.is_none()) {
             return Err(refused(Status::Overloaded { retry_after_ms: 100 }, DISK_BEHIND));
         }
@@ -140,12 +145,16 @@ impl Coordinator {
         // Without its delta the replicas pull the change.
         let entry = if entry.body.len() > VALUE_BYTES_MAX as usize { entry.without_deltas() } else { entry };
         let kept = entry.is_large().then(|| Box::new(OwnedEntry::from(&entry)));
-        let write = Write { task, started: cx.now.mono, votes, version, expiry, pin, answer };
+        let write = Write { task, started: cx.now.mono, votes, version, expiry, pin, answer, sends_decision: false };
         let (id, Operation::Write(write)) = self.requests.park(cx, Operation::Write(write), kept) else {
             unreachable!()
         };
         write.await_disk(cx, id, ticket);
+        write.sends_decision = is_edit && write.is_completed_by_forwarder(cx);
         write.send_copies(cx, id, &entry, patch.filter(|_| !stamped.is_joined), out);
+        if write.sends_decision {
+            write.send_decision(cx, out);
+        }
         let next = write.advance(cx, id, out);
         self.continue_write(cx, id, next, out);
         Ok(())
@@ -377,6 +386,7 @@ impl Write {
                 Verdict::Short { have } => return self.on_short(cx, id, have, out),
                 Verdict::Done(outcome) => {
                     answer_written(cx, &self.task, self.version, self.answer.as_deref(), &outcome, out);
+                    self.hold_reply(cx, out);
                     self.task.origin = Origin::Nobody;
                     cx.open_writes.on_answered(id.index());
                 }

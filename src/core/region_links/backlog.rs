@@ -6,7 +6,7 @@
 //! Invariants: an item leaves only by a confirmation of its version or a newer one, or when its owner gives it up. Each
 //! item is in a queue or in a batch that awaits its verdicts.
 
-use crate::id::KeyHash;
+use crate::id::{KeyBytes, KeyHash};
 use crate::region::RefusalCause;
 use crate::time::{Mono, Wall};
 use crate::value::join::covers;
@@ -45,7 +45,7 @@ pub(super) struct Turn {
 /// One key.
 #[derive(Debug)]
 pub(super) struct Item {
-    pub(super) key: Box<[u8]>,
+    pub(super) key: KeyBytes,
     /// The newest unconfirmed version, and its expiry.
     pub(super) version: Version,
     pub(super) expires_at: Option<Wall>,
@@ -67,9 +67,9 @@ pub(super) struct Item {
 }
 
 impl Item {
-    pub(super) fn new(key: Box<[u8]>, version: Version, expires_at: Option<Wall>, since: Wall, step: Step) -> Self {
+    pub(super) fn new(key: &[u8], version: Version, expires_at: Option<Wall>, since: Wall, step: Step) -> Self {
         Self {
-            key,
+            key: KeyBytes::from_slice(key),
             version,
             expires_at,
             since,
@@ -317,14 +317,14 @@ mod tests {
     }
 
     fn write(backlog: &mut Backlog, key: &[u8], at: u64) -> bool {
-        let item = Item::new(key.into(), version(at), None, Wall(at), Step::Send);
+        let item = Item::new(key, version(at), None, Wall(at), Step::Send);
         backlog.add(KEY, item, Turn { is_standby: false, due: Mono(at) })
     }
 
     #[test]
     fn a_standby_turn_is_postponed_once() {
         let mut backlog = Backlog::default();
-        let item = Item::new(b"k"[..].into(), version(1), None, Wall(1), Step::Offer);
+        let item = Item::new(b"k", version(1), None, Wall(1), Step::Offer);
         backlog.add(KEY, item, Turn { is_standby: true, due: Mono(2_000) });
         for (wanted, due) in [(1_000, 2_000), (2_400, 2_400), (2_800, 2_400)] {
             backlog.postpone(KEY, Mono(wanted));

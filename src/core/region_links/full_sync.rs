@@ -85,7 +85,7 @@ impl Scan {
                 if used > bytes && !items.is_empty() {
                     break;
                 }
-                items.push((hash, Item::new(key.into(), version, expires_at, self.since, self.step)));
+                items.push((hash, Item::new(key, version, expires_at, self.since, self.step)));
             }
             self.after = items.last().map(|(hash, _)| *hash).filter(|_| items.len() < found.len());
             if self.after.is_none() {

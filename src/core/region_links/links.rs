@@ -264,7 +264,7 @@ impl Links {
             };
             let step = if waits == 0 { Step::Send } else { Step::Offer };
             let deltas = export.deltas.as_deref().filter(|_| waits == 0 && lane.mode == SendMode::Values);
-            let mut item = Item::new(export.key.clone(), version, expires_at, wall, step);
+            let mut item = Item::new(&export.key, version, expires_at, wall, step);
             item.is_lone = is_lone;
             self.add(host, (region, namespace), (hash, item), turn, deltas);
         }
@@ -447,7 +447,7 @@ impl Links {
         let FetchedItem { region, namespace, key, version, expires_at, since } = *fetched;
         let hash = host.hash(namespace, key);
         if host.is_synced(namespace, hash.partition(host.config().partitions)).is_some() {
-            let item = Item::new(key.into(), version, expires_at, since, Step::Offer);
+            let item = Item::new(key, version, expires_at, since, Step::Offer);
             let turn = Turn { is_standby: true, due: host.now() + STANDBY };
             self.add(host, (region, namespace), (hash, item), turn, None);
         }

@@ -3,7 +3,7 @@
 use super::Replica;
 use crate::{
     id::NamespaceId,
-    storage::{Export, ExportKind, NamespaceSlot},
+    storage::{ExportKind, ExportList, NamespaceSlot},
     value::{Body, Entry, Version, join::wins},
     wire::peer::KeyRef,
 };
@@ -29,7 +29,7 @@ impl Replica {
         self.table.has_exports()
     }
 
-    pub(crate) fn take_exports(&mut self) -> Vec<Export> {
+    pub(crate) fn take_exports(&mut self) -> ExportList {
         self.table.take_exports()
     }
 

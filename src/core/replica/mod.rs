@@ -46,7 +46,7 @@ use crate::value::field_expiry::has_expiries;
 use crate::value::join::wins;
 use crate::value::large::{Limits, is_large};
 use crate::value::mutation::{Base, run};
-use crate::value::{Body, Entry, Hlc, Kind, Mutation, MutationResult, OwnedEntry, Version};
+use crate::value::{Body, Entry, Hlc, Kind, Mutation, MutationResult, Version};
 use crate::wire::peer::KeyRef;
 use cleanup::PendingCleanup;
 use durable::Durable;
@@ -307,23 +307,23 @@ impl Replica {
     }
 
     /// The held entry under a key, if the write `version` wins over it.
-    pub(crate) fn displaced_by(&self, slot: NamespaceSlot, key: &KeyRef<'_>, version: Version) -> Option<OwnedEntry> {
+    pub(crate) fn displaced_by(&self, slot: NamespaceSlot, key: &KeyRef<'_>, version: Version) -> Option<Entry<'_>> {
         match self.table.peek(slot, key.hash, key.key) {
-            Lookup::Found(held) if wins(version, held.version) => Some(OwnedEntry::from(&held)),
+            Lookup::Found(held) if wins(version, held.version) => Some(held),
             Lookup::Found(_) | Lookup::Cold(_) | Lookup::Ghost(_) | Lookup::Absent => None,
         }
     }
 
     /// Prefetches the memory that lookups of these keys need.
     #[inline]
-    pub(crate) fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) -> u64 {
-        self.table.prefetch(hashes)
+    pub(crate) fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) {
+        self.table.prefetch(hashes);
     }
 
     /// Prefetches the Merkle leaves that writes of these keys change.
     #[inline]
-    pub(crate) fn prefetch_trees(&self, hashes: impl IntoIterator<Item = KeyHash>) -> u64 {
-        self.table.prefetch_trees(hashes)
+    pub(crate) fn prefetch_trees(&self, hashes: impl IntoIterator<Item = KeyHash>) {
+        self.table.prefetch_trees(hashes);
     }
 
     /// The bytes of other data that count against the limit.

@@ -328,7 +328,8 @@ impl Replica {
         // A node that did not know of a flush may have mutated a flushed value.
         let (version, flushed) = (self.table.flushed(slot), Body::Tombstone);
         let flushed = Entry { version, expires_at: None, hold_until: None, body: flushed };
-        let rest = merged(&flushed, arriving, join(&flushed, arriving));
+        let may_be_flushed = version != Version::ZERO || arriving.is_large();
+        let rest = if may_be_flushed { merged(&flushed, arriving, join(&flushed, arriving)) } else { None };
         let rest = rest.and_then(|rest| self.stamp_unflushed(now, slot, key, rest));
         let entry = &rest.as_ref().map_or(*arriving, OwnedEntry::as_entry);
         let held = match self.table.peek(slot, key.hash, key.key) {
@@ -336,15 +337,22 @@ impl Replica {
             // `take` is refused if the join needs a cold value.
             Lookup::Cold(_) | Lookup::Ghost(_) | Lookup::Absent => None,
         };
-        let is_included = held.is_some_and(|held| {
-            wins(held.version, entry.version) && join(&held, entry) == Joined::Newer && includes(&held, entry)
-        });
-        let merged = held.and_then(|held| merged(&held, entry, join(&held, entry)));
+        let (merged, is_included) = match held.map(|held| (join(&held, entry), held)) {
+            Some((Joined::Newer, held)) => (None, wins(held.version, entry.version) && includes(&held, entry)),
+            Some((joined, held)) => (merged(&held, entry, joined), false),
+            None => (None, false),
+        };
         let Some(merged) = merged.and_then(|merged| self.stamp_just_above(now, merged)) else {
             return Joining { arriving, made: rest, is_merged: false, is_included };
         };
         let is_included = merged.as_entry().body == entry.body || includes(&merged.as_entry(), entry);
         Joining { arriving, made: Some(merged), is_merged: true, is_included }
+    }
+
+    /// See `Memtable::replace_older`.
+    #[inline]
+    pub(crate) fn replace_older(&mut self, now: Now, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>) -> bool {
+        self.table.replace_older(self.clock.wall(now), slot, (key.hash, key.key), entry)
     }
 
     /// Stores the result of `join`. `Applied`: the held entry now includes the arriving one.

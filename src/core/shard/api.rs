@@ -18,6 +18,7 @@ use crate::value::large::Limits;
 use crate::wire::client::{Consistency, QuorumInfo, Request};
 use crate::wire::local::{InlineMode, Wanted};
 use crate::wire::peer::ReplicaState;
+use crate::wire::port::AnswersAlone;
 use crate::{anti_entropy, coordinator, restore};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -86,6 +87,26 @@ impl Shard {
         self.coordinator.hits(&self.cx, mono, namespace, wanted, found)
     }
 
+    /// The requests of a namespace that one owner can answer alone; `None` if this node must not coordinate there now.
+    #[inline]
+    pub fn answers_alone(&self, namespace: NamespaceId) -> Option<AnswersAlone> {
+        self.coordinator.answers_alone(&self.cx, namespace)
+    }
+
+    /// Whether this node owns a key in the layout that is read. The key may belong to any shard.
+    #[inline]
+    pub fn owns(&self, namespace: NamespaceId, hash: KeyHash) -> bool {
+        let (cx, partition) = (&self.cx, hash.partition(self.cx.config.partitions));
+        let place = cx.view.ring.as_ref().zip(cx.routes.me());
+        place.is_some_and(|(ring, me)| ring.is_among_first(partition, cx.replica.copies(namespace), me))
+    }
+
+    /// Whether half of the slots for requests in flight are taken.
+    #[inline]
+    pub fn is_crowded(&self) -> bool {
+        self.coordinator.is_crowded()
+    }
+
     /// Applies the uses that threads recorded while they shared this shard.
     pub fn take_uses(&mut self) {
         self.coordinator.take_uses(&mut self.cx);
@@ -112,13 +133,13 @@ impl Shard {
     /// overlap. Changes nothing.
     #[inline]
     pub fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) {
-        std::hint::black_box(self.cx.replica.prefetch(hashes));
+        self.cx.replica.prefetch(hashes);
     }
 
     /// Prefetches the Merkle leaves that writes of these keys will change. `prefetch` covers the rest.
     #[inline]
     pub fn prefetch_trees(&self, hashes: impl IntoIterator<Item = KeyHash>) {
-        std::hint::black_box(self.cx.replica.prefetch_trees(hashes));
+        self.cx.replica.prefetch_trees(hashes);
     }
 
     /// The key hash of the request in flight with this id, to prefetch it for a response.

@@ -29,18 +29,19 @@ use crate::anti_entropy::AntiEntropy;
 use crate::config::ShardConfig;
 use crate::context::ledger::Account;
 use crate::context::{Context, Event};
-use crate::coordinator::{Alone, Coordinator, ReadVote, WriteVote};
+use crate::coordinator::{Alone, Coordinator, Decision, ReadVote, WriteVote};
 use crate::handoff::Handoff;
-use crate::id::PartitionId;
+use crate::id::{KeyHash, PartitionId};
 use crate::input::ShardInput;
 use crate::intent::Classified;
-use crate::origin::{BackgroundIds, OperationId, Origin, PeerShard, REPAIR_ID};
+use crate::origin::{BackgroundIds, Caller, OperationId, Origin, PeerShard, REPAIR_ID};
 use crate::outbox::ShardOutbox;
 use crate::pull::{Answer, Puller};
 use crate::region::{Cause, RegionCommand, RegionInput};
 use crate::region_links::{Host, Links, is_import};
 use crate::time::{Mono, Now};
 use crate::transfer::{ArrivedRequest, PartSender, ReceivedPart};
+use crate::wire::Request;
 use crate::wire::peer::{PeerMessage, ReplicaState};
 use crate::wire::region::RegionFrame;
 use crate::{acceptor, limits, pull, restore, transfer};
@@ -103,15 +104,15 @@ impl Shard {
 
     /// Takes one input of a batch. Call `end_batch` after the last one, before `poll_timeout`.
     pub fn handle_in_batch(&mut self, now: Now, input: ShardInput<'_>, out: &mut dyn ShardOutbox) {
-        self.cx.observe(now);
         match input {
-            ShardInput::Client { caller, hash, request } => {
-                let is_alone = self.on_request(Origin::Caller(caller), &Classified::new(&request, hash), out);
-                if is_alone && !self.cx.replica.has_stream_to_trim() {
-                    return;
-                }
+            ShardInput::Client { caller, hash, ref request } => {
+                return self.handle_request(now, caller, hash, request, out);
             }
-            ShardInput::Peer { from, ref message } => self.on_peer_message(from, message, out),
+            ShardInput::Peer { from, ref message } => return self.handle_message(now, from, message, out),
+            _ => self.cx.observe(now),
+        }
+        match input {
+            ShardInput::Client { .. } | ShardInput::Peer { .. } => {}
             ShardInput::View(view) => self.receive_view(&view, out),
             ShardInput::PeerLost(node) => self.stop_waiting_for(node, false, out),
             ShardInput::CallerLost { link } => {
@@ -123,9 +124,37 @@ impl Shard {
             ShardInput::Tier(event) => self.on_tier_event(event, out),
             ShardInput::Region(input) => self.on_region_input(input, out),
         }
+        self.end_input(out);
+    }
+
+    /// As `handle_in_batch` for `ShardInput::Client`, without a copy of the request.
+    pub fn handle_request(
+        &mut self,
+        now: Now,
+        caller: Caller,
+        hash: KeyHash,
+        request: &Request<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        self.cx.observe(now);
+        let is_alone = self.on_request(Origin::Caller(caller), &Classified::new(request, hash), out);
+        if !is_alone || self.cx.replica.has_stream_to_trim() {
+            self.end_input(out);
+        }
+    }
+
+    /// As `handle_in_batch` for `ShardInput::Peer`, without a copy of the message.
+    pub fn handle_message(&mut self, now: Now, from: PeerShard, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) {
+        self.cx.observe(now);
+        self.on_peer_message(from, message, out);
+        self.end_input(out);
+    }
+
+    #[inline(always)] // It is a row of checks that seldom hold.
+    fn end_input(&mut self, out: &mut dyn ShardOutbox) {
         if self.cx.replica.has_stream_to_trim() {
             self.coordinator.reclaim(&mut self.cx, out);
-            self.slice_at = self.slice_at.min(now.mono + SLICE_EVERY);
+            self.slice_at = self.slice_at.min(self.cx.now.mono + SLICE_EVERY);
         }
         self.finish_input(out);
         self.is_unsettled = true;
@@ -215,6 +244,9 @@ impl Shard {
                 self.on_request(Origin::Peer(from, id, hops), &Classified::new(request, hash), out);
             }
             PeerMessage::ForwardReply(ref reply) => self.coordinator.on_forward_reply(cx, from.node, reply, out),
+            PeerMessage::Decided { id, epoch, version, answer } => {
+                self.coordinator.on_decided(cx, OperationId(id), &Decision { from, epoch, version, answer }, out);
+            }
             PeerMessage::Unlock { hash, holder, after: None } => cx.locks.unlock(hash, holder),
             PeerMessage::Unlock { hash, holder, after: Some(version) } => {
                 cx.locks.expect_effect(hash, holder, from.node, version);
@@ -283,6 +315,7 @@ impl Shard {
             | PeerMessage::ReadReply { .. }
             | PeerMessage::Forward { .. }
             | PeerMessage::ForwardReply(_)
+            | PeerMessage::Decided { .. }
             | PeerMessage::Unlock { .. } => unreachable!("`on_peer_message` has taken it"),
         }
         self.after_background(out);

@@ -5,7 +5,7 @@
 
 use super::NamespaceSlot;
 use crate::{
-    id::KeyHash,
+    id::{KeyBytes, KeyHash},
     time::Wall,
     value::{Entry, OwnedEntry, Version},
 };
@@ -28,7 +28,7 @@ pub(crate) enum ExportKind {
 pub(crate) struct Export {
     pub(crate) slot: NamespaceSlot,
     pub(crate) hash: KeyHash,
-    pub(crate) key: Box<[u8]>,
+    pub(crate) key: KeyBytes,
     pub(crate) kind: ExportKind,
     pub(crate) version: Version,
     pub(crate) expires_at: Option<Wall>,
@@ -37,12 +37,15 @@ pub(crate) struct Export {
     pub(crate) deltas: Option<Box<OwnedEntry>>,
 }
 
+/// Most inputs change one entry.
+pub(crate) type ExportList = smallvec::SmallVec<[Export; 1]>;
+
 /// The changes since they were last taken.
 #[derive(Debug, Default)]
 pub(super) struct Exports {
     /// By slot.
     is_linked: Vec<bool>,
-    noted: Vec<Export>,
+    noted: ExportList,
 }
 
 impl Exports {
@@ -62,7 +65,16 @@ impl Exports {
     #[inline]
     pub(super) fn note(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8], entry: &Entry<'_>, kind: ExportKind) {
         let Entry { version, expires_at, hold_until, .. } = *entry;
-        self.noted.push(Export { slot, hash, key: key.into(), kind, version, expires_at, hold_until, deltas: None });
+        self.noted.push(Export {
+            slot,
+            hash,
+            key: KeyBytes::from_slice(key),
+            kind,
+            version,
+            expires_at,
+            hold_until,
+            deltas: None,
+        });
     }
 
     /// Attaches `write` to the last change, if that has this key hash.
@@ -79,7 +91,7 @@ impl Exports {
     }
 
     #[inline]
-    pub(super) fn take(&mut self) -> Vec<Export> {
+    pub(super) fn take(&mut self) -> ExportList {
         std::mem::take(&mut self.noted)
     }
 }

@@ -4,12 +4,14 @@
 //! A put is a join: the larger version stays, and keeps the other's expiry as `hold_until`. A put first frees memory,
 //! which may move or evict any record, even the old one of the same key. So it looks up handles again afterwards.
 
+mod overwrite;
+
 use super::actors::Actors;
 use super::changes::{Changed, Changes};
 use super::demotion::Cold;
 use super::eviction::TOMBSTONE_SHARE;
 use super::expiry::Sweep;
-use super::exports::{Export, ExportKind, Exports};
+use super::exports::{ExportKind, ExportList, Exports};
 use super::ghosts::Ghosts;
 use super::index::{Index, Placement, SEVERAL};
 use super::large::Collections;
@@ -316,7 +318,9 @@ impl Memtable {
             Ordering::Greater => {
                 let hold_until = entry.hold_until.max(old.hold_for_successor(entry.expires_at));
                 let entry = &Entry { hold_until, ..*entry };
-                let stored = self.store(&WinningPut { slot, hash, key, entry, pin }, Some(handle), Class::Small);
+                let winner = WinningPut { slot, hash, key, entry, pin };
+                let alike = self.overwrite_alike(handle, entry, pin);
+                let stored = alike.unwrap_or_else(|| self.store(&winner, Some(handle), Class::Small));
                 self.exported(stored, slot, hash, key, entry)
             }
             Ordering::Equal => {
@@ -882,7 +886,7 @@ impl Memtable {
     }
 
     /// Takes the exports, oldest first.
-    pub(crate) fn take_exports(&mut self) -> Vec<Export> {
+    pub(crate) fn take_exports(&mut self) -> ExportList {
         self.exports.take()
     }
 }

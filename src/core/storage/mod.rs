@@ -4,6 +4,7 @@
 //! - `memtable`: lookups, puts, updates in place, and the entry points of its private parts
 //! - `record`: the format of an entry; `segments`: the log of records; `index`: finds a record by its hash; `prefetch`:
 //!   overlaps the cache misses of a batch
+//! - `memtable::overwrite`: the fast path of a put that keeps the form of its record
 //! - `eviction`: frees memory, and pins writes against that; `quota`: namespaces and their memory limits
 //! - `expiry`: drops expired entries; `flush`: voids flushed ones
 //! - `unevictable`: the memory of namespaces without eviction; `garbage`: drops their dead entries early
@@ -45,7 +46,7 @@ mod watermarks;
 
 pub use crate::{id::NamespaceSlot, merkle::Evicted, version::Watermarks};
 pub(crate) use changes::Changed;
-pub(crate) use exports::{Export, ExportKind};
+pub(crate) use exports::{Export, ExportKind, ExportList};
 pub(crate) use flush::{RetiredFlushes, is_flushed};
 pub(crate) use garbage::CollectionWatermark;
 pub(crate) use large::{LargeChange, Unstored};

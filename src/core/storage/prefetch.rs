@@ -1,11 +1,11 @@
 //! Prefetches the records of a batch of keys, before the first request is handled.
 //!
 //! A lookup reads one cache line of the index and three or four of a record. Each cache miss takes about 0.1 µs. This
-//! file overlaps the misses, and changes nothing. Its two short loops have no branch that depends on a record, so the
-//! processor runs many iterations at once. That needs no unsafe prefetch instruction. `tests/bench/memtable.rs`
-//! measures the gain (get, and get in batches).
+//! file overlaps the misses with each other and with the work on earlier keys, and changes nothing.
+//! `tests/bench/memtable.rs` measures the gain (get, and get in batches).
 
 use super::{memtable::Memtable, segments::Handle};
+use crate::cache_line;
 use crate::id::KeyHash;
 use std::marker::PhantomData;
 
@@ -32,48 +32,30 @@ impl Memtable {
         let mut ahead = self.index.values(local);
         self.index.values(local).enumerate().map(move |(at, handle)| {
             if at.is_multiple_of(PREFETCH_BATCH) {
-                let seen =
-                    ahead.by_ref().take(PREFETCH_BATCH).fold(0, |seen, next| seen ^ self.fetch(next, &LINES[..2]));
-                std::hint::black_box(seen);
+                ahead.by_ref().take(PREFETCH_BATCH).for_each(|next| self.fetch(next, &LINES[..2]));
             }
             handle
         })
     }
 
     #[inline]
-    fn fetch(&self, handle: Handle, lines: &[usize]) -> u64 {
+    fn fetch(&self, handle: Handle, lines: &[usize]) {
         let record = self.log.record(handle);
-        lines.iter().fold(0, |seen, at| seen ^ u64::from(record.get(*at).copied().unwrap_or_default()))
+        lines.iter().filter_map(|at| record.get(*at)).for_each(cache_line::prefetch);
     }
 
-    /// Prefetches the Merkle leaves that writes of these hashes change. Pass the result to [`std::hint::black_box`], as
-    /// with `prefetch`.
+    /// Prefetches the Merkle leaves that writes of these hashes change.
     #[inline]
-    pub fn prefetch_trees(&self, hashes: impl IntoIterator<Item = KeyHash>) -> u64 {
-        let leaves = hashes.into_iter().map(|hash| self.trees.prefetch(self.placement.local(hash.0), hash.0));
-        leaves.fold(0, |seen, leaf| seen ^ leaf)
+    pub fn prefetch_trees(&self, hashes: impl IntoIterator<Item = KeyHash>) {
+        hashes.into_iter().for_each(|hash| self.trees.prefetch(self.placement.local(hash.0), hash.0));
     }
 
-    /// Prefetches the first 256 bytes of the record of each hash. Pass the meaningless result to
-    /// [`std::hint::black_box`], or the compiler removes the reads.
+    /// Prefetches the first 256 bytes of the record of each hash.
     #[inline]
-    pub fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) -> u64 {
-        let (mut hashes, mut seen) = (hashes.into_iter(), 0);
-        loop {
-            let (mut handles, mut asked, mut known) = ([0; PREFETCH_BATCH], 0, 0);
-            for hash in hashes.by_ref().take(PREFETCH_BATCH) {
-                if let Some(handle) = self.likely(hash) {
-                    handles[known] = handle;
-                    known += 1;
-                }
-                asked += 1;
-            }
-            for handle in &handles[..known] {
-                seen ^= self.fetch(*handle, &LINES);
-            }
-            if asked < PREFETCH_BATCH {
-                return seen;
-            }
+    pub fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) {
+        let mut hashes = hashes.into_iter().peekable();
+        while hashes.peek().is_some() {
+            self.prefetch_batch(hashes.by_ref());
         }
     }
 
@@ -85,8 +67,8 @@ impl Memtable {
             prefetched.0 = self.likely(hash);
             count += 1;
         }
-        let handles = records[..count].iter().filter_map(|prefetched| prefetched.0);
-        std::hint::black_box(handles.fold(0, |seen, handle| seen ^ self.fetch(handle, &LINES)));
+        // A loop of its own: the lookups above then overlap, because their loop is short.
+        records[..count].iter().filter_map(|prefetched| prefetched.0).for_each(|handle| self.fetch(handle, &LINES));
         records
     }
 

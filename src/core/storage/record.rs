@@ -33,6 +33,8 @@ pub(super) const SLACK_MAX: u32 = 255 * UNIT;
 pub const NAMESPACE_SLOTS_MAX: u16 = 1 << 13;
 
 const EXPIRY_NONE: u64 = (1 << 40) - 1;
+/// The interned actor in `rest`.
+const ACTOR: u64 = 0xffff << 40;
 const TOMBSTONE: u64 = 1 << 45;
 const PINNED: u64 = 1 << 46;
 const DEAD: u64 = 1 << 47;
@@ -173,6 +175,7 @@ impl Header {
         header
     }
 
+    #[inline]
     pub(super) fn key_len(&self) -> u32 {
         ((self.shape >> 24) & 0x7ff) as u32
     }
@@ -234,16 +237,24 @@ impl Header {
         self.rest & EXPIRY_NONE != EXPIRY_NONE && !self.is_deleted()
     }
 
+    /// The bytes of its optional fields.
+    #[inline]
     fn extras(&self) -> u32 {
-        (self.shape & (HOLD | WIDE | SINCE) | self.rest & POSITION).count_ones() * 8
+        // A table of bit counts: the default target has no `popcnt`, and `count_ones` takes 15 instructions.
+        const _: () = assert!(WIDE == 2 * HOLD && SINCE == 4 * HOLD);
+        const FIELDS: u64 = 0x4332_3221_3221_2110;
+        let present = ((self.shape / HOLD) & 7) + (self.rest & POSITION) / (POSITION / 8);
+        (FIELDS >> (4 * present) & 7) as u32 * 8
     }
 
     /// Bytes in use, padded.
+    #[inline]
     pub(super) fn needed(&self) -> u32 {
         (HEADER + self.extras() + self.key_len() + self.value_len()).next_multiple_of(UNIT)
     }
 
     /// Distance to the next record.
+    #[inline]
     pub(super) fn capacity(&self) -> u32 {
         self.needed() + self.slack()
     }
@@ -260,15 +271,18 @@ impl Header {
         &record[at..at + self.key_len() as usize]
     }
 
+    #[inline]
     pub(super) fn value<'a>(&self, record: &'a [u8]) -> &'a [u8] {
         let at = (HEADER + self.extras() + self.key_len()) as usize;
         &record[at..at + self.value_len() as usize]
     }
 
+    #[inline]
     pub(super) fn hold_until(&self, record: &[u8]) -> Option<Wall> {
         (self.shape & HOLD != 0).then(|| Wall(word(record, HEADER as usize)))
     }
 
+    #[inline]
     pub(super) fn expires_at(&self, record: &[u8]) -> Option<Wall> {
         if self.shape & WIDE != 0 {
             let at = HEADER as usize + if self.shape & HOLD != 0 { 8 } else { 0 };
@@ -326,6 +340,7 @@ impl Header {
         gone_at(expires.max(self.hold_until(record).unwrap_or_default()), crate::merkle::GRACE_MS).0
     }
 
+    #[inline]
     pub(super) fn value_mut<'a>(&self, record: &'a mut [u8]) -> &'a mut [u8] {
         let at = (HEADER + self.extras() + self.key_len()) as usize;
         &mut record[at..at + self.value_len() as usize]
@@ -341,7 +356,42 @@ impl Header {
         Some(made)
     }
 
+    /// The header of `entry` in place of this record, still with this record's actor. `None`: one of them is no plain
+    /// value, or they differ in length or kind.
+    #[inline]
+    pub(super) fn alike(&self, entry: &Entry<'_>, pinned: bool) -> Option<Self> {
+        let (value, hlc) = (entry.value(), entry.version.hlc);
+        let is_plain = self.shape & (TOMBSTONE | HOLD | WIDE | SINCE) == 0
+            && self.rest & (GARBAGE | LARGE | POSITION | STUB) == 0
+            && entry.hold_until.is_none();
+        if !is_plain || self.cold_len() as usize != value.len() || kind_flags(value) != self.rest & COUNTER {
+            return None;
+        }
+        let offset = match entry.expires_at {
+            None => EXPIRY_NONE,
+            Some(at) => at.0.checked_sub(hlc.wall().0).filter(|offset| *offset < EXPIRY_NONE)?,
+        };
+        let frequency = if self.is_popular() { 0 } else { 1 << FREQUENCY_SHIFT };
+        let shape = (self.shape & !PINNED) + frequency + if pinned { PINNED } else { 0 };
+        let rest = self.rest & (ACTOR | COUNTER | OWN_MUTATIONS) | offset;
+        Some(Self { hash: self.hash, hlc: hlc.0, shape, rest })
+    }
+
+    #[inline]
+    pub(super) fn set_actor(&mut self, actor: u16) {
+        self.rest = self.rest & !ACTOR | u64::from(actor) << ACTOR.trailing_zeros();
+    }
+
+    /// Writes this header and `value` over a record of the same form.
+    #[inline]
+    pub(super) fn write_with(&self, value: &[u8], record: &mut [u8]) {
+        self.write_stamp(record);
+        self.write_shape(record);
+        self.value_mut(record).copy_from_slice(value);
+    }
+
     /// Writes the fields that `restamped` changed.
+    #[inline]
     pub(super) fn write_stamp(&self, record: &mut [u8]) {
         record[8..16].copy_from_slice(&self.hlc.to_le_bytes());
         record[24..32].copy_from_slice(&self.rest.to_le_bytes());
@@ -418,6 +468,16 @@ fn is_emptied(value: &[u8]) -> bool {
     !Entry { version: Version::ZERO, expires_at: None, hold_until: None, body: Body::Value(value) }.is_live(Wall(0))
 }
 
+/// The flags of `rest` that follow from a value.
+#[inline]
+fn kind_flags(value: &[u8]) -> u64 {
+    match Kind::of_value(value) {
+        None => 0,
+        Some(Kind::Counter) => COUNTER,
+        Some(_) => u64::from(is_emptied(value)) * GARBAGE + u64::from(is_large(value)) * LARGE,
+    }
+}
+
 /// The parts of a new record.
 #[derive(Clone, Copy)]
 pub(super) struct RecordDraft<'a> {
@@ -481,11 +541,7 @@ impl RecordDraft<'_> {
             | flag(offset.is_none(), WIDE)
             | flag(self.long_since().is_some(), SINCE)
             | u64::from(self.namespace) << 51;
-        let kind = match Kind::of_value(self.value) {
-            None => 0,
-            Some(Kind::Counter) => COUNTER,
-            Some(_) => flag(is_emptied(self.value), GARBAGE) | flag(is_large(self.value), LARGE),
-        };
+        let kind = kind_flags(self.value);
         let cold = self.stub.map_or(0, |stub| {
             STUB | flag(stub.is_typed, TYPED) | flag(stub.is_counter, COUNTER) | flag(stub.position.is_some(), POSITION)
         });

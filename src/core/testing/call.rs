@@ -142,6 +142,13 @@ impl Call {
         self
     }
 
+    /// From a client in the process of the node that it asks.
+    #[must_use]
+    pub fn embedded(mut self) -> Self {
+        self.options.embedded = true;
+        self
+    }
+
     /// In another namespace than `default`.
     #[must_use]
     pub fn within(mut self, namespace: &str) -> Self {

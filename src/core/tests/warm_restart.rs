@@ -7,7 +7,7 @@ use crate::{
     namespace::{Ack, Eviction, Namespace},
     testing::{Call, Fate, Rig, RigConfig, tier::TierMode},
     tier::{TierConfig, directory::Directory},
-    value::{Kind, Mutation, MutationOp, PutCondition},
+    value::{Kind, Mutation, MutationOp, Pairs, PutCondition},
     wire::{
         anti_entropy::Exchange,
         client::{Status, Ttl},
@@ -214,7 +214,7 @@ fn assert_restores(rig: &mut Rig, namespace: &str, keys: Range<u32>) {
 fn a_store_of_six_times_the_memory_restores_whole() {
     for namespace in ["logged", "orders"] {
         let mut rig = Rig::new(config(1));
-        let change = MutationOp::Put { pairs: vec![(&[1; 600], b"")], only: PutCondition::default() };
+        let change = MutationOp::Put { pairs: Pairs::one(&[1; 600], b""), only: PutCondition::default() };
         let add = Call::mutate("set", &Mutation { kind: Kind::Set, change }).within(namespace);
         let (added, not_added) = (rig.call(A, &add).value, rig.call(A, &add).value);
         assert_ne!(added, not_added);

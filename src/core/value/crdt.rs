@@ -507,10 +507,39 @@ pub(crate) fn bytes_without_runs(value: &[u8]) -> usize {
 
 /// The first and the last mutation of the latest run of `actor` in a typed value.
 pub(crate) fn latest_run(value: &[u8], actor: ActorId) -> Option<(Version, Version)> {
-    let head = PeekedHead::peek(value)?;
+    let (head, runs) = encoded_head(value)?;
+    let cleared = Reader(&head[CLEARED_AT..]).version()?;
+    let runs = runs.iter().filter_map(|run| {
+        let mut fields = Reader(run);
+        Some((fields.version()?, Hlc(fields.u64()?)))
+    });
     // Skip the run that was converted from a string: it has the string's version, but no mutation of its writer.
-    let runs = head.runs.iter().filter(|run| run.id.actor == actor && run.id != head.cleared);
-    runs.max_by_key(|run| run.last).map(|run| (run.id, run.last()))
+    let own = runs.filter(|(id, _)| id.actor == actor && *id != cleared);
+    own.max_by_key(|(_, last)| *last).map(|(id, hlc)| (id, Version { hlc, actor }))
+}
+
+/// The offset of the number of runs in a typed value.
+const RUNS_AT: usize = MARK.len() + 2;
+
+/// The fixed part of a typed value's head, and its runs.
+#[inline]
+fn encoded_head(value: &[u8]) -> Option<(&[u8; HEADER], &[[u8; RUN]])> {
+    Kind::of_value(value)?;
+    let (head, rest) = value.split_first_chunk::<HEADER>()?;
+    Some((head, rest.as_chunks().0.get(..usize::from(u16::from_be_bytes([head[RUNS_AT], head[RUNS_AT + 1]])))?))
+}
+
+/// Whether the typed value `newer` only continues the runs of `older`. It then covers `older`. This decodes nothing.
+#[inline]
+pub(super) fn continues(newer: &[u8], older: &[u8]) -> bool {
+    let (Some((head, runs)), Some((old_head, old_runs))) = (encoded_head(newer), encoded_head(older)) else {
+        return false;
+    };
+    let last = |run: &[u8; RUN]| Reader(&run[size_of::<Version>()..]).u64();
+    let id = |run: &[u8; RUN]| Reader(run).version();
+    head[..RUNS_AT + 2] == old_head[..RUNS_AT + 2]
+        && head[CLEARED_AT..] == old_head[CLEARED_AT..]
+        && runs.iter().zip(old_runs).all(|(run, old)| id(run) == id(old) && last(run) >= last(old))
 }
 
 /// The value of a counter; `None` if `value` is no counter.

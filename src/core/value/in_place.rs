@@ -154,7 +154,7 @@ mod tests {
     use crate::time::Wall;
     use crate::value::join::merge;
     use crate::value::mutation::{Base, run as run_anew, score_bytes};
-    use crate::value::{Body, Entry, Hlc, MutationOp, PutCondition};
+    use crate::value::{Body, Entry, Hlc, MutationOp, Pairs, PutCondition};
 
     fn stamp(at: u64, actor: u64) -> Version {
         Version { hlc: Hlc(at), actor: ActorId(actor) }
@@ -178,8 +178,8 @@ mod tests {
                 let (names, value) = ([rng.below(12) as u8], score_bytes(at as f64));
                 let change = match kind {
                     Kind::Counter => MutationOp::Add(rng.below(9).cast_signed()),
-                    Kind::Set => MutationOp::Put { pairs: vec![(&names, b"")], only: PutCondition::default() },
-                    _ => MutationOp::Put { pairs: vec![(&names, &value)], only: PutCondition::default() },
+                    Kind::Set => MutationOp::Put { pairs: Pairs::one(&names, b""), only: PutCondition::default() },
+                    _ => MutationOp::Put { pairs: Pairs::one(&names, &value), only: PutCondition::default() },
                 };
                 let (_, value) = anew(
                     &Mutation { kind, change },

@@ -15,8 +15,7 @@
 //! If the result equals neither copy, the caller gives it a version above both. So a version identifies the same
 //! content on every node.
 
-use super::crdt::PeekedHead;
-use super::crdt::{Head, Kind, Run, Typed};
+use super::crdt::{Head, Kind, PeekedHead, Run, Typed, continues};
 use super::large::{Plan, Stays};
 use super::partial_read::UnparsedElements;
 use super::register::{Body, Entry, OwnedEntry};
@@ -103,7 +102,10 @@ fn join_typed(newer: &Entry<'_>, older: &Entry<'_>) -> Joined {
         Body::Value(value) => PeekedHead::peek(value),
         Body::Tombstone => None,
     };
-    // Fast path: the headers usually show that the newer copy has seen everything.
+    // Fast paths: the headers usually show that the newer copy has seen everything.
+    if continues(newer.value(), older.value()) {
+        return Joined::Newer;
+    }
     match (head(newer), head(older)) {
         (Some(newer), Some(older)) if newer.covers(&older) => return Joined::Newer,
         (Some(newer), None) if covers(newer.cleared, older.version) => return Joined::Newer,

@@ -8,6 +8,7 @@ use super::hyperloglog::Registers;
 use super::join::{Joined, join, merge, merged};
 use super::list::{End, ListChange};
 use super::mutation::{Base, Draw, Mutation, MutationOp, MutationResult, PutCondition, expiring, run};
+use super::pairs::Pairs;
 use super::query::{By, Query};
 use super::register::{Body, Entry, OwnedEntry};
 use crate::id::ActorId;
@@ -183,7 +184,7 @@ fn schedules(kind: Kind, count: u64, mut check: impl FnMut(&[Replica], &BTreeMap
                             MutationOp::List(ListChange::Push { end, present: false, values: vec![&bytes] })
                         }
                         None if kind == Kind::List => MutationOp::List(ListChange::Remove { count: 0, value: &pushed }),
-                        Some(_) => MutationOp::Put { pairs: vec![(&key, &bytes)], only: PutCondition::default() },
+                        Some(_) => MutationOp::Put { pairs: Pairs::one(&key, &bytes), only: PutCondition::default() },
                         None => MutationOp::Remove(vec![&key]),
                     };
                     let (at_version, answer) = replicas[at].mutation(&Mutation { kind, change });
@@ -271,7 +272,7 @@ fn entry(at: u64, body: Body<'_>) -> Entry<'_> {
 
 /// A hash after one edit at `at`, which found `base`.
 fn hash(base: Option<Entry<'_>>, at: u64, name: &[u8]) -> Vec<u8> {
-    let pairs = vec![(name, &b"v"[..])];
+    let pairs = Pairs::one(name, b"v");
     let mutation = Mutation { kind: Kind::Hash, change: MutationOp::Put { pairs, only: PutCondition::default() } };
     let base = Base { entry: base, wall: NOW, forgotten: Version::ZERO, ours: false, resumes: None, expires_at: None };
     let at = Version { hlc: Hlc(at), actor: ActorId(at) };
@@ -403,7 +404,7 @@ fn edits_and_answers_survive_their_bytes() {
         (
             Kind::Hash,
             MutationOp::Put {
-                pairs: vec![(name, b"v"), (b"", b"")],
+                pairs: Pairs::from(vec![(name, &b"v"[..]), (b"", b"")]),
                 only: PutCondition { absent: true, ..PutCondition::default() },
             },
         ),

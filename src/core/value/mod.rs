@@ -4,7 +4,7 @@
 //! - `version`: the order of writes
 //! - `register`: an entry, a last-writer-wins register
 //! - `crdt`: the format of typed values; `list`, `stream` and `hyperloglog` build on it
-//! - `mutation`: changes a typed value; `in_place` does so without copying
+//! - `mutation`: changes a typed value; `in_place` does so without decoding, and `pairs` has its arguments
 //! - `delta`: the net result of several mutations, as one
 //! - `field_expiry`: hash fields that expire
 //! - `large`: keeps a large collection in a B-tree
@@ -28,6 +28,7 @@ mod laws;
 pub mod list;
 pub mod mutation;
 mod no_op;
+mod pairs;
 mod partial_read;
 pub mod patch;
 pub mod query;
@@ -43,6 +44,7 @@ pub use join::{Joined, join};
 pub use list::{End, ListChange};
 pub use mutation::{Mutation, MutationOp, MutationResult, PutCondition};
 pub use no_op::NoOpAnswers;
+pub use pairs::Pairs;
 pub use query::Query;
 pub use register::{Body, Entry, OwnedEntry};
 pub use stream::{NoStreamId, Stream, StreamChange, StreamId};

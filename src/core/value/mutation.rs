@@ -16,6 +16,7 @@ use super::field_expiry::{Expiries, FieldChange, has_expiries};
 use super::hyperloglog::Registers;
 use super::large::{PartQuery, SnapshotQuery, change_head, is_large};
 use super::list::ListChange;
+use super::pairs::Pairs;
 use super::query::{Query, select_sorted};
 use super::register::{Body, Entry};
 use super::stream::{Refusal, State, StreamChange};
@@ -76,7 +77,7 @@ pub enum MutationOp<'a> {
     /// score (`score_bytes`).
     Put {
         /// Names and values. If a name occurs twice, its last value counts.
-        pairs: Vec<(&'a [u8], &'a [u8])>,
+        pairs: Pairs<'a>,
         /// The condition that each pair must meet.
         only: PutCondition,
     },

@@ -17,7 +17,7 @@ use crate::time::Wall;
 use crate::version::Version;
 
 /// Smaller values are sent whole, because a possible extra round trip costs more than their bytes.
-const FROM_BYTES: usize = 512;
+pub(crate) const FROM_BYTES: usize = 512;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -46,7 +46,7 @@ impl Ttl {
         }
     }
 
-    fn pack(self) -> i64 {
+    pub(super) fn pack(self) -> i64 {
         match self {
             Self::Default => -1,
             Self::Never => -2,
@@ -57,7 +57,7 @@ impl Ttl {
     }
 
     /// `None`: a kind of expiry that only a newer version knows.
-    fn unpack(packed: i64) -> Option<Self> {
+    pub(super) fn unpack(packed: i64) -> Option<Self> {
         match packed {
             -1 => Some(Self::Default),
             -2 => Some(Self::Never),
@@ -396,14 +396,14 @@ pub struct QuorumInfo {
 
 impl QuorumInfo {
     #[inline]
-    fn pack(self) -> u64 {
+    pub(super) fn pack(self) -> u64 {
         let flags = [self.sloppy, self.degraded, self.warming, self.stale, self.superseded];
         let bits = flags.iter().enumerate().map(|(bit, set)| u64::from(*set) << bit).sum::<u64>();
         u64::from(self.acks) << 16 | u64::from(self.fallbacks) << 8 | bits
     }
 
     #[inline]
-    fn unpack(packed: u64, epoch: u64) -> Self {
+    pub(super) fn unpack(packed: u64, epoch: u64) -> Self {
         let byte = |shift: u32| u8::try_from(packed >> shift & 0xff).expect("masked to a byte");
         let flag = |bit: u32| packed >> bit & 1 == 1;
         Self {
@@ -564,6 +564,16 @@ impl<'a> Reply<'a> {
     /// A reply with only a status, for a request that was not applied.
     pub fn status(id: u64, status: Status) -> Self {
         Self { id, status, maybe_applied: false, worth: QuorumInfo::default(), body: ReplyBody::Empty }
+    }
+
+    /// The bytes of its value or text.
+    #[inline]
+    pub fn payload_bytes(&self) -> usize {
+        match self.body {
+            ReplyBody::Value { value, .. } => value.len(),
+            ReplyBody::Text(text) => text.len(),
+            ReplyBody::Empty | ReplyBody::Written { .. } => 0,
+        }
     }
 
     /// As `status`, with a human-readable message.

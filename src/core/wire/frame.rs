@@ -54,6 +54,10 @@ pub enum FrameType {
     Control = 32,
     /// A frame between regions (`wire::region`).
     Region = 33,
+    /// Messages of the data plane (`wire::batch`).
+    Batch = 34,
+    /// `PeerMessage::Decided`.
+    Decided = 35,
     /// The receiver does not know the message with this id.
     Unsupported = 63,
 }
@@ -61,7 +65,7 @@ pub enum FrameType {
 impl FrameType {
     #[inline]
     fn of(byte: u8) -> Option<Self> {
-        const ALL: [FrameType; 20] = [
+        const ALL: [FrameType; 22] = [
             FrameType::Request,
             FrameType::Reply,
             FrameType::Replicate,
@@ -81,6 +85,8 @@ impl FrameType {
             FrameType::Backlog,
             FrameType::Control,
             FrameType::Region,
+            FrameType::Batch,
+            FrameType::Decided,
             FrameType::Unsupported,
         ];
         ALL.into_iter().find(|frame_type| *frame_type as u8 == byte)

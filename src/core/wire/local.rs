@@ -7,6 +7,7 @@
 //! Each frame has a length prefix (4 bytes, big-endian). A request also has its key's hash before that (8 bytes, zero
 //! if unknown). Callers compute the hash on their many threads, because it is a fifth of a shard's work for a read.
 
+use super::port::{Port, ReplySink};
 use super::{control::NodeStatus, hello::Routing};
 use crate::{
     id::{KeyHash, NamespaceId},
@@ -17,6 +18,7 @@ use crate::{
     wire::client::{Consistency, QuorumInfo, Reply, Request},
 };
 use bytes::{Bytes, BytesMut};
+use std::rc::Rc;
 use std::sync::{Arc, atomic::AtomicU64};
 
 /// Receives a batch of reply frames, each as [`append`] writes it, on the node's thread. It must only queue them and
@@ -92,6 +94,12 @@ pub trait LocalLink: Send + Sync {
     /// has stopped, drops `start`.
     #[doc(hidden)]
     fn start_on_shard(&self, _shard: u16, _start: Box<dyn FnOnce() + Send>) {}
+
+    /// Opens the port of the shard that runs on this thread; `None` on any other thread. Call it in such a task.
+    #[doc(hidden)]
+    fn open_port(&self, _sink: Rc<dyn ReplySink>) -> Option<Box<dyn Port>> {
+        None
+    }
 
     /// Reports for how long such tasks have kept a shard's thread busy without a break.
     #[doc(hidden)]

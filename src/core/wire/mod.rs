@@ -4,6 +4,7 @@
 //! - `client`: requests and replies; `consistency`, `carried_vote` and `request_options` are fields of a request
 //! - `inspect`, `scan`: the replies to `Op::Inspect` and `Op::List`
 //! - `peer`: data plane messages between nodes; `anti_entropy` and `transfer` are their larger payloads
+//! - `batch`: many of those messages in one frame
 //! - `peek`: finds the key of a peer's frame, for prefetching
 //! - `pubsub`: published messages between nodes
 //! - `hello`: the handshake of a link
@@ -12,12 +13,14 @@
 //! - `control`: rare messages (metadata sync, namespaces, status) as serde structs; `traffic` is one of the replies
 //! - `prediction`: the predictions in a node's status
 //! - `local`: the link between a client and a node in the same process
+//! - `port`: the interface of a shard for tasks on its own thread
 //!
 //! Mixed versions must work. A receiver skips unknown trailing fields, and answers an unknown type with `Unsupported`
 //! without closing the link. A frame that is no such array is `Malformed`, and closes the link because later bytes
 //! cannot be trusted. The transport adds the length prefix, which is not part of a frame here.
 
 pub mod anti_entropy;
+pub mod batch;
 pub mod carried_vote;
 pub mod client;
 pub mod consistency;
@@ -28,6 +31,7 @@ pub mod inspect;
 pub mod local;
 pub mod peek;
 pub mod peer;
+pub mod port;
 pub mod prediction;
 pub mod pubsub;
 pub mod region;

@@ -47,6 +47,8 @@ impl<'a> PeerMessage<'a> {
             | FrameType::Pulled
             | FrameType::Backlog
             | FrameType::Region
+            | FrameType::Batch
+            | FrameType::Decided
             | FrameType::Control => None,
         }
     }

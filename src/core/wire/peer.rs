@@ -471,6 +471,18 @@ pub enum PeerMessage<'a> {
     },
     /// The reply to `Forward`, with the forwarder's request id.
     ForwardReply(Reply<'a>),
+    /// The result of a forwarded edit whose write lacks only the forwarder's vote. It follows the forwarder's copy, and
+    /// goes only to a node that has set `RequestOptions::embedded`.
+    Decided {
+        /// The forwarder's request id.
+        id: u64,
+        /// The epoch of the only active layout.
+        epoch: u64,
+        /// The version of the write.
+        version: Version,
+        /// The encoded result of the edit.
+        answer: &'a [u8],
+    },
     /// An anti-entropy message.
     Exchange {
         /// The id that the initiator chose for the comparison.
@@ -638,13 +650,16 @@ impl<'a> PeerMessage<'a> {
                 Encoder::start(out, FrameType::StreamChunk, *id, 2).uint(1).uint(refusal.code());
             }
             Self::ForwardReply(reply) => reply.encode_as(out, FrameType::ForwardReply),
+            Self::Decided { id, epoch, version, answer } => {
+                Encoder::start(out, FrameType::Decided, *id, 4).uint(*epoch).version(*version).bytes(answer);
+            }
             Self::Exchange { id, header, exchange } => anti_entropy::encode(out, *id, header, exchange),
             Self::Backlog(message) => message.encode(out),
             Self::Unsupported { id } => super::frame::encode_unsupported(out, *id),
         }
     }
 
-    /// Reads a frame of the data plane; `Ok(None)` when it is of another plane (a client's, a region's, or control).
+    /// Reads a frame of the data plane; `Ok(None)` for a batch, and for a frame of clients, regions or control.
     ///
     /// # Errors
     /// A field is missing, cut off or out of range; a type that is not known.
@@ -713,6 +728,9 @@ impl<'a> PeerMessage<'a> {
                 Self::Forward { id, hash, hops, request }
             }
             FrameType::ForwardReply => Self::ForwardReply(Reply::decode(id, decoder)?),
+            FrameType::Decided => {
+                Self::Decided { id, epoch: decoder.uint()?, version: decoder.version()?, answer: decoder.bytes()? }
+            }
             FrameType::Exchange => {
                 let (header, exchange) = anti_entropy::decode(id, decoder)?;
                 Self::Exchange { id, header, exchange }
@@ -741,7 +759,12 @@ impl<'a> PeerMessage<'a> {
             },
             FrameType::Backlog => Self::Backlog(BacklogMessage::decode(id, decoder)?),
             FrameType::Unsupported => Self::Unsupported { id },
-            FrameType::Request | FrameType::Reply | FrameType::Publish | FrameType::Control | FrameType::Region => {
+            FrameType::Request
+            | FrameType::Reply
+            | FrameType::Publish
+            | FrameType::Control
+            | FrameType::Region
+            | FrameType::Batch => {
                 return Ok(None);
             }
         }))

@@ -1,17 +1,18 @@
 //! The options of a request.
 //!
 //! Those of a write are one integer after the carried vote and before the trace context. Older nodes skip it, and older
-//! clients do not send it. The options of a read are bits beside the consistency, which older nodes ignore.
+//! clients do not send it. The other options are bits beside the consistency, which older nodes ignore.
 
 use super::frame::{DecodeError, Decoder, Encoder};
 use crate::time::Wall;
 
 /// Bits below the deadline. The lowest is `derived`; the others are zero, and receivers ignore them.
 const FLAG_BITS: u32 = 8;
-/// The bits of the options of a read, in the field of the consistency.
+/// The bits of the other options, in the field of the consistency.
 const TAKES_HEADER: u64 = 1 << 24;
 const CACHE_READ: u64 = 1 << 25;
 const READS_PAGES: u64 = 1 << 26;
+const EMBEDDED: u64 = 1 << 27;
 
 /// The result of a read when a cold value is not loaded in time, or when only silent owners may have an evicted key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -37,6 +38,9 @@ pub struct RequestOptions {
     pub reads_pages: bool,
     /// Whether a get may miss a cold value.
     pub purpose: ReadPurpose,
+    /// The client runs in the process of the node that it asks. If that node forwards an edit, it adds its own vote,
+    /// and takes `PeerMessage::Decided`.
+    pub embedded: bool,
 }
 
 impl RequestOptions {
@@ -45,6 +49,7 @@ impl RequestOptions {
     pub(super) fn read_bits(self) -> u64 {
         u64::from(self.takes_header) * TAKES_HEADER
             + u64::from(self.reads_pages) * READS_PAGES
+            + u64::from(self.embedded) * EMBEDDED
             + u64::from(self.purpose == ReadPurpose::Cache) * CACHE_READ
     }
 
@@ -52,7 +57,8 @@ impl RequestOptions {
     #[inline]
     pub(super) fn with_read_bits(self, bits: u64) -> Self {
         let purpose = if bits & CACHE_READ == 0 { ReadPurpose::Exact } else { ReadPurpose::Cache };
-        Self { takes_header: bits & TAKES_HEADER != 0, reads_pages: bits & READS_PAGES != 0, purpose, ..self }
+        let [takes_header, reads_pages, embedded] = [TAKES_HEADER, READS_PAGES, EMBEDDED].map(|bit| bits & bit != 0);
+        Self { takes_header, reads_pages, purpose, embedded, ..self }
     }
 
     /// Fields that it adds to a frame.

@@ -107,6 +107,7 @@ impl<'a> Draw<'a> {
                 ..Default::default()
             }
         };
+        let options = super::RequestOptions { embedded: self.pick(&[false, true]), ..options };
         let (deadline_ms, sent) = (self.small(), self.number());
         Request { id, deadline_ms, sent, consistency, namespace, key: self.key, op, vote, options }
     }
@@ -232,6 +233,7 @@ impl<'a> Draw<'a> {
             PeerMessage::Unlock { hash, holder, after: Some(version).filter(|it| full && *it != Version::ZERO) },
             PeerMessage::Forward { id, hash, hops: 1 + u8::from(full), request: self.request() },
             PeerMessage::ForwardReply(self.reply()),
+            PeerMessage::Decided { id, epoch, version, answer: body },
             PeerMessage::Exchange { id, header: Header { deadline_ms: 0, ..header }, exchange: self.exchange(state) },
             PeerMessage::StreamRequest { id, header, partition, after, leaves: body },
             PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body },
@@ -285,9 +287,84 @@ fn decode(frame: &[u8]) -> Result<(), DecodeError> {
         | FrameType::Pulled
         | FrameType::Backlog
         | FrameType::Region
+        | FrameType::Decided
         | FrameType::Unsupported => PeerMessage::decode(frame_type, id, &mut decoder).map(|_| ()),
+        FrameType::Batch => messages_of(frame).map(|_| ()),
         FrameType::Publish => Published::decode(frame).map(|_| ()),
     }
+}
+
+fn messages_of(frame: &[u8]) -> Result<Vec<PeerMessage<'_>>, DecodeError> {
+    let mut batch = super::batch::BatchReader::new(&mut Decoder::start(frame)?.2)?;
+    std::iter::from_fn(|| (!batch.is_empty()).then(|| batch.read())).collect()
+}
+
+#[test]
+fn a_batch_has_its_messages_in_order_and_damage_does_not_panic() {
+    let (mut rng, mut writer, mut packed) = (Rng::new(3), super::batch::BatchWriter::default(), 0);
+    for round in 0..600usize {
+        let (key, value) = (vec![1; round % 300], vec![2; if round % 50 == 0 { 70_000 } else { round }]);
+        let mut draw = Draw { rng: &mut rng, key: &key, value: &value };
+        let mut messages: Vec<_> = (0..round % 20).map(|_| draw.peer()).collect();
+        // Most copies and reads of a turn have a short deadline, and share their layout and namespace.
+        for (at, message) in messages.iter_mut().enumerate().filter(|(at, _)| at % 4 > 0) {
+            if let PeerMessage::Replicate { header, key, .. } | PeerMessage::Read { header, key, .. } = message {
+                (header.deadline_ms, header.layout, key.namespace) =
+                    (500, LayoutName { epoch: 1, hash: 2 }, NamespaceId(u32::from(at > 9)));
+            }
+        }
+        messages.retain(|message| writer.push(message));
+        packed += messages.len();
+        let mut frame = BytesMut::new();
+        writer.finish(&mut frame);
+        assert_eq!(messages_of(&frame).as_ref(), Ok(&messages));
+        let (mut seen, mut expected) = (Vec::new(), Vec::new());
+        let mut ahead = super::batch::BatchReader::new(&mut Decoder::start(&frame).unwrap().2).unwrap();
+        ahead.look_ahead(usize::MAX, |it| seen.push(it));
+        for message in
+            messages.iter().filter(|it| !matches!(it, PeerMessage::Replicated { outcome: Replicated::Applied, .. }))
+        {
+            expected.extend(PeerMessage::place(&super::peer::framed(message)));
+        }
+        assert_eq!(seen, expected);
+        for _ in 0..20 {
+            let at = usize::try_from(rng.below(frame.len() as u64)).unwrap();
+            frame[at] = rng.next().to_le_bytes()[0] % 9;
+            let _ = messages_of(&frame);
+        }
+    }
+    assert!(packed > 3_000, "{packed}");
+}
+
+#[test]
+fn a_batch_of_a_client_has_the_requests_and_replies_of_their_own_frames() {
+    use super::batch::{BatchReader, BatchWriter};
+    let (mut rng, mut writer, mut packed) = (Rng::new(4), BatchWriter::default(), [0; 2]);
+    for round in 0..4_000usize {
+        let (key, value) = (vec![1; round % 300], vec![2; if round % 50 == 0 { 70_000 } else { round % 700 }]);
+        let mut draw = Draw { rng: &mut rng, key: &key, value: &value };
+        let (request, reply, mut frame) = (draw.request(), draw.reply(), BytesMut::new());
+        let reply = if round % 2 == 0 { Reply { status: Status::Ok, maybe_applied: false, ..reply } } else { reply };
+        let is_packed = [writer.push_request(request.id, &request), writer.push_reply(&reply)];
+        writer.finish(&mut frame);
+        let mut batch = BatchReader::new(&mut Decoder::start(&frame).unwrap().2).unwrap();
+        assert_eq!(batch.unread_requests(), frame);
+        // Each side reads only its own items.
+        assert_eq!(batch.clone().read_request().ok(), is_packed[0].then_some(request));
+        if is_packed[0] {
+            assert!(batch.clone().read_reply().is_err() && batch.clone().read().is_err());
+            batch.read_request().unwrap();
+        }
+        assert_eq!(batch.read_reply().ok(), is_packed[1].then_some(reply));
+        assert!(batch.is_empty());
+        packed = [0, 1].map(|at| packed[at] + usize::from(is_packed[at]));
+        let at = usize::try_from(rng.below(frame.len() as u64)).unwrap();
+        frame[at] = rng.next().to_le_bytes()[0];
+        if let Ok(mut damaged) = Decoder::start(&frame).and_then(|mut it| BatchReader::new(&mut it.2)) {
+            let _ = (damaged.read_request(), damaged.read_reply());
+        }
+    }
+    assert!(packed.iter().all(|count| *count > 1_000), "{packed:?}");
 }
 
 #[test]
@@ -340,6 +417,7 @@ fn what_a_frame_is_about_is_known_before_it_is_decoded() {
             PeerMessage::Forward { hash, .. } => Some(Ahead::Key { hash: *hash, writes: true }),
             PeerMessage::Replicated { id, .. } | PeerMessage::ReadReply { id, .. } => Some(Ahead::Answer(*id)),
             PeerMessage::ForwardReply(_)
+            | PeerMessage::Decided { .. }
             | PeerMessage::Exchange { .. }
             | PeerMessage::StreamRequest { .. }
             | PeerMessage::StreamChunk { .. }

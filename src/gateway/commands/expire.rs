@@ -3,6 +3,7 @@
 use crate::commands::events::{EventClass, EventOn, TtlChange};
 use crate::commands::row::{Command, FIRST_KEY, handler};
 use crate::exec::context::{CLOCK_LAG, Change, Context, Expiry};
+use crate::exec::simple::Simple;
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
@@ -11,17 +12,20 @@ use meshwork_client::Entry;
 use meshwork_core::limits::EXPIRES_MS_MAX;
 use meshwork_core::time::Wall;
 use meshwork_core::value::field_expiry::ExpireCondition;
+use meshwork_core::wire::Ttl;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("EXPIRE", -3, FIRST_KEY, handler!(expire), "Set the expiry in seconds")
         .unordered()
         .event(EventClass::Generic, "expire", EventOn::NonZero)
-        .ttl(|arguments| TimeUnit::Seconds.ttl_change(&arguments[1])),
+        .ttl(|arguments| TimeUnit::Seconds.ttl_change(&arguments[1]))
+        .simple_if(|arguments| touch(TimeUnit::Seconds, arguments)),
     Command::write("EXPIREAT", -3, FIRST_KEY, handler!(expireat), "Set the expiry as seconds since 1970")
         .unordered()
         .event(EventClass::Generic, "expire", EventOn::NonZero)
-        .ttl(|arguments| TimeUnit::SecondsAt.ttl_change(&arguments[1])),
+        .ttl(|arguments| TimeUnit::SecondsAt.ttl_change(&arguments[1]))
+        .simple_if(|arguments| touch(TimeUnit::SecondsAt, arguments)),
     Command::read("EXPIRETIME", 2, FIRST_KEY, handler!(expiretime), "Return the expiry as seconds since 1970"),
     Command::write("PERSIST", 2, FIRST_KEY, handler!(persist), "Remove the expiry").unordered().event(
         EventClass::Generic,
@@ -31,11 +35,13 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::write("PEXPIRE", -3, FIRST_KEY, handler!(pexpire), "Set the expiry in milliseconds")
         .unordered()
         .event(EventClass::Generic, "expire", EventOn::NonZero)
-        .ttl(|arguments| TimeUnit::Millis.ttl_change(&arguments[1])),
+        .ttl(|arguments| TimeUnit::Millis.ttl_change(&arguments[1]))
+        .simple_if(|arguments| touch(TimeUnit::Millis, arguments)),
     Command::write("PEXPIREAT", -3, FIRST_KEY, handler!(pexpireat), "Set the expiry as milliseconds since 1970")
         .unordered()
         .event(EventClass::Generic, "expire", EventOn::NonZero)
-        .ttl(|arguments| TimeUnit::MillisAt.ttl_change(&arguments[1])),
+        .ttl(|arguments| TimeUnit::MillisAt.ttl_change(&arguments[1]))
+        .simple_if(|arguments| touch(TimeUnit::MillisAt, arguments)),
     Command::read("PEXPIRETIME", 2, FIRST_KEY, handler!(pexpiretime), "Return the expiry as milliseconds since 1970"),
     Command::read("PTTL", 2, FIRST_KEY, handler!(pttl), "Return the time to live in milliseconds"),
     Command::read("TTL", 2, FIRST_KEY, handler!(ttl), "Return the time to live in seconds"),
@@ -90,6 +96,11 @@ impl TimeUnit {
             return Err(errors::expire_time(command));
         }
         self.parse(text, command)
+    }
+
+    /// The TTL that `text` names, if it is valid and has not passed.
+    pub(crate) fn future_ttl(self, text: &[u8]) -> Option<Ttl> {
+        self.parse(text, "").ok().filter(|expiry| *expiry != Expiry::Past).map(Expiry::ttl)
     }
 
     /// Parses the expiry of a hash field into a time on the mesh's clock, which shows `now`.
@@ -167,6 +178,12 @@ async fn expireat(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply
 /// `PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]`
 async fn pexpireat(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     set_expiry(ctx, "pexpireat", TimeUnit::MillisAt, arguments).await
+}
+
+/// One of these commands without a condition, as a simple command.
+fn touch(unit: TimeUnit, arguments: &[Bytes]) -> Option<Simple<'static>> {
+    let [_, time] = arguments else { return None };
+    unit.future_ttl(time).map(Simple::Touch)
 }
 
 async fn set_expiry(ctx: &Context<'_>, name: &str, unit: TimeUnit, arguments: &[Bytes]) -> Result<Reply, Reply> {

@@ -60,7 +60,7 @@ pub(crate) async fn replace(
     let count = pairs.len();
     ctx.delete(key).await?;
     if count > 0 {
-        mutate(ctx, key, kind, MutationOp::Put { pairs, only: PutCondition::default() }).await?;
+        mutate(ctx, key, kind, MutationOp::Put { pairs: pairs.into(), only: PutCondition::default() }).await?;
         ctx.wake(key);
     }
     Ok(Reply::count(count))

@@ -6,17 +6,22 @@
 use crate::commands::blocking::BlockingCommand;
 use crate::commands::connection::{ConnectionCommand, ScriptCall};
 use crate::commands::events::{EventClass, EventOn, EventRule, FindEvents, TtlChange};
+use crate::commands::strings::counters;
 use crate::exec::context::Context;
 use crate::exec::read_batches::Footprint;
+use crate::exec::simple::{ParseSimple, Simple};
 use crate::exec::single_op::ParseOp;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use crate::resp::slots::Share;
+use crate::spare::reuse;
 use bytes::Bytes;
 use std::pin::Pin;
 
 /// A command with its arguments, the name first.
 pub(crate) type Request = (&'static Command, Vec<Bytes>);
+
+reuse!(Request, capacity_max = 64, kept_max = 128);
 
 /// The future of a handler. Without the box, the future of every command would be as large as the largest one.
 pub(crate) type BoxedReply<'a> = Pin<Box<dyn Future<Output = Result<Reply, Reply>> + 'a>>;
@@ -49,13 +54,13 @@ pub(crate) enum Handler {
 pub(crate) enum KeyCommand {
     /// Any handler; see `handler!`.
     Async(AsyncHandler),
-    /// Parses the command into one operation on its first key, which can run inline.
+    /// Parses the command into one operation on its first key, which is a simple command.
     Single(ParseOp),
-    /// Parses the amount to add to the counter in the first key. The addition can run inline.
+    /// Parses the amount to add to the counter in the first key. That is a simple command, too.
     Counter(fn(&[Bytes]) -> Result<i64, Reply>),
-    /// `GET`: the server reads a pipeline of them as one batch.
+    /// `GET`.
     Get,
-    /// `SET`: without options it can run inline.
+    /// `SET`.
     Set,
     /// `EVAL` and its variants, which `server::transaction` runs.
     Script(ScriptCall),
@@ -127,6 +132,7 @@ pub(crate) struct Command {
     /// How a successful command changes the TTL of its keys; used for the events `expire` and `expired`.
     pub(crate) ttl: fn(&[Bytes]) -> TtlChange,
     reads: Reads,
+    simple: Option<ParseSimple>,
     unbounded_if: Option<fn(&[Bytes]) -> bool>,
     /// The row that takes this one's place if the request names a destination key.
     storing: Option<&'static Self>,
@@ -148,6 +154,7 @@ impl Command {
             events: EventRule::None,
             ttl: |_| TtlChange::Clear,
             reads: Reads::Value,
+            simple: None,
             unbounded_if: None,
             storing: None,
         }
@@ -215,6 +222,32 @@ impl Command {
     /// Declares that the command may read keys that it does not name.
     pub(super) const fn reads_any_key(self) -> Self {
         Self { reads_any_key: true, ..self }
+    }
+
+    /// Declares the requests that are simple commands. The handler's first call must make the same request.
+    pub(super) const fn simple_if(self, parse: ParseSimple) -> Self {
+        Self { simple: Some(parse), ..self }
+    }
+
+    /// Whether some requests of this command are simple commands.
+    #[inline]
+    pub(crate) fn may_be_simple(&self) -> bool {
+        self.simple.is_some()
+            || matches!(self.handler, Handler::Key(KeyCommand::Get | KeyCommand::Counter(_) | KeyCommand::Single(_)))
+    }
+
+    /// The one request that runs this command, if it is a simple command.
+    #[inline]
+    pub(crate) fn simple<'a>(&self, request: &'a [Bytes]) -> Option<Simple<'a>> {
+        let arguments = &request[1..];
+        match self.handler {
+            Handler::Key(KeyCommand::Get) => Some(Simple::Get),
+            Handler::Key(KeyCommand::Counter(amount)) => {
+                Some(Simple::Edit(counters::increment(amount(arguments).ok()?)))
+            }
+            Handler::Key(KeyCommand::Single(parse)) => parse(arguments).ok().map(Simple::Edit),
+            _ => self.simple?(arguments),
+        }
     }
 
     /// Makes the command a transaction of its own.

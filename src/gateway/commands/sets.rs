@@ -125,7 +125,7 @@ async fn smove(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
         return Ok(Reply::Integer(i64::from(is_there)));
     }
     let pairs = vec![(&member[..], &[][..])];
-    mutate(ctx, to, Kind::Set, MutationOp::Put { pairs, only: PutCondition::default() }).await?;
+    mutate(ctx, to, Kind::Set, MutationOp::Put { pairs: pairs.into(), only: PutCondition::default() }).await?;
     let (_, removed) = names(&mutate(ctx, from, Kind::Set, MutationOp::Remove(vec![&member[..]])).await?)?;
     Ok(Reply::number(removed))
 }

@@ -11,6 +11,7 @@ use crate::exec::pool::{Holding, Pool};
 use crate::exec::reply_budget::{Account, ReplyBudget, UNCOUNTED_BYTES};
 use crate::resp::encoder::{Encoder, Filled};
 use crate::resp::reply::{Protocol, Reply};
+use crate::spare;
 use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use std::{
@@ -142,7 +143,7 @@ impl BufferLease {
     /// short ones stay in `out`.
     pub(crate) async fn write_replies(
         &mut self,
-        replies: Vec<Reply>,
+        mut replies: Vec<Reply>,
         protocol: Protocol,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
         out: &mut BytesMut,
@@ -154,7 +155,8 @@ impl BufferLease {
             if memory > UNCOUNTED_BYTES {
                 out.reserve(memory);
             }
-            replies.into_iter().for_each(|reply| reply.write(protocol, out));
+            replies.drain(..).for_each(|reply| reply.write(protocol, out));
+            spare::give_back(replies);
         } else {
             let encoder = Encoder::new(protocol, replies);
             Box::pin(self.send_in_pieces(encoder, memory, stream, out, received, most)).await?;

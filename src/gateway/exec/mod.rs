@@ -17,6 +17,7 @@ pub(crate) mod reply_budget;
 pub(crate) mod reply_builder;
 pub(crate) mod rights;
 pub(crate) mod scheduler;
+pub(crate) mod simple;
 pub(crate) mod single_op;
 pub(crate) mod snapshot;
 pub(crate) mod watched_version;

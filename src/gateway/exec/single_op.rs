@@ -1,16 +1,13 @@
 //! A command that is one mutation or one query of one typed value, such as `HSET` or `SISMEMBER`.
 //!
-//! The command is parsed into a [`SingleOp`] before it touches data. The operation can then run inline, without a
-//! future, or as an ordinary call to the mesh.
+//! The command is parsed into a [`SingleOp`] before it touches data. The operation can then run as a simple
+//! command (`simple`), or as an ordinary call to the mesh.
 
 use crate::exec::context::Context;
 use crate::exec::mutation::{mutate, query};
-use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use meshwork_client::{Error, InlineBatch, QuorumInfo};
-use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult};
-use std::sync::atomic::Ordering;
+use meshwork_core::value::{Kind, MutationOp, MutationResult};
 
 /// Parses the arguments after a command's name. The first one is the key.
 pub(crate) type ParseOp = for<'a> fn(&'a [Bytes]) -> Result<SingleOp<'a>, Reply>;
@@ -33,38 +30,6 @@ impl SingleOp<'_> {
             op => mutate(ctx, key, kind, op).await?,
         })
     }
-
-    /// Runs the operation as entry `number` of an inline batch. `None`: nothing has changed, and it needs a call.
-    #[inline]
-    pub(crate) fn run_inline(
-        self,
-        ctx: &Context<'_>,
-        batch: &InlineBatch<'_>,
-        number: usize,
-        key: &Bytes,
-    ) -> Option<Result<Reply, Reply>> {
-        let Self { kind, op, to_reply } = self;
-        let mutation = Mutation { kind, change: op };
-        let done = batch.edit(number, key, &mutation)?;
-        Some(reply_to(ctx, key, &mutation, to_reply, done))
-    }
-}
-
-/// Records the outcome of an operation, and converts it.
-#[inline]
-pub(crate) fn reply_to(
-    ctx: &Context<'_>,
-    key: &Bytes,
-    mutation: &Mutation<'_>,
-    to_reply: ToReply,
-    done: Result<(MutationResult, QuorumInfo), Error>,
-) -> Result<Reply, Reply> {
-    ctx.record_mutation(key, mutation, &done);
-    let (answer, worth) = done.map_err(|error| errors::from_mesh(&error))?;
-    if !matches!(mutation.change, MutationOp::Query(_)) {
-        ctx.acks.store(worth.acks, Ordering::Relaxed);
-    }
-    to_reply(answer)
 }
 
 /// Parses a command, and runs it as a call to the mesh.

@@ -7,6 +7,7 @@
 //! - The announced number of arguments causes no large allocation.
 //! - An error closes the connection, because the start of the next request is unknown.
 
+use crate::spare::{self, reuse};
 use bytes::{Buf, Bytes, BytesMut};
 
 /// The longest line: an inline command, or a length header.
@@ -15,6 +16,9 @@ const LINE_BYTES_MAX: usize = 64 * 1024;
 const COMMAND_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The most argument slots allocated in advance. The vector grows as further arguments arrive.
 const ARGUMENTS_EXPECTED: usize = 16;
+
+reuse!(Bytes, capacity_max = 6, kept_max = 1_024);
+reuse!(Vec<Bytes>, capacity_max = 64, kept_max = 128);
 
 /// The size limits of one command.
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +78,8 @@ impl Parser {
                 if self.missing > limits.arguments {
                     return Err("Protocol error: invalid multibulk length".to_owned());
                 }
-                self.arguments = Vec::with_capacity(self.missing.min(ARGUMENTS_EXPECTED));
+                self.arguments = spare::take();
+                self.arguments.reserve_exact(self.missing.min(ARGUMENTS_EXPECTED));
                 self.bytes = 0;
             } else {
                 let Some(line) = line(buffer, "too big inline request")? else { return Ok(None) };

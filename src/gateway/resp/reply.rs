@@ -1,5 +1,6 @@
 //! Replies, and their encoding in RESP2 and RESP3.
 
+use crate::spare::reuse;
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// The version that a connection speaks; `HELLO 3` changes it.
@@ -103,6 +104,8 @@ pub(crate) enum Reply {
     /// An aggregate with at least one element, which `ReplyBuilder` has encoded in the connection's protocol.
     Encoded(Vec<Bytes>),
 }
+
+reuse!(Reply, capacity_max = 64, kept_max = 128);
 
 impl Reply {
     /// `OK`.

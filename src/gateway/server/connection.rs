@@ -32,8 +32,10 @@ use crate::server::cluster::redirects::Redirects;
 use crate::server::logins::Login;
 use crate::server::multi::{Queue, Watches};
 use crate::server::pipeline::CONCURRENT_MAX;
+use crate::server::port::ShardPort;
 use crate::server::transaction::{Job, JobKind, Transactions};
 use crate::server::{Shared, config, flush, info};
+use crate::spare;
 use bytes::{Bytes, BytesMut};
 use meshwork_client::Namespace;
 use meshwork_core::id::NamespaceId;
@@ -79,6 +81,8 @@ fn nanos_since(begun: Instant) -> u64 {
 pub(crate) struct Connection {
     shared: Arc<Shared>,
     transactions: Rc<Transactions>,
+    /// `None`: no shard runs on this thread.
+    port: Option<Rc<ShardPort>>,
     /// The part that other connections see.
     client: Arc<Client>,
     /// The host name that the client asked for with TLS.
@@ -118,7 +122,7 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn new(
         shared: Arc<Shared>,
-        transactions: Rc<Transactions>,
+        (transactions, port): (Rc<Transactions>, Option<Rc<ShardPort>>),
         client: Arc<Client>,
         admitted: AuthState,
         server_name: Option<Arc<str>>,
@@ -136,6 +140,7 @@ impl Connection {
             buffers,
             shared,
             transactions,
+            port,
             client,
             server_name,
             auth_state: admitted.clone(),
@@ -254,7 +259,7 @@ impl Connection {
             }
             loop {
                 let (limits, read_ahead) = self.limits();
-                let mut requests = Vec::new();
+                let mut requests = spare::take();
                 let broken = loop {
                     match parser.next(&mut received, limits) {
                         Ok(Some(request)) => requests.push(request),
@@ -269,10 +274,11 @@ impl Connection {
                 let (full, unread) = (requests.len() >= read_ahead, received.len());
                 if !requests.is_empty() {
                     self.buffers.set_running(requests.len() * REQUEST_BYTES);
-                    self.answer(requests, &mut stream, &mut received, &mut out).await?;
+                    self.answer(&mut requests, &mut stream, &mut received, &mut out).await?;
                     self.buffers.set_running(0);
                     self.publish_activity(received.len());
                 }
+                spare::give_back(requests);
                 if let Some(words) = broken.filter(|_| !self.over) {
                     Reply::err(words).write(self.protocol, &mut out);
                     self.over = true;
@@ -337,15 +343,15 @@ impl Connection {
     /// Runs requests, and writes their replies in order. Independent commands run concurrently.
     async fn answer(
         &mut self,
-        requests: Vec<Vec<Bytes>>,
+        requests: &mut Vec<Vec<Bytes>>,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
         received: &mut BytesMut,
         out: &mut BytesMut,
     ) -> std::io::Result<()> {
         self.shared.thread_stats.commands.add(requests.len() as u64);
         self.shared.broker.refresh_event_classes();
-        let mut ready: Vec<Request> = Vec::new();
-        for arguments in requests {
+        let mut ready: Vec<Request> = spare::take();
+        for arguments in requests.drain(..) {
             if self.over || self.client.is_killed() {
                 return Ok(());
             }
@@ -452,7 +458,9 @@ impl Connection {
             self.buffers.write_replies(replies, self.protocol, stream, out, received, most).await?;
             self.account.yield_if_due().await;
         }
-        self.run_ready(&mut ready, stream, received, out).await
+        self.run_ready(&mut ready, stream, received, out).await?;
+        spare::give_back(ready);
+        Ok(())
     }
 
     async fn run_ready(
@@ -480,7 +488,7 @@ impl Connection {
                 self.account.yield_if_due().await;
             }
         }
-        ready.clear();
+        ready.drain(..).for_each(|(_, arguments)| spare::give_back(arguments));
         Ok(())
     }
 
@@ -630,7 +638,7 @@ impl Connection {
                 let login_by = (self.auth_state == AuthState::Unauthenticated).then_some(self.login_by);
                 let mut fresh = Self::new(
                     self.shared.clone(),
-                    self.transactions.clone(),
+                    (self.transactions.clone(), self.port.clone()),
                     self.client.clone(),
                     self.admitted.clone(),
                     self.server_name.clone(),

@@ -2,9 +2,9 @@
 //!
 //! `threads` spreads the connections over the node's threads, and `shared` is their common state. `auth` admits a
 //! client, and `connection` parses its requests and writes the replies. `pipeline` decides which commands run
-//! concurrently, and `inline` is its fast path. `multi` has the state of `MULTI` and `WATCH`, `transaction` runs `EXEC`
-//! and scripts, and `blocking` has the wait of `BLPOP`. `clients` lists the connections, and `stats` and `key_counts`
-//! have the figures of `info`.
+//! concurrently, and `port` hands the simple ones to the shard. `multi` has the state of `MULTI` and `WATCH`,
+//! `transaction` runs `EXEC` and scripts, and `blocking` has the wait of `BLPOP`. `clients` lists the connections, and
+//! `stats` and `key_counts` have the figures of `info`. `offline` is for a benchmark.
 
 pub(crate) mod auth;
 mod blocking;
@@ -14,11 +14,12 @@ mod config;
 mod connection;
 mod flush;
 mod info;
-mod inline;
 mod key_counts;
 mod logins;
 mod multi;
+pub(crate) mod offline;
 mod pipeline;
+mod port;
 mod shared;
 mod stats;
 mod threads;

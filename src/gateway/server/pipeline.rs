@@ -1,33 +1,27 @@
 //! Runs a pipeline's commands on keys, concurrently where their order does not matter.
 //!
-//! Replies are always in request order. Concurrent commands share packets, and wait for the mesh once. Two rules keep
-//! the order that programs rely on:
-//! - Commands on the same key keep their order if one of them writes.
-//! - Writes of different classes keep their order (`Command::write_class`). A job in a list, or a member of an index,
-//!   signals to other clients that the earlier writes are done.
+//! Replies are always in request order. Concurrent commands share packets, and wait for the mesh once.
+//! `meshwork_core::pipeline::Order` keeps the order that programs rely on.
 //!
 //! Several adjacent commands on one key would each wait for a round trip. They run as one transaction instead, which
 //! sends the key's owner one change (`same_key_prefix`).
 
 use crate::commands::row::{Handler, KeyCommand, Request};
-use crate::commands::strings::counters;
-use crate::commands::{run, strings};
-use crate::exec::context::{Context, Expiry};
-use crate::exec::mutation::complete;
+use crate::commands::run;
+use crate::exec::context::Context;
 use crate::exec::read_batches::{self, ELEMENT_BYTES, Footprint, Sizes};
 use crate::exec::reply_budget::Reservation;
-use crate::exec::single_op::{SingleOp, reply_to};
 use crate::resp::reply::Reply;
-use crate::server::inline;
-use bytes::Bytes;
+use crate::server::port::ShardPort;
 use foldhash::fast::RandomState;
 use futures_util::future::join_all;
-use meshwork_client::ErrorKind;
-use meshwork_core::value::{Mutation, MutationResult};
-use std::collections::HashMap;
+use meshwork_core::pipeline::{Access, Order, SLOTS_MAX};
+use std::cell::RefCell;
+use std::hash::BuildHasher;
 
 /// The most commands that run concurrently.
 pub(crate) const CONCURRENT_MAX: usize = 256;
+const _: () = assert!(CONCURRENT_MAX <= SLOTS_MAX);
 
 /// The most arguments of a command that runs concurrently with writes.
 const COMPARED_ARGUMENTS_MAX: usize = 4096;
@@ -35,9 +29,13 @@ const COMPARED_ARGUMENTS_MAX: usize = 4096;
 /// The fewest commands on one key that run as one transaction. Fewer would not repay the copy of the value.
 const SAME_KEY_MIN: usize = 3;
 
+thread_local! {
+    static ORDER: RefCell<Order> = RefCell::new(Order::new(RandomState::default().hash_one(())));
+}
+
 /// Whether a request is a command on keys that needs no transaction.
 #[inline]
-fn is_data((command, arguments): &Request) -> bool {
+pub(super) fn is_data((command, arguments): &Request) -> bool {
     matches!(command.handler, Handler::Key(_)) && !command.is_transaction(arguments)
 }
 
@@ -72,100 +70,42 @@ pub(crate) fn independent_prefix(requests: &[Request]) -> usize {
     if reads == limit || !is_data(&requests[reads]) {
         return reads;
     }
-    let mut written: HashMap<&Bytes, bool, _> = HashMap::with_capacity_and_hasher(limit, RandomState::default());
-    let (mut earlier, mut mixed) = (None, false);
-    for (at, request) in requests[..limit].iter().enumerate() {
-        let (command, arguments) = request;
-        // The command may read any key, so no write runs concurrently with it.
-        if command.reads_any_key {
-            return at.max(1);
-        }
-        // A command on very many keys runs alone, because comparing its keys would keep other clients waiting.
-        if arguments.len() > COMPARED_ARGUMENTS_MAX {
-            return at.max(1);
-        }
-        if command.writes {
-            let kind = command.write_class;
-            let differs = earlier.is_some_and(|earlier| earlier != kind);
-            if kind.is_some() && (mixed || differs) {
-                return at;
-            }
-            (earlier, mixed) = (Some(kind), mixed || differs);
-        }
-        let depends = |key: &Bytes| written.get(key).is_some_and(|earlier| *earlier || command.writes);
-        if !is_data(request) || command.keys_of(arguments).any(depends) {
-            return at;
-        }
-        for key in command.keys_of(arguments) {
-            *written.entry(key).or_default() |= command.writes;
-        }
-    }
-    limit
+    ORDER.with_borrow_mut(|order| {
+        order.begin();
+        let joins = |request @ (command, arguments): &&Request| {
+            let access = if command.writes { Access::Write(command.write_class) } else { Access::Read };
+            // A command on very many keys runs alone, because comparing its keys would keep other clients waiting.
+            let is_comparable = !command.reads_any_key && arguments.len() <= COMPARED_ARGUMENTS_MAX;
+            is_comparable && is_data(request) && order.admits(access, || command.keys_of(arguments).map(|key| &key[..]))
+        };
+        requests[..limit].iter().take_while(joins).count().max(1)
+    })
 }
 
-/// Runs the first of these commands on keys, one or more, and returns their replies. With `only_inline` it
-/// runs none that would have to wait.
-pub(crate) async fn run(ctx: &Context<'_>, requests: &[Request], only_inline: bool) -> Vec<Reply> {
-    let are_gets = requests.len() > 1
-        && requests.iter().all(|(command, _)| matches!(command.handler, Handler::Key(KeyCommand::Get)));
-    // These commands reserve no memory: each reply is counted as soon as it is there.
-    if !are_gets && !ctx.account.is_short() {
-        let done = inline::run(ctx, requests).await;
-        if !done.is_empty() {
-            return done;
-        }
-    }
-    if only_inline {
+/// Runs the first of these commands on keys, one or more, and returns their replies. With `only_sequential` it runs
+/// none, unless they begin with a simple command whose key has one owner.
+pub(crate) async fn run(
+    ctx: &Context<'_>,
+    port: Option<&ShardPort>,
+    requests: &[Request],
+    only_sequential: bool,
+) -> Vec<Reply> {
+    let port = port.filter(|_| ctx.namespace.may_skip_calls());
+    let sequential = port.and_then(|port| port.sequential(ctx, requests));
+    if only_sequential && (sequential.is_none() || requests[0].0.simple(&requests[0].1).is_none()) {
         return Vec::new();
     }
-    let independent = if are_gets { requests } else { &requests[..independent_prefix(requests)] };
-    let (count, _reservation) = admit(ctx, independent).await;
-    match &requests[..count] {
-        gets if are_gets => {
-            let keys: Vec<&Bytes> = gets.iter().map(|(_, arguments)| &arguments[1]).collect();
-            strings::get_each(ctx, &keys).await
+    let candidates = sequential.unwrap_or_else(|| &requests[..independent_prefix(requests)]);
+    let (count, _reservation) = admit(ctx, candidates).await;
+    let has_simple = |requests: &[Request]| requests.iter().any(|(command, _)| command.may_be_simple());
+    match (port, &requests[..count]) {
+        (Some(port), admitted) if has_simple(admitted) => port.run(ctx, admitted, sequential.is_some()).await,
+        (_, [one]) => vec![run_command(ctx, one).await],
+        (_, admitted) => {
+            let count = if sequential.is_some() { independent_prefix(admitted) } else { admitted.len() };
+            join_all(admitted[..count].iter().map(|request| run_command(ctx, request))).await
         }
-        [one] => vec![run_command(ctx, one).await],
-        all if all.iter().all(|(command, arguments)| command.is_plain_set(arguments)) => {
-            let writes = all.iter().map(|(_, arguments)| ctx.write(&arguments[1], &arguments[2], Expiry::Default));
-            let done = join_all(writes).await.into_iter();
-            done.map(|done| done.map_or_else(|refused| refused, |()| Reply::OK)).collect()
-        }
-        all => match Box::pin(run_single_ops(ctx, all)).await {
-            Some(replies) => replies,
-            None => join_all(all.iter().map(|request| run_command(ctx, request))).await,
-        },
     }
-}
-
-/// Runs the commands as one batch of the client, without a future for each. `None`: not all are a valid `SingleOp`, and
-/// none has run.
-async fn run_single_ops(ctx: &Context<'_>, requests: &[Request]) -> Option<Vec<Reply>> {
-    let (mut edits, mut conversions) = (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
-    for (command, arguments) in requests {
-        let SingleOp { kind, op, to_reply } = match command.handler {
-            Handler::Key(KeyCommand::Counter(amount)) => counters::increment(amount(&arguments[1..]).ok()?),
-            Handler::Key(KeyCommand::Single(parse)) => parse(&arguments[1..]).ok()?,
-            _ => return None,
-        };
-        edits.push((&arguments[1][..], Mutation { kind, change: op }));
-        conversions.push(to_reply);
-    }
-    let (results, mut replies) = (ctx.namespace.edit_many(&edits).await, Vec::with_capacity(requests.len()));
-    for (at, done) in results.into_iter().enumerate() {
-        let (request, key) = (&requests[at], &requests[at].1[1]);
-        let done = match done {
-            Ok(first @ (MutationResult::Partial { .. }, _)) => Box::pin(complete(ctx, key, &edits[at].1, first)).await,
-            // Nothing has changed, and the command may have a way for older nodes.
-            Err(error) if *error.kind() == ErrorKind::Unsupported && !error.maybe_applied() => {
-                replies.push(Box::pin(run_command(ctx, request)).await);
-                continue;
-            }
-            done => done,
-        };
-        replies.push(reply_to(ctx, key, &edits[at].1, conversions[at], done).unwrap_or_else(|refused| refused));
-    }
-    Some(replies)
 }
 
 /// Reserves memory for the first of these commands, one or more, and returns how many may run concurrently.
@@ -197,7 +137,10 @@ fn memory_of(sizes: &mut Sizes<'_>, request: &Request) -> usize {
 }
 
 /// Runs one command on keys.
-fn run_command<'a>(ctx: &'a Context<'a>, (command, arguments): &'a Request) -> impl Future<Output = Reply> + 'a {
+pub(super) fn run_command<'a>(
+    ctx: &'a Context<'a>,
+    (command, arguments): &'a Request,
+) -> impl Future<Output = Reply> + 'a {
     let Handler::Key(handler) = command.handler else { unreachable!("only commands on keys come here") };
     run::run_command(ctx, command, handler, arguments)
 }
@@ -206,6 +149,7 @@ fn run_command<'a>(ctx: &'a Context<'a>, (command, arguments): &'a Request) -> i
 mod tests {
     use super::*;
     use crate::commands::table::find;
+    use bytes::Bytes;
 
     fn requests(lines: &[&str]) -> Vec<Request> {
         let request = |line: &&str| {

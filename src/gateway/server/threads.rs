@@ -9,6 +9,7 @@ use crate::server::Shared;
 use crate::server::auth::{self, ClientStream};
 use crate::server::clients::Client;
 use crate::server::connection::Connection;
+use crate::server::port::ShardPort;
 use crate::server::stats::Metered;
 use crate::server::transaction::Transactions;
 use meshwork_client::Builder;
@@ -40,6 +41,9 @@ impl Drop for Registration {
         self.shared.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
+
+/// The state that only the connections of one thread share.
+type ThreadLocal = (Rc<Transactions>, Option<Rc<ShardPort>>);
 
 /// A connection on its way to its thread.
 type Arrival = (std::net::TcpStream, Registration);
@@ -107,15 +111,21 @@ impl Thread {
     fn start(shared: Arc<Shared>, shard: Option<u16>) -> Self {
         let ((arrivals, mut arrived), (running, ended)) = (mpsc::unbounded_channel(), oneshot::channel());
         let node = shared.mesh.local_node().cloned().zip(shard);
-        let main = async move {
-            let transactions = Rc::new(Transactions::new(shared.clone()));
-            while let Some((stream, registration)) = arrived.recv().await {
-                scheduler::spawn(serve(shared.clone(), transactions.clone(), stream, registration));
-            }
-            shared.mesh.clone().close().await;
-        };
         spawn_local(async move {
-            scheduler::run(main, |took| node.iter().for_each(|(node, shard)| node.record_turn(*shard, took))).await;
+            let port = node.as_ref().and_then(|(node, _)| ShardPort::open(&**node)).map(Rc::new);
+            let own_port = port.clone();
+            let main = async move {
+                let local = (Rc::new(Transactions::new(shared.clone())), own_port);
+                while let Some((stream, registration)) = arrived.recv().await {
+                    scheduler::spawn(serve(shared.clone(), local.clone(), stream, registration));
+                }
+                shared.mesh.clone().close().await;
+            };
+            let end_turn = |took| {
+                port.iter().for_each(|port| port.end_turn());
+                node.iter().for_each(|(node, shard)| node.record_turn(*shard, took));
+            };
+            scheduler::run(main, end_turn).await;
             drop(running);
         });
         Self { arrivals, connections: Arc::default(), ended }
@@ -123,8 +133,8 @@ impl Thread {
 }
 
 /// Serves a client until its connection closes.
-async fn serve(shared: Arc<Shared>, transactions: Rc<Transactions>, stream: std::net::TcpStream, it: Registration) {
-    if let Err(error) = admit_and_serve(&shared, transactions, &it.client, stream).await {
+async fn serve(shared: Arc<Shared>, local: ThreadLocal, stream: std::net::TcpStream, it: Registration) {
+    if let Err(error) = admit_and_serve(&shared, local, &it.client, stream).await {
         let peer = it.client.peer;
         if error.kind() == io::ErrorKind::TimedOut {
             tracing::warn!(%peer, "a client of the Redis protocol was disconnected: {error}");
@@ -135,7 +145,7 @@ async fn serve(shared: Arc<Shared>, transactions: Rc<Transactions>, stream: std:
 
 async fn admit_and_serve(
     shared: &Arc<Shared>,
-    transactions: Rc<Transactions>,
+    local: ThreadLocal,
     client: &Arc<Client>,
     stream: std::net::TcpStream,
 ) -> io::Result<()> {
@@ -144,7 +154,7 @@ async fn admit_and_serve(
         () = client.killed() => None,
     };
     let Some((stream, auth_state)) = admitted else { return Ok(()) };
-    let connection = Connection::new(shared.clone(), transactions, client.clone(), auth_state, stream.server_name());
+    let connection = Connection::new(shared.clone(), local, client.clone(), auth_state, stream.server_name());
     let stats = &shared.thread_stats;
     match stream {
         ClientStream::Plain(stream) => connection.serve(Metered { stream, stats }, 0).await,

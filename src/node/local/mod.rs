@@ -1,6 +1,6 @@
 //! The node's side of the link to a client in the same process. It uses no socket and no encryption.
 //!
-//! A request takes one of three paths:
+//! Tasks on a shard's own thread have a `port`. Any other request takes one of three paths:
 //! - A read that the local replica can answer alone runs on the caller's thread, under the shard's lock
 //!   (`shared::shard_lock`). `meshwork_core::coordinator::local::hits` says which reads qualify.
 //! - A write that this node decides alone also runs on the caller's thread (`inline`).
@@ -10,6 +10,7 @@
 //! The caller has the role admin, because it could call the node directly.
 
 mod inline;
+pub(crate) mod port;
 
 use crate::shared::Shared;
 use crate::shared::mailbox::SendError;
@@ -28,9 +29,11 @@ use meshwork_core::{
         control::NodeStatus,
         hello::Routing,
         local::{InlineMode, LocalLink, LocalSender, OnFrames, Permission, ValueSize, Wanted},
+        port::{Port, ReplySink},
     },
 };
 use std::{
+    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -94,6 +97,10 @@ impl LocalLink for NodeLink {
         if shard < self.shards() {
             self.shared.send_to(shard, WorkerMessage::Start(start));
         }
+    }
+
+    fn open_port(&self, sink: Rc<dyn ReplySink>) -> Option<Box<dyn Port>> {
+        port::open(&self.shared, NEXT.fetch_add(1, Ordering::Relaxed), sink)
     }
 
     fn record_turn(&self, shard: u16, took: Duration) {

@@ -9,9 +9,15 @@ use meshwork_core::{
     region::RegionReport,
     time::Wall,
     view::View,
-    wire::{hello::NodeHello, local::OnFrames},
+    wire::{
+        hello::NodeHello,
+        local::{self, OnFrames},
+    },
 };
 use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc};
+
+/// The first buffer of `CrossShardRequests` holds a few short ones.
+const FIRST_BYTES: usize = 1 << 10;
 
 /// The address of shard 0 of each member.
 pub(crate) type AddressBook = BTreeMap<NodeId, SocketAddr>;
@@ -24,19 +30,41 @@ pub(crate) struct LinkFrames {
     pub(crate) frames: BytesMut,
 }
 
-/// A client's request on its way to the shard that owns its partition.
-#[derive(Debug)]
-pub(crate) struct CrossShardRequest {
-    pub(crate) link: u64,
-    pub(crate) hash: KeyHash,
-    /// The frame without its length.
-    pub(crate) frame: Bytes,
+/// Clients' requests on their way to the shard that owns their partitions.
+#[derive(Debug, Default)]
+pub(crate) struct CrossShardRequests(BytesMut);
+
+impl CrossShardRequests {
+    /// Adds the frame that `encode` writes, with its link and the hash of its key.
+    #[inline]
+    pub(crate) fn push(&mut self, link: u64, hash: KeyHash, encode: impl FnOnce(&mut BytesMut)) {
+        if self.0.is_empty() {
+            self.0.reserve(FIRST_BYTES);
+        }
+        self.0.extend_from_slice(&link.to_le_bytes());
+        local::append_request(&mut self.0, Some(hash), encode);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The link, the hash and the frame of each request.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, KeyHash, &[u8])> {
+        let mut rest = &self.0[..];
+        std::iter::from_fn(move || {
+            let (link, after) = rest.split_first_chunk()?;
+            rest = after;
+            let (hash, frame) = local::next_request(&mut rest)?;
+            Some((u64::from_le_bytes(*link), hash.unwrap_or_default(), frame))
+        })
+    }
 }
 
 /// A message to a shard's thread.
 pub(crate) enum WorkerMessage {
     /// Clients' requests for this shard's partitions, from another thread.
-    Requests(Vec<CrossShardRequest>),
+    Requests(CrossShardRequests),
     /// Replies to requests that came in on this thread's links.
     Replies(Vec<LinkFrames>),
     /// A message of the data plane that arrived at the wrong thread.
@@ -87,7 +115,7 @@ pub(crate) enum WorkerMessage {
 impl Weighted for WorkerMessage {
     fn weight(&self) -> usize {
         match self {
-            Self::Requests(requests) => requests.iter().map(|request| request.frame.len() + 64).sum(),
+            Self::Requests(requests) => requests.0.capacity(),
             Self::Local { frames, .. } => frames.len() + 64,
             Self::Peer { frame, .. }
             | Self::PeerControl { frame, .. }

@@ -149,7 +149,7 @@ impl ShardLock {
 
 /// Stops the node if `work` panics.
 #[inline]
-fn guarded<T>(shared: &Shared, work: impl FnOnce() -> Option<T>) -> Option<T> {
+pub(crate) fn guarded<T>(shared: &Shared, work: impl FnOnce() -> Option<T>) -> Option<T> {
     let broken = StopOnPanic { shared };
     let done = work();
     std::mem::forget(broken);
@@ -191,6 +191,12 @@ impl ShardGuard {
         if self.guard.is_none() {
             self.guard = Some(self.lock.shard.write_arc());
         }
+    }
+
+    /// Whether a batch holds the lock.
+    #[inline]
+    pub(crate) fn is_taken(&self) -> bool {
+        self.guard.is_some()
     }
 
     /// The statistics of requests that callers ran on their own threads.

@@ -2,6 +2,7 @@
 //!
 //! No sleeps that wait for luck: conditions, with a limit.
 
+mod batches;
 mod code;
 mod durable;
 mod local_reads;

@@ -28,6 +28,8 @@ pub(crate) struct LinkPace {
     pub(crate) node_tag: Option<u64>,
     /// The buffer has a frame that is no spare copy.
     is_urgent: bool,
+    /// `is_urgent` before the last frame.
+    was_urgent: bool,
     /// The link is listed in `Coalescer::held`.
     is_held: bool,
     unflushed_bytes: usize,
@@ -39,13 +41,19 @@ impl LinkPace {
     #[inline]
     pub(crate) fn on_frame(&mut self, bytes: usize, is_copy: bool) {
         self.unflushed_bytes += bytes;
-        self.is_urgent |= !is_copy;
+        (self.was_urgent, self.is_urgent) = (self.is_urgent, self.is_urgent || !is_copy);
+    }
+
+    /// No reply waits for the link's last frame.
+    #[inline]
+    pub(crate) fn hold_last(&mut self) {
+        self.is_urgent &= self.was_urgent;
     }
 
     /// A reply waits for the link's last copy.
     #[inline]
     pub(crate) fn hurry(&mut self) {
-        self.is_urgent = true;
+        (self.was_urgent, self.is_urgent) = (true, true);
     }
 
     /// The timer has fired. Returns whether the link must be flushed.
@@ -152,6 +160,17 @@ mod tests {
         let mut coalescer = Coalescer { caller: Some(7), ..Coalescer::default() };
         write(&mut coalescer, &mut links, 0, 100, 0);
         assert_eq!(write(&mut coalescer, &mut links, 100, 100, 0), [true, false]);
+    }
+
+    #[test]
+    fn a_frame_for_which_no_caller_waits_does_not_hold_an_earlier_one_back() {
+        for (frames, is_due) in [(1, false), (2, true)] {
+            let (mut coalescer, mut links) = (Coalescer::default(), [LinkPace::default(), LinkPace::default()]);
+            write(&mut coalescer, &mut links, 0, 100, 0);
+            (0..frames).for_each(|_| links[0].on_frame(10, false));
+            links[0].hold_last();
+            assert_eq!(coalescer.is_due(at_micros(200), LinkId(0), &mut links[0]), is_due);
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use crate::worker::outbox::{DialTarget, PendingDial};
 use crate::worker::{
     NEWER_PROCESS, STOP_CODE, VIOLATION_CODE, Worker, WorkerRef, read, read_gossip, spawn, spawn_guarded, watch,
 };
+use meshwork_core::{features::Feature, wire::batch::BatchWriter};
 use meshwork_core::{
     input::{PeerShard, ShardInput},
     limits::VALUE_BYTES_MAX,
@@ -170,6 +171,7 @@ impl Worker {
         wall: Wall,
     ) -> Result<(LinkId, PeerShard), String> {
         let (me, node, incarnation) = (self.shared().hello.clone(), hello.node, hello.incarnation);
+        let knows_batches = hello.features.known().has(Feature::Batches);
         self.on_peer_hello(now, hello, wall);
         if node == me.node {
             established.link.close(STOP_CODE, "that is this node itself");
@@ -195,6 +197,9 @@ impl Worker {
         let peer = PeerShard { node, shard };
         let gossips = self.control.is_some();
         let name = self.enter(worker_ref, established, LinkKind::Node { peer, incarnation }, gossips);
+        if let Some(entry) = self.out.links.get(name) {
+            entry.batch = knows_batches.then(BatchWriter::default);
+        }
         // The old links go after the new one is registered, so that the node does not count as lost.
         older.into_iter().for_each(|name| self.on_link_lost(now, name, false));
         Ok((name, peer))

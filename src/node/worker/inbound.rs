@@ -5,20 +5,21 @@
 //! message of a newer version gets `Unsupported`, and the link stays open. A request for another shard's partition is
 //! forwarded to that shard's thread.
 
-use crate::shared::message::{CrossShardRequest, WorkerMessage};
+use crate::shared::message::{CrossShardRequests, WorkerMessage};
 use crate::storage::add;
-use crate::worker::Worker;
 use crate::worker::links::{LinkId, LinkKind};
 use crate::worker::outbox::RETRY_AFTER_MS;
-use bytes::Bytes;
+use crate::worker::{PAUSE_CHECK_EVERY, Worker};
+use bytes::{Bytes, BytesMut};
 use meshwork_core::{
     id::KeyHash,
-    input::{Caller, PeerShard, ShardInput},
+    input::{Caller, PeerShard},
     limits::IN_FLIGHT_PER_LINK,
     outbox::ShardOutbox,
     time::Now,
     transaction::step,
     wire::{
+        batch::BatchReader,
         client::{Op, Reply, Request, Status},
         control::{self, ClientControl, PeerControl},
         frame::{DecodeError, Decoder, FrameType, encode_unsupported},
@@ -27,10 +28,16 @@ use meshwork_core::{
         stop::StopNotice,
     },
 };
+use meshwork_transport::Frames;
 
 /// A local caller's requests are prefetched, handled and answered in groups of this size. The prefetched memory then
 /// stays in the CPU cache until it is used, and the caller works on replies in parallel.
 const LOCAL_GROUP: usize = 32;
+
+/// The most entries that are prefetched for the requests of another thread. More would leave the CPU cache.
+const PREFETCHED_MAX: usize = 256;
+/// The messages of a batch are prefetched and handled in groups of this size.
+pub(super) const BATCH_GROUP: usize = 32;
 
 /// The reason for closing a link whose peer broke the protocol.
 pub(crate) type ProtocolViolation = String;
@@ -40,9 +47,9 @@ pub(crate) type ProtocolViolation = String;
 const VOTE_MS: u32 = 20;
 
 /// Takes `late` milliseconds off the deadline, and drops a vote that is too old.
-fn without_delay(request: Request<'_>, late: u32) -> Request<'_> {
-    let vote = request.vote.filter(|_| late <= VOTE_MS);
-    Request { deadline_ms: request.deadline_ms.saturating_sub(late), vote, ..request }
+fn subtract_delay(request: &mut Request<'_>, late: u32) {
+    request.vote.take_if(|_| late > VOTE_MS);
+    request.deadline_ms = request.deadline_ms.saturating_sub(late);
 }
 
 /// The reply of a stopping node to a request that it does not run.
@@ -51,6 +58,33 @@ fn stopping_reply(id: u64) -> Reply<'static> {
 }
 
 impl Worker {
+    /// Handles the frames that a link has brought. With `pauses` it stops once the link's send queue is long.
+    ///
+    /// # Errors
+    /// As `on_frame`.
+    #[inline]
+    pub(super) fn on_frames(
+        &mut self,
+        now: Now,
+        name: LinkId,
+        mut frames: Frames<'_>,
+        pauses: bool,
+    ) -> Result<(), ProtocolViolation> {
+        self.prefetch(name, &frames);
+        let mut handled = 0;
+        while let Some(frame) = frames.next() {
+            self.hash_ahead = self.hashes.get(handled).copied().flatten();
+            self.on_frame(now, name, frame)?;
+            // A batch may hold thousands of small requests for large values. The next batch handles the rest.
+            handled += 1;
+            let may_be_behind = pauses && (self.out.large || handled.is_multiple_of(PAUSE_CHECK_EVERY));
+            if self.unread.is_some() || may_be_behind && self.out.is_behind(name) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Handles one frame from a link of this thread.
     ///
     /// # Errors
@@ -97,9 +131,14 @@ impl Worker {
             FrameType::Request => match Request::decode(id, &mut decoder) {
                 Ok(request) => {
                     self.out.traces.arrived(&mut decoder);
-                    self.on_request(now, name, request, frame);
+                    let ahead = self.hash_ahead.take().filter(|_| !matches!(request.op, Op::List { .. }));
+                    self.on_request(now, name, request, ahead, Some(frame));
                     Ok(())
                 }
+                Err(error) => self.undecodable(name, error),
+            },
+            FrameType::Batch => match BatchReader::new(&mut decoder) {
+                Ok(batch) => self.on_client_batch(now, name, batch),
                 Err(error) => self.undecodable(name, error),
             },
             // `StopNotice::Drained` promised the client that this node runs nothing more.
@@ -144,14 +183,23 @@ impl Worker {
             | FrameType::Pulled
             | FrameType::Backlog
             | FrameType::Region
+            | FrameType::Decided
             | FrameType::Publish => {
                 Err("a client may send requests only: nodes need a certificate with the role node".to_owned())
             }
         }
     }
 
-    #[inline]
-    fn on_request(&mut self, now: Now, name: LinkId, request: Request<'_>, frame: &[u8]) {
+    /// Admits or rejects a client's request. `hash` is its key's hash if that is known, and `frame` its own frame.
+    #[inline(always)] // As `on_peer_message`.
+    pub(super) fn on_request(
+        &mut self,
+        now: Now,
+        name: LinkId,
+        mut request: Request<'_>,
+        hash: Option<KeyHash>,
+        frame: Option<&[u8]>,
+    ) {
         let caller = Caller { link: name.0, id: request.id };
         if !self.admit(name) {
             let reply = if self.stopping {
@@ -166,7 +214,7 @@ impl Worker {
             return self.reject(now, caller, &request, &reply);
         }
         let late = self.out.links.get(name).map_or(0, |entry| entry.request_age.of(now.mono, request.sent));
-        let request = without_delay(request, late);
+        subtract_delay(&mut request, late);
         if late > 0 && request.deadline_ms == 0 {
             let reply =
                 Reply::text(request.id, Status::Timeout, "the request arrived after its sender had given it up");
@@ -179,26 +227,28 @@ impl Worker {
             let reply = Reply::status(request.id, Status::Overloaded { retry_after_ms: RETRY_AFTER_MS });
             return self.reject(now, caller, &request, &reply);
         }
-        let ahead = self.hash_ahead.take().filter(|_| !matches!(request.op, Op::List { .. }));
-        let hash = ahead.unwrap_or_else(|| request.hash(&self.hasher));
+        let hash = hash.unwrap_or_else(|| request.hash(&self.hasher));
         let shard = self.shard_of(hash);
         if shard == self.out.shard {
-            self.coordinate(now, caller, hash, request);
+            self.coordinate(now, caller, hash, &request);
         } else {
-            self.out.cross(shard, CrossShardRequest { link: caller.link, hash, frame: Bytes::copy_from_slice(frame) });
+            self.out.cross(shard, caller.link, hash, |frames| match frame {
+                Some(frame) => frames.extend_from_slice(frame),
+                None => request.encode(frames),
+            });
         }
     }
 
     /// Hands a client's request to this thread's shard, and measures it.
     #[inline]
-    fn coordinate(&mut self, now: Now, caller: Caller, hash: KeyHash, request: Request<'_>) {
-        self.out.request_stats.begin(now.mono, caller, &request);
+    pub(crate) fn coordinate(&mut self, now: Now, caller: Caller, hash: KeyHash, request: &Request<'_>) {
+        self.out.request_stats.begin(now.mono, caller, request);
         if self.out.shared.change_log.is_on() {
-            self.out.watched_writes.begin(caller, &request);
+            self.out.watched_writes.begin(caller, request);
         }
-        self.out.traces.coordinates(now.mono, caller, &request);
+        self.out.traces.coordinates(now.mono, caller, request);
         self.out.set_caller(Some(LinkId(caller.link)));
-        self.shard.handle_in_batch(now, ShardInput::Client { caller, hash, request }, &mut self.out);
+        self.shard.handle_request(now, caller, hash, request, &mut self.out);
         self.out.set_caller(None);
         self.out.traces.pauses();
         self.out.request_stats.settle(request.key);
@@ -214,7 +264,7 @@ impl Worker {
 
     /// Whether this is a durable write while the disk's queue is too long.
     #[inline]
-    fn is_disk_overloaded(&self, request: &Request<'_>) -> bool {
+    pub(crate) fn is_disk_overloaded(&self, request: &Request<'_>) -> bool {
         let writes = match request.op {
             Op::Put { .. } | Op::Mutate { .. } | Op::Query { .. } | Op::Delete { .. } | Op::Touch { .. } => true,
             // Effects that are logged must not be refused; their locks are.
@@ -242,16 +292,17 @@ impl Worker {
     }
 
     /// Handles clients' requests that another thread received.
-    pub(crate) fn on_cross_shard_requests(&mut self, now: Now, requests: &[CrossShardRequest]) {
-        for CrossShardRequest { link, hash, frame } in requests {
+    pub(crate) fn on_cross_shard_requests(&mut self, now: Now, requests: &CrossShardRequests) {
+        self.shard.prefetch(requests.iter().map(|(_, hash, _)| hash).take(PREFETCHED_MAX));
+        for (link, hash, frame) in requests.iter() {
             // The other thread has decoded the frame already. A failure here is a bug, and the client times out.
             let Ok((FrameType::Request, id, mut decoder)) = Decoder::start(frame) else { continue };
             let Ok(request) = Request::decode(id, &mut decoder) else { continue };
             self.out.traces.arrived(&mut decoder);
-            let caller = Caller { link: *link, id };
+            let caller = Caller { link, id };
             // The frame does not say how long it was in transit, so its vote does not count.
             let request = Request { vote: None, ..request };
-            self.coordinate(now, caller, *hash, request);
+            self.coordinate(now, caller, hash, &request);
         }
     }
 
@@ -287,6 +338,10 @@ impl Worker {
                 self.out.shared.pubsub.deliver(frame);
                 Ok(())
             }
+            FrameType::Batch => match BatchReader::new(&mut decoder) {
+                Ok(batch) => self.on_batch(now, name, from, batch),
+                Err(error) => self.undecodable(name, error),
+            },
             FrameType::Request | FrameType::Reply => {
                 Err("a node's link carries no client requests: say Hello as a client for those".to_owned())
             }
@@ -305,6 +360,7 @@ impl Worker {
             | FrameType::Pulled
             | FrameType::Backlog
             | FrameType::Region
+            | FrameType::Decided
             | FrameType::Unsupported => match PeerMessage::decode(frame_type, id, &mut decoder) {
                 Ok(Some(PeerMessage::ForwardReply(_))) if StopNotice::of(id).is_some() => {
                     self.on_stop_notice(now, name, from.node, id);
@@ -313,8 +369,7 @@ impl Worker {
 
                 Ok(Some(message)) => {
                     self.out.traces.arrived(&mut decoder);
-                    let message = self.on_time(now, name, message);
-                    self.on_peer_message(now, from, message, frame);
+                    self.on_peer_message(now, name, from, message, Some(frame));
                     Ok(())
                 }
                 Ok(None) => Ok(()),
@@ -323,15 +378,42 @@ impl Worker {
         }
     }
 
-    /// Subtracts the transit delay from a forwarded request's deadline. Other messages pass unchanged.
-    fn on_time<'a>(&mut self, now: Now, name: LinkId, message: PeerMessage<'a>) -> PeerMessage<'a> {
-        let PeerMessage::Forward { id, hash, hops, request } = message else { return message };
-        let late = self.out.links.get(name).map_or(0, |entry| entry.request_age.of(now.mono, request.sent));
-        PeerMessage::Forward { id, hash, hops, request: without_delay(request, late) }
+    /// Handles the messages of a peer's batch, in order.
+    fn on_batch(
+        &mut self,
+        now: Now,
+        name: LinkId,
+        from: PeerShard,
+        mut batch: BatchReader<'_>,
+    ) -> Result<(), ProtocolViolation> {
+        let (mut ahead, mut handled) = (batch.clone(), 0usize);
+        while !batch.is_empty() {
+            if handled.is_multiple_of(BATCH_GROUP) {
+                self.prefetch_batch(&mut ahead, BATCH_GROUP);
+            }
+            handled += 1;
+            match batch.read() {
+                Ok(message) => self.on_peer_message(now, name, from, message, None),
+                Err(error) => self.undecodable(name, error)?,
+            }
+        }
+        Ok(())
     }
 
-    #[inline]
-    fn on_peer_message(&mut self, now: Now, from: PeerShard, message: PeerMessage<'_>, frame: &[u8]) {
+    /// Passes a message of the data plane to its shard. `frame` is its own frame, if it had one.
+    #[inline(always)] // A message is large: each function that it passes copies it.
+    fn on_peer_message(
+        &mut self,
+        now: Now,
+        name: LinkId,
+        from: PeerShard,
+        mut message: PeerMessage<'_>,
+        frame: Option<&[u8]>,
+    ) {
+        if let PeerMessage::Forward { request, .. } = &mut message {
+            let late = self.out.links.get(name).map_or(0, |entry| entry.request_age.of(now.mono, request.sent));
+            subtract_delay(request, late);
+        }
         let shards = self.out.shared.addresses.shards;
         let shard = match &message {
             PeerMessage::Replicate { key, .. }
@@ -346,6 +428,7 @@ impl Worker {
             PeerMessage::Replicated { .. }
             | PeerMessage::ReadReply { .. }
             | PeerMessage::ForwardReply(_)
+            | PeerMessage::Decided { .. }
             | PeerMessage::Exchange { .. }
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
@@ -353,9 +436,14 @@ impl Worker {
             | PeerMessage::Unsupported { .. } => self.out.shard,
         };
         if shard == self.out.shard {
-            self.handle_peer(now, from, message);
+            self.handle_peer(now, from, &message);
         } else {
-            let frame = Bytes::copy_from_slice(frame);
+            let mut own = BytesMut::new();
+            match frame {
+                Some(frame) => own.extend_from_slice(frame),
+                None => message.encode(&mut own),
+            }
+            let frame = own.freeze();
             // A full mailbox drops the frame, and its sender times out.
             let _ = self.out.shared.mailboxes[usize::from(shard)].send(WorkerMessage::Peer { from, frame });
         }
@@ -370,21 +458,21 @@ impl Worker {
             if let PeerMessage::Forward { request, .. } = &mut message {
                 request.vote = None;
             }
-            self.handle_peer(now, from, message);
+            self.handle_peer(now, from, &message);
         }
     }
 
     #[inline]
-    fn handle_peer(&mut self, now: Now, from: PeerShard, message: PeerMessage<'_>) {
+    fn handle_peer(&mut self, now: Now, from: PeerShard, message: &PeerMessage<'_>) {
         if self.stopping
-            && let PeerMessage::Forward { id, .. } = message
+            && let PeerMessage::Forward { id, .. } = *message
         {
             // If this node forwarded the request, the links might close before the reply is back.
             let refusal = PeerMessage::ForwardReply(stopping_reply(id));
             return self.out.send_to_peer(from, None, |buffer| refusal.encode(buffer));
         }
-        self.out.traces.hears(now.mono, from, &message);
-        self.shard.handle_in_batch(now, ShardInput::Peer { from, message }, &mut self.out);
+        self.out.traces.hears(now.mono, from, message);
+        self.shard.handle_message(now, from, message, &mut self.out);
         self.out.traces.pauses();
     }
 
@@ -437,7 +525,8 @@ mod tests {
         let request =
             Request { id, deadline_ms, sent, consistency, namespace, key, op, vote, options: Default::default() };
         for (late, counts) in [(VOTE_MS, true), (VOTE_MS + 1, false)] {
-            let request = without_delay(request, late);
+            let mut request = request;
+            subtract_delay(&mut request, late);
             assert_eq!((request.vote.is_some(), request.deadline_ms), (counts, 1_000 - late));
         }
     }

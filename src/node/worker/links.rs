@@ -9,7 +9,12 @@ use crate::worker::outbox::DialTarget;
 use crate::worker::request_age::RequestAge;
 use bytes::BytesMut;
 use meshwork_core::{
-    id::NodeId, input::PeerShard, limits::WRITE_TIMEOUT, time::Mono, value::Hlc, wire::local::OnFrames,
+    id::NodeId,
+    input::PeerShard,
+    limits::WRITE_TIMEOUT,
+    time::Mono,
+    value::Hlc,
+    wire::{batch::BatchWriter, local::OnFrames},
 };
 use meshwork_transport::{Link, Role};
 use std::{
@@ -24,6 +29,8 @@ use std::{
 pub(crate) struct LinkId(pub(crate) u64);
 
 const LOCAL: u64 = 1 << 55;
+/// With `LOCAL`, which leaves the bits of the generation free.
+const PORT: u64 = LOCAL | 1 << 54;
 const GENERATION_MASK: u64 = (1 << 23) - 1;
 
 impl LinkId {
@@ -33,6 +40,16 @@ impl LinkId {
     /// A caller in this process.
     pub(crate) fn local(shard: u16, number: u32) -> Self {
         Self(u64::from(shard) << 56 | LOCAL | u64::from(number))
+    }
+
+    /// A port on the thread of this shard. It is also local.
+    pub(crate) fn port(shard: u16, number: u32) -> Self {
+        Self(u64::from(shard) << 56 | PORT | u64::from(number))
+    }
+
+    #[inline]
+    pub(crate) fn is_port(self) -> bool {
+        self.0 & PORT == PORT
     }
 
     fn slot(shard: u16, generation: u64, slot: u32) -> Self {
@@ -78,6 +95,8 @@ pub(crate) struct LinkEntry {
     /// Written to since the last flush.
     pub(crate) touched: bool,
     pub(crate) pace: LinkPace,
+    /// Messages that are not in the link's queue yet; `None` if the other side knows no batches.
+    pub(crate) batch: Option<BatchWriter>,
     /// Bytes that it may still queue. The first write of each batch recomputes this.
     pub(crate) queue_allowance: usize,
     /// Bytes queued for it, as counted in the thread's budget.
@@ -95,6 +114,24 @@ pub(crate) struct LinkEntry {
 }
 
 impl LinkEntry {
+    /// Moves the open batch into the link's queue.
+    #[inline]
+    pub(crate) fn finish_batch(&mut self) {
+        if let Some(batch) = self.batch.as_mut().filter(|batch| !batch.is_empty())
+            && self.link.frame(|buffer| batch.finish(buffer)).is_err()
+        {
+            // The link has closed.
+            batch.clear();
+        }
+    }
+
+    /// Sends all that is queued.
+    #[inline]
+    pub(crate) fn flush(&mut self) {
+        self.finish_batch();
+        self.link.flush();
+    }
+
     /// A reply between the two nodes may have been lost. Its request times out within `WRITE_TIMEOUT`.
     pub(crate) fn on_reply_lost(&mut self, now: Mono) {
         self.replies_lost_until = now + WRITE_TIMEOUT;
@@ -156,6 +193,7 @@ impl Links {
             in_flight: 0,
             touched: false,
             pace,
+            batch: None,
             queue_allowance: 0,
             queued: 0,
             taken: 0,

@@ -1,11 +1,11 @@
 //! The worker: the thread that runs one shard, with its links and the tasks that feed it.
 //!
 //! All tasks of a thread share one `Worker`. A task borrows it for one batch at a time, and never across an await. A
-//! batch locks the shard, reads the clocks, handles all available frames, runs due timeouts, and flushes each written
-//! link once. The timer is set again only when the core's next deadline moves earlier.
+//! batch locks the shard, reads the clocks, handles all available frames, and runs due timeouts. The batches of one
+//! `turn` share a flush of each written link. The timer is set again only when the core's next deadline moves earlier.
 //!
-//! - A request's path: `inbound` (decoding, admission), `acl`, `request_age`, the core, `outbox` (replies, peer
-//!   messages).
+//! - A request's path: `inbound` (decoding, admission), `client_batch`, `acl`, `request_age`, `prefetch`, the core,
+//!   `outbox` (replies, peer messages), `ports` (replies to tasks of this thread).
 //! - Links: `handshake`, `links` (the table), `link_memory` (queue limits), `coalescer` (when to flush).
 //! - Links to other meshes: `regions`.
 //! - Notifications: `watch` (changed keys), `pubsub` (channels).
@@ -15,6 +15,7 @@
 
 mod acl;
 pub(crate) mod cert_reload;
+mod client_batch;
 mod coalescer;
 pub(crate) mod control_plane;
 pub(crate) mod discovery;
@@ -24,11 +25,14 @@ pub(crate) mod link_memory;
 pub(crate) mod links;
 mod old_clients;
 pub(crate) mod outbox;
+mod ports;
 mod predictions;
+mod prefetch;
 mod pubsub;
 pub(crate) mod regions;
 mod request_age;
 pub(crate) mod shutdown;
+pub(crate) mod turn;
 mod watch;
 
 use crate::allocator;
@@ -41,6 +45,7 @@ use crate::worker::control_plane::ControlPlane;
 use crate::worker::links::{LinkId, LinkKind, LocalCaller};
 use crate::worker::old_clients::OldClients;
 use crate::worker::outbox::{Outbox, RETRY_AFTER_MS};
+use crate::worker::turn::Flushers;
 use crate::worker::watch::Watchers;
 use bytes::BytesMut;
 use meshwork_core::id::{KeyHash, KeyHasher, NamespaceId};
@@ -48,22 +53,11 @@ use meshwork_core::input::{Caller, ShardInput};
 use meshwork_core::shard::Shard;
 use meshwork_core::time::{Mono, Now};
 use meshwork_core::view::View;
-use meshwork_core::wire::client::{Reply, Request, Status};
+use meshwork_core::wire::client::{Reply, Status};
 use meshwork_core::wire::control::{self, ClientControl, PeerControl};
 use meshwork_core::wire::frame::Decoder;
-use meshwork_core::wire::local;
-use meshwork_core::wire::peek::Ahead;
-use meshwork_core::wire::peer::PeerMessage;
-use meshwork_transport::{Endpoint, FrameReader, Frames, Link, LinkError, Role};
-use std::{
-    cell::RefCell,
-    collections::BTreeSet,
-    future::poll_fn,
-    rc::Rc,
-    sync::Arc,
-    task::{Poll, Waker},
-    time::Duration,
-};
+use meshwork_transport::{Endpoint, FrameReader, Link, LinkError, Role};
+use std::{cell::RefCell, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 use tokio::{sync::Notify, task::JoinHandle};
 
 /// The worker checks a client's send queue after this many frames.
@@ -97,6 +91,8 @@ pub(crate) struct Worker {
     pub(crate) drained: bool,
     /// Namespaces whose writes wait for the disk.
     pub(crate) durable: BTreeSet<NamespaceId>,
+    /// See `Port::has_sole_owners`.
+    pub(crate) sole_owners: BTreeSet<NamespaceId>,
     pub(crate) access: NamespaceAcl,
     /// Clients that wait for changes to keys.
     pub(crate) waiting: Watchers,
@@ -120,8 +116,9 @@ pub(crate) struct Worker {
     hits_counted: u64,
     old_clients: OldClients,
     rearm: Rc<Notify>,
-    /// Wakes `run_held_copies`; `None` while that task is awake.
-    flush_later: Option<Waker>,
+    flushers: Flushers,
+    /// The rest of a client's batch, as a frame. `read` handles it once the client has read its replies.
+    unread: Option<BytesMut>,
 }
 
 /// The reference through which a thread's tasks share its worker.
@@ -149,6 +146,7 @@ impl Worker {
             stopping: false,
             drained: false,
             durable: BTreeSet::new(),
+            sole_owners: BTreeSet::new(),
             access: NamespaceAcl::default(),
             waiting: Watchers::default(),
             endpoint,
@@ -164,7 +162,8 @@ impl Worker {
             hits_counted: 0,
             old_clients: OldClients::default(),
             rearm: Rc::new(Notify::new()),
-            flush_later: None,
+            flushers: Flushers::default(),
+            unread: None,
         }
     }
 
@@ -181,76 +180,14 @@ impl Worker {
         now
     }
 
-    /// Hashes the keys of a batch once, and prefetches the memory that each request will need. The cache misses then
-    /// overlap instead of adding up.
+    /// Releases the shard within a turn. The output waits for `finish`.
     #[inline]
-    fn prefetch(&mut self, name: LinkId, frames: &Frames<'_>) {
-        self.hashes.clear();
-        let Some(entry) = self.out.links.get(name) else { return };
-        let is_client = matches!(entry.kind, LinkKind::Client { .. });
-        self.wanted.clear();
-        self.written.clear();
-        frames.ahead(|place, frame| {
-            let found = if is_client {
-                let found = self.look_ahead(frame, None);
-                self.hashes.resize(place, None);
-                self.hashes.push(found.map(|(hash, _)| hash));
-                found
-            } else {
-                match PeerMessage::place(frame) {
-                    Some(Ahead::Key { hash, writes }) => Some((hash, writes)),
-                    Some(Ahead::Answer(id)) => self.shard.hash_of_answer(id).map(|hash| (hash, false)),
-                    None => None,
-                }
-            };
-            self.want(found);
-        });
-        self.prefetch_wanted();
-    }
-
-    /// As `prefetch`, for at most `most` requests of a caller in this process. Returns their number.
-    pub(crate) fn prefetch_group(&mut self, mut frames: &[u8], most: usize) -> usize {
-        self.hashes.clear();
-        self.wanted.clear();
-        self.written.clear();
-        while self.hashes.len() < most
-            && let Some((known, frame)) = local::next_request(&mut frames)
-        {
-            let found = self.look_ahead(frame, known);
-            self.hashes.push(found.map(|(hash, _)| hash).or(known));
-            self.want(found);
+    pub(crate) fn pause(&mut self) {
+        if self.shard.is_taken() {
+            self.shard.end_batch(&mut self.out);
+            self.out.store_writes();
+            self.shard.release();
         }
-        self.prefetch_wanted();
-        self.hashes.len()
-    }
-
-    /// The hash of a request's key, and whether it may write.
-    #[inline]
-    fn look_ahead(&self, frame: &[u8], known: Option<KeyHash>) -> Option<(KeyHash, bool)> {
-        let (namespace, key, writes) = Request::place(frame)?;
-        Some((known.unwrap_or_else(|| self.hasher.hash(namespace, key)), writes))
-    }
-
-    #[inline]
-    fn want(&mut self, found: Option<(KeyHash, bool)>) {
-        if let Some((hash, writes)) = found {
-            self.wanted.push(hash);
-            if writes {
-                self.written.push(hash);
-            }
-        }
-    }
-
-    #[inline]
-    fn prefetch_wanted(&mut self) {
-        let (shards, shard, partitions) = (self.out.shared.addresses.shards, self.out.shard, self.partitions);
-        if shards > 1 {
-            let is_here = |hash: &KeyHash| hash.partition(partitions).0 % shards == shard;
-            self.wanted.retain(is_here);
-            self.written.retain(is_here);
-        }
-        self.shard.prefetch_trees(self.written.iter().copied());
-        self.shard.prefetch(self.wanted.iter().copied());
     }
 
     /// Ends a batch: runs due timeouts, releases the shard, and flushes the output. The flush wakes callers, which may
@@ -278,7 +215,7 @@ impl Worker {
         if self.due < self.armed {
             self.rearm.notify_one();
         }
-        if let Some(waker) = self.flush_later.take_if(|_| self.out.is_holding()) {
+        if let Some(waker) = self.flushers.turn.take_if(|_| self.out.has_written_links()) {
             waker.wake();
         }
         let shared = &self.out.shared;
@@ -409,6 +346,9 @@ impl Worker {
     pub(crate) fn on_view(&mut self, now: Now, view: Arc<View>) {
         let durable = view.namespaces.iter().filter(|(_, namespace)| namespace.ack.is_durable());
         self.durable = durable.map(|(id, _)| id).collect();
+        let is_one_node = view.ring.as_ref().is_some_and(|ring| ring.width() == 1);
+        let sole = view.namespaces.iter().filter(|(_, it)| (is_one_node || it.n == 1) && !it.ack.is_durable());
+        self.sole_owners = sole.map(|(id, _)| id).collect();
         let access = NamespaceAcl::of(&view);
         // Shard 0 publishes the ACL, because it gets each view first.
         if self.control.is_some() && access != self.access {
@@ -482,43 +422,37 @@ pub(crate) async fn read(
     mut reader: FrameReader,
     pauses: bool,
 ) -> bool {
+    let mut unread: Option<BytesMut> = None;
     loop {
-        let violation = match reader.batch().await {
-            Ok(Some(mut frames)) => {
-                let worker = &mut *worker_ref.borrow_mut();
-                let now = worker.begin();
-                let (mut violation, mut handled) = (None, 0);
-                worker.prefetch(name, &frames);
-                while let Some(frame) = frames.next() {
-                    worker.hash_ahead = worker.hashes.get(handled).copied().flatten();
-                    if let Err(reason) = worker.on_frame(now, name, frame) {
-                        violation = Some(reason);
-                        break;
-                    }
-                    // A batch may hold thousands of small requests for large values. The next batch handles the rest.
-                    handled += 1;
-                    if pauses
-                        && (worker.out.large || handled.is_multiple_of(PAUSE_CHECK_EVERY))
-                        && worker.out.is_behind(name)
-                    {
-                        break;
-                    }
+        let violation = if let Some(frame) = unread.take() {
+            let worker = &mut *worker_ref.borrow_mut();
+            let now = worker.begin();
+            let violation = worker.on_frame(now, name, &frame).err();
+            unread = worker.unread.take();
+            worker.finish(now, &worker_ref);
+            violation
+        } else {
+            match reader.batch().await {
+                Ok(Some(frames)) => {
+                    let worker = &mut *worker_ref.borrow_mut();
+                    let now = worker.begin();
+                    let violation = worker.on_frames(now, name, frames, pauses).err();
+                    (worker.hash_ahead, unread) = (None, worker.unread.take());
+                    worker.finish(now, &worker_ref);
+                    violation
                 }
-                worker.hash_ahead = None;
-                worker.finish(now, &worker_ref);
-                violation
+                Ok(None) => {
+                    // The peer is about to close the link, and its second stream may still carry frames.
+                    let _ = tokio::time::timeout(CLOSE_WITHIN, link.closed()).await;
+                    link.close(STOP_CODE, "it ended a stream and did not close the link");
+                    return true;
+                }
+                Err(error) => match link.close_reason() {
+                    // The task `watch` reports the closed link.
+                    Some(_) => return false,
+                    None => Some(error.to_string()),
+                },
             }
-            Ok(None) => {
-                // The peer is about to close the link, and its second stream may still carry frames.
-                let _ = tokio::time::timeout(CLOSE_WITHIN, link.closed()).await;
-                link.close(STOP_CODE, "it ended a stream and did not close the link");
-                return true;
-            }
-            Err(error) => match link.close_reason() {
-                // The task `watch` reports the closed link.
-                Some(_) => return false,
-                None => Some(error.to_string()),
-            },
         };
         if let Some(reason) = violation {
             let worker = &mut *worker_ref.borrow_mut();
@@ -598,26 +532,6 @@ pub(crate) async fn run_timer(worker_ref: WorkerRef) {
             }
             () = rearm.notified() => {}
         }
-    }
-}
-
-/// Flushes the links that hold spare copies, at the next tick of the timer.
-pub(crate) async fn run_held_copies(worker_ref: WorkerRef) {
-    loop {
-        let is_holding = poll_fn(|context| {
-            let worker = &mut *worker_ref.borrow_mut();
-            if worker.out.is_holding() {
-                return Poll::Ready(());
-            }
-            worker.flush_later = Some(context.waker().clone());
-            Poll::Pending
-        });
-        is_holding.await;
-        // tokio rounds this up to its next millisecond.
-        tokio::time::sleep(Duration::from_micros(1)).await;
-        let worker = &mut *worker_ref.borrow_mut();
-        let now = worker.shared().clocks.mono();
-        worker.out.flush_held(now);
     }
 }
 

@@ -1,5 +1,7 @@
-//! Encodes the core's effects as frames, directly into the send buffers of links. Each link is flushed once per batch,
+//! Encodes the core's effects as frames, directly into the send buffers of links. Each link is flushed once per turn,
 //! unless it has only copies that no reply waits for (`coalescer`).
+//!
+//! The short messages for a peer or a client share one frame until the flush (`meshwork_core::wire::batch`).
 //!
 //! Every queue is bounded (`link_memory`). A full link to a peer drops further messages, and the core's timeouts handle
 //! the loss. A client with a full link gets `Overloaded` instead of a value. Messages for a peer without a link wait in
@@ -7,25 +9,27 @@
 
 use crate::shared::Shared;
 use crate::shared::mailbox::SendError;
-use crate::shared::message::{AddressBook, CrossShardRequest, LinkFrames, WorkerMessage};
+use crate::shared::message::{AddressBook, CrossShardRequests, LinkFrames, WorkerMessage};
 use crate::storage::{self, Writes};
 use crate::telemetry::request_stats::RequestStats;
 use crate::telemetry::traces::Traces;
 use crate::tier::TierOutbox;
 use crate::worker::coalescer::Coalescer;
 use crate::worker::link_memory::LinkBudget;
-use crate::worker::links::{LinkId, Links, StoppedNodes};
+use crate::worker::links::{LinkEntry, LinkId, Links, StoppedNodes};
+use crate::worker::ports::Ports;
 use crate::worker::regions::table::RegionLinks;
 use crate::worker::watch;
 use bytes::BytesMut;
 use meshwork_core::{
-    id::NodeId,
+    id::{KeyHash, NodeId},
     input::{Caller, PeerShard},
     outbox::{ShardOutbox, ShardReport, StoreWrite},
     region::RegionCommand,
     tier::TierCommand,
     time::Mono,
     wire::{
+        batch::BatchWriter,
         client::{Reply, ReplyBody, Status},
         local,
         peer::PeerMessage,
@@ -72,6 +76,7 @@ pub(crate) struct Outbox {
     pub(crate) shared: Arc<Shared>,
     pub(crate) shard: u16,
     pub(crate) links: Links,
+    pub(crate) ports: Ports,
     pub(crate) regions: RegionLinks,
     pub(crate) budget: LinkBudget,
     pub(crate) addresses: Arc<AddressBook>,
@@ -92,7 +97,7 @@ pub(crate) struct Outbox {
     coalescer: Coalescer,
     /// For other threads, by thread.
     replies: Vec<Vec<LinkFrames>>,
-    requests: Vec<Vec<CrossShardRequest>>,
+    requests: Vec<CrossShardRequests>,
     touched_workers: Vec<u16>,
     /// For the disk.
     writes: Writes,
@@ -107,6 +112,7 @@ impl Outbox {
             shared,
             shard,
             links: Links::new(shard),
+            ports: Ports::default(),
             regions: RegionLinks::new(shard, memory),
             budget: LinkBudget::new(memory, shards as u64),
             large: false,
@@ -122,7 +128,7 @@ impl Outbox {
             touched_locals: Vec::new(),
             coalescer: Coalescer::default(),
             replies: (0..shards).map(|_| Vec::new()).collect(),
-            requests: (0..shards).map(|_| Vec::new()).collect(),
+            requests: (0..shards).map(|_| CrossShardRequests::default()).collect(),
             touched_workers: Vec::new(),
             writes: Writes::default(),
             tier: TierOutbox::default(),
@@ -132,12 +138,18 @@ impl Outbox {
     /// Appends a frame to a link's queue. Returns `false` if the link is closed, or may queue fewer than `least` bytes.
     #[inline]
     pub(crate) fn frame(&mut self, name: LinkId, least: usize, encode: impl FnOnce(&mut BytesMut)) -> bool {
-        self.queue(name, least, false, encode)
+        self.queue(name, least, false, |entry| append_frame(entry, encode))
     }
 
-    /// As `frame`. `is_copy`: the frame is a copy of the current write.
+    /// As `frame`, for the bytes that `append` gives the link. `is_copy`: they are a copy of the current write.
     #[inline]
-    fn queue(&mut self, name: LinkId, least: usize, is_copy: bool, encode: impl FnOnce(&mut BytesMut)) -> bool {
+    fn queue(
+        &mut self,
+        name: LinkId,
+        least: usize,
+        is_copy: bool,
+        append: impl FnOnce(&mut LinkEntry) -> Option<usize>,
+    ) -> bool {
         let Some(entry) = self.links.get(name) else { return false };
         if !entry.touched {
             entry.touched = true;
@@ -150,19 +162,14 @@ impl Outbox {
             self.shared.rejections.message();
             return false;
         }
-        let mut length = 0;
-        let sent = entry.link.frame(|buffer| {
-            let before = buffer.len();
-            encode(buffer);
-            length = buffer.len() - before;
-        });
+        let Some(length) = append(entry) else { return false };
         entry.pace.on_frame(length, is_copy);
-        if is_copy && sent.is_ok() {
+        if is_copy {
             self.coalescer.on_copy(name, &mut entry.pace);
         }
         entry.queue_allowance = entry.queue_allowance.saturating_sub(length);
         self.budget.recount(entry.queued + length, entry);
-        sent.is_ok()
+        true
     }
 
     /// Queues a reply for a client. Its link may be on any thread, or in this process.
@@ -179,6 +186,8 @@ impl Outbox {
             if let Some(last) = replies.last_mut() {
                 local::append(&mut last.frames, encode);
             }
+        } else if name.is_port() {
+            self.ports.reply_with(name, encode);
         } else if name.is_local() {
             let Some(local) = self.links.local(name) else { return };
             if local.replies.is_empty() {
@@ -232,12 +241,12 @@ impl Outbox {
     }
 
     /// Queues a request for the thread of the shard that owns its partition.
-    pub(crate) fn cross(&mut self, shard: u16, request: CrossShardRequest) {
+    pub(crate) fn cross(&mut self, shard: u16, link: u64, hash: KeyHash, encode: impl FnOnce(&mut BytesMut)) {
         let index = usize::from(shard);
         if self.requests[index].is_empty() && self.replies[index].is_empty() {
             self.touched_workers.push(shard);
         }
-        self.requests[index].push(request);
+        self.requests[index].push(link, hash, encode);
     }
 
     /// Queues a frame for a peer's shard. Without a link, the frame waits for a dial.
@@ -270,7 +279,13 @@ impl Outbox {
             Some(trace) => trace.encode(buffer, |buffer| message.encode(buffer)),
         };
         match self.links.of_peer(to) {
-            Some(name) => drop(self.queue(name, 1, is_copy, encode)),
+            Some(name) => {
+                self.queue(name, 1, is_copy, |entry| {
+                    let batched =
+                        if trace.is_none() { append_to_batch(entry, |batch| batch.push(message)) } else { None };
+                    batched.or_else(|| append_frame(entry, encode))
+                });
+            }
             None => self.send_to_peer(to, None, encode),
         }
     }
@@ -366,21 +381,31 @@ impl Outbox {
         storage::submit(&self.shared, self.shard, &mut self.writes);
     }
 
-    /// Sends this batch's output: one wake-up per link, one batch per thread, and one callback per local caller.
+    /// Passes on this batch's output, but for the links: one batch per thread, and one callback per local caller.
     pub(crate) fn flush(&mut self) {
         self.tier.flush(&self.shared);
         self.regions.flush();
+        self.flush_locals();
+        while let Some(shard) = self.touched_workers.pop() {
+            self.send_to_worker(shard);
+        }
+    }
+
+    /// Whether links wait for `flush_links`.
+    #[inline]
+    pub(crate) fn has_written_links(&self) -> bool {
+        !self.touched.is_empty()
+    }
+
+    /// Sends this turn's frames, with one wake-up per link.
+    pub(crate) fn flush_links(&mut self) {
         while let Some(name) = self.touched.pop() {
             if let Some(entry) = self.links.get(name) {
                 entry.touched = false;
                 if self.coalescer.is_due(self.now, name, &mut entry.pace) {
-                    entry.link.flush();
+                    entry.flush();
                 }
             }
-        }
-        self.flush_locals();
-        while let Some(shard) = self.touched_workers.pop() {
-            self.send_to_worker(shard);
         }
     }
 
@@ -395,7 +420,7 @@ impl Outbox {
             if let Some(entry) = self.links.get(name)
                 && entry.pace.release(now)
             {
-                entry.link.flush();
+                entry.flush();
             }
         }
     }
@@ -423,11 +448,11 @@ impl Outbox {
             Ok(()) => {}
             Err(SendError::Full(message) | SendError::Closed(message)) => {
                 let WorkerMessage::Requests(requests) = message else { unreachable!("the letter sent above") };
-                for request in requests {
-                    if let Ok((_, id, _)) = meshwork_core::wire::frame::Decoder::start(&request.frame) {
+                for (link, _, frame) in requests.iter() {
+                    if let Ok((_, id, _)) = meshwork_core::wire::frame::Decoder::start(frame) {
                         let reply = Reply::status(id, Status::Overloaded { retry_after_ms: RETRY_AFTER_MS });
                         self.shared.rejections.request(reply.status);
-                        self.answer(request.link, |buffer| reply.encode(buffer));
+                        self.answer(link, |buffer| reply.encode(buffer));
                     }
                 }
                 // These replies are all for links of this thread, so the recursion ends after one level.
@@ -435,6 +460,31 @@ impl Outbox {
             }
         }
     }
+}
+
+/// Queues a frame behind the link's open batch. Returns its length; `None` if the link is closed.
+#[inline]
+fn append_frame(entry: &mut LinkEntry, encode: impl FnOnce(&mut BytesMut)) -> Option<usize> {
+    entry.finish_batch();
+    let mut length = 0;
+    let sent = entry.link.frame(|buffer| {
+        let before = buffer.len();
+        encode(buffer);
+        length = buffer.len() - before;
+    });
+    sent.ok().map(|()| length)
+}
+
+/// Adds a message to the link's open batch. Returns its length; `None` if it needs a frame of its own.
+#[inline]
+fn append_to_batch(entry: &mut LinkEntry, push: impl FnOnce(&mut BatchWriter) -> bool) -> Option<usize> {
+    let batch = entry.batch.as_mut()?;
+    let before = batch.len();
+    let length = push(batch).then(|| batch.len() - before)?;
+    if batch.is_full() {
+        entry.finish_batch();
+    }
+    Some(length)
 }
 
 impl ShardOutbox for Outbox {
@@ -458,6 +508,13 @@ impl ShardOutbox for Outbox {
     }
 
     #[inline]
+    fn may_hold_last(&mut self, to: PeerShard) {
+        if let Some(entry) = self.links.of_peer(to).and_then(|name| self.links.get(name)) {
+            entry.pace.hold_last();
+        }
+    }
+
+    #[inline]
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>) {
         debug_assert_eq!(caller.id, reply.id);
         self.traces.replies(caller, reply.status);
@@ -475,7 +532,17 @@ impl ShardOutbox for Outbox {
             return;
         }
         self.request_stats.answered(self.now, caller, reply.status);
-        self.answer(caller.link, |buffer| reply.encode(buffer));
+        let name = LinkId(caller.link);
+        if name.is_port() && name.shard() == self.shard {
+            return self.ports.reply(name, reply);
+        }
+        let encode = |buffer: &mut BytesMut| reply.encode(buffer);
+        // Only a link of this thread has an entry.
+        let Some(entry) = self.links.get(name) else { return self.answer(caller.link, encode) };
+        entry.in_flight = entry.in_flight.saturating_sub(1);
+        self.queue(name, 0, false, |entry| {
+            append_to_batch(entry, |batch| batch.push_reply(reply)).or_else(|| append_frame(entry, encode))
+        });
     }
 
     fn report(&mut self, report: ShardReport) {

@@ -91,7 +91,7 @@ pub(crate) async fn run(worker_ref: WorkerRef, drain: Duration) -> Instant {
             worker.shard.take();
             let waiting = worker.shard.stats().in_flight as usize;
             worker.shard.release();
-            waiting + worker.out.links.in_flight()
+            waiting + worker.out.links.in_flight() + worker.out.ports.in_flight()
         };
         if busy == 0 {
             is_drained = true;
@@ -112,7 +112,8 @@ pub(crate) async fn run(worker_ref: WorkerRef, drain: Duration) -> Instant {
         worker.finish(now, &worker_ref);
     }
     let (endpoint, links) = {
-        let worker = worker_ref.borrow();
+        let mut worker = worker_ref.borrow_mut();
+        worker.out.links.iter_mut().for_each(LinkEntry::finish_batch);
         let links: Vec<_> = worker.out.links.iter().map(|entry| entry.link.clone()).collect();
         (worker.endpoint.clone(), links)
     };

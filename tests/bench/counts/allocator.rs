@@ -11,6 +11,7 @@ struct Counting;
 static ALLOCATOR: Counting = Counting;
 
 // SAFETY: every call goes to `System` unchanged.
+#[allow(unsafe_code, reason = "an allocator cannot be written without it")]
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Relaxed);

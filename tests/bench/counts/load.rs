@@ -1,21 +1,12 @@
-//! The loads: 50 connections, spread over the nodes, send one kind of request for keys that exist.
+//! The loads: 50 connections, spread over the nodes, send one kind of Redis command for keys that exist.
 
-use crate::mesh::{Counts, Mesh, NODES};
-use meshwork_core::{
-    retry,
-    rng::Rng,
-    value::{Kind, Mutation, MutationOp, PutCondition},
-    wire::{Condition, Consistency, Op, Request, RequestOptions, Ttl},
-};
-use std::time::Duration;
+use crate::mesh::{Counts, Mesh};
+use meshwork_core::rng::Rng;
 
 const CONNECTIONS: usize = 50;
 const KEYS: u64 = 4_000;
 const REQUESTS: u64 = 16_000;
-const VALUE: &[u8] = &[7; 100];
-/// The timeouts of the Rust client's attempts, in milliseconds.
-const READ_ATTEMPT: u32 = 300;
-const WRITE_ATTEMPT: u32 = 550;
+const VALUE: &[u8] = &[b'v'; 100];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Command {
@@ -23,6 +14,21 @@ enum Command {
     Set,
     Incr,
     Hset,
+}
+
+impl Command {
+    /// The command for one key, in RESP.
+    fn encode(self, key: u64) -> Vec<u8> {
+        let key = format!("key:{key:012}").into_bytes();
+        let words: &[&[u8]] = match self {
+            Self::Get => &[b"GET", &key],
+            Self::Set => &[b"SET", &key, VALUE],
+            Self::Incr => &[b"INCR", &key],
+            Self::Hset => &[b"HSET", &key, b"field", VALUE],
+        };
+        let bulks = words.iter().flat_map(|word| [format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+        format!("*{}\r\n", words.len()).bytes().chain(bulks).collect()
+    }
 }
 
 /// A command, and how many of it a connection sends at once.
@@ -56,39 +62,11 @@ impl Load {
 
     /// Sends a request for each key. A connection sends again when it has all its replies.
     fn send(self, mesh: &mut Mesh, keys: impl Iterator<Item = u64>) {
-        let mutation = match self.command {
-            Command::Incr => Mutation { kind: Kind::Counter, change: MutationOp::Add(1) },
-            _ => {
-                let change = MutationOp::Put { pairs: vec![(b"field", VALUE)], only: PutCondition::default() };
-                Mutation { kind: Kind::Hash, change }
-            }
-        };
-        let mutation = mutation.encode();
-        let op = match self.command {
-            Command::Get => Op::Get,
-            Command::Set => Op::Put { value: VALUE, ttl: Ttl::Never, condition: Condition::Always },
-            Command::Incr | Command::Hset => Op::of_mutation(&mutation, Ttl::Never),
-        };
-        let deadline_ms = if op.writes() { WRITE_ATTEMPT } else { READ_ATTEMPT };
         let mut keys = keys.peekable();
         while keys.peek().is_some() || mesh.is_busy() {
-            let deadline = op.writes().then(|| retry::deadline(mesh.wall(), Duration::from_millis(deadline_ms.into())));
             for connection in 0..CONNECTIONS {
                 let count = if mesh.is_waiting(connection) { 0 } else { self.pipeline };
-                for key in keys.by_ref().take(count) {
-                    let request = Request {
-                        id: 0,
-                        deadline_ms,
-                        sent: 0,
-                        consistency: Consistency::default(),
-                        namespace: Mesh::namespace(),
-                        key: &format!("key:{key:012}").into_bytes(),
-                        op,
-                        vote: None,
-                        options: RequestOptions { deadline, ..RequestOptions::default() },
-                    };
-                    mesh.ask(connection % NODES, connection, &request);
-                }
+                keys.by_ref().take(count).for_each(|key| mesh.send(connection, &self.command.encode(key)));
             }
             mesh.step();
         }

@@ -1,11 +1,13 @@
-//! Counts what a replicated request costs in the core. Unlike times, these counts repeat.
+//! Counts what a replicated Redis command costs, from its bytes to those of its reply.
+//! Unlike times, these counts repeat.
 //!
 //! ```text
-//! cargo bench -p meshwork-core --bench counts                 the table of all loads
-//! cargo bench -p meshwork-core --bench counts -- SET-16       one load, with its largest functions
+//! cargo bench -p meshwork-gateway --bench counts               the table of all loads
+//! cargo bench -p meshwork-gateway --bench counts -- SET-16     one load, with its largest functions
 //! ```
 //!
-//! The instructions need `valgrind`: each load runs again under callgrind. They include the codec and the allocator.
+//! The instructions need `valgrind`: each load runs again under callgrind. Those of the core are all but the
+//! gateway's own functions, and include the codec and the allocator.
 
 mod allocator;
 mod callgrind;
@@ -33,7 +35,9 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    println!("| load | instructions | allocations | frames | bytes | round trips |\n|---|--:|--:|--:|--:|--:|");
+    println!(
+        "| load | instructions | of the core | allocations | frames | bytes | round trips |\n|---|--:|--:|--:|--:|--:|--:|"
+    );
     for load in loads {
         let counts = load.run();
         let functions = match callgrind::profile(&load.name(), MEASURED) {
@@ -45,9 +49,10 @@ fn main() -> ExitCode {
         };
         let each = |count: u64| count as f64 / counts.requests as f64;
         println!(
-            "| {} | {:.0} | {:.2} | {:.2} | {:.0} | {:.2} |",
+            "| {} | {:.0} | {:.0} | {:.2} | {:.2} | {:.0} | {:.2} |",
             load.name(),
             each(functions.iter().map(|(_, instructions)| instructions).sum()),
+            each(functions.iter().filter(|(name, _)| !name.contains("meshwork_gateway")).map(|(_, it)| it).sum()),
             each(counts.allocations),
             each(counts.frames),
             each(counts.bytes),

@@ -1,6 +1,7 @@
 //! Three nodes of one shard with N = 3 and R = W = 2, joined by memory buffers in virtual time.
 //!
-//! In each step every node takes one turn: it handles the frames that were sent to it in the step before.
+//! In each step every node takes one turn: it handles the frames that were sent to it in the step before, and then
+//! the commands of its connections.
 
 use crate::allocator::allocations;
 use bytes::BytesMut;
@@ -12,20 +13,29 @@ use meshwork_core::{
     input::{Caller, PeerShard, ShardInput},
     namespace::NamespaceTable,
     outbox::{ShardOutbox, ShardReport, StoreWrite},
+    retry,
     ring::{Layout, LayoutMember, Ring},
     shard::Shard,
     time::{Mono, Now, Wall},
     value::Hlc,
     view::{MemberView, View},
-    wire::{FrameType, PeerMessage, ReplicaState, Reply, Request, Status, frame::Decoder},
+    wire::batch::{BatchReader, BatchWriter},
+    wire::port::{PortBatch, ReplySink},
+    wire::{
+        Consistency, FrameType, Op, PeerMessage, ReplicaState, Reply, Request, RequestOptions, Status, frame::Decoder,
+    },
 };
-use std::{sync::Arc, time::Duration};
+use meshwork_gateway::{OfflineConnection, OfflinePort};
+use std::{rc::Rc, sync::Arc, time::Duration};
 
-pub(crate) const NODES: usize = 3;
+const NODES: usize = 3;
 const CLUSTER: ClusterId = ClusterId(1);
 const PARTITIONS: u16 = 1_024;
 const STEP: Duration = Duration::from_micros(100);
 const START: Wall = Wall(1_800_000_000_000);
+/// The timeouts of the port's requests, in milliseconds.
+const READ_MS: u32 = 300;
+const WRITE_MS: u32 = 550;
 /// A node that has just started decides more carefully.
 const SETTLED: Duration = Duration::from_secs(6);
 
@@ -41,7 +51,7 @@ pub(crate) struct Counts {
     pub(crate) hops: u64,
 }
 
-/// Encoded frames, each with its end and its sender: a connection or a node.
+/// Encoded frames, each with its end and its sender.
 #[derive(Default)]
 struct Frames {
     bytes: BytesMut,
@@ -67,28 +77,44 @@ struct Network {
     node: usize,
     step: u64,
     to_nodes: [Frames; NODES],
-    reply: BytesMut,
-    /// The open requests of each connection.
-    waiting: Vec<u32>,
+    /// The messages of this turn for each node.
+    batches: [BatchWriter; NODES],
+    ports: Vec<Rc<dyn ReplySink>>,
     counts: Counts,
 }
 
-impl ShardOutbox for Network {
-    fn send(&mut self, to: PeerShard, message: &PeerMessage<'_>) {
-        let frames = &mut self.to_nodes[usize::try_from(to.node.0).expect("one of NODES")];
+impl Network {
+    fn push_frame(&mut self, to: usize, encode: impl FnOnce(&mut BytesMut, &mut BatchWriter)) {
+        let (frames, batch) = (&mut self.to_nodes[to], &mut self.batches[to]);
         let before = frames.bytes.len();
-        frames.push(self.node, |bytes| message.encode(bytes));
+        frames.push(self.node, |bytes| encode(bytes, batch));
         self.counts.frames += 1;
         self.counts.bytes += (frames.bytes.len() - before) as u64;
     }
 
+    fn finish_batch(&mut self, to: usize) {
+        if !self.batches[to].is_empty() {
+            self.push_frame(to, |bytes, batch| batch.finish(bytes));
+        }
+    }
+}
+
+impl ShardOutbox for Network {
+    fn send(&mut self, to: PeerShard, message: &PeerMessage<'_>) {
+        let to = usize::try_from(to.node.0).expect("one of NODES");
+        if !self.batches[to].push(message) {
+            self.finish_batch(to);
+            self.push_frame(to, |bytes, _| message.encode(bytes));
+        } else if self.batches[to].is_full() {
+            self.finish_batch(to);
+        }
+    }
+
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>) {
         assert!(reply.status == Status::Ok && !reply.worth.sloppy, "a request has failed: {reply:?}");
-        self.reply.clear();
-        reply.encode(&mut self.reply);
-        self.waiting[usize::try_from(caller.link).expect("a connection")] -= 1;
+        self.ports[self.node].reply(reply);
         self.counts.requests += 1;
-        self.counts.hops += self.step - caller.id;
+        self.counts.hops += self.step - caller.link;
     }
 
     fn report(&mut self, _: ShardReport) {}
@@ -96,10 +122,37 @@ impl ShardOutbox for Network {
     fn store(&mut self, _: &StoreWrite<'_>) {}
 }
 
+/// Hands the commands of a connection to its shard, as the node's port does.
+struct Batch<'a> {
+    shard: &'a mut Shard,
+    hasher: &'a KeyHasher,
+    namespace: NamespaceId,
+    now: Now,
+    out: &'a mut Network,
+}
+
+impl PortBatch for Batch<'_> {
+    fn submit(&mut self, _: usize, id: u64, key: &[u8], op: Op<'_>) -> bool {
+        let Self { namespace, now, .. } = *self;
+        let deadline = op.writes().then(|| retry::deadline(now.wall, Duration::from_millis(WRITE_MS.into())));
+        let options = RequestOptions { deadline, embedded: true, ..RequestOptions::default() };
+        let (deadline_ms, consistency) = (if op.writes() { WRITE_MS } else { READ_MS }, Consistency::default());
+        let request = Request { id, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None, options };
+        // The reply finds the step of its request in the link.
+        let caller = Caller { link: self.out.step, id };
+        self.shard.handle_request(now, caller, self.hasher.hash(namespace, key), &request, self.out);
+        true
+    }
+}
+
 /// See the module.
 pub(crate) struct Mesh {
     shards: Vec<Shard>,
+    ports: [OfflinePort; NODES],
+    /// They take turns among the nodes.
+    connections: Vec<OfflineConnection>,
     hasher: KeyHasher,
+    namespace: NamespaceId,
     mono: Mono,
     network: Network,
     /// The frames of the current step.
@@ -116,7 +169,8 @@ impl Mesh {
         let member = |node| LayoutMember { node, token_id: node, zone: "z".to_owned(), weight: 100 };
         let members = (0..NODES).map(node_id).map(member).collect();
         let ring = Arc::new(Ring::derive(&Layout { epoch: 1, n: 3, partitions: PARTITIONS, members }));
-        let (mut network, now) = (Network { waiting: vec![0; connections], ..Network::default() }, now_at(Mono(0)));
+        let (ports, now) = (<[OfflinePort; NODES]>::default(), now_at(Mono(0)));
+        let mut network = Network { ports: ports.iter().map(OfflinePort::sink).collect(), ..Network::default() };
         let start = |node: usize| {
             let mut shard = Shard::new(ShardConfig {
                 node: node_id(node),
@@ -145,32 +199,33 @@ impl Mesh {
             shard.handle(now, ShardInput::View(Arc::new(view)), &mut network);
             shard
         };
-        let (shards, hasher) = ((0..NODES).map(start).collect(), KeyHasher::new(CLUSTER));
-        Self { shards, hasher, mono: Mono(0) + SETTLED, network, arrived: Default::default(), is_counting: false }
+        Self {
+            shards: (0..NODES).map(start).collect(),
+            ports,
+            connections: (0..connections).map(|_| OfflineConnection::default()).collect(),
+            hasher: KeyHasher::new(CLUSTER),
+            namespace: NamespaceId::of("default"),
+            mono: Mono(0) + SETTLED,
+            network,
+            arrived: Default::default(),
+            is_counting: false,
+        }
     }
 
-    pub(crate) fn namespace() -> NamespaceId {
-        NamespaceId::of("default")
-    }
-
-    pub(crate) fn wall(&self) -> Wall {
-        now_at(self.mono).wall
-    }
-
-    /// Sends a request to a node. Its id becomes the step in which it arrives.
-    pub(crate) fn ask(&mut self, node: usize, connection: usize, request: &Request<'_>) {
-        let request = Request { id: self.network.step + 1, ..*request };
-        self.network.to_nodes[node].push(connection, |bytes| request.encode(bytes));
-        self.network.waiting[connection] += 1;
+    /// Sends a command over a connection, whose client has read all replies.
+    pub(crate) fn send(&mut self, connection: usize, command: &[u8]) {
+        self.connections[connection].out.clear();
+        self.connections[connection].received.extend_from_slice(command);
     }
 
     pub(crate) fn is_waiting(&self, connection: usize) -> bool {
-        self.network.waiting[connection] > 0
+        self.connections[connection].is_busy()
     }
 
-    /// Whether a frame is on its way.
+    /// Whether a command or a frame is on its way.
     pub(crate) fn is_busy(&self) -> bool {
-        self.network.to_nodes.iter().any(|frames| !frames.ends.is_empty())
+        self.connections.iter().any(OfflineConnection::is_busy)
+            || self.network.to_nodes.iter().any(|frames| !frames.ends.is_empty())
     }
 
     pub(crate) fn start_counting(&mut self) {
@@ -197,21 +252,26 @@ impl Mesh {
             for (end, from) in frames.ends.iter().copied() {
                 let (frame_type, id, mut decoder) = Decoder::start(&frames.bytes[start..end]).expect("our own frame");
                 start = end;
-                let input = if frame_type == FrameType::Request {
-                    let request = Request::decode(id, &mut decoder).expect("our own request");
-                    let (caller, hash) = (Caller { link: from as u64, id }, request.hash(&self.hasher));
-                    ShardInput::Client { caller, hash, request }
+                let peer = PeerShard { node: node_id(from), shard: 0 };
+                if frame_type == FrameType::Batch {
+                    let mut batch = BatchReader::new(&mut decoder).expect("our own batch");
+                    while !batch.is_empty() {
+                        shard.handle_message(now, peer, &batch.read().expect("our own message"), out);
+                    }
                 } else {
                     let message = PeerMessage::decode(frame_type, id, &mut decoder).ok().flatten();
-                    let from = PeerShard { node: node_id(from), shard: 0 };
-                    ShardInput::Peer { from, message: message.expect("our own message") }
-                };
-                shard.handle_in_batch(now, input, out);
+                    shard.handle_message(now, peer, &message.expect("our own message"), out);
+                }
+            }
+            let mut batch = Batch { shard, hasher: &self.hasher, namespace: self.namespace, now, out };
+            for connection in self.connections.iter_mut().skip(node).step_by(NODES) {
+                connection.advance(&self.ports[node], &mut batch);
             }
             shard.end_batch(out);
             if shard.poll_timeout().is_some_and(|due| due <= now.mono) {
                 shard.handle_timeout(now, out);
             }
+            (0..NODES).for_each(|to| out.finish_batch(to));
         }
     }
 }

@@ -20,6 +20,7 @@ mod lifecycle;
 mod lists;
 mod multi_key;
 mod no_ops;
+mod pipeline_order;
 mod pubsub;
 mod scripts;
 mod streams;

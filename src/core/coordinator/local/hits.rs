@@ -22,6 +22,7 @@ use crate::value::Entry;
 use crate::wire::client::{Consistency, QuorumInfo};
 use crate::wire::local::Wanted;
 use crate::wire::peer::KeyRef;
+use crate::wire::port::AnswersAlone;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -202,6 +203,13 @@ impl Coordinator {
     ) -> Option<(&'a NamespaceRules, QuorumSpec, u64)> {
         let read = self.local_read(cx, namespace, consistency).filter(|read| votes_on(cx, read, hash))?;
         Some((read.rules, read.spec, read.ring.name().epoch))
+    }
+
+    /// See `Shard::answers_alone`.
+    #[inline]
+    pub(crate) fn answers_alone(&self, cx: &Context, namespace: NamespaceId) -> Option<AnswersAlone> {
+        let LocalRead { rules, spec, .. } = self.local_read(cx, namespace, Consistency::default())?;
+        Some(AnswersAlone { reads: spec.read == 1, writes: spec.copies == 1 && !rules.ack.is_durable() })
     }
 
     /// As `local_read`, if R = 1.

@@ -18,6 +18,7 @@ use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::replica::Stamp;
 use crate::retry;
+use crate::scratch::Scratch;
 use crate::storage::{NamespaceSlot, Put};
 use crate::value::mutation::{feature_of, is_delta, is_query};
 use crate::value::{Mutation, Version};
@@ -28,7 +29,7 @@ use crate::wire::peer::KeyRef;
 #[must_use]
 pub(crate) struct Written {
     version: Version,
-    answer: Option<Vec<u8>>,
+    answer: Option<Scratch>,
     quorum_info: QuorumInfo,
 }
 
@@ -129,7 +130,7 @@ fn mutate_alone(
     key: &KeyRef<'_>,
     bytes: &[u8],
     ttl: Ttl,
-) -> Option<(Version, Vec<u8>)> {
+) -> Option<(Version, Scratch)> {
     let feature = feature_of(bytes);
     if !cx.view.is_on(feature) && !cx.view.all_know(feature) || is_delta(bytes) {
         return None;
@@ -142,10 +143,10 @@ fn mutate_alone(
         let (version, answer) = cx.replica.run_query(cx.now, slot, key, &mutation)?;
         cx.stats.gets += 1;
         count_lookup(cx, key.hash, ReadKind::Query, version != Version::ZERO);
-        return Some((version, answer.encode()));
+        return Some((version, answer.encode_reused()));
     }
     let done = match cx.replica.mutate_in_place(cx.now, slot, key, &mutation) {
-        Some((version, answer)) => (version, answer.encode()),
+        Some((version, answer)) => (version, answer.encode_reused()),
         None => {
             let input =
                 MutationInput { bytes, new_ttl: ttl, found: None, known: Version::ZERO, proof: ReadProof::SOLE_OWNER };

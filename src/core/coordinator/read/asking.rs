@@ -10,6 +10,9 @@ use crate::wire::client::Status;
 use crate::wire::peer::PeerMessage;
 use std::sync::Arc;
 
+/// The reads of clients in this process turn to another owner after so many milliseconds.
+const SAME_PEER_MS: u64 = 16;
+
 impl Read {
     /// Asks the targets that are marked as pending, and `wanted` more owners. With `full` they send their values.
     #[inline]
@@ -85,7 +88,14 @@ impl Read {
         out: &mut dyn ShardOutbox,
     ) -> bool {
         let (targets, turn) = (&mut self.votes.targets, cx.peers.next_turn());
-        let first = turn % targets.owners();
+        let first = if self.task.subject.options.embedded {
+            // The reads of a turn ask the same member, so that they share a packet.
+            let preferred = cx.now.mono.millis() / SAME_PEER_MS % cx.view.members.len().max(1) as u64;
+            let distance = |at: &usize| u64::from(targets.member(*at)).wrapping_sub(preferred);
+            (0..targets.owners()).min_by_key(distance).unwrap_or(0)
+        } else {
+            turn % targets.owners()
+        };
         let best = (first..targets.owners())
             .chain(0..first)
             .filter(|at| targets.answer(*at) == ReadResponse::Unasked)

@@ -131,8 +131,8 @@ impl Coordinator {
         {
             let quorum_info = quorum_info_of(&outcome, subject, cx.routes.epoch());
             if let Some(conditional) = &conditional {
-                let found = in_memory.map(|entry| OwnedEntry::from(&entry));
-                let found = found.as_ref().map(OwnedEntry::as_entry);
+                let found = in_memory.as_ref().map(CowEntry::copy_of);
+                let found = found.as_ref().map(CowEntry::as_entry);
                 let (known, is_divergent) = (votes.highest(), outcome.divergent);
                 let result = ReadResult { found: found.as_ref(), since: None, known, quorum_info, is_divergent };
                 self.conditional_write(cx, task, conditional, result, out);

@@ -283,14 +283,14 @@ impl Read {
             return ReadStep::End(Some(CowEntry::Borrowed(*entry)), quorum_info);
         }
         if let Some(held) = self.body.as_deref().filter(|held| covers(held.version, version)) {
-            return ReadStep::End(Some(CowEntry::Owned(held.clone())), quorum_info);
+            return ReadStep::End(Some(CowEntry::copy_of(&held.as_entry())), quorum_info);
         }
         let mut own = cx.replica.read(&cx.hints, subject.slot, &subject.key_ref());
         if let LocalCopy::Entry(entry) = own.found
             && covers(entry.version, version)
         {
             if self.conditional.is_some() || entry.is_large() {
-                return ReadStep::End(Some(CowEntry::Owned(OwnedEntry::from(&entry))), quorum_info);
+                return ReadStep::End(Some(CowEntry::copy_of(&entry)), quorum_info);
             }
             // The common case: the reply borrows the value from the memtable.
             let hit = deliver_read(self.task.origin, Some(&entry), own.served_until(cx.now), quorum_info, out);

@@ -82,6 +82,7 @@ impl Coordinator {
                     stamp: Stamp::Reserved(entry.version),
                     patch: patch.as_deref(),
                     answer: None,
+                    is_edit: false,
                 };
                 self.write_decided(cx, task, Ok(new), out);
                 if let Lookup::Found(held) = cx.replica.peek(slot, key.hash, key.key) {

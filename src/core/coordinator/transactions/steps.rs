@@ -250,7 +250,12 @@ impl Coordinator {
                 let (value, expiry) = plain_write(effect);
                 let stamp =
                     if revision.is_live { Stamp::After(known, proof.advance_of_replacement()) } else { Stamp::Newest };
-                self.write_decided(cx, task, Ok(NewWrite { value, expiry, stamp, patch: None, answer: None }), out);
+                self.write_decided(
+                    cx,
+                    task,
+                    Ok(NewWrite { value, expiry, stamp, patch: None, answer: None, is_edit: false }),
+                    out,
+                );
             }
             Step::Lock(request) => match reserve_version(cx, subject, &request, current, known, proof) {
                 Ok(reservation) => {

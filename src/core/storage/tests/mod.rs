@@ -5,6 +5,7 @@
 mod amend;
 pub(super) mod audit;
 mod full_memory;
+mod overwrite;
 mod stubs;
 
 use super::*;

@@ -15,7 +15,7 @@ use crate::{
 };
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-fn number(answer: &CallResult) -> i64 {
+pub(super) fn number(answer: &CallResult) -> i64 {
     match answered(answer) {
         Edited::Number(number) => number,
         other => panic!("{other:?}"),
@@ -49,7 +49,7 @@ fn count_reads(rig: &mut Rig) -> Rc<Cell<u32>> {
 }
 
 /// A settled mesh, and the owners of `call`'s key.
-fn settled(call: &Call) -> (Rig, [usize; 3]) {
+pub(super) fn settled(call: &Call) -> (Rig, [usize; 3]) {
     let mut rig = Rig::three();
     rig.run_for(Duration::from_secs(6));
     let owners = rig.owners(call).try_into().expect("three copies");

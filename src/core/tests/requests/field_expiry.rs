@@ -11,7 +11,7 @@ use crate::tests::schedules::{A, B, C, MILLI, assert_written};
 use crate::tests::transactions::sender::{Sender, assert_committed};
 use crate::time::Wall;
 use crate::value::field_expiry::{ExpireCondition, fields_of, visible_until};
-use crate::value::{Field, FieldChange, Kind, MutationOp, MutationResult, PutCondition, Query, Typed};
+use crate::value::{Field, FieldChange, Kind, MutationOp, MutationResult, Pairs, PutCondition, Query, Typed};
 use crate::wire::client::{Condition, Status, Ttl};
 use crate::wire::inspect::Inspection;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -69,7 +69,7 @@ impl Model {
             0 => {
                 let changed = u64::from(self.value(name).is_some_and(|old| old != value));
                 self.0.insert(name, (value.to_vec(), None));
-                let put = MutationOp::Put { pairs: vec![(name, value)], only: PutCondition::default() };
+                let put = MutationOp::Put { pairs: Pairs::one(name, value), only: PutCondition::default() };
                 (put, MutationResult::Names { added: u64::from(before.is_none()), changed })
             }
             1 => {

@@ -5,7 +5,7 @@ use crate::rng::Rng;
 use crate::testing::{Call, CallResult, Fate, Rig, RigConfig, Ticket};
 use crate::tests::schedules::{A, B, C, MILLI};
 use crate::value::mutation::{Draw, score_bytes};
-use crate::value::{End, Kind, ListChange, Mutation, MutationOp, MutationResult as Edited, PutCondition, Typed};
+use crate::value::{End, Kind, ListChange, Mutation, MutationOp, MutationResult as Edited, Pairs, PutCondition, Typed};
 use crate::wire::client::{Condition, Status, Ttl};
 use crate::wire::peer::ReplicaState;
 use std::{collections::BTreeSet, time::Duration};
@@ -22,7 +22,7 @@ pub(crate) fn add(key: &str, amount: i64) -> Call {
 }
 
 pub(crate) fn include(key: &str, member: &str) -> Call {
-    edit(key, Kind::Set, MutationOp::Put { pairs: vec![(member.as_bytes(), b"")], only: PutCondition::default() })
+    edit(key, Kind::Set, MutationOp::Put { pairs: Pairs::one(member.as_bytes(), b""), only: PutCondition::default() })
 }
 
 fn exclude(key: &str, member: &str) -> Call {

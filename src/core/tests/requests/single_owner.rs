@@ -69,7 +69,7 @@ fn what_runs_at_once_leaves_the_same_as_what_goes_the_usual_way() {
         let name = name.as_bytes();
         let call = match rng.below(12) {
             0..3 => add(number, 7),
-            3..6 => edit(hash, Kind::Hash, MutationOp::Put { pairs, only }),
+            3..6 => edit(hash, Kind::Hash, MutationOp::Put { pairs: pairs.into(), only }),
             6 => edit(hash, Kind::Hash, MutationOp::AddTo { name, amount: 1 }),
             7 => edit(hash, Kind::Hash, MutationOp::Query(Query::Values(vec![name]))),
             8 => Call::touch(hash, Ttl::Millis(3_600_000)),

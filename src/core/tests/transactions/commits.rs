@@ -11,13 +11,13 @@ use crate::tests::requests::mutations::{add, edit, include, members, push};
 use crate::tests::schedules::{A, B, C, GHOST, MILLI, assert_written};
 use crate::transaction::step::Step;
 use crate::transaction::{Abort, Access, Verdict};
-use crate::value::{Delta, End, Kind, ListChange, MutationOp, MutationResult, PutCondition, Start};
+use crate::value::{Delta, End, Kind, ListChange, MutationOp, MutationResult, Pairs, PutCondition, Start};
 use crate::wire::client::{Status, Ttl};
 use crate::wire::peer::PeerMessage;
 use std::{sync::Arc, time::Duration};
 
 fn insert(member: &str) -> MutationOp<'_> {
-    MutationOp::Put { pairs: vec![(member.as_bytes(), b"")], only: PutCondition::default() }
+    MutationOp::Put { pairs: Pairs::one(member.as_bytes(), b""), only: PutCondition::default() }
 }
 
 /// Writes at all owners, so that the next draft is current at any node.

@@ -7,7 +7,7 @@ use crate::testing::{Call, Rig, RigConfig};
 use crate::tests::requests::mutations::{add, include, members};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written};
 use crate::transaction::{Abort, LEASE};
-use crate::value::{Kind, MutationOp, PutCondition};
+use crate::value::{Kind, MutationOp, Pairs, PutCondition};
 use crate::wire::peer::ReplicaState;
 use std::time::Duration;
 
@@ -106,7 +106,7 @@ fn an_effect_after_its_lease_joins_the_later_edits() {
         let mut rig = rig();
         assert_written(&rig.call(A, &include("set", "first").w(3)));
         let mut sender = transfer(&mut rig, node);
-        let insert = MutationOp::Put { pairs: vec![(b"late", b"")], only: PutCondition::default() };
+        let insert = MutationOp::Put { pairs: Pairs::one(b"late", b""), only: PutCondition::default() };
         sender.mutate(&mut rig, "set", Kind::Set, insert);
         let mut commit = sender.begin_commit(&rig);
         commit.run_until(&mut rig, "log");

@@ -8,7 +8,8 @@ use crate::value::crdt::counted;
 use crate::value::mutation::Draw;
 use crate::value::stream::{GroupChange, NewId, Trim};
 use crate::value::{
-    End, Kind, ListChange, Mutation, MutationOp, PutCondition, Query, Registers, Stream, StreamChange, StreamId, Typed,
+    End, Kind, ListChange, Mutation, MutationOp, Pairs, PutCondition, Query, Registers, Stream, StreamChange, StreamId,
+    Typed,
 };
 use crate::wire::Ttl;
 use bytes::Bytes;
@@ -89,13 +90,15 @@ fn operation(rng: &mut Rng, kind: Kind) -> MutationOp<'static> {
         (Kind::List, _) => MutationOp::List(list_change(rng)),
         (_, 1) => MutationOp::Remove(vec![name]),
         (_, 2) => MutationOp::Remove(NAMES.into()),
-        (Kind::Set, _) => MutationOp::Put { pairs: vec![(name, b"")], only },
+        (Kind::Set, _) => MutationOp::Put { pairs: Pairs::one(name, b""), only },
         (Kind::Hash, 3) => MutationOp::AddTo { name, amount: 2 },
         (Kind::Hash, 4) => MutationOp::Swap { name, before: Some(b"1"), after: value },
-        (Kind::Hash, _) => MutationOp::Put { pairs: vec![(name, value), (pick(rng, &NAMES), value)], only },
+        (Kind::Hash, _) => {
+            MutationOp::Put { pairs: Pairs::from(vec![(name, value), (pick(rng, &NAMES), value)]), only }
+        }
         (Kind::SortedSet, 3) => MutationOp::Raise { name, amount: 0.5, only },
         (Kind::SortedSet, 4) => MutationOp::Take { count: 1, draw: pick(rng, &[Draw::Lowest, Draw::Highest]) },
-        (Kind::SortedSet, _) => MutationOp::Put { pairs: vec![(name, pick(rng, &SCORES))], only },
+        (Kind::SortedSet, _) => MutationOp::Put { pairs: Pairs::one(name, pick(rng, &SCORES)), only },
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Draw, Mutation, MutationOp, MutationResult, PutCondition};
 use crate::features::Feature;
+use crate::scratch::Scratch;
 use crate::value::crdt::{Kind, Reader};
 use crate::value::delta::Delta;
 use crate::value::field_expiry::FieldChange;
@@ -76,7 +77,7 @@ impl<'a> MutationOp<'a> {
             }
             MutationOp::Put { pairs, only } => {
                 out.extend_from_slice(&[2, only.byte()]);
-                for (name, value) in pairs {
+                for (name, value) in pairs.iter() {
                     put(&mut out, name);
                     put(&mut out, value);
                 }
@@ -156,11 +157,9 @@ impl<'a> MutationOp<'a> {
         Some(match rest.u8()? {
             1 => MutationOp::Add(rest.u64()?.cast_signed()),
             2 => {
-                let (only, mut pairs) = (PutCondition::of(rest.u8()?), Vec::new());
-                while !rest.0.is_empty() {
-                    pairs.push((rest.bytes()?, rest.bytes()?));
-                }
-                MutationOp::Put { pairs, only }
+                let only = PutCondition::of(rest.u8()?);
+                let pairs = std::iter::from_fn(|| (!rest.0.is_empty()).then(|| Some((rest.bytes()?, rest.bytes()?))));
+                MutationOp::Put { pairs: pairs.collect::<Option<_>>()?, only }
             }
             3 => MutationOp::Remove(rest.all_bytes()?),
             4 => {
@@ -254,7 +253,16 @@ impl<'a> Mutation<'a> {
 impl MutationResult {
     /// Encodes the result.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(SHORT);
+        self.append_to(Vec::with_capacity(SHORT))
+    }
+
+    /// As `encode`, in a reused buffer.
+    #[inline]
+    pub(crate) fn encode_reused(&self) -> Scratch {
+        Scratch::filled(|out| self.append_to(out))
+    }
+
+    fn append_to(&self, mut out: Vec<u8>) -> Vec<u8> {
         match self {
             Self::Names { added, changed } => {
                 out.push(1);

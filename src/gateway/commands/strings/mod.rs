@@ -9,16 +9,17 @@ use crate::commands::events::{EventClass, EventOn, TtlChange};
 use crate::commands::expire::TimeUnit;
 use crate::commands::has_word;
 use crate::commands::row::{ALL_KEYS, Command, FIRST_KEY, KEY_VALUE_PAIRS, KeyCommand, Reads, handler};
-use crate::exec::context::{Change, Context, Expiry, yield_budget};
+use crate::exec::context::{Change, Context, Expiry};
 use crate::exec::mutation::string;
 use crate::exec::read_batches::{BATCH_KEYS_MAX, Footprint};
+use crate::exec::simple::Simple;
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::{Entry, ErrorKind};
-use meshwork_core::wire::ReadPurpose;
+use meshwork_core::wire::{ReadPurpose, Ttl};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("APPEND", 3, FIRST_KEY, handler!(append), "Append to a value").event(
@@ -58,16 +59,19 @@ pub(super) const COMMANDS: &[Command] = &[
         .reads(Reads::Nothing)
         .ordered_as("SET")
         .event(EventClass::String, "set", EventOn::Success)
-        .ttl(|arguments| TimeUnit::Millis.ttl_change(&arguments[1])),
+        .ttl(|arguments| TimeUnit::Millis.ttl_change(&arguments[1]))
+        .simple_if(|arguments| expiring(&arguments[2], TimeUnit::Millis, &arguments[1])),
     Command::write("SET", -3, FIRST_KEY, KeyCommand::Set, "Set a value")
         .reads(Reads::ByArguments(set_footprint))
         .event(EventClass::String, "set", EventOn::NonEmpty)
-        .ttl(set_ttl),
+        .ttl(set_ttl)
+        .simple_if(unconditional_set),
     Command::write("SETEX", 4, FIRST_KEY, handler!(setex), "Set a value with an expiry in seconds")
         .reads(Reads::Nothing)
         .ordered_as("SET")
         .event(EventClass::String, "set", EventOn::Success)
-        .ttl(|arguments| TimeUnit::Seconds.ttl_change(&arguments[1])),
+        .ttl(|arguments| TimeUnit::Seconds.ttl_change(&arguments[1]))
+        .simple_if(|arguments| expiring(&arguments[2], TimeUnit::Seconds, &arguments[1])),
     Command::write("SETNX", 3, FIRST_KEY, handler!(setnx), "Set a value if there is none").ordered_as("SET").event(
         EventClass::String,
         "set",
@@ -98,24 +102,6 @@ async fn read(ctx: &Context<'_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
 /// `GET`.
 pub(crate) async fn get(ctx: &Context<'_>, key: &Bytes) -> Result<Reply, Reply> {
     ctx.get(key, ReadPurpose::Cache).await.map(bulk).map_err(|error| errors::from_mesh(&error))
-}
-
-/// Runs the `GET`s of a pipeline. Keys that the node in this process replicates are read as one batch.
-pub(crate) async fn get_each(ctx: &Context<'_>, keys: &[&Bytes]) -> Vec<Reply> {
-    let answer = |value: Result<Reply, Reply>| value.unwrap_or_else(|refused| refused);
-    let here = ctx.namespace.read_together(keys).await;
-    let missing: Vec<_> = here.iter().zip(keys).filter(|(value, _)| value.is_none()).map(|(_, key)| *key).collect();
-    if missing.is_empty() {
-        // The reads may not have waited, so yield to other connections.
-        yield_budget(keys.len()).await;
-    }
-    let mut asked = join_all(missing.into_iter().map(|key| get(ctx, key))).await.into_iter().map(answer);
-    here.into_iter()
-        .map(|value| match value {
-            Some(value) => answer(value.map(bulk).map_err(|error| errors::from_mesh(&error))),
-            None => asked.next().expect("one for each that is missing"),
-        })
-        .collect()
 }
 
 /// `MGET key …`: one unreadable key fails the command, because the reply has no place for a partial error.
@@ -185,6 +171,21 @@ enum SetCondition {
     Absent,
     Present,
     Equal(Bytes),
+}
+
+/// `SET key value [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL]`, as a simple command.
+fn unconditional_set(arguments: &[Bytes]) -> Option<Simple<'_>> {
+    match arguments {
+        [_, value] => Some(Simple::Put { value, ttl: Ttl::Default }),
+        [_, value, option] => option.eq_ignore_ascii_case(b"KEEPTTL").then_some(Simple::Put { value, ttl: Ttl::Keep }),
+        [_, value, option, time] => expiring(value, TimeUnit::of_option(option)?, time),
+        _ => None,
+    }
+}
+
+/// The write of a value whose expiry lies in the future.
+fn expiring<'a>(value: &'a [u8], unit: TimeUnit, time: &[u8]) -> Option<Simple<'a>> {
+    unit.future_ttl(time).map(|ttl| Simple::Put { value, ttl })
 }
 
 /// `SET` with all its options.

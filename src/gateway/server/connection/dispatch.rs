@@ -61,8 +61,8 @@ impl Connection {
         refusal
     }
 
-    /// As `run`, for commands that the client may send. `only_inline` is as for `pipeline::run`.
-    async fn run_allowed(&mut self, group: &[Request], only_inline: bool) -> Vec<Reply> {
+    /// As `run`, for commands that the client may send. `only_sequential` is as for `pipeline::run`.
+    async fn run_allowed(&mut self, group: &[Request], only_sequential: bool) -> Vec<Reply> {
         let read = self.track_reads(group);
         let is_reported = self.shared.broker.tracking.has_clients() || self.shared.broker.events.are_wanted();
         let no_ops = is_reported.then(NoOps::default);
@@ -81,7 +81,7 @@ impl Connection {
         };
         let guarded = {
             // Pinned here, so that the large future is not moved.
-            let running = pin!(pipeline::run(&ctx, group, only_inline));
+            let running = pin!(pipeline::run(&ctx, self.port.as_deref(), group, only_sequential));
             self.rights().guard(self.namespace_id, writes, running).await
         };
         let created = new_keys.after(&ctx).await;

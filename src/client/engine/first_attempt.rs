@@ -1,0 +1,39 @@
+//! Continues a request that the Redis port has handed to the embedded node without a `Call`.
+//!
+//! The next call of the namespace's view takes the node's reply as the result of its first attempt. It then ends or
+//! retries like any other call.
+
+use crate::engine::call::Call;
+use crate::engine::router::Links;
+use crate::net::connection::{Connection, answer};
+use crate::net::pending::Response;
+use meshwork_core::wire::{Reply, Status};
+use std::sync::Arc;
+
+/// The embedded node's reply to such a request.
+#[doc(hidden)]
+pub struct FirstAttempt(Response);
+
+impl FirstAttempt {
+    /// Copies a reply.
+    pub fn of(reply: &Reply<'_>) -> Self {
+        Self(answer(reply))
+    }
+
+    pub(super) fn may_be_applied(&self) -> bool {
+        self.0.maybe_applied || matches!(self.0.status, Status::Ok | Status::Unknown)
+    }
+}
+
+impl<K: AsRef<[u8]>, V> Call<'_, K, V> {
+    /// Counts `first` as this call's attempt at the embedded node. Returns its response, and the link to that node.
+    #[cold]
+    pub(super) fn adopt(&mut self, first: FirstAttempt) -> (Response, Arc<Connection>) {
+        let table = self.mesh.table.load();
+        let table = table.as_ref().as_ref();
+        let place = table.and_then(|table| table.locate_here(self.namespace, self.key.as_ref()));
+        table.and_then(|table| table.own_member_index()).into_iter().for_each(|member| self.tried.add(member));
+        self.attempts += 1;
+        (first.0, self.mesh.local(place.map_or(0, |(shard, _)| shard)))
+    }
+}

@@ -1,0 +1,126 @@
+//! Answers a forwarded edit in one round trip (coordinator/README.md, "Forwarded edits").
+//!
+//! The forwarding owner sends its read vote with the edit. The deciding owner sends its copy back as to any owner, and
+//! then `PeerMessage::Decided` with the result. With W = 2 these two copies are a quorum, and the forwarding owner
+//! learns that first.
+//!
+//! Invariant: the forwarding owner replies early only if its ready copy holds the decided version. Otherwise it ignores
+//! `Decided`, and waits for the deciding owner's reply, which always follows.
+
+use super::Coordinator;
+use super::forward::Forwarded;
+use super::in_flight::Operation;
+use super::reply::deliver_written;
+use super::request::RequestKey;
+use super::write::Write;
+use super::write_quorum::WriteResponse;
+use crate::context::Context;
+use crate::intent::Classified;
+use crate::origin::{OperationId, Origin, PeerShard};
+use crate::outbox::ShardOutbox;
+use crate::prediction::ReadKind;
+use crate::storage::{LocalCopy, Lookup};
+use crate::value::Version;
+use crate::wire::carried_vote::{BYTES, CarriedVote};
+use crate::wire::client::QuorumInfo;
+use crate::wire::peer::{PeerMessage, ReplicaState};
+
+/// The quorum that the forwarding and the deciding owner make together.
+const BOTH: u8 = 2;
+
+/// The fields of `PeerMessage::Decided`.
+pub(crate) struct Decision<'a> {
+    pub(crate) from: PeerShard,
+    pub(crate) epoch: u64,
+    pub(crate) version: Version,
+    pub(crate) answer: &'a [u8],
+}
+
+impl Write {
+    /// Whether the copy of the node that has forwarded this write completes its quorum. No copy was sent yet.
+    #[inline]
+    pub(super) fn is_completed_by_forwarder(&self, cx: &Context) -> bool {
+        let (Origin::Peer(from, _, 1), subject) = (self.task.origin, &self.task.subject) else { return false };
+        let targets = &self.votes.targets;
+        let owner = |member: Option<u16>| targets.position(member?).filter(|at| targets.is_owner(*at));
+        subject.options.embedded
+            && self.votes.need() == BOTH
+            && cx.view.other_layout.is_none()
+            && owner(cx.routes.me()).is_some_and(|at| targets.answer(at) == WriteResponse::Applied(ReplicaState::Ready))
+            && owner(cx.member_of(from.node).filter(|member| cx.reachable(*member))).is_some()
+            && !cx.replica.ack_of(subject.namespace).is_durable()
+    }
+
+    /// Sends the result to the forwarding node, after its copy.
+    #[inline]
+    pub(super) fn send_decision(&self, cx: &Context, out: &mut dyn ShardOutbox) {
+        if let (Origin::Peer(to, id, _), Some(answer)) = (self.task.origin, &self.answer) {
+            out.send(to, &PeerMessage::Decided { id, epoch: cx.routes.epoch(), version: self.version, answer });
+        }
+    }
+
+    /// Lets the reply that was just sent wait for other messages, if the forwarding node has probably replied already.
+    #[inline]
+    pub(super) fn hold_reply(&self, cx: &Context, out: &mut dyn ShardOutbox) {
+        let (Origin::Peer(to, ..), true) = (self.task.origin, self.sends_decision) else { return };
+        let at = cx.member_of(to.node).and_then(|member| self.votes.targets.position(member));
+        if at.is_some_and(|at| self.votes.targets.answer(at) == WriteResponse::Applied(ReplicaState::Ready)) {
+            out.may_hold_last(to);
+        }
+    }
+}
+
+impl Coordinator {
+    /// The read vote of the local copy, for a conditional write that this node forwards.
+    pub(super) fn vote_to_carry(&self, cx: &mut Context, classified: &Classified<'_>) -> Option<[u8; BYTES]> {
+        let Classified { request, hash, .. } = *classified;
+        let (rules, spec, _) = self.own_quorum_spec(cx, request.namespace, hash, request.consistency)?;
+        // With two layouts, nodes number the members differently.
+        if spec.read != BOTH || cx.view.other_layout.is_some() || cx.locks.contains(hash) || cx.waits_for_load(hash) {
+            return None;
+        }
+        let (slot, wall) = (rules.slot, cx.replica.served_until(cx.now));
+        let (held, is_live) = match cx.replica.read_version(&cx.hints, slot, &classified.key()) {
+            LocalCopy::Entry(entry) => (Some(entry.version), entry.is_live(wall)),
+            LocalCopy::Absent { .. } => (None, false),
+            LocalCopy::Cold(_) => return None,
+        };
+        cx.stats.replica_reads += 1;
+        cx.replica.sample_read(hash, ReadKind::Internal, is_live);
+        Some(CarriedVote::write(cx.view.ring.as_ref()?.name(), cx.routes.me()?, held))
+    }
+
+    /// The deciding owner has applied the forwarded edit `id`.
+    pub(crate) fn on_decided(
+        &mut self,
+        cx: &mut Context,
+        id: OperationId,
+        decision: &Decision<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let is_fit = self.is_fit(cx);
+        let Some(Operation::Forwarded(Forwarded { task, started, to, .. })) = self.requests.get_mut(id) else { return };
+        if is_fit && cx.member_of(decision.from.node) == Some(*to) && votes_for(cx, &task.subject, decision) {
+            cx.peers.on_answer(*to, *started, cx.now.mono);
+            let (epoch, degraded) = (decision.epoch, task.subject.degraded);
+            let worth = QuorumInfo { acks: BOTH, epoch, degraded, ..QuorumInfo::default() };
+            let origin = std::mem::replace(&mut task.origin, Origin::Nobody);
+            deliver_written(origin, decision.version, Some(decision.answer), worth, out);
+            // The last message to that node is the acknowledgement of the copy.
+            out.may_hold_last(decision.from);
+        }
+    }
+}
+
+/// Whether the local copy has stored the decided version, and would be counted by the deciding owner.
+#[inline]
+fn votes_for(cx: &Context, subject: &RequestKey, decision: &Decision<'_>) -> bool {
+    let is_same_layout =
+        cx.view.other_layout.is_none() && decision.epoch == cx.routes.epoch() && decision.epoch >= cx.ownership.floor();
+    let rules = cx.replica.live_rules(subject.namespace).filter(|rules| is_same_layout && !rules.ack.is_durable());
+    let Some(rules) = rules else { return false };
+    let is_ready = cx.state_under(rules, subject.partition) == ReplicaState::Ready;
+    let held = cx.replica.peek(rules.slot, subject.hash, &subject.key);
+    let is_stored = matches!(held, Lookup::Found(held) if held.version == decision.version);
+    is_ready && is_stored
+}

@@ -1,0 +1,157 @@
+//! Hands the simple commands of a pipeline to the shard on this thread, and collects their replies.
+//!
+//! This is their one way, for any N (`exec::simple`). Other commands of the same group run beside them, through
+//! their handlers. So does a simple command that the node declines, or whose request fails.
+
+use crate::commands::row::{Handler, KeyCommand, Request};
+use crate::exec::context::{Context, yield_budget};
+use crate::exec::reply_budget::SHORT_BYTES as REPLIES_BYTES;
+use crate::exec::scheduler::TIME_SLICE;
+use crate::exec::simple::{Converter, Done};
+use crate::resp::reply::Reply;
+use crate::server::pipeline::{independent_prefix, is_data, run_command};
+use crate::spare;
+use futures_util::future::join_all;
+use meshwork_client::FirstAttempt;
+use meshwork_core::pipeline::{Group, ReplySlots};
+use meshwork_core::wire::local::LocalLink;
+use meshwork_core::wire::port::{Port, PortBatch};
+use std::{future::poll_fn, rc::Rc, sync::atomic::Ordering, time::Instant};
+
+/// The most commands of a group whose keys have one owner. Their entries stay in the CPU cache after the prefetch.
+const SOLE_GROUP_MAX: usize = 64;
+/// The clock is read once in so many short commands. A reading adds about 3 % to the time of one.
+const CLOCK_EVERY: usize = 16;
+/// A string of at most this size takes about a microsecond to copy.
+const SHORT_BYTES: usize = 4 << 10;
+
+/// The way from the connections of one thread to its shard.
+pub(crate) struct ShardPort {
+    port: Box<dyn Port>,
+    slots: Rc<ReplySlots<Converter>>,
+}
+
+impl ShardPort {
+    /// `None`: this is no thread of the node's shards.
+    pub(crate) fn open(node: &dyn LocalLink) -> Option<Self> {
+        let slots = Rc::new(ReplySlots::default());
+        Some(Self { port: node.open_port(slots.clone())?, slots })
+    }
+
+    /// See `Port::end_turn`.
+    pub(crate) fn end_turn(&self) {
+        self.port.end_turn();
+    }
+
+    /// The first requests that `run` may take without a check of their order, if the keys have one owner. Each command
+    /// then usually ends before the next begins.
+    #[inline]
+    pub(crate) fn sequential<'a>(&self, ctx: &Context<'_>, requests: &'a [Request]) -> Option<&'a [Request]> {
+        let count = || requests.iter().take(SOLE_GROUP_MAX).take_while(|request| is_data(request)).count();
+        self.port.has_sole_owners(ctx.namespace.id()).then(|| &requests[..count()])
+    }
+
+    /// Runs the first of these commands, one or more, and returns their replies. They are independent of each other,
+    /// unless they are `is_sequential`.
+    pub(crate) async fn run(&self, ctx: &Context<'_>, requests: &[Request], is_sequential: bool) -> Vec<Reply> {
+        let (group, mut submitted) = (self.slots.open(), Submitted::default());
+        let mut keys = requests.iter().map(|(command, words)| (words.get(1).map_or(&[][..], |it| it), command.writes));
+        self.port.run(ctx.namespace.id(), &mut keys, &mut |batch| {
+            submitted = submit(&group, batch, requests, is_sequential, (requests.len() > 1).then(Instant::now));
+        });
+        if submitted.commands == 0 {
+            let independent = &requests[..independent_prefix(requests)];
+            return Box::pin(join_all(independent.iter().map(|request| run_command(ctx, request)))).await;
+        }
+        let has_waited = group.is_waiting();
+        let unsent = if submitted.are_done { Vec::new() } else { group.unsent() };
+        let mut handled = match unsent.is_empty() {
+            true => Vec::new().into_iter(),
+            false => Box::pin(join_all(unsent.iter().map(|at| run_command(ctx, &requests[*at])))).await.into_iter(),
+        };
+        poll_fn(|context| group.poll_replies(context.waker())).await;
+        ctx.namespace.count_attempts(submitted.commands - unsent.len(), self.slots.converter(|it| it.epoch));
+        let (mut replies, mut failed, memory) = (spare::take(), Vec::new(), group.memory());
+        group.finish(|result| {
+            let request = &requests[replies.len()];
+            replies.push(match result {
+                Some(Ok(Done { reply, changed, acks })) => {
+                    changed.into_iter().for_each(|changed| ctx.record(&request.1[1], changed));
+                    acks.into_iter().for_each(|acks| ctx.acks.store(acks, Ordering::Relaxed));
+                    reply
+                }
+                Some(Err(first)) => {
+                    failed.push((replies.len(), request, first));
+                    Reply::Nil
+                }
+                None => handled.next().expect("a reply for each unsent command"),
+            });
+        });
+        if !failed.is_empty() {
+            let resumed = failed.into_iter().map(async |(at, request, first)| (at, resume(ctx, request, *first).await));
+            Box::pin(join_all(resumed)).await.into_iter().for_each(|(at, reply)| replies[at] = reply);
+        } else if !has_waited {
+            ctx.account.set_unsent(memory);
+            yield_budget(replies.len()).await;
+        }
+        replies
+    }
+}
+
+/// The result of `submit`.
+#[derive(Default)]
+pub(super) struct Submitted {
+    /// The commands that have a slot.
+    pub(super) commands: usize,
+    /// All of them have their replies.
+    are_done: bool,
+}
+
+/// Gives slots to the first requests, one or more, and submits the simple ones. It stops when the time slice from
+/// `begun` has passed.
+#[inline]
+pub(super) fn submit(
+    group: &Group<Converter>,
+    batch: &mut dyn PortBatch,
+    requests: &[Request],
+    is_sequential: bool,
+    begun: Option<Instant>,
+) -> Submitted {
+    let (mut at, mut end, mut are_done) = (0, requests.len(), true);
+    while at < end {
+        let request @ (command, arguments) = &requests[at];
+        let is_done = match command.simple(arguments) {
+            Some(simple) => simple.submit(group, batch, &arguments[1]),
+            None => {
+                group.skip();
+                false
+            }
+        };
+        if !is_done && std::mem::take(&mut are_done) && is_sequential {
+            end = at + independent_prefix(&requests[at..]);
+        }
+        at += 1;
+        let may_be_late = is_done && !is_short(request) || at.is_multiple_of(CLOCK_EVERY);
+        let is_late = || begun.is_some_and(|begun| begun.elapsed() >= TIME_SLICE);
+        if at < end && (may_be_late && is_late() || is_done && group.memory() > REPLIES_BYTES) {
+            break;
+        }
+    }
+    Submitted { commands: at, are_done }
+}
+
+/// Whether a command is so fast that reading the clock after it is not worthwhile.
+#[inline]
+fn is_short((command, arguments): &Request) -> bool {
+    match command.handler {
+        Handler::Key(KeyCommand::Set) => arguments[2].len() <= SHORT_BYTES,
+        Handler::Key(KeyCommand::Get | KeyCommand::Counter(_)) => true,
+        _ => false,
+    }
+}
+
+/// Runs the handler of a simple command whose request has ended with `first`.
+async fn resume(ctx: &Context<'_>, request: &Request, first: FirstAttempt) -> Reply {
+    let namespace = &ctx.namespace.after(first);
+    run_command(&Context { namespace, ..*ctx }, request).await
+}

@@ -1,0 +1,82 @@
+//! A pipeline keeps the order of each key's commands: across shards, retries, and commands that need their handlers.
+
+use crate::support::{
+    mesh::{Mesh, Plan},
+    resp::{Client, is_late, port},
+    wait::{LIMIT, wait_until},
+};
+use meshwork_core::rng::Rng;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+const KEYS: usize = 4;
+/// Pipelines without a late answer that follow each restart.
+const ROUNDS: u64 = 30;
+
+/// Commands on keys of their own, each with its answer.
+fn pipeline(round: u64) -> (Vec<String>, Vec<String>) {
+    let (mut rng, mut strings, mut counts) = (Rng::new(round), [const { String::new() }; KEYS], [0; KEYS]);
+    let command = |nth| {
+        let key = usize::try_from(rng.below(KEYS as u64)).unwrap();
+        let (string, count, key) = (&mut strings[key], &mut counts[key], format!("{round}:{key}"));
+        match rng.below(8) {
+            0 => {
+                *string = format!("v{nth}");
+                (format!("SET s{key} {string}"), "+OK".to_owned())
+            }
+            1 => {
+                string.push('x');
+                (format!("APPEND s{key} x"), format!(":{}", string.len()))
+            }
+            2 => (format!("DEL s{key}"), format!(":{}", u8::from(!std::mem::take(string).is_empty()))),
+            3 => (format!("EXPIRE s{key} 900"), format!(":{}", u8::from(!string.is_empty()))),
+            4 if string.is_empty() => (format!("STRLEN s{key}"), ":0".to_owned()),
+            4 | 5 if !string.is_empty() => (format!("GET s{key}"), string.clone()),
+            6 if *count > 0 => (format!("GET c{key}"), count.to_string()),
+            _ => {
+                *count += 1;
+                (format!("INCR c{key}"), format!(":{count}"))
+            }
+        }
+    };
+    (0..60).map(command).unzip()
+}
+
+/// Ends the client's loop, also if the test fails.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+#[test]
+fn each_answer_of_a_pipeline_is_right_while_the_other_nodes_restart() {
+    let plan = Plan { shards: 2, kept: true, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() };
+    let mut mesh = Mesh::start(plan);
+    mesh.admin(&["namespace", "set", "default", "--mode", "strict"]).done();
+    let mut client = Client::connect(port(&mesh.nodes[0]));
+    client.ask_until("SET ready 1", "+OK");
+    let (judged, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _stop = Stop(&is_over);
+        let asking = scope.spawn(|| {
+            for round in (0..).take_while(|_| !is_over.load(Relaxed)) {
+                let (lines, expected) = pipeline(round);
+                let answers = client.try_pipeline(&lines.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
+                let known = answers.iter().take_while(|answer| !is_late(answer)).count();
+                assert_eq!(answers[..known], expected[..known], "{lines:?}");
+                judged.fetch_add(u64::from(known == lines.len()), Relaxed);
+            }
+        });
+        for number in [1, 2] {
+            mesh.cli(&["check", "rollout", "--wait", "120s"]).done();
+            let process = mesh.nodes[number].process.as_mut().expect("it runs");
+            process.signal(libc::SIGTERM);
+            process.wait(LIMIT);
+            mesh.launch(number);
+            let enough = judged.load(Relaxed) + ROUNDS;
+            wait_until("more pipelines", || judged.load(Relaxed) >= enough || asking.is_finished());
+        }
+    });
+}
