@@ -205,9 +205,10 @@ impl Context<'_> {
 
     /// The time until a value expires; `None` if it never does.
     pub(crate) fn ttl_left(&self, entry: &Entry) -> Option<Duration> {
-        // The clock of the writer may be ahead of this one.
-        let written = Duration::from_millis(if self.drafts.is_some() { 0 } else { entry.version.hlc.wall().0 });
-        entry.expires_at.map(|at| Duration::from_millis(at.0).saturating_sub(self.now().max(written)))
+        // The clock of the writer may be ahead of this one. Rounding alone puts the mesh time up to 1 ms ahead.
+        let latest = || (self.now() + Duration::from_millis(1)).max(Duration::from_millis(entry.version.hlc.wall().0));
+        let now = if self.drafts.is_some() { self.now() } else { latest() };
+        entry.expires_at.map(|at| Duration::from_millis(at.0).saturating_sub(now))
     }
 
     /// Wakes the clients that are blocked on a key. A transaction does so after its commit.
