@@ -417,8 +417,11 @@ fn the_node_reports_a_backup_of_0_1_1_that_cannot_hold_a_collection() {
     old_backup("whole");
     grow(100..200);
     mesh.admin(&["backup", "default", "today"]).done();
-    // A node publishes its statistics twice a second.
-    std::thread::sleep(Duration::from_secs(2));
+    // Statistics that have this touch also have the backups.
+    for node in &mesh.nodes {
+        Client::connect(port(node)).ask("EXPIRE absent 1");
+        wait_until("new statistics", || node.status().is_ok_and(|it| it["stats"]["touches"].as_u64() > Some(0)));
+    }
     assert_eq!(headers(), 0, "both backups are whole");
     old_backup("header");
     wait_until("a node to count the header", || headers() > 0);
