@@ -2,7 +2,8 @@
 //!
 //! All tasks of a thread share one `Worker`. A task borrows it for one batch at a time, and never across an await. A
 //! batch locks the shard, reads the clocks, handles all available frames, and runs due timeouts. The batches of one
-//! `turn` share a flush of each written link. The timer is set again only when the core's next deadline moves earlier.
+//! `turn` share a flush of each link to a peer. The timer is set again only when the core's next deadline moves
+//! earlier.
 //!
 //! - A request's path: `inbound` (decoding, admission), `client_batch`, `acl`, `request_age`, `prefetch`, the core,
 //!   `outbox` (replies, peer messages), `ports` (replies to tasks of this thread).

@@ -1,5 +1,5 @@
-//! Encodes the core's effects as frames, directly into the send buffers of links. Each link is flushed once per turn,
-//! unless it has only copies that no reply waits for (`coalescer`).
+//! Encodes the core's effects as frames, directly into the send buffers of links. A link to a peer is flushed
+//! once per turn, unless it has only copies that no reply waits for (`coalescer`).
 //!
 //! The short messages for a peer or a client share one frame until the flush (`meshwork_core::wire::batch`).
 //!
@@ -16,7 +16,7 @@ use crate::telemetry::traces::Traces;
 use crate::tier::TierOutbox;
 use crate::worker::coalescer::Coalescer;
 use crate::worker::link_memory::LinkBudget;
-use crate::worker::links::{LinkEntry, LinkId, Links, StoppedNodes};
+use crate::worker::links::{LinkEntry, LinkId, LinkKind, Links, StoppedNodes};
 use crate::worker::ports::Ports;
 use crate::worker::regions::table::RegionLinks;
 use crate::worker::watch;
@@ -92,7 +92,8 @@ pub(crate) struct Outbox {
     /// Writes in flight, tracked only while clients watch.
     pub(crate) watched_writes: watch::WatchedWrites,
     pub(crate) traces: Traces,
-    touched: Vec<LinkId>,
+    touched_peers: Vec<LinkId>,
+    touched_clients: Vec<LinkId>,
     touched_locals: Vec<LinkId>,
     coalescer: Coalescer,
     /// For other threads, by thread.
@@ -124,7 +125,8 @@ impl Outbox {
             stopped: StoppedNodes::default(),
             dials: Vec::new(),
             now: Mono::default(),
-            touched: Vec::new(),
+            touched_peers: Vec::new(),
+            touched_clients: Vec::new(),
             touched_locals: Vec::new(),
             coalescer: Coalescer::default(),
             replies: (0..shards).map(|_| Vec::new()).collect(),
@@ -155,7 +157,10 @@ impl Outbox {
             entry.touched = true;
             self.budget.recount(entry.link.queued_bytes(), entry);
             entry.queue_allowance = self.budget.most(entry.kind).saturating_sub(entry.queued);
-            self.touched.push(name);
+            match entry.kind {
+                LinkKind::Node { .. } => self.touched_peers.push(name),
+                LinkKind::Client { .. } => self.touched_clients.push(name),
+            }
         }
         if entry.queue_allowance < least {
             entry.on_reply_lost(self.now);
@@ -381,10 +386,14 @@ impl Outbox {
         storage::submit(&self.shared, self.shard, &mut self.writes);
     }
 
-    /// Passes on this batch's output, but for the links: one batch per thread, and one callback per local caller.
+    /// Passes on this batch's output, but for the links to peers. A client gets its replies before the turn ends, so
+    /// that it prepares its next requests while this thread runs the rest.
     pub(crate) fn flush(&mut self) {
         self.tier.flush(&self.shared);
         self.regions.flush();
+        while let Some(name) = self.touched_clients.pop() {
+            self.flush_link(name);
+        }
         self.flush_locals();
         while let Some(shard) = self.touched_workers.pop() {
             self.send_to_worker(shard);
@@ -394,17 +403,21 @@ impl Outbox {
     /// Whether links wait for `flush_links`.
     #[inline]
     pub(crate) fn has_written_links(&self) -> bool {
-        !self.touched.is_empty()
+        !self.touched_peers.is_empty()
     }
 
-    /// Sends this turn's frames, with one wake-up per link.
+    /// Sends this turn's frames for peers, with one wake-up per link.
     pub(crate) fn flush_links(&mut self) {
-        while let Some(name) = self.touched.pop() {
-            if let Some(entry) = self.links.get(name) {
-                entry.touched = false;
-                if self.coalescer.is_due(self.now, name, &mut entry.pace) {
-                    entry.flush();
-                }
+        while let Some(name) = self.touched_peers.pop() {
+            self.flush_link(name);
+        }
+    }
+
+    fn flush_link(&mut self, name: LinkId) {
+        if let Some(entry) = self.links.get(name) {
+            entry.touched = false;
+            if self.coalescer.is_due(self.now, name, &mut entry.pace) {
+                entry.flush();
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Ends a turn: writes each link once, after all tasks that were ready have run.
+//! Ends a turn: writes each link to a peer once, after all tasks that were ready have run.
 //!
 //! A turn waits for nothing, so an idle node answers at once, and packets grow with the load. Under load tokio
 //! ends it after about 60 tasks.
