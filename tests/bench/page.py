@@ -229,6 +229,7 @@ def headline(figures: Figures, costs: dict) -> str:
     def processor_time(ours: str, theirs: str) -> str:
         return f"{statistics.geometric_mean(found[ours]['us'] / found[theirs]['us'] for found in costs.values()):.2f}"
 
+    replicated = processor_time("3 nodes, R = W = 2", cost.REPLICATED)
     reads, commands = "95 % reads", "`GET`, `SET`, `INCR` and `HSET`, singly and in pipelines"
     rows = {
         f"one node, the Rust client | {reads}": f"{figures.ratio('T1')} × the requests of Redis over TLS with 50 in "
@@ -238,12 +239,12 @@ def headline(figures: Figures, costs: dict) -> str:
         f"three nodes, R = W = 2, the Rust client | {reads}": f"{figures.side('T3')} requests a second",
         f"three nodes, R = W = 2, a Redis client | {reads}, in pipelines": f"{figures.ratio('T5R')} × the requests of "
         "Redis with two replicas and `WAIT 1`",
-        f"three nodes, R = W = 2, a Redis client | {commands}": f"{processor_time('3 nodes, R = W = 2', cost.REPLICATED)}"
-        " × the processor time of Redis with two replicas",
+        f"three nodes, R = W = 2, a Redis client | {commands}": f"{replicated} × the processor time of Redis with "
+        "two replicas",
         "a node inside your program | only reads": f"one thread reads {figures.side('T7')} values a second, and "
         f"{figures.side('T7 get_many')} with `get_many`",
-        "memory | values of 100 bytes with a TTL": f"{figures.side('T6')} bytes for each entry beside its key and value; Redis takes "
-        f"{figures.side('T6', 'theirs')}",
+        "memory | values of 100 bytes with a TTL": f"{figures.side('T6')} bytes for each entry beside its key and "
+        f"value; Redis takes {figures.side('T6', 'theirs')}",
     }
     head = "\n| | mix | measured |\n|---|---|---|\n"
     return "".join([head, *(f"| {name} | {text} |\n" for name, text in rows.items()), "\n"])
