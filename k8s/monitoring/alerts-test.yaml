@@ -301,7 +301,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: meshwork, instance: b, severity: warning}
             exp_annotations:
-              summary: "b has sent a collection above 8 MiB to a client older than 0.1.3; a backup of 0.1.1 lacks its elements"
+              summary: "b has sent a collection above 8 MiB to an old client; a backup of 0.1.1 lacks it"
               action: "Upgrade Rust clients and the program that runs `meshwork backup`, and repeat the backup."
       - alertname: MeshworkTierDown
         eval_time: 61m

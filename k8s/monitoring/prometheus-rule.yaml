@@ -202,7 +202,7 @@ spec:
             severity: warning
             namespace: *kubernetes_namespace
           annotations:
-            summary: "{{ $labels.instance }} has sent a collection above 8 MiB to a client older than 0.1.3; a backup of 0.1.1 lacks its elements"
+            summary: "{{ $labels.instance }} has sent a collection above 8 MiB to an old client; a backup of 0.1.1 lacks it"
             action: "Upgrade Rust clients and the program that runs `meshwork backup`, and repeat the backup."
         - alert: MeshworkTierDown
           expr: meshwork_tier_rings_down > 0
