@@ -16,6 +16,7 @@ use std::ops::RangeInclusive;
 
 /// The memory of an item beside its key, with its places in the maps.
 const ITEM_BYTES: u64 = 192;
+const _: () = assert!(size_of::<Item>() <= 128);
 /// The memory of a write with deltas beside its value.
 const DELTA_BYTES: u64 = 80;
 /// An item keeps this many bytes of deltas. Beyond that the other region pulls the difference.
@@ -101,8 +102,9 @@ pub(super) fn bytes_of_deltas(write: &OwnedEntry) -> u64 {
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    items: BTreeMap<KeyHash, Item>,
-    queue: BTreeSet<(Turn, KeyHash)>,
+    /// Boxed, so that a lookup reads few cache lines, and an insert moves few bytes.
+    items: BTreeMap<KeyHash, Box<Item>>,
+    queues: Queues,
     ages: Ages,
     /// The number of items for each `Item::deferred`.
     deferred: BTreeMap<Option<RefusalCause>, u64>,
@@ -135,12 +137,20 @@ impl Ages {
     }
 }
 
-fn set_turn(queue: &mut BTreeSet<(Turn, KeyHash)>, hash: KeyHash, item: &mut Item, turn: Turn) {
-    if item.turn != Some(turn) {
-        if let Some(before) = item.turn.replace(turn) {
-            queue.remove(&(before, hash));
+/// The items that wait for their turn: first this owner's, then the standby ones.
+#[derive(Debug, Default)]
+struct Queues([BTreeSet<(Mono, KeyHash)>; 2]);
+
+impl Queues {
+    fn set_turn(&mut self, hash: KeyHash, item: &mut Item, turn: Turn) {
+        if item.turn != Some(turn) {
+            item.turn.replace(turn).into_iter().for_each(|before| self.remove(hash, before));
+            self.0[usize::from(turn.is_standby)].insert((turn.due, hash));
         }
-        queue.insert((turn, hash));
+    }
+
+    fn remove(&mut self, hash: KeyHash, turn: Turn) {
+        self.0[usize::from(turn.is_standby)].remove(&(turn.due, hash));
     }
 }
 
@@ -171,11 +181,11 @@ impl Backlog {
     }
 
     pub(super) fn get(&self, hash: KeyHash) -> Option<&Item> {
-        self.items.get(&hash)
+        self.items.get(&hash).map(Box::as_ref)
     }
 
     pub(super) fn range(&self, hashes: RangeInclusive<KeyHash>) -> impl Iterator<Item = (&KeyHash, &Item)> {
-        self.items.range(hashes)
+        self.items.range(hashes).map(|(hash, item)| (hash, &**item))
     }
 
     /// Joins `new` with the item of its key. Returns `false`, without a change, if another key has the same hash.
@@ -184,7 +194,7 @@ impl Backlog {
             btree_map::Entry::Vacant(place) => {
                 self.bytes += Item::bytes_for(&new.key);
                 self.ages.add(new.since);
-                place.insert(new)
+                place.insert(Box::new(new))
             }
             btree_map::Entry::Occupied(known) if known.get().key != new.key => return false,
             btree_map::Entry::Occupied(known) => {
@@ -200,7 +210,7 @@ impl Backlog {
                 item
             }
         };
-        set_turn(&mut self.queue, hash, item, item.turn.map_or(turn, |before| before.min(turn)));
+        self.queues.set_turn(hash, item, item.turn.map_or(turn, |before| before.min(turn)));
         true
     }
 
@@ -209,7 +219,7 @@ impl Backlog {
         let Some(item) = self.items.get_mut(&hash).filter(|item| !item.is_postponed) else { return };
         if item.turn.is_some_and(|turn| turn.is_standby && turn.due < due) {
             item.is_postponed = true;
-            set_turn(&mut self.queue, hash, item, Turn { is_standby: true, due });
+            self.queues.set_turn(hash, item, Turn { is_standby: true, due });
         }
     }
 
@@ -239,18 +249,13 @@ impl Backlog {
 
     /// When the first item of a queue is due.
     pub(super) fn next_due(&self, is_standby: bool) -> Option<Mono> {
-        self.first(is_standby).map(|(turn, _)| turn.due)
-    }
-
-    fn first(&self, is_standby: bool) -> Option<(Turn, KeyHash)> {
-        let start = (Turn { is_standby, due: Mono(0) }, KeyHash(0));
-        self.queue.range(start..).next().copied().filter(|(turn, _)| turn.is_standby == is_standby)
+        self.queues.0[usize::from(is_standby)].first().map(|(due, _)| *due)
     }
 
     /// Takes the first due item out of a queue. The caller puts it into a batch, schedules it, or removes it.
     pub(super) fn pop(&mut self, now: Mono, is_standby: bool) -> Option<KeyHash> {
-        let (turn, hash) = self.first(is_standby).filter(|(turn, _)| turn.due <= now)?;
-        self.queue.remove(&(turn, hash));
+        self.next_due(is_standby).filter(|due| *due <= now)?;
+        let (_, hash) = self.queues.0[usize::from(is_standby)].pop_first()?;
         self.items.get_mut(&hash).expect("each queued item exists").turn = None;
         Some(hash)
     }
@@ -259,7 +264,7 @@ impl Backlog {
     pub(super) fn schedule(&mut self, hash: KeyHash, turn: Turn, change: impl FnOnce(&mut Item)) {
         let Some(item) = self.items.get_mut(&hash) else { return };
         change(item);
-        set_turn(&mut self.queue, hash, item, item.turn.map_or(turn, |before| before.min(turn)));
+        self.queues.set_turn(hash, item, item.turn.map_or(turn, |before| before.min(turn)));
     }
 
     /// The region has answered `Later` for an item. Returns whether this cause is new for it.
@@ -275,25 +280,29 @@ impl Backlog {
     /// The region has confirmed `version`. An item of a newer version stays, and its oldest write is from `since` on.
     /// Its turn becomes `standby` if it waits for another owner, because that owner is still at work.
     pub(super) fn confirm(&mut self, hash: KeyHash, version: Version, since: Wall, standby: Mono) {
-        let Some(item) = self.items.get_mut(&hash) else { return };
-        if covers(version, item.version) {
-            return self.remove(hash);
+        let btree_map::Entry::Occupied(known) = self.items.entry(hash) else { return };
+        if covers(version, known.get().version) {
+            let mut item = known.remove();
+            return self.forget(hash, &mut item);
         }
+        let item = known.into_mut();
         self.ages.set(item, item.since.max(since));
         set_deferred(&mut self.deferred, item, None);
         if item.turn.is_some_and(|turn| turn.is_standby) {
-            set_turn(&mut self.queue, hash, item, Turn { is_standby: true, due: standby });
+            self.queues.set_turn(hash, item, Turn { is_standby: true, due: standby });
         }
     }
 
     pub(super) fn remove(&mut self, hash: KeyHash) {
-        let Some(mut item) = self.items.remove(&hash) else { return };
-        set_deferred(&mut self.deferred, &mut item, None);
+        self.items.remove(&hash).into_iter().for_each(|mut item| self.forget(hash, &mut item));
+    }
+
+    /// Takes a removed item off the counts and its queue.
+    fn forget(&mut self, hash: KeyHash, item: &mut Item) {
+        set_deferred(&mut self.deferred, item, None);
         self.bytes -= Item::bytes_for(&item.key) + item.deltas.iter().map(bytes_of_deltas).sum::<u64>();
         self.ages.remove(item.since);
-        if let Some(turn) = item.turn {
-            self.queue.remove(&(turn, hash));
-        }
+        item.turn.into_iter().for_each(|turn| self.queues.remove(hash, turn));
     }
 
     /// Drops up to `most` items. Freeing millions at once would hold up the shard.
