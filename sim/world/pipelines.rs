@@ -69,6 +69,10 @@ impl Convert for Numbers {
     /// `None`: the request has failed.
     type Done = Option<i64>;
 
+    fn is_final(done: &Option<i64>) -> bool {
+        done.is_some()
+    }
+
     fn convert(&mut self, (verb, written): (Verb, i64), reply: &Reply<'_>) -> (Option<i64>, usize) {
         let number = match (verb, reply.status, reply.body) {
             (Verb::Set, Status::Ok, _) => Some(written),
@@ -148,7 +152,7 @@ impl Cluster<'_> {
         let deadline = retry::deadline(self.mesh_time(process), Duration::from_millis(TIMEOUT_MS.into()));
         let increment = Mutation { kind: Kind::Counter, change: MutationOp::Add(1) }.encode();
         let (mut order, group) = (Order::new(self.plan.seed), self.pipelines.slots.open());
-        let joins = |command: &&Command| order.admits(command.access(), || [command.key.as_bytes()].into_iter());
+        let joins = |command: &&Command| order.admits(command.access(), [command.key.as_bytes()].into_iter());
         for Command { verb, key, number } in pipeline.commands.iter().take_while(joins) {
             let value = number.to_string();
             let op = match verb {

@@ -1,7 +1,7 @@
 //! Timer queues for the requests in flight.
 //!
 //! Nearly every request ends before its first timer, which has a fixed delay. So that timer is in a FIFO queue
-//! (`DelayQueue`), where the requests of a batch share it. Each new batch drops completed requests from the front, so
+//! (`DelayQueue`), where the requests of a batch share it. Each new request drops completed requests from the front, so
 //! the queue is about as long as the number of requests in flight.
 //!
 //! All other timers are in a heap (`OddQueue`). Equal deadlines fire in the order of insertion.
@@ -45,13 +45,13 @@ impl<T: Copy> DelayQueue<T> {
     /// front for which `is_over` holds.
     #[inline]
     pub fn push(&mut self, now: Mono, item: T, before: Mono, is_over: impl Fn(T) -> bool) -> bool {
+        while self.items.front().is_some_and(|item| is_over(*item)) {
+            self.pop_front();
+        }
         match self.batches.back_mut().filter(|last| last.added == now) {
             Some(last) if last.due >= before => return false,
             Some(last) => last.len += 1,
             None => {
-                while self.items.front().is_some_and(|item| is_over(*item)) {
-                    self.pop_front();
-                }
                 let due = self.batches.back().map_or(now, |last| last.due).max(now + self.delay);
                 if due >= before {
                     return false;

@@ -503,7 +503,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     }
 
     /// The link for this attempt, or `None` if the call must wait for one.
-    fn link(&mut self) -> Result<Option<Arc<Connection>>, Error> {
+    pub(super) fn link(&mut self) -> Result<Option<Arc<Connection>>, Error> {
         if let Some(link) = &self.pinned {
             return Ok(Some(link.clone()));
         }

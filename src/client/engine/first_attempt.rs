@@ -25,14 +25,19 @@ impl FirstAttempt {
     }
 }
 
-impl<K: AsRef<[u8]>, V> Call<'_, K, V> {
+impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// Counts `first` as this call's attempt at the embedded node. Returns its response, and the link to that node.
     #[cold]
     pub(super) fn adopt(&mut self, first: FirstAttempt) -> (Response, Arc<Connection>) {
         let table = self.mesh.table.load();
         let table = table.as_ref().as_ref();
         let place = table.and_then(|table| table.locate_here(self.namespace, self.key.as_ref()));
-        table.and_then(|table| table.own_member_index()).into_iter().for_each(|member| self.tried.add(member));
+        if self.payload.is_guarded() {
+            // The node has forwarded the request, so the deciding owner counts as tried.
+            drop(self.link());
+        } else {
+            table.and_then(|table| table.own_member_index()).into_iter().for_each(|member| self.tried.add(member));
+        }
         self.attempts += 1;
         (first.0, self.mesh.local(place.map_or(0, |(shard, _)| shard)))
     }

@@ -59,7 +59,7 @@ impl Context {
     #[inline]
     fn state_as_member(&self, ack: Ack, tree: TreeName) -> ReplicaState {
         let (owners, other_layout) = self.view.owners(tree.1, tree.0);
-        let owns = self.routes.me().is_some_and(|me| owners.contains(&me) || other_layout.contains(&me));
+        let owns = self.routes.me().is_some_and(|me| owners.iter().chain(other_layout).any(|owner| *owner == me));
         if owns { self.state_with_disk(ack, tree) } else { ReplicaState::Fallback }
     }
 

@@ -70,6 +70,12 @@ impl Members {
     fn of(members: &[u16]) -> Self {
         Self { list: std::array::from_fn(|at| members.get(at).copied().unwrap_or(u16::MAX)), len: members.len() }
     }
+
+    /// As for a slice, whose search is made for long ones.
+    #[inline]
+    pub(crate) fn contains(&self, member: &u16) -> bool {
+        self.iter().any(|known| known == member)
+    }
 }
 
 impl std::ops::Deref for Members {

@@ -78,6 +78,8 @@ impl Operation {
 #[derive(Debug)]
 struct Slot {
     sequence: u64,
+    /// The request still has its first timer, in a FIFO queue.
+    is_queued: bool,
     operation: Option<Operation>,
 }
 
@@ -166,7 +168,7 @@ impl InFlight {
             cx.open_writes.grow(self.slots.capacity());
         }
         let index = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(Slot { sequence: 0, operation: None });
+            self.slots.push(Slot { sequence: 0, is_queued: false, operation: None });
             u16::try_from(self.slots.len() - 1).expect("IN_FLIGHT_PER_SHARD slots fit 16 bits")
         });
         (self.sequence, self.len) = (self.sequence + 1, self.len + 1);
@@ -187,7 +189,8 @@ impl InFlight {
             cx.open_writes.open(id.index(), subject.hash, version.filter(|_| *origin != Origin::Nobody), kept);
         }
         let is_read = matches!(operation, Operation::Read(_));
-        self.due.add(cx.now.mono, id, is_read, *deadline, |id| find(slots, id).is_none());
+        let is_queued = self.due.add(cx.now.mono, id, is_read, *deadline, |id| find(slots, id).is_none());
+        self.slots[usize::from(id.index())].is_queued = is_queued;
         self.post(cx);
         self.at_mut(id.index()).expect("it was just parked")
     }
@@ -207,8 +210,16 @@ impl InFlight {
                 Operation::Forwarded(_) => false,
             };
             self.due.add_next(cx.now.mono, fired, operation.task().deadline, repeats);
+            self.leave_queue(fired.id);
         }
         self.post(cx);
+    }
+
+    #[inline]
+    fn leave_queue(&mut self, id: OperationId) {
+        if std::mem::take(&mut self.slots[usize::from(id.index())].is_queued) {
+            self.due.leave_queue();
+        }
     }
 
     /// When the next timer is due.
@@ -258,6 +269,7 @@ impl InFlight {
         let kept = if operation.writes() { cx.open_writes.close(id.index()) } else { 0 };
         cx.ledger.subtract(Account::RequestHeap, operation.heap_bytes() + kept);
         cx.in_use().leave(operation.task().subject.hash);
+        self.leave_queue(id);
         self.free.push(id.index());
         self.len -= 1;
         Some(&mut self.slots[usize::from(id.index())].operation)
@@ -316,7 +328,7 @@ mod tests {
             strict: false,
             degraded: false,
         };
-        let task = Task { origin: Origin::Nobody, subject, deadline: Mono(1) };
+        let task = Task { origin: Origin::Nobody, subject, deadline: Mono(u64::MAX) };
         requests.park(cx, Operation::Forwarded(Forwarded { task, started: Mono(0), to: 0, writes: false }), None).0
     }
 
@@ -345,6 +357,16 @@ mod tests {
         assert!(parked.len() >= FEWEST && requests.is_crowded());
         parked.into_iter().for_each(|id| requests.remove(&mut cx, id));
         assert!(requests.bytes_for(&cx, 1).is_some() && cx.ledger.of(Account::RequestHeap) == 0);
+    }
+
+    #[test]
+    fn ended_requests_leave_room_for_others_before_their_timers_fire() {
+        let (mut requests, mut cx) = empty();
+        for _ in 0..10_000 {
+            assert!(requests.bytes_for(&cx, 1).is_some());
+            let id = park(&mut requests, &mut cx, 1);
+            requests.remove(&mut cx, id);
+        }
     }
 
     #[test]

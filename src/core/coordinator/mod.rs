@@ -96,10 +96,16 @@ impl Coordinator {
         self.requests.is_crowded()
     }
 
-    /// The key hash of a request in flight.
+    /// See `Shard::prefetch_answer`.
     #[inline]
-    pub(crate) fn hash_of(&self, id: OperationId) -> Option<KeyHash> {
-        self.requests.get(id).map(|operation| operation.task().subject.hash)
+    pub(crate) fn prefetch_answer(&self, cx: &Context, id: OperationId) -> Option<KeyHash> {
+        match self.requests.get(id)? {
+            // It only unpins its entry, and the pin names the record.
+            Operation::Write(write) => write.pin.into_iter().for_each(|pin| cx.replica.prefetch_pinned(pin)),
+            Operation::Read(read) => return Some(read.task.subject.hash),
+            Operation::Forwarded(_) => {}
+        }
+        None
     }
 
     /// Whether a caller waits for a request that this node coordinates.

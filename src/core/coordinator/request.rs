@@ -141,11 +141,14 @@ fn votes_wanted(quorum: Quorum, default: u8, n: u8) -> Result<u8, Refused> {
         Quorum::All => Ok(n),
         Quorum::Exactly(0) => Err(refused(Status::Invalid, "no votes were asked for: ask for at least 1")),
         Quorum::Exactly(count) if count <= n => Ok(count),
-        Quorum::Exactly(count) => Err(Refused(
-            Status::Invalid,
-            format!("{count} votes were asked for, and the namespace has {n} copies: ask for at most {n}").into(),
-        )),
+        Quorum::Exactly(count) => Err(too_many_votes(count, n)),
     }
+}
+
+#[cold]
+fn too_many_votes(count: u8, n: u8) -> Refused {
+    let message = format!("{count} votes were asked for, and the namespace has {n} copies: ask for at most {n}");
+    Refused(Status::Invalid, message.into())
 }
 
 /// The quorum sizes and mode of a request.

@@ -11,13 +11,15 @@ use crate::time::Mono;
 use crate::timers::{DelayQueue, OddQueue};
 use std::time::Duration;
 
-/// Bytes of a request's timer. That is its size in a heap that is a quarter full, so the next timer needs no more.
+/// Bytes of a timer in a heap that is a quarter full. A request with its first timer reserves them for the next.
 const BYTES: u64 = 160;
+/// Bytes of a place in a FIFO queue, which may outlast its request.
+const QUEUED_BYTES: u64 = 24;
 /// Bytes of a write's timer. A conditional write reserves them with its read, because it cannot request memory between
 /// the phases.
-pub(super) const WRITE_BYTES: u64 = BYTES;
+pub(super) const WRITE_BYTES: u64 = BYTES + QUEUED_BYTES;
 /// Bytes of the timers of any admitted request: a read, and the write that may follow it.
-pub(super) const REQUEST_BYTES: u64 = BYTES + WRITE_BYTES;
+pub(super) const REQUEST_BYTES: u64 = 2 * WRITE_BYTES;
 
 /// The kind of a timer that fired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +48,8 @@ pub(super) struct RequestTimers {
     hedges: DelayQueue<OperationId>,
     write_soft_timeouts: DelayQueue<OperationId>,
     others: OddQueue<Timer>,
+    /// The requests in flight whose timer is in a FIFO queue.
+    queued: usize,
 }
 
 impl RequestTimers {
@@ -54,10 +58,12 @@ impl RequestTimers {
             hedges: DelayQueue::new(limits::HEDGE_AFTER_MIN),
             write_soft_timeouts: DelayQueue::new(limits::WRITE_SOFT_TIMEOUT),
             others: OddQueue::default(),
+            queued: 0,
         }
     }
 
-    /// Starts the timer of a new request. Also drops the timers of requests for which `is_over` is true.
+    /// Starts the timer of a new request. Also drops the timers of requests for which `is_over` is true. Returns
+    /// whether it is in a FIFO queue; `leave_queue` must then follow when it fires or the request ends.
     #[inline]
     pub(super) fn add(
         &mut self,
@@ -66,11 +72,21 @@ impl RequestTimers {
         is_read: bool,
         deadline: Mono,
         is_over: impl Fn(OperationId) -> bool,
-    ) {
+    ) -> bool {
         let first = if is_read { &mut self.hedges } else { &mut self.write_soft_timeouts };
-        if !first.push(now, id, deadline, is_over) {
+        let is_queued = first.push(now, id, deadline, is_over);
+        if is_queued {
+            self.queued += 1;
+        } else {
             self.others.push(deadline, Timer { kind: TimerKind::Timeout, id, is_read, added: now });
         }
+        is_queued
+    }
+
+    /// Frees the reserve of a request for its next timer.
+    #[inline]
+    pub(super) fn leave_queue(&mut self) {
+        self.queued -= 1;
     }
 
     /// Starts the timer that follows `fired`. A soft timeout follows another only if it `repeats`.
@@ -114,7 +130,8 @@ impl RequestTimers {
     /// Bytes that the timers take.
     #[inline]
     pub(super) fn bytes(&self) -> u64 {
-        BYTES * (self.hedges.len() + self.write_soft_timeouts.len() + self.others.len()) as u64
+        let places = self.hedges.len() + self.write_soft_timeouts.len();
+        QUEUED_BYTES * places as u64 + BYTES * (self.queued + self.others.len()) as u64
     }
 }
 
@@ -126,9 +143,12 @@ mod tests {
     /// The timers of a request that only its timeout ends, by millisecond.
     fn run(is_read: bool, deadline_ms: u64, repeats: bool) -> Vec<(u64, TimerKind)> {
         let (mut timers, mut seen, deadline) = (RequestTimers::new(), Vec::new(), Mono(deadline_ms * 1_000_000));
-        timers.add(Mono(0), OperationId(1), is_read, deadline, |_| false);
+        let mut is_queued = timers.add(Mono(0), OperationId(1), is_read, deadline, |_| false);
         while let Some(now) = timers.next() {
-            assert_eq!(timers.bytes(), BYTES);
+            assert!((BYTES..=WRITE_BYTES).contains(&timers.bytes()));
+            if std::mem::take(&mut is_queued) {
+                timers.leave_queue();
+            }
             let timer = timers.pop(now, limits::HEDGE_AFTER_MIN).unwrap();
             seen.push((now.millis(), timer.kind));
             timers.add_next(now, timer, deadline, repeats);

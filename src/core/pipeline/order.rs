@@ -6,7 +6,7 @@
 //!   that the earlier writes are done.
 
 use foldhash::fast::FixedState;
-use hashbrown::HashTable;
+use hashbrown::{HashTable, hash_table::Entry};
 use std::hash::BuildHasher;
 
 /// A larger table is freed before the next group.
@@ -25,8 +25,9 @@ pub enum Access {
 #[derive(Debug)]
 pub struct Order {
     hasher: FixedState,
-    /// The hash of each key, and whether it is written. A collision only ends the group early.
-    keys: HashTable<(u64, bool)>,
+    /// The hash of each key, whether it is written, and its first command. A collision only ends the group early.
+    keys: HashTable<(u64, bool, u32)>,
+    commands: u32,
     last_write: Option<Access>,
     /// The group has writes of several classes.
     is_mixed: bool,
@@ -35,7 +36,13 @@ pub struct Order {
 impl Order {
     /// Clients choose the keys, so `seed` must be secret.
     pub fn new(seed: u64) -> Self {
-        Self { hasher: FixedState::with_seed(seed), keys: HashTable::new(), last_write: None, is_mixed: false }
+        Self {
+            hasher: FixedState::with_seed(seed),
+            keys: HashTable::new(),
+            commands: 0,
+            last_write: None,
+            is_mixed: false,
+        }
     }
 
     /// Begins a group. All commands of the last one have ended.
@@ -44,12 +51,12 @@ impl Order {
             self.keys = HashTable::new();
         }
         self.keys.clear();
-        (self.last_write, self.is_mixed) = (None, false);
+        (self.commands, self.last_write, self.is_mixed) = (0, None, false);
     }
 
     /// Adds the next command. Returns `false` if it depends on an earlier one, which ends the group.
     #[inline]
-    pub fn admits<'k, K: Iterator<Item = &'k [u8]>>(&mut self, access: Access, keys: impl Fn() -> K) -> bool {
+    pub fn admits<'k>(&mut self, access: Access, mut keys: impl Iterator<Item = &'k [u8]>) -> bool {
         let writes = access != Access::Read;
         if let Access::Write(class) = access {
             self.is_mixed |= self.last_write.replace(access).is_some_and(|last| last != access);
@@ -57,15 +64,19 @@ impl Order {
                 return false;
             }
         }
-        let (hasher, known) = (&self.hasher, &mut self.keys);
-        let hashes = || keys().map(|key| hasher.hash_one(key));
-        let depends = |hash| known.find(hash, |it| it.0 == hash).is_some_and(|(_, is_written)| *is_written || writes);
-        if hashes().any(depends) {
-            return false;
-        }
-        for hash in hashes() {
-            known.entry(hash, |it| it.0 == hash, |it| it.0).or_insert((hash, writes));
-        }
-        true
+        self.commands += 1;
+        keys.all(|key| {
+            let hash = self.hasher.hash_one(key);
+            match self.keys.entry(hash, |it| it.0 == hash, |it| it.0) {
+                Entry::Occupied(known) => {
+                    let (_, is_written, command) = *known.get();
+                    command == self.commands || !(is_written || writes)
+                }
+                Entry::Vacant(place) => {
+                    place.insert((hash, writes, self.commands));
+                    true
+                }
+            }
+        })
     }
 }

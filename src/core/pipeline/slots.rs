@@ -29,6 +29,9 @@ pub trait Convert {
 
     /// Returns the result, and its memory.
     fn convert(&mut self, waiting: Self::Waiting, reply: &Reply<'_>) -> (Self::Done, usize);
+
+    /// Whether the command has ended. Otherwise its caller may retry it, and dependent commands must wait.
+    fn is_final(done: &Self::Done) -> bool;
 }
 
 enum Slot<C: Convert> {
@@ -119,7 +122,7 @@ impl<C: Convert> Group<C> {
         self.with(|group| group.slots.push(Slot::Unsent));
     }
 
-    /// Adds a command, and returns whether it is done. `send` gets its index and the id for its request, and returns
+    /// Adds a command, and returns whether it has ended. `send` gets its index and the id for its request, and returns
     /// whether it has made the request.
     ///
     /// # Panics
@@ -138,7 +141,7 @@ impl<C: Convert> Group<C> {
                 group.slots[at] = Slot::Unsent;
                 group.waiting -= 1;
             }
-            matches!(group.slots[at], Slot::Done(_))
+            matches!(&group.slots[at], Slot::Done(done) if C::is_final(done))
         })
     }
 
@@ -211,6 +214,10 @@ mod tests {
 
         fn convert(&mut self, name: char, reply: &Reply<'_>) -> (Self::Done, usize) {
             ((name, reply.status), 10)
+        }
+
+        fn is_final(done: &Self::Done) -> bool {
+            done.1 == Status::Ok
         }
     }
 

@@ -39,7 +39,9 @@ use crate::id::{KeyHash, NamespaceId};
 use crate::prediction::{ReadKind, ShardPrediction};
 use crate::rng::SeededMap;
 use crate::stats::ShardStats;
-use crate::storage::{Full, LocalCopy, Lookup, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Prefetched};
+use crate::storage::{
+    Full, LocalCopy, Lookup, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Pin, Prefetched,
+};
 use crate::tier::loads::Loads;
 use crate::time::{Mono, Now, Wall};
 use crate::value::field_expiry::has_expiries;
@@ -318,6 +320,12 @@ impl Replica {
     #[inline]
     pub(crate) fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) {
         self.table.prefetch(hashes);
+    }
+
+    /// Prefetches the memory that `unpin` needs.
+    #[inline]
+    pub(crate) fn prefetch_pinned(&self, pin: Pin) {
+        self.table.prefetch_pinned(pin);
     }
 
     /// Prefetches the Merkle leaves that writes of these keys change.

@@ -101,6 +101,13 @@ impl Shard {
         place.is_some_and(|(ring, me)| ring.is_among_first(partition, cx.replica.copies(namespace), me))
     }
 
+    /// Whether this node is the first owner of a key, and so usually decides its edits.
+    #[inline]
+    pub fn is_first_owner(&self, hash: KeyHash) -> bool {
+        let place = self.cx.view.ring.as_ref().zip(self.cx.routes.me());
+        place.is_some_and(|(ring, me)| ring.is_among_first(hash.partition(self.cx.config.partitions), 1, me))
+    }
+
     /// Whether half of the slots for requests in flight are taken.
     #[inline]
     pub fn is_crowded(&self) -> bool {
@@ -142,10 +149,10 @@ impl Shard {
         self.cx.replica.prefetch_trees(hashes);
     }
 
-    /// The key hash of the request in flight with this id, to prefetch it for a response.
+    /// Prefetches for a response to the request with this id. Returns its key hash, if that needs `prefetch` too.
     #[inline]
-    pub fn hash_of_answer(&self, id: u64) -> Option<KeyHash> {
-        self.coordinator.hash_of(OperationId(id))
+    pub fn prefetch_answer(&self, id: u64) -> Option<KeyHash> {
+        self.coordinator.prefetch_answer(&self.cx, OperationId(id))
     }
 
     /// Gives the shard an SSD tier. Call it before `restore` and before any input.

@@ -4,7 +4,7 @@
 //! file overlaps the misses with each other and with the work on earlier keys, and changes nothing.
 //! `tests/bench/memtable.rs` measures the gain (get, and get in batches).
 
-use super::{memtable::Memtable, segments::Handle};
+use super::{Pin, memtable::Memtable, segments::Handle};
 use crate::cache_line;
 use crate::id::KeyHash;
 use std::marker::PhantomData;
@@ -42,6 +42,14 @@ impl Memtable {
     fn fetch(&self, handle: Handle, lines: &[usize]) {
         let record = self.log.record(handle);
         lines.iter().filter_map(|at| record.get(*at)).for_each(cache_line::prefetch);
+    }
+
+    /// Prefetches the header and the key of a pinned record, unless it has moved.
+    #[inline]
+    pub(crate) fn prefetch_pinned(&self, pin: Pin) {
+        if self.log.generation(pin.handle) == Some(pin.generation) {
+            self.fetch(pin.handle, &LINES[..2]);
+        }
     }
 
     /// Prefetches the Merkle leaves that writes of these hashes change.

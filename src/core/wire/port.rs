@@ -3,6 +3,7 @@
 //! A task lends its requests to the shard, and gets each reply as a call. Nothing is encoded, unless the key belongs to
 //! another shard. The messages that the requests cause leave together, when the caller ends its turn.
 
+use super::ReadPurpose;
 use super::client::{Op, Reply};
 use crate::id::NamespaceId;
 
@@ -34,7 +35,7 @@ pub trait Port {
 pub trait PortBatch {
     /// Starts a request for the key at `index`. Returns `false` if nothing has happened, because the node is busy or
     /// another one is the better coordinator.
-    fn submit(&mut self, index: usize, id: u64, key: &[u8], op: Op<'_>) -> bool;
+    fn submit(&mut self, index: usize, id: u64, key: &[u8], op: Op<'_>, purpose: ReadPurpose) -> bool;
 }
 
 /// The requests of a namespace that one owner can answer alone.

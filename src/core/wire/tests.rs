@@ -321,9 +321,7 @@ fn a_batch_has_its_messages_in_order_and_damage_does_not_panic() {
         let (mut seen, mut expected) = (Vec::new(), Vec::new());
         let mut ahead = super::batch::BatchReader::new(&mut Decoder::start(&frame).unwrap().2).unwrap();
         ahead.look_ahead(usize::MAX, |it| seen.push(it));
-        for message in
-            messages.iter().filter(|it| !matches!(it, PeerMessage::Replicated { outcome: Replicated::Applied, .. }))
-        {
+        for message in &messages {
             expected.extend(PeerMessage::place(&super::peer::framed(message)));
         }
         assert_eq!(seen, expected);

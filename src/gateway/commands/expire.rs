@@ -2,6 +2,7 @@
 
 use crate::commands::events::{EventClass, EventOn, TtlChange};
 use crate::commands::row::{Command, FIRST_KEY, handler};
+use crate::exec::COMMAND_TIMEOUT;
 use crate::exec::context::{CLOCK_LAG, Change, Context, Expiry};
 use crate::exec::simple::Simple;
 use crate::resp::errors;
@@ -98,9 +99,13 @@ impl TimeUnit {
         self.parse(text, command)
     }
 
-    /// The TTL that `text` names, if it is valid and has not passed.
+    /// The TTL that `text` names, if it is valid and cannot pass before a retry parses it again.
     pub(crate) fn future_ttl(self, text: &[u8]) -> Option<Ttl> {
-        self.parse(text, "").ok().filter(|expiry| *expiry != Expiry::Past).map(Expiry::ttl)
+        match self.parse(text, "").ok()? {
+            Expiry::Past => None,
+            Expiry::At(at) if at <= Wall(now().unsigned_abs()) + COMMAND_TIMEOUT => None,
+            expiry => Some(expiry.ttl()),
+        }
     }
 
     /// Parses the expiry of a hash field into a time on the mesh's clock, which shows `now`.

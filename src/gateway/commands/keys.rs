@@ -8,7 +8,6 @@ use crate::exec::read_batches::{BATCH_KEYS_MAX, Footprint};
 use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use meshwork_client::ErrorKind;
 use meshwork_core::value::{Kind, large::size_of_value};
 use meshwork_core::wire::ReadPurpose;
@@ -73,9 +72,7 @@ pub(crate) async fn del(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply,
     let ctx = &Context { no_ops: None, ..*ctx };
     // Delete absent keys too, because the read may have missed a value on another replica.
     for keys in keys.chunks(BATCH_KEYS_MAX) {
-        for done in join_all(keys.iter().map(|key| ctx.delete(key))).await {
-            done?;
-        }
+        ctx.write_many(&keys.iter().map(|key| (*key, None)).collect::<Vec<_>>()).await?;
         ctx.account.yield_if_due().await;
     }
     Ok(Reply::count(there))

@@ -16,6 +16,7 @@ use crate::resp::reply::Reply;
 use crate::resp::slots::Share;
 use crate::spare::reuse;
 use bytes::Bytes;
+use meshwork_core::wire::ReadPurpose;
 use std::pin::Pin;
 
 /// A command with its arguments, the name first.
@@ -241,7 +242,7 @@ impl Command {
     pub(crate) fn simple<'a>(&self, request: &'a [Bytes]) -> Option<Simple<'a>> {
         let arguments = &request[1..];
         match self.handler {
-            Handler::Key(KeyCommand::Get) => Some(Simple::Get),
+            Handler::Key(KeyCommand::Get) => Some(Simple::Get(ReadPurpose::Cache)),
             Handler::Key(KeyCommand::Counter(amount)) => {
                 Some(Simple::Edit(counters::increment(amount(arguments).ok()?)))
             }

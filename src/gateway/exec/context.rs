@@ -9,13 +9,13 @@
 use crate::exec::blocked_clients::BlockedClients;
 use crate::exec::drafts::Drafts;
 use crate::exec::no_ops::NoOps;
+use crate::exec::port::ShardPort;
 use crate::exec::read_batches::{self, BATCH_KEYS_MAX, Batches, Footprint};
 use crate::exec::reply_budget::{Account, Reservation};
 use crate::exec::watched_version::WatchedVersion;
 use crate::resp::errors;
 use crate::resp::reply::{Protocol, Reply};
 use bytes::Bytes;
-use futures_util::future::join_all;
 use meshwork_client::{Entry, Error, ErrorKind, Namespace, QuorumInfo};
 use meshwork_core::time::Wall;
 use meshwork_core::transaction::{Access, Draft, DraftError, Stored};
@@ -23,7 +23,6 @@ use meshwork_core::value::{Kind, Mutation, MutationResult, NoOpAnswers, Version}
 use meshwork_core::wire::ReadPurpose;
 use meshwork_core::wire::Ttl;
 use std::{
-    borrow::Borrow,
     hash::{BuildHasher, RandomState},
     sync::atomic::{AtomicU8, Ordering},
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -108,6 +107,8 @@ pub(crate) struct Context<'a> {
     pub(crate) namespace: &'a Namespace,
     /// Inside a transaction, the drafts that take the place of the mesh.
     pub(crate) drafts: Option<&'a Drafts<'a>>,
+    /// `None` inside a transaction, or if no shard runs on this thread. Use it through `port`.
+    pub(crate) shard_port: Option<&'a ShardPort>,
     pub(crate) locks: &'a KeyLocks,
     /// The clients to wake after a push.
     pub(crate) blocked: &'a BlockedClients,
@@ -125,6 +126,12 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// The port of this thread's shard, if requests may take it now.
+    #[inline]
+    pub(crate) fn port(&self) -> Option<&ShardPort> {
+        self.shard_port.filter(|_| self.namespace.may_skip_calls())
+    }
+
     /// Divides the keys of a command into batches whose values fit the memory budget.
     pub(crate) fn batches<'k, K: AsRef<[u8]>>(&'k self, keys: &'k [K], footprint: Footprint) -> Batches<'k, K> {
         Batches::new(self.account, self.namespace, keys, footprint)
@@ -168,18 +175,6 @@ impl Context<'_> {
             stored => Ok(stored.map(|stored| stored.value)),
         };
         self.with_draft(drafts, key, Access::Read, string).await
-    }
-
-    /// As `get`, for several keys.
-    pub(crate) async fn get_many<K: Borrow<Bytes> + AsRef<[u8]>>(
-        &self,
-        keys: &[K],
-        purpose: ReadPurpose,
-    ) -> Vec<Result<Option<Bytes>, Error>> {
-        match self.drafts {
-            Some(_) => join_all(keys.iter().map(|key| self.get(key.borrow(), purpose))).await,
-            None => self.namespace.get_many(keys).purpose(purpose).await,
-        }
     }
 
     /// Sets the TTL of a value. Returns whether there is one.

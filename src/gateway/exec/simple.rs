@@ -14,7 +14,7 @@ use meshwork_core::pipeline::{Convert, Group};
 use meshwork_core::scratch::Scratch;
 use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult, NoOpAnswers};
 use meshwork_core::wire::port::PortBatch;
-use meshwork_core::wire::{self, Condition, Op, ReplyBody, Status, Ttl};
+use meshwork_core::wire::{self, Condition, Op, ReadPurpose, ReplyBody, Status, Ttl};
 
 /// Short values share buffers of this size.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -24,7 +24,9 @@ const SHARED_BYTES_MAX: usize = 2 << 10;
 /// The request of a simple command, without its key.
 pub(crate) enum Simple<'a> {
     /// Replies with a string, or nil.
-    Get,
+    Get(ReadPurpose),
+    /// Replies `OK`, also if the key does not exist.
+    Delete,
     /// Replies `OK`.
     Put {
         value: &'a [u8],
@@ -42,7 +44,7 @@ pub(crate) type ParseSimple = for<'a> fn(&'a [Bytes]) -> Option<Simple<'a>>;
 #[derive(Clone, Copy)]
 pub(crate) enum Conversion {
     Get,
-    Put,
+    Write,
     Touch,
     Edit { to_reply: ToReply, no_ops: NoOpAnswers, is_query: bool },
 }
@@ -56,6 +58,9 @@ pub(crate) struct Done {
     pub(crate) acks: Option<u8>,
 }
 
+/// The end of a request. The error is for the command's handler.
+pub(crate) type Outcome = Result<Done, Box<FirstAttempt>>;
+
 /// Makes the replies of one thread's simple commands.
 #[derive(Default)]
 pub(crate) struct Converter {
@@ -66,8 +71,7 @@ pub(crate) struct Converter {
 
 impl Convert for Converter {
     type Waiting = Conversion;
-    /// The error is for the command's handler.
-    type Done = Result<Done, Box<FirstAttempt>>;
+    type Done = Outcome;
 
     #[inline]
     fn convert(&mut self, conversion: Conversion, result: &wire::Reply<'_>) -> (Self::Done, usize) {
@@ -77,6 +81,11 @@ impl Convert for Converter {
         self.epoch = result.worth.epoch;
         let memory = done.reply.memory();
         (Ok(done), memory)
+    }
+
+    #[inline]
+    fn is_final(outcome: &Outcome) -> bool {
+        outcome.is_ok()
     }
 }
 
@@ -89,7 +98,7 @@ fn convert(conversion: Conversion, result: &wire::Reply<'_>, chunk: &mut BytesMu
             (Reply::Bulk(copy_of(value, chunk)), None, None)
         }
         (Conversion::Get, Status::NotFound, _) => (Reply::Nil, None, None),
-        (Conversion::Put, Status::Ok, _) => (Reply::OK, Some(true), acks),
+        (Conversion::Write, Status::Ok, _) => (Reply::OK, Some(true), acks),
         (Conversion::Touch, Status::Ok, _) => (Reply::Integer(1), Some(true), None),
         (Conversion::Touch, Status::NotFound, _) => (Reply::Integer(0), Some(false), None),
         (Conversion::Edit { to_reply, no_ops, is_query }, Status::Ok, ReplyBody::Value { value, .. }) => {
@@ -115,13 +124,15 @@ fn copy_of(value: &[u8], chunk: &mut BytesMut) -> Bytes {
 }
 
 impl Simple<'_> {
-    /// Adds the command to `group`, and submits its request for the next key of `batch`. Returns whether it is done.
+    /// Adds the command to `group`, and submits its request for the next key of `batch`. Returns whether it has ended.
     #[inline]
     pub(crate) fn submit(self, group: &Group<Converter>, batch: &mut dyn PortBatch, key: &[u8]) -> bool {
         let encoded;
+        let purpose = if let Self::Get(purpose) = self { purpose } else { ReadPurpose::Exact };
         let (op, conversion) = match self {
-            Self::Get => (Op::Get, Conversion::Get),
-            Self::Put { value, ttl } => (Op::Put { value, ttl, condition: Condition::Always }, Conversion::Put),
+            Self::Get(_) => (Op::Get, Conversion::Get),
+            Self::Delete => (Op::Delete { condition: Condition::Always }, Conversion::Write),
+            Self::Put { value, ttl } => (Op::Put { value, ttl, condition: Condition::Always }, Conversion::Write),
             Self::Touch(ttl) => (Op::Touch { ttl }, Conversion::Touch),
             Self::Edit(SingleOp { kind, op, to_reply }) => {
                 let (is_query, mutation) = (matches!(op, MutationOp::Query(_)), Mutation { kind, change: op });
@@ -130,6 +141,6 @@ impl Simple<'_> {
                 (Op::of_mutation(&encoded, Ttl::Default), Conversion::Edit { to_reply, no_ops, is_query })
             }
         };
-        group.submit(conversion, |at, id| batch.submit(at, id, key, op))
+        group.submit(conversion, |at, id| batch.submit(at, id, key, op, purpose))
     }
 }

@@ -155,11 +155,18 @@ fn line_end(buffer: &[u8], too_long: &str) -> Result<Option<usize>, String> {
 }
 
 /// Takes a length header from the buffer. Returns its type byte, and its number if that is valid.
+#[inline(always)] // Most lengths take the fast path, which is shorter than a call.
 fn length(buffer: &mut BytesMut, too_long: &str) -> Result<Option<(u8, Option<i64>)>, String> {
     if let Some((mark, value, bytes)) = short_length(buffer) {
         buffer.advance(bytes);
         return Ok(Some((mark, Some(value))));
     }
+    any_length(buffer, too_long)
+}
+
+/// As `length`, without the fast path.
+#[cold]
+fn any_length(buffer: &mut BytesMut, too_long: &str) -> Result<Option<(u8, Option<i64>)>, String> {
     let Some(end) = line_end(buffer, too_long)? else { return Ok(None) };
     let line = buffer[..end].strip_suffix(b"\r").unwrap_or(&buffer[..end]);
     let found = line.split_first().map_or((b' ', None), |(mark, digits)| (*mark, number(digits)));
@@ -168,12 +175,18 @@ fn length(buffer: &mut BytesMut, too_long: &str) -> Result<Option<(u8, Option<i6
 }
 
 /// The fast path for a length of up to four digits. Returns the type byte, the length, and the size of the line.
+#[inline(always)] // As `length`.
 fn short_length(buffer: &[u8]) -> Option<(u8, i64, usize)> {
-    let (mark, rest) = buffer.split_first()?;
-    let count = rest.iter().take(5).position(|byte| !byte.is_ascii_digit())?;
-    let is_plain = count > 0 && (count == 1 || rest[0] != b'0') && rest.get(count..count + 2)? == b"\r\n";
-    let value = rest[..count].iter().fold(0, |value, digit| 10 * value + i64::from(digit - b'0'));
-    is_plain.then_some((*mark, value, count + 3))
+    let [mark, first @ b'0'..=b'9', rest @ ..] = buffer else { return None };
+    let mut value = i64::from(first - b'0');
+    for at in 0..4 {
+        match rest.get(at..at + 2)? {
+            b"\r\n" => return Some((*mark, value, at + 4)),
+            [digit @ b'0'..=b'9', _] if value > 0 => value = 10 * value + i64::from(digit - b'0'),
+            _ => return None,
+        }
+    }
+    None
 }
 
 /// Takes a line from the buffer, without its terminator; `None` if the line is incomplete.

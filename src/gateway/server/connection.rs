@@ -17,6 +17,7 @@ use crate::commands::table::{find, why_refused};
 use crate::exec::COMMAND_TIMEOUT;
 use crate::exec::buffer_budget::{ALONE_MAX, BufferLease, OUTPUT_BYTES, READ_BYTES, SMALL};
 use crate::exec::context::Context;
+use crate::exec::port::ShardPort;
 use crate::exec::reply_budget::Account;
 use crate::exec::rights::Rights;
 use crate::exec::scheduler::seldom;
@@ -32,7 +33,6 @@ use crate::server::cluster::redirects::Redirects;
 use crate::server::logins::Login;
 use crate::server::multi::{Queue, Watches};
 use crate::server::pipeline::CONCURRENT_MAX;
-use crate::server::port::ShardPort;
 use crate::server::transaction::{Job, JobKind, Transactions};
 use crate::server::{Shared, config, flush, info};
 use crate::spare;
@@ -395,6 +395,7 @@ impl Connection {
                     let ctx = Context {
                         namespace,
                         drafts: None,
+                        shard_port: None,
                         locks,
                         blocked,
                         acks,
@@ -507,6 +508,7 @@ impl Connection {
         Context {
             namespace,
             drafts: None,
+            shard_port: self.port.as_deref(),
             locks,
             blocked,
             acks,

@@ -12,7 +12,7 @@ use crate::exec::context::Context;
 use crate::exec::read_batches::{self, ELEMENT_BYTES, Footprint, Sizes};
 use crate::exec::reply_budget::Reservation;
 use crate::resp::reply::Reply;
-use crate::server::port::ShardPort;
+use crate::server::port;
 use foldhash::fast::RandomState;
 use futures_util::future::join_all;
 use meshwork_core::pipeline::{Access, Order, SLOTS_MAX};
@@ -76,7 +76,7 @@ pub(crate) fn independent_prefix(requests: &[Request]) -> usize {
             let access = if command.writes { Access::Write(command.write_class) } else { Access::Read };
             // A command on very many keys runs alone, because comparing its keys would keep other clients waiting.
             let is_comparable = !command.reads_any_key && arguments.len() <= COMPARED_ARGUMENTS_MAX;
-            is_comparable && is_data(request) && order.admits(access, || command.keys_of(arguments).map(|key| &key[..]))
+            is_comparable && is_data(request) && order.admits(access, command.keys_of(arguments).map(|key| &key[..]))
         };
         requests[..limit].iter().take_while(joins).count().max(1)
     })
@@ -84,14 +84,9 @@ pub(crate) fn independent_prefix(requests: &[Request]) -> usize {
 
 /// Runs the first of these commands on keys, one or more, and returns their replies. With `only_sequential` it runs
 /// none, unless they begin with a simple command whose key has one owner.
-pub(crate) async fn run(
-    ctx: &Context<'_>,
-    port: Option<&ShardPort>,
-    requests: &[Request],
-    only_sequential: bool,
-) -> Vec<Reply> {
-    let port = port.filter(|_| ctx.namespace.may_skip_calls());
-    let sequential = port.and_then(|port| port.sequential(ctx, requests));
+pub(crate) async fn run(ctx: &Context<'_>, requests: &[Request], only_sequential: bool) -> Vec<Reply> {
+    let port = ctx.port();
+    let sequential = port.and_then(|port| port::sequential(ctx, port, requests));
     if only_sequential && (sequential.is_none() || requests[0].0.simple(&requests[0].1).is_none()) {
         return Vec::new();
     }
@@ -99,7 +94,7 @@ pub(crate) async fn run(
     let (count, _reservation) = admit(ctx, candidates).await;
     let has_simple = |requests: &[Request]| requests.iter().any(|(command, _)| command.may_be_simple());
     match (port, &requests[..count]) {
-        (Some(port), admitted) if has_simple(admitted) => port.run(ctx, admitted, sequential.is_some()).await,
+        (Some(port), admitted) if has_simple(admitted) => port::run(ctx, port, admitted, sequential.is_some()).await,
         (_, [one]) => vec![run_command(ctx, one).await],
         (_, admitted) => {
             let count = if sequential.is_some() { independent_prefix(admitted) } else { admitted.len() };
@@ -167,6 +162,7 @@ mod tests {
             (&["GET a", "SET a 1"], 1),
             (&["SET a 1", "SET a 2"], 1),
             (&["MSET a 1 b 2", "GET 1", "GET b"], 2),
+            (&["GET b", "MSET a 1 a 2", "GET c", "GET a"], 3),
             (&["GET a", "PING", "GET b"], 1),
             (&["HSET data:1 a 1", "RPUSH queue 1"], 1),
             (&["HSET a f 1", "HSET b f 1", "EXPIRE c 9", "HSET d f 1", "SADD all d"], 4),

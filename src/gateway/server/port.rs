@@ -5,18 +5,18 @@
 
 use crate::commands::row::{Handler, KeyCommand, Request};
 use crate::exec::context::{Context, yield_budget};
+use crate::exec::port::ShardPort;
 use crate::exec::reply_budget::SHORT_BYTES as REPLIES_BYTES;
 use crate::exec::scheduler::TIME_SLICE;
-use crate::exec::simple::{Converter, Done};
+use crate::exec::simple::Converter;
 use crate::resp::reply::Reply;
 use crate::server::pipeline::{independent_prefix, is_data, run_command};
 use crate::spare;
 use futures_util::future::join_all;
 use meshwork_client::FirstAttempt;
-use meshwork_core::pipeline::{Group, ReplySlots};
-use meshwork_core::wire::local::LocalLink;
-use meshwork_core::wire::port::{Port, PortBatch};
-use std::{future::poll_fn, rc::Rc, sync::atomic::Ordering, time::Instant};
+use meshwork_core::pipeline::Group;
+use meshwork_core::wire::port::PortBatch;
+use std::{future::poll_fn, time::Instant};
 
 /// The most commands of a group whose keys have one owner. Their entries stay in the CPU cache after the prefetch.
 const SOLE_GROUP_MAX: usize = 64;
@@ -25,77 +25,57 @@ const CLOCK_EVERY: usize = 16;
 /// A string of at most this size takes about a microsecond to copy.
 const SHORT_BYTES: usize = 4 << 10;
 
-/// The way from the connections of one thread to its shard.
-pub(crate) struct ShardPort {
-    port: Box<dyn Port>,
-    slots: Rc<ReplySlots<Converter>>,
+/// The first requests that `run` may take without a check of their order, if the keys have one owner. Each command
+/// then usually ends before the next begins.
+#[inline]
+pub(super) fn sequential<'a>(ctx: &Context<'_>, port: &ShardPort, requests: &'a [Request]) -> Option<&'a [Request]> {
+    let count = || requests.iter().take(SOLE_GROUP_MAX).take_while(|request| is_data(request)).count();
+    port.has_sole_owners(ctx.namespace.id()).then(|| &requests[..count()])
 }
 
-impl ShardPort {
-    /// `None`: this is no thread of the node's shards.
-    pub(crate) fn open(node: &dyn LocalLink) -> Option<Self> {
-        let slots = Rc::new(ReplySlots::default());
-        Some(Self { port: node.open_port(slots.clone())?, slots })
+/// Runs the first of these commands, one or more, and returns their replies. They are independent of each other,
+/// unless they are `is_sequential`.
+pub(super) async fn run(ctx: &Context<'_>, port: &ShardPort, requests: &[Request], is_sequential: bool) -> Vec<Reply> {
+    let mut submitted = Submitted::default();
+    let keys = requests.iter().map(|(command, words)| (words.get(1).map_or(&[][..], |it| it), command.writes));
+    let group = port.begin(ctx.namespace, keys, |group, batch| {
+        submitted = submit(group, batch, requests, is_sequential, (requests.len() > 1).then(Instant::now));
+    });
+    if submitted.commands == 0 {
+        let independent = &requests[..independent_prefix(requests)];
+        return Box::pin(join_all(independent.iter().map(|request| run_command(ctx, request)))).await;
     }
-
-    /// See `Port::end_turn`.
-    pub(crate) fn end_turn(&self) {
-        self.port.end_turn();
-    }
-
-    /// The first requests that `run` may take without a check of their order, if the keys have one owner. Each command
-    /// then usually ends before the next begins.
-    #[inline]
-    pub(crate) fn sequential<'a>(&self, ctx: &Context<'_>, requests: &'a [Request]) -> Option<&'a [Request]> {
-        let count = || requests.iter().take(SOLE_GROUP_MAX).take_while(|request| is_data(request)).count();
-        self.port.has_sole_owners(ctx.namespace.id()).then(|| &requests[..count()])
-    }
-
-    /// Runs the first of these commands, one or more, and returns their replies. They are independent of each other,
-    /// unless they are `is_sequential`.
-    pub(crate) async fn run(&self, ctx: &Context<'_>, requests: &[Request], is_sequential: bool) -> Vec<Reply> {
-        let (group, mut submitted) = (self.slots.open(), Submitted::default());
-        let mut keys = requests.iter().map(|(command, words)| (words.get(1).map_or(&[][..], |it| it), command.writes));
-        self.port.run(ctx.namespace.id(), &mut keys, &mut |batch| {
-            submitted = submit(&group, batch, requests, is_sequential, (requests.len() > 1).then(Instant::now));
+    let has_waited = group.is_waiting();
+    let unsent = if submitted.are_done { Vec::new() } else { group.unsent() };
+    let mut handled = match unsent.is_empty() {
+        true => Vec::new().into_iter(),
+        false => Box::pin(join_all(unsent.iter().map(|at| run_command(ctx, &requests[*at])))).await.into_iter(),
+    };
+    poll_fn(|context| group.poll_replies(context.waker())).await;
+    port.count_attempts(ctx.namespace, submitted.commands - unsent.len());
+    let (mut replies, mut failed, memory) = (spare::take(), Vec::new(), group.memory());
+    group.finish(|result| {
+        let request = &requests[replies.len()];
+        replies.push(match result {
+            Some(Ok(done)) => {
+                ctx.record_done(&request.1[1], &done);
+                done.reply
+            }
+            Some(Err(first)) => {
+                failed.push((replies.len(), request, first));
+                Reply::Nil
+            }
+            None => handled.next().expect("a reply for each unsent command"),
         });
-        if submitted.commands == 0 {
-            let independent = &requests[..independent_prefix(requests)];
-            return Box::pin(join_all(independent.iter().map(|request| run_command(ctx, request)))).await;
-        }
-        let has_waited = group.is_waiting();
-        let unsent = if submitted.are_done { Vec::new() } else { group.unsent() };
-        let mut handled = match unsent.is_empty() {
-            true => Vec::new().into_iter(),
-            false => Box::pin(join_all(unsent.iter().map(|at| run_command(ctx, &requests[*at])))).await.into_iter(),
-        };
-        poll_fn(|context| group.poll_replies(context.waker())).await;
-        ctx.namespace.count_attempts(submitted.commands - unsent.len(), self.slots.converter(|it| it.epoch));
-        let (mut replies, mut failed, memory) = (spare::take(), Vec::new(), group.memory());
-        group.finish(|result| {
-            let request = &requests[replies.len()];
-            replies.push(match result {
-                Some(Ok(Done { reply, changed, acks })) => {
-                    changed.into_iter().for_each(|changed| ctx.record(&request.1[1], changed));
-                    acks.into_iter().for_each(|acks| ctx.acks.store(acks, Ordering::Relaxed));
-                    reply
-                }
-                Some(Err(first)) => {
-                    failed.push((replies.len(), request, first));
-                    Reply::Nil
-                }
-                None => handled.next().expect("a reply for each unsent command"),
-            });
-        });
-        if !failed.is_empty() {
-            let resumed = failed.into_iter().map(async |(at, request, first)| (at, resume(ctx, request, *first).await));
-            Box::pin(join_all(resumed)).await.into_iter().for_each(|(at, reply)| replies[at] = reply);
-        } else if !has_waited {
-            ctx.account.set_unsent(memory);
-            yield_budget(replies.len()).await;
-        }
-        replies
+    });
+    if !failed.is_empty() {
+        let resumed = failed.into_iter().map(async |(at, request, first)| (at, resume(ctx, request, *first).await));
+        Box::pin(join_all(resumed)).await.into_iter().for_each(|(at, reply)| replies[at] = reply);
+    } else if !has_waited {
+        ctx.account.set_unsent(memory);
+        yield_budget(replies.len()).await;
     }
+    replies
 }
 
 /// The result of `submit`.
@@ -103,7 +83,7 @@ impl ShardPort {
 pub(super) struct Submitted {
     /// The commands that have a slot.
     pub(super) commands: usize,
-    /// All of them have their replies.
+    /// All of them have ended.
     are_done: bool,
 }
 
@@ -154,4 +134,36 @@ fn is_short((command, arguments): &Request) -> bool {
 async fn resume(ctx: &Context<'_>, request: &Request, first: FirstAttempt) -> Reply {
     let namespace = &ctx.namespace.after(first);
     run_command(&Context { namespace, ..*ctx }, request).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::table::find;
+    use bytes::Bytes;
+    use meshwork_core::pipeline::ReplySlots;
+    use meshwork_core::wire::port::ReplySink;
+    use meshwork_core::wire::{self, Op, ReadPurpose, Status};
+    use std::rc::Rc;
+
+    /// A shard that answers each request at once with one status.
+    struct Answering(Rc<ReplySlots<Converter>>, Status);
+
+    impl PortBatch for Answering {
+        fn submit(&mut self, _: usize, id: u64, _: &[u8], _: Op<'_>, _: ReadPurpose) -> bool {
+            self.0.reply(&wire::Reply::status(id, self.1));
+            true
+        }
+    }
+
+    #[test]
+    fn a_command_that_may_be_retried_holds_back_the_next_one_on_its_key() {
+        let set = |key: &'static str| (find(b"SET").unwrap(), ["SET", key, "v"].map(Bytes::from).to_vec());
+        for (status, commands) in [(Status::Ok, 3), (Status::Overloaded { retry_after_ms: 20 }, 2)] {
+            let slots = Rc::new(ReplySlots::default());
+            let requests = [set("a"), set("b"), set("a")];
+            let submitted = submit(&slots.open(), &mut Answering(slots.clone(), status), &requests, true, None);
+            assert_eq!(submitted.commands, commands, "{status:?}");
+        }
+    }
 }

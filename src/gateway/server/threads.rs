@@ -4,12 +4,12 @@
 //! the fewest, and stays there. Without such a node, the listener's thread serves all connections.
 
 use crate::exec::buffer_budget::TLS_BYTES;
+use crate::exec::port::ShardPort;
 use crate::exec::scheduler;
 use crate::server::Shared;
 use crate::server::auth::{self, ClientStream};
 use crate::server::clients::Client;
 use crate::server::connection::Connection;
-use crate::server::port::ShardPort;
 use crate::server::stats::Metered;
 use crate::server::transaction::Transactions;
 use meshwork_client::Builder;

@@ -80,7 +80,7 @@ impl Port for ShardPort {
             let now = worker.begin();
             if let Some(alone) = worker.shard.answers_alone(namespace).filter(|_| !worker.shard.is_crowded()) {
                 self.has_run.set(true);
-                worker.prefetch_keys(namespace, keys);
+                worker.prefetch_keys(namespace, keys, alone.reads || alone.writes);
                 let deadline = retry::deadline(worker.shard.wall(now), Duration::from_millis(WRITE_MS.into()));
                 work(&mut Batch { port: self, worker, now, namespace, alone, deadline });
             }
@@ -120,7 +120,7 @@ struct Batch<'a> {
 }
 
 impl PortBatch for Batch<'_> {
-    fn submit(&mut self, index: usize, id: u64, key: &[u8], op: Op<'_>) -> bool {
+    fn submit(&mut self, index: usize, id: u64, key: &[u8], op: Op<'_>, purpose: ReadPurpose) -> bool {
         let Self { port, now, namespace, .. } = *self;
         let (worker, writes) = (&mut *self.worker, op.writes());
         let Some(hash) = worker.hashes[index].filter(|_| (1..=KEY_BYTES_MAX).contains(&key.len())) else {
@@ -132,7 +132,7 @@ impl PortBatch for Batch<'_> {
             derived: false,
             takes_header: true,
             reads_pages: true,
-            purpose: if is_get { ReadPurpose::Cache } else { ReadPurpose::Exact },
+            purpose,
             embedded: true,
         };
         let (deadline_ms, consistency) = (if is_get { READ_MS } else { WRITE_MS }, Consistency::default());
@@ -146,8 +146,14 @@ impl PortBatch for Batch<'_> {
             }
         }
         worker.shard.take();
-        // A client reads the key of other nodes from its owners, which saves a round trip.
-        if is_get && !worker.shard.owns(namespace, hash) || worker.is_disk_overloaded(&request) {
+        let is_for_client = match op {
+            // A client reads the key of other nodes from its owners, which saves a round trip.
+            Op::Get => !worker.shard.owns(namespace, hash),
+            // Its direct read gives up on a silent owner after 50 ms, and a forwarded query only after 500 ms.
+            Op::Query { .. } => !self.alone.reads && !worker.shard.is_first_owner(hash),
+            _ => false,
+        };
+        if is_for_client || worker.is_disk_overloaded(&request) {
             return false;
         }
         if !worker.out.ports.admit(port.link) {

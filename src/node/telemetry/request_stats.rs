@@ -109,12 +109,9 @@ pub(crate) struct Durations {
 impl Durations {
     #[inline]
     fn add(&mut self, took: Duration) {
-        // Most are answered within the batch that brought them.
-        let class = if took.is_zero() {
-            0
-        } else {
-            BOUNDS.partition_point(|bound| took > Duration::from_micros(u64::from(*bound)))
-        };
+        // Most take one of the first buckets.
+        let nanos = took.as_nanos();
+        let class = BOUNDS.iter().position(|bound| nanos <= u128::from(*bound) * 1_000).unwrap_or(BOUNDS.len());
         self.classes[class] += 1;
         self.total += took;
     }

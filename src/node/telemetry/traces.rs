@@ -115,7 +115,7 @@ impl Traces {
     /// The core has finished with the current frame.
     #[inline]
     pub(crate) fn pauses(&mut self) {
-        self.current = None;
+        (self.current, self.parent) = (None, None);
     }
 
     /// Returns the trace context for an outgoing peer message. A reply ends its span.

@@ -1,13 +1,20 @@
-//! Batches of a client, on a real link.
+//! Batches of a client on a real link, and messages that wait for a link.
 
 use super::{Caller, LIMIT, Mint, parse, put, request, within};
+use crate::worker::outbox::{DialTarget, Outbox};
+use bytes::BytesMut;
+use meshwork_core::id::{KeyHash, NodeId};
 use meshwork_core::wire::{
-    FrameType, Op, ReplyBody, Status,
+    CarriedVote, FrameType, Op, PeerMessage, ReplyBody, Request, Status,
     batch::{BatchReader, BatchWriter},
+    carried_vote,
     frame::Decoder,
     hello::{Hello, PROTOCOL},
+    local,
 };
+use meshwork_core::{input::PeerShard, outbox::ShardOutbox};
 use meshwork_transport::{Endpoint, Role, TransportOptions};
+use std::sync::Arc;
 
 #[tokio::test]
 async fn a_batch_whose_replies_exceed_the_send_queue_waits_for_the_client() {
@@ -37,5 +44,21 @@ async fn a_batch_whose_replies_exceed_the_send_queue_waits_for_the_client() {
     assert_eq!(frame_type, FrameType::Batch);
     let reply = BatchReader::new(&mut decoder).unwrap().read_reply().unwrap();
     assert_eq!((reply.id, reply.status), (READS, Status::NotFound));
+    within("stop", node.stop()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_forwarded_request_that_waits_for_a_link_loses_its_vote() {
+    let mint = Mint::new();
+    let node = mint.start("a", 1, &[], &[]).await;
+    // This outbox dials no link.
+    let (mut out, peer) = (Outbox::new(node.shared.clone(), 0, 64 << 20), PeerShard { node: NodeId(9), shard: 0 });
+    out.addresses = Arc::new([(peer.node, node.addresses().listen)].into());
+    let plain = request(0, b"k", Op::Get);
+    let forward = |request| PeerMessage::Forward { id: 1, hash: KeyHash(1), hops: 1, request };
+    out.send(peer, &forward(Request { vote: Some(CarriedVote(&[0; carried_vote::BYTES])), ..plain }));
+    let mut expected = BytesMut::new();
+    local::append(&mut expected, |buffer| forward(plain).encode(buffer));
+    assert_eq!(out.dialling[&DialTarget::Peer(peer)].frames, expected);
     within("stop", node.stop()).await.unwrap();
 }

@@ -133,6 +133,7 @@ impl Worker {
                     self.out.traces.arrived(&mut decoder);
                     let ahead = self.hash_ahead.take().filter(|_| !matches!(request.op, Op::List { .. }));
                     self.on_request(now, name, request, ahead, Some(frame));
+                    self.out.traces.pauses();
                     Ok(())
                 }
                 Err(error) => self.undecodable(name, error),
@@ -370,6 +371,7 @@ impl Worker {
                 Ok(Some(message)) => {
                     self.out.traces.arrived(&mut decoder);
                     self.on_peer_message(now, name, from, message, Some(frame));
+                    self.out.traces.pauses();
                     Ok(())
                 }
                 Ok(None) => Ok(()),

@@ -279,7 +279,7 @@ impl Outbox {
     #[inline]
     fn send_message(&mut self, to: PeerShard, is_copy: bool, message: &PeerMessage<'_>) {
         let trace = self.traces.sends(to, message);
-        let encode = |buffer: &mut BytesMut| match trace {
+        let encode = |message: &PeerMessage<'_>, buffer: &mut BytesMut| match trace {
             None => message.encode(buffer),
             Some(trace) => trace.encode(buffer, |buffer| message.encode(buffer)),
         };
@@ -288,10 +288,10 @@ impl Outbox {
                 self.queue(name, 1, is_copy, |entry| {
                     let batched =
                         if trace.is_none() { append_to_batch(entry, |batch| batch.push(message)) } else { None };
-                    batched.or_else(|| append_frame(entry, encode))
+                    batched.or_else(|| append_frame(entry, |buffer| encode(message, buffer)))
                 });
             }
-            None => self.send_to_peer(to, None, encode),
+            None => self.send_to_peer(to, None, |buffer| encode(&without_vote(message), buffer)),
         }
     }
 
@@ -473,6 +473,16 @@ impl Outbox {
             }
         }
     }
+}
+
+/// A message that waits for a dial carries no vote. The receiver cannot tell a vote's age on a new link.
+#[cold]
+fn without_vote<'a>(message: &PeerMessage<'a>) -> PeerMessage<'a> {
+    let mut message = *message;
+    if let PeerMessage::Forward { request, .. } = &mut message {
+        request.vote = None;
+    }
+    message
 }
 
 /// Queues a frame behind the link's open batch. Returns its length; `None` if the link is closed.

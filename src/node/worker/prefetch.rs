@@ -68,8 +68,14 @@ impl Worker {
         self.prefetch_wanted();
     }
 
-    /// As `prefetch`, for the keys of a port, each with whether it is written.
-    pub(crate) fn prefetch_keys(&mut self, namespace: NamespaceId, keys: &mut dyn Iterator<Item = (&[u8], bool)>) {
+    /// As `prefetch`, for the keys of a port, each with whether it is written. `everywhere`: this thread runs the
+    /// requests for other shards too.
+    pub(crate) fn prefetch_keys(
+        &mut self,
+        namespace: NamespaceId,
+        keys: &mut dyn Iterator<Item = (&[u8], bool)>,
+        everywhere: bool,
+    ) {
         self.hashes.clear();
         self.wanted.clear();
         self.written.clear();
@@ -79,7 +85,25 @@ impl Worker {
             self.want(Some((hash, writes)));
         }
         if self.hashes.len() > 1 {
+            if everywhere {
+                self.prefetch_in_other_shards();
+            }
             self.prefetch_wanted();
+        }
+    }
+
+    /// It skips a busy shard, and so never waits for a lock while it holds its own.
+    fn prefetch_in_other_shards(&self) {
+        let shared = &self.out.shared;
+        for (number, lock) in (0..).zip(shared.shards.iter()).filter(|(number, _)| *number != self.out.shard) {
+            let is_there = |hash: &KeyHash| self.shard_of(*hash) == number;
+            if self.wanted.iter().any(is_there) {
+                lock.share_now(shared, |other| {
+                    other.shard.prefetch_trees(self.written.iter().copied().filter(is_there));
+                    other.shard.prefetch(self.wanted.iter().copied().filter(is_there));
+                    Some(())
+                });
+            }
         }
     }
 
@@ -88,7 +112,7 @@ impl Worker {
     fn key_of(&self, ahead: Ahead) -> Option<(KeyHash, bool)> {
         match ahead {
             Ahead::Key { hash, writes } => Some((hash, writes)),
-            Ahead::Answer(id) => self.shard.hash_of_answer(id).map(|hash| (hash, false)),
+            Ahead::Answer(id) => self.shard.prefetch_answer(id).map(|hash| (hash, false)),
         }
     }
 

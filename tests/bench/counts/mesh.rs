@@ -22,7 +22,8 @@ use meshwork_core::{
     wire::batch::{BatchReader, BatchWriter},
     wire::port::{PortBatch, ReplySink},
     wire::{
-        Consistency, FrameType, Op, PeerMessage, ReplicaState, Reply, Request, RequestOptions, Status, frame::Decoder,
+        Consistency, FrameType, Op, PeerMessage, ReadPurpose, ReplicaState, Reply, Request, RequestOptions, Status,
+        frame::Decoder,
     },
 };
 use meshwork_gateway::{OfflineConnection, OfflinePort};
@@ -132,10 +133,10 @@ struct Batch<'a> {
 }
 
 impl PortBatch for Batch<'_> {
-    fn submit(&mut self, _: usize, id: u64, key: &[u8], op: Op<'_>) -> bool {
+    fn submit(&mut self, _: usize, id: u64, key: &[u8], op: Op<'_>, purpose: ReadPurpose) -> bool {
         let Self { namespace, now, .. } = *self;
         let deadline = op.writes().then(|| retry::deadline(now.wall, Duration::from_millis(WRITE_MS.into())));
-        let options = RequestOptions { deadline, embedded: true, ..RequestOptions::default() };
+        let options = RequestOptions { deadline, purpose, embedded: true, ..RequestOptions::default() };
         let (deadline_ms, consistency) = (if op.writes() { WRITE_MS } else { READ_MS }, Consistency::default());
         let request = Request { id, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None, options };
         // The reply finds the step of its request in the link.

@@ -17,6 +17,9 @@ fn pipeline(round: u64) -> (Vec<String>, Vec<String>) {
     let (mut rng, mut strings, mut counts) = (Rng::new(round), [const { String::new() }; KEYS], [0; KEYS]);
     let command = |nth| {
         let key = usize::try_from(rng.below(KEYS as u64)).unwrap();
+        if rng.below(5) == 0 {
+            return on_two_keys(round, &mut strings, [key, (key + 1) % KEYS], rng.below(4), nth);
+        }
         let (string, count, key) = (&mut strings[key], &mut counts[key], format!("{round}:{key}"));
         match rng.below(8) {
             0 => {
@@ -39,6 +42,27 @@ fn pipeline(round: u64) -> (Vec<String>, Vec<String>) {
         }
     };
     (0..60).map(command).unzip()
+}
+
+/// A command on the strings of two keys, with its answer.
+fn on_two_keys(round: u64, strings: &mut [String], keys: [usize; 2], kind: u64, nth: u32) -> (String, String) {
+    let [one, other] = keys.map(|key| format!("s{round}:{key}"));
+    let existing = keys.iter().filter(|key| !strings[**key].is_empty()).count();
+    match kind {
+        0 => {
+            keys.into_iter().for_each(|key| strings[key] = format!("m{nth}"));
+            (format!("MSET {one} m{nth} {other} m{nth}"), "+OK".to_owned())
+        }
+        1 => {
+            keys.into_iter().for_each(|key| strings[key].clear());
+            (format!("DEL {one} {other}"), format!(":{existing}"))
+        }
+        2 => (format!("EXISTS {one} {other}"), format!(":{existing}")),
+        _ => {
+            let values = keys.map(|key| if strings[key].is_empty() { "nil" } else { &strings[key] });
+            (format!("MGET {one} {other}"), format!("[{}]", values.join(" ")))
+        }
+    }
 }
 
 /// Ends the client's loop, also if the test fails.

@@ -15,6 +15,7 @@ const SAME_PEER_MS: u64 = 16;
 
 impl Read {
     /// Asks the targets that are marked as pending, and `wanted` more owners. With `full` they send their values.
+    /// Returns whether it has found one of those owners.
     #[inline]
     pub(super) fn ask_first(
         &mut self,
@@ -23,7 +24,7 @@ impl Read {
         wanted: usize,
         full: bool,
         out: &mut dyn ShardOutbox,
-    ) {
+    ) -> bool {
         let mut is_short = self.mark_unreachable(cx);
         if self.conditional.as_ref().is_some_and(|conditional| conditional.careful) {
             for at in (0..self.votes.targets.len()).filter(|at| self.votes.targets.answer(*at) == ReadResponse::Pending)
@@ -31,15 +32,12 @@ impl Read {
                 self.send(cx, id, at, full, out);
             }
         }
-        for _ in 0..wanted {
-            if !self.ask_another(cx, id, full, out) {
-                break;
-            }
-        }
+        let asked = (0..wanted).take_while(|_| self.ask_another(cx, id, full, out)).count();
         is_short &= !self.task.subject.strict;
         if is_short {
             self.ask_hint_holders(cx, id, out);
         }
+        asked > 0
     }
 
     /// Marks the owners that cannot be asked now. Returns whether it found any.

@@ -161,7 +161,11 @@ impl Coordinator {
         let wanted = if careful { 0 } else { missing.max(usize::from(begins) * owners.len()) };
         let read = Read { task, started: cx.now.mono, votes, body: None, fetching: None, conditional };
         let (id, Operation::Read(read)) = self.requests.park(cx, Operation::Read(read), None) else { unreachable!() };
-        read.ask_first(cx, id, wanted, full, out);
+        let has_asked = read.ask_first(cx, id, wanted, full, out);
+        if has_asked && missing > 0 && vote.is_none() {
+            // A vote is missing and on its way, so the verdict is to wait.
+            return Ok(());
+        }
         let next = read.advance(cx, id, out);
         self.continue_read(cx, id, next, out);
         Ok(())

@@ -257,7 +257,9 @@ impl<'a> BatchReader<'a> {
                 Some(Item::Message(PeerMessage::Read { key, .. })) => {
                     look(Ahead::Key { hash: key.hash, writes: false })
                 }
-                Some(Item::Message(PeerMessage::ReadReply { id, .. })) => look(Ahead::Answer(id)),
+                Some(Item::Message(PeerMessage::ReadReply { id, .. } | PeerMessage::Replicated { id, .. })) => {
+                    look(Ahead::Answer(id));
+                }
                 Some(Item::Frame(frame)) => PeerMessage::place(frame).into_iter().for_each(&mut look),
                 Some(Item::Message(_)) => {}
             }

@@ -17,7 +17,6 @@ use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use meshwork_client::{Entry, ErrorKind};
 use meshwork_core::wire::{ReadPurpose, Ttl};
 
@@ -138,14 +137,12 @@ async fn mset(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     // If a key is named twice, its last value wins.
     let mut last = std::collections::BTreeMap::new();
     for pair in arguments.chunks_exact(2) {
-        last.insert(&pair[0], &pair[1]);
+        last.insert(&pair[0], Some(&pair[1]));
         ctx.account.tick().await;
     }
     let last: Vec<_> = last.into_iter().collect();
     for pairs in last.chunks(BATCH_KEYS_MAX) {
-        for done in join_all(pairs.iter().map(|(key, value)| ctx.write(key, value, Expiry::Default))).await {
-            done?;
-        }
+        ctx.write_many(pairs).await?;
         ctx.account.yield_if_due().await;
     }
     Ok(Reply::OK)

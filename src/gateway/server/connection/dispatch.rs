@@ -81,7 +81,7 @@ impl Connection {
         };
         let guarded = {
             // Pinned here, so that the large future is not moved.
-            let running = pin!(pipeline::run(&ctx, self.port.as_deref(), group, only_sequential));
+            let running = pin!(pipeline::run(&ctx, group, only_sequential));
             self.rights().guard(self.namespace_id, writes, running).await
         };
         let created = new_keys.after(&ctx).await;

@@ -250,6 +250,7 @@ impl<'a> Session<'a> {
         let is_reported = shared.broker.tracking.has_clients() || shared.broker.events.are_wanted();
         let no_ops = (command.writes && is_reported).then(NoOps::default);
         let ctx = Context {
+            shard_port: None,
             namespace,
             drafts,
             locks: &shared.locks,

@@ -1,0 +1,92 @@
+//! Reads, writes and deletes a batch of keys at once, as `MGET`, `MSET` and `DEL` do.
+//!
+//! Each key is a simple request to the shard's port. Only a key that gets no result there takes a call of the client,
+//! so no other key is written twice.
+
+use crate::exec::context::{Context, Expiry};
+use crate::exec::simple::{Done, Simple};
+use crate::resp::reply::Reply;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use meshwork_client::{Error, FirstAttempt};
+use meshwork_core::wire::{ReadPurpose, Ttl};
+use std::{borrow::Borrow, future::poll_fn, sync::atomic::Ordering};
+
+impl Context<'_> {
+    /// As `get`, for several keys.
+    pub(crate) async fn get_many<K: Borrow<Bytes> + AsRef<[u8]>>(
+        &self,
+        keys: &[K],
+        purpose: ReadPurpose,
+    ) -> Vec<Result<Option<Bytes>, Error>> {
+        if self.drafts.is_none() && self.port().is_none() {
+            return self.namespace.get_many(keys).purpose(purpose).await;
+        }
+        let requests = keys.iter().map(|key| (key.as_ref(), Simple::Get(purpose)));
+        let value = |_, done: Done| Ok(if let Reply::Bulk(value) = done.reply { Some(value) } else { None });
+        self.run_each(requests, value, async |ctx, at| ctx.get(keys[at].borrow(), purpose).await).await
+    }
+
+    /// Writes each value, and deletes each key without one. The keys must be distinct. Returns the first error, after
+    /// all requests have ended.
+    pub(crate) async fn write_many(&self, changes: &[(&Bytes, Option<&Bytes>)]) -> Result<(), Reply> {
+        let requests = changes.iter().map(|(key, value)| {
+            (&key[..], value.map_or(Simple::Delete, |value| Simple::Put { value, ttl: Ttl::Default }))
+        });
+        let record = |at: usize, done: Done| {
+            self.record_done(changes[at].0, &done);
+            Ok(())
+        };
+        let write = async |ctx: &Context<'_>, at: usize| match changes[at] {
+            (key, Some(value)) => ctx.write(key, value, Expiry::Default).await,
+            (key, None) => ctx.delete(key).await,
+        };
+        self.run_each(requests, record, write).await.into_iter().collect()
+    }
+
+    /// Records the effects of a simple request, as `write` does.
+    #[inline]
+    pub(crate) fn record_done(&self, key: &Bytes, done: &Done) {
+        done.changed.into_iter().for_each(|changed| self.record(key, changed));
+        done.acks.into_iter().for_each(|acks| self.acks.store(acks, Ordering::Relaxed));
+    }
+
+    /// Runs the requests concurrently, and returns their results in order: from `convert` if the port has completed a
+    /// request, else from `call`, which must repeat it. Both get its index.
+    async fn run_each<'k, T>(
+        &self,
+        requests: impl ExactSizeIterator<Item = (&'k [u8], Simple<'k>)> + Clone,
+        convert: impl Fn(usize, Done) -> T,
+        call: impl AsyncFn(&Context<'_>, usize) -> T,
+    ) -> Vec<T> {
+        let (count, mut is_submitted) = (requests.len(), false);
+        let keys = requests.clone().map(|(key, simple)| (key, !matches!(simple, Simple::Get(_))));
+        let begun = self.port().map(|port| {
+            let group = port.begin(self.namespace, keys, |group, batch| {
+                requests.clone().for_each(|(key, simple)| _ = simple.submit(group, batch, key));
+                is_submitted = true;
+            });
+            (port, group)
+        });
+        let Some((port, group)) = begun.filter(|_| is_submitted) else {
+            return join_all((0..count).map(|at| call(self, at))).await;
+        };
+        let mut called = join_all(group.unsent().into_iter().map(|at| call(self, at))).await.into_iter();
+        poll_fn(|context| group.poll_replies(context.waker())).await;
+        port.count_attempts(self.namespace, count - called.len());
+        let (mut results, mut failed) = (Vec::with_capacity(count), Vec::new());
+        group.finish(|outcome| {
+            let at = results.len() + failed.len();
+            match outcome {
+                Some(Ok(done)) => results.push(convert(at, done)),
+                Some(Err(first)) => failed.push((at, first)),
+                None => results.extend(called.next()),
+            }
+        });
+        let resume = async |(at, first): (usize, Box<FirstAttempt>)| {
+            (at, call(&Context { namespace: &self.namespace.after(*first), ..*self }, at).await)
+        };
+        join_all(failed.into_iter().map(resume)).await.into_iter().for_each(|(at, result)| results.insert(at, result));
+        results
+    }
+}
