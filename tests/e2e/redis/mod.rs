@@ -246,6 +246,10 @@ impl Draw {
                         .split_whitespace()
                         .map(str::to_owned),
                 );
+                // The same TTL once more would be a greater one only if a millisecond has passed, on either side.
+                if words[2].len() == 4 && words.iter().any(|word| word == "GT") {
+                    words[2] = (1_010 + 20 * (self.0 % 100_000)).to_string();
+                }
             }
             "EXPIREAT" => words.extend([self.key(), self.pick(&["1", "9999999999", "x"]).to_owned()]),
             "MGET" | "DEL" | "EXISTS" | "UNLINK" | "TOUCH" => words.extend([self.key(), self.key()]),
@@ -291,10 +295,6 @@ fn alike(command: &[String], ours: &str, theirs: &str) -> bool {
         return true;
     }
     let number = |answer: &str| answer.strip_prefix(':').and_then(|number| number.parse::<i64>().ok());
-    // The same time once more is a later one as soon as a millisecond has passed.
-    if command[0] == "EXPIRE" && command.iter().any(|word| word == "GT") && (ours, theirs) == (":1", ":0") {
-        return true;
-    }
     let is_time = command[0] == "TTL";
     is_time && number(ours).zip(number(theirs)).is_some_and(|(ours, theirs)| ours > 0 && (ours - theirs).abs() <= 2)
 }
