@@ -28,6 +28,7 @@ pub(crate) mod incomplete;
 pub(crate) mod ledger;
 mod losses;
 mod memory;
+mod oldest_log;
 pub(crate) mod open_writes;
 pub(crate) mod ownership;
 pub(crate) mod peers;
@@ -94,6 +95,7 @@ pub(crate) struct Context {
     pub(crate) stats: ShardStats,
     /// The hint horizon that this shard has promised.
     horizon: CollectionWatermark,
+    pub(crate) oldest_log: oldest_log::OldestLog,
     in_use: InUse,
     events: VecDeque<Event>,
 }
@@ -142,6 +144,7 @@ impl Context {
             ledger: Ledger::default(),
             stats: ShardStats::default(),
             horizon: CollectionWatermark::default(),
+            oldest_log: Default::default(),
             in_use: InUse::default(),
             events: VecDeque::new(),
             config,

@@ -440,6 +440,7 @@ impl Shard {
         self.on_loads_due(out);
         self.cx.expire_locks();
         self.coordinator.replay_logs(&mut self.cx, out);
+        AntiEntropy::announce_oldest_log(&mut self.cx, out);
         self.resume_unlocked(out);
         self.on_lock_waits_due(out);
         self.handoff.on_timeout(&mut self.cx, self.coordinator.is_crowded(), out);

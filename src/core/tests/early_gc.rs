@@ -2,6 +2,7 @@
 
 use super::requests::mutations::{answered, edit, members, push};
 use super::schedules::{A, B, C, MILLI, assert_written};
+use super::transactions::sender::Sender;
 use crate::features::{Feature, FeatureSet};
 use crate::input::ShardInput;
 use crate::namespace::{Ack, Eviction, Namespace};
@@ -257,6 +258,24 @@ fn a_fallback_keeps_no_hint_from_a_late_write() {
     rig.release();
     rig.run_for(REPAIRED);
     assert_eq!(entries(&rig), [0; 4]);
+}
+
+#[test]
+fn a_late_replay_of_a_batch_log_brings_no_deleted_key_back() {
+    let mut rig = eager(3, Ack::Mem);
+    let mut sender = Sender::within(&mut rig, A, KEPT);
+    ["a", "b"].into_iter().for_each(|key| sender.put(&mut rig, key, "value"));
+    sender.begin_commit(&rig).run_until(&mut rig, "forget");
+    ["a", "b"].into_iter().for_each(|key| assert_written(&rig.call(C, &delete(key))));
+    rig.set_fate(|_, _, message| match message {
+        PeerMessage::Forward { .. } => Fate::Drop,
+        _ => Fate::Deliver,
+    });
+    rig.run_for(4 * COLLECTED);
+    assert!(rig.stats(B).effects_replayed > 2, "the log is still being replayed");
+    rig.set_fate(|_, _, _| Fate::Deliver);
+    rig.run_for(4 * COLLECTED);
+    assert_eq!(entries(&rig), [0; 3]);
 }
 
 #[test]

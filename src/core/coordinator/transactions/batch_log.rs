@@ -9,9 +9,10 @@
 
 use crate::id::TransactionId;
 use crate::time::Mono;
-use crate::transaction::step::{LoggedWrite, Urgency};
+use crate::transaction::step::{LoggedWrite, Step, Urgency};
+use crate::value::Hlc;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A log is dropped at this age. Tombstones of later deletes are kept longer.
@@ -29,7 +30,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const WINDOW_WRITES: usize = 256;
 const WINDOW_BYTES: usize = 1 << 20;
 /// The memory of a log beside its parts, and of a write that is being replayed.
-pub(crate) const LOG_BYTES: u64 = 2 * size_of::<Log>() as u64 + 64;
+pub(crate) const LOG_BYTES: u64 = 2 * size_of::<Log>() as u64 + 128;
 /// The bits that all request ids of replays have. No request in flight and no hint has both.
 const REPLAY_IDS: u64 = 0b11 << 62;
 
@@ -59,6 +60,8 @@ struct Log {
     /// The unacknowledged writes that are being replayed, by request id.
     window: BTreeMap<u64, Bytes>,
     bytes: u64,
+    /// The version of its oldest effect.
+    oldest: Option<Hlc>,
     stored: Mono,
     due: Mono,
     attempt: usize,
@@ -68,6 +71,8 @@ struct Log {
 #[derive(Debug)]
 pub(crate) struct BatchLog {
     logs: BTreeMap<TransactionId, Log>,
+    /// The logs by `Log::oldest`.
+    by_age: BTreeSet<(Hlc, TransactionId)>,
     /// No log is due before this time.
     due: Option<Mono>,
     bytes: u64,
@@ -77,7 +82,7 @@ pub(crate) struct BatchLog {
 impl BatchLog {
     /// `process` is a random number, so that request ids differ from those of earlier processes.
     pub(crate) fn new(process: u64) -> Self {
-        Self { logs: BTreeMap::new(), due: None, bytes: 0, last_id: REPLAY_IDS | process >> 4 }
+        Self { logs: BTreeMap::new(), by_age: BTreeSet::new(), due: None, bytes: 0, last_id: REPLAY_IDS | process >> 4 }
     }
 
     /// Whether a reply with this id answers a replay.
@@ -98,7 +103,7 @@ impl BatchLog {
         let log = self.logs.entry(id).or_insert_with(|| {
             self.bytes += LOG_BYTES;
             let parts = vec![None; usize::from(parts)];
-            Log { parts, window: BTreeMap::new(), bytes: LOG_BYTES, stored: now, due, attempt: 0 }
+            Log { parts, window: BTreeMap::new(), bytes: LOG_BYTES, oldest: None, stored: now, due, attempt: 0 }
         });
         log.due = due;
         self.due = Some(self.due.map_or(due, |other| other.min(due)));
@@ -107,13 +112,19 @@ impl BatchLog {
             *slot = Some(Bytes::copy_from_slice(writes));
             log.bytes += writes.len() as u64;
             self.bytes += writes.len() as u64;
+            if let Some(oldest) = LoggedWrite::all(writes).filter_map(version_of).chain(log.oldest).min() {
+                log.oldest.replace(oldest).into_iter().for_each(|before| _ = self.by_age.remove(&(before, id)));
+                self.by_age.insert((oldest, id));
+            }
         }
         true
     }
 
     /// Drops a log.
     pub(crate) fn forget(&mut self, id: TransactionId) {
-        self.bytes -= self.logs.remove(&id).map_or(0, |log| log.bytes);
+        let Some(log) = self.logs.remove(&id) else { return };
+        self.bytes -= log.bytes;
+        log.oldest.into_iter().for_each(|oldest| _ = self.by_age.remove(&(oldest, id)));
     }
 
     /// The write with this request id needs no further attempt.
@@ -168,6 +179,12 @@ impl BatchLog {
         self.logs.values().any(|log| log.stored <= since)
     }
 
+    /// The version of the oldest effect of all logs.
+    #[inline]
+    pub(crate) fn oldest(&self) -> Option<Hlc> {
+        self.by_age.first().map(|(oldest, _)| *oldest)
+    }
+
     /// The number of logs.
     pub(crate) fn len(&self) -> usize {
         self.logs.len()
@@ -178,6 +195,12 @@ impl BatchLog {
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
+}
+
+/// The version that was reserved for a logged effect.
+fn version_of(write: LoggedWrite<'_>) -> Option<Hlc> {
+    let Step::Write { reservation, .. } = Step::decode(write.step)? else { return None };
+    Some(reservation.at.hlc)
 }
 
 impl Log {

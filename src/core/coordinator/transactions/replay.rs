@@ -34,6 +34,7 @@ impl Coordinator {
 
     pub(super) fn post_logs(&self, cx: &mut Context) {
         cx.ledger.post(Account::BatchLog, self.batch_log.bytes());
+        cx.oldest_log.set_own(cx.now.mono, self.batch_log.oldest());
     }
 }
 
