@@ -39,6 +39,8 @@ const STRIPES: usize = 1024;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The estimate of the mesh time lags by the delay of one message, which is less than this.
 pub(crate) const CLOCK_LAG: Duration = Duration::from_millis(200);
+/// Healthy nodes usually agree on the mesh time within this much, rounding included.
+const CLOCK_SPREAD: Duration = Duration::from_millis(3);
 /// The longest backoff after a lost attempt.
 const PAUSE_MAX_MS: u64 = 16;
 
@@ -200,8 +202,9 @@ impl Context<'_> {
 
     /// The time until a value expires; `None` if it never does.
     pub(crate) fn ttl_left(&self, entry: &Entry) -> Option<Duration> {
-        // The clock of the writer may be ahead of this one. Rounding alone puts the mesh time up to 1 ms ahead.
-        let latest = || (self.now() + Duration::from_millis(1)).max(Duration::from_millis(entry.version.hlc.wall().0));
+        // The writer has used its own mesh time, and a TTL must not seem longer than it was set.
+        let mesh_time = || self.now().max(self.namespace.now()) + CLOCK_SPREAD;
+        let latest = || mesh_time().max(Duration::from_millis(entry.version.hlc.wall().0));
         let now = if self.drafts.is_some() { self.now() } else { latest() };
         entry.expires_at.map(|at| Duration::from_millis(at.0).saturating_sub(now))
     }

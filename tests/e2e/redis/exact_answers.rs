@@ -27,7 +27,8 @@ fn expiries_are_exact(client: &mut Client) {
         let key = format!("key{round}");
         for line in [format!("SET {key} v PX 90000"), format!("PEXPIRE {key} 90000")] {
             client.ask(&line);
-            assert!((60_000..=90_000).contains(&number(&client.ask(&format!("PTTL {key}")))), "{line}");
+            let left = number(&client.ask(&format!("PTTL {key}")));
+            assert!((60_000..=90_000).contains(&left), "{line}: {left}");
         }
         let writes = [
             format!("SET {key} v PXAT {at}"),
