@@ -650,7 +650,7 @@ impl Observer {
             self.report_violation(Invariant::S25, at, what);
         }
         self.replicas.on_call_end(site);
-        if let Some(what) = self.replicas.after(shard) {
+        if let Some(what) = self.replicas.after(site, shard) {
             self.report_violation(Invariant::S9, at, what);
         }
         if stats.expired > 0 {

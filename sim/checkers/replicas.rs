@@ -110,6 +110,10 @@ pub struct Replicas {
     collected: BTreeSet<Site>,
     /// Keys that their owners agreed to collect early, and the horizon below which they did.
     collected_early: BTreeMap<Key, Hlc>,
+    /// The key and version of the answer to a pull that a shard is being given.
+    incoming_pull: Option<(KeyHash, Version)>,
+    /// The newest version that a process has pulled into its copy. No vote need show it.
+    pulled: BTreeMap<(u32, KeyHash), Version>,
     /// How many entries each shard has collected early.
     early_counts: BTreeMap<Site, u64>,
 }
@@ -152,6 +156,8 @@ impl Replicas {
             expired: BTreeSet::new(),
             collected: BTreeSet::new(),
             collected_early: BTreeMap::new(),
+            incoming_pull: None,
+            pulled: BTreeMap::new(),
             early_counts: BTreeMap::new(),
         }
     }
@@ -205,6 +211,14 @@ impl Replicas {
         let age = limits::MESSAGE_AGE_MAX.as_millis() as u64 + CLOCK_SLACK_MS;
         let hint_age = limits::HINT_AGE_MAX.as_millis() as u64 + CLOCK_SLACK_MS;
         let old = |hlc: Hlc| self.assumptions.clocks && hlc.wall().0 + age < wall.0;
+        self.incoming_pull = match message {
+            PeerMessage::Pulled {
+                hash,
+                found: Found::Entry(Entry { version, .. }) | Found::Digest { version },
+                ..
+            } => Some((*hash, *version)),
+            _ => None,
+        };
         self.incoming = match message {
             PeerMessage::Replicate { id, header, key, entry, fallback_for, kind } => Some(Incoming {
                 id: *id,
@@ -354,7 +368,13 @@ impl Replicas {
     }
 
     /// A call has ended. Copies of a large collection that have seen the same mutations must have the same elements.
-    pub fn after(&mut self, shard: &Shard) -> Option<String> {
+    pub fn after(&mut self, site: Site, shard: &Shard) -> Option<String> {
+        if let Some((hash, version)) = self.incoming_pull.take()
+            && shard.large_digests().any(|(held, _)| held == hash)
+        {
+            let pulled = self.pulled.entry((site.process, hash)).or_default();
+            *pulled = (*pulled).max(version);
+        }
         let mut copies = shard.large_digests();
         let (hash, _) = copies.find(|(hash, [context, elements])| {
             *self.elements.entry((*hash, *context)).or_insert(*elements) != *elements
@@ -485,7 +505,8 @@ impl Replicas {
         let is_past = [dot.and_then(|dot| dot.expires_at), kept.replaced_until].into_iter().flatten().any(is_past);
         let buries = incoming.deletes && self.evictable.contains(&incoming.key.0) && is_past;
         // An older typed value is joined into a newer one, and that counts as `Applied`.
-        let joins = incoming.is_typed && kept.unanswered > kept.forgotten;
+        let has_pulled = self.pulled.get(&(site.process, incoming.key.1)).is_some_and(|it| *it >= kept.forgotten);
+        let joins = incoming.is_typed && (kept.unanswered > kept.forgotten || has_pulled);
         if version <= kept.forgotten && version > kept.version && !same && !over && !buries && !joins {
             let what = format!(
                 "{site:?} took version {version}, which ends at {} ms, at {} ms, and had said that it forgot up to {}",
@@ -535,6 +556,7 @@ impl Replicas {
             Found::Entry(entry) => entry.version,
             Found::Digest { version } | Found::Cold { version } => *version,
             Found::Absent { forgotten } => {
+                self.pulled.remove(&(site.process, incoming.key.1));
                 if kept.forgotten <= *forgotten {
                     (kept.forgotten, kept.replaced_until) = (*forgotten, None);
                 }
