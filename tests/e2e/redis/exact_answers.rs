@@ -28,7 +28,8 @@ fn expiries_are_exact(client: &mut Client) {
         for line in [format!("SET {key} v PX 90000"), format!("PEXPIRE {key} 90000")] {
             client.ask(&line);
             let left = number(&client.ask(&format!("PTTL {key}")));
-            assert!((60_000..=90_000).contains(&left), "{line}: {left}");
+            // The clocks of two nodes differ a little (docs/reference/redis.md).
+            assert!((60_000..=90_100).contains(&left), "{line}: {left}");
         }
         let writes = [
             format!("SET {key} v PXAT {at}"),
