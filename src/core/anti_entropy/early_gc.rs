@@ -132,7 +132,6 @@ impl AntiEntropy {
         }
     }
 
-    /// Begins a pass if there is much garbage and all members are up.
     /// Tells the other shards of this node of its oldest batch log, if that is due.
     pub(crate) fn announce_oldest_log(cx: &mut Context, out: &mut dyn ShardOutbox) {
         let Some(horizon) = cx.oldest_log.take_announcement(cx.now.mono) else { return };
@@ -142,6 +141,7 @@ impl AntiEntropy {
         }
     }
 
+    /// Begins a pass if there is much garbage and all members are up.
     fn ask_for_horizons(&mut self, cx: &mut Context, view: &View, out: &mut dyn ShardOutbox) {
         self.early.due = cx.now.mono + PAUSE / 2;
         if !cx.replica.has_much_garbage() || !view.all_know(Feature::EarlyCollection) {

@@ -1,6 +1,6 @@
 //! The oldest batch log of this node, which holds back the hint horizon (anti_entropy/README.md, "Early collection").
 //!
-//! A replayed effect would bring back a key whose later delete was collected. The log may be in any shard of its
+//! If a key's tombstone were collected, a replay would bring the key back. The log may be in any shard of its
 //! holder, but other members ask only the shard of the key. So a shard tells the others of a log that lasts.
 
 use crate::time::Mono;

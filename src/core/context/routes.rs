@@ -71,7 +71,7 @@ impl Members {
         Self { list: std::array::from_fn(|at| members.get(at).copied().unwrap_or(u16::MAX)), len: members.len() }
     }
 
-    /// As for a slice, whose search is made for long ones.
+    /// A plain loop takes fewer instructions than `slice::contains` for so few members.
     #[inline]
     pub(crate) fn contains(&self, member: &u16) -> bool {
         self.iter().any(|known| known == member)

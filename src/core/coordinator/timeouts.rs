@@ -48,7 +48,7 @@ pub(super) struct RequestTimers {
     hedges: DelayQueue<OperationId>,
     write_soft_timeouts: DelayQueue<OperationId>,
     others: OddQueue<Timer>,
-    /// The requests in flight whose timer is in a FIFO queue.
+    /// The number of requests in flight that have a timer in a FIFO queue.
     queued: usize,
 }
 

@@ -202,7 +202,7 @@ impl Context<'_> {
 
     /// The time until a value expires; `None` if it never does.
     pub(crate) fn ttl_left(&self, entry: &Entry) -> Option<Duration> {
-        // The writer has used its own mesh time, and a TTL must not seem longer than it was set.
+        // The writer has used its own mesh time, which may be ahead. A larger difference still shows in the result.
         let mesh_time = || self.now().max(self.namespace.now()) + CLOCK_SPREAD;
         let latest = || mesh_time().max(Duration::from_millis(entry.version.hlc.wall().0));
         let now = if self.drafts.is_some() { self.now() } else { latest() };
