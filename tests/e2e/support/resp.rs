@@ -128,7 +128,9 @@ impl Client {
     pub(crate) fn ask_until(&mut self, line: &str, words: &str) -> String {
         wait_for(LIMIT, &format!("{line} to answer {words}"), || {
             let answer = self.ask(line);
-            if answer.contains(words) { Ok(answer) } else { Err(answer) }
+            // The mark of a number also occurs in the text of errors.
+            let is_expected = if words == ":" { answer.starts_with(':') } else { answer.contains(words) };
+            if is_expected { Ok(answer) } else { Err(answer) }
         })
     }
 
