@@ -1,6 +1,6 @@
 //! The command table: gathers the rows of all files, and finds a command by its name.
 //!
-//! The compiler sorts the rows by name. A lookup is a binary search, and `COMMAND` lists the rows in that order.
+//! The compiler sorts the rows by name. `COMMAND` lists them in that order, and a hash table finds them.
 
 use crate::commands::row::Command;
 use crate::commands::streams::{self, groups, reads};
@@ -86,14 +86,38 @@ const fn is_before(one: &[u8], other: &[u8]) -> bool {
 
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 24;
+/// The slots of `BY_NAME`. Most stay free, so a lookup seldom tries two.
+const SLOTS: usize = 2_048;
+const _: () = assert!(4 * count() < SLOTS);
+
+/// A hash table with linear probing: each command's index in `COMMANDS`, or `u16::MAX`.
+static BY_NAME: [u16; SLOTS] = {
+    let (mut slots, mut index) = ([u16::MAX; SLOTS], 0);
+    while (index as usize) < COMMANDS.len() {
+        let mut slot = first_slot(COMMANDS[index as usize].name.as_bytes());
+        while slots[slot] != u16::MAX {
+            slot = (slot + 1) % SLOTS;
+        }
+        slots[slot] = index;
+        index += 1;
+    }
+    slots
+};
+
+/// Hashes a name without its case.
+const fn first_slot(mut name: &[u8]) -> usize {
+    let mut hash: usize = 0;
+    while let [letter, rest @ ..] = name {
+        (hash, name) = (hash.wrapping_mul(33).wrapping_add((*letter & 0x1f) as usize), rest);
+    }
+    hash % SLOTS
+}
 
 /// Finds a command by its name, in any case.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
-    let mut capitals = [0; NAME_BYTES_MAX];
-    let capitals = capitals.get_mut(..name.len())?;
-    capitals.copy_from_slice(name);
-    capitals.make_ascii_uppercase();
-    COMMANDS.binary_search_by(|command| command.name.as_bytes().cmp(capitals)).ok().map(|at| &COMMANDS[at])
+    let first = (name.len() <= NAME_BYTES_MAX).then(|| first_slot(name))?;
+    let mut rows = (first..).map_while(|slot| COMMANDS.get(usize::from(BY_NAME[slot % SLOTS])));
+    rows.find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// Finds the row of a request. Argument 0 is the command's name.
@@ -148,13 +172,13 @@ mod tests {
     use crate::commands::events::EventRule;
 
     #[test]
-    fn the_table_is_in_order_so_that_every_command_is_found() {
+    fn the_table_is_in_order_and_every_command_is_found() {
         for command in &COMMANDS {
             let found = find(command.name.to_lowercase().as_bytes()).expect("it is in the table");
             assert_eq!(found.name, command.name);
         }
         assert!(COMMANDS.is_sorted_by(|one, next| one.name < next.name), "a name stands in two rows");
-        assert!(find(b"GETT").is_none() && find(b"").is_none());
+        assert!(find(b"GETT").is_none() && find(b"").is_none() && find(b"G%T").is_none());
     }
 
     #[test]
