@@ -78,6 +78,7 @@ pub(super) struct TrackedRequest {
     pub(super) arrived: Time,
     pub(super) allowed: Time,
     pub(super) forwarded: bool,
+    has_brought_vote: bool,
     pub(super) ambiguous: bool,
     pub(super) paused: bool,
     pub(super) reads: BTreeMap<NodeId, ReplicaState>,
@@ -308,6 +309,7 @@ impl Observer {
             arrived: at,
             allowed: Time::from(request.deadline_ms) * MS,
             forwarded: false,
+            has_brought_vote: request.vote.is_some(),
             ambiguous: false,
             paused: false,
             reads: BTreeMap::new(),
@@ -341,6 +343,10 @@ impl Observer {
             };
             tracked.r = votes(request.consistency.read, rules.r).min(copies as u8);
             tracked.w = votes(request.consistency.write, rules.w).min(copies as u8);
+            // `on_sent` checks the state of the copy behind a vote that a node adds.
+            if let Some((member, _)) = request.vote.and_then(|vote| vote.under(ring.name())) {
+                tracked.reads.insert(ring.node(member), ReplicaState::Ready);
+            }
         }
         observed.requests.insert(origin, tracked);
         Cause::Request(origin)
@@ -426,6 +432,11 @@ impl Observer {
                     Cause::Request(origin) => {
                         if let Some(tracked) = observed.requests.get_mut(&origin) {
                             tracked.forwarded = true;
+                            let is_own_vote = request.vote.is_some() && !tracked.has_brought_vote;
+                            if is_own_vote && !is_vote(tracked.own_state, tracked.strict) {
+                                let what = format!("{site:?} forwarded the vote of its {:?} copy", tracked.own_state);
+                                self.report_violation(Invariant::S7, at, what);
+                            }
                         }
                     }
                     // The shard passed on a request that it had begun. The message does not identify it, so mark all

@@ -134,6 +134,8 @@ pub const ALL: &[Canary] = &[
     bug("K102", "a forwarding owner replies before it has stored the edit", &[S6], None),
     bug("K103", "a forwarding owner counts its syncing copy", &[S7], None),
     bug("K104", "a read runs beside an earlier write of its key", &[S38], None),
+    bug("K105", "a direct read accepts votes that differ", &[S1], None),
+    bug("K106", "a small write counts a copy that is not ready", &[S7], None),
 ];
 
 /// The result of the hunt for one bug.

@@ -70,6 +70,11 @@ pub trait ShardOutbox {
     /// No caller waits for the last message to this peer. The driver may hold it back like a spare copy.
     fn may_hold_last(&mut self, _to: PeerShard) {}
 
+    /// Whether half of the queue for this peer is taken. A full queue drops messages.
+    fn is_congested(&mut self, _to: PeerShard) -> bool {
+        false
+    }
+
     /// Replies to a caller. Each caller gets exactly one reply.
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>);
 

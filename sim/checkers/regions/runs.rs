@@ -8,7 +8,7 @@ use crate::checkers::{Finding, Invariant};
 use crate::time::Time;
 use meshwork_core::id::NamespaceId;
 use meshwork_core::value::{Body, Hlc, Kind, Typed, Version};
-use meshwork_core::wire::region::{BatchItem, Listed, RegionFrame};
+use meshwork_core::wire::region::RegionFrame;
 use std::collections::BTreeMap;
 
 /// A run, by its namespace, key and first version.
@@ -21,8 +21,10 @@ pub struct Runs(BTreeMap<RunId, BTreeMap<Hlc, i64>>);
 impl Runs {
     /// A shard sends a frame.
     pub fn on_frame(&mut self, at: Time, frame: &[u8]) -> Option<Finding> {
-        let Some(RegionFrame::Batch { namespace, items, .. }) = RegionFrame::decode(frame) else { return None };
-        for item in BatchItem::each(items) {
+        let Some(RegionFrame::Batch { namespace, items, encoding, .. }) = RegionFrame::decode(frame) else {
+            return None;
+        };
+        for item in encoding.each(items) {
             let Body::Value(value) = item.entry.body else { continue };
             let counter = Typed::decode(value).filter(|typed| typed.kind() == Kind::Counter);
             for (id, last, sum) in counter.iter().flat_map(Typed::runs) {

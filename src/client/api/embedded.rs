@@ -35,6 +35,12 @@ impl Namespace {
         self.shared.observe_epoch(epoch);
     }
 
+    /// Whether `after` has made this view.
+    #[doc(hidden)]
+    pub fn has_first_attempt(&self) -> bool {
+        self.first_attempt.is_some()
+    }
+
     /// A view whose next call has had its first attempt. That call must repeat the attempt's request.
     #[doc(hidden)]
     #[must_use]

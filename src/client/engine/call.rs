@@ -410,7 +410,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// Makes one attempt.
     fn attempt(&mut self, context: &mut Context<'_>) -> Result<Attempt, Error> {
         let now = self.now.take().unwrap_or_else(|| self.mesh.dialer.clock.now());
-        if let Some(first) = self.first_attempt.take() {
+        if let Some(first) = self.first_attempt.take().filter(|first| self.counts(first)) {
             let (answer, link) = self.adopt(*first);
             return Ok(Attempt::Answered(answer, link));
         }

@@ -26,14 +26,20 @@ impl FirstAttempt {
 }
 
 impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
+    /// Whether `first` counts as an attempt. A read that was refused for load does not: other owners may have refused
+    /// it for a congested link between the nodes, and this client has links of its own.
+    pub(super) fn counts(&self, first: &FirstAttempt) -> bool {
+        !matches!(first.0.status, Status::Overloaded { .. }) || self.payload.op().is_some_and(|op| op.writes())
+    }
+
     /// Counts `first` as this call's attempt at the embedded node. Returns its response, and the link to that node.
     #[cold]
     pub(super) fn adopt(&mut self, first: FirstAttempt) -> (Response, Arc<Connection>) {
         let table = self.mesh.table.load();
         let table = table.as_ref().as_ref();
         let place = table.and_then(|table| table.locate_here(self.namespace, self.key.as_ref()));
-        if self.payload.is_guarded() {
-            // The node has forwarded the request, so the deciding owner counts as tried.
+        if self.payload.is_guarded() || place.is_none() {
+            // The node has passed the request on, so the first owner counts as tried.
             drop(self.link());
         } else {
             table.and_then(|table| table.own_member_index()).into_iter().for_each(|member| self.tried.add(member));

@@ -1,8 +1,8 @@
 //! Runs calls: routing, retries, shortcuts and the near cache. It builds on `net`, and knows neither `Mesh` nor
 //! `Namespace`.
 //!
-//! - One call: `call` is its state machine, and the place to start reading. `op` is its operation, `router` and
-//!   `hot_keys` choose its link, `retry` handles failed attempts, and `decode` reads its response.
+//! - One call: `call` is its state machine, and the place to start reading. `op` is its operation, `router`
+//!   chooses its link, `retry` handles failed attempts, and `decode` reads its response.
 //! - Shortcuts: `shortcut` says when one is allowed. `inline` uses the embedded node, and `direct_read` reads a
 //!   quorum without a coordinator.
 //! - Around a call: `near_cache`, `session`, `single_flight` and `traces`.
@@ -14,7 +14,6 @@ pub(crate) mod decode;
 pub(crate) mod direct_read;
 pub(crate) mod first_attempt;
 mod health;
-mod hot_keys;
 pub(crate) mod inline;
 mod near_cache;
 pub(crate) mod op;

@@ -5,7 +5,6 @@
 
 use crate::backoff::RetryBudget;
 use crate::engine::direct_read::QuorumCache;
-use crate::engine::hot_keys::HotKeys;
 use crate::engine::near_cache::{self, NearCache};
 use crate::engine::router::{Links, RoutingTable};
 use crate::engine::single_flight::SingleFlight;
@@ -17,6 +16,7 @@ use crate::net::runtime::{self, HomeRuntime};
 use crate::profile::Profile;
 use crate::{Error, ErrorKind, MeshState, MeshStats};
 use arc_swap::ArcSwap;
+use meshwork_core::ring::hot_keys::HotKeys;
 use meshwork_core::striped::Striped;
 use meshwork_core::wire::request_options::RequestOptions;
 use meshwork_transport::IdentityWatch;
@@ -59,7 +59,7 @@ pub(crate) struct Shared {
     pub(crate) budget: RetryBudget,
     pub(crate) single_flight: SingleFlight,
     pub(crate) near: NearCache,
-    pub(crate) hot: HotKeys,
+    pub(crate) hot: Arc<HotKeys>,
     pub(crate) quorums: QuorumCache,
     #[cfg(any(test, feature = "testing"))]
     pub(crate) in_memory: std::sync::OnceLock<Arc<crate::testing::in_memory::Nodes>>,
@@ -126,6 +126,7 @@ impl Shared {
             profile,
             seeds,
             zone,
+            hot: dialer.local.as_ref().map_or_else(Arc::default, |node| node.hot_keys()),
             dialer,
             names: NamespaceNames::default(),
             table: ArcSwap::from_pointee(None),
@@ -138,7 +139,6 @@ impl Shared {
             budget: RetryBudget::new(),
             single_flight: SingleFlight::default(),
             near: NearCache::new(),
-            hot: HotKeys::default(),
             quorums: QuorumCache::default(),
             #[cfg(any(test, feature = "testing"))]
             in_memory: std::sync::OnceLock::new(),

@@ -49,6 +49,8 @@ struct Peer {
     last_contact: Mono,
     /// The peer has been silent since a request was forwarded to it. Other owners are preferred until this time.
     silent_until: Mono,
+    /// The peer has refused its vote on a direct read, or was silent. Other voters are preferred until this time.
+    withholds_until: Mono,
 }
 
 impl Peer {
@@ -136,6 +138,19 @@ impl Peers {
     /// Whether other owners are preferred to `member` as coordinators.
     pub(crate) fn refuses(&self, member: u16, now: Mono) -> bool {
         self.peers.get(usize::from(member)).is_some_and(|peer| now < peer.refuses_until.max(peer.silent_until))
+    }
+
+    /// `member` has not given its vote on a direct read.
+    pub(crate) fn on_vote_missing(&mut self, member: u16, now: Mono) {
+        if let Some(peer) = self.peers.get_mut(usize::from(member)) {
+            peer.withholds_until = now + PROBE_EVERY;
+        }
+    }
+
+    /// Whether other owners are preferred to `member` for direct reads.
+    #[inline]
+    pub(crate) fn withholds_votes(&self, member: u16, now: Mono) -> bool {
+        self.refuses(member, now) || self.peers.get(usize::from(member)).is_some_and(|peer| now < peer.withholds_until)
     }
 
     /// Records a response that is no latency sample, such as a chunk of a range transfer.

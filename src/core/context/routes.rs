@@ -68,7 +68,13 @@ pub(crate) struct Members {
 impl Members {
     #[inline]
     fn of(members: &[u16]) -> Self {
-        Self { list: std::array::from_fn(|at| members.get(at).copied().unwrap_or(u16::MAX)), len: members.len() }
+        let mut list = [u16::MAX; COPIES_MAX];
+        match *members {
+            [] => {}
+            [one, two, three] => list[..3].copy_from_slice(&[one, two, three]),
+            _ => list[..members.len()].copy_from_slice(members),
+        }
+        Self { list, len: members.len() }
     }
 
     /// A plain loop takes fewer instructions than `slice::contains` for so few members.
@@ -98,9 +104,17 @@ pub(crate) struct Route {
     pub(crate) me: u16,
 }
 
+impl Route {
+    /// Whether this node owns the key in an active layout.
+    #[inline]
+    pub(crate) fn is_owner(&self) -> bool {
+        self.owners.contains(&self.me) || self.other_layout.contains(&self.me)
+    }
+}
+
 impl Context {
     /// The route of a partition; `None` if this node is no member.
-    #[inline]
+    #[inline(always)] // A route is large: it is built where it is used.
     pub(crate) fn route(&self, rules: &NamespaceRules, partition: PartitionId) -> Option<Route> {
         let (owners, other_layout) = self.view.owners(partition, rules.n);
         let (owners, other_layout) = (Members::of(owners), Members::of(other_layout));

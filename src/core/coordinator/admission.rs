@@ -58,13 +58,20 @@ impl Coordinator {
         classified: &Classified<'_>,
         out: &mut dyn ShardOutbox,
     ) {
+        let is_embedded = classified.request.options.embedded && matches!(origin, Origin::Caller(_));
+        if is_embedded && self.start_direct_read(cx, origin, classified, out) {
+            return;
+        }
+        let forwarded = cx.stats.forwarded;
+        self.start(cx, origin, classified, out);
         match classified.intent {
+            // The owner counts it, as if the client had asked there.
+            _ if is_embedded && cx.stats.forwarded > forwarded => {}
             Intent::Read | Intent::Query(_) => cx.stats.gets += 1,
             Intent::Write { value: None, .. } | Intent::Replace(Replacement::Delete, _) => cx.stats.deletes += 1,
             Intent::Replace(Replacement::Touch { .. }, _) => cx.stats.touches += 1,
             _ => cx.stats.puts += u64::from(classified.intent.writes()),
         }
-        self.start(cx, origin, classified, out);
     }
 
     /// As `on_request`, also for a request that has waited at the gate, and is counted already.
@@ -119,8 +126,7 @@ impl Coordinator {
         self.admit(cx, request.key.len() as u64, request.op.payload_bytes() as u64)?;
         let first = self.decider(cx, origin, classified, &subject, again);
         let route = cx.route(&rules, subject.partition).filter(|route| {
-            let is_owner = route.owners.contains(&route.me) || route.other_layout.contains(&route.me);
-            first.is_none() && self.is_fit(cx) && (is_owner || acts_as_fallback(cx, &subject, route))
+            first.is_none() && self.is_fit(cx) && (route.is_owner() || acts_as_fallback(cx, &subject, route))
         });
         let Some(route) = route else { return self.forward(cx, origin, subject, classified, first, out) };
         if stops_at_lock(cx, origin, classified, out) {
@@ -135,7 +141,7 @@ impl Coordinator {
 
     /// Reserves memory for a request. `key` and `value` are the bytes that it buffers.
     #[inline]
-    fn admit(&self, cx: &mut Context, key: u64, value: u64) -> Result<(), Refused> {
+    pub(super) fn admit(&self, cx: &mut Context, key: u64, value: u64) -> Result<(), Refused> {
         if value > cx.config.memory / RECORD_SHARE {
             return Err(refused(Status::TooLarge, "the value is too large for this node's memory limit"));
         }
@@ -183,7 +189,7 @@ impl Coordinator {
     }
 
     /// Runs a request at this node. `read` is R.
-    #[inline]
+    #[inline(always)] // A call would copy the task.
     fn coordinate(
         &mut self,
         cx: &mut Context,
@@ -326,8 +332,12 @@ pub(super) fn rules_of<'a>(cx: &'a Context, request: &Request<'_>) -> Result<&'a
 }
 
 /// Checks the size, the quorums and the deadline of a request. Returns its key with the quorum settings, and R.
-#[inline]
-fn validate(cx: &Context, rules: &NamespaceRules, classified: &Classified<'_>) -> Result<(RequestKey, u8), Refused> {
+#[inline(always)] // The key is large: it is built where it is used.
+pub(super) fn validate(
+    cx: &Context,
+    rules: &NamespaceRules,
+    classified: &Classified<'_>,
+) -> Result<(RequestKey, u8), Refused> {
     let Classified { request, hash, .. } = *classified;
     let bytes = request.op.payload_bytes();
     let is_checked_later = || match classified.intent {

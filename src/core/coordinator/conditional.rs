@@ -17,7 +17,6 @@ use crate::context::Context;
 use crate::context::ledger::Account;
 use crate::id::NodeId;
 use crate::intent::Classified;
-use crate::namespace::Mode;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
@@ -29,7 +28,7 @@ use crate::value::crdt::counted;
 use crate::value::field_expiry::is_read_of;
 use crate::value::join::wins;
 use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
-use crate::wire::client::{Condition, Consistency, Op, Quorum, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
+use crate::wire::client::{Condition, Op, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
 
 /// Rejects a string that starts with the marker of a typed value. Nodes would treat it as one, and merge it with the
 /// previous value.
@@ -265,21 +264,7 @@ impl Coordinator {
         if origin == Origin::Nobody {
             return;
         }
-        let request = Request {
-            id: 0,
-            deadline_ms: cx.millis_until(*deadline),
-            sent: 0,
-            consistency: Consistency {
-                read: Quorum::Exactly(read),
-                write: Quorum::Exactly(subject.write_asked),
-                mode: Some(if subject.strict { Mode::Strict } else { Mode::Sloppy }),
-            },
-            namespace: subject.namespace,
-            key: &subject.key,
-            op,
-            vote: None,
-            options: subject.options,
-        };
+        let request = Request { deadline_ms: cx.millis_until(*deadline), ..subject.request(op, read) };
         let begun = self.route(cx, origin, &Classified::new(&request, subject.hash), decider, out);
         on_begun(cx, origin, begun, out);
     }

@@ -11,10 +11,10 @@ use super::Coordinator;
 use super::forward::Forwarded;
 use super::in_flight::Operation;
 use super::reply::deliver_written;
-use super::request::RequestKey;
+use super::request::{RequestKey, Task};
 use super::write::Write;
-use super::write_quorum::WriteResponse;
 use crate::context::Context;
+use crate::context::routes::Route;
 use crate::intent::Classified;
 use crate::origin::{OperationId, Origin, PeerShard};
 use crate::outbox::ShardOutbox;
@@ -36,21 +36,18 @@ pub(crate) struct Decision<'a> {
     pub(crate) answer: &'a [u8],
 }
 
-impl Write {
-    /// Whether the copy of the node that has forwarded this write completes its quorum. No copy was sent yet.
-    #[inline]
-    pub(super) fn is_completed_by_forwarder(&self, cx: &Context) -> bool {
-        let (Origin::Peer(from, _, 1), subject) = (self.task.origin, &self.task.subject) else { return false };
-        let targets = &self.votes.targets;
-        let owner = |member: Option<u16>| targets.position(member?).filter(|at| targets.is_owner(*at));
-        subject.options.embedded
-            && self.votes.need() == BOTH
-            && cx.view.other_layout.is_none()
-            && owner(cx.routes.me()).is_some_and(|at| targets.answer(at) == WriteResponse::Applied(ReplicaState::Ready))
-            && owner(cx.member_of(from.node).filter(|member| cx.reachable(*member))).is_some()
-            && !cx.replica.ack_of(subject.namespace).is_durable()
-    }
+/// Whether the copy of the node that has forwarded a write completes its quorum, with the ready copy of this node.
+#[inline]
+pub(super) fn is_completed_by_forwarder(cx: &Context, route: &Route, Task { origin, subject, .. }: &Task) -> bool {
+    let Origin::Peer(from, _, 1) = origin else { return false };
+    subject.options.embedded
+        && subject.write == BOTH
+        && cx.view.other_layout.is_none()
+        && cx.member_of(from.node).is_some_and(|member| cx.reachable(member) && route.owners.contains(&member))
+        && !route.rules.ack.is_durable()
+}
 
+impl<Votes> Write<Votes> {
     /// Sends the result to the forwarding node, after its copy.
     #[inline]
     pub(super) fn send_decision(&self, cx: &Context, out: &mut dyn ShardOutbox) {
@@ -60,11 +57,11 @@ impl Write {
     }
 
     /// Lets the reply that was just sent wait for other messages, if the forwarding node has probably replied already.
+    /// `has_acked` says whether a member's ready copy has applied the write.
     #[inline]
-    pub(super) fn hold_reply(&self, cx: &Context, out: &mut dyn ShardOutbox) {
+    pub(super) fn hold_reply(&self, cx: &Context, has_acked: impl FnOnce(u16) -> bool, out: &mut dyn ShardOutbox) {
         let (Origin::Peer(to, ..), true) = (self.task.origin, self.sends_decision) else { return };
-        let at = cx.member_of(to.node).and_then(|member| self.votes.targets.position(member));
-        if at.is_some_and(|at| self.votes.targets.answer(at) == WriteResponse::Applied(ReplicaState::Ready)) {
+        if cx.member_of(to.node).is_some_and(has_acked) {
             out.may_hold_last(to);
         }
     }

@@ -1,8 +1,9 @@
 //! Forwards a client's request to an owner of the key (coordinator/README.md, "Coordinators").
 //!
-//! A client with a current ring asks an owner directly. Forwarding serves clients with a stale ring or a single
-//! connection. A node that receives a forwarded request coordinates it or answers `NotOwner`. It forwards again only if
-//! it must not coordinate, because its clock is unconfirmed or it is stopping. A request makes at most `HOPS_MAX` hops.
+//! A client with a current ring asks an owner directly. Forwarding serves the Redis port, and clients with a stale ring
+//! or a single connection. A node that receives a forwarded request coordinates it or answers `NotOwner`. It forwards
+//! again only if it must not coordinate, because its clock is unconfirmed or it is stopping. A request makes at most
+//! `HOPS_MAX` hops.
 
 use super::Coordinator;
 use super::in_flight::Operation;
@@ -11,7 +12,7 @@ use super::request::{Refused, RequestKey, Task, refused};
 use super::transactions::batch_log::BatchLog;
 use crate::context::Context;
 use crate::features::Feature;
-use crate::id::NodeId;
+use crate::id::{KeyHash, NodeId};
 use crate::intent::{Classified, Intent};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
@@ -40,11 +41,12 @@ fn knows(view: &View, member: u16, feature: Option<Feature>) -> bool {
     feature.is_none_or(|feature| view.members.get(usize::from(member)).is_some_and(|known| known.knows(feature)))
 }
 
-/// An owner that can be asked: a near one, or else the one whose `turn` it is. A sloppy request may go to a fallback.
+/// An owner that can be asked: the near one whose turn it is, or else the far one. A sloppy request may go to a
+/// fallback.
 fn choose(
     cx: &Context,
     subject: &RequestKey,
-    turn: usize,
+    (near_turn, far_turn): (usize, usize),
     from: Option<NodeId>,
     feature: Option<Feature>,
 ) -> Option<u16> {
@@ -56,13 +58,22 @@ fn choose(
     let live = owners.iter().copied().filter(may_ask);
     let is_any_willing = live.clone().any(|owner| !cx.peers.refuses(owner, now));
     let live = live.filter(|owner| !is_any_willing || !cx.peers.refuses(*owner, now));
-    let near = live.clone().find(|owner| view.members[usize::from(*owner)].near);
-    near.or_else(|| live.clone().nth(turn % live.clone().count().max(1)))
+    let near = live.clone().filter(|owner| view.members[usize::from(*owner)].near);
+    let near = near.clone().nth(near_turn % near.count().max(1));
+    near.or_else(|| live.clone().nth(far_turn % live.clone().count().max(1)))
         .or_else(|| view.fallbacks(subject.partition, owners.len()).take_while(|_| !subject.strict).find(may_ask))
         .or_else(|| owners.iter().copied().find(|owner| knows(view, *owner, feature) && cx.follows(*owner)))
 }
 
 impl Coordinator {
+    /// The owner with which a read for a client in this process begins. That is the first near one, which gets the
+    /// client's writes, and returns them at any consistency. The reads of a hot key rotate.
+    #[inline]
+    pub(super) fn turn_of_read(&mut self, hash: KeyHash) -> usize {
+        self.remote_reads += 1;
+        if self.hot_keys.read(hash, self.remote_reads) { usize::try_from(self.remote_reads).unwrap_or(0) } else { 0 }
+    }
+
     /// Sends a request to another coordinator: to `first`, if that knows its operation.
     pub(super) fn forward(
         &mut self,
@@ -82,13 +93,22 @@ impl Coordinator {
             let message = "this node does not own the key: the sender's layout is old";
             return Err(self.unfit(cx).unwrap_or_else(|| refused(Status::NotOwner, message)));
         }
-        let (turn, feature) = (cx.peers.next_turn(), request.feature());
+        let is_embedded = request.options.embedded && from.is_none();
+        let turns = match classified.intent {
+            _ if !is_embedded => (0, cx.peers.next_turn()),
+            Intent::Read => [self.turn_of_read(subject.hash); 2].into(),
+            _ => {
+                self.hot_keys.write(subject.hash);
+                (0, 0)
+            }
+        };
+        let feature = request.feature();
         if !cx.view.owners(subject.partition, subject.copies).0.iter().any(|owner| knows(&cx.view, *owner, feature)) {
             let message = "the nodes that own the key run a version without this operation: upgrade them";
             return Err(refused(Status::Unsupported, message));
         }
         let first = first.filter(|first| knows(&cx.view, *first, feature));
-        let Some(to) = first.or_else(|| choose(cx, &subject, turn, from, feature)) else {
+        let Some(to) = first.or_else(|| choose(cx, &subject, turns, from, feature)) else {
             let status = Status::Unavailable { need: subject.write, have: 0 };
             return Err(self.unfit(cx).unwrap_or_else(|| refused(status, "no owner of the key can be reached")));
         };
@@ -101,8 +121,8 @@ impl Coordinator {
             subject.options.deadline = Some(retry::forwarded_deadline(cx.wall(), request.options.deadline));
         }
         // Only the client's own node has a vote that is as fresh as the request.
-        let is_edit = matches!(classified.intent, Intent::Mutate { .. } | Intent::Query(_));
-        subject.options.embedded &= from.is_none() && is_edit;
+        subject.options.embedded =
+            is_embedded && matches!(classified.intent, Intent::Replace(..) | Intent::Mutate { .. } | Intent::Query(_));
         let wants_vote = subject.options.embedded && request.vote.is_none();
         let own_vote = if wants_vote { self.vote_to_carry(cx, classified) } else { None };
         let vote = own_vote.as_ref().map(CarriedVote).or(request.vote);
@@ -145,6 +165,9 @@ impl Coordinator {
                 }
                 deliver(task.origin, *reply, out);
                 self.requests.remove(cx, id);
+            }
+            Some(Operation::DirectRead(_)) => {
+                cx.member_of(from).into_iter().for_each(|member| self.on_direct_vote(cx, id, member, reply, out));
             }
             Some(_) => {}
             None => cx.stats.late_votes += 1,

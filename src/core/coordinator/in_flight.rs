@@ -4,9 +4,11 @@
 //! bits and a slot in its low bits. A late reply finds another sequence number in its slot. Each process starts its
 //! sequence at a random number.
 
+use super::direct_read::DirectRead;
 use super::forward::Forwarded;
 use super::read::Read;
 use super::request::Task;
+use super::small_write::Acks;
 use super::timeouts;
 use super::timeouts::{RequestTimers, Timer};
 use super::write::Write;
@@ -40,27 +42,35 @@ impl OperationId {
 pub(super) enum Operation {
     Read(Read),
     Write(Write),
+    SmallWrite(Write<Acks>),
     Forwarded(Forwarded),
+    DirectRead(DirectRead),
 }
 
 impl Operation {
     #[inline]
     pub(super) fn task(&self) -> &Task {
-        let (Self::Read(Read { task, .. }) | Self::Write(Write { task, .. }) | Self::Forwarded(Forwarded { task, .. })) =
-            self;
+        let (Self::Read(Read { task, .. })
+        | Self::Write(Write { task, .. })
+        | Self::SmallWrite(Write { task, .. })
+        | Self::Forwarded(Forwarded { task, .. })
+        | Self::DirectRead(DirectRead { task, .. })) = self;
         task
     }
 
     pub(super) fn task_mut(&mut self) -> &mut Task {
-        let (Self::Read(Read { task, .. }) | Self::Write(Write { task, .. }) | Self::Forwarded(Forwarded { task, .. })) =
-            self;
+        let (Self::Read(Read { task, .. })
+        | Self::Write(Write { task, .. })
+        | Self::SmallWrite(Write { task, .. })
+        | Self::Forwarded(Forwarded { task, .. })
+        | Self::DirectRead(DirectRead { task, .. })) = self;
         task
     }
 
     /// Whether `OpenWrites` lists it.
     #[inline]
     fn writes(&self) -> bool {
-        matches!(self, Self::Write(_) | Self::Read(Read { conditional: Some(_), .. }))
+        matches!(self, Self::Write(_) | Self::SmallWrite(_) | Self::Read(Read { conditional: Some(_), .. }))
     }
 
     /// The heap bytes that it is charged for, including those reserved for its write phase.
@@ -68,7 +78,10 @@ impl Operation {
     fn heap_bytes(&self) -> u64 {
         let buffered = match self {
             Self::Read(read) => read.heap_bytes(),
-            Self::Write(write) => write.answer.as_ref().map_or(0, |answer| answer.len() as u64),
+            Self::Write(Write { answer, .. }) | Self::SmallWrite(Write { answer, .. }) => {
+                answer.as_ref().map_or(0, |answer| answer.len() as u64)
+            }
+            Self::DirectRead(direct) => direct.heap_bytes(),
             Self::Forwarded(_) => 0,
         };
         self.task().subject.key.len() as u64 + buffered
@@ -185,10 +198,15 @@ impl InFlight {
         cx.ledger.post(Account::RequestReserve, 0);
         cx.in_use().enter(subject.hash);
         if operation.writes() {
-            let version = if let Operation::Write(write) = operation { Some(write.version) } else { None };
+            let version = match operation {
+                Operation::Write(Write { version, .. }) | Operation::SmallWrite(Write { version, .. }) => {
+                    Some(*version)
+                }
+                _ => None,
+            };
             cx.open_writes.open(id.index(), subject.hash, version.filter(|_| *origin != Origin::Nobody), kept);
         }
-        let is_read = matches!(operation, Operation::Read(_));
+        let is_read = matches!(operation, Operation::Read(_) | Operation::DirectRead(_));
         let is_queued = self.due.add(cx.now.mono, id, is_read, *deadline, |id| find(slots, id).is_none());
         self.slots[usize::from(id.index())].is_queued = is_queued;
         self.post(cx);
@@ -205,8 +223,8 @@ impl InFlight {
         if let Some(operation) = find(&self.slots, fired.id) {
             let repeats = match operation {
                 // The next soft timeout asks owners that have come back.
-                Operation::Read(_) => true,
-                Operation::Write(write) => write.task.origin != Origin::Nobody,
+                Operation::Read(_) | Operation::DirectRead(_) => true,
+                Operation::Write(_) | Operation::SmallWrite(_) => operation.task().origin != Origin::Nobody,
                 Operation::Forwarded(_) => false,
             };
             self.due.add_next(cx.now.mono, fired, operation.task().deadline, repeats);
@@ -238,6 +256,16 @@ impl InFlight {
     pub(super) fn get_mut(&mut self, id: OperationId) -> Option<&mut Operation> {
         let slot = self.slots.get_mut(usize::from(id.index()))?;
         if slot.sequence == id.0 >> SLOT_BITS { slot.operation.as_mut() } else { None }
+    }
+
+    /// As `get_mut`. A small write gets the full state first.
+    pub(super) fn widened(&mut self, id: OperationId) -> Option<&mut Operation> {
+        self.get_mut(id)?;
+        let operation = &mut self.slots[usize::from(id.index())].operation;
+        if let Some(Operation::SmallWrite(write)) = operation.take_if(|it| matches!(it, Operation::SmallWrite(_))) {
+            *operation = Some(Operation::Write(write.widen()));
+        }
+        operation.as_mut()
     }
 
     /// The request at an index of `OpenWrites`.
@@ -281,13 +309,13 @@ impl InFlight {
         taken.map(|(index, slot)| OperationId(slot.sequence << SLOT_BITS | index)).collect()
     }
 
-    /// The requests that were not forwarded, and when each began.
+    /// The reads and writes that this node coordinates, and when each began.
     pub(super) fn coordinated(&self) -> impl Iterator<Item = (&Task, Mono)> {
         self.slots.iter().filter_map(|slot| match slot.operation.as_ref()? {
-            Operation::Read(Read { task, started, .. }) | Operation::Write(Write { task, started, .. }) => {
-                Some((task, *started))
-            }
-            Operation::Forwarded(_) => None,
+            Operation::Read(Read { task, started, .. })
+            | Operation::Write(Write { task, started, .. })
+            | Operation::SmallWrite(Write { task, started, .. }) => Some((task, *started)),
+            Operation::Forwarded(_) | Operation::DirectRead(_) => None,
         })
     }
 }

@@ -5,7 +5,8 @@
 //! - `admission`: admits or rejects a request, and chooses its path
 //! - `read`, `write`, `replicate`, `forward`: send the messages of a request
 //! - `read_quorum`, `write_quorum`, `quorum`: count votes and decide; they send nothing
-//! - `early_reply`: answers a forwarded edit in one round trip
+//! - `small_write`: counts the acknowledgements of a write while nothing is unusual
+//! - `early_reply`, `direct_read`: answer an edit or a read for other owners in one round trip
 //! - `read_repair`: updates stale replicas after a read
 //! - `primary`, `conditional`, `mutation`, `derived`: writes that depend on the current value
 //! - `reclaim`: mutations that remove dead elements
@@ -21,6 +22,7 @@
 mod admission;
 mod conditional;
 mod derived;
+mod direct_read;
 mod early_reply;
 mod forward;
 mod in_flight;
@@ -36,6 +38,7 @@ mod reclaim;
 mod replicate;
 mod reply;
 mod request;
+mod small_write;
 #[cfg(test)]
 mod tests;
 mod timeouts;
@@ -53,6 +56,7 @@ use crate::context::Context;
 use crate::id::{KeyHash, NodeId};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
+use crate::ring::hot_keys::HotKeys;
 use crate::striped::Striped;
 use crate::time::Mono;
 use crate::wire::client::Status;
@@ -62,8 +66,10 @@ use primary::PrimaryState;
 use read_quorum::ReadResponse;
 use read_repair::RepairBudget;
 use reply::answer_failure;
+use std::sync::Arc;
 use timeouts::{Timer, TimerKind};
 use transactions::batch_log::BatchLog;
+use write::Write;
 use write_quorum::WriteResponse;
 
 /// The requests that this shard coordinates or has forwarded.
@@ -73,6 +79,9 @@ pub(crate) struct Coordinator {
     repairs: RepairBudget,
     batch_log: BatchLog,
     uses: Striped<Uses>,
+    hot_keys: Arc<HotKeys>,
+    /// The number of reads that `hot_keys` has seen.
+    remote_reads: u64,
 }
 
 impl Coordinator {
@@ -83,7 +92,14 @@ impl Coordinator {
             repairs: RepairBudget::default(),
             batch_log: BatchLog::new(cx.config.actor.0),
             uses: Striped::default(),
+            hot_keys: Arc::default(),
+            remote_reads: 0,
         }
+    }
+
+    /// See `Shard::share_hot_keys`.
+    pub(crate) fn share_hot_keys(&mut self, hot_keys: Arc<HotKeys>) {
+        self.hot_keys = hot_keys;
     }
 
     /// The numbers of requests in flight, and of batch logs.
@@ -101,9 +117,11 @@ impl Coordinator {
     pub(crate) fn prefetch_answer(&self, cx: &Context, id: OperationId) -> Option<KeyHash> {
         match self.requests.get(id)? {
             // It only unpins its entry, and the pin names the record.
-            Operation::Write(write) => write.pin.into_iter().for_each(|pin| cx.replica.prefetch_pinned(pin)),
+            Operation::Write(Write { pin, .. }) | Operation::SmallWrite(Write { pin, .. }) => {
+                pin.iter().for_each(|pin| cx.replica.prefetch_pinned(*pin));
+            }
             Operation::Read(read) => return Some(read.task.subject.hash),
-            Operation::Forwarded(_) => {}
+            Operation::Forwarded(_) | Operation::DirectRead(_) => {}
         }
         None
     }
@@ -126,7 +144,11 @@ impl Coordinator {
     /// Whether a write of a key with this hash is in flight, and no other node has stored it yet.
     pub(crate) fn has_lone_write(&self, cx: &Context, hash: KeyHash) -> bool {
         let mut writes = cx.open_writes.of(hash).filter_map(|index| self.requests.at(index));
-        writes.any(|operation| matches!(operation, Operation::Write(write) if write.votes.is_lone(&cx.view)))
+        writes.any(|operation| match operation {
+            Operation::Write(write) => write.votes.is_lone(&cx.view),
+            Operation::SmallWrite(write) => write.votes.applied() == 1,
+            _ => false,
+        })
     }
 
     /// When a timer is due next.
@@ -137,7 +159,7 @@ impl Coordinator {
     /// Fires all request timers that are due.
     pub(crate) fn on_timeout(&mut self, cx: &mut Context, out: &mut dyn ShardOutbox) {
         while let Some(timer @ Timer { id, kind, .. }) = self.requests.due(cx) {
-            match (self.requests.get_mut(id), kind) {
+            match (self.requests.widened(id), kind) {
                 (None, _) => {}
                 (Some(Operation::Read(read)), TimerKind::Hedge) => read.on_hedge(cx, id, out),
                 (Some(Operation::Read(read)), TimerKind::SoftTimeout) => {
@@ -157,6 +179,12 @@ impl Coordinator {
                     cx.peers.on_silence(forwarded.to, forwarded.started, cx.now.mono);
                 }
                 (Some(Operation::Forwarded(_)), TimerKind::Timeout) => self.time_out_forwarded(cx, id, out),
+                (Some(Operation::DirectRead(_)), TimerKind::Hedge) => {}
+                (Some(Operation::DirectRead(_)), TimerKind::SoftTimeout) => self.on_silent_voter(cx, id, out),
+                (Some(Operation::DirectRead(_)), TimerKind::Timeout) => {
+                    self.fail(cx, id, Status::Unavailable { need: 2, have: 0 }, None, false, out);
+                }
+                (Some(Operation::SmallWrite(_)), _) => unreachable!("it was widened"),
                 (Some(Operation::Write(_) | Operation::Forwarded(_)), TimerKind::Hedge) => {
                     unreachable!("only a read has this timer")
                 }
@@ -185,7 +213,7 @@ impl Coordinator {
 
     /// One request stops waiting for `member`.
     fn lose(&mut self, cx: &mut Context, id: OperationId, member: u16, out: &mut dyn ShardOutbox) {
-        match self.requests.get_mut(id) {
+        match self.requests.widened(id) {
             None => {}
             Some(Operation::Read(read)) => {
                 let next = read.on_lost(cx, id, member, out);
@@ -200,11 +228,16 @@ impl Coordinator {
                 let may_be_applied = it.writes;
                 self.fail(cx, id, Status::Unavailable { need: 1, have: 0 }, None, may_be_applied, out);
             }
-            Some(Operation::Forwarded(_)) => {}
+            Some(Operation::DirectRead(direct)) if direct.waits_for(member) => {
+                cx.peers.on_vote_missing(member, cx.now.mono);
+                self.forward_direct_read(cx, id, out);
+            }
+            Some(Operation::Forwarded(_) | Operation::DirectRead(_)) => {}
+            Some(Operation::SmallWrite(_)) => unreachable!("it was widened"),
         }
     }
 
-    /// Ends a read or a forwarded request with an error.
+    /// Ends a read, a direct read or a forwarded request with an error.
     fn fail(
         &mut self,
         cx: &mut Context,
@@ -256,7 +289,7 @@ impl Coordinator {
             after.binary_search(node).ok().and_then(|index| u16::try_from(index).ok())
         };
         for id in self.requests.ids() {
-            match self.requests.get_mut(id) {
+            match self.requests.widened(id) {
                 None => {}
                 Some(Operation::Read(read)) => {
                     read.votes.targets.remap(new_index, ReadResponse::Lost);
@@ -274,6 +307,8 @@ impl Coordinator {
                     self.continue_write(cx, id, next, out);
                 }
                 Some(Operation::Forwarded(forwarded)) => forwarded.to = new_index(forwarded.to).unwrap_or(u16::MAX),
+                Some(Operation::DirectRead(_)) => self.forward_direct_read(cx, id, out),
+                Some(Operation::SmallWrite(_)) => unreachable!("it was widened"),
             }
         }
     }

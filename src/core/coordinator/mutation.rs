@@ -10,7 +10,7 @@ use super::Coordinator;
 use super::admission::{expiry_in, on_begun};
 use super::derived::ReadProof;
 use super::large::{needs_btree, rejected};
-use super::reply::{count_lookup, deliver};
+use super::reply::{count_lookup, deliver, deliver_found};
 use super::request::{Refused, RequestKey, Task, refused};
 use super::write::{Expiry, NewWrite};
 use crate::context::Context;
@@ -106,10 +106,11 @@ impl Coordinator {
                 self.write_decided(cx, task, Ok(new), out);
             }
             None => {
+                let body = ReplyBody::Value { version, expires_at: None, value: &answer };
                 if is_query(input.bytes) {
                     count_lookup(cx, task.subject.hash, ReadKind::Query, version != Version::ZERO);
+                    return deliver_found(origin, body, quorum_info, out);
                 }
-                let body = ReplyBody::Value { version, expires_at: None, value: &answer };
                 deliver(origin, Reply { worth: quorum_info, body, ..Reply::status(0, Status::Ok) }, out);
             }
         }

@@ -25,25 +25,45 @@ use std::sync::Arc;
 /// The error for a write that would get a version at or below the flush timestamp.
 pub(super) const BEYOND_THE_CLOCK: &str = "the namespace was flushed up to a moment that this node's clock must not pass yet: repeat in a second, or at another node";
 
-impl Write {
-    /// Sends a new write to its reachable owners, as its `patch` if it has one, and to fallbacks for the others.
+/// The entry of a new write, and its patch for owners that hold the previous value.
+pub(super) type Content<'a> = (&'a Entry<'a>, Option<&'a [u8]>);
+
+impl<Votes> Write<Votes> {
+    /// The message with the copy for an owner.
     #[inline]
+    pub(super) fn copy<'a>(&'a self, cx: &mut Context, id: OperationId, content: Content<'a>) -> PeerMessage<'a> {
+        let (entry, kind) = match content {
+            (entry, Some(patch)) if cx.view.all_know(Feature::TypedValues) => {
+                (Entry { body: Body::Value(patch), ..*entry }, ReplicationKind::Patch)
+            }
+            (entry, _) => (*entry, ReplicationKind::Client),
+        };
+        let (header, key) = (cx.header(self.task.deadline), self.task.subject.key_ref());
+        PeerMessage::Replicate { id: id.0, header, key, entry, fallback_for: None, kind }
+    }
+
+    /// All copies for owners are sent. The reply waits for `needed` of them.
+    #[inline]
+    pub(super) fn end_copies(&self, cx: &Context, needed: u8, out: &mut dyn ShardOutbox) {
+        // The decision hurries the forwarder's copy, and the reply waits for no other.
+        out.end_copies(if self.sends_decision { 0 } else { needed });
+        if self.sends_decision {
+            self.send_decision(cx, out);
+        }
+    }
+}
+
+impl Write {
+    /// Sends a new write to its reachable owners, and to fallbacks for the others.
     pub(super) fn send_copies(
         &mut self,
         cx: &mut Context,
         id: OperationId,
-        entry: &Entry<'_>,
-        patch: Option<&[u8]>,
+        content @ (entry, _): Content<'_>,
         out: &mut dyn ShardOutbox,
     ) {
-        let (sent, kind) = match patch.filter(|_| cx.view.all_know(Feature::TypedValues)) {
-            Some(patch) => (Entry { body: Body::Value(patch), ..*entry }, ReplicationKind::Patch),
-            None => (*entry, ReplicationKind::Client),
-        };
-        let (votes, subject, me) = (&mut self.votes, &self.task.subject, cx.routes.me().expect("a member coordinates"));
-        let (needed, header, mut is_short) = (votes.acks_missing(me), cx.header(self.task.deadline), false);
-        let message =
-            PeerMessage::Replicate { id: id.0, header, key: subject.key_ref(), entry: sent, fallback_for: None, kind };
+        let (mut votes, subject, me) = (self.votes, &self.task.subject, cx.routes.me().expect("a member coordinates"));
+        let (needed, message, mut is_short) = (votes.acks_missing(me), self.copy(cx, id, content), false);
         for at in 0..votes.targets.owners() {
             let member = votes.targets.member(at);
             // No fallback can cover an owner of a strict write.
@@ -55,8 +75,8 @@ impl Write {
                 is_short |= member != me;
             }
         }
-        // The decision hurries the forwarder's copy, and the reply waits for no other.
-        out.end_copies(if self.sends_decision { 0 } else { needed });
+        self.votes = votes;
+        self.end_copies(cx, needed, out);
         // The deltas of a busy collection would fill the hints, so it asks fallbacks only if W needs them.
         if is_short && !entry.is_large() {
             self.send_to_fallbacks(cx, id, entry, out);
@@ -226,11 +246,9 @@ impl Write {
         entry: &Entry<'_>,
         out: &mut dyn ShardOutbox,
     ) -> Option<u64> {
+        self.unpin(cx);
         let (subject, votes) = (&self.task.subject, &mut self.votes);
         let (key, ack, mut ticket) = (subject.key_ref(), cx.replica.ack_of(subject.namespace), None);
-        if let Some(pin) = self.pin.take() {
-            cx.replica.unpin(pin, subject.slot, &key);
-        }
         let answer = if votes.targets.is_owner(at) {
             let state = cx.state_of(subject.namespace, subject.partition);
             match cx.replica.hold(cx.now, subject.slot, &key, entry, true) {
@@ -267,9 +285,7 @@ impl Coordinator {
         };
         let Some(Operation::Write(mut write)) = self.requests.take(cx, id) else { return };
         let Some(held) = held else {
-            if let Some(pin) = write.pin {
-                cx.replica.unpin(pin, write.task.subject.slot, &write.task.subject.key_ref());
-            }
+            write.unpin(cx);
             return answer_failure(cx, write.task.origin, Status::OutOfMemory, None, true, out);
         };
         let entry = write.stamp_again(cx, held);

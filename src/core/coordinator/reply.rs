@@ -17,6 +17,9 @@ use crate::value::{Body, Entry, Version};
 use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
 use crate::wire::peer::PeerMessage;
 
+/// A value of at most this size is sent over a congested link, too.
+const SHORT_BYTES: usize = 4 << 10;
+
 /// Answers a read with the found entry, if that has not expired.
 pub(super) fn answer_read(
     cx: &mut Context,
@@ -106,7 +109,21 @@ pub(super) fn deliver_entry(origin: Origin, entry: &Entry<'_>, quorum_info: Quor
     let number = counted(value).map(|number| number.to_string());
     let value = number.as_ref().map_or(value, |number| number.as_bytes());
     let body = ReplyBody::Value { version: entry.version, expires_at: entry.expires_at, value };
-    deliver(origin, Reply { id: 0, status: Status::Ok, maybe_applied: false, worth: quorum_info, body }, out);
+    deliver_found(origin, body, quorum_info, out);
+}
+
+/// Sends the result of a get or a query. A long one is refused while the link to the forwarding node is congested: a
+/// full link would drop copies and acknowledgements, too.
+#[inline]
+pub(super) fn deliver_found(origin: Origin, body: ReplyBody<'_>, worth: QuorumInfo, out: &mut dyn ShardOutbox) {
+    if let (Origin::Peer(peer, ..), ReplyBody::Value { value, .. }) = (origin, body)
+        && value.len() > SHORT_BYTES
+        && out.is_congested(peer)
+    {
+        let message = "too many bytes wait for the node that has forwarded the read: retry";
+        return deliver(origin, Reply::text(0, Status::Overloaded { retry_after_ms: 20 }, message), out);
+    }
+    deliver(origin, Reply { id: 0, status: Status::Ok, maybe_applied: false, worth, body }, out);
 }
 
 /// An entry that borrows from a frame, or owns its value.

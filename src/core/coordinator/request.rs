@@ -8,7 +8,7 @@ use crate::scratch::Scratch;
 use crate::storage::NamespaceSlot;
 use crate::time::Mono;
 use crate::value::mutation::is_query;
-use crate::wire::client::{Condition, Consistency, Quorum, Status, Ttl};
+use crate::wire::client::{Condition, Consistency, Op, Quorum, Request, Status, Ttl};
 use crate::wire::peer::KeyRef;
 use crate::wire::request_options::RequestOptions;
 use std::borrow::Cow;
@@ -51,6 +51,15 @@ impl RequestKey {
     #[inline]
     pub(super) fn key_ref(&self) -> KeyRef<'_> {
         KeyRef { namespace: self.namespace, hash: self.hash, key: &self.key }
+    }
+
+    /// A request for this key with the same quorums and options, and without a deadline. `read` is R.
+    #[inline]
+    pub(super) fn request<'a>(&'a self, op: Op<'a>, read: u8) -> Request<'a> {
+        let mode = Some(if self.strict { Mode::Strict } else { Mode::Sloppy });
+        let consistency = Consistency { read: Quorum::Exactly(read), write: Quorum::Exactly(self.write_asked), mode };
+        let (namespace, key, options) = (self.namespace, &*self.key, self.options);
+        Request { id: 0, deadline_ms: 0, sent: 0, consistency, namespace, key, op, vote: None, options }
     }
 
     /// W among `owners` owners. A strict write needs at least the votes that resync and layout changes rely on
@@ -165,7 +174,7 @@ pub(super) struct QuorumSpec {
 }
 
 impl QuorumSpec {
-    #[inline]
+    #[inline(always)] // The error is large, and the result is not.
     pub(super) fn new(rules: &NamespaceRules, consistency: Consistency, owners: usize) -> Result<Self, Refused> {
         let read = votes_wanted(consistency.read, rules.r, rules.n)?;
         let write = votes_wanted(consistency.write, rules.w, rules.n)?;

@@ -7,10 +7,12 @@
 //! then keeps hints for the owners that missed the write.
 
 use super::Coordinator;
+use super::early_reply::is_completed_by_forwarder;
 use super::in_flight::Operation;
 use super::replicate::BEYOND_THE_CLOCK;
 use super::reply::{answer_failure, deliver_written};
 use super::request::{Refused, RequestKey, Task, refused};
+use super::small_write::Acks;
 use super::write_quorum::{Outcome, Verdict, WriteQuorum, WriteResponse};
 use crate::context::routes::Route;
 use crate::context::{Context, Event};
@@ -82,12 +84,12 @@ impl<'a> NewWrite<'a> {
     }
 }
 
-/// A write that collects its votes.
+/// A write that collects its votes. Most need only `Acks` for them (`small_write`).
 #[derive(Debug)]
-pub(super) struct Write {
+pub(super) struct Write<Votes = WriteQuorum> {
     pub(super) task: Task,
     pub(super) started: Mono,
-    pub(super) votes: WriteQuorum,
+    pub(super) votes: Votes,
     /// The version that was sent to the replicas.
     pub(super) version: Version,
     /// The expiry, kept in case the write gets a new version.
@@ -133,8 +135,24 @@ impl Coordinator {
         }
         let stamped = cx.replica.stamped(cx.now, subject.slot, &subject.key_ref(), value, stamp, |hlc| expiry.of(hlc));
         let stamped = stamped.ok_or_else(|| refused(Status::ClockSkew, BEYOND_THE_CLOCK))?;
-        let (version, entry, mut votes) = (stamped.version, stamped.as_entry(), quorum_of(cx, route, subject, stamp));
-        let (pin, ticket) = store_own(cx, route, subject, &entry, &mut votes, out)?;
+        let (version, entry, started) = (stamped.version, stamped.as_entry(), cx.now.mono);
+        let own = store_own(cx, route, subject, &entry, out)?;
+        let (pin, patch) = (own.pin, patch.filter(|_| !stamped.is_joined));
+        let is_derived = subject.conditional && !matches!(stamp, Stamp::Newest);
+        let is_ready = own.answer == WriteResponse::Applied(ReplicaState::Ready);
+        let sends_decision = is_edit && is_ready && is_completed_by_forwarder(cx, route, &task);
+        if is_ready
+            && !entry.is_large()
+            && let Some(votes) = Acks::new(cx, route, is_derived)
+        {
+            let write = Write { task, started, votes, version, expiry, pin, answer, sends_decision };
+            let (id, Operation::SmallWrite(write)) = self.requests.park(cx, Operation::SmallWrite(write), None) else {
+                unreachable!()
+            };
+            write.begin(cx, id, (&entry, patch), out);
+            return Ok(());
+        }
+        let votes = quorum_of(cx, route, subject, &own, is_derived);
         if votes.targets.owners() == 1
             && route.owners[0] == route.me
             && let Verdict::Done(outcome) = votes.verdict()
@@ -145,16 +163,12 @@ impl Coordinator {
         // Without its delta the replicas pull the change.
         let entry = if entry.body.len() > VALUE_BYTES_MAX as usize { entry.without_deltas() } else { entry };
         let kept = entry.is_large().then(|| Box::new(OwnedEntry::from(&entry)));
-        let write = Write { task, started: cx.now.mono, votes, version, expiry, pin, answer, sends_decision: false };
+        let write = Write { task, started, votes, version, expiry, pin, answer, sends_decision };
         let (id, Operation::Write(write)) = self.requests.park(cx, Operation::Write(write), kept) else {
             unreachable!()
         };
-        write.await_disk(cx, id, ticket);
-        write.sends_decision = is_edit && write.is_completed_by_forwarder(cx);
-        write.send_copies(cx, id, &entry, patch.filter(|_| !stamped.is_joined), out);
-        if write.sends_decision {
-            write.send_decision(cx, out);
-        }
+        write.await_disk(cx, id, own.ticket);
+        write.send_copies(cx, id, (&entry, patch), out);
         let next = write.advance(cx, id, out);
         self.continue_write(cx, id, next, out);
         Ok(())
@@ -171,12 +185,16 @@ impl Coordinator {
     ) {
         let is_skewed = cx.replica.receive(vote.hlc, cx.now).is_err();
         let Some(member) = cx.member_of(vote.from) else { return };
-        match self.requests.get_mut(id) {
+        let is_ack = !is_skewed && vote.state == ReplicaState::Ready && matches!(vote.outcome, Replicated::Applied);
+        if is_ack && self.on_ack(cx, id, member, out) {
+            return;
+        }
+        match self.requests.widened(id) {
             Some(Operation::Write(write)) => {
                 let next = write.on_vote(cx, id, member, vote, is_skewed, out);
                 self.continue_write(cx, id, next, out);
             }
-            Some(Operation::Read(_) | Operation::Forwarded(_)) => {}
+            Some(_) => {}
             None => cx.stats.late_votes += 1,
         }
     }
@@ -239,31 +257,43 @@ impl Coordinator {
     }
 }
 
-/// The votes of a new write, before any owner has it.
-#[inline]
-fn quorum_of(cx: &Context, route: &Route, subject: &RequestKey, stamp: Stamp) -> WriteQuorum {
+/// The local copy of a new write.
+struct OwnCopy {
+    answer: WriteResponse,
+    pin: Option<Pin>,
+    /// The disk ticket that its vote waits for.
+    ticket: Option<u64>,
+    /// The owner for which it is a hint.
+    covers: Option<u16>,
+    /// The version and the `hold_until` that have superseded it.
+    newer: Option<(Version, Option<Wall>)>,
+}
+
+/// The votes of a new write, before any other node has it.
+fn quorum_of(cx: &Context, route: &Route, subject: &RequestKey, own: &OwnCopy, is_derived: bool) -> WriteQuorum {
     let mut votes = WriteQuorum::new(&route.owners, subject.write, subject.strict);
     if let Some((other, read)) = cx.view.other_layout.as_ref().zip(cx.view.ring.as_ref()) {
         let need = subject.votes_among(u8::try_from(route.other_layout.len()).expect("at most COPIES_MAX"));
         votes = votes.other_layout(&route.owners, &route.other_layout, need, other.name() > read.name());
     }
-    votes.set_derived(subject.conditional && !matches!(stamp, Stamp::Newest));
+    votes.set_derived(is_derived);
+    own.newer.into_iter().for_each(|(version, hold_until)| votes.report(version, hold_until));
+    let at = votes.targets.position(route.me).or_else(|| votes.targets.add_fallback(route.me, own.covers, own.answer));
+    votes.targets.set(at.expect("there is room for one beside the owners"), own.answer);
     votes
 }
 
-/// Stores a new write locally, as an owner or as a hint for an unreachable owner, and records this node's vote. Returns
-/// the entry's pin, and the disk ticket that the vote waits for.
+/// Stores a new write locally, as an owner or as a hint for an unreachable owner.
 #[inline]
 fn store_own(
     cx: &mut Context,
     route: &Route,
     subject: &RequestKey,
     entry: &Entry<'_>,
-    votes: &mut WriteQuorum,
     out: &mut dyn ShardOutbox,
-) -> Result<(Option<Pin>, Option<u64>), Refused> {
+) -> Result<OwnCopy, Refused> {
     let (key, ack, mut ticket) = (subject.key_ref(), route.rules.ack, None);
-    let Some(at) = votes.targets.position(route.me) else {
+    if !route.is_owner() {
         let Some(owner) = route.owners.iter().copied().find(|owner| !cx.reachable(*owner)) else {
             // When the condition was read, the owners were unreachable or this node was one of them.
             return Err(refused(Status::NotOwner, "the owners of the key are back, or changed: ask again"));
@@ -273,25 +303,34 @@ fn store_own(
             return Err(refused(Status::OutOfMemory, "no room to keep the write for its unreachable owner"));
         }
         let answer = own_answer(cx.hint_durability(ack, target, &key, out), ReplicaState::Fallback, &mut ticket);
-        votes.targets.add_fallback(route.me, Some(owner), answer).expect("there is room");
-        return Ok((None, ticket));
-    };
+        return Ok(OwnCopy { answer, pin: None, ticket, covers: Some(owner), newer: None });
+    }
     let state = cx.state_of(subject.namespace, subject.partition);
-    match cx.replica.hold(cx.now, subject.slot, &key, entry, votes.targets.owners() > 1) {
+    let has_other_owners = route.owners.iter().chain(&*route.other_layout).any(|owner| *owner != route.me);
+    match cx.replica.hold(cx.now, subject.slot, &key, entry, has_other_owners) {
         Put::Applied { pin } => {
-            votes.targets.set(at, own_answer(cx.entry_durability(ack, &key, out), state, &mut ticket));
-            Ok((pin, ticket))
+            let answer = own_answer(cx.entry_durability(ack, &key, out), state, &mut ticket);
+            Ok(OwnCopy { answer, pin, ticket, covers: None, newer: None })
         }
+        // This happens only if the held version is beyond the clock's bounds.
         Put::Superseded { version, hold_until } => {
-            // This happens only if the held version is beyond the clock's bounds.
-            votes.report(version, hold_until);
-            votes.targets.set(at, WriteResponse::Superseded(state));
-            Ok((None, None))
+            let (answer, newer) = (WriteResponse::Superseded(state), Some((version, hold_until)));
+            Ok(OwnCopy { answer, pin: None, ticket, covers: None, newer })
         }
         Put::OutOfMemory => {
             Err(Refused(Status::OutOfMemory, cx.replica.out_of_memory(subject.slot, cx.replica.full().message())))
         }
         Put::TooLarge => Err(refused(Status::TooLarge, "key and value are too large for this node's memory limit")),
+    }
+}
+
+impl<Votes> Write<Votes> {
+    /// Lets eviction take the coordinator's own copy again.
+    #[inline]
+    pub(super) fn unpin(&mut self, cx: &mut Context) {
+        if let Some(pin) = self.pin.take() {
+            cx.replica.unpin(pin, self.task.subject.slot, &self.task.subject.key_ref());
+        }
     }
 }
 
@@ -386,7 +425,8 @@ impl Write {
                 Verdict::Short { have } => return self.on_short(cx, id, have, out),
                 Verdict::Done(outcome) => {
                     answer_written(cx, &self.task, self.version, self.answer.as_deref(), &outcome, out);
-                    self.hold_reply(cx, out);
+                    let (targets, ack) = (&self.votes.targets, WriteResponse::Applied(ReplicaState::Ready));
+                    self.hold_reply(cx, |it| targets.position(it).is_some_and(|at| targets.answer(at) == ack), out);
                     self.task.origin = Origin::Nobody;
                     cx.open_writes.on_answered(id.index());
                 }
@@ -494,9 +534,8 @@ impl Write {
         if cx.replica.is_linked(subject.namespace) && votes.is_lone(&cx.view) {
             cx.replica.note_lone(subject.slot, &subject.key_ref(), self.version);
         }
-        if let Some(pin) = self.pin.take() {
-            cx.replica.unpin(pin, subject.slot, &subject.key_ref());
-        }
+        self.unpin(cx);
+        let (subject, votes) = (&self.task.subject, &self.votes);
         if votes.any_full() && votes.applied() > 0 {
             // A full owner gets no new hint. Anti-entropy sends it a tombstone soon, and a value once it has memory.
             let spares_pauses = !cx.replica.is_deleted(subject.slot, subject.hash);
@@ -527,7 +566,7 @@ impl Write {
 }
 
 #[inline]
-fn answer_written(
+pub(super) fn answer_written(
     cx: &mut Context,
     task: &Task,
     version: Version,

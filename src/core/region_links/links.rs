@@ -22,7 +22,7 @@ use crate::time::{Mono, Wall};
 use crate::value::OwnedEntry;
 use crate::view::View;
 use crate::wire::peer::{PeerMessage, Replicated};
-use crate::wire::region::{BacklogMessage, Beat, Confirmation, FetchedItem, Listed, RegionFrame};
+use crate::wire::region::{BacklogMessage, Beat, Confirmation, FetchedItem, ItemEncoding, Listed, RegionFrame};
 use bytes::BytesMut;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -328,11 +328,12 @@ impl Links {
                     let is_pending = lanes.any(|lane| lane.region != region && lane.flushes(&view).is_pending());
                     lane.flushes(&view).adopt(host, region, beat, sender.behind(), is_pending).push_to(&mut accepted);
                 }
-                RegionFrame::HeartbeatAnswer { id, wall: host.wall(), is_outdated, namespaces: &accepted }.encode()
+                let (wall, encoding) = (host.wall(), ItemEncoding::Batch);
+                RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces: &accepted, encoding }.encode()
             }
-            RegionFrame::Batch { id, founded, echo, namespace, items, mark } => {
-                let mut arrival =
-                    Arrival { region, link, id, namespace, echo, gate: Gate::default(), is_gate_stuck: false };
+            RegionFrame::Batch { id, founded, echo, namespace, items, encoding, mark } => {
+                let gate = Gate::default();
+                let mut arrival = Arrival { region, link, id, namespace, echo, encoding, gate, is_gate_stuck: false };
                 let lane = self.lane(region, namespace).filter(|_| !view.regions.is_outdated(region, founded));
                 let Some(flushes) = lane.map(|lane| lane.flushes(&view)) else {
                     return Importer::defer(host, &arrival);
@@ -358,9 +359,7 @@ impl Links {
     fn on_answer(&mut self, host: &mut dyn Host, region: RegionId, frame: RegionFrame<'_>) {
         let Some(sender) = self.senders.get_mut(&region) else { return };
         match frame {
-            RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces } => {
-                sender.on_heartbeat_answer(host, id, wall, is_outdated, namespaces);
-            }
+            RegionFrame::HeartbeatAnswer { .. } => sender.on_heartbeat_answer(host, frame),
             RegionFrame::Verdicts { id, wall, verdicts, causes } => {
                 sender.on_verdicts(host, id, wall, verdicts, causes)
             }

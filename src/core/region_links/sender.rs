@@ -17,7 +17,7 @@ use crate::time::{Mono, Wall};
 use crate::value::join::covers;
 use crate::value::{Body, Entry, Version};
 use crate::wire::peer::KeyRef;
-use crate::wire::region::{BatchItem, Beat, Confirmation, ImportForm, Listed, RegionFrame, Verdict};
+use crate::wire::region::{BatchItem, Beat, Confirmation, ImportForm, ItemEncoding, Listed, RegionFrame, Verdict};
 use bytes::BytesMut;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -71,6 +71,7 @@ struct Batch {
 #[derive(Default)]
 struct Draft {
     list: BytesMut,
+    encoding: ItemEncoding,
     items: Vec<Sent>,
     offers: u64,
     is_late: bool,
@@ -80,7 +81,7 @@ struct Draft {
 impl Draft {
     fn push(&mut self, hash: KeyHash, item: &BatchItem<'_>, is_probe: bool) {
         let unmarked = self.local_marks.removed_from(item.entry.value());
-        BatchItem { entry: item.entry.with_value(unmarked.as_deref()), ..*item }.push_to(&mut self.list);
+        self.encoding.push(&BatchItem { entry: item.entry.with_value(unmarked.as_deref()), ..*item }, &mut self.list);
         self.offers += u64::from(item.form == ImportForm::Offer);
         let is_value = item.form != ImportForm::Invalidation && item.entry.body != Body::Tombstone;
         self.items.push(Sent { hash, version: item.entry.version, is_probe, is_value });
@@ -103,6 +104,8 @@ pub(super) struct Sender {
     /// The region's clock in its last answer on this link.
     echo: Option<Wall>,
     heard_at: Mono,
+    /// The encoding that the node on this link reads. It is valid while there is an `echo`.
+    encoding: ItemEncoding,
     /// When the region last sent a heartbeat to this shard, and whether its data was refused as outdated.
     pub(super) incoming: (Mono, bool),
     /// The lane of the last batch.
@@ -125,6 +128,7 @@ impl Sender {
             batch_at: host.now(),
             echo: None,
             heard_at: host.now(),
+            encoding: ItemEncoding::default(),
             incoming: (host.now(), false),
             last_lane: NamespaceId(0),
             counted: RegionStatus::default(),
@@ -207,8 +211,8 @@ impl Sender {
         if scans {
             lane.scan_part(host, room);
         }
-        let (mut draft, mut popped) =
-            (Draft { local_marks: lane.flushes(host.view()).local_marks(), ..Draft::default() }, 0);
+        let local_marks = lane.flushes(host.view()).local_marks();
+        let (mut draft, mut popped) = (Draft { encoding: self.encoding, local_marks, ..Draft::default() }, 0);
         while popped < BATCH_ITEMS && (draft.list.len() as u64) < most {
             let (backlog, takes_standby) = (&mut lane.backlog, lane.standby_from <= now);
             let next = backlog.pop(now, false).or_else(|| takes_standby.then(|| backlog.pop(now, true)).flatten());
@@ -224,11 +228,11 @@ impl Sender {
     }
 
     fn send_batch(&mut self, host: &mut dyn Host, namespace: NamespaceId, echo: Wall, draft: Draft) {
-        let Draft { list, items, offers, is_late, local_marks: _ } = draft;
+        let Draft { list, encoding, items, offers, is_late, local_marks: _ } = draft;
         self.last_id += 1;
         let (id, founded) = (self.last_id, host.view().regions.founded());
         let mark = Some(host.view().namespaces.mark(namespace));
-        let bytes = self.send(host, &RegionFrame::Batch { id, founded, echo, namespace, items: &list, mark });
+        let bytes = self.send(host, &RegionFrame::Batch { id, founded, echo, namespace, items: &list, encoding, mark });
         self.window.on_sent(bytes);
         self.counted.sent_offers += offers;
         self.counted.sent_entries += items.len() as u64 - offers;
@@ -290,7 +294,8 @@ impl Sender {
     }
 
     /// Handles `RegionFrame::HeartbeatAnswer`.
-    pub(super) fn on_heartbeat_answer(&mut self, host: &dyn Host, id: u64, wall: Wall, is_outdated: bool, list: &[u8]) {
+    pub(super) fn on_heartbeat_answer(&mut self, host: &dyn Host, answer: RegionFrame<'_>) {
+        let RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces: list, encoding } = answer else { return };
         let Some((_, sent_at)) = self.heartbeat.take_if(|(open, _)| *open == id) else { return };
         let (now, is_first) = (host.now(), self.echo.is_none());
         // The first answer on a link includes the handshake. The region's clock was read just before it came.
@@ -305,7 +310,7 @@ impl Sender {
             // Behind batches the two ways take different times, so the answer only bounds the offset.
             false => self.counted.clock_offset_ms.clamp(offset_if_read(Duration::ZERO), offset_if_read(took)),
         };
-        (self.echo, self.heard_at) = (Some(wall), now);
+        (self.echo, self.heard_at, self.encoding) = (Some(wall), now, encoding);
         let accepted: BTreeMap<_, _> = Beat::each(list).map(|beat| (beat.namespace, beat)).collect();
         let refusal = if is_outdated { LinkState::Removed } else { LinkState::OneSided };
         let behind = self.behind();

@@ -11,6 +11,7 @@
 //! their numbers. Elsewhere, and on the wire, a member is its `NodeId`.
 
 mod claim;
+pub mod hot_keys;
 pub mod layout;
 mod preference_list;
 pub mod role;

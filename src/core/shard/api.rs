@@ -10,6 +10,7 @@ use crate::origin::{Caller, OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::prediction::ShardPrediction;
 use crate::region::RegionStatus;
+use crate::ring::hot_keys::HotKeys;
 use crate::stats::ShardStats;
 use crate::tier::{Place, TierConfig, TierStats};
 use crate::time::{Mono, Now, Wall};
@@ -46,7 +47,7 @@ impl Shard {
             return false;
         }
         if let InlineMode::Query(layout) = what {
-            return self.coordinator.vote_on_query(cx, caller, classified, layout, out);
+            return self.coordinator.send_vote_on_query(cx, caller, classified, layout, out);
         }
         let is_done = self.answer_alone(origin, classified, out);
         if is_done || what == InlineMode::Quick || !self.coordinator.is_only_owner(&self.cx, classified) {
@@ -93,19 +94,9 @@ impl Shard {
         self.coordinator.answers_alone(&self.cx, namespace)
     }
 
-    /// Whether this node owns a key in the layout that is read. The key may belong to any shard.
-    #[inline]
-    pub fn owns(&self, namespace: NamespaceId, hash: KeyHash) -> bool {
-        let (cx, partition) = (&self.cx, hash.partition(self.cx.config.partitions));
-        let place = cx.view.ring.as_ref().zip(cx.routes.me());
-        place.is_some_and(|(ring, me)| ring.is_among_first(partition, cx.replica.copies(namespace), me))
-    }
-
-    /// Whether this node is the first owner of a key, and so usually decides its edits.
-    #[inline]
-    pub fn is_first_owner(&self, hash: KeyHash) -> bool {
-        let place = self.cx.view.ring.as_ref().zip(self.cx.routes.me());
-        place.is_some_and(|(ring, me)| ring.is_among_first(hash.partition(self.cx.config.partitions), 1, me))
+    /// Shares the hot keys with the clients in this process, so that their writes also end a key's rotation.
+    pub fn share_hot_keys(&mut self, hot_keys: Arc<HotKeys>) {
+        self.coordinator.share_hot_keys(hot_keys);
     }
 
     /// Whether half of the slots for requests in flight are taken.

@@ -64,6 +64,8 @@ pub struct RigConfig {
     pub features: FeatureSet,
     /// The features that the nodes know.
     pub known: FeatureSet,
+    /// All nodes are near each other.
+    pub is_one_zone: bool,
 }
 
 impl Default for RigConfig {
@@ -82,6 +84,7 @@ impl Default for RigConfig {
             seed: 1,
             features: FeatureSet::all(),
             known: FeatureSet::all(),
+            is_one_zone: false,
         }
     }
 }
@@ -449,7 +452,13 @@ impl Rig {
         let member = |member: &NodeId| {
             let whom = index_of(*member);
             let up = !self.down.contains(&(node, whom));
-            MemberView { node: *member, shards: 1, up, near: whom == node, features: self.config.known }
+            MemberView {
+                node: *member,
+                shards: 1,
+                up,
+                near: whom == node || self.config.is_one_zone,
+                features: self.config.known,
+            }
         };
         let known = &self.nodes[node];
         let is_member = self.ring.members().contains(&node_id(node));

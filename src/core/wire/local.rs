@@ -13,7 +13,7 @@ use crate::{
     id::{KeyHash, NamespaceId},
     limits::FRAME_BYTES_MAX,
     namespace::NamespaceTable,
-    ring::LayoutName,
+    ring::{LayoutName, hot_keys::HotKeys},
     value::Entry,
     wire::client::{Consistency, QuorumInfo, Reply, Request},
 };
@@ -99,6 +99,12 @@ pub trait LocalLink: Send + Sync {
     #[doc(hidden)]
     fn open_port(&self, _sink: Rc<dyn ReplySink>) -> Option<Box<dyn Port>> {
         None
+    }
+
+    /// The hot keys that the node's shards share with its clients.
+    #[doc(hidden)]
+    fn hot_keys(&self) -> Arc<HotKeys> {
+        Arc::default()
     }
 
     /// Reports for how long such tasks have kept a shard's thread busy without a break.

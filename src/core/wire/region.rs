@@ -1,8 +1,9 @@
 //! The frames between regions, and the messages about backlogs between the shards of one mesh (region_links/README.md).
 //!
 //! Regions upgrade alone, so their frames follow the rules of all others: a receiver skips unknown fields at the end,
-//! and ignores unknown kinds. A list is a byte string of nested frames, each behind its length.
+//! and ignores unknown kinds. A *list* is a byte string of nested frames, each behind its length.
 
+use super::batch;
 use super::frame::{DecodeError, Decoder, ENTRY_FIELDS, Encoder, FrameType};
 use crate::{
     id::{KeyHash, NamespaceId},
@@ -34,6 +35,8 @@ pub enum RegionFrame<'a> {
         is_outdated: bool,
         /// A list of `Beat`: the namespaces that it accepts, with the timestamps that it has adopted.
         namespaces: &'a [u8],
+        /// The newest encoding of items that the answering node reads.
+        encoding: ItemEncoding,
     },
     /// Items of one namespace's backlog.
     Batch {
@@ -45,8 +48,10 @@ pub enum RegionFrame<'a> {
         echo: Wall,
         /// The namespace.
         namespace: NamespaceId,
-        /// A list of `BatchItem`.
+        /// Its items.
         items: &'a [u8],
+        /// Their encoding.
+        encoding: ItemEncoding,
         /// The flush timestamp that the sender applies. `None`: its version does not retire flushes.
         mark: Option<Hlc>,
     },
@@ -82,12 +87,14 @@ impl<'a> RegionFrame<'a> {
             Self::Heartbeat { id, founded, namespaces } => {
                 start(&mut out, id, 0, 2).uint(founded.0).bytes(namespaces);
             }
-            Self::HeartbeatAnswer { id, wall, is_outdated, namespaces } => {
-                start(&mut out, id, 1, 3).uint(wall.0).uint(is_outdated.into()).bytes(namespaces);
+            Self::HeartbeatAnswer { id, wall, is_outdated, namespaces, encoding } => {
+                let mut encoder = start(&mut out, id, 1, 4);
+                encoder.uint(wall.0).uint(is_outdated.into()).bytes(namespaces).uint(encoding as u64);
             }
-            Self::Batch { id, founded, echo, namespace, items, mark } => {
+            Self::Batch { id, founded, echo, namespace, items, encoding, mark } => {
                 out.reserve(items.len() + 64);
-                let mut encoder = start(&mut out, id, 2, 4 + u32::from(mark.is_some()));
+                let kind = if encoding == ItemEncoding::List { 2 } else { 7 };
+                let mut encoder = start(&mut out, id, kind, 4 + u32::from(mark.is_some()));
                 encoder.uint(founded.0).uint(echo.0).uint(namespace.0.into()).bytes(items);
                 if let Some(mark) = mark {
                     encoder.uint(mark.0);
@@ -123,13 +130,19 @@ impl<'a> RegionFrame<'a> {
                 wall: Wall(decoder.uint()?),
                 is_outdated: decoder.uint()? != 0,
                 namespaces: decoder.bytes()?,
+                encoding: if decoder.has_more() && decoder.uint()? > 0 {
+                    ItemEncoding::Batch
+                } else {
+                    ItemEncoding::List
+                },
             },
-            2 => Self::Batch {
+            kind @ (2 | 7) => Self::Batch {
                 id,
                 founded: Hlc(decoder.uint()?),
                 echo: Wall(decoder.uint()?),
                 namespace: NamespaceId(decoder.small()?),
                 items: decoder.bytes()?,
+                encoding: if kind == 2 { ItemEncoding::List } else { ItemEncoding::Batch },
                 mark: decoder.has_more().then(|| decoder.uint().map(Hlc)).transpose()?,
             },
             3 => Self::Verdicts {
@@ -266,6 +279,34 @@ pub struct BatchItem<'a> {
     pub is_lone: bool,
 }
 
+/// How the items of a batch cross a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ItemEncoding {
+    /// A list, which version 0.1.2 needs.
+    #[default]
+    List,
+    /// As in the batches between nodes.
+    Batch,
+}
+
+impl ItemEncoding {
+    /// Appends an item.
+    #[inline]
+    pub fn push(self, item: &BatchItem<'_>, items: &mut BytesMut) {
+        match self {
+            Self::List => item.push_to(items),
+            Self::Batch => batch::push_entry(item, items),
+        }
+    }
+
+    /// The items, up to the first one that cannot be read or must not cross a link.
+    pub fn each(self, items: &[u8]) -> impl Iterator<Item = BatchItem<'_>> {
+        let (listed, batched) = if self == Self::List { (items, &[][..]) } else { (&[][..], items) };
+        let all = BatchItem::each(listed).chain(batch::entries(batched));
+        all.take_while(|item| item.form != ImportForm::PullingEntry)
+    }
+}
+
 impl<'a> Listed<'a> for BatchItem<'a> {
     const FIELDS: u32 = 3 + ENTRY_FIELDS;
 
@@ -274,8 +315,7 @@ impl<'a> Listed<'a> for BatchItem<'a> {
     }
 
     fn read(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
-        let form = ImportForm::of(decoder.uint()?).filter(|form| *form != ImportForm::PullingEntry);
-        let form = form.ok_or(DecodeError::Malformed("an unknown form of import"))?;
+        let form = ImportForm::of(decoder.uint()?).ok_or(DecodeError::Malformed("an unknown form of import"))?;
         let (key, entry) = (decoder.bytes()?, decoder.entry()?);
         Ok(Self { form, key, entry, is_lone: decoder.has_more() && decoder.uint()? != 0 })
     }
@@ -468,15 +508,34 @@ mod tests {
             entry,
             is_lone,
         });
-        let mut list = BytesMut::new();
-        items.iter().for_each(|item| item.push_to(&mut list));
         let (founded, echo, namespace) = (Hlc(1), Wall(2), NamespaceId(4));
-        let batch = |mark| RegionFrame::Batch { id: 3, founded, echo, namespace, items: &list, mark };
-        assert_eq!(RegionFrame::decode(&batch(None).encode()), Some(batch(None)));
-        let frame = batch(Some(Hlc(5))).encode();
-        assert_eq!(RegionFrame::decode(&frame), Some(batch(Some(Hlc(5)))));
-        assert_eq!(BatchItem::each(&list).collect::<Vec<_>>(), items);
-        assert!((0..frame.len()).all(|cut| RegionFrame::decode(&frame[..cut]).is_none()));
-        assert!((0..list.len()).all(|cut| BatchItem::each(&list[..cut]).count() < 2));
+        for encoding in [ItemEncoding::List, ItemEncoding::Batch] {
+            let mut list = BytesMut::new();
+            items.iter().for_each(|item| encoding.push(item, &mut list));
+            let batch = |mark| RegionFrame::Batch { id: 3, founded, echo, namespace, items: &list, encoding, mark };
+            assert_eq!(RegionFrame::decode(&batch(None).encode()), Some(batch(None)));
+            let frame = batch(Some(Hlc(5))).encode();
+            assert_eq!(RegionFrame::decode(&frame), Some(batch(Some(Hlc(5)))));
+            assert!((0..frame.len()).all(|cut| RegionFrame::decode(&frame[..cut]).is_none()));
+            assert!((0..list.len()).all(|cut| encoding.each(&list[..cut]).count() < 2));
+            encoding.push(&BatchItem { form: ImportForm::PullingEntry, ..items[0] }, &mut list);
+            encoding.push(&items[0], &mut list);
+            assert_eq!(encoding.each(&list).collect::<Vec<_>>(), items);
+        }
+    }
+
+    #[test]
+    fn a_region_that_names_no_encoding_gets_lists() {
+        let mut old = BytesMut::new();
+        Encoder::start(&mut old, FrameType::Region, 3, 4).uint(1).uint(9).uint(0).bytes(&[]);
+        let answer = |encoding| RegionFrame::HeartbeatAnswer {
+            id: 3,
+            wall: Wall(9),
+            is_outdated: false,
+            namespaces: &[],
+            encoding,
+        };
+        assert_eq!(RegionFrame::decode(&old), Some(answer(ItemEncoding::List)));
+        assert_eq!(RegionFrame::decode(&answer(ItemEncoding::Batch).encode()), Some(answer(ItemEncoding::Batch)));
     }
 }

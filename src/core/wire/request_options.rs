@@ -38,8 +38,8 @@ pub struct RequestOptions {
     pub reads_pages: bool,
     /// Whether a get may miss a cold value.
     pub purpose: ReadPurpose,
-    /// The client runs in the process of the node that it asks. If that node forwards an edit, it adds its own vote,
-    /// and takes `PeerMessage::Decided`.
+    /// The client runs in the process of the node that it asks. That node reads directly for it, adds its own vote to a
+    /// conditional write that it forwards, and takes `PeerMessage::Decided`.
     pub embedded: bool,
 }
 

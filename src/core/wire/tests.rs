@@ -312,6 +312,11 @@ fn a_batch_has_its_messages_in_order_and_damage_does_not_panic() {
                 (header.deadline_ms, header.layout, key.namespace) =
                     (500, LayoutName { epoch: 1, hash: 2 }, NamespaceId(u32::from(at > 9)));
             }
+            if let (PeerMessage::Replicate { kind, fallback_for, .. }, 1) = (message, at % 4) {
+                let form = super::region::ImportForm::of(round as u64 % 4).unwrap();
+                let region = crate::region::RegionId(u32::MAX - 1);
+                (*kind, *fallback_for) = (ReplicationKind::Import { region, form, is_lone: at > 9 }, None);
+            }
         }
         messages.retain(|message| writer.push(message));
         packed += messages.len();
@@ -327,7 +332,7 @@ fn a_batch_has_its_messages_in_order_and_damage_does_not_panic() {
         assert_eq!(seen, expected);
         for _ in 0..20 {
             let at = usize::try_from(rng.below(frame.len() as u64)).unwrap();
-            frame[at] = rng.next().to_le_bytes()[0] % 9;
+            frame[at] = rng.next().to_le_bytes()[0] % 12;
             let _ = messages_of(&frame);
         }
     }

@@ -271,6 +271,38 @@ impl Context<'_> {
         Ok(())
     }
 
+    /// Writes a string if the key does not exist. `reply` gets whether it has written.
+    ///
+    /// It reads first, unless it continues a write that the port has sent.
+    pub(crate) async fn write_if_absent(
+        &self,
+        key: &Bytes,
+        value: &Bytes,
+        expiry: Expiry,
+        reply: fn(bool) -> Reply,
+    ) -> Result<Reply, Reply> {
+        if !self.namespace.has_first_attempt() || expiry == Expiry::Past {
+            let decide = |entry: Option<&Entry>| {
+                let change = if entry.is_none() { Change::Write(value.clone(), expiry) } else { Change::Nothing };
+                Ok((change, reply(entry.is_none())))
+            };
+            return self.read_modify_write(key, decide).await;
+        }
+        let written = self.namespace.set(key, value).if_absent().with_ttl(expiry.ttl()).await;
+        self.record(key, written.as_ref().map_or_else(Error::maybe_applied, |done| done.applied));
+        let done = match written {
+            // A write that would not have happened has no error, such as one for the size of its value.
+            Err(error) if !error.maybe_applied() && matches!(self.entry(key).await, Ok(Some(_))) => {
+                return Ok(reply(false));
+            }
+            written => written.map_err(|error| errors::from_mesh(&error))?,
+        };
+        if done.applied {
+            self.acks.store(done.worth.acks, Ordering::Relaxed);
+        }
+        Ok(reply(done.applied))
+    }
+
     /// Deletes a value, under the same condition as `write`.
     pub(crate) async fn delete(&self, key: &Bytes) -> Result<(), Reply> {
         self.record(key, true);

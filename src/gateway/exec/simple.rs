@@ -32,6 +32,12 @@ pub(crate) enum Simple<'a> {
         value: &'a [u8],
         ttl: Ttl,
     },
+    /// Writes only if the key does not exist. `reply` gets whether it has written.
+    PutIfAbsent {
+        value: &'a [u8],
+        ttl: Ttl,
+        reply: fn(bool) -> Reply,
+    },
     /// Replies whether the key exists.
     Touch(Ttl),
     Edit(SingleOp<'a>),
@@ -45,6 +51,7 @@ pub(crate) type ParseSimple = for<'a> fn(&'a [Bytes]) -> Option<Simple<'a>>;
 pub(crate) enum Conversion {
     Get,
     Write,
+    WriteIfAbsent(fn(bool) -> Reply),
     Touch,
     Edit { to_reply: ToReply, no_ops: NoOpAnswers, is_query: bool },
 }
@@ -99,6 +106,8 @@ fn convert(conversion: Conversion, result: &wire::Reply<'_>, chunk: &mut BytesMu
         }
         (Conversion::Get, Status::NotFound, _) => (Reply::Nil, None, None),
         (Conversion::Write, Status::Ok, _) => (Reply::OK, Some(true), acks),
+        (Conversion::WriteIfAbsent(reply), Status::Ok, _) => (reply(true), Some(true), acks),
+        (Conversion::WriteIfAbsent(reply), Status::Conflict, _) => (reply(false), Some(false), None),
         (Conversion::Touch, Status::Ok, _) => (Reply::Integer(1), Some(true), None),
         (Conversion::Touch, Status::NotFound, _) => (Reply::Integer(0), Some(false), None),
         (Conversion::Edit { to_reply, no_ops, is_query }, Status::Ok, ReplyBody::Value { value, .. }) => {
@@ -133,6 +142,9 @@ impl Simple<'_> {
             Self::Get(_) => (Op::Get, Conversion::Get),
             Self::Delete => (Op::Delete { condition: Condition::Always }, Conversion::Write),
             Self::Put { value, ttl } => (Op::Put { value, ttl, condition: Condition::Always }, Conversion::Write),
+            Self::PutIfAbsent { value, ttl, reply } => {
+                (Op::Put { value, ttl, condition: Condition::IfAbsent }, Conversion::WriteIfAbsent(reply))
+            }
             Self::Touch(ttl) => (Op::Touch { ttl }, Conversion::Touch),
             Self::Edit(SingleOp { kind, op, to_reply }) => {
                 let (is_query, mutation) = (matches!(op, MutationOp::Query(_)), Mutation { kind, change: op });

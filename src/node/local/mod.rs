@@ -18,6 +18,7 @@ use crate::shared::message::WorkerMessage;
 use crate::shared::shard_lock::{LockedShard, ShardLock};
 use crate::worker::links::LinkId;
 use bytes::Bytes;
+use meshwork_core::ring::hot_keys::HotKeys;
 use meshwork_core::{
     id::{KeyHash, NamespaceId, NodeId},
     limits::FRAME_BYTES_MAX,
@@ -170,6 +171,10 @@ impl LocalLink for NodeLink {
         answered: &mut dyn FnMut(&Reply<'_>),
     ) -> bool {
         inline::answer(&self.shared, shard, hash, request, what, answered)
+    }
+
+    fn hot_keys(&self) -> Arc<HotKeys> {
+        self.shared.hot_keys.clone()
     }
 
     fn largest_value(&self) -> usize {

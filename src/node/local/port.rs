@@ -9,13 +9,13 @@ use crate::shared::shard_lock::guarded;
 use crate::worker::links::LinkId;
 use crate::worker::{Worker, WorkerRef};
 use meshwork_core::{
-    id::NamespaceId,
+    id::{KeyHash, NamespaceId},
     input::Caller,
     limits::KEY_BYTES_MAX,
     retry,
     time::{Now, Wall},
     wire::{
-        Consistency, Op, ReadPurpose, Request, RequestOptions,
+        Condition, Consistency, Op, ReadPurpose, Request, RequestOptions, Status,
         local::InlineMode,
         port::{AnswersAlone, Port, PortBatch, ReplySink},
     },
@@ -145,18 +145,12 @@ impl PortBatch for Batch<'_> {
                 return true;
             }
         }
+        // Any two owners can say that a lock is held, so that needs no deciding owner, which may have died.
+        let must_read_first = matches!(op, Op::Put { condition: Condition::IfAbsent, .. })
+            && !self.alone.writes
+            && !is_absent_here(worker, shard, hash, &request);
         worker.shard.take();
-        let is_for_client = match op {
-            // A client reads the key of other nodes from its owners, which saves a round trip.
-            Op::Get => !worker.shard.owns(namespace, hash),
-            // Its direct read gives up on a silent owner after 50 ms, and a forwarded query only after 500 ms.
-            Op::Query { .. } => !self.alone.reads && !worker.shard.is_first_owner(hash),
-            _ => false,
-        };
-        if is_for_client || worker.is_disk_overloaded(&request) {
-            return false;
-        }
-        if !worker.out.ports.admit(port.link) {
+        if must_read_first || worker.is_disk_overloaded(&request) || !worker.out.ports.admit(port.link) {
             return false;
         }
         let caller = Caller { link: port.link.0, id };
@@ -167,4 +161,14 @@ impl PortBatch for Batch<'_> {
         }
         true
     }
+}
+
+/// Whether this node's copy of the request's key votes, and has no value. It releases the worker's own shard.
+fn is_absent_here(worker: &mut Worker, shard: u16, hash: KeyHash, request: &Request<'_>) -> bool {
+    let Some(layout) = worker.layout else { return false };
+    let vote = Request { op: Op::Vote { layout, digest: true }, options: RequestOptions::default(), ..*request };
+    let mut status = None;
+    worker.pause();
+    inline::answer(worker.shared(), shard, hash, &vote, InlineMode::Quick, &mut |reply| status = Some(reply.status));
+    status == Some(Status::NotFound)
 }

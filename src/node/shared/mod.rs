@@ -31,6 +31,7 @@ use crate::telemetry::request_stats::{self, LocalHits, NamespaceStats};
 use crate::telemetry::turns::Turns;
 use crate::tier::Tier;
 use arc_swap::{ArcSwap, ArcSwapOption};
+use meshwork_core::ring::hot_keys::HotKeys;
 use meshwork_core::{
     id::{ClusterId, NodeId},
     prediction::ShardPrediction,
@@ -133,6 +134,8 @@ pub(crate) struct Shared {
     /// One per shard.
     pub(crate) mailboxes: Vec<Mailbox<WorkerMessage>>,
     pub(crate) routing: ArcSwapOption<Routing>,
+    /// The keys of other nodes whose reads rotate over their owners.
+    pub(crate) hot_keys: Arc<HotKeys>,
     /// For callers in this process. Each worker has its own copy.
     pub(crate) access: ArcSwap<NamespaceAcl>,
     pub(crate) tokens: TokenFiles,
@@ -199,6 +202,7 @@ impl Shared {
             turns: (0..shards).map(|_| Turns::default()).collect(),
             mailboxes: (0..shards).map(|_| Mailbox::new(crate::shared::mailbox::MAILBOX_BYTES_MAX)).collect(),
             routing: ArcSwapOption::empty(),
+            hot_keys: Arc::default(),
             access: ArcSwap::default(),
             tokens: TokenFiles::open(&config),
             config: watch::Sender::new(config),

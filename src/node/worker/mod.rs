@@ -51,6 +51,7 @@ use crate::worker::watch::Watchers;
 use bytes::BytesMut;
 use meshwork_core::id::{KeyHash, KeyHasher, NamespaceId};
 use meshwork_core::input::{Caller, ShardInput};
+use meshwork_core::ring::LayoutName;
 use meshwork_core::shard::Shard;
 use meshwork_core::time::{Mono, Now};
 use meshwork_core::view::View;
@@ -94,6 +95,8 @@ pub(crate) struct Worker {
     pub(crate) durable: BTreeSet<NamespaceId>,
     /// See `Port::has_sole_owners`.
     pub(crate) sole_owners: BTreeSet<NamespaceId>,
+    /// The layout that is read.
+    pub(crate) layout: Option<LayoutName>,
     pub(crate) access: NamespaceAcl,
     /// Clients that wait for changes to keys.
     pub(crate) waiting: Watchers,
@@ -137,6 +140,7 @@ impl Worker {
     ) -> Self {
         let hasher = KeyHasher::new(shared.cluster);
         let mut shard = ShardGuard::new(shared.shards[usize::from(number)].clone(), shard);
+        shard.share_hot_keys(shared.hot_keys.clone());
         shard.release();
         Self {
             shard,
@@ -148,6 +152,7 @@ impl Worker {
             drained: false,
             durable: BTreeSet::new(),
             sole_owners: BTreeSet::new(),
+            layout: None,
             access: NamespaceAcl::default(),
             waiting: Watchers::default(),
             endpoint,
@@ -350,6 +355,7 @@ impl Worker {
         let is_one_node = view.ring.as_ref().is_some_and(|ring| ring.width() == 1);
         let sole = view.namespaces.iter().filter(|(_, it)| (is_one_node || it.n == 1) && !it.ack.is_durable());
         self.sole_owners = sole.map(|(id, _)| id).collect();
+        self.layout = view.ring.as_ref().map(|ring| ring.name());
         let access = NamespaceAcl::of(&view);
         // Shard 0 publishes the ACL, because it gets each view first.
         if self.control.is_some() && access != self.access {

@@ -537,6 +537,14 @@ impl ShardOutbox for Outbox {
         }
     }
 
+    fn is_congested(&mut self, to: PeerShard) -> bool {
+        let Some(entry) = self.links.of_peer(to).and_then(|name| self.links.get(name)) else { return false };
+        if !entry.touched {
+            self.budget.recount(entry.link.queued_bytes(), entry);
+        }
+        entry.queued > self.budget.most(entry.kind) / 2
+    }
+
     #[inline]
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>) {
         debug_assert_eq!(caller.id, reply.id);

@@ -15,13 +15,15 @@ const ROUNDS: u64 = 30;
 /// Commands on keys of their own, each with its answer.
 fn pipeline(round: u64) -> (Vec<String>, Vec<String>) {
     let (mut rng, mut strings, mut counts) = (Rng::new(round), [const { String::new() }; KEYS], [0; KEYS]);
+    let mut sizes = [0; KEYS];
     let command = |nth| {
         let key = usize::try_from(rng.below(KEYS as u64)).unwrap();
         if rng.below(5) == 0 {
             return on_two_keys(round, &mut strings, [key, (key + 1) % KEYS], rng.below(4), nth);
         }
+        let size = &mut sizes[key];
         let (string, count, key) = (&mut strings[key], &mut counts[key], format!("{round}:{key}"));
-        match rng.below(8) {
+        match rng.below(10) {
             0 => {
                 *string = format!("v{nth}");
                 (format!("SET s{key} {string}"), "+OK".to_owned())
@@ -35,6 +37,18 @@ fn pipeline(round: u64) -> (Vec<String>, Vec<String>) {
             4 if string.is_empty() => (format!("STRLEN s{key}"), ":0".to_owned()),
             4 | 5 if !string.is_empty() => (format!("GET s{key}"), string.clone()),
             6 if *count > 0 => (format!("GET c{key}"), count.to_string()),
+            7 => {
+                let is_absent = string.is_empty();
+                if is_absent {
+                    *string = format!("n{nth}");
+                }
+                (format!("SETNX s{key} n{nth}"), format!(":{}", u8::from(is_absent)))
+            }
+            8 if nth % 2 == 0 => {
+                *size += 1;
+                (format!("SADD m{key} {nth}"), ":1".to_owned())
+            }
+            8 => (format!("SCARD m{key}"), format!(":{size}")),
             _ => {
                 *count += 1;
                 (format!("INCR c{key}"), format!(":{count}"))

@@ -1,6 +1,6 @@
-//! `Op::Vote`: this replica's vote on a read, for a client that counts the votes itself.
+//! `Op::Vote`: this replica's vote on a read, for a client or a node that counts the votes itself.
 //!
-//! Such a client asks R owners in parallel, so its read takes one round trip instead of two. The client accepts the
+//! Such a reader asks R owners in parallel, so its read takes one round trip instead of two. It accepts the
 //! result only if all votes agree. Otherwise it asks a coordinator, which finds the newest version and repairs.
 //!
 //! Invariant: a vote equals the response that this owner would give a coordinator. The owner refuses if its replica may
@@ -11,6 +11,7 @@
 use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::coordinator::admission::rules_of;
+use crate::coordinator::direct_read::Vote;
 use crate::coordinator::large::answer_large;
 use crate::coordinator::read_quorum::{ReadQuorum, ReadResponse};
 use crate::coordinator::reply::{count_lookup, deliver, deliver_read};
@@ -88,12 +89,8 @@ impl Coordinator {
         }
     }
 
-    /// Answers a query on a typed value from the local replica, with the replica's version. The caller accepts the
-    /// result if another owner has the same version.
-    ///
-    /// Returns `false` if the replica may not vote, or the value is of another kind. Also returns `false` if R + W ≤ N:
-    /// two replicas may then both lack a mutation, so the query must go to the first live owner.
-    pub(crate) fn vote_on_query(
+    /// Answers a query with `vote_on_query`, for a client that counts the votes itself. Returns whether it did.
+    pub(crate) fn send_vote_on_query(
         &self,
         cx: &mut Context,
         caller: Caller,
@@ -101,28 +98,40 @@ impl Coordinator {
         layout: LayoutName,
         out: &mut dyn ShardOutbox,
     ) -> bool {
+        let Some(vote) = self.vote_on_query(cx, classified, layout) else { return false };
+        let status = if vote.is_live { Status::Ok } else { Status::NotFound };
+        deliver(Origin::Caller(caller), Reply { status, ..vote.reply(vote.value.as_deref()) }, out);
+        true
+    }
+
+    /// Runs a query on a typed value at the local replica. The result counts if another owner has the same version.
+    ///
+    /// Returns `None` if the replica may not vote, or the value is of another kind. Also returns `None` if R + W ≤ N:
+    /// two replicas may then both lack a mutation, so the query must go to the first live owner.
+    pub(in crate::coordinator) fn vote_on_query(
+        &self,
+        cx: &mut Context,
+        classified: &Classified<'_>,
+        layout: LayoutName,
+    ) -> Option<Vote> {
         let (key, &Classified { request, hash, intent: Intent::Query(query) }) = (classified.key(), classified) else {
-            return false;
+            return None;
         };
-        let Some((slot, spec, quorum_info)) = self.own_vote(cx, hash, request, layout) else { return false };
-        let Some(query) = Mutation::decode(query) else { return false };
+        let (slot, spec, quorum_info) = self.own_vote(cx, hash, request, layout)?;
         let may_lack_mutations = spec.read + spec.write <= spec.copies;
-        let held = match cx.replica.peek(slot, hash, key.key) {
+        let version = match cx.replica.peek(slot, hash, key.key) {
             Lookup::Found(entry) => entry.version,
-            Lookup::Cold(_) => return false,
+            Lookup::Cold(_) => return None,
             Lookup::Ghost(_) | Lookup::Absent => Version::ZERO,
         };
-        if may_lack_mutations || cx.hints.find_newer(&key, held).is_some() {
-            return false;
+        if may_lack_mutations || cx.hints.find_newer(&key, version).is_some() {
+            return None;
         }
-        let Some((found, answer)) = cx.replica.run_query(cx.now, slot, &key, &query) else { return false };
-        let is_there = found != Version::ZERO;
-        let status = if is_there { Status::Ok } else { Status::NotFound };
-        let body = ReplyBody::Value { version: held, expires_at: None, value: &answer.encode() };
-        deliver(Origin::Caller(caller), Reply { worth: quorum_info, body, ..Reply::status(0, status) }, out);
+        let (found, answer) = cx.replica.run_query(cx.now, slot, &key, &Mutation::decode(query)?)?;
+        let is_live = found != Version::ZERO;
         cx.stats.gets += 1;
-        count_lookup(cx, hash, ReadKind::Query, is_there);
-        true
+        count_lookup(cx, hash, ReadKind::Query, is_live);
+        Some(Vote { is_live, version, expires_at: None, quorum_info, value: Some(answer.encode_reused()) })
     }
 
     /// The namespace's slot, the quorum, and the `QuorumInfo` of this replica's vote, with R as `acks`. `None`: this

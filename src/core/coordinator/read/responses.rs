@@ -49,7 +49,7 @@ impl Coordinator {
                 let next = read.on_vote(cx, id, member, vote, is_skewed, out);
                 self.continue_read(cx, id, next, out);
             }
-            Some(Operation::Write(_) | Operation::Forwarded(_)) => {}
+            Some(_) => {}
             None => cx.stats.late_votes += 1,
         }
     }

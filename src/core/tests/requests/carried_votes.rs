@@ -154,3 +154,13 @@ fn no_vote_counts_while_two_layouts_are_active() {
     let reads = count_reads(&mut rig);
     assert_eq!((number(&rig.call(first, &told)), reads.get()), (2, 1));
 }
+
+#[test]
+fn an_owner_adds_its_vote_to_a_conditional_put_that_it_forwards() {
+    let call = Call::put("lock", "mine").when(Condition::IfAbsent).embedded();
+    let (mut rig, [_, port, _]) = settled(&call);
+    let reads = count_reads(&mut rig);
+    assert_eq!(rig.call(port, &call).status, Status::Ok);
+    rig.run_for(Duration::from_millis(10));
+    assert_eq!((rig.call(port, &call).status, reads.get()), (Status::Conflict, 0));
+}

@@ -5,6 +5,7 @@ pub(super) mod carried_votes;
 mod concurrent;
 mod conditional_writes;
 mod derived_writes;
+mod direct_reads;
 mod early_replies;
 mod exact_times;
 mod field_expiry;

@@ -5,13 +5,18 @@
 
 mod client;
 mod fields;
+mod regions;
+
+pub use regions::{entries, push_entry};
 
 use super::frame::{DecodeError, Decoder, Encoder, FrameType};
 use super::peek::Ahead;
 use super::peer::{Found, Header, KeyRef, PeerMessage, ReplicaState, Replicated, ReplicationKind};
+use super::region::BatchItem;
 use crate::id::{KeyHash, NamespaceId};
+use crate::region::RegionId;
 use crate::ring::LayoutName;
-use crate::value::{Body, Entry, Hlc};
+use crate::value::{Body, Entry, Hlc, Version};
 use bytes::BytesMut;
 use fields::{Fields, Unread, short};
 
@@ -42,12 +47,18 @@ const FRAME: u8 = 7;
 const FRAME_BYTES: usize = 3;
 const REQUEST: u8 = 8;
 const REPLY: u8 = 9;
+/// An entry of another region, as it crosses the link.
+const ENTRY: u8 = 10;
+/// An `ENTRY` for one of its owners follows.
+const IMPORT: u8 = 11;
+const IMPORT_BYTES: usize = 31;
 
-// The flags of a copy.
+// The flags of a copy or an entry.
 const PATCH: u8 = 1;
 const TOMBSTONE: u8 = 2;
 const EXPIRES: u8 = 4;
 const HOLD: u8 = 8;
+const LONE: u8 = 16;
 
 const MALFORMED: DecodeError = DecodeError::Malformed("an item of a batch is cut off or unknown");
 
@@ -101,6 +112,12 @@ impl BatchWriter {
                 match (kind, fallback_for, u16::try_from(header.deadline_ms)) {
                     (ReplicationKind::Client | ReplicationKind::Patch, None, Ok(deadline)) => {
                         self.push_copy(*id, (header, deadline), key, entry, *kind == ReplicationKind::Patch);
+                    }
+                    (&ReplicationKind::Import { region, form, is_lone }, None, Ok(deadline)) => {
+                        self.enter(header.layout, key.namespace);
+                        let fields = Fields::<IMPORT_BYTES>::new(IMPORT).word(*id).word(header.hlc.0).word(key.hash.0);
+                        fields.put(deadline.to_le_bytes()).put(region.0.to_le_bytes()).append_to(&mut self.items);
+                        push_entry(&BatchItem { form, key: key.key, entry: *entry, is_lone }, &mut self.items);
                     }
                     _ => self.push_frame(message),
                 }
@@ -174,21 +191,11 @@ impl BatchWriter {
         is_patch: bool,
     ) {
         self.enter(header.layout, key.namespace);
-        let flags = u8::from(is_patch) * PATCH
-            + u8::from(entry.body == Body::Tombstone) * TOMBSTONE
-            + u8::from(entry.expires_at.is_some()) * EXPIRES
-            + u8::from(entry.hold_until.is_some()) * HOLD;
+        let flags = u8::from(is_patch) * PATCH + flags_of(entry);
         let fields = Fields::<COPY_BYTES>::new(COPY).word(id).word(header.hlc.0).word(key.hash.0);
         let fields = fields.version(entry.version).put(deadline.to_le_bytes()).length(key.key).length(entry.value());
         fields.put([flags]).append_to(&mut self.items);
-        if let Some(time) = entry.expires_at {
-            self.items.extend_from_slice(&time.0.to_le_bytes());
-        }
-        if let Some(time) = entry.hold_until {
-            self.items.extend_from_slice(&time.0.to_le_bytes());
-        }
-        self.items.extend_from_slice(key.key);
-        self.items.extend_from_slice(entry.value());
+        append_entry(key.key, entry, &mut self.items);
     }
 
     fn push_frame(&mut self, message: &PeerMessage<'_>) {
@@ -198,6 +205,40 @@ impl BatchWriter {
         let length = short(self.items.len() - start);
         self.items[start - 2..start].copy_from_slice(&length);
     }
+}
+
+#[inline]
+fn flags_of(entry: &Entry<'_>) -> u8 {
+    u8::from(entry.body == Body::Tombstone) * TOMBSTONE
+        + u8::from(entry.expires_at.is_some()) * EXPIRES
+        + u8::from(entry.hold_until.is_some()) * HOLD
+}
+
+/// Appends what follows the fixed part of a copy or an entry.
+#[inline]
+fn append_entry(key: &[u8], entry: &Entry<'_>, out: &mut BytesMut) {
+    if let Some(time) = entry.expires_at {
+        out.extend_from_slice(&time.0.to_le_bytes());
+    }
+    if let Some(time) = entry.hold_until {
+        out.extend_from_slice(&time.0.to_le_bytes());
+    }
+    out.extend_from_slice(key);
+    out.extend_from_slice(entry.value());
+}
+
+/// Reads what `append_entry` has written. `lengths` are those of the key and the value.
+#[inline(always)] // As `BatchReader::read`.
+fn read_entry<'a>(
+    rest: &mut Unread<'a>,
+    version: Version,
+    lengths: (usize, usize),
+    flags: u8,
+) -> Option<(&'a [u8], Entry<'a>)> {
+    let (expires_at, hold_until) = (rest.time_if(flags & EXPIRES != 0)?, rest.time_if(flags & HOLD != 0)?);
+    let (key, value) = (rest.bytes(lengths.0)?, rest.bytes(lengths.1)?);
+    let body = if flags & TOMBSTONE == 0 { Body::Value(value) } else { Body::Tombstone };
+    Some((key, Entry { version, expires_at, hold_until, body }))
 }
 
 /// One item of a batch.
@@ -279,18 +320,25 @@ impl<'a> BatchReader<'a> {
                 let ((layout, namespace), mut fields) = (self.scope?, rest.fields(COPY_BYTES)?);
                 let (id, hlc, hash) = (fields.word()?, Hlc(fields.word()?), KeyHash(fields.word()?));
                 let (version, deadline_ms) = (fields.version()?, fields.short()?.into());
-                let (key_length, value_length, flags) = (fields.short()?, fields.short()?, fields.byte()?);
-                let (expires_at, hold_until) = (rest.time_if(flags & EXPIRES != 0)?, rest.time_if(flags & HOLD != 0)?);
-                let (key, value) = (rest.bytes(key_length.into())?, rest.bytes(value_length.into())?);
-                let body = if flags & TOMBSTONE == 0 { Body::Value(value) } else { Body::Tombstone };
+                let (lengths, flags) = ((fields.short()?.into(), fields.short()?.into()), fields.byte()?);
+                let (key, entry) = read_entry(rest, version, lengths, flags)?;
                 PeerMessage::Replicate {
                     id,
                     header: Header { layout, hlc, deadline_ms },
                     key: KeyRef { namespace, hash, key },
-                    entry: Entry { version, expires_at, hold_until, body },
+                    entry,
                     fallback_for: None,
                     kind: if flags & PATCH == 0 { ReplicationKind::Client } else { ReplicationKind::Patch },
                 }
+            }
+            IMPORT => {
+                let ((layout, namespace), mut fields) = (self.scope?, rest.fields(IMPORT_BYTES)?);
+                let (id, hlc, hash) = (fields.word()?, Hlc(fields.word()?), KeyHash(fields.word()?));
+                let header = Header { layout, hlc, deadline_ms: fields.short()?.into() };
+                let BatchItem { form, key, entry, is_lone } = regions::entry(rest)?;
+                let kind = ReplicationKind::Import { region: RegionId(fields.half()?), form, is_lone };
+                let key = KeyRef { namespace, hash, key };
+                PeerMessage::Replicate { id, header, key, entry, fallback_for: None, kind }
             }
             READ => {
                 let ((layout, namespace), mut fields) = (self.scope?, rest.fields(READ_BYTES)?);

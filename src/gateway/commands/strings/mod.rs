@@ -64,18 +64,19 @@ pub(super) const COMMANDS: &[Command] = &[
         .reads(Reads::ByArguments(set_footprint))
         .event(EventClass::String, "set", EventOn::NonEmpty)
         .ttl(set_ttl)
-        .simple_if(unconditional_set),
+        .simple_if(simple_set),
     Command::write("SETEX", 4, FIRST_KEY, handler!(setex), "Set a value with an expiry in seconds")
         .reads(Reads::Nothing)
         .ordered_as("SET")
         .event(EventClass::String, "set", EventOn::Success)
         .ttl(|arguments| TimeUnit::Seconds.ttl_change(&arguments[1]))
         .simple_if(|arguments| expiring(&arguments[2], TimeUnit::Seconds, &arguments[1])),
-    Command::write("SETNX", 3, FIRST_KEY, handler!(setnx), "Set a value if there is none").ordered_as("SET").event(
-        EventClass::String,
-        "set",
-        EventOn::NonZero,
-    ),
+    Command::write("SETNX", 3, FIRST_KEY, handler!(setnx), "Set a value if there is none")
+        .ordered_as("SET")
+        .event(EventClass::String, "set", EventOn::NonZero)
+        .simple_if(|arguments| {
+            Some(Simple::PutIfAbsent { value: &arguments[1], ttl: Ttl::Default, reply: one_or_zero })
+        }),
     Command::write("SETRANGE", 4, FIRST_KEY, handler!(setrange), "Replace a part of a value").event(
         EventClass::String,
         "setrange",
@@ -170,14 +171,29 @@ enum SetCondition {
     Equal(Bytes),
 }
 
-/// `SET key value [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL]`, as a simple command.
-fn unconditional_set(arguments: &[Bytes]) -> Option<Simple<'_>> {
-    match arguments {
-        [_, value] => Some(Simple::Put { value, ttl: Ttl::Default }),
-        [_, value, option] => option.eq_ignore_ascii_case(b"KEEPTTL").then_some(Simple::Put { value, ttl: Ttl::Keep }),
-        [_, value, option, time] => expiring(value, TimeUnit::of_option(option)?, time),
+/// A `SET` that does not need the old value, as a simple command: without `XX`, `IFEQ` and `GET`.
+#[inline]
+fn simple_set(arguments: &[Bytes]) -> Option<Simple<'_>> {
+    let (value, is_nx) = (&arguments[1], |word: &Bytes| word.eq_ignore_ascii_case(b"NX"));
+    let if_absent = |ttl| Simple::PutIfAbsent { value, ttl, reply: ok_or_nil };
+    match &arguments[2..] {
+        [] => Some(Simple::Put { value, ttl: Ttl::Default }),
+        [option] if is_nx(option) => Some(if_absent(Ttl::Default)),
+        [option] => option.eq_ignore_ascii_case(b"KEEPTTL").then_some(Simple::Put { value, ttl: Ttl::Keep }),
+        [option, time] => expiring(value, TimeUnit::of_option(option)?, time),
+        [nx, option, time] | [option, time, nx] if is_nx(nx) => {
+            TimeUnit::of_option(option)?.future_ttl(time).map(if_absent)
+        }
         _ => None,
     }
+}
+
+fn ok_or_nil(is_written: bool) -> Reply {
+    if is_written { Reply::OK } else { Reply::Nil }
+}
+
+fn one_or_zero(is_written: bool) -> Reply {
+    Reply::Integer(is_written.into())
 }
 
 /// The write of a value whose expiry lies in the future.
@@ -211,6 +227,9 @@ pub(crate) async fn set(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply,
     if only == SetCondition::Always && !returns {
         return ctx.write(key, value, expiry).await.map(|()| Reply::OK);
     }
+    if only == SetCondition::Absent && !returns {
+        return ctx.write_if_absent(key, value, expiry, ok_or_nil).await;
+    }
     let decide = |entry: Option<&Entry>| {
         let met = match &only {
             SetCondition::Always => true,
@@ -218,11 +237,7 @@ pub(crate) async fn set(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply,
             SetCondition::Present => entry.is_some(),
             SetCondition::Equal(wanted) => entry.is_some_and(|entry| entry.value == *wanted),
         };
-        let answer = match (returns, met) {
-            (true, _) => found(entry)?,
-            (false, true) => Reply::OK,
-            (false, false) => Reply::Nil,
-        };
+        let answer = if returns { found(entry)? } else { ok_or_nil(met) };
         Ok((if met { Change::Write(value.clone(), expiry) } else { Change::Nothing }, answer))
     };
     ctx.read_modify_write(key, decide).await
@@ -245,14 +260,7 @@ async fn set_with_ttl(ctx: &Context<'_>, name: &str, unit: TimeUnit, arguments: 
 
 /// `SETNX key value`
 async fn setnx(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let (key, value) = (&arguments[0], &arguments[1]);
-    let decide = |entry: Option<&Entry>| {
-        Ok(match entry {
-            Some(_) => (Change::Nothing, Reply::Integer(0)),
-            None => (Change::Write(value.clone(), Expiry::Default), Reply::Integer(1)),
-        })
-    };
-    ctx.read_modify_write(key, decide).await
+    ctx.write_if_absent(&arguments[0], &arguments[1], Expiry::Default, one_or_zero).await
 }
 
 /// `GETSET key value`

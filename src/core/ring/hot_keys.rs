@@ -7,7 +7,7 @@
 //! A write clears the key's slot, so the client reads it from the first owner again. That owner coordinated the write,
 //! and returns it at once at any consistency.
 
-use meshwork_core::id::KeyHash;
+use crate::id::KeyHash;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// With this many slots, a key is detected if it gets about one read in 17.
@@ -21,18 +21,19 @@ const COUNT_MAX: u64 = 2 * HOT;
 /// The low bits of a slot hold its count. The other bits come from the key's hash.
 const COUNT: u64 = 0xff;
 
+/// The hot keys of a client, or of a node and the clients in its process.
 #[derive(Debug, Default)]
-pub(crate) struct HotKeys([AtomicU64; SLOTS]);
+pub struct HotKeys([AtomicU64; SLOTS]);
 
 impl HotKeys {
     fn slot(&self, hash: KeyHash) -> &AtomicU64 {
         // Bits that the comparison leaves out.
-        &self.0[hash.0 as usize % SLOTS]
+        &self.0[usize::from(hash.0.to_le_bytes()[0]) % SLOTS]
     }
 
-    /// Records a read by the client's call number `call`, and returns whether the key is hot.
+    /// Records a read, and returns whether the key is hot. `call` numbers the caller's requests.
     #[inline]
-    pub(crate) fn read(&self, hash: KeyHash, call: u64) -> bool {
+    pub fn read(&self, hash: KeyHash, call: u64) -> bool {
         let slot = self.slot(hash);
         let held = slot.load(Ordering::Relaxed);
         let (is_it, count) = ((held ^ hash.0) & !COUNT == 0, held & COUNT);
@@ -50,7 +51,7 @@ impl HotKeys {
 
     /// Records a write, after which the key is not hot.
     #[inline]
-    pub(crate) fn write(&self, hash: KeyHash) {
+    pub fn write(&self, hash: KeyHash) {
         let slot = self.slot(hash);
         if (slot.load(Ordering::Relaxed) ^ hash.0) & !COUNT == 0 {
             slot.store(0, Ordering::Relaxed);

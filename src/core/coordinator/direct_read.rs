@@ -1,0 +1,247 @@
+//! Direct reads for a client in this process (coordinator/README.md, "Reads"). With R = 2 they take one round trip,
+//! where forwarding would take two.
+//!
+//! Two owners vote (`local::votes`). One sends the value, and the other its version. A get of a key that this node does
+//! not own asks both. For a query that another owner would decide, the local copy has the result.
+//!
+//! Invariant: the reply counts only if both votes have the same version. Otherwise the request is forwarded.
+
+use super::Coordinator;
+use super::admission::{rules_of, validate};
+use super::in_flight::Operation;
+use super::reply::deliver;
+use super::request::{RequestKey, Task};
+use crate::context::Context;
+use crate::context::ledger::Account;
+use crate::intent::{Classified, Intent};
+use crate::limits;
+use crate::origin::{OperationId, Origin};
+use crate::outbox::ShardOutbox;
+use crate::scratch::Scratch;
+use crate::time::{Mono, Wall};
+use crate::value::Version;
+use crate::wire::client::{Op, QuorumInfo, Reply, ReplyBody, Request, Status};
+use crate::wire::peer::PeerMessage;
+use crate::wire::request_options::RequestOptions;
+use std::time::Duration;
+
+/// The only read quorum that direct reads serve.
+const QUORUM: u8 = 2;
+
+/// A direct read that waits for its votes.
+#[derive(Debug)]
+pub(super) struct DirectRead {
+    pub(super) task: Task,
+    /// When it last asked a member.
+    asked_at: Mono,
+    /// The encoded query; `None` for a get.
+    query: Option<Scratch>,
+    /// The members that were asked first: the one for the value, and the one for the version. A query asks only the
+    /// second.
+    voters: [Option<u16>; 2],
+    /// The members whose votes are missing, in the same places.
+    pending: [Option<u16>; 2],
+    /// The vote that came first.
+    first: Option<Vote>,
+    /// It has asked another owner in place of a silent one.
+    has_replaced: bool,
+}
+
+/// One owner's vote.
+#[derive(Debug)]
+pub(super) struct Vote {
+    pub(super) is_live: bool,
+    /// The version of its entry, also of a tombstone; `ZERO` without one.
+    pub(super) version: Version,
+    pub(super) expires_at: Option<Wall>,
+    pub(super) quorum_info: QuorumInfo,
+    /// The value, or the result of the query; `None` if the vote has only a version.
+    pub(super) value: Option<Scratch>,
+}
+
+impl Vote {
+    /// The vote in a reply, without its value, and that value. `None`: the owner has refused.
+    #[inline]
+    fn of<'a>(reply: &Reply<'a>) -> Option<(Self, Option<&'a [u8]>)> {
+        let (version, expires_at, value) = match reply.body {
+            ReplyBody::Value { version, expires_at, value } => (version, expires_at, Some(value)),
+            ReplyBody::Written { version } => (version, None, None),
+            ReplyBody::Empty | ReplyBody::Text(_) => (Version::ZERO, None, None),
+        };
+        let (is_live, quorum_info) = (reply.status == Status::Ok, reply.worth);
+        let is_vote = (is_live || reply.status == Status::NotFound) && quorum_info.acks == QUORUM;
+        is_vote.then_some((Self { is_live, version, expires_at, quorum_info, value: None }, value))
+    }
+
+    /// The reply of a read on which both votes agree.
+    #[inline]
+    pub(super) fn reply<'a>(&self, value: Option<&'a [u8]>) -> Reply<'a> {
+        let Self { version, expires_at, quorum_info, .. } = *self;
+        let (status, body) = match value {
+            Some(value) => (Status::Ok, ReplyBody::Value { version, expires_at, value }),
+            None => (Status::NotFound, ReplyBody::Empty),
+        };
+        Reply { worth: quorum_info, body, ..Reply::status(0, status) }
+    }
+}
+
+impl DirectRead {
+    /// The heap bytes that it is charged for.
+    #[inline]
+    pub(super) fn heap_bytes(&self) -> u64 {
+        let bytes = |buffer: Option<&Scratch>| buffer.map_or(0, |buffer| buffer.len() as u64);
+        bytes(self.query.as_ref()) + bytes(self.first.as_ref().and_then(|first| first.value.as_ref()))
+    }
+
+    /// Whether it waits for `member`.
+    pub(super) fn waits_for(&self, member: u16) -> bool {
+        self.pending.contains(&Some(member))
+    }
+
+    /// Asks the member in one place of `pending` for its vote.
+    #[inline]
+    fn ask(&self, cx: &mut Context, id: OperationId, place: usize, out: &mut dyn ShardOutbox) {
+        let (Some(member), Some(ring)) = (self.pending[place], &cx.view.ring) else { return };
+        let (subject, op) = (&self.task.subject, Op::Vote { layout: ring.name(), digest: place == 1 });
+        let options = RequestOptions { embedded: false, ..subject.options };
+        let (deadline_ms, sent) = (cx.millis_until(self.task.deadline), cx.now.mono.millis());
+        let request = Request { deadline_ms, sent, options, ..subject.request(op, QUORUM) };
+        cx.peers.on_ask(member, cx.now.mono);
+        let message = PeerMessage::Forward { id: id.0, hash: subject.hash, hops: 1, request };
+        out.send(cx.shard_of(member, subject.partition), &message);
+    }
+}
+
+/// The best owner to ask, except those in `taken`: a responsive one, then a near one, then the next from `turn` on.
+#[inline]
+fn voter(cx: &Context, subject: &RequestKey, turn: usize, taken: [Option<u16>; 2]) -> Option<u16> {
+    let owners = cx.view.owners(subject.partition, subject.copies).0;
+    let (before, after) = owners.split_at(turn % owners.len().max(1));
+    let free = after.iter().chain(before).copied().filter(|it| !taken.contains(&Some(*it)) && cx.reachable(*it));
+    free.min_by_key(|it| {
+        (cx.peers.withholds_votes(*it, cx.now.mono), cx.peers.is_slow(*it), !cx.view.members[usize::from(*it)].near)
+    })
+}
+
+impl Coordinator {
+    /// Starts a direct read. Returns `false`, without a reply, if the request must take the usual way.
+    #[inline(always)] // Most requests leave it after one comparison.
+    pub(super) fn start_direct_read(
+        &mut self,
+        cx: &mut Context,
+        origin: Origin,
+        classified: &Classified<'_>,
+        out: &mut dyn ShardOutbox,
+    ) -> bool {
+        let Classified { request, hash, intent } = *classified;
+        let is_among_first = |copies| {
+            let place = cx.view.ring.as_ref().zip(cx.routes.me());
+            place.is_some_and(|(ring, me)| ring.is_among_first(hash.partition(cx.config.partitions), copies, me))
+        };
+        let is_for_others = match intent {
+            Intent::Read => !is_among_first(cx.replica.copies(request.namespace)),
+            Intent::Query(_) => !is_among_first(1) && cx.passes_alone(classified) && cx.runs_without_load(classified),
+            _ => false,
+        };
+        is_for_others && self.ask_voters(cx, origin, classified, out).is_some()
+    }
+
+    #[inline(never)]
+    fn ask_voters(
+        &mut self,
+        cx: &mut Context,
+        origin: Origin,
+        classified: &Classified<'_>,
+        out: &mut dyn ShardOutbox,
+    ) -> Option<()> {
+        let (request, now) = (classified.request, cx.now.mono);
+        let (subject, read) = validate(cx, rules_of(cx, request).ok()?, classified).ok()?;
+        if read != QUORUM || !self.is_fit(cx) {
+            return None;
+        }
+        let (voters, query, first, limit) = match classified.intent {
+            Intent::Query(query) => {
+                let other = voter(cx, &subject, 0, [None; 2])?;
+                let own = self.vote_on_query(cx, classified, cx.view.ring.as_ref()?.name())?;
+                ([None, Some(other)], Some(query.into()), Some(own), limits::WRITE_TIMEOUT)
+            }
+            _ => {
+                let turn = self.turn_of_read(subject.hash);
+                let one = voter(cx, &subject, turn, [None; 2])?;
+                ([Some(one), Some(voter(cx, &subject, turn, [Some(one), None])?)], None, None, limits::READ_TIMEOUT)
+            }
+        };
+        let deadline = now + Duration::from_millis(request.deadline_ms.into()).min(limit);
+        let task = Task { origin, subject, deadline };
+        let direct = DirectRead { task, asked_at: now, query, voters, pending: voters, first, has_replaced: false };
+        self.admit(cx, request.key.len() as u64, direct.heap_bytes()).ok()?;
+        let (id, Operation::DirectRead(direct)) = self.requests.park(cx, Operation::DirectRead(direct), None) else {
+            unreachable!()
+        };
+        (0..2).for_each(|place| direct.ask(cx, id, place, out));
+        Some(())
+    }
+
+    /// `member` has answered the direct read `id`.
+    #[inline]
+    pub(super) fn on_direct_vote(
+        &mut self,
+        cx: &mut Context,
+        id: OperationId,
+        member: u16,
+        reply: &Reply<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let Some(Operation::DirectRead(direct)) = self.requests.get_mut(id) else { return };
+        let Some(place) = direct.pending.iter().position(|it| *it == Some(member)) else { return };
+        direct.pending[place] = None;
+        cx.peers.on_answer(member, direct.asked_at, cx.now.mono);
+        let Some((vote, value)) = Vote::of(reply) else {
+            if matches!(reply.status, Status::Overloaded { .. }) {
+                // The link is congested. The client has links of its own.
+                deliver(direct.task.origin, *reply, out);
+                return self.requests.remove(cx, id);
+            }
+            cx.peers.on_vote_missing(member, cx.now.mono);
+            return self.forward_direct_read(cx, id, out);
+        };
+        match &direct.first {
+            Some(first) if (first.is_live, first.version) == (vote.is_live, vote.version) => {
+                let reply = if place == 0 { vote.reply(value) } else { first.reply(first.value.as_deref()) };
+                deliver(direct.task.origin, reply, out);
+                self.requests.remove(cx, id);
+            }
+            None if value.is_none_or(|value| cx.may_buffer(value.len() as u64)) => {
+                cx.ledger.add(Account::RequestHeap, value.map_or(0, <[u8]>::len) as u64);
+                direct.first = Some(Vote { value: value.map(Scratch::from), ..vote });
+            }
+            Some(_) | None => self.forward_direct_read(cx, id, out),
+        }
+    }
+
+    /// A voter is silent: asks another owner in its place, once. Otherwise the request is forwarded.
+    pub(super) fn on_silent_voter(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
+        let Some(Operation::DirectRead(direct)) = self.requests.get_mut(id) else { return };
+        for member in direct.pending.into_iter().flatten() {
+            cx.peers.on_vote_missing(member, cx.now.mono);
+        }
+        let place = usize::from(direct.pending[0].is_none());
+        let may_replace = direct.first.is_some() && !std::mem::replace(&mut direct.has_replaced, true);
+        let Some(other) = voter(cx, &direct.task.subject, 0, direct.voters).filter(|_| may_replace) else {
+            return self.forward_direct_read(cx, id, out);
+        };
+        (direct.pending[place], direct.asked_at) = (Some(other), cx.now.mono);
+        direct.ask(cx, id, place, out);
+    }
+
+    /// Ends a direct read without a result, and forwards its request.
+    #[cold]
+    pub(super) fn forward_direct_read(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
+        let Some(Operation::DirectRead(direct)) = self.requests.take(cx, id) else { return };
+        let op = direct.query.as_deref().map_or(Op::Get, |query| Op::Query { query });
+        // A query goes to the deciding owner.
+        let responsive = voter(cx, &direct.task.subject, 0, [None; 2]).filter(|_| direct.query.is_none());
+        let to = responsive.map(|member| cx.view.members[usize::from(member)].node);
+        self.restart(cx, &direct.task, op, to, QUORUM, out);
+    }
+}
