@@ -215,7 +215,12 @@ impl Coordinator {
                 cx.ledger.add(Account::RequestHeap, value.map_or(0, <[u8]>::len) as u64);
                 direct.first = Some(Vote { value: value.map(Scratch::from), ..vote });
             }
-            Some(_) | None => self.forward_direct_read(cx, id, out),
+            // The voter with the older version may be cut off from the other owners, and would then answer alone.
+            Some(first) if first.version > vote.version => {
+                let newer = direct.voters[1 - place];
+                self.forward_to_voter(cx, id, newer, out);
+            }
+            Some(_) | None => self.forward_to_voter(cx, id, Some(member), out),
         }
     }
 
@@ -235,12 +240,17 @@ impl Coordinator {
     }
 
     /// Ends a direct read without a result, and forwards its request.
-    #[cold]
     pub(super) fn forward_direct_read(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
+        self.forward_to_voter(cx, id, None, out);
+    }
+
+    /// As `forward_direct_read`. A get goes to `chosen`, or else to the best voter. A query goes to the deciding owner.
+    #[cold]
+    fn forward_to_voter(&mut self, cx: &mut Context, id: OperationId, chosen: Option<u16>, out: &mut dyn ShardOutbox) {
         let Some(Operation::DirectRead(direct)) = self.requests.take(cx, id) else { return };
         let op = direct.query.as_deref().map_or(Op::Get, |query| Op::Query { query });
-        // A query goes to the deciding owner.
-        let responsive = voter(cx, &direct.task.subject, 0, [None; 2]).filter(|_| direct.query.is_none());
+        let responsive =
+            chosen.or_else(|| voter(cx, &direct.task.subject, 0, [None; 2])).filter(|_| direct.query.is_none());
         let to = responsive.map(|member| cx.view.members[usize::from(member)].node);
         self.restart(cx, &direct.task, op, to, QUORUM, out);
     }

@@ -417,9 +417,9 @@ fn the_node_reports_a_backup_of_0_1_1_that_cannot_hold_a_collection() {
     old_backup("whole");
     grow(100..200);
     mesh.admin(&["backup", "default", "today"]).done();
-    // Statistics that have this touch also have the backups.
+    // Statistics that have one of these touches also have the backups. Each node decides some of them.
+    (0..64).for_each(|key| drop(Client::connect(port(&mesh.nodes[0])).ask(&format!("EXPIRE absent{key} 1"))));
     for node in &mesh.nodes {
-        Client::connect(port(node)).ask("EXPIRE absent 1");
         wait_until("new statistics", || node.status().is_ok_and(|it| it["stats"]["touches"].as_u64() > Some(0)));
     }
     assert_eq!(headers(), 0, "both backups are whole");

@@ -61,6 +61,20 @@ fn an_owner_that_missed_a_write_or_is_syncing_does_not_decide_a_get() {
 }
 
 #[test]
+fn a_sloppy_get_is_not_left_to_an_owner_that_is_behind_and_cut_off() {
+    for stale in [0, 1] {
+        let (mut rig, owners, others) = five();
+        assert_written(&rig.call(owners[2], &put("old").w(3)));
+        for peer in (0..5).filter(|node| ![owners[stale], others[0]].contains(node)) {
+            rig.cut(owners[stale], peer);
+            rig.believe_down(owners[stale], peer, true);
+        }
+        assert_written(&rig.call(owners[2], &put("new")));
+        assert_eq!(value(&timed(&mut rig, others[0], &Call::get("k")).0), Some("new"), "{stale}");
+    }
+}
+
+#[test]
 fn a_silent_or_dead_voter_delays_a_read_by_one_soft_timeout_at_most() {
     for (silent, is_killed) in [(0, false), (1, false), (0, true), (1, true)] {
         let (mut rig, owners, others) = five();
