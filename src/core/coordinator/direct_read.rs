@@ -39,7 +39,7 @@ pub(super) struct DirectRead {
     /// The members that were asked first: the one for the value, and the one for the version. A query asks only the
     /// second.
     voters: [Option<u16>; 2],
-    /// The members whose votes are missing, in the same places.
+    /// The members that have not voted yet: first the one for the value, then the one for the version.
     pending: [Option<u16>; 2],
     /// The vote that came first.
     first: Option<Vote>,

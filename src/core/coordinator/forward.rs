@@ -41,8 +41,8 @@ fn knows(view: &View, member: u16, feature: Option<Feature>) -> bool {
     feature.is_none_or(|feature| view.members.get(usize::from(member)).is_some_and(|known| known.knows(feature)))
 }
 
-/// An owner that can be asked: the near one whose turn it is, or else the far one. A sloppy request may go to a
-/// fallback.
+/// Chooses a reachable owner, in this zone if possible. `near_turn` selects among the owners in this zone, and
+/// `far_turn` among the others. A sloppy request may go to a fallback.
 fn choose(
     cx: &Context,
     subject: &RequestKey,

@@ -134,7 +134,7 @@ pub(crate) struct Shared {
     /// One per shard.
     pub(crate) mailboxes: Vec<Mailbox<WorkerMessage>>,
     pub(crate) routing: ArcSwapOption<Routing>,
-    /// The keys of other nodes whose reads rotate over their owners.
+    /// Detects hot keys, so that reads of them are spread over all their owners.
     pub(crate) hot_keys: Arc<HotKeys>,
     /// For callers in this process. Each worker has its own copy.
     pub(crate) access: ArcSwap<NamespaceAcl>,
