@@ -312,7 +312,8 @@ impl Cluster<'_> {
         let views: Vec<_> = live.iter().map(|process| Arc::clone(&self.processes[*process as usize].view)).collect();
         // Without eviction, entries that do not fit stay where they are: the status says on which nodes.
         let stats = |process: &u32| self.processes[*process as usize].shards.iter().map(|shard| shard.stats());
-        if live.iter().flat_map(stats).any(|stats| stats.entries_without_room > 0) {
+        // So does a partition with a value that no owner can read (docs/operate/disks.md).
+        if live.iter().flat_map(stats).any(|stats| stats.entries_without_room > 0 || stats.keys_lost > 0) {
             return None;
         }
         let status =
