@@ -34,8 +34,16 @@ pub(crate) struct OperationId(pub(crate) u64);
 pub(crate) enum Origin {
     /// A client of this node.
     Caller(Caller),
-    /// A node that forwarded the request, its id for the request, and the number of hops so far.
-    Peer(PeerShard, u64, u8),
+    /// A node that forwarded the request.
+    Peer {
+        shard: PeerShard,
+        /// That node's id for the request.
+        id: u64,
+        /// The number of hops so far.
+        hops: u8,
+        /// The client runs in that node's process, so it has links of its own to all nodes.
+        embedded: bool,
+    },
     /// The request has been answered, or its caller is gone.
     Nobody,
 }
@@ -45,7 +53,7 @@ impl Origin {
     pub(crate) fn may_be_forwarded(self) -> bool {
         match self {
             Self::Caller(_) => true,
-            Self::Peer(_, _, hops) => hops < HOPS_MAX,
+            Self::Peer { hops, .. } => hops < HOPS_MAX,
             Self::Nobody => false,
         }
     }

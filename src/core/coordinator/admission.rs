@@ -182,7 +182,7 @@ impl Coordinator {
         }
         node_ahead(cx, subject, origin).or_else(|| {
             // A forwarding node considers this one the first live owner. Forwarding again could cause a loop.
-            let may_forward = !is_fit || !matches!(origin, Origin::Peer(_, _, 1..));
+            let may_forward = !is_fit || !matches!(origin, Origin::Peer { hops: 1.., .. });
             let (owners, me) = (cx.view.owners(subject.partition, subject.copies).0, cx.routes.me());
             may_forward.then(|| self.first_live(cx, owners, me, is_fit)).flatten().filter(|first| Some(*first) != me)
         })

@@ -22,7 +22,6 @@ use crate::time::{Mono, Wall};
 use crate::value::Version;
 use crate::wire::client::{Op, QuorumInfo, Reply, ReplyBody, Request, Status};
 use crate::wire::peer::PeerMessage;
-use crate::wire::request_options::RequestOptions;
 use std::time::Duration;
 
 /// The only read quorum that direct reads serve.
@@ -103,9 +102,8 @@ impl DirectRead {
     fn ask(&self, cx: &mut Context, id: OperationId, place: usize, out: &mut dyn ShardOutbox) {
         let (Some(member), Some(ring)) = (self.pending[place], &cx.view.ring) else { return };
         let (subject, op) = (&self.task.subject, Op::Vote { layout: ring.name(), digest: place == 1 });
-        let options = RequestOptions { embedded: false, ..subject.options };
         let (deadline_ms, sent) = (cx.millis_until(self.task.deadline), cx.now.mono.millis());
-        let request = Request { deadline_ms, sent, options, ..subject.request(op, QUORUM) };
+        let request = Request { deadline_ms, sent, ..subject.request(op, QUORUM) };
         cx.peers.on_ask(member, cx.now.mono);
         let message = PeerMessage::Forward { id: id.0, hash: subject.hash, hops: 1, request };
         out.send(cx.shard_of(member, subject.partition), &message);

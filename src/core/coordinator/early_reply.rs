@@ -39,7 +39,7 @@ pub(crate) struct Decision<'a> {
 /// Whether the copy of the node that has forwarded a write completes its quorum, with the ready copy of this node.
 #[inline]
 pub(super) fn is_completed_by_forwarder(cx: &Context, route: &Route, Task { origin, subject, .. }: &Task) -> bool {
-    let Origin::Peer(from, _, 1) = origin else { return false };
+    let Origin::Peer { shard: from, hops: 1, .. } = origin else { return false };
     subject.options.embedded
         && subject.write == BOTH
         && cx.view.other_layout.is_none()
@@ -51,7 +51,7 @@ impl<Votes> Write<Votes> {
     /// Sends the result to the forwarding node, after its copy.
     #[inline]
     pub(super) fn send_decision(&self, cx: &Context, out: &mut dyn ShardOutbox) {
-        if let (Origin::Peer(to, id, _), Some(answer)) = (self.task.origin, &self.answer) {
+        if let (Origin::Peer { shard: to, id, .. }, Some(answer)) = (self.task.origin, &self.answer) {
             out.send(to, &PeerMessage::Decided { id, epoch: cx.routes.epoch(), version: self.version, answer });
         }
     }
@@ -60,7 +60,7 @@ impl<Votes> Write<Votes> {
     /// `has_acked` says whether a member's ready copy has applied the write.
     #[inline]
     pub(super) fn hold_reply(&self, cx: &Context, has_acked: impl FnOnce(u16) -> bool, out: &mut dyn ShardOutbox) {
-        let (Origin::Peer(to, ..), true) = (self.task.origin, self.sends_decision) else { return };
+        let (Origin::Peer { shard: to, .. }, true) = (self.task.origin, self.sends_decision) else { return };
         if cx.member_of(to.node).is_some_and(has_acked) {
             out.may_hold_last(to);
         }

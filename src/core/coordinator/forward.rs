@@ -86,7 +86,7 @@ impl Coordinator {
     ) -> Result<(), Refused> {
         let (request, now) = (classified.request, cx.now.mono);
         let (from, hops) = match origin {
-            Origin::Peer(from, _, hops) => (Some(from.node), hops),
+            Origin::Peer { shard, hops, .. } => (Some(shard.node), hops),
             Origin::Caller(_) | Origin::Nobody => (None, 0),
         };
         if from.is_some() && (!origin.may_be_forwarded() || self.is_fit(cx) && first.is_none()) {
@@ -120,10 +120,10 @@ impl Coordinator {
         if classified.intent.writes() && cx.view.fence.is_none() {
             subject.options.deadline = Some(retry::forwarded_deadline(cx.wall(), request.options.deadline));
         }
+        let reads_first = matches!(classified.intent, Intent::Replace(..) | Intent::Mutate { .. } | Intent::Query(_));
+        subject.options.embedded = is_embedded && (reads_first || !writes);
         // Only the client's own node has a vote that is as fresh as the request.
-        subject.options.embedded =
-            is_embedded && matches!(classified.intent, Intent::Replace(..) | Intent::Mutate { .. } | Intent::Query(_));
-        let wants_vote = subject.options.embedded && request.vote.is_none();
+        let wants_vote = is_embedded && reads_first && request.vote.is_none();
         let own_vote = if wants_vote { self.vote_to_carry(cx, classified) } else { None };
         let vote = own_vote.as_ref().map(CarriedVote).or(request.vote);
         let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);

@@ -70,7 +70,7 @@ pub(super) fn answer_failure(
 pub(super) fn deliver(origin: Origin, reply: Reply<'_>, out: &mut dyn ShardOutbox) {
     match origin {
         Origin::Caller(caller) => out.reply(caller, &Reply { id: caller.id, ..reply }),
-        Origin::Peer(peer, id, _) => out.send(peer, &PeerMessage::ForwardReply(Reply { id, ..reply })),
+        Origin::Peer { shard, id, .. } => out.send(shard, &PeerMessage::ForwardReply(Reply { id, ..reply })),
         Origin::Nobody => {}
     }
 }
@@ -113,12 +113,13 @@ pub(super) fn deliver_entry(origin: Origin, entry: &Entry<'_>, quorum_info: Quor
 }
 
 /// Sends the result of a get or a query. A long one is refused while the link to the forwarding node is congested: a
-/// full link would drop copies and acknowledgements, too.
+/// full link would drop copies and acknowledgements, too. A client outside that node may have no other way to the owner,
+/// so it gets the value while the link has room.
 #[inline]
 pub(super) fn deliver_found(origin: Origin, body: ReplyBody<'_>, worth: QuorumInfo, out: &mut dyn ShardOutbox) {
-    if let (Origin::Peer(peer, ..), ReplyBody::Value { value, .. }) = (origin, body)
+    if let (Origin::Peer { shard, embedded: true, .. }, ReplyBody::Value { value, .. }) = (origin, body)
         && value.len() > SHORT_BYTES
-        && out.is_congested(peer)
+        && out.is_congested(shard)
     {
         let message = "too many bytes wait for the node that has forwarded the read: retry";
         return deliver(origin, Reply::text(0, Status::Overloaded { retry_after_ms: 20 }, message), out);

@@ -241,7 +241,8 @@ impl Shard {
                 );
             }
             PeerMessage::Forward { id, hash, hops, ref request } => {
-                self.on_request(Origin::Peer(from, id, hops), &Classified::new(request, hash), out);
+                let origin = Origin::Peer { shard: from, id, hops, embedded: request.options.embedded };
+                self.on_request(origin, &Classified::new(request, hash), out);
             }
             PeerMessage::ForwardReply(ref reply) => self.coordinator.on_forward_reply(cx, from.node, reply, out),
             PeerMessage::Decided { id, epoch, version, answer } => {

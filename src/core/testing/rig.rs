@@ -140,6 +140,7 @@ pub(crate) struct Effects {
     report: Option<ShardReport>,
     stores: Vec<Stored>,
     tier: Vec<Command>,
+    is_congested: bool,
 }
 
 /// A `StoreWrite` that owns its bytes.
@@ -155,6 +156,10 @@ impl ShardOutbox for Effects {
         let mut frame = BytesMut::new();
         message.encode(&mut frame);
         self.sends.push((to, frame.to_vec()));
+    }
+
+    fn is_congested(&mut self, _to: PeerShard) -> bool {
+        self.is_congested
     }
 
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>) {
@@ -196,6 +201,8 @@ pub struct Rig {
     pub(crate) moving: bool,
     /// A transition led to the layout, and has ended.
     pub(crate) complete: bool,
+    /// Half of the queue of every link is taken.
+    pub(crate) is_congested: bool,
     /// Nodes that hear nothing new of layouts.
     pub(crate) deaf: BTreeSet<usize>,
     pub(crate) agreed: bool,
@@ -255,6 +262,7 @@ impl Rig {
             other_layout: None,
             moving: false,
             complete: false,
+            is_congested: false,
             deaf: BTreeSet::new(),
             agreed: true,
             namespaces: Arc::new(namespaces),
@@ -555,7 +563,7 @@ impl Rig {
     pub(crate) fn input(&mut self, node: usize, bytes: &[u8], act: impl FnOnce(&mut Shard, Now, &mut Effects)) {
         let now = self.now_at(node);
         let Some(shard) = self.nodes[node].shard.as_mut() else { return };
-        let mut effects = Effects::default();
+        let mut effects = Effects { is_congested: self.is_congested, ..Effects::default() };
         act(shard, now, &mut effects);
         self.inputs += 1;
         let stats = shard.stats();

@@ -148,3 +148,19 @@ fn reads_follow_writes(is_one_zone: bool) {
     (0..900).for_each(|_| drop(rig.call(others[0], &read)));
     assert!(owners.iter().all(|owner| rig.stats(*owner).gets > 100));
 }
+
+#[test]
+fn a_congested_link_refuses_long_values_only_to_a_client_with_links_of_its_own() {
+    let (mut rig, owners, others) = five();
+    rig.is_congested = true;
+    for bytes in [4 << 10, 5 << 10] {
+        let text = "v".repeat(bytes);
+        assert_written(&rig.call(owners[0], &put(&text).w(3)));
+        // The node reads directly with R = 2, and forwards with R = 1.
+        for call in [get().r(2), get().r(1)] {
+            assert_eq!(value(&rig.call(others[0], &call)), Some(&*text));
+            let expected = if bytes > 4 << 10 { Status::Overloaded { retry_after_ms: 20 } } else { Status::Ok };
+            assert_eq!(timed(&mut rig, others[0], &call).0.status, expected);
+        }
+    }
+}
