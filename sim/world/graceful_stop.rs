@@ -85,10 +85,20 @@ impl Cluster<'_> {
         for link in self.network.of_machine(self.processes[process as usize].machine) {
             let made = &self.network.links[link as usize];
             let end = made.ends.iter().position(|site| site.process == process);
-            if let Some(end) = end.filter(|_| made.state == LinkState::Open) {
+            if let Some(end) = end.filter(|_| made.state == LinkState::Open)
+                && (notice != StopNotice::Drained || self.sends_only_to(process, made.ends[1 - end].process))
+            {
                 self.transmit(link, end, frame.to_vec());
             }
         }
+    }
+
+    /// Whether all that `process` sends to the node of `peer` goes to that process. The node's driver keeps no links to
+    /// two processes of one node: it closes those to the older one, which so learns that replies may be lost.
+    fn sends_only_to(&self, process: u32, peer: u32) -> bool {
+        let (links, node) = (&self.processes[process as usize].links, self.processes[peer as usize].node_id);
+        let mut to_node = links.iter().filter(|((to, ..), _)| *to == node);
+        to_node.all(|(_, link)| self.network.links[*link as usize].ends.iter().any(|site| site.process == peer))
     }
 
     /// A shard reads the notice of `node` on a link.
