@@ -70,6 +70,22 @@ pub(super) struct ReadResult<'a> {
 }
 
 impl ConditionalWrite {
+    /// Whether it writes an effect of a transaction that has committed.
+    fn is_effect(&self) -> bool {
+        matches!(&self.change, ConditionalOp::Step { step, lock: Some(_) } if step::writes(step))
+    }
+
+    /// The request as it has arrived.
+    fn op(&self) -> Op<'_> {
+        match &self.change {
+            ConditionalOp::Put { value, ttl } => Op::Put { value, ttl: *ttl, condition: self.condition },
+            ConditionalOp::Delete => Op::Delete { condition: self.condition },
+            ConditionalOp::Touch { ttl } => Op::Touch { ttl: *ttl },
+            ConditionalOp::Mutate { mutation, new_ttl } => Op::of_mutation(mutation, *new_ttl),
+            ConditionalOp::Step { step, .. } => Op::Transact { step },
+        }
+    }
+
     /// Releases the lock that its read has taken, if it is a step with one.
     pub(super) fn give_up_lock(&self, cx: &mut Context, subject: &RequestKey, out: &mut dyn ShardOutbox) {
         if let Some((id, _)) = self.change.lock() {
@@ -94,8 +110,7 @@ impl Coordinator {
             return;
         }
         // An effect whose lock has a quorum must not yield: the other lock cannot have been granted.
-        let is_effect =
-            matches!(&conditional.change, ConditionalOp::Step { step, lock: Some(_) } if step::writes(step));
+        let is_effect = conditional.is_effect();
         if (!is_effect || result.quorum_info.sloppy) && reject_locked(cx, origin, subject, conditional, out) {
             return;
         }
@@ -240,14 +255,24 @@ impl Coordinator {
         out: &mut dyn ShardOutbox,
     ) {
         conditional.give_up_lock(cx, &task.subject, out);
-        let op = match &conditional.change {
-            ConditionalOp::Put { value, ttl } => Op::Put { value, ttl: *ttl, condition: conditional.condition },
-            ConditionalOp::Delete => Op::Delete { condition: conditional.condition },
-            ConditionalOp::Touch { ttl } => Op::Touch { ttl: *ttl },
-            ConditionalOp::Mutate { mutation, new_ttl } => Op::of_mutation(mutation, *new_ttl),
-            ConditionalOp::Step { step, .. } => Op::Transact { step },
-        };
-        self.restart(cx, task, op, decider, read, out);
+        self.restart(cx, task, conditional.op(), decider, read, out);
+    }
+
+    /// Leaves this write to `holder`, which has more of the key's large collection. An effect keeps its locks, so that
+    /// no other write comes before it.
+    pub(super) fn leave_to_holder(
+        &mut self,
+        cx: &mut Context,
+        task: &Task,
+        conditional: &ConditionalWrite,
+        holder: NodeId,
+        read: u8,
+        out: &mut dyn ShardOutbox,
+    ) {
+        if !conditional.is_effect() || conditional.met_lock {
+            conditional.give_up_lock(cx, &task.subject, out);
+        }
+        self.restart(cx, task, conditional.op(), Some(holder), read, out);
     }
 
     /// Starts a request again, at `decider` if it can be forwarded. `read` is R.

@@ -248,7 +248,7 @@ impl Shard {
             PeerMessage::Decided { id, epoch, version, answer } => {
                 self.coordinator.on_decided(cx, OperationId(id), &Decision { from, epoch, version, answer }, out);
             }
-            PeerMessage::Unlock { hash, holder, after: None } => cx.locks.unlock(hash, holder),
+            PeerMessage::Unlock { hash, holder, after: None } => cx.abandon_lock(hash, holder),
             PeerMessage::Unlock { hash, holder, after: Some(version) } => {
                 cx.locks.expect_effect(hash, holder, from.node, version);
             }

@@ -136,6 +136,12 @@ impl Context {
         Some((hash, self.waiters.take_overdue((hash, Reason::Lock), time)))
     }
 
+    /// Releases a lock whose effect may still come, as if its lease were over.
+    pub(crate) fn abandon_lock(&mut self, hash: KeyHash, id: TransactionId) {
+        self.locks.abandon(hash, id, self.now.mono);
+        self.expire_locks();
+    }
+
     /// Ends the leases that are over. A key with an open reservation begins a new run.
     pub(crate) fn expire_locks(&mut self) {
         for Lapsed { namespace, hash, key } in self.locks.expire(self.now.mono) {

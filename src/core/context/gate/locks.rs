@@ -138,6 +138,15 @@ impl Locks {
         }
     }
 
+    /// Releases the key without its effect. A lock with an open reservation in a run is left to `expire`, which is then
+    /// due.
+    pub(super) fn abandon(&mut self, hash: KeyHash, id: TransactionId, now: Mono) {
+        match self.locks.get_mut(&hash).filter(|lock| lock.id == id && lock.reserved_in_run.is_some()) {
+            Some(lock) => (lock.ends, self.due) = (now, Some(now)),
+            None => self.unlock(hash, id),
+        }
+    }
+
     fn remove(&mut self, hash: KeyHash) -> Option<Lapsed> {
         let Lock { is_awaited, reserved_in_run, .. } = self.locks.remove(&hash)?;
         self.in_use.leave(hash);

@@ -226,7 +226,7 @@ impl Coordinator {
         if let Some(large) = large.filter(|large| !catch_up(cx, subject, large)) {
             let holder = holder_ahead(cx, subject, &votes, &large).filter(|_| origin.may_be_forwarded());
             return match (holder, &conditional) {
-                (Some(_), Some(conditional)) => self.begin_again(cx, &task, conditional, holder, votes.need(), out),
+                (Some(to), Some(conditional)) => self.leave_to_holder(cx, &task, conditional, to, votes.need(), out),
                 (Some(_), None) => self.restart(cx, &task, Op::Get, holder, votes.need(), out),
                 (None, _) => {
                     conditional.iter().for_each(|conditional| conditional.give_up_lock(cx, subject, out));

@@ -162,6 +162,8 @@ impl Coordinator {
                 return run_try(cx, task.origin, task.subject.slot, &task.subject.key_ref(), &attempt, out);
             }
             Step::Unlock(id) => {
+                // Only the sender knows that no effect will come.
+                cx.locks.unlock(hash, id);
                 give_up_lock(cx, &task.subject, id, out);
                 deliver(task.origin, Reply::status(0, Status::Ok), out);
                 return Ok(());
@@ -216,7 +218,7 @@ impl Coordinator {
         let is_overdue = matches!(step, Step::Write { urgency: Urgency::Overdue | Urgency::LastChance, .. });
         // A strict read always has R responses. It lacks votes only from owners that have evicted the key.
         if quorum_info.sloppy && !subject.strict && !is_overdue && is_cut_off(cx, subject, answered) {
-            conditional.change.lock().into_iter().for_each(|(id, _)| cx.locks.unlock(subject.hash, id));
+            conditional.change.lock().into_iter().for_each(|(id, _)| cx.abandon_lock(subject.hash, id));
             let status = Status::Unavailable { need: subject.copies.div_ceil(2), have: answered };
             return on_begun(cx, origin, Err(refused(status, "most owners of the key did not answer: retry")), out);
         }
@@ -346,7 +348,7 @@ pub(in crate::coordinator) fn give_up_lock(
     id: TransactionId,
     out: &mut dyn ShardOutbox,
 ) {
-    cx.locks.unlock(subject.hash, id);
+    cx.abandon_lock(subject.hash, id);
     send_unlock(cx, subject, id, None, out);
 }
 

@@ -3,13 +3,13 @@
 use super::sender::{Sender, assert_committed};
 use super::{SETTLED, locks_and_logs, read, read_at, rig, rig_with};
 use crate::namespace::{Mode, Namespace};
-use crate::testing::{Call, Rig, RigConfig};
+use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::requests::mutations::{add, include, members};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written};
 use crate::transaction::{Abort, LEASE};
 use crate::value::{Kind, MutationOp, Pairs, PutCondition};
-use crate::wire::peer::ReplicaState;
-use std::time::Duration;
+use crate::wire::peer::{PeerMessage, ReplicaState};
+use std::{cell::RefCell, rc::Rc, time::Duration};
 
 /// A transaction that moves 3 from "a", which has 10, to "b", which has 20.
 fn transfer(rig: &mut Rig, node: usize) -> Sender {
@@ -122,6 +122,32 @@ fn an_effect_after_its_lease_joins_the_later_edits() {
         assert_eq!(read(&mut rig, &["a", "b"]), "307 23", "the replay changes nothing");
         assert_eq!(members(&rig.call(C, &Call::get("set"))), ["between", "first", "late"].map(String::from).into());
     }
+}
+
+/// Another owner releases the locks when it cannot write the effect, for example because it lacks the base.
+#[test]
+fn an_effect_whose_lock_another_owner_has_released_joins_the_later_edits() {
+    let (mut rig, locks) = (rig(), Rc::new(RefCell::new(Vec::new())));
+    let (mut sender, seen) = (transfer(&mut rig, A), locks.clone());
+    rig.set_fate(move |from, to, message| {
+        if let PeerMessage::Lock { key, holder, .. } = message {
+            seen.borrow_mut().push((from, to, PeerMessage::Unlock { hash: key.hash, holder: *holder, after: None }));
+        }
+        Fate::Deliver
+    });
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "log");
+    for (decider, other, unlock) in locks.take() {
+        rig.inject(other, decider, &unlock);
+        rig.inject(decider, other, &unlock);
+    }
+    rig.run_for(MILLI * 10);
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    for _ in 0..2 {
+        assert_written(&rig.call(B, &add("a", 100)));
+    }
+    assert_committed(commit.finish(&mut rig));
+    assert_eq!(read(&mut rig, &["a", "b"]), "207 23");
 }
 
 /// With more nodes than copies, an edit takes a version just above its base, by one of 61 offsets.
