@@ -113,8 +113,8 @@ pub(super) fn deliver_entry(origin: Origin, entry: &Entry<'_>, quorum_info: Quor
 }
 
 /// Sends the result of a get or a query. A long one is refused while the link to the forwarding node is congested: a
-/// full link would drop copies and acknowledgements, too. A client outside that node may have no other way to the owner,
-/// so it gets the value while the link has room.
+/// full link would drop copies and acknowledgements, too. A client outside that node may have no other way to the
+/// owner, so it gets the value while the link has room.
 #[inline]
 pub(super) fn deliver_found(origin: Origin, body: ReplyBody<'_>, worth: QuorumInfo, out: &mut dyn ShardOutbox) {
     if let (Origin::Peer { shard, embedded: true, .. }, ReplyBody::Value { value, .. }) = (origin, body)
