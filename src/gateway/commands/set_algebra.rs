@@ -1,17 +1,19 @@
 //! Unions, intersections and differences of sets and sorted sets: `SUNION`, `ZINTER`, `SDIFFSTORE` and others.
 //!
 //! The sources are read in batches, merged one by one, and dropped. The time is linear in the members of all sources,
-//! and the memory is linear in the members of the result.
+//! and the memory is linear in the members of the result. An intersection or a difference reads no large source that
+//! has more members than the result so far: it looks those members up.
 
 use crate::commands::events::EventClass;
 use crate::commands::multi_key;
 use crate::commands::row::{ALL_KEYS, Command, FIRST_KEY, MovableKeys, NO_KEYS, Reads, handler};
 use crate::commands::strings::counters;
 use crate::exec::context::Context;
-use crate::exec::mutation::whole_of;
+use crate::exec::mutation::{bytes_of, query, unexpected_reply, with_elements};
 use crate::exec::read_batches::Footprint;
 use crate::exec::reply_budget::Charge;
 use crate::exec::reply_builder::ReplyBuilder;
+use crate::exec::snapshot::{State, read_state};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::{Reply, Shape};
@@ -19,7 +21,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_core::limits::VALUE_BYTES_MAX;
 use meshwork_core::value::mutation::{score, score_bytes};
-use meshwork_core::value::{Kind, Typed};
+use meshwork_core::value::{Kind, MutationResult, Query, Typed, large::is_large};
 use std::{
     cmp::{Ordering, Reverse},
     collections::{BTreeMap, BinaryHeap},
@@ -73,6 +75,9 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// The least memory of a stored member in addition to its name.
 const STORED_MEMBER_BYTES: usize = 18;
+
+/// A query looks up so many bytes of members, or one longer member.
+const LOOKUP_BYTES: usize = 32 << 10;
 
 /// The operation on several sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,25 +190,90 @@ async fn combine(
     options: &Options,
 ) -> Result<Members, Reply> {
     let (mut members, mut batches, mut at) = (Members::new(), ctx.batches(keys, Footprint::Collection), 0);
+    // The large sources whose order does not matter. They come last, the smallest first.
+    let (mut deferred, mut has_begun) = (Vec::new(), false);
+    let score_in = |at: usize, kind: Kind| {
+        move |value: &[u8]| {
+            let score = if kind == Kind::SortedSet { score(value) } else { 1.0 };
+            options.weights.get(at).map_or(score, |weight| zero_if_nan(score * weight))
+        }
+    };
+    let mut merge_whole = async |members: &mut Members, charge: &mut Charge<'_>, at: usize, value: Option<Bytes>| {
+        let whole = match value {
+            Some(value) => Some(with_elements(ctx, &keys[at], value).await?),
+            None => None,
+        };
+        let source = whole.as_deref().map(|whole| Typed::decode(whole).ok_or_else(errors::wrong_type)).transpose()?;
+        let score_of = score_in(at, source.as_ref().map_or(Kind::Set, Typed::kind));
+        let how = if std::mem::replace(&mut has_begun, true) { how } else { SetOperation::Union };
+        merge(members, charge, how, options.aggregate, source.as_ref(), score_of).await
+    };
     while let Some(batch) = batches.next().await {
-        for value in join_all(batch.iter().map(|key| whole_of(ctx, key))).await {
+        for value in join_all(batch.iter().map(|key| bytes_of(ctx, key))).await {
             let value = value?;
-            let accepted = |typed: &Typed<'_>| typed.kind() == kind || typed.kind() == Kind::Set;
-            let decode = |value| Typed::decode(value).filter(accepted).ok_or_else(errors::wrong_type);
-            let source = value.as_deref().map(decode).transpose()?;
-            let (weight, is_sorted) =
-                (options.weights.get(at), source.as_ref().is_some_and(|it| it.kind() == Kind::SortedSet));
-            let score_of = |value: &[u8]| {
-                let score = if is_sorted { score(value) } else { 1.0 };
-                weight.map_or(score, |weight| zero_if_nan(score * weight))
-            };
-            let how = if at == 0 { SetOperation::Union } else { how };
-            merge(&mut members, charge, how, options.aggregate, source.as_ref(), score_of).await?;
+            let accepted = |value| Kind::of_value(value).filter(|it| [kind, Kind::Set].contains(it));
+            let found = value.as_deref().map(|value| accepted(value).ok_or_else(errors::wrong_type)).transpose()?;
+            let may_wait = how == SetOperation::Intersection || how == SetOperation::Difference && at > 0;
+            match found.zip(value.as_ref()).filter(|(_, value)| may_wait && is_large(value)) {
+                Some((kind, header)) => match query(ctx, &keys[at], kind, Query::Count).await? {
+                    MutationResult::Count(count) => deferred.push((count.unwrap_or(0), at, kind, header.clone())),
+                    other => return Err(unexpected_reply(&other)),
+                },
+                None => merge_whole(&mut members, charge, at, value).await?,
+            }
             at += 1;
             ctx.account.yield_if_due().await;
         }
     }
+    deferred.sort_by_key(|(count, ..)| *count);
+    let must_read_first = deferred.len() == keys.len();
+    for (number, (count, at, kind, header)) in deferred.into_iter().enumerate() {
+        if number == 0 && must_read_first || count <= members.len() as u64 {
+            merge_whole(&mut members, charge, at, Some(header)).await?;
+            continue;
+        }
+        let look_up = async |state: State<'_>| scores_in(ctx, state, &members, score_in(at, kind)).await;
+        let scores = Box::pin(read_state(ctx, &keys[at], (kind, &header), look_up)).await?;
+        for ((name, score), found) in std::mem::take(&mut members).into_iter().zip(scores) {
+            match (how, found) {
+                (SetOperation::Intersection, Some(it)) => {
+                    members.insert(name, options.aggregate.apply(score, it));
+                }
+                (SetOperation::Difference, None) => {
+                    members.insert(name, score);
+                }
+                _ => charge.subtract(member_bytes(&name)),
+            }
+            ctx.account.tick().await;
+        }
+    }
     Ok(members)
+}
+
+/// The score of each of `members` in a source.
+async fn scores_in(
+    ctx: &Context<'_>,
+    mut source: State<'_>,
+    members: &Members,
+    score_of: impl Fn(&[u8]) -> f64,
+) -> Result<Vec<Option<f64>>, Reply> {
+    let (mut names, mut scores) = (members.keys().map(|name| &**name).peekable(), Vec::with_capacity(members.len()));
+    while scores.len() < members.len() {
+        let (mut asked, mut bytes) = (Vec::new(), 0);
+        while let Some(name) = names.next_if(|name| bytes == 0 || bytes + member_bytes(name) <= LOOKUP_BYTES) {
+            bytes += member_bytes(name);
+            asked.push(name);
+        }
+        let count = asked.len();
+        match source.query(Query::Values(asked)).await? {
+            MutationResult::Values(values) if values.len() == count => {
+                scores.extend(values.iter().map(|value| value.as_deref().map(&score_of)));
+            }
+            other => return Err(unexpected_reply(&other)),
+        }
+        ctx.account.yield_if_due().await;
+    }
+    Ok(scores)
 }
 
 /// Merges one source into the result.

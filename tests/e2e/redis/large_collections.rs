@@ -21,6 +21,32 @@ fn fill(client: &mut Connection<'_>, command: &str, arguments: impl Fn(i64) -> S
     }
 }
 
+fn a_few_members_are_looked_up_in_large_sets(cluster: &Cluster) {
+    let mut client = cluster.connect(0);
+    fill(&mut client, "SADD many", name);
+    fill(&mut client, "ZADD ranked", |number| format!("{number} {}", name(number + 2)));
+    let [one, seven] = [1, 7].map(name);
+    client.expect(&[
+        (&format!("SADD few {one} {seven} other"), ":3"),
+        ("SINTER many few", &format!("[{one} {seven}]")),
+        ("SINTER many missing", "[]"),
+        ("SDIFF few many", "[other]"),
+        ("SINTER few ranked", "-WRONGTYPE"),
+        ("ZINTER 3 ranked few many WEIGHTS 10 100 1000 WITHSCORES", &format!("[{seven} 1150]")),
+        ("ZINTERSTORE common 2 few ranked AGGREGATE MAX", ":1"),
+        (&format!("ZSCORE common {seven}"), "5"),
+        ("ZINTERCARD 2 ranked many", &format!(":{}", COUNT - 2)),
+        ("SDIFFSTORE rest many few", &format!(":{}", COUNT - 2)),
+        ("ZDIFF 2 many ranked", &format!("[{} {one}]", name(0))),
+    ]);
+    assert_eq!(client.exec(&[&format!("SREM many {one}"), "SINTER few many"]), format!("[:1 [{seven}]]"));
+    for member in 0..7 {
+        client.expect(&[(&format!("SADD few {member}{}", "x".repeat(300_000)), ":1")]);
+    }
+    client.expect(&[("SINTERCARD 2 few many", ":1")]);
+    client.expect(&[("DEL many ranked few common rest", ":5")]);
+}
+
 fn scans_continue_at_any_node(cluster: &Cluster) {
     let mut clients = cluster.clients(3);
     fill(&mut clients[0], "HSET hash", |number| format!("{} v", name(number)));
@@ -111,6 +137,7 @@ fn collections_outgrow_value_max() {
         Plan::default,
         &[
             scans_continue_at_any_node,
+            a_few_members_are_looked_up_in_large_sets,
             cursors_survive_doubles_and_text,
             ranks_and_long_ranges_are_exact,
             transactions_take_each_job_once,
