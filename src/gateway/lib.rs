@@ -13,11 +13,10 @@
 //! |---|---|
 //! | `server` | listener, authentication, connections, pipelines, transactions, blocking |
 //! | `pubsub` | subscriptions, keyspace events, client tracking |
-//! | `scripting` | the script cache, and the threads that run Lua |
+//! | `scripting` | the script cache, the libraries of functions, and the workers that run Lua |
 //! | `commands` | one file for each group of commands, with its table rows, parsing and handlers |
 //! | `exec` | the context of a handler: reads and writes, drafts, key locks, memory budgets |
 //! | `resp` | the wire protocol: parser, replies, error texts |
-#![forbid(unsafe_code)]
 
 mod commands;
 mod exec;
@@ -27,6 +26,8 @@ mod scripting;
 mod server;
 mod spare;
 
+#[doc(hidden)]
+pub use scripting::functions::import_libraries;
 pub use server::auth::Access;
 #[doc(hidden)]
 pub use server::offline::{OfflineConnection, OfflinePort};

@@ -1,10 +1,10 @@
-//! The limits of one run: its deadline, and the memory that Rust code may hold for it.
+//! The limits of one run: its checkpoints, and the memory that Rust code may hold for it.
 //!
 //! A stop is permanent. Every later interrupt of the VM raises it again, so a script that catches it gets no further.
 
-use crate::Stop;
-use mlua::Lua;
+use crate::{CHECKPOINT_INTERVAL, Server, Stop};
 use std::cell::Cell;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// Most steps between two readings of the clock. A step is an interrupt of the VM, or one element in a library.
@@ -13,14 +13,11 @@ const STRIDE_MAX: usize = 32;
 const SLOW_STRIDE: Duration = Duration::from_micros(20);
 /// Bytes that a library scans or copies in one step.
 const STEP_BYTES: usize = 128;
-/// Most memory that one byte of input becomes. One byte of MessagePack can be a table, and its place in another.
-const EXPANSION_MAX: usize = 128;
-/// Luau allocates small objects in pages, so even a few of them can take this much.
-const PAGES_BYTES: usize = 256 << 10;
 
 pub(crate) struct Budget {
     pub(crate) memory_max: usize,
-    deadline: Cell<Instant>,
+    pub(crate) server: Rc<dyn Server>,
+    next_checkpoint: Cell<Instant>,
     last_reading: Cell<Instant>,
     stride: Cell<usize>,
     /// Steps until the next reading; zero after a stop.
@@ -29,11 +26,12 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(memory_max: usize) -> Self {
+    pub(crate) fn new(memory_max: usize, server: Rc<dyn Server>) -> Self {
         let now = Instant::now();
         Self {
             memory_max,
-            deadline: Cell::new(now),
+            server,
+            next_checkpoint: Cell::new(now),
             last_reading: Cell::new(now),
             stride: Cell::new(1),
             steps_left: Cell::new(0),
@@ -41,8 +39,8 @@ impl Budget {
         }
     }
 
-    pub(crate) fn start(&self, deadline: Instant) {
-        self.deadline.set(deadline);
+    pub(crate) fn start(&self) {
+        self.next_checkpoint.set(Instant::now() + CHECKPOINT_INTERVAL);
         self.stride.set(4);
         self.steps_left.set(4);
         self.stop.set(None);
@@ -77,31 +75,24 @@ impl Budget {
         }
     }
 
-    /// Stops the run unless `work` ends before the deadline. Work that cannot be interrupted asks before it starts.
+    /// Makes a checkpoint if one is due before `work` ends. Work that cannot be interrupted asks before it starts.
     pub(crate) fn afford(&self, work: Duration) -> Result<(), Stop> {
-        let now = Instant::now();
-        if self.stop.get().is_some() || now + work >= self.deadline.get() {
-            return Err(self.stop(Stop::Timeout));
+        let mut now = Instant::now();
+        let was_slow = now - self.last_reading.get() > SLOW_STRIDE;
+        if now + work >= self.next_checkpoint.get() {
+            if self.server.checkpoint(work).is_err() {
+                self.stop(Stop::Aborted);
+            }
+            now = Instant::now();
+            self.next_checkpoint.set(now + CHECKPOINT_INTERVAL);
         }
-        let was_slow = now - self.last_reading.replace(now) > SLOW_STRIDE;
+        self.last_reading.set(now);
+        if let Some(stop) = self.stop.get() {
+            return Err(stop);
+        }
         self.stride.set(if was_slow { 1 } else { (self.stride.get() * 2).min(STRIDE_MAX) });
         self.steps_left.set(self.stride.get() - 1);
         Ok(())
-    }
-
-    /// Builds Lua values from so many bytes of input. `build` must run no Lua code.
-    ///
-    /// Under a memory limit, `mlua` makes a protected call for each string, table and entry, which triples their cost.
-    /// The limit is therefore lifted while the state has room for the most that the input can become.
-    pub(crate) fn build<T>(&self, lua: &Lua, input_bytes: usize, build: impl FnOnce() -> T) -> T {
-        if lua.used_memory() + PAGES_BYTES + input_bytes * EXPANSION_MAX > self.memory_max {
-            return build();
-        }
-        let set_limit = |limit| lua.set_memory_limit(limit).expect("the state uses the allocator of mlua");
-        let limit = set_limit(0);
-        let built = build();
-        set_limit(limit);
-        built
     }
 
     /// Checks the size of a buffer outside the Lua state.

@@ -2,7 +2,7 @@
 
 use crate::budget::Budget;
 use crate::native::{Context, Failure, Outcome, as_number, fail, insert};
-use crate::{DEPTH_MAX, Server, Stop, messages, number};
+use crate::{DEPTH_MAX, Stop, messages, number};
 use bytes::{Bytes, BytesMut};
 use mlua::{IntoLua, Lua, LuaString, MultiValue, Value};
 
@@ -12,26 +12,18 @@ const NUMBER_BYTES: usize = 24;
 const ELEMENT_BYTES_MIN: usize = 3;
 
 /// Runs a command, or only asks whether it is allowed. Returns the result, and whether that is an error reply.
-pub(crate) fn run(
-    lua: &Lua,
-    context: &Context,
-    server: &mut dyn Server,
-    buffer: &mut BytesMut,
-    only_check: bool,
-    values: &MultiValue,
-) -> Outcome<(Value, bool)> {
+pub(crate) fn run(lua: &Lua, context: &Context, only_check: bool, values: &MultiValue) -> Outcome<(Value, bool)> {
     let budget = &context.budget;
     let outcome = arguments(budget, values).and_then(|arguments| {
         if only_check {
-            let Some(is_allowed) = server.may_call(arguments) else {
+            let Some(is_allowed) = budget.server.may_call(arguments) else {
                 return fail("Invalid command passed to server.acl_check_cmd()");
             };
             return Ok((Value::Boolean(is_allowed), false));
         }
-        buffer.clear();
-        server.call(arguments, context.resp3.get(), buffer).map_err(|_| Stop::Aborted)?;
-        budget.hold(buffer.len())?;
-        Ok((decode(lua, budget, buffer)?, matches!(buffer.first(), Some(b'-' | b'!'))))
+        let reply = budget.server.call(arguments, context.resp3.get()).map_err(|_| Stop::Aborted)?;
+        budget.hold(reply.len())?;
+        Ok((decode(lua, context, &reply)?, matches!(reply.first(), Some(b'-' | b'!'))))
     });
     match outcome {
         Err(Failure::Error(message)) => Ok((tagged(lua, "err", format!("ERR {message}"))?, true)),
@@ -74,9 +66,9 @@ fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Outcome<Value> {
     Ok(Value::Table(table))
 }
 
-fn decode(lua: &Lua, budget: &Budget, reply: &[u8]) -> Outcome<Value> {
+fn decode(lua: &Lua, Context { budget, heap, .. }: &Context, reply: &[u8]) -> Outcome<Value> {
     let mut decoder = Decoder { lua, budget, rest: reply, elements_left: reply.len() / ELEMENT_BYTES_MIN };
-    budget.build(lua, reply.len(), || decoder.value(0))
+    heap.build(lua, reply.len(), || decoder.value(0))
 }
 
 fn malformed<T>() -> Outcome<T> {

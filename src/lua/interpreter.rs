@@ -3,55 +3,62 @@
 //! Between runs the state holds only the sandbox, the cache and a bounded amount of garbage.
 
 use crate::budget::Output;
-use crate::native::{Context, Failure, Outcome, as_number, type_name, unwind};
+use crate::native::{Context, Failure, Outcome, as_number, fail, type_name};
 use crate::reply::{Encoder, Tags, until_nul};
 use crate::sandbox::{self, Sandbox};
-use crate::{Invocation, Script, Server, Stop, command, messages, number};
-use bytes::{Bytes, BytesMut};
-use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
+use crate::{Invocation, MemoryLimits, Script, Server, Stop, TEXT_BYTES_MAX, library, messages, number};
+use bytes::Bytes;
+use mlua::{Function, Lua, LuaString, Table, Value};
 use std::collections::HashMap;
 use std::rc::Rc;
 
 /// The cache and the garbage may each take a quarter of the state's memory, and at most this much.
 const SHARE_MAX: usize = 4 << 20;
-/// Largest buffer for the replies of commands that is kept between runs.
-const BUFFER_KEPT_MAX: usize = 64 << 10;
 
 /// One Lua state. It stays on the thread that created it.
 pub struct Interpreter {
-    memory_max: usize,
-    /// `None` after a script has left the state too large. The next run then creates a new one.
+    limits: MemoryLimits,
+    server: Rc<dyn Server>,
+    /// `None` before the first run, and after a script has left the state unfit for the next.
     state: Option<State>,
 }
 
 impl Interpreter {
-    /// Creates a state that may use `memory_max` bytes, of which the libraries take about 700 KiB.
-    ///
-    /// Each buffer outside the state has the same limit: a command, its reply, and the output of an encoder.
-    pub fn new(memory_max: usize) -> Self {
-        Self { memory_max, state: Some(State::new(memory_max)) }
+    /// An interpreter whose scripts call `server`.
+    pub fn new(limits: MemoryLimits, server: Rc<dyn Server>) -> Self {
+        Self { limits, server, state: None }
     }
 
     /// Runs a script, and returns the encoded reply for the client. A script's own error is a reply, too.
-    pub fn run(
-        &mut self,
-        script: &Script,
-        invocation: &Invocation<'_>,
-        server: &mut dyn Server,
-    ) -> Result<Bytes, Stop> {
-        let state = self.state.get_or_insert_with(|| State::new(self.memory_max));
-        state.context.reset();
-        state.context.budget.start(invocation.deadline);
-        let outcome = state.run(script, invocation, server);
-        let reply = match (state.context.budget.stopped(), outcome) {
-            (Some(stop), _) | (None, Err(Failure::Stop(stop))) => Err(stop),
-            (None, Err(Failure::Error(message))) => Ok(format!("-ERR {}\r\n", message.replace('\r', " ")).into()),
-            (None, Ok(reply)) => Ok(reply),
-        };
-        if reply == Err(Stop::Memory) || !state.release_memory() {
+    pub fn run(&mut self, script: &Script, invocation: &Invocation<'_>) -> Result<Bytes, Stop> {
+        let reply = self.with_state(|state| state.run(script, invocation));
+        // The prelude may still take the library for loading.
+        if reply.is_err() && invocation.function.is_some() {
             self.state = None;
         }
-        reply
+        Ok(reply?.unwrap_or_else(|message| format!("-ERR {}\r\n", message.replace('\r', " ")).into()))
+    }
+
+    /// Runs the top level of a library. Returns its functions, or its error.
+    pub(crate) fn list_functions(&mut self, library: &Script) -> Result<Result<Vec<library::Function>, String>, Stop> {
+        self.with_state(|state| state.list_functions(library))
+    }
+
+    fn with_state<T>(&mut self, run: impl FnOnce(&mut State) -> Outcome<T>) -> Result<Result<T, String>, Stop> {
+        let state = self.state.get_or_insert_with(|| State::new(self.limits, self.server.clone()));
+        state.context.reset();
+        state.context.budget.start();
+        let outcome = run(state);
+        let result = match (state.context.budget.stopped(), outcome) {
+            (Some(stop), _) | (None, Err(Failure::Stop(stop))) => Err(stop),
+            (None, Err(Failure::Error(message))) => Ok(Err(message)),
+            (None, Ok(result)) => Ok(Ok(result)),
+        };
+        // Dropping a full state has no checkpoint, so its garbage goes first.
+        if !state.release_memory() || matches!(result, Err(Stop::Memory)) {
+            self.state = None;
+        }
+        result
     }
 
     #[cfg(test)]
@@ -70,32 +77,20 @@ struct State {
     cache_bytes: usize,
     /// Memory of the state before its first script.
     empty_bytes: usize,
-    buffer: BytesMut,
     lua: Lua,
 }
 
 impl State {
-    fn new(memory_max: usize) -> Self {
-        let context = Rc::new(Context::new(memory_max));
+    fn new(limits: MemoryLimits, server: Rc<dyn Server>) -> Self {
+        let context = Rc::new(Context::new(limits, server));
         let create = || {
             let (lua, sandbox) = sandbox::create(&context)?;
             let tags = Tags::new(&lua)?;
-            // To `mlua`, zero means no limit.
-            lua.set_memory_limit(memory_max.max(1))?;
             mlua::Result::Ok((lua, sandbox, tags))
         };
         let (lua, sandbox, tags) = create().expect("the sandbox is built from fixed code, without limits");
-        let empty_bytes = lua.used_memory();
-        Self {
-            context,
-            sandbox,
-            tags,
-            cache: HashMap::new(),
-            cache_bytes: 0,
-            empty_bytes,
-            buffer: BytesMut::new(),
-            lua,
-        }
+        context.heap.start(&lua);
+        Self { context, sandbox, tags, cache: HashMap::new(), cache_bytes: 0, empty_bytes: lua.used_memory(), lua }
     }
 
     fn share(&self) -> usize {
@@ -108,7 +103,8 @@ impl State {
         }
         // Loading binds the globals that exist, and these two differ in each run.
         self.sandbox.set_inputs(Value::Nil, Value::Nil)?;
-        let function = sandbox::load(&self.lua, &self.sandbox.globals, sandbox::SCRIPT_NAME, &script.bytecode)?;
+        let function =
+            sandbox::load(&self.lua, &self.context.heap, &self.sandbox.globals, script.chunk_name, &script.bytecode)?;
         let bytes = 512 + 3 * script.bytecode.len();
         if bytes <= self.share() {
             // Loading takes microseconds, so the cache needs no better eviction than this.
@@ -131,24 +127,23 @@ impl State {
         Ok(Value::Table(table))
     }
 
-    fn run(&mut self, script: &Script, invocation: &Invocation<'_>, server: &mut dyn Server) -> Outcome<Bytes> {
-        let function = self.function(script)?;
+    fn run(&mut self, script: &Script, invocation: &Invocation<'_>) -> Outcome<Bytes> {
+        let chunk = self.function(script)?;
+        let (context, sandbox) = (&*self.context, &self.sandbox);
         let input_bytes = invocation.keys.iter().chain(invocation.arguments).map(|item| 1 + item.len()).sum();
-        self.context.budget.build(&self.lua, input_bytes, || {
-            Outcome::Ok(self.sandbox.set_inputs(self.list(invocation.keys)?, self.list(invocation.arguments)?)?)
+        let (keys, arguments) = context.heap.build(&self.lua, input_bytes, || {
+            Outcome::Ok((self.list(invocation.keys)?, self.list(invocation.arguments)?))
         })?;
-        let (context, buffer) = (&*self.context, &mut self.buffer);
-        let (succeeded, result): (bool, Value) = self.lua.scope(|scope| {
-            let run_command = |lua: &Lua, (only_check, values): (bool, MultiValue)| {
-                command::run(lua, context, server, buffer, only_check, &values).map_err(|failure| match failure {
-                    Failure::Stop(stop) => unwind(&context.budget, stop),
-                    // The command's errors are values, so only their allocation can have failed.
-                    Failure::Error(_) => unwind(&context.budget, Stop::Memory),
-                })
-            };
-            let command = context.budget.build(&self.lua, 0, || scope.create_function_mut(run_command))?;
-            self.sandbox.run.call((function, command))
-        })?;
+        let (succeeded, result): (bool, Value) = match invocation.function {
+            Some(name) => {
+                sandbox.set_inputs(Value::Nil, Value::Nil)?;
+                sandbox.run_function.call((chunk, name, keys, arguments))?
+            }
+            None => {
+                sandbox.set_inputs(keys, arguments)?;
+                sandbox.run.call(chunk)?
+            }
+        };
         let mut encoder = Encoder {
             out: Output::for_reply(&context.budget, invocation.reply_max),
             tags: &self.tags,
@@ -158,28 +153,50 @@ impl State {
         if succeeded {
             encoder.value(&result, 0)?;
         } else {
-            encoder.line(b'-', &error_text(context, script, &result)?)?;
+            let (mut text, line) = (error_text(context, &result)?, context.error_line.get().unwrap_or(1));
+            let name = invocation.function.unwrap_or(script.sha1());
+            text.extend(format!(" script: {name}, on {}:{line}.", script.chunk_name).bytes());
+            encoder.line(b'-', &text)?;
         }
         Ok(encoder.out.bytes.into())
     }
 
+    fn list_functions(&mut self, library: &Script) -> Outcome<Vec<library::Function>> {
+        let chunk = self.function(library)?;
+        let entries = match self.sandbox.list_functions.call(chunk)? {
+            (true, Value::Table(entries)) => entries,
+            (_, error) => return fail(String::from_utf8_lossy(&error_text(&self.context, &error)?)),
+        };
+        let (mut functions, mut bytes) = (Vec::new(), 0);
+        for entry in entries.sequence_values::<Table>() {
+            let entry = entry?;
+            let description = entry.raw_get::<Option<LuaString>>("description")?;
+            let description = description.map(|text| Bytes::copy_from_slice(&text.as_bytes()));
+            let (name, flags): (String, Option<_>) = (entry.raw_get("function_name")?, entry.raw_get("flags")?);
+            // Many functions can share one long description.
+            bytes += size_of::<library::Function>() + name.len() + description.as_ref().map_or(0, Bytes::len);
+            if bytes > TEXT_BYTES_MAX {
+                return fail("the names and descriptions take more than 1 MiB. Shorten them");
+            }
+            functions.push(library::Function { name, description, flags: flags.unwrap_or_default() });
+        }
+        Ok(functions)
+    }
+
     /// Collects the garbage if there is much. Returns false if the state stays too large, as after a deep recursion.
     fn release_memory(&mut self) -> bool {
-        if self.buffer.capacity() > BUFFER_KEPT_MAX {
-            self.buffer = BytesMut::new();
-        }
         let kept = self.empty_bytes + self.cache_bytes;
         if self.lua.used_memory() <= kept + self.share() {
             return true;
         }
-        self.sandbox.set_inputs(Value::Nil, Value::Nil).is_ok()
-            && self.lua.gc_collect().is_ok()
-            && self.lua.used_memory() <= kept + self.share() / 2
+        let is_cleared = self.sandbox.set_inputs(Value::Nil, Value::Nil).is_ok();
+        self.context.heap.collect(&self.lua, &self.context.budget);
+        is_cleared && self.lua.used_memory() <= kept + self.share() / 2
     }
 }
 
 /// The text of the reply to an error that the script did not catch.
-fn error_text(context: &Context, script: &Script, error: &Value) -> Outcome<Vec<u8>> {
+fn error_text(context: &Context, error: &Value) -> Outcome<Vec<u8>> {
     let line = context.error_line.get();
     let mut text = match (error, as_number(error)) {
         (Value::String(message), _) => {
@@ -203,7 +220,6 @@ fn error_text(context: &Context, script: &Script, error: &Value) -> Outcome<Vec<
         (other, _) => format!("ERR {}", type_name(other)).into(),
     };
     text.truncate(until_nul(&text).len());
-    text.extend(format!(" script: {}, on @user_script:{}.", script.sha1(), line.unwrap_or(1)).bytes());
     Ok(text)
 }
 

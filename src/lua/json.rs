@@ -243,10 +243,8 @@ fn decode(call: &Call<'_>) -> Outcome<MultiValue> {
         return fail("JSON parser does not support UTF-16 or UTF-32");
     }
     let mut decoder = Decoder { call: &call, settings, text: &text, at: 0, start: 0 };
-    let value = call
-        .context
-        .budget
-        .build(call.lua, text.len(), || decoder.token().and_then(|first| decoder.value(first, 0)))?;
+    let value =
+        call.context.heap.build(call.lua, text.len(), || decoder.token().and_then(|first| decoder.value(first, 0)))?;
     match decoder.token()? {
         Token::End => call.result(value),
         other => decoder.unexpected("the end", &other),

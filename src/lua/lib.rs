@@ -5,11 +5,13 @@
 //! | files | job |
 //! |---|---|
 //! | `script.rs`, `lexer.rs`, `translate.rs` | check Lua 5.1 source, and compile it for Luau |
+//! | `library.rs`, `registration.lua` | a library of `FUNCTION LOAD`, and the functions that it registers |
 //! | `interpreter.rs` | one run of a script; the cache of loaded scripts |
 //! | `sandbox.rs`, `prelude.lua` | the globals that scripts see |
-//! | `budget.rs` | the limits on time and memory |
+//! | `budget.rs`, `heap.rs` | checkpoints and stops; the memory of the Lua state |
 //! | `command.rs`, `reply.rs` | `redis.call` and its reply; the script's own reply |
 //! | `json.rs`, `msgpack.rs`, `structs.rs`, `bit.rs` | the libraries `cjson`, `cmsgpack`, `struct` and `bit` |
+//! | `border.rs` | the length that Lua 5.1 gives a decoded list with holes |
 //! | `native.rs`, `number.rs`, `messages.rs` | arguments of Rust functions; numbers as text; error texts |
 //!
 //! Compiling and running recurse, so they need a thread with a stack of 8 MiB.
@@ -17,11 +19,14 @@
 #![forbid(unsafe_code)]
 
 mod bit;
+mod border;
 mod budget;
 mod command;
+mod heap;
 mod interpreter;
 mod json;
 mod lexer;
+mod library;
 mod messages;
 mod msgpack;
 mod native;
@@ -35,13 +40,17 @@ mod tests;
 mod translate;
 
 pub use interpreter::Interpreter;
+pub use library::{Function, Library};
 pub use script::Script;
 
-use bytes::{Bytes, BytesMut};
-use std::time::Instant;
+use bytes::Bytes;
+use std::time::Duration;
 
 /// Longest text of a script, in bytes.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
+
+/// A running script calls [`Server::checkpoint`] at this interval.
+pub const CHECKPOINT_INTERVAL: Duration = Duration::from_micros(500);
 
 /// Deepest nesting of a reply, a JSON text or a MessagePack value. It bounds the recursion of the Rust code.
 const DEPTH_MAX: usize = 1000;
@@ -67,29 +76,52 @@ pub struct Flags {
     pub no_writes: bool,
 }
 
+/// The memory of a Lua state, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryLimits {
+    /// The whole state, of which the libraries take about 700 KiB. Each buffer outside the state has the same limit: a
+    /// command, its reply, and the output of an encoder.
+    pub total: usize,
+    /// The growth in one operation of Lua, such as `string.rep`. Such an operation reaches no checkpoint.
+    pub growth: usize,
+}
+
+impl MemoryLimits {
+    /// No other limit than `total`.
+    pub fn total(total: usize) -> Self {
+        Self { total, growth: total }
+    }
+}
+
 /// One run of a script.
+#[derive(Clone, Copy)]
 pub struct Invocation<'a> {
+    /// The function to call, if the script is that of a [`Library`].
+    pub function: Option<&'a str>,
     /// The script's `KEYS`.
     pub keys: &'a [Bytes],
     /// The script's `ARGV`.
     pub arguments: &'a [Bytes],
     /// Whether the client speaks RESP3.
     pub resp3: bool,
-    /// The script stops with [`Stop::Timeout`] after this instant.
-    pub deadline: Instant,
     /// Longest encoded reply, in bytes.
     pub reply_max: usize,
 }
 
-/// Runs the commands of a script.
+/// Runs the commands of a script, and decides how long it may run. `Err` ends the script at once.
 pub trait Server {
-    /// Runs a command for `redis.call` or `redis.pcall`, and appends its encoded reply to `reply`.
+    /// Runs a command for `redis.call` or `redis.pcall`, and returns its encoded reply.
     ///
-    /// The reply is RESP3 if `resp3`. An error reply is an ordinary reply; `Err` ends the script at once.
-    fn call(&mut self, arguments: Vec<Bytes>, resp3: bool, reply: &mut BytesMut) -> Result<(), Aborted>;
+    /// The reply is RESP3 if `resp3`. An error reply is an ordinary reply.
+    fn call(&self, arguments: Vec<Bytes>, resp3: bool) -> Result<Bytes, Aborted>;
 
     /// Answers `redis.acl_check_cmd`. Returns `None` for an unknown command.
-    fn may_call(&mut self, arguments: Vec<Bytes>) -> Option<bool>;
+    fn may_call(&self, arguments: Vec<Bytes>) -> Option<bool>;
+
+    /// Lets the script go on. `work` estimates the time until its next possible checkpoint.
+    ///
+    /// The interpreter also calls this while it frees the memory of a script that has ended.
+    fn checkpoint(&self, work: Duration) -> Result<(), Aborted>;
 }
 
 /// The server ends the script.
@@ -99,12 +131,10 @@ pub struct Aborted;
 /// The reason why a script ended without a reply. A script cannot catch it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// The deadline passed.
-    Timeout,
     /// The script needs more memory than the interpreter may use.
     Memory,
     /// The reply is longer than [`Invocation::reply_max`].
     ReplyTooLarge,
-    /// [`Server::call`] returned [`Aborted`].
+    /// The [`Server`] returned [`Aborted`].
     Aborted,
 }

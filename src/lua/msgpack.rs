@@ -2,7 +2,7 @@
 
 use crate::budget::Output;
 use crate::native::{Call, Native, Outcome, RESULTS_MAX, array_shape, each_entry, fail, insert};
-use crate::{DEPTH_MAX, Stop};
+use crate::{DEPTH_MAX, Stop, border};
 use mlua::{LuaString, MultiValue, Table, Value};
 
 pub(crate) const FUNCTIONS: &[(&str, Native)] = &[
@@ -113,7 +113,7 @@ fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Outcome<MultiValue> {
         if results.len() + 2 > RESULTS_MAX {
             return fail("stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)");
         }
-        results.push_back(call.context.budget.build(call.lua, decoder.rest.len(), || decoder.value(0))?);
+        results.push_back(call.context.heap.build(call.lua, decoder.rest.len(), || decoder.value(0))?);
     }
     if !wants_all {
         let next = if decoder.rest.is_empty() { -1.0 } else { (input.len() - decoder.rest.len()) as f64 };
@@ -149,16 +149,19 @@ impl<'a> Decoder<'a> {
             _ => return self.scalar(marker),
         };
         // The count sizes no allocation, because nested counts could each claim the whole input.
-        let table = self.call.lua.create_table()?;
+        let (table, is_map) = (self.call.lua.create_table()?, matches!(marker, 0x80..=0x8f | 0xde | 0xdf));
+        let mut has_hole = false;
         for index in 1..=count as usize {
             let item = self.value(depth + 1)?;
-            if matches!(marker, 0x80..=0x8f | 0xde | 0xdf) {
+            if is_map {
                 insert(&table, item, self.value(depth + 1)?)?;
+            } else if item.is_nil() {
+                has_hole = true;
             } else {
                 table.raw_seti(index, item)?;
             }
         }
-        Ok(Value::Table(table))
+        Ok(Value::Table(if has_hole { border::as_in_redis(self.call, &table, count as usize)? } else { table }))
     }
 
     fn scalar(&mut self, marker: u8) -> Outcome<Value> {

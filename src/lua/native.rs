@@ -1,9 +1,11 @@
 //! What the library functions in Rust share: their state, their failures, and the checks of their arguments.
 
 use crate::budget::Budget;
-use crate::{Stop, json, number};
+use crate::heap::Heap;
+use crate::{MemoryLimits, Server, Stop, json, number};
 use mlua::{IntoLua, Lua, LuaString, MultiValue, Table, Value};
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 
 /// Most values that a function returns. Lua 5.1 gives a C function this many stack slots, and libraries probe it.
 pub(crate) const RESULTS_MAX: usize = 8000;
@@ -11,6 +13,7 @@ pub(crate) const RESULTS_MAX: usize = 8000;
 /// Everything that a script can change outside its own Lua values. Each run starts with the defaults.
 pub(crate) struct Context {
     pub(crate) budget: Budget,
+    pub(crate) heap: Heap,
     /// The protocol that `redis.setresp` chose.
     pub(crate) resp3: Cell<bool>,
     /// The state of `math.random`, from its first use.
@@ -19,14 +22,15 @@ pub(crate) struct Context {
     pub(crate) json: RefCell<Vec<json::Settings>>,
     /// The line of the script that raised the uncaught error.
     pub(crate) error_line: Cell<Option<usize>>,
-    /// The line and name of the last missing field of `os` that the script read.
+    /// The line and name of the last missing field of `os` or `redis` that the script read.
     pub(crate) missing_field: Cell<Option<(usize, String)>>,
 }
 
 impl Context {
-    pub(crate) fn new(memory_max: usize) -> Self {
+    pub(crate) fn new(limits: MemoryLimits, server: Rc<dyn Server>) -> Self {
         Self {
-            budget: Budget::new(memory_max),
+            budget: Budget::new(limits.total, server),
+            heap: Heap::new(limits),
             resp3: Cell::default(),
             random: Cell::default(),
             json: RefCell::default(),

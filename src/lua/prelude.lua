@@ -49,6 +49,11 @@ local function rounded(number)
   return string.format("%.14g", number)
 end
 
+-- An argument that a function takes as a string.
+local function text(value)
+  return if needs_rounding(value) then rounded(value) else value
+end
+
 function globals.tostring(value)
   if needs_rounding(value) then return rounded(value) end
   if rawequal(value, null) then return "userdata: (nil)" end
@@ -57,11 +62,11 @@ end
 
 -- Functions that translate.rs inserts into scripts -----------------------------------------------------------------
 
-local check_deadline = own.check_deadline
+local checkpoint = own.checkpoint
 
 function globals.__operand(value)
   if type(value) == "string" then
-    if #value > SHORT_STRING then check_deadline() end
+    if #value > SHORT_STRING then checkpoint() end
   elseif needs_rounding(value) then
     return rounded(value)
   end
@@ -69,7 +74,7 @@ function globals.__operand(value)
 end
 
 function globals.__checkpoint(value)
-  check_deadline()
+  checkpoint()
   return value
 end
 
@@ -147,11 +152,17 @@ end
 -- Base library -----------------------------------------------------------------------------------------------------
 
 for name, value in pick(_G, [[assert error gcinfo getmetatable ipairs next pairs rawequal rawget rawset select
-    setmetatable tonumber type]]) do
+    setmetatable type]]) do
   globals[name] = value
 end
 globals._G = globals
 globals._VERSION = "Lua 5.1"
+
+function globals.tonumber(...)
+  local value, base = ...
+  if base == nil or math.floor(tonumber(base) or 0) == 10 then return tonumber(...) end
+  return tonumber(text(value), base)
+end
 
 function globals.unpack(...)
   local list, first, last = ...
@@ -201,72 +212,105 @@ globals.math.randomseed = raising(own.randomseed)
 
 -- Strings ----------------------------------------------------------------------------------------------------------
 
-local strings = pick(string, "byte char len lower rep reverse sub upper")
+local strings = pick(string, "char")
 globals.string = strings
+
+-- A position in a string has 64 bits in Lua 5.1, and 32 in Luau. A number beyond 64 bits becomes the smallest one.
+local function position(value)
+  local number = tonumber(value)
+  if not number or (number < 2^30 and number > -2^30) then return number or value end
+  return if number > 0 and number < 2^63 then 2^30 else -2^30
+end
+
+for name, native in pick(string, "len lower rep reverse upper") do
+  strings[name] = function(...)
+    if needs_rounding((...)) then return native(rounded((...)), select(2, ...)) end
+    return native(...)
+  end
+end
+
+function strings.byte(subject, first, last)
+  return string.byte(text(subject), position(first), position(last))
+end
+
+function strings.sub(subject, first, last)
+  return string.sub(text(subject), position(first), position(last))
+end
 
 local function is_large_search(subject, pattern)
   return type(subject) == "string" and type(pattern) == "string" and #subject * #pattern > 8 * SHORT_STRING
 end
 
+-- Lua 5.1 moves a start after the end back to the end.
+local function search_start(subject, start)
+  start = position(start)
+  if type(start) ~= "number" or (type(subject) ~= "string" and type(subject) ~= "number") then return start end
+  return math.min(start, string.len(subject) + 1)
+end
+
 function strings.find(subject, pattern, start, is_plain)
+  subject, pattern = text(subject), text(pattern)
+  start = search_start(subject, start)
   if is_large_search(subject, pattern) then
     if is_plain or not string.find(pattern, "[%^$*+?.(%[%%%-]") then
       return results(own.find_plain(subject, pattern, start))
     end
     own.afford_pattern(subject, pattern)
   end
-  -- Lua 5.1 moves a start after the end back to the end.
-  if type(start) == "number" and type(subject) == "string" and start > #subject then start = #subject + 1 end
   return string.find(subject, pattern, start, is_plain)
 end
 
 function strings.match(subject, pattern, start)
+  subject, pattern = text(subject), text(pattern)
   if is_large_search(subject, pattern) then own.afford_pattern(subject, pattern) end
-  if type(start) == "number" and type(subject) == "string" and start > #subject then start = #subject + 1 end
-  return string.match(subject, pattern, start)
+  return string.match(subject, pattern, search_start(subject, start))
 end
 
 function strings.gmatch(subject, pattern)
+  subject, pattern = text(subject), text(pattern)
   if is_large_search(subject, pattern) then own.afford_pattern(subject, pattern) end
   return string.gmatch(subject, pattern)
 end
 strings.gfind = strings.gmatch
 
+-- Lua 5.1 lets % escape any character, and Luau only itself. At the end it escapes the zero byte after the string.
 local function without_needless_escape(character)
+  if character == "" then return "\0" end
   return not string.find(character, "[%d%%]") and character
 end
 
-function strings.gsub(subject, pattern, replacement, limit)
+function strings.gsub(subject, pattern, given, limit)
+  subject, pattern = text(subject), text(pattern)
   if is_large_search(subject, pattern) then own.afford_pattern(subject, pattern) end
-  if needs_rounding(replacement) then
-    replacement = rounded(replacement)
-  elseif type(replacement) == "string" and string.find(replacement, "%", 1, true) then
-    -- Lua 5.1 lets % escape any character, and Luau only itself.
-    replacement = string.gsub(replacement, "%%(.)", without_needless_escape)
+  local replacement = text(given)
+  if type(given) == "function" then
+    replacement = function(...) return text((given(...))) end
+  elseif type(given) == "table" then
+    replacement = function(key) return text(given[key]) end
+  elseif type(given) == "string" and string.find(given, "%", 1, true) then
+    replacement = string.gsub(given, "%%(.?)", without_needless_escape)
   end
   return string.gsub(subject, pattern, replacement, limit)
 end
 
 local function format_rounded(template, values)
-  local position = 0
+  local index = 0
   for conversion in string.gmatch(template, "%%[-+ #%d.]*(.)") do
     if conversion ~= "%" then
-      position += 1
-      if (conversion == "s" or conversion == "q") and needs_rounding(values[position]) then
-        values[position] = rounded(values[position])
-      end
+      index += 1
+      if conversion == "s" or conversion == "q" then values[index] = text(values[index]) end
     end
   end
   return string.format(template, unpack(values, 1, values.n))
 end
 
 function strings.format(template, ...)
-  for position = 1, select("#", ...) do
-    if needs_rounding((select(position, ...))) and type(template) == "string" then
+  for index = 1, select("#", ...) do
+    if needs_rounding((select(index, ...))) and type(template) == "string" then
       return format_rounded(template, table.pack(...))
     end
   end
-  return string.format(template, ...)
+  return string.format(text(template), ...)
 end
 
 local string_metatable = getmetatable("")
@@ -275,23 +319,34 @@ table.freeze(string_metatable)
 
 -- Tables -----------------------------------------------------------------------------------------------------------
 
-globals.table = pick(table, "foreach foreachi getn insert maxn remove")
+globals.table = pick(table, "foreach foreachi getn maxn remove")
+
+-- Lua 5.1 moves all items up for a position before the first, and Luau none.
+function globals.table.insert(list, ...)
+  local at = select("#", ...) == 2 and type(list) == "table" and tonumber((...))
+  if at and at < 1 and at > -2^31 then
+    for index = rawlen(list), math.modf(at), -1 do rawset(list, index + 1, rawget(list, index)) end
+  end
+  table.insert(list, ...)
+end
 
 function globals.table.concat(list, separator, first, last)
   if type(list) == "table" then
-    local copy
-    for index = tonumber(first) or 1, tonumber(last) or rawlen(list) do
+    local from, to, copy = math.modf(tonumber(first) or 1), tonumber(last) or rawlen(list), nil
+    for index = from, to do
       local item = rawget(list, index)
       if item == nil then break end
       if needs_rounding(item) then
-        copy = copy or table.move(list, 1, rawlen(list), 1, {})
+        if not copy then
+          copy, last = {}, if last == nil then to else last
+          for key, value in next, list do copy[key] = value end
+        end
         copy[index] = rounded(item)
       end
     end
     list = copy or list
   end
-  if needs_rounding(separator) then separator = rounded(separator) end
-  return table.concat(list, separator, first, last)
+  return table.concat(list, text(separator), first, last)
 end
 
 local function is_less(left, right)
@@ -337,8 +392,32 @@ local redis = {
 globals.redis = redis
 globals.server = redis
 
--- Runs a command, or only checks it, for the current run.
+-- Runs a command, or only checks it.
 local command
+-- The functions that a library has registered, while its top level runs.
+local registered
+
+local function nonexistent(name)
+  return "Script attempted to access nonexistent global variable '" .. tostring(name) .. "'"
+end
+
+-- The top level of a library runs again for each call, so it must have no effect.
+local function command_while_loading(only_check)
+  error(nonexistent(if only_check then "acl_check_cmd" else "call"), 3)
+end
+
+local function register_function(...)
+  natives.register(registered, ...)
+end
+
+setmetatable(redis, table.freeze({
+  __index = function(_, name)
+    if registered then
+      return if name == "register_function" then register_function else error(nonexistent(name), 2)
+    end
+    own.note_missing_field(name)
+  end,
+}))
 
 function redis.call(...)
   local reply, is_error = command(false, ...)
@@ -378,6 +457,7 @@ function redis.sha1hex(...)
 end
 
 function redis.setresp(...)
+  if registered then error(nonexistent("setresp"), 2) end
   if select("#", ...) ~= 1 then refuse("server.setresp() requires one argument.") end
   local version = tonumber((...))
   if version ~= 2 and version ~= 3 then refuse("RESP version must be 2 or 3.") end
@@ -394,6 +474,7 @@ end
 
 -- All writes are replicated, whatever a script asks for.
 function redis.set_repl(...)
+  if registered then error(nonexistent("set_repl"), 2) end
   if select("#", ...) ~= 1 then refuse("server.set_repl() requires one argument.") end
   local flags = tonumber((...)) or 0
   if flags < redis.REPL_NONE or flags > redis.REPL_ALL then
@@ -410,18 +491,37 @@ function redis.debug() end
 -- Sealing ----------------------------------------------------------------------------------------------------------
 
 setmetatable(globals, table.freeze({
-  __index = function(_, name)
-    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-  end,
+  __index = function(_, name) error(nonexistent(name), 2) end,
 }))
 for _, value in globals do
   if type(value) == "table" and not table.isfrozen(value) then table.freeze(value) end
 end
 
-local function run(script, run_command)
-  command, json_instances, protected_calls = run_command, 0, 0
-  local succeeded, result = xpcall(script, note_line)
+-- Runs -------------------------------------------------------------------------------------------------------------
+
+local function run(body, ...)
+  command, json_instances, protected_calls = natives.run_command, 0, 0
+  local succeeded, result = xpcall(body, note_line, ...)
   return succeeded, result
 end
 
-return globals, run
+local function list_functions(library)
+  local functions = {}
+  registered = functions
+  local succeeded, problem = run(function()
+    command = command_while_loading
+    library()
+  end)
+  registered = nil
+  return succeeded, if succeeded then functions else problem
+end
+
+local function run_function(library, name, keys, arguments)
+  local succeeded, result = list_functions(library)
+  if not succeeded then return false, result end
+  local entry = result[string.lower(name)]
+  if not entry then return false, {err = "ERR Function not found"} end
+  return run(entry.callback, keys, arguments)
+end
+
+return globals, run, run_function, list_functions

@@ -1,8 +1,10 @@
 //! Creates a Lua state with the globals that scripts see. `prelude.lua` assembles them from Luau's own libraries and
 //! from the Rust functions that are listed here.
 
+use crate::heap::Heap;
 use crate::native::{Call, Context, Failure, Native, Outcome, fail, unwind};
-use crate::{Stop, TEXT_BYTES_MAX, bit, json, messages, msgpack, script, sha1_hex, structs};
+use crate::reply::until_nul;
+use crate::{Stop, TEXT_BYTES_MAX, bit, command, json, messages, msgpack, script, sha1_hex, structs};
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState};
 use std::hash::{BuildHasher, RandomState};
@@ -10,7 +12,9 @@ use std::rc::Rc;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+/// The names of the chunks of a script and of a library.
 pub(crate) const SCRIPT_NAME: &str = "@user_script";
+pub(crate) const LIBRARY_NAME: &str = "@user_function";
 /// Estimates of the time and memory that the compiler needs for one byte of source.
 const COMPILE_NANOS_PER_BYTE: u64 = 1000;
 const COMPILE_BYTES_PER_BYTE: usize = 128;
@@ -18,14 +22,15 @@ const COMPILE_BYTES_PER_BYTE: usize = 128;
 const FRAMES_MAX: usize = 32;
 
 /// Without line numbers, errors of the functions that the prelude calls name no position inside it.
-static PRELUDE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+static PRELUDE: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
     let compiler = Compiler::new().set_optimization_level(2).set_debug_level(0);
-    compiler.compile(include_str!("prelude.lua")).expect("the prelude is valid Luau")
+    let sources = [include_str!("registration.lua"), include_str!("prelude.lua")];
+    sources.map(|source| compiler.compile(source).expect("the prelude is valid Luau"))
 });
 
 const OWN: &[(&str, Native)] = &[
     ("afford_pattern", afford_pattern),
-    ("check_deadline", check_deadline),
+    ("checkpoint", checkpoint),
     ("collect", collect),
     ("compile", compile),
     ("error_text", error_text),
@@ -40,8 +45,12 @@ const OWN: &[(&str, Native)] = &[
 
 pub(crate) struct Sandbox {
     pub(crate) globals: Table,
-    /// Takes a script and the function that runs commands. Returns the results of `pcall`.
+    /// Takes a script. Returns the results of `pcall`, as the next two do.
     pub(crate) run: Function,
+    /// Takes a library, the name of one of its functions, the keys and the arguments.
+    pub(crate) run_function: Function,
+    /// Takes a library. The result lists its functions.
+    pub(crate) list_functions: Function,
     keys_name: LuaString,
     arguments_name: LuaString,
 }
@@ -66,11 +75,11 @@ fn unlocked<T>(globals: &Table, change: impl FnOnce() -> T) -> T {
     result
 }
 
-pub(crate) fn load(lua: &Lua, globals: &Table, name: &str, bytecode: &[u8]) -> mlua::Result<Function> {
+pub(crate) fn load(lua: &Lua, heap: &Heap, globals: &Table, name: &str, bytecode: &[u8]) -> mlua::Result<Function> {
     // Loading looks up every global of the script. The guard would throw a C++ exception for each missing one.
     let guard = globals.metatable();
     unlocked(globals, || globals.set_metatable(None))?;
-    let function = lua.load(bytecode).set_name(name).set_mode(ChunkMode::Binary).into_function();
+    let function = heap.loading(|| lua.load(bytecode).set_name(name).set_mode(ChunkMode::Binary).into_function());
     unlocked(globals, || globals.set_metatable(guard))?;
     function
 }
@@ -101,19 +110,30 @@ pub(crate) fn create(context: &Rc<Context>) -> mlua::Result<(Lua, Sandbox)> {
         Ok(error)
     })?;
     natives.raw_set("note_line", note_line)?;
+    let shared = context.clone();
+    let run_command = lua.create_function(move |lua, (only_check, values): (bool, MultiValue)| {
+        command::run(lua, &shared, only_check, &values).map_err(|failure| match failure {
+            Failure::Stop(stop) => unwind(&shared.budget, stop),
+            // The command's errors are values, so only their allocation can have failed.
+            Failure::Error(_) => unwind(&shared.budget, Stop::Memory),
+        })
+    })?;
+    natives.raw_set("run_command", run_command)?;
 
     lua.globals().set_safeenv(true);
-    let (globals, run): (Table, Function) =
-        lua.load(&PRELUDE[..]).set_name("=prelude").set_mode(ChunkMode::Binary).call(natives)?;
+    let [registration, prelude] =
+        PRELUDE.each_ref().map(|bytecode| lua.load(&bytecode[..]).set_name("=prelude").set_mode(ChunkMode::Binary));
+    natives.raw_set("register", registration.call::<Function>(())?)?;
+    let (globals, run, run_function, list_functions): (Table, _, _, _) = prelude.call(natives)?;
     // Loading binds a script's globals from those of the thread. Luau's own must therefore leave the thread.
     lua.set_globals(globals.clone())?;
     let shared = context.clone();
-    lua.set_interrupt(move |_| match shared.budget.step() {
-        Ok(()) => Ok(VmState::Continue),
-        Err(stop) => Err(unwind(&shared.budget, stop)),
+    lua.set_interrupt(move |lua| {
+        shared.heap.review(lua, &shared.budget);
+        shared.budget.step().map(|()| VmState::Continue).map_err(|stop| unwind(&shared.budget, stop))
     });
     let (keys_name, arguments_name) = (lua.create_string("KEYS")?, lua.create_string("ARGV")?);
-    Ok((lua, Sandbox { globals, run, keys_name, arguments_name }))
+    Ok((lua, Sandbox { globals, run, run_function, list_functions, keys_name, arguments_name }))
 }
 
 /// The function returns true and its results, or false and a message. The prelude raises that message, because an
@@ -136,13 +156,14 @@ fn function(lua: &Lua, context: Rc<Context>, name: &'static str, native: Native)
 fn script_line(lua: &Lua) -> Option<usize> {
     let line_at = |level| {
         lua.inspect_stack(level, |frame| {
-            (frame.source().source.as_deref() == Some(SCRIPT_NAME)).then(|| frame.current_line()).flatten()
+            let is_of_user = matches!(frame.source().source.as_deref(), Some(SCRIPT_NAME | LIBRARY_NAME));
+            is_of_user.then(|| frame.current_line()).flatten()
         })
     };
     (1..FRAMES_MAX).map_while(line_at).flatten().next()
 }
 
-fn check_deadline(call: &Call<'_>) -> Outcome<MultiValue> {
+fn checkpoint(call: &Call<'_>) -> Outcome<MultiValue> {
     call.context.budget.afford(Duration::ZERO)?;
     Ok(MultiValue::new())
 }
@@ -185,9 +206,8 @@ fn find_plain(call: &Call<'_>) -> Outcome<MultiValue> {
 }
 
 fn collect(call: &Call<'_>) -> Outcome<MultiValue> {
-    call.context.budget.afford(Duration::ZERO)?;
-    call.lua.gc_collect()?;
-    check_deadline(call)
+    call.context.heap.collect(call.lua, &call.context.budget);
+    checkpoint(call)
 }
 
 /// `loadstring`: takes the source, a name and the globals. Returns a function, or nil and a message.
@@ -199,7 +219,7 @@ fn compile(call: &Call<'_>) -> Outcome<MultiValue> {
     budget.afford(Duration::from_nanos(source.len() as u64 * COMPILE_NANOS_PER_BYTE))?;
     let name = chunk_name(&call.string(2)?.as_bytes());
     match script::to_bytecode(&source) {
-        Ok(bytecode) => call.result(load(call.lua, globals, &format!("={name}"), &bytecode)?),
+        Ok(bytecode) => call.result(load(call.lua, &call.context.heap, globals, &format!("={name}"), &bytecode)?),
         Err(error) => {
             let mut results = call.result(format!("{name}:{error}"))?;
             results.push_front(Value::Nil);
@@ -232,7 +252,7 @@ fn reword(call: &Call<'_>) -> Outcome<MultiValue> {
 
 fn error_text(call: &Call<'_>) -> Outcome<MultiValue> {
     let text = call.string(1)?.as_bytes();
-    call.result(LuaString::wrap(messages::with_error_code(text.strip_prefix(b"-").unwrap_or(&text))))
+    call.result(LuaString::wrap(messages::with_error_code(until_nul(text.strip_prefix(b"-").unwrap_or(&text)))))
 }
 
 /// Luau's errors do not name the field that was nil, but Redis' do. Scripts often try `os.time`.

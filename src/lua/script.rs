@@ -2,6 +2,7 @@
 //!
 //! Luau trusts bytecode. All bytecode that a state loads therefore comes from `to_bytecode`, which takes only source.
 
+use crate::sandbox::{LIBRARY_NAME, SCRIPT_NAME};
 use crate::{Flags, TEXT_BYTES_MAX, sha1_hex, translate};
 use mlua::chunk::Compiler;
 
@@ -26,6 +27,8 @@ const DISABLED_BUILTINS: [&str; 9] = [
 pub struct Script {
     sha1: String,
     flags: Flags,
+    /// The name that error messages show, after `@`.
+    pub(crate) chunk_name: &'static str,
     pub(crate) bytecode: Box<[u8]>,
 }
 
@@ -34,15 +37,19 @@ impl Script {
     ///
     /// Compiling takes up to a microsecond for each byte, and cannot be interrupted.
     pub fn compile(text: &[u8]) -> Result<Self, String> {
-        let error_line = |message: String| format!("ERR {}", message.replace(['\r', '\n'], " "));
-        if text.len() > TEXT_BYTES_MAX {
-            let length = text.len();
-            return Err(format!("ERR Script is too long: {length} bytes, and the limit is {TEXT_BYTES_MAX}. Split it"));
-        }
+        check_length(text)?;
         let (flags, source) = shebang(text).map_err(error_line)?;
         let bytecode = to_bytecode(source)
             .map_err(|error| error_line(format!("Error compiling script (new function): user_script:{error}")))?;
-        Ok(Self { sha1: sha1_hex(text), flags, bytecode: bytecode.into() })
+        Ok(Self { sha1: sha1_hex(text), flags, chunk_name: SCRIPT_NAME, bytecode: bytecode.into() })
+    }
+
+    /// Compiles the source that follows the first line of a library's text.
+    pub(crate) fn of_library(text: &[u8], source: &[u8]) -> Result<Self, String> {
+        check_length(text)?;
+        let bytecode = to_bytecode(source)
+            .map_err(|error| error_line(format!("Error compiling function: user_function:{error}")))?;
+        Ok(Self { sha1: sha1_hex(text), flags: Flags::default(), chunk_name: LIBRARY_NAME, bytecode: bytecode.into() })
     }
 
     /// The SHA-1 of the text, in lowercase.
@@ -58,6 +65,17 @@ impl Script {
     /// Memory that the script occupies.
     pub fn bytes(&self) -> usize {
         size_of::<Self>() + self.sha1.capacity() + self.bytecode.len()
+    }
+}
+
+pub(crate) fn error_line(message: String) -> String {
+    format!("ERR {}", message.replace(['\r', '\n'], " "))
+}
+
+fn check_length(text: &[u8]) -> Result<(), String> {
+    match text.len() {
+        ..=TEXT_BYTES_MAX => Ok(()),
+        length => Err(format!("ERR Script is too long: {length} bytes, and the limit is {TEXT_BYTES_MAX}. Split it")),
     }
 }
 

@@ -112,7 +112,12 @@ fn pack(call: &Call<'_>) -> Outcome<MultiValue> {
             Kind::Padding => {}
             Kind::Signed | Kind::Unsigned => {
                 let number = call.number(position)?;
-                let bits = if number < 0.0 { number::truncate(number) as u64 } else { number as u64 };
+                // C's cast on x86-64.
+                let bits = match number {
+                    number if number >= 2f64.powi(64) => 0,
+                    number if number >= 0.0 => number as u64,
+                    number => number::truncate(number) as u64,
+                };
                 bytes[..8].copy_from_slice(&bits.to_le_bytes());
             }
             Kind::Float if size == 4 => bytes[..4].copy_from_slice(&(call.number(position)? as f32).to_le_bytes()),

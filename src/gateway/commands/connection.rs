@@ -111,23 +111,34 @@ pub(super) const PUBSUB: &[Command] = &[
 ];
 
 pub(super) const SCRIPTING: &[Command] = &[
-    script("EVAL", ScriptCall { by_sha1: false, is_read_only: false }, "Run a Lua script"),
-    script("EVALSHA", ScriptCall { by_sha1: true, is_read_only: false }, "Run a cached Lua script"),
-    script("EVALSHA_RO", ScriptCall { by_sha1: true, is_read_only: true }, "Run a cached Lua script that only reads"),
-    script("EVAL_RO", ScriptCall { by_sha1: false, is_read_only: true }, "Run a Lua script that only reads"),
+    script("EVAL", ScriptName::Text, false, "Run a Lua script"),
+    script("EVALSHA", ScriptName::Sha1, false, "Run a cached Lua script"),
+    script("EVALSHA_RO", ScriptName::Sha1, true, "Run a cached Lua script that only reads"),
+    script("EVAL_RO", ScriptName::Text, true, "Run a Lua script that only reads"),
+    script("FCALL", ScriptName::Function, false, "Run a function of a library"),
+    script("FCALL_RO", ScriptName::Function, true, "Run a function that only reads"),
+    Command::connection("FUNCTION", -2, ConnectionCommand::Function, "Load, list and delete libraries of functions"),
     Command::connection("SCRIPT", -2, ConnectionCommand::Script, "Load, find and flush cached scripts"),
 ];
 
-/// A variant of `EVAL`.
+/// A variant of `EVAL` or `FCALL`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ScriptCall {
-    /// The first argument is the script's SHA1, not its text.
-    pub(crate) by_sha1: bool,
+    pub(crate) by: ScriptName,
     pub(crate) is_read_only: bool,
 }
 
-const fn script(name: &'static str, call: ScriptCall, summary: &'static str) -> Command {
-    let row = match call.is_read_only {
+/// How the first argument names the code to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ScriptName {
+    Text,
+    Sha1,
+    Function,
+}
+
+const fn script(name: &'static str, by: ScriptName, is_read_only: bool, summary: &'static str) -> Command {
+    let call = ScriptCall { by, is_read_only };
+    let row = match is_read_only {
         true => Command::read(name, -3, NO_KEYS, KeyCommand::Script(call), summary),
         false => Command::write(name, -3, NO_KEYS, KeyCommand::Script(call), summary),
     };
@@ -149,6 +160,7 @@ pub(crate) enum ConnectionCommand {
     Exec,
     /// `FLUSHDB` and `FLUSHALL`.
     Flush,
+    Function,
     Hello,
     /// Replies `OK` and does nothing. Clients send such commands, and the mesh does not need them.
     Ignored,

@@ -141,8 +141,6 @@ const REFUSED: &[(&str, &str)] = &[
     ("DEBUG", "use the command line of meshwork"),
     ("DUMP", "no Redis replication: use `meshwork backup`"),
     ("FAILOVER", "no Redis replication: any node answers for any key"),
-    ("FCALL", "no functions: use EVAL"),
-    ("FUNCTION", "no functions: use EVAL"),
     ("H", "no such command on hashes yet"),
     ("LASTSAVE", "use `meshwork backup`"),
     ("LATENCY", "run `meshwork slow`"),
@@ -210,7 +208,7 @@ mod tests {
 
     #[test]
     fn what_is_missing_says_why() {
-        assert_eq!(why_refused(b"fcall_ro"), Some("no functions: use EVAL"));
+        assert_eq!(why_refused(b"psync"), Some("no Redis replication"));
         assert_eq!(why_refused(b"FOO"), None);
     }
 

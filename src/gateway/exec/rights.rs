@@ -15,6 +15,9 @@ pub(crate) struct Rights {
     permissions: Permissions,
     /// The namespace of each database; `None` for a client that may use them all.
     databases: Option<Arc<[NamespaceId]>>,
+    /// The name of its token or certificate; `None` without a login.
+    user: Option<Arc<str>>,
+    may_operate: bool,
 }
 
 impl Rights {
@@ -25,7 +28,26 @@ impl Rights {
         limited.map_or_else(Self::default, |(node, name)| Self {
             permissions: Permissions::of(node, name),
             databases: Some(databases.clone()),
+            ..Self::default()
         })
+    }
+
+    /// Adds the client's user name, and whether it may change shared state such as libraries.
+    pub(crate) fn of_user(self, user: Option<&str>, may_operate: bool) -> Self {
+        Self { user: user.map(Arc::from), may_operate, ..self }
+    }
+
+    pub(crate) fn may_operate(&self) -> bool {
+        self.may_operate
+    }
+
+    pub(crate) fn is_same_user(&self, other: &Self) -> bool {
+        self.user == other.user
+    }
+
+    /// Refuses a message on a keyspace channel of a database that the client may not write.
+    pub(crate) fn denial_to_publish(&self, channel: &[u8]) -> Option<Reply> {
+        self.denial(*self.databases.as_ref()?.get(database_of(channel)?)?, true)
     }
 
     /// Checks the right to read, or to write, without waiting.

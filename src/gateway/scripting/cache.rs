@@ -1,43 +1,65 @@
 //! The script cache: compiled scripts by their SHA1 in this gateway, and their texts in the mesh.
 //!
-//! Each new text is written to the namespace `redis-scripts`, which may evict it. After a miss the gateway reads the
-//! text there, and checks its SHA1. So `EVALSHA` works at every node, and after a restart.
+//! Each new text is written to the mesh, which may evict it (`stores`). After a miss the gateway reads the text there,
+//! and checks its SHA1. So `EVALSHA` works at every node, and after a restart. Scripts of `EVAL` never evict those of
+//! `SCRIPT LOAD`, whose callers may not be able to send the text again.
 
-use crate::exec::COMMAND_TIMEOUT;
+use super::compiler::Compiler;
+use super::stores::Store;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use meshwork_client::{ClientControl, ControlReply, Error, ErrorKind, Mesh, NamespaceSettings};
+use futures_util::future::join_all;
+use meshwork_client::Mesh;
 use meshwork_lua::{Script, TEXT_BYTES_MAX, sha1_hex};
 use std::{
     collections::{HashMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
-use tokio::task::{spawn_blocking, spawn_local};
+use tokio::task::spawn_local;
 
-/// The namespace of the texts.
-pub(crate) const NAMESPACE: &str = "redis-scripts";
-/// The most memory of compiled scripts.
+/// The most memory of compiled scripts, and the part of it that loaded scripts may keep.
 const COMPILED_BYTES_MAX: usize = 16 << 20;
-/// The `memory_max` of the namespace, so that generated scripts evict no other data.
-const TEXTS_BYTES_MAX: u64 = 16 << 20;
+const LOADED_BYTES_MAX: usize = 12 << 20;
 /// The memory of a cached script beside its own.
 const ENTRY_BYTES: usize = 256;
 /// A longer text is compiled on another thread, so that it delays no other client.
 const INLINE_TEXT_BYTES: usize = 2 << 10;
 /// A command waits this long for a text to be stored or read. Clients send the text again after `NOSCRIPT`.
 const MESH_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause before a node is asked again for a namespace that was just created.
-const NAMESPACE_POLL: Duration = Duration::from_millis(5);
 /// The digits of a SHA1.
 const SHA1_DIGITS: usize = 40;
 
+/// Compiled scripts that leave in the order in which they came.
 #[derive(Default)]
-struct Compiled {
+struct Queue {
     by_sha1: HashMap<String, Arc<Script>>,
-    /// The oldest first.
     order: VecDeque<Arc<Script>>,
     bytes: usize,
+}
+
+impl Queue {
+    fn add(&mut self, script: &Arc<Script>) {
+        if self.by_sha1.insert(script.sha1().to_owned(), script.clone()).is_none() {
+            self.bytes += ENTRY_BYTES + script.bytes();
+            self.order.push_back(script.clone());
+        }
+    }
+
+    fn shrink_to(&mut self, bytes: usize) {
+        while self.bytes > bytes
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.bytes -= ENTRY_BYTES + oldest.bytes();
+            self.by_sha1.remove(oldest.sha1());
+        }
+    }
+}
+
+#[derive(Default)]
+struct Compiled {
+    loaded: Queue,
+    evaluated: Queue,
 }
 
 /// The compiled scripts, which all threads share.
@@ -52,118 +74,95 @@ impl CompiledScripts {
     pub(crate) fn clear(&self) {
         *self.lock() = Compiled::default();
     }
+
+    fn get(&self, sha1: &str) -> Option<Arc<Script>> {
+        let compiled = self.lock();
+        compiled.loaded.by_sha1.get(sha1).or_else(|| compiled.evaluated.by_sha1.get(sha1)).cloned()
+    }
+
+    fn add(&self, script: &Arc<Script>, is_loaded: bool) {
+        let Compiled { loaded, evaluated } = &mut *self.lock();
+        if is_loaded {
+            loaded.add(script)
+        } else {
+            evaluated.add(script)
+        }
+        loaded.shrink_to(LOADED_BYTES_MAX);
+        evaluated.shrink_to(COMPILED_BYTES_MAX - loaded.bytes);
+    }
 }
 
 /// The cache, as one thread uses it.
 pub(crate) struct ScriptCache {
     mesh: Mesh,
     compiled: CompiledScripts,
+    compiler: Compiler,
 }
 
 impl ScriptCache {
-    pub(crate) fn new(mesh: Mesh, compiled: CompiledScripts) -> Self {
-        Self { mesh, compiled }
+    /// The namespaces of the texts.
+    pub(crate) const STORES: [Store; 2] = [Store::LoadedScripts, Store::Scripts];
+
+    pub(crate) fn new(mesh: Mesh, compiled: CompiledScripts, compiler: Compiler) -> Self {
+        Self { mesh, compiled, compiler }
     }
 
     /// The script with this text. A new one is compiled, and stored in the mesh.
     pub(crate) async fn of_text(&self, text: &Bytes) -> Result<Arc<Script>, Reply> {
         let sha1 = if text.len() <= TEXT_BYTES_MAX { sha1_hex(text) } else { String::new() };
-        if let Some(script) = self.cached(&sha1) {
-            return Ok(script);
+        match self.compiled.get(&sha1) {
+            Some(script) => Ok(script),
+            None => Box::pin(self.add(text, &[Store::Scripts])).await,
         }
-        self.load(text).await
     }
 
-    /// As `of_text`, but always stores the text, because the mesh may have evicted it.
+    /// `SCRIPT LOAD`. It always stores the text, because the mesh may have evicted it. Older nodes read only
+    /// `Store::Scripts`.
     pub(crate) async fn load(&self, text: &Bytes) -> Result<Arc<Script>, Reply> {
-        let script = self.compile(text).await?;
-        let (mesh, sha1, text) = (self.mesh.clone(), script.sha1().to_owned(), text.clone());
-        let storing = spawn_local(async move {
-            if let Err(error) = store(&mesh, &sha1, &text).await {
-                tracing::debug!("the script {sha1} is known only to this node: {error}");
-            }
+        self.add(text, &Self::STORES).await
+    }
+
+    async fn add(&self, text: &Bytes, stores: &[Store]) -> Result<Arc<Script>, Reply> {
+        let script = self.compile(text, stores.contains(&Store::LoadedScripts)).await?;
+        let storing = stores.iter().map(|&store| {
+            let (mesh, sha1, text) = (self.mesh.clone(), script.sha1().to_owned(), text.clone());
+            spawn_local(async move {
+                if let Err(error) = store.write(&mesh, async |namespace| namespace.set(&sha1, &text).await).await {
+                    tracing::debug!("the script {sha1} is not in {}: {error}", store.name());
+                }
+            })
         });
-        // The write goes on after the timeout.
-        let _ = tokio::time::timeout(MESH_TIMEOUT, storing).await;
+        // The writes go on after the timeout.
+        let _ = tokio::time::timeout(MESH_TIMEOUT, join_all(storing)).await;
         Ok(script)
     }
 
     /// The script with this SHA1, if any gateway has stored its text.
     pub(crate) async fn of_sha1(&self, sha1: &[u8]) -> Option<Arc<Script>> {
         let sha1 = std::str::from_utf8(sha1).ok().filter(|sha1| sha1.len() == SHA1_DIGITS)?;
-        if let Some(script) = self.cached(sha1) {
+        if let Some(script) = self.compiled.get(sha1) {
             return Some(script);
         }
         let sha1 = sha1.to_ascii_lowercase();
-        if let Some(script) = self.cached(&sha1) {
+        if let Some(script) = self.compiled.get(&sha1) {
             return Some(script);
         }
-        let text =
-            Box::pin(self.mesh.namespace(NAMESPACE).get(&sha1).deadline(MESH_TIMEOUT).into_future()).await.ok()??;
-        // Other clients of the mesh can write to the namespace.
-        if sha1_hex(&text) == sha1 { self.compile(&text).await.ok() } else { None }
+        let read = async |store: Store| {
+            let text = self.mesh.namespace(store.name()).get(&sha1).deadline(MESH_TIMEOUT).await.ok()??;
+            // Other clients of the mesh may be able to write to the namespace.
+            (sha1_hex(&text) == sha1).then_some((store, text))
+        };
+        let (store, text) = Box::pin(join_all(Self::STORES.map(&read))).await.into_iter().flatten().next()?;
+        Box::pin(self.compile(&text, store == Store::LoadedScripts)).await.ok()
     }
 
-    fn cached(&self, sha1: &str) -> Option<Arc<Script>> {
-        self.compiled.lock().by_sha1.get(sha1).cloned()
-    }
-
-    async fn compile(&self, text: &Bytes) -> Result<Arc<Script>, Reply> {
-        let script = if text.len() <= INLINE_TEXT_BYTES {
-            Script::compile(text)
-        } else {
-            let text = text.clone();
-            let compiled = spawn_blocking(move || Script::compile(&text)).await;
-            compiled.unwrap_or_else(|_| Err("ERR the compiler of scripts has failed".to_owned()))
+    async fn compile(&self, text: &Bytes, is_loaded: bool) -> Result<Arc<Script>, Reply> {
+        let script = match text.len() {
+            ..=INLINE_TEXT_BYTES => Script::compile(text),
+            _ => self.compiler.run(text, Script::compile).await,
         };
         let script = Arc::new(script.map_err(Reply::Error)?);
-        let compiled = &mut *self.compiled.lock();
-        if compiled.by_sha1.insert(script.sha1().to_owned(), script.clone()).is_none() {
-            compiled.bytes += ENTRY_BYTES + script.bytes();
-            compiled.order.push_back(script.clone());
-        }
-        while compiled.bytes > COMPILED_BYTES_MAX
-            && let Some(oldest) = compiled.order.pop_front()
-        {
-            compiled.bytes -= ENTRY_BYTES + oldest.bytes();
-            compiled.by_sha1.remove(oldest.sha1());
-        }
+        self.compiled.add(&script, is_loaded);
         Ok(script)
-    }
-}
-
-/// Writes a text. Creates the namespace at the first use.
-async fn store(mesh: &Mesh, sha1: &str, text: &Bytes) -> Result<(), Error> {
-    let (namespace, begun, mut is_created) = (mesh.namespace(NAMESPACE), Instant::now(), false);
-    loop {
-        match namespace.set(sha1, text).await {
-            Err(error) if *error.kind() == ErrorKind::NoSuchNamespace && begun.elapsed() < COMMAND_TIMEOUT => {}
-            done => return done.map(drop),
-        }
-        if is_created {
-            tokio::time::sleep(NAMESPACE_POLL).await;
-        } else if let Err(error) = create_namespace(mesh).await {
-            // Another gateway may have been first.
-            tracing::debug!("the namespace {NAMESPACE} was not created: {error}");
-        }
-        is_created = true;
-    }
-}
-
-/// Creates the namespace with the replicas and the durability of `default`.
-async fn create_namespace(mesh: &Mesh) -> Result<(), Error> {
-    let mut settings = mesh.fitting(NamespaceSettings::new(NAMESPACE)).await?;
-    if let ControlReply::Namespaces(all) = mesh.control(ClientControl::NamespaceList).await?
-        && let Some(default) = all.iter().find(|known| known.name == "default")
-    {
-        settings.ack = default.ack;
-    }
-    let create = async |settings| mesh.control(ClientControl::NamespaceCreate(Box::new(settings))).await.map(drop);
-    let mut limited = settings.clone();
-    limited.memory_max = Some(TEXTS_BYTES_MAX);
-    match create(limited).await {
-        // The mesh has not finalized the upgrade that brought limits.
-        Err(error) if *error.kind() == ErrorKind::Unsupported => create(settings).await,
-        created => created,
     }
 }

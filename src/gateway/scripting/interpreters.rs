@@ -1,237 +1,303 @@
-//! Runs a script: first on the connection's thread, and if that does not end at once, on a thread of its own.
+//! Drives a script: gives it a worker, runs its commands, shares the thread with other clients, and ends it in time.
 //!
-//! Most scripts take microseconds, and their commands find their drafts in memory. Two thread switches for each command
-//! would cost more than the script. So a script first gets a millisecond and a small state, and its commands must not
-//! wait. Otherwise the caller rolls its changes back, and runs it again on a thread, where `redis.call` blocks. Only
-//! a few scripts at once get a large state, because the memory of Lua is outside the node's limit.
+//! Most scripts take microseconds, and find their drafts in memory. One that takes longer or must wait needs a *slot*,
+//! because the memory of Lua is outside the node's limit. A script that outgrows its [`Tier`] stops. The caller then
+//! rolls its changes back, and runs it again in a later tier.
 
-use bytes::{Bytes, BytesMut};
-use meshwork_lua::{Aborted, Interpreter, Invocation, Script, Server, Stop};
+use super::running::{RunningScript, RunningScripts};
+use super::worker::{Order, Request, ScriptRun, Worker};
+use crate::exec::rights::Rights;
+use bytes::Bytes;
+use meshwork_lua::{Aborted, MemoryLimits, Stop};
 use std::{
     cell::RefCell,
-    pin::pin,
-    sync::{Arc, mpsc::sync_channel},
+    collections::VecDeque,
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
-use tokio::sync::{Semaphore, mpsc::unbounded_channel};
-use tokio::{runtime::Handle, task::coop::unconstrained};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
+use tokio::task::{coop::unconstrained, yield_now};
 
-/// The stack of a thread that runs scripts.
-pub(crate) const STACK_BYTES: usize = meshwork_core::limits::SHARD_STACK_BYTES;
-/// The most threads that run scripts in a small state, and in a large one.
-const SMALL_THREADS_MAX: usize = 16;
-const LARGE_THREADS_MAX: usize = 2;
+/// The slots for scripts in a small state, and in a large one.
+const SMALL_SLOTS: usize = 16;
+const LARGE_SLOTS: usize = 2;
 /// The memory of a small state.
 const SMALL_MEMORY: usize = 4 << 20;
-/// The time of a script on the connection's thread, for which the shard on that thread waits.
-const INLINE_TIME: Duration = Duration::from_millis(1);
-/// A command may yield to other connections once, which is no wait.
-const INLINE_POLLS: usize = 2;
 /// The bounds of the memory of a large state.
 const MEMORY_MIN: usize = 16 << 20;
 const MEMORY_MAX: usize = 64 << 20;
-/// Threads of scripts get less processor time than those that serve requests.
-#[cfg(target_os = "linux")]
-const NICENESS: i32 = 5;
-
-thread_local! {
-    /// The small state of a script thread. It ends with the thread, after some idle seconds.
-    static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
-}
+/// The most work between two checkpoints on the connection's thread: by its estimate, and by the memory that it fills.
+const UNINTERRUPTED_TIME: Duration = Duration::from_millis(4);
+const UNINTERRUPTED_BYTES: usize = 5 << 20;
+/// A command may yield to other connections once, which is no wait.
+const POLLS_WITHOUT_SLOT: usize = 2;
+/// A script may wait for other nodes and scripts this many times as long as it may run.
+const WAIT_FACTOR: u32 = 10;
+/// A worker that has had no script for this long is dropped after the thread's next script.
+const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// Where a script runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tier {
-    Inline,
-    SmallThread,
-    LargeThread,
+    /// In a small state. It takes a slot when it needs one.
+    Short,
+    /// In a small state, after a wait for a slot.
+    Small,
+    /// In a small state, on a thread of its own: for direct mode, where a script cannot start again after a write.
+    Direct,
+    /// In a large state.
+    Large,
+    /// In a large state, on a thread of its own.
+    Thread,
 }
 
 impl Tier {
-    /// The tier for another run of a script that has stopped in this one; `None` if none would help.
-    pub(crate) fn after(self, stop: Stop) -> Option<Self> {
-        match (self, stop) {
-            (Self::Inline | Self::SmallThread, Stop::Memory | Stop::ReplyTooLarge) => Some(Self::LargeThread),
-            (Self::Inline, Stop::Timeout | Stop::Aborted) => Some(Self::SmallThread),
-            (Self::SmallThread, Stop::Timeout | Stop::Aborted) | (Self::LargeThread, _) => None,
-        }
+    fn is_small(self) -> bool {
+        matches!(self, Self::Short | Self::Small | Self::Direct)
     }
+}
+
+/// Why a script has no reply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Halt {
+    /// It must run again in this tier.
+    Outgrew(Tier),
+    Timeout,
+    Killed,
+    /// It has passed a limit of the last tier, or `Commands::call` has aborted it.
+    Stopped(Stop),
+    /// There is no stack or thread for it, or its thread has panicked.
+    NoWorker,
 }
 
 /// Runs the commands of a script.
 pub(crate) trait Commands {
     /// As `meshwork_lua::Server::call`.
-    async fn call(&mut self, arguments: Vec<Bytes>, resp3: bool, reply: &mut BytesMut) -> Result<(), Aborted>;
+    async fn call(&mut self, arguments: Vec<Bytes>, resp3: bool) -> Result<Bytes, Aborted>;
 
     /// As `meshwork_lua::Server::may_call`.
     fn may_call(&self, arguments: &[Bytes]) -> Option<bool>;
+
+    /// Whether the script's changes so far can be rolled back.
+    fn may_repeat(&self) -> bool;
 }
 
-/// The `Server` of a script on the connection's thread. A command that would wait aborts the script.
-struct Inline<'a, C>(&'a mut C);
+/// One script through all its tiers: its time, and whether it was killed.
+pub(crate) struct Supervision<'a> {
+    rights: &'a Rights,
+    allowed: Duration,
+    begun: Instant,
+    /// The time for which it has waited for commands and other scripts.
+    waited: Duration,
+    /// `None` until it needs a slot.
+    listed: Option<Arc<RunningScript>>,
+}
 
-impl<C: Commands> Server for Inline<'_, C> {
-    fn call(&mut self, arguments: Vec<Bytes>, resp3: bool, reply: &mut BytesMut) -> Result<(), Aborted> {
-        let mut running = pin!(unconstrained(self.0.call(arguments, resp3, reply)));
-        for _ in 0..INLINE_POLLS {
-            if let Poll::Ready(done) = running.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                return done;
-            }
+impl<'a> Supervision<'a> {
+    /// A script of this client, which may run for `allowed`.
+    pub(crate) fn new(rights: &'a Rights, allowed: Duration) -> Self {
+        Self { rights, allowed, begun: Instant::now(), waited: Duration::ZERO, listed: None }
+    }
+
+    /// The script starts again in another tier, which is not its fault. Its time so far counts as a wait.
+    pub(crate) fn restart(&mut self) {
+        self.waited = self.begun.elapsed();
+    }
+
+    /// The part of the allowed time that it has used, by running or by waiting.
+    pub(crate) fn spent(&self) -> Duration {
+        self.run_time().max(self.waited / WAIT_FACTOR)
+    }
+
+    fn run_time(&self) -> Duration {
+        self.begun.elapsed().saturating_sub(self.waited)
+    }
+
+    /// Whether the script may go on with so much work.
+    fn check(&self, work: Duration) -> Result<(), Halt> {
+        if self.listed.as_ref().is_some_and(|listed| listed.is_killed()) {
+            return Err(Halt::Killed);
         }
-        Err(Aborted)
+        let is_late = self.run_time() + work >= self.allowed || self.waited > self.allowed.saturating_mul(WAIT_FACTOR);
+        if is_late { Err(Halt::Timeout) } else { Ok(()) }
     }
 
-    fn may_call(&mut self, arguments: Vec<Bytes>) -> Option<bool> {
-        self.0.may_call(&arguments)
-    }
-}
-
-/// A request from a script thread to the connection's thread.
-enum Question {
-    Call { arguments: Vec<Bytes>, resp3: bool },
-    MayCall(Vec<Bytes>),
-}
-
-enum Answer {
-    Reply(BytesMut),
-    MayCall(Option<bool>),
-}
-
-/// The `Server` of a script thread. A closed channel aborts the script.
-struct Remote {
-    questions: tokio::sync::mpsc::UnboundedSender<Question>,
-    answers: std::sync::mpsc::Receiver<Answer>,
-}
-
-impl Remote {
-    fn ask(&self, question: Question) -> Option<Answer> {
-        self.questions.send(question).ok()?;
-        self.answers.recv().ok()
+    /// Awaits a command or a turn. The time between its polls is no run time.
+    async fn wait_for<T>(&mut self, mut command: Pin<&mut impl Future<Output = T>>) -> T {
+        let mut idle_since = None;
+        poll_fn(|context| {
+            self.waited += idle_since.as_ref().map_or(Duration::ZERO, Instant::elapsed);
+            let polled = command.as_mut().poll(context);
+            idle_since = polled.is_pending().then(Instant::now);
+            polled
+        })
+        .await
     }
 }
 
-impl Server for Remote {
-    fn call(&mut self, arguments: Vec<Bytes>, resp3: bool, reply: &mut BytesMut) -> Result<(), Aborted> {
-        let Some(Answer::Reply(encoded)) = self.ask(Question::Call { arguments, resp3 }) else { return Err(Aborted) };
-        reply.unsplit(encoded);
-        Ok(())
-    }
-
-    fn may_call(&mut self, arguments: Vec<Bytes>) -> Option<bool> {
-        let Answer::MayCall(allowed) = self.ask(Question::MayCall(arguments))? else { return None };
-        allowed
-    }
-}
-
-/// The threads that run the longer scripts of one gateway.
-#[derive(Clone)]
-pub(crate) struct ScriptThreads {
-    /// Its blocking threads have a stack of `STACK_BYTES`, and do no work of the node.
-    runtime: Handle,
-    small: Arc<Semaphore>,
-    large: Arc<Semaphore>,
+/// The slots of one gateway, and the scripts that hold them.
+pub(crate) struct ScriptSlots {
+    small: Semaphore,
+    large: Semaphore,
     memory_max: usize,
+    pub(crate) running: RunningScripts,
 }
 
-impl ScriptThreads {
-    /// Uses the blocking threads of the current runtime. `memory` is the wanted limit of one script, in bytes.
+impl ScriptSlots {
+    /// `memory` is the wanted limit of one script, in bytes.
     pub(crate) fn new(memory: usize) -> Self {
         Self {
-            runtime: Handle::current(),
-            small: Arc::new(Semaphore::new(SMALL_THREADS_MAX)),
-            large: Arc::new(Semaphore::new(LARGE_THREADS_MAX)),
+            small: Semaphore::new(SMALL_SLOTS),
+            large: Semaphore::new(LARGE_SLOTS),
             memory_max: memory.clamp(MEMORY_MIN, MEMORY_MAX),
+            running: RunningScripts::default(),
         }
-    }
-}
-
-/// The interpreters that the connections of one thread use.
-pub(crate) struct Interpreters {
-    /// Made at the first script.
-    inline: RefCell<Option<Interpreter>>,
-    threads: ScriptThreads,
-}
-
-impl Interpreters {
-    pub(crate) fn new(threads: ScriptThreads) -> Self {
-        Self { inline: RefCell::default(), threads }
     }
 
     /// The most memory of one script, in bytes.
     pub(crate) fn memory_max(&self, tier: Tier) -> usize {
-        if tier == Tier::LargeThread { self.threads.memory_max } else { SMALL_MEMORY }
+        if tier.is_small() { SMALL_MEMORY } else { self.memory_max }
+    }
+}
+
+/// The workers that the connections of one thread use.
+pub(crate) struct Interpreters {
+    slots: Arc<ScriptSlots>,
+    /// Workers with a small state, each with the end of its last script. The latest is last. Those of
+    /// `Tier::Direct` have a queue of their own.
+    idle: [RefCell<VecDeque<(Worker, Instant)>>; 2],
+    /// Long scripts queue here between their slices, so that other clients wait for one slice and not for all.
+    turn: Mutex<()>,
+}
+
+impl Interpreters {
+    pub(crate) fn new(slots: Arc<ScriptSlots>) -> Self {
+        Self { slots, idle: Default::default(), turn: Mutex::new(()) }
     }
 
     /// Runs a script. Its commands run on this thread.
     pub(crate) async fn run(
         &self,
         tier: Tier,
-        script: &Arc<Script>,
-        invocation: &Invocation<'_>,
+        (run, reply_max): (&Arc<ScriptRun>, usize),
+        supervision: &mut Supervision<'_>,
         commands: &mut impl Commands,
-    ) -> Result<Bytes, Stop> {
-        let small = Invocation { reply_max: invocation.reply_max.min(SMALL_MEMORY), ..*invocation };
-        let (invocation, large_memory) = match tier {
-            Tier::Inline => return self.run_inline(script, &small, commands),
-            Tier::SmallThread => (&small, None),
-            Tier::LargeThread => (invocation, Some(self.threads.memory_max)),
-        };
-        Box::pin(self.run_on_thread(script.clone(), invocation, large_memory, commands)).await
-    }
-
-    fn run_inline(
-        &self,
-        script: &Script,
-        invocation: &Invocation<'_>,
-        commands: &mut impl Commands,
-    ) -> Result<Bytes, Stop> {
-        let mut inline = self.inline.borrow_mut();
-        let interpreter = inline.get_or_insert_with(|| Interpreter::new(SMALL_MEMORY));
-        let deadline = invocation.deadline.min(Instant::now() + INLINE_TIME);
-        interpreter.run(script, &Invocation { deadline, ..*invocation }, &mut Inline(commands))
-    }
-
-    /// With `large_memory`, the script gets a new state of this size.
-    async fn run_on_thread(
-        &self,
-        script: Arc<Script>,
-        invocation: &Invocation<'_>,
-        large_memory: Option<usize>,
-        commands: &mut impl Commands,
-    ) -> Result<Bytes, Stop> {
-        let Invocation { resp3, deadline, reply_max, .. } = *invocation;
-        let threads = if large_memory.is_some() { &self.threads.large } else { &self.threads.small };
-        let permit = tokio::time::timeout_at(deadline.into(), threads.clone().acquire_owned()).await;
-        let permit = permit.map_err(|_| Stop::Timeout)?;
-        let (keys, arguments) = (invocation.keys.to_vec(), invocation.arguments.to_vec());
-        let ((questions, mut asked), (answer, answers)) = (unbounded_channel(), sync_channel(1));
-        let running = self.threads.runtime.spawn_blocking(move || {
-            // On Linux the niceness belongs to the thread. A failure only keeps the old one.
-            #[cfg(target_os = "linux")]
-            let _ = rustix::process::setpriority_process(None, NICENESS);
-            let invocation = Invocation { keys: &keys, arguments: &arguments, resp3, deadline, reply_max };
-            let mut server = Remote { questions, answers };
-            let mut run = |interpreter: &mut Interpreter| interpreter.run(&script, &invocation, &mut server);
-            let done = match large_memory {
-                Some(memory) => run(&mut Interpreter::new(memory)),
-                None => INTERPRETER.with_borrow_mut(|it| run(it.get_or_insert_with(|| Interpreter::new(SMALL_MEMORY)))),
-            };
-            drop(permit);
-            done
-        });
-        while let Some(question) = asked.recv().await {
-            let answered = match question {
-                Question::Call { arguments, resp3 } => {
-                    let mut reply = BytesMut::new();
-                    commands.call(arguments, resp3, &mut reply).await.map_err(|Aborted| Stop::Aborted)?;
-                    Answer::Reply(reply)
-                }
-                Question::MayCall(arguments) => Answer::MayCall(commands.may_call(&arguments)),
-            };
-            // The script waits for each answer, so the channel has room.
-            let _ = answer.try_send(answered);
+    ) -> Result<Bytes, Halt> {
+        let is_small = tier.is_small();
+        let mut drive = Drive { interpreters: self, tier, run, supervision, slot: None };
+        if tier != Tier::Short {
+            Box::pin(drive.wait_for_slot(if is_small { &self.slots.small } else { &self.slots.large })).await?;
         }
-        running.await.unwrap_or(Err(Stop::Aborted))
+        let mut worker = self.worker(tier).map_err(|_| Halt::NoWorker)?;
+        let reply_max = if is_small { reply_max.min(SMALL_MEMORY) } else { reply_max };
+        let (mut order, mut halt) = (Order::Run(run.clone(), reply_max), None);
+        let done = loop {
+            let answer = match (worker.resume(order).await.ok_or(Halt::NoWorker)?, halt) {
+                (Request::Done(done), _) => break done,
+                // The worker frees the memory of the script.
+                (_, Some(halt)) => {
+                    self.take_turn().await;
+                    Err(halt)
+                }
+                (Request::Call { arguments, resp3 }, None) => drive.call(commands.call(arguments, resp3)).await,
+                (Request::MayCall(arguments), None) => Ok(Order::MayCall(commands.may_call(&arguments))),
+                (Request::Checkpoint(work), None) => drive.checkpoint(work).await,
+            };
+            (order, halt) = answer.map_or_else(|halt| (Order::Abort, Some(halt)), |order| (order, None));
+        };
+        if is_small {
+            let mut idle = self.idle[usize::from(tier == Tier::Direct)].borrow_mut();
+            while idle.pop_front_if(|(_, since)| since.elapsed() > IDLE_MAX).is_some() {}
+            idle.push_back((worker, Instant::now()));
+        }
+        done.map_err(|stop| match (stop, tier) {
+            (Stop::Aborted, _) => halt.unwrap_or(Halt::NoWorker),
+            (_, Tier::Short | Tier::Small) => Halt::Outgrew(Tier::Large),
+            (_, Tier::Direct) if commands.may_repeat() => Halt::Outgrew(Tier::Thread),
+            (Stop::Memory, Tier::Large) => Halt::Outgrew(Tier::Thread),
+            _ => Halt::Stopped(stop),
+        })
+    }
+
+    fn worker(&self, tier: Tier) -> std::io::Result<Worker> {
+        let limits = MemoryLimits::total(self.slots.memory_max(tier));
+        if tier.is_small()
+            && let Some((worker, _)) = self.idle[usize::from(tier == Tier::Direct)].borrow_mut().pop_back()
+        {
+            return Ok(worker);
+        }
+        match tier {
+            Tier::Short | Tier::Small => Worker::on_stack(limits),
+            Tier::Large => Worker::on_stack(MemoryLimits { growth: UNINTERRUPTED_BYTES, ..limits }),
+            Tier::Direct | Tier::Thread => Worker::on_thread(limits),
+        }
+    }
+
+    /// Lets the other connections of this thread run, and the long scripts that have waited longer.
+    async fn take_turn(&self) {
+        let _turn = self.turn.lock().await;
+        yield_now().await;
+    }
+}
+
+/// One run of a script in one tier.
+struct Drive<'a, 's> {
+    interpreters: &'a Interpreters,
+    tier: Tier,
+    run: &'a ScriptRun,
+    supervision: &'a mut Supervision<'s>,
+    slot: Option<SemaphorePermit<'a>>,
+}
+
+impl<'a> Drive<'a, '_> {
+    fn hold(&mut self, slot: SemaphorePermit<'a>) {
+        let (Supervision { rights, begun, listed, .. }, slots) = (&mut *self.supervision, &self.interpreters.slots);
+        listed.get_or_insert_with(|| slots.running.add(rights, self.run.function.is_some(), *begun));
+        self.slot = Some(slot);
+    }
+
+    /// The wait counts as run time.
+    async fn wait_for_slot(&mut self, slots: &'a Semaphore) -> Result<(), Halt> {
+        let left = self.supervision.allowed.saturating_sub(self.supervision.run_time());
+        let Ok(Ok(slot)) = tokio::time::timeout(left, slots.acquire()).await else { return Err(Halt::Timeout) };
+        self.hold(slot);
+        self.supervision.check(Duration::ZERO)
+    }
+
+    /// Makes sure that the script has a slot, because it is about to give up the thread.
+    fn take_slot(&mut self) -> Result<(), Halt> {
+        if self.slot.is_none() {
+            self.hold(self.interpreters.slots.small.try_acquire().map_err(|_| Halt::Outgrew(Tier::Small))?);
+        }
+        Ok(())
+    }
+
+    async fn call(&mut self, command: impl Future<Output = Result<Bytes, Aborted>>) -> Result<Order, Halt> {
+        let mut command = pin!(command);
+        let answer = |reply: Result<_, _>| reply.map(Order::Reply).map_err(|Aborted| Halt::Stopped(Stop::Aborted));
+        for _ in 0..if self.slot.is_none() { POLLS_WITHOUT_SLOT } else { 0 } {
+            let polled = pin!(unconstrained(command.as_mut())).poll(&mut Context::from_waker(Waker::noop()));
+            if let Poll::Ready(reply) = polled {
+                return answer(reply);
+            }
+        }
+        self.take_slot()?;
+        self.supervision.check(Duration::ZERO)?;
+        answer(self.supervision.wait_for(command).await)
+    }
+
+    async fn checkpoint(&mut self, work: Duration) -> Result<Order, Halt> {
+        self.supervision.check(work)?;
+        if !matches!(self.tier, Tier::Direct | Tier::Thread) {
+            if work > UNINTERRUPTED_TIME {
+                return Err(Halt::Outgrew(Tier::Thread));
+            }
+            self.take_slot()?;
+            self.supervision.wait_for(pin!(self.interpreters.take_turn())).await;
+        }
+        Ok(Order::Continue)
     }
 }

@@ -1,7 +1,18 @@
-//! Lua scripts: their cache, and the interpreters that run them. `server::transaction` runs the commands of a script.
+//! Lua scripts and functions: where they are kept, and the interpreters that run them. `server::transaction` runs the
+//! commands of a script.
+//!
+//! - `cache`, `functions`, `catalog`: scripts and libraries by name. `stores` has their namespaces.
+//! - `compiler`: compiles long texts on other threads.
+//! - `interpreters`, `worker`, `running`: run a script, and stop it.
 
 pub(crate) mod cache;
+pub(crate) mod catalog;
+pub(crate) mod compiler;
+pub(crate) mod functions;
 pub(crate) mod interpreters;
+pub(crate) mod running;
+pub(crate) mod stores;
+pub(crate) mod worker;
 
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;

@@ -7,6 +7,7 @@
 mod client;
 mod dispatch;
 mod exec;
+mod function;
 mod memory;
 mod tracking;
 mod wait;
@@ -589,6 +590,7 @@ impl Connection {
             ConnectionCommand::Echo => Reply::Bulk(arguments[0].clone()),
             ConnectionCommand::Exec => Reply::err("EXEC without MULTI"),
             ConnectionCommand::Flush => self.flush(name, arguments).await,
+            ConnectionCommand::Function => Box::pin(self.function(arguments)).await.unwrap_or_else(|refused| refused),
             ConnectionCommand::Hello => self.hello(arguments),
             ConnectionCommand::Info => {
                 let slots = self.shared.share_now(self.server_name.as_deref()).listed;
@@ -627,9 +629,10 @@ impl Connection {
                     _ => errors::arity("ping"),
                 }
             }
-            ConnectionCommand::Publish { sharded } => {
-                pubsub::commands::publish(&self.shared.broker, sharded, &arguments[0], &arguments[1])
-            }
+            ConnectionCommand::Publish { sharded } => match self.rights().denial_to_publish(&arguments[0]) {
+                Some(refusal) => refusal,
+                None => pubsub::commands::publish(&self.shared.broker, sharded, &arguments[0], &arguments[1]),
+            },
             ConnectionCommand::PubSub => self.shared.pubsub(self.server_name.as_deref(), self.rights(), arguments),
             ConnectionCommand::Ping => info::ping(arguments),
             ConnectionCommand::Quit => {

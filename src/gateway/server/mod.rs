@@ -28,7 +28,7 @@ mod transaction;
 use crate::Options;
 use crate::exec::COMMAND_TIMEOUT;
 use crate::pubsub::commands::RemoteMessages;
-use crate::scripting::interpreters::STACK_BYTES;
+use crate::scripting::worker::STACK_BYTES;
 use crate::server::auth::{Authenticator, LOG_INTERVAL};
 use crate::server::shared::Shared;
 use crate::server::threads::Threads;
@@ -82,11 +82,8 @@ impl Gateway {
         // The runtime lives on its own thread, because the caller may be inside a runtime, where another cannot be used
         // or dropped.
         let serve = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .thread_name("redis-script")
-                .thread_stack_size(STACK_BYTES)
-                .build_local(LocalOptions::default());
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
             let runtime = match runtime {
                 Ok(runtime) => runtime,
                 Err(error) => return drop(report_start.send(Err(StartError::Thread(error)))),

@@ -53,7 +53,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The state for the current thread. Long scripts run on the blocking threads of its runtime.
+    /// The state for the current thread.
     pub(super) fn new(
         mesh: Mesh,
         options: Options,
@@ -147,6 +147,7 @@ impl Shared {
     /// The rights of a connection in this state.
     pub(super) fn rights_of(&self, auth_state: &AuthState) -> Rights {
         Rights::new(&self.mesh, auth_state.name(), &self.namespace_ids)
+            .of_user(auth_state.user(), auth_state.may_configure())
     }
 
     /// The namespace of a database.

@@ -1,7 +1,7 @@
 //! Scripts that need too much time, memory or stack. Each stop must leave a working interpreter.
 
 use super::{Client, compiled, expect_errors, on_large_stack};
-use crate::Stop;
+use crate::{MemoryLimits, Stop};
 use std::time::Duration;
 
 const SMALL_STATE: usize = 4 << 20;
@@ -29,9 +29,9 @@ fn expect_stop(client: &mut Client, script: &str, stop: Stop) {
 
 fn expect_uncatchable(client: &mut Client, body: &str, stop: Stop, calls: usize) {
     for catcher in CATCHERS {
-        client.server.calls = 0;
+        client.server.calls.set(0);
         expect_stop(client, &format!("local function body() {body} end {catcher} redis.call('echo', 'after')"), stop);
-        assert_eq!(client.server.calls, calls, "{catcher}");
+        assert_eq!(client.server.calls.get(), calls, "{catcher}");
     }
 }
 
@@ -43,7 +43,7 @@ fn no_script_catches_a_stop() {
     expect_uncatchable(&mut client, "local t while true do t = {t, t, t, t, t, t, t, t} end", Stop::Memory, 0);
     expect_uncatchable(&mut client, &format!("{SHARED_TABLES} cmsgpack.pack(t)"), Stop::Memory, 0);
     client.timeout = Duration::from_millis(2);
-    expect_uncatchable(&mut client, "while true do end", Stop::Timeout, 0);
+    expect_uncatchable(&mut client, "while true do end", Stop::Aborted, 0);
 }
 
 /// Without the limit, each of these scripts runs for minutes at least.
@@ -68,7 +68,7 @@ fn slow_scripts_stop_at_the_deadline() {
         &format!("{long_strings} local t = {{}} for i = 1, 3e4 do t[i] = i % 2 == 0 and a or b end table.sort(t)"),
         &format!("{long_strings} local c {}", "c = a < b ".repeat(5000)),
     ] {
-        expect_stop(&mut client, script, Stop::Timeout);
+        expect_stop(&mut client, script, Stop::Aborted);
     }
 }
 
@@ -139,4 +139,41 @@ fn cached_scripts_do_not_fill_the_state() {
         assert_eq!(client.eval(&format!("local s = '{number:03}{}' return #s:upper()", "x".repeat(19_997))), ":20000");
     }
     assert_eq!(client.eval("return #('x'):rep(1e6)"), ":1000000");
+}
+
+#[test]
+fn garbage_does_not_fill_the_state() {
+    let mut client = Client::with_memory(SMALL_STATE);
+    for script in [
+        "local s = '' for i = 1, 2000 do s = s .. ('x'):rep(100) end return 1",
+        "for i = 1, 100 do local s = ('x'):rep(1e6 + i) end return 1",
+        "local s = ('x'):rep(8e5) for i = 1, 50 do s:sub(i):upper() end return 1",
+        "local s = ('x'):rep(5e5) for i = 1, 50 do redis.call('echo', i .. s) end return 1",
+        "local t = {('x'):rep(5e5)} for i = 1, 30 do t[2] = i cmsgpack.unpack(cmsgpack.pack(t)) end return 1",
+        "local s = ('x'):rep(5e5); ('a'):rep(50):gsub('.', function() s = s .. 'y' end) return 1",
+        "coroutine.wrap(function() for i = 1, 50 do local s = ('x'):rep(1e6 + i) end end)() return 1",
+    ] {
+        assert_eq!(client.eval(script), ":1", "{script}");
+    }
+}
+
+#[test]
+fn one_operation_grows_the_state_by_a_bounded_amount() {
+    let mut client = Client::with_limits(MemoryLimits { total: 32 << 20, growth: 2 << 20 });
+    assert_eq!(client.eval("local t = {} for i = 1, 20 do t[i] = ('x'):rep(1e6 + i) end return #t"), ":20");
+    expect_stop(&mut client, "local s = ('x'):rep(3e6)", Stop::Memory);
+    expect_stop(&mut client, "local s = 'x' for i = 1, 23 do s = s .. s end", Stop::Memory);
+}
+
+#[test]
+fn no_collection_frees_a_function_while_it_loads() {
+    let script = "setmetatable(KEYS, {__index = function() collectgarbage() end})
+        for i = 1, 60 do
+          local text = ('x'):rep(2e4) .. i
+          local loaded = loadstring('local a, b = KEYS.x, os.x return function() return [[' .. text .. ']] end')
+          local garbage = ('y'):rep(2e4) .. i
+          assert(loaded()() == text)
+        end
+        return 1";
+    assert_eq!(Client::with_memory(SMALL_STATE).eval(script), ":1");
 }

@@ -1,5 +1,7 @@
 //! Tests of whole scripts, against a small server. Expected texts are those of Redis 7 or Valkey.
 
+mod beside_redis;
+mod functions;
 mod language;
 mod libraries;
 mod limits;
@@ -7,32 +9,37 @@ mod properties;
 mod replies;
 mod sandbox;
 
-use crate::{Aborted, Interpreter, Invocation, Script, Server, Stop};
-use bytes::{Bytes, BytesMut};
+use crate::{Aborted, Interpreter, Invocation, MemoryLimits, Script, Server, Stop};
+use bytes::Bytes;
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// Knows `echo`, `raw` (answers with its argument as the encoded reply), `protocol` and `abort`.
-#[derive(Default)]
 struct TestServer {
-    calls: usize,
+    calls: Cell<usize>,
+    deadline: Cell<Instant>,
 }
 
 impl Server for TestServer {
-    fn call(&mut self, arguments: Vec<Bytes>, resp3: bool, reply: &mut BytesMut) -> Result<(), Aborted> {
-        self.calls += 1;
+    fn call(&self, arguments: Vec<Bytes>, resp3: bool) -> Result<Bytes, Aborted> {
+        self.calls.update(|calls| calls + 1);
         let last = arguments.last().expect("a command has a name");
-        match &arguments[0][..] {
-            b"echo" => reply.extend_from_slice(&bulk(last)),
-            b"raw" => reply.extend_from_slice(last),
-            b"protocol" => reply.extend_from_slice(if resp3 { b":3\r\n" } else { b":2\r\n" }),
+        Ok(match &arguments[0][..] {
+            b"echo" => bulk(last).into(),
+            b"raw" => last.clone(),
+            b"protocol" => (if resp3 { ":3\r\n" } else { ":2\r\n" }).into(),
             b"abort" => return Err(Aborted),
-            _ => reply.extend_from_slice(b"-WRONGTYPE bad key\r\n"),
-        }
-        Ok(())
+            _ => "-WRONGTYPE bad key\r\n".into(),
+        })
     }
 
-    fn may_call(&mut self, arguments: Vec<Bytes>) -> Option<bool> {
+    fn may_call(&self, arguments: Vec<Bytes>) -> Option<bool> {
         (arguments[0] == "get").then(|| arguments[1] == "mine")
+    }
+
+    fn checkpoint(&self, work: Duration) -> Result<(), Aborted> {
+        if Instant::now() + work < self.deadline.get() { Ok(()) } else { Err(Aborted) }
     }
 }
 
@@ -42,7 +49,8 @@ fn bulk(text: &[u8]) -> Vec<u8> {
 
 struct Client {
     interpreter: Interpreter,
-    server: TestServer,
+    server: Rc<TestServer>,
+    function: Option<&'static str>,
     resp3: bool,
     timeout: Duration,
     reply_max: usize,
@@ -54,9 +62,15 @@ impl Client {
     }
 
     fn with_memory(memory_max: usize) -> Self {
+        Self::with_limits(MemoryLimits::total(memory_max))
+    }
+
+    fn with_limits(limits: MemoryLimits) -> Self {
+        let server = Rc::new(TestServer { calls: Cell::new(0), deadline: Cell::new(Instant::now()) });
         Self {
-            interpreter: Interpreter::new(memory_max),
-            server: TestServer::default(),
+            interpreter: Interpreter::new(limits, server.clone()),
+            server,
+            function: None,
             resp3: false,
             timeout: Duration::from_secs(600),
             reply_max: usize::MAX,
@@ -69,10 +83,11 @@ impl Client {
             keys: &[Bytes::from_static(b"key")],
             arguments: &arguments,
             resp3: self.resp3,
-            deadline: Instant::now() + self.timeout,
+            function: self.function,
             reply_max: self.reply_max,
         };
-        self.interpreter.run(script, &invocation, &mut self.server)
+        self.server.deadline.set(Instant::now() + self.timeout);
+        self.interpreter.run(script, &invocation)
     }
 
     fn try_eval(&mut self, text: &str) -> Result<Bytes, Stop> {

@@ -47,7 +47,7 @@ fn every_table_that_outlasts_a_run_is_read_only() {
         visit(_G) visit(getmetatable(''))
         assert(not getmetatable(cjson.null) and not getmetatable(pcall) and not getmetatable(1))
         return count";
-    assert_eq!(Client::new().eval(script), ":14");
+    assert_eq!(Client::new().eval(script), ":15");
     let attempts =
         ["a = 1", "function f() end", "KEYS = {}", "redis.call = 1", "table.insert(redis, 1)", "loadstring('a = 1')()"];
     expect_errors(&attempts.map(|script| (script, "Attempt to modify a readonly table")));

@@ -2,7 +2,9 @@
 //!
 //! The tests of `meshwork-lua` cover the language, and `tests/clients` runs real libraries with their own scripts.
 
+mod admission;
 mod bad_input;
+mod functions;
 mod recipes;
 
 use super::checks::{self, Check, Cluster};
@@ -10,6 +12,7 @@ use crate::support::mesh::Plan;
 
 const CHECKS: &[Check] = &[
     every_node_knows_a_script_until_a_flush,
+    generated_scripts_evict_no_loaded_one,
     read_only_scripts_cannot_write,
     keys_need_no_declaration,
     replies_follow_setresp_and_the_protocol_of_the_client,
@@ -21,7 +24,7 @@ const CHECKS: &[Check] = &[
 
 #[test]
 fn scripts_run_as_in_redis_at_every_node() {
-    checks::run(Plan::default, &[CHECKS, recipes::CHECKS].concat());
+    checks::run(Plan::default, &[CHECKS, recipes::CHECKS, functions::CHECKS].concat());
 }
 
 fn every_node_knows_a_script_until_a_flush(cluster: &Cluster) {
@@ -45,6 +48,16 @@ fn every_node_knows_a_script_until_a_flush(cluster: &Cluster) {
     }
     assert_eq!(clients[0].exec(&["SCRIPT LOAD `return 1`", &format!("EVALSHA {LOADED} 0")]), format!("[{LOADED} :1]"));
     clients[1].wait_for_reply(&exists, "[:1 :0]");
+}
+
+fn generated_scripts_evict_no_loaded_one(cluster: &Cluster) {
+    let mut client = cluster.connect(0);
+    let call = format!("EVALSHA {} 0", client.ask("SCRIPT LOAD `return 'rare'`"));
+    for number in 0..60 {
+        client.expect(&[(&format!("EVAL `return #'{number:02}{}'` 0", "x".repeat(399_998)), ":400000")]);
+    }
+    client.expect(&[(&call, "rare")]);
+    cluster.connect(1).wait_for_reply(&call, "rare");
 }
 
 fn read_only_scripts_cannot_write(cluster: &Cluster) {
@@ -105,7 +118,6 @@ fn an_error_of_the_script_keeps_its_earlier_writes(cluster: &Cluster) {
     cluster.connect(1).expect(&[("MGET failures unreached", "[7 nil]")]);
 }
 
-/// The gateway interrupts a script that does not end at once, and starts it again on another thread.
 fn a_long_script_applies_each_write_once(cluster: &Cluster) {
     const LONG: &str = "EVAL `redis.call('RPUSH', KEYS[1], 'script') for _ = 1, 1000000 do end \
         return redis.call('LRANGE', KEYS[1], 0, -1)` 1 steps";

@@ -193,3 +193,35 @@ fn a_wrong_line_keeps_the_last_good_tokens_and_a_deleted_line_ends_its_connectio
     assert!(!watch.until("after:beef").contains("after:beef"));
     assert!(!guarded.mesh.nodes[0].said().contains(guarded.token("ada")));
 }
+
+#[test]
+fn libraries_kills_and_keyspace_channels_need_their_rights() {
+    const LOAD: &str = "FUNCTION LOAD REPLACE `#!lua name=cards\n\
+        redis.register_function('card', function() return redis.call('GET', 'card') end)`";
+    let guarded = Guarded::start(Plan { sets: vec!["resp.transaction_timeout=10m"], ..Plan::default() });
+    guarded.limit("db1", "shop", "shop");
+    let [mut ada, mut shop, mut other, mut stuck] = ["ada", "shop", "other", "other"].map(|it| guarded.redis(0, it, 1));
+    wait_until("the library to be loaded", || ada.ask(LOAD) == "cards");
+    wait_until("the card to be read", || shop.ask("SET card 4111") == "+OK" && shop.ask("FCALL card 0") == "4111");
+    for line in [
+        LOAD,
+        "FUNCTION DELETE cards",
+        "FUNCTION FLUSH",
+        "FUNCTION DUMP",
+        "FUNCTION LIST WITHCODE",
+        "FCALL card 0",
+        "PUBLISH __keyevent@1__:del card",
+        "EVAL `return redis.call('PUBLISH', '__keyspace@1__:card', 'del')` 0",
+    ] {
+        let reply = other.ask(line);
+        assert!(reply.starts_with("-NOPERM"), "{line}: {reply}");
+    }
+    assert_eq!(guarded.http(0, "other", "GET", "/v1/ns/redis-functions/keys/libraries").0, 403);
+    assert_eq!(shop.ask("PUBLISH __keyevent@1__:del card"), ":0");
+
+    stuck.send(&[b"EVAL", b"while true do end", b"1", b"card"]);
+    shop.ask_until("SCRIPT KILL", "-NOPERM");
+    shop.ask_until("EVAL `return redis.call('GET', KEYS[1])` 1 card", "4111");
+    assert_eq!(other.ask("SCRIPT KILL"), "+OK");
+    assert!(stuck.read().starts_with("-ERR Script killed"));
+}

@@ -152,7 +152,13 @@ async fn import(args: &ImportArgs, mesh: &Mesh, address: &Address, output: Outpu
     }
     report.resharded |= survey.has_resharded(&dialer).await?;
     report.left = survey.left;
-    report.functions = survey.functions;
+    if !survey.libraries.is_empty() {
+        let (names, texts): (BTreeSet<_>, Vec<_>) = survey.libraries.into_iter().unzip();
+        match meshwork_gateway::import_libraries(mesh, &texts, args.keep, dry_run).await {
+            Ok(()) => report.libraries = names,
+            Err(why) => (report.functions, report.functions_error) = (names, Some(why)),
+        }
+    }
 
     // The checks run last, because a write to one namespace can evict the keys of another.
     let mut added = Vec::new();

@@ -61,8 +61,11 @@ pub(super) struct Report {
     pub(super) gone: u64,
     /// Keys that were not copied, by reason.
     pub(super) skipped: BTreeMap<&'static str, Keys>,
-    /// The libraries of functions that the source has. They are not copied.
+    /// The libraries of functions that were copied, or with `--keep` were there already.
+    pub(super) libraries: BTreeSet<String>,
+    /// The libraries of functions that were not copied, and why.
     pub(super) functions: BTreeSet<String>,
+    pub(super) functions_error: Option<String>,
     /// Keys that were written, and were not in the mesh at the end.
     pub(super) missing: Keys,
     pub(super) sources: Vec<Copied>,
@@ -113,7 +116,7 @@ impl Report {
             )
         } else if is_strict && !self.functions.is_empty() {
             let what = format!("{} libraries of functions were skipped", self.functions.len());
-            (what, "turn the functions into scripts, and leave out --strict".to_owned())
+            (what, "remove the cause in the report; copying libraries needs an administrator's certificate".to_owned())
         } else if is_strict && self.memory.as_ref().is_some_and(|memory| !memory.fits) {
             ("the data does not fit into the mesh".to_owned(), more_memory.to_owned())
         } else {
@@ -141,9 +144,12 @@ impl Report {
         for (why, skipped) in &self.skipped {
             rows.push(("skipped", format!("{} keys, because {why}: {}", skipped.keys, skipped.examples())));
         }
-        if !self.functions.is_empty() {
-            let names = self.functions.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-            rows.push(("skipped", format!("the functions of these libraries, because the mesh has no FCALL: {names}")));
+        let list = |names: &BTreeSet<String>| names.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        if !self.libraries.is_empty() {
+            rows.push(("libraries", list(&self.libraries)));
+        }
+        if let Some(why) = &self.functions_error {
+            rows.push(("skipped", format!("the functions of the libraries {}: {why}", list(&self.functions))));
         }
         if self.missing.keys > 0 {
             let (keys, examples) = (self.missing.keys, self.missing.examples());

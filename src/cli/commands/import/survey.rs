@@ -7,6 +7,7 @@ use super::address::Endpoint;
 use super::connection::{Connection, Dialer, malformed};
 use super::wire::Tree;
 use crate::error::{Exit, Failure};
+use bytes::Bytes;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +48,8 @@ pub(super) struct Survey {
     /// The servers and databases to copy.
     pub(super) databases: Vec<(Endpoint, u32)>,
     pub(super) left: Left,
-    /// The names of the libraries of functions, which the mesh cannot run.
-    pub(super) functions: BTreeSet<String>,
+    /// The code of each library of functions, by its name.
+    pub(super) libraries: BTreeMap<String, Bytes>,
     pub(super) is_cluster: bool,
     /// The slots before the copy; empty without `--cluster`.
     slots: Vec<SlotRange>,
@@ -78,10 +79,12 @@ impl Survey {
             }
         }
         // A server before Redis 7 has no functions, and refuses the command.
-        let libraries = connection.query(&["FUNCTION", "LIST"]).await?;
-        let names = libraries.iter().flat_map(Tree::branch).filter_map(|library| library.get("library_name")?.text());
-        let functions = names.map(|name| name.escape_ascii().to_string()).collect();
-        let mut survey = Self { databases: Vec::new(), left, functions, is_cluster, slots };
+        let listed = connection.query(&["FUNCTION", "LIST", "WITHCODE"]).await?;
+        let library = |it: &Tree| {
+            Some((it.get("library_name")?.text()?.escape_ascii().to_string(), it.get("library_code")?.text()?.clone()))
+        };
+        let libraries = listed.iter().flat_map(Tree::branch).filter_map(library).collect();
+        let mut survey = Self { databases: Vec::new(), left, libraries, is_cluster, slots };
         if survey.slots.is_empty() {
             survey.add(&mut connection, seed, scope).await?;
         }

@@ -22,6 +22,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+/// A group starts no further job after this time. So a slow job does not hold back the replies of the others, and the
+/// lane can turn to jobs that have waited.
+const GROUP_TIME: Duration = Duration::from_millis(100);
+
 /// Why some jobs did not commit together.
 enum Setback {
     /// The job at this index has aborted. With `is_own_fault` it would abort alone, too.
@@ -64,19 +68,25 @@ fn failed(error: Error) -> Setback {
 }
 
 impl Transactions {
-    /// Runs jobs in order, and returns an outcome for each.
+    /// Runs the first of these jobs in order, one or more, and returns their outcomes.
     pub(super) async fn run_group(&self, jobs: &[&Job]) -> Vec<Outcome> {
         let (mut outcomes, mut pending) = (Vec::with_capacity(jobs.len()), vec![Pending::Jobs(jobs)]);
+        let begun = Instant::now();
         while let Some(next) = pending.pop() {
-            let jobs = match next {
+            let has_aborted = || pending.iter().any(|later| matches!(later, Pending::Aborted(_)));
+            let all = match next {
                 Pending::Jobs([]) => continue,
+                Pending::Jobs(_) if !outcomes.is_empty() && begun.elapsed() > GROUP_TIME && !has_aborted() => break,
                 Pending::Jobs(jobs) => jobs,
                 Pending::Aborted(reply) => {
                     outcomes.push(Outcome::Failed(reply));
                     continue;
                 }
             };
-            match self.commit_together(jobs).await {
+            let mut jobs = all;
+            let committed = self.commit_together(&mut jobs).await;
+            pending.push(Pending::Jobs(&all[jobs.len()..]));
+            match committed {
                 Ok(done) => outcomes.extend(done),
                 Err(Setback::Job { index, reply, is_own_fault }) => {
                     let is_final = is_own_fault || jobs.len() == 1;
@@ -108,8 +118,8 @@ impl Transactions {
         (account, memory)
     }
 
-    /// Runs jobs as one transaction, until an attempt commits.
-    async fn commit_together(&self, jobs: &[&Job]) -> Result<Vec<Outcome>, Setback> {
+    /// Runs jobs as one transaction, until an attempt commits. Cuts off the jobs that are left for later.
+    async fn commit_together(&self, jobs: &mut &[&Job]) -> Result<Vec<Outcome>, Setback> {
         let ((account, memory), (nonce, process)) = (self.account(jobs), self.random_numbers());
         let mut drafts = Drafts::new(Transaction::new(self.host.wall(), nonce, process), &self.host, &memory);
         self.open_named_keys(jobs, &drafts, &account).await?;
@@ -131,6 +141,7 @@ impl Transactions {
                     return Err(setback);
                 }
             };
+            *jobs = &jobs[..outcomes.len()];
             let committed = drafts.transaction().commit(&self.host, deadline).await;
             if matches!(committed, Ok(Verdict::Committed { .. }) | Err(Abort::Unknown(_))) {
                 self.wake_blocked_clients(&drafts);
@@ -273,14 +284,18 @@ impl Transactions {
     }
 }
 
-/// Runs each job once. Returns their outcomes, and what to send after the commit.
+/// Runs the jobs once, as far as `GROUP_TIME` allows. Returns their outcomes, and what to send after the commit.
 async fn run_attempt(
     attempt: Attempt<'_>,
     jobs: &[&Job],
     spent: &[Cell<Duration>],
 ) -> Result<(Vec<Outcome>, Vec<Notice>), Setback> {
     let (mut outcomes, mut notices) = (Vec::with_capacity(jobs.len()), Vec::new());
+    let begun = Instant::now();
     for (index, (job, spent)) in jobs.iter().zip(spent).enumerate() {
+        if index > 0 && begun.elapsed() > GROUP_TIME {
+            break;
+        }
         let mut session = Session::new(attempt, job, spent);
         match session.run().await {
             _ if attempt.drafts.is_some_and(Drafts::is_unsupported) => return Err(Setback::Unsupported),

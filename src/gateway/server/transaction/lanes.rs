@@ -3,16 +3,21 @@
 //! A hot key then pays its round trips once for each group, and the jobs of this gateway do not make each other repeat.
 //! Lanes only save work. Conflicts between lanes, on keys that no job has named, and with other gateways are found by
 //! the commit.
+//!
+//! A job that has waited for `resp.transaction_timeout` is refused at the end of the running group. The wait of a job
+//! in a pipeline begins when the one before it has ended.
 
 use super::{GROUP_MAX, Job, Outcome, Transactions};
 use crate::exec::scheduler;
 use crate::resp::reply::Reply;
 use foldhash::fast::RandomState;
+use meshwork_core::id::NamespaceId;
 use std::{
     collections::{HashMap, VecDeque},
     hash::BuildHasher,
     rc::Rc,
     sync::{MutexGuard, PoisonError},
+    time::Instant,
 };
 use tokio::sync::oneshot;
 
@@ -21,7 +26,11 @@ const KEYS_MAX: usize = 64;
 
 /// Jobs of one connection that run in this order.
 struct Submission {
+    /// The jobs without an outcome.
     jobs: Vec<Job>,
+    done: Vec<Outcome>,
+    /// Since when the first of `jobs` waits.
+    since: Instant,
     /// The hashes of the keys that it has entered for its lane.
     keys: Vec<u64>,
     outcomes: oneshot::Sender<Vec<Outcome>>,
@@ -38,9 +47,16 @@ pub(super) struct Lanes {
 }
 
 impl Lanes {
-    /// Queues jobs. Returns the lane if it is new, and needs a task.
-    fn push(&mut self, jobs: Vec<Job>, outcomes: oneshot::Sender<Vec<Outcome>>) -> Option<u64> {
-        let named = jobs.iter().flat_map(|job| {
+    /// Queues jobs. Returns the lane if it is new, and needs a task. A client that may not write the database shares
+    /// no lane, so it delays none of its writers.
+    fn push(
+        &mut self,
+        jobs: Vec<Job>,
+        namespaces: &[NamespaceId],
+        outcomes: oneshot::Sender<Vec<Outcome>>,
+    ) -> Option<u64> {
+        let writable = jobs.iter().filter(|job| job.rights.check(namespaces[job.database], true).is_ok());
+        let named = writable.flat_map(|job| {
             let keys = job.requests.iter().flat_map(|(command, arguments)| command.keys_of(arguments));
             keys.filter(|key| !key.is_empty()).map(|key| self.hasher.hash_one((job.database, key)))
         });
@@ -55,7 +71,8 @@ impl Lanes {
             *count += usize::from(*owner == lane);
             *owner == lane
         });
-        self.queues.entry(lane).or_default().push_back(Submission { jobs, keys, outcomes });
+        let submission = Submission { jobs, done: Vec::new(), since: Instant::now(), keys, outcomes };
+        self.queues.entry(lane).or_default().push_back(submission);
         found.is_none().then_some(lane)
     }
 
@@ -93,7 +110,7 @@ impl Transactions {
     /// Runs jobs in order, and returns their outcomes. They run to their end even if the caller stops waiting.
     pub(crate) async fn run(self: &Rc<Self>, jobs: Vec<Job>) -> Vec<Outcome> {
         let (count, (sender, outcomes)) = (jobs.len(), oneshot::channel());
-        let new_lane = self.lanes().push(jobs, sender);
+        let new_lane = self.lanes().push(jobs, &self.shared.namespace_ids, sender);
         if let Some(lane) = new_lane {
             scheduler::spawn(self.clone().serve_lane(lane));
         }
@@ -102,18 +119,45 @@ impl Transactions {
     }
 
     async fn serve_lane(self: Rc<Self>, lane: u64) {
+        let timeout = self.shared.options.transaction_timeout;
         loop {
-            let group = self.lanes().take_group(lane);
+            let mut group = self.lanes().take_group(lane);
             if group.is_empty() {
                 return;
             }
-            let jobs: Vec<&Job> = group.iter().flat_map(|submission| &submission.jobs).collect();
-            let mut outcomes = self.run_group(&jobs).await.into_iter();
-            for submission in group {
-                self.lanes().leave(&submission.keys);
-                // The connection may have closed.
-                let _ = submission.outcomes.send(outcomes.by_ref().take(submission.jobs.len()).collect());
+            let overdue: Vec<_> = group.extract_if(.., |submission| submission.since.elapsed() > timeout).collect();
+            for submission in overdue {
+                let text = format!(
+                    "OVERLOADED nothing was written: other transactions on its keys ran for {} s; retry, or stop slow \
+                     scripts with SCRIPT KILL or FUNCTION KILL",
+                    timeout.as_secs_f64()
+                );
+                self.advance(lane, submission, [Outcome::Failed(Reply::Error(text))].into_iter());
             }
+            let jobs: Vec<&Job> = group.iter().flat_map(|submission| &submission.jobs).collect();
+            let (mut outcomes, mut group) = (self.run_group(&jobs).await.into_iter(), group.into_iter());
+            while outcomes.len() > 0
+                && let Some(submission) = group.next()
+            {
+                self.advance(lane, submission, outcomes.by_ref());
+            }
+            for unstarted in group.rev() {
+                self.lanes().queues.entry(lane).or_default().push_front(unstarted);
+            }
+        }
+    }
+
+    /// Gives a submission the outcomes of its first jobs. With jobs left, it queues behind the others.
+    fn advance(&self, lane: u64, mut submission: Submission, outcomes: impl Iterator<Item = Outcome>) {
+        let before = submission.done.len();
+        submission.done.extend(outcomes.take(submission.jobs.len()));
+        submission.jobs.drain(..submission.done.len() - before);
+        if submission.jobs.is_empty() {
+            self.lanes().leave(&submission.keys);
+            // The connection may have closed.
+            let _ = submission.outcomes.send(submission.done);
+        } else {
+            self.lanes().queues.entry(lane).or_default().push_back(Submission { since: Instant::now(), ..submission });
         }
     }
 }

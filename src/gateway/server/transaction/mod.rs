@@ -6,7 +6,7 @@
 //! - `lanes`: queues jobs with common keys, and runs those that wait as one group
 //! - `group`: the attempts and the commit of one group
 //! - `session`: runs the commands of one job in one attempt
-//! - `script`: `EVAL`, `SCRIPT`, and the commands that a script calls
+//! - `script`: `EVAL`, `FCALL`, `SCRIPT`, and the commands that a script calls
 //!
 //! Until all members know transactions, jobs run in *direct mode*: their commands go to the mesh one by one. Only the
 //! first write is conditional on what the job has read.
@@ -22,7 +22,9 @@ use crate::commands::row::{Command, Handler, Request};
 use crate::exec::rights::Rights;
 use crate::resp::reply::{Protocol, Reply};
 use crate::scripting::cache::{CompiledScripts, ScriptCache};
-use crate::scripting::interpreters::{Interpreters, ScriptThreads};
+use crate::scripting::compiler::Compiler;
+use crate::scripting::functions::Functions;
+use crate::scripting::interpreters::{Interpreters, ScriptSlots};
 use crate::server::Shared;
 use crate::server::multi::Watches;
 use bytes::Bytes;
@@ -104,7 +106,9 @@ pub(crate) fn runs_in_job(command: &Command) -> bool {
 pub(crate) struct TransactionState {
     lanes: Mutex<lanes::Lanes>,
     pub(crate) compiled: CompiledScripts,
-    script_threads: ScriptThreads,
+    compiler: Compiler,
+    pub(crate) functions: Functions,
+    pub(crate) script_slots: Arc<ScriptSlots>,
     /// The source of random numbers, and how many it has given.
     random: (RandomState, AtomicU64),
     /// The last answer to `TIME` in a script.
@@ -112,13 +116,15 @@ pub(crate) struct TransactionState {
 }
 
 impl TransactionState {
-    /// Long scripts run on the blocking threads of the current runtime.
     pub(crate) fn new(options: &Options) -> Self {
         let script_memory = usize::try_from(options.messages_max.saturating_mul(2)).unwrap_or(usize::MAX);
+        let compiler = Compiler::default();
         Self {
             lanes: Mutex::default(),
             compiled: CompiledScripts::default(),
-            script_threads: ScriptThreads::new(script_memory),
+            functions: Functions::new(compiler.clone()),
+            compiler,
+            script_slots: Arc::new(ScriptSlots::new(script_memory)),
             random: Default::default(),
             script_time: Mutex::default(),
         }
@@ -137,11 +143,12 @@ pub(crate) struct Transactions {
 
 impl Transactions {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        let state = &shared.transactions;
         Self {
             namespaces: (0..shared.options.databases.len()).map(|database| shared.namespace(database)).collect(),
             host: shared.mesh.transaction_host(),
-            scripts: ScriptCache::new(shared.mesh.clone(), shared.transactions.compiled.clone()),
-            interpreters: Interpreters::new(shared.transactions.script_threads.clone()),
+            scripts: ScriptCache::new(shared.mesh.clone(), state.compiled.clone(), state.compiler.clone()),
+            interpreters: Interpreters::new(state.script_slots.clone()),
             shared,
         }
     }

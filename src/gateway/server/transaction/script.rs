@@ -1,25 +1,25 @@
-//! `EVAL` and its variants inside a job, the commands that a script calls, and `SCRIPT`.
+//! `EVAL`, `FCALL` and their variants inside a job, the commands that a script calls, and `SCRIPT`.
 
 use super::session::{Interrupt, Session};
 use super::{Transactions, runs_in_job};
-use crate::commands::connection::{ConnectionCommand, ScriptCall};
+use crate::commands::connection::{ConnectionCommand, ScriptCall, ScriptName};
 use crate::commands::row::{Command, Handler, KeyCommand};
 use crate::commands::table::find_for;
 use crate::exec::rights::Rights;
 use crate::pubsub;
-use crate::resp::errors;
 use crate::resp::reply::{Protocol, REPLY_BYTES_MAX, Reply};
-use crate::scripting::interpreters::{Commands, Tier};
-use crate::scripting::{cache, split_arguments};
+use crate::resp::{errors, parser::number};
+use crate::scripting::interpreters::{Commands, Halt, Supervision, Tier};
+use crate::scripting::{cache::ScriptCache, split_arguments, worker::ScriptRun};
 use crate::server::{flush, info};
 use bytes::{Bytes, BytesMut};
 use meshwork_core::{time::Wall, wire::pubsub::Purpose};
-use meshwork_lua::{Aborted, Invocation, Stop, is_nesting_error};
-use std::sync::PoisonError;
-use std::time::{Duration, Instant};
+use meshwork_lua::{Aborted, Stop, is_nesting_error};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
-/// A script with more bytes of code and arguments runs on a thread at once, because loading them cannot be interrupted.
-const INLINE_BYTES: usize = 256 << 10;
+/// A script with more bytes of code and arguments gets a large state at once.
+const SMALL_INPUT_BYTES: usize = 256 << 10;
 
 /// `TIME` follows the mesh's time backwards if it would otherwise be this far ahead.
 const TIME_AHEAD_MAX: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ const HELP: [&str; 5] = [
     "SCRIPT <subcommand> [<arg> ...]. Subcommands are:",
     "EXISTS <sha1> [<sha1> ...]: Return whether each script is in the script cache.",
     "FLUSH [ASYNC|SYNC]: Empty the script cache of all nodes.",
-    "KILL: Answer NOTBUSY. A script blocks no plain command, and ends with resp.transaction_timeout.",
+    "KILL: Stop the long scripts of this user at this node. With the right operate, stop those of all users.",
     "LOAD <script>: Add a script to the script cache, without running it.",
 ];
 
@@ -98,13 +98,14 @@ fn not_allowed() -> Reply {
 }
 
 impl Commands for Calls<'_, '_> {
-    async fn call(&mut self, arguments: Vec<Bytes>, resp3: bool, out: &mut BytesMut) -> Result<(), Aborted> {
+    async fn call(&mut self, arguments: Vec<Bytes>, resp3: bool) -> Result<Bytes, Aborted> {
         let (protocol, most) =
             (if resp3 { Protocol::Resp3 } else { Protocol::Resp2 }, self.session.attempt.account.reply_max());
         let interrupt = match self.reply_to(&arguments, protocol).await {
             Ok(reply) if reply.bytes() <= most => {
-                reply.write(protocol, out);
-                return Ok(());
+                let mut out = BytesMut::with_capacity(reply.bytes());
+                reply.write(protocol, &mut out);
+                return Ok(out.freeze());
             }
             Ok(_) => errors::reply_too_large(most).into(),
             Err(interrupt) => interrupt,
@@ -119,6 +120,10 @@ impl Commands for Calls<'_, '_> {
         let uses_keys = command.keys_of(arguments).next().is_some();
         Some(!uses_keys || session.job.rights.check(namespace, command.writes).is_ok())
     }
+
+    fn may_repeat(&self) -> bool {
+        self.session.attempt.drafts.is_some() || !self.session.has_written
+    }
 }
 
 /// The reply for the encoded result of a script.
@@ -130,82 +135,95 @@ fn reply_of(encoded: Bytes) -> Reply {
 }
 
 impl Session<'_> {
-    /// `EVAL script numkeys key … argument …`, and its variants. A script's own error is its reply, and keeps its
-    /// earlier writes.
-    pub(super) async fn eval(&mut self, call: ScriptCall, arguments: &[Bytes]) -> Result<Reply, Interrupt> {
-        let Transactions { scripts, interpreters, shared, .. } = self.attempt.transactions;
-        let found = async {
-            let (keys, rest) = split_arguments(&arguments[1..])?;
-            let script = match call.by_sha1 {
-                true => scripts.of_sha1(&arguments[0]).await.ok_or_else(errors::no_script)?,
-                false => scripts.of_text(&arguments[0]).await?,
+    /// The script of `NAME numkeys key … argument …` with its inputs, and whether it may only read.
+    async fn find_script(&self, call: ScriptCall, arguments: &[Bytes]) -> Result<(ScriptRun, bool), Reply> {
+        let (Transactions { scripts, shared, .. }, name) = (self.attempt.transactions, &arguments[0]);
+        let inputs = split_arguments(&arguments[1..]);
+        // A script without a first line declares nothing.
+        let (script, function, declares_no_writes) = if call.by == ScriptName::Function {
+            let catalog = shared.transactions.functions.catalog(&shared.mesh).await?;
+            let (library, function) = catalog.function(name).ok_or_else(|| Reply::err("Function not found"))?;
+            number(&arguments[1]).ok_or_else(|| Reply::err("Bad number of keys provided"))?;
+            (library.script.clone(), Some(function.name.clone()), Some(function.is_read_only()))
+        } else {
+            inputs.as_ref().map_err(Reply::clone)?;
+            let script = match call.by == ScriptName::Sha1 {
+                true => scripts.of_sha1(name).await.ok_or_else(errors::no_script)?,
+                false => scripts.of_text(name).await?,
             };
-            if call.is_read_only && script.flags().has_shebang && !script.flags().no_writes {
-                return Err(Reply::err("Can not execute a script with write flag using *_ro command."));
-            }
-            Ok((script, keys, rest))
+            let flags = script.flags();
+            (script, None, flags.has_shebang.then_some(flags.no_writes))
         };
-        let (script, keys, rest) = match found.await {
-            Ok(found) => found,
+        let (keys, rest) = inputs?;
+        if call.is_read_only && declares_no_writes == Some(false) {
+            return Err(Reply::err("Can not execute a script with write flag using *_ro command."));
+        }
+        let resp3 = self.job.protocol == Protocol::Resp3;
+        let run = ScriptRun { script, function, keys: keys.to_vec(), arguments: rest.to_vec(), resp3 };
+        Ok((run, call.is_read_only || declares_no_writes == Some(true)))
+    }
+
+    /// `EVAL`, `FCALL` and their variants. A script's own error is its reply, and keeps its earlier writes.
+    pub(super) async fn eval(&mut self, call: ScriptCall, arguments: &[Bytes]) -> Result<Reply, Interrupt> {
+        let (run, is_read_only) = match self.find_script(call, arguments).await {
+            Ok((run, is_read_only)) => (Arc::new(run), is_read_only),
             Err(refused) => return Ok(refused),
         };
-        let (begun, timeout) = (Instant::now(), shared.options.transaction_timeout);
-        let invocation = Invocation {
-            keys,
-            arguments: rest,
-            resp3: self.job.protocol == Protocol::Resp3,
-            deadline: begun + timeout.saturating_sub(self.spent.get()),
-            reply_max: self.attempt.account.reply_max().min(REPLY_BYTES_MAX),
-        };
+        let (Transactions { interpreters, shared, .. }, job) = (self.attempt.transactions, self.job);
+        let timeout = shared.options.transaction_timeout;
+        let mut supervision = Supervision::new(&job.rights, timeout.saturating_sub(self.spent.get()));
+        let reply_max = self.attempt.account.reply_max().min(REPLY_BYTES_MAX);
         let (database, notices, drafts) = (self.database, self.notices.len(), self.attempt.drafts);
-        let is_read_only = call.is_read_only || script.flags().no_writes;
         let mut calls = Calls { session: self, is_read_only, time: None, interrupt: None };
-        let bytes = script.bytes() + arguments[1..].iter().map(Bytes::len).sum::<usize>();
-        let mut tier = match drafts {
-            _ if bytes > INLINE_BYTES => Tier::LargeThread,
-            Some(_) => Tier::Inline,
-            None => Tier::SmallThread,
+        let bytes = run.script.bytes() + arguments[1..].iter().map(Bytes::len).sum::<usize>();
+        let mut tier = match (drafts, bytes > SMALL_INPUT_BYTES) {
+            (Some(_), false) => Tier::Short,
+            (Some(_), true) => Tier::Large,
+            (None, false) => Tier::Direct,
+            (None, true) => Tier::Thread,
         };
         let ended = loop {
             drafts.inspect(|drafts| drafts.borrow().set_savepoint());
-            let ended = interpreters.run(tier, &script, &invocation, &mut calls).await;
-            // Only changes of drafts can be rolled back.
-            let may_repeat = drafts.is_some() || !calls.session.has_written;
-            let next = ended.as_ref().err().and_then(|stop| tier.after(*stop)).filter(|_| may_repeat);
-            drafts.inspect(|drafts| drafts.borrow().end_savepoint(next.is_none()));
-            let Some(next) = next else { break ended };
+            let ended = interpreters.run(tier, (&run, reply_max), &mut supervision, &mut calls).await;
+            drafts.inspect(|drafts| drafts.borrow().end_savepoint(!matches!(ended, Err(Halt::Outgrew(_)))));
+            let Err(Halt::Outgrew(next)) = ended else { break ended };
             (tier, calls.session.database, calls.interrupt) = (next, database, None);
             calls.session.notices.truncate(notices);
+            supervision.restart();
         };
         let interrupt = calls.interrupt;
         // `SELECT` inside a script ends with the script.
         self.database = database;
-        self.spent.set(self.spent.get() + begun.elapsed());
+        self.spent.set(self.spent.get() + supervision.spent());
         let outcome = if drafts.is_some() { "nothing was written" } else { "its earlier writes stay" };
         let text = match ended {
             Ok(encoded) => match reply_of(encoded) {
                 Reply::Error(text) if is_nesting_error(&text) => format!("{text} ({outcome})"),
                 reply => return Ok(reply),
             },
-            Err(Stop::Aborted) => match interrupt {
+            Err(Halt::Killed) => {
+                let command = if run.function.is_some() { "FUNCTION" } else { "SCRIPT" };
+                format!("ERR Script killed by user with {command} KILL, and {outcome}")
+            }
+            Err(Halt::Stopped(Stop::Aborted) | Halt::NoWorker | Halt::Outgrew(_)) => match interrupt {
                 Some(Interrupt::Abort { reply: Reply::Error(text), .. }) if drafts.is_none() => {
                     format!("{text} (this is about one command of the script; {outcome})")
                 }
                 Some(interrupt) => return Err(interrupt),
-                None => format!("ERR the script's thread has failed, and {outcome}: see the node's log"),
+                None => format!("ERR the script's interpreter has failed, and {outcome}: see the node's log"),
             },
-            Err(Stop::Timeout) => format!(
+            Err(Halt::Timeout) => format!(
                 "TIMEOUT the script ran for more than {} s, and {outcome}: do less in one script, or raise \
                  resp.transaction_timeout",
                 timeout.as_secs_f64()
             ),
-            Err(Stop::Memory) => format!(
+            Err(Halt::Stopped(Stop::Memory)) => format!(
                 "OOM the script needs more than {} MiB of memory, and {outcome}: do less in one script",
-                interpreters.memory_max(tier) >> 20
+                shared.transactions.script_slots.memory_max(tier) >> 20
             ),
-            Err(Stop::ReplyTooLarge) => format!(
+            Err(Halt::Stopped(Stop::ReplyTooLarge)) => format!(
                 "TOOLARGE the script's reply has more than {} MiB, and {outcome}: return less at a time",
-                invocation.reply_max >> 20
+                reply_max >> 20
             ),
         };
         Err(Interrupt::Abort { reply: Reply::Error(text), is_own_fault: true })
@@ -242,13 +260,14 @@ impl Transactions {
                 if let Some(refusal) = rights.denial(self.namespaces[database].id(), true) {
                     return refusal;
                 }
-                let reply = flush::run(&self.shared, true, &[cache::NAMESPACE.to_owned()], true).await;
+                let names = ScriptCache::STORES.map(|store| store.name().to_owned());
+                let reply = flush::run(&self.shared, true, &names, true).await;
                 self.shared.transactions.compiled.clear();
                 pubsub::commands::send_to_other_nodes(&self.shared.broker, Purpose::ScriptFlush, &[], &[]);
                 reply
             }
             (b"FLUSH", _) => Reply::err("SCRIPT FLUSH only support SYNC|ASYNC option"),
-            (b"KILL", []) => Reply::Error("NOTBUSY No scripts in execution right now.".to_owned()),
+            (b"KILL", []) => self.shared.transactions.script_slots.running.kill(rights, false),
             (b"HELP", []) => Reply::Array(HELP.map(Reply::Simple).to_vec()),
             (name @ (b"LOAD" | b"EXISTS" | b"KILL" | b"HELP"), _) => {
                 errors::arity(&format!("script|{}", String::from_utf8_lossy(name)))

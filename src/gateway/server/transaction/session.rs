@@ -212,6 +212,9 @@ impl<'a> Session<'a> {
                 }
             }
             Handler::Connection(ConnectionCommand::Publish { sharded }) => {
+                if let Some(refusal) = self.job.rights.denial_to_publish(&arguments[1]) {
+                    return Ok(refusal);
+                }
                 let (channel, text) = (arguments[1].clone(), arguments[2].clone());
                 pubsub::commands::check_size(&channel, &text)?;
                 self.hold(size_of::<Notice>() + channel.len() + text.len())?;

@@ -217,10 +217,13 @@ fn an_aof_is_copied_with_all_its_writes_or_refused() {
     files.iter().for_each(|(name, content)| std::fs::write(mesh.home().join(name), content).unwrap());
 
     let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
+    mesh.admin(&["upgrade", "finalize"]).done();
     for source in ["joined", "plain", "appendonlydir", "appendonlydir/appendonly.aof.manifest"] {
-        let report = mesh.cli(&["import", source]).done().out;
+        let report = mesh.admin(&["import", source]).done().out;
         assert_eq!(ours.ask("MGET price session order"), "[new nil 7]", "{source}");
         assert_eq!(report.contains("tools"), source != "plain", "{report}");
+        assert_eq!(ours.ask("FCALL one 0") == ":1", source != "plain", "{source}");
+        ours.ask("FUNCTION FLUSH");
         ours.ask("DEL price order");
     }
     mesh.cli(&["import", "cut"]).ended(1).says(&["Unexpected end of file", "redis-check-aof"]);
@@ -229,7 +232,9 @@ fn an_aof_is_copied_with_all_its_writes_or_refused() {
     }
     assert_eq!(ours.ask("DBSIZE"), ":0");
     assert!(mesh.cli(&["import", "x.1.base.rdb"]).done().out.contains("the writes after the last rewrite"));
-    mesh.cli(&["import", "joined", "--strict"]).ended(1).says(&["functions"]);
+    ours.ask("FUNCTION FLUSH");
+    assert_eq!(ours.ask(&format!("FUNCTION LOAD `{}`", library.replace("tools", "rival"))), "rival");
+    mesh.admin(&["import", "joined", "--strict"]).ended(1).says(&["libraries of functions were skipped"]);
     for (name, content) in files {
         assert_eq!(std::fs::read(mesh.home().join(name)).unwrap(), content, "{name} is unchanged");
     }

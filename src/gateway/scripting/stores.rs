@@ -1,0 +1,88 @@
+//! The namespaces in which the mesh keeps scripts and libraries. The first write creates each.
+
+use crate::exec::COMMAND_TIMEOUT;
+use meshwork_client::{ClientControl, ControlReply, Error, ErrorKind, Mesh, Namespace, NamespaceSettings};
+use meshwork_core::namespace::{Eviction, Mode};
+use std::time::{Duration, Instant};
+
+/// The `memory_max` of a namespace of scripts, so that they evict no other data.
+const TEXTS_BYTES_MAX: u64 = 16 << 20;
+/// The most bytes of all libraries together.
+pub(super) const LIBRARIES_BYTES_MAX: u32 = 2 << 20;
+/// The only reader and writer of a closed namespace. Nodes and administrators need no entry.
+const NO_CLIENT: &str = "(administrators)";
+/// The pause before a node is asked again for a namespace that was just created.
+const NAMESPACE_POLL: Duration = Duration::from_millis(5);
+
+/// One of the namespaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Store {
+    /// The texts of all scripts, by their SHA1.
+    Scripts,
+    /// Those of `SCRIPT LOAD` again, where the texts of `EVAL` cannot evict them.
+    LoadedScripts,
+    /// The libraries of `FUNCTION LOAD`. They run with their caller's rights, so no client may change them directly.
+    Functions,
+}
+
+impl Store {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Scripts => "redis-scripts",
+            Self::LoadedScripts => "redis-loaded-scripts",
+            Self::Functions => "redis-functions",
+        }
+    }
+
+    /// Calls `write`, and again after it has created the missing namespace.
+    pub(super) async fn write<T>(
+        self,
+        mesh: &Mesh,
+        write: impl AsyncFn(&Namespace) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let (namespace, begun, mut is_created) = (mesh.namespace(self.name()), Instant::now(), false);
+        loop {
+            match write(&namespace).await {
+                Err(error) if *error.kind() == ErrorKind::NoSuchNamespace && begun.elapsed() < COMMAND_TIMEOUT => {}
+                done => return done,
+            }
+            if is_created {
+                tokio::time::sleep(NAMESPACE_POLL).await;
+            } else if let Err(error) = self.create(mesh).await {
+                // Another gateway may have been first.
+                settings_of(mesh, self.name()).await?.ok_or(error)?;
+            }
+            is_created = true;
+        }
+    }
+
+    /// Creates the namespace with the replicas and the durability of `default`.
+    async fn create(self, mesh: &Mesh) -> Result<(), Error> {
+        let mut plain = mesh.fitting(NamespaceSettings::new(self.name())).await?;
+        if let Some(default) = settings_of(mesh, "default").await? {
+            plain.ack = default.ack;
+        }
+        let mut settings = plain.clone();
+        if self != Self::Scripts {
+            settings.readers = vec![NO_CLIENT.to_owned()];
+            settings.writers = vec![NO_CLIENT.to_owned()];
+        }
+        if self == Self::Functions {
+            (settings.eviction, settings.mode, settings.value_max) =
+                (Eviction::None, Mode::Strict, LIBRARIES_BYTES_MAX);
+        } else {
+            settings.memory_max = Some(TEXTS_BYTES_MAX);
+        }
+        let create = async |settings| mesh.control(ClientControl::NamespaceCreate(Box::new(settings))).await.map(drop);
+        match create(settings).await {
+            // The mesh has not finalized the upgrade that brought limits.
+            Err(error) if *error.kind() == ErrorKind::Unsupported && self == Self::Scripts => create(plain).await,
+            created => created,
+        }
+    }
+}
+
+async fn settings_of(mesh: &Mesh, name: &str) -> Result<Option<NamespaceSettings>, Error> {
+    let ControlReply::Namespaces(all) = mesh.control(ClientControl::NamespaceList).await? else { return Ok(None) };
+    Ok(all.into_iter().find(|settings| settings.name == name))
+}
