@@ -30,7 +30,7 @@ const WRITES: &str = "APPEND BITFIELD BITOP BLMOVE BLMPOP BLPOP BRPOP BRPOPLPUSH
      ZREMRANGEBYSCORE ZUNIONSTORE";
 
 /// Commands that run a script. Each call of the script needs the right of its own command.
-const SCRIPTS: [&str; 4] = ["EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO"];
+const SCRIPTS: [&str; 6] = ["EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO", "FCALL", "FCALL_RO"];
 
 /// Commands that need the right to operate.
 const OPERATIONS: [&str; 2] = ["FLUSHALL", "FLUSHDB"];
@@ -45,6 +45,7 @@ const OPEN: &[&str] = &[
     "DISCARD",
     "ECHO hello",
     "EXEC",
+    "FUNCTION LIST",
     "HELLO 3",
     "INFO keyspace",
     "MODULE LIST",
@@ -219,11 +220,20 @@ fn scripts(guarded: &Guarded) {
     let assert_denied = |reply: String, what: &str| {
         assert!(reply.starts_with('-') && reply.contains("NOPERM") && !reply.contains(SECRET), "{what}: {reply}");
     };
+    const LOAD: &str = "FUNCTION LOAD `#!lua name=any\nredis.register_function{function_name = 'any', \
+        flags = {'no-writes'}, callback = function(_, ARGV) \
+        redis.call('SELECT', 1) return redis.call(unpack(ARGV)) end}`";
+    assert_eq!(guarded.redis(0, "ada", 0).ask(LOAD), "any");
     for database in [0, 1] {
         let [mut other, mut viewer] = ["other", "viewer"].map(|name| guarded.redis(0, name, database));
         let sha1 = viewer.ask(&format!("SCRIPT LOAD {CALL}"));
         for name in SCRIPTS {
-            let eval = format!("{name} {} 1 text:f00dfeed", if name.contains("SHA") { &sha1 } else { CALL });
+            let script = match name {
+                "EVAL" | "EVAL_RO" => CALL,
+                "FCALL" | "FCALL_RO" => "any",
+                _ => &sha1,
+            };
+            let eval = format!("{name} {script} 1 text:f00dfeed");
             assert_eq!(viewer.ask(&format!("{eval} GET text:f00dfeed")), SECRET, "{name}");
             for call in ["GET text:f00dfeed", "KEYS *", "DBSIZE"] {
                 assert_denied(other.ask(&format!("{eval} {call}")), call);
