@@ -1,6 +1,6 @@
 //! The length of a decoded list with holes.
 //!
-//! `#` and `unpack` may take any *border* for the length: an index whose item is followed by nil. Clients pack
+//! `#` and `unpack` may take any *border* for the length. A border is the index before a nil. Clients pack
 //! positional arguments with MessagePack, some of them nil, and their scripts rely on the border that Redis finds.
 //! That border depends on the size of the table's array part. So this file follows the growth of a table in Lua 5.1,
 //! to which Redis assigns the items in order, nil included.
@@ -80,7 +80,7 @@ impl Shape {
         true
     }
 
-    /// The array part becomes the largest power of two of which more than half is used.
+    /// The array part becomes the largest power of two that is more than half full.
     fn resize(&mut self) {
         let used_up_to = |size: usize| self.items.iter().take(size).filter(|is_present| **is_present).count();
         let sizes = (0..=self.items.len().next_power_of_two().ilog2()).map(|exponent| 1 << exponent);

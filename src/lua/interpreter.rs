@@ -24,7 +24,7 @@ pub struct Interpreter {
 }
 
 impl Interpreter {
-    /// An interpreter whose scripts call `server`.
+    /// Creates an interpreter. Its scripts call `server`.
     pub fn new(limits: MemoryLimits, server: Rc<dyn Server>) -> Self {
         Self { limits, server, state: None }
     }

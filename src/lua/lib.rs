@@ -79,7 +79,7 @@ pub struct Flags {
 /// The memory of a Lua state, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryLimits {
-    /// The whole state, of which the libraries take about 700 KiB. Each buffer outside the state has the same limit: a
+    /// The whole state. The libraries take about 700 KiB of it. Each buffer outside the state has the same limit: a
     /// command, its reply, and the output of an encoder.
     pub total: usize,
     /// The growth in one operation of Lua, such as `string.rep`. Such an operation reaches no checkpoint.

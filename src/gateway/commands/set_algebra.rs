@@ -190,7 +190,7 @@ async fn combine(
     options: &Options,
 ) -> Result<Members, Reply> {
     let (mut members, mut batches, mut at) = (Members::new(), ctx.batches(keys, Footprint::Collection), 0);
-    // The large sources whose order does not matter. They come last, the smallest first.
+    // Large sources come last, the smallest first, if the operation allows any order.
     let (mut deferred, mut has_begun) = (Vec::new(), false);
     let score_in = |at: usize, kind: Kind| {
         move |value: &[u8]| {

@@ -2,7 +2,7 @@
 //!
 //! Each new text is written to the mesh, which may evict it (`stores`). After a miss the gateway reads the text there,
 //! and checks its SHA1. So `EVALSHA` works at every node, and after a restart. Scripts of `EVAL` never evict those of
-//! `SCRIPT LOAD`, whose callers may not be able to send the text again.
+//! `SCRIPT LOAD`: a caller inside a pipeline cannot send the text again.
 
 use super::compiler::Compiler;
 use super::stores::Store;

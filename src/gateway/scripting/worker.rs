@@ -11,7 +11,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// The stack on which scripts compile and run. Only its used pages take memory.
 pub(crate) const STACK_BYTES: usize = meshwork_core::limits::SHARD_STACK_BYTES;
-/// Threads of scripts get less processor time than those that serve requests.
+/// Script threads get less processor time than the shards.
 #[cfg(target_os = "linux")]
 const NICENESS: i32 = 5;
 
@@ -27,7 +27,7 @@ pub(crate) struct ScriptRun {
 
 /// The driver's input to a worker.
 pub(super) enum Order {
-    /// Run a script, whose reply may have so many bytes.
+    /// Run a script. The number is the limit of its reply, in bytes.
     Run(Arc<ScriptRun>, usize),
     Reply(Bytes),
     MayCall(Option<bool>),

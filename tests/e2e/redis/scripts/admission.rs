@@ -1,4 +1,4 @@
-//! Slow scripts, and those that wait behind them.
+//! Slow scripts, and the jobs queued behind them.
 
 use crate::redis::checks::{self, Cluster};
 use crate::support::mesh::Plan;
