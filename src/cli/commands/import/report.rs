@@ -177,6 +177,9 @@ fn left(left: &Left) -> Vec<String> {
     if left.later_writes {
         lines.push("the writes after the last rewrite of this AOF: import its whole appendonlydir to copy them".into());
     }
+    if left.unlisted_functions {
+        lines.push("possibly libraries of functions: allow `+function|list` at the server to copy them".into());
+    }
     if !left.unchecked.is_empty() {
         let commands = left.unchecked.iter().copied().collect::<Vec<_>>().join(" and ");
         lines.push(format!("possibly other databases or cluster nodes: the server refused {commands}"));

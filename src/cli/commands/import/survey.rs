@@ -32,6 +32,8 @@ pub(super) struct Left {
     pub(super) unchecked: BTreeSet<&'static str>,
     /// The file is the first part of an AOF, without the parts that have its later writes.
     pub(super) later_writes: bool,
+    /// The server's ACL refused `FUNCTION LIST`, so it may have libraries.
+    pub(super) unlisted_functions: bool,
 }
 
 /// A range of slots in `CLUSTER SLOTS`.
@@ -80,6 +82,7 @@ impl Survey {
         }
         // A server before Redis 7 has no functions, and refuses the command.
         let listed = connection.query(&["FUNCTION", "LIST", "WITHCODE"]).await?;
+        left.unlisted_functions = listed.as_ref().is_err_and(|reason| reason.starts_with("NOPERM"));
         let library = |it: &Tree| {
             Some((it.get("library_name")?.text()?.escape_ascii().to_string(), it.get("library_code")?.text()?.clone()))
         };
