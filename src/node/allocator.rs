@@ -1,7 +1,8 @@
 //! An allocator that returns the memory of evicted entries to the system when clients need it.
 //!
 //! An allocator keeps a freed segment of the memtable for blocks of the same size. The small buffers of clients would
-//! then take new memory, although the shard has evicted entries for them.
+//! then take new memory, although the shard has evicted entries for them. It also keeps the long buffers of replies
+//! for a second, for each thread, so that they would add up beyond the budget of replies.
 
 use std::{
     alloc::{GlobalAlloc, Layout},
@@ -10,16 +11,18 @@ use std::{
 
 /// The sizes of the memtable's segments in a shard of 8 MiB or more. Each is a multiple of every page size.
 const SEGMENT_BYTES: [usize; 3] = [64 << 10, 128 << 10, 256 << 10];
+/// Every block of this size or more is released too.
+const LONG_BYTES: usize = SEGMENT_BYTES[2];
 /// A shard evicts in the background, and has made up for a growth after this many ticks.
 const RELEASE_TICKS: u8 = 3;
 
 thread_local! {
-    /// The ticks for which this thread still releases the segments that it frees.
+    /// The ticks for which this thread still releases the segments and long blocks that it frees.
     static TICKS_LEFT: Cell<u8> = const { Cell::new(0) };
 }
 
-/// The memory of clients has grown. For a moment, the segments that this thread frees leave the resident memory, if the
-/// program uses a [`Releasing`].
+/// The memory of clients has grown, or is short. For a moment, the segments and long blocks that this thread frees
+/// leave the resident memory, if the program uses a [`Releasing`].
 pub(crate) fn begin_releasing() {
     TICKS_LEFT.set(RELEASE_TICKS);
 }
@@ -57,7 +60,8 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Releasing<A> {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        if layout.size() >= SEGMENT_BYTES[0] && SEGMENT_BYTES.contains(&layout.size()) && TICKS_LEFT.get() > 0 {
+        let is_released = |size| size >= LONG_BYTES || SEGMENT_BYTES.contains(&size);
+        if layout.size() >= SEGMENT_BYTES[0] && is_released(layout.size()) && TICKS_LEFT.get() > 0 {
             // SAFETY: `sysconf` has no preconditions.
             let page = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(SEGMENT_BYTES[0]);
             let skipped = block.addr().next_multiple_of(page) - block.addr();

@@ -111,6 +111,10 @@ pub trait LocalLink: Send + Sync {
     #[doc(hidden)]
     fn record_turn(&self, _shard: u16, _took: std::time::Duration) {}
 
+    /// Such tasks wait for memory. For a moment, the long buffers that this thread frees return to the system.
+    #[doc(hidden)]
+    fn release_freed_memory(&self) {}
+
     /// The layout and the members' addresses; `None` until there is a layout.
     fn routing(&self) -> Option<Routing>;
 

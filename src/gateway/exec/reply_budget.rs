@@ -16,11 +16,12 @@
 use crate::exec::scheduler::TIME_SLICE;
 use crate::resp::errors;
 use crate::resp::reply::Reply;
+use meshwork_core::wire::local::LocalLink;
 use std::{
     cell::Cell,
     rc::Rc,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Instant,
@@ -61,6 +62,17 @@ pub(crate) struct ReplyBudget {
     reported: [Arc<AtomicU64>; 2],
     /// The size of long values that were read recently. It falls with each short one.
     recent_value: AtomicUsize,
+    /// The node in this process.
+    node: Node,
+}
+
+#[derive(Default)]
+struct Node(OnceLock<Arc<dyn LocalLink>>);
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Node")
+    }
 }
 
 /// The sums over all accounts.
@@ -92,9 +104,22 @@ impl ReplyBudget {
             freed: Notify::new(),
             reported,
             recent_value: AtomicUsize::new(0),
+            node: Node::default(),
         };
         budget.refresh(&Totals::default());
         budget
+    }
+
+    /// Makes the budget tell this node when connections wait for memory.
+    pub(crate) fn set_node(&self, node: &Arc<dyn LocalLink>) {
+        self.node.0.get_or_init(|| node.clone());
+    }
+
+    /// Counts memory that cannot wait against the node's limit, up to `reply_max`, until the result is dropped.
+    pub(crate) fn report(&self, bytes: usize) -> Reported {
+        let bytes = bytes.min(self.reply_max) as u64;
+        self.reported.iter().for_each(|counter| _ = counter.fetch_add(bytes, Ordering::Relaxed));
+        Reported(self.reported.clone(), bytes)
     }
 
     fn totals(&self) -> MutexGuard<'_, Totals> {
@@ -113,6 +138,15 @@ impl ReplyBudget {
         };
         let long = if totals.waiting == 0 { free(self.limits(usize::MAX)) } else { 0 };
         self.available.store(long.max(free(self.limits(0)).min(SHORT_BYTES)), Ordering::Relaxed);
+    }
+}
+
+/// See `ReplyBudget::report`.
+pub(crate) struct Reported([Arc<AtomicU64>; 2], u64);
+
+impl Drop for Reported {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|counter| _ = counter.fetch_sub(self.1, Ordering::Relaxed));
     }
 }
 
@@ -225,6 +259,7 @@ impl Account {
         let _lock = self.queue.lock().await;
         let mut first = None;
         loop {
+            self.budget.node.0.get().inspect(|node| node.release_freed_memory());
             let freed = self.budget.freed.notified();
             if let Some(reservation) = self.grant(bytes, first.is_some()) {
                 return reservation;

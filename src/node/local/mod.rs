@@ -214,6 +214,10 @@ impl LocalLink for NodeLink {
         Some(self.shared.status())
     }
 
+    fn release_freed_memory(&self) {
+        crate::allocator::begin_releasing();
+    }
+
     fn publish(&self, frame: Bytes) -> bool {
         self.send_published(None, frame)
     }
