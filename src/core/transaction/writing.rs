@@ -14,6 +14,8 @@ use super::{EFFECT_BYTES_MAX, EFFECTS_BYTES_MAX, LEASE, RETRY_MS, WINDOW_BYTES, 
 
 /// The parts of an effect are sent at most this often, if owners lose them.
 const STAGINGS_MAX: usize = 4;
+/// Even in a late commit, long effects get the lease divided by this before the other effects are sent.
+const HEAD_START_SHARE: u64 = 16;
 
 /// The steps that write one effect.
 struct Write<N> {
@@ -38,29 +40,56 @@ impl<N: Clone> Write<N> {
         }
         Ok(true)
     }
+}
 
-    /// Ends a long effect whose parts were sent. The replicas acknowledge it when they have pulled the result, which
-    /// may take several attempts. `None`: owners have lost the parts too often.
-    async fn complete<H: Host<Node = N>>(&self, host: &H) -> Result<Option<Response>, CallError<H::Error>> {
-        let (mut stagings, mut maybe_applied) = (1, false);
-        loop {
-            let failed = match send_one(host, self.last.clone()).await {
-                Ok(response) if !response.is_conflict => return Ok(Some(response)),
-                Ok(_) if stagings == STAGINGS_MAX => return Ok(None),
-                Ok(_) => {
-                    // The host may have sent the step to another owner first, which had the parts.
-                    (stagings, maybe_applied) = (stagings + 1, true);
-                    let Err(failed) = self.stage(host, self.last.deadline).await else { continue };
-                    failed
-                }
-                Err(failed) => failed,
-            };
-            let is_transient = failed.maybe_applied || maybe_applied && failed.is_unreachable;
-            maybe_applied |= failed.maybe_applied;
-            if !is_transient || host.millis() >= self.last.deadline {
-                return Err(CallError { maybe_applied, ..failed });
+/// A long effect after its parts were sent. The replicas acknowledge its last part when they have pulled the result,
+/// which may take several attempts.
+struct Ending<H: Host> {
+    write: Write<H::Node>,
+    stagings: usize,
+    maybe_applied: bool,
+    /// The acknowledgements, or the last failure. That is `None` if an owner has lost the parts.
+    result: Result<u8, Option<CallError<H::Error>>>,
+}
+
+impl<H: Host> Ending<H> {
+    /// Takes the result of the last part, and sends lost parts again. Returns whether another attempt can succeed.
+    async fn on_result(&mut self, host: &H, result: Result<Response, CallError<H::Error>>, deadline: u64) -> bool {
+        let failed = match result {
+            Ok(Response { is_conflict: false, acks, .. }) => {
+                self.result = Ok(acks);
+                return false;
             }
-            host.back_off().await;
+            Ok(_) => {
+                // The host may have sent the step to another owner first, which had the parts.
+                (self.stagings, self.maybe_applied, self.result) = (self.stagings + 1, true, Err(None));
+                if self.stagings > STAGINGS_MAX {
+                    return false;
+                }
+                let Err(failed) = self.write.stage(host, deadline).await else { return true };
+                failed
+            }
+            Err(failed) => failed,
+        };
+        let is_transient = failed.maybe_applied || self.maybe_applied && failed.is_unreachable;
+        self.maybe_applied |= failed.maybe_applied;
+        self.result = Err(Some(CallError { maybe_applied: self.maybe_applied, ..failed }));
+        is_transient
+    }
+
+    /// Sends the unacknowledged last parts concurrently, again and again until `deadline`.
+    async fn end_all(all: &mut [Self], host: &H, deadline: u64) {
+        let mut open: Vec<_> = all.iter_mut().filter(|it| it.result.is_err() && it.stagings <= STAGINGS_MAX).collect();
+        while !open.is_empty() && host.millis() < deadline {
+            let results = host.send(open.iter().map(|it| Call { deadline, ..it.write.last.clone() }).collect()).await;
+            for (ending, result) in std::mem::take(&mut open).into_iter().zip(results) {
+                if ending.on_result(host, result, deadline).await {
+                    open.push(ending);
+                }
+            }
+            if !open.is_empty() {
+                host.back_off().await;
+            }
         }
     }
 }
@@ -128,7 +157,7 @@ impl Transaction {
         self.release(host).await;
         let (mut acks, single) = (None, waves.iter().flatten().next().map(|write| write.last.key.clone()));
         for wave in waves {
-            let written = self.write_wave(host, wave, deadline, lease).await;
+            let written = self.write_wave(host, wave, (commit_by, deadline), lease).await;
             match (written, &log) {
                 (Ok(least), _) => acks = acks.into_iter().chain(least).min(),
                 (Err(failed), Some(log)) => {
@@ -147,24 +176,22 @@ impl Transaction {
         Ok(Verdict::Committed { acks })
     }
 
-    /// Writes effects, and returns the fewest acknowledgements of one. The error `None` is as for `Write::complete`.
+    /// Writes effects, and returns the fewest acknowledgements of one. The error is as in `Ending::result`.
     async fn write_wave<H: Host>(
         &mut self,
         host: &H,
         mut wave: Vec<Write<H::Node>>,
-        deadline: u64,
+        (commit_by, deadline): (u64, u64),
         lease: u64,
     ) -> Result<Option<u8>, Option<CallError<H::Error>>> {
+        let long = wave.extract_if(.., |write| !write.parts.is_empty());
+        let mut long: Vec<Ending<H>> =
+            long.map(|write| Ending { write, stagings: 1, maybe_applied: false, result: Err(None) }).collect();
+        // Long effects come first, so that plain reads find a moved collection under one of its keys. But the other
+        // effects must arrive while their locks last.
+        Ending::end_all(&mut long, host, commit_by.max(host.millis() + lease / HEAD_START_SHARE)).await;
+        let deadline = if long.is_empty() { deadline } else { deadline.max(host.millis() + RETRY_MS) };
         let mut acks: Option<u8> = None;
-        // Long effects come first. Plain reads would otherwise find a moved collection under neither key.
-        for mut long in wave.extract_if(.., |write| !write.parts.is_empty()) {
-            long.last.deadline = deadline.max(host.millis() + lease);
-            let response = long.complete(host).await?.ok_or(None)?;
-            acks = acks.into_iter().chain([response.acks]).min();
-            // Its owner has kept the lock, so that no edit has timed out behind the replicas' pulls.
-            self.slot(&long.last.key).may_be_locked = true;
-        }
-        let deadline = if acks.is_some() { deadline.max(host.millis() + RETRY_MS) } else { deadline };
         let mut calls = wave.into_iter().map(|write| Call { deadline, ..write.last });
         while let window = window(&mut calls)
             && !window.is_empty()
@@ -172,6 +199,12 @@ impl Transaction {
             for result in host.send(window).await {
                 acks = acks.into_iter().chain([result?.acks]).min();
             }
+        }
+        Ending::end_all(&mut long, host, deadline.max(host.millis() + lease)).await;
+        for Ending { write, result, .. } in long {
+            acks = acks.into_iter().chain([result?]).min();
+            // Its owner has kept the lock, so that no edit has timed out behind the replicas' pulls.
+            self.slot(&write.last.key).may_be_locked = true;
         }
         Ok(acks)
     }
