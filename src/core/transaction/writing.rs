@@ -157,7 +157,7 @@ impl Transaction {
         self.release(host).await;
         let (mut acks, single) = (None, waves.iter().flatten().next().map(|write| write.last.key.clone()));
         for wave in waves {
-            let written = self.write_wave(host, wave, (commit_by, deadline), lease).await;
+            let written = self.write_wave(host, wave, (commit_by, deadline), lease, log.is_some()).await;
             match (written, &log) {
                 (Ok(least), _) => acks = acks.into_iter().chain(least).min(),
                 (Err(failed), Some(log)) => {
@@ -183,14 +183,18 @@ impl Transaction {
         mut wave: Vec<Write<H::Node>>,
         (commit_by, deadline): (u64, u64),
         lease: u64,
+        has_log: bool,
     ) -> Result<Option<u8>, Option<CallError<H::Error>>> {
+        // Without a log, parts that are sent again could arrive after their lock has ended.
+        let stagings = if has_log { 1 } else { STAGINGS_MAX };
         let long = wave.extract_if(.., |write| !write.parts.is_empty());
         let mut long: Vec<Ending<H>> =
-            long.map(|write| Ending { write, stagings: 1, maybe_applied: false, result: Err(None) }).collect();
+            long.map(|write| Ending { write, stagings, maybe_applied: false, result: Err(None) }).collect();
         // Long effects come first, so that plain reads find a moved collection under one of its keys. But the other
         // effects must arrive while their locks last.
-        Ending::end_all(&mut long, host, commit_by.max(host.millis() + lease / HEAD_START_SHARE)).await;
-        let deadline = if long.is_empty() { deadline } else { deadline.max(host.millis() + RETRY_MS) };
+        let head_start_ends = commit_by.max(host.millis() + lease / HEAD_START_SHARE);
+        Ending::end_all(&mut long, host, head_start_ends.min(deadline)).await;
+        let deadline = if has_log && !long.is_empty() { deadline.max(host.millis() + RETRY_MS) } else { deadline };
         let mut acks: Option<u8> = None;
         let mut calls = wave.into_iter().map(|write| Call { deadline, ..write.last });
         while let window = window(&mut calls)
@@ -200,7 +204,9 @@ impl Transaction {
                 acks = acks.into_iter().chain([result?.acks]).min();
             }
         }
-        Ending::end_all(&mut long, host, deadline.max(host.millis() + lease)).await;
+        // The pulls may outlast the lock.
+        let has_begun = has_log || long.iter().all(|ending| ending.maybe_applied);
+        Ending::end_all(&mut long, host, if has_begun { deadline.max(host.millis() + lease) } else { deadline }).await;
         for Ending { write, result, .. } in long {
             acks = acks.into_iter().chain([result?]).min();
             // Its owner has kept the lock, so that no edit has timed out behind the replicas' pulls.
