@@ -29,12 +29,10 @@ pub enum Purpose {
     SubscribersAck,
     /// Announces the sender's slot table, and the tables given to clients. The channel is the sender's id.
     SlotTable,
-    /// Claims keys, or carries transactions for the holder of a claim. The channel names the sender's process.
-    Jobs,
 }
 
 impl Purpose {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 8] = [
         Self::Channel,
         Self::Sharded,
         Self::Gateway,
@@ -43,7 +41,6 @@ impl Purpose {
         Self::Subscribers,
         Self::SubscribersAck,
         Self::SlotTable,
-        Self::Jobs,
     ];
 }
 

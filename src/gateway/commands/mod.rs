@@ -11,7 +11,6 @@ pub(crate) mod blocking;
 pub(crate) mod connection;
 pub(crate) mod events;
 pub(crate) mod expire;
-mod filling;
 mod geo;
 mod hash_expiry;
 pub(crate) mod hashes;

@@ -410,14 +410,7 @@ impl Connection {
                     let run_atomically = async || {
                         let requests = vec![(command, arguments.clone())];
                         let (rights, server_name) = (job.rights.clone(), job.server_name.clone());
-                        let job = Job {
-                            requests,
-                            watches: Watches::default(),
-                            rights,
-                            server_name,
-                            is_slow: false.into(),
-                            ..job
-                        };
+                        let job = Job { requests, watches: Watches::default(), rights, server_name, ..job };
                         is_published.set(true);
                         self.transactions.run(vec![job]).await.pop().expect("an outcome for each job").into_reply()
                     };

@@ -103,8 +103,6 @@ impl Locks {
         }
         let lock = self.locks.entry(hash).or_insert_with(new);
         lock.is_granted &= lock.id == id;
-        // The sender relies on the lease of its grant.
-        let ends = if lock.id == id { ends.max(lock.ends) } else { ends };
         (lock.id, lock.decider, lock.ends, lock.ends_with) = (id, decider, ends, None);
         self.due = Some(self.due.map_or(ends, |due| due.min(ends)));
     }
@@ -123,15 +121,6 @@ impl Locks {
     pub(crate) fn expect_effect(&mut self, hash: KeyHash, id: TransactionId, writer: NodeId, version: Version) {
         if let Some(lock) = self.locks.get_mut(&hash).filter(|lock| lock.id == id) {
             (lock.decider, lock.ends_with) = (writer, Some(version));
-        }
-    }
-
-    /// `writer` has stored the effect of this transaction in this copy, and keeps the lock until `ends`.
-    pub(crate) fn prolong_after_effect(&mut self, hash: KeyHash, id: TransactionId, writer: NodeId, ends: Mono) {
-        if let Some(lock) = self.locks.get_mut(&hash).filter(|lock| lock.id == id) {
-            self.bytes -= lock.reserved_in_run.take().map_or(0, |(_, key)| key.len() as u64);
-            (lock.decider, lock.ends, lock.ends_with) = (writer, ends, None);
-            self.due = Some(self.due.map_or(ends, |due| due.min(ends)));
         }
     }
 

@@ -6,12 +6,10 @@
 //! Invariants:
 //! - Only a complete log is replayed.
 //! - Each write is repeated until it is acknowledged, or `GIVE_UP_AFTER` has passed.
-//! - The parts of a long effect go to one owner, one after another. After a failure they start again.
 
 use crate::id::TransactionId;
-use crate::limits::WRITE_TIMEOUT;
 use crate::time::Mono;
-use crate::transaction::step::{LoggedWrite, Step, Urgency, part_of};
+use crate::transaction::step::{LoggedWrite, Step, Urgency};
 use crate::value::Hlc;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,8 +59,6 @@ struct Log {
     parts: Vec<Option<Bytes>>,
     /// The unacknowledged writes that are being replayed, by request id.
     window: BTreeMap<u64, Bytes>,
-    /// `parts` before the first part of the long effect that is being replayed.
-    before_effect: Option<Vec<Option<Bytes>>>,
     bytes: u64,
     /// The version of its oldest effect.
     oldest: Option<Hlc>,
@@ -107,16 +103,7 @@ impl BatchLog {
         let log = self.logs.entry(id).or_insert_with(|| {
             self.bytes += LOG_BYTES;
             let parts = vec![None; usize::from(parts)];
-            Log {
-                parts,
-                window: BTreeMap::new(),
-                before_effect: None,
-                bytes: LOG_BYTES,
-                oldest: None,
-                stored: now,
-                due,
-                attempt: 0,
-            }
+            Log { parts, window: BTreeMap::new(), bytes: LOG_BYTES, oldest: None, stored: now, due, attempt: 0 }
         });
         log.due = due;
         self.due = Some(self.due.map_or(due, |other| other.min(due)));
@@ -143,10 +130,8 @@ impl BatchLog {
     /// The write with this request id needs no further attempt.
     pub(crate) fn on_done(&mut self, now: Mono, request: u64) {
         for log in self.logs.values_mut() {
-            if let Some(entry) = log.window.remove(&request).filter(|_| log.window.is_empty()) {
-                let has_next_part = part_in(&entry).is_some_and(|(_, is_last)| !is_last);
-                log.before_effect.take_if(|_| !has_next_part);
-                (log.due, log.attempt, self.due) = (now, if has_next_part { log.attempt - 1 } else { 0 }, Some(now));
+            if log.window.remove(&request).is_some() && log.window.is_empty() {
+                (log.due, log.attempt, self.due) = (now, 0, Some(now));
             }
         }
     }
@@ -164,10 +149,6 @@ impl BatchLog {
         }
         for (id, log) in self.logs.iter_mut().filter(|(_, log)| log.due <= now) {
             let is_complete = log.parts.iter().all(Option::is_some);
-            // A part that is still in the window has failed, and the next attempt goes to another owner.
-            if let Some(before) = log.before_effect.take_if(|_| !log.window.is_empty()) {
-                (log.parts, log.window) = (before, BTreeMap::new());
-            }
             if is_complete && log.window.is_empty() {
                 log.fill_window(&mut self.last_id);
             }
@@ -185,8 +166,7 @@ impl BatchLog {
             };
             let replay = |(id, entry): (&u64, &Bytes)| Replay { id: *id, attempt, urgency, entry: entry.clone() };
             replays.extend(log.window.iter().map(replay));
-            let pause = (PAUSE_MIN * (1 << (attempt / 4).min(4))).min(PAUSE_MAX);
-            log.due = now + if log.before_effect.is_some() { pause.max(WRITE_TIMEOUT) } else { pause };
+            log.due = now + (PAUSE_MIN * (1 << (attempt / 4).min(4))).min(PAUSE_MAX);
             log.attempt += 1;
         }
         ended.into_iter().for_each(|id| self.forget(id));
@@ -223,29 +203,16 @@ fn version_of(write: LoggedWrite<'_>) -> Option<Hlc> {
     Some(reservation.at.hlc)
 }
 
-/// As `part_of`, for the first write of these entries.
-fn part_in(entries: &[u8]) -> Option<(u32, bool)> {
-    part_of(LoggedWrite::all(entries).next()?.step)
-}
-
 impl Log {
-    /// Moves the next writes into the empty window. A part of a long effect is alone there.
+    /// Moves the next writes into the empty window.
     fn fill_window(&mut self, last_id: &mut u64) {
         let mut bytes = 0;
-        for at in 0..self.parts.len() {
+        for part in self.parts.iter_mut().flatten() {
             while self.window.len() < WINDOW_WRITES && bytes < WINDOW_BYTES {
-                let rest = self.parts[at].as_deref().unwrap_or_default();
-                let Some(length) = LoggedWrite::all(rest).next().map(|write| write.encoded_len()) else { break };
-                let is_part = part_in(rest).is_some();
-                if is_part && !self.window.is_empty() {
-                    return;
-                }
-                if is_part && self.before_effect.is_none() {
-                    self.before_effect = Some(self.parts.clone());
-                }
+                let Some(length) = LoggedWrite::all(part).next().map(|write| write.encoded_len()) else { break };
                 *last_id += 1;
-                self.window.extend(self.parts[at].as_mut().map(|rest| (*last_id, rest.split_to(length))));
-                bytes += if is_part { WINDOW_BYTES } else { length };
+                self.window.insert(*last_id, part.split_to(length));
+                bytes += length;
             }
         }
     }

@@ -4,7 +4,6 @@
 
 mod commits;
 mod faults;
-mod large;
 mod locked_keys;
 pub(crate) mod sender;
 
