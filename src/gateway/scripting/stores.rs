@@ -76,7 +76,7 @@ impl Store {
         let create = async |settings| mesh.control(ClientControl::NamespaceCreate(Box::new(settings))).await.map(drop);
         match create(settings).await {
             // The mesh has not finalized the upgrade that brought limits.
-            Err(error) if *error.kind() == ErrorKind::Unsupported && self == Self::Scripts => create(plain).await,
+            Err(error) if *error.kind() == ErrorKind::Invalid && self == Self::Scripts => create(plain).await,
             created => created,
         }
     }
