@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::{collections::BTreeSet, path::Path};
 
 /// Seeds that found a bug in core, with the bug.
-const FOUND: [(u64, &str); 38] = [
+const FOUND: [(u64, &str); 43] = [
     (0xe002f5, "S1: of three owners one was left, and it was none of the two that had acknowledged"),
     (0xe033c0, "S3: a write that was stamped again and refused had been read under its first stamp"),
     (0xe0068b, "S7: the first mend of that took a vote back that had been given"),
@@ -56,6 +56,11 @@ const FOUND: [(u64, &str); 38] = [
     (0x0680_8b0c_3c32_092a, "S13: three processes of one machine made its wrong clock the majority"),
     (0x7a_009c, "S29: the replay of a batch log brought back an element of a list that was collected early"),
     (0x7a_0222, "S15: the checker missed that a replica had pulled a forgotten collection back"),
+    (0x91_009b, "S28: a long effect without a quorum held back the other effects until their locks had ended"),
+    (0x91_0099, "S28: a paused sender wrote a long effect without a log after its lock had ended"),
+    (0x91_01ac, "S30: the sender of a long effect unlocked copies that were still pulling it"),
+    (0x91_01b7, "S28: a replayed effect without a quorum held back a long one until its lock had ended"),
+    (0x91_01bb, "L9: a lock failed for lack of the vote of an owner that it had to yield to"),
 ];
 
 #[test]

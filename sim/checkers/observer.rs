@@ -293,6 +293,8 @@ impl Observer {
                 Op::Put { .. } => "guarded put",
                 Op::Delete { .. } => "delete",
                 Op::Touch { .. } => "touch",
+                // Only the last part of an effect changes an entry, and claims a quorum.
+                Op::Transact { step } if matches!(step::part_of(step), Some((_, false))) => "decided step",
                 Op::Transact { step } if step::writes(step) => "edit",
                 Op::Transact { step } if step::is_decided(step) => "decided step",
                 Op::Transact { .. } => "local step",

@@ -64,6 +64,10 @@ pub struct Config {
     /// Collections above this size live in trees, and their joins take tiny steps; `None`: they stay flat.
     #[serde(default)]
     pub large_from: Option<u16>,
+    /// Senders of transactions draw tiny limits, so that effects travel in parts and absent keys get no lock. They
+    /// send their steps through their own node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_tiny_transactions: bool,
     /// The SSD tier of every shard; `None`: there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tier: Option<Tier>,
@@ -254,6 +258,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         collects_early: Stream::new(seed, Purpose::EarlyCollection, 0).chance(300),
         driver: Default::default(),
         large_from: Stream::new(seed, Purpose::LargeCollections, 0).pick(&[None, None, Some(0), Some(200), Some(600)]),
+        has_tiny_transactions: Stream::new(seed, Purpose::LargeCollections, 1).chance(600),
         tier: None,
         edits: 0,
         sessions: 0,

@@ -68,11 +68,14 @@ pub enum Feature {
     RetiredFlushes,
     /// The messages of one turn may share a frame. Other nodes get a frame for each.
     Batches,
+    /// A transaction may write a long effect in parts, touch a string without its value, and send its scripts' times.
+    /// Other nodes do not know these steps.
+    LongEffects,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -90,6 +93,7 @@ impl Feature {
         Self::Reclaim,
         Self::RetiredFlushes,
         Self::Batches,
+        Self::LongEffects,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -112,6 +116,7 @@ impl Feature {
             Self::Reclaim => "reclaim",
             Self::RetiredFlushes => "retired-flushes",
             Self::Batches => "batches",
+            Self::LongEffects => "long-effects",
         }
     }
 
@@ -369,6 +374,7 @@ mod tests {
             "from-the-future",
             "large-collections",
             "large-stores",
+            "long-effects",
             "namespace-limits",
             "namespace-settings",
             "reclaim",

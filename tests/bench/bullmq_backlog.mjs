@@ -1,5 +1,5 @@
 // Adds a backlog of jobs to one BullMQ queue, works through it at all nodes, and exits 1 if a job is lost.
-// Started by large_collections.py: node bullmq_backlog.mjs JOBS PORT...
+// Started by queues.py and large_collections.py: node bullmq_backlog.mjs JOBS PORT...
 import { Queue, Worker } from "bullmq";
 import { setTimeout as sleep } from "node:timers/promises";
 

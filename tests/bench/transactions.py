@@ -132,13 +132,13 @@ def encode_set(key: int) -> bytes:
     return encode("SET", f"key:{key:012}", VALUE)
 
 
-def exchange(server: Server, clients: int, requests: Iterator[bytes], reply: bytes, seconds: float) -> Sample:
+def exchange(ports: list[int], clients: int, requests: Iterator[bytes], reply: bytes, seconds: float) -> Sample:
     """Keeps one request in flight on each connection, until the time or the requests end. All must get `reply`."""
     with contextlib.ExitStack() as stack:
         selector = stack.enter_context(selectors.DefaultSelector())
         received: dict[socket.socket, bytes] = {}
-        for _ in range(clients):
-            link = stack.enter_context(socket.create_connection(("127.0.0.1", server.port), REPLY_TIMEOUT))
+        for port in itertools.islice(itertools.cycle(ports), clients):
+            link = stack.enter_context(socket.create_connection(("127.0.0.1", port), REPLY_TIMEOUT))
             link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             selector.register(link, selectors.EVENT_READ, link)
             received[link] = b""
@@ -170,7 +170,7 @@ def exchange(server: Server, clients: int, requests: Iterator[bytes], reply: byt
 def fill(server: Server) -> None:
     """Writes all keys, so that reads hit and each round of writes overwrites."""
     batches = (b"".join(map(encode_set, range(first, first + 100))) for first in range(0, KEYS, 100))
-    exchange(server, 4, batches, b"+OK\r\n" * 100, float("inf"))
+    exchange([server.port], 4, batches, b"+OK\r\n" * 100, float("inf"))
 
 
 def plain_get(server: Server) -> Load:
@@ -190,7 +190,7 @@ def sets_in_multi(server: Server) -> Load:
     requests = itertools.cycle([encode("MULTI") + body + encode("EXEC") for body in bodies])
     queued, written = b"+QUEUED\r\n" * TRANSACTION_SETS, b"+OK\r\n" * TRANSACTION_SETS
     reply = b"+OK\r\n%b*%d\r\n%b" % (queued, TRANSACTION_SETS, written)
-    return lambda seconds: exchange(server, CLIENTS, requests, reply, seconds)
+    return lambda seconds: exchange([server.port], CLIENTS, requests, reply, seconds)
 
 
 def pipelined_hset(server: Server) -> Load:

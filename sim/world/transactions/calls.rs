@@ -87,9 +87,15 @@ impl Cluster<'_> {
         self.push_input(self.at + pause, Some(sender), Input::Send(id));
     }
 
+    /// Whether the next attempt goes to the port of the sender's own node, as a gateway's first attempt does.
+    fn takes_port(&self, open: &OpenCall) -> bool {
+        let is_step = matches!(open.call.payload, Payload::Step(_)) && open.call.node.is_none();
+        self.plan.config.has_tiny_transactions && is_step && open.attempts == 0
+    }
+
     /// The node for the next attempt: the first live owner for an edit, or else the nearest one. A retry takes the
     /// next.
-    fn route(&self, id: u64, OpenCall { call, sender, retries, .. }: &OpenCall) -> Option<NodeId> {
+    fn route(&self, id: u64, open @ OpenCall { call, sender, retries, .. }: &OpenCall) -> Option<NodeId> {
         let view = &self.processes[*sender as usize].view;
         let (partition, copies) = (
             self.hasher.hash(call.key.0, &call.key.1).partition(self.plan.config.partitions),
@@ -103,12 +109,16 @@ impl Cluster<'_> {
         };
         let nearest = || live.iter().position(|owner| *owner == view.me).unwrap_or((id - FIRST) as usize);
         let first = if is_decided { 0 } else { nearest() };
-        call.node.or(live.get((first + *retries as usize) % live.len().max(1)).copied()).or(Some(view.me))
+        call.node
+            .or(self.takes_port(open).then_some(view.me))
+            .or(live.get((first + *retries as usize) % live.len().max(1)).copied())
+            .or(Some(view.me))
     }
 
     pub(super) fn send_attempt(&mut self, id: u64) {
         let Some(open) = self.transactions.calls.get(&id) else { return };
-        let (sender, call, node) = (open.sender, open.call.clone(), self.route(id, open));
+        let (sender, call, node, embedded) =
+            (open.sender, open.call.clone(), self.route(id, open), self.takes_port(open));
         let timeout_ms = call.deadline.saturating_sub(self.now_of(sender).mono.millis()).min(TIMEOUT_MS);
         let receiver = self.live().into_iter().find(|process| Some(self.processes[*process as usize].node_id) == node);
         let Some(receiver) = receiver.filter(|_| timeout_ms > 0) else {
@@ -130,7 +140,11 @@ impl Cluster<'_> {
             key: &call.key.1,
             op,
             vote: None,
-            options: RequestOptions { deadline: Some(deadline).filter(|_| op != Op::Get), ..RequestOptions::default() },
+            options: RequestOptions {
+                deadline: Some(deadline).filter(|_| op != Op::Get),
+                embedded,
+                ..RequestOptions::default()
+            },
         };
         if !self.network.is_blocked(from, to) && !self.network.is_blocked(to, from) {
             self.send_request(CLIENT, receiver, &request);

@@ -17,6 +17,7 @@ use crate::time::Time;
 use crate::world::{Cluster, Event, sessions};
 use host::{Mailbox, SimHost};
 use meshwork_core::transaction::Key;
+use meshwork_core::{features::Feature, transaction::Limits};
 use programs::{Program, Run};
 use std::{
     cell::RefCell,
@@ -129,8 +130,19 @@ impl Cluster<'_> {
             calls: 0,
             operation,
         })));
-        let run =
-            Run { host: host.clone(), keys: Rc::clone(&self.transactions.keys), id, stream, process: running.actor.0 };
+        let has_long_effects = running.view.is_on(Feature::LongEffects);
+        let limits = match self.plan.config.has_tiny_transactions && !number.is_multiple_of(4) {
+            true => Limits {
+                has_long_effects,
+                part_names: 0,
+                locked_keys: number as usize % 2,
+                placeholder_from: 0,
+                ..Limits::default()
+            },
+            false => Limits::default(),
+        };
+        let (keys, process) = (Rc::clone(&self.transactions.keys), running.actor.0);
+        let run = Run { host: host.clone(), keys, id, stream, process, limits };
         self.transactions.tasks.insert(number, Task { future: Box::pin(run.run(program)), host, sender, id });
         self.poll_task(number);
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use meshwork_core::value::Query;
 use meshwork_core::value::large::{Page, PartQuery, is_large};
 use meshwork_core::{
-    transaction::{Abort, Access, CallError, Draft, Host, Key, Transaction, Verdict},
+    transaction::{Abort, Access, CallError, Draft, Host, Key, Limits, Position, Transaction, Verdict},
     value::{End, Kind, ListChange, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Typed, Version},
     wire::Ttl,
 };
@@ -92,6 +92,7 @@ pub(super) struct Run {
     pub(super) keys: Rc<[Key]>,
     pub(super) id: OperationId,
     pub(super) stream: Stream,
+    pub(super) limits: Limits,
     /// The sender's actor id.
     pub(super) process: u64,
 }
@@ -181,7 +182,8 @@ impl Run {
     }
 
     async fn transact(&mut self, program: Program, deadline: u64) -> Result<(), Outcome> {
-        let mut transaction = Transaction::new(self.host.wall(), self.stream.bits(), self.process);
+        let mut transaction =
+            Transaction::new(self.host.wall(), self.stream.bits(), self.process).with_limits(self.limits);
         loop {
             self.host.record(|operation| (operation.reads, operation.writes) = (Vec::new(), Vec::new()));
             let (transaction, stream) = (&mut transaction, self.stream.clone());
@@ -189,7 +191,7 @@ impl Run {
             let ran = attempt.run(program).await;
             let Attempt { reads, writes, transaction, .. } = attempt;
             if let Err(failed) = ran {
-                transaction.release(&self.host);
+                transaction.release(&self.host).await;
                 return Err(Outcome::Refused(failed.error));
             }
             self.host.record(|operation| (operation.reads, operation.writes) = (reads, writes));
@@ -197,6 +199,7 @@ impl Run {
                 Ok(Verdict::Committed { .. }) => return Ok(()),
                 Ok(Verdict::Rerun) => {}
                 Err(Abort::Unknown(error)) => return Err(Outcome::Unknown(error)),
+                Err(Abort::Lost) => return Err(Outcome::Unknown("the parts of an effect were lost".to_owned())),
                 Err(abort) => return Err(Outcome::Refused(format!("{abort:?}"))),
             }
         }
@@ -278,18 +281,34 @@ impl Attempt<'_> {
         keys[(self.stream.below(keys.len() as u64) as usize + self.reads.iter().map(size).sum::<usize>()) % keys.len()]
     }
 
-    async fn draft(&mut self, key: usize, access: Access) -> Ran<&mut Draft> {
+    async fn open(&mut self, key: usize, access: Access) -> Ran {
         let (host, key) = (&self.run.host, &self.run.keys[key]);
         if let Some(step) = self.transaction.missing(key, access) {
             let (response, _) = host.call(key, Payload::Step(step.encode().into()), self.deadline).await?;
-            assert!(self.transaction.open(key, &response.body), "a node sent a malformed state");
+            assert!(self.transaction.open(key, access, &response.body), "a node sent a malformed state");
         }
-        Ok(self.transaction.draft(key, access, || host.wall()).expect("the key is open"))
+        Ok(())
+    }
+
+    async fn draft(&mut self, key: usize, access: Access) -> Ran<&mut Draft> {
+        self.open(key, access).await?;
+        Ok(self.transaction.draft(&self.run.keys[key], access, || self.run.host.wall()).expect("the key is open"))
+    }
+
+    /// As `draft`, but an absent key may stay without a slot.
+    async fn look<T>(&mut self, key: usize, access: Access, look: impl FnOnce(&mut Draft) -> T) -> Ran<T> {
+        self.open(key, access).await?;
+        let wall = || self.run.host.wall();
+        Ok(self.transaction.with_draft(&self.run.keys[key], access, wall, look).expect("the key is open"))
     }
 
     /// Returns the draft's value, and records it if this is the first use of the key.
     async fn read(&mut self, key: usize) -> Ran<Bytes> {
-        let stored = self.draft(key, Access::Read).await?.get();
+        // The value then replaces a placeholder, which may be of another version.
+        if self.run.limits.placeholder_from == 0 && self.reads.len() % 2 == 1 {
+            self.look(key, Access::Metadata, |_| ()).await?;
+        }
+        let stored = self.look(key, Access::Read, |draft| draft.get()).await?;
         let (mut value, version) =
             stored.map_or((Bytes::new(), Version::ZERO), |stored| (stored.value, stored.version));
         if let Some(kind) = Kind::of_value(&value).filter(|_| is_large(&value)) {
@@ -313,6 +332,11 @@ impl Attempt<'_> {
             return Ok(draft.mutate(mutation, Ttl::Never).expect(FITS));
         }
         for with_changes in [false, true] {
+            let limits = self.run.limits;
+            let restores = with_changes && self.draft(key, Access::Read).await?.has_many_changes(&limits);
+            if restores && let Some(result) = self.restore_and_mutate(key, mutation).await? {
+                return Ok(result);
+            }
             let step = self.draft(key, Access::Read).await?.try_step(mutation, with_changes);
             let (response, _) =
                 self.run.host.call(&self.run.keys[key], Payload::Step(step.into()), self.deadline).await?;
@@ -322,6 +346,27 @@ impl Attempt<'_> {
             }
         }
         unreachable!("a node has asked for the changes that it was sent")
+    }
+
+    /// Sends a draft's changes in parts, and then the mutation. `None`: the owner has lost them again.
+    async fn restore_and_mutate(&mut self, key: usize, mutation: &Mutation<'_>) -> Ran<Option<MutationResult>> {
+        let (run, deadline, mut next) = (self.run, self.deadline, Some(Position::default()));
+        let send = async |step: Vec<u8>| run.host.call(&run.keys[key], Payload::Step(step.into()), deadline).await;
+        while let Some(from) = next {
+            let step;
+            (step, next) = self.draft(key, Access::Read).await?.restore_step(from, &run.limits);
+            let (response, _) = send(step).await?;
+            if response.is_conflict {
+                return Ok(None);
+            }
+            assert!(self.draft(key, Access::Read).await?.on_restored(&response.body), "a node sent a malformed result");
+        }
+        let (response, _) = send(self.draft(key, Access::Read).await?.try_step(mutation, false)).await?;
+        if response.is_conflict {
+            return Ok(None);
+        }
+        let tried = self.draft(key, Access::Read).await?.on_tried(mutation, Ttl::Never, &response.body);
+        Ok(Some(tried.expect("a node sent a malformed result").expect(FITS)))
     }
 
     /// Reads a key, and adds the transaction's id unless it has done so before.

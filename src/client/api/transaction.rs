@@ -4,6 +4,7 @@
 //! send steps to another node.
 
 use crate::engine::call::{Call, check_key};
+use crate::engine::first_attempt::FirstAttempt;
 use crate::engine::inline::local_request;
 use crate::engine::op::Payload;
 use crate::engine::shared::Shared;
@@ -12,14 +13,10 @@ use crate::net::pending::Body;
 use crate::profile::Deadline;
 use crate::{Error, ErrorKind, Mesh};
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
 use meshwork_core::time::Wall;
-use meshwork_core::transaction::{self, CallError, Host, Key, Response};
+use meshwork_core::transaction::{self, CallError, Key, Response};
 use meshwork_core::wire::{Consistency, Op, ReplyBody, Status, local::InlineMode};
 use std::{sync::Arc, time::Duration};
-
-/// The most steps of one transaction in flight.
-const IN_FLIGHT_MAX: usize = 256;
 
 /// A node that can store a batch log.
 #[doc(hidden)]
@@ -45,8 +42,14 @@ impl TransactionHost {
         Wall(u64::try_from(self.0.dialer.time.read().now().as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Runs a `Peek` in the embedded node, on this thread. `None`: that node does not own the key, or is busy.
-    pub fn peek_here(&self, (namespace, key): &Key, step: &[u8]) -> Option<Bytes> {
+    /// A monotonic clock, in milliseconds.
+    pub fn millis(&self) -> u64 {
+        self.0.dialer.clock.now()
+    }
+
+    /// Runs a `Peek` or a `Try` in the embedded node, on this thread, and passes the reply's body to `take`. `None`:
+    /// that node cannot answer alone, or is busy.
+    pub fn peek_here<T>(&self, (namespace, key): &Key, step: &[u8], mut take: impl FnMut(&[u8]) -> T) -> Option<T> {
         let table = self.0.table.load();
         let (node, table) = (self.0.dialer.local.as_ref()?, table.as_ref().as_ref()?);
         let (shard, hash) = table.locate_here(*namespace, key)?;
@@ -54,17 +57,21 @@ impl TransactionHost {
         let mut found = None;
         node.answer(shard, hash, &request, InlineMode::Quick, &mut |reply| {
             if let (Status::Ok, ReplyBody::Value { value, .. }) = (reply.status, reply.body) {
-                found = Some(Bytes::copy_from_slice(value));
+                found = Some(take(value));
             }
         });
         found
     }
 
-    /// Sends one step.
+    /// Sends one step. `first` is the result of an attempt at a shard's port.
     ///
     /// # Errors
     /// The step failed after its retries.
-    pub async fn step(&self, step: transaction::Call<LogHolder>) -> Result<Response, CallError<Error>> {
+    pub async fn step(
+        &self,
+        step: transaction::Call<LogHolder>,
+        first: Option<Box<FirstAttempt>>,
+    ) -> Result<Response, CallError<Error>> {
         let transaction::Call { key: (namespace, key), step, node, deadline } = step;
         let failed = |error: Error| {
             let is_unreachable = matches!(
@@ -75,12 +82,13 @@ impl TransactionHost {
         };
         check_key(&key).map_err(failed)?;
         let mut call = Call::new(&self.0, namespace, key, Payload::Step(step));
-        let Some(left) = deadline.checked_sub(self.millis()) else {
+        // A late call still has to report its first attempt.
+        let Some(left) = deadline.checked_sub(self.millis()).or(first.as_ref().map(|_| 0)) else {
             let error = Error::new(ErrorKind::Timeout, "this node was too slow for the transaction");
             return Err(failed(error.with_hint("retry; if it persists, check the node's load")));
         };
         call.deadline = Some(Deadline::After(Duration::from_millis(left.max(1))));
-        call.always_queues = true;
+        (call.always_queues, call.first_attempt) = (true, first);
         if let Some(LogHolder(link)) = node {
             call = call.over_link(link);
         }
@@ -90,39 +98,10 @@ impl TransactionHost {
     }
 
     /// The links to live nodes for a key's log: the embedded node's if `is_own`, else those of the others.
-    fn holders(&self, (namespace, key): &Key, is_own: bool) -> Vec<LogHolder> {
+    pub fn log_holders(&self, (namespace, key): &Key, is_own: bool) -> Vec<LogHolder> {
         let table = self.0.table.load();
         let Some(table) = &**table else { return Vec::new() };
         let hash = table.hash(*namespace, key).unwrap_or_default();
         table.log_holders(hash, is_own, &*self.0).into_iter().map(LogHolder).collect()
-    }
-}
-
-impl Host for TransactionHost {
-    type Node = LogHolder;
-    type Error = Error;
-
-    fn millis(&self) -> u64 {
-        self.0.dialer.clock.now()
-    }
-
-    fn other_nodes(&self, key: &Key) -> Vec<LogHolder> {
-        self.holders(key, false)
-    }
-
-    fn own_node(&self, key: &Key) -> Option<LogHolder> {
-        self.holders(key, true).pop()
-    }
-
-    async fn send(&self, mut calls: Vec<transaction::Call<LogHolder>>) -> Vec<Result<Response, CallError<Error>>> {
-        if calls.len() == 1 {
-            return vec![self.step(calls.remove(0)).await];
-        }
-        stream::iter(calls).map(|call| self.step(call)).buffered(IN_FLIGHT_MAX).collect().await
-    }
-
-    fn send_unawaited(&self, calls: Vec<transaction::Call<LogHolder>>) {
-        let host = self.clone();
-        tokio::spawn(async move { drop(host.send(calls).await) });
     }
 }

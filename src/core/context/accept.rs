@@ -148,9 +148,11 @@ impl Context {
         merge: impl FnOnce(&mut Replica, Now) -> Merged,
     ) -> Merged {
         self.keep_displaced(slot, key, Version { hlc: Hlc(u64::MAX), actor: ActorId(u64::MAX) });
-        self.replica.lend_cache_reserve(self.readiness.len() > 0);
+        // The caller may have lent the reserve for an effect of a transaction.
+        let was_lent = self.replica.lend_cache_reserve(true);
+        self.replica.lend_cache_reserve(was_lent || self.readiness.len() > 0);
         let merged = merge(&mut self.replica, self.now);
-        self.replica.lend_cache_reserve(false);
+        self.replica.lend_cache_reserve(was_lent);
         if let Merged::Done { is_new: true, .. } = merged {
             self.mark_urgent(key.hash);
         }

@@ -17,6 +17,7 @@ use crate::intent::{Classified, Intent};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::time::Mono;
+use crate::transaction::step;
 use crate::view::View;
 use crate::wire::carried_vote::CarriedVote;
 use crate::wire::client::{Op, Reply, Request, Status};
@@ -123,7 +124,8 @@ impl Coordinator {
         let reads_first = matches!(classified.intent, Intent::Replace(..) | Intent::Mutate { .. } | Intent::Query(_));
         subject.options.embedded = is_embedded && (reads_first || !writes);
         // Only the client's own node has a vote that is as fresh as the request.
-        let wants_vote = is_embedded && reads_first && request.vote.is_none();
+        let takes_vote = matches!(classified.intent, Intent::Step(bytes, _) if step::takes_vote(bytes));
+        let wants_vote = is_embedded && (reads_first || takes_vote) && request.vote.is_none();
         let own_vote = if wants_vote { self.vote_to_carry(cx, classified) } else { None };
         let vote = own_vote.as_ref().map(CarriedVote).or(request.vote);
         let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);

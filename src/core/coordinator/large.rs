@@ -18,7 +18,6 @@ use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::storage::{NamespaceSlot, is_flushed};
-use crate::transaction::effect::Effect;
 use crate::transaction::step::Step;
 use crate::value::field_expiry::visible_fields;
 use crate::value::large::Rejection;
@@ -93,9 +92,7 @@ pub(super) fn with_btree(
     let mutation = match &conditional.change {
         ConditionalOp::Mutate { mutation, .. } => &mutation[..],
         ConditionalOp::Step { step, .. } => match Step::decode(step) {
-            Some(
-                Step::Apply { effect: Effect::Delta(bytes), .. } | Step::Write { effect: Effect::Delta(bytes), .. },
-            ) => bytes,
+            Some(Step::Apply { effect, .. } | Step::Write { effect, .. }) => effect.delta().unwrap_or_default(),
             _ => &[],
         },
         ConditionalOp::Put { .. } | ConditionalOp::Delete | ConditionalOp::Touch { .. } => &[],

@@ -69,6 +69,7 @@ use reply::answer_failure;
 use std::sync::Arc;
 use timeouts::{Timer, TimerKind};
 use transactions::batch_log::BatchLog;
+use transactions::script_times::WritersTimes;
 use write::Write;
 use write_quorum::WriteResponse;
 
@@ -78,6 +79,7 @@ pub(crate) struct Coordinator {
     precedence: PrimaryState,
     repairs: RepairBudget,
     batch_log: BatchLog,
+    writers_times: WritersTimes,
     uses: Striped<Uses>,
     hot_keys: Arc<HotKeys>,
     /// The number of reads that `hot_keys` has seen.
@@ -91,6 +93,7 @@ impl Coordinator {
             precedence: PrimaryState::default(),
             repairs: RepairBudget::default(),
             batch_log: BatchLog::new(cx.config.actor.0),
+            writers_times: WritersTimes::default(),
             uses: Striped::default(),
             hot_keys: Arc::default(),
             remote_reads: 0,

@@ -33,7 +33,7 @@ pub(crate) fn on_pull(
         Ok(NamespaceRules { slot, .. }) if round == 0 => {
             entry = cx.replica.held(slot, key).map(|held| OwnedEntry::from(&held));
             let large = cx.replica.large(slot, key).cloned().zip(entry.as_ref());
-            large.map(|(large, entry)| Snapshot { large, version: entry.version, state: 0, until })
+            large.map(|(large, entry)| Snapshot { large, version: entry.version, state: 0, changes: 0, until })
         }
         Ok(_) => kept,
         Err(_) => None,

@@ -45,10 +45,10 @@ impl Replica {
         self.table.set_garbage_max(bytes);
     }
 
-    /// Sets whether the next entries may use the cache reserve.
+    /// Sets whether the next entries may use the cache reserve. Returns the earlier setting.
     #[inline]
-    pub(crate) fn lend_cache_reserve(&mut self, is_lent: bool) {
-        self.table.lend_cache_reserve(is_lent);
+    pub(crate) fn lend_cache_reserve(&mut self, is_lent: bool) -> bool {
+        self.table.lend_cache_reserve(is_lent)
     }
 
     /// Checks that an entry may grow by `growth` to `bytes`.

@@ -134,6 +134,12 @@ impl Replica {
         }
     }
 
+    /// Checks that the collection under a key hash may get this weight, and its namespace may grow by `growth`.
+    pub(crate) fn may_weigh(&self, slot: NamespaceSlot, hash: KeyHash, weight: u64, growth: u64) -> Result<(), Full> {
+        self.table.may_weigh(slot, hash, weight)?;
+        self.table.may_grow_collections(slot, growth)
+    }
+
     /// The most bytes that one reply has of a large collection.
     pub(crate) fn reply_bytes(&self, key: &KeyRef<'_>, large: &Large) -> usize {
         let whole = usize::try_from(large.bytes()).ok().filter(|bytes| *bytes <= self.setting(key).value_max as usize);
@@ -319,7 +325,7 @@ impl Replica {
         // The held copy was replaced during the join. So the result arrives like a copy from elsewhere.
         let is_theirs = was_behind && began.is_none_or(|began| wins(theirs.version, began));
         let version = if is_theirs { Some(theirs.version) } else { self.above(now, theirs.version, began) };
-        let Some((version, (value, expires_at))) = version.zip(self.value_of(key, &large)) else {
+        let Some((version, (value, expires_at))) = version.zip(self.setting(key).value_of(&large)) else {
             return superseded(theirs.version);
         };
         let entry = Entry { version, expires_at, hold_until: theirs.hold_until, body: Body::Value(&value) };
@@ -329,16 +335,6 @@ impl Replica {
                 Merged::Done { put: self.take(now, slot, key, &joining), is_new: joining.is_merged }
             }
             merged => merged,
-        }
-    }
-
-    /// The value of a collection's entry, and its expiry.
-    fn value_of(&self, key: &KeyRef<'_>, large: &Large) -> Option<(Vec<u8>, Option<Wall>)> {
-        let header = large.header();
-        if self.setting(key).stays_large(&header) {
-            Some((header.encode()?, header.expires_at()))
-        } else {
-            large.flat_value()
         }
     }
 

@@ -200,7 +200,12 @@ impl Memtable {
         if weight > self.limit() / 100 * SHARE_PERCENT || namespace.evictable && weight > namespace.quota {
             return Err(Full::Collection);
         }
-        if namespace.evictable {
+        self.may_grow_collections(slot, growth)
+    }
+
+    /// Checks that the large collections of a namespace may together grow by so many bytes.
+    pub(crate) fn may_grow_collections(&self, slot: NamespaceSlot, growth: u64) -> Result<(), Full> {
+        if growth == 0 || self.namespaces[usize::from(slot.0)].is_none_or(|namespace| namespace.evictable) {
             return Ok(());
         }
         if self.exceeds_quota(slot.0, growth) {

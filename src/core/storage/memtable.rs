@@ -767,10 +767,10 @@ impl Memtable {
         self.unevictable.set_reserve(is_on);
     }
 
-    /// Sets whether the next puts may use the cache reserve.
+    /// Sets whether the next puts may use the cache reserve. Returns the earlier setting.
     #[inline]
-    pub(crate) fn lend_cache_reserve(&mut self, is_lent: bool) {
-        self.unevictable.lend_reserve(is_lent);
+    pub(crate) fn lend_cache_reserve(&mut self, is_lent: bool) -> bool {
+        self.unevictable.lend_reserve(is_lent)
     }
 
     /// Whether the current put must leave the cache reserve free.

@@ -61,8 +61,8 @@ impl Unevictable {
     }
 
     #[inline]
-    pub(super) fn lend_reserve(&mut self, is_lent: bool) {
-        self.is_reserve_lent = is_lent;
+    pub(super) fn lend_reserve(&mut self, is_lent: bool) -> bool {
+        std::mem::replace(&mut self.is_reserve_lent, is_lent)
     }
 
     /// Whether puts must leave the cache reserve free.

@@ -5,29 +5,31 @@
 //!
 //! The draft of a large collection has only its header, and an owner runs its mutations (`remote`).
 
+use super::Limits;
+use super::changes::{Changes, Mark, NetChanges, Position, next_change, put_change};
 use super::effect::Effect;
 use super::remote::{Tried, Try};
 use super::step::{Revision, Rules, Step};
 use crate::id::ActorId;
 use crate::limits::EXPIRES_MS_MAX;
 use crate::time::Wall;
-use crate::value::crdt::{bytes_without_runs, counted, grows};
+use crate::value::crdt::{HEADER, Reader, bytes_without_runs, counted, grows};
 use crate::value::field_expiry::{expires_within, has_expiries, key_expiry, visible_fields};
 use crate::value::large::{is_large, may_outgrow};
 use crate::value::mutation::{Base, WrongKind, run_noting};
 use crate::value::{Body, Delta, Entry, Hlc, Kind, Mutation, MutationOp, MutationResult, Start, Version};
 use crate::wire::Ttl;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::time::Duration;
 
-/// The memory of a changed name beside its bytes.
-const CHANGE_BYTES: usize = 64;
+/// The memory of an effect on its way to the owner, beside its payload: the grant, the step, and its copy in the log.
+const EFFECT_BYTES: usize = 400;
+/// A string that expires within this time is sent along with its new expiry. Its owners may drop it before the effect
+/// arrives.
+const EXPIRES_SOON: Duration = Duration::from_secs(60);
 
 /// A draft stays flat up to this multiple of `Rules::large_from`, because a mutation at an owner costs more.
 const FLAT_FACTOR: usize = 2;
-
-/// A changed name, with its new value and the expiry of that.
-pub(super) type Change = (Vec<u8>, Option<Vec<u8>>, Option<Wall>);
 
 /// A live value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,10 +87,9 @@ pub struct Draft {
     /// The kind that `changes` and `sum` belong to.
     kind: Option<Kind>,
     start: Start,
-    /// The changed names in the order of their mutations. Those before `changes_from` are void.
-    changes: Vec<Change>,
-    changes_from: usize,
-    changes_bytes: usize,
+    changes: Changes,
+    /// `current` has only a placeholder of the base's value.
+    is_placeholder: bool,
     sum: i128,
     sets_expiry: bool,
     is_changed: bool,
@@ -105,6 +106,16 @@ pub struct Draft {
 /// The size of a value without its runs. A draft adds a run that no owner stores, which can outweigh a removal.
 fn content_bytes(stored: Option<&Stored>) -> usize {
     stored.map_or(0, |stored| bytes_without_runs(&stored.value))
+}
+
+/// The start of a value that shows its kind, which is all that `Access::Metadata` needs. `None`: the value is short by
+/// its kind, or the expiries of its fields decide whether it exists.
+pub(super) fn placeholder_of(value: &[u8]) -> Option<&[u8]> {
+    match Kind::of_value(value) {
+        None => Some(&[]),
+        Some(kind) if kind == Kind::Counter || is_large(value) || has_expiries(value) => None,
+        Some(_) => Some(&value[..HEADER]),
+    }
 }
 
 impl Draft {
@@ -130,9 +141,8 @@ impl Draft {
             current,
             fields_at,
             start,
-            changes: Vec::new(),
-            changes_from: 0,
-            changes_bytes: 0,
+            changes: Changes::default(),
+            is_placeholder: false,
             sum: 0,
             sets_expiry: false,
             is_changed: false,
@@ -143,12 +153,43 @@ impl Draft {
         }
     }
 
-    /// Sets whether the base may lack an evicted value.
-    pub(super) fn with_evicted_base(self, may_be_evicted: bool) -> Self {
-        Self { may_be_evicted, ..self }
+    /// Sets whether the base may lack an evicted value, and whether its value is a placeholder.
+    pub(super) fn with_base(self, may_be_evicted: bool, is_placeholder: bool) -> Self {
+        Self { may_be_evicted, is_placeholder, ..self }
     }
 
-    /// The value as a plain read returns it: a counter as text, and a hash without its expiries.
+    /// Sets whether the program has deleted the base, which has no value.
+    pub(super) fn with_skipped_delete(self, skips_delete: bool) -> Self {
+        Self { skips_delete, ..self }
+    }
+
+    pub(super) fn is_placeholder(&self) -> bool {
+        self.is_placeholder
+    }
+
+    /// Replaces the placeholder with the value of `whole`, a new draft of the same key.
+    pub(super) fn fill_placeholder(&mut self, whole: Self) {
+        match (self.current.as_mut(), whole.current) {
+            (Some(own), Some(Stored { value, .. })) if whole.base == self.base => {
+                (own.value, self.base_bytes, self.is_placeholder) = (value, whole.base_bytes, false);
+            }
+            (_, current) => {
+                *self = Self { is_stale: true, current, changes: std::mem::take(&mut self.changes), ..whole }
+            }
+        }
+    }
+
+    /// Whether the draft has only a placeholder, but the effect of `touch` must carry the value.
+    pub(super) fn needs_value_to_touch(&self, has_long_effects: bool) -> bool {
+        let expires_soon = |stored: &Stored| stored.expires_at.is_some_and(|at| at < self.setting.now + EXPIRES_SOON);
+        let is_string_placeholder = self.is_placeholder && self.kind.is_none();
+        is_string_placeholder
+            && !self.is_changed
+            && (!has_long_effects || self.current.as_ref().is_some_and(expires_soon))
+    }
+
+    /// The value as a plain read returns it: a counter as text, and a hash without its expiries. With
+    /// `Access::Metadata` it may be a placeholder, which shows only the kind.
     pub fn get(&self) -> Option<Stored> {
         let stored = self.current.clone()?;
         let text = counted(&stored.value).map(|number| number.to_string().into_bytes());
@@ -176,17 +217,22 @@ impl Draft {
     /// The memory that the draft takes beside its base.
     pub fn memory(&self) -> usize {
         if self.is_changed {
-            1 + self.current.as_ref().map_or(0, |stored| stored.value.len()) + self.changes_bytes
+            EFFECT_BYTES + self.current.as_ref().map_or(0, |stored| stored.value.len()) + self.changes.memory()
         } else {
             0
         }
     }
 
-    /// The size of the value; of a large collection only its header and its growth.
-    pub(super) fn bytes(&self) -> usize {
-        self.current
-            .as_ref()
-            .map_or(0, |stored| stored.value.len() + if is_large(&stored.value) { self.growth() } else { 0 })
+    /// The size of the value; of a large collection only its header, and its growth if that comes in one piece.
+    pub(super) fn bytes(&self, limits: &Limits) -> usize {
+        let is_piece = |stored: &Stored| is_large(&stored.value) && !self.needs_parts(limits);
+        self.current.as_ref().map_or(0, |stored| stored.value.len() + if is_piece(stored) { self.growth() } else { 0 })
+    }
+
+    /// The number of changes of elements, and their bytes or those of a new string.
+    pub(super) fn size_of_changes(&self) -> (usize, usize) {
+        let string = self.current.as_ref().filter(|_| self.is_changed && self.kind.is_none());
+        string.map_or_else(|| self.changes.size(), |stored| (0, stored.value.len()))
     }
 
     /// Writes a string. A typed value that is written back as it was read keeps its type, and only gets the expiry.
@@ -195,7 +241,7 @@ impl Draft {
     /// The value or the TTL is not allowed in the namespace.
     pub fn put(&mut self, value: Bytes, ttl: Ttl) -> Result<(), DraftError> {
         let expires_at = self.expiry(ttl)?;
-        if self.kind.is_some() && self.get().is_some_and(|stored| stored.value == value) {
+        if self.kind.is_some() && !self.is_placeholder && self.get().is_some_and(|stored| stored.value == value) {
             self.set_expiry(expires_at);
             return Ok(());
         }
@@ -253,11 +299,10 @@ impl Draft {
     /// The step that runs a mutation at an owner. `with_changes`: the owner may lack this draft's earlier mutations.
     pub fn try_step(&self, mutation: &Mutation<'_>, with_changes: bool) -> Vec<u8> {
         let (kind, bytes) = (mutation.kind, mutation.encode());
-        let continues = self.start == Start::Continue && self.kind == Some(kind);
-        let changes =
-            (with_changes && self.state != 0 && self.kind == Some(kind)).then(|| self.delta(kind, Start::Continue, 0));
+        let changes = (with_changes && self.state != 0 && self.kind == Some(kind))
+            .then(|| self.delta(kind, Start::Continue, 0, self.changes.all()));
         Step::Try(Try {
-            base: self.base.filter(|_| continues).map(|base| base.version),
+            base: self.base_for_owner(kind),
             states: [if self.kind == Some(kind) { self.state } else { 0 }, self.next_state(&bytes)],
             before: Version { hlc: self.setting.clock, actor: self.setting.actor },
             at: self.next_version(kind).hlc,
@@ -266,6 +311,39 @@ impl Draft {
             mutation: &bytes,
         })
         .encode()
+    }
+
+    /// The version that an owner's snapshot starts from; `None` for an empty value.
+    fn base_for_owner(&self, kind: Kind) -> Option<Version> {
+        self.base.filter(|_| self.start == Start::Continue && self.kind == Some(kind)).map(|base| base.version)
+    }
+
+    /// Whether the changes are too many for one `try_step`. An owner that lacks them then needs each `restore_step`.
+    pub fn has_many_changes(&self, limits: &Limits) -> bool {
+        let (count, bytes) = self.changes.size();
+        count > limits.part_names || bytes > limits.part_bytes
+    }
+
+    /// The step that gives an owner the changes from a position on, and the position for the next step. The reply goes
+    /// to `on_restored`.
+    pub fn restore_step(&self, from: Position, limits: &Limits) -> (Vec<u8>, Option<Position>) {
+        let (kind, (changes, next)) = (self.kind.unwrap_or(Kind::Set), self.changes.part(from, limits));
+        let state_at = |part: u32| if part == 0 { 0 } else { self.state ^ u64::from(part) << 1 };
+        let attempt = Try {
+            base: self.base_for_owner(kind),
+            states: [state_at(from.part), next.map_or(self.state, |next| state_at(next.part))],
+            before: Version { hlc: self.setting.clock, actor: self.setting.actor },
+            at: self.setting.clock,
+            wall: Wall(0),
+            changes: None,
+            mutation: &self.delta(kind, Start::Continue, 0, changes),
+        };
+        (Step::Try(attempt).encode(), next)
+    }
+
+    /// Takes the body of the reply to `restore_step`. Returns `false` if it is malformed.
+    pub fn on_restored(&mut self, body: &[u8]) -> bool {
+        Tried::decode(body).map(|tried| self.is_stale |= tried.is_stale).is_some()
     }
 
     /// Takes the body of the reply to `try_step`. `None`: it is malformed.
@@ -280,7 +358,7 @@ impl Draft {
     ) -> Option<Result<MutationResult, DraftError>> {
         let Tried { is_stale, result, value, changes } = Tried::decode(body)?;
         self.is_stale |= is_stale;
-        if changes.is_empty() {
+        if changes.1 == 0 {
             return Some(Ok(result));
         }
         let version = self.next_version(mutation.kind);
@@ -328,12 +406,12 @@ impl Draft {
         let ours = entry.is_some_and(|entry| entry.version.actor == actor);
         let base =
             Base { entry, wall: self.fields_at, forgotten: Version::ZERO, ours, resumes: None, expires_at: None };
-        let (mut changes, mut sum) = (Vec::new(), 0);
+        let (mut changes, mut count, mut sum) = (Vec::new(), 0, 0);
         let ran = run_noting(mutation, &base, version, |changed, added| {
-            changes.extend(
-                changed.iter().map(|(name, value)| (name.to_vec(), value.as_deref().map(<[u8]>::to_vec), None)),
-            );
-            sum = added;
+            for (name, value) in changed {
+                put_change(&mut changes, name, value.as_deref().map(|value| (value, None)));
+            }
+            (count, sum) = (count + changed.len(), added);
         });
         let (result, typed) = ran.map_err(|WrongKind| DraftError::WrongKind)?;
         let Some(typed) = typed else { return Ok(result) };
@@ -345,11 +423,14 @@ impl Draft {
         let value = typed.encode().filter(fits).ok_or(DraftError::TooLarge { most, value_max: rules.value_max })?;
         let is_emptied = typed.is_empty() && mutation.kind != Kind::Counter;
         if has_expiries(&value) {
-            for (name, _, expires_at) in &mut changes {
-                *expires_at = typed.expiries_of(std::iter::once(&name[..])).pop().map(|(_, at)| at);
+            let plain = std::mem::take(&mut changes);
+            let mut rest = Reader(&plain);
+            while let Some((name, new)) = next_change(&mut rest) {
+                let expires_at = typed.expiries_of(std::iter::once(name)).pop().map(|(_, at)| at);
+                put_change(&mut changes, name, new.map(|(value, _)| (value, expires_at)));
             }
         }
-        self.record(mutation, new_ttl, version, Some(value).filter(|_| !is_emptied), changes, sum)?;
+        self.record(mutation, new_ttl, version, Some(value).filter(|_| !is_emptied), (&changes, count), sum)?;
         Ok(result)
     }
 
@@ -360,7 +441,7 @@ impl Draft {
         new_ttl: Ttl,
         version: Version,
         value: Option<Vec<u8>>,
-        mut changes: Vec<Change>,
+        (changes, count): (&[u8], usize),
         sum: i64,
     ) -> Result<(), DraftError> {
         // Only an owner needs the state, and counters never go there.
@@ -379,10 +460,7 @@ impl Draft {
             }
             self.sets_expiry = self.start == Start::Continue;
         }
-        let bytes =
-            changes.iter().map(|(name, value, _)| CHANGE_BYTES + name.len() + value.as_ref().map_or(0, Vec::len));
-        self.changes_bytes += bytes.sum::<usize>();
-        self.changes.append(&mut changes);
+        self.changes.push(changes, count);
         self.sum += i128::from(sum);
         self.current = value.map(|value| Stored { value: value.into(), version, expires_at });
         (self.kind, self.setting.clock, self.is_changed) = (Some(mutation.kind), version.hlc, true);
@@ -395,8 +473,8 @@ impl Draft {
         if self.start == Start::Continue {
             self.start = Start::Replace;
         }
-        self.changes_from = self.changes.len();
-        (self.kind, self.sum, self.sets_expiry, self.state) = (None, 0, false, 0);
+        self.changes.forget();
+        (self.kind, self.sum, self.sets_expiry, self.state, self.is_placeholder) = (None, 0, false, 0, false);
     }
 
     fn set_expiry(&mut self, expires_at: Option<Wall>) {
@@ -422,16 +500,16 @@ impl Draft {
     }
 
     /// The current state, for `restore`. It shares the value, and copies no change.
-    pub(super) fn save(&mut self) -> (Self, usize) {
+    pub(super) fn save(&mut self) -> (Self, Mark) {
         let changes = std::mem::take(&mut self.changes);
-        let saved = (self.clone(), changes.len());
+        let saved = (self.clone(), changes.mark());
         self.changes = changes;
         saved
     }
 
     /// Returns to a saved state.
-    pub(super) fn restore(&mut self, (saved, changes): (Self, usize)) {
-        self.changes.truncate(changes);
+    pub(super) fn restore(&mut self, (saved, mark): (Self, Mark)) {
+        self.changes.roll_back(mark);
         *self = Self { changes: std::mem::take(&mut self.changes), is_stale: self.is_stale, ..saved };
     }
 
@@ -466,13 +544,12 @@ impl Draft {
 
     /// Calls `with` with the effect of a draft that has one.
     pub(super) fn with_effect<T>(&self, with: impl FnOnce(Effect<'_>) -> T) -> T {
-        let kind = match (&self.current, self.kind) {
-            (Some(Stored { value, expires_at, .. }), None) => {
-                return with(Effect::Put { value, expires_at: *expires_at });
-            }
-            (Some(_), Some(kind)) => kind,
-            (None, Some(kind)) if self.start == Start::Continue => kind,
-            (None, _) => return with(Effect::Delete),
+        let Some(kind) = self.kind_of_delta() else {
+            return with(match &self.current {
+                Some(Stored { expires_at, .. }) if self.is_placeholder => Effect::Touch { expires_at: *expires_at },
+                Some(Stored { value, expires_at, .. }) => Effect::Put { value, expires_at: *expires_at },
+                None => Effect::Delete,
+            });
         };
         let total = self.current.as_ref().and_then(|stored| counted(&stored.value)).unwrap_or_default();
         let (start, sum) = match (self.start, i64::try_from(self.sum)) {
@@ -480,26 +557,54 @@ impl Draft {
             (Start::Continue, Err(_)) => (Start::Replace, total),
             (start, _) => (start, total),
         };
-        with(Effect::Delta(&self.delta(kind, start, sum)))
+        let mut changes = self.changes.all();
+        changes.retain(|_, new| new.is_some() || start == Start::Continue);
+        with(Effect::Delta(&self.delta(kind, start, sum, changes)))
     }
 
-    /// The encoded mutation with the net result of all changes.
-    fn delta(&self, kind: Kind, start: Start, sum: i64) -> Vec<u8> {
-        let changes =
-            self.changes[self.changes_from..].iter().map(|(name, value, at)| (&name[..], (value.as_deref(), *at)));
-        let changes = changes.collect::<BTreeMap<_, _>>();
+    /// The kind of the effect, if that is a delta.
+    fn kind_of_delta(&self) -> Option<Kind> {
+        self.kind.filter(|_| self.current.is_some() || self.start == Start::Continue)
+    }
+
+    /// Whether the effect may need parts. It costs nothing to ask.
+    pub(super) fn has_long_effect(&self, limits: &Limits) -> bool {
+        let is_collection = self.kind_of_delta().is_some_and(|kind| !matches!(kind, Kind::Counter | Kind::HyperLogLog));
+        let may_have_parts = limits.has_long_effects && self.setting.rules.large_from.is_some();
+        may_have_parts && is_collection && self.has_many_changes(limits)
+    }
+
+    /// Whether the effect travels as `take_part` and `last_part` give it, in place of `with_effect`.
+    pub(super) fn needs_parts(&self, limits: &Limits) -> bool {
+        self.has_long_effect(limits) && {
+            let (first, next) = self.changes.part(Position::default(), limits);
+            next.is_some() || first.len() > limits.part_names
+        }
+    }
+
+    /// The delta with the changes from a position on, and the next position. It frees these changes.
+    pub(super) fn take_part(&mut self, from: Position, limits: &Limits) -> (Vec<u8>, Option<Position>) {
+        let (changes, next) = self.changes.part(from, limits);
+        let delta = self.delta(self.kind.expect("it is a delta"), self.start, 0, changes);
+        self.changes.free(from, next);
+        (delta, next)
+    }
+
+    /// The delta of the last part, which has no changes.
+    pub(super) fn last_part(&self) -> Vec<u8> {
+        self.delta(self.kind.expect("it is a delta"), self.start, 0, NetChanges::new())
+    }
+
+    /// The encoded mutation with these changes.
+    fn delta(&self, kind: Kind, start: Start, sum: i64, changes: NetChanges<'_>) -> Vec<u8> {
         let delta = Delta {
             start,
             expires_at: self.current.as_ref().and_then(|stored| stored.expires_at),
             sets_expiry: self.sets_expiry,
             sum,
             drafter: self.setting.actor,
-            field_expiries: changes.iter().filter_map(|(name, (_, at))| Some((*name, (*at)?))).collect(),
-            changes: changes
-                .into_iter()
-                .map(|(name, (value, _))| (name, value))
-                .filter(|(_, value)| value.is_some() || start == Start::Continue)
-                .collect(),
+            field_expiries: changes.iter().filter_map(|(name, new)| Some((*name, (*new)?.1?))).collect(),
+            changes: changes.into_iter().map(|(name, new)| (name, new.map(|(value, _)| value))).collect(),
         };
         Mutation { kind, change: MutationOp::Delta(delta) }.encode()
     }

@@ -3,9 +3,11 @@
 //! A program opens a draft at its first use of a key. Drafts may be stale, so nothing that the program computes may
 //! leave before `commit` has accepted it.
 
-use super::LIST_TICKS;
-use super::draft::{Draft, Setting, Stored};
-use super::step::{KeyState, Reservation, Revision, Rules, Step};
+use super::absent::{AbsentKeys, Usage};
+use super::changes::Mark;
+use super::draft::{Draft, Setting, Stored, placeholder_of};
+use super::step::{KeyState, Reservation, Revision, Rules, ScriptTimes, Step};
+use super::{Host, LIST_TICKS, Limits};
 use crate::id::{ActorId, NamespaceId, TransactionId};
 use crate::limits::WRITE_TIMEOUT;
 use crate::time::Wall;
@@ -14,14 +16,21 @@ use crate::value::stream::PROCESSES;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
+/// The memory of a key with a slot, beside its name and its value.
+const SLOT_BYTES: usize = size_of::<Slot>() + 2 * size_of::<Key>();
+/// A pass over all slots lets other tasks run after so many.
+const SLOTS_AT_ONCE: usize = 2_048;
+
 /// A key and its namespace.
 pub type Key = (NamespaceId, Bytes);
 
-/// How a program first uses a key.
+/// How a program uses a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// It depends on the current value.
     Read,
+    /// It depends only on the value's existence, kind, version or expiry. The draft may hold a placeholder.
+    Metadata,
     /// It replaces or deletes the value, whatever that is. Such a key causes no repeat.
     Overwrite,
 }
@@ -31,10 +40,23 @@ pub enum Access {
 pub(super) struct Snapshot {
     pub(super) revision: Revision,
     stored: Option<Stored>,
+    /// `stored` has only a placeholder of the value.
+    is_placeholder: bool,
     /// A quorum reported it during this transaction.
     pub(super) is_confirmed: bool,
     /// See `KeyState::may_be_evicted`.
     may_be_evicted: bool,
+}
+
+impl Snapshot {
+    fn absent(revision: Revision) -> Self {
+        Self { revision, stored: None, is_placeholder: false, is_confirmed: false, may_be_evicted: false }
+    }
+
+    fn draft(&self, setting: Setting) -> Draft {
+        Draft::new(setting, Some(self.revision), self.stored.clone())
+            .with_base(self.may_be_evicted, self.is_placeholder)
+    }
 }
 
 /// A lock that the transaction holds.
@@ -48,6 +70,8 @@ pub(super) struct Grant {
     /// The size that the owner found memory for.
     pub(super) bytes: usize,
     pub(super) flushed: Hlc,
+    /// The times that the owner has checked.
+    pub(super) times: Option<ScriptTimes>,
 }
 
 /// One key of a transaction.
@@ -56,15 +80,32 @@ pub(super) struct Slot {
     pub(super) snapshot: Option<Snapshot>,
     /// `None` if the current attempt has not used the key.
     pub(super) draft: Option<Draft>,
-    pub(super) grant: Option<Grant>,
+    pub(super) grant: Option<Box<Grant>>,
     /// A lock was requested, and must be released.
     pub(super) may_be_locked: bool,
+    /// An attempt has needed the value, so a placeholder is not enough.
+    needs_value: bool,
 }
 
 impl Slot {
-    /// Whether it has a draft that knows the key's value.
-    fn has_draft(&self) -> bool {
-        self.draft.as_ref().is_some_and(|draft| !draft.is_blank())
+    /// Its draft, if that knows the key's state.
+    fn known_draft(&self) -> Option<&Draft> {
+        self.draft.as_ref().filter(|draft| !draft.is_blank())
+    }
+
+    /// Whether a draft for this access needs no fetch.
+    fn suffices_for(&self, access: Access) -> bool {
+        let has_snapshot = self.snapshot.as_ref().is_some_and(|it| access != Access::Read || !it.is_placeholder);
+        has_snapshot || self.known_draft().is_some_and(|draft| access != Access::Read || !draft.is_placeholder())
+    }
+
+    /// Whether an owner has reported another state than the draft began with.
+    pub(super) fn is_stale(&self) -> bool {
+        let Some(draft) = &self.draft else { return false };
+        let differs =
+            |base, snapshot: &Snapshot| snapshot.revision != base || snapshot.may_be_evicted && draft.skips_delete();
+        draft.is_stale()
+            || draft.base().is_some_and(|base| self.snapshot.as_ref().is_none_or(|snapshot| differs(base, snapshot)))
     }
 }
 
@@ -72,18 +113,33 @@ impl Slot {
 #[derive(Debug)]
 pub struct Transaction {
     pub(super) id: TransactionId,
-    pub(super) slots: BTreeMap<Key, Slot>,
+    pub(super) limits: Limits,
+    pub(super) slots: BTreeMap<Key, Box<Slot>>,
+    /// A key is either here or in `slots`.
+    pub(super) absent: AbsentKeys,
     pub(super) rules: BTreeMap<NamespaceId, Rules>,
     /// How many attempts without locks have met a conflict.
     pub(super) conflicts: u32,
+    /// How many attempts have ended their program after the deadline.
+    pub(super) late_attempts: u32,
+    /// The first key that an attempt has found changed or locked.
+    pub(super) contended: Option<Key>,
+    /// The answers to `TIME` in this attempt.
+    pub(super) times: Option<ScriptTimes>,
+    /// The latest answer to `TIME` that an owner has reported for a key.
+    pub(super) time_floor: u64,
     /// The time of the current attempt, once the program has needed it.
     now: Option<Wall>,
     /// The latest time that a node has reported.
     reported: Wall,
     actor: ActorId,
     /// The drafts as they were at the savepoint, of the keys that were used since.
-    saved: Option<BTreeMap<Key, Option<(Draft, usize)>>>,
+    saved: Option<BTreeMap<Key, Option<SavedDraft>>>,
+    /// The memory of the slots with their snapshots.
+    slots_bytes: usize,
 }
+
+type SavedDraft = Box<(Draft, Mark)>;
 
 impl Transaction {
     /// A transaction that begins now. `nonce` is a random number, and `process` one that the sender keeps for all its
@@ -91,15 +147,33 @@ impl Transaction {
     pub fn new(now: Wall, nonce: u64, process: u64) -> Self {
         Self {
             id: TransactionId { born: now, nonce, round: 0 },
+            limits: Limits::default(),
             slots: BTreeMap::new(),
+            absent: AbsentKeys::new(nonce),
             rules: BTreeMap::new(),
             conflicts: 0,
+            late_attempts: 0,
+            contended: None,
+            times: None,
+            time_floor: 0,
             now: None,
             saved: None,
             reported: now,
             // The low bits go into the ids of stream entries. The others keep the names of list elements unique.
             actor: ActorId(nonce >> 1 & !PROCESSES | process & PROCESSES),
+            slots_bytes: 0,
         }
+    }
+
+    /// Sets the limits of a new transaction.
+    #[must_use]
+    pub fn with_limits(self, limits: Limits) -> Self {
+        Self { limits, ..self }
+    }
+
+    /// See `with_limits`.
+    pub fn limits(&self) -> Limits {
+        self.limits
     }
 
     /// The time of this attempt. The first call fixes it: `estimate`, unless a node has reported a later time.
@@ -107,63 +181,164 @@ impl Transaction {
         *self.now.get_or_insert_with(|| estimate().max(self.reported))
     }
 
+    /// The answer to `TIME` for a script that would choose `micros`. It is later than the answers that earlier scripts
+    /// on this transaction's keys got: the commit checks that, and otherwise runs the program again.
+    pub fn script_time(&mut self, micros: u64) -> u64 {
+        let time = micros.max(self.time_floor + 1).max(self.times.map_or(0, |times| times.last + 1));
+        self.times = Some(ScriptTimes { first: self.times.map_or(time, |times| times.first), last: time });
+        time
+    }
+
     /// The step that fetches the key for `open`; `None` if a draft needs no fetch.
     pub fn missing(&self, key: &Key, access: Access) -> Option<Step<'static>> {
-        let is_open = self.slots.get(key).is_some_and(|slot| slot.has_draft() || slot.snapshot.is_some());
-        let is_enough = is_open || access == Access::Overwrite && self.rules.contains_key(&key.0);
-        (!is_enough).then_some(Step::Peek { wants_value: access == Access::Read })
+        let is_enough = access == Access::Overwrite && self.rules.contains_key(&key.0)
+            || self.absent.find(key).is_some()
+            || self.slots.get(key).is_some_and(|slot| slot.suffices_for(access));
+        (!is_enough).then_some(Step::Peek { wants_value: access != Access::Overwrite })
     }
 
     /// Takes the body of the reply to the step of `missing`. Returns `false` if it is malformed.
-    pub fn open(&mut self, key: &Key, body: &Bytes) -> bool {
+    pub fn open(&mut self, key: &Key, access: Access, body: &[u8]) -> bool {
         let Some(state) = KeyState::decode(body) else { return false };
+        self.learn_of_node(key.0, &state);
         // Concurrent commands may open a key twice.
-        if self.missing(key, Access::Read).is_some() {
-            self.learn(key, &state, body, false);
+        let Some(revision) = state.revision.filter(|_| self.absent.find(key).is_none()) else { return true };
+        match self.slots.get(key) {
+            Some(slot) if slot.suffices_for(access) => return true,
+            None if !revision.is_live
+                && !state.may_be_evicted
+                && self.slots.len() >= self.limits.locked_keys
+                && self.absent.insert(key, revision.version) =>
+            {
+                return true;
+            }
+            _ => {}
         }
+        self.slot(key).needs_value |= access == Access::Read;
+        self.learn(key, &state, false);
         true
     }
 
-    /// Records a reported state. `body` holds its value.
-    pub(super) fn learn(&mut self, key: &Key, state: &KeyState<'_>, body: &Bytes, is_confirmed: bool) {
-        self.reported = self.reported.max(state.now);
-        self.rules.insert(key.0, state.rules);
-        let Some(revision) = state.revision else { return };
-        let snapshot = &mut self.slots.entry(key.clone()).or_default().snapshot;
-        match (snapshot.as_mut(), state.value) {
-            (Some(known), _) if known.revision == revision => {
+    /// The slot of a key, which is made if necessary.
+    pub(super) fn slot(&mut self, key: &Key) -> &mut Slot {
+        self.slots.entry(key.clone()).or_insert_with(|| {
+            self.slots_bytes += SLOT_BYTES + key.1.len();
+            Box::default()
+        })
+    }
+
+    /// Records the parts of a reported state that are not about its key.
+    pub(super) fn learn_of_node(&mut self, namespace: NamespaceId, state: &KeyState<'_>) {
+        self.time_floor = self.time_floor.max(state.script_time.unwrap_or_default());
+        self.reported = self.reported.max(state.now).max(Wall(self.time_floor / 1_000));
+        self.rules.insert(namespace, state.rules);
+    }
+
+    /// Records the reported state of a key that has a slot.
+    pub(super) fn learn(&mut self, key: &Key, state: &KeyState<'_>, is_confirmed: bool) {
+        self.learn_of_node(key.0, state);
+        let (Some(revision), Some(slot)) = (state.revision, self.slots.get_mut(key)) else { return };
+        let bytes =
+            |slot: &Slot| slot.snapshot.as_ref().and_then(|it| it.stored.as_ref()).map_or(0, |it| it.value.len());
+        self.slots_bytes -= bytes(slot);
+        let fills_placeholder = |known: &Snapshot| known.is_placeholder && slot.needs_value && state.value.is_some();
+        match (slot.snapshot.as_mut(), state.value) {
+            (Some(known), _) if known.revision == revision && !fills_placeholder(known) => {
                 known.is_confirmed |= is_confirmed;
                 known.may_be_evicted |= state.may_be_evicted;
             }
-            (_, None) if revision.is_live => *snapshot = None,
+            (_, None) if revision.is_live => slot.snapshot = None,
             (_, value) => {
+                let placeholder = value
+                    .filter(|it| !slot.needs_value && it.len() > self.limits.placeholder_from)
+                    .and_then(placeholder_of);
                 let (version, expires_at) = (revision.version, state.expires_at);
-                let stored = value.map(|value| Stored { value: body.slice_ref(value), version, expires_at });
-                *snapshot = Some(Snapshot { revision, stored, is_confirmed, may_be_evicted: state.may_be_evicted });
+                let stored =
+                    placeholder.or(value).map(|it| Stored { value: Bytes::copy_from_slice(it), version, expires_at });
+                let (is_placeholder, may_be_evicted) = (placeholder.is_some(), state.may_be_evicted);
+                slot.snapshot = Some(Snapshot { revision, stored, is_placeholder, is_confirmed, may_be_evicted });
             }
         }
+        self.slots_bytes += bytes(slot);
     }
 
-    /// The draft of a key; `None` if a step is `missing`. `estimate` is as for `now`.
-    pub fn draft(&mut self, key: &Key, access: Access, estimate: impl FnOnce() -> Wall) -> Option<&mut Draft> {
-        let (rules, now, actor) = (*self.rules.get(&key.0)?, self.now(estimate), self.actor);
-        let slot = self.slots.entry(key.clone()).or_default();
-        if let Some(saved) = &mut self.saved {
-            saved.entry(key.clone()).or_insert_with(|| slot.draft.as_mut().map(Draft::save));
+    /// The setting of a new draft without a lock; `None` if the rules of the namespace are unknown.
+    fn setting(&mut self, namespace: NamespaceId, estimate: impl FnOnce() -> Wall) -> Option<Setting> {
+        let (rules, now) = (*self.rules.get(&namespace)?, self.now(estimate));
+        Some(Setting { rules, now, actor: self.actor, clock: Hlc::at(now - WRITE_TIMEOUT) })
+    }
+
+    /// Moves an absent key into a slot. It gets a draft if this attempt has used it.
+    pub(super) fn give_slot(&mut self, key: &Key, index: usize, may_be_evicted: bool) {
+        let snapshot = Snapshot { may_be_evicted, ..Snapshot::absent(self.absent.revision(index)) };
+        let usage = self.absent.usage(index);
+        self.absent.mark(index, Usage::Removed);
+        let setting = (usage != Usage::Unused).then(|| self.setting(key.0, Wall::default)).flatten();
+        let mut draft = setting.map(|setting| snapshot.draft(setting));
+        draft.iter_mut().filter(|_| usage == Usage::Deleted).for_each(Draft::delete);
+        let slot = self.slot(key);
+        (slot.snapshot, slot.draft) = (Some(snapshot), draft);
+    }
+
+    /// Calls `with` on the draft of a key; `None` if a step is `missing`. `estimate` is as for `now`.
+    pub fn with_draft<T>(
+        &mut self,
+        key: &Key,
+        access: Access,
+        estimate: impl FnOnce() -> Wall,
+        with: impl FnOnce(&mut Draft) -> T,
+    ) -> Option<T> {
+        let is_read = |index: &usize| access != Access::Overwrite || self.absent.usage(*index) != Usage::Unused;
+        let Some(index) = self.absent.find(key).filter(is_read) else {
+            return self.draft(key, access, estimate).map(with);
+        };
+        let setting = self.setting(key.0, estimate)?;
+        let mut draft = Snapshot::absent(self.absent.revision(index)).draft(setting);
+        let done = with(&mut draft);
+        self.absent.mark(index, if draft.skips_delete() { Usage::Deleted } else { Usage::Read });
+        if draft.is_changed() {
+            let skips_delete = self.absent.usage(index) == Usage::Deleted;
+            *self.draft(key, Access::Read, || setting.now)? = draft.with_skipped_delete(skips_delete);
         }
-        if !slot.has_draft() {
-            let reserved = slot.grant.map(|grant| Hlc(grant.reservation.at.hlc.0.saturating_sub(LIST_TICKS)));
-            let setting = Setting { rules, now, actor, clock: reserved.unwrap_or(Hlc::at(now - WRITE_TIMEOUT)) };
+        Some(done)
+    }
+
+    /// As `with_draft`. The key gets a slot even if it stays absent.
+    pub fn draft(&mut self, key: &Key, access: Access, estimate: impl FnOnce() -> Wall) -> Option<&mut Draft> {
+        let setting = self.setting(key.0, estimate)?;
+        if let Some(index) = self.absent.find(key) {
+            self.give_slot(key, index, false);
+        }
+        let slot = self.slots.entry(key.clone()).or_insert_with(|| {
+            self.slots_bytes += SLOT_BYTES + key.1.len();
+            Box::default()
+        });
+        if access != Access::Overwrite && !slot.suffices_for(access) {
+            return None;
+        }
+        if let Some(saved) = &mut self.saved {
+            saved.entry(key.clone()).or_insert_with(|| slot.draft.as_mut().map(|draft| Box::new(draft.save())));
+        }
+        slot.needs_value |= access == Access::Read;
+        if slot.known_draft().is_none() {
+            let reserved = slot.grant.as_ref().map(|grant| Hlc(grant.reservation.at.hlc.0.saturating_sub(LIST_TICKS)));
+            let setting = Setting { clock: reserved.unwrap_or(setting.clock), ..setting };
             slot.draft = Some(match access {
-                Access::Read => {
-                    let snapshot = slot.snapshot.as_ref()?;
-                    Draft::new(setting, Some(snapshot.revision), snapshot.stored.clone())
-                        .with_evicted_base(snapshot.may_be_evicted)
-                }
+                Access::Read | Access::Metadata => slot.snapshot.as_ref()?.draft(setting),
                 Access::Overwrite => Draft::new(setting, None, None),
             });
         }
-        slot.draft.as_mut()
+        let draft = slot.draft.as_mut()?;
+        if let Some(snapshot) = slot.snapshot.as_ref().filter(|_| access == Access::Read && draft.is_placeholder()) {
+            draft.fill_placeholder(snapshot.draft(setting));
+        }
+        Some(draft)
+    }
+
+    /// Whether a new expiry for this open key needs `Access::Read`, and not only `Access::Metadata`.
+    pub fn needs_value_to_touch(&mut self, key: &Key, estimate: impl FnOnce() -> Wall) -> bool {
+        let is_on = self.limits.has_long_effects;
+        self.with_draft(key, Access::Metadata, estimate, |draft| draft.needs_value_to_touch(is_on)).unwrap_or(true)
     }
 
     /// Remembers the drafts as they are, until `end_savepoint`.
@@ -172,12 +347,15 @@ impl Transaction {
     }
 
     /// Keeps the changes since the savepoint, or rolls them back.
-    pub fn end_savepoint(&mut self, keeps: bool) {
-        for (key, saved) in self.saved.take().filter(|_| !keeps).unwrap_or_default() {
-            let draft = &mut self.slots.entry(key).or_default().draft;
-            match (draft.as_mut(), saved) {
-                (Some(draft), Some(saved)) => draft.restore(saved),
-                _ => *draft = None,
+    pub async fn end_savepoint(&mut self, host: &impl Host, keeps: bool) {
+        for (count, (key, saved)) in self.saved.take().unwrap_or_default().into_iter().enumerate() {
+            pause_if_due(host, count).await;
+            if !keeps {
+                let draft = &mut self.slot(&key).draft;
+                match (draft.as_mut(), saved) {
+                    (Some(draft), Some(saved)) => draft.restore(*saved),
+                    _ => *draft = None,
+                }
             }
         }
     }
@@ -196,27 +374,53 @@ impl Transaction {
         })
     }
 
+    /// The first key that an attempt has found changed or locked.
+    pub fn contended(&self) -> Option<&Key> {
+        self.contended.as_ref()
+    }
+
+    /// Its memory without the changes of its drafts (`Draft::memory`).
+    pub fn memory(&self) -> usize {
+        self.slots_bytes + self.absent.memory()
+    }
+
     /// Drops the drafts, so that the program can run again. Locks and reported states stay.
-    pub fn restart(&mut self) {
-        self.now = None;
-        self.slots.values_mut().for_each(|slot| slot.draft = None);
+    pub(super) async fn restart(&mut self, host: &impl Host) {
+        (self.now, self.times) = (None, None);
+        self.absent.restart();
+        self.visit(host, |_, slot| slot.draft = None).await;
     }
 
-    /// The keys that this attempt has used.
-    pub(super) fn used(&self) -> impl Iterator<Item = (&Key, &Slot, &Draft)> {
-        self.slots.iter().filter_map(|(key, slot)| Some((key, slot, slot.draft.as_ref()?)))
+    /// Frees the transaction in slices.
+    pub async fn end(self, host: &impl Host) {
+        for (count, _) in self.slots.into_iter().enumerate() {
+            pause_if_due(host, count).await;
+        }
     }
 
-    /// Whether an owner has reported another state than a draft began with.
-    pub(super) fn is_stale(&self) -> bool {
-        self.used().any(|(_, slot, draft)| {
-            let differs = |base, snapshot: &Snapshot| {
-                snapshot.revision != base || snapshot.may_be_evicted && draft.skips_delete()
-            };
-            draft.is_stale()
-                || draft
-                    .base()
-                    .is_some_and(|base| slot.snapshot.as_ref().is_none_or(|snapshot| differs(base, snapshot)))
-        })
+    /// Calls `visit` for each slot, in the order of the keys.
+    pub(super) async fn visit(&mut self, host: &impl Host, mut visit: impl FnMut(&Key, &mut Slot)) {
+        for (count, (key, slot)) in self.slots.iter_mut().enumerate() {
+            pause_if_due(host, count).await;
+            visit(key, slot);
+        }
+    }
+
+    /// The keys of the slots that `is_wanted` accepts.
+    pub(super) async fn keys(
+        &mut self,
+        host: &impl Host,
+        mut is_wanted: impl FnMut(&Key, &mut Slot) -> bool,
+    ) -> Vec<Key> {
+        let mut keys = Vec::new();
+        self.visit(host, |key, slot| keys.extend(is_wanted(key, slot).then(|| key.clone()))).await;
+        keys
+    }
+}
+
+/// Lets other tasks run, if a loop over keys has made `count` steps and is due for that.
+pub(super) async fn pause_if_due(host: &impl Host, count: usize) {
+    if count % SLOTS_AT_ONCE == SLOTS_AT_ONCE - 1 {
+        host.pause().await;
     }
 }

@@ -7,7 +7,6 @@ use super::step::{Reservation, Writer, optional};
 use crate::time::Wall;
 use crate::value::crdt::{Reader, has_seen, last_of_run};
 use crate::value::join::{covers, wins};
-use crate::value::large::{Large, Setting};
 use crate::value::mutation::{Base, run, with_empty_run};
 use crate::value::patch::Patch;
 use crate::value::{Body, Entry, Kind, Mutation, MutationOp, OwnedEntry, Start, Version};
@@ -26,7 +25,24 @@ pub enum Effect<'a> {
     Delete,
     /// An encoded `Mutation` whose operation is a `Delta`.
     Delta(&'a [u8]),
+    /// Gives the base, which is a string, another expiry.
+    Touch {
+        /// That expiry.
+        expires_at: Option<Wall>,
+    },
+    /// A part of a long delta. The owner applies the parts to a snapshot, and the last one replaces the entry with it.
+    Part {
+        /// The number of earlier parts.
+        index: u32,
+        /// Whether it is the last one, which changes no name.
+        is_last: bool,
+        /// As `Delta`, with some of the names. A later part may change a name again.
+        delta: &'a [u8],
+    },
 }
+
+/// Applies a delta to a B-tree. Returns the new value and the expiry of its entry; `None` if the delta is rejected.
+pub(crate) type OnTree<'a> = &'a dyn Fn(&Mutation<'_>, &Base<'_>) -> Option<(Vec<u8>, Option<Wall>)>;
 
 /// What an owner does with an effect.
 #[derive(Debug, PartialEq, Eq)]
@@ -47,8 +63,16 @@ impl<'a> Effect<'a> {
     /// The size of its payload.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Put { value: bytes, .. } | Self::Delta(bytes) => bytes.len(),
-            Self::Delete => 0,
+            Self::Put { value: bytes, .. } | Self::Delta(bytes) | Self::Part { delta: bytes, .. } => bytes.len(),
+            Self::Delete | Self::Touch { .. } => 0,
+        }
+    }
+
+    /// The encoded mutation of a delta, or of a part of one.
+    pub(crate) fn delta(&self) -> Option<&'a [u8]> {
+        match *self {
+            Self::Delta(delta) | Self::Part { delta, .. } => Some(delta),
+            Self::Put { .. } | Self::Delete | Self::Touch { .. } => None,
         }
     }
 
@@ -58,6 +82,8 @@ impl<'a> Effect<'a> {
             Self::Put { value, expires_at } => out.u8(0).optional(expires_at.map(|at| at.0)).raw(value),
             Self::Delete => out.u8(1),
             Self::Delta(mutation) => out.u8(2).raw(mutation),
+            Self::Touch { expires_at } => out.u8(3).optional(expires_at.map(|at| at.0)),
+            Self::Part { index, is_last, delta } => out.u8(4).u32(index).u8(is_last).raw(delta),
         }
     }
 
@@ -66,13 +92,17 @@ impl<'a> Effect<'a> {
             0 => Some(Self::Put { expires_at: optional(rest)?.map(Wall), value: rest.0 }),
             1 => Some(Self::Delete),
             2 => Some(Self::Delta(rest.0)),
+            3 => Some(Self::Touch { expires_at: optional(rest)?.map(Wall) }),
+            4 => Some(Self::Part { index: rest.u32()?, is_last: rest.u8()? == 1, delta: rest.0 }),
             _ => None,
         }
     }
 
     /// Whether the effect builds on a value that has never reached this copy. The arguments are as for `resolve`.
     pub(crate) fn lacks_base(&self, reserved: &Reservation, held: Option<&Entry<'_>>, known: Version) -> bool {
-        let Self::Delta(bytes) = *self else { return false };
+        let Some(bytes) = self.delta() else {
+            return matches!(self, Self::Touch { .. }) && !covers(known, reserved.base);
+        };
         let replaces =
             |mutation: Mutation<'_>| matches!(mutation.change, MutationOp::Delta(it) if it.start == Start::Replace);
         let has_base = match (held, reserved.run) {
@@ -85,14 +115,13 @@ impl<'a> Effect<'a> {
     }
 
     /// Resolves the effect against an owner's copy. `known` is the newest version that the owners hold or may have
-    /// forgotten. With `tree` the result is a large collection, and a large `held` has its elements there. `None`: the
-    /// effect is malformed.
+    /// forgotten. With `tree` a delta runs on a B-tree. `None`: the effect is malformed.
     pub(crate) fn resolve(
         &self,
         reserved: &Reservation,
         held: Option<&Entry<'_>>,
         known: Version,
-        tree: Option<(Setting<'_>, Option<&Large>)>,
+        tree: Option<OnTree<'_>>,
     ) -> Option<Resolution> {
         let at = reserved.at;
         let entry = |value, expires_at| OwnedEntry { version: at, expires_at, hold_until: None, value };
@@ -101,7 +130,16 @@ impl<'a> Effect<'a> {
                 return Some(replace(entry(Some(value.into()), expires_at), held, known));
             }
             Self::Delete => return Some(replace(entry(None, None), held, known)),
-            Self::Delta(bytes) => bytes,
+            Self::Touch { expires_at } => {
+                return Some(match held.map(|held| (held.version, held.body)) {
+                    Some((version, _)) if version == at => Resolution::Included,
+                    Some((version, Body::Value(value))) if version == reserved.base => {
+                        Resolution::Write { entry: entry(Some(value.into()), expires_at), patch: None }
+                    }
+                    _ => Resolution::Superseded,
+                });
+            }
+            Self::Delta(bytes) | Self::Part { delta: bytes, .. } => bytes,
         };
         let mutation = Mutation::decode(bytes)?;
         let MutationOp::Delta(delta) = &mutation.change else { return None };
@@ -109,8 +147,8 @@ impl<'a> Effect<'a> {
             let ours = last.is_some() && last == held.map(|held| held.version);
             let (forgotten, resumes) = (reserved.forgotten, last.filter(|_| !ours));
             let base = Base { entry: held.copied(), wall: Wall(0), forgotten, ours, resumes, expires_at: None };
-            if let Some((setting, large)) = tree {
-                let (value, expires_at) = setting.run(large, &mutation, &base, at).ok()?.1?;
+            if let Some(tree) = tree {
+                let (value, expires_at) = tree(&mutation, &base)?;
                 return Some((entry(Some(value.into()), expires_at), None));
             }
             let typed = run(&mutation, &base, at).ok()?.1?;

@@ -2,17 +2,25 @@
 //!
 //! The sender of a transaction, the Redis gateway or the simulator, runs a program on private drafts and commits them:
 //! - `draft`: one key's value with the transaction's changes
+//! - `changes`: the changed elements of a draft
 //! - `effect`: the difference between a draft and its base, and how an owner applies it
-//! - `drafts`: a [`Transaction`], with the drafts of all its keys
-//! - `commit`: validates, locks, logs and writes. It is an `async fn` over a [`Host`], and needs no runtime.
+//! - `drafts`: a [`Transaction`], with the drafts of all its keys; `absent`: those of its keys that have no value
+//! - `commit`, with `locking`, `log` and `writing`: validates, locks, logs and writes. It is an `async fn` over a
+//!   [`Host`], and needs no runtime.
 //! - `step`: the requests that it sends to shards, and their replies
 //!
 //! The owner's side is `coordinator::transactions`.
 
+mod absent;
+mod changes;
 mod commit;
 mod draft;
 mod drafts;
 pub(crate) mod effect;
+mod host;
+mod locking;
+mod log;
+mod writing;
 
 pub mod remote;
 pub mod step;
@@ -20,10 +28,13 @@ pub mod step;
 pub(crate) mod tests;
 
 pub use crate::id::TransactionId;
-pub use commit::{Abort, Call, CallError, Host, Response, Verdict};
+pub use changes::Position;
+pub use commit::{Abort, Verdict};
 pub use draft::{Draft, DraftError, Stored};
 pub use drafts::{Access, Key, Transaction};
+pub use host::{Call, CallError, Host, Response};
 
+use crate::limits::VALUE_BYTES_MAX;
 use std::time::Duration;
 
 /// The shortest lease of a lock. A commit begins with half of its lease left, and its log is replayed after a quarter.
@@ -32,8 +43,44 @@ pub const LEASE: Duration = Duration::from_secs(2);
 /// The longest lease, of a transaction with very many keys.
 pub const LEASE_MAX: Duration = Duration::from_secs(30);
 /// The most bytes of all effects of one transaction.
-pub const EFFECTS_BYTES_MAX: usize = 32 << 20;
+pub const EFFECTS_BYTES_MAX: usize = 512 << 20;
+/// The most bytes of one effect, or of one part of it, so that it fits a frame.
+const EFFECT_BYTES_MAX: usize = VALUE_BYTES_MAX as usize + (16 << 10);
+/// A commit sends at most so many steps at once. It adds none after so many bytes.
+const WINDOW_STEPS: usize = 2_048;
+const WINDOW_BYTES: usize = 2 << 20;
+/// How long the sender repeats a step that it must not give up early, in milliseconds.
+const RETRY_MS: u64 = 5_000;
 /// The `retry_after_ms` of a request that has waited for a lock in vain. Its sender may repeat it until its deadline.
 pub const RETRY_WHEN_UNLOCKED: u32 = 0;
 /// Clock ticks that a grant leaves between a list and the reserved version. A draft names pushed elements by them.
 pub(crate) const LIST_TICKS: u64 = 512;
+
+/// The sizes at which a transaction changes its ways. The simulator lowers them, so that a few keys take every path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Whether the feature `long-effects` is on.
+    pub has_long_effects: bool,
+    /// An effect with more changed names or bytes travels in parts of this size.
+    pub part_names: usize,
+    /// See `part_names`.
+    pub part_bytes: usize,
+    /// With this many keys, a transaction locks no further absent key that it does not write.
+    pub locked_keys: usize,
+    /// `Access::Metadata` keeps only a placeholder of a longer value.
+    pub placeholder_from: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { has_long_effects: false, part_names: 1_000, part_bytes: 1 << 20, locked_keys: 32, placeholder_from: 512 }
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn small(number: impl TryInto<u32>) -> u32 {
+    number.try_into().unwrap_or(u32::MAX)
+}

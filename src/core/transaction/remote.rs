@@ -4,8 +4,8 @@
 //! keeps that snapshot for the next one. If it has lost the snapshot, it answers `Conflict`, and the draft sends all
 //! its changes along. So any owner can serve any mutation, and no entry changes before the commit.
 
-use super::draft::Change;
-use super::step::{Step, Writer, optional};
+use super::changes::{next_change, put_change};
+use super::step::{Step, Writer};
 use crate::id::ActorId;
 use crate::time::Wall;
 use crate::value::crdt::Reader;
@@ -74,7 +74,8 @@ pub(crate) struct Tried<'a> {
     pub(crate) result: MutationResult,
     /// The new header; `None` if the value is unchanged or empty.
     pub(crate) value: Option<&'a [u8]>,
-    pub(super) changes: Vec<Change>,
+    /// The encoded changes, and their number.
+    pub(super) changes: (&'a [u8], usize),
 }
 
 impl<'a> Tried<'a> {
@@ -83,12 +84,7 @@ impl<'a> Tried<'a> {
         put(&mut out.0, &result.encode());
         put(&mut out.0, header.unwrap_or_default());
         for (name, new) in edits {
-            put(&mut out.0, name);
-            out.u8(new.is_some());
-            if let Some((value, expires_at)) = new {
-                put(&mut out.0, value);
-                out.u64(expires_at.0);
-            }
+            put_change(&mut out.0, name, new.as_ref().map(|(value, expires_at)| (&value[..], Some(*expires_at))));
         }
         out.0
     }
@@ -96,13 +92,11 @@ impl<'a> Tried<'a> {
     pub(super) fn decode(body: &'a [u8]) -> Option<Self> {
         let rest = &mut Reader(body);
         let (is_stale, result) = (rest.u8()? == 1, MutationResult::decode(rest.bytes()?)?);
-        let (value, mut changes) = (Some(rest.bytes()?).filter(|header| !header.is_empty()), Vec::new());
+        let (value, changes, mut count) = (Some(rest.bytes()?).filter(|header| !header.is_empty()), rest.0, 0);
         while !rest.0.is_empty() {
-            changes.push(match (rest.bytes()?.to_vec(), rest.u8()?) {
-                (name, 0) => (name, None, None),
-                (name, _) => (name, Some(rest.bytes()?.to_vec()), optional(rest)?.map(Wall)),
-            });
+            next_change(rest)?;
+            count += 1;
         }
-        Some(Self { is_stale, result, value, changes })
+        Some(Self { is_stale, result, value, changes: (changes, count) })
     }
 }

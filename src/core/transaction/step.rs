@@ -21,6 +21,7 @@ const WRITE: u8 = 7;
 const LOG: u8 = 8;
 const FORGET: u8 = 9;
 const TRY: u8 = 10;
+const TIMED_APPLY: u8 = 11;
 
 /// The state of a key that a transaction depends on. Expiry changes it too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,6 +45,16 @@ pub struct Reservation {
     pub forgotten: Version,
 }
 
+/// The answers that the scripts of an attempt got to `TIME`, in microseconds. The deciding owner of a key reports a
+/// later answer to an earlier writer of the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScriptTimes {
+    /// The first answer.
+    pub first: u64,
+    /// The last answer; 0 if the attempt does not write the key.
+    pub last: u64,
+}
+
 /// A request for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockRequest {
@@ -62,6 +73,8 @@ pub struct LockRequest {
     pub bytes: u32,
     /// See `bytes`.
     pub growth: u32,
+    /// See [`ScriptTimes`].
+    pub times: Option<ScriptTimes>,
 }
 
 /// How a write treats owners that do not answer. It rises with the age of the batch log.
@@ -89,6 +102,8 @@ pub enum Step<'a> {
     Read {
         /// The reply carries the value only if the key has another state.
         known: Revision,
+        /// See [`ScriptTimes`].
+        times: Option<ScriptTimes>,
     },
     /// Writes the effect of a transaction on one key, without a lock. The status is `Conflict` if the key has changed.
     Apply {
@@ -96,6 +111,8 @@ pub enum Step<'a> {
         base: Option<Revision>,
         /// The version must be above this reading.
         floor: Hlc,
+        /// A later time of an earlier writer is a conflict too.
+        times: Option<ScriptTimes>,
         /// The effect.
         effect: Effect<'a>,
     },
@@ -103,7 +120,8 @@ pub enum Step<'a> {
     Lock(LockRequest),
     /// Releases a lock without a write.
     Unlock(TransactionId),
-    /// Writes an effect with its reserved version, and releases the lock. It may be repeated, at any owner.
+    /// Writes an effect with its reserved version, and releases the lock. It may be repeated, at any owner. The status
+    /// is `Conflict` if the owner lacks an earlier part.
     Write {
         /// The transaction.
         id: TransactionId,
@@ -134,28 +152,28 @@ pub enum Step<'a> {
 /// Whether an encoded step may change an entry.
 #[inline]
 pub fn writes(step: &[u8]) -> bool {
-    matches!(step.first(), Some(&(APPLY | OVERWRITE | WRITE)))
+    matches!(step.first(), Some(&(APPLY | TIMED_APPLY | OVERWRITE | WRITE)))
 }
 
 /// Whether an encoded step goes to the key's deciding owner.
 pub fn is_decided(step: &[u8]) -> bool {
-    matches!(step.first(), Some(&(READ | APPLY | LOCK | UNLOCK | WRITE | TRY)))
+    matches!(step.first(), Some(&(READ | APPLY | TIMED_APPLY | LOCK | UNLOCK | WRITE | TRY)))
 }
 
 /// Whether an encoded step may be sent again although an earlier attempt may have run.
 pub fn is_repeatable(step: &[u8]) -> bool {
-    step.first() != Some(&APPLY)
+    !matches!(step.first(), Some(&(APPLY | TIMED_APPLY)))
 }
 
 /// Whether the deciding owner counts a vote that an encoded step carries.
 pub fn takes_vote(step: &[u8]) -> bool {
-    matches!(step.first(), Some(&(READ | APPLY)))
+    matches!(step.first(), Some(&(READ | APPLY | TIMED_APPLY)))
 }
 
 /// Whether a delta may build on the value that an encoded step reads.
 pub(crate) fn may_mutate(step: &[u8]) -> bool {
     match Step::decode(step) {
-        Some(Step::Apply { effect, .. } | Step::Write { effect, .. }) => matches!(effect, Effect::Delta(_)),
+        Some(Step::Apply { effect, .. } | Step::Write { effect, .. }) => effect.delta().is_some(),
         Some(Step::Lock(request)) => request.known.is_some(),
         _ => false,
     }
@@ -170,6 +188,12 @@ pub fn is_lock(step: &[u8]) -> bool {
 pub(crate) fn with_urgency(step: &[u8], urgency: Urgency) -> Option<Vec<u8>> {
     let Step::Write { id, reservation, effect, .. } = Step::decode(step)? else { return None };
     Some(Step::Write { id, reservation, effect, urgency }.encode())
+}
+
+/// The index of the part that an encoded `Write` has, and whether it is the last; `None` for any other step.
+pub fn part_of(step: &[u8]) -> Option<(u32, bool)> {
+    let Step::Write { effect: Effect::Part { index, is_last, .. }, .. } = Step::decode(step)? else { return None };
+    Some((index, is_last))
 }
 
 /// Whether an encoded step deletes its key.
@@ -189,7 +213,7 @@ impl Writer {
         self
     }
 
-    fn u32(&mut self, number: u32) -> &mut Self {
+    pub(super) fn u32(&mut self, number: u32) -> &mut Self {
         self.raw(&number.to_be_bytes())
     }
 
@@ -222,6 +246,13 @@ impl Writer {
         }
     }
 
+    fn times(&mut self, times: Option<ScriptTimes>) -> &mut Self {
+        match times {
+            Some(times) => self.u64(times.first).u64(times.last),
+            None => self,
+        }
+    }
+
     fn reservation(&mut self, Reservation { base, at, run, forgotten }: Reservation) -> &mut Self {
         self.version(base).version(at).version(forgotten).u8(run.is_some());
         if let Some((first, last)) = run {
@@ -249,6 +280,11 @@ fn revision(rest: &mut Reader<'_>) -> Option<Option<Revision>> {
     Some(if tag == 0 { None } else { Some(Revision { version: rest.version()?, is_live: tag == 2 }) })
 }
 
+/// Reads the times at the end of a step, which older senders lack. The outer `None`: the bytes are cut off.
+fn times(rest: &mut Reader<'_>) -> Option<Option<ScriptTimes>> {
+    Some(if rest.0.is_empty() { None } else { Some(ScriptTimes { first: rest.u64()?, last: rest.u64()? }) })
+}
+
 fn reservation(rest: &mut Reader<'_>) -> Option<Reservation> {
     let (base, at, forgotten) = (rest.version()?, rest.version()?, rest.version()?);
     let run = if flag(rest)? { Some((rest.version()?, rest.version()?)) } else { None };
@@ -266,13 +302,15 @@ impl<'a> Step<'a> {
         let mut out = Writer(Vec::with_capacity(128 + payload));
         match *self {
             Self::Peek { wants_value } => out.u8(PEEK).u8(wants_value),
-            Self::Read { known } => out.u8(READ).revision(Some(known)),
-            Self::Apply { base, floor, effect } => {
-                let tag = if base.is_none() && !matches!(effect, Effect::Delta(_)) { OVERWRITE } else { APPLY };
-                effect.encode(out.u8(tag).revision(base).u64(floor.0))
+            Self::Read { known, times } => out.u8(READ).revision(Some(known)).times(times),
+            Self::Apply { base, floor, times, effect } => {
+                let tag = if base.is_none() && effect.delta().is_none() { OVERWRITE } else { APPLY };
+                let tag = if times.is_some() { TIMED_APPLY } else { tag };
+                effect.encode(out.u8(tag).revision(base).u64(floor.0).times(times))
             }
-            Self::Lock(LockRequest { id, lease_ms, known, may_wait, floor, bytes, growth }) => {
-                out.u8(LOCK).id(id).u32(lease_ms).revision(known).u8(may_wait).u64(floor.0).u32(bytes).u32(growth)
+            Self::Lock(LockRequest { id, lease_ms, known, may_wait, floor, bytes, growth, times }) => {
+                out.u8(LOCK).id(id).u32(lease_ms).revision(known).u8(may_wait).u64(floor.0);
+                out.u32(bytes).u32(growth).times(times)
             }
             Self::Unlock(id) => out.u8(UNLOCK).id(id),
             Self::Try(ref attempt) => attempt.encode(out.u8(TRY)),
@@ -292,11 +330,18 @@ impl<'a> Step<'a> {
         let rest = &mut Reader(bytes);
         Some(match rest.u8()? {
             PEEK => Self::Peek { wants_value: flag(rest)? },
-            READ => Self::Read { known: revision(rest)?? },
-            tag @ (APPLY | OVERWRITE) => {
-                let (base, floor, effect) = (revision(rest)?, Hlc(rest.u64()?), Effect::decode(rest)?);
-                let is_plain = base.is_none() && !matches!(effect, Effect::Delta(_));
-                (is_plain == (tag == OVERWRITE)).then_some(Self::Apply { base, floor, effect })?
+            READ => Self::Read { known: revision(rest)??, times: times(rest)? },
+            tag @ (APPLY | TIMED_APPLY | OVERWRITE) => {
+                let (base, floor) = (revision(rest)?, Hlc(rest.u64()?));
+                let times = if tag == TIMED_APPLY { Some(times(rest)??) } else { None };
+                let effect = Effect::decode(rest)?;
+                let is_valid = match effect {
+                    Effect::Put { .. } | Effect::Delete => tag == TIMED_APPLY || base.is_none() == (tag == OVERWRITE),
+                    Effect::Touch { .. } => tag != OVERWRITE && base.is_some(),
+                    Effect::Delta(_) => tag != OVERWRITE,
+                    Effect::Part { .. } => false,
+                };
+                is_valid.then_some(Self::Apply { base, floor, times, effect })?
             }
             LOCK => Self::Lock(LockRequest {
                 id: id(rest)?,
@@ -306,6 +351,7 @@ impl<'a> Step<'a> {
                 floor: Hlc(rest.u64()?),
                 bytes: rest.u32()?,
                 growth: rest.u32()?,
+                times: times(rest)?,
             }),
             UNLOCK => Self::Unlock(id(rest)?),
             TRY => Self::Try(Try::decode(rest)?),
@@ -397,12 +443,16 @@ pub struct KeyState<'a> {
     pub value: Option<&'a [u8]>,
     /// The key has no live value, but an owner may have evicted one. Another owner or region may still hold that.
     pub may_be_evicted: bool,
+    /// The answer to `TIME` of the key's last writer, if it is not before the step's `ScriptTimes`.
+    pub script_time: Option<u64>,
 }
 
 /// The byte before the value of a `KeyState`, if it has a value, or if it `may_be_evicted`. Older senders take every
 /// byte but the first as "no value".
 const HAS_VALUE: u8 = 1;
 const MAY_BE_EVICTED: u8 = 2;
+/// `KeyState::script_time` and one of the other bytes follow. Only a step with times gets it.
+const HAS_SCRIPT_TIME: u8 = 3;
 
 impl<'a> KeyState<'a> {
     /// Encodes the state.
@@ -420,7 +470,11 @@ impl<'a> KeyState<'a> {
             out.reservation(reservation);
         }
         let presence = if self.value.is_some() { HAS_VALUE } else { MAY_BE_EVICTED * u8::from(self.may_be_evicted) };
-        out.optional(self.expires_at.map(|at| at.0)).u8(presence).raw(self.value.unwrap_or_default());
+        out.optional(self.expires_at.map(|at| at.0));
+        if let Some(time) = self.script_time {
+            out.u8(HAS_SCRIPT_TIME).u64(time);
+        }
+        out.u8(presence).raw(self.value.unwrap_or_default());
         out.0
     }
 
@@ -443,9 +497,13 @@ impl<'a> KeyState<'a> {
             expires_at: optional(rest)?.map(Wall),
             value: None,
             may_be_evicted: false,
+            script_time: None,
         };
-        let presence = rest.u8()?;
+        let (script_time, presence) = match rest.u8()? {
+            HAS_SCRIPT_TIME => (Some(rest.u64()?), rest.u8()?),
+            presence => (None, presence),
+        };
         let (value, may_be_evicted) = ((presence == HAS_VALUE).then_some(rest.0), presence == MAY_BE_EVICTED);
-        Some(Self { value, may_be_evicted, ..state })
+        Some(Self { value, may_be_evicted, script_time, ..state })
     }
 }

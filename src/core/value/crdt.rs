@@ -30,7 +30,7 @@ use std::time::Duration;
 
 /// The prefix of a typed value. It is invalid UTF-8, so no text starts with it.
 const MARK: [u8; 8] = [0xff, b'm', b'e', b's', b'h', 0xfe, 0xc0, 0x01];
-pub(super) const HEADER: usize = 56;
+pub(crate) const HEADER: usize = 56;
 pub(super) const FLAGS_AT: usize = 9;
 pub(super) const ELEMENTS_AT: usize = 12;
 pub(super) const CLEARED_AT: usize = 16;

@@ -7,6 +7,11 @@ use super::ReadPurpose;
 use super::client::{Op, Reply};
 use crate::id::NamespaceId;
 
+/// The timeouts of a request in milliseconds, as in the client's default profile.
+pub const READ_MS: u32 = 300;
+/// See `READ_MS`.
+pub const WRITE_MS: u32 = 550;
+
 /// Takes the replies of a `Port`.
 pub trait ReplySink {
     /// Each submitted request gets one reply, perhaps before `submit` returns. The sink must not use the port.

@@ -29,10 +29,12 @@ pub enum Purpose {
     SubscribersAck,
     /// Announces the sender's slot table, and the tables given to clients. The channel is the sender's id.
     SlotTable,
+    /// Claims keys, or carries transactions for the holder of a claim. The channel names the sender's process.
+    Jobs,
 }
 
 impl Purpose {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Channel,
         Self::Sharded,
         Self::Gateway,
@@ -41,6 +43,7 @@ impl Purpose {
         Self::Subscribers,
         Self::SubscribersAck,
         Self::SlotTable,
+        Self::Jobs,
     ];
 }
 

@@ -3,7 +3,7 @@
 use crate::commands::events::{EventClass, EventOn, TtlChange};
 use crate::commands::row::{Command, FIRST_KEY, handler};
 use crate::exec::COMMAND_TIMEOUT;
-use crate::exec::context::{CLOCK_LAG, Change, Context, Expiry};
+use crate::exec::context::{CLOCK_LAG, Context, Expiry};
 use crate::exec::simple::Simple;
 use crate::resp::errors;
 use crate::resp::parser::number;
@@ -200,8 +200,7 @@ async fn set_expiry(ctx: &Context<'_>, name: &str, unit: TimeUnit, arguments: &[
         ctx.record(&arguments[0], found);
         return Ok(Reply::Integer(i64::from(found)));
     }
-    let decide = |entry: Option<&Entry>| {
-        let Some(entry) = entry else { return Ok((Change::Nothing, Reply::Integer(0))) };
+    let allows = |entry: &Entry| {
         let at = match expiry {
             Expiry::At(at) => at,
             // The owner's clock may be ahead. Without the margin, `LT` would take the same TTL for a shorter one.
@@ -209,24 +208,14 @@ async fn set_expiry(ctx: &Context<'_>, name: &str, unit: TimeUnit, arguments: &[
             Expiry::After(ttl) => Wall(0) + ctx.now() + ttl,
             Expiry::Past | Expiry::Default | Expiry::Never | Expiry::Keep => Wall(0),
         };
-        if !only.allows(entry.expires_at, at) {
-            return Ok((Change::Nothing, Reply::Integer(0)));
-        }
-        Ok((Change::Write(entry.value.clone(), expiry), Reply::Integer(1)))
+        only.allows(entry.expires_at, at)
     };
-    ctx.read_modify_write(&arguments[0], decide).await
+    ctx.touch_if(&arguments[0], expiry, allows).await
 }
 
 /// `PERSIST key`
 async fn persist(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let key = &arguments[0];
-    let decide = |entry: Option<&Entry>| {
-        Ok(match entry.filter(|entry| entry.expires_at.is_some()) {
-            Some(entry) => (Change::Write(entry.value.clone(), Expiry::Never), Reply::Integer(1)),
-            None => (Change::Nothing, Reply::Integer(0)),
-        })
-    };
-    ctx.read_modify_write(key, decide).await
+    ctx.touch_if(&arguments[0], Expiry::Never, |entry| entry.expires_at.is_some()).await
 }
 
 /// `TTL key`
@@ -251,7 +240,7 @@ async fn pexpiretime(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Re
 
 /// Replies -2 if the key does not exist, and -1 if it has no expiry.
 async fn get_expiry(ctx: &Context<'_>, unit: TimeUnit, key: &Bytes) -> Result<Reply, Reply> {
-    let entry = ctx.entry(key).await?;
+    let entry = ctx.metadata(key).await?;
     let Some(entry) = entry else { return Ok(Reply::Integer(-2)) };
     let (Some(left), Some(at)) = (ctx.ttl_left(&entry), entry.expires_at) else { return Ok(Reply::Integer(-1)) };
     let left = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);

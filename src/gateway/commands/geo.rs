@@ -8,7 +8,7 @@ use crate::commands::row::{
     Command, FIRST_KEY, KeyCommand, MovableKeys, Reads, TWO_KEYS, handler, is_geo_store as is_store,
 };
 use crate::commands::zsets::{self, float, pairs};
-use crate::commands::{multi_key, split_key};
+use crate::commands::{filling, split_key};
 use crate::exec::context::Context;
 use crate::exec::mutation::{bytes_of, unexpected_reply, value, values};
 use crate::exec::reply_builder::ReplyBuilder;
@@ -541,7 +541,7 @@ async fn store(ctx: &Context<'_>, search: &Search, source: &Bytes, key: &Bytes) 
         let score = score(&found);
         (found.name, score)
     });
-    multi_key::store_sorted_set(ctx, key, members.collect()).await
+    filling::store_sorted_set(ctx, key, members).await
 }
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member …`: a `ZADD` with positions as scores.

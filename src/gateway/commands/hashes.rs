@@ -7,9 +7,8 @@ use crate::commands::row::{Command, FIRST_KEY, KeyCommand, Reads, handler};
 use crate::commands::split_key;
 use crate::commands::strings::counters::{decimal, sum};
 use crate::exec::context::Context;
-use crate::exec::mutation::{
-    Collection, added, bulk, changed, counted, mutate, names, scan, unexpected_reply, value, values,
-};
+use crate::exec::mutation::{added, bulk, changed, counted, mutate, names, scan, unexpected_reply, value, values};
+use crate::exec::pages::Pages;
 use crate::exec::reply_builder::ReplyBuilder;
 use crate::exec::single_op::SingleOp;
 use crate::resp::errors;
@@ -147,29 +146,23 @@ pub(crate) async fn hmget(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Repl
 
 /// `HGETALL key`
 async fn hgetall(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let key = &arguments[0];
-    let read = Collection::read(ctx, key, Kind::Hash).await?;
-    let hash = read.get();
-    let fields = hash.iter().flat_map(|hash| hash.iter());
-    Ok(Reply::Map(fields.map(|(name, value)| (bulk(name), bulk(value))).collect()))
+    let (hash, mut reply) = (Pages::read(ctx, &arguments[0], Kind::Hash).await?, ReplyBuilder::new(ctx, Shape::Map));
+    hash.for_each(async |_, name, value| reply.push_bulk_pair(name, value).await).await?;
+    Ok(reply.finish())
 }
 
 /// `HKEYS key`
 async fn hkeys(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let key = &arguments[0];
-    let read = Collection::read(ctx, key, Kind::Hash).await?;
-    let hash = read.get();
-    let fields = hash.iter().flat_map(|hash| hash.iter());
-    Ok(Reply::Array(fields.map(|(name, _)| bulk(name)).collect()))
+    let (hash, mut reply) = (Pages::read(ctx, &arguments[0], Kind::Hash).await?, ReplyBuilder::new(ctx, Shape::Array));
+    hash.for_each(async |_, name, _| reply.push_bulk(name).await).await?;
+    Ok(reply.finish())
 }
 
 /// `HVALS key`
 async fn hvals(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let key = &arguments[0];
-    let read = Collection::read(ctx, key, Kind::Hash).await?;
-    let hash = read.get();
-    let fields = hash.iter().flat_map(|hash| hash.iter());
-    Ok(Reply::Array(fields.map(|(_, value)| bulk(value)).collect()))
+    let (hash, mut reply) = (Pages::read(ctx, &arguments[0], Kind::Hash).await?, ReplyBuilder::new(ctx, Shape::Array));
+    hash.for_each(async |_, _, value| reply.push_bulk(value).await).await?;
+    Ok(reply.finish())
 }
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
@@ -212,9 +205,13 @@ pub(crate) async fn draw(
     let (hasher, wanted) = (RandomState::new(), u32::try_from(count.unwrap_or(1).unsigned_abs()).unwrap_or(u32::MAX));
     // Repeats are drawn from a larger sample, so that they are about as rare as in the whole collection.
     let sampled = if count.is_some_and(|count| count < -1) { wanted.max(REPEATS_SAMPLE) } else { wanted };
-    let read = Collection::sample(ctx, key, kind, sampled, hasher.hash_one(())).await?;
-    let collection = read.get();
-    let mut fields: Vec<(&[u8], &[u8])> = collection.iter().flat_map(|it| it.iter()).collect();
+    let (read, mut fields) = (Pages::sample(ctx, key, kind, sampled, hasher.hash_one(())).await?, Vec::new());
+    let keep = async |page: &Bytes, name: &[u8], value: &[u8]| {
+        fields.push((page.slice_ref(name), page.slice_ref(value)));
+        Ok(())
+    };
+    read.for_each(keep).await?;
+    let mut fields: Vec<(&[u8], &[u8])> = fields.iter().map(|(name, value)| (&name[..], &value[..])).collect();
     let random = |turn: usize, below: usize| (hasher.hash_one(turn) % below as u64) as usize;
     let Some(count) = count else {
         return Ok(if fields.is_empty() { Reply::Nil } else { bulk(fields[random(0, fields.len())].0) });

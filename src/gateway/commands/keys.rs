@@ -3,12 +3,14 @@
 use crate::commands::events::{EventClass, EventOn};
 use crate::commands::row::{ALL_KEYS, Command, FIRST_KEY, KEY_AFTER_SUBCOMMAND, handler};
 use crate::exec::context::Context;
+use crate::exec::drafts::Drafts;
 use crate::exec::mutation::bytes_of;
 use crate::exec::read_batches::{BATCH_KEYS_MAX, Footprint};
 use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 use meshwork_client::ErrorKind;
+use meshwork_core::transaction::{Access, Draft};
 use meshwork_core::value::{Kind, large::size_of_value};
 use meshwork_core::wire::ReadPurpose;
 use std::{borrow::Borrow, collections::BTreeSet};
@@ -55,13 +57,43 @@ async fn count_existing<K: Borrow<Bytes> + AsRef<[u8]>>(
     Ok(there)
 }
 
+/// As `count_existing`, on the drafts of a transaction, which keep no long value for it. It may delete the keys.
+async fn count_drafts(ctx: &Context<'_>, drafts: &Drafts<'_>, keys: &[Bytes], deletes: bool) -> Result<Reply, Reply> {
+    let (mut count, failed) = (0, |error| errors::from_mesh(&error));
+    if keys.len() > 1 {
+        let named = keys.iter().map(|key| (key, Some(Access::Metadata)));
+        drafts.open_all((ctx.account, ctx.namespace), named).await.map_err(failed)?;
+    }
+    // Nothing is deleted if a key is too long.
+    keys.iter().try_for_each(|key| ctx.namespace.check_key(key)).map_err(failed)?;
+    for key in keys {
+        let look = |draft: &mut Draft| {
+            let is_there = draft.version().is_some();
+            if deletes {
+                draft.delete();
+                ctx.record(key, is_there);
+            }
+            Ok(is_there)
+        };
+        count += usize::from(drafts.with(ctx.namespace, key, Access::Metadata, look).await.map_err(failed)?);
+        ctx.account.tick().await;
+    }
+    Ok(Reply::count(count))
+}
+
 /// `EXISTS key …`: a key that is named twice counts twice. `TOUCH` is the same.
 pub(crate) async fn exists(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    if let Some(drafts) = ctx.drafts {
+        return Box::pin(count_drafts(ctx, drafts, arguments, false)).await;
+    }
     count_existing(ctx, arguments, |_, _| {}).await.map(Reply::count)
 }
 
 /// `DEL key …`: deletes every key, and replies with the number that existed. `UNLINK` is the same.
 pub(crate) async fn del(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    if let Some(drafts) = ctx.drafts {
+        return Box::pin(count_drafts(ctx, drafts, arguments, true)).await;
+    }
     let mut distinct = BTreeSet::new();
     for key in arguments {
         distinct.insert(key);
@@ -95,8 +127,8 @@ async fn memory(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> 
 
 /// `TYPE key`
 async fn r#type(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let key = &arguments[0];
-    let value = bytes_of(ctx, key).await?;
+    let value = ctx.metadata(&arguments[0]).await?.map(|entry| entry.value);
+    value.iter().for_each(|value| ctx.account.record_value(value.len()));
     Ok(Reply::Simple(name_of(value.as_ref())))
 }
 

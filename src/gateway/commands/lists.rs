@@ -4,13 +4,18 @@ use crate::commands::events::{EventClass, EventOn, KeyEvent};
 use crate::commands::row::{Command, FIRST_KEY, Reads, TWO_KEYS, handler};
 use crate::commands::split_key;
 use crate::exec::context::Context;
-use crate::exec::mutation::{Collection, count, mutate, names, query, unexpected_reply};
+use crate::exec::mutation::{bytes_of, count, mutate, names, query, unexpected_reply};
 use crate::exec::read_batches::Footprint;
+use crate::exec::reply_builder::ReplyBuilder;
+use crate::exec::snapshot::{State, read_state};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 use meshwork_core::value::{End, Kind, ListChange, MutationOp, MutationResult, Query};
+
+/// `LPOS` reads so many elements at a time, more with each window.
+const SEARCH_WINDOW: std::ops::RangeInclusive<i64> = 32..=500;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::read("LINDEX", 3, FIRST_KEY, handler!(lindex), "Return the element at an index").reads(Reads::Element),
@@ -144,7 +149,8 @@ pub(crate) async fn lindex(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Rep
 pub(crate) async fn lrange(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, rest) = split_key(arguments);
     let (first, last) = ends(rest)?;
-    items(ctx, key, first, last).await.map(|items| Reply::Array(items.collect()))
+    let items = items(ctx, key, first, last).await?;
+    ReplyBuilder::array(ctx, items).await
 }
 
 /// `LINSERT key BEFORE|AFTER pivot element`
@@ -339,21 +345,48 @@ pub(crate) async fn lpos(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply
             _ => return Err(errors::syntax()),
         }
     }
-    let read = Collection::read(ctx, key, Kind::List).await?;
-    let list = read.get();
-    let mut items: Vec<(usize, &[u8])> =
-        list.iter().flat_map(|list| list.iter()).map(|(_, held)| held).enumerate().collect();
-    if rank < 0 {
-        items.reverse();
-    }
-    if longest > 0 {
-        items.truncate(longest);
-    }
     let passed = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
-    let mut found = items.into_iter().filter(|(_, held)| held == value).skip(passed).map(|(at, _)| Reply::count(at));
-    Ok(match count {
-        None => found.next().unwrap_or(Reply::Nil),
-        Some(0) => Reply::Array(found.collect()),
-        Some(count) => Reply::Array(found.take(count).collect()),
-    })
+    let wanted = passed.saturating_add(count.map_or(1, |count| if count == 0 { usize::MAX } else { count }));
+    let found = match bytes_of(ctx, key).await? {
+        Some(list) => {
+            let search = async |list: State<'_>| positions(ctx, list, value, rank < 0, [wanted, longest]).await;
+            Box::pin(read_state(ctx, key, (Kind::List, &list), search)).await?
+        }
+        None => Vec::new(),
+    };
+    let mut found = found.into_iter().skip(passed).map(Reply::Integer);
+    Ok(if count.is_some() { Reply::Array(found.collect()) } else { found.next().unwrap_or(Reply::Nil) })
+}
+
+/// The first `wanted` positions of `value` among the first `longest` elements of a list, or all for 0. It reads no
+/// further than it must.
+async fn positions(
+    ctx: &Context<'_>,
+    mut list: State<'_>,
+    value: &[u8],
+    is_from_end: bool,
+    [wanted, longest]: [usize; 2],
+) -> Result<Vec<i64>, Reply> {
+    let length = match list.query(Query::Count).await? {
+        MutationResult::Count(length) => length.unwrap_or(0).cast_signed(),
+        other => return Err(unexpected_reply(&other)),
+    };
+    let end = i64::try_from(longest).ok().filter(|longest| *longest > 0).map_or(length, |longest| longest.min(length));
+    let (mut found, mut seen) = (Vec::new(), 0);
+    while seen < end && found.len() < wanted {
+        let until = end.min(seen + seen.clamp(*SEARCH_WINDOW.start(), *SEARCH_WINDOW.end()));
+        let first = if is_from_end { length - until } else { seen };
+        let MutationResult::Taken(items) = list.query(Query::Items(first, first + until - seen - 1)).await? else {
+            break;
+        };
+        let mut matches: Vec<i64> =
+            (first..).zip(&items).filter(|(_, item)| *item == value).map(|(at, _)| at).collect();
+        if is_from_end {
+            matches.reverse();
+        }
+        found.extend(matches.into_iter().take(wanted - found.len()));
+        seen = until;
+        ctx.account.yield_if_due().await;
+    }
+    Ok(found)
 }

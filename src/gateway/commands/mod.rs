@@ -11,6 +11,7 @@ pub(crate) mod blocking;
 pub(crate) mod connection;
 pub(crate) mod events;
 pub(crate) mod expire;
+mod filling;
 mod geo;
 mod hash_expiry;
 pub(crate) mod hashes;

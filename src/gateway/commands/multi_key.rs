@@ -1,12 +1,15 @@
-//! `COPY` and `RENAME`, and the writing of a destination key for commands like `SINTERSTORE`.
+//! `COPY` and `RENAME`.
 //!
 //! These commands run as transactions. A move writes the destination before it deletes the source, so that no failure
 //! loses data in direct mode either (`server::transaction`).
 
 use crate::commands::events::{EventClass, KeyEvent};
+use crate::commands::filling::Filling;
 use crate::commands::row::{Command, Reads, TWO_KEYS, handler};
 use crate::exec::context::{Context, Expiry};
-use crate::exec::mutation::{mutate, mutate_with_ttl, query, unexpected_reply, with_elements};
+use crate::exec::mutation::{mutate_with_ttl, query, unexpected_reply};
+use crate::exec::pages::{for_each_page, malformed_page, page};
+use crate::exec::snapshot::{State, read_state};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
@@ -14,10 +17,9 @@ use bytes::Bytes;
 
 use meshwork_client::Entry;
 use meshwork_core::value::field_expiry::{expiring_fields, fields_of, hides_expiries};
-use meshwork_core::value::mutation::score_bytes;
-use meshwork_core::value::{
-    End, FieldChange, Kind, ListChange, MutationOp, PutCondition, Query, Registers, Stream, StreamChange, Typed,
-};
+use meshwork_core::value::large::{PartQuery, is_large};
+use meshwork_core::value::stream::{StreamId, page_from};
+use meshwork_core::value::{Field, Kind, MutationOp, Query, Registers, Stream, Typed};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("COPY", -3, TWO_KEYS, handler!(copy), "Copy a value to another key")
@@ -35,36 +37,6 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// In direct mode, `RENAME` fails after other clients have changed the source during this many copies.
 const COPIES_MAX: usize = 16;
-
-/// Replaces the value at `to` with a sorted set of these members.
-pub(crate) async fn store_sorted_set(
-    ctx: &Context<'_>,
-    to: &Bytes,
-    members: Vec<(Vec<u8>, f64)>,
-) -> Result<Reply, Reply> {
-    let scores: Vec<[u8; 8]> = members.iter().map(|(_, score)| score_bytes(*score)).collect();
-    let pairs = members.iter().zip(&scores).map(|((name, _), score)| (&name[..], &score[..]));
-    replace(ctx, to, Kind::SortedSet, pairs.collect()).await
-}
-
-/// A name and its value.
-type Element<'a> = (&'a [u8], &'a [u8]);
-
-/// Replaces the value at `key` with these elements, and replies with their number. The names must be distinct.
-pub(crate) async fn replace(
-    ctx: &Context<'_>,
-    key: &Bytes,
-    kind: Kind,
-    pairs: Vec<Element<'_>>,
-) -> Result<Reply, Reply> {
-    let count = pairs.len();
-    ctx.delete(key).await?;
-    if count > 0 {
-        mutate(ctx, key, kind, MutationOp::Put { pairs: pairs.into(), only: PutCondition::default() }).await?;
-        ctx.wake(key);
-    }
-    Ok(Reply::count(count))
-}
 
 /// `COPY source destination [REPLACE]`
 async fn copy(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
@@ -84,7 +56,7 @@ async fn copy(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
         return Err(Reply::err("source and destination objects are the same"));
     }
     let Some(entry) = ctx.entry(from).await? else { return Ok(Reply::Integer(0)) };
-    if !replaces && ctx.entry(to).await?.is_some() {
+    if !replaces && ctx.metadata(to).await?.is_some() {
         return Ok(Reply::Integer(0));
     }
     put(ctx, from, to, &entry).await.map(|()| Reply::Integer(1))
@@ -109,7 +81,7 @@ fn rename_events<'a>(arguments: &'a [Bytes], _reply: &'a Reply) -> Vec<KeyEvent<
 async fn move_value(ctx: &Context<'_>, from: &Bytes, to: &Bytes, absent: bool) -> Result<Reply, Reply> {
     let done = |renamed: bool| if absent { Reply::Integer(i64::from(renamed)) } else { Reply::OK };
     let mut entry = ctx.entry(from).await?.ok_or_else(|| Reply::err("no such key"))?;
-    if from == to || absent && ctx.entry(to).await?.is_some() {
+    if from == to || absent && ctx.metadata(to).await?.is_some() {
         return Ok(done(false));
     }
     for _ in 0..COPIES_MAX {
@@ -128,35 +100,78 @@ async fn move_value(ctx: &Context<'_>, from: &Bytes, to: &Bytes, absent: bool) -
 /// Writes a copy of the entry of `from` under `key`, with the same expiries.
 async fn put(ctx: &Context<'_>, from: &Bytes, key: &Bytes, entry: &Entry) -> Result<(), Reply> {
     let expiry = entry.expires_at.map_or(Expiry::Never, Expiry::At);
-    let value = with_elements(ctx, from, entry.value.clone()).await?;
-    let Some(typed) = Typed::decode(&value) else {
-        return ctx.write(key, &entry.value, expiry).await;
+    let Some(kind) = Kind::of_value(&entry.value) else { return ctx.write(key, &entry.value, expiry).await };
+    if is_large(&entry.value) {
+        let copy = async |source: State<'_>| {
+            copy_pages(ctx, source, Filling::begin(ctx, key, kind, expiry).await?, kind).await
+        };
+        return Box::pin(read_state(ctx, from, (kind, &entry.value), copy)).await;
+    }
+    let typed = Typed::decode(&entry.value).ok_or_else(errors::wrong_type)?;
+    let whole = match kind {
+        Kind::Counter => Some(MutationOp::Add(typed.total())),
+        Kind::HyperLogLog => Some(MutationOp::Count(Registers::of_value(&entry.value).unwrap_or_default())),
+        _ => None,
     };
-    let parts = Stream::new(&typed).map(Stream::parts).unwrap_or_default();
+    if let Some(change) = whole {
+        ctx.delete(key).await?;
+        return mutate_with_ttl(ctx, key, kind, change, expiry).await.map(drop);
+    }
     let expiring = match hides_expiries(&entry.value) {
         true => Some(query(ctx, from, Kind::Hash, Query::Fields).await?),
         false => None,
     };
-    let change = match typed.kind() {
-        _ if let Some(answer) = &expiring => {
-            MutationOp::Fields(FieldChange::fill(fields_of(answer).ok_or_else(|| unexpected_reply(answer))?))
+    let mut filling = Filling::begin(ctx, key, kind, expiry).await?;
+    match (&expiring, Stream::new(&typed)) {
+        (Some(answer), _) => {
+            add_fields(&mut filling, fields_of(answer).ok_or_else(|| unexpected_reply(answer))?).await?
         }
-        _ if let Some(fields) = expiring_fields(&typed) => MutationOp::Fields(FieldChange::fill(fields)),
-        Kind::Counter => MutationOp::Add(typed.total()),
-        Kind::Set | Kind::Hash | Kind::SortedSet => {
-            MutationOp::Put { pairs: typed.iter().collect(), only: PutCondition::default() }
-        }
-        Kind::List => {
-            let values = typed.iter().map(|(_, value)| value).collect();
-            MutationOp::List(ListChange::Push { end: End::Last, present: false, values })
-        }
-        Kind::HyperLogLog => MutationOp::Count(Registers::of_value(&entry.value).unwrap_or_default()),
+        (None, Some(stream)) => add_parts(&mut filling, stream.parts()).await?,
+        (None, None) => add_elements(&mut filling, &typed).await?,
+    }
+    filling.finish();
+    Ok(())
+}
+
+/// Copies a large collection, one page at a time.
+async fn copy_pages(
+    ctx: &Context<'_>,
+    mut source: State<'_>,
+    mut filling: Filling<'_>,
+    kind: Kind,
+) -> Result<(), Reply> {
+    // The cursors of a stream's groups follow its entries, and show which of them a group has missed.
+    let cursors = match kind {
         Kind::Stream => {
-            MutationOp::Stream(StreamChange::Fill(parts.iter().map(|(name, value)| (&**name, &**value)).collect()))
+            let asked = PartQuery::Page { from: &page_from(StreamId::MAX), most: u32::MAX };
+            page(source.query(Query::Part(asked)).await?)?.value
+        }
+        _ => Vec::new(),
+    };
+    let cursors = Typed::decode(&cursors);
+    let add = async |page: Vec<u8>| {
+        let page = Typed::decode(&page).ok_or_else(malformed_page)?;
+        match Stream::new(&page).zip(cursors.as_ref().and_then(Stream::new)) {
+            Some((stream, cursors)) => add_parts(&mut filling, stream.page_parts(cursors)).await,
+            None => add_elements(&mut filling, &page).await,
         }
     };
-    ctx.delete(key).await?;
-    mutate_with_ttl(ctx, key, typed.kind(), change, expiry).await?;
-    ctx.wake(key);
+    for_each_page(ctx, &mut source, (Vec::new(), usize::MAX), add).await?;
+    filling.finish();
     Ok(())
+}
+
+async fn add_elements(filling: &mut Filling<'_>, elements: &Typed<'_>) -> Result<(), Reply> {
+    match expiring_fields(elements) {
+        Some(fields) => add_fields(filling, fields).await,
+        None => filling.add(elements.iter().map(|(name, value)| (name, value, None))).await,
+    }
+}
+
+async fn add_fields(filling: &mut Filling<'_>, fields: Vec<Field<'_>>) -> Result<(), Reply> {
+    filling.add(fields.into_iter().map(|field| (field.name, field.value, field.expires_at))).await
+}
+
+async fn add_parts(filling: &mut Filling<'_>, parts: Vec<(Vec<u8>, Vec<u8>)>) -> Result<(), Reply> {
+    filling.add(parts.into_iter().map(|(name, value)| (name, value, None))).await
 }

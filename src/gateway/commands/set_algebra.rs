@@ -5,11 +5,12 @@
 //! has more members than the result so far: it looks those members up.
 
 use crate::commands::events::EventClass;
-use crate::commands::multi_key;
+use crate::commands::filling::{Filling, store_sorted_set};
 use crate::commands::row::{ALL_KEYS, Command, FIRST_KEY, MovableKeys, NO_KEYS, Reads, handler};
 use crate::commands::strings::counters;
-use crate::exec::context::Context;
-use crate::exec::mutation::{bytes_of, query, unexpected_reply, with_elements};
+use crate::exec::context::{Context, Expiry};
+use crate::exec::mutation::{bytes_of, query, unexpected_reply};
+use crate::exec::pages::Pages;
 use crate::exec::read_batches::Footprint;
 use crate::exec::reply_budget::Charge;
 use crate::exec::reply_builder::ReplyBuilder;
@@ -19,9 +20,8 @@ use crate::resp::parser::number;
 use crate::resp::reply::{Reply, Shape};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meshwork_core::limits::VALUE_BYTES_MAX;
-use meshwork_core::value::mutation::{score, score_bytes};
-use meshwork_core::value::{Kind, MutationResult, Query, Typed, large::is_large};
+use meshwork_core::value::mutation::score;
+use meshwork_core::value::{Kind, MutationResult, Query, large::is_large};
 use std::{
     cmp::{Ordering, Reverse},
     collections::{BTreeMap, BinaryHeap},
@@ -73,8 +73,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .store_event(EventClass::SortedSet, "zunionstore", 1),
 ];
 
-/// The least memory of a stored member in addition to its name.
-const STORED_MEMBER_BYTES: usize = 18;
+/// An intersection with a `LIMIT` first tries this multiple of it among the members of its smallest source. Each
+/// further try multiplies that again.
+const LIMIT_FACTOR: usize = 8;
 
 /// A query looks up so many bytes of members, or one longer member.
 const LOOKUP_BYTES: usize = 32 << 10;
@@ -119,6 +120,8 @@ struct Options {
     weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
+    /// An intersection of large sources takes only about so many members of the smallest one.
+    first_max: Option<usize>,
 }
 
 impl Options {
@@ -199,14 +202,12 @@ async fn combine(
         }
     };
     let mut merge_whole = async |members: &mut Members, charge: &mut Charge<'_>, at: usize, value: Option<Bytes>| {
-        let whole = match value {
-            Some(value) => Some(with_elements(ctx, &keys[at], value).await?),
-            None => None,
-        };
-        let source = whole.as_deref().map(|whole| Typed::decode(whole).ok_or_else(errors::wrong_type)).transpose()?;
-        let score_of = score_in(at, source.as_ref().map_or(Kind::Set, Typed::kind));
-        let how = if std::mem::replace(&mut has_begun, true) { how } else { SetOperation::Union };
-        merge(members, charge, how, options.aggregate, source.as_ref(), score_of).await
+        let score_of = score_in(at, value.as_deref().and_then(Kind::of_value).unwrap_or(Kind::Set));
+        let is_first = !std::mem::replace(&mut has_begun, true);
+        let most = options.first_max.filter(|_| is_first).unwrap_or(usize::MAX);
+        let source = Pages::of(ctx, &keys[at], value, most).await?;
+        merge(members, charge, if is_first { SetOperation::Union } else { how }, options.aggregate, &source, score_of)
+            .await
     };
     while let Some(batch) = batches.next().await {
         for value in join_all(batch.iter().map(|key| bytes_of(ctx, key))).await {
@@ -282,35 +283,38 @@ async fn merge(
     charge: &mut Charge<'_>,
     how: SetOperation,
     aggregate: Aggregate,
-    source: Option<&Typed<'_>>,
+    source: &Pages<'_>,
     score_of: impl Fn(&[u8]) -> f64,
 ) -> Result<(), Reply> {
-    let account = charge.account();
-    if how == SetOperation::Intersection {
-        // The result is no larger than the source before this one, so the total time stays linear.
-        for (name, score) in std::mem::take(members) {
-            match source.and_then(|source| source.get(&name)) {
-                Some(value) => drop(members.insert(name, aggregate.apply(score, score_of(value)))),
-                None => charge.subtract(member_bytes(&name)),
+    let mut unmatched = if how == SetOperation::Intersection { std::mem::take(members) } else { Members::new() };
+    let merge_member = async |_: &Bytes, name: &[u8], value: &[u8]| {
+        match how {
+            SetOperation::Intersection => {
+                let found = unmatched.remove_entry(name);
+                members.extend(found.map(|(name, score)| (name, aggregate.apply(score, score_of(value)))));
             }
-            account.tick().await;
+            SetOperation::Difference => members.remove(name).iter().for_each(|_| charge.subtract(member_bytes(name))),
+            SetOperation::Union => match members.get_mut(name) {
+                Some(score) => *score = aggregate.apply(*score, score_of(value)),
+                None => {
+                    charge.add(member_bytes(name)).await?;
+                    members.insert(name.into(), score_of(value));
+                }
+            },
         }
-        return Ok(());
-    }
-    for (name, value) in source.into_iter().flat_map(Typed::iter) {
-        if how == SetOperation::Difference {
-            if members.remove(name).is_some() {
-                charge.subtract(member_bytes(name));
-            }
-        } else if let Some(score) = members.get_mut(name) {
-            *score = aggregate.apply(*score, score_of(value));
-        } else {
-            charge.add(member_bytes(name)).await?;
-            members.insert(name.into(), score_of(value));
-        }
-        account.tick().await;
-    }
+        Ok(())
+    };
+    source.for_each(merge_member).await?;
+    free(unmatched, charge).await;
     Ok(())
+}
+
+/// Drops members in slices.
+async fn free(members: Members, charge: &mut Charge<'_>) {
+    for name in members.into_keys() {
+        charge.subtract(member_bytes(&name));
+        charge.account().tick().await;
+    }
 }
 
 /// `SUNION key …`
@@ -351,7 +355,7 @@ async fn sintercard(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Rep
     let (keys, options) =
         rest.split_at_checked(keys).ok_or_else(|| Reply::err("Number of keys can't be greater than number of args"))?;
     let most = limit(options)?;
-    Ok(Reply::count(count_intersection(ctx, Kind::Set, keys).await?.min(most)))
+    count_intersection(ctx, Kind::Set, keys, most).await.map(Reply::count)
 }
 
 /// `ZUNION numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`
@@ -399,13 +403,47 @@ async fn sets(ctx: &Context<'_>, how: SetOperation, keys: &[Bytes]) -> Result<Re
 async fn store_sets(ctx: &Context<'_>, how: SetOperation, to: &Bytes, keys: &[Bytes]) -> Result<Reply, Reply> {
     let mut charge = ctx.account.charge();
     let members = combine(ctx, &mut charge, Kind::Set, how, keys, &Options::default()).await?;
-    store(ctx, &mut charge, to, Kind::Set, &members).await
+    let mut filling = Filling::begin(ctx, to, Kind::Set, Expiry::Default).await?;
+    filling.add(released(members, &mut charge).map(|(name, _)| (name, [], None))).await?;
+    Ok(filling.finish())
 }
 
-/// The size of the intersection.
-async fn count_intersection(ctx: &Context<'_>, kind: Kind, keys: &[Bytes]) -> Result<usize, Reply> {
-    let mut charge = ctx.account.charge();
-    Ok(combine(ctx, &mut charge, kind, SetOperation::Intersection, keys, &Options::default()).await?.len())
+/// The members, each no longer counted once it is taken.
+fn released(members: Members, charge: &mut Charge<'_>) -> impl Iterator<Item = (Box<[u8]>, f64)> {
+    members.into_iter().inspect(|(name, _)| charge.subtract(member_bytes(name)))
+}
+
+/// The size of the intersection, or `most` if that is less.
+async fn count_intersection(ctx: &Context<'_>, kind: Kind, keys: &[Bytes], most: usize) -> Result<usize, Reply> {
+    let (mut charge, mut tried) = (ctx.account.charge(), most);
+    loop {
+        tried = tried.saturating_mul(LIMIT_FACTOR);
+        // A try is worth its cost only while it reads a small part of the first source.
+        let is_part = most < usize::MAX && all_exceed(ctx, kind, keys, tried.saturating_mul(LIMIT_FACTOR)).await?;
+        let options = Options { first_max: is_part.then_some(tried), ..Options::default() };
+        let members = combine(ctx, &mut charge, kind, SetOperation::Intersection, keys, &options).await?;
+        let count = members.len();
+        free(members, &mut charge).await;
+        if count >= most || !is_part {
+            return Ok(count.min(most));
+        }
+    }
+}
+
+/// Whether each key has a large collection of more than `count` members.
+async fn all_exceed(ctx: &Context<'_>, kind: Kind, keys: &[Bytes], count: usize) -> Result<bool, Reply> {
+    for key in keys {
+        let header = bytes_of(ctx, key).await?.filter(|value| is_large(value));
+        let Some(kind) = header.and_then(|header| Kind::of_value(&header)).filter(|it| [kind, Kind::Set].contains(it))
+        else {
+            return Ok(false);
+        };
+        if !matches!(query(ctx, key, kind, Query::Count).await?, MutationResult::Count(Some(found)) if found > count as u64)
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Splits `numkeys key … options` of a command on sorted sets.
@@ -419,8 +457,10 @@ fn keys_and_options<'a>(name: &str, arguments: &'a [Bytes]) -> Result<(&'a [Byte
 /// `ZINTERCARD numkeys key … [LIMIT limit]`
 async fn zintercard(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (keys, options) = keys_and_options("zintercard", arguments)?;
-    let count = count_intersection(ctx, Kind::SortedSet, keys).await?;
-    Ok(Reply::count(count.min(limit(options)?)))
+    // Redis reports a key of the wrong type before a wrong option.
+    let most = limit(options);
+    let count = count_intersection(ctx, Kind::SortedSet, keys, *most.as_ref().unwrap_or(&1)).await?;
+    most.map(|_| Reply::count(count))
 }
 
 /// `ZUNION`, `ZINTER` and `ZDIFF`; with a destination, their `STORE` forms. `arguments` begin with the number of keys.
@@ -439,12 +479,12 @@ async fn sorted_sets(
     let options = match Options::parse(how, keys.len(), to.is_some(), options) {
         Ok(options) => options,
         // Redis reports a key of the wrong type before a wrong option.
-        Err(wrong) => return count_intersection(ctx, Kind::SortedSet, keys).await.and(Err(wrong)),
+        Err(wrong) => return count_intersection(ctx, Kind::SortedSet, keys, 1).await.and(Err(wrong)),
     };
     let mut reply = ReplyBuilder::new(ctx, if options.with_scores { Shape::Pairs } else { Shape::Array });
     let members = combine(ctx, reply.charge(), Kind::SortedSet, how, keys, &options).await?;
     if let Some(to) = to {
-        return store(ctx, reply.charge(), to, Kind::SortedSet, &members).await;
+        return store_sorted_set(ctx, to, released(members, reply.charge())).await;
     }
     // A heap sorts in small steps, between which other clients run.
     let mut heap = BinaryHeap::with_capacity(members.len());
@@ -460,27 +500,6 @@ async fn sorted_sets(
         }
     }
     Ok(reply.finish())
-}
-
-/// Replaces the value at `to` with these members.
-async fn store(
-    ctx: &Context<'_>,
-    charge: &mut Charge<'_>,
-    to: &Bytes,
-    kind: Kind,
-    members: &Members,
-) -> Result<Reply, Reply> {
-    let score_length = if kind == Kind::SortedSet { size_of::<f64>() } else { 0 };
-    let stored: usize = members.keys().map(|name| STORED_MEMBER_BYTES + name.len() + score_length).sum();
-    if stored > VALUE_BYTES_MAX as usize {
-        let most = VALUE_BYTES_MAX >> 20;
-        return Err(Reply::Error(format!("TOOLARGE the result would be above {most} MiB: combine fewer keys")));
-    }
-    // The write makes copies of the value, and decodes it.
-    charge.add(stored * Footprint::Value as usize).await?;
-    let scores: Vec<[u8; 8]> = members.values().map(|score| score_bytes(*score)).collect();
-    let pairs = members.keys().zip(&scores).map(|(name, score)| (&**name, &score[..score_length])).collect();
-    multi_key::replace(ctx, to, kind, pairs).await
 }
 
 /// Parses the option `LIMIT`. 0 means no limit.

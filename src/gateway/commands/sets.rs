@@ -4,14 +4,14 @@ use crate::commands::events::{EventClass, EventOn, KeyEvent};
 use crate::commands::row::{Command, FIRST_KEY, KeyCommand, Reads, TWO_KEYS, handler};
 use crate::commands::{hashes, split_key};
 use crate::exec::context::Context;
-use crate::exec::mutation::{
-    Collection, added, bulk, changed, counted, mutate, names, query, scan, unexpected_reply, value, values,
-};
+use crate::exec::mutation::{added, changed, counted, mutate, names, query, scan, unexpected_reply, value, values};
+use crate::exec::pages::Pages;
 use crate::exec::read_batches::Footprint;
+use crate::exec::reply_builder::ReplyBuilder;
 use crate::exec::single_op::SingleOp;
 use crate::resp::errors;
 use crate::resp::parser::number;
-use crate::resp::reply::Reply;
+use crate::resp::reply::{Reply, Shape};
 use bytes::Bytes;
 use meshwork_core::value::mutation::Draw;
 use meshwork_core::value::{Kind, MutationOp, MutationResult, PutCondition, Query};
@@ -77,11 +77,9 @@ pub(crate) async fn smismember(ctx: &Context<'_>, arguments: &[Bytes]) -> Result
 
 /// `SMEMBERS key`
 pub(crate) async fn smembers(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let key = &arguments[0];
-    let read = Collection::read(ctx, key, Kind::Set).await?;
-    let set = read.get();
-    let all = set.iter().flat_map(|set| set.iter()).map(|(member, _)| member);
-    Ok(Reply::Set(all.map(bulk).collect()))
+    let (set, mut reply) = (Pages::read(ctx, &arguments[0], Kind::Set).await?, ReplyBuilder::new(ctx, Shape::Set));
+    set.for_each(async |_, member, _| reply.push_bulk(member).await).await?;
+    Ok(reply.finish())
 }
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`

@@ -2,12 +2,13 @@
 //!
 //! The keys are read one after another, so the result may miss concurrent writes.
 
-use crate::commands::lists;
+use crate::commands::filling::Filling;
 use crate::commands::row::{Command, FIRST_KEY, MovableKeys, Reads, handler};
 use crate::commands::split_key;
 use crate::commands::strings::counters::decimal;
-use crate::exec::context::Context;
-use crate::exec::mutation::{bytes_of, values, whole_of};
+use crate::exec::context::{Context, Expiry};
+use crate::exec::mutation::{bytes_of, query, unexpected_reply, values};
+use crate::exec::pages::Pages;
 use crate::exec::read_batches::{BATCH_KEYS_MAX, Footprint};
 use crate::exec::reply_budget::Charge;
 use crate::exec::reply_builder::ReplyBuilder;
@@ -18,7 +19,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_core::limits::KEY_BYTES_MAX;
 use meshwork_core::value::mutation::score;
-use meshwork_core::value::{End, Kind, Typed};
+use meshwork_core::value::query::By as Which;
+use meshwork_core::value::{Kind, MutationResult, Query};
+use std::cmp::Ordering;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("SORT", -2, FIRST_KEY, handler!(sort), "Return or store the elements of a collection in order")
@@ -35,6 +38,27 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// The memory that storing an element takes beside its bytes.
 const STORED_ELEMENT_BYTES: usize = 128;
+
+/// The memory that is counted for sorting an element, beside its page.
+const SORTED_ELEMENT_BYTES: usize = 48;
+/// More elements are sorted on another thread.
+const SORTED_HERE_MAX: usize = 4_096;
+
+/// Sorts without holding up the other clients of this thread.
+async fn sorted<T: Send + 'static>(
+    mut items: Vec<T>,
+    order: impl Fn(&T, &T) -> Ordering + Send + 'static,
+) -> Result<Vec<T>, Reply> {
+    let is_short = items.len() <= SORTED_HERE_MAX;
+    let sort = move || {
+        items.sort_by(order);
+        items
+    };
+    if is_short {
+        return Ok(sort());
+    }
+    tokio::task::spawn_blocking(sort).await.map_err(|_| Reply::err("the sort has failed: see the node's log"))
+}
 
 /// The parsed options of `SORT`.
 #[derive(Debug, Default)]
@@ -179,6 +203,60 @@ impl<'a> SortOptions<'a> {
         Ok(options)
     }
 
+    /// The selected elements of a list or sorted set, in its own order. It reads no others.
+    async fn range(&self, ctx: &Context<'_>, key: &Bytes, kind: Kind) -> Result<Vec<Bytes>, Reply> {
+        let selected = part(usize::MAX >> 1, self.limit);
+        if selected.is_empty() {
+            return Ok(Vec::new());
+        }
+        let [first, last] = [selected.start, selected.end - 1].map(|index| index as i64);
+        let asked = match kind {
+            Kind::List if self.down => Query::Items(-1 - last, -1 - first),
+            Kind::List => Query::Items(first, last),
+            _ => Query::Range { by: Which::Ranks(first, last), down: self.down, skip: 0, most: u64::MAX },
+        };
+        let mut found = match query(ctx, key, kind, asked).await? {
+            MutationResult::Taken(found) => found,
+            other => return Err(unexpected_reply(&other)),
+        };
+        if kind == Kind::List && self.down {
+            found.reverse();
+        }
+        Ok(found.into_iter().step_by(if kind == Kind::List { 1 } else { 2 }).map(Bytes::from).collect())
+    }
+
+    /// The selected elements of the collection `held`, after a sort of all.
+    async fn sort_all(
+        &self,
+        ctx: &Context<'_>,
+        key: &Bytes,
+        held: Option<Bytes>,
+        charge: &mut Charge<'_>,
+    ) -> Result<Vec<Bytes>, Reply> {
+        let (kind, mut scored) = (held.as_deref().and_then(Kind::of_value), Vec::new());
+        let keep = async |page: &Bytes, name: &[u8], value: &[u8]| {
+            let score = if kind == Some(Kind::SortedSet) { score(value) } else { 0.0 };
+            let element = page.slice_ref(if kind == Some(Kind::List) { value } else { name });
+            scored.push((score, element));
+            charge.add(SORTED_ELEMENT_BYTES).await
+        };
+        let pages = Pages::of(ctx, key, held, usize::MAX).await?;
+        pages.for_each(keep).await?;
+        if kind != Some(Kind::List) {
+            let order = |(a_score, a): &(f64, Bytes), (b_score, b): &(f64, Bytes)| {
+                a_score.total_cmp(b_score).then_with(|| a.cmp(b))
+            };
+            scored = sorted(scored, order).await?;
+        }
+        let elements = scored.into_iter().map(|(_, element)| element).collect();
+        let mut sorted = self.sort(ctx, elements, kind == Some(Kind::Set), charge).await?;
+        charge.subtract(SORTED_ELEMENT_BYTES * sorted.len());
+        let part = part(sorted.len(), self.limit);
+        sorted.truncate(part.end);
+        sorted.drain(..part.start);
+        Ok(sorted)
+    }
+
     async fn sort(
         &self,
         ctx: &Context<'_>,
@@ -215,12 +293,12 @@ impl<'a> SortOptions<'a> {
             }
         }
         // With `BY` and `ALPHA`, elements with equal weights keep their order.
-        let is_stable = by.is_some() && by_text;
-        let order = |(a, a_text, a_element): &(f64, Option<Bytes>, Bytes), (b, b_text, b_element): &_| {
+        let (is_stable, down) = (by.is_some() && by_text, self.down);
+        let order = move |(a, a_text, a_element): &(f64, Option<Bytes>, Bytes), (b, b_text, b_element): &_| {
             let first = if by_text { a_text.cmp(b_text) } else { f64::total_cmp(a, b) };
             if is_stable { first } else { first.then_with(|| Bytes::cmp(a_element, b_element)) }
         };
-        keyed.sort_by(|a, b| if self.down { order(b, a) } else { order(a, b) });
+        let keyed = sorted(keyed, move |a, b| if down { order(b, a) } else { order(a, b) }).await?;
         charge.subtract(bytes);
         Ok(keyed.into_iter().map(|(.., element)| element).collect())
     }
@@ -255,35 +333,16 @@ async fn sort_ro(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply>
 async fn run(ctx: &Context<'_>, stores: bool, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, options) = split_key(arguments);
     let options = SortOptions::new(options, stores)?;
-    let held = whole_of(ctx, key).await?;
+    let held = bytes_of(ctx, key).await?;
     let kind = held.as_ref().and_then(|value| Kind::of_value(value));
     if held.is_some() && !matches!(kind, Some(Kind::List | Kind::Set | Kind::SortedSet)) {
         return Err(errors::wrong_type());
     }
-    let value = held.unwrap_or_default();
-    let typed = Typed::decode(&value).filter(|_| kind.is_some());
-    let parts: Vec<(&[u8], &[u8])> = typed.iter().flat_map(Typed::iter).collect();
-    let share = |part: &[u8]| value.slice_ref(part);
-    let elements = if kind == Some(Kind::List) {
-        parts.into_iter().map(|(_, element)| share(element)).collect()
-    } else {
-        let mut members = parts;
-        if kind == Some(Kind::SortedSet) {
-            members.sort_by(|(a, a_score), (b, b_score)| {
-                f64::total_cmp(&score(a_score), &score(b_score)).then_with(|| a.cmp(b))
-            });
-            if options.down && options.as_is {
-                members.reverse();
-            }
-        }
-        members.into_iter().map(|(name, _)| share(name)).collect()
-    };
-    drop(typed);
     let mut reply = ReplyBuilder::new(ctx, Shape::Array);
-    let mut sorted = options.sort(ctx, elements, kind == Some(Kind::Set), reply.charge()).await?;
-    let part = part(sorted.len(), options.limit);
-    sorted.truncate(part.end);
-    sorted.drain(..part.start);
+    let sorted = match kind {
+        Some(kind @ (Kind::List | Kind::SortedSet)) if options.as_is => options.range(ctx, key, kind).await?,
+        _ => options.sort_all(ctx, key, held, reply.charge()).await?,
+    };
     let (mut stored, mut stored_bytes) = (Vec::new(), 0);
     let mut emit = async |value: Option<Bytes>| {
         if options.store.is_none() {
@@ -291,8 +350,8 @@ async fn run(ctx: &Context<'_>, stores: bool, arguments: &[Bytes]) -> Result<Rep
         }
         let value = value.unwrap_or_default();
         stored_bytes += value.len();
-        // Fail before the destination is deleted.
-        if stored_bytes > ctx.value_max {
+        // Direct mode must fail before the destination is deleted.
+        if stored_bytes > ctx.value_max && ctx.drafts.is_none() {
             let most = ctx.value_max >> 10;
             return Err(Reply::Error(format!("TOOLARGE the list would be above {most} KiB: store a part with LIMIT")));
         }
@@ -308,17 +367,9 @@ async fn run(ctx: &Context<'_>, stores: bool, arguments: &[Bytes]) -> Result<Rep
         for_each_value(ctx, &sorted, &options.get, emit).await?;
     }
     let Some(to) = options.store else { return Ok(reply.finish()) };
-    store(ctx, to, &stored).await?;
-    Ok(Reply::count(stored.len()))
-}
-
-/// Replaces the value at `to` with a list of these values.
-async fn store(ctx: &Context<'_>, to: &Bytes, found: &[Bytes]) -> Result<(), Reply> {
-    ctx.delete(to).await?;
-    if !found.is_empty() {
-        lists::add(ctx, to, End::Last, found).await?;
-    }
-    Ok(())
+    let mut filling = Filling::begin(ctx, to, Kind::List, Expiry::Default).await?;
+    filling.add(stored.into_iter().map(|value| ([], value, None))).await?;
+    Ok(filling.finish())
 }
 
 #[cfg(test)]

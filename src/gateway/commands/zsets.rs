@@ -5,12 +5,13 @@
 use crate::commands::events::{EventClass, EventOn};
 use crate::commands::row::{Command, FIRST_KEY, Reads, TWO_KEYS, handler};
 use crate::commands::strings::counters;
-use crate::commands::{hashes, lists, multi_key, split_key};
+use crate::commands::{filling, hashes, lists, split_key};
 use crate::exec::context::Context;
 use crate::exec::mutation::{count, counted, mutate, names, part, query, scan, unexpected_reply, values};
+use crate::exec::reply_builder::{ReplyBuilder, SHORT_ELEMENTS};
 use crate::resp::errors;
 use crate::resp::parser::number;
-use crate::resp::reply::{Reply, decimal};
+use crate::resp::reply::{Reply, Shape, decimal};
 use bytes::Bytes;
 use meshwork_core::limits::VALUE_BYTES_DEFAULT;
 use meshwork_core::value::large::PartQuery;
@@ -338,7 +339,18 @@ async fn zrevrangebylex(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply,
 async fn read_range(ctx: &Context<'_>, command: RangeCommand, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, rest) = split_key(arguments);
     let range = Range::new(command, rest)?;
-    Ok(members_reply(range.members(ctx, key).await?, range.with_scores))
+    let members = range.members(ctx, key).await?;
+    if members.len() <= SHORT_ELEMENTS {
+        return Ok(members_reply(members, range.with_scores));
+    }
+    let mut reply = ReplyBuilder::new(ctx, if range.with_scores { Shape::Pairs } else { Shape::Array });
+    for (name, score) in members {
+        match range.with_scores {
+            true => reply.push_pair(&name, &Reply::Double(score)).await?,
+            false => reply.push_bulk(&name).await?,
+        }
+    }
+    Ok(reply.finish())
 }
 
 /// `ZRANGESTORE destination source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
@@ -348,7 +360,7 @@ async fn zrangestore(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Re
         return Err(errors::syntax());
     }
     let range = Range::new(RangeCommand::Range, &rest[1..])?;
-    multi_key::store_sorted_set(ctx, key, range.members(ctx, &rest[0]).await?).await
+    filling::store_sorted_set(ctx, key, range.members(ctx, &rest[0]).await?).await
 }
 
 pub(crate) fn float(text: &[u8]) -> Result<f64, Reply> {

@@ -157,13 +157,22 @@ impl Context<'_> {
 
     /// Reads a value of any type, with its version and expiry.
     pub(crate) async fn entry(&self, key: &Bytes) -> Result<Option<Entry>, Reply> {
+        self.read(key, Access::Read).await
+    }
+
+    /// As `entry`, for a caller that needs only the kind of the value. The value may be a placeholder.
+    pub(crate) async fn metadata(&self, key: &Bytes) -> Result<Option<Entry>, Reply> {
+        self.read(key, Access::Metadata).await
+    }
+
+    async fn read(&self, key: &Bytes, access: Access) -> Result<Option<Entry>, Reply> {
         let entry_of = |Stored { value, version, expires_at }| {
             let mut entry = Entry::new(value);
             (entry.version, entry.expires_at) = (version, expires_at);
             entry
         };
         let entry = match self.drafts {
-            Some(drafts) => self.with_draft(drafts, key, Access::Read, |draft| Ok(draft.get().map(entry_of))).await,
+            Some(drafts) => self.with_draft(drafts, key, access, |draft| Ok(draft.get().map(entry_of))).await,
             None => self.namespace.get_entry(key).await,
         };
         entry.map_err(|error| errors::from_mesh(&error))
@@ -182,10 +191,34 @@ impl Context<'_> {
     /// Sets the TTL of a value. Returns whether there is one.
     pub(crate) async fn touch(&self, key: &Bytes, expiry: Expiry) -> Result<bool, Reply> {
         let found = match self.drafts {
-            Some(drafts) => self.with_draft(drafts, key, Access::Read, |it| it.touch(expiry.ttl())).await,
+            Some(drafts) => Box::pin(drafts.touch(self.namespace, key, expiry.ttl())).await,
             None => self.namespace.touch_with_ttl(key, expiry.ttl()).await,
         };
         found.map_err(|error| errors::from_mesh(&error))
+    }
+
+    /// Sets the expiry of a value that `allows` accepts. Replies whether it has.
+    pub(crate) async fn touch_if(
+        &self,
+        key: &Bytes,
+        expiry: Expiry,
+        allows: impl Fn(&Entry) -> bool,
+    ) -> Result<Reply, Reply> {
+        if self.drafts.is_none() {
+            let decide = |entry: Option<&Entry>| match entry.filter(|entry| allows(entry)) {
+                Some(entry) => Ok((Change::Write(entry.value.clone(), expiry), Reply::Integer(1))),
+                None => Ok((Change::Nothing, Reply::Integer(0))),
+            };
+            return self.read_modify_write(key, decide).await;
+        }
+        let is_allowed = self.metadata(key).await?.is_some_and(|entry| allows(&entry));
+        match expiry {
+            _ if !is_allowed => {}
+            Expiry::Past => self.delete(key).await?,
+            _ => drop(self.touch(key, expiry).await?),
+        }
+        self.record(key, is_allowed);
+        Ok(Reply::Integer(is_allowed.into()))
     }
 
     /// The mesh's time since 1970. It stands still inside a transaction.

@@ -4,19 +4,25 @@
 //! the commit has checked it (`meshwork_core::transaction`).
 
 use crate::exec::COMMAND_TIMEOUT;
+use crate::exec::read_batches::{Batches, Footprint};
 use crate::exec::reply_budget::{Account, TransactionCharge};
+use crate::exec::steps::StepHost;
 use bytes::Bytes;
-use meshwork_client::{Error, ErrorKind, Namespace, TransactionHost};
+use futures_util::future::join_all;
+use meshwork_client::{Error, ErrorKind, Namespace};
 use meshwork_core::id::NamespaceId;
 use meshwork_core::time::Wall;
-use meshwork_core::transaction::{Access, Call, Draft, DraftError, Host, Key, Response, Transaction};
+use meshwork_core::transaction::{Access, Call, Draft, DraftError, Host, Key, Position, Response, Transaction};
 use meshwork_core::value::{Mutation, MutationResult};
 use meshwork_core::wire::Ttl;
 use std::cell::{Cell, RefCell, RefMut};
+use std::collections::HashSet;
 use std::rc::Rc;
 
-/// The memory of a used key beside its value.
-const KEY_BYTES: usize = 512;
+/// Of a key that a script may only delete or touch, a longer value is fetched when the script reads it.
+const PREFETCH_BYTES_MAX: usize = 32 << 10;
+/// A draft with many changes sends them to an owner at most this often for one mutation.
+const RESTORES_MAX: usize = 3;
 
 /// The memory of one transaction, within the budget for replies. It never falls, because a repeat needs as much again.
 pub(crate) struct Memory {
@@ -42,7 +48,8 @@ impl Memory {
         let more = (self.kept.get() + self.current.get()).saturating_sub(self.charged.get());
         if more > 0 && !self.charge.try_add(more) {
             let text = format!("the transaction needs more than {} MiB of memory", self.most >> 20);
-            return Err(Error::new(ErrorKind::TooLarge, text).with_hint("read and write less at a time"));
+            let hint = "read and write less at a time, or raise memory.limit, of which it may take a quarter";
+            return Err(Error::new(ErrorKind::TooLarge, text).with_hint(hint));
         }
         self.charged.set(self.charged.get() + more);
         Ok(())
@@ -57,7 +64,7 @@ impl Memory {
 /// See the module.
 pub(crate) struct Drafts<'a> {
     transaction: RefCell<Transaction>,
-    host: &'a TransactionHost,
+    host: &'a StepHost,
     memory: &'a Memory,
     /// A node has answered that not all members know transactions.
     is_unsupported: Cell<bool>,
@@ -85,7 +92,7 @@ pub(crate) fn without_effect(error: Error) -> Error {
 }
 
 impl<'a> Drafts<'a> {
-    pub(crate) fn new(transaction: Transaction, host: &'a TransactionHost, memory: &'a Memory) -> Self {
+    pub(crate) fn new(transaction: Transaction, host: &'a StepHost, memory: &'a Memory) -> Self {
         Self { transaction: RefCell::new(transaction), host, memory, is_unsupported: Cell::new(false) }
     }
 
@@ -109,31 +116,71 @@ impl<'a> Drafts<'a> {
         self.borrow().now(|| self.host.wall())
     }
 
-    /// Fetches what the draft of a key needs.
-    pub(crate) async fn open(&self, key: &Key, access: Access) -> Result<(), Error> {
-        let Some(step) = self.borrow().missing(key, access).map(|step| step.encode()) else { return Ok(()) };
-        let body = match self.host.peek_here(key, &step) {
-            Some(body) => body,
-            None => {
-                let opened = self.send(key, step).await;
-                if opened.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Unsupported) {
-                    self.is_unsupported.set(true);
-                }
-                opened?.body
-            }
-        };
-        if !self.borrow().open(key, &body) {
-            return Err(malformed());
+    /// Takes the reply to a `Peek`. Without an `access`, the size of the value decides.
+    fn on_peeked(&self, key: &Key, access: Option<Access>, body: &[u8]) -> Result<(), Error> {
+        let by_size = if body.len() > PREFETCH_BYTES_MAX { Access::Metadata } else { Access::Read };
+        self.borrow().open(key, access.unwrap_or(by_size), body).then_some(()).ok_or_else(malformed)
+    }
+
+    /// Opens a key if that needs no other node. Otherwise it returns the step to send.
+    fn open_here(&self, key: &Key, access: Option<Access>) -> Result<Option<Vec<u8>>, Error> {
+        let Some(step) = self.borrow().missing(key, access.unwrap_or(Access::Metadata)) else { return Ok(None) };
+        let step = step.encode();
+        match self.host.peek_here(key, &step, |body| self.on_peeked(key, access, body)) {
+            Some(opened) => opened.and_then(|()| self.count_memory(0)).map(|()| None),
+            None => Ok(Some(step)),
         }
-        self.memory.kept.set(self.memory.kept.get() + KEY_BYTES + body.len());
-        self.memory.add(0)
+    }
+
+    async fn open_elsewhere(&self, key: &Key, access: Option<Access>, step: Vec<u8>) -> Result<(), Error> {
+        let opened = self.send(key, step).await;
+        if opened.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Unsupported) {
+            self.is_unsupported.set(true);
+        }
+        self.on_peeked(key, access, &opened?.body)?;
+        self.count_memory(0)
+    }
+
+    /// Opens keys concurrently. Each would otherwise wait for its own round trip. `access` is as for `on_peeked`.
+    pub(crate) async fn open_all<'k>(
+        &self,
+        (account, namespace): (&Account, &Namespace),
+        keys: impl Iterator<Item = (&'k Bytes, Option<Access>)>,
+    ) -> Result<(), Error> {
+        let (mut remote, mut steps, mut asked) = (Vec::new(), Vec::new(), HashSet::new());
+        for (key, access) in keys.filter(|(key, _)| namespace.check_key(key).is_ok()) {
+            if let Some(step) = self.open_here(&(namespace.id(), key.clone()), access)?
+                && asked.insert(key)
+            {
+                remote.push(key);
+                steps.push((access, step));
+            }
+            // Wait here if the values so far have made the memory short.
+            drop(account.reserve(0).await);
+            account.tick().await;
+        }
+        let (mut batches, mut steps) = (Batches::new(account, namespace, &remote, Footprint::Value), steps.into_iter());
+        while let Some(batch) = batches.next().await {
+            let open = async |(key, (access, step)): (&&Bytes, _)| {
+                self.open_elsewhere(&(namespace.id(), (*key).clone()), access, step).await
+            };
+            Box::pin(join_all(batch.iter().zip(&mut steps).map(open))).await.into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(())
+    }
+
+    /// Counts the memory of the keys, and `more` bytes of changes.
+    fn count_memory(&self, more: usize) -> Result<(), Error> {
+        self.memory.kept.set(self.borrow().memory());
+        self.memory.add(more)
     }
 
     /// Sends a step that changes nothing to the key's owner.
     async fn send(&self, key: &Key, step: Vec<u8>) -> Result<Response, Error> {
         let deadline = self.host.millis() + u64::try_from(COMMAND_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
         let call = Call { key: key.clone(), step: step.into(), node: None, deadline };
-        Box::pin(self.host.step(call)).await.map_err(|failed| without_effect(failed.error))
+        let result = Box::pin(self.host.send(vec![call])).await.pop().ok_or_else(malformed)?;
+        result.map_err(|failed| without_effect(failed.error))
     }
 
     /// Runs a mutation or query on the draft of a key. A value that it creates gets `new_ttl`.
@@ -153,20 +200,40 @@ impl<'a> Drafts<'a> {
             Err(step) => step,
         };
         let place = (namespace.id(), key.clone());
-        let body = match self.host.peek_here(&place, &step) {
-            Some(body) => body,
-            None => {
-                let mut response = self.send(&place, step).await?;
-                if response.is_conflict {
-                    let step =
-                        self.with(namespace, key, Access::Read, |draft| Ok(draft.try_step(mutation, true))).await?;
-                    response = self.send(&place, step).await?;
-                }
-                response.body
-            }
+        let tried = |body: &[u8]| {
+            let tried =
+                self.with_open(&place, Access::Read, |draft| draft.on_tried(mutation, new_ttl, body).transpose());
+            tried?.ok_or_else(malformed)
         };
-        let tried = |draft: &mut Draft| draft.on_tried(mutation, new_ttl, &body).transpose();
-        self.with(namespace, key, Access::Read, tried).await?.ok_or_else(malformed)
+        match self.host.peek_here(&place, &step, tried) {
+            Some(result) => result,
+            None => tried(&Box::pin(self.try_elsewhere(&place, mutation, step)).await?),
+        }
+    }
+
+    /// Sends the `step` of a mutation, and the draft's earlier changes if the owner lacks them. Returns the reply.
+    async fn try_elsewhere(&self, key: &Key, mutation: &Mutation<'_>, mut step: Vec<u8>) -> Result<Bytes, Error> {
+        let limits = self.borrow().limits();
+        for _ in 0..=RESTORES_MAX {
+            let response = self.send(key, step).await?;
+            if !response.is_conflict {
+                return Ok(response.body);
+            }
+            let has_many = self.with_open(key, Access::Read, |draft| Ok(draft.has_many_changes(&limits)))?;
+            let mut next = has_many.then(Position::default);
+            while let Some(from) = next {
+                let restore;
+                (restore, next) = self.with_open(key, Access::Read, |draft| Ok(draft.restore_step(from, &limits)))?;
+                let Response { is_conflict: false, body, .. } = self.send(key, restore).await? else { break };
+                self.with_open(key, Access::Read, |draft| Ok(draft.on_restored(&body)))?
+                    .then_some(())
+                    .ok_or_else(malformed)?;
+                self.host.pause().await;
+            }
+            step = self.with_open(key, Access::Read, |draft| Ok(draft.try_step(mutation, !has_many)))?;
+        }
+        Err(Error::new(ErrorKind::Overloaded, "the owners of a large collection lose the changes of this transaction")
+            .with_hint("retry; if it persists, run `meshwork check`"))
     }
 
     /// Opens the draft of a key, and calls `with` on it.
@@ -179,15 +246,44 @@ impl<'a> Drafts<'a> {
     ) -> Result<T, Error> {
         namespace.check_key(key)?;
         let key = (namespace.id(), key.clone());
-        self.open(&key, access).await?;
-        let mut transaction = self.borrow();
-        let draft = transaction.draft(&key, access, || self.host.wall()).expect("the key was opened");
-        let before = draft.memory();
-        let done = with(draft).map_err(error_of)?;
-        let (after, current) = (draft.memory(), &self.memory.current);
-        current.set(current.get().saturating_sub(before));
-        self.memory.add(after + if before == 0 && after > 0 { KEY_BYTES } else { 0 })?;
+        if let Some(step) = self.open_here(&key, Some(access))? {
+            Box::pin(self.open_elsewhere(&key, Some(access), step)).await?;
+        }
+        self.with_open(&key, access, with)
+    }
+
+    /// As `with`, for a key that is open.
+    fn with_open<T>(
+        &self,
+        key: &Key,
+        access: Access,
+        with: impl FnOnce(&mut Draft) -> Result<T, DraftError>,
+    ) -> Result<T, Error> {
+        let measured = |draft: &mut Draft| (draft.memory(), with(draft), draft.memory());
+        let ran = self.borrow().with_draft(key, access, || self.host.wall(), measured);
+        let (before, done, after) = ran.ok_or_else(malformed)?;
+        let done = done.map_err(error_of)?;
+        self.memory.current.set(self.memory.current.get().saturating_sub(before));
+        self.count_memory(after)?;
         Ok(done)
+    }
+
+    /// Gives a value a new expiry. Returns whether there is one.
+    pub(crate) async fn touch(&self, namespace: &Namespace, key: &Bytes, ttl: Ttl) -> Result<bool, Error> {
+        self.with(namespace, key, Access::Metadata, |_| Ok(())).await?;
+        let needs_value = self.borrow().needs_value_to_touch(&(namespace.id(), key.clone()), || self.host.wall());
+        self.with(namespace, key, if needs_value { Access::Read } else { Access::Metadata }, |it| it.touch(ttl)).await
+    }
+
+    /// Keeps the changes since `Transaction::set_savepoint`, or rolls them back.
+    #[expect(clippy::await_holding_refcell_ref, reason = "no command of the transaction runs at this time")]
+    pub(crate) async fn end_savepoint(&self, keeps: bool) {
+        self.borrow().end_savepoint(self.host, keeps).await;
+    }
+
+    /// Frees the drafts, in slices.
+    pub(crate) async fn end(self) {
+        self.transaction.into_inner().end(self.host).await;
     }
 
     /// Whether this attempt has written a key.

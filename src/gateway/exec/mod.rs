@@ -11,6 +11,7 @@ pub(crate) mod drafts;
 pub(crate) mod kept_budget;
 pub(crate) mod mutation;
 pub(crate) mod no_ops;
+pub(crate) mod pages;
 pub(crate) mod pool;
 pub(crate) mod port;
 pub(crate) mod read_batches;
@@ -22,6 +23,7 @@ mod several_keys;
 pub(crate) mod simple;
 pub(crate) mod single_op;
 pub(crate) mod snapshot;
+pub(crate) mod steps;
 pub(crate) mod watched_version;
 
 use std::time::Duration;

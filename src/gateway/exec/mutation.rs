@@ -1,95 +1,29 @@
 //! Mutations and queries of typed values, such as hashes, lists and streams, and helpers that convert their results.
 //!
-//! Both run at the first live owner of the key, so the value does not travel to the gateway. [`Collection`] reads a
+//! Both run at the first live owner of the key, so the value does not travel to the gateway. `pages` reads a
 //! whole value for the commands that need all of it.
 
 use crate::exec::context::{Context, Expiry};
-use crate::exec::snapshot::{State, read_state, whole_query};
+use crate::exec::pages::{Pages, page};
+use crate::exec::snapshot::whole_query;
 use crate::resp::cursor::Cursor;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use crate::resp::{errors, glob};
 use bytes::Bytes;
 use meshwork_client::{Entry, Error, ErrorKind, QuorumInfo};
-use meshwork_core::value::large::{Page, PartQuery, assemble, is_large};
+use meshwork_core::value::large::{Page, PartQuery};
 use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult, Query, Typed};
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 /// The default `COUNT` of `HSCAN`, `SSCAN` and `ZSCAN`, as in Redis.
 const SCAN_COUNT: u32 = 10;
-/// A whole read of a large collection takes this multiple of its pages: they, their assembly, and the reply.
-pub(super) const PAGE_FOOTPRINT: usize = 4;
-
-/// A whole collection, read from the mesh.
-pub(crate) struct Collection {
-    value: Bytes,
-    kind: Kind,
-}
+/// A long read takes this multiple of its turns: their result, and the reply.
+pub(super) const TURN_FOOTPRINT: usize = 2;
 
 /// Reads the stored bytes of a key of any type. Of a large collection that may be only its header.
 pub(crate) async fn bytes_of(ctx: &Context<'_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
     Ok(ctx.entry(key).await?.map(|entry| entry.value).inspect(|value| ctx.account.record_value(value.len())))
-}
-
-/// As `bytes_of`, with all elements of a large collection.
-pub(crate) async fn whole_of(ctx: &Context<'_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
-    match bytes_of(ctx, key).await? {
-        Some(value) => with_elements(ctx, key, value).await.map(Some),
-        None => Ok(None),
-    }
-}
-
-/// A value that was read from `key`. For the header of a large collection it reads all pages.
-pub(crate) async fn with_elements(ctx: &Context<'_>, key: &Bytes, value: Bytes) -> Result<Bytes, Reply> {
-    let Some(kind) = Kind::of_value(&value).filter(|_| is_large(&value)) else { return Ok(value) };
-    // A collection that fits its `value_max` is one page, and needs no snapshot.
-    let first = page(query(ctx, key, kind, Query::Part(PartQuery::Page { from: &[], most: u32::MAX })).await?)?;
-    if first.next.is_empty() {
-        ctx.account.charge().add(PAGE_FOOTPRINT * first.value.len()).await?;
-        return Ok(first.value.into());
-    }
-    drop(first);
-    let read = async |mut state: State<'_>| {
-        let mut pages = Vec::new();
-        read_pages(ctx, &mut state, (Vec::new(), usize::MAX), &mut pages).await?;
-        assembled(&pages)
-    };
-    Box::pin(read_state(ctx, key, (kind, &value), read)).await
-}
-
-/// Appends the pages of a collection from `from` on, until they have about `most` names.
-pub(crate) async fn read_pages(
-    ctx: &Context<'_>,
-    state: &mut State<'_>,
-    (mut from, mut most): (Vec<u8>, usize),
-    pages: &mut Vec<Vec<u8>>,
-) -> Result<(), Reply> {
-    let mut charge = ctx.account.charge();
-    loop {
-        let asked = PartQuery::Page { from: &from, most: u32::try_from(most).unwrap_or(u32::MAX) };
-        let Page { value, next } = page(state.query(Query::Part(asked)).await?)?;
-        charge.add(PAGE_FOOTPRINT * value.len()).await?;
-        most = most.saturating_sub(Typed::decode(&value).map_or(0, |page| page.len()));
-        pages.push(value);
-        if next.is_empty() || most == 0 {
-            return Ok(());
-        }
-        from = next;
-        ctx.account.yield_if_due().await;
-    }
-}
-
-fn malformed_page() -> Reply {
-    Reply::err("the node's answer is no page of a collection: upgrade the nodes")
-}
-
-fn page(answer: MutationResult) -> Result<Page, Reply> {
-    Page::of(answer).ok_or_else(malformed_page)
-}
-
-/// One value with the elements of these pages.
-pub(crate) fn assembled(pages: &[Vec<u8>]) -> Result<Bytes, Reply> {
-    assemble(pages).map(Bytes::from).ok_or_else(malformed_page)
 }
 
 /// Runs a query for a part of a collection; `None` while some nodes are of a version without it.
@@ -103,38 +37,6 @@ pub(crate) async fn part(
         Ok((answer, _)) => Ok(Some(answer)),
         Err(error) if *error.kind() == ErrorKind::Unsupported => Ok(None),
         Err(error) => Err(errors::from_mesh(&error)),
-    }
-}
-
-impl Collection {
-    /// Reads at least `count` random elements of a collection, or all of them.
-    pub(crate) async fn sample(
-        ctx: &Context<'_>,
-        key: &Bytes,
-        kind: Kind,
-        count: u32,
-        seed: u64,
-    ) -> Result<Self, Reply> {
-        match part(ctx, key, kind, PartQuery::Sample { count, seed }).await?.map(page).transpose()? {
-            Some(Page { value, next }) if next.is_empty() => Ok(Self { value: value.into(), kind }),
-            _ => Self::read(ctx, key, kind).await,
-        }
-    }
-
-    /// Reads the collection at `key`. A missing key gives an empty one.
-    pub(crate) async fn read(ctx: &Context<'_>, key: &Bytes, kind: Kind) -> Result<Self, Reply> {
-        match bytes_of(ctx, key).await? {
-            Some(value) if Kind::of_value(&value) == Some(kind) => {
-                Ok(Self { value: with_elements(ctx, key, value).await?, kind })
-            }
-            Some(_) => Err(errors::wrong_type()),
-            None => Ok(Self { value: Bytes::new(), kind }),
-        }
-    }
-
-    /// The decoded collection; `None` if it is empty.
-    pub(crate) fn get(&self) -> Option<Typed<'_>> {
-        Typed::decode(&self.value).filter(|typed| typed.kind() == self.kind)
     }
 }
 
@@ -170,7 +72,7 @@ pub(crate) async fn complete(
 /// The error of a read whose turns exceed the memory of one reply.
 pub(super) fn no_memory(ctx: &Context<'_>) -> Error {
     let text = format!("the reply needs more than {} MiB of memory", ctx.account.reply_max() >> 20);
-    Error::new(ErrorKind::TooLarge, text).with_hint("ask for less at a time")
+    Error::new(ErrorKind::TooLarge, text).with_hint("ask for less at a time, or raise memory.limit")
 }
 
 /// Runs the remaining turns of a long change, or of a query on a draft, and adds their results to `result`.
@@ -185,7 +87,7 @@ async fn send_rest(
         ctx.account.yield_if_due().await;
         let turn = async {
             let (later, next) = send_turn(ctx, key, &mutation, Expiry::Default).await?.0.split();
-            let has_memory = charge.add(PAGE_FOOTPRINT * later.memory()).await.is_ok();
+            let has_memory = charge.add(TURN_FOOTPRINT * later.memory()).await.is_ok();
             Ok::<_, Error>((later, next, has_memory))
         };
         // The elements that earlier turns have popped must reach the client.
@@ -399,13 +301,21 @@ impl<'a> Scan<'a> {
         let (mut from, mut items) = (self.cursor.position(), Vec::new());
         let next = loop {
             let asked = PartQuery::Page { from: &from.to_be_bytes(), most: self.count };
-            let (read, next) = match part(ctx, key, kind, asked).await?.map(page).transpose()? {
-                Some(Page { value, next }) => (Collection { value: value.into(), kind }, next.try_into().ok()),
-                None => (Collection::read(ctx, key, kind).await?, None),
+            let mut add = |name: &[u8], value: &[u8]| {
+                if is_wanted(name) {
+                    items.extend(std::iter::once(bulk(name)).chain(shown.map(|it| it(value))));
+                }
             };
-            for (name, value) in read.get().iter().flat_map(|it| it.iter()).filter(|(name, _)| is_wanted(name)) {
-                items.extend(std::iter::once(bulk(name)).chain(shown.map(|it| it(value))));
-            }
+            let Some(Page { value, next }) = part(ctx, key, kind, asked).await?.map(page).transpose()? else {
+                let add = async |_: &Bytes, name: &[u8], value: &[u8]| {
+                    add(name, value);
+                    Ok(())
+                };
+                Pages::read(ctx, key, kind).await?.for_each(add).await?;
+                break 0;
+            };
+            Typed::decode(&value).iter().flat_map(Typed::iter).for_each(|(name, value)| add(name, value));
+            let next = next.try_into().ok();
             let Some(next) = next.map(u64::from_be_bytes) else { break 0 };
             match self.cursor.advanced_to(next) {
                 Some(cursor) => break cursor,

@@ -22,6 +22,11 @@ impl NoOps {
         *self.keys().entry(key.clone()).or_default() |= changed;
     }
 
+    /// The keys that `is_unchanged` accepts.
+    pub(crate) fn unchanged(&self) -> Vec<Bytes> {
+        self.keys().iter().filter(|(_, changed)| !**changed).map(|(key, _)| key.clone()).collect()
+    }
+
     /// Whether all recorded writes of `key` were no-ops.
     pub(crate) fn is_unchanged(&self, key: &[u8]) -> bool {
         self.keys().get(key) == Some(&false)

@@ -3,18 +3,18 @@
 use crate::exec::simple::Converter;
 use meshwork_client::Namespace;
 use meshwork_core::id::NamespaceId;
-use meshwork_core::pipeline::{Group, ReplySlots};
+use meshwork_core::pipeline::{Convert, Group, ReplySlots};
 use meshwork_core::wire::local::LocalLink;
 use meshwork_core::wire::port::{Port, PortBatch};
 use std::rc::Rc;
 
 /// See the module.
-pub(crate) struct ShardPort {
+pub(crate) struct ShardPort<C: Convert = Converter> {
     port: Box<dyn Port>,
-    slots: Rc<ReplySlots<Converter>>,
+    slots: Rc<ReplySlots<C>>,
 }
 
-impl ShardPort {
+impl<C: Convert + Default + 'static> ShardPort<C> {
     /// `None`: this is no thread of the node's shards.
     pub(crate) fn open(node: &dyn LocalLink) -> Option<Self> {
         let slots = Rc::new(ReplySlots::default());
@@ -37,18 +37,26 @@ impl ShardPort {
     #[inline]
     pub(crate) fn begin<'k>(
         &self,
-        namespace: &Namespace,
+        namespace: NamespaceId,
         mut keys: impl Iterator<Item = (&'k [u8], bool)>,
-        mut submit: impl FnMut(&Group<Converter>, &mut dyn PortBatch),
-    ) -> Group<Converter> {
+        mut submit: impl FnMut(&Group<C>, &mut dyn PortBatch),
+    ) -> Group<C> {
         let group = self.slots.open();
-        self.port.run(namespace.id(), &mut keys, &mut |batch| submit(&group, batch));
+        self.port.run(namespace, &mut keys, &mut |batch| submit(&group, batch));
         group
     }
 
+    /// Reads the state of the converter.
+    #[inline]
+    pub(crate) fn converter<T>(&self, read: impl FnOnce(&C) -> T) -> T {
+        self.slots.converter(read)
+    }
+}
+
+impl ShardPort {
     /// Counts requests that have their replies, for the client's retry budget.
     #[inline]
     pub(crate) fn count_attempts(&self, namespace: &Namespace, requests: usize) {
-        namespace.count_attempts(requests, self.slots.converter(|it| it.epoch));
+        namespace.count_attempts(requests, self.converter(|it| it.epoch));
     }
 }

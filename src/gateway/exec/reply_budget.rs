@@ -115,6 +115,13 @@ impl ReplyBudget {
         self.node.0.get_or_init(|| node.clone());
     }
 
+    /// Counts memory that cannot wait against the node's limit, up to `reply_max`, until the result is dropped.
+    pub(crate) fn report(&self, bytes: usize) -> Reported {
+        let bytes = bytes.min(self.reply_max) as u64;
+        self.reported.iter().for_each(|counter| _ = counter.fetch_add(bytes, Ordering::Relaxed));
+        Reported(self.reported.clone(), bytes)
+    }
+
     fn totals(&self) -> MutexGuard<'_, Totals> {
         self.totals.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -131,6 +138,15 @@ impl ReplyBudget {
         };
         let long = if totals.waiting == 0 { free(self.limits(usize::MAX)) } else { 0 };
         self.available.store(long.max(free(self.limits(0)).min(SHORT_BYTES)), Ordering::Relaxed);
+    }
+}
+
+/// See `ReplyBudget::report`.
+pub(crate) struct Reported([Arc<AtomicU64>; 2], u64);
+
+impl Drop for Reported {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|counter| _ = counter.fetch_sub(self.1, Ordering::Relaxed));
     }
 }
 

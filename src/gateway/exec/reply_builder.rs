@@ -12,6 +12,9 @@ use bytes::{Bytes, BytesMut};
 /// A chunk ends after the element that takes it to this size.
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// A reply of so many elements takes no noticeable time to build.
+pub(crate) const SHORT_ELEMENTS: usize = 1_000;
+
 /// An array, set or list of pairs that is being built.
 pub(crate) struct ReplyBuilder<'a> {
     charge: Charge<'a>,
@@ -28,6 +31,18 @@ impl<'a> ReplyBuilder<'a> {
     pub(crate) fn new(ctx: &Context<'a>, shape: Shape) -> Self {
         let (charge, protocol) = (ctx.account.charge(), ctx.protocol);
         Self { charge, protocol, shape, count: 0, bytes: 0, chunks: vec![Bytes::new()], open: BytesMut::new() }
+    }
+
+    /// An array of these elements. Only a long one is encoded here, in slices.
+    pub(crate) async fn array(ctx: &Context<'a>, elements: impl Iterator<Item = Reply>) -> Result<Reply, Reply> {
+        if elements.size_hint().1.is_some_and(|count| count <= SHORT_ELEMENTS) {
+            return Ok(Reply::Array(elements.collect()));
+        }
+        let mut reply = Self::new(ctx, Shape::Array);
+        for element in elements {
+            reply.push(&element).await?;
+        }
+        Ok(reply.finish())
     }
 
     /// Counts the memory that the command needs beside the reply.
@@ -52,6 +67,16 @@ impl<'a> ReplyBuilder<'a> {
             shape.write_pair_header(protocol, out);
             Reply::write_bulk(name, out);
             value.write(protocol, out);
+        })
+        .await
+    }
+
+    /// As `push_pair`, for a value that is a bulk string.
+    pub(crate) async fn push_bulk_pair(&mut self, name: &[u8], value: &[u8]) -> Result<(), Reply> {
+        let shape = self.shape;
+        self.add(|out, protocol| {
+            shape.write_pair_header(protocol, out);
+            [name, value].into_iter().for_each(|bytes| Reply::write_bulk(bytes, out));
         })
         .await
     }

@@ -9,40 +9,45 @@ use meshwork_client::{Error, ErrorKind, Mesh, Permissions};
 use meshwork_core::id::NamespaceId;
 use std::sync::Arc;
 
+/// A client, as each node can find its rights.
+#[derive(Clone, Default)]
+pub(crate) struct Identity {
+    /// Its name among the readers and writers of namespaces; `None` may use every namespace.
+    pub(crate) name: Option<Arc<str>>,
+    /// The name of its token or certificate; `None` without a login.
+    pub(crate) user: Option<Arc<str>>,
+    /// Whether it may change shared state such as libraries.
+    pub(crate) may_operate: bool,
+}
+
 /// The rights of one connection. The default may use every namespace. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Rights {
     permissions: Permissions,
     /// The namespace of each database; `None` for a client that may use them all.
     databases: Option<Arc<[NamespaceId]>>,
-    /// The name of its token or certificate; `None` without a login.
-    user: Option<Arc<str>>,
-    may_operate: bool,
+    identity: Identity,
 }
 
 impl Rights {
-    /// The rights of the client `name`; `None` may use every namespace. Without a node in this process, the nodes check
-    /// the gateway's own certificate instead.
-    pub(crate) fn new(mesh: &Mesh, name: Option<&str>, databases: &Arc<[NamespaceId]>) -> Self {
-        let limited = mesh.local_node().zip(name);
-        limited.map_or_else(Self::default, |(node, name)| Self {
-            permissions: Permissions::of(node, name),
-            databases: Some(databases.clone()),
-            ..Self::default()
-        })
+    /// Without a node in this process, the nodes check the gateway's own certificate instead.
+    pub(crate) fn new(mesh: &Mesh, identity: Identity, databases: &Arc<[NamespaceId]>) -> Self {
+        let permissions =
+            mesh.local_node().zip(identity.name.as_deref()).map(|(node, name)| Permissions::of(node, name));
+        let databases = permissions.is_some().then(|| databases.clone());
+        Self { permissions: permissions.unwrap_or_default(), databases, identity }
     }
 
-    /// Adds the client's user name, and whether it may change shared state such as libraries.
-    pub(crate) fn of_user(self, user: Option<&str>, may_operate: bool) -> Self {
-        Self { user: user.map(Arc::from), may_operate, ..self }
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.identity
     }
 
     pub(crate) fn may_operate(&self) -> bool {
-        self.may_operate
+        self.identity.may_operate
     }
 
     pub(crate) fn is_same_user(&self, other: &Self) -> bool {
-        self.user == other.user
+        self.identity.user == other.identity.user
     }
 
     /// Refuses a message on a keyspace channel of a database that the client may not write.

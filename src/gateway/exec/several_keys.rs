@@ -62,7 +62,7 @@ impl Context<'_> {
         let (count, mut is_submitted) = (requests.len(), false);
         let keys = requests.clone().map(|(key, simple)| (key, !matches!(simple, Simple::Get(_))));
         let begun = self.port().map(|port| {
-            let group = port.begin(self.namespace, keys, |group, batch| {
+            let group = port.begin(self.namespace.id(), keys, |group, batch| {
                 requests.clone().for_each(|(key, simple)| _ = simple.submit(group, batch, key));
                 is_submitted = true;
             });

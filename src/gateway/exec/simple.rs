@@ -120,8 +120,9 @@ fn convert(conversion: Conversion, result: &wire::Reply<'_>, chunk: &mut BytesMu
     Some(Done { reply, changed, acks })
 }
 
+/// A copy that shares a buffer with other short values.
 #[inline]
-fn copy_of(value: &[u8], chunk: &mut BytesMut) -> Bytes {
+pub(super) fn copy_of(value: &[u8], chunk: &mut BytesMut) -> Bytes {
     if value.len() > SHARED_BYTES_MAX {
         return Bytes::copy_from_slice(value);
     }

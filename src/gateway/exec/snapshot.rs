@@ -1,7 +1,7 @@
 //! Runs several queries on one state of a collection, such as the pages of `HGETALL` or the cells of `GEOSEARCH`.
 
 use crate::exec::context::Context;
-use crate::exec::mutation::{self, PAGE_FOOTPRINT, no_memory};
+use crate::exec::mutation::{self, TURN_FOOTPRINT, no_memory};
 use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
@@ -49,7 +49,7 @@ async fn all_turns(ctx: &Context<'_>, snapshot: &mut Snapshot<'_>, query: Query<
         ctx.account.yield_if_due().await;
         let later;
         (later, rest) = snapshot.run(&turn).await?.split();
-        charge.add(PAGE_FOOTPRINT * later.memory()).await.map_err(|_| no_memory(ctx))?;
+        charge.add(TURN_FOOTPRINT * later.memory()).await.map_err(|_| no_memory(ctx))?;
         result.append(later);
     }
     Ok(result)

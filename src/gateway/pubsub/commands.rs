@@ -224,12 +224,21 @@ pub(crate) struct RemoteMessages {
 }
 
 impl RemoteMessages {
-    /// Registers with the node.
-    pub(crate) fn new(node: &dyn LocalLink, subscriptions: &Subscriptions) -> Self {
+    /// Registers with the node. `on_jobs` gets the messages about jobs on the node's thread, with their frames.
+    pub(crate) fn new(
+        node: &dyn LocalLink,
+        subscriptions: &Subscriptions,
+        on_jobs: impl Fn(&Published<'_>, &Bytes) + Send + Sync + 'static,
+    ) -> Self {
         let (sender, batches) = mpsc::unbounded_channel();
         let bytes = Arc::new(AtomicUsize::new(0));
         let arriving = bytes.clone();
         let on_frames: OnFrames = Arc::new(move |batch: Bytes| {
+            let mut rest = &batch[..];
+            let only = local::next(&mut rest).filter(|_| rest.is_empty()).and_then(|it| Published::decode(it).ok());
+            if let Some(message) = only.filter(|message| message.purpose == Purpose::Jobs) {
+                return on_jobs(&message, &batch);
+            }
             let length = batch.len();
             let fits = arriving.fetch_add(length, Ordering::Relaxed) < ARRIVING_BYTES_MAX;
             if !fits || sender.send(batch).is_err() {

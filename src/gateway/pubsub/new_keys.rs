@@ -19,7 +19,7 @@ impl NewKeys {
         let keys: BTreeSet<&'a Bytes> = writes.flat_map(|(command, arguments)| command.keys_of(arguments)).collect();
         let mut missing = Vec::new();
         for key in keys {
-            if matches!(ctx.entry(key).await, Ok(None)) {
+            if matches!(ctx.metadata(key).await, Ok(None)) {
                 missing.push(key.clone());
             }
         }
@@ -30,7 +30,7 @@ impl NewKeys {
     pub(crate) async fn after(self, ctx: &Context<'_>) -> Vec<Bytes> {
         let mut created = Vec::new();
         for key in self.0 {
-            if matches!(Box::pin(ctx.entry(&key)).await, Ok(Some(_))) {
+            if matches!(Box::pin(ctx.metadata(&key)).await, Ok(Some(_))) {
                 created.push(key);
             }
         }

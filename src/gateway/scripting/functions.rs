@@ -6,6 +6,7 @@
 use super::catalog::{Catalog, Source};
 use super::compiler::Compiler;
 use super::stores::{LIBRARIES_BYTES_MAX, Store};
+use crate::exec::reply_budget::ReplyBudget;
 use crate::resp::{errors, reply::Reply};
 use bytes::Bytes;
 use meshwork_client::{Error, ErrorKind, Mesh, Namespace};
@@ -155,7 +156,7 @@ fn check_size(encoded: &[u8]) -> Result<(), Reply> {
 /// # Errors
 /// A library does not load, one of its functions exists in another library, or the mesh refuses the write.
 pub async fn import_libraries(mesh: &Mesh, texts: &[Bytes], keep: bool, dry_run: bool) -> Result<(), String> {
-    let functions = Functions::new(Compiler::default());
+    let functions = Functions::new(Compiler::new(Arc::new(ReplyBudget::new(0, Default::default()))));
     let import = async {
         let mut sources = Vec::new();
         for text in texts {

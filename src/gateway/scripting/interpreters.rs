@@ -46,7 +46,8 @@ pub(crate) enum Tier {
     Short,
     /// In a small state, after a wait for a slot.
     Small,
-    /// In a small state, on a thread of its own: for direct mode, where a script cannot start again after a write.
+    /// In a small state, on a thread of its own: for one long operation, and for direct mode, where a script cannot
+    /// start again after a write.
     Direct,
     /// In a large state.
     Large,
@@ -155,6 +156,11 @@ impl ScriptSlots {
             memory_max: memory.clamp(MEMORY_MIN, MEMORY_MAX),
             running: RunningScripts::default(),
         }
+    }
+
+    /// Whether a higher `memory.limit` would give a script more memory.
+    pub(crate) fn may_grow(&self) -> bool {
+        self.memory_max < MEMORY_MAX
     }
 
     /// The most memory of one script, in bytes.
@@ -293,7 +299,7 @@ impl<'a> Drive<'a, '_> {
         self.supervision.check(work)?;
         if !matches!(self.tier, Tier::Direct | Tier::Thread) {
             if work > UNINTERRUPTED_TIME {
-                return Err(Halt::Outgrew(Tier::Thread));
+                return Err(Halt::Outgrew(if self.tier.is_small() { Tier::Direct } else { Tier::Thread }));
             }
             self.take_slot()?;
             self.supervision.wait_for(pin!(self.interpreters.take_turn())).await;

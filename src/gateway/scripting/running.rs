@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 /// A younger script is not killed. It is most likely sound, and only happens to run.
-const KILLABLE_AFTER: Duration = Duration::from_millis(100);
+pub(crate) const KILLABLE_AFTER: Duration = Duration::from_millis(100);
 
 /// A running script. It leaves the list when it is dropped.
 pub(super) struct RunningScript {

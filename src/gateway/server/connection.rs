@@ -410,7 +410,14 @@ impl Connection {
                     let run_atomically = async || {
                         let requests = vec![(command, arguments.clone())];
                         let (rights, server_name) = (job.rights.clone(), job.server_name.clone());
-                        let job = Job { requests, watches: Watches::default(), rights, server_name, ..job };
+                        let job = Job {
+                            requests,
+                            watches: Watches::default(),
+                            rights,
+                            server_name,
+                            is_slow: false.into(),
+                            ..job
+                        };
                         is_published.set(true);
                         self.transactions.run(vec![job]).await.pop().expect("an outcome for each job").into_reply()
                     };

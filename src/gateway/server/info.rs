@@ -179,7 +179,7 @@ fn memory_fields(node: &ShardStats, settings: Option<&NamespaceSettings>) -> Vec
     fields
 }
 
-fn stats_fields(shared: &Shared, node: &ShardStats) -> [(&'static str, u64); 16] {
+fn stats_fields(shared: &Shared, node: &ShardStats) -> [(&'static str, u64); 17] {
     let stats = &shared.stats;
     let names = |kind| shared.broker.subscriptions.name_count(kind) as u64;
     [
@@ -189,6 +189,7 @@ fn stats_fields(shared: &Shared, node: &ShardStats) -> [(&'static str, u64); 16]
         ("total_net_input_bytes", stats.sum(|it| &it.input_bytes)),
         ("total_net_output_bytes", stats.sum(|it| &it.output_bytes)),
         ("rejected_connections", stats.rejected_connections.get()),
+        ("forwarded_transactions", stats.sum(|it| &it.forwarded_transactions)),
         ("keyspace_hits", stats.since_reset(node, |it| it.hits)),
         ("keyspace_misses", stats.since_reset(node, |it| it.misses)),
         ("evicted_keys", stats.since_reset(node, |it| it.evictions)),

@@ -32,6 +32,7 @@ use crate::scripting::worker::STACK_BYTES;
 use crate::server::auth::{Authenticator, LOG_INTERVAL};
 use crate::server::shared::Shared;
 use crate::server::threads::Threads;
+use bytes::Bytes;
 use meshwork_client::{Builder, Error, Profile};
 use meshwork_core::wire::pubsub::{Published, Purpose};
 use meshwork_transport::IdentityWatch;
@@ -175,7 +176,12 @@ fn spawn_background(shared: &Arc<Shared>, watch: Option<IdentityWatch>) {
         );
     });
     if let Some(node) = shared.mesh.local_node() {
-        let (arrivals, receiver) = (RemoteMessages::new(&**node, &shared.broker.subscriptions), shared.clone());
+        let transactions = shared.transactions.clone();
+        let on_jobs = move |message: &Published<'_>, frame: &Bytes| {
+            transactions.forwarding.iter().for_each(|forwarding| forwarding.receive(message, frame));
+        };
+        let (arrivals, receiver) =
+            (RemoteMessages::new(&**node, &shared.broker.subscriptions, on_jobs), shared.clone());
         spawn_local(async move {
             let on_announcement = |announcement: Published<'_>| match &receiver.cluster {
                 _ if announcement.purpose == Purpose::ScriptFlush => receiver.transactions.compiled.clear(),
@@ -231,8 +237,10 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, mut threads: Threads
         threads.add(stream, client);
     }
     drop(listener);
+    let forwarding = shared.transactions.forwarding.as_ref();
+    forwarding.inspect(|forwarding| forwarding.close());
     let idle = async {
-        while shared.connections.load(Ordering::Relaxed) > 0 {
+        while shared.connections.load(Ordering::Relaxed) > 0 || forwarding.is_some_and(|it| it.is_serving()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };

@@ -127,13 +127,21 @@ impl Watches {
     }
 
     /// Each watched key with its database and its state.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (usize, &Bytes, Watched)> {
+    pub(crate) fn all(&self) -> impl ExactSizeIterator<Item = (usize, &Bytes, Watched)> {
         self.0.iter().map(|((database, key), watched)| (*database, key, *watched))
     }
 
     /// The watched keys of one database.
     pub(crate) fn keys_in(&self, database: usize) -> impl Iterator<Item = &Bytes> {
         self.0.keys().filter(move |(of, _)| *of == database).map(|(_, key)| key)
+    }
+}
+
+impl FromIterator<(usize, Bytes, Watched)> for Watches {
+    fn from_iter<I: IntoIterator<Item = (usize, Bytes, Watched)>>(all: I) -> Self {
+        let keys: BTreeMap<_, _> = all.into_iter().map(|(database, key, watched)| ((database, key), watched)).collect();
+        let bytes = keys.keys().map(|(_, key)| key.len()).sum();
+        Self(keys, bytes)
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) fn sequential<'a>(ctx: &Context<'_>, port: &ShardPort, requests: &'a 
 pub(super) async fn run(ctx: &Context<'_>, port: &ShardPort, requests: &[Request], is_sequential: bool) -> Vec<Reply> {
     let mut submitted = Submitted::default();
     let keys = requests.iter().map(|(command, words)| (words.get(1).map_or(&[][..], |it| it), command.writes));
-    let group = port.begin(ctx.namespace, keys, |group, batch| {
+    let group = port.begin(ctx.namespace.id(), keys, |group, batch| {
         submitted = submit(group, batch, requests, is_sequential, (requests.len() > 1).then(Instant::now));
     });
     if submitted.commands == 0 {

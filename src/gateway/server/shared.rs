@@ -5,7 +5,7 @@ use crate::exec::COMMAND_TIMEOUT;
 use crate::exec::blocked_clients::BlockedClients;
 use crate::exec::buffer_budget::BufferBudget;
 use crate::exec::context::KeyLocks;
-use crate::exec::rights::Rights;
+use crate::exec::rights::{Identity, Rights};
 use crate::pubsub::subscriptions::Subscriptions;
 use crate::pubsub::{Broker, commands};
 use crate::resp::{parser::number, reply::Reply, slots::Share};
@@ -75,6 +75,7 @@ impl Shared {
             Arc::new(Broker::new(mesh.clone(), options.databases.clone(), subscriptions, buffer_budget.budget.clone()));
         let stats = Arc::new(Stats::default());
         mesh.local_node().inspect(|node| buffer_budget.budget.set_node(node));
+        let transactions = Arc::new(TransactionState::new(&mesh, &options, &buffer_budget.budget));
         Self {
             cluster,
             authenticator: authenticator.map(Arc::new),
@@ -82,7 +83,7 @@ impl Shared {
             buffer_budget,
             broker,
             namespace_ids: options.databases.iter().map(|name| NamespaceId::of(name)).collect(),
-            transactions: Arc::new(TransactionState::new(&options)),
+            transactions,
             options,
             address,
             started: Instant::now(),
@@ -147,8 +148,13 @@ impl Shared {
 
     /// The rights of a connection in this state.
     pub(super) fn rights_of(&self, auth_state: &AuthState) -> Rights {
-        Rights::new(&self.mesh, auth_state.name(), &self.namespace_ids)
-            .of_user(auth_state.user(), auth_state.may_configure())
+        let [name, user] = [auth_state.name(), auth_state.user()].map(|name| name.map(Arc::from));
+        self.rights_for(Identity { name, user, may_operate: auth_state.may_configure() })
+    }
+
+    /// The rights of a client, which may be connected to another gateway.
+    pub(super) fn rights_for(&self, identity: Identity) -> Rights {
+        Rights::new(&self.mesh, identity, &self.namespace_ids)
     }
 
     /// The namespace of a database.

@@ -64,6 +64,8 @@ pub(crate) struct ThreadStats {
     pub(crate) commands: Counter,
     pub(crate) input_bytes: Counter,
     pub(crate) output_bytes: Counter,
+    /// The jobs that were sent to other gateways.
+    pub(crate) forwarded_transactions: Counter,
     /// Parallel to `COMMANDS`.
     by_command: Box<[CommandStats]>,
 }
@@ -109,9 +111,9 @@ impl Stats {
 
     /// New counters for a thread.
     pub(crate) fn add_thread(&self) -> Arc<ThreadStats> {
-        let (commands, input_bytes, output_bytes) = Default::default();
+        let (commands, input_bytes, output_bytes, forwarded_transactions) = Default::default();
         let by_command = COMMANDS.iter().map(|_| CommandStats::default()).collect();
-        let thread = Arc::new(ThreadStats { commands, input_bytes, output_bytes, by_command });
+        let thread = Arc::new(ThreadStats { commands, input_bytes, output_bytes, forwarded_transactions, by_command });
         self.threads().push(thread.clone());
         thread
     }
@@ -153,7 +155,9 @@ impl Stats {
     pub(crate) fn reset(&self, node: ShardStats) {
         for thread in &*self.threads() {
             let by_command = thread.by_command.iter().flat_map(|it| [&it.calls, &it.nanos, &it.rejected, &it.failed]);
-            by_command.chain([&thread.commands, &thread.input_bytes, &thread.output_bytes]).for_each(Counter::reset);
+            by_command
+                .chain([&thread.commands, &thread.input_bytes, &thread.output_bytes, &thread.forwarded_transactions])
+                .for_each(Counter::reset);
         }
         self.accepted.reset();
         self.rejected_connections.reset();

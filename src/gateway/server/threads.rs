@@ -113,9 +113,10 @@ impl Thread {
         let node = shared.mesh.local_node().cloned().zip(shard);
         spawn_local(async move {
             let port = node.as_ref().and_then(|(node, _)| ShardPort::open(&**node)).map(Rc::new);
-            let own_port = port.clone();
+            let transactions = Rc::new(Transactions::new(shared.clone(), node.is_some()));
+            let (host, local) = (transactions.host.clone(), (transactions, port.clone()));
             let main = async move {
-                let local = (Rc::new(Transactions::new(shared.clone())), own_port);
+                scheduler::spawn(local.0.clone().serve_others());
                 while let Some((stream, registration)) = arrived.recv().await {
                     scheduler::spawn(serve(shared.clone(), local.clone(), stream, registration));
                 }
@@ -123,6 +124,7 @@ impl Thread {
             };
             let end_turn = |took| {
                 port.iter().for_each(|port| port.end_turn());
+                host.end_turn();
                 node.iter().for_each(|(node, shard)| node.record_turn(*shard, took));
             };
             scheduler::run(main, end_turn).await;

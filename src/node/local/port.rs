@@ -17,7 +17,7 @@ use meshwork_core::{
     wire::{
         Condition, Consistency, Op, ReadPurpose, Request, RequestOptions, Status,
         local::InlineMode,
-        port::{AnswersAlone, Port, PortBatch, ReplySink},
+        port::{AnswersAlone, Port, PortBatch, READ_MS, ReplySink, WRITE_MS},
     },
 };
 use std::{
@@ -26,10 +26,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-
-/// The timeouts of an attempt in milliseconds, as in the client's default profile.
-const READ_MS: u32 = 300;
-const WRITE_MS: u32 = 550;
 
 thread_local! {
     static WORKER: RefCell<Weak<RefCell<Worker>>> = const { RefCell::new(Weak::new()) };

@@ -227,7 +227,7 @@ fn elements_are_sorted_by_what_other_keys_say_of_them() {
         &mut client,
         &[
             ("SORT l", r#"["1" "2" "3"]"#),
-            ("SORT l BY nosort DESC GET # GET w_*", r#"["3" "a" "1" "x" "2" nil]"#),
+            ("SORT l BY nosort DESC GET # GET w_*", r#"["2" nil "1" "x" "3" "a"]"#),
             ("SORT l BY w_* ALPHA DESC", r#"["1" "3" "2"]"#),
             ("SORT_RO l BY h_*->age GET h_*->age", r#"[nil "4" "30"]"#),
             ("SORT z BY nosort LIMIT 0 2", r#"["b" "c"]"#),

@@ -3,9 +3,13 @@
 //! - `races`: concurrent clients
 //! - `commands`: commands with special rules inside `MULTI`, and pipelines on one key
 //! - `crash`: transfers while a node is killed
+//! - `forwarding`: jobs that run at another node
+//! - `large`: many keys, long values and many changes
 
 mod commands;
 mod crash;
+mod forwarding;
+mod large;
 mod races;
 
 use super::checks;

@@ -2,6 +2,8 @@
 
 use super::guarded::Guarded;
 use crate::support::mesh::Plan;
+use crate::support::resp::{is_late, words_of};
+use crate::support::wait::wait_until;
 
 #[test]
 fn only_an_operator_acts_on_other_users() {
@@ -33,4 +35,19 @@ fn a_data_token_adds_classes_of_events_and_only_an_operator_removes_them() {
         assert_eq!(guarded.redis(0, name, 0).ask(&format!("CONFIG SET notify-keyspace-events {given}")), "+OK");
         observer.ask_until("CONFIG GET notify-keyspace-events", &format!("[notify-keyspace-events {shown}]"));
     }
+}
+
+#[test]
+fn a_job_keeps_its_rights_at_another_node() {
+    let guarded = Guarded::start(Plan { nodes: 2, ..Plan::default() });
+    guarded.limit("db1", "other", "other");
+    let script = "EVAL `redis.call('INCR', KEYS[1]) redis.call('SELECT', 1) return redis.pcall('GET', 'secret')` 1 hot";
+    let mut clients = [0, 1].map(|node| guarded.redis(node, "shop", 0));
+    clients.iter_mut().for_each(|client| drop(client.ask_until(script, "-NOPERM")));
+    wait_until("a job to be forwarded", || {
+        clients.iter_mut().for_each(|client| client.send(&words_of(script)));
+        let replies = clients.each_mut().map(|client| client.read());
+        assert!(replies.iter().all(|reply| reply.starts_with("-NOPERM") || is_late(reply)), "{replies:?}");
+        clients.iter_mut().any(|client| !client.ask("INFO stats").contains("forwarded_transactions:0"))
+    });
 }

@@ -59,7 +59,7 @@ fn conduct(intent: &Intent<'_>, holder: TransactionId) -> Conduct {
             }
             Some(Step::Lock(_)) => Conduct::Dies,
             Some(Step::Write { id, .. }) if id == holder => Conduct::Passes,
-            Some(Step::Apply { base: None, effect: Effect::Put { .. } | Effect::Delete, .. }) => {
+            Some(Step::Apply { base: None, times: None, effect: Effect::Put { .. } | Effect::Delete, .. }) => {
                 Conduct::Waits(Class::Plain)
             }
             Some(Step::Read { .. } | Step::Apply { .. } | Step::Write { .. }) => Conduct::Waits(Class::Edit),
@@ -136,7 +136,7 @@ impl Context {
         Some((hash, self.waiters.take_overdue((hash, Reason::Lock), time)))
     }
 
-    /// Releases a lock whose effect may still come, as if its lease were over.
+    /// Ends a lock as if its lease were over. Its effect may still arrive, so the key may begin a new run.
     pub(crate) fn abandon_lock(&mut self, hash: KeyHash, id: TransactionId) {
         self.locks.abandon(hash, id, self.now.mono);
         self.expire_locks();

@@ -35,6 +35,15 @@ pub(crate) struct Lapsed {
     pub(crate) key: Box<[u8]>,
 }
 
+/// The write that ends a lock.
+#[derive(Clone, Copy, Debug)]
+enum Release {
+    /// This copy has stored this version.
+    Stored(Version),
+    /// A write quorum has acknowledged this version to this node.
+    Acknowledged(Version),
+}
+
 #[derive(Debug)]
 struct Lock {
     id: TransactionId,
@@ -45,8 +54,7 @@ struct Lock {
     is_granted: bool,
     /// The key, if the grant has reserved a version in a run of this process.
     reserved_in_run: Option<(NamespaceId, Box<[u8]>)>,
-    /// The lock ends when this copy has stored this version.
-    ends_with: Option<Version>,
+    ends_with: Option<Release>,
     /// A request has waited for it.
     is_awaited: bool,
 }
@@ -103,6 +111,8 @@ impl Locks {
         }
         let lock = self.locks.entry(hash).or_insert_with(new);
         lock.is_granted &= lock.id == id;
+        // The sender relies on the lease of its grant.
+        let ends = if lock.id == id { ends.max(lock.ends) } else { ends };
         (lock.id, lock.decider, lock.ends, lock.ends_with) = (id, decider, ends, None);
         self.due = Some(self.due.map_or(ends, |due| due.min(ends)));
     }
@@ -120,15 +130,36 @@ impl Locks {
     /// `writer` is about to send the effect of this transaction. The lock ends when this copy has stored `version`.
     pub(crate) fn expect_effect(&mut self, hash: KeyHash, id: TransactionId, writer: NodeId, version: Version) {
         if let Some(lock) = self.locks.get_mut(&hash).filter(|lock| lock.id == id) {
-            (lock.decider, lock.ends_with) = (writer, Some(version));
+            (lock.decider, lock.ends_with) = (writer, Some(Release::Stored(version)));
+        }
+    }
+
+    /// This node, `me`, has stored the effect of this transaction. It keeps the lock until a write quorum has
+    /// `version`, or until `ends`.
+    pub(crate) fn expect_quorum(&mut self, hash: KeyHash, id: TransactionId, me: NodeId, version: Version, ends: Mono) {
+        if let Some(lock) = self.locks.get_mut(&hash).filter(|lock| lock.id == id) {
+            self.bytes -= lock.reserved_in_run.take().map_or(0, |(_, key)| key.len() as u64);
+            (lock.decider, lock.ends, lock.ends_with) = (me, ends, Some(Release::Acknowledged(version)));
+            self.due = Some(self.due.map_or(ends, |due| due.min(ends)));
         }
     }
 
     /// This copy has stored or finally refused a write of `version`. Ends a lock that waited for it.
     pub(crate) fn on_written(&mut self, hash: KeyHash, version: Version) {
-        if self.locks.get(&hash).is_some_and(|lock| lock.ends_with.is_some_and(|effect| effect <= version)) {
+        if matches!(self.release_of(hash), Some(Release::Stored(effect)) if effect <= version) {
             self.remove(hash);
         }
+    }
+
+    /// A write of `version` that this node coordinates has its quorum. Ends a lock that waited for it.
+    pub(crate) fn on_acknowledged(&mut self, hash: KeyHash, version: Version) {
+        if matches!(self.release_of(hash), Some(Release::Acknowledged(effect)) if effect <= version) {
+            self.remove(hash);
+        }
+    }
+
+    fn release_of(&self, hash: KeyHash) -> Option<Release> {
+        self.locks.get(&hash)?.ends_with
     }
 
     /// Releases the key, if this transaction holds it.

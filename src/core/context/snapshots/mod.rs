@@ -1,14 +1,14 @@
-//! Snapshots of large collections that a shard keeps for others: for a replica that pulls, and for the draft of a
-//! transaction. A snapshot shares its pages with the live B-tree, and ends with a short lease.
+//! Snapshots of large collections that a shard keeps for others: for a replica that pulls, and for the draft or the
+//! long effect of a transaction. A snapshot shares its pages with the live B-tree, and ends with a short lease.
 
 mod readers;
 
 pub(crate) use readers::Turn;
 
-use crate::id::{ActorId, KeyHash, NodeId};
+use crate::id::{ActorId, KeyHash, NodeId, TransactionId};
 use crate::time::Mono;
 use crate::value::Version;
-use crate::value::large::Large;
+use crate::value::large::{Large, Staged};
 use readers::Readers;
 use std::collections::BTreeMap;
 
@@ -34,6 +34,20 @@ pub(crate) struct Snapshot {
     pub(crate) version: Version,
     /// Identifies the changes of a draft.
     pub(crate) state: u64,
+    /// The number of those changes.
+    pub(crate) changes: u32,
+    pub(crate) until: Mono,
+}
+
+/// A collection with the first parts of a long effect.
+#[derive(Debug)]
+pub(crate) struct StagedEffect {
+    pub(crate) staged: Staged,
+    /// The version of the entry that it builds on.
+    pub(crate) held: Option<Version>,
+    pub(crate) parts: u32,
+    /// The weight that it will add to its namespace.
+    pub(crate) growth: u64,
     pub(crate) until: Mono,
 }
 
@@ -41,6 +55,8 @@ pub(crate) struct Snapshot {
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     kept: BTreeMap<(KeyHash, Holder), Snapshot>,
+    /// Each has the lock of its key, which bounds their number.
+    pub(crate) effects: BTreeMap<(KeyHash, TransactionId), StagedEffect>,
     /// They have their own limit, because their long leases would displace all others.
     pub(crate) readers: Readers,
 }
@@ -65,11 +81,12 @@ impl Snapshots {
     /// Drops the expired snapshots.
     pub(crate) fn expire(&mut self, now: Mono) {
         self.kept.retain(|_, snapshot| snapshot.until > now);
+        self.effects.retain(|_, effect| effect.until > now);
         self.readers.expire(now);
     }
 
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {
-        (self.kept.len() + self.readers.len()) as u64 * SNAPSHOT_BYTES
+        (self.kept.len() + self.effects.len() + self.readers.len()) as u64 * SNAPSHOT_BYTES
     }
 }

@@ -23,6 +23,9 @@ use std::time::Duration;
 
 /// The snapshot of a draft ends this long after its last mutation. Until then, edits of the collection copy pages.
 const DRAFT_LEASE: Duration = Duration::from_millis(100);
+/// Each change extends that lease, because the draft would have to send it again.
+const LEASE_PER_CHANGE: Duration = Duration::from_micros(50);
+const DRAFT_LEASE_MAX: Duration = Duration::from_secs(10);
 
 impl Coordinator {
     /// Runs a mutation of a draft, if this node owns the key and has the draft's snapshot or its base. Returns whether
@@ -71,16 +74,17 @@ pub(in crate::coordinator) fn run_try(
         (Mutation::decode(attempt.mutation).ok_or_else(malformed)?, Holder::Draft(attempt.before.actor));
     // A read of the header counts as a use of the collection.
     cx.replica.touch(std::iter::once(key.hash));
-    let (mut large, version) = match cx.snapshots.take(key.hash, holder).filter(|kept| is_for(kept, attempt)) {
-        Some(kept) => (kept.large, kept.version),
+    let ((mut large, version), changes) = match cx.snapshots.take(key.hash, holder).filter(|kept| is_for(kept, attempt))
+    {
+        Some(kept) => ((kept.large, kept.version), kept.changes),
         None if attempt.states[0] != 0 && attempt.changes.is_none() => {
             deliver(origin, Reply::status(0, Status::Conflict), out);
             return Ok(());
         }
-        None => open_draft(cx, slot, key, mutation.kind, attempt).ok_or_else(malformed)?,
+        None => (open_draft(cx, slot, key, mutation.kind, attempt).ok_or_else(malformed)?, 0),
     };
     let (setting, at) = (cx.replica.setting(key), Version { hlc: attempt.at, ..attempt.before });
-    let decided = setting.decide(&large, &mutation.change, attempt.wall, at);
+    let decided = setting.decide_for_draft(&large, &mutation.change, attempt.wall, at);
     let (result, edits) = decided.map_err(|rejection| rejected(rejection, setting.value_max))?;
     let mut header = None;
     if !edits.is_empty() {
@@ -96,8 +100,10 @@ pub(in crate::coordinator) fn run_try(
             "the command changes more than a transaction may: change less at a time",
         ));
     }
-    let (state, until) = (attempt.states[usize::from(!edits.is_empty())], cx.now.mono + DRAFT_LEASE);
-    cx.snapshots.keep(key.hash, holder, Snapshot { large, version, state, until });
+    let changes = changes.saturating_add(u32::try_from(edits.len()).unwrap_or(u32::MAX));
+    let until = cx.now.mono + (DRAFT_LEASE + LEASE_PER_CHANGE * changes).min(DRAFT_LEASE_MAX);
+    let state = attempt.states[usize::from(!edits.is_empty())];
+    cx.snapshots.keep(key.hash, holder, Snapshot { large, version, state, changes, until });
     let body = ReplyBody::Value { version: Version::ZERO, expires_at: None, value };
     deliver(origin, Reply { body, ..Reply::status(0, Status::Ok) }, out);
     Ok(())

@@ -4,7 +4,7 @@ use super::{Read, ReadStep};
 use crate::context::Context;
 use crate::coordinator::read_quorum::{ReadResponse, Verdict};
 use crate::coordinator::request::RequestKey;
-use crate::origin::OperationId;
+use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::wire::client::Status;
 use crate::wire::peer::PeerMessage;
@@ -86,7 +86,15 @@ impl Read {
         out: &mut dyn ShardOutbox,
     ) -> bool {
         let (targets, turn) = (&mut self.votes.targets, cx.peers.next_turn());
-        let first = if self.task.subject.options.embedded {
+        let locks = self.conditional.as_ref().is_some_and(|conditional| conditional.change.lock().is_some());
+        let forwarder = match self.task.origin {
+            Origin::Peer { shard, .. } if locks => cx.member_of(shard.node).and_then(|member| targets.position(member)),
+            _ => None,
+        };
+        let first = if let Some(at) = forwarder.filter(|at| targets.is_owner(*at)) {
+            // With a locked copy, the sender's node writes the effect without a hop.
+            at
+        } else if self.task.subject.options.embedded {
             // The reads of a turn ask the same member, so that they share a packet.
             let preferred = cx.now.mono.millis() / SAME_PEER_MS % cx.view.members.len().max(1) as u64;
             let distance = |at: &usize| u64::from(targets.member(*at)).wrapping_sub(preferred);

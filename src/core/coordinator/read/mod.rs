@@ -194,6 +194,10 @@ impl Coordinator {
             ReadStep::Wait | ReadStep::Answered(None) => {}
             ReadStep::Answered(Some(entry)) => self.repair(cx, subject, &read.votes, &entry.as_entry(), out),
             ReadStep::Fail { have } => {
+                // The missing vote may be that of an owner which decides on the key first.
+                if let Some(yielding) = read.conditional.as_ref().filter(|it| it.left_to.is_some()) {
+                    return self.begin_again(cx, &read.task, yielding, yielding.left_to, read.votes.need(), out);
+                }
                 if !read.conditional.as_ref().is_some_and(|it| reject_locked(cx, origin, subject, it, out)) {
                     let status = Status::Unavailable { need: read.votes.need(), have };
                     answer_failure(cx, origin, status, read.votes.loss.map(Loss::message), false, out);

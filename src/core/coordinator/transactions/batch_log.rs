@@ -6,13 +6,16 @@
 //! Invariants:
 //! - Only a complete log is replayed.
 //! - Each write is repeated until it is acknowledged, or `GIVE_UP_AFTER` has passed.
+//! - The parts of a long effect go to one owner, one after another. After a failure they start again.
+//! - An effect that fails gives up its place in the window, because the others must arrive while their locks last.
 
 use crate::id::TransactionId;
+use crate::limits::WRITE_TIMEOUT;
 use crate::time::Mono;
-use crate::transaction::step::{LoggedWrite, Step, Urgency};
+use crate::transaction::step::{LoggedWrite, Step, Urgency, part_of};
 use crate::value::Hlc;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// A log is dropped at this age. Tombstones of later deletes are kept longer.
@@ -41,7 +44,7 @@ const _: () = assert!(GIVE_UP_AFTER.as_secs() < crate::limits::TOMBSTONE_AGE_MIN
 pub(crate) struct Replay {
     /// The request id.
     pub(crate) id: u64,
-    /// How often the log's writes were sent before. It selects another owner each time.
+    /// How often the effect has failed. It selects another owner each time.
     pub(crate) attempt: usize,
     pub(crate) urgency: Urgency,
     entry: Bytes,
@@ -53,18 +56,33 @@ impl Replay {
     }
 }
 
+/// An effect that is being replayed.
+#[derive(Debug)]
+struct Pending {
+    /// Its log entries. Only a long effect has several.
+    entries: Vec<Bytes>,
+    /// The index of the first unacknowledged entry.
+    next: usize,
+    /// The request id of that entry.
+    id: u64,
+    failures: usize,
+    /// When that entry counts as failed; `None` until it is sent.
+    fails_at: Option<Mono>,
+}
+
 #[derive(Debug)]
 struct Log {
-    /// The parts, without the writes that have entered `window`. `None`: the part has not arrived.
+    /// The parts, without the effects that have entered `window`. `None`: the part has not arrived.
     parts: Vec<Option<Bytes>>,
-    /// The unacknowledged writes that are being replayed, by request id.
-    window: BTreeMap<u64, Bytes>,
+    /// The effects in flight.
+    window: Vec<Pending>,
+    /// The failed effects. They enter the window again after all others.
+    failed: VecDeque<Pending>,
     bytes: u64,
     /// The version of its oldest effect.
     oldest: Option<Hlc>,
     stored: Mono,
     due: Mono,
-    attempt: usize,
 }
 
 /// See the module.
@@ -103,7 +121,7 @@ impl BatchLog {
         let log = self.logs.entry(id).or_insert_with(|| {
             self.bytes += LOG_BYTES;
             let parts = vec![None; usize::from(parts)];
-            Log { parts, window: BTreeMap::new(), bytes: LOG_BYTES, oldest: None, stored: now, due, attempt: 0 }
+            Log { parts, window: Vec::new(), failed: VecDeque::new(), bytes: LOG_BYTES, oldest: None, stored: now, due }
         });
         log.due = due;
         self.due = Some(self.due.map_or(due, |other| other.min(due)));
@@ -130,8 +148,16 @@ impl BatchLog {
     /// The write with this request id needs no further attempt.
     pub(crate) fn on_done(&mut self, now: Mono, request: u64) {
         for log in self.logs.values_mut() {
-            if log.window.remove(&request).is_some() && log.window.is_empty() {
-                (log.due, log.attempt, self.due) = (now, 0, Some(now));
+            let Some(at) = log.window.iter().position(|effect| effect.id == request) else { continue };
+            let effect = &mut log.window[at];
+            self.last_id += 1;
+            (effect.next, effect.id, effect.fails_at) = (effect.next + 1, self.last_id, None);
+            let has_next_part = effect.next < effect.entries.len();
+            if !has_next_part {
+                log.window.swap_remove(at);
+            }
+            if has_next_part || log.window.is_empty() || log.has_waiting_effects() {
+                (log.due, self.due) = (now, Some(now));
             }
         }
     }
@@ -149,8 +175,8 @@ impl BatchLog {
         }
         for (id, log) in self.logs.iter_mut().filter(|(_, log)| log.due <= now) {
             let is_complete = log.parts.iter().all(Option::is_some);
-            if is_complete && log.window.is_empty() {
-                log.fill_window(&mut self.last_id);
+            if is_complete {
+                log.refill_window(now, &mut self.last_id);
             }
             let is_old = now.since(log.stored) >= if is_complete { GIVE_UP_AFTER } else { COMPLETE_WITHIN };
             if is_old || is_complete && log.window.is_empty() {
@@ -158,16 +184,14 @@ impl BatchLog {
                 ended.push(*id);
                 continue;
             }
-            let attempt = log.attempt;
             let urgency = match now.since(log.stored) {
                 age if age >= LAST_CHANCE_AFTER => Urgency::LastChance,
                 age if age >= OVERDUE_AFTER => Urgency::Overdue,
                 _ => Urgency::Normal,
             };
-            let replay = |(id, entry): (&u64, &Bytes)| Replay { id: *id, attempt, urgency, entry: entry.clone() };
-            replays.extend(log.window.iter().map(replay));
-            log.due = now + (PAUSE_MIN * (1 << (attempt / 4).min(4))).min(PAUSE_MAX);
-            log.attempt += 1;
+            let unsent = log.window.iter_mut().filter(|effect| effect.fails_at.is_none());
+            replays.extend(unsent.map(|effect| effect.send(now, urgency)));
+            log.due = log.window.iter().filter_map(|effect| effect.fails_at).min().unwrap_or(now + PAUSE_MAX);
         }
         ended.into_iter().for_each(|id| self.forget(id));
         self.due = self.logs.values().map(|log| log.due).min();
@@ -203,18 +227,57 @@ fn version_of(write: LoggedWrite<'_>) -> Option<Hlc> {
     Some(reservation.at.hlc)
 }
 
+impl Pending {
+    fn send(&mut self, now: Mono, urgency: Urgency) -> Replay {
+        let pause = (PAUSE_MIN * (1 << (self.failures / 4).min(4))).min(PAUSE_MAX);
+        self.fails_at = Some(now + if self.entries.len() > 1 { pause.max(WRITE_TIMEOUT) } else { pause });
+        Replay { id: self.id, attempt: self.failures, urgency, entry: self.entries[self.next].clone() }
+    }
+
+    fn bytes_in_flight(&self) -> usize {
+        self.entries[self.next].len()
+    }
+}
+
 impl Log {
-    /// Moves the next writes into the empty window.
-    fn fill_window(&mut self, last_id: &mut u64) {
-        let mut bytes = 0;
-        for part in self.parts.iter_mut().flatten() {
-            while self.window.len() < WINDOW_WRITES && bytes < WINDOW_BYTES {
-                let Some(length) = LoggedWrite::all(part).next().map(|write| write.encoded_len()) else { break };
+    fn has_waiting_effects(&self) -> bool {
+        !self.failed.is_empty() || self.parts.iter().flatten().any(|part| !part.is_empty())
+    }
+
+    /// Takes the failed effects out of the window, and fills it.
+    fn refill_window(&mut self, now: Mono, last_id: &mut u64) {
+        for mut effect in self.window.extract_if(.., |effect| effect.fails_at.is_some_and(|at| at <= now)) {
+            // The next owner needs all parts, and a late reply must not count for another part.
+            if effect.entries.len() > 1 {
                 *last_id += 1;
-                self.window.insert(*last_id, part.split_to(length));
-                bytes += length;
+                (effect.next, effect.id) = (0, *last_id);
+            }
+            self.failed.push_back(Pending { failures: effect.failures + 1, fails_at: None, ..effect });
+        }
+        let mut bytes: usize = self.window.iter().map(Pending::bytes_in_flight).sum();
+        while self.window.len() < WINDOW_WRITES
+            && bytes < WINDOW_BYTES
+            && let Some(effect) = self.take_effect(last_id).or_else(|| self.failed.pop_front())
+        {
+            bytes += effect.bytes_in_flight();
+            self.window.push(effect);
+        }
+    }
+
+    /// Takes the next effect out of the parts.
+    fn take_effect(&mut self, last_id: &mut u64) -> Option<Pending> {
+        let mut entries = Vec::with_capacity(1);
+        for rest in self.parts.iter_mut().flatten() {
+            let outline = |write: LoggedWrite<'_>| (write.encoded_len(), part_of(write.step));
+            while let Some((length, part)) = { LoggedWrite::all(rest).next().map(outline) } {
+                entries.push(rest.split_to(length));
+                if part.is_none_or(|(_, is_last)| is_last) {
+                    *last_id += 1;
+                    return Some(Pending { entries, next: 0, id: *last_id, failures: 0, fails_at: None });
+                }
             }
         }
+        None
     }
 }
 

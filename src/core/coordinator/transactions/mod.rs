@@ -1,10 +1,13 @@
 //! The owner's side of transactions. The sender's side is `crate::transaction`, and the locks are in `context::gate`.
 //!
 //! - `steps`: runs each step, before and after its quorum read
-//! - `effects`: writes the effect of a commit
+//! - `effects`: writes the effect of a commit; `parts`: a long one
+//! - `script_times`: keeps `TIME` in scripts from falling
 //! - `batch_log`, `replay`: keep the effects of a commit, and write them if its sender dies
 
 pub(super) mod batch_log;
 mod effects;
+mod parts;
 mod replay;
+pub(super) mod script_times;
 pub(super) mod steps;

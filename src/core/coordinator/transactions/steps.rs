@@ -26,7 +26,7 @@ use crate::outbox::ShardOutbox;
 use crate::owners::is_up;
 use crate::prediction::ReadKind;
 use crate::replica::{Advance, Stamp};
-use crate::storage::{LocalCopy, Lookup, RECORD_SHARE, is_flushed};
+use crate::storage::{LocalCopy, Lookup, NamespaceSlot, RECORD_SHARE, is_flushed};
 use crate::transaction::effect::Effect;
 use crate::transaction::step::{KeyState, LockRequest, Reservation, Revision, Rules, Step, Urgency};
 use crate::transaction::{LEASE, LEASE_MAX, LIST_TICKS};
@@ -53,8 +53,18 @@ fn revision_of(entry: Option<&Entry<'_>>, wall: crate::time::Wall) -> Revision {
 }
 
 /// Whether a key of a namespace with eviction may have had a newer value, if its owners have forgotten up to `known`.
-fn may_be_evicted(rules: &Rules, revision: Revision, known: Version) -> bool {
-    !revision.is_live && known > revision.version && known.hlc > rules.flushed
+fn may_be_evicted(cx: &Context, slot: NamespaceSlot, key: &KeyRef<'_>, revision: Revision, known: Version) -> bool {
+    let is_newer = |version: Version| version > revision.version && version.hlc > cx.replica.flushed(slot).hlc;
+    let Some(rules) = cx.replica.rules(key.namespace).filter(|rules| rules.evictable) else { return false };
+    if revision.is_live || !is_newer(known) {
+        return false;
+    }
+    // All owners in this region had a collected tombstone. So below that watermark only an eviction hides a value.
+    let watermarks = cx.replica.watermarks(slot, key.hash.partition(cx.config.partitions));
+    rules.is_linked
+        || known > watermarks.tombstone
+        || is_newer(watermarks.evicted)
+        || matches!(cx.replica.peek(slot, key.hash, key.key), Lookup::Ghost(_))
 }
 
 /// A key's state for a reply. The value is left out if the sender has it.
@@ -154,8 +164,8 @@ impl Coordinator {
                 peek(cx, task.origin, &task.subject.key_ref(), wants_value, out);
                 return Ok(());
             }
-            Step::Apply { base: None, effect: effect @ (Effect::Put { .. } | Effect::Delete), .. } => {
-                let (value, expiry) = plain_write(effect);
+            Step::Apply { base: None, times: None, effect: effect @ (Effect::Put { .. } | Effect::Delete), .. } => {
+                let (value, expiry) = plain_write(effect, None);
                 return self.start_write(cx, route, task, NewWrite::plain(value, expiry), out);
             }
             Step::Try(attempt) => {
@@ -164,6 +174,7 @@ impl Coordinator {
             Step::Unlock(id) => {
                 // Only the sender knows that no effect will come.
                 cx.locks.unlock(hash, id);
+                cx.snapshots.effects.remove(&(hash, id));
                 give_up_lock(cx, &task.subject, id, out);
                 deliver(task.origin, Reply::status(0, Status::Ok), out);
                 return Ok(());
@@ -175,7 +186,7 @@ impl Coordinator {
                     Lookup::Ghost(_) | Lookup::Absent => Version::ZERO,
                 };
                 if held == reservation.base {
-                    self.write_effect(cx, task, id, (&reservation, effect), Version::ZERO, out);
+                    self.write_effect(cx, task, id, (&reservation, effect), (None, Version::ZERO), out);
                     return Ok(());
                 }
                 Some((id, LEASE))
@@ -230,16 +241,28 @@ impl Coordinator {
         cx.replica.raise_clock(known.hlc, cx.now);
         let rules = cx.replica.rules(subject.namespace).expect("a request has a known namespace");
         let proof = ReadProof::new(&cx.view, rules, subject, quorum_info, conditional.careful);
-        let evicts = rules.evictable;
         let state = empty_state(cx, subject.namespace);
         let revision = revision_of(current, state.now);
-        let state = KeyState { may_be_evicted: evicts && may_be_evicted(&state.rules, revision, known), ..state };
+        let times = match step {
+            Step::Read { times, .. } | Step::Apply { times, .. } | Step::Lock(LockRequest { times, .. }) => times,
+            _ => None,
+        };
+        let state = KeyState {
+            may_be_evicted: may_be_evicted(cx, subject.slot, &subject.key_ref(), revision, known),
+            script_time: self.writers_times.later_than(state.now, subject.hash, times),
+            ..state
+        };
+        let is_conflict =
+            state.script_time.is_some() || matches!(step, Step::Apply { base: Some(base), .. } if base != revision);
+        if !is_conflict {
+            self.writers_times.record(state.now, subject.hash, times);
+        }
         match step {
-            Step::Read { known } => {
+            Step::Read { known, .. } => {
                 count_lookup(cx, subject.hash, ReadKind::Query, revision.is_live);
                 answer_state(origin, Status::Ok, &with_entry(state, current, Some(known)), quorum_info, out);
             }
-            Step::Apply { base: Some(base), .. } if base != revision => {
+            Step::Apply { .. } if is_conflict => {
                 answer_state(origin, Status::Conflict, &with_entry(state, current, None), quorum_info, out);
             }
             Step::Apply { floor, effect: Effect::Delta(bytes), .. } => {
@@ -248,10 +271,13 @@ impl Coordinator {
                 let input = MutationInput { bytes, new_ttl: Ttl::Never, found: current, known, proof };
                 self.run_mutation(cx, task, input, quorum_info, out);
             }
-            Step::Apply { effect, .. } => {
-                let (value, expiry) = plain_write(effect);
-                let stamp =
-                    if revision.is_live { Stamp::After(known, proof.advance_of_replacement()) } else { Stamp::Newest };
+            Step::Apply { base, effect, .. } => {
+                let (value, expiry) = plain_write(effect, current);
+                let stamp = if revision.is_live && base.is_some() {
+                    Stamp::After(known, proof.advance_of_replacement())
+                } else {
+                    Stamp::Newest
+                };
                 self.write_decided(
                     cx,
                     task,
@@ -281,7 +307,7 @@ impl Coordinator {
                 on_begun(cx, origin, Err(refused(status, message)), out);
             }
             Step::Write { id, reservation, effect, .. } => {
-                self.write_effect(cx, task, id, (&reservation, effect), known, out)
+                self.write_effect(cx, task, id, (&reservation, effect), (current, known), out)
             }
             Step::Peek { .. } | Step::Try(_) | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_) => {
                 unreachable!("these steps read no quorum")
@@ -293,12 +319,19 @@ impl Coordinator {
 fn peek(cx: &mut Context, origin: Origin, key: &KeyRef<'_>, wants_value: bool, out: &mut dyn ShardOutbox) {
     let mut state = empty_state(cx, key.namespace);
     if let Some(slot) = cx.replica.slot(key.namespace).filter(|_| wants_value) {
-        let evicts = cx.replica.rules(key.namespace).is_some_and(|rules| rules.evictable);
         state = match cx.replica.read(&cx.hints, slot, key).found {
-            LocalCopy::Entry(entry) => with_entry(state, Some(&entry), None),
+            LocalCopy::Entry(entry) => {
+                return answer_state(
+                    origin,
+                    Status::Ok,
+                    &with_entry(state, Some(&entry), None),
+                    QuorumInfo::default(),
+                    out,
+                );
+            }
             LocalCopy::Cold(_) => return refuse_not_loaded(cx, origin, key, out),
             LocalCopy::Absent { forgotten } => {
-                let may_be_evicted = evicts && may_be_evicted(&state.rules, Revision::default(), forgotten);
+                let may_be_evicted = may_be_evicted(cx, slot, key, Revision::default(), forgotten);
                 with_entry(KeyState { may_be_evicted, ..state }, None, None)
             }
         };
@@ -322,7 +355,16 @@ fn empty_state<'a>(cx: &mut Context, namespace: NamespaceId) -> KeyState<'a> {
             .then(|| u32::try_from(cx.replica.large_limits().large_from).unwrap_or(u32::MAX)),
     };
     let now = cx.replica.served_until(cx.now);
-    KeyState { now, rules, revision: None, reservation: None, expires_at: None, value: None, may_be_evicted: false }
+    KeyState {
+        now,
+        rules,
+        revision: None,
+        reservation: None,
+        expires_at: None,
+        value: None,
+        may_be_evicted: false,
+        script_time: None,
+    }
 }
 
 /// Refuses a lock if the effect would not fit. Afterwards it would be too late to give up the other effects.
@@ -432,11 +474,12 @@ fn reserve_version(
     Ok(Reservation { base, at, run, forgotten: if current.is_some() { base } else { forgotten } })
 }
 
-/// The value and the expiry of an effect that is no delta.
-fn plain_write(effect: Effect<'_>) -> (Option<&[u8]>, Expiry) {
+/// The value and the expiry of an effect that is no delta. `current` is its base.
+fn plain_write<'a>(effect: Effect<'a>, current: Option<&Entry<'a>>) -> (Option<&'a [u8]>, Expiry) {
     match effect {
         Effect::Put { value, expires_at } => (Some(value), expires_at.map_or(Expiry::Never, Expiry::At)),
-        Effect::Delete | Effect::Delta(_) => (None, Expiry::Never),
+        Effect::Touch { expires_at } => (current.map(|it| it.value()), expires_at.map_or(Expiry::Never, Expiry::At)),
+        Effect::Delete | Effect::Delta(_) | Effect::Part { .. } => (None, Expiry::Never),
     }
 }
 

@@ -321,13 +321,14 @@ fn a_delta_outside_a_transaction_and_an_unknown_step_are_refused() {
 }
 
 #[test]
-fn effects_above_the_limit_are_refused_before_the_log() {
+fn an_effect_above_a_frame_is_refused_before_the_log_while_it_cannot_have_parts() {
     let large = Namespace { n: 1, r: 1, w: 1, value_max: 2 << 20, ..Namespace::new("large") };
     let config = RigConfig { nodes: 1, n: 1, memory: 256 << 20, namespaces: vec![large], ..RigConfig::default() };
     let mut rig = Rig::new(config);
-    let (mut sender, value) = (Sender::within(&mut rig, A, "large"), bytes::Bytes::from(vec![7; 2 << 20]));
-    for key in 0..17 {
-        sender.draft(&mut rig, &key.to_string(), Access::Overwrite).put(value.clone(), Ttl::Default).unwrap();
+    let mut sender = Sender::within(&mut rig, A, "large");
+    sender.put(&mut rig, "other", "1");
+    for member in 0..9 {
+        sender.edit(&mut rig, "set", Kind::Set, insert(&format!("{member}{}", "x".repeat(1 << 20))));
     }
     assert_eq!(sender.commit(&mut rig), Err(Abort::TooLarge));
     assert_eq!((locks_and_logs(&mut rig), rig.stats(A).entries), ((0, 0), 0));

@@ -25,7 +25,7 @@ const fn born(millis: u64) -> TransactionId {
 
 fn lock(id: TransactionId, may_wait: bool) -> Call {
     let lease_ms = u32::try_from(LEASE.as_millis()).unwrap();
-    let request = LockRequest { id, lease_ms, known: None, may_wait, floor: Hlc(0), bytes: 0, growth: 0 };
+    let request = LockRequest { id, lease_ms, known: None, may_wait, floor: Hlc(0), bytes: 0, growth: 0, times: None };
     Call::step("k", &Step::Lock(request).encode())
 }
 
@@ -109,7 +109,7 @@ fn edits_and_validations_are_refused_as_not_applied() {
         Call::touch("k", Ttl::Millis(1)),
         Call::put("k", "2").ttl(Ttl::Keep),
         Call::put("k", "2").when(Condition::IfAbsent),
-        Call::step("k", &Step::Read { known: Revision::default() }.encode()),
+        Call::step("k", &Step::Read { known: Revision::default(), times: None }.encode()),
     ];
     for node in [A, B, C] {
         for ticket in calls.each_ref().map(|call| rig.ask(node, call)) {

@@ -4,6 +4,7 @@
 
 mod commits;
 mod faults;
+mod large;
 mod locked_keys;
 pub(crate) mod sender;
 

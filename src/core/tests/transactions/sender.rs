@@ -4,8 +4,9 @@ use crate::id::NamespaceId;
 use crate::retry::may_retry;
 use crate::testing::{self, CallResult, Rig};
 use crate::tests::schedules::MILLI;
+use crate::transaction::effect::Effect;
 use crate::transaction::step::Step;
-use crate::transaction::{Abort, Access, Call, CallError, Draft, Host, Key, Response, Transaction, Verdict};
+use crate::transaction::{Abort, Access, Call, CallError, Draft, Host, Key, Limits, Response, Transaction, Verdict};
 use crate::value::{Kind, Mutation, MutationOp, MutationResult};
 use crate::wire::client::{Op, Status, Ttl};
 use bytes::Bytes;
@@ -93,6 +94,14 @@ impl QueueHost {
     }
 }
 
+/// The result of a future that never waits.
+pub(crate) fn at_once<T>(future: impl Future<Output = T>) -> T {
+    let Poll::Ready(result) = std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop())) else {
+        panic!("it waits")
+    };
+    result
+}
+
 /// A batch as text, such as "lock a b". The steps of a log name their nodes instead of keys.
 fn describe(calls: &[Call<usize>]) -> String {
     let name = match calls.first().and_then(|call| Step::decode(&call.step)) {
@@ -102,6 +111,7 @@ fn describe(calls: &[Call<usize>]) -> String {
         Some(Step::Apply { .. }) => "apply",
         Some(Step::Lock(_)) => "lock",
         Some(Step::Unlock(_)) => "unlock",
+        Some(Step::Write { effect: Effect::Part { is_last: false, .. }, .. }) => "part",
         Some(Step::Write { .. }) => "write",
         Some(Step::Log { .. }) => "log",
         Some(Step::Forget(_)) => "forget",
@@ -130,16 +140,53 @@ impl Sender {
         Self { transaction, host: QueueHost { node, nodes: rig.nodes(), namespace, ..QueueHost::default() } }
     }
 
-    /// The draft of a key, opened if necessary.
-    pub(crate) fn draft(&mut self, rig: &mut Rig, key: &str, access: Access) -> &mut Draft {
+    pub(crate) fn with_limits(self, limits: Limits) -> Self {
+        Self { transaction: self.transaction.with_limits(limits), ..self }
+    }
+
+    fn open(&mut self, rig: &mut Rig, key: &str, access: Access) -> Key {
         let QueueHost { node, namespace, .. } = self.host;
         let key = (NamespaceId::of(namespace), Bytes::copy_from_slice(key.as_bytes()));
         if let Some(step) = self.transaction.missing(&key, access) {
             let answer = rig.call(node, &testing::Call::step(&key.1, &step.encode()).within(namespace));
             assert_eq!(answer.status, Status::Ok, "{answer:?}");
-            assert!(self.transaction.open(&key, &answer.value.unwrap().into()));
+            assert!(self.transaction.open(&key, access, &answer.value.unwrap()));
         }
-        self.transaction.draft(&key, access, || rig.wall(node)).expect("the key was opened")
+        key
+    }
+
+    /// The draft of a key, opened if necessary.
+    pub(crate) fn draft(&mut self, rig: &mut Rig, key: &str, access: Access) -> &mut Draft {
+        let key = self.open(rig, key, access);
+        self.transaction.draft(&key, access, || rig.wall(self.host.node)).expect("the key was opened")
+    }
+
+    /// As `DEL`: returns whether the key had a value.
+    pub(crate) fn delete(&mut self, rig: &mut Rig, key: &str) -> bool {
+        let (key, delete) =
+            (self.open(rig, key, Access::Metadata), |it: &mut Draft| (it.version().is_some(), it.delete()).0);
+        self.transaction.with_draft(&key, Access::Metadata, || rig.wall(self.host.node), delete).unwrap()
+    }
+
+    /// As `mutate`, also for a large collection.
+    pub(crate) fn edit(&mut self, rig: &mut Rig, key: &str, kind: Kind, change: MutationOp<'_>) -> MutationResult {
+        let (QueueHost { node, namespace, .. }, mutation) = (&self.host, Mutation { kind, change });
+        let (node, namespace) = (*node, *namespace);
+        let draft = self.draft(rig, key, Access::Read);
+        if !draft.needs_owner(&mutation) {
+            return draft.mutate(&mutation, Ttl::Default).unwrap();
+        }
+        let send = |with_changes| {
+            let step = draft.try_step(&mutation, with_changes);
+            rig.call(node, &testing::Call::step(key.as_bytes(), &step).within(namespace))
+        };
+        let answer = [false, true].into_iter().map(send).find(|answer| answer.status != Status::Conflict).unwrap();
+        assert_eq!(answer.status, Status::Ok, "{answer:?}");
+        draft.on_tried(&mutation, Ttl::Default, &answer.value.unwrap()).unwrap().unwrap()
+    }
+
+    pub(crate) fn end_savepoint(&mut self, keeps: bool) {
+        at_once(self.transaction.end_savepoint(&self.host, keeps));
     }
 
     pub(crate) fn get(&mut self, rig: &mut Rig, key: &str) -> Option<String> {
@@ -172,7 +219,7 @@ impl Sender {
 
     /// Releases the locks, as after an error of the program.
     pub(crate) fn abort(&mut self, rig: &mut Rig) {
-        self.transaction.release(&self.host);
+        at_once(self.transaction.release(&self.host));
         for batch in self.host.queue.take() {
             self.host.deliver(rig, &batch.calls);
         }

@@ -4,7 +4,9 @@ use super::born;
 use crate::id::{ActorId, NamespaceId, TransactionId};
 use crate::time::Wall;
 use crate::transaction::effect::Effect;
-use crate::transaction::step::{self, KeyState, LockRequest, LoggedWrite, Reservation, Revision, Rules, Step, Urgency};
+use crate::transaction::step::{
+    self, KeyState, LockRequest, LoggedWrite, Reservation, Revision, Rules, ScriptTimes, Step, Urgency,
+};
 use crate::value::{Delta, Hlc, Kind, Mutation, MutationOp, Start, Version};
 
 const ID: TransactionId = TransactionId { born: Wall(1), nonce: u64::MAX, round: 3 };
@@ -18,13 +20,21 @@ const fn version(number: u64) -> Version {
 
 /// Each step, with the length of the payload at its end. The frame delimits that payload, not the step.
 fn steps() -> Vec<(Step<'static>, usize)> {
-    let lock =
-        LockRequest { id: ID, lease_ms: 2, known: Some(REVISION), may_wait: true, floor: Hlc(3), bytes: 4, growth: 5 };
+    let lock = LockRequest {
+        id: ID,
+        lease_ms: 2,
+        known: Some(REVISION),
+        may_wait: true,
+        floor: Hlc(3),
+        bytes: 4,
+        growth: 5,
+        times: None,
+    };
     let mut steps = vec![
         (Step::Peek { wants_value: true }, 0),
         (Step::Peek { wants_value: false }, 0),
-        (Step::Read { known: REVISION }, 0),
-        (Step::Read { known: Revision::default() }, 0),
+        (Step::Read { known: REVISION, times: None }, 0),
+        (Step::Read { known: Revision::default(), times: None }, 0),
         (Step::Lock(lock), 0),
         (Step::Lock(LockRequest { known: None, may_wait: false, ..lock }), 0),
         (Step::Unlock(ID), 0),
@@ -39,8 +49,8 @@ fn steps() -> Vec<(Step<'static>, usize)> {
     ];
     for effect in effects {
         let with_effect = [
-            Step::Apply { base: Some(REVISION), floor: Hlc(2), effect },
-            Step::Apply { base: None, floor: Hlc(0), effect },
+            Step::Apply { base: Some(REVISION), floor: Hlc(2), times: None, effect },
+            Step::Apply { base: None, floor: Hlc(0), times: None, effect },
             Step::Write { id: ID, reservation: RESERVATION, effect, urgency: Urgency::Normal },
             Step::Write {
                 id: ID,
@@ -67,6 +77,28 @@ fn steps_round_trip_and_truncated_ones_are_rejected() {
 }
 
 #[test]
+fn the_steps_of_long_effects_round_trip() {
+    let (times, touch) = (Some(ScriptTimes { first: 1, last: 2 }), Effect::Touch { expires_at: Some(Wall(7)) });
+    let lock =
+        LockRequest { id: ID, lease_ms: 2, known: None, may_wait: true, floor: Hlc(3), bytes: 4, growth: 5, times };
+    let write = |effect| Step::Write { id: ID, reservation: RESERVATION, effect, urgency: Urgency::Normal };
+    let (apply, part) = (
+        |base, effect| Step::Apply { base, floor: Hlc(0), times, effect },
+        Effect::Part { index: 3, is_last: true, delta: b"delta" },
+    );
+    let (read, applies) =
+        (Step::Read { known: REVISION, times }, [apply(None, Effect::Delete), apply(Some(REVISION), touch)]);
+    for step in [read, Step::Lock(lock), write(touch), write(part)].into_iter().chain(applies) {
+        assert_eq!(Step::decode(&step.encode()), Some(step));
+        assert_eq!(step::is_repeatable(&step.encode()), !applies.contains(&step));
+    }
+    assert_eq!(
+        [apply(None, touch), apply(Some(REVISION), part)].map(|step| Step::decode(&step.encode()).is_none()),
+        [true; 2]
+    );
+}
+
+#[test]
 fn only_an_apply_that_depends_on_the_value_is_not_repeatable() {
     for (step, _) in steps() {
         let is_edit = matches!(step, Step::Apply { base: Some(_), .. } | Step::Apply { effect: Effect::Delta(_), .. });
@@ -78,7 +110,7 @@ fn only_an_apply_that_depends_on_the_value_is_not_repeatable() {
 
 #[test]
 fn an_edit_with_the_tag_of_an_overwrite_is_rejected() {
-    let apply = |base| Step::Apply { base, floor: Hlc(0), effect: Effect::Delete }.encode();
+    let apply = |base| Step::Apply { base, floor: Hlc(0), times: None, effect: Effect::Delete }.encode();
     let mut edit = apply(Some(REVISION));
     edit[0] = apply(None)[0];
     assert_eq!(Step::decode(&edit), None);
@@ -103,6 +135,7 @@ fn key_states_round_trip_and_truncated_ones_are_rejected() {
         expires_at: None,
         value: None,
         may_be_evicted: false,
+        script_time: None,
     };
     let full = KeyState {
         revision: Some(REVISION),
@@ -111,7 +144,13 @@ fn key_states_round_trip_and_truncated_ones_are_rejected() {
         value: Some(b"value"),
         ..bare
     };
-    for state in [bare, KeyState { may_be_evicted: true, ..bare }, full, KeyState { value: Some(b""), ..full }] {
+    for state in [
+        bare,
+        KeyState { may_be_evicted: true, ..bare },
+        full,
+        KeyState { script_time: Some(8), ..full },
+        KeyState { value: Some(b""), ..full },
+    ] {
         let bytes = state.encode();
         assert_eq!(KeyState::decode(&bytes), Some(state));
         for length in 0..bytes.len() - state.value.map_or(0, <[u8]>::len) {

@@ -59,10 +59,10 @@ fn compare(
     for edit in edits {
         sender.transaction.set_savepoint();
         discarded().iter().for_each(|edit| drop(edit.run(sender.draft(rig, drafted, edit.access()))));
-        sender.transaction.end_savepoint(false);
+        sender.end_savepoint(false);
         sender.transaction.set_savepoint();
         let result = edit.run(sender.draft(rig, drafted, edit.access()));
-        sender.transaction.end_savepoint(true);
+        sender.end_savepoint(true);
         assert_eq!(result, send(rig, direct, edit), "{drafted}: {edit:?} of {edits:?}");
     }
     let expected = stored(rig, direct);

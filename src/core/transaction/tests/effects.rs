@@ -250,15 +250,24 @@ fn a_delete_without_effect_is_repeated_when_the_quorum_reports_an_eviction() {
     let (now, key) = (NOW, (NamespaceId(1), bytes::Bytes::from_static(b"k")));
     let mut transaction = Transaction::new(now, 1, 1);
     for may_be_evicted in [false, true] {
-        let revision = Some(Revision::default());
-        let state =
-            KeyState { now, rules: RULES, revision, reservation: None, expires_at: None, value: None, may_be_evicted };
-        transaction.learn(&key, &state, &bytes::Bytes::new(), true);
-        assert_eq!(transaction.is_stale(), may_be_evicted);
-        transaction.restart();
+        let (revision, script_time) = (Some(Revision::default()), None);
+        let state = KeyState {
+            now,
+            rules: RULES,
+            revision,
+            reservation: None,
+            expires_at: None,
+            value: None,
+            may_be_evicted,
+            script_time,
+        };
+        transaction.slot(&key);
+        transaction.learn(&key, &state, true);
+        assert_eq!(transaction.slot(&key).is_stale(), may_be_evicted);
+        transaction.slot(&key).draft = None;
         let draft = transaction.draft(&key, Access::Read, || now).unwrap();
         draft.delete();
         assert_eq!(draft.has_effect(), may_be_evicted);
-        assert!(!transaction.is_stale());
+        assert!(!transaction.slot(&key).is_stale());
     }
 }

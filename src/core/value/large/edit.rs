@@ -9,7 +9,7 @@
 use super::packed::{self, Value};
 use super::{Header, Heap, Item, Large, Limits, Update};
 use crate::time::Wall;
-use crate::value::crdt::{Kind, NEVER, Typed};
+use crate::value::crdt::{Head, Kind, NEVER, Typed};
 use crate::value::delta::{Delta, Start};
 use crate::value::field_expiry::all_fields;
 use crate::value::mutation::{Base, Draw, Mutation, MutationOp, MutationResult, WrongKind, begin, decide_on_fields};
@@ -50,16 +50,19 @@ pub(crate) struct Setting<'a> {
 pub(in crate::value) struct Turn {
     pub(in crate::value) names: usize,
     bytes: usize,
+    /// A pop takes turns of this size too.
+    bounds_pops: bool,
 }
 
 impl Turn {
     /// For a collection that fits its `value_max`.
-    pub(in crate::value) const WHOLE: Self = Self { names: usize::MAX, bytes: usize::MAX };
-    const SHORT: Self = Self { names: 500, bytes: 256 << 10 };
+    pub(in crate::value) const WHOLE: Self = Self { names: usize::MAX, bytes: usize::MAX, bounds_pops: false };
+    const SHORT: Self = Self { names: 500, bytes: 256 << 10, bounds_pops: false };
+    const OF_DRAFT: Self = Self { bounds_pops: true, ..Self::SHORT };
 
     /// For a pop. Its caller has chosen the count, so only the size of a reply limits it.
     pub(in crate::value) fn of_pop(self) -> Self {
-        Self { names: usize::MAX, bytes: self.bytes.max(4 << 20) }
+        if self.bounds_pops { self } else { Self { names: usize::MAX, bytes: self.bytes.max(4 << 20), ..self } }
     }
 
     /// The first items that fit, at least one.
@@ -101,7 +104,7 @@ impl Setting<'_> {
     }
 
     /// The collection that a mutation starts from.
-    fn begin(
+    pub(super) fn begin(
         &self,
         held: Option<&Large>,
         mutation: &Mutation<'_>,
@@ -147,6 +150,12 @@ impl Setting<'_> {
         Ok((result, Some(new.ok_or(Rejection::TooLarge)?)))
     }
 
+    /// The value of a collection's entry, and its expiry.
+    pub(crate) fn value_of(&self, large: &Large) -> Option<(Vec<u8>, Option<Wall>)> {
+        let header = large.header();
+        if self.stays_large(&header) { Some((header.encode()?, header.expires_at())) } else { large.flat_value() }
+    }
+
     /// Whether a collection with this header keeps its B-tree.
     pub(crate) fn stays_large(&self, header: &Header) -> bool {
         header.head.elements > 0 && header.bytes > self.large_from() as u64 / 4
@@ -160,15 +169,40 @@ impl Setting<'_> {
         wall: Wall,
         at: Version,
     ) -> Result<(MutationResult, Edits), Rejection> {
+        let turn = if large.bytes() <= u64::from(self.value_max) { Turn::WHOLE } else { Turn::SHORT };
+        self.decide_in(turn, large, change, wall, at)
+    }
+
+    /// As `decide`, for a draft. Its commit makes all turns atomic, so every long edit takes short ones.
+    pub(crate) fn decide_for_draft(
+        &self,
+        large: &Large,
+        change: &MutationOp<'_>,
+        wall: Wall,
+        at: Version,
+    ) -> Result<(MutationResult, Edits), Rejection> {
+        match change {
+            MutationOp::Query(_) => self.decide(large, change, wall, at),
+            _ => self.decide_in(Turn::OF_DRAFT, large, change, wall, at),
+        }
+    }
+
+    fn decide_in(
+        &self,
+        turn: Turn,
+        large: &Large,
+        change: &MutationOp<'_>,
+        wall: Wall,
+        at: Version,
+    ) -> Result<(MutationResult, Edits), Rejection> {
         if let MutationOp::Delta(delta) = change {
             return Ok((MutationResult::Names { added: 0, changed: delta.changes.len() as u64 }, edits_of(delta)));
         }
-        let fits = large.bytes() <= u64::from(self.value_max);
         // The `backup` of 0.1.2 sends this query for each hash that it has read as a flat value.
         if large.bytes() > u64::from(crate::limits::VALUE_BYTES_MAX) && *change == MutationOp::Query(Query::Fields) {
             return Err(Rejection::TooLarge);
         }
-        let (result, mut edits) = large.decide(change, wall, at, if fits { Turn::WHOLE } else { Turn::SHORT });
+        let (result, mut edits) = large.decide(change, wall, at, turn);
         let is_too_long = |(name, new): (&Vec<u8>, &Option<(Vec<u8>, Wall)>)| {
             new.as_ref().is_some_and(|(value, _)| name.len() + value.len() > self.value_max as usize)
         };
@@ -184,7 +218,7 @@ impl Setting<'_> {
     }
 }
 
-fn edits_of(delta: &Delta<'_>) -> Edits {
+pub(super) fn edits_of(delta: &Delta<'_>) -> Edits {
     let expiries: BTreeMap<&[u8], Wall> = delta.field_expiries.iter().copied().collect();
     let edit = |(name, value): &(&[u8], Option<&[u8]>)| {
         (name.to_vec(), value.map(|value| (value.to_vec(), expiries.get(name).copied().unwrap_or(NEVER))))
@@ -196,11 +230,29 @@ impl Large {
     /// The update that applies the edits of `change` as the mutation `at`. `ours` is as for `Head::open_run`.
     pub(crate) fn update(&self, change: &MutationOp<'_>, edits: &Edits, ours: Option<Version>, at: Version) -> Update {
         let delta = if let MutationOp::Delta(delta) = change { Some(delta) } else { None };
+        let (head, run) = self.next_head(delta, ours, at);
+        self.update_in_run(head, delta, edits, run, at)
+    }
+
+    /// The head after the mutation `at`, and the run of that mutation.
+    pub(super) fn next_head(&self, delta: Option<&Delta<'_>>, ours: Option<Version>, at: Version) -> (Head, Version) {
         let mut head = self.head.clone();
         if let Some(delta) = delta.filter(|delta| delta.sets_expiry) {
             head.expiry = (at, delta.expires_at);
         }
         let run = head.open_run(ours, at, 0);
+        (head, run)
+    }
+
+    /// As `update`, with the results of `next_head`.
+    pub(super) fn update_in_run(
+        &self,
+        head: Head,
+        delta: Option<&Delta<'_>>,
+        edits: &Edits,
+        run: Version,
+        at: Version,
+    ) -> Update {
         let drafter = delta.filter(|_| head.kind == Kind::Stream).map(|delta| delta.drafter);
         let pack = |(name, new): (&Vec<u8>, &Option<(Vec<u8>, Wall)>)| {
             let mut packed = Vec::new();

@@ -8,6 +8,7 @@
 //! - `packed`: the values of a name; `format`: headers and deltas
 //! - `edit`: runs a mutation; `lists`, `sorted_sets`: their ranges; `parts`: pages, samples and long ranges
 //! - `snapshot_query`: reads of one state in several turns
+//! - `staged`: a long delta, in parts
 //! - `plan`: decides from two headers what a join needs
 //! - `reconcile`: joins two copies range by range
 
@@ -22,6 +23,7 @@ mod plan;
 mod reconcile;
 mod snapshot_query;
 mod sorted_sets;
+mod staged;
 #[cfg(test)]
 mod tests;
 
@@ -35,6 +37,7 @@ pub use parts::{Page, PartQuery, assemble};
 pub(crate) use plan::{Plan, Side, Stays};
 pub(crate) use reconcile::Reconciliation;
 pub use snapshot_query::{SnapshotId, SnapshotQuery};
+pub(crate) use staged::Staged;
 
 use super::crdt::{Element, HEADER, Head, Kind, NEVER, Typed, first};
 use super::mutation::score;

@@ -5,13 +5,16 @@ use crate::commands::row::{Command, FIRST_KEY, KEY_AFTER_SUBCOMMAND, Reads, hand
 use crate::commands::split_key;
 use crate::commands::streams::{change, count, end, entry, exactly, id_of, state_of};
 use crate::exec::context::Context;
-use crate::exec::mutation::{assembled, bytes_of, read_pages, try_mutate, unexpected_reply};
+use crate::exec::mutation::{bytes_of, try_mutate, unexpected_reply};
+use crate::exec::pages::{for_each_page, malformed_page};
+use crate::exec::read_batches::Footprint;
 use crate::exec::snapshot::{State, read_state};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 use meshwork_client::ErrorKind;
+use meshwork_core::value::large::assemble;
 use meshwork_core::{
     time::Wall,
     value::{
@@ -308,9 +311,15 @@ async fn large_outline(
     };
     let mut pages = Vec::new();
     // The first name is the summary.
-    read_pages(ctx, &mut stream, (Vec::new(), entries.saturating_add(1)), &mut pages).await?;
-    read_pages(ctx, &mut stream, (page_from(last), usize::MAX), &mut pages).await?;
-    let (value, mut waiting) = (assembled(&pages)?, BTreeMap::new());
+    let mut charge = ctx.account.charge();
+    let mut keep = async |page: Vec<u8>| {
+        charge.add(page.len() * Footprint::Collection as usize).await?;
+        pages.push(page);
+        Ok(())
+    };
+    for_each_page(ctx, &mut stream, (Vec::new(), entries.saturating_add(1)), &mut keep).await?;
+    for_each_page(ctx, &mut stream, (page_from(last), usize::MAX), &mut keep).await?;
+    let (value, mut waiting) = (Bytes::from(assemble(&pages).ok_or_else(malformed_page)?), BTreeMap::new());
     let length = state_of(stream.query(Query::Stream(StreamQuery::State { group: None })).await?)?.map(|it| it.length);
     let groups: Vec<Vec<u8>> =
         Typed::decode(&value).iter().filter_map(Stream::new).flat_map(Stream::groups).map(<[u8]>::to_vec).collect();

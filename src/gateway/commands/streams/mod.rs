@@ -11,6 +11,7 @@ use crate::commands::split_key;
 use crate::exec::context::Context;
 use crate::exec::mutation::{mutate, query, try_mutate, unexpected_reply};
 use crate::exec::read_batches::Footprint;
+use crate::exec::reply_builder::ReplyBuilder;
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
@@ -112,10 +113,14 @@ async fn entries(
     to: StreamId,
     down: bool,
     most: u64,
-) -> Result<Vec<Reply>, Reply> {
+) -> Result<impl ExactSizeIterator<Item = Reply> + use<>, Reply> {
     let asked = StreamQuery::Entries { from, to, down, most };
     match query(ctx, key, Kind::Stream, Query::Stream(asked)).await? {
-        MutationResult::Taken(parts) => Ok(parts.chunks_exact(2).map(|pair| entry(&pair[0], Some(&pair[1]))).collect()),
+        MutationResult::Taken(parts) => {
+            let (count, mut parts) = (parts.len(), parts.into_iter());
+            let mut next = move || parts.next().unwrap_or_default();
+            Ok((0..count / 2).map(move |_| entry(&next(), Some(&next()))))
+        }
         other => Err(unexpected_reply(&other)),
     }
 }
@@ -318,7 +323,7 @@ async fn range(ctx: &Context<'_>, key: &Bytes, down: bool, arguments: &[Bytes]) 
     if most == Some(0) {
         return Ok(state(ctx, key, None).await?.map_or_else(|| Reply::Array(Vec::new()), |_| Reply::NullArray));
     }
-    entries(ctx, key, from, to, down, most.unwrap_or(u64::MAX)).await.map(Reply::Array)
+    ReplyBuilder::array(ctx, entries(ctx, key, from, to, down, most.unwrap_or(u64::MAX)).await?).await
 }
 
 /// `XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]`

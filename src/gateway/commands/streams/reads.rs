@@ -212,7 +212,7 @@ impl<'a> StreamRead<'a> {
     async fn read_one(&self, ctx: &Context<'_>, key: &Bytes, at: usize) -> Result<Option<(Reply, Reply)>, Reply> {
         let found = match (self.group, self.after[at]) {
             (None, After::Id(after)) => match after.next() {
-                Some(from) => entries(ctx, key, from, StreamId::MAX, false, self.most).await?,
+                Some(from) => entries(ctx, key, from, StreamId::MAX, false, self.most).await?.collect(),
                 None => Vec::new(),
             },
             (Some((group, consumer)), after) => {
@@ -273,7 +273,7 @@ impl<'a> StreamRead<'a> {
             (None, After::Id(after)) => match after.next() {
                 Some(from) => {
                     let _reservation = ctx.reserve_read(key, Footprint::Element).await;
-                    entries(ctx, key, from, StreamId::MAX, false, 1).await.is_ok_and(|found| !found.is_empty())
+                    entries(ctx, key, from, StreamId::MAX, false, 1).await.is_ok_and(|found| found.len() > 0)
                 }
                 None => false,
             },

@@ -19,14 +19,28 @@ impl Connection {
         let (database, protocol, rights) = (self.database, self.protocol, self.rights().clone());
         let is_tracked = self.tracking_mode.is_some();
         let server_name = self.server_name.clone();
-        Job { kind, requests, watches: Watches::default(), database, protocol, rights, server_name, is_tracked }
+        let (watches, timeout) = (Watches::default(), self.shared.options.transaction_timeout);
+        let (forwarded, is_slow) = (None, false.into());
+        Job {
+            kind,
+            requests,
+            watches,
+            database,
+            protocol,
+            rights,
+            server_name,
+            is_tracked,
+            timeout,
+            forwarded,
+            is_slow,
+        }
     }
 
     /// Runs jobs, and records their acknowledgements and the memory of their replies.
     async fn run_jobs(&mut self, jobs: Vec<Job>) -> Vec<Outcome> {
         let (mut outcomes, mut memory) = (self.transactions.run(jobs).await, 0);
         for outcome in &mut outcomes {
-            if let Outcome::Done { replies, acks, script_reads } = outcome {
+            if let Outcome::Done { replies, acks, script_reads, .. } = outcome {
                 self.tracking_mode.iter_mut().for_each(|mode| mode.script_reads.append(script_reads));
                 acks.iter().for_each(|acks| self.acks.store(*acks, Ordering::Relaxed));
                 memory += replies.iter().map(Reply::memory).sum::<usize>();
@@ -55,7 +69,7 @@ impl Connection {
         let replies = match self.run_jobs(vec![job]).await.pop() {
             Some(Outcome::Done { replies, .. }) => replies.into_iter().map(|reply| self.for_client(reply)).collect(),
             Some(Outcome::Unknown(reply)) => vec![reply; requests.len()],
-            Some(Outcome::Failed(_) | Outcome::WatchedKeyChanged) | None => Vec::new(),
+            Some(Outcome::Failed(_) | Outcome::WatchedKeyChanged | Outcome::Returned) | None => Vec::new(),
         };
         self.track_expiries(read, &replies);
         Some(replies).filter(|replies| !replies.is_empty())

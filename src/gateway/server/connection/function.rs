@@ -78,7 +78,7 @@ impl Connection {
                 let counts = Reply::Map(map([("libraries_count", libraries), ("functions_count", functions)]));
                 Ok(Reply::Map(map([("running_script", Reply::Nil), ("engines", Reply::Map(map([("LUA", counts)])))])))
             }
-            (b"KILL", []) => Ok(state.script_slots.running.kill(self.rights(), true)),
+            (b"KILL", []) => Ok(state.kill(self.rights(), true)),
             (b"HELP", []) => Ok(Reply::Array(HELP.map(Reply::Simple).to_vec())),
             (name @ (b"LOAD" | b"DELETE" | b"FLUSH" | b"RESTORE"), rest) => {
                 self.audit(&format!("FUNCTION {}", String::from_utf8_lossy(name)), self.rights().may_operate());

@@ -5,15 +5,13 @@
 
 use super::session::{Attempt, Interrupt, Notice, Session};
 use super::{Job, JobKind, Outcome, Transactions};
-use crate::commands::row::{Handler, KeyCommand};
+use crate::commands::row::{Command, Handler, KeyCommand};
 use crate::exec::drafts::{Drafts, Memory, without_effect};
-use crate::exec::read_batches::{Batches, Footprint};
 use crate::exec::reply_budget::Account;
 use crate::pubsub;
 use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use meshwork_client::{Error, ErrorKind};
 use meshwork_core::transaction::{Abort, Access, EFFECTS_BYTES_MAX, Host, Transaction, Verdict};
 use std::{
@@ -24,7 +22,7 @@ use std::{
 
 /// A group starts no further job after this time. So a slow job does not hold back the replies of the others, and the
 /// lane can turn to jobs that have waited.
-const GROUP_TIME: Duration = Duration::from_millis(100);
+pub(super) const GROUP_TIME: Duration = Duration::from_millis(100);
 
 /// Why some jobs did not commit together.
 enum Setback {
@@ -33,6 +31,11 @@ enum Setback {
         index: usize,
         reply: Reply,
         is_own_fault: bool,
+    },
+    /// The job at this index must run alone, or at its client's gateway. The jobs from it on go back to their lane.
+    Leaves {
+        index: usize,
+        is_returned: bool,
     },
     /// The commit wrote nothing. With `is_of_one_key`, the jobs without that key may succeed.
     Failed {
@@ -55,7 +58,7 @@ impl Setback {
 /// A part of a group that is still to do.
 enum Pending<'j> {
     Jobs(&'j [&'j Job]),
-    Aborted(Reply),
+    Aborted(Outcome),
 }
 
 fn failed(error: Error) -> Setback {
@@ -68,7 +71,7 @@ fn failed(error: Error) -> Setback {
 }
 
 impl Transactions {
-    /// Runs the first of these jobs in order, one or more, and returns their outcomes.
+    /// Runs the first of these jobs in order, and returns their outcomes. A returned job is the last one.
     pub(super) async fn run_group(&self, jobs: &[&Job]) -> Vec<Outcome> {
         let (mut outcomes, mut pending) = (Vec::with_capacity(jobs.len()), vec![Pending::Jobs(jobs)]);
         let begun = Instant::now();
@@ -78,8 +81,8 @@ impl Transactions {
                 Pending::Jobs([]) => continue,
                 Pending::Jobs(_) if !outcomes.is_empty() && begun.elapsed() > GROUP_TIME && !has_aborted() => break,
                 Pending::Jobs(jobs) => jobs,
-                Pending::Aborted(reply) => {
-                    outcomes.push(Outcome::Failed(reply));
+                Pending::Aborted(outcome) => {
+                    outcomes.push(outcome);
                     continue;
                 }
             };
@@ -90,8 +93,17 @@ impl Transactions {
                 Ok(done) => outcomes.extend(done),
                 Err(Setback::Job { index, reply, is_own_fault }) => {
                     let is_final = is_own_fault || jobs.len() == 1;
-                    let aborted = if is_final { Pending::Aborted(reply) } else { Pending::Jobs(&jobs[index..=index]) };
+                    let aborted = if is_final {
+                        Pending::Aborted(Outcome::Failed(reply))
+                    } else {
+                        Pending::Jobs(&jobs[index..=index])
+                    };
                     pending.extend([Pending::Jobs(&jobs[index + 1..]), aborted, Pending::Jobs(&jobs[..index])]);
+                }
+                Err(Setback::Leaves { index, is_returned }) => {
+                    pending.clear();
+                    pending.extend(is_returned.then_some(Pending::Aborted(Outcome::Returned)));
+                    pending.push(Pending::Jobs(&jobs[..index]));
                 }
                 Err(Setback::Failed { is_of_one_key: true, .. }) if jobs.len() > 1 => {
                     pending.extend(jobs.chunks(1).rev().map(Pending::Jobs));
@@ -102,6 +114,10 @@ impl Transactions {
                 Err(Setback::Unknown(reply)) => outcomes.extend(jobs.iter().map(|_| Outcome::Unknown(reply.clone()))),
                 Err(Setback::Unsupported) => {
                     for job in jobs {
+                        if job.forwarded.is_some() {
+                            outcomes.push(Outcome::Returned);
+                            return outcomes;
+                        }
                         outcomes.push(Box::pin(self.run_directly(job)).await);
                     }
                 }
@@ -121,19 +137,33 @@ impl Transactions {
     /// Runs jobs as one transaction, until an attempt commits. Cuts off the jobs that are left for later.
     async fn commit_together(&self, jobs: &mut &[&Job]) -> Result<Vec<Outcome>, Setback> {
         let ((account, memory), (nonce, process)) = (self.account(jobs), self.random_numbers());
-        let mut drafts = Drafts::new(Transaction::new(self.host.wall(), nonce, process), &self.host, &memory);
-        self.open_named_keys(jobs, &drafts, &account).await?;
+        let transaction = Transaction::new(self.host.wall(), nonce, process).with_limits(self.limits());
+        let mut drafts = Drafts::new(transaction, &self.host, &memory);
+        let committed = self.attempt_until_committed(jobs, &mut drafts, &account, &memory).await;
+        drafts.end().await;
+        committed
+    }
+
+    async fn attempt_until_committed(
+        &self,
+        jobs: &mut &[&Job],
+        drafts: &mut Drafts<'_>,
+        account: &Account,
+        memory: &Memory,
+    ) -> Result<Vec<Outcome>, Setback> {
+        self.open_named_keys(jobs, drafts, account).await?;
         let (spent, mut deadline) = (vec![Cell::new(Duration::ZERO); jobs.len()], None);
         loop {
-            let attempt = Attempt { transactions: self, drafts: Some(&drafts), account: &account, memory: &memory };
+            let attempt =
+                Attempt { transactions: self, drafts: Some(drafts), account, memory, is_alone: jobs.len() == 1 };
             let ran = run_attempt(attempt, jobs, &spent).await;
-            let timeout = u64::try_from(self.shared.options.transaction_timeout.as_millis()).unwrap_or(u64::MAX);
+            let timeout = u64::try_from(jobs[0].timeout.as_millis()).unwrap_or(u64::MAX);
             let deadline = *deadline.get_or_insert_with(|| self.host.millis().saturating_add(timeout));
             let (mut outcomes, notices) = match ran {
                 Ok(ran) => ran,
                 Err(setback) => {
                     if !setback.may_be_of_stale_draft() {
-                        drafts.transaction().release(&self.host);
+                        drafts.transaction().release(&self.host).await;
                     } else if Box::pin(drafts.transaction().fail(&self.host, deadline)).await {
                         memory.restart();
                         continue;
@@ -143,10 +173,11 @@ impl Transactions {
             };
             *jobs = &jobs[..outcomes.len()];
             let committed = drafts.transaction().commit(&self.host, deadline).await;
-            if matches!(committed, Ok(Verdict::Committed { .. }) | Err(Abort::Unknown(_))) {
-                self.wake_blocked_clients(&drafts);
+            drafts.borrow().contended().inspect(|key| self.claim_after_conflict(jobs, key));
+            if matches!(committed, Ok(Verdict::Committed { .. }) | Err(Abort::Unknown(_) | Abort::Lost)) {
+                self.wake_blocked_clients(drafts);
             }
-            match committed.map_err(|abort| self.setback_of(abort))? {
+            match committed.map_err(|abort| setback_of(abort, jobs[0].timeout))? {
                 Verdict::Rerun => memory.restart(),
                 Verdict::Committed { acks: written } => {
                     for outcome in &mut outcomes {
@@ -172,52 +203,18 @@ impl Transactions {
             let requests = job.requests.iter().take_while(|(command, _)| command.name != "SELECT");
             let reading =
                 requests.filter(|(command, arguments)| !only_overwrites(command.handler, command.name, arguments));
-            let named = reading.flat_map(|(command, arguments)| command.keys_of(arguments));
-            let is_missing = |key: &&Bytes| {
-                namespace.check_key(key).is_ok()
-                    && drafts.borrow().missing(&(namespace.id(), (*key).clone()), Access::Read).is_some()
-            };
-            let mut keys: Vec<&Bytes> = named.chain(job.watches.keys_in(job.database)).filter(is_missing).collect();
-            keys.sort_unstable();
-            keys.dedup();
-            let mut batches = Batches::new(account, namespace, &keys, Footprint::Value);
-            while let Some(batch) = batches.next().await {
-                let open = async |key: &&Bytes| drafts.open(&(namespace.id(), (*key).clone()), Access::Read).await;
+            let named = reading.flat_map(|(command, arguments)| {
+                let access = access_of(command);
+                command.keys_of(arguments).map(move |key| (key, access))
+            });
+            let watched = job.watches.keys_in(job.database).map(|key| (key, Some(Access::Metadata)));
+            match drafts.open_all((account, namespace), named.chain(watched)).await {
                 // A command reports a missing namespace as its own error.
-                let errors = join_all(batch.iter().map(open)).await.into_iter().filter_map(Result::err);
-                if let Some(error) = errors.into_iter().find(|error| *error.kind() != ErrorKind::NoSuchNamespace) {
-                    return Err(failed(error));
-                }
+                Err(error) if *error.kind() != ErrorKind::NoSuchNamespace => return Err(failed(error)),
+                Ok(()) | Err(_) => {}
             }
         }
         Ok(())
-    }
-
-    fn setback_of(&self, abort: Abort<Error>) -> Setback {
-        let (text, is_of_one_key) = match abort {
-            Abort::Failed(error) => return failed(error),
-            Abort::Unknown(error) => {
-                let (message, hint) = (error.message(), error.hint());
-                let text = format!("UNKNOWN the transaction may have been applied, as a whole: {message}; {hint}");
-                return Setback::Unknown(Reply::Error(text));
-            }
-            Abort::Timeout => {
-                let seconds = self.shared.options.transaction_timeout.as_secs_f64();
-                let text = format!(
-                    "OVERLOADED nothing was written: other clients held or changed the keys of this transaction for \
-                     {seconds} s; retry, or spread the work over more keys"
-                );
-                (text, false)
-            }
-            Abort::TooLarge => {
-                let most = EFFECTS_BYTES_MAX >> 20;
-                (format!("TOOLARGE nothing was written: a transaction may write {most} MiB; split it"), true)
-            }
-            Abort::Malformed => {
-                ("ERR the node's answer does not fit the transaction: upgrade the nodes".to_owned(), false)
-            }
-        };
-        Setback::Failed { reply: Reply::Error(text), is_of_one_key }
     }
 
     /// Runs a job without drafts. It begins again if its first write finds that a key has changed since its read.
@@ -226,17 +223,20 @@ impl Transactions {
             return Outcome::Failed(Reply::err("not all nodes know transactions"));
         }
         let ((account, memory), spent) = (self.account(&[job]), Cell::new(Duration::ZERO));
-        let (attempt, begun) =
-            (Attempt { transactions: self, drafts: None, account: &account, memory: &memory }, Instant::now());
+        let (attempt, begun) = (
+            Attempt { transactions: self, drafts: None, account: &account, memory: &memory, is_alone: true },
+            Instant::now(),
+        );
         loop {
             let mut session = Session::new(attempt, job, &spent);
             let outcome = match session.run().await {
                 Ok(outcome) => outcome,
-                Err(Interrupt::Conflict) if begun.elapsed() < self.shared.options.transaction_timeout => {
+                Err(Interrupt::Conflict) if begun.elapsed() < job.timeout => {
                     memory.restart();
                     continue;
                 }
                 Err(Interrupt::Abort { reply, .. }) => Outcome::Failed(reply),
+                Err(Interrupt::Leave { .. }) => unreachable!("it runs alone, at its client's gateway"),
                 Err(Interrupt::Conflict) => {
                     return Outcome::Failed(Reply::Error(
                         "OVERLOADED other clients changed this key first: retry".to_owned(),
@@ -260,7 +260,7 @@ impl Transactions {
     }
 
     /// Sends the messages, invalidations and keyspace events of commands that have taken effect.
-    async fn send_notices(&self, notices: Vec<Notice>) {
+    pub(super) async fn send_notices(&self, notices: Vec<Notice>) {
         let broker = &self.shared.broker;
         for notice in notices {
             match notice {
@@ -284,6 +284,37 @@ impl Transactions {
     }
 }
 
+fn setback_of(abort: Abort<Error>, timeout: Duration) -> Setback {
+    let unknown = |why: String| {
+        Setback::Unknown(Reply::Error(format!("UNKNOWN the transaction may have been applied, as a whole: {why}")))
+    };
+    let (text, is_of_one_key) = match abort {
+        Abort::Failed(error) => return failed(error),
+        Abort::Unknown(error) => return unknown(format!("{}; {}", error.message(), error.hint())),
+        Abort::Lost => {
+            return unknown("the owners of a large collection lose its changes; run `meshwork check`".to_owned());
+        }
+        Abort::Timeout => {
+            let text = format!(
+                "OVERLOADED nothing was written: other clients held or changed the keys of this transaction for {} s; \
+                 retry, or spread the work over more keys",
+                timeout.as_secs_f64()
+            );
+            (text, false)
+        }
+        Abort::TooLarge => {
+            let text = format!(
+                "TOOLARGE nothing was written: a transaction may write {} MiB, and only 8 MiB to one key until \
+                 `meshwork upgrade finalize`; split it",
+                EFFECTS_BYTES_MAX >> 20
+            );
+            (text, true)
+        }
+        Abort::Malformed => ("ERR the node's answer does not fit the transaction: upgrade the nodes".to_owned(), false),
+    };
+    Setback::Failed { reply: Reply::Error(text), is_of_one_key }
+}
+
 /// Runs the jobs once, as far as `GROUP_TIME` allows. Returns their outcomes, and what to send after the commit.
 async fn run_attempt(
     attempt: Attempt<'_>,
@@ -301,6 +332,7 @@ async fn run_attempt(
             _ if attempt.drafts.is_some_and(Drafts::is_unsupported) => return Err(Setback::Unsupported),
             Ok(outcome) => outcomes.push(outcome),
             Err(Interrupt::Abort { reply, is_own_fault }) => return Err(Setback::Job { index, reply, is_own_fault }),
+            Err(Interrupt::Leave { is_returned }) => return Err(Setback::Leaves { index, is_returned }),
             Err(Interrupt::Conflict) => unreachable!("only direct mode has conditional writes"),
         }
         notices.append(&mut session.into_notices());
@@ -313,4 +345,14 @@ fn only_overwrites(handler: Handler, name: &str, arguments: &[Bytes]) -> bool {
     let has_only_expiry =
         || arguments.len() == 3 || arguments.len() == 5 && !arguments[3].eq_ignore_ascii_case(b"IFEQ");
     matches!(handler, Handler::Key(KeyCommand::Set)) && has_only_expiry() || matches!(name, "SETEX" | "PSETEX" | "MSET")
+}
+
+/// How a command most likely uses its keys; `None` for a script, which may do anything.
+fn access_of(command: &Command) -> Option<Access> {
+    match command.name {
+        _ if matches!(command.handler, Handler::Key(KeyCommand::Script(_))) => None,
+        "DEL" | "UNLINK" | "EXISTS" | "TOUCH" | "TYPE" | "PERSIST" | "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME"
+        | "EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT" => Some(Access::Metadata),
+        _ => Some(Access::Read),
+    }
 }

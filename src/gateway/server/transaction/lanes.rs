@@ -1,28 +1,28 @@
 //! Group commit: queues the jobs that name a common key in one lane, which runs all waiting jobs as one transaction.
 //!
 //! A hot key then pays its round trips once for each group, and the jobs of this gateway do not make each other repeat.
-//! Lanes only save work. Conflicts between lanes, on keys that no job has named, and with other gateways are found by
-//! the commit.
+//! A job with the keys of several lanes merges them. Lanes only save work: the commit finds the conflicts on keys that
+//! no job has named, and those with other gateways. A slow group holds back only the jobs that name one of its keys.
 //!
-//! A job that has waited for `resp.transaction_timeout` is refused at the end of the running group. The wait of a job
-//! in a pipeline begins when the one before it has ended.
+//! A job that has waited for its timeout is refused. The wait of a job in a pipeline begins when the one before it has
+//! ended.
 
+use super::group::GROUP_TIME;
 use super::{GROUP_MAX, Job, Outcome, Transactions};
 use crate::exec::scheduler;
 use crate::resp::reply::Reply;
 use foldhash::fast::RandomState;
-use meshwork_core::id::NamespaceId;
 use std::{
-    collections::{HashMap, VecDeque},
-    hash::BuildHasher,
+    collections::{HashMap, HashSet, VecDeque},
+    pin::pin,
     rc::Rc,
     sync::{MutexGuard, PoisonError},
-    time::Instant,
+    time::{Duration, Instant},
 };
 use tokio::sync::oneshot;
 
-/// Only so many keys of one submission choose its lane.
-const KEYS_MAX: usize = 64;
+/// While a group runs, its lane looks for overdue jobs at this interval.
+const OVERDUE_CHECK: Duration = Duration::from_millis(50);
 
 /// Jobs of one connection that run in this order.
 struct Submission {
@@ -31,73 +31,168 @@ struct Submission {
     done: Vec<Outcome>,
     /// Since when the first of `jobs` waits.
     since: Instant,
-    /// The hashes of the keys that it has entered for its lane.
+    /// The hashes of its keys.
     keys: Vec<u64>,
     outcomes: oneshot::Sender<Vec<Outcome>>,
+}
+
+#[derive(Default)]
+struct Lane {
+    queue: VecDeque<Submission>,
+    /// The hash of each key, and the number of submissions that name it.
+    keys: HashMap<u64, usize, RandomState>,
+    /// A merged lane has several tasks, until their groups end.
+    tasks: Vec<u64>,
+    /// The further tasks, whose groups are slow, each with the keys of its group.
+    slow: Vec<(u64, HashSet<u64, RandomState>)>,
+}
+
+impl Lane {
+    /// Whether a submission names no key of a slow group.
+    fn may_run(&self, submission: &Submission) -> bool {
+        self.slow.iter().all(|(_, keys)| !submission.keys.iter().any(|key| keys.contains(key)))
+    }
 }
 
 /// The lanes of one gateway. Each has a task while it has work, on the thread of its first job.
 #[derive(Default)]
 pub(super) struct Lanes {
-    hasher: RandomState,
-    /// The lane of each key's hash, and the number of submissions that have entered it.
-    by_key: HashMap<u64, (u64, usize), RandomState>,
-    queues: HashMap<u64, VecDeque<Submission>, RandomState>,
+    lanes: HashMap<u64, Lane, RandomState>,
+    lane_of_key: HashMap<u64, u64, RandomState>,
+    lane_of_task: HashMap<u64, u64, RandomState>,
     last: u64,
 }
 
 impl Lanes {
-    /// Queues jobs. Returns the lane if it is new, and needs a task. A client that may not write the database shares
-    /// no lane, so it delays none of its writers.
-    fn push(
-        &mut self,
-        jobs: Vec<Job>,
-        namespaces: &[NamespaceId],
-        outcomes: oneshot::Sender<Vec<Outcome>>,
-    ) -> Option<u64> {
-        let writable = jobs.iter().filter(|job| job.rights.check(namespaces[job.database], true).is_ok());
-        let named = writable.flat_map(|job| {
-            let keys = job.requests.iter().flat_map(|(command, arguments)| command.keys_of(arguments));
-            keys.filter(|key| !key.is_empty()).map(|key| self.hasher.hash_one((job.database, key)))
-        });
-        let mut keys: Vec<u64> = named.take(KEYS_MAX).collect();
-        let found = keys.iter().find_map(|key| self.by_key.get(key)).map(|(lane, _)| *lane);
-        let lane = found.unwrap_or_else(|| {
-            self.last += 1;
-            self.last
-        });
-        keys.retain(|key| {
-            let (owner, count) = self.by_key.entry(*key).or_insert((lane, 0));
-            *count += usize::from(*owner == lane);
-            *owner == lane
-        });
-        let submission = Submission { jobs, done: Vec::new(), since: Instant::now(), keys, outcomes };
-        self.queues.entry(lane).or_default().push_back(submission);
-        found.is_none().then_some(lane)
+    /// Queues a submission. Returns a new task if its lane needs one.
+    fn push(&mut self, submission: Submission) -> Option<u64> {
+        let mut found = None;
+        for key in &submission.keys {
+            if let Some(&lane) = self.lane_of_key.get(key).filter(|lane| Some(**lane) != found) {
+                found = Some(found.map_or(lane, |other| self.merge(other, lane)));
+            }
+        }
+        self.last += u64::from(found.is_none());
+        let number = found.unwrap_or(self.last);
+        let lane = self.lanes.entry(number).or_default();
+        for key in &submission.keys {
+            let count = lane.keys.entry(*key).or_default();
+            if *count == 0 {
+                self.lane_of_key.insert(*key, number);
+            }
+            *count += 1;
+        }
+        let needs_task = lane.tasks.is_empty() && lane.may_run(&submission);
+        lane.queue.push_back(submission);
+        needs_task.then(|| self.add_task(number))
     }
 
-    /// Takes the next group of a lane. An empty group ends the lane.
-    fn take_group(&mut self, lane: u64) -> Vec<Submission> {
-        let (mut group, mut jobs) = (Vec::new(), 0);
-        let Some(queue) = self.queues.get_mut(&lane) else { return group };
-        while let Some(next) = queue.pop_front_if(|next| jobs == 0 || jobs + next.jobs.len() <= GROUP_MAX) {
-            jobs += next.jobs.len();
-            group.push(next);
+    fn add_task(&mut self, lane: u64) -> u64 {
+        self.last += 1;
+        self.lane_of_task.insert(self.last, lane);
+        self.lanes.entry(lane).or_default().tasks.push(self.last);
+        self.last
+    }
+
+    /// Lets the jobs on other keys pass the running group of a task. Returns a new task if they need one.
+    fn mark_slow(&mut self, task: u64, group: &[Submission]) -> Option<u64> {
+        let lane = self.lane(task);
+        if let Some(index) = lane.tasks.iter().position(|other| *other == task) {
+            lane.tasks.swap_remove(index);
+            lane.slow.push((task, group.iter().flat_map(|submission| &submission.keys).copied().collect()));
+        }
+        let needs_task = lane.tasks.is_empty() && lane.queue.iter().any(|submission| lane.may_run(submission));
+        needs_task.then(|| self.add_task(self.lane_of_task[&task]))
+    }
+
+    /// The group of a task has ended.
+    fn end_group(&mut self, task: u64) {
+        let lane = self.lane(task);
+        lane.tasks.extend(lane.slow.extract_if(.., |(other, _)| *other == task).map(|_| task));
+    }
+
+    /// Moves the lane with fewer keys into the other, and returns that one.
+    fn merge(&mut self, one: u64, other: u64) -> u64 {
+        let (from, into) =
+            if self.lanes[&one].keys.len() < self.lanes[&other].keys.len() { (one, other) } else { (other, one) };
+        let Lane { queue, keys, tasks, slow } = self.lanes.remove(&from).unwrap_or_default();
+        self.lane_of_key.extend(keys.keys().map(|key| (*key, into)));
+        self.lane_of_task.extend(tasks.iter().chain(slow.iter().map(|(task, _)| task)).map(|task| (*task, into)));
+        let lane = self.lanes.entry(into).or_default();
+        lane.keys.extend(keys);
+        lane.tasks.extend(tasks);
+        lane.slow.extend(slow);
+        lane.queue.extend(queue);
+        into
+    }
+
+    fn lane(&mut self, task: u64) -> &mut Lane {
+        self.lanes.get_mut(&self.lane_of_task[&task]).expect("a task has a lane")
+    }
+
+    /// Takes the next group for a task. An empty group ends the task.
+    fn take_group(&mut self, task: u64) -> Vec<Submission> {
+        let (lane, mut group, mut count) = (self.lane(task), Vec::new(), 0);
+        let size =
+            |submission: &Submission| if submission.jobs[0].is_slow.get() { GROUP_MAX } else { submission.jobs.len() };
+        let mut index = 0;
+        while let Some(next) = lane.queue.get(index).filter(|_| lane.tasks.len() == 1) {
+            if !lane.may_run(next) {
+                index += 1;
+            } else if count == 0 || count + size(next) <= GROUP_MAX {
+                count += size(next);
+                group.extend(lane.queue.remove(index));
+            } else {
+                break;
+            }
         }
         if group.is_empty() {
-            self.queues.remove(&lane);
+            lane.tasks.retain(|other| *other != task);
+            let is_over = lane.tasks.is_empty() && lane.slow.is_empty();
+            let number = self.lane_of_task.remove(&task);
+            number.filter(|_| is_over).inspect(|number| drop(self.lanes.remove(number)));
         }
         group
     }
 
-    fn leave(&mut self, keys: &[u64]) {
-        for key in keys {
-            if let Some((_, count)) = self.by_key.get_mut(key) {
-                *count -= 1;
-                if *count == 0 {
-                    self.by_key.remove(key);
-                }
+    /// Gives a submission the outcomes of its first jobs. With jobs left, it queues behind the others.
+    fn advance(&mut self, task: u64, mut submission: Submission, outcomes: impl Iterator<Item = Outcome>) {
+        let before = submission.done.len();
+        submission.done.extend(outcomes.take(submission.jobs.len()));
+        submission.jobs.drain(..submission.done.len() - before);
+        let is_returned = submission.done.pop_if(|outcome| matches!(outcome, Outcome::Returned)).is_some();
+        if !submission.jobs.is_empty() && !is_returned {
+            return self.lane(task).queue.push_back(Submission { since: Instant::now(), ..submission });
+        }
+        let lane = self.lanes.get_mut(&self.lane_of_task[&task]).expect("a task has a lane");
+        for key in &submission.keys {
+            let count = lane.keys.get_mut(key).expect("the submission has entered it");
+            *count -= 1;
+            if *count == 0 {
+                lane.keys.remove(key);
+                self.lane_of_key.remove(key);
             }
+        }
+        // The connection may have closed.
+        let _ = submission.outcomes.send(submission.done);
+    }
+
+    /// Refuses the first job of each submission that has waited too long.
+    fn refuse_overdue(&mut self, task: u64) {
+        let (now, queue) = (Instant::now(), &mut self.lane(task).queue);
+        let is_overdue = |it: &Submission| now.duration_since(it.since) > it.jobs[0].timeout;
+        if !queue.iter().any(is_overdue) {
+            return;
+        }
+        let overdue: VecDeque<_>;
+        (overdue, *queue) = std::mem::take(queue).into_iter().partition(is_overdue);
+        for submission in overdue {
+            let text = format!(
+                "OVERLOADED nothing was written: other transactions on its keys ran for {} s; retry, or stop slow \
+                 scripts with SCRIPT KILL or FUNCTION KILL",
+                submission.jobs[0].timeout.as_secs_f64()
+            );
+            self.advance(task, submission, [Outcome::Failed(Reply::Error(text))].into_iter());
         }
     }
 }
@@ -107,57 +202,63 @@ impl Transactions {
         self.shared.transactions.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs jobs in order, and returns their outcomes. They run to their end even if the caller stops waiting.
-    pub(crate) async fn run(self: &Rc<Self>, jobs: Vec<Job>) -> Vec<Outcome> {
-        let (count, (sender, outcomes)) = (jobs.len(), oneshot::channel());
-        let new_lane = self.lanes().push(jobs, &self.shared.namespace_ids, sender);
-        if let Some(lane) = new_lane {
-            scheduler::spawn(self.clone().serve_lane(lane));
-        }
-        let lost = || Outcome::Unknown(Reply::Error("UNKNOWN the node stopped during the transaction".to_owned()));
-        outcomes.await.unwrap_or_else(|_| std::iter::repeat_with(lost).take(count).collect())
+    /// Runs jobs at this node, in order. `keys` are their `key_hashes`, and they have waited `since` then. They run to
+    /// their end even if the receiver is dropped. It gets no outcomes from a returned job on.
+    pub(super) fn submit(
+        self: &Rc<Self>,
+        jobs: Vec<Job>,
+        keys: Vec<u64>,
+        since: Instant,
+    ) -> oneshot::Receiver<Vec<Outcome>> {
+        let (outcomes, receiver) = oneshot::channel();
+        let task = self.lanes().push(Submission { jobs, done: Vec::new(), since, keys, outcomes });
+        self.spawn_task(task);
+        receiver
     }
 
-    async fn serve_lane(self: Rc<Self>, lane: u64) {
-        let timeout = self.shared.options.transaction_timeout;
+    fn spawn_task(self: &Rc<Self>, task: Option<u64>) {
+        task.into_iter().for_each(|task| scheduler::spawn(self.clone().serve_lane(task)));
+    }
+
+    async fn serve_lane(self: Rc<Self>, task: u64) {
+        let mut checked = Instant::now();
         loop {
-            let mut group = self.lanes().take_group(lane);
+            let group = {
+                let mut lanes = self.lanes();
+                if checked.elapsed() > OVERDUE_CHECK {
+                    lanes.refuse_overdue(task);
+                    checked = Instant::now();
+                }
+                lanes.take_group(task)
+            };
             if group.is_empty() {
                 return;
             }
-            let overdue: Vec<_> = group.extract_if(.., |submission| submission.since.elapsed() > timeout).collect();
-            for submission in overdue {
-                let text = format!(
-                    "OVERLOADED nothing was written: other transactions on its keys ran for {} s; retry, or stop slow \
-                     scripts with SCRIPT KILL or FUNCTION KILL",
-                    timeout.as_secs_f64()
-                );
-                self.advance(lane, submission, [Outcome::Failed(Reply::Error(text))].into_iter());
-            }
-            let jobs: Vec<&Job> = group.iter().flat_map(|submission| &submission.jobs).collect();
-            let (mut outcomes, mut group) = (self.run_group(&jobs).await.into_iter(), group.into_iter());
+            let mut jobs: Vec<&Job> = group.iter().flat_map(|submission| &submission.jobs).collect();
+            jobs.truncate(jobs.iter().position(|job| job.is_slow.get()).map_or(jobs.len(), |slow| slow.max(1)));
+            let outcomes = {
+                let (mut running, begun) = (pin!(self.run_group(&jobs)), Instant::now());
+                loop {
+                    match tokio::time::timeout(OVERDUE_CHECK, &mut running).await {
+                        Ok(outcomes) => break outcomes,
+                        Err(_) => {
+                            let mut lanes = self.lanes();
+                            lanes.refuse_overdue(task);
+                            if begun.elapsed() > GROUP_TIME {
+                                self.spawn_task(lanes.mark_slow(task, &group));
+                            }
+                        }
+                    }
+                }
+            };
+            let (mut outcomes, mut group, mut lanes) = (outcomes.into_iter(), group.into_iter(), self.lanes());
+            lanes.end_group(task);
             while outcomes.len() > 0
                 && let Some(submission) = group.next()
             {
-                self.advance(lane, submission, outcomes.by_ref());
+                lanes.advance(task, submission, outcomes.by_ref());
             }
-            for unstarted in group.rev() {
-                self.lanes().queues.entry(lane).or_default().push_front(unstarted);
-            }
-        }
-    }
-
-    /// Gives a submission the outcomes of its first jobs. With jobs left, it queues behind the others.
-    fn advance(&self, lane: u64, mut submission: Submission, outcomes: impl Iterator<Item = Outcome>) {
-        let before = submission.done.len();
-        submission.done.extend(outcomes.take(submission.jobs.len()));
-        submission.jobs.drain(..submission.done.len() - before);
-        if submission.jobs.is_empty() {
-            self.lanes().leave(&submission.keys);
-            // The connection may have closed.
-            let _ = submission.outcomes.send(submission.done);
-        } else {
-            self.lanes().queues.entry(lane).or_default().push_back(Submission { since: Instant::now(), ..submission });
+            group.rev().for_each(|unstarted| lanes.lane(task).queue.push_front(unstarted));
         }
     }
 }

@@ -3,6 +3,7 @@
 //! A connection describes its work as a [`Job`]. The job's commands run on drafts (`exec::drafts`), and run again if
 //! the commit finds a draft stale. So nothing may show before the commit: replies, messages and events all wait for it.
 //!
+//! - `forwarding`: sends jobs whose keys conflict with those of other gateways to one of them
 //! - `lanes`: queues jobs with common keys, and runs those that wait as one group
 //! - `group`: the attempts and the commit of one group
 //! - `session`: runs the commands of one job in one attempt
@@ -11,6 +12,7 @@
 //! Until all members know transactions, jobs run in *direct mode*: their commands go to the mesh one by one. Only the
 //! first write is conditional on what the job has read.
 
+pub(crate) mod forwarding;
 mod group;
 mod lanes;
 mod script;
@@ -19,7 +21,9 @@ mod session;
 use crate::Options;
 use crate::commands::connection::ConnectionCommand;
 use crate::commands::row::{Command, Handler, Request};
+use crate::exec::reply_budget::ReplyBudget;
 use crate::exec::rights::Rights;
+use crate::exec::steps::StepHost;
 use crate::resp::reply::{Protocol, Reply};
 use crate::scripting::cache::{CompiledScripts, ScriptCache};
 use crate::scripting::compiler::Compiler;
@@ -28,8 +32,12 @@ use crate::scripting::interpreters::{Interpreters, ScriptSlots};
 use crate::server::Shared;
 use crate::server::multi::Watches;
 use bytes::Bytes;
-use meshwork_client::{Namespace, TransactionHost};
+use forwarding::Forwarding;
+use meshwork_client::{Mesh, Namespace, NamespaceId};
+use meshwork_core::{features::Feature, transaction::Limits};
+use session::Notice;
 use std::{
+    cell::Cell,
     hash::{BuildHasher, RandomState},
     sync::{
         Arc, Mutex,
@@ -40,6 +48,9 @@ use std::{
 
 /// The most jobs of one group.
 pub(crate) const GROUP_MAX: usize = 64;
+
+/// Only so many keys of one connection's jobs choose their lane and their node.
+const KEYS_MAX: usize = 64;
 
 /// What a job stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +73,19 @@ pub(crate) struct Job {
     pub(crate) server_name: Option<Arc<str>>,
     /// Whether the client caches what it reads, and so needs `Outcome::Done::script_reads`.
     pub(crate) is_tracked: bool,
+    /// The `transaction_timeout` of its client's gateway.
+    pub(crate) timeout: Duration,
+    /// For a job of another gateway: the notices that it wants, and the most bytes of the outcome.
+    pub(crate) forwarded: Option<(Reports, usize)>,
+    /// It has held up a group, and now runs alone.
+    pub(crate) is_slow: Cell<bool>,
+}
+
+/// The notices that a gateway wants beside the messages of `PUBLISH`.
+#[derive(Clone, Copy)]
+pub(crate) struct Reports {
+    writes: bool,
+    new_keys: bool,
 }
 
 /// How a job ended.
@@ -73,6 +97,8 @@ pub(crate) enum Outcome {
         acks: Option<u8>,
         /// The keys that its scripts have read, with their databases.
         script_reads: Vec<(usize, Bytes)>,
+        /// The notices of a forwarded job, which its client's gateway sends.
+        notices: Vec<Notice>,
     },
     /// A watched key has changed, and nothing ran.
     WatchedKeyChanged,
@@ -80,6 +106,8 @@ pub(crate) enum Outcome {
     Failed(Reply),
     /// Either all or none of its writes are applied.
     Unknown(Reply),
+    /// A forwarded job has not run, because it needs its client's gateway. No connection gets this outcome.
+    Returned,
 }
 
 impl Outcome {
@@ -89,6 +117,7 @@ impl Outcome {
             Self::Done { mut replies, .. } => replies.pop().expect("a reply for each command"),
             Self::WatchedKeyChanged => Reply::NullArray,
             Self::Failed(reply) | Self::Unknown(reply) => reply,
+            Self::Returned => unreachable!("its gateway has run it"),
         }
     }
 }
@@ -105,22 +134,27 @@ pub(crate) fn runs_in_job(command: &Command) -> bool {
 /// The state of transactions and scripts that all threads of a gateway share.
 pub(crate) struct TransactionState {
     lanes: Mutex<lanes::Lanes>,
+    /// `None` without a node in this process.
+    pub(crate) forwarding: Option<Forwarding>,
+    key_hasher: foldhash::fast::RandomState,
     pub(crate) compiled: CompiledScripts,
     compiler: Compiler,
     pub(crate) functions: Functions,
     pub(crate) script_slots: Arc<ScriptSlots>,
     /// The source of random numbers, and how many it has given.
     random: (RandomState, AtomicU64),
-    /// The last answer to `TIME` in a script.
-    script_time: Mutex<Duration>,
+    /// The last answer to `TIME` in a script, in microseconds.
+    script_time: Mutex<u64>,
 }
 
 impl TransactionState {
-    pub(crate) fn new(options: &Options) -> Self {
+    pub(crate) fn new(mesh: &Mesh, options: &Options, budget: &Arc<ReplyBudget>) -> Self {
         let script_memory = usize::try_from(options.messages_max.saturating_mul(2)).unwrap_or(usize::MAX);
-        let compiler = Compiler::default();
+        let (compiler, key_hasher) = (Compiler::new(budget.clone()), foldhash::fast::RandomState::default());
         Self {
             lanes: Mutex::default(),
+            forwarding: mesh.local_node().map(|node| Forwarding::new(node, options, key_hasher.clone())),
+            key_hasher,
             compiled: CompiledScripts::default(),
             functions: Functions::new(compiler.clone()),
             compiler,
@@ -129,6 +163,12 @@ impl TransactionState {
             script_time: Mutex::default(),
         }
     }
+
+    /// `SCRIPT KILL` or `FUNCTION KILL`, also of this gateway's jobs that run at other nodes.
+    pub(crate) fn kill(&self, killer: &Rights, functions: bool) -> Reply {
+        let here = self.script_slots.running.kill(killer, functions);
+        if self.forwarding.as_ref().is_some_and(|it| it.kill(killer, functions)) { Reply::OK } else { here }
+    }
 }
 
 /// Runs the transactions and scripts of one thread.
@@ -136,21 +176,55 @@ pub(crate) struct Transactions {
     shared: Arc<Shared>,
     /// The namespace of each database.
     namespaces: Vec<Namespace>,
-    host: TransactionHost,
+    pub(crate) host: StepHost,
+    /// Whether the feature `long-effects` is known to be on.
+    has_long_effects: Cell<bool>,
     scripts: ScriptCache,
     interpreters: Interpreters,
 }
 
 impl Transactions {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    /// `has_shard`: a shard runs on this thread.
+    pub(crate) fn new(shared: Arc<Shared>, has_shard: bool) -> Self {
         let state = &shared.transactions;
         Self {
             namespaces: (0..shared.options.databases.len()).map(|database| shared.namespace(database)).collect(),
-            host: shared.mesh.transaction_host(),
+            host: StepHost::new(&shared.mesh, has_shard),
+            has_long_effects: Cell::new(false),
             scripts: ScriptCache::new(shared.mesh.clone(), state.compiled.clone(), state.compiler.clone()),
             interpreters: Interpreters::new(state.script_slots.clone()),
             shared,
         }
+    }
+
+    /// The keys that a job names. A client that may not write the database has none, so it delays none of its writers.
+    fn named_keys<'j>(&self, job: &'j Job) -> impl Iterator<Item = (NamespaceId, &'j Bytes)> + use<'j> {
+        let namespace = self.shared.namespace_ids[job.database];
+        let requests = if job.rights.check(namespace, true).is_ok() { &job.requests[..] } else { &[] };
+        let keys = requests.iter().flat_map(|(command, arguments)| command.keys_of(arguments));
+        keys.filter(|key| !key.is_empty()).map(move |key| (namespace, key))
+    }
+
+    /// The hashes of the first keys that these jobs name.
+    fn key_hashes(&self, jobs: &[Job]) -> Vec<u64> {
+        let named = jobs.iter().flat_map(|job| self.named_keys(job));
+        named.take(KEYS_MAX).map(|key| self.shared.transactions.key_hasher.hash_one(key)).collect()
+    }
+
+    /// The notices that this gateway wants now.
+    fn reports(&self) -> Reports {
+        let broker = &self.shared.broker;
+        let writes = broker.tracking.has_clients() || broker.events.are_wanted();
+        Reports { writes, new_keys: broker.events.wants_new_keys() }
+    }
+
+    fn limits(&self) -> Limits {
+        if !self.has_long_effects.get() {
+            let status = self.shared.mesh.local_node().and_then(|node| node.status());
+            let mut on = status.iter().flat_map(|status| &status.upgrade).flat_map(|upgrade| &upgrade.on);
+            self.has_long_effects.set(on.any(|name| name == Feature::LongEffects.name()));
+        }
+        Limits { has_long_effects: self.has_long_effects.get(), ..Limits::default() }
     }
 
     /// A random number for a new transaction, and the one that all of them share.

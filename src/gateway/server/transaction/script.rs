@@ -1,10 +1,12 @@
 //! `EVAL`, `FCALL` and their variants inside a job, the commands that a script calls, and `SCRIPT`.
 
+use super::group::GROUP_TIME;
 use super::session::{Interrupt, Session};
 use super::{Transactions, runs_in_job};
 use crate::commands::connection::{ConnectionCommand, ScriptCall, ScriptName};
 use crate::commands::row::{Command, Handler, KeyCommand};
 use crate::commands::table::find_for;
+use crate::exec::drafts::Drafts;
 use crate::exec::rights::Rights;
 use crate::pubsub;
 use crate::resp::reply::{Protocol, REPLY_BYTES_MAX, Reply};
@@ -13,7 +15,7 @@ use crate::scripting::interpreters::{Commands, Halt, Supervision, Tier};
 use crate::scripting::{cache::ScriptCache, split_arguments, worker::ScriptRun};
 use crate::server::{flush, info};
 use bytes::{Bytes, BytesMut};
-use meshwork_core::{time::Wall, wire::pubsub::Purpose};
+use meshwork_core::wire::pubsub::Purpose;
 use meshwork_lua::{Aborted, Stop, is_nesting_error};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -21,8 +23,8 @@ use std::time::Duration;
 /// A script with more bytes of code and arguments gets a large state at once.
 const SMALL_INPUT_BYTES: usize = 256 << 10;
 
-/// `TIME` follows the mesh's time backwards if it would otherwise be this far ahead.
-const TIME_AHEAD_MAX: Duration = Duration::from_secs(1);
+/// `TIME` follows the mesh's time backwards if it would otherwise be so many microseconds ahead.
+const TIME_AHEAD_MAX: u64 = 1_000_000;
 
 const HELP: [&str; 5] = [
     "SCRIPT <subcommand> [<arg> ...]. Subcommands are:",
@@ -70,8 +72,7 @@ impl Calls<'_, '_> {
                 session.run_command(command, arguments, protocol).await?
             }
             Handler::Connection(ConnectionCommand::Time) => {
-                let now = session.attempt.drafts.map_or_else(|| transactions.host.wall(), |drafts| drafts.now());
-                info::time(*self.time.get_or_insert_with(|| transactions.next_script_time(now)))
+                info::time(*self.time.get_or_insert_with(|| transactions.next_script_time(session.attempt.drafts)))
             }
             Handler::Connection(ConnectionCommand::Ping) => info::ping(rest),
             Handler::Connection(ConnectionCommand::Echo) => Reply::Bulk(rest[0].clone()),
@@ -79,10 +80,12 @@ impl Calls<'_, '_> {
             Handler::Connection(ConnectionCommand::Wait) => Reply::Integer(0),
             Handler::Connection(ConnectionCommand::WaitAof) => Reply::Array(vec![Reply::Integer(0); 2]),
             Handler::Connection(ConnectionCommand::Info) => {
+                session.need_own_node()?;
                 let slots = transactions.shared.share_now(session.job.server_name.as_deref()).listed;
                 Box::pin(info::info(&transactions.shared, rights, session.database, slots, rest)).await
             }
             Handler::Connection(ConnectionCommand::PubSub) => {
+                session.need_own_node()?;
                 transactions.shared.pubsub(session.job.server_name.as_deref(), rights, rest)
             }
             Handler::Connection(ConnectionCommand::Flush) => {
@@ -167,11 +170,13 @@ impl Session<'_> {
     pub(super) async fn eval(&mut self, call: ScriptCall, arguments: &[Bytes]) -> Result<Reply, Interrupt> {
         let (run, is_read_only) = match self.find_script(call, arguments).await {
             Ok((run, is_read_only)) => (Arc::new(run), is_read_only),
-            Err(refused) => return Ok(refused),
+            // The client's node may have the script.
+            Err(refused) => return self.need_own_node().map(|()| refused),
         };
         let (Transactions { interpreters, shared, .. }, job) = (self.attempt.transactions, self.job);
-        let timeout = shared.options.transaction_timeout;
-        let mut supervision = Supervision::new(&job.rights, timeout.saturating_sub(self.spent.get()));
+        let (timeout, left) = (job.timeout, job.timeout.saturating_sub(self.spent.get()));
+        let may_be_slow = self.attempt.is_alone || left <= GROUP_TIME;
+        let mut supervision = Supervision::new(&job.rights, if may_be_slow { left } else { GROUP_TIME });
         let reply_max = self.attempt.account.reply_max().min(REPLY_BYTES_MAX);
         let (database, notices, drafts) = (self.database, self.notices.len(), self.attempt.drafts);
         let mut calls = Calls { session: self, is_read_only, time: None, interrupt: None };
@@ -185,7 +190,9 @@ impl Session<'_> {
         let ended = loop {
             drafts.inspect(|drafts| drafts.borrow().set_savepoint());
             let ended = interpreters.run(tier, (&run, reply_max), &mut supervision, &mut calls).await;
-            drafts.inspect(|drafts| drafts.borrow().end_savepoint(!matches!(ended, Err(Halt::Outgrew(_)))));
+            if let Some(drafts) = drafts {
+                drafts.end_savepoint(!matches!(ended, Err(Halt::Outgrew(_)))).await;
+            }
             let Err(Halt::Outgrew(next)) = ended else { break ended };
             (tier, calls.session.database, calls.interrupt) = (next, database, None);
             calls.session.notices.truncate(notices);
@@ -212,14 +219,19 @@ impl Session<'_> {
                 Some(interrupt) => return Err(interrupt),
                 None => format!("ERR the script's interpreter has failed, and {outcome}: see the node's log"),
             },
+            Err(Halt::Timeout) if !may_be_slow => {
+                job.is_slow.set(true);
+                return Err(Interrupt::Leave { is_returned: false });
+            }
             Err(Halt::Timeout) => format!(
                 "TIMEOUT the script ran for more than {} s, and {outcome}: do less in one script, or raise \
                  resp.transaction_timeout",
                 timeout.as_secs_f64()
             ),
             Err(Halt::Stopped(Stop::Memory)) => format!(
-                "OOM the script needs more than {} MiB of memory, and {outcome}: do less in one script",
-                shared.transactions.script_slots.memory_max(tier) >> 20
+                "OOM the script needs more than {} MiB of memory, and {outcome}: do less in one script{}",
+                shared.transactions.script_slots.memory_max(tier) >> 20,
+                if shared.transactions.script_slots.may_grow() { ", or raise memory.limit" } else { "" }
             ),
             Err(Halt::Stopped(Stop::ReplyTooLarge)) => format!(
                 "TOOLARGE the script's reply has more than {} MiB, and {outcome}: return less at a time",
@@ -231,16 +243,16 @@ impl Session<'_> {
 }
 
 impl Transactions {
-    /// A time in the millisecond `now` or just after it, and later than that of the previous script. Scripts name
-    /// members by `TIME`, and all scripts of a group have the same `now`.
-    fn next_script_time(&self, now: Wall) -> Duration {
+    /// A time in the attempt's millisecond or just after it, and later than that of the previous script. Scripts name
+    /// members by `TIME`, and all scripts of a group have the same millisecond.
+    fn next_script_time(&self, drafts: Option<&Drafts<'_>>) -> Duration {
+        let now = drafts.map_or_else(|| self.host.wall(), Drafts::now);
         // A random offset keeps the scripts of different nodes apart.
-        let wanted = Duration::from_millis(now.0) + Duration::from_micros(self.random_numbers().0 % 1_000);
+        let wanted = now.0 * 1_000 + self.random_numbers().0 % 1_000;
         let mut last = self.shared.transactions.script_time.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = *last + Duration::from_micros(1);
-        let time = if next.saturating_sub(wanted) < TIME_AHEAD_MAX { next.max(wanted) } else { wanted };
-        *last = time;
-        time
+        let time = if last.saturating_sub(wanted) < TIME_AHEAD_MAX { wanted.max(*last + 1) } else { wanted };
+        *last = drafts.map_or(time, |drafts| drafts.borrow().script_time(time));
+        Duration::from_micros(*last)
     }
 
     /// `SCRIPT LOAD`, `EXISTS`, `FLUSH`, `KILL` and `HELP`, for a client that has selected `database`.
@@ -267,7 +279,7 @@ impl Transactions {
                 reply
             }
             (b"FLUSH", _) => Reply::err("SCRIPT FLUSH only support SYNC|ASYNC option"),
-            (b"KILL", []) => self.shared.transactions.script_slots.running.kill(rights, false),
+            (b"KILL", []) => self.shared.transactions.kill(rights, false),
             (b"HELP", []) => Reply::Array(HELP.map(Reply::Simple).to_vec()),
             (name @ (b"LOAD" | b"EXISTS" | b"KILL" | b"HELP"), _) => {
                 errors::arity(&format!("script|{}", String::from_utf8_lossy(name)))

@@ -39,12 +39,16 @@ pub(super) struct Attempt<'a> {
     pub(super) drafts: Option<&'a Drafts<'a>>,
     pub(super) account: &'a Account,
     pub(super) memory: &'a Memory,
+    /// Whether its group has only one job.
+    pub(super) is_alone: bool,
 }
 
 /// Why a job ends before its last command.
 pub(super) enum Interrupt {
     /// The job fails with this reply. With `is_own_fault`, the other jobs of its group have no part in that.
     Abort { reply: Reply, is_own_fault: bool },
+    /// The job must run alone, or with `is_returned` at its client's gateway.
+    Leave { is_returned: bool },
     /// In direct mode, the first write found that its key had changed. Nothing was written.
     Conflict,
 }
@@ -56,7 +60,7 @@ impl From<Reply> for Interrupt {
 }
 
 /// Something to send once the transaction has committed.
-pub(super) enum Notice {
+pub(crate) enum Notice {
     Message {
         sharded: bool,
         channel: Bytes,
@@ -85,6 +89,8 @@ pub(super) struct Session<'a> {
     acks: AtomicU8,
     /// In direct mode: the versions that the job has read or watched before its first write, by database and key.
     seen: BTreeMap<(usize, Bytes), Option<Version>>,
+    /// The memory of its replies and notices.
+    held: usize,
     /// The keys that scripts have read, if the job is tracked.
     script_reads: BTreeSet<(usize, Bytes)>,
 }
@@ -100,6 +106,7 @@ impl<'a> Session<'a> {
             has_written: false,
             acks: AtomicU8::new(0),
             seen: BTreeMap::new(),
+            held: 0,
             script_reads: BTreeSet::new(),
         }
     }
@@ -119,6 +126,7 @@ impl<'a> Session<'a> {
                 _ if !runs_in_job(command) => Reply::Nil,
                 Handler::Key(KeyCommand::Script(call)) => self.eval(call, &arguments[1..]).await?,
                 Handler::Connection(ConnectionCommand::Script) => {
+                    self.need_own_node()?;
                     Box::pin(self.attempt.transactions.manage_scripts(&job.rights, self.database, &arguments[1..]))
                         .await
                 }
@@ -141,12 +149,24 @@ impl<'a> Session<'a> {
             self.attempt.account.yield_if_due().await;
         }
         let acks = self.has_written.then(|| self.acks.load(Ordering::Relaxed));
-        Ok(Outcome::Done { replies, acks, script_reads: std::mem::take(&mut self.script_reads).into_iter().collect() })
+        let script_reads: Vec<_> = std::mem::take(&mut self.script_reads).into_iter().collect();
+        self.hold(script_reads.iter().map(|(_, key)| size_of::<Bytes>() + key.len()).sum())?;
+        let notices = if job.forwarded.is_some() { std::mem::take(&mut self.notices) } else { Vec::new() };
+        Ok(Outcome::Done { replies, acks, script_reads, notices })
     }
 
-    /// Counts memory that the attempt keeps.
-    fn hold(&self, bytes: usize) -> Result<(), Reply> {
-        self.attempt.memory.add(bytes).map_err(|error| errors::from_mesh(&error))
+    /// Counts memory that the attempt keeps for the job's outcome.
+    fn hold(&mut self, bytes: usize) -> Result<(), Interrupt> {
+        self.held += bytes;
+        if self.job.forwarded.is_some_and(|(_, outcome_max)| self.held > outcome_max) {
+            return Err(Interrupt::Leave { is_returned: true });
+        }
+        self.attempt.memory.add(bytes).map_err(|error| errors::from_mesh(&error).into())
+    }
+
+    /// Returns a forwarded job, because it needs the state of its client's node.
+    pub(super) fn need_own_node(&self) -> Result<(), Interrupt> {
+        if self.job.forwarded.is_some() { Err(Interrupt::Leave { is_returned: true }) } else { Ok(()) }
     }
 
     /// Whether each watched key has the version that the client saw. A write of an earlier job of the group is a
@@ -156,7 +176,7 @@ impl<'a> Session<'a> {
             let is_unchanged = match self.attempt.drafts {
                 Some(drafts) => {
                     let namespace = &self.attempt.transactions.namespaces[database];
-                    let compare = drafts.with(namespace, key, Access::Read, |it| {
+                    let compare = drafts.with(namespace, key, Access::Metadata, |it| {
                         Ok(!it.is_changed() && it.version() == watched.version && !it.has_lost_a_field(watched.since))
                     });
                     compare.await.map_err(|error| errors::from_mesh(&error))?
@@ -250,8 +270,8 @@ impl<'a> Session<'a> {
                 let version = self.seen.get(&(self.database, key.clone()))?;
                 Some(WatchedVersion::new(key.clone(), *version))
             });
-        let is_reported = shared.broker.tracking.has_clients() || shared.broker.events.are_wanted();
-        let no_ops = (command.writes && is_reported).then(NoOps::default);
+        let reports = self.job.forwarded.map_or_else(|| self.attempt.transactions.reports(), |(reports, _)| reports);
+        let no_ops = (command.writes && reports.writes).then(NoOps::default);
         let ctx = Context {
             shard_port: None,
             namespace,
@@ -265,7 +285,7 @@ impl<'a> Session<'a> {
             protocol,
             value_max: shared.options.value_max,
         };
-        let new_keys = match command.writes && shared.broker.events.wants_new_keys() {
+        let new_keys = match command.writes && reports.new_keys {
             true => Box::pin(NewKeys::before(&ctx, vec![(command, arguments)])).await,
             false => NewKeys::default(),
         };
@@ -275,6 +295,7 @@ impl<'a> Session<'a> {
                 Box::pin(blocking::run_without_waiting(&ctx, wait, &arguments[1..])).await
             }
             Handler::Connection(ConnectionCommand::Keyspace(handler)) => {
+                self.need_own_node()?;
                 handler(&ctx, shared.share(self.job.server_name.as_deref()).await, &arguments[1..])
                     .await
                     .unwrap_or_else(|refused| refused)

@@ -105,3 +105,10 @@ fn a_log_is_given_up_after_ten_minutes_and_an_incomplete_one_after_thirty_second
         assert_at_rest(&logs);
     }
 }
+
+#[test]
+fn failing_writes_give_way_to_the_later_ones() {
+    let mut logs = holding(&part(0..300, 10));
+    assert_eq!(keys(&logs.take_due(at_ms(500)).0), Vec::from_iter(0..256));
+    assert_eq!(keys(&logs.take_due(at_ms(750)).0), Vec::from_iter((256..300).chain(0..212)));
+}

@@ -1,0 +1,195 @@
+//! Large transactions, with tiny limits: absent keys, placeholders, effects in parts, and the times of scripts.
+
+use super::sender::{Sender, assert_committed};
+use super::{locks_and_logs, read, rig};
+use crate::testing::{Call, Rig};
+use crate::tests::requests::mutations::{answered, include};
+use crate::tests::schedules::{A, B, C, MILLI, assert_written};
+use crate::transaction::{Access, LEASE, Limits, Verdict};
+use crate::value::{Kind, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Query};
+use crate::wire::client::{Status, Ttl};
+use std::ops::Range;
+
+const TINY: Limits =
+    Limits { has_long_effects: true, part_names: 10, part_bytes: 1 << 20, locked_keys: 1, placeholder_from: 4 };
+
+fn sender(rig: &mut Rig, node: usize) -> Sender {
+    Sender::new(rig, node).with_limits(TINY)
+}
+
+/// Writes "w", and deletes the absent keys "x" and "y".
+fn cleanup(rig: &mut Rig, sender: &mut Sender) -> [bool; 2] {
+    sender.put(rig, "w", "1");
+    ["x", "y"].map(|key| sender.delete(rig, key))
+}
+
+#[test]
+fn absent_keys_are_read_under_the_other_locks_and_get_none() {
+    let mut rig = rig();
+    let mut sender = sender(&mut rig, A);
+    assert_eq!(cleanup(&mut rig, &mut sender), [false; 2]);
+    assert_committed(sender.commit(&mut rig));
+    assert_eq!(sender.take_sent(), ["lock w", "read x y", "write w"]);
+}
+
+#[test]
+fn an_absent_key_that_gets_a_value_is_a_conflict() {
+    let mut rig = rig();
+    let mut sender = sender(&mut rig, A);
+    cleanup(&mut rig, &mut sender);
+    assert_written(&rig.call(B, &Call::put("y", "new")));
+    assert_eq!(sender.commit(&mut rig), Ok(Verdict::Rerun));
+    assert_eq!(cleanup(&mut rig, &mut sender), [false, true]);
+    assert_committed(sender.commit(&mut rig));
+    assert_eq!(read(&mut rig, &["w", "x", "y"]), "1 - -");
+}
+
+#[test]
+fn an_absent_key_that_another_transaction_holds_is_not_taken_for_unchanged() {
+    let mut rig = rig();
+    let (mut reader, mut writer) = (sender(&mut rig, A), Sender::new(&mut rig, B));
+    cleanup(&mut rig, &mut reader);
+    ["x", "z"].into_iter().for_each(|key| writer.put(&mut rig, key, "2"));
+    let mut writing = writer.begin_commit(&rig);
+    writing.run_until(&mut rig, "log");
+    let mut reading = reader.begin_commit(&rig);
+    reading.run_until(&mut rig, "lock x");
+    assert_committed(writing.finish(&mut rig));
+    assert_eq!(reading.finish(&mut rig), Ok(Verdict::Rerun));
+}
+
+#[test]
+fn a_touch_needs_no_value_and_a_later_read_fetches_it() {
+    for reads in [false, true] {
+        let (mut rig, long) = (rig(), "v".repeat(5_000));
+        assert_written(&rig.call(A, &Call::put("k", &long).w(3)));
+        let mut sender = sender(&mut rig, B);
+        assert_eq!(sender.draft(&mut rig, "k", Access::Metadata).touch(Ttl::Millis(90_000)), Ok(true));
+        assert!(sender.transaction.memory() < long.len());
+        sender.put(&mut rig, "other", "1");
+        assert!(!reads || sender.get(&mut rig, "k").as_ref() == Some(&long));
+        assert_committed(sender.commit(&mut rig));
+        for node in [A, B, C] {
+            let stored = rig.call(node, &Call::get("k").r(3));
+            assert!(stored.expires_at.is_some() && stored.value.as_deref() == Some(long.as_bytes()));
+        }
+    }
+}
+
+#[test]
+fn a_value_that_changes_behind_its_placeholder_is_a_conflict() {
+    let mut rig = rig();
+    assert_written(&rig.call(A, &Call::put("k", "the first").w(3)));
+    let mut sender = sender(&mut rig, B);
+    sender.draft(&mut rig, "k", Access::Metadata).touch(Ttl::Millis(90_000)).unwrap();
+    assert_written(&rig.call(A, &Call::put("k", "the second").w(3)));
+    assert_eq!(sender.get(&mut rig, "k").as_deref(), Some("the second"));
+    assert_eq!(sender.commit(&mut rig), Ok(Verdict::Rerun));
+}
+
+/// Members that make a set large at 20 of them.
+fn names(numbers: Range<usize>) -> Vec<String> {
+    numbers.map(|number| format!("{number:01000}")).collect()
+}
+
+fn insert(rig: &mut Rig, sender: &mut Sender, numbers: Range<usize>) {
+    for name in names(numbers) {
+        let change = MutationOp::Put { pairs: Pairs::one(name.as_bytes(), b""), only: PutCondition::default() };
+        sender.edit(rig, "set", Kind::Set, change);
+    }
+}
+
+/// The number of members in the copy of each running node.
+fn sizes(rig: &mut Rig) -> Vec<u64> {
+    let count = Call::mutate("set", &Mutation { kind: Kind::Set, change: MutationOp::Query(Query::Count) }).r(3);
+    let running: Vec<_> = [A, B, C].into_iter().filter(|node| rig.is_running(*node)).collect();
+    let size = |node| match answered(&rig.call(node, &count)) {
+        MutationResult::Count(size) => size.unwrap(),
+        other => panic!("{other:?}"),
+    };
+    running.into_iter().map(size).collect()
+}
+
+#[test]
+fn the_parts_of_an_effect_show_together() {
+    let mut rig = rig();
+    let mut sender = sender(&mut rig, A);
+    insert(&mut rig, &mut sender, 0..35);
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "write");
+    assert_eq!(rig.call(B, &Call::get("set").r(3)).status, Status::NotFound);
+    assert_committed(commit.finish(&mut rig));
+    assert_eq!(
+        sender.take_sent().join(", "),
+        format!("lock set, {}log set, write set, forget set", "part set, ".repeat(4))
+    );
+    assert_eq!((sizes(&mut rig), locks_and_logs(&mut rig)), (vec![35; 3], (0, 0)));
+}
+
+#[test]
+fn a_later_part_undoes_an_earlier_one_and_a_small_result_is_flat() {
+    let mut rig = rig();
+    assert_written(&rig.call(A, &include("set", "old").w(3)));
+    let mut sender = sender(&mut rig, A);
+    insert(&mut rig, &mut sender, 0..40);
+    for name in names(1..40) {
+        sender.edit(&mut rig, "set", Kind::Set, MutationOp::Remove([name.as_bytes()].into_iter().collect()));
+    }
+    assert_committed(sender.commit(&mut rig));
+    assert_eq!(sizes(&mut rig), [2; 3]);
+    assert!(!crate::value::large::is_large(&rig.call(C, &Call::get("set")).value.unwrap()));
+}
+
+/// Each node is the sender once, so the owner with the parts dies in one of the rounds.
+#[test]
+fn a_log_replays_the_parts_of_a_dead_sender() {
+    for node in [A, B, C] {
+        let mut rig = rig();
+        let mut sender = sender(&mut rig, node);
+        insert(&mut rig, &mut sender, 0..35);
+        sender.put(&mut rig, "k", "1");
+        sender.begin_commit(&rig).run_until(&mut rig, "write");
+        rig.kill(node);
+        rig.all_believe_down(node, true);
+        rig.run_for(LEASE * 2);
+        assert_eq!(locks_and_logs(&mut rig), (0, 0), "sender {node}");
+        assert_eq!((sizes(&mut rig), read(&mut rig, &["k"])), (vec![35; 2], "1".to_owned()), "sender {node}");
+    }
+}
+
+#[test]
+fn parts_that_their_owner_has_dropped_are_sent_again_on_top_of_later_edits() {
+    let mut rig = rig();
+    let mut sender = sender(&mut rig, A);
+    insert(&mut rig, &mut sender, 0..35);
+    sender.put(&mut rig, "k", "1");
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "write");
+    // The log dies with its holder, and the locks end.
+    rig.kill(B);
+    rig.all_believe_down(B, true);
+    rig.run_for(LEASE * 2);
+    assert_written(&rig.call(A, &include("set", "later")));
+    assert_committed(commit.finish(&mut rig));
+    rig.run_for(LEASE * 2);
+    assert_eq!(sizes(&mut rig), [36; 2]);
+}
+
+#[test]
+fn a_script_runs_again_if_the_last_writer_of_its_key_had_a_later_time() {
+    for locks in [false, true] {
+        let mut rig = rig();
+        let now = rig.wall(A).0 * 1_000;
+        let run = |rig: &mut Rig, sender: &mut Sender, micros| {
+            let time = sender.transaction.script_time(micros);
+            sender.add(rig, "k", 1);
+            locks.then(|| sender.put(rig, "other", "1"));
+            (time - now, sender.commit(rig) == Ok(Verdict::Rerun))
+        };
+        let (mut ahead, mut behind) = (sender(&mut rig, A), sender(&mut rig, B));
+        assert_eq!(run(&mut rig, &mut ahead, now + 900), (900, false));
+        rig.run_for(MILLI * 5);
+        assert_eq!(run(&mut rig, &mut behind, now + 100), (100, true));
+        assert_eq!(run(&mut rig, &mut behind, now + 200), (901, false));
+    }
+}

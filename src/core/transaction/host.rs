@@ -1,0 +1,79 @@
+//! The interface of a transaction to the network and the clock of its sender.
+
+use super::Key;
+use super::step::Step;
+use bytes::Bytes;
+
+/// One step for a host to send.
+#[derive(Clone, Debug)]
+pub struct Call<N> {
+    /// The key, which selects the owner and the shard.
+    pub key: Key,
+    /// An encoded `Step`.
+    pub step: Bytes,
+    /// The node that must receive it; `None`: the host routes it by its key.
+    pub node: Option<N>,
+    /// The host may repeat the step, as `retry` allows, until this time on its clock.
+    pub deadline: u64,
+}
+
+/// A reply with the status `Ok` or `Conflict`.
+#[derive(Clone, Debug)]
+pub struct Response {
+    /// Whether the status is `Conflict`.
+    pub is_conflict: bool,
+    /// The value of the reply; empty without one.
+    pub body: Bytes,
+    /// How many replicas acknowledged it.
+    pub acks: u8,
+}
+
+/// A step that failed.
+#[derive(Clone, Debug)]
+pub struct CallError<E> {
+    /// The host's own error.
+    pub error: E,
+    /// Whether the step may have run all the same.
+    pub maybe_applied: bool,
+    /// Whether the node was unreachable or stopping. Otherwise it has rejected the step.
+    pub is_unreachable: bool,
+}
+
+/// The network and the clock of a transaction's sender.
+pub trait Host {
+    /// A node of the mesh.
+    type Node: Clone;
+    /// The error of a step.
+    type Error;
+
+    /// A monotonic clock, in milliseconds.
+    fn millis(&self) -> u64;
+
+    /// Live nodes that can store a log for this key, the best first, without the sender's own node.
+    fn other_nodes(&self, key: &Key) -> Vec<Self::Node>;
+
+    /// The node in the sender's process.
+    fn own_node(&self, key: &Key) -> Option<Self::Node>;
+
+    /// Sends the steps concurrently, and returns their results in the same order.
+    fn send(&self, calls: Vec<Call<Self::Node>>)
+    -> impl Future<Output = Vec<Result<Response, CallError<Self::Error>>>>;
+
+    /// Sends steps whose results do not matter.
+    fn send_unawaited(&self, calls: Vec<Call<Self::Node>>);
+
+    /// Lets the other tasks of the thread run, between two slices of a long piece of work.
+    fn pause(&self) -> impl Future<Output = ()> {
+        async {}
+    }
+
+    /// Waits before a failed step is sent again.
+    fn back_off(&self) -> impl Future<Output = ()> {
+        self.pause()
+    }
+}
+
+/// A step for the owner of its key.
+pub(super) fn call<N>(key: &Key, step: &Step<'_>, deadline: u64) -> Call<N> {
+    Call { key: key.clone(), step: step.encode().into(), node: None, deadline }
+}

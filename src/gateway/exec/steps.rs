@@ -1,0 +1,177 @@
+//! Sends the steps of transactions. Those of one turn share the frames between the nodes, as simple commands do.
+//!
+//! A step goes to the shard's port first. If it gets no result there, the client library takes it over, and alone
+//! decides on a retry.
+
+use crate::exec::port::ShardPort;
+use crate::exec::scheduler;
+use crate::exec::simple::copy_of;
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt, future::join_all, stream};
+use meshwork_client::{Error, FirstAttempt, LogHolder, Mesh, Namespace, TransactionHost};
+use meshwork_core::pipeline::Convert;
+use meshwork_core::time::Wall;
+use meshwork_core::transaction::{Call, CallError, Host, Key, Response};
+use meshwork_core::wire::port::WRITE_MS;
+use meshwork_core::wire::{self, Op, ReadPurpose, ReplyBody, Status};
+use std::{cell::RefCell, future::poll_fn, rc::Rc, time::Duration};
+
+/// So many steps enter the port at once. One call of `send` has a few such slices in flight.
+const SLICE_STEPS: usize = 256;
+const SLICES_IN_FLIGHT: usize = 4;
+/// A step that drops a log waits this long for others, so that they share a packet.
+const FORGET_DELAY: Duration = Duration::from_millis(20);
+/// The wait before a transaction repeats a failed step.
+const BACK_OFF: Duration = Duration::from_millis(20);
+
+type StepResult = Result<Response, CallError<Error>>;
+
+/// Makes the results of one thread's steps.
+#[derive(Default)]
+pub(crate) struct StepConverter {
+    chunk: BytesMut,
+    /// The epoch of the layout that the newest reply named.
+    epoch: u64,
+}
+
+impl Convert for StepConverter {
+    type Waiting = ();
+    type Done = Result<Response, Box<FirstAttempt>>;
+
+    fn convert(&mut self, (): (), reply: &wire::Reply<'_>) -> (Self::Done, usize) {
+        if !matches!(reply.status, Status::Ok | Status::Conflict) {
+            return (Err(Box::new(FirstAttempt::of(reply))), 0);
+        }
+        self.epoch = self.epoch.max(reply.worth.epoch);
+        let body = match reply.body {
+            ReplyBody::Value { value, .. } => copy_of(value, &mut self.chunk),
+            _ => Bytes::new(),
+        };
+        (Ok(Response { is_conflict: reply.status == Status::Conflict, body, acks: reply.worth.acks }), 0)
+    }
+
+    fn is_final(done: &Self::Done) -> bool {
+        done.is_ok()
+    }
+}
+
+/// The `Host` of one thread's transactions. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct StepHost(Rc<Parts>);
+
+struct Parts {
+    client: TransactionHost,
+    /// Any namespace of that client.
+    namespace: Namespace,
+    port: Option<ShardPort<StepConverter>>,
+    /// The steps that wait for `FORGET_DELAY`.
+    forgets: RefCell<Vec<Call<LogHolder>>>,
+}
+
+impl StepHost {
+    /// Call it on the thread that has built `mesh`.
+    pub(crate) fn new(mesh: &Mesh, has_shard: bool) -> Self {
+        let port = mesh.local_node().filter(|_| has_shard).and_then(|node| ShardPort::open(&**node));
+        Self(Rc::new(Parts {
+            client: mesh.transaction_host(),
+            namespace: mesh.namespace("default"),
+            port,
+            forgets: RefCell::default(),
+        }))
+    }
+
+    /// See `Port::end_turn`.
+    pub(crate) fn end_turn(&self) {
+        self.0.port.iter().for_each(ShardPort::end_turn);
+    }
+
+    /// The estimate of the mesh's time.
+    pub(crate) fn wall(&self) -> Wall {
+        self.0.client.wall()
+    }
+
+    /// See `TransactionHost::peek_here`.
+    pub(crate) fn peek_here<T>(&self, key: &Key, step: &[u8], take: impl FnMut(&[u8]) -> T) -> Option<T> {
+        self.0.client.peek_here(key, step, take)
+    }
+
+    /// Sends steps of one namespace together.
+    async fn send_together(&self, calls: &[Call<LogHolder>]) -> Vec<StepResult> {
+        let Parts { client, namespace, port, .. } = &*self.0;
+        // An attempt at the port must not outlast the step's deadline.
+        let earliest = client.millis() + u64::from(WRITE_MS);
+        let fits = |call: &Call<LogHolder>| call.node.is_none() && call.deadline >= earliest;
+        let Some(port) = port.as_ref().filter(|_| calls.iter().all(fits) && namespace.may_skip_calls()) else {
+            return Box::pin(join_all(calls.iter().map(|call| client.step(call.clone(), None)))).await;
+        };
+        let group = port.begin(calls[0].key.0, calls.iter().map(|call| (&call.key.1[..], true)), |group, batch| {
+            for Call { key, step, .. } in calls {
+                group.submit((), |at, id| batch.submit(at, id, &key.1, Op::Transact { step }, ReadPurpose::Exact));
+            }
+        });
+        poll_fn(|context| group.poll_replies(context.waker())).await;
+        let (mut outcomes, mut failed) = (Vec::with_capacity(calls.len()), Vec::new());
+        group.finish(|outcome| outcomes.push(outcome));
+        namespace.count_attempts(outcomes.iter().flatten().count(), port.converter(|it| it.epoch));
+        outcomes.resize_with(calls.len(), || None);
+        for (call, outcome) in calls.iter().zip(&mut outcomes).filter(|(_, it)| !matches!(it, Some(Ok(_)))) {
+            failed.push(client.step(call.clone(), outcome.take().and_then(Result::err)));
+        }
+        let mut retried = if failed.is_empty() { Vec::new() } else { Box::pin(join_all(failed)).await }.into_iter();
+        let result = |outcome: Option<Result<_, _>>| outcome.and_then(Result::ok).map(Ok).or_else(|| retried.next());
+        outcomes.into_iter().filter_map(result).collect()
+    }
+}
+
+impl Host for StepHost {
+    type Node = LogHolder;
+    type Error = Error;
+
+    fn millis(&self) -> u64 {
+        self.0.client.millis()
+    }
+
+    fn other_nodes(&self, key: &Key) -> Vec<LogHolder> {
+        self.0.client.log_holders(key, false)
+    }
+
+    fn own_node(&self, key: &Key) -> Option<LogHolder> {
+        self.0.client.log_holders(key, true).pop()
+    }
+
+    async fn send(&self, calls: Vec<Call<LogHolder>>) -> Vec<StepResult> {
+        let mut slices = calls.chunk_by(|one, next| one.key.0 == next.key.0).flat_map(|run| run.chunks(SLICE_STEPS));
+        if let Some(all) = slices.clone().next().filter(|first| first.len() == calls.len()) {
+            return self.send_together(all).await;
+        }
+        let send = async |slice| {
+            // The local shard may answer all steps at once.
+            self.pause().await;
+            self.send_together(slice).await
+        };
+        Box::pin(stream::iter(&mut slices).map(send).buffered(SLICES_IN_FLIGHT).concat()).await
+    }
+
+    fn send_unawaited(&self, mut calls: Vec<Call<LogHolder>>) {
+        let host = self.clone();
+        if calls.iter().any(|call| call.node.is_none()) {
+            return scheduler::spawn(async move { drop(host.send(calls).await) });
+        }
+        let mut forgets = self.0.forgets.borrow_mut();
+        if forgets.is_empty() {
+            scheduler::spawn(async move {
+                tokio::time::sleep(FORGET_DELAY).await;
+                drop(host.send(host.0.forgets.take()).await);
+            });
+        }
+        forgets.append(&mut calls);
+    }
+
+    async fn pause(&self) {
+        tokio::task::yield_now().await;
+    }
+
+    async fn back_off(&self) {
+        tokio::time::sleep(BACK_OFF).await;
+    }
+}
