@@ -68,6 +68,10 @@ fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Outcome<Value> {
 
 fn decode(lua: &Lua, Context { budget, heap, .. }: &Context, reply: &[u8]) -> Outcome<Value> {
     let mut decoder = Decoder { lua, budget, rest: reply, elements_left: reply.len() / ELEMENT_BYTES_MIN };
+    // An integer or a null allocates nothing.
+    if matches!(reply, [b':' | b'_', ..] | [b'$' | b'*', b'-', ..]) {
+        return decoder.value(0);
+    }
     heap.build(lua, reply.len(), || decoder.value(0))
 }
 

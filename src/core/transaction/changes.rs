@@ -23,6 +23,11 @@ pub(super) type NewValue<'a> = Option<(&'a [u8], Option<Wall>)>;
 /// The net result of some changes.
 pub(super) type NetChanges<'a> = BTreeMap<&'a [u8], NewValue<'a>>;
 
+/// The size of an encoded change.
+pub(super) fn change_bytes(name: &[u8], value: Option<&[u8]>) -> usize {
+    5 + name.len() + value.map_or(0, |value| 12 + value.len())
+}
+
 /// Appends a change.
 pub(super) fn put_change(out: &mut Vec<u8>, name: &[u8], new: NewValue<'_>) {
     put(out, name);

@@ -6,7 +6,7 @@
 //! The draft of a large collection has only its header, and an owner runs its mutations (`remote`).
 
 use super::Limits;
-use super::changes::{Changes, Mark, NetChanges, Position, next_change, put_change};
+use super::changes::{Changes, Mark, NetChanges, Position, change_bytes, next_change, put_change};
 use super::effect::Effect;
 use super::remote::{Tried, Try};
 use super::step::{Revision, Rules, Step};
@@ -20,6 +20,8 @@ use crate::value::mutation::{Base, WrongKind, run_noting};
 use crate::value::{Body, Delta, Entry, Hlc, Kind, Mutation, MutationOp, MutationResult, Start, Version};
 use crate::wire::Ttl;
 use bytes::Bytes;
+use foldhash::quality::FixedState;
+use std::hash::BuildHasher;
 use std::time::Duration;
 
 /// The memory of an effect on its way to the owner, beside its payload: the grant, the step, and its copy in the log.
@@ -361,8 +363,8 @@ impl Draft {
         if changes.1 == 0 {
             return Some(Ok(result));
         }
-        let version = self.next_version(mutation.kind);
-        Some(self.record(mutation, new_ttl, version, value.map(<[u8]>::to_vec), changes, 0).map(|()| result))
+        let next = (self.next_version(mutation.kind), self.next_state(&mutation.encode()));
+        Some(self.record(mutation.kind, new_ttl, next, value.map(Bytes::copy_from_slice), changes, 0).map(|()| result))
     }
 
     /// The version of the next mutation. Streams take the time from it. Lists name elements by it, which must stay
@@ -372,12 +374,11 @@ impl Draft {
         Version { hlc: if kind == Kind::List { clock.next() } else { clock.next().max(Hlc::at(now)) }, actor }
     }
 
-    /// The state after a mutation. It follows from the mutations alone, so it stays right after a rollback.
-    fn next_state(&self, mutation: &[u8]) -> u64 {
-        let Setting { now, clock, .. } = self.setting;
-        let before = [self.state, now.0, clock.0].map(u64::to_be_bytes);
-        let hash = blake3::Hasher::new().update(before.as_flattened()).update(mutation).finalize();
-        hash.as_bytes().first_chunk().map_or(1, |bytes| u64::from_be_bytes(*bytes) | 1)
+    /// The state after an encoded mutation, or after its changes. It follows from these alone, so it stays right after
+    /// a rollback.
+    fn next_state(&self, encoded: &[u8]) -> u64 {
+        let Setting { now, clock, actor, .. } = self.setting;
+        FixedState::with_seed(actor.0).hash_one((self.state, now.0, clock.0, encoded)) | 1
     }
 
     pub(super) fn is_stale(&self) -> bool {
@@ -408,6 +409,7 @@ impl Draft {
             Base { entry, wall: self.fields_at, forgotten: Version::ZERO, ours, resumes: None, expires_at: None };
         let (mut changes, mut count, mut sum) = (Vec::new(), 0, 0);
         let ran = run_noting(mutation, &base, version, |changed, added| {
+            changes.reserve(changed.iter().map(|(name, value)| change_bytes(name, value.as_deref())).sum());
             for (name, value) in changed {
                 put_change(&mut changes, name, value.as_deref().map(|value| (value, None)));
             }
@@ -430,40 +432,35 @@ impl Draft {
                 put_change(&mut changes, name, new.map(|(value, _)| (value, expires_at)));
             }
         }
-        self.record(mutation, new_ttl, version, Some(value).filter(|_| !is_emptied), (&changes, count), sum)?;
+        let (next, value) = ((version, self.next_state(&changes)), (!is_emptied).then(|| value.into()));
+        self.record(mutation.kind, new_ttl, next, value, (&changes, count), sum)?;
         Ok(result)
     }
 
     /// Records a mutation that has changed the value to `value`; `None` if it has emptied it.
     fn record(
         &mut self,
-        mutation: &Mutation<'_>,
+        kind: Kind,
         new_ttl: Ttl,
-        version: Version,
-        value: Option<Vec<u8>>,
+        (version, state): (Version, u64),
+        value: Option<Bytes>,
         (changes, count): (&[u8], usize),
         sum: i64,
     ) -> Result<(), DraftError> {
-        // Only an owner needs the state, and counters never go there.
-        let state = if mutation.kind == Kind::Counter || self.setting.rules.large_from.is_none() {
-            1
-        } else {
-            self.next_state(&mutation.encode())
-        };
         let expires_at = match &self.current {
             Some(stored) => stored.expires_at,
             None => self.expiry(new_ttl)?,
         };
         if self.current.is_none() {
-            if self.kind != Some(mutation.kind) {
+            if self.kind != Some(kind) {
                 self.forget_changes();
             }
             self.sets_expiry = self.start == Start::Continue;
         }
         self.changes.push(changes, count);
         self.sum += i128::from(sum);
-        self.current = value.map(|value| Stored { value: value.into(), version, expires_at });
-        (self.kind, self.setting.clock, self.is_changed) = (Some(mutation.kind), version.hlc, true);
+        self.current = value.map(|value| Stored { value, version, expires_at });
+        (self.kind, self.setting.clock, self.is_changed) = (Some(kind), version.hlc, true);
         self.state = state;
         Ok(())
     }

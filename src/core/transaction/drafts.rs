@@ -20,6 +20,8 @@ use std::collections::BTreeMap;
 const SLOT_BYTES: usize = size_of::<Slot>() + 2 * size_of::<Key>();
 /// A pass over all slots lets other tasks run after so many.
 const SLOTS_AT_ONCE: usize = 2_048;
+/// Most scripts use no more keys than this.
+const SAVED_FIRST: usize = 16;
 
 /// A key and its namespace.
 pub type Key = (NamespaceId, Bytes);
@@ -85,6 +87,8 @@ pub(super) struct Slot {
     pub(super) may_be_locked: bool,
     /// An attempt has needed the value, so a placeholder is not enough.
     needs_value: bool,
+    /// The number of the last savepoint that has its draft.
+    saved_at: u32,
 }
 
 impl Slot {
@@ -133,13 +137,31 @@ pub struct Transaction {
     /// The latest time that a node has reported.
     reported: Wall,
     actor: ActorId,
-    /// The drafts as they were at the savepoint, of the keys that were used since.
-    saved: Option<BTreeMap<Key, Option<SavedDraft>>>,
+    savepoint: Savepoint,
     /// The memory of the slots with their snapshots.
     slots_bytes: usize,
 }
 
 type SavedDraft = Box<(Draft, Mark)>;
+
+/// The last savepoint of a transaction.
+#[derive(Debug, Default)]
+struct Savepoint {
+    number: u32,
+    /// The drafts as they were then, of the keys that were used since; `None` after its end.
+    saved: Option<Vec<(Key, Option<SavedDraft>)>>,
+}
+
+impl Savepoint {
+    /// Saves the draft of a slot at its first use.
+    #[inline]
+    fn cover(&mut self, key: &Key, slot: &mut Slot) {
+        if let Some(saved) = self.saved.as_mut().filter(|_| slot.saved_at != self.number) {
+            slot.saved_at = self.number;
+            saved.push((key.clone(), slot.draft.as_mut().map(|draft| Box::new(draft.save()))));
+        }
+    }
+}
 
 impl Transaction {
     /// A transaction that begins now. `nonce` is a random number, and `process` one that the sender keeps for all its
@@ -157,7 +179,7 @@ impl Transaction {
             times: None,
             time_floor: 0,
             now: None,
-            saved: None,
+            savepoint: Savepoint::default(),
             reported: now,
             // The low bits go into the ids of stream entries. The others keep the names of list elements unique.
             actor: ActorId(nonce >> 1 & !PROCESSES | process & PROCESSES),
@@ -280,6 +302,16 @@ impl Transaction {
         (slot.snapshot, slot.draft) = (Some(snapshot), draft);
     }
 
+    /// The draft of a key, if this attempt has one that is enough for `access`. It spares a hot key the other lookups.
+    #[inline]
+    pub fn used_draft(&mut self, key: &Key, access: Access) -> Option<&mut Draft> {
+        let slot = self.slots.get_mut(key)?;
+        slot.known_draft().filter(|draft| access != Access::Read || !draft.is_placeholder())?;
+        self.savepoint.cover(key, slot);
+        slot.needs_value |= access == Access::Read;
+        slot.draft.as_mut()
+    }
+
     /// Calls `with` on the draft of a key; `None` if a step is `missing`. `estimate` is as for `now`.
     pub fn with_draft<T>(
         &mut self,
@@ -316,9 +348,7 @@ impl Transaction {
         if access != Access::Overwrite && !slot.suffices_for(access) {
             return None;
         }
-        if let Some(saved) = &mut self.saved {
-            saved.entry(key.clone()).or_insert_with(|| slot.draft.as_mut().map(|draft| Box::new(draft.save())));
-        }
+        self.savepoint.cover(key, slot);
         slot.needs_value |= access == Access::Read;
         if slot.known_draft().is_none() {
             let reserved = slot.grant.as_ref().map(|grant| Hlc(grant.reservation.at.hlc.0.saturating_sub(LIST_TICKS)));
@@ -343,12 +373,12 @@ impl Transaction {
 
     /// Remembers the drafts as they are, until `end_savepoint`.
     pub fn set_savepoint(&mut self) {
-        self.saved = Some(BTreeMap::new());
+        self.savepoint = Savepoint { number: self.savepoint.number + 1, saved: Some(Vec::with_capacity(SAVED_FIRST)) };
     }
 
     /// Keeps the changes since the savepoint, or rolls them back.
     pub async fn end_savepoint(&mut self, host: &impl Host, keeps: bool) {
-        for (count, (key, saved)) in self.saved.take().unwrap_or_default().into_iter().enumerate() {
+        for (count, (key, saved)) in self.savepoint.saved.take().unwrap_or_default().into_iter().enumerate() {
             pause_if_due(host, count).await;
             if !keeps {
                 let draft = &mut self.slot(&key).draft;

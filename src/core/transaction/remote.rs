@@ -4,7 +4,7 @@
 //! keeps that snapshot for the next one. If it has lost the snapshot, it answers `Conflict`, and the draft sends all
 //! its changes along. So any owner can serve any mutation, and no entry changes before the commit.
 
-use super::changes::{next_change, put_change};
+use super::changes::{change_bytes, next_change, put_change};
 use super::step::{Step, Writer};
 use crate::id::ActorId;
 use crate::time::Wall;
@@ -80,9 +80,11 @@ pub(crate) struct Tried<'a> {
 
 impl<'a> Tried<'a> {
     pub(crate) fn encode(is_stale: bool, result: &MutationResult, header: Option<&[u8]>, edits: &Edits) -> Vec<u8> {
-        let mut out = Writer(vec![u8::from(is_stale)]);
-        put(&mut out.0, &result.encode());
-        put(&mut out.0, header.unwrap_or_default());
+        let (result, header) = (result.encode_reused(), header.unwrap_or_default());
+        let changes = edits.iter().map(|(name, new)| change_bytes(name, new.as_ref().map(|(value, _)| &value[..])));
+        let mut out = Writer(Vec::with_capacity(9 + result.len() + header.len() + changes.sum::<usize>()));
+        put(&mut out.u8(is_stale).0, &result);
+        put(&mut out.0, header);
         for (name, new) in edits {
             put_change(&mut out.0, name, new.as_ref().map(|(value, expires_at)| (&value[..], Some(*expires_at))));
         }

@@ -297,6 +297,7 @@ impl<'a> Step<'a> {
         let payload = match self {
             Self::Apply { effect, .. } | Self::Write { effect, .. } => effect.bytes(),
             Self::Log { writes, .. } => writes.len(),
+            Self::Try(attempt) => attempt.mutation.len(),
             _ => 0,
         };
         let mut out = Writer(Vec::with_capacity(128 + payload));

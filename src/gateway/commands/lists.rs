@@ -12,6 +12,7 @@ use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
+use meshwork_client::Entry;
 use meshwork_core::value::{End, Kind, ListChange, MutationOp, MutationResult, Query};
 
 /// `LPOS` reads so many elements at a time, more with each window.
@@ -301,6 +302,15 @@ pub(crate) async fn move_element(
             }
             other => Err(unexpected_reply(&other)),
         };
+    }
+    // No other client changes a draft, so a pop is enough if the target takes the push. An empty source must not make
+    // the transaction depend on the target.
+    let takes_push = |target: Option<Entry>| target.is_none_or(|it| Kind::of_value(&it.value) == Some(Kind::List));
+    if ctx.drafts.is_some() && ctx.metadata(from).await?.is_some() && takes_push(ctx.metadata(to).await?) {
+        let Some(value) = take(ctx, from, first, 1).await?.and_then(|mut taken| taken.pop()) else {
+            return Ok(Reply::Nil);
+        };
+        return add(ctx, to, last, [&value]).await.map(|_| Reply::Bulk(value));
     }
     let remove = async |key: &Bytes, end: End, value: &Bytes| {
         let change = ListChange::Remove { count: if end == End::First { 1 } else { -1 }, value };

@@ -144,7 +144,7 @@ impl Context<'_> {
         read_batches::reserve_read(self.account, self.namespace, key, footprint).await
     }
 
-    /// Calls `with` on the draft of a key. The future is boxed, so that it does not enlarge those outside transactions.
+    /// Calls `with` on the draft of a key.
     pub(crate) async fn with_draft<T>(
         &self,
         drafts: &Drafts<'_>,
@@ -152,7 +152,7 @@ impl Context<'_> {
         access: Access,
         with: impl FnOnce(&mut Draft) -> Result<T, DraftError>,
     ) -> Result<T, Error> {
-        Box::pin(drafts.with(self.namespace, key, access, with)).await
+        drafts.with(self.namespace, key, access, with).await
     }
 
     /// Reads a value of any type, with its version and expiry.

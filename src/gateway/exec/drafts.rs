@@ -79,6 +79,11 @@ fn error_of(refused: DraftError) -> Error {
     Error::new(kind, refused.to_string()).with_hint(hint)
 }
 
+/// Calls `with` on a draft. The result comes between the memory of the draft before and after.
+fn measured<T>(draft: &mut Draft, with: impl FnOnce(&mut Draft) -> T) -> (usize, T, usize) {
+    (draft.memory(), with(draft), draft.memory())
+}
+
 fn malformed() -> Error {
     Error::new(ErrorKind::Unsupported, "the node's answer does not fit the request")
 }
@@ -199,7 +204,17 @@ impl<'a> Drafts<'a> {
             Ok(result) => return Ok(result),
             Err(step) => step,
         };
-        let place = (namespace.id(), key.clone());
+        Box::pin(self.mutate_at_owner((namespace.id(), key.clone()), mutation, new_ttl, step)).await
+    }
+
+    /// Runs the `step` of a mutation of a large collection.
+    async fn mutate_at_owner(
+        &self,
+        place: Key,
+        mutation: &Mutation<'_>,
+        new_ttl: Ttl,
+        step: Vec<u8>,
+    ) -> Result<MutationResult, Error> {
         let tried = |body: &[u8]| {
             let tried =
                 self.with_open(&place, Access::Read, |draft| draft.on_tried(mutation, new_ttl, body).transpose());
@@ -244,12 +259,16 @@ impl<'a> Drafts<'a> {
         access: Access,
         with: impl FnOnce(&mut Draft) -> Result<T, DraftError>,
     ) -> Result<T, Error> {
-        namespace.check_key(key)?;
         let key = (namespace.id(), key.clone());
+        let with = match self.with_used(&key, access, with) {
+            Ok(done) => return done,
+            Err(with) => with,
+        };
+        namespace.check_key(&key.1)?;
         if let Some(step) = self.open_here(&key, Some(access))? {
             Box::pin(self.open_elsewhere(&key, Some(access), step)).await?;
         }
-        self.with_open(&key, access, with)
+        self.with_unused(&key, access, with)
     }
 
     /// As `with`, for a key that is open.
@@ -259,9 +278,36 @@ impl<'a> Drafts<'a> {
         access: Access,
         with: impl FnOnce(&mut Draft) -> Result<T, DraftError>,
     ) -> Result<T, Error> {
-        let measured = |draft: &mut Draft| (draft.memory(), with(draft), draft.memory());
-        let ran = self.borrow().with_draft(key, access, || self.host.wall(), measured);
-        let (before, done, after) = ran.ok_or_else(malformed)?;
+        self.with_used(key, access, with).unwrap_or_else(|with| self.with_unused(key, access, with))
+    }
+
+    /// As `with`, if this attempt has a draft that is enough. Otherwise it returns `with`.
+    fn with_used<T, F: FnOnce(&mut Draft) -> Result<T, DraftError>>(
+        &self,
+        key: &Key,
+        access: Access,
+        with: F,
+    ) -> Result<Result<T, Error>, F> {
+        let ran = match self.borrow().used_draft(key, access) {
+            Some(draft) => measured(draft, with),
+            None => return Err(with),
+        };
+        Ok(self.count_change(ran))
+    }
+
+    /// As `with_open`. It makes the draft if necessary.
+    fn with_unused<T>(
+        &self,
+        key: &Key,
+        access: Access,
+        with: impl FnOnce(&mut Draft) -> Result<T, DraftError>,
+    ) -> Result<T, Error> {
+        let ran = self.borrow().with_draft(key, access, || self.host.wall(), |draft| measured(draft, with));
+        self.count_change(ran.ok_or_else(malformed)?)
+    }
+
+    /// Takes the result of `measured`.
+    fn count_change<T>(&self, (before, done, after): (usize, Result<T, DraftError>, usize)) -> Result<T, Error> {
         let done = done.map_err(error_of)?;
         self.memory.current.set(self.memory.current.get().saturating_sub(before));
         self.count_memory(after)?;

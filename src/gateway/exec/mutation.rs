@@ -115,7 +115,7 @@ async fn send_turn(
 ) -> Result<(MutationResult, QuorumInfo), Error> {
     match (ctx.drafts, expiry) {
         (Some(drafts), _) => {
-            let done = Box::pin(drafts.mutate(ctx.namespace, key, mutation, expiry.ttl())).await;
+            let done = drafts.mutate(ctx.namespace, key, mutation, expiry.ttl()).await;
             done.map(|result| (result, QuorumInfo::default()))
         }
         (None, Expiry::After(_) | Expiry::At(_) | Expiry::Never) => {
