@@ -71,7 +71,7 @@ pub(super) struct ReadResult<'a> {
 
 impl ConditionalWrite {
     /// Whether it writes an effect of a transaction that has committed.
-    fn is_effect(&self) -> bool {
+    pub(super) fn is_effect(&self) -> bool {
         matches!(&self.change, ConditionalOp::Step { step, lock: Some(_) } if step::writes(step))
     }
 

@@ -87,7 +87,7 @@ pub(super) struct Slot {
     pub(super) may_be_locked: bool,
     /// An attempt has needed the value, so a placeholder is not enough.
     needs_value: bool,
-    /// The number of the last savepoint that has its draft.
+    /// The number of the last savepoint that saved this draft.
     saved_at: u32,
 }
 

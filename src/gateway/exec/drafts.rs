@@ -79,7 +79,7 @@ fn error_of(refused: DraftError) -> Error {
     Error::new(kind, refused.to_string()).with_hint(hint)
 }
 
-/// Calls `with` on a draft. The result comes between the memory of the draft before and after.
+/// Calls `with` on a draft. Returns the draft's memory before the call, the result, and the memory after it.
 fn measured<T>(draft: &mut Draft, with: impl FnOnce(&mut Draft) -> T) -> (usize, T, usize) {
     (draft.memory(), with(draft), draft.memory())
 }

@@ -194,8 +194,12 @@ impl Coordinator {
             ReadStep::Wait | ReadStep::Answered(None) => {}
             ReadStep::Answered(Some(entry)) => self.repair(cx, subject, &read.votes, &entry.as_entry(), out),
             ReadStep::Fail { have } => {
-                // The missing vote may be that of an owner which decides on the key first.
-                if let Some(yielding) = read.conditional.as_ref().filter(|it| it.left_to.is_some()) {
+                // The missing vote may be that of an owner which decides on the key first. An effect must keep its
+                // locks, so it fails, and its sender repeats it.
+                let may_yield = |it: &&ConditionalWrite| it.left_to.is_some() && !it.is_effect();
+                if let Some(yielding) = read.conditional.as_ref().filter(may_yield)
+                    && cx.now.mono < read.task.deadline
+                {
                     return self.begin_again(cx, &read.task, yielding, yielding.left_to, read.votes.need(), out);
                 }
                 if !read.conditional.as_ref().is_some_and(|it| reject_locked(cx, origin, subject, it, out)) {

@@ -18,6 +18,10 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+/// An acknowledgement still counts for so many of the effects that have failed last.
+const LATE_WRITES: usize = 4 * WINDOW_WRITES;
+/// The memory of a failed effect beside its bytes.
+const FAILED_BYTES: u64 = (size_of::<Pending>() + size_of::<Bytes>()) as u64;
 /// A log is dropped at this age. Tombstones of later deletes are kept longer.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 /// A log is overdue at this age. An owner that restarts is usually back sooner.
@@ -148,7 +152,11 @@ impl BatchLog {
     /// The write with this request id needs no further attempt.
     pub(crate) fn on_done(&mut self, now: Mono, request: u64) {
         for log in self.logs.values_mut() {
-            let Some(at) = log.window.iter().position(|effect| effect.id == request) else { continue };
+            let Some(at) = log.window.iter().position(|effect| effect.id == request) else {
+                let late = log.failed.iter().rev().take(LATE_WRITES).position(|effect| effect.id == request);
+                late.into_iter().for_each(|back| drop(log.failed.remove(log.failed.len() - 1 - back)));
+                continue;
+            };
             let effect = &mut log.window[at];
             self.last_id += 1;
             (effect.next, effect.id, effect.fails_at) = (effect.next + 1, self.last_id, None);
@@ -176,7 +184,10 @@ impl BatchLog {
         for (id, log) in self.logs.iter_mut().filter(|(_, log)| log.due <= now) {
             let is_complete = log.parts.iter().all(Option::is_some);
             if is_complete {
+                let before = log.failed.capacity();
                 log.refill_window(now, &mut self.last_id);
+                let more = (log.failed.capacity() - before) as u64 * FAILED_BYTES;
+                (log.bytes, self.bytes) = (log.bytes + more, self.bytes + more);
             }
             let is_old = now.since(log.stored) >= if is_complete { GIVE_UP_AFTER } else { COMPLETE_WITHIN };
             if is_old || is_complete && log.window.is_empty() {

@@ -28,7 +28,7 @@ pub(super) enum Progress {
     Staged,
     /// The owner lacks an earlier part, or the entry has changed since the first one.
     Lost,
-    /// It was the last part. The snapshot is there unless the owner needs none.
+    /// It was the last part, or the copy has the whole effect. The snapshot is there unless the owner needs none.
     Resolved(Resolution, Option<Box<Large>>),
 }
 
@@ -60,8 +60,12 @@ pub(super) fn stage(
         }
     };
     let resolution = effect.resolve(reserved, held.as_ref(), known, Some(&on_tree)).ok_or_else(malformed)?;
-    if matches!(resolution, Resolution::Included | Resolution::Superseded) {
-        return Ok(if is_last { Progress::Resolved(resolution, None) } else { Progress::Staged });
+    match resolution {
+        // The step has locked the key again, and the replay may stop before its last part. So each part ends that lock.
+        Resolution::Included => return Ok(Progress::Resolved(resolution, None)),
+        Resolution::Superseded if is_last => return Ok(Progress::Resolved(resolution, None)),
+        Resolution::Superseded => return Ok(Progress::Staged),
+        Resolution::Write { .. } | Resolution::Rebased(_) | Resolution::Join(_) => {}
     }
     let new = |staged| StagedEffect { staged, held: version, parts: 0, growth: 0, until: cx.now.mono };
     let Some(mut kept) = kept.or_else(|| begun.take().map(new)).filter(|kept| index <= kept.parts) else {

@@ -121,9 +121,23 @@ fn the_parts_of_an_effect_show_together() {
     assert_committed(commit.finish(&mut rig));
     assert_eq!(
         sender.take_sent().join(", "),
-        format!("lock set, {}log set, write set, forget set", "part set, ".repeat(4))
+        format!("lock set, {}log B, write set, forget B", "part set, ".repeat(4))
     );
     assert_eq!((sizes(&mut rig), locks_and_logs(&mut rig)), (vec![35; 3], (0, 0)));
+}
+
+/// A replay stops at any part when its log is dropped.
+#[test]
+fn a_part_that_is_replayed_after_the_commit_leaves_no_lock() {
+    let mut rig = rig();
+    let mut sender = sender(&mut rig, A);
+    insert(&mut rig, &mut sender, 0..35);
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "part");
+    let first_part = commit.next_steps();
+    assert_committed(commit.finish(&mut rig));
+    sender.send_again(&mut rig, &first_part);
+    assert_eq!((locks_and_logs(&mut rig), sizes(&mut rig)), ((0, 0), vec![35; 3]));
 }
 
 #[test]

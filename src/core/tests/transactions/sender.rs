@@ -225,6 +225,11 @@ impl Sender {
         }
     }
 
+    /// Repeats steps, which must succeed.
+    pub(crate) fn send_again(&self, rig: &mut Rig, calls: &[Call<usize>]) {
+        assert!(self.host.deliver(rig, calls).iter().all(|result| result.as_ref().is_ok_and(|it| !it.is_conflict)));
+    }
+
     /// The batches that commits have sent since the last call.
     pub(crate) fn take_sent(&self) -> Vec<String> {
         self.host.sent.take()
@@ -265,6 +270,11 @@ impl Commit<'_> {
         while !self.next_batch(rig).expect("the commit ended before that batch").starts_with(prefix) {
             self.send_batch(rig);
         }
+    }
+
+    /// The steps of the batch at which `run_until` has stopped.
+    pub(crate) fn next_steps(&self) -> Vec<Call<usize>> {
+        self.host.queue.borrow()[0].calls.clone()
     }
 
     /// Sends only the first step of the next batch, and dies.

@@ -1,6 +1,6 @@
 //! The batch logs of a shard on their own: parts, windows, pauses and memory.
 
-use super::{BatchLog, LOG_BYTES, Replay};
+use super::{BatchLog, FAILED_BYTES, LOG_BYTES, Replay};
 use crate::id::NamespaceId;
 use crate::transaction::step::LoggedWrite;
 use crate::transaction::tests::{at_ms, born};
@@ -111,4 +111,15 @@ fn failing_writes_give_way_to_the_later_ones() {
     let mut logs = holding(&part(0..300, 10));
     assert_eq!(keys(&logs.take_due(at_ms(500)).0), Vec::from_iter(0..256));
     assert_eq!(keys(&logs.take_due(at_ms(750)).0), Vec::from_iter((256..300).chain(0..212)));
+}
+
+#[test]
+fn failed_writes_count_as_memory_and_a_late_acknowledgement_ends_them() {
+    let mut logs = holding(&part(0..512, 10));
+    let (stored, (first, _)) = (logs.bytes(), logs.take_due(at_ms(500)));
+    let (second, _) = logs.take_due(at_ms(750));
+    assert!(logs.bytes() >= stored + 256 * FAILED_BYTES);
+    first.iter().chain(&second).for_each(|replay| logs.on_done(at_ms(800), replay.id));
+    assert!(logs.take_due(at_ms(800)).0.is_empty());
+    assert_at_rest(&logs);
 }
