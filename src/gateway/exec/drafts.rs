@@ -48,7 +48,7 @@ impl Memory {
         let more = (self.kept.get() + self.current.get()).saturating_sub(self.charged.get());
         if more > 0 && !self.charge.try_add(more) {
             let text = format!("the transaction needs more than {} MiB of memory", self.most >> 20);
-            let hint = "read and write less at a time, or raise memory.limit, of which it may take a quarter";
+            let hint = "raise memory.limit, of which it may take a quarter, or use less data; RENAME copies it all";
             return Err(Error::new(ErrorKind::TooLarge, text).with_hint(hint));
         }
         self.charged.set(self.charged.get() + more);
@@ -73,7 +73,7 @@ pub(crate) struct Drafts<'a> {
 fn error_of(refused: DraftError) -> Error {
     let (kind, hint) = match refused {
         DraftError::WrongKind => (ErrorKind::WrongKind, "use a command for that kind, or delete the key"),
-        DraftError::TooLarge { .. } => (ErrorKind::TooLarge, "remove elements, or spread them over several keys"),
+        DraftError::TooLarge { .. } => (ErrorKind::TooLarge, "store less under one key, or raise value_max"),
         DraftError::Invalid(_) => (ErrorKind::Invalid, "correct the command"),
     };
     Error::new(kind, refused.to_string()).with_hint(hint)
