@@ -117,9 +117,14 @@ impl<'a> Supervision<'a> {
         self.begun.elapsed().saturating_sub(self.waited)
     }
 
+    /// Whether `SCRIPT KILL` or `FUNCTION KILL` has reported this script as stopped.
+    pub(crate) fn is_killed(&self) -> bool {
+        self.listed.as_ref().is_some_and(|listed| listed.is_killed())
+    }
+
     /// Whether the script may go on with so much work.
     fn check(&self, work: Duration) -> Result<(), Halt> {
-        if self.listed.as_ref().is_some_and(|listed| listed.is_killed()) {
+        if self.is_killed() {
             return Err(Halt::Killed);
         }
         let is_late = self.run_time() + work >= self.allowed || self.waited > self.allowed.saturating_mul(WAIT_FACTOR);

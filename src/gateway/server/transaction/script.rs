@@ -198,7 +198,9 @@ impl Session<'_> {
             calls.session.notices.truncate(notices);
             supervision.restart();
         };
-        let interrupt = calls.interrupt;
+        // A kill may come after the last checkpoint. The script must then neither commit nor run again alone.
+        let is_killed = supervision.is_killed() && (drafts.is_some() || ended.is_err());
+        let (ended, interrupt) = (if is_killed { Err(Halt::Killed) } else { ended }, calls.interrupt);
         // `SELECT` inside a script ends with the script.
         self.database = database;
         self.spent.set(self.spent.get() + supervision.spent());
