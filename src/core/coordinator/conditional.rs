@@ -258,8 +258,8 @@ impl Coordinator {
         self.restart(cx, task, conditional.op(), decider, read, out);
     }
 
-    /// Leaves this write to `holder`, which has more of the key's large collection. An effect keeps its locks, so that
-    /// no other write comes before it.
+    /// Leaves this write to `holder`, which decides on the key first, or has more of its large collection. An effect
+    /// keeps its locks, so that no other write comes before it.
     pub(super) fn leave_to_holder(
         &mut self,
         cx: &mut Context,

@@ -257,8 +257,11 @@ impl Coordinator {
             }
             return entry.iter().for_each(|entry| self.repair(cx, subject, &votes, entry, out));
         };
-        if conditional.left_to.is_some() || is_overtaken(cx, subject, &conditional.change) {
+        if is_overtaken(cx, subject, &conditional.change) {
             return self.begin_again(cx, &task, &conditional, conditional.left_to, votes.need(), out);
+        }
+        if let Some(decider) = conditional.left_to {
+            return self.leave_to_holder(cx, &task, &conditional, decider, votes.need(), out);
         }
         let (known, entry) = (votes.highest(), entry.as_ref());
         let since = written_since(cx, subject, votes.version_known_to(cx.routes.me()), entry, known);
