@@ -59,7 +59,7 @@ pub trait Host {
     fn send(&self, calls: Vec<Call<Self::Node>>)
     -> impl Future<Output = Vec<Result<Response, CallError<Self::Error>>>>;
 
-    /// Sends steps whose results do not matter.
+    /// Sends steps, and does not wait for their results.
     fn send_unawaited(&self, calls: Vec<Call<Self::Node>>);
 
     /// Lets the other tasks of the thread run, between two slices of a long piece of work.

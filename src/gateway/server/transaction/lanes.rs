@@ -43,7 +43,7 @@ struct Lane {
     keys: HashMap<u64, usize, RandomState>,
     /// A merged lane has several tasks, until their groups end.
     tasks: Vec<u64>,
-    /// The further tasks, whose groups are slow, each with the keys of its group.
+    /// The tasks that run slow groups, each with the keys of its group.
     slow: Vec<(u64, HashSet<u64, RandomState>)>,
 }
 

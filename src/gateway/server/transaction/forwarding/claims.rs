@@ -115,7 +115,7 @@ mod tests {
     const LOW: Holder = Holder { node: NodeId(1), process: 7 };
     const HIGH: Holder = Holder { node: NodeId(2), process: 7 };
 
-    /// Two conflicts, of which the first makes no claim.
+    /// Reports two conflicts. Only the second can make a claim.
     fn claim(claims: &mut Claims, key: u64, own: Holder, now: Instant) -> bool {
         assert!(!claims.make(key, own, now, false));
         claims.make(key, own, now, false)

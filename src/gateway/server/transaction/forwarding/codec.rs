@@ -178,7 +178,7 @@ impl Reader {
         self.index().filter(|database| *database < shared.namespace_ids.len())
     }
 
-    /// A job whose outcome may have `outcome_max` bytes.
+    /// Reads a job, and limits its outcome to `outcome_max` bytes.
     pub(super) fn job(&mut self, shared: &Shared, outcome_max: usize) -> Option<Job> {
         let kind = if self.flag()? { JobKind::Pipeline } else { JobKind::Atomic };
         let (database, protocol) =

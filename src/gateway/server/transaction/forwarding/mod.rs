@@ -48,7 +48,7 @@ pub(crate) struct Forwarding {
     state: Mutex<State>,
 }
 
-/// One lock covers all parts, so that no job is sent to a holder whose stop is known.
+/// A single lock covers all parts, so that no job goes to a holder after it has announced its stop.
 #[derive(Default)]
 struct State {
     claims: Claims,

@@ -73,7 +73,7 @@ impl Served {
         self.is_closed
     }
 
-    /// Hands work to the thread whose `turn` it is.
+    /// Hands work to a thread. `turn` selects it, round robin.
     pub(super) fn pass_on(&self, arrival: Arrival, turn: u64) {
         let index = usize::try_from(turn).unwrap_or_default() % self.threads.len().max(1);
         self.threads.get(index).inspect(|thread| drop(thread.send(arrival)));
