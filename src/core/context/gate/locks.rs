@@ -7,11 +7,12 @@
 //! - Every lock ends: by a release, or with its lease.
 //! - The end of a lock with waiters is reported once. The waiters themselves are in `queue`.
 
+use super::lock_table::LockTable;
 use crate::id::{KeyHash, NamespaceId, NodeId, TransactionId};
 use crate::tier::in_use::InUse;
 use crate::time::Mono;
 use crate::value::Version;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The memory of a lock.
 pub(crate) const LOCK_BYTES: u64 = 2 * size_of::<Lock>() as u64;
@@ -62,7 +63,7 @@ struct Lock {
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Locks {
-    locks: BTreeMap<KeyHash, Lock>,
+    locks: LockTable<Lock>,
     /// The keys whose awaited locks have ended.
     ended: VecDeque<KeyHash>,
     /// No lease ends before this time.
@@ -81,13 +82,13 @@ impl Locks {
     /// Whether the key is locked.
     #[inline]
     pub(crate) fn contains(&self, hash: KeyHash) -> bool {
-        !self.locks.is_empty() && self.locks.contains_key(&hash)
+        self.locks.get(hash).is_some()
     }
 
     /// The transaction that holds the key, and the node that placed the lock.
     #[inline]
     pub(crate) fn holder(&self, hash: KeyHash) -> Option<(TransactionId, NodeId)> {
-        if self.locks.is_empty() { None } else { self.locks.get(&hash).map(|lock| (lock.id, lock.decider)) }
+        self.locks.get(hash).map(|lock| (lock.id, lock.decider))
     }
 
     /// Whether this transaction holds the key.
@@ -99,17 +100,15 @@ impl Locks {
     /// because the grant then reports its result.
     #[inline]
     pub(crate) fn stops_edit(&self, hash: KeyHash, me: NodeId) -> bool {
-        self.contains(hash) && self.locks.get(&hash).is_some_and(|lock| lock.is_granted || lock.decider != me)
+        self.locks.get(hash).is_some_and(|lock| lock.is_granted || lock.decider != me)
     }
 
     /// Locks a key until `ends`, or renews the lock. The caller has checked that it may replace the holder.
     pub(crate) fn lock(&mut self, hash: KeyHash, id: TransactionId, decider: NodeId, ends: Mono) {
-        let new =
-            || Lock { id, decider, ends, is_granted: false, reserved_in_run: None, ends_with: None, is_awaited: false };
-        if !self.contains(hash) {
+        let lock = self.locks.get_or_insert_with(hash, || {
             self.in_use.enter(hash);
-        }
-        let lock = self.locks.entry(hash).or_insert_with(new);
+            Lock { id, decider, ends, is_granted: false, reserved_in_run: None, ends_with: None, is_awaited: false }
+        });
         lock.is_granted &= lock.id == id;
         // The sender relies on the lease of its grant.
         let ends = if lock.id == id { ends.max(lock.ends) } else { ends };
@@ -119,7 +118,7 @@ impl Locks {
 
     /// Records the grant of a lock. `key` is given if the reserved version continues a run of this process.
     pub(crate) fn grant(&mut self, hash: KeyHash, key: Option<(NamespaceId, &[u8])>) {
-        let Some(lock) = self.locks.get_mut(&hash) else { return };
+        let Some(lock) = self.locks.get_mut(hash) else { return };
         lock.is_granted = true;
         if let (None, Some((namespace, key))) = (&lock.reserved_in_run, key) {
             lock.reserved_in_run = Some((namespace, key.into()));
@@ -129,7 +128,7 @@ impl Locks {
 
     /// `writer` is about to send the effect of this transaction. The lock ends when this copy has stored `version`.
     pub(crate) fn expect_effect(&mut self, hash: KeyHash, id: TransactionId, writer: NodeId, version: Version) {
-        if let Some(lock) = self.locks.get_mut(&hash).filter(|lock| lock.id == id) {
+        if let Some(lock) = self.locks.get_mut(hash).filter(|lock| lock.id == id) {
             (lock.decider, lock.ends_with) = (writer, Some(Release::Stored(version)));
         }
     }
@@ -137,7 +136,7 @@ impl Locks {
     /// This node, `me`, has stored the effect of this transaction. It keeps the lock until a write quorum has
     /// `version`, or until `ends`.
     pub(crate) fn expect_quorum(&mut self, hash: KeyHash, id: TransactionId, me: NodeId, version: Version, ends: Mono) {
-        if let Some(lock) = self.locks.get_mut(&hash).filter(|lock| lock.id == id) {
+        if let Some(lock) = self.locks.get_mut(hash).filter(|lock| lock.id == id) {
             self.bytes -= lock.reserved_in_run.take().map_or(0, |(_, key)| key.len() as u64);
             (lock.decider, lock.ends, lock.ends_with) = (me, ends, Some(Release::Acknowledged(version)));
             self.due = Some(self.due.map_or(ends, |due| due.min(ends)));
@@ -159,7 +158,7 @@ impl Locks {
     }
 
     fn release_of(&self, hash: KeyHash) -> Option<Release> {
-        self.locks.get(&hash)?.ends_with
+        self.locks.get(hash)?.ends_with
     }
 
     /// Releases the key, if this transaction holds it.
@@ -172,14 +171,14 @@ impl Locks {
     /// Releases the key without its effect. A lock with an open reservation in a run is left to `expire`, which is then
     /// due.
     pub(super) fn abandon(&mut self, hash: KeyHash, id: TransactionId, now: Mono) {
-        match self.locks.get_mut(&hash).filter(|lock| lock.id == id && lock.reserved_in_run.is_some()) {
+        match self.locks.get_mut(hash).filter(|lock| lock.id == id && lock.reserved_in_run.is_some()) {
             Some(lock) => (lock.ends, self.due) = (now, Some(now)),
             None => self.unlock(hash, id),
         }
     }
 
     fn remove(&mut self, hash: KeyHash) -> Option<Lapsed> {
-        let Lock { is_awaited, reserved_in_run, .. } = self.locks.remove(&hash)?;
+        let Lock { is_awaited, reserved_in_run, .. } = self.locks.remove(hash)?;
         self.in_use.leave(hash);
         self.ended.extend(is_awaited.then_some(hash));
         if self.locks.is_empty() {
@@ -192,7 +191,7 @@ impl Locks {
 
     /// Makes `next_ended` report the end of the key's lock.
     pub(super) fn report_end(&mut self, hash: KeyHash) {
-        match self.locks.get_mut(&hash) {
+        match self.locks.get_mut(hash) {
             Some(lock) => lock.is_awaited = true,
             None => self.ended.push_back(hash),
         }
@@ -219,10 +218,11 @@ impl Locks {
         if self.due.is_none_or(|due| due > now) {
             return Vec::new();
         }
-        let ended: Vec<KeyHash> =
-            self.locks.iter().filter(|(_, lock)| lock.ends <= now).map(|(hash, _)| *hash).collect();
+        let mut ended: Vec<KeyHash> =
+            self.locks.iter().filter(|(_, lock)| lock.ends <= now).map(|(hash, _)| hash).collect();
+        ended.sort_unstable();
         let lapsed = ended.into_iter().filter_map(|hash| self.remove(hash)).collect();
-        self.due = self.locks.values().map(|lock| lock.ends).min();
+        self.due = self.locks.iter().map(|(_, lock)| lock.ends).min();
         lapsed
     }
 

@@ -1,6 +1,6 @@
 //! The gate: decides which requests wait at a key, and queues them.
 //!
-//! - `locked`, `locks`: a transaction has locked the key
+//! - `locked`, `locks`, `lock_table`: a transaction has locked the key
 //! - `cold`: its value is on the disk
 //! - `queue`: holds all that waits, also the writes that wait for a pull (`context::pulls`)
 //!
@@ -8,6 +8,7 @@
 //! without a lock in a shard without a tier costs two checks.
 
 mod cold;
+mod lock_table;
 mod locked;
 pub(crate) mod locks;
 pub(crate) mod queue;

@@ -1,0 +1,64 @@
+//! The hash table of a shard's locks. While a large transaction commits, every request looks up its key here.
+
+use crate::id::KeyHash;
+use hashbrown::HashTable;
+
+/// The table shrinks when its capacity exceeds this multiple of its entries.
+const SPARE_FACTOR: usize = 8;
+/// The table keeps this capacity, so that small transactions do not resize it.
+const KEPT_ENTRIES: usize = 256;
+
+/// A map from key hashes. Its values are boxed, so that a resize moves only 16 bytes for each.
+#[derive(Debug)]
+pub(super) struct LockTable<T>(HashTable<(KeyHash, Box<T>)>);
+
+impl<T> Default for LockTable<T> {
+    fn default() -> Self {
+        Self(HashTable::new())
+    }
+}
+
+/// The high bits of a key hash choose its shard, so the table must not rely on them.
+#[inline]
+fn spread(hash: KeyHash) -> u64 {
+    hash.0.wrapping_mul(0x9E37_79B9_7F4A_7C15)
+}
+
+impl<T> LockTable<T> {
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn get(&self, hash: KeyHash) -> Option<&T> {
+        if self.is_empty() { None } else { self.0.find(spread(hash), |it| it.0 == hash).map(|it| &*it.1) }
+    }
+
+    pub(super) fn get_mut(&mut self, hash: KeyHash) -> Option<&mut T> {
+        self.0.find_mut(spread(hash), |it| it.0 == hash).map(|it| &mut *it.1)
+    }
+
+    pub(super) fn get_or_insert_with(&mut self, hash: KeyHash, new: impl FnOnce() -> T) -> &mut T {
+        let entry = self.0.entry(spread(hash), |it| it.0 == hash, |it| spread(it.0));
+        &mut entry.or_insert_with(|| (hash, Box::new(new()))).into_mut().1
+    }
+
+    pub(super) fn remove(&mut self, hash: KeyHash) -> Option<T> {
+        let ((_, value), _) = self.0.find_entry(spread(hash), |it| it.0 == hash).ok()?.remove();
+        if self.0.capacity() > (2 * KEPT_ENTRIES).max(SPARE_FACTOR * self.len()) {
+            self.0.shrink_to(KEPT_ENTRIES.max(2 * self.len()), |it| spread(it.0));
+        }
+        Some(*value)
+    }
+
+    /// The entries, in no useful order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (KeyHash, &T)> {
+        self.0.iter().map(|(hash, value)| (*hash, &**value))
+    }
+}
