@@ -71,6 +71,8 @@ const MESSAGES_PER_BATCH: usize = 8;
 const CLOSE_WITHIN: Duration = Duration::from_secs(120);
 /// How often a worker publishes its statistics.
 pub(crate) const TICK: Duration = Duration::from_millis(500);
+/// Between its own deadlines the control plane runs at most this often. A busy shard's timers fire each millisecond.
+const CONTROL_EVERY: Duration = Duration::from_millis(20);
 /// Close code of a link whose peer broke the protocol.
 pub(crate) const VIOLATION_CODE: u32 = 2;
 /// Close code of a stopping node.
@@ -523,6 +525,7 @@ pub(crate) async fn read_gossip(worker_ref: WorkerRef, link: Link) {
 /// Calls the core at each of its deadlines.
 pub(crate) async fn run_timer(worker_ref: WorkerRef) {
     let rearm = worker_ref.borrow().rearm.clone();
+    let mut control_due = Mono::default();
     loop {
         let deadline = {
             let worker = &mut *worker_ref.borrow_mut();
@@ -534,7 +537,11 @@ pub(crate) async fn run_timer(worker_ref: WorkerRef) {
                 let worker = &mut *worker_ref.borrow_mut();
                 let now = worker.begin();
                 worker.tick(now);
-                worker.control_timeout(now);
+                let own_due = worker.control.as_ref().and_then(ControlPlane::poll_timeout);
+                if own_due.is_some_and(|due| due.min(control_due) <= now.mono) {
+                    worker.control_timeout(now);
+                    control_due = now.mono + CONTROL_EVERY;
+                }
                 worker.finish(now, &worker_ref);
             }
             () = rearm.notified() => {}
