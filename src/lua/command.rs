@@ -6,8 +6,8 @@ use crate::{DEPTH_MAX, Stop, messages, number};
 use bytes::{Bytes, BytesMut};
 use mlua::{IntoLua, Lua, LuaString, MultiValue, Value};
 
-/// Room for a number as an argument.
-const NUMBER_BYTES: usize = 24;
+/// The arguments of a command share a buffer with so many bytes for each. Longer ones take further buffers.
+const ARGUMENT_BYTES: usize = 32;
 /// Fewest bytes of one element of a reply.
 const ELEMENT_BYTES_MIN: usize = 3;
 
@@ -35,26 +35,22 @@ fn arguments(budget: &Budget, values: &MultiValue) -> Outcome<Vec<Bytes>> {
     if values.is_empty() {
         return fail("Please specify at least one argument for this call");
     }
-    // One long string can be many arguments, so the sum is checked before anything is copied.
-    let mut total = 0;
-    for value in values {
-        total += match value {
-            Value::String(text) => text.as_bytes().len(),
-            Value::Integer(_) | Value::Number(_) => NUMBER_BYTES,
-            _ => return fail("Command arguments must be strings or integers"),
-        };
-    }
-    budget.hold(total + values.len() * size_of::<Bytes>())?;
-    let mut buffer = BytesMut::with_capacity(total);
-    let mut arguments = Vec::with_capacity(values.len());
-    for value in values {
-        if let Value::String(text) = value {
-            buffer.extend_from_slice(&text.as_bytes());
-        } else if let Some(number) = as_number(value) {
-            buffer.extend_from_slice(number::shortest(number).as_bytes());
-        }
-        budget.step_over(buffer.len())?;
+    let mut buffer = BytesMut::with_capacity(values.len() * ARGUMENT_BYTES);
+    let (mut arguments, mut total) = (Vec::with_capacity(values.len()), 0);
+    let mut add = |argument: &[u8]| {
+        // One long string can be many arguments, so the sum is checked before each copy.
+        total += size_of::<Bytes>() + argument.len();
+        budget.hold(total)?;
+        buffer.extend_from_slice(argument);
         arguments.push(buffer.split().freeze());
+        budget.step_over(argument.len())
+    };
+    for value in values {
+        match (value, as_number(value)) {
+            (Value::String(text), _) => add(&text.as_bytes())?,
+            (_, Some(number)) => add(number::shortest(number).as_bytes())?,
+            _ => return fail("Command arguments must be strings or integers"),
+        }
     }
     Ok(arguments)
 }

@@ -119,12 +119,10 @@ impl State {
     }
 
     fn list(&self, items: &[Bytes]) -> Outcome<Value> {
-        let table = self.lua.create_table_with_capacity(items.len(), 0)?;
-        for (index, item) in items.iter().enumerate() {
-            self.context.budget.step_over(item.len())?;
-            table.raw_seti(index + 1, LuaString::wrap(item))?;
-        }
-        Ok(Value::Table(table))
+        let budget = &self.context.budget;
+        let strings = items.iter().map(|item| budget.step_over(item.len()).ok().map(|()| LuaString::wrap(item)));
+        let table = self.lua.create_sequence_from(strings)?;
+        budget.stopped().map_or(Ok(Value::Table(table)), |stop| Err(stop.into()))
     }
 
     fn run(&mut self, script: &Script, invocation: &Invocation<'_>) -> Outcome<Bytes> {
