@@ -7,6 +7,7 @@
 //! A job that has waited for its timeout is refused. The wait of a job in a pipeline begins when the one before it has
 //! ended.
 
+use super::commit_delay::{CommitDelay, DELAY_MAX};
 use super::group::GROUP_TIME;
 use super::{GROUP_MAX, Job, Outcome, Transactions};
 use crate::exec::scheduler;
@@ -45,6 +46,10 @@ struct Lane {
     tasks: Vec<u64>,
     /// The tasks that run slow groups, each with the keys of its group.
     slow: Vec<(u64, HashSet<u64, RandomState>)>,
+    /// The keys of the submissions that have ended. They stay in the lane until its next group begins.
+    ended_keys: Vec<u64>,
+    /// A task waits until the queue has this length.
+    awaited: Option<(usize, oneshot::Sender<()>)>,
 }
 
 impl Lane {
@@ -84,6 +89,10 @@ impl Lanes {
         }
         let needs_task = lane.tasks.is_empty() && lane.may_run(&submission);
         lane.queue.push_back(submission);
+        if let Some((_, sender)) = lane.awaited.take_if(|(length, _)| lane.queue.len() >= *length) {
+            // The task may have stopped waiting.
+            let _ = sender.send(());
+        }
         needs_task.then(|| self.add_task(number))
     }
 
@@ -105,23 +114,34 @@ impl Lanes {
         needs_task.then(|| self.add_task(self.lane_of_task[&task]))
     }
 
-    /// The group of a task has ended.
-    fn end_group(&mut self, task: u64) {
+    /// The group of a task has ended. Returns the number of submissions that have all their outcomes now.
+    fn end_group(&mut self, task: u64, group: Vec<Submission>, outcomes: Vec<Outcome>) -> usize {
         let lane = self.lane(task);
         lane.tasks.extend(lane.slow.extract_if(.., |(other, _)| *other == task).map(|_| task));
+        let before = group.len() + lane.queue.len();
+        let (mut outcomes, mut group) = (outcomes.into_iter(), group.into_iter());
+        while outcomes.len() > 0
+            && let Some(submission) = group.next()
+        {
+            self.advance(task, submission, outcomes.by_ref());
+        }
+        let queue = &mut self.lane(task).queue;
+        group.rev().for_each(|unstarted| queue.push_front(unstarted));
+        before - queue.len()
     }
 
     /// Moves the lane with fewer keys into the other, and returns that one.
     fn merge(&mut self, one: u64, other: u64) -> u64 {
         let (from, into) =
             if self.lanes[&one].keys.len() < self.lanes[&other].keys.len() { (one, other) } else { (other, one) };
-        let Lane { queue, keys, tasks, slow } = self.lanes.remove(&from).unwrap_or_default();
+        let Lane { queue, keys, tasks, slow, ended_keys, awaited: _ } = self.lanes.remove(&from).unwrap_or_default();
         self.lane_of_key.extend(keys.keys().map(|key| (*key, into)));
         self.lane_of_task.extend(tasks.iter().chain(slow.iter().map(|(task, _)| task)).map(|task| (*task, into)));
         let lane = self.lanes.entry(into).or_default();
         lane.keys.extend(keys);
         lane.tasks.extend(tasks);
         lane.slow.extend(slow);
+        lane.ended_keys.extend(ended_keys);
         lane.queue.extend(queue);
         into
     }
@@ -132,6 +152,7 @@ impl Lanes {
 
     /// Takes the next group for a task. An empty group ends the task.
     fn take_group(&mut self, task: u64) -> Vec<Submission> {
+        self.release_ended_keys(task);
         let (lane, mut group, mut count) = (self.lane(task), Vec::new(), 0);
         let size =
             |submission: &Submission| if submission.jobs[0].is_slow.get() { GROUP_MAX } else { submission.jobs.len() };
@@ -164,17 +185,37 @@ impl Lanes {
         if !submission.jobs.is_empty() && !is_returned {
             return self.lane(task).queue.push_back(Submission { since: Instant::now(), ..submission });
         }
-        let lane = self.lanes.get_mut(&self.lane_of_task[&task]).expect("a task has a lane");
-        for key in &submission.keys {
-            let count = lane.keys.get_mut(key).expect("the submission has entered it");
-            *count -= 1;
-            if *count == 0 {
-                lane.keys.remove(key);
-                self.lane_of_key.remove(key);
-            }
-        }
+        self.lane(task).ended_keys.append(&mut submission.keys);
         // The connection may have closed.
         let _ = submission.outcomes.send(submission.done);
+    }
+
+    fn release_ended_keys(&mut self, task: u64) {
+        let lane = self.lanes.get_mut(&self.lane_of_task[&task]).expect("a task has a lane");
+        for key in lane.ended_keys.drain(..) {
+            let count = lane.keys.get_mut(&key).expect("its submission has entered it");
+            *count -= 1;
+            if *count == 0 {
+                lane.keys.remove(&key);
+                self.lane_of_key.remove(&key);
+            }
+        }
+    }
+
+    /// Returns a receiver that ends when `more` submissions have joined the queue; `None` if the next group would gain
+    /// little by them.
+    fn await_more(&mut self, task: u64, more: usize) -> Option<oneshot::Receiver<()>> {
+        let lane = self.lane(task);
+        let queued: usize = lane.queue.iter().take(GROUP_MAX).map(|submission| submission.jobs.len()).sum();
+        let length = (lane.queue.len() + more).min(GROUP_MAX);
+        // Without a common key, the clients are faster in lanes of their own.
+        let has_common_key = length > 1 && lane.keys.values().any(|count| *count > 1);
+        if more == 0 || !has_common_key || 2 * queued > GROUP_MAX || lane.tasks.len() > 1 {
+            return None;
+        }
+        let (sender, receiver) = oneshot::channel();
+        lane.awaited = Some((length, sender));
+        Some(receiver)
     }
 
     /// Refuses the first job of each submission that has waited too long.
@@ -194,6 +235,7 @@ impl Lanes {
             );
             self.advance(task, submission, [Outcome::Failed(Reply::Error(text))].into_iter());
         }
+        self.release_ended_keys(task);
     }
 }
 
@@ -221,7 +263,7 @@ impl Transactions {
     }
 
     async fn serve_lane(self: Rc<Self>, task: u64) {
-        let mut checked = Instant::now();
+        let (mut checked, mut delay) = (Instant::now(), CommitDelay::default());
         loop {
             let group = {
                 let mut lanes = self.lanes();
@@ -236,8 +278,9 @@ impl Transactions {
             }
             let mut jobs: Vec<&Job> = group.iter().flat_map(|submission| &submission.jobs).collect();
             jobs.truncate(jobs.iter().position(|job| job.is_slow.get()).map_or(jobs.len(), |slow| slow.max(1)));
+            let begun = Instant::now();
             let outcomes = {
-                let (mut running, begun) = (pin!(self.run_group(&jobs)), Instant::now());
+                let mut running = pin!(self.run_group(&jobs));
                 loop {
                     match tokio::time::timeout(OVERDUE_CHECK, &mut running).await {
                         Ok(outcomes) => break outcomes,
@@ -251,14 +294,16 @@ impl Transactions {
                     }
                 }
             };
-            let (mut outcomes, mut group, mut lanes) = (outcomes.into_iter(), group.into_iter(), self.lanes());
-            lanes.end_group(task);
-            while outcomes.len() > 0
-                && let Some(submission) = group.next()
-            {
-                lanes.advance(task, submission, outcomes.by_ref());
+            let ended = Instant::now();
+            let returning = {
+                let mut lanes = self.lanes();
+                let answered = lanes.end_group(task, group, outcomes);
+                if delay.on_group(ended - begun) { lanes.await_more(task, answered) } else { None }
+            };
+            if let Some(returning) = returning {
+                let have_returned = tokio::time::timeout(DELAY_MAX, returning).await.is_ok_and(|it| it.is_ok());
+                delay.on_delay(ended.elapsed(), have_returned);
             }
-            group.rev().for_each(|unstarted| lanes.lane(task).queue.push_front(unstarted));
         }
     }
 }

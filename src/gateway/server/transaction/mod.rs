@@ -5,6 +5,7 @@
 //!
 //! - `forwarding`: sends jobs whose keys conflict with those of other gateways to one of them
 //! - `lanes`: queues jobs with common keys, and runs those that wait as one group
+//! - `commit_delay`: lets a busy lane wait for a larger group
 //! - `group`: the attempts and the commit of one group
 //! - `session`: runs the commands of one job in one attempt
 //! - `script`: `EVAL`, `FCALL`, `SCRIPT`, and the commands that a script calls
@@ -12,6 +13,7 @@
 //! Until all members know transactions, jobs run in *direct mode*: their commands go to the mesh one by one. Only the
 //! first write is conditional on what the job has read.
 
+mod commit_delay;
 pub(crate) mod forwarding;
 mod group;
 mod lanes;
