@@ -17,7 +17,7 @@
 //! }
 //! ```
 //!
-//! No other call changes state. `Now.mono` decides timeouts, and `Now.wall` expiry and versions. All randomness comes
+//! Only the driver changes state. `Now.mono` decides timeouts, and `Now.wall` expiry and versions. All randomness comes
 //! from the seed in the configuration. So the same inputs at the same times give the same outputs, in any process. The
 //! rigs in `testing` and the simulator rely on this, and `clippy.toml` bans clocks, threads and unordered maps.
 //!

@@ -1,14 +1,11 @@
 //! Answers the reads of other coordinators, and locks the local copy for their transactions.
 
 use crate::context::Context;
-use crate::context::gate::locks::LOCK_BYTES;
-use crate::id::{NodeId, TransactionId};
+use crate::id::TransactionId;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::storage::LocalCopy;
-use crate::transaction::LEASE_MAX;
 use crate::wire::peer::{Found, Header, KeyRef, PeerMessage, Refusal, ReplicaState};
-use std::time::Duration;
 
 /// The fields of `PeerMessage::Read` or `PeerMessage::Lock`.
 pub(crate) struct ReadRequest<'a> {
@@ -38,7 +35,9 @@ pub(crate) fn on_read(
     let found = match admitted {
         Err(refusal) => Found::Refused(refusal),
         Ok(_) if decides && !gives_way(cx) => Found::Refused(Refusal::Undecided),
-        Ok(_) if state != ReplicaState::Fallback && lock.is_some_and(|lock| !take_lock(cx, from.node, key, lock)) => {
+        Ok(_)
+            if state != ReplicaState::Fallback && lock.is_some_and(|lock| !cx.lock_for_peer(from.node, key, lock)) =>
+        {
             Found::Refused(Refusal::Overloaded)
         }
         Ok(rules) => {
@@ -61,14 +60,4 @@ pub(crate) fn on_read(
     if was_read {
         cx.replica.sample_use(key.hash);
     }
-}
-
-/// Locks this copy for another node. Returns `false` if there is no memory.
-fn take_lock(cx: &mut Context, from: NodeId, key: &KeyRef<'_>, (id, lease_ms): (TransactionId, u32)) -> bool {
-    let fits = cx.make_room_for(LOCK_BYTES);
-    if fits {
-        let lease = Duration::from_millis(u64::from(lease_ms)).min(LEASE_MAX);
-        cx.locks.lock(key.hash, id, from, cx.now.mono + lease);
-    }
-    fits
 }

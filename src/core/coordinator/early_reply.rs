@@ -22,11 +22,11 @@ use crate::prediction::ReadKind;
 use crate::storage::{LocalCopy, Lookup};
 use crate::value::Version;
 use crate::wire::carried_vote::{BYTES, CarriedVote};
-use crate::wire::client::QuorumInfo;
-use crate::wire::peer::{PeerMessage, ReplicaState};
+use crate::wire::client::{Consistency, QuorumInfo};
+use crate::wire::peer::{KeyRef, PeerMessage, ReplicaState};
 
 /// The quorum that the forwarding and the deciding owner make together.
-const BOTH: u8 = 2;
+pub(super) const BOTH: u8 = 2;
 
 /// The fields of `PeerMessage::Decided`.
 pub(crate) struct Decision<'a> {
@@ -70,21 +70,33 @@ impl<Votes> Write<Votes> {
 impl Coordinator {
     /// The read vote of the local copy, for a conditional write that this node forwards.
     pub(super) fn vote_to_carry(&self, cx: &mut Context, classified: &Classified<'_>) -> Option<[u8; BYTES]> {
-        let Classified { request, hash, .. } = *classified;
-        let (rules, spec, _) = self.own_quorum_spec(cx, request.namespace, hash, request.consistency)?;
+        let (vote, is_live) = self.vote_on(cx, &classified.key(), classified.request.consistency)?;
+        cx.stats.replica_reads += 1;
+        cx.replica.sample_read(classified.hash, ReadKind::Internal, is_live);
+        Some(vote)
+    }
+
+    /// The read vote of the local copy, and whether that copy has a live value. It counts no read.
+    #[inline]
+    pub(super) fn vote_on(
+        &self,
+        cx: &mut Context,
+        key: &KeyRef<'_>,
+        consistency: Consistency,
+    ) -> Option<([u8; BYTES], bool)> {
+        let hash = key.hash;
+        let (rules, spec, _) = self.own_quorum_spec(cx, key.namespace, hash, consistency)?;
         // With two layouts, nodes number the members differently.
         if spec.read != BOTH || cx.view.other_layout.is_some() || cx.locks.contains(hash) || cx.waits_for_load(hash) {
             return None;
         }
         let (slot, wall) = (rules.slot, cx.replica.served_until(cx.now));
-        let (held, is_live) = match cx.replica.read_version(&cx.hints, slot, &classified.key()) {
+        let (held, is_live) = match cx.replica.read_version(&cx.hints, slot, key) {
             LocalCopy::Entry(entry) => (Some(entry.version), entry.is_live(wall)),
             LocalCopy::Absent { .. } => (None, false),
             LocalCopy::Cold(_) => return None,
         };
-        cx.stats.replica_reads += 1;
-        cx.replica.sample_read(hash, ReadKind::Internal, is_live);
-        Some(CarriedVote::write(cx.view.ring.as_ref()?.name(), cx.routes.me()?, held))
+        Some((CarriedVote::write(cx.view.ring.as_ref()?.name(), cx.routes.me()?, held), is_live))
     }
 
     /// The deciding owner has applied the forwarded edit `id`.

@@ -10,6 +10,7 @@ use super::in_flight::Operation;
 use super::reply::deliver;
 use super::request::{Refused, RequestKey, Task, refused};
 use super::transactions::batch_log::BatchLog;
+use super::transactions::forwarded_lock::ForwardedLock;
 use crate::context::Context;
 use crate::features::Feature;
 use crate::id::{KeyHash, NodeId};
@@ -34,6 +35,8 @@ pub(super) struct Forwarded {
     pub(super) to: u16,
     /// Whether the request may change an entry there.
     pub(super) writes: bool,
+    /// The lock that this node completes after a provisional grant.
+    pub(super) lock: Option<ForwardedLock>,
 }
 
 /// Whether `member` understands a request that needs this feature.
@@ -126,10 +129,13 @@ impl Coordinator {
         // Only the client's own node has a vote that is as fresh as the request.
         let takes_vote = matches!(classified.intent, Intent::Step(bytes, _) if step::takes_vote(bytes));
         let wants_vote = is_embedded && (reads_first || takes_vote) && request.vote.is_none();
-        let own_vote = if wants_vote { self.vote_to_carry(cx, classified) } else { None };
-        let vote = own_vote.as_ref().map(CarriedVote).or(request.vote);
+        let lock = if is_embedded { self.lock_to_forward(cx, classified) } else { None };
+        let own_vote = if wants_vote { self.vote_to_carry(cx, classified) } else { lock.map(|lock| lock.vote) };
+        // This node must lock the copy that has voted for a lock, so it drops a client's vote.
+        let is_lock = matches!(classified.intent, Intent::Step(bytes, _) if step::is_lock(bytes));
+        let vote = own_vote.as_ref().map(CarriedVote).or(request.vote.filter(|_| !is_lock));
         let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);
-        let forwarded = Forwarded { task: Task { origin, subject, deadline }, started: now, to, writes };
+        let forwarded = Forwarded { task: Task { origin, subject, deadline }, started: now, to, writes, lock };
         let (id, _) = self.requests.park(cx, Operation::Forwarded(forwarded), None);
         cx.stats.forwarded += 1;
         let (deadline_ms, sent) = (cx.millis_until(deadline), now.millis());
@@ -156,7 +162,9 @@ impl Coordinator {
         }
         let id = OperationId(reply.id);
         match self.requests.get(id) {
-            Some(Operation::Forwarded(Forwarded { task, started, to, .. })) if cx.member_of(from) == Some(*to) => {
+            Some(Operation::Forwarded(Forwarded { task, started, to, lock, .. }))
+                if cx.member_of(from) == Some(*to) =>
+            {
                 // The reply that follows an early one was held back, so it is no sample of the latency.
                 if task.origin == Origin::Nobody && task.subject.options.embedded {
                     return self.requests.remove(cx, id);
@@ -165,7 +173,8 @@ impl Coordinator {
                 if matches!(reply.status, Status::ClockSkew | Status::NotReady) {
                     cx.peers.on_refused(*to, cx.now.mono);
                 }
-                deliver(task.origin, *reply, out);
+                let completed = lock.as_ref().map(|lock| self.complete_lock(cx, (&task.subject, lock), from, reply));
+                deliver(task.origin, completed.unwrap_or(*reply), out);
                 self.requests.remove(cx, id);
             }
             Some(Operation::DirectRead(_)) => {
@@ -177,7 +186,7 @@ impl Coordinator {
     }
 
     pub(super) fn time_out_forwarded(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
-        if let Some(&Operation::Forwarded(Forwarded { ref task, started, to, writes })) = self.requests.get(id)
+        if let Some(&Operation::Forwarded(Forwarded { ref task, started, to, writes, .. })) = self.requests.get(id)
             && task.deadline <= cx.now.mono
         {
             cx.peers.on_timeout(to, started, cx.now.mono);

@@ -357,7 +357,8 @@ mod tests {
             degraded: false,
         };
         let task = Task { origin: Origin::Nobody, subject, deadline: Mono(u64::MAX) };
-        requests.park(cx, Operation::Forwarded(Forwarded { task, started: Mono(0), to: 0, writes: false }), None).0
+        let forwarded = Forwarded { task, started: Mono(0), to: 0, writes: false, lock: None };
+        requests.park(cx, Operation::Forwarded(forwarded), None).0
     }
 
     #[test]

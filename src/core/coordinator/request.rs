@@ -81,11 +81,13 @@ pub(super) struct ConditionalWrite {
     pub(super) left_to: Option<NodeId>,
     /// An owner has refused the read, because another node has locked its copy.
     pub(super) met_lock: bool,
+    /// Its lock has counted a carried vote, whose copy is not locked yet.
+    pub(super) is_provisional: bool,
 }
 
 impl ConditionalWrite {
     pub(super) fn new(change: ConditionalOp, condition: Condition) -> Self {
-        Self { change, condition, careful: false, left_to: None, met_lock: false }
+        Self { change, condition, careful: false, left_to: None, met_lock: false, is_provisional: false }
     }
 }
 

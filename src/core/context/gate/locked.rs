@@ -7,14 +7,15 @@
 //! | lock, of an older transaction or one without other locks | 100 ms | gets `Conflict` |
 //! | any other lock | no | gets `Conflict` |
 
-use super::locks::{Class, Lapsed};
+use super::locks::{Class, LOCK_BYTES, Lapsed};
 use super::queue::{Reason, Waiter};
 use super::waiting;
 use crate::context::Context;
-use crate::id::{KeyHash, TransactionId};
+use crate::id::{KeyHash, NodeId, TransactionId};
 use crate::intent::{Classified, Intent};
 use crate::origin::{Origin, Sender};
 use crate::storage::Lookup;
+use crate::transaction::LEASE_MAX;
 use crate::transaction::effect::{Effect, with_new_run};
 use crate::transaction::step::Step;
 use crate::wire::peer::KeyRef;
@@ -134,6 +135,21 @@ impl Context {
         let time = self.now.mono + TIMER_SLACK;
         let hash = self.waiters.first_overdue(Reason::Lock, time)?;
         Some((hash, self.waiters.take_overdue((hash, Reason::Lock), time)))
+    }
+
+    /// Locks this copy for another node. Returns `false` if there is no memory.
+    pub(crate) fn lock_for_peer(
+        &mut self,
+        from: NodeId,
+        key: &KeyRef<'_>,
+        (id, lease_ms): (TransactionId, u32),
+    ) -> bool {
+        let fits = self.make_room_for(LOCK_BYTES);
+        if fits {
+            let lease = Duration::from_millis(u64::from(lease_ms)).min(LEASE_MAX);
+            self.locks.lock(key.hash, id, from, self.now.mono + lease);
+        }
+        fits
     }
 
     /// Ends a lock as if its lease were over. Its effect may still arrive, so the key may begin a new run.

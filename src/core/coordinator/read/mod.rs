@@ -130,7 +130,8 @@ impl Coordinator {
             && !outcome.sloppy
         {
             let quorum_info = quorum_info_of(&outcome, subject, cx.routes.epoch());
-            if let Some(conditional) = &conditional {
+            if let Some(conditional) = &mut conditional {
+                conditional.is_provisional = locks && vote.is_some();
                 let found = in_memory.as_ref().map(CowEntry::copy_of);
                 let found = found.as_ref().map(CowEntry::as_entry);
                 let (known, is_divergent) = (votes.highest(), outcome.divergent);
@@ -144,9 +145,9 @@ impl Coordinator {
             }
             return Ok(());
         }
-        if vote.is_some() && held.is_none() {
-            // A carried vote for "absent" does not say which versions that replica may have forgotten. So ask that
-            // owner too.
+        if vote.is_some() && (held.is_none() || locks) {
+            // A carried vote locks no copy, and one for "absent" does not say which versions that replica may have
+            // forgotten. So ask that owner too.
             for at in (0..owners.len()).filter(|at| owners[*at] != *me) {
                 votes.targets.set(at, ReadResponse::Unasked);
             }

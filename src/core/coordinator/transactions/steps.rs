@@ -210,7 +210,8 @@ impl Coordinator {
         // Every read quorum, every write quorum and every other lock must meet one of the locked copies.
         let (copies, write) = (task.subject.copies, task.subject.write);
         let need = (copies + 1 - read.min(write)).max(copies / 2 + 1);
-        self.start_read(cx, route, task, (need, None), Some(conditional), out)
+        let vote = vote.filter(|vote| matches!(step, Step::Lock(_)) && self.counts_vote(cx, &task, need, *vote));
+        self.start_read(cx, route, task, (need, vote), Some(conditional), out)
     }
 
     /// Decides a step after its quorum read.
@@ -293,7 +294,8 @@ impl Coordinator {
                     if request.known.is_some() {
                         state = with_entry(state, current, request.known);
                     }
-                    answer_state(origin, Status::Ok, &state, quorum_info, out);
+                    let acks = quorum_info.acks - u8::from(conditional.is_provisional);
+                    answer_state(origin, Status::Ok, &state, QuorumInfo { acks, ..quorum_info }, out);
                 }
                 Err(refused) => on_begun(cx, origin, Err(refused), out),
             },

@@ -17,13 +17,13 @@ use crate::wire::peer::PeerMessage;
 use std::time::Duration;
 
 const LOCKED: Status = Status::Overloaded { retry_after_ms: RETRY_WHEN_UNLOCKED };
-const HOLDER: TransactionId = born(5);
+pub(super) const HOLDER: TransactionId = born(5);
 
-const fn born(millis: u64) -> TransactionId {
+pub(super) const fn born(millis: u64) -> TransactionId {
     TransactionId { born: Wall(millis), nonce: 0, round: 0 }
 }
 
-fn lock(id: TransactionId, may_wait: bool) -> Call {
+pub(super) fn lock(id: TransactionId, may_wait: bool) -> Call {
     let lease_ms = u32::try_from(LEASE.as_millis()).unwrap();
     let request = LockRequest { id, lease_ms, known: None, may_wait, floor: Hlc(0), bytes: 0, growth: 0, times: None };
     Call::step("k", &Step::Lock(request).encode())

@@ -4,6 +4,7 @@
 
 mod commits;
 mod faults;
+mod forwarded_locks;
 mod large;
 mod locked_keys;
 pub(crate) mod sender;
