@@ -36,8 +36,9 @@ def kubectl(cluster, arguments):
     if words[:2] == ["get", "statefulset"]:
         fields = {".spec.replicas": len(cluster.pids()), ".spec.updateStrategy.type": cluster.set["spec"]["updateStrategy"]["type"],
                   ".spec.template.spec.containers[0].image": cluster.pod["containers"][0]["image"],
+                  ".spec.template.spec.securityContext": json.dumps(cluster.pod["securityContext"]),
                   ".metadata.generation": 1, ".status.updateRevision": cluster.revision}
-        print(fields[words[-1].removeprefix("jsonpath=").strip("{}")])
+        print(re.sub(r"\{(.*?)\}", lambda path: str(fields.get(path[1], "")), words[-1].removeprefix("jsonpath=")))
     elif words[:2] == ["get", "pod"]:
         print((cluster.folder / f"{words[2]}.revision").read_text())
     elif words[:2] == ["delete", "pod"]:
