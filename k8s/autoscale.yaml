@@ -24,7 +24,8 @@ spec:
             - {type: Pods, value: 3, periodSeconds: 600}
   triggers:
     - type: prometheus
-      # With the threshold 1, the number of pods is the result of the query.
+      # With the threshold 1, the number of pods is the result of the query. Kubernetes ignores a difference of up to
+      # 10 %, so from 10 pods on, one more wanted node adds no pod.
       metricType: AverageValue
       metadata:
         serverAddress: http://prometheus-operated.monitoring:9090

@@ -4,12 +4,14 @@
 Usage: chart_checks.py FOLDER
 
 FOLDER has the overlays as k8s/validate renders them. This program adds chart.yaml, with all values changed.
+It also adds the cases of chart-cases.yaml, as chart-second.yaml and chart/overrides.yaml.
 """
 import http.server
 import json
 import os
 import pathlib
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -18,9 +20,11 @@ from collections.abc import Iterator
 from typing import Any
 
 import yaml  # type: ignore[import-untyped]
+from checks import selects, settings_of
 
 CHART = pathlib.Path(__file__).resolve().parent / "chart"
 Values = dict[str, Any]
+CASES: Values = yaml.safe_load((CHART.parent / "chart-cases.yaml").read_text())
 
 ON, OFF = {"enabled": True}, {"enabled": False}
 BASE: Values = {"memory": "1Gi", "persistence": OFF, "networkPolicy": OFF, "requireZones": False}
@@ -49,9 +53,9 @@ CUSTOM: list[tuple[Values, str]] = [
 ]
 
 
-def helm(*arguments: str, values: Values) -> subprocess.CompletedProcess[str]:
+def helm(*arguments: str, values: Values, chart: pathlib.Path = CHART) -> subprocess.CompletedProcess[str]:
     """Runs helm without the user's clusters and caches."""
-    command = ["helm", *arguments, str(CHART), "--values", "-"]
+    command = ["helm", *arguments, str(chart), "--values", "-"]
     with tempfile.TemporaryDirectory() as home:
         environment = {"PATH": os.environ["PATH"], "HOME": home, "KUBECONFIG": os.devnull}
         return subprocess.run(
@@ -59,8 +63,8 @@ def helm(*arguments: str, values: Values) -> subprocess.CompletedProcess[str]:
         )
 
 
-def render(values: Values) -> str:
-    done = helm("template", values=values)
+def render(values: Values, *flags: str, chart: pathlib.Path = CHART) -> str:
+    done = helm("template", "--skip-tests", *flags, values=values, chart=chart)
     if done.returncode:
         raise SystemExit(f"k8s: helm template with {values}: {done.stderr}")
     return done.stdout
@@ -102,7 +106,8 @@ def overlay_faults(folder: pathlib.Path) -> Iterator[str]:
 
 def value_faults(folder: pathlib.Path) -> Iterator[str]:
     everything = COMPONENTS | {key: value for values, _ in CUSTOM for key, value in values.items()}
-    for key in yaml.safe_load((CHART / "values.yaml").read_text()).keys() - everything.keys() - BASE.keys():
+    others = BASE | CASES["second"]["values"] | CASES["overrides"]["values"]
+    for key in yaml.safe_load((CHART / "values.yaml").read_text()).keys() - everything.keys() - others.keys():
         yield f"no check sets the value {key}: add it to CUSTOM"
     text = render(everything)
     (folder / "chart.yaml").write_text(text)
@@ -117,21 +122,96 @@ def value_faults(folder: pathlib.Path) -> Iterator[str]:
         yield linted.stdout
 
 
+def covers(found: Any, expected: Any) -> bool:
+    """Whether `found` has all fields and list items of `expected`."""
+    if isinstance(expected, dict):
+        return isinstance(found, dict) and all(covers(found.get(key), it) for key, it in expected.items())
+    if isinstance(expected, list):
+        return isinstance(found, list) and all(any(covers(item, it) for item in found) for it in expected)
+    return bool(found == expected)
+
+
+def missing_parts(case: str, text: str) -> Iterator[str]:
+    found = documents(text)
+    pod = next(it for it in found if it["kind"] == "StatefulSet")["spec"]["template"]["spec"]
+    parts = {f"{it['kind']}/{it['metadata']['name']}": it for it in found}
+    parts |= {"pod": pod, "node": pod["containers"][0], "config": settings_of(found)}
+    for name, expected in CASES[case]["expected"].items():
+        if not covers(parts.get(name), expected):
+            yield f"{case}: {name} should have {expected}, and is {parts.get(name)}"
+
+
+def case_faults(folder: pathlib.Path) -> Iterator[str]:
+    (folder / "chart").mkdir(exist_ok=True)
+    for case, file in (("second", "chart-second.yaml"), ("overrides", "chart/overrides.yaml")):
+        text = render(CASES[case]["values"], "--skip-tests=false")
+        (folder / file).write_text(text)
+        yield from missing_parts(case, text)
+    for advice, values in CASES["rejected"].items():
+        done = helm("template", values=values)
+        if not done.returncode or advice not in done.stderr:
+            yield f"{values} should fail with {advice!r}: {done.stderr}"
+    example = yaml.safe_load((CHART.parent / "README.md").read_text().split("<<'YAML'\n")[1].split("YAML\n")[0])
+    if not covers(settings_of(documents(render(example))), {"namespace": [{"name": "default", "ttl_default": "1h"}]}):
+        yield "the example of README.md sets no expiry for database 0"
+
+
+def second_mesh_faults() -> Iterator[str]:
+    values = CASES["second"]["values"]
+    text = render(values, "--skip-tests=false")
+    if shared := re.findall(r'^ +(?:\S*[nN]ame): "?meshwork.*', text, re.MULTILINE):
+        yield f"a second mesh uses names or selectors of the first: {shared}"
+    for it in documents(text):
+        labels = it["metadata"].get("labels", {})
+        if not selects(values["commonLabels"], labels):
+            yield f"{it['kind']} {it['metadata']['name']} lacks commonLabels"
+        if it["kind"] == "Pod" and "app.kubernetes.io/name" in labels:
+            yield "a pod of `helm test` has the label of the nodes"
+    renewed = render(values, "--set=regions.us.ca=-----BEGIN CERTIFICATE-----")
+    if re.findall("checksum/.*", text) == re.findall("checksum/.*", renewed):
+        yield "a region's new authority replaces no pod"
+
+
+def upgrade_faults() -> Iterator[str]:
+    released, flags = CASES["released"], ("any-name", "--is-upgrade")
+    text = render({"commonLabels": {"a": "b"}, "podLabels": {"c": "d"}}, *flags)
+    yield from missing_parts("released", text)
+    found = objects(text)
+    if sorted(found) != released["objects"] or "MESHWORK_RESP__LISTEN" in text:
+        yield f"an upgrade changes the objects, or opens the Redis port: {sorted(found)}"
+        return
+    spec = found["StatefulSet/meshwork"]["spec"]
+    yield from (f"an upgrade changes {key}" for key, it in released["immutable"].items() if spec[key] != it)
+    with tempfile.TemporaryDirectory() as folder:
+        chart = shutil.copytree(CHART, pathlib.Path(folder, "chart"))
+        (chart / "values.yaml").write_text(json.dumps(released["defaults"]))
+        for values in ({}, COMPONENTS):
+            if render(values, *flags, chart=chart) != render(values, *flags):
+                yield f"an upgrade with --reuse-values gives other objects for {values}"
+
+
 class FivePods(http.server.BaseHTTPRequestHandler):
     """A Kubernetes API with one StatefulSet of five pods."""
 
     def do_GET(self) -> None:
         resource = {"name": "statefulsets", "kind": "StatefulSet", "namespaced": True}
+        metadata = {"name": "meshwork", "annotations": {"meta.helm.sh/release-name": "release-name"}}
         answer = {
             "/apis/apps/v1": {"kind": "APIResourceList", "groupVersion": "apps/v1", "resources": [resource]},
             "/apis/apps/v1/namespaces/default/statefulsets/meshwork": {
                 "apiVersion": "apps/v1",
                 "kind": "StatefulSet",
+                "metadata": metadata,
                 "spec": {"replicas": 5},
+            },
+            "/apis/apps/v1/namespaces/default/statefulsets": {
+                "apiVersion": "apps/v1",
+                "kind": "StatefulSetList",
+                "items": [{"metadata": metadata}],
             },
             "/version": {"major": "1", "minor": "32", "gitVersion": "v1.32.0"},
         }.get(self.path.split("?")[0], {})
-        self.send_response(200)
+        self.send_response(404 if self.path.endswith("/jobs") else 200)
         self.send_header("Content-Type", "application/json")
         self.end_headers()
         self.wfile.write(json.dumps(answer).encode())
@@ -148,11 +228,16 @@ def scale_faults() -> Iterator[str]:
             said = helm("template", *flags, values={"replicas": replicas}).stderr
             if ("first run `k8s/scale" in said) != is_rejected:
                 yield f"replicas={replicas} with 5 running pods: {said}"
+        for release, name, advice in (("other", "", "its own name"), ("release-name", "jobs", "a second release")):
+            said = helm("template", release, "--is-upgrade", *flags, values={"fullnameOverride": name}).stderr
+            if advice not in said:
+                yield f"the release {release} with fullnameOverride={name} beside a running mesh: {said}"
         server.shutdown()
 
 
 def main(folder: pathlib.Path) -> int:
     faults = [*overlay_faults(folder), *value_faults(folder), *scale_faults()]
+    faults += [*case_faults(folder), *second_mesh_faults(), *upgrade_faults()]
     for fault in faults:
         print(f"k8s: chart: {fault}", file=sys.stderr)
     if not faults:

@@ -78,6 +78,8 @@ def check(documents, settings, dockerfile):
             copies = min(settings["cluster"].get("n", 3), spec["replicas"])
             if constraint["whenUnsatisfiable"] == "DoNotSchedule" and constraint.get("minDomains", 1) < copies:
                 fault(f"{name}: spread over {constraint['topologyKey']} allows fewer than {copies} domains: set minDomains")
+            if constraint["whenUnsatisfiable"] == "DoNotSchedule" and constraint.get("nodeTaintsPolicy") != "Honor":
+                fault(f"{name}: spread over {constraint['topologyKey']} counts tainted machines: set nodeTaintsPolicy")
 
         service = services.get(spec["serviceName"])
         if service is None:
@@ -333,6 +335,7 @@ def self_test(complete):
         sets.append((whole, settings_of(whole), [
             ((*nodes, "spec", "volumeClaimTemplates"), None),
             ((*pod, "topologySpreadConstraints", 0, "minDomains"), None),
+            ((*pod, "topologySpreadConstraints", 1, "nodeTaintsPolicy"), None),
             ((*inside, "ports"), [port for port in container_of(whole)["ports"] if port["name"] != "redis"]),
             ((*pod, "volumes"), [volume for volume in pod_of(whole)["volumes"] if volume["name"] != "tokens"]),
             (("NetworkPolicy", "meshwork", "spec", "ingress", 0, "ports", 0, "endPort"), None),

@@ -1,5 +1,8 @@
-# The defaults give the same objects as k8s/overlays/production. Their names are fixed, so a Kubernetes namespace holds
-# one mesh. k8s/README.md describes the secrets that the pods need.
+# The defaults give the same objects as k8s/overlays/production. k8s/README.md describes the secrets that the pods need.
+
+# The name of the mesh: of its objects and pods, and the cluster in its certificates. Empty: meshwork.
+# Each release in a namespace needs its own. It cannot change after the installation.
+fullnameOverride: ""
 
 image:
   # Build the image from k8s/Dockerfile, and push it to your registry.
@@ -16,6 +19,8 @@ replicas: 3
 shards: 2
 # Request and limit of each pod. The node takes 75 % of it for data.
 memory: 4Gi
+# Replaces single requests and limits, such as {requests: {cpu: 500m}, limits: {cpu: 2}}. It does not change `shards`.
+resources: {}
 
 # A disk for each pod. Kubernetes rejects a change of these values after the installation.
 persistence:
@@ -23,6 +28,31 @@ persistence:
   size: 20Gi
   # Empty: the cluster's default.
   storageClass: ""
+
+# The SSD tier. See docs/operate/tier.md.
+tier:
+  # Disk space of each node for cold values, such as 10Gi. Empty: no tier.
+  size: ""
+  # Empty: the size.
+  writePerDay: ""
+  # A volume for the tier alone, such as {emptyDir: {}} or an `ephemeral` one. Empty: the disk of `persistence`.
+  volume: {}
+
+# Encryption at rest. Needs the secret meshwork-keys, with the file `keys`. Keep it on once the disks are encrypted.
+encryption:
+  enabled: false
+
+# Other meshes to link with, by name. See docs/operate/regions.md.
+#   us:
+#     seeds: ["mesh.us.example:7400"]
+#     ca: the text of its ca.pem, as from --set-file regions.us.ca=FILE
+#     cluster: its cluster name; the default is that of this mesh
+#     peers: [{ipBlock: {cidr: 10.8.0.0/16}}]   # for the network policy, in both directions
+regions: {}
+# A UDP load balancer for regions that cannot reach the pods. Also takes loadBalancerClass and loadBalancerSourceRanges.
+regionService:
+  enabled: false
+  annotations: {}
 
 # true: the pods need three zones, and each node learns its zone. false: the scheduler only prefers to spread them.
 requireZones: true
@@ -33,10 +63,30 @@ guardedRollout: false
 # Only pods with the label meshwork-client: "true", and Prometheus, reach the nodes.
 networkPolicy:
   enabled: true
+  # Further rules, as in a NetworkPolicy. Without them, sidecars reach only DNS.
+  extraIngress: []
+  extraEgress: []
 
 # Port 6379 for Redis clients, with TLS and passwords. Needs the secret meshwork-tokens.
 redis:
   enabled: false
+  # true: database 0 is the namespace db0, which is on disk and never evicts. Existing keys do not move there.
+  durable: false
+
+# The Service of the Redis port. Also takes nodePort, externalTrafficPolicy, loadBalancerClass and loadBalancerSourceRanges.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# Names of the secrets. Empty: the name of the mesh with this key, such as meshwork-tls.
+secrets:
+  tls: ""
+  admin: ""
+  tokens: ""
+  metrics: ""
+  keys: ""
+  # The files in `tls` and `admin`. meshwork: as `meshwork cert` names them. kubernetes: ca.crt, tls.crt and tls.key.
+  tlsFormat: meshwork
 
 # cert-manager makes and renews the secrets meshwork-tls and meshwork-admin.
 certManager:
@@ -49,13 +99,53 @@ monitoring:
   enabled: false
   # Labels by which your Prometheus selects objects, such as {release: kube-prometheus-stack}.
   labels: {}
+  # The rules and dashboards cover all meshes of a Prometheus, so only one release needs them.
+  rules: true
+  dashboards: true
 
 # Settings of the nodes by section, such as {log: {level: debug}}. See docs/reference/configuration.md.
 settings: {}
 # The [[namespace]] tables of the nodes, such as [{name: sessions, ttl_default: 3600000}].
 namespaces: []
 
+# Labels of all objects except the disks, and of the nodes' pods alone.
+commonLabels: {}
+podLabels: {}
 podAnnotations: {}
+
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+affinity: {}
+# Replaces the constraints of requireZones. A constraint without a labelSelector selects the pods of this mesh.
+topologySpreadConstraints: []
+
+serviceAccount:
+  create: false
+  # Empty: the name of the mesh with `create`, else the default account.
+  name: ""
+  annotations: {}
+  # Mounts the account's token, for sidecars. The nodes never call the Kubernetes API.
+  automount: false
+
+# Replace single fields of the defaults: user and group 65532, a read-only root, and the Pod Security level "restricted".
+podSecurityContext: {}
+securityContext: {}
+# true: the pods name no user or group, so that OpenShift can assign them.
+openShift: false
+
+# Replace single times of a probe: initialDelaySeconds, periodSeconds, timeoutSeconds (5) and failureThreshold.
+startupProbe: {}    # every 5 s, 60 failures
+livenessProbe: {}   # every 10 s, 6 failures
+readinessProbe: {}  # every 5 s, 2 failures
+# Keep it 20 s above the setting node.drain.
+terminationGracePeriodSeconds: 50
+
+# Additions to the node's container, written as in a pod.
+env: []
+envFrom: []
+extraVolumeMounts: []
+# Additions to the pod.
+extraVolumes: []
+initContainers: []
+extraContainers: []

@@ -1,12 +1,37 @@
-{{/* meshwork.toml: the file of k8s/base, and the namespaces. JSON writes strings, numbers and lists as TOML does. */}}
+{{/* meshwork.toml: the file of k8s/base, namespaces and regions. JSON writes strings, numbers and lists as TOML does. */}}
 {{- define "meshwork.config" -}}
-{{ .Files.Get "files/meshwork.toml" }}
+{{- $name := include "meshwork.name" . }}
+{{- $file := .Files.Get "files/meshwork.toml" | replace `name = "meshwork"` (printf "name = %q" $name) }}
+{{- regexReplaceAll `"meshwork-(\d)\.meshwork:` $file (printf `"%s-${1}.%s:` $name $name) }}
+{{- $namespaces := .Values.namespaces }}
+{{- if .Values.redis.durable }}
+{{- /* The namespace `default` is always in memory, so database 0 moves to another one. */}}
+{{- $durable := dict "name" "db0" "ack" "log" "eviction" "none" }}
+{{- $namespaces = list $durable }}
 {{- range .Values.namespaces }}
+{{- if eq (toString .name) "db0" }}{{ $_ := mergeOverwrite $durable . }}{{ else }}{{ $namespaces = append $namespaces . }}{{ end }}
+{{- end }}
+{{- end }}
+{{- range $namespaces }}
 [[namespace]]
 {{- range $key, $value := . }}
 {{ $key }} = {{ toJson $value }}
 {{- end }}
 {{ end }}
+{{- range $region, $link := .Values.regions }}
+[[region]]
+name = {{ toJson $region }}
+seeds = {{ toJson $link.seeds }}
+ca = "/etc/meshwork/config/region-{{ $region }}.pem"
+cluster = {{ $link.cluster | default (include "meshwork.cluster" $) | toJson }}
+{{ end }}
+{{- end }}
+
+{{/* The other files of the ConfigMap. */}}
+{{- define "meshwork.regionAuthorities" -}}
+{{- range $region, $link := .Values.regions }}
+region-{{ $region }}.pem: {{ toJson $link.ca }}
+{{- end }}
 {{- end }}
 
 {{/* One value of `--set`. Helm reads each number as a float, and would print a million as 1e+06. */}}

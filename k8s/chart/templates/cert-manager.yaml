@@ -1,20 +1,27 @@
 {{- if .Values.certManager.enabled }}
-{{- $cluster := dig "cluster" "name" "meshwork" .Values.settings }}
+{{- $cluster := include "meshwork.cluster" . }}
+{{- $name := include "meshwork.name" . }}
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
-  name: meshwork-self-signed
+  name: {{ $name }}-self-signed
+  {{- with .Values.commonLabels }}
+  labels: {{ toJson . }}
+  {{- end }}
 spec:
   selfSigned: {}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: meshwork-authority
+  name: {{ $name }}-authority
+  {{- with .Values.commonLabels }}
+  labels: {{ toJson . }}
+  {{- end }}
 spec:
   isCA: true
-  commonName: meshwork authority
-  secretName: meshwork-authority
+  commonName: {{ $name }} authority
+  secretName: {{ $name }}-authority
   duration: 87600h
   renewBefore: 8760h
   privateKey:
@@ -23,23 +30,29 @@ spec:
     rotationPolicy: Never
   usages: [cert sign, crl sign]
   issuerRef:
-    name: meshwork-self-signed
+    name: {{ $name }}-self-signed
     kind: Issuer
 ---
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
-  name: meshwork-authority
+  name: {{ $name }}-authority
+  {{- with .Values.commonLabels }}
+  labels: {{ toJson . }}
+  {{- end }}
 spec:
   ca:
-    secretName: meshwork-authority
+    secretName: {{ $name }}-authority
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: meshwork-node
+  name: {{ $name }}-node
+  {{- with .Values.commonLabels }}
+  labels: {{ toJson . }}
+  {{- end }}
 spec:
-  secretName: meshwork-tls
+  secretName: {{ include "meshwork.secret" (list . "tls") }}
   duration: 2160h
   renewBefore: 720h
   privateKey:
@@ -48,17 +61,20 @@ spec:
     rotationPolicy: Always
   usages: [digital signature, server auth, client auth]
   uris: ["meshwork://{{ $cluster }}/node/*"]
-  dnsNames: {{ concat (list "meshwork-redis" "meshwork-http") .Values.certManager.dnsNames | toJson }}
+  dnsNames: {{ concat (list (print $name "-redis") (print $name "-http")) .Values.certManager.dnsNames | toJson }}
   issuerRef:
-    name: meshwork-authority
+    name: {{ $name }}-authority
     kind: Issuer
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: meshwork-admin
+  name: {{ $name }}-admin
+  {{- with .Values.commonLabels }}
+  labels: {{ toJson . }}
+  {{- end }}
 spec:
-  secretName: meshwork-admin
+  secretName: {{ include "meshwork.secret" (list . "admin") }}
   duration: 2160h
   renewBefore: 720h
   privateKey:
@@ -68,6 +84,6 @@ spec:
   usages: [digital signature, client auth]
   uris: ["meshwork://{{ $cluster }}/admin/kubernetes"]
   issuerRef:
-    name: meshwork-authority
+    name: {{ $name }}-authority
     kind: Issuer
 {{- end }}

@@ -1,17 +1,16 @@
 {{- if .Values.monitoring.enabled }}
+{{- $name := include "meshwork.name" . }}
 apiVersion: v1
 kind: Service
 metadata:
-  name: meshwork-http
-  labels:
-    app.kubernetes.io/name: meshwork
-    app.kubernetes.io/component: http
+  name: {{ $name }}-http
+  labels: {{ include "meshwork.labels" (list . (dict "app.kubernetes.io/component" "http")) }}
 spec:
   clusterIP: None
   ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector:
-    app.kubernetes.io/name: meshwork
+    {{- include "meshwork.selector" $ | nindent 4 }}
   ports:
     - name: http
       protocol: TCP
@@ -21,58 +20,54 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: meshwork
-  labels:
-    app.kubernetes.io/name: meshwork
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  name: {{ quote $name }}
+  labels: {{ include "meshwork.labels" (list . .Values.monitoring.labels) }}
 spec:
   selector:
     matchLabels:
-      app.kubernetes.io/name: meshwork
+      {{- include "meshwork.selector" $ | nindent 6 }}
       app.kubernetes.io/component: http
   endpoints:
     - port: http
       scheme: https
       interval: 30s
       tlsConfig:
-        serverName: meshwork-http
+        serverName: {{ $name }}-http
         ca:
           secret:
-            name: meshwork-metrics
+            name: {{ include "meshwork.secret" (list . "metrics") }}
             key: ca.pem
       authorization:
         credentials:
-          name: meshwork-metrics
+          name: {{ include "meshwork.secret" (list . "metrics") }}
           key: token
       relabelings:
         - sourceLabels: [namespace]
           targetLabel: job
-          replacement: $1/meshwork
+          {{- /* Each mesh needs its own job, and the alerts expect that it ends in /meshwork. */}}
+          replacement: $1/{{ if ne $name "meshwork" }}{{ $name }}/{{ end }}meshwork
         - sourceLabels: [pod]
           targetLabel: instance
         - action: labeldrop
           regex: namespace
+{{- if dig "rules" true .Values.monitoring }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: meshwork
-  labels:
-    app.kubernetes.io/name: meshwork
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  name: {{ quote $name }}
+  labels: {{ include "meshwork.labels" (list . .Values.monitoring.labels) }}
 spec:
   {{- .Files.Get "files/alerts.yaml" | fromYaml | toYaml | nindent 2 }}
+{{- end }}
+{{- if dig "dashboards" true .Values.monitoring }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: meshwork-dashboards
-  labels:
-    grafana_dashboard: "1"
+  name: {{ $name }}-dashboards
+  labels: {{ merge (dict "grafana_dashboard" "1") (.Values.commonLabels | default dict) | toJson }}
 data:
   {{- (.Files.Glob "files/*.json").AsConfig | nindent 2 }}
+{{- end }}
 {{- end }}

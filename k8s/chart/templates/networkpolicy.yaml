@@ -1,20 +1,20 @@
 {{- if .Values.networkPolicy.enabled }}
+{{- $name := include "meshwork.name" . }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: meshwork
-  labels:
-    app.kubernetes.io/name: meshwork
+  name: {{ quote $name }}
+  labels: {{ include "meshwork.labels" (list .) }}
 spec:
   podSelector:
     matchLabels:
-      app.kubernetes.io/name: meshwork
+      {{- include "meshwork.selector" $ | nindent 6 }}
   policyTypes: [Ingress, Egress]
   ingress:
     - from:
         - podSelector:
             matchLabels:
-              app.kubernetes.io/name: meshwork
+              {{- include "meshwork.selector" $ | nindent 14 }}
         - namespaceSelector: {}
           podSelector:
             matchLabels:
@@ -39,11 +39,21 @@ spec:
       ports:
         - protocol: TCP
           port: 7480
+    {{- range .Values.regions }}
+    - from: {{ toJson .peers }}
+      ports:
+        - protocol: UDP
+          port: 7400
+          endPort: 7463
+    {{- end }}
+    {{- range .Values.networkPolicy.extraIngress }}
+    - {{ toJson . }}
+    {{- end }}
   egress:
     - to:
         - podSelector:
             matchLabels:
-              app.kubernetes.io/name: meshwork
+              {{- include "meshwork.selector" $ | nindent 14 }}
       ports:
         - protocol: UDP
           port: 7400
@@ -53,4 +63,19 @@ spec:
           port: 53
         - protocol: TCP
           port: 53
+    {{- range .Values.regions }}
+    {{- /* The shards of a node follow its seed's port. A policy may see the port before or after a load balancer. */}}
+    {{- $ports := list 7400 }}
+    {{- range .seeds }}{{ $ports = splitList ":" . | last | atoi | append $ports }}{{ end }}
+    - to: {{ toJson .peers }}
+      ports:
+        {{- range uniq $ports }}
+        - protocol: UDP
+          port: {{ . }}
+          endPort: {{ min 65535 (add . 63) }}
+        {{- end }}
+    {{- end }}
+    {{- range .Values.networkPolicy.extraEgress }}
+    - {{ toJson . }}
+    {{- end }}
 {{- end }}

@@ -1,14 +1,14 @@
 {{- if gt (int .Values.replicas) 1 }}
+{{- $name := include "meshwork.name" . }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: meshwork
-  labels:
-    app.kubernetes.io/name: meshwork
+  name: {{ quote $name }}
+  labels: {{ include "meshwork.labels" (list .) }}
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
-      app.kubernetes.io/name: meshwork
+      {{- include "meshwork.selector" $ | nindent 6 }}
 {{- end }}

@@ -1,17 +1,26 @@
 {{- if .Values.redis.enabled }}
+{{- $name := include "meshwork.name" . }}
 apiVersion: v1
 kind: Service
 metadata:
-  name: meshwork-redis
-  labels:
-    app.kubernetes.io/name: meshwork
+  name: {{ $name }}-redis
+  labels: {{ include "meshwork.labels" (list .) }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  {{- if ne ((.Values.service).type | default "ClusterIP") "ClusterIP" }}
+  {{- omit .Values.service "annotations" "nodePort" | toYaml | nindent 2 }}
+  {{- end }}
   ipFamilyPolicy: PreferDualStack
   selector:
-    app.kubernetes.io/name: meshwork
+    {{- include "meshwork.selector" $ | nindent 4 }}
   ports:
     - name: redis
       protocol: TCP
       port: 6379
       targetPort: redis
+      {{- with (.Values.service).nodePort }}
+      nodePort: {{ . }}
+      {{- end }}
 {{- end }}

@@ -1,15 +1,15 @@
+{{- $name := include "meshwork.name" . }}
 apiVersion: v1
 kind: Service
 metadata:
-  name: meshwork
-  labels:
-    app.kubernetes.io/name: meshwork
+  name: {{ quote $name }}
+  labels: {{ include "meshwork.labels" (list .) }}
 spec:
   clusterIP: None
   ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector:
-    app.kubernetes.io/name: meshwork
+    {{- include "meshwork.selector" $ | nindent 4 }}
   ports:
     {{- range until (int .Values.shards) }}
     - name: mesh-{{ . }}

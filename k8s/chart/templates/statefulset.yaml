@@ -1,18 +1,20 @@
 {{- /* The files of k8s/base and k8s/overlays give the reasons for these fields. */}}
 {{- $replicas := int .Values.replicas }}
-{{- $running := int (dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace "meshwork")) }}
-{{- if lt $replicas $running }}
-{{- fail (printf "replicas is %d and the mesh has %d pods, so data would be lost. Set replicas to %d, or first run `k8s/scale %d`." $replicas $running $running $replicas) }}
-{{- end }}
+{{- $tier := .Values.tier | default dict }}
 {{- $tokens := or .Values.redis.enabled .Values.monitoring.enabled }}
+{{- $name := include "meshwork.name" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: meshwork
-  labels:
-    app.kubernetes.io/name: meshwork
+  name: {{ quote $name }}
+  labels: {{ include "meshwork.labels" (list .) }}
+  {{- with (.Values.secrets).admin }}
+  annotations:
+    {{- /* k8s/admin reads it. */}}
+    meshwork/admin-secret: {{ quote . }}
+  {{- end }}
 spec:
-  serviceName: meshwork
+  serviceName: {{ quote $name }}
   replicas: {{ $replicas }}
   podManagementPolicy: Parallel
   minReadySeconds: {{ ternary 10 0 (gt $replicas 1) }}
@@ -20,53 +22,51 @@ spec:
     type: {{ ternary "OnDelete" "RollingUpdate" .Values.guardedRollout }}
   selector:
     matchLabels:
-      app.kubernetes.io/name: meshwork
+      {{- include "meshwork.selector" $ | nindent 6 }}
   template:
     metadata:
-      labels:
-        app.kubernetes.io/name: meshwork
+      labels: {{ include "meshwork.labels" (list . .Values.podLabels) }}
       annotations:
         {{- /* A changed configuration replaces the pods. */}}
         checksum/config: {{ include "meshwork.config" . | sha256sum | quote }}
+        {{- with include "meshwork.regionAuthorities" . }}
+        checksum/regions: {{ sha256sum . | quote }}
+        {{- end }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      terminationGracePeriodSeconds: 50
-      {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+      automountServiceAccountToken: {{ (.Values.serviceAccount).automount | default false }}
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 50 | int }}
+      {{- include "meshwork.podFields" . | nindent 6 }}
+      {{- range $field := list "priorityClassName" "affinity" "initContainers" }}
       {{- with get $.Values $field }}
       {{ $field }}: {{ toJson . }}
       {{- end }}
       {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        seccompProfile:
-          type: RuntimeDefault
       topologySpreadConstraints:
+        {{- range .Values.topologySpreadConstraints }}
+        {{- $selector := dict "matchLabels" (include "meshwork.selector" $ | fromYaml) }}
+        - {{ include "meshwork.override" (list (dict "labelSelector" $selector) .) }}
+        {{- else }}
         {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
         - maxSkew: 1
           topologyKey: {{ . }}
           {{- if $.Values.requireZones }}
           whenUnsatisfiable: DoNotSchedule
           minDomains: 3
+          nodeTaintsPolicy: Honor
           {{- else }}
           whenUnsatisfiable: ScheduleAnyway
           {{- end }}
           labelSelector:
             matchLabels:
-              app.kubernetes.io/name: meshwork
+              {{- include "meshwork.selector" $ | nindent 14 }}
+        {{- end }}
         {{- end }}
       containers:
         - name: meshwork
-          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
-          {{- with .Values.image.pullPolicy }}
-          imagePullPolicy: {{ . }}
-          {{- end }}
+          {{- include "meshwork.containerFields" . | nindent 10 }}
           args:
             - serve
             - --config
@@ -79,6 +79,9 @@ spec:
             - {{ printf "--set=%s.%s=%s" $section $key (include "meshwork.setting" $value) | quote }}
             {{- end }}
             {{- end }}
+          {{- with .Values.envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           env:
             - name: POD_IP
               valueFrom:
@@ -89,17 +92,21 @@ spec:
                 fieldRef:
                   fieldPath: metadata.name
             - name: MESHWORK_NODE__SHARDS
+              {{- if hasKey ((.Values.resources).requests | default dict) "cpu" }}
+              value: {{ quote .Values.shards }}
+              {{- else }}
               valueFrom:
                 resourceFieldRef:
                   resource: requests.cpu
                   divisor: "1"
+              {{- end }}
             - name: MESHWORK_TRANSPORT__ADVERTISE
               value: $(POD_IP):7400
             {{- if lt $replicas 3 }}
             - name: MESHWORK_CLUSTER__BOOTSTRAP_EXPECT
               value: {{ quote $replicas }}
             - name: MESHWORK_TRANSPORT__SEEDS
-              value: meshwork-0.meshwork:7400{{ if eq $replicas 2 }},meshwork-1.meshwork:7400{{ end }}
+              value: {{ include "meshwork.seeds" . }}
             {{- end }}
             {{- if .Values.persistence.enabled }}
             - name: MESHWORK_NODE__DATA_DIR
@@ -111,7 +118,7 @@ spec:
             - name: MESHWORK_RESP__TOKENS
               value: /etc/meshwork/tokens/tokens
             {{- end }}
-            {{- if .Values.certManager.enabled }}
+            {{- if include "meshwork.hasKubernetesTls" . }}
             - name: MESHWORK_TLS__CA
               value: /etc/meshwork/tls/ca.crt
             - name: MESHWORK_TLS__CERT
@@ -122,6 +129,30 @@ spec:
             {{- if .Values.monitoring.enabled }}
             - name: MESHWORK_HTTP__TOKENS
               value: /etc/meshwork/tokens/tokens
+            {{- end }}
+            {{- if .Values.redis.durable }}
+            - name: MESHWORK_RESP__DATABASES
+              value: db0
+            {{- end }}
+            {{- with $tier.size }}
+            - name: MESHWORK_TIER__SIZE
+              value: {{ . }}
+            {{- end }}
+            {{- with $tier.writePerDay }}
+            - name: MESHWORK_TIER__WRITE_PER_DAY
+              value: {{ . }}
+            {{- end }}
+            {{- if $tier.volume }}
+            {{- /* Pods on one machine may share a hostPath. */}}
+            - name: MESHWORK_TIER__DIR
+              value: /var/lib/meshwork-tier/{{ .Release.Namespace }}.$(MESHWORK_NODE__NAME)
+            {{- end }}
+            {{- if (.Values.encryption).enabled }}
+            - name: MESHWORK_ENCRYPTION__KEYS
+              value: /etc/meshwork/keys/keys
+            {{- end }}
+            {{- range .Values.env }}
+            - {{ toJson . }}
             {{- end }}
           ports:
             {{- range until (int .Values.shards) }}
@@ -142,32 +173,17 @@ spec:
           startupProbe:
             exec:
               command: ["meshwork", "check", "--local", "--live"]
-            periodSeconds: 5
-            timeoutSeconds: 5
-            failureThreshold: 60
+            {{- include "meshwork.probeTimes" (list .Values.startupProbe 5 60) | nindent 12 }}
           livenessProbe:
             exec:
               command: ["meshwork", "check", "--local", "--live"]
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
+            {{- include "meshwork.probeTimes" (list .Values.livenessProbe 10 6) | nindent 12 }}
           readinessProbe:
             exec:
               command: ["meshwork", "check", "--local"]
-            periodSeconds: 5
-            timeoutSeconds: 5
-            failureThreshold: 2
+            {{- include "meshwork.probeTimes" (list .Values.readinessProbe 5 2) | nindent 12 }}
           resources:
-            requests:
-              cpu: {{ quote .Values.shards }}
-              memory: {{ .Values.memory }}
-            limits:
-              memory: {{ .Values.memory }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: ["ALL"]
+            {{- include "meshwork.resources" . | nindent 12 }}
           volumeMounts:
             - name: config
               mountPath: /etc/meshwork/config
@@ -189,18 +205,33 @@ spec:
               mountPath: /etc/podinfo
               readOnly: true
             {{- end }}
+            {{- if $tier.volume }}
+            - name: tier
+              mountPath: /var/lib/meshwork-tier
+            {{- end }}
+            {{- if (.Values.encryption).enabled }}
+            - name: keys
+              mountPath: /etc/meshwork/keys
+              readOnly: true
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+        {{- range .Values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
       volumes:
         - name: config
           configMap:
-            name: meshwork-config
+            name: {{ $name }}-config
         - name: tls
           secret:
-            secretName: meshwork-tls
+            secretName: {{ include "meshwork.secret" (list . "tls") }}
             defaultMode: 0440
         {{- if $tokens }}
         - name: tokens
           secret:
-            secretName: meshwork-tokens
+            secretName: {{ include "meshwork.secret" (list . "tokens") }}
             defaultMode: 0440
         {{- end }}
         {{- if .Values.requireZones }}
@@ -210,6 +241,18 @@ spec:
               - path: zone
                 fieldRef:
                   fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        {{- end }}
+        {{- with $tier.volume }}
+        - {{ set (deepCopy .) "name" "tier" | toJson }}
+        {{- end }}
+        {{- if (.Values.encryption).enabled }}
+        - name: keys
+          secret:
+            secretName: {{ include "meshwork.secret" (list . "keys") }}
+            defaultMode: 0440
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
   {{- if .Values.persistence.enabled }}
   persistentVolumeClaimRetentionPolicy:

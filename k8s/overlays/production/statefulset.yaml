@@ -10,13 +10,15 @@ spec:
   template:
     spec:
       # A zone, or a machine, takes one copy with it and never two. Without minDomains the scheduler counts only the
-      # zones that have machines now, and may put all pods into one.
+      # zones that have machines now, and may put all pods into one. Without nodeTaintsPolicy a tainted machine, such as
+      # the control plane, counts as empty, and no other machine gets a second pod.
       topologySpreadConstraints:
         - $patch: replace
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: DoNotSchedule
           minDomains: 3
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: meshwork
@@ -24,6 +26,7 @@ spec:
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
           minDomains: 3
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: meshwork
