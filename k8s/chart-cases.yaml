@@ -109,7 +109,7 @@ overrides:
       spec:
         securityContext: *context
         affinity: *affinity
-        containers: [{resources: {limits: {cpu: 1}}}]
+        containers: [{args: ["r=1,w=3,strict"], resources: {limits: {cpu: 1}}}]
         volumes: [{secret: {secretName: b}}]
 
 # The first release of the chart. Installed releases depend on these facts, so never edit them.

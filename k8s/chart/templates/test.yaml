@@ -2,7 +2,9 @@
 {{- $files := list "ca.pem" "admin.pem" "admin.key" }}
 {{- if include "meshwork.hasKubernetesTls" . }}{{ $files = list "ca.crt" "tls.crt" "tls.key" }}{{ end }}
 {{- $limits := pick (include "meshwork.resources" . | fromYaml).limits "cpu" }}
-{{- range $weight, $command := list (list "set" "meshwork:helm-test" "ok" "--ttl" "1s") (list "status") }}
+{{- $copies := min 3 .Values.replicas (dig "cluster" "n" 3 .Values.settings) }}
+{{- $write := list "set" "meshwork:helm-test" "ok" "--ttl" "1s" "--consistency" (printf "r=1,w=%d,strict" $copies) }}
+{{- range $weight, $command := list (list "status") $write }}
 ---
 apiVersion: v1
 kind: Pod
