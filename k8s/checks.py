@@ -359,7 +359,11 @@ def settings_fault(meshwork, documents):
     written = (it["data"]["meshwork.toml"] for it in of_kind(documents, "ConfigMap") if "meshwork.toml" in it["data"])
     config = next(written, None) or (HERE / "base/meshwork.toml").read_text()
     environment = {entry["name"]: entry.get("value", "1") for entry in container["env"]}
-    with tempfile.NamedTemporaryFile("w", suffix=".toml") as file:
+    with tempfile.NamedTemporaryFile("w", suffix=".toml") as file, tempfile.TemporaryDirectory() as folder:
+        if "[[region]]" in config:
+            # The program reads the authority of each region.
+            subprocess.run([meshwork, "cert", "init", "--cluster", "other", "--dir", folder], capture_output=True, check=True)
+            config = re.sub(r"/etc/meshwork/config/region-\S+\.pem", f"{folder}/ca.pem", config)
         file.write(config)
         file.flush()
         command = [meshwork, "config", "show", "--config", file.name]
