@@ -1,6 +1,7 @@
 //! `meshwork backup` and `restore` against real nodes: all kinds of values, and truncated or damaged files.
 
 use crate::support::{
+    command::finish_with,
     http,
     mesh::{Mesh as Nodes, Plan},
     wait::{LIMIT, run, wait_for, wait_until},
@@ -195,4 +196,22 @@ fn a_file_that_is_not_whole_restores_nothing() {
     std::fs::create_dir(&file).unwrap();
     nodes.cli(&["backup", "default", "good.backup"]).ended(1);
     assert_eq!(std::fs::read(nodes.home().join("good.backup")).unwrap(), good);
+}
+
+#[test]
+fn a_backup_passes_through_pipes_and_a_truncated_one_restores_nothing() {
+    let nodes = Nodes::start(Plan { nodes: 1, ..Plan::default() });
+    let command = |words: &[&str]| nodes.command(&nodes.seeds(), &nodes.admin, words);
+    nodes.cli(&["set", "text", "Ada"]).done();
+    let backup = command(&["backup", "default", "-", "-o", "json"]).output().unwrap();
+    let summary: serde_json::Value = serde_json::from_slice(&backup.stderr).unwrap();
+    assert_eq!(summary["bytes"], backup.stdout.len(), "{summary}");
+
+    let restore = |input: &[u8]| finish_with(command(&["restore", "-", "-n", "copy"]), input, LIMIT);
+    restore(&backup.stdout[..backup.stdout.len() - 1]).ended(1).says(&["standard input", "nothing was restored"]);
+    restore(&backup.stdout).done().says(&["of 1 entry"]);
+    assert_eq!(nodes.cli(&["get", "text", "-n", "copy"]).done().out, "Ada");
+
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    assert_eq!(command(&["backup", "default", "-"]).stdout(full).output().unwrap().status.code(), Some(1));
 }

@@ -4,6 +4,7 @@
 //! and synced, and is then renamed.
 
 mod restore;
+mod stdio;
 
 use crate::args::ClientArgs;
 use crate::error::{Exit, Failure};
@@ -18,7 +19,7 @@ pub(crate) use restore::{RestoreArgs, restore};
 use serde::Serialize;
 use std::{
     fs::{File, OpenOptions, Permissions},
-    io::{self, BufWriter},
+    io::{self, BufWriter, Write},
     os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
@@ -30,7 +31,7 @@ const READ_BYTES_MAX: usize = 64 << 20;
 pub(crate) struct BackupArgs {
     /// The namespace
     namespace: String,
-    /// The file to write; an existing backup is replaced only when the new one is complete
+    /// The file to write, or - for standard output; an existing backup is replaced only when the new one is complete
     file: PathBuf,
     /// Encrypt the backup with the first key of this key file, which `meshwork key add` writes
     #[arg(long, value_name = "FILE")]
@@ -38,6 +39,9 @@ pub(crate) struct BackupArgs {
     /// Count the entries, and write nothing
     #[arg(long)]
     dry_run: bool,
+    /// Start when standard input ends. `k8s/admin` needs this, because kubectl misses all output before it attaches
+    #[arg(long, hide = true)]
+    after_stdin: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -77,9 +81,16 @@ fn progress(output: Output, total: u64, template: &str) -> ProgressBar {
 
 /// `meshwork backup`.
 pub(crate) async fn backup(args: BackupArgs, output: Output) -> Result<(), Failure> {
-    let target = target(&args.file)?;
+    if args.after_stdin {
+        stdio::await_end_of_input()?;
+    }
+    let target = if stdio::is_named(&args.file) { None } else { Some(target(&args.file)?) };
+    let takes_stdout = target.is_none() && !args.dry_run;
+    if takes_stdout {
+        stdio::check_output()?;
+    }
     let keys = read_keys(args.keys.as_deref())?;
-    if args.keys.as_ref().is_some_and(|keys| std::fs::canonicalize(keys).is_ok_and(|keys| keys == target)) {
+    if args.keys.as_ref().is_some_and(|keys| std::fs::canonicalize(keys).is_ok_and(|keys| Some(keys) == target)) {
         return Err(Failure::usage("the backup would overwrite its own key file").next("name another file"));
     }
     let mesh = connect(&args.client).await?;
@@ -89,16 +100,24 @@ pub(crate) async fn backup(args: BackupArgs, output: Output) -> Result<(), Failu
         (total, 0)
     } else {
         let bar = progress(output, total, "{bar:30} {human_pos} of about {human_len} entries, {per_sec}, {eta} left");
-        let written = write(source, &target, keys.as_ref(), &bar).await;
+        let written = match &target {
+            Some(file) => write(source, file, keys.as_ref(), &bar).await,
+            None => encode(source, io::stdout(), keys.as_ref(), &bar, &stdio::write_failure).await,
+        };
         bar.finish_and_clear();
         written?
     };
     let key = keys.map(|keys| keys.active().to_string());
     let done = Done { namespace: args.namespace, file: args.file, entries, bytes, key, dry_run: args.dry_run };
+    if output.is_json() && takes_stdout {
+        output.say(serde_json::json!(done));
+        return Ok(());
+    }
     if output.is_json() {
         return output.data(&done, |_| String::new());
     }
-    let (name, file) = (&done.namespace, done.file.display());
+    let (name, file) =
+        (&done.namespace, if target.is_some() { &*done.file } else { Path::new("standard output") }.display());
     output.say(if done.dry_run {
         format!("{name} has about {}, which would be written to {file}", counted(entries))
     } else {
@@ -144,27 +163,35 @@ fn open(path: &Path) -> Result<File, Failure> {
     Ok(file)
 }
 
-async fn write(mut source: Source, file: &Path, keys: Option<&Keys>, bar: &ProgressBar) -> Result<(u64, u64), Failure> {
+/// Writes the whole backup to `out`. Returns the numbers of entries and bytes.
+async fn encode(
+    mut source: Source,
+    out: impl Write,
+    keys: Option<&Keys>,
+    bar: &ProgressBar,
+    failed: &dyn Fn(io::Error) -> Failure,
+) -> Result<(u64, u64), Failure> {
+    let bytes = ProgressBar::hidden();
+    let out = FileWriter::new(BufWriter::new(bytes.wrap_write(out)), keys).map_err(failed)?;
+    let mut writer = Writer::new(out, &source.header).map_err(failed)?;
+    while let Some(entries) = source.next().await.map_err(connect::failure)? {
+        entries.iter().try_for_each(|entry| writer.add(entry)).map_err(failed)?;
+        bar.set_position(writer.entries);
+    }
+    let entries = writer.entries;
+    writer.end().and_then(FileWriter::end).and_then(|mut out| out.flush()).map_err(failed)?;
+    Ok((entries, bytes.position()))
+}
+
+async fn write(source: Source, file: &Path, keys: Option<&Keys>, bar: &ProgressBar) -> Result<(u64, u64), Failure> {
     let path = partial(file);
     let failed = |error: io::Error| {
         Failure::file(&path, &error).next("free some room or choose another disk, then start the backup again")
     };
     let out = open(&path)?;
     let written = async {
-        let out = FileWriter::new(BufWriter::new(out), keys).map_err(failed)?;
-        let mut writer = Writer::new(out, &source.header).map_err(failed)?;
-        while let Some(entries) = source.next().await.map_err(connect::failure)? {
-            entries.iter().try_for_each(|entry| writer.add(entry)).map_err(failed)?;
-            bar.set_position(writer.entries);
-        }
-        let entries = writer.entries;
-        let out = writer
-            .end()
-            .and_then(FileWriter::end)
-            .and_then(|out| out.into_inner().map_err(io::IntoInnerError::into_error));
-        let out = out.map_err(failed)?;
+        let (entries, bytes) = encode(source, &out, keys, bar, &failed).await?;
         out.sync_all().map_err(failed)?;
-        let bytes = out.metadata().map_err(failed)?.len();
         std::fs::rename(&path, file).map_err(|error| Failure::file(file, &error))?;
         let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;

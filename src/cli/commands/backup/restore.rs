@@ -2,7 +2,7 @@
 //!
 //! It is safe to run again after an interruption: existing keys are kept, unless `--replace` is given.
 
-use super::{connect, counted, progress, read_keys};
+use super::{connect, counted, progress, read_keys, stdio};
 use crate::args::ChangeArgs;
 use crate::bulk_parts::Filling;
 use crate::bulk_write::{Outcome, Target, Value};
@@ -20,7 +20,7 @@ use meshwork_transport::at_rest::Keys;
 use serde::Serialize;
 use std::{
     fs::File,
-    io::BufReader,
+    io::{BufReader, Seek},
     path::{Path, PathBuf},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -32,7 +32,7 @@ const RETRY_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// A file that `meshwork backup` wrote
+    /// A file that `meshwork backup` wrote, or - for standard input
     file: PathBuf,
     /// The namespace to write to [default: the one in the backup]. If it is missing, it is created with the settings in
     /// the file
@@ -87,11 +87,24 @@ fn wrong(path: &Path, wrong: FormatError) -> Failure {
     }
 }
 
-type BackupFile = Reader<FileReader<BufReader<File>>>;
+type BackupFile<'f> = Reader<FileReader<BufReader<&'f File>>>;
 
-/// Opens the file, and returns whether it is encrypted.
-fn open(path: &Path, keys: Option<&Keys>) -> Result<(BackupFile, bool), Failure> {
-    let file = File::open(path).map_err(|error| Failure::file(path, &error).next("check the name of the file"))?;
+/// The backup, and its name for messages.
+fn input(path: &Path, output: Output) -> Result<(File, &Path), Failure> {
+    if stdio::is_named(path) {
+        return Ok((stdio::spool(output)?, Path::new("standard input")));
+    }
+    // The file is read twice, so that a damaged one is not restored in part. A pipe can be read only once.
+    if std::fs::metadata(path).is_ok_and(|file| !file.is_file()) {
+        return Err(Failure::usage(format!("{} is not a regular file", path.display()))
+            .next("name a file, or - for a pipe: gunzip -c users.gz | meshwork restore -"));
+    }
+    Ok((File::open(path).map_err(|error| Failure::file(path, &error).next("check the name of the file"))?, path))
+}
+
+/// Reads the file from its start, and returns whether it is encrypted.
+fn open<'f>(mut file: &'f File, path: &Path, keys: Option<&Keys>) -> Result<(BackupFile<'f>, bool), Failure> {
+    file.rewind().map_err(|error| Failure::file(path, &error))?;
     let file = FileReader::new(BufReader::new(file), keys).map_err(|error| match error {
         OpenError::Format(error) => wrong(path, error),
         OpenError::NeedsKey(id) => {
@@ -105,17 +118,12 @@ fn open(path: &Path, keys: Option<&Keys>) -> Result<(BackupFile, bool), Failure>
 }
 
 /// Verifies the file. Returns its header, the number of entries, and the number of expired entries.
-fn check(path: &Path, keys: Option<&Keys>, output: Output) -> Result<(Header, u64, u64), Failure> {
-    // The file is read twice, so that a damaged one is not restored in part. A pipe can be read only once.
-    if std::fs::metadata(path).is_ok_and(|file| !file.is_file()) {
-        return Err(Failure::usage(format!("{} is not a regular file", path.display()))
-            .next("write the backup into a file first: gunzip -c users.gz > users.backup"));
-    }
-    let (mut reader, is_encrypted) = open(path, keys)?;
+fn check(file: &File, path: &Path, keys: Option<&Keys>, output: Output) -> Result<(Header, u64, u64), Failure> {
+    let (mut reader, is_encrypted) = open(file, path, keys)?;
     if keys.is_some() && !is_encrypted {
         output.say(format!("warning: {} is not encrypted, so the keys do not prove its origin", path.display()));
     }
-    let length = std::fs::metadata(path).map_or(0, |file| file.len());
+    let length = file.metadata().map_or(0, |file| file.len());
     let bar = progress(output, length, "{bar:30} {bytes} of {total_bytes} checked");
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let (mut entries, mut expired) = (0, 0);
@@ -134,7 +142,8 @@ fn check(path: &Path, keys: Option<&Keys>, output: Output) -> Result<(Header, u6
 /// `meshwork restore`.
 pub(crate) async fn restore(args: RestoreArgs, output: Output) -> Result<(), Failure> {
     let keys = read_keys(args.keys.as_deref())?;
-    let (header, entries, expired) = check(&args.file, keys.as_ref(), output)?;
+    let (file, path) = input(&args.file, output)?;
+    let (header, entries, expired) = check(&file, path, keys.as_ref(), output)?;
     let name = args.namespace.unwrap_or_else(|| header.namespace.name.clone());
     let mesh = connect(&args.client).await?;
     let there = namespaces::all(&mesh).await?.into_iter().find(|namespace| namespace.name == name);
@@ -153,9 +162,9 @@ pub(crate) async fn restore(args: RestoreArgs, output: Output) -> Result<(), Fai
     let target = Target::new(&mesh, &settings, !args.replace, false).retry_for(RETRY_FOR).with_features(&mesh).await?;
     let clock_offset = clock_offset(&mesh).await;
     let bar = progress(output, entries, "{bar:30} {human_pos} of {human_len} entries, {per_sec}, {eta} left");
-    let (mut reader, _) = open(&args.file, keys.as_ref())?;
+    let (mut reader, _) = open(&file, path, keys.as_ref())?;
     let (mut reason, mut unfinished) = (None, None::<Filling<'_>>);
-    while let Some(block) = reader.block().map_err(|error| wrong(&args.file, error))? {
+    while let Some(block) = reader.block().map_err(|error| wrong(path, error))? {
         // The parts of a large collection are written in order, and all other entries concurrently.
         let mut whole = Vec::new();
         for entry in block {
