@@ -4,8 +4,9 @@
 //! exceed `value_max` are copied between batches, page by page.
 
 use super::capacity::{Demand, stored_bytes};
+use super::digest::Digest;
 use super::ledger::Ledger;
-use super::report::{Keys, Report};
+use super::report::{Keys, Report, printable};
 use super::source::{self, Batch, KeyContent, Source, Type};
 use super::value;
 use crate::bulk_parts::Filling;
@@ -57,6 +58,18 @@ fn size(parts: &[Bytes]) -> u64 {
 /// The time when the last of these fields expires; `None` if one does not expire.
 fn last_expiry(fields: &[Option<Instant>]) -> Option<Instant> {
     if fields.contains(&None) { None } else { fields.iter().flatten().max().copied() }
+}
+
+/// Reports those of the kept collections that have elements in the source which the mesh lacks.
+async fn name_left(target: &Target, kept: Vec<(Bytes, Digest)>, report: &mut Report) -> Result<(), Failure> {
+    let one = |(key, source): (Bytes, Digest)| async move {
+        Digest::of_mesh(target, &key).await.map(|mesh| source.exceeds(&mesh, target).then_some(key))
+    };
+    let mut compared = stream::iter(kept).map(one).buffer_unordered(CONCURRENT_WRITES);
+    while let Some(left) = compared.next().await {
+        report.left_collections.extend(left.map_err(write_failure)?.map(|key| printable(&key)));
+    }
+    Ok(())
 }
 
 impl Destination {
@@ -134,8 +147,12 @@ impl Destination {
             }
         };
         let (mut written, mut large) = (stream::iter(batch).map(one).buffer_unordered(CONCURRENT_WRITES), Vec::new());
+        let mut kept = Vec::new();
         while let Some(done) = written.next().await {
             let (key, found, outcome) = done.map_err(write_failure)?;
+            if outcome == Outcome::Kept && !matches!(found, KeyContent::Value { kind: Type::Text, .. }) {
+                kept.push((key.clone(), Digest::of_content(target, &found)));
+            }
             match found {
                 KeyContent::Value { kind, parts, expires, fields_expire } => {
                     report.note(kind, size(&parts), outcome);
@@ -151,6 +168,7 @@ impl Destination {
                 KeyContent::Gone => report.gone += 1,
             }
         }
+        name_left(target, kept, report).await?;
         Ok(large)
     }
 
@@ -199,6 +217,12 @@ impl Destination {
             Err(why) => report.skip(why, key),
             Ok(_) if has_vanished => report.missing.add(key),
             Ok(outcome) => report.note(kind, bytes, outcome),
+        }
+        if outcome == Ok(Outcome::Kept) {
+            match Digest::of_pages(target, source, key, kind).await? {
+                Ok(digest) => name_left(target, vec![(key.clone(), digest)], report).await?,
+                Err(_) => report.left_collections.push(printable(key)),
+            }
         }
         if outcome == Ok(Outcome::Copied) {
             self.bytes += stored_bytes(key, stored);

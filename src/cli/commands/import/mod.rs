@@ -10,6 +10,7 @@ mod address;
 mod capacity;
 mod connection;
 mod destination;
+mod digest;
 mod files;
 mod hyperloglog;
 mod ledger;
@@ -55,7 +56,7 @@ pub(crate) struct ImportArgs {
     /// Copy only keys that match this pattern, such as user:*
     #[arg(long = "match", value_name = "PATTERN")]
     pattern: Option<String>,
-    /// Keep existing keys instead of overwriting them
+    /// Keep existing keys instead of overwriting them, and name the collections whose elements were left behind
     #[arg(long)]
     keep: bool,
     /// Copy from all primaries of a Redis Cluster
@@ -64,7 +65,8 @@ pub(crate) struct ImportArgs {
     /// Copy database 0 into --namespace, and the others into db1, db2 and so on. Missing namespaces are created
     #[arg(long)]
     all_databases: bool,
-    /// Exit with 1 if a key or function was skipped, or if a dry run finds too little memory
+    /// Exit with 1 if a key or function was skipped, if --keep left elements of a collection behind, or if a dry run
+    /// finds too little memory
     #[arg(long)]
     strict: bool,
     /// How long to wait for a server that answers BUSY or LOADING

@@ -20,14 +20,19 @@ pub(super) struct Keys {
     named: Vec<String>,
 }
 
+/// The name of a key in a report.
+pub(super) fn printable(key: &[u8]) -> String {
+    match std::str::from_utf8(key) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        Ok(_) | Err(_) => key.escape_ascii().to_string(),
+    }
+}
+
 impl Keys {
     pub(super) fn add(&mut self, key: &[u8]) {
         self.keys += 1;
         if self.named.len() < EXAMPLE_KEYS {
-            self.named.push(match std::str::from_utf8(key) {
-                Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-                Ok(_) | Err(_) => key.escape_ascii().to_string(),
-            });
+            self.named.push(printable(key));
         }
     }
 
@@ -57,6 +62,8 @@ pub(super) struct Report {
     pub(super) bytes: u64,
     /// Keys that the namespace had already.
     pub(super) kept: u64,
+    /// All kept collections that lack elements of the source.
+    pub(super) left_collections: Vec<String>,
     /// Keys that were deleted or expired before they were copied.
     pub(super) gone: u64,
     /// Keys that were not copied, by reason.
@@ -114,6 +121,9 @@ impl Report {
                 format!("{skipped} keys were skipped"),
                 "remove the causes in the report, or leave out --strict".to_owned(),
             )
+        } else if is_strict && !self.left_collections.is_empty() {
+            let what = format!("--keep left elements of {} collections behind", self.left_collections.len());
+            (what, "merge them yourself, or overwrite each: import with --match KEY and without --keep".to_owned())
         } else if is_strict && !self.functions.is_empty() {
             let what = format!("{} libraries of functions were skipped", self.functions.len());
             (what, "remove the cause in the report; copying libraries needs an administrator's certificate".to_owned())
@@ -137,6 +147,11 @@ impl Report {
         }
         if self.kept > 0 {
             rows.push(("kept", format!("{} keys that the mesh has already", self.kept)));
+        }
+        if !self.left_collections.is_empty() {
+            let count = self.left_collections.len();
+            rows.push(("left", format!("{count} kept collections have elements that only the source has:")));
+            rows.extend(self.left_collections.iter().map(|key| ("", key.clone())));
         }
         if self.gone > 0 {
             rows.push(("gone", format!("{} keys that were deleted or expired first", self.gone)));

@@ -61,18 +61,23 @@ pub(super) async fn add(
     parts: &[Bytes],
     fields_expire: &[Option<Instant>],
 ) {
+    let (kind, elements) = elements(kind, parts);
+    let expiries = fields_expire.iter().map(|at| at.map(|at| target.wall(at))).chain(std::iter::repeat(None));
+    let fields = elements.iter().zip(expiries).map(|((name, value), expires_at)| Field { name, value, expires_at });
+    filling.add(kind, fields.collect()).await;
+}
+
+/// The names and values of a collection, as the mesh stores them.
+pub(super) fn elements(kind: Type, parts: &[Bytes]) -> (Kind, Vec<(&[u8], Bytes)>) {
     let named = |value: fn(&Bytes) -> Bytes| parts.chunks_exact(2).map(|pair| (&*pair[0], value(&pair[1]))).collect();
-    let (kind, elements): (Kind, Vec<(&[u8], Bytes)>) = match kind {
+    match kind {
         Type::Text | Type::HyperLogLog => unreachable!("strings have no pages"),
         Type::List => (Kind::List, parts.iter().map(|value| (&[][..], value.clone())).collect()),
         Type::Set => (Kind::Set, parts.iter().map(|name| (&**name, Bytes::new())).collect()),
         Type::Hash => (Kind::Hash, named(Bytes::clone)),
         Type::SortedSet => (Kind::SortedSet, named(scored)),
         Type::Stream => (Kind::Stream, named(Bytes::clone)),
-    };
-    let expiries = fields_expire.iter().map(|at| at.map(|at| target.wall(at))).chain(std::iter::repeat(None));
-    let fields = elements.iter().zip(expiries).map(|((name, value), expires_at)| Field { name, value, expires_at });
-    filling.add(kind, fields.collect()).await;
+    }
 }
 
 async fn list(target: &Target, key: &Bytes, items: &[Bytes], expires: Option<Instant>) -> Result<Outcome, Error> {

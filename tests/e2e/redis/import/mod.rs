@@ -138,7 +138,12 @@ fn every_type_comes_with_its_content_and_its_expiry() {
         &mut redis,
         &["SELECT 0", "SET text changed", "SREM set x", "DEL ranked", "SET ranked text", "PERSIST hash", "SET fresh 1"],
     );
+    run(&mut redis, &["RPUSH list c"]);
     let kept = import(&["--keep"]).json();
+    let mut left: Vec<_> = kept["left_collections"].as_array().unwrap().iter().filter_map(|it| it.as_str()).collect();
+    left.sort_unstable();
+    assert_eq!(left, ["list", "stream"]);
+    mesh.cli(&["import", &url, "--keep", "--strict", "--match", "list"]).ended(1).says(&["1 collections"]);
     assert_eq!((&kept["copied"], &kept["kept"]), (&1.into(), &11.into()), "{kept}");
     assert_eq!((value(&mesh, "text"), value(&mesh, "fresh")), ("hello".into(), "1".into()));
     let again = mesh.cli(&["import", &url]).done().out;
