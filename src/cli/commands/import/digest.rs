@@ -166,6 +166,23 @@ impl Digest {
         self.lasting(target).any(|(element, _)| !other.elements.contains_key(element))
     }
 
+    /// How the mesh differs from this key of the source; `None` if they are equal.
+    pub(super) fn difference(&self, mesh: &Self, target: &Target) -> Option<&'static str> {
+        if self.exceeds(mesh, target) || mesh.exceeds(self, target) {
+            return Some(match (self.elements.is_empty(), mesh.elements.is_empty()) {
+                (true, _) => "extra",
+                (_, true) => "missing",
+                _ => "value",
+            });
+        }
+        let outlives = |one: &Self, other: &Self| {
+            one.lasting(target).any(|(element, at)| {
+                other.elements.get(element).is_some_and(|there| at.0.saturating_sub(there.0) > EXPIRY_TOLERANCE)
+            })
+        };
+        (outlives(self, mesh) || outlives(mesh, self)).then_some("expiry")
+    }
+
     fn lasting(&self, target: &Target) -> impl Iterator<Item = (&u64, &Wall)> {
         let soon = (Wall(0) + target.namespace.now()).0 + EXPIRY_TOLERANCE;
         self.elements.iter().filter(move |(_, at)| at.0 > soon)

@@ -5,13 +5,16 @@
 //! - `survey` finds the servers and databases, and `source` reads the keys of one database.
 //! - `destination` copies them into a namespace; `value` and `hyperloglog` convert the values.
 //! - `ledger` checks the copy, `capacity` estimates its memory, and `report` prints the result.
+//! - `verify` compares the `digest` of each key on both sides of a `database`.
 
 mod address;
 mod capacity;
 mod connection;
+mod database;
 mod destination;
 mod digest;
 mod files;
+mod glob;
 mod hyperloglog;
 mod ledger;
 mod report;
@@ -20,6 +23,7 @@ mod source;
 mod survey;
 mod tls;
 mod value;
+mod verify;
 mod wire;
 
 use crate::args::ChangeArgs;
@@ -59,6 +63,9 @@ pub(crate) struct ImportArgs {
     /// Keep existing keys instead of overwriting them, and name the collections whose elements were left behind
     #[arg(long)]
     keep: bool,
+    /// Compare the source with the mesh by value and expiry, name the keys that differ, and write nothing
+    #[arg(long, conflicts_with_all = ["keep", "dry_run"])]
+    verify: bool,
     /// Copy from all primaries of a Redis Cluster
     #[arg(long)]
     cluster: bool,
@@ -78,33 +85,63 @@ pub(crate) struct ImportArgs {
     client: ChangeArgs,
 }
 
+impl ImportArgs {
+    /// The namespace of a database.
+    fn namespace_of(&self, database: u32) -> Result<String, Failure> {
+        if !self.all_databases || database == 0 {
+            return Ok(self.namespace.clone());
+        }
+        let name = format!("db{database}");
+        if name == self.namespace {
+            let what = format!("databases 0 and {database} would both be copied into {name}");
+            return Err(Failure::usage(what).next("give --namespace another name"));
+        }
+        Ok(name)
+    }
+
+    fn scope(&self, address: &Address) -> Scope {
+        Scope { cluster: self.cluster, database: (!self.all_databases).then_some(address.database.unwrap_or(0)) }
+    }
+}
+
 /// `meshwork import`.
 pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure> {
-    let report = if files::is_path(&args.source) {
-        // A signal must drop the temporary server, which would otherwise outlive this process.
-        let mut signals = Signals::new()?.and_hangup()?;
-        tokio::select! {
-            report = from_file(&args, output) => report?,
-            signal = signals.next() => {
-                return Err(Failure::new(Exit::Failed, format!("{signal} stopped the import")).next("run it again"));
-            }
+    if !files::is_path(&args.source) {
+        return from_url(&args, output).await;
+    }
+    // A signal must drop the temporary server, which would otherwise outlive this process.
+    let mut signals = Signals::new()?.and_hangup()?;
+    let finished = tokio::select! {
+        finished = from_file(&args, output) => finished?,
+        signal = signals.next() => {
+            return Err(Failure::new(Exit::Failed, format!("{signal} stopped the import")).next("run it again"));
         }
-    } else {
-        from_url(&args, output).await?
     };
-    output.data(&report, Report::text)?;
-    report.verdict(args.strict)
+    finished.print(&args, output)
 }
 
-async fn from_file(args: &ImportArgs, output: Output) -> Result<Report, Failure> {
+/// A result. A closed pipe ends the process, so it is printed only after the temporary server has stopped.
+enum Finished {
+    Copied(Box<Report>),
+    Verified(verify::Verified),
+}
+
+impl Finished {
+    fn print(&self, args: &ImportArgs, output: Output) -> Result<(), Failure> {
+        match self {
+            Self::Copied(report) => output.data(&**report, Report::text).and_then(|()| report.verdict(args.strict)),
+            Self::Verified(verified) => verified.print(output),
+        }
+    }
+}
+
+async fn from_file(args: &ImportArgs, output: Output) -> Result<Finished, Failure> {
     let mesh = connect::connect(&args.client).await?;
     let snapshot = Snapshot::load(Path::new(&args.source), output).await?;
-    let mut report = import(args, &mesh, &Address::of(snapshot.endpoint.clone()), output).await?;
-    report.left.later_writes = files::is_base(Path::new(&args.source));
-    Ok(report)
+    import(args, &mesh, &Address::of(snapshot.endpoint.clone()), output).await
 }
 
-async fn from_url(args: &ImportArgs, output: Output) -> Result<Report, Failure> {
+async fn from_url(args: &ImportArgs, output: Output) -> Result<(), Failure> {
     let address = args.source.parse::<Address>();
     let mut address = address.map_err(|why| Failure::usage(format!("the URL is invalid: {why}")))?;
     if address.password.is_none() {
@@ -117,35 +154,30 @@ async fn from_url(args: &ImportArgs, output: Output) -> Result<Report, Failure> 
     if !address.ignored.is_empty() {
         output.say(format!("ignoring these options of the URL: {}", address.ignored.join(", ")));
     }
-    import(args, &connect::connect(&args.client).await?, &address, output).await
+    import(args, &connect::connect(&args.client).await?, &address, output).await?.print(args, output)
 }
 
-async fn import(args: &ImportArgs, mesh: &Mesh, address: &Address, output: Output) -> Result<Report, Failure> {
+async fn import(args: &ImportArgs, mesh: &Mesh, address: &Address, output: Output) -> Result<Finished, Failure> {
     let (begun, dry_run) = (Instant::now(), args.client.dry_run);
     let dialer = Dialer::new(address, args.tls.clone(), args.wait, output)?;
-    let database = (!args.all_databases).then_some(address.database.unwrap_or(0));
-    let survey = Survey::of(&dialer, &address.endpoint, Scope { cluster: args.cluster, database }).await?;
+    let mut survey = Survey::of(&dialer, &address.endpoint, args.scope(address)).await?;
+    survey.left.later_writes = files::is_path(&args.source) && files::is_base(Path::new(&args.source));
+    if args.verify {
+        return verify::run(args, mesh, &dialer, survey, output).await.map(Finished::Verified);
+    }
     let mut report = Report { namespace: args.namespace.clone(), dry_run, ..Report::default() };
 
     // All namespaces are opened first, so that a missing one stops the import before it writes a key.
     let mut destinations = BTreeMap::new();
     for database in survey.databases.iter().map(|(_, database)| *database).collect::<BTreeSet<_>>() {
         let creates = args.all_databases && database != 0;
-        let name = if creates { format!("db{database}") } else { args.namespace.clone() };
-        if creates && name == args.namespace {
-            let what = format!("databases 0 and {database} would both be copied into {name}");
-            return Err(Failure::usage(what).next("give --namespace another name"));
-        }
+        let name = args.namespace_of(database)?;
         let mode = WriteMode { keep: args.keep, dry_run, creates };
         destinations.insert(database, Destination::open(mesh, &name, mode, &mut report).await?);
     }
     for (server, database) in &survey.databases {
         let destination = destinations.get_mut(database).expect("each database has a namespace");
-        let mut connection = dialer.connect(server).await?;
-        if survey.is_cluster {
-            // A replica serves its keys only after this command. If it refuses, the keys are reported as moved.
-            let _ = connection.query(&["READONLY"]).await?;
-        }
+        let connection = survey.connect(&dialer, server).await?;
         let source = Source::open(connection, *database, args.pattern.clone(), destination.target()).await?;
         let (before, namespace) = (report.copied, destination.target().namespace.name().to_owned());
         destination.copy(source, &mut report, output).await?;
@@ -171,5 +203,5 @@ async fn import(args: &ImportArgs, mesh: &Mesh, address: &Address, output: Outpu
         report.memory = capacity::estimate(mesh, &added).await?;
     }
     report.seconds = begun.elapsed().as_secs_f64();
-    Ok(report)
+    Ok(Finished::Copied(Box::new(report)))
 }

@@ -179,7 +179,7 @@ impl Report {
     }
 }
 
-fn left(left: &Left) -> Vec<String> {
+pub(super) fn left(left: &Left) -> Vec<String> {
     let mut lines = Vec::new();
     if !left.primaries.is_empty() {
         let (slots, names) = (left.slots, left.primaries.iter().map(String::as_str).collect::<Vec<_>>().join(", "));

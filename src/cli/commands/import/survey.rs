@@ -97,6 +97,21 @@ impl Survey {
         Ok(survey)
     }
 
+    /// Connects to one of the servers, in order to read keys.
+    pub(super) async fn connect(&self, dialer: &Dialer, server: &Endpoint) -> Result<Connection, Failure> {
+        let mut connection = dialer.connect(server).await?;
+        if self.is_cluster {
+            // A replica serves its keys only after this command. If it refuses, the keys are reported as moved.
+            let _ = connection.query(&["READONLY"]).await?;
+        }
+        Ok(connection)
+    }
+
+    /// The servers to copy.
+    pub(super) fn servers(&self) -> BTreeSet<&Endpoint> {
+        self.databases.iter().map(|(server, _)| server).collect()
+    }
+
     fn primaries(&self) -> BTreeSet<Endpoint> {
         self.slots.iter().map(|range| range.primary.clone()).collect()
     }

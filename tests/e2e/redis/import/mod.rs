@@ -5,6 +5,7 @@
 mod results;
 mod sources;
 mod tls;
+mod verify;
 
 use crate::support::{
     command::{CommandOutput, finish},
@@ -187,6 +188,9 @@ fn large_collections_are_imported_backed_up_restored_and_read_in_pages() {
     let report = mesh.cli(&["import", &url, "-n", "small", "-o", "json"]).done().json();
     assert_eq!(report["copied"], 5, "{report}");
     assert!(report["skipped"].to_string().contains("wide"), "{report}");
+    run(&mut redis, &["LSET list 2000 other"]);
+    let verified = mesh.cli(&["import", &url, "-n", "small", "--verify", "-o", "json"]).ended(1).json();
+    assert_eq!(verify::content_differences(&verified), ["list value", "wide missing"]);
     // No part of `wide` and no marker is left.
     let done = mesh.cli(&["backup", "small", "small.backup", "-o", "json"]).done().json();
     assert_eq!(done["entries"], 5, "{done}");

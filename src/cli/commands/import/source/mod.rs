@@ -204,6 +204,19 @@ impl Source {
         Ok(self.connection.query(&["DBSIZE"]).await?.ok().and_then(|count| count.parsed()))
     }
 
+    /// Makes `next` begin a new scan.
+    pub(super) fn rewind(&mut self) {
+        self.cursor = Some(Bytes::from_static(b"0"));
+    }
+
+    /// Those of the keys that belong to this server, and do not exist there.
+    pub(super) async fn absent(&mut self, keys: Vec<Bytes>) -> Result<Batch, Failure> {
+        let mut batch = Vec::new();
+        self.read_types(keys, &mut batch).await?;
+        batch.retain(|(_, content)| matches!(content, KeyContent::Gone));
+        Ok(batch)
+    }
+
     /// The next batch; `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Batch>, Failure> {
         let mut batch = Vec::new();

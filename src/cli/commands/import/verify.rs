@@ -1,0 +1,161 @@
+//! `import --verify`: compares the source with the mesh in both directions, and writes nothing.
+
+use super::ImportArgs;
+use super::connection::Dialer;
+use super::database::{self, Database};
+use super::digest::Digest;
+use super::report::{self, Report, printable};
+use super::source::{Batch, KeyContent};
+use super::survey::{Left, Survey};
+use crate::bulk_write::Target;
+use crate::connect;
+use crate::error::{Exit, Failure};
+use crate::output::{self, Output};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use indicatif::ProgressBar;
+use meshwork_client::Mesh;
+use serde::Serialize;
+
+/// The number of reads in flight.
+const CONCURRENT_READS: usize = 128;
+/// The number of keys that the result names.
+const NAMED_MAX: usize = 1_000;
+
+/// A key that differs.
+#[derive(Debug, Serialize)]
+struct Difference {
+    namespace: String,
+    key: String,
+    /// `missing`, `extra`, `value`, `expiry`, or the reason why the key cannot be copied.
+    why: &'static str,
+}
+
+/// The result of a comparison.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Comparison {
+    /// The keys of the source.
+    compared: u64,
+    pub(super) different: u64,
+    differences: Vec<Difference>,
+}
+
+/// The object of `-o json`.
+#[derive(Serialize)]
+pub(super) struct Verified {
+    #[serde(flatten)]
+    comparison: Comparison,
+    left: Left,
+}
+
+/// The keys of a batch that differ. Large collections are left to the caller.
+async fn differences(target: &Target, batch: &Batch) -> Result<Vec<(Bytes, &'static str)>, Failure> {
+    let reads = stream::iter(batch).map(|(key, content)| async move {
+        let why = match content {
+            KeyContent::Skipped(why) => Some(*why),
+            KeyContent::Large(_) => None,
+            KeyContent::Value { .. } | KeyContent::Gone => {
+                let mesh = Digest::of_mesh(target, key).await.map_err(connect::failure)?;
+                Digest::of_content(target, content).difference(&mesh, target)
+            }
+        };
+        Ok::<_, Failure>(why.map(|why| (key.clone(), why)))
+    });
+    let all: Vec<_> = reads.buffer_unordered(CONCURRENT_READS).try_collect().await?;
+    Ok(all.into_iter().flatten().collect())
+}
+
+impl Comparison {
+    /// Compares one database. `differs` gets each key that differs, with the index of its server.
+    pub(super) async fn add(
+        &mut self,
+        database: &mut Database,
+        bar: &ProgressBar,
+        differs: impl Fn(usize, Bytes),
+    ) -> Result<(), Failure> {
+        let target = database.destination.target();
+        let namespace = target.namespace.name().to_owned();
+        let mut note = |server: usize, found: Vec<(Bytes, &'static str)>| {
+            for (key, why) in found {
+                self.different += 1;
+                if self.differences.len() < NAMED_MAX {
+                    self.differences.push(Difference { namespace: namespace.clone(), key: printable(&key), why });
+                }
+                differs(server, key);
+            }
+        };
+        for (server, source) in database.sources.iter_mut().enumerate() {
+            source.rewind();
+            while let Some(batch) = source.next().await? {
+                let mut found = differences(target, &batch).await?;
+                for (key, content) in &batch {
+                    let KeyContent::Large(kind) = content else { continue };
+                    let mesh = Digest::of_mesh(target, key).await.map_err(connect::failure)?;
+                    let digest = Digest::of_pages(target, source, key, *kind).await?;
+                    let why = digest.map_or_else(Some, |digest| digest.difference(&mesh, target));
+                    found.extend(why.map(|why| (key.clone(), why)));
+                }
+                note(server, found);
+                self.compared += batch.len() as u64;
+                bar.inc(batch.len() as u64);
+            }
+        }
+        let extra = async |database: &mut Database, keys: Vec<Bytes>| {
+            for (server, source) in database.sources.iter_mut().enumerate() {
+                note(server, differences(database.destination.target(), &source.absent(keys.clone()).await?).await?);
+            }
+            bar.inc(keys.len() as u64);
+            Ok(())
+        };
+        database.scan_mesh(extra).await
+    }
+
+    pub(super) fn rows(&self) -> Vec<(&'static str, String)> {
+        let mut rows = vec![("compared", format!("{} keys; {} differ", self.compared, self.different))];
+        rows.extend(
+            self.differences.iter().map(|it| ("differs", format!("{} in {}: {}", it.key, it.namespace, it.why))),
+        );
+        let unnamed = self.different - self.differences.len() as u64;
+        rows.extend((unnamed > 0).then(|| ("", format!("and {unnamed} more keys: select some with --match"))));
+        rows
+    }
+
+    pub(super) fn verdict(&self) -> Result<(), Failure> {
+        if self.different == 0 {
+            return Ok(());
+        }
+        Err(Failure::new(Exit::Failed, format!("{} keys differ between the source and the mesh", self.different))
+            .next("stop all writers, check with --dry-run that the mesh can store all keys, and import again"))
+    }
+}
+
+/// `meshwork import --verify`.
+pub(super) async fn run(
+    args: &ImportArgs,
+    mesh: &Mesh,
+    dialer: &Dialer,
+    survey: Survey,
+    output: Output,
+) -> Result<Verified, Failure> {
+    let (mut comparison, bar) = (Comparison::default(), output.progress_of_keys(None));
+    for number in database::numbers(args, mesh, &survey).await? {
+        let mut database = Database::open(args, mesh, dialer, &survey, number, &mut Report::default()).await?;
+        comparison.add(&mut database, &bar, |_, _| {}).await?;
+    }
+    bar.finish_and_clear();
+    if survey.has_resharded(dialer).await? {
+        return Err(Failure::new(Exit::Failed, "the comparison is incomplete, because slots of the cluster moved")
+            .next("finish the resharding (`redis-cli --cluster check`), then verify again"));
+    }
+    Ok(Verified { comparison, left: survey.left })
+}
+
+impl Verified {
+    /// Prints the result, and fails if a key differs.
+    pub(super) fn print(&self, output: Output) -> Result<(), Failure> {
+        let mut rows = self.comparison.rows();
+        rows.extend(report::left(&self.left).into_iter().map(|text| ("left", text)));
+        output.data(self, |_| output::pairs(&rows))?;
+        self.comparison.verdict()
+    }
+}
