@@ -57,6 +57,7 @@ pub(crate) struct Target {
     retry_for: Duration,
     /// The memory has stayed full for a key, so later keys do not wait for it.
     is_full: AtomicBool,
+    has_unknown_outcome: AtomicBool,
 }
 
 /// The encoded size of the collection that `edit` creates.
@@ -79,6 +80,7 @@ impl Target {
             takes_large: false,
             retry_for: Duration::MAX,
             is_full: AtomicBool::new(false),
+            has_unknown_outcome: AtomicBool::new(false),
         }
     }
 
@@ -94,12 +96,18 @@ impl Target {
         loop {
             match attempt(number > 1).await {
                 Err(error) if self.may_pass(&error, number) && begun.elapsed() < self.retry_for => {
+                    self.has_unknown_outcome.fetch_or(error.maybe_applied(), Ordering::Relaxed);
                     tokio::time::sleep(error.retry_after().unwrap_or_default().max(PAUSE * (1 << (number - 1)))).await;
                     number += 1;
                 }
                 done => return done,
             }
         }
+    }
+
+    /// Whether a write with an unknown outcome was retried. Its first attempt may still take effect later.
+    pub(crate) fn has_unknown_outcome(&self) -> bool {
+        self.has_unknown_outcome.load(Ordering::Relaxed)
     }
 
     /// Whether the error of the attempt with this number is worth another one.
@@ -202,7 +210,10 @@ impl Target {
         // A read does not show the expiries of fields, which may differ.
         match (there.as_ref().filter(|entry| !hides_expiries(&entry.value) && is_same(entry)), ttl) {
             (Some(_), Some(ttl)) => {
-                self.namespace.touch(key, ttl).await?;
+                if !self.namespace.touch(key, ttl).await? {
+                    // The next attempt writes the key.
+                    return Err(Error::new(ErrorKind::Conflict, "the key expired or was deleted during its copy"));
+                }
             }
             (Some(same), None) if same.expires_at.is_some() => {
                 // Only a write removes an expiry. This write replaces the value atomically, so readers always find it.

@@ -2,6 +2,8 @@
 //!
 //! A pipeline that meets `BUSY`, `LOADING` or a similar reply is sent again, until `--wait` has passed. The connection
 //! stays open during the wait, so the cursor of a scan stays valid.
+//!
+//! Under `--follow` a broken connection is opened again, and its pipeline is repeated. All pipelines are idempotent.
 
 use super::address::{Address, Endpoint};
 use super::tls::{Tls, TlsArgs};
@@ -31,7 +33,9 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 pub(super) type Replies = ReplyReader<ReadHalf<Box<dyn Stream>>>;
 
 /// The settings that all connections to the source share.
+#[derive(Clone)]
 pub(super) struct Dialer {
+    reconnects: bool,
     tls: Option<Tls>,
     user: Option<String>,
     password: Option<String>,
@@ -54,18 +58,41 @@ impl Dialer {
         if tls.is_some() && args.insecure {
             output.say("warning: the server's certificate is not verified");
         }
-        Ok(Self { tls, user: address.user.clone(), password: address.password.clone(), wait, output })
+        Ok(Self {
+            reconnects: false,
+            tls,
+            user: address.user.clone(),
+            password: address.password.clone(),
+            wait,
+            output,
+        })
+    }
+
+    /// Makes connections outlast an outage of up to `--wait`.
+    pub(super) fn reconnecting(self) -> Self {
+        Self { reconnects: true, ..self }
     }
 
     /// Connects and logs in.
     pub(super) async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, Failure> {
+        let begun = Instant::now();
+        loop {
+            match self.connect_once(endpoint).await {
+                Err(_) if self.reconnects && begun.elapsed() < self.wait => tokio::time::sleep(RETRY_INTERVAL).await,
+                connected => return connected,
+            }
+        }
+    }
+
+    async fn connect_once(&self, endpoint: &Endpoint) -> Result<Connection, Failure> {
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, self.open(endpoint)).await.unwrap_or_else(|_| {
             let next = "check the address and the firewall, and write rediss:// only for a port with TLS";
             Err(unreachable(endpoint, format!("no answer within {CONNECT_TIMEOUT:?}")).next(next))
         })?;
         let (read, requests) = tokio::io::split(stream);
         let (replies, endpoint) = (ReplyReader::new(read), endpoint.clone());
-        let mut connection = Connection { replies, requests, endpoint, wait: self.wait, output: self.output };
+        let mut connection =
+            Connection { replies, requests: Requests(requests), endpoint, dialer: self.clone(), database: 0 };
         let error = match self.log_in(&mut connection).await {
             Ok(()) => return Ok(connection),
             Err(error) => error,
@@ -117,13 +144,23 @@ fn unreachable(endpoint: &Endpoint, why: impl std::fmt::Display) -> Failure {
     Failure::new(Exit::Unreachable, format!("cannot connect to Redis at {endpoint}: {why}"))
 }
 
+/// The sending half of a connection.
+pub(super) struct Requests(WriteHalf<Box<dyn Stream>>);
+
+impl Requests {
+    pub(super) async fn send(&mut self, pipeline: &Pipeline) -> io::Result<()> {
+        self.0.write_all(pipeline.bytes()).await?;
+        self.0.flush().await
+    }
+}
+
 /// A connection that has logged in.
 pub(super) struct Connection {
     replies: Replies,
-    requests: WriteHalf<Box<dyn Stream>>,
+    requests: Requests,
     endpoint: Endpoint,
-    wait: Duration,
-    output: Output,
+    dialer: Dialer,
+    database: u32,
 }
 
 impl Connection {
@@ -133,18 +170,63 @@ impl Connection {
         pipeline: &Pipeline,
         read: impl AsyncFn(&mut Replies) -> io::Result<T>,
     ) -> Result<T, Failure> {
-        self.try_ask(pipeline, read).await.map_err(|error| self.failure(&error))
+        self.persist(async |connection| connection.try_ask(pipeline, &read).await).await
+    }
+
+    /// Runs `attempt`, and repeats it on a new connection if the dialer reconnects.
+    async fn persist<T>(&mut self, attempt: impl AsyncFn(&mut Self) -> io::Result<T>) -> Result<T, Failure> {
+        let mut broken_since: Option<Instant> = None;
+        loop {
+            let attempted = async {
+                if broken_since.is_some() {
+                    self.try_select().await?;
+                }
+                attempt(self).await
+            };
+            let error = match attempted.await {
+                Ok(found) => return Ok(found),
+                Err(error) => error,
+            };
+            let is_broken = Refusal::of(&error).is_none() && error.kind() != ErrorKind::InvalidData;
+            let is_late = broken_since.get_or_insert_with(Instant::now).elapsed() >= self.dialer.wait;
+            if !self.dialer.reconnects || !is_broken || is_late {
+                return Err(self.failure(&error));
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            let fresh = Box::pin(self.dialer.connect(&self.endpoint)).await?;
+            (self.replies, self.requests) = fresh.split();
+        }
+    }
+
+    /// The two halves, for a server that sends without being asked.
+    pub(super) fn split(self) -> (Replies, Requests) {
+        (self.replies, self.requests)
     }
 
     /// Sends a command that the server may refuse. The inner error is the server's reason.
     pub(super) async fn query(&mut self, words: &[&str]) -> Result<Result<Tree, String>, Failure> {
-        self.try_query(words).await.map_err(|error| self.failure(&error))
+        self.persist(async |connection| connection.try_query(words).await).await
     }
 
     /// Sends a command that must succeed.
     pub(super) async fn require(&mut self, words: &[&str]) -> Result<Tree, Failure> {
         let reply = self.query(words).await?;
         reply.map_err(|reason| self.failure(&Refusal::error(words[0], &reason)))
+    }
+
+    /// Selects the database of a new connection.
+    pub(super) async fn select(&mut self, database: u32) -> Result<(), Failure> {
+        self.database = database;
+        self.persist(async |connection| connection.try_select().await).await
+    }
+
+    async fn try_select(&mut self) -> io::Result<()> {
+        // An ACL may forbid `SELECT`, and a new connection starts in database 0.
+        if self.database == 0 {
+            return Ok(());
+        }
+        let reply = self.try_query(&["SELECT", &self.database.to_string()]).await?;
+        reply.map(drop).map_err(|reason| Refusal::error("SELECT", &reason))
     }
 
     async fn try_query(&mut self, words: &[&str]) -> io::Result<Result<Tree, String>> {
@@ -164,10 +246,7 @@ impl Connection {
         let mut refused_since = None;
         loop {
             let end = self.replies.count() + pipeline.commands();
-            let send = async {
-                self.requests.write_all(pipeline.bytes()).await?;
-                self.requests.flush().await
-            };
+            let send = self.requests.send(pipeline);
             let receive = async {
                 match read(&mut self.replies).await {
                     Err(error) if Refusal::of(&error).is_some_and(Refusal::is_temporary) => {
@@ -182,10 +261,11 @@ impl Connection {
                 ((), Err(error)) => error,
             };
             let since = refused_since.get_or_insert_with(|| {
-                self.output.say(format!("waiting up to {:?} for Redis at {}: {error}", self.wait, self.endpoint));
+                let Dialer { output, wait, .. } = self.dialer;
+                output.say(format!("waiting up to {wait:?} for Redis at {}: {error}", self.endpoint));
                 Instant::now()
             });
-            if since.elapsed() >= self.wait {
+            if since.elapsed() >= self.dialer.wait {
                 return Err(error);
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -205,6 +285,7 @@ impl Connection {
             None if error.kind() == ErrorKind::InvalidData => {
                 "check the address: another kind of server may listen there"
             }
+            None if self.dialer.reconnects => "check that Redis runs, or raise --wait",
             None => "check that Redis runs, then run the import again; with --keep it skips the copied keys",
         };
         Failure::new(Exit::Failed, format!("reading from Redis at {}: {error}", self.endpoint)).next(next)

@@ -44,7 +44,9 @@ impl Database {
         number: u32,
         report: &mut Report,
     ) -> Result<Self, Failure> {
-        let mode = WriteMode { keep: false, dry_run: false, creates: false };
+        let follows = args.follow.follow;
+        let mode =
+            WriteMode { keep: false, dry_run: false, creates: follows && args.all_databases && number != 0, follows };
         let destination = Destination::open(mesh, &args.namespace_of(number)?, mode, report).await?;
         let mut sources = Vec::new();
         for server in survey.servers() {

@@ -16,12 +16,15 @@ use crate::error::Failure;
 use crate::output::Output;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use indicatif::ProgressBar;
 use meshwork_admin::manage::namespaces;
 use meshwork_client::{Error, ErrorKind, Mesh, NamespaceSettings};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The number of writes in flight.
 const CONCURRENT_WRITES: usize = 256;
+/// A write delays the expiry by its own duration, so `--follow` repeats a slower one.
+const SLOW_WRITE: Duration = Duration::from_secs(1);
 const NEEDS_FEATURE: &str =
     "collections above value_max need the feature large-collections (`meshwork upgrade finalize`)";
 
@@ -32,12 +35,15 @@ pub(super) struct WriteMode {
     pub(super) dry_run: bool,
     /// Whether a missing namespace is created.
     pub(super) creates: bool,
+    /// Whether keys are copied repeatedly. A key that the source has lost is then deleted, and there is no ledger.
+    pub(super) follows: bool,
 }
 
 /// A namespace that keys are copied into.
 pub(super) struct Destination {
     settings: NamespaceSettings,
     is_new: bool,
+    follows: bool,
     target: Target,
     ledger: Ledger,
     /// The estimated memory of one copy of the copied keys.
@@ -72,6 +78,32 @@ async fn name_left(target: &Target, kept: Vec<(Bytes, Digest)>, report: &mut Rep
     Ok(())
 }
 
+async fn delete(target: &Target, key: &[u8]) -> Result<(), Error> {
+    target.retried(async |_| target.namespace.delete(key).await).await.map(drop)
+}
+
+/// Writes one key. A value that turns out too long changes `content`.
+async fn write_key(target: &Target, key: &Bytes, content: &mut KeyContent, follows: bool) -> Result<Outcome, Error> {
+    let (begun, mut may_repeat) = (Instant::now(), follows);
+    let outcome = loop {
+        match &*content {
+            KeyContent::Value { kind, parts, expires, fields_expire } => {
+                match value::write(target, key, *kind, parts, *expires, fields_expire).await {
+                    Err(error) if *error.kind() == ErrorKind::TooLarge => *content = KeyContent::too_long(*kind),
+                    Ok(_) if may_repeat && expires.is_some() && begun.elapsed() > SLOW_WRITE => may_repeat = false,
+                    written => break written?,
+                }
+            }
+            KeyContent::Gone => break Outcome::Gone,
+            KeyContent::Large(_) | KeyContent::Skipped(_) => return Ok(Outcome::Gone),
+        }
+    };
+    if follows && outcome == Outcome::Gone {
+        delete(target, key).await?;
+    }
+    Ok(outcome)
+}
+
 impl Destination {
     pub(super) async fn open(mesh: &Mesh, name: &str, mode: WriteMode, report: &mut Report) -> Result<Self, Failure> {
         let (settings, is_new) = match namespaces::one(mesh, name).await {
@@ -92,21 +124,20 @@ impl Destination {
         // A dry run cannot read from a namespace that it has not created.
         let keep = mode.keep && !(is_new && mode.dry_run);
         let target = Target::new(mesh, &settings, keep, mode.dry_run).with_features(mesh).await?;
-        Ok(Self { settings, is_new, target, ledger: Ledger::new(), bytes: 0, largest: 0 })
+        Ok(Self { settings, is_new, follows: mode.follows, target, ledger: Ledger::new(), bytes: 0, largest: 0 })
     }
 
     pub(super) fn target(&self) -> &Target {
         &self.target
     }
 
-    /// Copies all keys of `source`.
+    /// Copies the keys that `source` reads.
     pub(super) async fn copy(
         &mut self,
-        mut source: Source,
+        source: &mut Source,
         report: &mut Report,
-        output: Output,
+        bar: &ProgressBar,
     ) -> Result<(), Failure> {
-        let bar = output.progress_of_keys(source.count().await?);
         let mut batch = source.next().await?;
         while let Some(read) = batch {
             let keys = read.len() as u64;
@@ -114,11 +145,10 @@ impl Destination {
             let large = large?;
             batch = next?;
             for (key, kind) in large {
-                self.copy_large(&mut source, &key, kind, report).await?;
+                self.copy_large(source, &key, kind, report).await?;
             }
             bar.inc(keys);
         }
-        bar.finish_and_clear();
         Ok(())
     }
 
@@ -133,18 +163,11 @@ impl Destination {
     }
 
     /// Writes one batch. Returns the collections that must be copied in pages.
-    async fn write(&mut self, batch: Batch, report: &mut Report) -> Result<Vec<(Bytes, Type)>, Failure> {
+    pub(super) async fn write(&mut self, batch: Batch, report: &mut Report) -> Result<Vec<(Bytes, Type)>, Failure> {
         let (target, longest) = (&self.target, self.longest_life());
-        let one = |(key, found): (Bytes, KeyContent)| async move {
-            let KeyContent::Value { kind, parts, expires, fields_expire } = &found else {
-                return Ok((key, found, Outcome::Gone));
-            };
-            match value::write(target, &key, *kind, parts, *expires, fields_expire).await {
-                Err(error) if *error.kind() == ErrorKind::TooLarge => {
-                    Ok((key, KeyContent::too_long(*kind), Outcome::Gone))
-                }
-                written => written.map(|outcome| (key, found, outcome)),
-            }
+        let follows = self.follows;
+        let one = |(key, mut found): (Bytes, KeyContent)| async move {
+            write_key(target, &key, &mut found, follows).await.map(|outcome| (key, found, outcome))
         };
         let (mut written, mut large) = (stream::iter(batch).map(one).buffer_unordered(CONCURRENT_WRITES), Vec::new());
         let mut kept = Vec::new();
@@ -156,7 +179,7 @@ impl Destination {
             match found {
                 KeyContent::Value { kind, parts, expires, fields_expire } => {
                     report.note(kind, size(&parts), outcome);
-                    if outcome == Outcome::Copied {
+                    if outcome == Outcome::Copied && !follows {
                         self.bytes += stored_bytes(&key, kind.encoded_bytes(&parts) as u64);
                         let ends = [expires, last_expiry(&fields_expire), longest];
                         self.ledger.add(&key, ends.into_iter().flatten().min())?;
@@ -224,7 +247,10 @@ impl Destination {
                 Err(_) => report.left_collections.push(printable(key)),
             }
         }
-        if outcome == Ok(Outcome::Copied) {
+        if outcome == Ok(Outcome::Gone) && self.follows {
+            delete(target, key).await.map_err(write_failure)?;
+        }
+        if outcome == Ok(Outcome::Copied) && !self.follows {
             self.bytes += stored_bytes(key, stored);
             self.largest = self.largest.max(stored);
             self.ledger.add(key, [expires, last_expiry(&pages_expire), longest].into_iter().flatten().min())?;

@@ -6,6 +6,7 @@
 //! - `destination` copies them into a namespace; `value` and `hyperloglog` convert the values.
 //! - `ledger` checks the copy, `capacity` estimates its memory, and `report` prints the result.
 //! - `verify` compares the `digest` of each key on both sides of a `database`.
+//! - `follow` keeps copying the keys that change.
 
 mod address;
 mod capacity;
@@ -14,6 +15,7 @@ mod database;
 mod destination;
 mod digest;
 mod files;
+mod follow;
 mod glob;
 mod hyperloglog;
 mod ledger;
@@ -63,7 +65,8 @@ pub(crate) struct ImportArgs {
     /// Keep existing keys instead of overwriting them, and name the collections whose elements were left behind
     #[arg(long)]
     keep: bool,
-    /// Compare the source with the mesh by value and expiry, name the keys that differ, and write nothing
+    /// Compare the source with the mesh by value and expiry, name the keys that differ, and write nothing. With
+    /// --follow, compare and repair at the switch
     #[arg(long, conflicts_with_all = ["keep", "dry_run"])]
     verify: bool,
     /// Copy from all primaries of a Redis Cluster
@@ -76,9 +79,12 @@ pub(crate) struct ImportArgs {
     /// finds too little memory
     #[arg(long)]
     strict: bool,
-    /// How long to wait for a server that answers BUSY or LOADING
+    /// How long to wait for a server that answers BUSY or LOADING. With --follow, also for an unreachable server, and
+    /// for the writers to stop
     #[arg(long, default_value = "30s", value_parser = units::span, value_name = "DURATION")]
     wait: Duration,
+    #[command(flatten)]
+    follow: follow::FollowArgs,
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
@@ -108,6 +114,9 @@ impl ImportArgs {
 pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure> {
     if !files::is_path(&args.source) {
         return from_url(&args, output).await;
+    }
+    if args.follow.follow {
+        return Err(Failure::usage("--follow needs a running server, not a file").next("give a URL: redis://HOST"));
     }
     // A signal must drop the temporary server, which would otherwise outlive this process.
     let mut signals = Signals::new()?.and_hangup()?;
@@ -154,7 +163,11 @@ async fn from_url(args: &ImportArgs, output: Output) -> Result<(), Failure> {
     if !address.ignored.is_empty() {
         output.say(format!("ignoring these options of the URL: {}", address.ignored.join(", ")));
     }
-    import(args, &connect::connect(&args.client).await?, &address, output).await?.print(args, output)
+    let mesh = connect::connect(&args.client).await?;
+    if args.follow.follow {
+        return Box::pin(follow::run(args, &mesh, &address, output)).await;
+    }
+    import(args, &mesh, &address, output).await?.print(args, output)
 }
 
 async fn import(args: &ImportArgs, mesh: &Mesh, address: &Address, output: Output) -> Result<Finished, Failure> {
@@ -172,15 +185,17 @@ async fn import(args: &ImportArgs, mesh: &Mesh, address: &Address, output: Outpu
     for database in survey.databases.iter().map(|(_, database)| *database).collect::<BTreeSet<_>>() {
         let creates = args.all_databases && database != 0;
         let name = args.namespace_of(database)?;
-        let mode = WriteMode { keep: args.keep, dry_run, creates };
+        let mode = WriteMode { keep: args.keep, dry_run, creates, follows: false };
         destinations.insert(database, Destination::open(mesh, &name, mode, &mut report).await?);
     }
     for (server, database) in &survey.databases {
         let destination = destinations.get_mut(database).expect("each database has a namespace");
         let connection = survey.connect(&dialer, server).await?;
-        let source = Source::open(connection, *database, args.pattern.clone(), destination.target()).await?;
+        let mut source = Source::open(connection, *database, args.pattern.clone(), destination.target()).await?;
         let (before, namespace) = (report.copied, destination.target().namespace.name().to_owned());
-        destination.copy(source, &mut report, output).await?;
+        let bar = output.progress_of_keys(source.count().await?);
+        destination.copy(&mut source, &mut report, &bar).await?;
+        bar.finish_and_clear();
         let (server, database, copied) = (server.to_string(), *database, report.copied - before);
         report.sources.push(Copied { server, database, namespace, copied });
     }

@@ -36,7 +36,11 @@ impl Keys {
         }
     }
 
-    fn examples(&self) -> String {
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys == 0
+    }
+
+    pub(super) fn examples(&self) -> String {
         format!("{}{}", self.named.join(", "), if self.keys > self.named.len() as u64 { ", …" } else { "" })
     }
 }

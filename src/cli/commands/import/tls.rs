@@ -61,6 +61,7 @@ impl TlsArgs {
 }
 
 /// Makes TLS connections to the source.
+#[derive(Clone)]
 pub(super) struct Tls {
     connector: TlsConnector,
     client: Arc<ClientCertificate>,

@@ -125,7 +125,7 @@ impl Comparison {
             return Ok(());
         }
         Err(Failure::new(Exit::Failed, format!("{} keys differ between the source and the mesh", self.different))
-            .next("stop all writers, check with --dry-run that the mesh can store all keys, and import again"))
+            .next("stop all writers, check with --dry-run that all keys fit, and copy them again with --follow"))
     }
 }
 

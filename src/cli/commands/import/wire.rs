@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use std::{
-    io::{Error, ErrorKind, Result},
+    io::{Error, ErrorKind, Result, Write},
     time::Duration,
 };
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
@@ -86,12 +86,17 @@ impl Pipeline {
 
     pub(super) fn add(&mut self, words: &[&[u8]]) {
         self.commands += 1;
-        self.bytes.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
+        self.header(b'*', words.len());
         for word in words {
-            self.bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+            self.header(b'$', word.len());
             self.bytes.extend_from_slice(word);
             self.bytes.extend_from_slice(b"\r\n");
         }
+    }
+
+    fn header(&mut self, kind: u8, length: usize) {
+        self.bytes.push(kind);
+        write!(self.bytes, "{length}\r\n").expect("a vector takes all bytes");
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -145,11 +150,12 @@ pub(super) struct ReplyReader<R> {
     count: u64,
     /// The number of unread elements in the arrays that have begun.
     unread: usize,
+    consumed: u64,
 }
 
 impl<R: AsyncRead + Unpin> ReplyReader<R> {
     pub(super) fn new(stream: R) -> Self {
-        Self { stream: BufReader::with_capacity(64 * 1024, stream), count: 0, unread: 0 }
+        Self { stream: BufReader::with_capacity(64 * 1024, stream), count: 0, unread: 0, consumed: 0 }
     }
 
     /// The number of replies that were read completely or in part.
@@ -169,8 +175,22 @@ impl<R: AsyncRead + Unpin> ReplyReader<R> {
         Ok(())
     }
 
+    /// The number of bytes that were read.
+    pub(super) fn consumed(&self) -> u64 {
+        self.consumed
+    }
+
+    /// Discards the first bytes of `arrived`.
+    pub(super) fn consume(&mut self, length: usize) {
+        self.stream.consume(length);
+        self.consumed += length as u64;
+    }
+
     /// The buffered input; waits for at least one byte.
-    async fn arrived(&mut self) -> Result<&[u8]> {
+    pub(super) async fn arrived(&mut self) -> Result<&[u8]> {
+        if !self.stream.buffer().is_empty() {
+            return Ok(self.stream.buffer());
+        }
         let read = tokio::time::timeout(READ_TIMEOUT, self.stream.fill_buf()).await;
         let read = read.map_err(|_| Error::new(ErrorKind::TimedOut, format!("no answer for {READ_TIMEOUT:?}")))??;
         if read.is_empty() {
@@ -180,14 +200,15 @@ impl<R: AsyncRead + Unpin> ReplyReader<R> {
         }
     }
 
-    async fn line(&mut self) -> Result<Vec<u8>> {
+    /// Reads a line without its end.
+    pub(super) async fn line(&mut self) -> Result<Vec<u8>> {
         let mut line = Vec::new();
         loop {
             let arrived = self.arrived().await?;
             let end = arrived.iter().position(|byte| *byte == b'\n');
             let length = end.map_or(arrived.len(), |end| end + 1);
             line.extend_from_slice(&arrived[..length]);
-            self.stream.consume(length);
+            self.consume(length);
             if end.is_some() {
                 line.truncate(line.len().saturating_sub(2));
                 return Ok(line);
@@ -207,7 +228,7 @@ impl<R: AsyncRead + Unpin> ReplyReader<R> {
             let part = arrived.len().min(left);
             let wanted = length.min(keep) - kept.len();
             kept.extend_from_slice(&arrived[..part.min(wanted)]);
-            self.stream.consume(part);
+            self.consume(part);
             left -= part;
         }
         Ok(kept.into())

@@ -2,6 +2,7 @@
 //!
 //! Needs `redis-server` (Debian's package redis-server); without it the tests name themselves as skipped.
 
+mod follow;
 mod results;
 mod sources;
 mod tls;

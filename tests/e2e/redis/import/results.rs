@@ -149,7 +149,9 @@ fn import_backup_and_copy_keep_every_detail_of_a_stream() {
             run(&mut redis, &[&line.replace("KEY", key)]);
         }
     }
+    wait_until("the namespace", || mesh.cli(&["namespace", "list"]).out.contains("db1"));
     mesh.cli(&["import", &url(&server), "-n", "db1"]).done();
+    mesh.cli(&["import", &url(&server), "-n", "db1", "--verify"]).done();
     mesh.cli(&["backup", "db1", "streams.backup"]).done();
     mesh.cli(&["restore", "streams.backup", "-n", "default"]).done();
 

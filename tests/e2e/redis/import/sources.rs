@@ -11,7 +11,7 @@ use crate::support::{
 use serde_json::json;
 
 /// Starts a node of a Redis Cluster. Returns it with the port of its cluster bus.
-fn cluster_node(mesh: &Mesh) -> Option<(Redis, u16)> {
+pub(super) fn cluster_node(mesh: &Mesh) -> Option<(Redis, u16)> {
     let bus = tcp_port();
     let (port, file) = (bus.to_string(), format!("nodes-{bus}.conf"));
     let settings = ["--cluster-enabled", "yes", "--cluster-port", &port, "--cluster-config-file", &file];

@@ -31,6 +31,8 @@ use std::{
 
 /// The `COUNT` of each `SCAN`.
 const PAGE: &[u8] = b"500";
+/// The most keys in a batch.
+const BATCH_KEYS: usize = 2_000;
 /// The size limit of a reply that is neither a key nor a value.
 const TEXT_MAX: usize = 1024;
 /// The total size of the values in one pipeline.
@@ -46,6 +48,7 @@ const NAME_BYTES: usize = 18;
 const LARGE_NAME_BYTES: usize = 47;
 pub(super) const MOVED: &str = "its slot is on another node of the cluster";
 pub(super) const ELEMENT_TOO_LONG: &str = "an element is longer than the namespace allows (value_max)";
+pub(super) const TYPE_CHANGED: &str = "its type changed while it was read: run the import again";
 const TOO_LONG: &str = "the value is longer than the namespace allows (value_max)";
 /// A longer TTL is treated as no expiry.
 const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -171,6 +174,8 @@ pub(super) struct Source {
     takes_large: bool,
     /// The `SCAN` cursor; `None` after the last page.
     cursor: Option<Bytes>,
+    /// Keys to read in place of a scan.
+    named: Vec<Bytes>,
     listed: VecDeque<ScannedKey>,
     /// `false` once the server has refused `HPTTL`, as Redis before 7.4 does.
     has_field_expiry: bool,
@@ -187,13 +192,19 @@ impl Source {
         pattern: Option<String>,
         target: &Target,
     ) -> Result<Self, Failure> {
-        // An ACL may forbid `SELECT`, and a new connection starts in database 0.
-        if database != 0 {
-            connection.require(&["SELECT", &database.to_string()]).await?;
-        }
+        connection.select(database).await?;
         let (cursor, listed) = (Some(Bytes::from_static(b"0")), VecDeque::new());
         let Target { value_max, takes_large, .. } = *target;
-        Ok(Self { connection, pattern, value_max, takes_large, cursor, listed, has_field_expiry: true })
+        Ok(Self {
+            connection,
+            pattern,
+            value_max,
+            takes_large,
+            cursor,
+            named: Vec::new(),
+            listed,
+            has_field_expiry: true,
+        })
     }
 
     /// The number of keys to copy; `None` with a pattern, where `DBSIZE` does not give it.
@@ -209,6 +220,17 @@ impl Source {
         self.cursor = Some(Bytes::from_static(b"0"));
     }
 
+    /// Makes `next` read only these keys. A key with a length is taken for such a string, which saves two round trips.
+    pub(super) fn restrict(&mut self, keys: impl IntoIterator<Item = (Bytes, Option<usize>)>) {
+        self.cursor = None;
+        for (key, length) in keys {
+            match length.filter(|length| *length <= self.value_max) {
+                Some(bytes) => self.listed.push_back(ScannedKey { key, kind: Type::Text, bytes }),
+                None => self.named.push(key),
+            }
+        }
+    }
+
     /// Those of the keys that belong to this server, and do not exist there.
     pub(super) async fn absent(&mut self, keys: Vec<Bytes>) -> Result<Batch, Failure> {
         let mut batch = Vec::new();
@@ -221,13 +243,17 @@ impl Source {
     pub(super) async fn next(&mut self) -> Result<Option<Batch>, Failure> {
         let mut batch = Vec::new();
         while self.listed.is_empty() && batch.is_empty() {
-            let Some(cursor) = self.cursor.take() else { return Ok(None) };
-            let keys = self.list(&cursor, &mut batch).await?;
+            let keys = match self.cursor.take() {
+                Some(cursor) => self.list(&cursor, &mut batch).await?,
+                None if self.named.is_empty() => return Ok(None),
+                None => self.named.split_off(self.named.len().saturating_sub(BATCH_KEYS)),
+            };
             let keys = self.read_types(keys, &mut batch).await?;
             self.read_sizes(keys, &mut batch).await?;
         }
         let (mut together, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.listed.front()
+            && together.len() < BATCH_KEYS
             && (together.is_empty() || bytes + next.bytes <= BATCH_BYTES)
         {
             bytes += next.bytes;
@@ -510,7 +536,7 @@ fn flattened(parts: Parts) -> Vec<Bytes> {
 /// other error ends the import.
 fn refused(command: &str, reason: &str) -> io::Result<KeyContent> {
     match reason.split(' ').next() {
-        Some("WRONGTYPE") => Ok(KeyContent::Skipped("its type changed while it was read: run the import again")),
+        Some("WRONGTYPE") => Ok(KeyContent::Skipped(TYPE_CHANGED)),
         Some("MOVED" | "ASK") => Ok(KeyContent::Skipped(MOVED)),
         _ => Err(Refusal::error(command, reason)),
     }

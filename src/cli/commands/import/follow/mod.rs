@@ -1,0 +1,143 @@
+//! `import --follow`: copies the source, and then each key that changes, until the operator switches.
+//!
+//! No command is replayed. The source only names the changed keys, and the import copies their current state. A copy
+//! can be repeated, so no increment is applied twice, and scripts need no support.
+//!
+//! - `feed` gets the names, by `replica` and `commands` or by `notifications`, and adds them to the `backlog`.
+//! - `mirror` copies them. `status` shows the lag, and `topology` watches for events that no feed shows.
+//! - `switch` ends the import, with `pause`, and `summary` is the result.
+
+mod backlog;
+mod commands;
+mod feed;
+mod mirror;
+mod notifications;
+mod pause;
+mod replica;
+mod status;
+mod summary;
+mod switch;
+mod topology;
+
+use super::ImportArgs;
+use super::address::Address;
+use super::connection::Dialer;
+use super::report::{self, Report};
+use super::survey::Survey;
+use super::verify::Comparison;
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use crate::signals::Signals;
+use crate::units;
+use backlog::SharedBacklog;
+use clap::Args;
+use feed::Feed;
+use meshwork_client::Mesh;
+use mirror::Mirror;
+use pause::Pause;
+use status::Status;
+use std::{cell::Cell, collections::BTreeMap, time::Duration};
+use summary::Summary;
+use topology::Topology;
+
+#[derive(Debug, Args)]
+pub(super) struct FollowArgs {
+    /// After the copy, keep copying the keys that change, and show the lag. Ctrl-C starts the switch; the exit code 0
+    /// means that the mesh has every write
+    #[arg(long, conflicts_with_all = ["keep", "dry_run"])]
+    pub(super) follow: bool,
+    /// With --follow, accept a namespace that has keys: overwrite them, and delete those that the source lacks
+    #[arg(long, requires = "follow", conflicts_with_all = ["keep", "dry_run"])]
+    replace: bool,
+    /// With --follow, block all writes to the source for this time from the switch on, such as 5m
+    #[arg(long, requires = "follow", conflicts_with_all = ["keep", "dry_run"])]
+    #[arg(value_parser = units::span, value_name = "DURATION")]
+    pause: Option<Duration>,
+    /// With --follow, fail if the names of the queued keys need more memory, or if the source buffers half as much
+    #[arg(long, requires = "follow", default_value = "256MiB", value_parser = crate::args::size, value_name = "SIZE")]
+    backlog_max: u64,
+}
+
+/// `meshwork import --follow`.
+pub(super) async fn run(args: &ImportArgs, mesh: &Mesh, address: &Address, output: Output) -> Result<(), Failure> {
+    let (dialer, scope) = (Dialer::new(address, args.tls.clone(), args.wait, output)?, args.scope(address));
+    let survey = &Survey::of(&dialer, &address.endpoint, scope).await?;
+    if survey.is_cluster && !args.cluster {
+        return Err(Failure::usage("the source is a node of a cluster").next("add --cluster to follow all primaries"));
+    }
+    report::left(&survey.left).iter().for_each(|text| output.say(format!("warning: not copied: {text}")));
+    let dialer = &dialer.reconnecting();
+    let mut pause = match args.follow.pause {
+        Some(length) => Some(Pause::prepare(dialer, survey, length).await?),
+        None => None,
+    };
+    let (servers, bytes_max) = (survey.servers(), args.follow.backlog_max);
+    let backlog = &SharedBacklog::new(servers.len(), scope.database, args.pattern.clone(), bytes_max);
+    let (status, databases, report) = (&Status::new(output), BTreeMap::new(), Report::default());
+    let mut mirror = Mirror { args, mesh, address, dialer, survey, backlog, status, databases, report, full_copies: 0 };
+    mirror.refresh().await?;
+    let topology = Topology::record(args, mesh, dialer, survey).await;
+    for (index, server) in servers.into_iter().cloned().enumerate() {
+        let (dialer, backlog) = (dialer.clone(), backlog.clone());
+        Feed { index, server, dialer, backlog, unread_max: bytes_max / 2, wait: args.wait, output }.start();
+    }
+
+    let (signals, is_switching) = (Signals::new()?.and_hangup()?, Cell::new(false));
+    let ended = tokio::select! {
+        ended = follow(mirror, &topology, pause.as_mut(), &is_switching) => ended,
+        failure = status.show(backlog) => Err(failure),
+        failure = topology.watch(backlog) => Err(failure),
+        failure = handle_signals(signals, status, &is_switching) => Err(failure),
+    };
+    let (summary, verdict) = match ended {
+        Ok(summary) => {
+            let verdict = summary.comparison.as_ref().map_or(Ok(()), Comparison::verdict);
+            (Some(summary), verdict)
+        }
+        Err(failure) => (None, Err(failure)),
+    };
+    if let Some(pause) = pause.as_mut().filter(|_| verdict.is_err()) {
+        pause.cancel(output).await;
+    }
+    if let Some(summary) = &summary {
+        output.data(summary, Summary::text)?;
+    }
+    verdict.map_err(|failure| {
+        let first = failure.next.as_ref().map_or_else(String::new, |next| format!("{next}; "));
+        failure.next(format!("do not switch; {first}add --replace to the next run"))
+    })?;
+    summary.iter().for_each(|summary| output.say(summary.advice()));
+    Ok(())
+}
+
+async fn follow(
+    mut mirror: Mirror<'_>,
+    topology: &Topology<'_>,
+    mut pause: Option<&mut Pause>,
+    is_switching: &Cell<bool>,
+) -> Result<Summary, Failure> {
+    mirror.catch_up().await?;
+    let steps = match pause {
+        Some(_) => "press Ctrl-C when the lag is short; that pauses the writes of the source",
+        None => "stop the writers, wait for lag 0, and press Ctrl-C",
+    };
+    mirror.status.output.say(format!("copied {} keys. To switch, {steps}", mirror.report.copied));
+    while !is_switching.get() {
+        mirror.round().await?;
+    }
+    let comparison = switch::run(&mut mirror, topology, pause.as_deref_mut()).await?;
+    let left = if let Some(pause) = pause { Some(pause.confirm().await?) } else { None };
+    Ok(Summary::of(mirror, comparison, left))
+}
+
+/// The first SIGINT after the copy starts the switch. Any other signal cancels the import, so that the shutdown of this
+/// machine does not pause the source.
+async fn handle_signals(mut signals: Signals, status: &Status, is_switching: &Cell<bool>) -> Failure {
+    loop {
+        let signal = signals.next().await;
+        if signal != "SIGINT" || status.copied_until.get().is_none() || is_switching.replace(true) {
+            return Failure::new(Exit::Failed, format!("{signal} stopped the import before the switch"));
+        }
+        status.output.say("switching: copying the last writes; a second Ctrl-C cancels");
+    }
+}

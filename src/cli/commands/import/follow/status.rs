@@ -1,0 +1,69 @@
+//! Prints the progress and the lag on stderr, as lines that also suit a log.
+
+use super::backlog::SharedBacklog;
+use super::feed::PROBE_INTERVAL;
+use crate::error::Failure;
+use crate::output::Output;
+use indicatif::ProgressBar;
+use std::cell::Cell;
+use std::collections::{BTreeSet, HashMap};
+use std::time::{Duration, Instant};
+
+/// The shortest time between two lines.
+const LINE_INTERVAL: Duration = Duration::from_secs(1);
+/// The lag is not 0 if the source has confirmed nothing for this time.
+const STALE_AFTER: Duration = Duration::from_secs(1);
+
+/// The progress of the mirror.
+pub(super) struct Status {
+    /// The mesh has all changes before this time; `None` until the first copy has ended.
+    pub(super) copied_until: Cell<Option<Instant>>,
+    /// Counts the keys of the current task.
+    pub(super) keys: ProgressBar,
+    pub(super) output: Output,
+    task: Cell<Option<&'static str>>,
+}
+
+impl Status {
+    pub(super) fn new(output: Output) -> Self {
+        Self { copied_until: Cell::new(None), keys: ProgressBar::hidden(), output, task: Cell::new(None) }
+    }
+
+    /// Shows the progress of a pass over all keys, or with `None` the lag.
+    pub(super) fn begin(&self, task: Option<&'static str>) {
+        self.task.set(task);
+        self.keys.set_position(0);
+    }
+
+    fn line(&self, backlog: &SharedBacklog) -> Option<String> {
+        let (backlog, keys) = (backlog.lock(), self.keys.position());
+        if let Some(task) = self.task.get() {
+            return Some(format!("{task}: {keys} keys read"));
+        }
+        let until = self.copied_until.get()?;
+        if until >= backlog.last_write() && until.elapsed() < STALE_AFTER {
+            return Some(format!("lag 0: {keys} changed keys copied"));
+        }
+        let waiting: usize = backlog.changes.keys.values().map(HashMap::len).sum();
+        Some(format!("lag {:.1} s: {keys} changed keys copied, {waiting} queued", until.elapsed().as_secs_f64()))
+    }
+
+    /// Prints until a feed fails.
+    pub(super) async fn show(&self, backlog: &SharedBacklog) -> Failure {
+        let (mut shown, mut due, mut doubts) = (String::new(), Instant::now(), BTreeSet::new());
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            if let Some(failure) = backlog.lock().failure.take() {
+                return failure;
+            }
+            let known = std::mem::replace(&mut doubts, backlog.lock().doubts.clone());
+            for doubt in doubts.difference(&known) {
+                self.output.say(format!("the switch will compare all keys, because {doubt}"));
+            }
+            if let Some(line) = self.line(backlog).filter(|line| *line != shown && Instant::now() >= due) {
+                self.output.say(&line);
+                (shown, due) = (line, Instant::now() + LINE_INTERVAL);
+            }
+        }
+    }
+}

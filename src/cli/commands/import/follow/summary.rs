@@ -1,0 +1,56 @@
+//! The result of `import --follow`: its JSON and its text.
+
+use super::super::report;
+use super::super::survey::Left;
+use super::super::verify::Comparison;
+use super::mirror::Mirror;
+use crate::output;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The object of `-o json`.
+#[derive(Serialize)]
+pub(super) struct Summary {
+    /// The way in which each server was followed.
+    followed: BTreeMap<String, &'static str>,
+    /// A key counts each time that it is copied.
+    copied: u64,
+    full_copies: u64,
+    resumes: u64,
+    created: Vec<String>,
+    libraries: BTreeSet<String>,
+    left: Left,
+    pub(super) comparison: Option<Comparison>,
+    pause_seconds_left: Option<u64>,
+}
+
+impl Summary {
+    pub(super) fn of(mirror: Mirror<'_>, comparison: Option<Comparison>, pause_seconds_left: Option<u64>) -> Self {
+        let (backlog, full_copies) = (mirror.backlog.lock(), mirror.full_copies);
+        let servers = mirror.survey.servers().into_iter().map(ToString::to_string);
+        let (followed, resumes) = (servers.zip(backlog.feeds.iter().map(|feed| feed.way)).collect(), backlog.resumes);
+        let report::Report { copied, created, libraries, left, .. } = mirror.report;
+        Self { followed, copied, full_copies, resumes, created, libraries, left, comparison, pause_seconds_left }
+    }
+
+    /// The operator's next step after a successful switch.
+    pub(super) fn advice(&self) -> String {
+        let except = if report::left(&self.left).is_empty() { "" } else { ", except for the lines `left`" };
+        let next = match self.pause_seconds_left {
+            Some(left) => format!("move the writers to it within {left} s, before the pause ends"),
+            None => "start the writers on it".to_owned(),
+        };
+        format!("the mesh has every write{except}: {next}")
+    }
+
+    pub(super) fn text(&self) -> String {
+        let mut rows: Vec<_> =
+            self.followed.iter().map(|(server, way)| ("followed", format!("{server} by {way}"))).collect();
+        rows.push(("copied", format!("{} versions of keys", self.copied)));
+        rows.extend(self.created.iter().map(|name| ("created", format!("the namespace {name}"))));
+        rows.extend(self.libraries.iter().map(|name| ("library", name.clone())));
+        rows.extend(self.comparison.iter().flat_map(Comparison::rows));
+        rows.extend(report::left(&self.left).into_iter().map(|text| ("left", text)));
+        output::pairs(&rows)
+    }
+}

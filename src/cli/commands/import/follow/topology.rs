@@ -1,0 +1,69 @@
+//! Detects the events that no feed shows: moved slots in the source, and possible losses in the mesh.
+
+use super::super::ImportArgs;
+use super::super::connection::Dialer;
+use super::super::survey::Survey;
+use super::backlog::SharedBacklog;
+use crate::error::{Exit, Failure};
+use meshwork_admin::{members, rpc};
+use meshwork_client::Mesh;
+use meshwork_core::value::Hlc;
+use std::{collections::BTreeMap, time::Duration};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The incarnation and the evictions of each owner; `None` if one does not answer.
+type Nodes = Option<BTreeMap<String, (Hlc, u64)>>;
+
+async fn nodes(args: &ImportArgs, mesh: &Mesh) -> Nodes {
+    let owners = rpc::status(mesh).await.ok()?.members.into_iter().filter(|it| it.partitions > 0).collect();
+    let node = |member: members::MemberReport| {
+        let figures = member.reported.ok()?.namespaces?;
+        // The figures without a name are the sum of the namespaces that have none of their own.
+        let written = figures.iter().filter(|it| args.all_databases || it.name.is_empty() || it.name == args.namespace);
+        Some((member.observed.name, (member.observed.incarnation, written.map(|it| it.evictions).sum())))
+    };
+    members::ask(mesh, owners).await.into_iter().map(node).collect()
+}
+
+/// Both sides as they were before the copy.
+pub(super) struct Topology<'a> {
+    args: &'a ImportArgs,
+    mesh: &'a Mesh,
+    dialer: &'a Dialer,
+    survey: &'a Survey,
+    nodes: Nodes,
+}
+
+impl<'a> Topology<'a> {
+    pub(super) async fn record(args: &'a ImportArgs, mesh: &'a Mesh, dialer: &'a Dialer, survey: &'a Survey) -> Self {
+        Self { args, mesh, dialer, survey, nodes: nodes(args, mesh).await }
+    }
+
+    pub(super) async fn check_source(&self) -> Result<(), Failure> {
+        if self.survey.has_resharded(self.dialer).await? {
+            return Err(Failure::new(Exit::Failed, "slots of the cluster have moved to another primary")
+                .next("wait for the end of the resharding or failover"));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn check_mesh(&self, backlog: &SharedBacklog) {
+        let doubt = "a node of the mesh has evicted keys, started, or not answered";
+        let is_known = backlog.lock().doubts.contains(doubt);
+        if !is_known && (self.nodes.is_none() || self.nodes != nodes(self.args, self.mesh).await) {
+            backlog.lock().doubts.insert(doubt.to_owned());
+        }
+    }
+
+    /// Checks both sides until the source has changed.
+    pub(super) async fn watch(&self, backlog: &SharedBacklog) -> Failure {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if let Err(failure) = self.check_source().await {
+                return failure;
+            }
+            self.check_mesh(backlog).await;
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! `import --follow` under a mixed write load and through faults: after the switch both sides are equal.
+
+use super::{one_node, run, sources::cluster_node, url, verify::content_differences};
+use crate::support::{
+    mesh::{Mesh, Plan},
+    process::Process,
+    resp::{self, Client, Redis},
+    wait::{LIMIT, wait_until},
+};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// `#` is the number of the step, and `%` that number modulo 7.
+const LOAD: &[&str] = &[
+    "INCR counter",
+    "MSET a:% # b:% #",
+    "SET brief:# x PX 200",
+    "SET session:% # EX 1000",
+    "PERSIST session:3",
+    "RENAME a:% renamed:%",
+    "DEL b:2 shape",
+    "SADD shape #",
+    "SET shape #",
+    "HINCRBY hash f% 1",
+    "ZINCRBY board 0.1 m%",
+    "RPUSH jobs # #",
+    "LMOVE jobs done LEFT RIGHT",
+    "SORT done LIMIT 0 5 DESC STORE sorted",
+    "PFADD visits #",
+    "XADD stream MAXLEN 50 * n #",
+    "XREADGROUP GROUP g c% COUNT 1 STREAMS stream >",
+    "EVAL `redis.call('INCRBY', 'undeclared', 2) redis.call('SADD', 'set', #, -#) redis.call('SPOP', 'set')` 0",
+    "MULTI",
+    "APPEND text %",
+    "COPY hash copied:% DB 1 REPLACE",
+    "MOVE renamed:% 2",
+    "EXEC",
+];
+
+fn source(mesh: &Mesh, settings: &[&str]) -> Option<(Redis, Client)> {
+    let server = Redis::start("import", mesh.home(), &[&["--repl-diskless-sync-delay", "0"], settings].concat())?;
+    let mut redis = Client::connect(server.port);
+    run(&mut redis, &["XGROUP CREATE stream g 0 MKSTREAM", "SET old 1"]);
+    Some((server, redis))
+}
+
+fn step(redis: &mut Client) {
+    static STEPS: AtomicU64 = AtomicU64::new(1);
+    let number = STEPS.fetch_add(1, Ordering::Relaxed);
+    let fill = |line: &str| line.replace('#', &number.to_string()).replace('%', &(number % 7).to_string());
+    LOAD.iter().for_each(|line| run(redis, &[&fill(line)]));
+    // Servers before Redis 7.4 refuse this.
+    redis.ask(&fill("HEXPIRE hash 1000 FIELDS 1 f%"));
+}
+
+struct Import(Process);
+
+impl Import {
+    fn start(mesh: &Mesh, server: &Redis, flags: &[&str]) -> Self {
+        let command =
+            mesh.command(&mesh.seeds(), &mesh.admin, &[&["import", &url(server), "--follow"], flags].concat());
+        let log = mesh.home().join("import.log");
+        std::fs::write(&log, "").unwrap();
+        Self(Process::start("import", command, log))
+    }
+
+    /// Repeats `work` until the import has said `words`.
+    fn until(&mut self, words: &str, mut work: impl FnMut()) {
+        wait_until(words, || {
+            work();
+            let (ended, has_said) = (self.0.ended(), self.0.said().contains(words));
+            assert!(has_said || ended.is_none(), "it has ended without {words:?}");
+            has_said
+        });
+    }
+
+    fn ends(mut self, code: i32, words: &str) {
+        assert_eq!(self.0.wait(LIMIT).code(), Some(code));
+        self.until(words, || {});
+    }
+
+    fn switch(self, code: i32, words: &str) {
+        self.0.signal(libc::SIGINT);
+        self.ends(code, words);
+    }
+}
+
+fn assert_equal(mesh: &Mesh, server: &Redis) {
+    let report = mesh.cli(&["import", &url(server), "--verify", "--all-databases", "-o", "json"]).json();
+    assert!(content_differences(&report).is_empty(), "{report}");
+    let (mut redis, mut ours) = (Client::connect(server.port), Client::connect(resp::port(&mesh.nodes[0])));
+    for line in ["MGET counter undeclared text old", "LRANGE jobs 0 -1", "XPENDING stream g", "TTL session:3"] {
+        ours.ask_until(line, &redis.ask(line));
+    }
+}
+
+#[test]
+fn a_replica_resumes_after_a_short_break_and_copies_again_after_a_long_one() {
+    let mesh = one_node();
+    let Some((server, mut redis)) = source(&mesh, &[]) else { return };
+    let mut import = Import::start(&mesh, &server, &["--all-databases", "--pause", "10m"]);
+    import.until("To switch", || step(&mut redis));
+    // The lost commands exceed the server's backlog of 1 MiB, or 10 MiB in Valkey.
+    let flood = "EVAL `for i = 1, 120 do redis.call('SET', 'flood', string.rep('x', 100000)) end` 0";
+    import.0.signal(libc::SIGSTOP);
+    run(&mut redis, &["CLIENT KILL TYPE replica", "DEL old", flood]);
+    import.0.signal(libc::SIGCONT);
+    import.until("copying all keys again", || step(&mut redis));
+    wait_until("the delete", || mesh.cli(&["get", "old"]).code() == 1);
+    run(&mut redis, &["CLIENT KILL TYPE replica", "CLIENT KILL TYPE normal"]);
+    import.until("resumed", || step(&mut redis));
+    (0..20).for_each(|_| step(&mut redis));
+    import.switch(0, "before the pause ends");
+    redis.send(&[b"INCR", b"counter"]);
+    assert_equal(&mesh, &server);
+    mesh.cli(&["import", &url(&server), "--follow"]).ended(5).says(&["has keys", "--replace"]);
+}
+
+#[test]
+fn without_psync_it_follows_notifications_and_repairs_what_they_miss() {
+    let mesh = one_node();
+    let Some((server, mut redis)) = source(&mesh, &["--rename-command", "PSYNC", ""]) else { return };
+    Import::start(&mesh, &server, &[]).ends(1, "set it to EA");
+    run(&mut redis, &["CONFIG SET notify-keyspace-events EAm", "SELECT 3", "SET flushed 1", "SELECT 0"]);
+    let mut import = Import::start(&mesh, &server, &["--all-databases"]);
+    import.until("To switch", || step(&mut redis));
+    run(&mut redis, &["SELECT 3", "FLUSHDB", "SELECT 0", "DEL old"]);
+    wait_until("the delete", || mesh.cli(&["get", "old"]).code() == 1);
+    import.switch(0, "keys differ: copying them again");
+    assert_equal(&mesh, &server);
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
+fn no_write_is_lost_when_a_node_dies() {
+    for settings in [&[][..], &["--rename-command", "REPLCONF", "", "--notify-keyspace-events", "EA"]] {
+        let mut mesh = Mesh::start(Plan { sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
+        let Some((server, mut redis)) = source(&mesh, settings) else { return };
+        step(&mut redis);
+        let mut import = Import::start(&mesh, &server, &["--all-databases"]);
+        import.until("To switch", || step(&mut redis));
+        mesh.kill(2);
+        run(&mut redis, &["CLIENT KILL TYPE replica", "CLIENT KILL TYPE pubsub", "CLIENT KILL TYPE normal", "DEL old"]);
+        import.until("a node of the mesh", || step(&mut redis));
+        import.switch(0, "; 0 differ");
+        assert_equal(&mesh, &server);
+    }
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
+fn an_unsafe_switch_fails() {
+    let mesh = one_node();
+    let Some((server, mut redis)) = source(&mesh, &[]) else { return };
+    let start = |flags: &[&str]| {
+        let mut import = Import::start(&mesh, &server, &[&["--replace"], flags].concat());
+        import.until("To switch", || {});
+        import
+    };
+    let import = start(&["--backlog-max", "16KiB"]);
+    run(&mut redis, &["EVAL `for i = 1, 50000 do redis.call('SET', i, i) end` 0"]);
+    import.ends(1, "faster than the import can follow");
+
+    // Deletes look like expiries in the replication stream.
+    run(&mut redis, &["FLUSHALL", "EVAL `for i = 1, 3000 do redis.call('SET', i, i) end` 0"]);
+    let mut import = start(&["--wait", "2s"]);
+    let mut delete = || run(&mut redis, &["EVAL `redis.call('DEL', redis.call('RANDOMKEY'))` 0"]);
+    delete();
+    import.0.signal(libc::SIGINT);
+    import.until("do not switch", delete);
+    import.ends(1, "clients still write");
+
+    start(&["--pause", "1ms"]).switch(1, "raise --pause");
+    let import = start(&["--pause", "10m"]);
+    run(&mut redis, &["SETRANGE long 2000000 x"]);
+    import.switch(1, "long in default");
+    run(&mut redis, &["DEL long"]);
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
+fn each_primary_of_a_cluster_is_followed() {
+    let mesh = one_node();
+    let Some(nodes) = (0..2).map(|_| cluster_node(&mesh)).collect::<Option<Vec<_>>>() else { return };
+    let mut clients: Vec<Client> = nodes.iter().map(|(node, _)| Client::connect(node.port)).collect();
+    let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", nodes[0].0.port, nodes[0].1);
+    run(&mut clients[0], &["CLUSTER ADDSLOTSRANGE 0 8000"]);
+    run(&mut clients[1], &["CLUSTER ADDSLOTSRANGE 8001 16383", &meet]);
+    wait_until("the cluster", || clients.iter_mut().all(|it| it.ask("CLUSTER INFO").contains("cluster_state:ok")));
+    let count = |clients: &mut [Client]| {
+        (0..50).for_each(|key| assert!(clients.iter_mut().any(|it| it.ask(&format!("INCR {key}")).starts_with(':'))));
+    };
+    let server = &nodes[0].0;
+    Import::start(&mesh, server, &[]).ends(2, "--cluster");
+    let mut import = Import::start(&mesh, server, &["--cluster"]);
+    import.until("To switch", || count(&mut clients));
+    count(&mut clients);
+    run(&mut clients[1], &["FLUSHALL"]);
+    import.switch(0, "every write");
+    mesh.cli(&["import", &url(server), "--cluster", "--verify"]).done();
+
+    let import = Import::start(&mesh, server, &["--cluster", "--replace"]);
+    let migrate = format!("CLUSTER SETSLOT 1 MIGRATING {}", clients[1].ask("CLUSTER MYID"));
+    run(&mut clients[0], &[&migrate]);
+    import.ends(1, "slots of the cluster");
+}
