@@ -27,6 +27,8 @@ mod server;
 mod spare;
 
 #[doc(hidden)]
+pub use resp::glob::matches as glob_matches;
+#[doc(hidden)]
 pub use scripting::functions::import_libraries;
 pub use server::auth::Access;
 #[doc(hidden)]

@@ -1,7 +1,7 @@
 //! Glob patterns over bytes, as in `KEYS` and `PSUBSCRIBE`: `*`, `?`, `[a-z]`, `[^a]`, and `\` as the escape character.
 
 /// Whether all of `text` matches the pattern. An unclosed class ends with the pattern, as in Redis.
-pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
+pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut pattern_at, mut text_at) = (0, 0);
     // The positions in pattern and text after the last `*`. Backtracking to that star is enough, because it can match
     // whatever an earlier star could.

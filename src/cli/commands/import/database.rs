@@ -1,16 +1,17 @@
 //! Pairs a database, on all servers of the source, with its namespace.
 
+use super::ImportArgs;
 use super::connection::Dialer;
 use super::destination::{Destination, WriteMode};
 use super::report::Report;
 use super::source::Source;
 use super::survey::Survey;
-use super::{ImportArgs, glob};
 use crate::connect;
 use crate::error::Failure;
 use bytes::Bytes;
 use meshwork_admin::manage::namespaces;
 use meshwork_client::Mesh;
+use meshwork_gateway::glob_matches;
 use std::collections::BTreeSet;
 
 /// The number of databases that Redis has by default.
@@ -71,7 +72,7 @@ impl Database {
                 scan.next_page().await
             });
             let Some(mut keys) = page.await.map_err(connect::failure)? else { break };
-            keys.retain(|key| self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern.as_bytes(), key)));
+            keys.retain(|key| self.pattern.as_ref().is_none_or(|pattern| glob_matches(pattern.as_bytes(), key)));
             visit(self, keys).await?;
         }
         Ok(())

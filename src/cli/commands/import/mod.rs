@@ -16,7 +16,6 @@ mod destination;
 mod digest;
 mod files;
 mod follow;
-mod glob;
 mod hyperloglog;
 mod ledger;
 mod report;

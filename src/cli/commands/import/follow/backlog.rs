@@ -2,11 +2,11 @@
 //!
 //! The feeds add names from their threads, and the mirror takes them. A key has one entry however often it changes.
 
-use super::super::glob;
 use crate::error::{Exit, Failure};
 use crate::units;
 use bytes::Bytes;
 use meshwork_core::limits::KEY_BYTES_MAX;
+use meshwork_gateway::glob_matches;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
@@ -101,7 +101,7 @@ impl Backlog {
 
     /// Notes that a key may have changed.
     pub(super) fn add(&mut self, server: usize, database: u32, key: Bytes, cause: Cause) {
-        let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern.as_bytes(), &key));
+        let matches = self.pattern.as_ref().is_none_or(|pattern| glob_matches(pattern.as_bytes(), &key));
         if !self.follows(database) || !matches {
             return;
         }
