@@ -1,5 +1,6 @@
 // Adds a backlog of jobs to one BullMQ queue, works through it at all nodes, and exits 1 if a job is lost.
 // Started by queues.py and large_collections.py: node bullmq_backlog.mjs JOBS PORT...
+// With JOB_MS in the environment, each job takes that many milliseconds until the standard input ends.
 import { Queue, Worker } from "bullmq";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -31,7 +32,15 @@ for (let first = 0; first < count; first += BATCH) {
 }
 console.log(`${count} jobs added in ${(Date.now() - began) / 1000} s`);
 
-const work = async ({ data }) => void (ran.add(data.number), runs++);
+let jobMs = Number(process.env.JOB_MS ?? 0);
+if (jobMs) process.stdin.on("end", () => (jobMs = 0)).resume();
+
+async function work({ data }) {
+  if (jobMs) await sleep(jobMs);
+  ran.add(data.number);
+  runs++;
+}
+
 for (const port of ports) {
   new Worker("backlog", work, { connection: connection(port), concurrency: 32 }).on("error", noteError);
 }

@@ -32,6 +32,8 @@ from transactions import TRANSACTION_SETS, encode, encode_set, exchange, start_r
 
 WORKED_JOBS = 15_000
 BACKLOG_JOBS = 100_000
+# The time of a job during the faults. The backlog then lasts for 104 s or more.
+JOB_MS = 100
 SECONDS = 3
 MOVE = "redis.call('DECR', KEYS[1]) redis.call('INCR', KEYS[2]) return 1"
 
@@ -111,12 +113,15 @@ def disturb(mesh: Nodes) -> Iterator[str]:
 
 def faults(mesh: Nodes, side: Side) -> None:
     command = side.bullmq("bullmq_backlog.mjs", BACKLOG_JOBS)
-    program = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)
+    env, pipe = os.environ | {"JOB_MS": str(JOB_MS)}, subprocess.PIPE
+    program = subprocess.Popen(command, env=env, stdin=pipe, stdout=pipe, text=True, start_new_session=True)
     try:
         assert program.stdout
         print(program.stdout.readline(), end="")
         for fault in disturb(mesh):
-            print(fault, "is over" if program.poll() is None else "came after the last job", flush=True)
+            if program.poll() is not None:
+                raise Failed(f"the workers ended before {fault} was over; if no job is lost, raise JOB_MS")
+            print(fault, "is over", flush=True)
             time.sleep(0.5)
         print(program.communicate(timeout=1800)[0], end="")
         if program.returncode != 0:
