@@ -1,8 +1,8 @@
 //! Prints results on stdout in the chosen format, and messages on stderr.
 //!
 //! Every command builds one serializable object and a table of it; `-o` chooses between them. The JSON is that of the
-//! HTTP API. A closed pipe (`| head`) ends the program quietly. Colour is used only on a terminal, and never under
-//! `NO_COLOR`. `--quiet` silences messages, but not errors or results.
+//! HTTP API. A closed pipe (`| head`) ends a list or stream quietly, and never hides a failure. Colour is used only on
+//! a terminal, and never under `NO_COLOR`. `--quiet` silences messages, but not errors or results.
 //!
 //! Control characters are escaped in all text, except in a value that goes to a pipe. Secrets are redacted on stderr.
 
@@ -75,14 +75,23 @@ impl Output {
         bar.with_style(ProgressStyle::with_template(form).expect("a template of ours"))
     }
 
-    /// Prints one object, as JSON or as the text that `human` returns.
+    /// Prints one object, as JSON or as the text that `human` returns. It ignores a closed pipe, so that the command
+    /// still decides the exit code.
     pub(crate) fn data<T: Serialize>(self, object: &T, human: impl FnOnce(&T) -> String) -> Result<(), Failure> {
-        let text = match self.format {
+        unless_closed(write_line(&self.render(object, human)?))
+    }
+
+    /// As `data`, for a command that runs until it is stopped: a closed pipe ends the program.
+    pub(crate) fn stream<T: Serialize>(self, object: &T, human: impl FnOnce(&T) -> String) -> Result<(), Failure> {
+        line(&self.render(object, human)?)
+    }
+
+    fn render<T: Serialize>(self, object: &T, human: impl FnOnce(&T) -> String) -> Result<String, Failure> {
+        Ok(match self.format {
             Format::Table | Format::Wide => human(object),
             Format::Json => serde_json::to_string_pretty(object).map_err(not_json)?,
             Format::Jsonl => serde_json::to_string(object).map_err(not_json)?,
-        };
-        line(&text)
+        })
     }
 
     /// Prints a list: `jsonl` gives a line each, `json` one array.
@@ -197,15 +206,27 @@ pub(crate) fn pairs(rows: &[(&str, String)]) -> String {
 }
 
 fn line(text: &str) -> Result<(), Failure> {
+    ended(write_line(text))
+}
+
+fn write_line(text: &str) -> std::io::Result<()> {
     let mut stdout = std::io::stdout().lock();
-    ended(writeln!(stdout, "{}", terminal::lines(text)).and_then(|()| stdout.flush()))
+    writeln!(stdout, "{}", terminal::lines(text)).and_then(|()| stdout.flush())
 }
 
 /// A closed pipe ends the program successfully.
 fn ended(result: std::io::Result<()>) -> Result<(), Failure> {
+    if result.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe) {
+        std::process::exit(0);
+    }
+    unless_closed(result)
+}
+
+/// Fails for every error except a closed pipe.
+fn unless_closed(result: std::io::Result<()>) -> Result<(), Failure> {
     match result {
         Ok(()) => Ok(()),
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(0),
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         Err(error) => Err(Failure::new(Exit::Failed, format!("cannot write to stdout: {error}"))),
     }
 }

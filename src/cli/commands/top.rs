@@ -49,7 +49,7 @@ pub(crate) async fn run(args: TopArgs, output: Output) -> Result<(), Failure> {
             // If the terminal is closed, the next write ends the program.
             let _ = std::io::stdout().write_all(CLEAR.as_bytes());
         }
-        output.data(&measured, |measured| format!("{}\n\nEnd it with Ctrl-C.", text_of(measured)))?;
+        output.stream(&measured, |measured| format!("{}\n\nEnd it with Ctrl-C.", text_of(measured)))?;
     }
 }
 

@@ -166,7 +166,7 @@ fn announce(meshes: &[Access], dev_context: Option<&DevContext>, output: Output)
     if meshes.len() > 1 {
         object["regions"] = json!(meshes);
     }
-    output.data(&object, |_| first.export())?;
+    output.stream(&object, |_| first.export())?;
     let text = if meshes.len() > 1 { regions_text(meshes, dev_context.is_some()) } else { text(first, dev_context) };
     output.say_after(
         &format!("\n  {}", paint("meshwork dev", "1;32")),

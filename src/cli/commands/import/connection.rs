@@ -4,6 +4,7 @@
 //! stays open during the wait, so the cursor of a scan stays valid.
 //!
 //! Under `--follow` a broken connection is opened again, and its pipeline is repeated. All pipelines are idempotent.
+//! Each new connection must reach the same process, because a restarted server may have lost writes that the mesh has.
 
 use super::address::{Address, Endpoint};
 use super::tls::{Tls, TlsArgs};
@@ -11,7 +12,9 @@ use super::wire::{List, Pipeline, Refusal, ReplyReader, Tree};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use std::{
+    collections::BTreeMap,
     io::{self, ErrorKind},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 use tokio::{
@@ -36,6 +39,8 @@ pub(super) type Replies = ReplyReader<ReadHalf<Box<dyn Stream>>>;
 #[derive(Clone)]
 pub(super) struct Dialer {
     reconnects: bool,
+    /// The first `run_id` of each server. Only a dialer that reconnects reads it.
+    run_ids: Arc<Mutex<BTreeMap<Endpoint, String>>>,
     tls: Option<Tls>,
     user: Option<String>,
     password: Option<String>,
@@ -60,6 +65,7 @@ impl Dialer {
         }
         Ok(Self {
             reconnects: false,
+            run_ids: Arc::default(),
             tls,
             user: address.user.clone(),
             password: address.password.clone(),
@@ -75,13 +81,39 @@ impl Dialer {
 
     /// Connects and logs in.
     pub(super) async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, Failure> {
+        if !self.reconnects {
+            return self.connect_once(endpoint).await;
+        }
         let begun = Instant::now();
         loop {
-            match self.connect_once(endpoint).await {
-                Err(_) if self.reconnects && begun.elapsed() < self.wait => tokio::time::sleep(RETRY_INTERVAL).await,
-                connected => return connected,
+            match Box::pin(self.identify(endpoint)).await {
+                Ok((connection, run_id)) => return self.check_run_id(endpoint, run_id).map(|()| connection),
+                Err(_) if begun.elapsed() < self.wait => tokio::time::sleep(RETRY_INTERVAL).await,
+                Err(failure) => return Err(failure),
             }
         }
+    }
+
+    /// Connects, and reads the `run_id` if the server shows it.
+    async fn identify(&self, endpoint: &Endpoint) -> Result<(Connection, Option<String>), Failure> {
+        let mut connection = self.connect_once(endpoint).await?;
+        let info = connection.try_query(&["INFO", "server"]).await.map_err(|error| connection.failure(&error))?;
+        Ok((connection, info.ok().and_then(|info| info_field(&info, "run_id"))))
+    }
+
+    fn check_run_id(&self, endpoint: &Endpoint, run_id: Option<String>) -> Result<(), Failure> {
+        let mut run_ids = self.run_ids.lock().expect("a panic ends the process");
+        let event = match (run_ids.get(endpoint), run_id) {
+            (Some(first), Some(now)) if *first != now => "has restarted or failed over",
+            (Some(_), None) => "no longer shows its run_id and may have restarted",
+            (_, run_id) => {
+                run_ids.extend(run_id.map(|id| (endpoint.clone(), id)));
+                return Ok(());
+            }
+        };
+        let what = format!("Redis at {endpoint} {event}, so the mesh may have writes that Redis has lost");
+        Err(Failure::new(Exit::Failed, what)
+            .next("first list them with --verify, and save them with `meshwork backup`"))
     }
 
     async fn connect_once(&self, endpoint: &Endpoint) -> Result<Connection, Failure> {
@@ -138,6 +170,10 @@ impl Dialer {
             Ok(_) => Ok(()),
         }
     }
+}
+
+fn info_field(info: &Tree, name: &str) -> Option<String> {
+    info.parsed::<String>()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::to_owned)
 }
 
 fn unreachable(endpoint: &Endpoint, why: impl std::fmt::Display) -> Failure {
@@ -212,6 +248,14 @@ impl Connection {
     pub(super) async fn require(&mut self, words: &[&str]) -> Result<Tree, Failure> {
         let reply = self.query(words).await?;
         reply.map_err(|reason| self.failure(&Refusal::error(words[0], &reason)))
+    }
+
+    /// The replication role, if the server shows it. No ACL can forbid `HELLO`, but it needs Redis 6.
+    pub(super) async fn role(&mut self) -> Result<Option<String>, Failure> {
+        if let Some(role) = self.query(&["HELLO", "2"]).await?.ok().and_then(|hello| hello.get("role")?.parsed()) {
+            return Ok(Some(role));
+        }
+        Ok(self.query(&["INFO", "replication"]).await?.ok().and_then(|info| info_field(&info, "role")))
     }
 
     /// Selects the database of a new connection.

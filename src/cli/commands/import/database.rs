@@ -62,6 +62,14 @@ impl Database {
         &mut self,
         mut visit: impl AsyncFnMut(&mut Self, Vec<Bytes>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
+        self.find_in_mesh(async |database, keys| visit(database, keys).await.map(|()| None)).await.map(drop)
+    }
+
+    /// As `scan_mesh`, until `visit` returns a key.
+    pub(super) async fn find_in_mesh(
+        &mut self,
+        mut visit: impl AsyncFnMut(&mut Self, Vec<Bytes>) -> Result<Option<Bytes>, Failure>,
+    ) -> Result<Option<Bytes>, Failure> {
         let mut scan = self.destination.target().namespace.scan("");
         while let Some(position) = scan.position() {
             let target = self.destination.target();
@@ -73,8 +81,10 @@ impl Database {
             });
             let Some(mut keys) = page.await.map_err(connect::failure)? else { break };
             keys.retain(|key| self.pattern.as_ref().is_none_or(|pattern| glob_matches(pattern.as_bytes(), key)));
-            visit(self, keys).await?;
+            if let Some(key) = visit(self, keys).await? {
+                return Ok(Some(key));
+            }
         }
-        Ok(())
+        Ok(None)
     }
 }

@@ -128,7 +128,7 @@ pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure>
     finished.print(&args, output)
 }
 
-/// A result. A closed pipe ends the process, so it is printed only after the temporary server has stopped.
+/// A result. It is printed after the temporary server has stopped.
 enum Finished {
     Copied(Box<Report>),
     Verified(verify::Verified),

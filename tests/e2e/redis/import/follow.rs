@@ -7,6 +7,8 @@ use crate::support::{
     resp::{self, Client, Redis},
     wait::{LIMIT, wait_until},
 };
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// `#` is the number of the step, and `%` that number modulo 7.
@@ -127,6 +129,82 @@ fn without_psync_it_follows_notifications_and_repairs_what_they_miss() {
     wait_until("the delete", || mesh.cli(&["get", "old"]).code() == 1);
     import.switch(0, "keys differ: copying them again");
     assert_equal(&mesh, &server);
+}
+
+#[test]
+fn closed_pipes_do_not_change_the_exit_code() {
+    let mesh = one_node();
+    let Some((server, mut redis)) = source(&mesh, &[]) else { return };
+    run(&mut redis, &["SETRANGE long 2000000 x"]);
+    let closed = || std::io::pipe().unwrap().1;
+    let command = |flag: &str| mesh.command(&mesh.seeds(), &mesh.admin, &["import", &url(&server), flag]);
+    let mut import = command("--follow").stdout(closed()).stderr(Stdio::piped()).spawn().unwrap();
+    let has_copied = BufReader::new(import.stderr.take().unwrap()).lines().any(|it| it.unwrap().contains("To switch"));
+    Command::new("sh").args(["-c", &format!("kill -INT {}", import.id())]).status().unwrap();
+    assert_eq!((has_copied, import.wait().unwrap().code()), (true, Some(1)));
+    for (flag, code) in [("--verify", 1), ("--strict", 1), ("--keep", 0)] {
+        assert_eq!(command(flag).stdout(closed()).stderr(closed()).status().unwrap().code(), Some(code), "{flag}");
+    }
+}
+
+#[test]
+fn the_switch_fails_if_keys_change_without_notifications() {
+    let mesh = one_node();
+    let Some((server, mut redis)) = source(&mesh, &[]) else { return };
+    run(&mut redis, &["ACL SETUSER default -@dangerous"]);
+    let mut import = Import::start(&mesh, &server, &[]);
+    import.until("To switch", || {});
+    run(&mut redis, &["INCR old"]);
+    import.switch(1, "add EA");
+}
+
+#[test]
+fn a_restart_of_the_source_deletes_nothing_from_the_mesh() {
+    let mesh = one_node();
+    let Some((server, _)) = source(&mesh, &[]) else { return };
+    let (mut import, port) = (Import::start(&mesh, &server, &[]), server.port.to_string());
+    import.until("To switch", || {});
+    drop(server);
+    let _empty = Redis::start("import", mesh.home(), &["--port", &port, "--dbfilename", "none.rdb"]);
+    import.ends(1, "has restarted");
+    mesh.cli(&["get", "old"]).done();
+}
+
+#[test]
+fn a_replica_is_refused_without_info() {
+    let mesh = one_node();
+    let Some((server, mut redis)) = source(&mesh, &["--notify-keyspace-events", "EA"]) else { return };
+    run(&mut redis, &["ACL SETUSER default -info"]);
+    let mut import = Import::start(&mesh, &server, &[]);
+    import.until("To switch", || {});
+    // A replica of itself never syncs.
+    run(&mut redis, &[&format!("REPLICAOF 127.0.0.1 {}", server.port)]);
+    import.switch(1, "is a replica");
+    Import::start(&mesh, &server, &["--replace"]).ends(1, "is a replica");
+}
+
+#[test]
+fn replace_names_the_namespaces_that_lose_keys() {
+    let mesh = one_node();
+    let Some((server, mut redis)) = source(&mesh, &[]) else { return };
+    run(&mut redis, &["SELECT 2", "MSET a 1 b 2"]);
+    mesh.admin(&["import", &url(&server), "--all-databases"]).done();
+    run(&mut redis, &["FLUSHDB"]);
+    let refusal = mesh.admin(&["import", &url(&server), "--all-databases", "--follow"]);
+    refusal.ended(5).says(&["default has keys", "db2 has keys", "whose database is empty"]);
+    Import::start(&mesh, &server, &["--all-databases", "--replace"]).until("deleted 2 keys in db2", || {});
+}
+
+#[test]
+fn an_acl_must_allow_unpause_and_only_the_stored_keys() {
+    let mesh = one_node();
+    let Some((server, mut redis)) = source(&mesh, &[]) else { return };
+    run(&mut redis, &["FLUSHALL", "GEOADD app:g 1 1 1", "ACL SETUSER default resetkeys ~app:* -client|unpause"]);
+    Import::start(&mesh, &server, &["--pause", "1m"]).ends(5, "could not end the pause");
+    let mut import = Import::start(&mesh, &server, &[]);
+    import.until("To switch", || {});
+    run(&mut redis, &["SORT app:g store app:a DESC", "GEORADIUSBYMEMBER app:g 1 5 km STOREDIST app:b"]);
+    Client::connect(resp::port(&mesh.nodes[0])).ask_until("EXISTS app:a app:b", ":2");
 }
 
 #[test]

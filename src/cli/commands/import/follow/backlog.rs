@@ -47,6 +47,10 @@ pub(super) struct FeedState {
     removal: Option<Instant>,
     /// How often the feed has missed changes since the mirror last caught up.
     pub(super) gaps: u32,
+    /// Whether the feed follows notifications, and the server hides `notify-keyspace-events`.
+    pub(super) is_setting_unreadable: bool,
+    /// Whether a notification of a client's write has arrived.
+    pub(super) has_write_event: bool,
 }
 
 /// See the module.
@@ -142,6 +146,17 @@ impl Backlog {
         }
         let until = self.feeds.iter().map(|feed| feed.complete_until).min().flatten();
         Ok(until.map(|until| (std::mem::take(&mut self.changes), until)))
+    }
+
+    /// Whether keys are queued for a server whose notifications may be off.
+    pub(super) fn has_unnotified_changes(&self) -> bool {
+        let mut feeds = self.changes.keys.keys().map(|(_, server)| &self.feeds[*server]);
+        feeds.any(|feed| feed.is_setting_unreadable && !feed.has_write_event)
+    }
+
+    /// Whether the last write was a delete or an expiry.
+    pub(super) fn is_last_write_removal(&self) -> bool {
+        self.last_write() > self.write
     }
 
     /// No known write of a client is later than this.

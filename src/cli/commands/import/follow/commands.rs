@@ -1,7 +1,7 @@
 //! Finds the keys that a command of the replication stream may have changed.
 //!
-//! Naming too many keys is harmless, because the mirror only copies them again. So every argument of an unknown
-//! command counts as a key, and the table below only saves work.
+//! Naming too many keys is safe, because the mirror only copies them again. So every argument of an unknown command
+//! counts as a key. The table below saves work, and avoids reads that an ACL with key patterns refuses.
 
 use super::super::connection::{Replies, malformed};
 use super::super::wire::Reply;
@@ -13,7 +13,7 @@ use meshwork_core::limits::KEY_BYTES_MAX;
 use std::{cell::Cell, io};
 
 /// Whether an argument can name a changed key or a database. The first argument has the index 0.
-fn matters(command: &[u8], index: usize) -> bool {
+fn matters(command: &[u8], index: usize, follows_store: bool) -> bool {
     match command {
         b"SET" | b"SETEX" | b"PSETEX" | b"SETNX" | b"GETSET" | b"APPEND" | b"SETRANGE" | b"SETBIT" | b"BITFIELD"
         | b"INCRBY" | b"DECRBY" | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"RESTORE" | b"PFADD"
@@ -23,12 +23,18 @@ fn matters(command: &[u8], index: usize) -> bool {
         | b"GEOSEARCHSTORE" | b"ZADD" | b"ZINCRBY" | b"ZREM" | b"ZPOPMIN" | b"ZPOPMAX" | b"ZREMRANGEBYSCORE"
         | b"ZREMRANGEBYRANK" | b"ZREMRANGEBYLEX" | b"ZUNIONSTORE" | b"ZINTERSTORE" | b"ZDIFFSTORE" | b"ZRANGESTORE"
         | b"XADD" | b"XTRIM" | b"XDEL" | b"XACK" | b"XCLAIM" | b"XSETID" => index == 0,
+        b"SORT" => follows_store && index > 1,
+        b"GEORADIUS" | b"GEORADIUSBYMEMBER" => follows_store && index > 4,
         b"XGROUP" | b"BITOP" => index == 1,
         b"LMOVE" | b"SMOVE" => index < 2,
         b"MSET" | b"MSETNX" => index.is_multiple_of(2),
         b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" | b"FUNCTION" => false,
         _ => true,
     }
+}
+
+fn is_store(word: &[u8]) -> bool {
+    word.eq_ignore_ascii_case(b"STORE") || word.eq_ignore_ascii_case(b"STOREDIST")
 }
 
 fn number(word: &Bytes) -> io::Result<u32> {
@@ -41,11 +47,14 @@ pub(super) async fn read(feed: &Feed, replies: &mut Replies, selected: &Cell<u32
     let Reply::Text(name) = replies.next(KEY_BYTES_MAX).await? else { return Err(malformed("PSYNC").into()) };
     let (name, mut words, mut has_long_key) = (name.to_ascii_uppercase(), Vec::new(), false);
     let mut cause = if matches!(&name[..], b"DEL" | b"UNLINK" | b"HDEL") { Cause::Removal } else { Cause::Client };
+    let mut follows_store = false;
     for index in 0..length - 1 {
-        match replies.next(KEY_BYTES_MAX).await? {
+        let (argument, is_wanted) = (replies.next(KEY_BYTES_MAX).await?, matters(&name, index, follows_store));
+        follows_store = matches!(&argument, Reply::Text(word) if is_store(word));
+        match argument {
             Reply::Text(value) if index == 1 && name == b"SET" => cause = Cause::Set(value.len()),
             Reply::Long(_, length) if index == 1 && name == b"SET" => cause = Cause::Set(length),
-            Reply::Text(_) | Reply::Long(..) if !matters(&name, index) => {}
+            Reply::Text(_) | Reply::Long(..) if !is_wanted => {}
             Reply::Text(word) => words.push(word),
             Reply::Long(prefix, _) => {
                 has_long_key = true;

@@ -35,39 +35,46 @@ pub(super) struct Mirror<'a> {
     /// Counts each copy of a key.
     pub(super) report: Report,
     pub(super) full_copies: u64,
+    /// The number of keys that the full copies have deleted, by namespace.
+    pub(super) deleted: BTreeMap<String, u64>,
 }
 
 impl Mirror<'_> {
-    /// Opens a database, and checks that its namespace may become a copy of it.
-    async fn open(&mut self, number: u32) -> Result<(), Failure> {
-        if self.databases.contains_key(&number) {
+    /// Opens databases, and checks that their namespaces may become copies of them.
+    async fn open(&mut self, numbers: impl IntoIterator<Item = u32>) -> Result<(), Failure> {
+        let mut occupied = Vec::new();
+        for number in numbers {
+            if self.databases.contains_key(&number) {
+                continue;
+            }
+            let mut database =
+                Database::open(self.args, self.mesh, self.dialer, self.survey, number, &mut self.report).await?;
+            let name = self.args.namespace_of(number)?;
+            if database.destination.target().ttl(None).is_some() {
+                let what = format!("the namespace {name} has a ttl_max, so its keys could expire before the switch");
+                return Err(Failure::new(Exit::Refused, what).next("remove that limit until after the switch"));
+            }
+            if !self.args.follow.replace
+                && let Some(key) = database.find_in_mesh(async |_, keys| Ok(keys.into_iter().next())).await?
+            {
+                occupied.push(format!("the namespace {name} has keys, such as {}", printable(&key)));
+            }
+            self.databases.insert(number, database);
+        }
+        if occupied.is_empty() {
             return Ok(());
         }
-        let mut database =
-            Database::open(self.args, self.mesh, self.dialer, self.survey, number, &mut self.report).await?;
-        let name = self.args.namespace_of(number)?;
-        if database.destination.target().ttl(None).is_some() {
-            let what = format!("the namespace {name} has a ttl_max, so its keys could expire before the switch");
-            return Err(Failure::new(Exit::Refused, what).next("remove that limit until after the switch"));
-        }
-        let refuse = async |_: &mut Database, keys: Vec<Bytes>| {
-            let Some(key) = keys.first() else { return Ok(()) };
-            Err(Failure::new(Exit::Refused, format!("the namespace {name} has keys, such as {}", printable(key)))
-                .next("use an empty one, or add --replace to overwrite them and delete those that the source lacks"))
-        };
-        if !self.args.follow.replace {
-            database.scan_mesh(refuse).await?;
-        }
-        self.databases.insert(number, database);
-        Ok(())
+        Err(Failure::new(Exit::Refused, occupied.join("; ")).next(
+            "use empty namespaces, or add --replace to overwrite these keys and delete those that the source lacks; \
+             that empties a namespace whose database is empty",
+        ))
     }
 
     /// Opens the databases that the source has now, and copies its functions.
     pub(super) async fn refresh(&mut self) -> Result<(), Failure> {
         let survey = Survey::of(self.dialer, &self.address.endpoint, self.args.scope(self.address)).await?;
-        for number in database::numbers(self.args, self.mesh, &survey).await? {
-            self.open(number).await?;
-        }
+        let numbers = database::numbers(self.args, self.mesh, &survey).await?;
+        self.open(numbers).await?;
         self.report.left = survey.left;
         let texts: Vec<_>;
         (self.report.libraries, texts) = survey.libraries.into_iter().unzip();
@@ -89,7 +96,7 @@ impl Mirror<'_> {
                 self.copy_all().await?;
             }
             for ((number, server), keys) in changes.keys {
-                self.open(number).await?;
+                self.open([number]).await?;
                 let Database { destination, sources, .. } = self.databases.get_mut(&number).expect("it was opened");
                 sources[server].restrict(keys);
                 destination.copy(&mut sources[server], &mut self.report, &self.status.keys).await?;
@@ -117,6 +124,7 @@ impl Mirror<'_> {
         self.full_copies += 1;
         self.status.begin(Some("copying all keys"));
         for database in self.databases.values_mut() {
+            let before = self.report.gone;
             let delete_extra = async |database: &mut Database, keys: Vec<Bytes>| {
                 for source in &mut database.sources {
                     database.destination.write(source.absent(keys.clone()).await?, &mut self.report).await?;
@@ -124,7 +132,13 @@ impl Mirror<'_> {
                 self.status.keys.inc(keys.len() as u64);
                 Ok(())
             };
-            database.scan_mesh(delete_extra).await?;
+            let scanned = database.scan_mesh(delete_extra).await;
+            let (keys, name) = (self.report.gone - before, database.destination.target().namespace.name());
+            if keys > 0 {
+                self.status.output.say(format!("deleted {keys} keys in {name} that the source lacks"));
+                *self.deleted.entry(name.to_owned()).or_default() += keys;
+            }
+            scanned?;
             for source in &mut database.sources {
                 source.rewind();
                 database.destination.copy(source, &mut self.report, &self.status.keys).await?;

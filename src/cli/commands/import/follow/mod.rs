@@ -68,13 +68,25 @@ pub(super) async fn run(args: &ImportArgs, mesh: &Mesh, address: &Address, outpu
     report::left(&survey.left).iter().for_each(|text| output.say(format!("warning: not copied: {text}")));
     let dialer = &dialer.reconnecting();
     let mut pause = match args.follow.pause {
-        Some(length) => Some(Pause::prepare(dialer, survey, length).await?),
+        Some(length) => Some(Pause::prepare(dialer, survey, length, output).await?),
         None => None,
     };
     let (servers, bytes_max) = (survey.servers(), args.follow.backlog_max);
     let backlog = &SharedBacklog::new(servers.len(), scope.database, args.pattern.clone(), bytes_max);
     let (status, databases, report) = (&Status::new(output), BTreeMap::new(), Report::default());
-    let mut mirror = Mirror { args, mesh, address, dialer, survey, backlog, status, databases, report, full_copies: 0 };
+    let mut mirror = Mirror {
+        args,
+        mesh,
+        address,
+        dialer,
+        survey,
+        backlog,
+        status,
+        databases,
+        report,
+        full_copies: 0,
+        deleted: BTreeMap::new(),
+    };
     mirror.refresh().await?;
     let topology = Topology::record(args, mesh, dialer, survey).await;
     for (index, server) in servers.into_iter().cloned().enumerate() {
@@ -96,11 +108,9 @@ pub(super) async fn run(args: &ImportArgs, mesh: &Mesh, address: &Address, outpu
         }
         Err(failure) => (None, Err(failure)),
     };
+    let verdict = verdict.and(summary.iter().try_for_each(|summary| output.data(summary, Summary::text)));
     if let Some(pause) = pause.as_mut().filter(|_| verdict.is_err()) {
         pause.cancel(output).await;
-    }
-    if let Some(summary) = &summary {
-        output.data(summary, Summary::text)?;
     }
     verdict.map_err(|failure| {
         let first = failure.next.as_ref().map_or_else(String::new, |next| format!("{next}; "));

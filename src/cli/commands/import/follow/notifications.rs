@@ -7,6 +7,7 @@ use super::super::connection::{Replies, malformed};
 use super::super::wire::{List, Pipeline, Tree};
 use super::backlog::Cause;
 use super::feed::{Break, Feed, MESSAGES_PER_TURN, PROBE_INTERVAL};
+use super::topology::check_role;
 use crate::error::{Exit, Failure};
 use std::{cell::Cell, convert::Infallible, time::Instant};
 
@@ -23,8 +24,15 @@ fn unusable(feed: &Feed, why: &str, next: &str) -> Break {
 /// Follows the notifications until the connection breaks.
 pub(super) async fn follow(feed: &Feed) -> Result<Infallible, Break> {
     let mut connection = feed.dialer.connect(&feed.server).await?;
+    let role = connection.role().await?;
+    check_role(&feed.server, role.as_deref())?;
+    if role.is_none() {
+        feed.output.say(format!("warning: cannot read the role of {}; check that it is a primary", feed.server));
+    }
     let setting = connection.query(&["CONFIG", "GET", "notify-keyspace-events"]).await?.ok();
-    match setting.and_then(|reply| reply.get("notify-keyspace-events")?.parsed::<String>()) {
+    let setting = setting.and_then(|reply| reply.get("notify-keyspace-events")?.parsed::<String>());
+    feed.backlog.lock().feeds[feed.index].is_setting_unreadable = setting.is_none();
+    match setting {
         Some(on) if on.contains('E') && (on.contains('A') || CLASSES.chars().all(|class| on.contains(class))) => {}
         Some(on) => {
             let next = format!("set it to {on}EA, with CONFIG SET or in the parameters of your service");
@@ -85,6 +93,9 @@ fn note(feed: &Feed, channel: &Tree, key: &Tree) -> Option<()> {
         "expired" | "hexpired" | "evicted" => Cause::NoClient,
         _ => Cause::Client,
     };
-    feed.backlog.lock().add(feed.index, database.parse().ok()?, key.text()?.clone(), cause);
+    let mut backlog = feed.backlog.lock();
+    // An expiry proves nothing, because the common setting `Ex` sends no other events.
+    backlog.feeds[feed.index].has_write_event |= matches!(cause, Cause::Client);
+    backlog.add(feed.index, database.parse().ok()?, key.text()?.clone(), cause);
     Some(())
 }

@@ -17,22 +17,45 @@ pub(super) struct Pause {
     begun: Option<Instant>,
 }
 
+const ADVICE: &str = "allow `+client|pause +client|unpause`, or leave out --pause and stop the writers yourself";
+
+/// Queues `CLIENT UNPAUSE` without running it, because it would end the pause of another operator.
+async fn check_unpause(mut connection: Connection, output: Output) -> Result<(), Failure> {
+    if let Err(why) = connection.query(&["MULTI"]).await? {
+        output.say(format!("warning: cannot check that a failed switch can end the pause: {why}"));
+        return Ok(());
+    }
+    let queued = connection.query(&["CLIENT", "UNPAUSE"]).await?;
+    // If the server refuses this, closing the connection discards the transaction.
+    let _ = connection.query(&["DISCARD"]).await?;
+    queued.map(drop).map_err(|why| {
+        Failure::new(Exit::Refused, format!("a failed switch could not end the pause: {why}")).next(ADVICE)
+    })
+}
+
 impl Pause {
-    /// Tries a pause of no length, so that a refusal shows before the copy.
-    pub(super) async fn prepare(dialer: &Dialer, survey: &Survey, length: Duration) -> Result<Self, Failure> {
+    /// Tries a pause of no length and checks the right to end one, so that a refusal shows before the copy.
+    pub(super) async fn prepare(
+        dialer: &Dialer,
+        survey: &Survey,
+        length: Duration,
+        output: Output,
+    ) -> Result<Self, Failure> {
         let mut pause = Self { connections: Vec::new(), length, begun: None };
         for server in survey.servers() {
             pause.connections.push(dialer.connect(server).await?);
         }
         pause.send(Duration::ZERO).await?;
+        for server in survey.servers() {
+            check_unpause(dialer.connect(server).await?, output).await?;
+        }
         Ok(pause)
     }
 
     async fn send(&mut self, length: Duration) -> Result<(), Failure> {
         for connection in &mut self.connections {
             connection.query(&["CLIENT", "PAUSE", &length.as_millis().to_string(), "WRITE"]).await?.map_err(|why| {
-                Failure::new(Exit::Refused, format!("cannot pause the writes of the source: {why}"))
-                    .next("allow `+client|pause +client|unpause`, or leave out --pause and stop the writers yourself")
+                Failure::new(Exit::Refused, format!("cannot pause the writes of the source: {why}")).next(ADVICE)
             })?;
         }
         Ok(())

@@ -7,7 +7,7 @@ use super::super::connection::{Connection, Replies, Requests, malformed};
 use super::super::wire::Pipeline;
 use super::commands;
 use super::feed::{Break, Feed, MESSAGES_PER_TURN, PROBE_INTERVAL};
-use crate::error::{Exit, Failure};
+use super::topology::check_role;
 use std::{cell::Cell, convert::Infallible, io, time::Instant};
 
 /// The end of the last complete command.
@@ -28,10 +28,7 @@ struct Primary {
 async fn info(feed: &Feed, control: &mut Connection) -> Result<Primary, Break> {
     let text: String = control.query(&["INFO"]).await?.map_err(Break::Temporary)?.parsed().unwrap_or_default();
     let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    if matches!(field("role"), Some("slave" | "replica")) {
-        let what = format!("Redis at {} is a replica, so it may lack the latest writes", feed.server);
-        return Err(Failure::new(Exit::Failed, what).next("follow its primary").into());
-    }
+    check_role(&feed.server, field("role"))?;
     let position = field("master_replid").zip(field("master_repl_offset").and_then(|offset| offset.parse().ok()));
     let (id, offset) = position.ok_or_else(|| Break::Temporary("INFO shows no replication offset".to_owned()))?;
     Ok(Primary {

@@ -17,6 +17,8 @@ pub(super) struct Summary {
     copied: u64,
     full_copies: u64,
     resumes: u64,
+    /// The number of keys that the full copies have deleted, by namespace.
+    deleted: BTreeMap<String, u64>,
     created: Vec<String>,
     libraries: BTreeSet<String>,
     left: Left,
@@ -30,7 +32,19 @@ impl Summary {
         let servers = mirror.survey.servers().into_iter().map(ToString::to_string);
         let (followed, resumes) = (servers.zip(backlog.feeds.iter().map(|feed| feed.way)).collect(), backlog.resumes);
         let report::Report { copied, created, libraries, left, .. } = mirror.report;
-        Self { followed, copied, full_copies, resumes, created, libraries, left, comparison, pause_seconds_left }
+        let deleted = mirror.deleted;
+        Self {
+            followed,
+            copied,
+            full_copies,
+            resumes,
+            deleted,
+            created,
+            libraries,
+            left,
+            comparison,
+            pause_seconds_left,
+        }
     }
 
     /// The operator's next step after a successful switch.
@@ -47,6 +61,7 @@ impl Summary {
         let mut rows: Vec<_> =
             self.followed.iter().map(|(server, way)| ("followed", format!("{server} by {way}"))).collect();
         rows.push(("copied", format!("{} versions of keys", self.copied)));
+        rows.extend(self.deleted.iter().map(|(name, keys)| ("deleted", format!("{keys} keys in {name}"))));
         rows.extend(self.created.iter().map(|name| ("created", format!("the namespace {name}"))));
         rows.extend(self.libraries.iter().map(|name| ("library", name.clone())));
         rows.extend(self.comparison.iter().flat_map(Comparison::rows));

@@ -26,7 +26,12 @@ pub(super) async fn run(
         let until = mirror.catch_up().await?;
         let last_write = backlog.lock().last_write();
         if last_write.saturating_duration_since(begun) > mirror.args.wait {
-            return Err(Failure::new(Exit::Failed, "clients still write to the source")
+            let detail = if backlog.lock().is_last_write_removal() {
+                ": they delete keys, or keys expire while they write to other databases or outside --match"
+            } else {
+                ""
+            };
+            return Err(Failure::new(Exit::Failed, format!("clients still write to the source{detail}"))
                 .next("find them with `redis-cli CLIENT LIST` and stop them, or use --pause"));
         }
         if until >= last_write + QUIET {
@@ -53,8 +58,15 @@ async fn check(mirror: &mut Mirror<'_>, topology: &Topology<'_>) -> Result<Optio
     if comparison.different == 0 {
         return Ok(Some(comparison));
     }
+    if mirror.backlog.lock().has_unnotified_changes() {
+        let keys = comparison.different;
+        let what = format!("{keys} keys differ and no notification of a write has arrived, so clients may still write");
+        return Err(Failure::new(Exit::Failed, what).next("add EA to the source's notify-keyspace-events"));
+    }
     mirror.status.output.say(format!("{} keys differ: copying them again", comparison.different));
     mirror.catch_up().await?;
+    // A writer that sends no notifications needs time to cause a new difference.
+    tokio::time::sleep(QUIET).await;
     // In a full mesh a repair evicts other keys, so all are compared again.
     mirror.compare().await.map(Some)
 }

@@ -1,6 +1,7 @@
-//! Detects the events that no feed shows: moved slots in the source, and possible losses in the mesh.
+//! Detects the events that no feed shows: moved slots or a new role in the source, and possible losses in the mesh.
 
 use super::super::ImportArgs;
+use super::super::address::Endpoint;
 use super::super::connection::Dialer;
 use super::super::survey::Survey;
 use super::backlog::SharedBacklog;
@@ -26,6 +27,15 @@ async fn nodes(args: &ImportArgs, mesh: &Mesh) -> Nodes {
     members::ask(mesh, owners).await.into_iter().map(node).collect()
 }
 
+/// Fails for a replica.
+pub(super) fn check_role(server: &Endpoint, role: Option<&str>) -> Result<(), Failure> {
+    if matches!(role, Some("slave" | "replica")) {
+        let what = format!("Redis at {server} is a replica, so it may lack the latest writes");
+        return Err(Failure::new(Exit::Failed, what).next("follow its primary"));
+    }
+    Ok(())
+}
+
 /// Both sides as they were before the copy.
 pub(super) struct Topology<'a> {
     args: &'a ImportArgs,
@@ -44,6 +54,9 @@ impl<'a> Topology<'a> {
         if self.survey.has_resharded(self.dialer).await? {
             return Err(Failure::new(Exit::Failed, "slots of the cluster have moved to another primary")
                 .next("wait for the end of the resharding or failover"));
+        }
+        for server in self.survey.servers() {
+            check_role(server, self.dialer.connect(server).await?.role().await?.as_deref())?;
         }
         Ok(())
     }
