@@ -159,6 +159,10 @@ impl<'a> Effect<'a> {
             Some((entry(Some(value.into()), typed.expires_at()), patch))
         };
         if delta.start == Start::Replace {
+            // A later edit has changed the version. A join would need all parts of a long effect again.
+            if held.is_some_and(|held| kind_of(held).is_some() && has_seen(held.value(), at, at.hlc)) {
+                return Some(Resolution::Included);
+            }
             return Some(replace(apply(None, None)?.0, held, known));
         }
         let Some(held) = held else {

@@ -140,6 +140,22 @@ fn a_part_that_is_replayed_after_the_commit_leaves_no_lock() {
     assert_eq!((locks_and_logs(&mut rig), sizes(&mut rig)), ((0, 0), vec![35; 3]));
 }
 
+/// The sender repeats the last part if the other owners pull slowly.
+#[test]
+fn a_replacement_that_was_edited_since_needs_no_parts_again() {
+    let mut rig = rig();
+    let mut sender = sender(&mut rig, A);
+    sender.draft(&mut rig, "set", Access::Overwrite).delete();
+    insert(&mut rig, &mut sender, 0..35);
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "write");
+    let last_part = commit.next_steps();
+    assert_committed(commit.finish(&mut rig));
+    assert_written(&rig.call(A, &include("set", "later").w(3)));
+    sender.send_again(&mut rig, &last_part);
+    assert_eq!((locks_and_logs(&mut rig), sizes(&mut rig)), ((0, 0), vec![36; 3]));
+}
+
 #[test]
 fn a_later_part_undoes_an_earlier_one_and_a_small_result_is_flat() {
     let mut rig = rig();

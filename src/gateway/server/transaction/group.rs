@@ -292,7 +292,8 @@ fn setback_of(abort: Abort<Error>, timeout: Duration) -> Setback {
         Abort::Failed(error) => return failed(error),
         Abort::Unknown(error) => return unknown(format!("{}; {}", error.message(), error.hint())),
         Abort::Lost => {
-            return unknown("the owners of a large collection lose its changes; run `meshwork check`".to_owned());
+            let why = "the owners of a large collection did not confirm it; read its keys before you repeat it";
+            return unknown(why.to_owned());
         }
         Abort::Timeout => {
             let text = format!(
