@@ -81,7 +81,7 @@ pub(super) struct ConditionalWrite {
     pub(super) left_to: Option<NodeId>,
     /// An owner has refused the read, because another node has locked its copy.
     pub(super) met_lock: bool,
-    /// Its lock has counted a carried vote, whose copy is not locked yet.
+    /// Its lock has counted a carried vote. The voting copy is not locked yet.
     pub(super) is_provisional: bool,
 }
 

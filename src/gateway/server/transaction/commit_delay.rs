@@ -39,7 +39,7 @@ impl CommitDelay {
 mod tests {
     use super::*;
 
-    /// The number of delays in 1,000 groups of half a millisecond, whose clients return after `micros`.
+    /// The number of delays in 1,000 groups of half a millisecond. The clients return after `micros`.
     fn delays(delay: &mut CommitDelay, micros: u64) -> usize {
         let returns_after = Duration::from_micros(micros);
         let waits = |_: &u32| {

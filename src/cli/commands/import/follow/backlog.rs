@@ -126,7 +126,7 @@ impl Backlog {
         }
     }
 
-    /// Notes a change of a key whose name the mesh cannot store.
+    /// Notes a change of an empty or overlong key.
     pub(super) fn add_invalid(&mut self) {
         self.doubts.insert("the source may have a key that is empty or longer than 1,024 bytes".to_owned());
     }

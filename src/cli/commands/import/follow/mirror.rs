@@ -152,7 +152,7 @@ impl Mirror<'_> {
     fn note_doubts(&mut self) {
         let doubts = &mut self.backlog.lock().doubts;
         for (why, keys) in std::mem::take(&mut self.report.skipped) {
-            // A key whose type has changed is in the next round.
+            // After a change of its type, a key is in the next round.
             if why != TYPE_CHANGED && doubts.insert(format!("a key was skipped: {why}")) {
                 let keys = keys.examples();
                 self.status.output.say(format!("warning: the switch fails while these keys cannot be copied: {keys}"));
@@ -166,7 +166,7 @@ impl Mirror<'_> {
         }
     }
 
-    /// Compares all keys, and adds those that differ to the backlog.
+    /// Compares all keys, and adds the differing keys to the backlog.
     pub(super) async fn compare(&mut self) -> Result<Comparison, Failure> {
         let mut comparison = Comparison::default();
         self.status.begin(Some("comparing"));
