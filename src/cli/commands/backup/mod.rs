@@ -117,7 +117,7 @@ pub(crate) async fn backup(args: BackupArgs, output: Output) -> Result<(), Failu
         return output.data(&done, |_| String::new());
     }
     let (name, file) =
-        (&done.namespace, if target.is_some() { &*done.file } else { Path::new("standard output") }.display());
+        (&done.namespace, if target.is_some() { done.file.as_path() } else { Path::new("standard output") }.display());
     output.say(if done.dry_run {
         format!("{name} has about {}, which would be written to {file}", counted(entries))
     } else {
