@@ -110,6 +110,29 @@ fn a_torn_end_is_cut_off_and_the_rest_is_there() {
     assert_eq!(all(&open(&crashed).unwrap()).unwrap().len(), 2);
 }
 
+#[test]
+fn a_write_may_be_torn_at_any_byte() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = open(dir.path()).unwrap();
+    put(&mut log, "synced", b"1");
+    log.sync().unwrap();
+    let journal = File::open(dir.path().join("store/0.jnl")).unwrap();
+    let start = written_length(&journal).unwrap();
+    put(&mut log, "torn", &[7; 10]);
+    let end = written_length(&journal).unwrap();
+    assert!(end > start + 40);
+    // The journal is preallocated. A short one is faster to copy.
+    File::options().write(true).open(dir.path().join("store/0.jnl")).unwrap().set_len(end).unwrap();
+    for length in start..end {
+        let crashed = tempfile::tempdir().unwrap();
+        copy(dir.path(), crashed.path());
+        let journal = File::options().write(true).open(crashed.path().join("store/0.jnl")).unwrap();
+        journal.set_len(length).and_then(|()| journal.set_len(end + 4096)).unwrap();
+        let found = open(crashed.path()).and_then(|log| all(&log));
+        assert_eq!(found.unwrap(), [("synced".to_owned(), b"1".to_vec())], "torn at {length}");
+    }
+}
+
 /// Builds the files that a power loss leaves: synced writes, then one unsynced batch. The 4 KiB page at `share` of that
 /// batch holds `page`.
 fn without_power(synced: &[&str], share: f64, page: &[u8; 4096]) -> tempfile::TempDir {
