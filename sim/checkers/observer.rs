@@ -643,6 +643,9 @@ impl Observer {
         if let Some(what) = tier.and_then(|tier| self.tiers.after(site, tier, stats, self.peer.is_some())) {
             self.report_violation(Invariant::S14, at, what);
         }
+        if let Some(what) = self.tiers.find_needless_load(site) {
+            self.report_violation(Invariant::S32, at, what);
+        }
         if let Some(what) = self.tiers.find_lost_key(site, stats.keys_lost) {
             self.report_violation(Invariant::S31, at, what);
         }

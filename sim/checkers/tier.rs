@@ -64,6 +64,8 @@ struct ShardTier {
     loads: BTreeMap<u64, Address>,
     /// The load that the current call ends. Its value stays cold if the shard has no room for it.
     arriving: Option<Address>,
+    /// A load of the current call whose value was in memory before it. The same call may have demoted that value.
+    needless_load: Option<String>,
     /// Records that were promoted for clients since the last demotion.
     warm: BTreeSet<Address>,
     /// The position of each record that was loaded from the ring, by its digest.
@@ -101,6 +103,7 @@ impl Tiers {
             written: config.head,
             loads: BTreeMap::new(),
             arriving: None,
+            needless_load: None,
             warm: BTreeSet::new(),
             clean: BTreeMap::new(),
             stats: TierStats::default(),
@@ -123,7 +126,10 @@ impl Tiers {
             TierCommand::Append { position, record } => tier.on_append(at, position, record),
             TierCommand::Load { id, source, is_background: false } => {
                 tier.loads.insert(id, source.into());
-                tier.warm.contains(&source.into()).then(|| format!("loads {source:?}, which is in memory"))
+                if tier.warm.contains(&source.into()) {
+                    tier.needless_load = Some(format!("{site:?} loads {source:?}, which is in memory"));
+                }
+                None
             }
             TierCommand::Load { .. } | TierCommand::Directory(_) => None,
         };
@@ -159,6 +165,7 @@ impl Tiers {
         tier.warm.extend(tier.arriving.take().filter(|_| stats.cold_entries < tier.stats.cold_entries));
         if stats.demotions > tier.stats.demotions {
             tier.warm.clear();
+            tier.needless_load = None;
         }
         // A peer may send a dropped entry again, which is then new to the ring.
         let drops = shard.evictions + shard.partitions_dropped;
@@ -169,6 +176,11 @@ impl Tiers {
         self.has_loss |= shard.out_of_memory + shard.stored_failures > 0;
         is_unconfirmed
             .then(|| format!("{site:?} has restored stubs that no peer has confirmed, so deleted keys may return"))
+    }
+
+    /// Follows `after`. Describes a violation of S32.
+    pub fn find_needless_load(&mut self, site: Site) -> Option<String> {
+        self.shards.get_mut(&site)?.needless_load.take()
     }
 
     /// A call has ended with so many lost keys. Describes a violation of S31.
@@ -265,7 +277,7 @@ mod tests {
     fn load_first(tiers: &mut Tiers) -> bool {
         let found = tiers.on_command(0, SITE, &TierCommand::Load { id: 1, source: FIRST, is_background: false });
         tiers.on_event(SITE, &TierEvent::Loaded { id: 1, record: &[0; 1_008] });
-        found.is_some()
+        found.or(tiers.find_needless_load(SITE)).is_some()
     }
 
     #[test]
@@ -302,6 +314,12 @@ mod tests {
         assert!(load_first(tiers));
         end_call(tiers, 1, 2);
         assert!(!load_first(tiers));
+        end_call(tiers, 0, 2);
+        for (demotions, is_needless) in [(2, true), (3, false)] {
+            tiers.on_command(0, SITE, &TierCommand::Load { id: 2, source: FIRST, is_background: false });
+            end_call(tiers, 0, demotions);
+            assert_eq!(tiers.find_needless_load(SITE).is_some(), is_needless, "one call may demote and load");
+        }
     }
 
     #[test]
