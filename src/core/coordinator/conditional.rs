@@ -23,7 +23,7 @@ use crate::prediction::ReadKind;
 use crate::region::Cause;
 use crate::replica::{Advance, Stamp};
 use crate::storage::{LocalCopy, is_flushed};
-use crate::transaction::step;
+use crate::transaction::step::{self, Step, Urgency};
 use crate::value::crdt::counted;
 use crate::value::field_expiry::is_read_of;
 use crate::value::join::wins;
@@ -86,8 +86,22 @@ impl ConditionalWrite {
         }
     }
 
+    /// Whether its locks stay after a failure that will pass soon. A committed effect is retried, and no other
+    /// transaction may read the key before it. An overdue effect would block the key for minutes.
+    pub(super) fn keeps_lock(&self) -> bool {
+        let ConditionalOp::Step { step, .. } = &self.change else { return false };
+        !self.met_lock && matches!(Step::decode(step), Some(Step::Write { urgency: Urgency::Normal, .. }))
+    }
+
+    /// As `give_up_lock`, after a failure that will pass soon.
+    pub(super) fn release_until_retry(&self, cx: &mut Context, subject: &RequestKey, out: &mut dyn ShardOutbox) {
+        if !self.keeps_lock() {
+            self.give_up_lock(cx, subject, out);
+        }
+    }
+
     /// Releases the lock that its read has taken, if it is a step with one.
-    pub(super) fn give_up_lock(&self, cx: &mut Context, subject: &RequestKey, out: &mut dyn ShardOutbox) {
+    fn give_up_lock(&self, cx: &mut Context, subject: &RequestKey, out: &mut dyn ShardOutbox) {
         if let Some((id, _)) = self.change.lock() {
             give_up_lock(cx, subject, id, out);
         }
@@ -121,7 +135,7 @@ impl Coordinator {
                 self.decide(cx, task, conditional, ReadResult { found: own.as_ref(), since: None, ..result }, out);
             }
             InBTree::NotYet => {
-                conditional.give_up_lock(cx, subject, out);
+                conditional.release_until_retry(cx, subject, out);
                 on_begun(cx, origin, Err(is_being_joined()), out);
             }
         }

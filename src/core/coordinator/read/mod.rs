@@ -238,7 +238,7 @@ impl Coordinator {
                 (Some(to), Some(conditional)) => self.leave_to_holder(cx, &task, conditional, to, votes.need(), out),
                 (Some(_), None) => self.restart(cx, &task, Op::Get, holder, votes.need(), out),
                 (None, _) => {
-                    conditional.iter().for_each(|conditional| conditional.give_up_lock(cx, subject, out));
+                    conditional.iter().for_each(|conditional| conditional.release_until_retry(cx, subject, out));
                     on_begun(cx, origin, Err(is_being_joined()), out);
                 }
             };
@@ -302,7 +302,7 @@ fn end_without_value(
     if conditional.is_none() && cx.replica.may_miss_cold(subject.namespace, subject.options.purpose) {
         return answer_read(cx, *origin, subject.hash, None, quorum_info, out);
     }
-    conditional.iter().for_each(|conditional| conditional.give_up_lock(cx, subject, out));
+    conditional.iter().for_each(|conditional| conditional.release_until_retry(cx, subject, out));
     refuse_not_loaded(cx, *origin, &subject.key_ref(), out);
 }
 

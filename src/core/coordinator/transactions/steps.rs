@@ -230,7 +230,9 @@ impl Coordinator {
         let is_overdue = matches!(step, Step::Write { urgency: Urgency::Overdue | Urgency::LastChance, .. });
         // A strict read always has R responses. It lacks votes only from owners that have evicted the key.
         if quorum_info.sloppy && !subject.strict && !is_overdue && is_cut_off(cx, subject, answered) {
-            conditional.change.lock().into_iter().for_each(|(id, _)| cx.abandon_lock(subject.hash, id));
+            if let Some((id, _)) = conditional.change.lock().filter(|_| !conditional.keeps_lock()) {
+                cx.abandon_lock(subject.hash, id);
+            }
             let status = Status::Unavailable { need: subject.copies.div_ceil(2), have: answered };
             return on_begun(cx, origin, Err(refused(status, "most owners of the key did not answer: retry")), out);
         }
@@ -303,7 +305,10 @@ impl Coordinator {
             Step::Write { id, reservation, effect, urgency: Urgency::Normal | Urgency::Overdue }
                 if (answered < subject.copies || is_divergent) && effect.lacks_base(&reservation, current, known) =>
             {
-                give_up_lock(cx, subject, id, out);
+                // An owner that is down may never return with the base, and the retries would block the key.
+                if !conditional.keeps_lock() || !has_silent_owner(cx, subject, answered) {
+                    give_up_lock(cx, subject, id, out);
+                }
                 let status = Status::Unavailable { need: subject.copies, have: answered };
                 let message = "this owner lacks the value that the transaction has changed: ask another";
                 on_begun(cx, origin, Err(refused(status, message)), out);
@@ -418,9 +423,14 @@ pub(super) fn send_unlock(
 /// Whether fewer than half of the key's owners have answered, although more are up. The others may then hold a lock
 /// or a newer value. A node that has just restarted is in this state until its peers have dropped its old links.
 fn is_cut_off(cx: &Context, subject: &RequestKey, answered: u8) -> bool {
+    2 * answered < subject.copies && has_silent_owner(cx, subject, answered)
+}
+
+/// Whether more owners are up than have answered.
+fn has_silent_owner(cx: &Context, subject: &RequestKey, answered: u8) -> bool {
     let (owners, _) = cx.view.owners(subject.partition, subject.copies);
     let others_up = owners.iter().filter(|owner| is_up(&cx.view, **owner)).count();
-    2 * answered < subject.copies && others_up >= usize::from(answered)
+    others_up >= usize::from(answered)
 }
 
 /// Joins the quorum's entry into the local copy, so that one version names all that is known. Returns the local
