@@ -3,6 +3,8 @@
 //! The plan's own `config` is the template of each mesh, and its `ops` run in each mesh's unlinked namespace.
 //! `Regions::mesh_plan` derives the plan of one mesh, and `world::regions` runs them all.
 
+pub mod merges;
+
 use crate::rng::{self, Purpose, Stream};
 use crate::scenario::config::{ClockOptions, Config, NamespaceConfig};
 use crate::scenario::nemesis::{Fault, FaultKind};
@@ -126,6 +128,10 @@ pub enum Key {
     Counter(u32),
     /// A set.
     Set(u32),
+    /// A string with one plain write.
+    Session(u32),
+    /// A hash of counter fields. Its content is their total.
+    Hash(u32),
 }
 
 /// One request of a client. It is not retried.
@@ -163,7 +169,13 @@ pub enum Act {
     Delete,
     /// Gives a string this expiry, ms.
     Touch(u64),
-    /// Adds 1 to a counter.
+    /// Writes a string, if it has the version that the region last read. It keeps its expiry.
+    Replace,
+    /// Deletes under that condition.
+    Consume,
+    /// Sets a counter to 0, if it is absent.
+    Start,
+    /// Adds 1 to a counter, or to a field.
     Increment,
     /// Adds the request's id to a set.
     Include,
@@ -333,6 +345,7 @@ pub(crate) fn draw(seed: u64, mut config: Config) -> Plan {
         faults.push(fault);
     }
     let prelude = draw_prelude(seed, count, &mut faults);
+    ops.extend(merges::draw(seed, count, busy_ms, &faults));
     faults.sort_by_key(|fault| fault.at_ms);
     ops.sort_by_key(|op| op.at_ms);
     let regions = Regions {

@@ -28,6 +28,7 @@ pub fn large_kind(value: &[u8]) -> Option<Kind> {
 pub fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Counter => "counter",
+        Kind::String => "string",
         Kind::Hash => "hash",
         Kind::Set => "set",
         Kind::List => "list",
@@ -66,7 +67,7 @@ fn decode_from(value: &[u8], from: &[u8]) -> Option<ValueJson> {
         |bytes: &[u8]| std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned);
     let text = |bytes: &[u8]| Value::from(words(bytes));
     let elements = match typed.kind() {
-        Kind::Counter => return None,
+        Kind::Counter | Kind::String => return None,
         Kind::Hash => {
             let fields = typed.iter().map(|(name, value)| (words(name), text(value)));
             Value::Object(fields.collect())
@@ -150,8 +151,15 @@ mod tests {
     fn made(kind: Kind, pairs: &[(&[u8], &[u8])]) -> Vec<u8> {
         let edit =
             Mutation { kind, change: MutationOp::Put { pairs: pairs.to_vec().into(), only: PutCondition::default() } };
-        let base =
-            Base { entry: None, wall: Wall(1), forgotten: Version::ZERO, ours: true, resumes: None, expires_at: None };
+        let base = Base {
+            entry: None,
+            wall: Wall(1),
+            forgotten: Version::ZERO,
+            ours: true,
+            resumes: None,
+            merge_time: None,
+            expires_at: None,
+        };
         run(&edit, &base, Version::default()).unwrap().1.unwrap().encode().unwrap()
     }
 

@@ -71,11 +71,13 @@ pub enum Feature {
     /// A transaction may write a long effect in parts, touch a string without its value, and send its scripts' times.
     /// Other nodes do not know these steps.
     LongEffects,
+    /// Derived writes of linked namespaces keep a merge state. Other nodes cannot decode such values.
+    MergeRules,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -94,6 +96,7 @@ impl Feature {
         Self::RetiredFlushes,
         Self::Batches,
         Self::LongEffects,
+        Self::MergeRules,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -117,6 +120,7 @@ impl Feature {
             Self::RetiredFlushes => "retired-flushes",
             Self::Batches => "batches",
             Self::LongEffects => "long-effects",
+            Self::MergeRules => "merge-rules",
         }
     }
 
@@ -267,7 +271,7 @@ pub struct Features {
     forgotten: Hlc,
 }
 
-fn is_never(at: &Hlc) -> bool {
+pub(crate) fn is_never(at: &Hlc) -> bool {
     *at == Hlc::default()
 }
 
@@ -375,6 +379,7 @@ mod tests {
             "large-collections",
             "large-stores",
             "long-effects",
+            "merge-rules",
             "namespace-limits",
             "namespace-settings",
             "reclaim",

@@ -10,9 +10,9 @@ use crate::checkers::Invariant;
 use crate::scenario::regions::{Act, Key, RegionFaultKind, Regions, Space};
 use std::collections::BTreeSet;
 
-/// The bytes of a run, and an upper bound for the rest of a counter.
-const RUN_BYTES: u64 = 32;
-const COUNTER_BYTES: u64 = 64;
+/// The bytes of a run with its sum and an element, and an upper bound for the rest of a counter.
+const RUN_BYTES: u64 = 32 + 29 + 25;
+const COUNTER_BYTES: u64 = 56 + 8;
 
 /// Judges the final reads of one key.
 pub(super) fn check(
@@ -37,6 +37,7 @@ pub(super) fn check(
             Act::Include => !members.contains(&edit.op.id) && !may_be_removed(edit.op.id),
             Act::Exclude(id) => members.contains(&id),
             Act::Get | Act::Put { .. } | Act::Delete | Act::Touch(_) | Act::Increment => false,
+            Act::Replace | Act::Consume | Act::Start => false,
         };
         safe().find(is_undone).map(ToString::to_string)
     };
@@ -47,9 +48,9 @@ pub(super) fn check(
         let why = match (read.op.key, read.shown.as_ref().and_then(|shown| shown.content.as_ref())) {
             (_, Some(Content::Count(count))) => check_count(*count),
             (_, Some(Content::Members(members))) => check_members(members),
-            (Key::Counter(_), None) => check_count(0),
+            (Key::Counter(_) | Key::Hash(_), None) => check_count(0),
             (Key::Set(_), None) => check_members(&BTreeSet::new()),
-            (Key::Text(_), None) | (_, Some(Content::Text(_))) => None,
+            (Key::Text(_) | Key::Session(_), None) | (_, Some(Content::Text(_))) => None,
         };
         why.map(|why| (Invariant::S34, format!("{read}, although {why}")))
     })

@@ -2,6 +2,7 @@
 //!
 //! - `values`: L10 regions converge, and S33 a deleted, flushed or overwritten value does not stay.
 //! - `edits` and `runs`: S34 an edit counts once.
+//! - `sessions`: L10 and S33 for derived writes.
 //! - `traffic`: S35 no key or value crosses a link that it may not, and S36 a value crosses each link once.
 //! - `lag`: S37 the reported lag is honest.
 //!
@@ -13,6 +14,7 @@
 mod edits;
 pub mod lag;
 pub mod runs;
+mod sessions;
 #[cfg(test)]
 mod tests;
 pub mod traffic;
@@ -208,7 +210,9 @@ pub fn judge(record: &Record, plan: &Plan, regions: &Regions) -> Option<Finding>
             let what = format!("{}/{key:?} cannot be read in every region after the faults", space.name());
             return Some((Invariant::L10, what));
         }
-        values::check(record, plan, regions, space, history).or_else(|| edits::check(record, regions, space, history))
+        values::check(record, plan, regions, space, history)
+            .or_else(|| edits::check(record, regions, space, history))
+            .or_else(|| matches!(key, Key::Session(_)).then(|| sessions::check(record, regions, history))?)
     };
     let broken = keys.iter().find_map(of_key).or_else(|| edits::check_runs(record, regions));
     let waited = || planned.iter().find_map(|attempt| check_wait(record, regions, attempt));
@@ -224,7 +228,7 @@ fn check_wait(record: &Record, regions: &Regions, attempt: &Attempt) -> Option<F
         || record.is_flushed(attempt.op.space)
         || record.destroyed.is_some_and(|(lost, at)| lost == region && attempt.sent + LOCAL_REPLY_MAX >= at);
     let is_prompt = attempt.answered.is_some_and(|(at, status)| {
-        at <= attempt.sent + LOCAL_REPLY_MAX && matches!(status, Status::Ok | Status::NotFound)
+        at <= attempt.sent + LOCAL_REPLY_MAX && matches!(status, Status::Ok | Status::NotFound | Status::Conflict)
     });
     (!is_excused && !is_prompt).then(|| {
         let took = attempt.answered.map_or(0, |(at, _)| (at - attempt.sent) / MS);

@@ -7,12 +7,13 @@ use super::finding;
 use crate::checkers::{Finding, Invariant};
 use crate::time::Time;
 use meshwork_core::id::NamespaceId;
+use meshwork_core::value::merge_rules::additions;
 use meshwork_core::value::{Body, Hlc, Kind, Typed, Version};
 use meshwork_core::wire::region::RegionFrame;
 use std::collections::BTreeMap;
 
-/// A run, by its namespace, key and first version.
-type RunId = (NamespaceId, Box<[u8]>, Version);
+/// A run, by its namespace, key and first version, and the element that it adds to under the merge rules.
+type RunId = (NamespaceId, Box<[u8]>, Version, Option<Version>);
 
 /// The sums of all runs that have crossed a link, by the time of their last mutation.
 #[derive(Debug, Default)]
@@ -26,9 +27,17 @@ impl Runs {
         };
         for item in encoding.each(items) {
             let Body::Value(value) = item.entry.body else { continue };
-            let counter = Typed::decode(value).filter(|typed| typed.kind() == Kind::Counter);
-            for (id, last, sum) in counter.iter().flat_map(Typed::runs) {
-                let sums = self.0.entry((namespace, item.key.into(), id)).or_default();
+            let runs: Vec<_> = match Typed::decode(value) {
+                Some(it) if it.kind() == Kind::Counter => {
+                    it.runs().map(|(id, last, sum)| (None, id, last, sum)).collect()
+                }
+                Some(it) => {
+                    additions(&it).into_iter().map(|(to, id, last, sum)| (Some(to), id, last, sum as i64)).collect()
+                }
+                None => continue,
+            };
+            for (element, id, last, sum) in runs {
+                let sums = self.0.entry((namespace, item.key.into(), id, element)).or_default();
                 sums.insert(last, sum);
                 if !sums.values().is_sorted() {
                     let (key, sums) = (item.key.escape_ascii(), sums.values());

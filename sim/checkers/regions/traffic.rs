@@ -24,6 +24,8 @@ pub fn key_name(space: Space, key: Key) -> String {
         Key::Text(number) => ("text", number),
         Key::Counter(number) => ("count", number),
         Key::Set(number) => ("set", number),
+        Key::Session(number) => ("session", number),
+        Key::Hash(number) => ("hash", number),
     };
     format!("{kind}{number}{KEY_MARKER}{}", space.name())
 }

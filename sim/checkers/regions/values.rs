@@ -76,6 +76,7 @@ fn may_have_left_no_trace(history: &KeyHistory<'_>, write: &Attempt, read: &Atte
         Act::Put { ttl_ms, .. } | Act::Touch(ttl_ms) => {
             ttl_ms > 0 && other.sent + ttl_ms * MS + EXPIRY_GRACE < read.sent
         }
+        Act::Replace | Act::Consume | Act::Start => false,
         Act::Get | Act::Delete | Act::Increment | Act::Include | Act::Exclude(_) => false,
     };
     // A later write with a TTL takes the place of this one.
@@ -137,9 +138,9 @@ fn check_agreement(history: &KeyHistory<'_>, keeps_all: bool) -> Option<Broken> 
 fn check_kept(record: &Record, history: &KeyHistory<'_>, put: &Attempt) -> Option<Broken> {
     let missing = history.finals.iter().find(|read| read.shown.is_none())?;
     let removes = |write: &&Attempt| match write.op.act {
-        Act::Delete => true,
+        Act::Delete | Act::Consume => true,
         Act::Put { ttl_ms, .. } | Act::Touch(ttl_ms) => ttl_ms > 0,
-        Act::Get | Act::Increment | Act::Include | Act::Exclude(_) => false,
+        Act::Get | Act::Replace | Act::Start | Act::Increment | Act::Include | Act::Exclude(_) => false,
     };
     let mut removals = history.planned.iter().copied().filter(removes).filter(|write| write.may_be_applied());
     let is_explained = removals.any(|write| write.latest_ms() >= put.latest_ms())

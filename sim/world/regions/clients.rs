@@ -24,6 +24,8 @@ pub(crate) const FIRST: u64 = 1 << 59;
 /// Their client id. No plan has this many clients.
 const CLIENT: u16 = u16::MAX - 7;
 const DEADLINE_MS: u32 = 1_000;
+/// The number of fields of a hash.
+const FIELDS: u64 = 5;
 
 /// The reason for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +49,12 @@ fn member_id(name: &[u8]) -> Option<u32> {
 
 fn content(key: Key, value: &[u8]) -> Option<Content> {
     match key {
-        Key::Text(_) => writer_of(value).map(Content::Text),
+        Key::Text(_) | Key::Session(_) => writer_of(value).map(Content::Text),
         Key::Counter(_) => std::str::from_utf8(value).ok()?.parse().ok().map(Content::Count),
+        Key::Hash(_) => {
+            let count = |(_, text): (_, &[u8])| std::str::from_utf8(text).ok()?.parse::<i64>().ok();
+            Typed::decode(value)?.iter().map(count).sum::<Option<i64>>().map(Content::Count)
+        }
         Key::Set(_) => {
             Typed::decode(value)?.iter().map(|(name, _)| member_id(name)).collect::<Option<_>>().map(Content::Members)
         }
@@ -63,10 +69,20 @@ impl World<'_> {
         let name = member(if let Act::Exclude(id) = op.act { id } else { op.id });
         let payload = match op.act {
             Act::Put { size, .. } => value_of(op.id, size),
+            Act::Replace => value_of(op.id, 40),
+            Act::Increment if matches!(op.key, Key::Hash(_)) => {
+                let name = &member((op.at_ms % FIELDS) as u32);
+                Mutation { kind: Kind::Hash, change: MutationOp::AddTo { name, amount: 1 } }.encode()
+            }
             Act::Increment => Mutation { kind: Kind::Counter, change: MutationOp::Add(1) }.encode(),
             Act::Include => set(MutationOp::Put { pairs: Pairs::one(&name, &[]), only: PutCondition::default() }),
             Act::Exclude(_) => set(MutationOp::Remove(vec![&name])),
-            Act::Get | Act::Delete | Act::Touch(_) => Vec::new(),
+            Act::Get | Act::Delete | Act::Touch(_) | Act::Consume | Act::Start => Vec::new(),
+        };
+        let as_read = || {
+            let mut reads = self.record.attempts.iter().filter(|it| (it.op.region, it.op.key) == (op.region, op.key));
+            let read = reads.next_back().and_then(|read| read.shown.as_ref());
+            Condition::IfVersion(read.map(|shown| shown.version).unwrap_or_default())
         };
         let consistency = match role {
             // A sloppy read may return an older value if the owners of the newest one have evicted it.
@@ -85,11 +101,14 @@ impl World<'_> {
                 Act::Get => Op::Get,
                 Act::Put { ttl_ms, .. } => Op::Put { value: &payload, ttl: ttl(ttl_ms), condition: Condition::Always },
                 Act::Delete => Op::Delete { condition: Condition::Always },
+                Act::Replace => Op::Put { value: &payload, ttl: Ttl::Keep, condition: as_read() },
+                Act::Consume => Op::Delete { condition: as_read() },
+                Act::Start => Op::Put { value: b"0", ttl: Ttl::Never, condition: Condition::IfAbsent },
                 Act::Touch(ttl_ms) => Op::Touch { ttl: ttl(ttl_ms) },
                 Act::Increment | Act::Include | Act::Exclude(_) => Op::of_mutation(&payload, Ttl::Never),
             },
             vote: None,
-            options: RequestOptions::default(),
+            options: RequestOptions { derived: op.act == Act::Replace, ..RequestOptions::default() },
         };
         let turn = draw(self.plan.seed, Purpose::Client, &[op.id.into()]);
         let sent = self.enter(op.region, |mesh| {

@@ -129,7 +129,7 @@ fn put(out: &mut Vec<u8>, bytes: &[u8]) {
 impl Entry {
     fn encode(&self, out: &mut Vec<u8>) {
         let kind = match &self.content {
-            Content::String(_) | Content::Named(Kind::Counter, _) => 1,
+            Content::String(_) | Content::Named(Kind::Counter | Kind::String, _) => 1,
             Content::Named(Kind::Set, _) => 2,
             Content::Named(Kind::Hash, _) => 3,
             Content::Named(Kind::SortedSet, _) => 4,

@@ -11,6 +11,7 @@ use crate::net::pending::Response;
 use crate::profile::{Deadline, Profile};
 use crate::{DeleteOutcome, Entry, Error, SetOutcome};
 use bytes::Bytes;
+use meshwork_core::value::merge_rules::WriteClass;
 use meshwork_core::{
     value::Version,
     wire::{Condition, Consistency, ReadPurpose, Ttl},
@@ -165,6 +166,13 @@ impl<K, V> Set<'_, K, V> {
     /// Keeps the expiry of the replaced value. A new key gets the namespace's default TTL.
     pub fn keep_ttl(self) -> Self {
         self.with(Some(Ttl::Keep), None)
+    }
+
+    /// Says how the value of a conditional write follows from the old one.
+    #[doc(hidden)]
+    pub fn with_class(mut self, class: WriteClass) -> Self {
+        self.call.class = class;
+        self
     }
 
     /// Sets the expiry in its wire form.

@@ -14,6 +14,7 @@ use crate::engine::direct_read::DirectRead;
 use crate::engine::first_attempt::FirstAttempt;
 use crate::engine::near_cache::NearCacheState;
 use crate::engine::op::Payload;
+use meshwork_core::value::merge_rules::WriteClass;
 
 use crate::engine::router::{Order, Tried};
 use crate::engine::session::SessionVersions;
@@ -122,6 +123,8 @@ pub(crate) struct Call<'a, K, V> {
     pub(crate) maybe_applied: bool,
     /// The value of this `if_version` write comes from a loader, and is not derived from the value that it replaces.
     pub(crate) is_loaded: bool,
+    /// See `RequestOptions::class`.
+    pub(crate) class: WriteClass,
     /// How the call uses the near cache, if it does.
     pub(crate) near_state: Option<NearCacheState>,
     /// The versions that the call's session has seen.
@@ -176,6 +179,7 @@ impl<'a, K, V> Call<'a, K, V> {
             attempt_ends: 0,
             maybe_applied: false,
             is_loaded: false,
+            class: WriteClass::default(),
             near_state: None,
             session: None,
             now: None,
@@ -491,6 +495,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         RequestOptions {
             deadline: Some(retry::deadline(dialer.time.at(dialer.clock.uptime(now)), timeout)),
             derived: matches!(op, Op::Put { condition: Condition::IfVersion(_), .. }) && !self.is_loaded,
+            class: self.class,
             ..RequestOptions::default()
         }
     }

@@ -3,6 +3,8 @@
 //!
 //! `primary` chooses the node that decides. A write that meets another decision or a lock during its read starts again.
 
+mod merge_rules;
+
 use super::Coordinator;
 use super::admission::{expiry_in, on_begun, reject_late};
 use super::derived::ReadProof;
@@ -11,7 +13,7 @@ use super::mutation::MutationInput;
 use super::reply::{deliver, locked_reply};
 use super::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, Task, refused};
 use super::timeouts::WRITE_BYTES;
-use super::transactions::steps::give_up_lock;
+use super::transactions::steps::{give_up_lock, merge_found};
 use super::write::{Expiry, NewWrite};
 use crate::context::Context;
 use crate::context::ledger::Account;
@@ -157,7 +159,13 @@ impl Coordinator {
         let ReadResult { found, since, known, quorum_info, .. } = result;
         let wall = cx.replica.served_until(cx.now);
         let found = found.filter(|found| !is_flushed(found.version, known));
-        let current = since.or(found);
+        let has_merge_rules = !matches!(conditional.change, ConditionalOp::Mutate { .. })
+            && cx.replica.has_merge_rules(subject.namespace);
+        // The condition must hold for the value that `write_as_mutation` will change.
+        let is_held = has_merge_rules && cx.replica.held(subject.slot, &subject.key_ref()).is_some();
+        let joined = is_held.then(|| merge_found(cx, subject, found, known)).flatten();
+        let joined = joined.as_ref().map(OwnedEntry::as_entry);
+        let current = joined.as_ref().or(since).or(found);
         let live = current.filter(|entry| entry.is_live(wall));
         let met = match conditional.condition {
             Condition::Always => true,
@@ -214,6 +222,12 @@ impl Coordinator {
                 }
             },
         };
+        if let (true, Some(value), Ok(expiry)) = (has_merge_rules, value, &expiry)
+            && let Some(bytes) = &merge_rules::mutation_for(subject, conditional, live, (value, *expiry), wall)
+        {
+            let input = MutationInput { bytes, new_ttl: Ttl::Default, found: current, known, proof };
+            return self.write_as_mutation(cx, task, input, out);
+        }
         let advance = match conditional.change {
             ConditionalOp::Touch { .. } => proof.advance(),
             // The value is new, and clients derive its age from its version.

@@ -41,6 +41,8 @@ enum Dependence {
     None,
     /// It removes elements, or changes the value as a whole.
     Value,
+    /// It stands for a conditional put.
+    Replacement,
     /// It computes an element from an old element.
     Element,
 }
@@ -102,6 +104,7 @@ impl ReadProof {
                 Status::Unavailable { need: self.copies.div_ceil(2), have: self.owners },
                 "too few owners of the key can be reached to confirm the old element: retry later",
             )),
+            Dependence::Replacement => Ok(self.advance_of_replacement()),
             Dependence::Value | Dependence::Element => Ok(self.advance()),
         }
     }
@@ -111,6 +114,7 @@ fn dependence(change: &MutationOp<'_>) -> Dependence {
     match change {
         MutationOp::IfVersion { change, .. } => dependence(change),
         MutationOp::Delta(delta) if delta.adds() => Dependence::None,
+        MutationOp::Delta(delta) if delta.derived.as_ref().is_some_and(|it| it.replaces()) => Dependence::Replacement,
         MutationOp::Put { only: PutCondition { present: false, greater: false, less: false, .. }, .. }
         | MutationOp::Swap { before: None, .. }
         | MutationOp::Replace { .. }

@@ -17,6 +17,7 @@ use crate::context::Context;
 use crate::context::routes::Route;
 use crate::context::snapshots::Turn;
 use crate::features::Feature;
+use crate::limits::VALUE_BYTES_MAX;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::replica::{Advance, Stamp};
@@ -52,7 +53,7 @@ pub(super) struct MutationInput<'a> {
 pub(super) struct Mutated {
     pub(super) value: Scratch,
     /// A patch for owners that hold the previous value, if it is much shorter than the new value.
-    patch: Option<Vec<u8>>,
+    pub(super) patch: Option<Vec<u8>>,
     pub(super) expiry: Expiry,
     pub(super) at: Version,
 }
@@ -130,7 +131,8 @@ pub(super) fn apply_mutation(
         return Err(refused(Status::Unsupported, "this node does not know such a change of a value: upgrade it"));
     };
     let wall = cx.replica.served_until(cx.now);
-    let value_max = cx.replica.rules(key.namespace).map_or(0, |rules| rules.value_max);
+    let rules = cx.replica.rules(key.namespace);
+    let (value_max, merge_time) = rules.map_or((0, None), |it| (it.value_max, it.has_merge_rules.then_some(wall)));
     let new_key = expiry_in(cx, key.namespace, if new_ttl == Ttl::Keep { Ttl::Default } else { new_ttl })?;
     let has_value = found.is_some_and(|found| found.is_live(wall));
     let advance = match proof.advance_of_mutation(&mutation.change) {
@@ -160,7 +162,8 @@ pub(super) fn apply_mutation(
     let ours = joined.is_empty()
         && own.is_some_and(|own| own.version.actor == at.actor && entry.is_some_and(|it| it.version == own.version));
     let small = entry.filter(|entry| ours && entry.is_live(wall) && entry.body.len() < patch::FROM_BYTES);
-    if let Some(entry) = small.filter(|entry| !needs_btree(cx, key, Some(entry), mutation_bytes))
+    if let Some(entry) =
+        small.filter(|entry| merge_time.is_none() && !needs_btree(cx, key, Some(entry), mutation_bytes))
         && let Some((answer, new)) = edit_copy(&mutation, &entry, at)
     {
         return Ok((answer.encode_reused(), entry.version, Some(new)));
@@ -170,7 +173,7 @@ pub(super) fn apply_mutation(
         Body::Value(value) => latest_run(value, at.actor).map(|(_, last)| last).filter(|last| *last != entry.version),
         Body::Tombstone => None,
     });
-    let base = Base { entry, wall, forgotten, ours, resumes, expires_at: new_key.of(Hlc::at(wall)) };
+    let base = Base { entry, wall, forgotten, ours, resumes, merge_time, expires_at: new_key.of(Hlc::at(wall)) };
     let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
     let is_own = joined.is_empty() && entry.map(|it| it.version) == own.map(|it| it.version);
     if let Some(query) = mutation.snapshot_query() {
@@ -199,7 +202,8 @@ pub(super) fn apply_mutation(
         Some(Body::Value(before)) => grows(before, after),
         Some(Body::Tombstone) | None => true,
     };
-    let most = mutation.max_value_bytes(value_max);
+    // The limit of a string applies to its text, which has been checked.
+    let most = if typed.kind() == Kind::String { VALUE_BYTES_MAX } else { mutation.max_value_bytes(value_max) };
     let value = typed.encode().filter(|bytes| bytes.len() <= most as usize || !grows(bytes)).ok_or_else(|| {
         let message = format!(
             "the value would have more than {most} bytes, and its namespace allows {value_max} (value_max): remove elements, or \
@@ -218,11 +222,12 @@ pub(super) fn apply_mutation(
     };
     let short = cx.view.all_know(Feature::Streams).then_some(at);
     let has_others = copies > 1 || cx.view.other_layout.is_some();
-    let time = (mutation.kind == Kind::Stream).then_some(wall);
+    let time = (mutation.kind == Kind::Stream).then_some(wall).or(merge_time);
     let is_understood = time.is_none() || cx.view.all_know(Feature::ExactTimes);
-    let patch = entry
+    let mut patch = entry
         .filter(|entry| has_others && is_understood && joined.is_empty() && resumes.is_none() && is_base(entry))
         .and_then(|base| Patch::encode(base.version, ours, mutation_bytes, &typed, &value, short, time));
+    patch.iter_mut().filter(|_| merge_time.is_some()).for_each(|patch| Patch::set_merge_rules(patch));
     Ok((answer.encode_reused(), version, Some(Mutated { value: value.into(), patch, expiry, at })))
 }
 

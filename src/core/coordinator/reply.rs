@@ -13,6 +13,7 @@ use crate::time::Wall;
 use crate::transaction::RETRY_WHEN_UNLOCKED;
 use crate::value::crdt::counted;
 use crate::value::field_expiry::visible_fields;
+use crate::value::merge_rules::string;
 use crate::value::{Body, Entry, Version};
 use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
 use crate::wire::peer::PeerMessage;
@@ -107,7 +108,7 @@ pub(super) fn deliver_entry(origin: Origin, entry: &Entry<'_>, quorum_info: Quor
     let Body::Value(value) = entry.body else { unreachable!("only values are served") };
     // A read of a counter gets its number as text.
     let number = counted(value).map(|number| number.to_string());
-    let value = number.as_ref().map_or(value, |number| number.as_bytes());
+    let value = number.as_ref().map_or(string::text(value), |number| number.as_bytes());
     let body = ReplyBody::Value { version: entry.version, expires_at: entry.expires_at, value };
     deliver_found(origin, body, quorum_info, out);
 }

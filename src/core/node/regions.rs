@@ -81,8 +81,12 @@ impl Node {
 
     pub(super) fn on_region_report(&mut self, now: Now, report: RegionReport) {
         match report {
-            RegionReport::Heard { region, namespace, flushed, resync, purge } => {
-                self.raise_stamps(region, namespace, LinkStamps { resync, purge, ..LinkStamps::default() });
+            RegionReport::Heard { region, namespace, flushed, resync, purge, merge_rules } => {
+                self.raise_stamps(
+                    region,
+                    namespace,
+                    LinkStamps { resync, purge, merge_rules, ..LinkStamps::default() },
+                );
                 self.adopt_flush(now, namespace, flushed);
             }
             RegionReport::LocalFlush { namespace, mark, crossed } => {

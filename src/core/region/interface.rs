@@ -83,6 +83,8 @@ pub enum RegionReport {
         resync: Hlc,
         /// Its newest request for a purge: a full sync that also drops the entries which it has forgotten.
         purge: Hlc,
+        /// As in `LinkStamps`.
+        merge_rules: Hlc,
     },
     /// A linked region does not share a flush timestamp, so it must retire.
     LocalFlush {

@@ -93,15 +93,25 @@ pub struct LinkStamps {
     pub resync: Hlc,
     /// The region's newest request for a purge.
     pub purge: Hlc,
+    /// The newest `linked` after which the region has announced the merge rules. It stays zero until all members know
+    /// them, because older nodes would compute another digest.
+    #[serde(default, skip_serializing_if = "crate::features::is_never")]
+    pub merge_rules: Hlc,
 }
 
 impl LinkStamps {
+    /// Whether both regions know the merge rules.
+    pub fn has_merge_rules(self) -> bool {
+        self.merge_rules >= self.linked.max(Hlc(1))
+    }
+
     fn join(self, other: Self) -> Self {
         Self {
             linked: self.linked.max(other.linked),
             flush_adopted: self.flush_adopted.max(other.flush_adopted),
             resync: self.resync.max(other.resync),
             purge: self.purge.max(other.purge),
+            merge_rules: self.merge_rules.max(other.merge_rules),
         }
     }
 }

@@ -9,6 +9,7 @@
 //! - No entry at or below the timestamp is confirmed.
 
 use super::Host;
+use crate::features::Feature;
 use crate::id::NamespaceId;
 use crate::namespace::NamespaceTable;
 use crate::namespace::retirement::Stage;
@@ -177,13 +178,23 @@ impl Flushes<'_> {
             resync: self.stamps.resync,
             purge: self.stamps.purge,
             flushes: Some(FlushState { mark: self.mark(), crossed, is_pending }),
+            has_merge_rules: host.view().is_on(Feature::MergeRules),
         };
         // A timestamp from a clock that is ahead waits. It would cover writes and requests that are yet to come.
         let news = |theirs: Hlc, known: Hlc| if theirs > known && theirs.wall() <= wall { theirs } else { Hlc(0) };
         let (flushed, resync, purge) =
             (news(beat.flushed, known.flushed), news(beat.resync, known.resync), news(beat.purge, known.purge));
-        if flushed.max(resync).max(purge) > Hlc(0) {
-            host.command(&RegionCommand::Report(RegionReport::Heard { region, namespace, flushed, resync, purge }));
+        let starts_merge_rules = beat.has_merge_rules && known.has_merge_rules && !self.stamps.has_merge_rules();
+        let merge_rules = if starts_merge_rules { self.stamps.linked } else { Hlc(0) };
+        if flushed.max(resync).max(purge).max(merge_rules) > Hlc(0) {
+            host.command(&RegionCommand::Report(RegionReport::Heard {
+                region,
+                namespace,
+                flushed,
+                resync,
+                purge,
+                merge_rules,
+            }));
         }
         known
     }

@@ -8,6 +8,7 @@ use super::confirmations::Confirmations;
 use super::flushes::Flushes;
 use super::full_sync::{Part, Scan};
 use super::{Host, STANDBY};
+use crate::features::Feature;
 use crate::id::{KeyHash, NamespaceId};
 use crate::namespace::SendMode;
 use crate::region::{LinkStamps, LinkState, LinkedNamespaceStatus, Recent, RefusalCause, RefusedEntries, RegionId};
@@ -190,6 +191,11 @@ impl Lane {
         self.answer.is_ok() && !self.has_missed_flush
     }
 
+    /// Whether the region can decode values with a merge state.
+    pub(super) fn knows_merge_rules(&self) -> bool {
+        self.answer.is_ok_and(|beat| beat.has_merge_rules)
+    }
+
     /// The region has answered a heartbeat. Its clock is `behind` this one.
     pub(super) fn on_answer(&mut self, view: &View, answer: Result<Beat, LinkState>, behind: Duration) {
         self.answer = answer;
@@ -238,6 +244,7 @@ impl Lane {
             resync,
             purge,
             flushes: None,
+            has_merge_rules: host.view().is_on(Feature::MergeRules),
         }
     }
 
@@ -290,7 +297,7 @@ impl Lane {
     }
 
     /// The age of the oldest write that the region has not confirmed.
-    fn lag(&self, wall: Wall) -> Duration {
+    pub(super) fn lag(&self, wall: Wall) -> Duration {
         let scanned = self.scan.as_ref().filter(|scan| scan.step == Step::Offer).map(|scan| scan.since);
         let oldest = self.backlog.oldest().into_iter().chain(scanned).min();
         let oldest = oldest.into_iter().chain(self.unpurged_since()).min();

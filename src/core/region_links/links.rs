@@ -83,6 +83,17 @@ impl Links {
         self.senders.values().any(|sender| sender.lanes.contains_key(&namespace))
     }
 
+    /// Whether a namespace sends values, and all its regions have announced the merge rules.
+    pub(crate) fn has_merge_rules(&self, namespace: NamespaceId) -> bool {
+        let mut lanes = self.senders.values().filter_map(|sender| sender.lanes.get(&namespace));
+        self.is_linked(namespace) && lanes.all(|lane| lane.mode == SendMode::Values && lane.stamps().has_merge_rules())
+    }
+
+    /// Whether a link of the namespace lags in either direction, or has just caught up.
+    pub(crate) fn lags(&self, now: Mono, namespace: NamespaceId) -> bool {
+        self.senders.values().any(|sender| sender.lanes.contains_key(&namespace) && now < sender.lags_until)
+    }
+
     /// Whether a region may still send a value that this tombstone covers.
     pub(crate) fn holds_tombstone(&self, now: Mono, namespace: NamespaceId, hash: KeyHash) -> bool {
         let mut lanes = self.senders.values().filter_map(|sender| sender.lanes.get(&namespace));
@@ -120,7 +131,7 @@ impl Links {
     fn digest(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         for lane in self.lanes() {
-            let LinkStamps { linked, resync, purge, flush_adopted: _ } = lane.stamps();
+            let LinkStamps { linked, resync, purge, .. } = lane.stamps();
             for number in [lane.region.0.into(), lane.namespace.0.into(), linked.0, resync.0, purge.0] {
                 hasher.update(&number.to_be_bytes());
             }
@@ -190,6 +201,7 @@ impl Links {
             self.tick_at = now + TICK;
             let is_fetching = self.fetch.is_open();
             self.lanes_mut().for_each(|lane| lane.tick(now, wall, is_fetching));
+            self.senders.values_mut().for_each(|sender| sender.note_lag(now, wall));
             self.importer.expire(now);
             self.growth.push_front(self.backlog_bytes());
             self.growth.truncate(GROWTH_TICKS + 1);

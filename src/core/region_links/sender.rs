@@ -41,6 +41,10 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// An item that the region has deferred waits this long, and after `QUICK_RETRIES` attempts the longer time.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(16));
 const QUICK_RETRIES: u8 = 3;
+/// A link lags if a write or a heartbeat has waited this long. It is well below the grace period of an expired value.
+const LAG_FROM: Duration = Duration::from_secs(20);
+/// The other direction gets this time to catch up, after this one has.
+const CATCH_UP_TIME: Duration = Duration::from_secs(120);
 /// An item waits this long for its cold value.
 const LOAD_PAUSE: Duration = Duration::from_millis(10);
 /// The memory of an item in a batch.
@@ -74,6 +78,8 @@ struct Draft {
     encoding: ItemEncoding,
     items: Vec<Sent>,
     offers: u64,
+    /// Entries that began to wait for an upgrade of the region.
+    unsupported: u64,
     is_late: bool,
     local_marks: LocalMarks,
 }
@@ -108,6 +114,8 @@ pub(super) struct Sender {
     encoding: ItemEncoding,
     /// When the region last sent a heartbeat to this shard, and whether its data was refused as outdated.
     pub(super) incoming: (Mono, bool),
+    /// See `Links::lags`.
+    pub(super) lags_until: Mono,
     /// The lane of the last batch.
     last_lane: NamespaceId,
     /// The counters.
@@ -130,6 +138,7 @@ impl Sender {
             heard_at: host.now(),
             encoding: ItemEncoding::default(),
             incoming: (host.now(), false),
+            lags_until: Mono(0),
             last_lane: NamespaceId(0),
             counted: RegionStatus::default(),
         }
@@ -152,6 +161,13 @@ impl Sender {
     /// How far the region's clock is behind this one.
     pub(super) fn behind(&self) -> Duration {
         Duration::from_millis(self.counted.clock_offset_ms.min(0).unsigned_abs())
+    }
+
+    /// Updates `lags_until`.
+    pub(super) fn note_lag(&mut self, now: Mono, wall: Wall) {
+        if now.since(self.heard_at) > LAG_FROM || self.lanes.values().any(|lane| lane.lag(wall) > LAG_FROM) {
+            self.lags_until = now + CATCH_UP_TIME;
+        }
     }
 
     /// Sends the next heartbeat at once, because it has news.
@@ -221,6 +237,9 @@ impl Sender {
             add_item(host, lane, hash, &mut draft);
         }
         let has_more = scans || popped == BATCH_ITEMS || draft.list.len() as u64 >= most || lane.has_dropped();
+        if draft.unsupported > 0 {
+            *self.counted.refused_entries.entry(RefusalCause::Unsupported).or_default() += draft.unsupported;
+        }
         if !draft.items.is_empty() {
             self.send_batch(host, namespace, echo, draft);
         }
@@ -228,7 +247,7 @@ impl Sender {
     }
 
     fn send_batch(&mut self, host: &mut dyn Host, namespace: NamespaceId, echo: Wall, draft: Draft) {
-        let Draft { list, encoding, items, offers, is_late, local_marks: _ } = draft;
+        let Draft { list, encoding, items, offers, is_late, .. } = draft;
         self.last_id += 1;
         let (id, founded) = (self.last_id, host.view().regions.founded());
         let mark = Some(host.view().namespaces.mark(namespace));
@@ -400,6 +419,12 @@ fn add_item(host: &mut dyn Host, lane: &mut Lane, hash: KeyHash, draft: &mut Dra
     }
     let is_evictable = host.rules(namespace).is_some_and(|rules| rules.evictable);
     let is_lone = item.is_lone || host.has_lone_write(hash);
+    if item.step == Step::Send && !lane.knows_merge_rules() && host.needs_merge_rules(&KeyRef { namespace, hash, key })
+    {
+        lane.backlog.schedule(hash, Turn { is_standby: false, due: now + RETRY_AFTER.1 }, |_| {});
+        draft.unsupported += u64::from(lane.on_deferred(hash, Some(RefusalCause::Unsupported)).is_some());
+        return;
+    }
     let retry_after = match host.held(&KeyRef { namespace, hash, key }, item.step == Step::Send) {
         Held::Entry(entry) if covers(entry.version, item.version) => {
             let writes = writes.iter().map(|write| write.as_entry());

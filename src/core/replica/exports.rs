@@ -9,11 +9,15 @@ use crate::{
 };
 
 impl Replica {
-    /// Sets which namespaces are linked to other regions.
-    pub(crate) fn set_linked(&mut self, is_linked: impl Fn(NamespaceId) -> bool) {
+    /// Sets which namespaces are linked to other regions, and which of them follow the merge rules.
+    pub(crate) fn set_linked(
+        &mut self,
+        is_linked: impl Fn(NamespaceId) -> bool,
+        has_merge_rules: impl Fn(NamespaceId) -> bool,
+    ) {
         for namespace in &self.spaces {
             let rules = self.rules.get_mut(namespace).expect("every slot has its rules");
-            rules.is_linked = is_linked(*namespace);
+            (rules.is_linked, rules.has_merge_rules) = (is_linked(*namespace), has_merge_rules(*namespace));
             self.table.set_linked(rules.slot, rules.is_linked);
         }
     }
@@ -21,6 +25,17 @@ impl Replica {
     #[inline]
     pub(crate) fn is_linked(&self, namespace: NamespaceId) -> bool {
         self.rules(namespace).is_some_and(|rules| rules.is_linked)
+    }
+
+    #[inline]
+    pub(crate) fn has_merge_rules(&self, namespace: NamespaceId) -> bool {
+        self.rules(namespace).is_some_and(|rules| rules.has_merge_rules)
+    }
+
+    /// Sets the namespaces in which another region may have renewals that have not arrived.
+    pub(crate) fn set_lagging(&mut self, lags: impl Fn(NamespaceId) -> bool) {
+        let lagging = self.spaces.iter().filter(|namespace| self.has_merge_rules(**namespace) && lags(**namespace));
+        self.table.set_lagging(lagging.filter_map(|namespace| self.slot(*namespace)).collect());
     }
 
     /// Whether entries of linked namespaces have changed since `take_exports`.

@@ -47,6 +47,7 @@ use crate::time::{Mono, Now, Wall};
 use crate::value::field_expiry::has_expiries;
 use crate::value::join::wins;
 use crate::value::large::{Limits, is_large};
+use crate::value::merge_rules::needs_merge_rules;
 use crate::value::mutation::{Base, run};
 use crate::value::{Body, Entry, Hlc, Kind, Mutation, MutationResult, Version};
 use crate::wire::peer::KeyRef;
@@ -283,7 +284,15 @@ impl Replica {
             Lookup::Ghost(_) | Lookup::Absent => None,
         };
         let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
-        let base = Base { entry, wall, forgotten: Version::ZERO, ours: false, resumes: None, expires_at: None };
+        let base = Base {
+            entry,
+            wall,
+            forgotten: Version::ZERO,
+            ours: false,
+            resumes: None,
+            merge_time: None,
+            expires_at: None,
+        };
         if entry.is_some_and(|entry| entry.is_large()) {
             let base = Base {
                 entry: self.held(slot, key),
@@ -291,6 +300,7 @@ impl Replica {
                 forgotten: Version::ZERO,
                 ours: false,
                 resumes: None,
+                merge_time: None,
                 expires_at: None,
             };
             return self
@@ -414,11 +424,13 @@ impl Replica {
 }
 
 /// Whether an entry is live at `wall`, and can be sent as it is stored. A counter must first be converted to text,
-/// a hash must lose its expiries, and a large collection needs its elements.
+/// a hash must lose its expiries and merge states, and a large collection needs its elements.
 #[inline]
 fn is_served(entry: &Entry<'_>, wall: Wall) -> bool {
     let is_converted = |value| {
-        Kind::of_value(value).is_some_and(|kind| kind == Kind::Counter || has_expiries(value) || is_large(value))
+        Kind::of_value(value).is_some_and(|kind| {
+            kind == Kind::Counter || has_expiries(value) || is_large(value) || needs_merge_rules(value)
+        })
     };
     !matches!(entry.body, Body::Value(value) if is_converted(value)) && entry.is_live(wall)
 }

@@ -28,6 +28,8 @@ pub(crate) struct NamespaceRules {
     pub(crate) ack: Ack,
     /// The namespace is linked to other regions.
     pub(crate) is_linked: bool,
+    /// Derived writes follow `value::merge_rules`.
+    pub(crate) has_merge_rules: bool,
     /// The namespace was deleted, and serves no requests.
     pub(crate) gone: bool,
     /// The newest write that resync has skipped since the deletion, at a peer that also knew of the deletion.
@@ -107,7 +109,7 @@ impl Replica {
         let before = self.rules.get(&id);
         let slot = before.map_or(NamespaceSlot(next), |rules| rules.slot);
         let overlooked = before.map_or(Hlc::default(), |rules| rules.overlooked);
-        let is_linked = before.is_some_and(|rules| rules.is_linked);
+        let (is_linked, has_merge_rules) = before.map_or((false, false), |it| (it.is_linked, it.has_merge_rules));
         let evictable = namespace.eviction == Eviction::On;
         self.table.namespace(slot, evictable, namespace.n);
         self.table.retire_flushes(slot, retired, mark);
@@ -125,6 +127,7 @@ impl Replica {
             evictable,
             ack: namespace.ack,
             is_linked,
+            has_merge_rules,
             gone: !live,
             overlooked: if live { Hlc::default() } else { overlooked },
         };

@@ -461,7 +461,9 @@ impl Shard {
         }
         self.cx.replica.remove_next(now.mono);
         if now.mono >= self.slice_at {
+            self.regions.mark_lagging(&mut self.cx.replica, now.mono);
             let more = self.cx.replica.expire(now, SLICE_RECORDS);
+            self.export(Cause::Repair, out);
             self.coordinator.reclaim(&mut self.cx, out);
             self.slice_at = now.mono + if more { SLICE_EVERY } else { MAINTENANCE_EVERY };
         }

@@ -18,6 +18,7 @@ use crate::replica::{NamespaceRules, Replica};
 use crate::storage::{NamespaceSlot, Watermarks};
 use crate::tier::loads::Staged;
 use crate::time::{Mono, Now, Wall};
+use crate::value::merge_rules::needs_merge_rules;
 use crate::value::{Body, Entry, Hlc, Version};
 use crate::view::View;
 use crate::wire::peer::{Header, KeyRef, PeerMessage, ReplicaState, ReplicationKind, framed};
@@ -57,7 +58,14 @@ impl Regions {
     /// Tells the replica the namespaces whose changes it must export.
     pub(super) fn mark_linked(&self, replica: &mut Replica) {
         if let Some(links) = &self.links {
-            replica.set_linked(|namespace| links.is_linked(namespace));
+            replica.set_linked(|namespace| links.is_linked(namespace), |namespace| links.has_merge_rules(namespace));
+        }
+    }
+
+    /// Tells the replica the namespaces whose links lag.
+    pub(super) fn mark_lagging(&self, replica: &mut Replica, now: Mono) {
+        if let Some(links) = &self.links {
+            replica.set_lagging(|namespace| links.lags(now, namespace));
         }
     }
 
@@ -203,6 +211,12 @@ impl Host for ShardHost<'_> {
             || replica.counted(crate::stats::ShardStats::default()).ghosts > 0
             || partitions
                 .any(|partition| replica.watermarks(rules.slot, PartitionId(partition)) != Watermarks::default())
+    }
+
+    fn needs_merge_rules(&mut self, key: &KeyRef<'_>) -> bool {
+        let large = self.cx.replica.slot(key.namespace).and_then(|slot| self.cx.replica.large(slot, key));
+        large.is_some_and(|large| large.has_merge_state())
+            || matches!(self.held(key, true), Held::Entry(entry) if needs_merge_rules(entry.value()))
     }
 
     fn has_lone_write(&self, hash: KeyHash) -> bool {

@@ -453,7 +453,7 @@ impl Memtable {
         if self.is_unswept(header.namespace(), header.hlc) {
             return CleanOutcome::Expired;
         }
-        if header.due(record) <= self.wall.0 {
+        if header.due(record) <= self.wall.0 && !self.may_be_renewed(header, record) {
             match self.needs_tombstone(header, record) {
                 true => return CleanOutcome::Tombstoned,
                 false => return CleanOutcome::Expired,

@@ -3,8 +3,12 @@
 //! Each segment knows when its first record is due, including a minute of grace, and is walked only then. An entry that
 //! replaced a longer-lived one becomes a tombstone until that one's expiry (storage/README.md, "Expiry"). This file
 //! does not decide which entries clients see.
+//!
+//! While a link lags, expired typed values of its namespace stay whole. The other region may have renewed them, and a
+//! tombstone would not show that both copies have the same base.
 
 use super::{
+    NamespaceSlot, Put,
     memtable::Memtable,
     record::Header,
     segments::{Class, Handle, handle, slot_of},
@@ -20,6 +24,9 @@ pub(super) const PASSED_PER_DROP: usize = 16;
 
 /// A step of eviction counts as at least so many records, whatever it has freed.
 const STEP_RECORDS_MIN: usize = 16;
+
+/// The sweep returns to a value that awaits a renewal after this many milliseconds.
+const RENEWAL_CHECK_MS: u64 = 30_000;
 
 /// The progress of the sweep.
 pub(super) struct Sweep {
@@ -117,6 +124,34 @@ impl Memtable {
             || (!stuck && self.is_high())
     }
 
+    /// Whether a namespace keeps its expired values and fields now. They must not make a write fail.
+    pub(super) fn awaits_renewals(&self, slot: NamespaceSlot) -> bool {
+        let has_memory = || self.unevictable_usage().bytes < self.limit() / 2 && !self.is_nearly_refusing(slot);
+        self.is_lagging(slot) && (self.is_evictable(slot.0) || has_memory())
+    }
+
+    /// Whether another region may have renewed this record after its expiry.
+    pub(super) fn may_be_renewed(&self, header: &Header, record: &[u8]) -> bool {
+        self.awaits_renewals(NamespaceSlot(header.namespace())) && !header.is_tombstone() && header.is_typed(record)
+    }
+
+    /// Whether an expired value stays whole, in place of its tombstone.
+    fn awaits_renewal(&self, header: &Header, record: &[u8]) -> bool {
+        self.may_be_renewed(header, record) && self.needs_tombstone(header, record)
+    }
+
+    /// Keeps an expired value in the trees, as if it had replaced a value without an expiry. Returns `false` without
+    /// memory for that.
+    fn hold_for_renewal(&mut self, header: &Header, handle: Handle) -> bool {
+        let slot = NamespaceSlot(header.namespace());
+        let is_held = matches!(self.hold(slot, handle, Some(Wall(u64::MAX)), header.is_pinned()), Put::Applied { .. });
+        if !is_held {
+            // The sweep must get past this record.
+            self.set_lagging(Vec::new());
+        }
+        is_held
+    }
+
     /// Moves `pass` through the segments. Returns whether `budget` has ended first.
     pub(super) fn sweep_segments(&mut self, pass: &mut SweepPass, budget: &mut usize) -> bool {
         while pass.slot < self.log.slots() {
@@ -143,7 +178,7 @@ impl Memtable {
         }
     }
 
-    /// Drops the expired records of a segment. Returns `false` if `budget` has ended first.
+    /// Drops the expired records of a segment. Returns `false` if it must run again.
     fn sweep_segment(&mut self, slot: u16, budget: &mut usize) -> bool {
         let generation = self.log.segment(slot).generation;
         let (mut at, mut passed, mut earliest) = (0, 0, u64::MAX);
@@ -161,11 +196,20 @@ impl Memtable {
                 earliest = earliest.min(due);
                 continue;
             }
+            if self.awaits_renewal(&header, record) {
+                earliest = earliest.min(self.wall.0 + RENEWAL_CHECK_MS);
+                continue;
+            }
             if *budget == 0 {
                 return false;
             }
             *budget -= 1;
-            if self.needs_tombstone(&header, record) {
+            if self.may_be_renewed(&header, record) && !header.is_stub() {
+                if !self.hold_for_renewal(&header, handle) {
+                    return false;
+                }
+                earliest = earliest.min(self.wall.0 + RENEWAL_CHECK_MS);
+            } else if self.needs_tombstone(&header, record) {
                 self.make_tombstone_in_place(&header, handle);
                 let record = self.log.record(handle);
                 earliest = earliest.min(Header::read(record).due(record));

@@ -45,6 +45,8 @@ pub(crate) type ExportList = smallvec::SmallVec<[Export; 1]>;
 pub(super) struct Exports {
     /// By slot.
     is_linked: Vec<bool>,
+    /// The namespaces with a link that lags.
+    pub(super) lagging: Vec<NamespaceSlot>,
     noted: ExportList,
 }
 

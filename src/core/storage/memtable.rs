@@ -371,7 +371,7 @@ impl Memtable {
     }
 
     /// Rewrites the entry at `handle` with another `hold_until`. This is rare, so it may copy the entry.
-    fn hold(&mut self, slot: NamespaceSlot, handle: Handle, hold_until: Option<Wall>, pin: bool) -> Put {
+    pub(super) fn hold(&mut self, slot: NamespaceSlot, handle: Handle, hold_until: Option<Wall>, pin: bool) -> Put {
         let record = self.log.record(handle);
         let header = Header::read(record);
         let (key, value) = (header.key(record).to_vec(), header.value(record).to_vec());
@@ -849,6 +849,15 @@ impl Memtable {
     /// Sets whether the changes of a namespace are exported.
     pub(crate) fn set_linked(&mut self, slot: NamespaceSlot, is_linked: bool) {
         self.exports.set_linked(slot, is_linked);
+    }
+
+    /// Sets the namespaces whose expired typed values stay (`expiry`).
+    pub(crate) fn set_lagging(&mut self, lagging: Vec<NamespaceSlot>) {
+        self.exports.lagging = lagging;
+    }
+
+    pub(super) fn is_lagging(&self, slot: NamespaceSlot) -> bool {
+        self.exports.lagging.contains(&slot)
     }
 
     /// Notes `entry` for export if `put` has stored it. Returns `put`.

@@ -176,7 +176,10 @@ impl Memtable {
             has_expiring |= held.stub.is_some_and(|stub| stub.is_typed);
             if has_expiring_field(value) && held.entry.is_live(self.wall) {
                 (has_expiring, visited) = (true, visited + VISITS_PER_RECORD);
-                if due.len() < LISTED_MAX && expires_within(value, Wall(0)..=self.wall) {
+                if due.len() < LISTED_MAX
+                    && !self.awaits_renewals(held.slot)
+                    && expires_within(value, Wall(0)..=self.wall)
+                {
                     due.push((held.slot, held.hash));
                 }
             }

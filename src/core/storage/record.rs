@@ -21,6 +21,7 @@ use crate::merkle::gone_at;
 use crate::tier::Stub;
 use crate::time::Wall;
 use crate::value::large::is_large;
+use crate::value::merge_rules::string;
 use crate::value::{Body, Entry, Hlc, Kind, Version};
 
 /// Bytes of the fixed part.
@@ -474,6 +475,7 @@ fn kind_flags(value: &[u8]) -> u64 {
     match Kind::of_value(value) {
         None => 0,
         Some(Kind::Counter) => COUNTER,
+        Some(Kind::String) if string::is_counter(value) => COUNTER,
         Some(_) => u64::from(is_emptied(value)) * GARBAGE + u64::from(is_large(value)) * LARGE,
     }
 }

@@ -3,12 +3,14 @@
 //! ```text
 //! change  name length 4 | name | 0, to remove it
 //!         name length 4 | name | 1 | value length 4 | value | expiry 8, or all ones
+//!         the same with 2, and then its `ElementWrite`, for a derived write
 //! ```
 
 use super::Limits;
 use super::step::optional;
 use crate::time::Wall;
 use crate::value::crdt::Reader;
+use crate::value::merge_rules::ElementWrite;
 use crate::value::mutation::put;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +20,8 @@ const RECORD_BYTES: usize = 64;
 /// A part reads at most this many changes for each name that it may have. Changes may repeat a name.
 const REPEATS_MAX: usize = 16;
 
-/// The new value of a name, and its expiry; `None` removes the name.
-pub(super) type NewValue<'a> = Option<(&'a [u8], Option<Wall>)>;
+/// The new value of a name, its expiry, and its write unless that is plain; `None` removes the name.
+pub(super) type NewValue<'a> = Option<(&'a [u8], Option<Wall>, Option<Box<ElementWrite>>)>;
 /// The net result of some changes.
 pub(super) type NetChanges<'a> = BTreeMap<&'a [u8], NewValue<'a>>;
 
@@ -31,10 +33,11 @@ pub(super) fn change_bytes(name: &[u8], value: Option<&[u8]>) -> usize {
 /// Appends a change.
 pub(super) fn put_change(out: &mut Vec<u8>, name: &[u8], new: NewValue<'_>) {
     put(out, name);
-    out.push(u8::from(new.is_some()));
-    if let Some((value, expires_at)) = new {
+    out.push(new.as_ref().map_or(0, |(_, _, write)| 1 + u8::from(write.is_some())));
+    if let Some((value, expires_at, write)) = new {
         put(out, value);
         out.extend_from_slice(&expires_at.map_or(u64::MAX, |at| at.0).to_be_bytes());
+        write.iter().for_each(|write| write.encode(out));
     }
 }
 
@@ -42,7 +45,8 @@ pub(super) fn put_change(out: &mut Vec<u8>, name: &[u8], new: NewValue<'_>) {
 pub(super) fn next_change<'a>(rest: &mut Reader<'a>) -> Option<(&'a [u8], NewValue<'a>)> {
     Some(match (rest.bytes()?, rest.u8()?) {
         (name, 0) => (name, None),
-        (name, _) => (name, Some((rest.bytes()?, optional(rest)?.map(Wall)))),
+        (name, 1) => (name, Some((rest.bytes()?, optional(rest)?.map(Wall), None))),
+        (name, _) => (name, Some((rest.bytes()?, optional(rest)?.map(Wall), Some(ElementWrite::decode(rest)?.into())))),
     })
 }
 
@@ -121,7 +125,7 @@ impl Changes {
         let (names_max, mut offset) = (limits.part_names.max(1), from.offset);
         for (record, encoded) in self.records.iter().enumerate().skip(from.record.max(self.mark.first)) {
             let mut rest = Reader(&encoded[offset..]);
-            while let Some((name, new)) = next_change(&mut rest) {
+            while let Some((name, mut new)) = next_change(&mut rest) {
                 let end = encoded.len() - rest.0.len();
                 (count, bytes) = (count + 1, bytes + end - offset);
                 let is_full = net.len() == names_max && !net.contains_key(name)
@@ -129,6 +133,13 @@ impl Changes {
                     || bytes > limits.part_bytes && !net.is_empty();
                 if is_full {
                     return (net, Some(Position { record, offset, part: from.part + 1 }));
+                }
+                if let Some((_, _, write @ Some(_))) = &mut new
+                    && let Some(earlier) = net.get(name)
+                {
+                    // After a plain write or a removal, the net result is a plain write.
+                    let earlier = earlier.as_ref().and_then(|(_, _, earlier)| earlier.as_deref());
+                    *write = earlier.zip(write.take()).map(|(earlier, later)| earlier.then(*later).into());
                 }
                 net.insert(name, new);
                 offset = end;

@@ -5,6 +5,8 @@
 //!
 //! The draft of a large collection has only its header, and an owner runs its mutations (`remote`).
 
+mod derived_string;
+
 use super::Limits;
 use super::changes::{Changes, Mark, NetChanges, Position, change_bytes, next_change, put_change};
 use super::effect::Effect;
@@ -16,10 +18,12 @@ use crate::time::Wall;
 use crate::value::crdt::{HEADER, Reader, bytes_without_runs, counted, grows};
 use crate::value::field_expiry::{expires_within, has_expiries, key_expiry, visible_fields};
 use crate::value::large::{is_large, may_outgrow};
-use crate::value::mutation::{Base, WrongKind, run_noting};
+use crate::value::merge_rules::{DerivedWrites, ElementWrite, WriteClass, has_merge_state, string};
+use crate::value::mutation::{Base, WrongKind, derived_writes, run_noting};
 use crate::value::{Body, Delta, Entry, Hlc, Kind, Mutation, MutationOp, MutationResult, Start, Version};
 use crate::wire::Ttl;
 use bytes::Bytes;
+use derived_string::DerivedString;
 use foldhash::quality::FixedState;
 use std::hash::BuildHasher;
 use std::time::Duration;
@@ -103,6 +107,10 @@ pub struct Draft {
     may_be_evicted: bool,
     /// A delete has no effect, because the base has no value.
     skips_delete: bool,
+    /// The program has read the value, and not only its metadata.
+    was_read: bool,
+    /// `None` unless the merge rules apply, and the key is a string or absent.
+    derived_string: Option<Box<DerivedString>>,
 }
 
 /// The size of a value without its runs. A draft adds a run that no owner stores, which can outweigh a removal.
@@ -115,7 +123,7 @@ fn content_bytes(stored: Option<&Stored>) -> usize {
 pub(super) fn placeholder_of(value: &[u8]) -> Option<&[u8]> {
     match Kind::of_value(value) {
         None => Some(&[]),
-        Some(kind) if kind == Kind::Counter || is_large(value) || has_expiries(value) => None,
+        Some(kind) if kind == Kind::Counter || is_large(value) || has_expiries(value) || has_merge_state(value) => None,
         Some(_) => Some(&value[..HEADER]),
     }
 }
@@ -135,7 +143,10 @@ impl Draft {
             Some(_) => Start::Create,
             None => Start::Replace,
         };
+        let is_string = || base.is_some() && current.as_ref().is_none_or(|stored| string::is_string(&stored.value));
         Self {
+            derived_string: (setting.rules.has_merge_rules && is_string()).then(Box::default),
+            was_read: false,
             setting,
             base,
             base_bytes: content_bytes(current.as_ref()),
@@ -163,6 +174,12 @@ impl Draft {
     /// Sets whether the program has deleted the base, which has no value.
     pub(super) fn with_skipped_delete(self, skips_delete: bool) -> Self {
         Self { skips_delete, ..self }
+    }
+
+    /// Records whether the program reads the value now.
+    pub(super) fn note_use(&mut self, reads_value: bool) -> &mut Self {
+        self.was_read |= reads_value;
+        self
     }
 
     pub(super) fn is_placeholder(&self) -> bool {
@@ -242,8 +259,18 @@ impl Draft {
     /// # Errors
     /// The value or the TTL is not allowed in the namespace.
     pub fn put(&mut self, value: Bytes, ttl: Ttl) -> Result<(), DraftError> {
+        self.put_as(WriteClass::Conditional, value, ttl)
+    }
+
+    /// As `put`, for a value that derives from the old one by a write of this class.
+    ///
+    /// # Errors
+    /// As for `put`.
+    pub fn put_as(&mut self, class: WriteClass, value: Bytes, ttl: Ttl) -> Result<(), DraftError> {
         let expires_at = self.expiry(ttl)?;
-        if self.kind.is_some() && !self.is_placeholder && self.get().is_some_and(|stored| stored.value == value) {
+        let may_be_touch =
+            if self.derived_string.is_some() { class == WriteClass::Expiry } else { self.kind.is_some() };
+        if may_be_touch && !self.is_placeholder && self.get().is_some_and(|stored| stored.value == value) {
             self.set_expiry(expires_at);
             return Ok(());
         }
@@ -254,7 +281,9 @@ impl Draft {
         if Kind::of_value(&value).is_some() {
             return Err(DraftError::Invalid("the value begins like a hash, set or counter: write another value"));
         }
+        let derived = self.derive_string(class, &value, ttl != Ttl::Keep);
         self.forget_changes();
+        self.derived_string = derived;
         self.setting.clock = self.setting.clock.next();
         let version = Version { hlc: self.setting.clock, actor: self.setting.actor };
         (self.current, self.is_changed) = (Some(Stored { value, version, expires_at }), true);
@@ -302,7 +331,7 @@ impl Draft {
     pub fn try_step(&self, mutation: &Mutation<'_>, with_changes: bool) -> Vec<u8> {
         let (kind, bytes) = (mutation.kind, mutation.encode());
         let changes = (with_changes && self.state != 0 && self.kind == Some(kind))
-            .then(|| self.delta(kind, Start::Continue, 0, self.changes.all()));
+            .then(|| self.delta(kind, None, 0, self.changes.all()));
         Step::Try(Try {
             base: self.base_for_owner(kind),
             states: [if self.kind == Some(kind) { self.state } else { 0 }, self.next_state(&bytes)],
@@ -338,7 +367,7 @@ impl Draft {
             at: self.setting.clock,
             wall: Wall(0),
             changes: None,
-            mutation: &self.delta(kind, Start::Continue, 0, changes),
+            mutation: &self.delta(kind, None, 0, changes),
         };
         (Step::Try(attempt).encode(), next)
     }
@@ -405,15 +434,28 @@ impl Draft {
             body: Body::Value(value),
         });
         let ours = entry.is_some_and(|entry| entry.version.actor == actor);
-        let base =
-            Base { entry, wall: self.fields_at, forgotten: Version::ZERO, ours, resumes: None, expires_at: None };
+        let base = Base {
+            entry,
+            wall: self.fields_at,
+            forgotten: Version::ZERO,
+            ours,
+            resumes: None,
+            merge_time: None,
+            expires_at: None,
+        };
         let (mut changes, mut count, mut sum) = (Vec::new(), 0, 0);
-        let ran = run_noting(mutation, &base, version, |changed, added| {
+        let ran = run_noting(mutation, &base, version, |before, changed, added| {
+            let derived = rules.has_merge_rules.then(|| derived_writes(&mutation.change, before, changed, base.wall));
             changes.reserve(changed.iter().map(|(name, value)| change_bytes(name, value.as_deref())).sum());
             for (name, value) in changed {
-                put_change(&mut changes, name, value.as_deref().map(|value| (value, None)));
+                // Another region may have renewed an expired field.
+                if derived.is_none() || value.is_some() || before.get(name).is_some() {
+                    let write = derived.as_ref().and_then(|it| it.by_name.get(&**name)).copied().map(Box::new);
+                    put_change(&mut changes, name, value.as_deref().map(|value| (value, None, write)));
+                    count += 1;
+                }
             }
-            (count, sum) = (count + changed.len(), added);
+            sum = added;
         });
         let (result, typed) = ran.map_err(|WrongKind| DraftError::WrongKind)?;
         let Some(typed) = typed else { return Ok(result) };
@@ -429,7 +471,7 @@ impl Draft {
             let mut rest = Reader(&plain);
             while let Some((name, new)) = next_change(&mut rest) {
                 let expires_at = typed.expiries_of(std::iter::once(name)).pop().map(|(_, at)| at);
-                put_change(&mut changes, name, new.map(|(value, _)| (value, expires_at)));
+                put_change(&mut changes, name, new.map(|(value, _, write)| (value, expires_at, write)));
             }
         }
         let (next, value) = ((version, self.next_state(&changes)), (!is_emptied).then(|| value.into()));
@@ -451,6 +493,8 @@ impl Draft {
             Some(stored) => stored.expires_at,
             None => self.expiry(new_ttl)?,
         };
+        let mut derived = self.derived_string.take().filter(|_| kind == Kind::Counter);
+        derived.iter_mut().for_each(|derived| derived.add(ElementWrite::addition(sum, self.current.is_none())));
         if self.current.is_none() {
             if self.kind != Some(kind) {
                 self.forget_changes();
@@ -461,7 +505,7 @@ impl Draft {
         self.sum += i128::from(sum);
         self.current = value.map(|value| Stored { value, version, expires_at });
         (self.kind, self.setting.clock, self.is_changed) = (Some(kind), version.hlc, true);
-        self.state = state;
+        (self.state, self.derived_string) = (state, derived);
         Ok(())
     }
 
@@ -471,12 +515,14 @@ impl Draft {
             self.start = Start::Replace;
         }
         self.changes.forget();
+        self.derived_string = None;
         (self.kind, self.sum, self.sets_expiry, self.state, self.is_placeholder) = (None, 0, false, 0, false);
     }
 
     fn set_expiry(&mut self, expires_at: Option<Wall>) {
         if let Some(stored) = &mut self.current {
             (stored.expires_at, self.sets_expiry, self.is_changed) = (expires_at, true, true);
+            self.derived_string.iter_mut().for_each(|derived| derived.set_expiry());
         }
     }
 
@@ -531,7 +577,15 @@ impl Draft {
 
     /// The effect's version must be above this reading. Later pushes then sort outside the elements of this draft.
     pub(super) fn floor(&self) -> Hlc {
-        if self.kind == Some(Kind::List) && self.is_changed { self.setting.clock } else { Hlc::default() }
+        let is_plain = self.start == Start::Replace && !self.was_read && self.derived_string.is_none();
+        if self.kind == Some(Kind::List) && self.is_changed {
+            self.setting.clock
+        } else if self.setting.rules.has_merge_rules && is_plain && self.base.is_some_and(|base| base.is_live) {
+            // A `DEL` looks at the key only for its reply. It must win over earlier writes of other regions.
+            Hlc::at(self.setting.now)
+        } else {
+            Hlc::default()
+        }
     }
 
     /// Whether the commit has to write the key.
@@ -541,6 +595,9 @@ impl Draft {
 
     /// Calls `with` with the effect of a draft that has one.
     pub(super) fn with_effect<T>(&self, with: impl FnOnce(Effect<'_>) -> T) -> T {
+        if let Some(delta) = self.string_delta() {
+            return with(Effect::Delta(&delta));
+        }
         let Some(kind) = self.kind_of_delta() else {
             return with(match &self.current {
                 Some(Stored { expires_at, .. }) if self.is_placeholder => Effect::Touch { expires_at: *expires_at },
@@ -556,7 +613,7 @@ impl Draft {
         };
         let mut changes = self.changes.all();
         changes.retain(|_, new| new.is_some() || start == Start::Continue);
-        with(Effect::Delta(&self.delta(kind, start, sum, changes)))
+        with(Effect::Delta(&self.delta(kind, Some(start), sum, changes)))
     }
 
     /// The kind of the effect, if that is a delta.
@@ -582,26 +639,29 @@ impl Draft {
     /// The delta with the changes from a position on, and the next position. It frees these changes.
     pub(super) fn take_part(&mut self, from: Position, limits: &Limits) -> (Vec<u8>, Option<Position>) {
         let (changes, next) = self.changes.part(from, limits);
-        let delta = self.delta(self.kind.expect("it is a delta"), self.start, 0, changes);
+        let delta = self.delta(self.kind.expect("it is a delta"), Some(self.start), 0, changes);
         self.changes.free(from, next);
         (delta, next)
     }
 
     /// The delta of the last part, which has no changes.
     pub(super) fn last_part(&self) -> Vec<u8> {
-        self.delta(self.kind.expect("it is a delta"), self.start, 0, NetChanges::new())
+        self.delta(self.kind.expect("it is a delta"), Some(self.start), 0, NetChanges::new())
     }
 
-    /// The encoded mutation with these changes.
-    fn delta(&self, kind: Kind, start: Start, sum: i64, changes: NetChanges<'_>) -> Vec<u8> {
+    /// The encoded mutation with these changes. `start` is that of the effect; `None` for a draft's snapshot at an owner.
+    fn delta(&self, kind: Kind, start: Option<Start>, sum: i64, changes: NetChanges<'_>) -> Vec<u8> {
+        let writes = changes.iter().filter_map(|(name, new)| new.as_ref()?.2.as_deref().map(|it| (name.to_vec(), *it)));
+        let derived = || Box::new(DerivedWrites { time: self.setting.now, by_name: writes.collect() });
         let delta = Delta {
-            start,
+            derived: (start.is_some() && self.setting.rules.has_merge_rules).then(derived),
+            start: start.unwrap_or(Start::Continue),
             expires_at: self.current.as_ref().and_then(|stored| stored.expires_at),
             sets_expiry: self.sets_expiry,
             sum,
             drafter: self.setting.actor,
-            field_expiries: changes.iter().filter_map(|(name, new)| Some((*name, (*new)?.1?))).collect(),
-            changes: changes.into_iter().map(|(name, new)| (name, new.map(|(value, _)| value))).collect(),
+            field_expiries: changes.iter().filter_map(|(name, new)| Some((*name, new.as_ref()?.1?))).collect(),
+            changes: changes.into_iter().map(|(name, new)| (name, new.map(|(value, ..)| value))).collect(),
         };
         Mutation { kind, change: MutationOp::Delta(delta) }.encode()
     }

@@ -309,7 +309,7 @@ impl Transaction {
         slot.known_draft().filter(|draft| access != Access::Read || !draft.is_placeholder())?;
         self.savepoint.cover(key, slot);
         slot.needs_value |= access == Access::Read;
-        slot.draft.as_mut()
+        slot.draft.as_mut().map(|draft| draft.note_use(access == Access::Read))
     }
 
     /// Calls `with` on the draft of a key; `None` if a step is `missing`. `estimate` is as for `now`.
@@ -362,7 +362,7 @@ impl Transaction {
         if let Some(snapshot) = slot.snapshot.as_ref().filter(|_| access == Access::Read && draft.is_placeholder()) {
             draft.fill_placeholder(snapshot.draft(setting));
         }
-        Some(draft)
+        Some(draft.note_use(access == Access::Read))
     }
 
     /// Whether a new expiry for this open key needs `Access::Read`, and not only `Access::Metadata`.

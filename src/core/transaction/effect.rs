@@ -7,6 +7,7 @@ use super::step::{Reservation, Writer, optional};
 use crate::time::Wall;
 use crate::value::crdt::{Reader, has_seen, last_of_run};
 use crate::value::join::{covers, wins};
+use crate::value::merge_rules::string;
 use crate::value::mutation::{Base, run, with_empty_run};
 use crate::value::patch::Patch;
 use crate::value::{Body, Entry, Kind, Mutation, MutationOp, OwnedEntry, Start, Version};
@@ -134,7 +135,7 @@ impl<'a> Effect<'a> {
                 return Some(match held.map(|held| (held.version, held.body)) {
                     Some((version, _)) if version == at => Resolution::Included,
                     Some((version, Body::Value(value))) if version == reserved.base => {
-                        Resolution::Write { entry: entry(Some(value.into()), expires_at), patch: None }
+                        Resolution::Write { entry: entry(Some(string::text(value).into()), expires_at), patch: None }
                     }
                     _ => Resolution::Superseded,
                 });
@@ -146,7 +147,15 @@ impl<'a> Effect<'a> {
         let apply = |held: Option<&Entry<'_>>, last: Option<Version>| {
             let ours = last.is_some() && last == held.map(|held| held.version);
             let (forgotten, resumes) = (reserved.forgotten, last.filter(|_| !ours));
-            let base = Base { entry: held.copied(), wall: Wall(0), forgotten, ours, resumes, expires_at: None };
+            let base = Base {
+                entry: held.copied(),
+                wall: Wall(0),
+                forgotten,
+                ours,
+                resumes,
+                merge_time: None,
+                expires_at: None,
+            };
             if let Some(tree) = tree {
                 let (value, expires_at) = tree(&mutation, &base)?;
                 return Some((entry(Some(value.into()), expires_at), None));
@@ -186,7 +195,7 @@ impl<'a> Effect<'a> {
         if is_in(at) || reserved.run.is_some_and(|(first, _)| is_in(first)) {
             return Some(Resolution::Included);
         }
-        if kind_of(held) != Some(mutation.kind) && covers(held.version, at) {
+        if !kind_of(held).is_some_and(|kind| kind.merges_with(mutation.kind)) && covers(held.version, at) {
             return Some(Resolution::Superseded);
         }
         // A run may go on only from its reserved end. Otherwise the value would claim mutations that it lacks.

@@ -10,6 +10,7 @@ use crate::id::ActorId;
 use crate::time::Wall;
 use crate::value::crdt::Reader;
 use crate::value::large::{Edits, SnapshotId};
+use crate::value::merge_rules::DerivedWrites;
 use crate::value::mutation::put;
 use crate::value::{Hlc, MutationResult, Version};
 
@@ -79,14 +80,24 @@ pub(crate) struct Tried<'a> {
 }
 
 impl<'a> Tried<'a> {
-    pub(crate) fn encode(is_stale: bool, result: &MutationResult, header: Option<&[u8]>, edits: &Edits) -> Vec<u8> {
+    pub(crate) fn encode(
+        is_stale: bool,
+        result: &MutationResult,
+        header: Option<&[u8]>,
+        (edits, derived): (&Edits, Option<&DerivedWrites>),
+    ) -> Vec<u8> {
         let (result, header) = (result.encode_reused(), header.unwrap_or_default());
         let changes = edits.iter().map(|(name, new)| change_bytes(name, new.as_ref().map(|(value, _)| &value[..])));
         let mut out = Writer(Vec::with_capacity(9 + result.len() + header.len() + changes.sum::<usize>()));
         put(&mut out.u8(is_stale).0, &result);
         put(&mut out.0, header);
         for (name, new) in edits {
-            put_change(&mut out.0, name, new.as_ref().map(|(value, expires_at)| (&value[..], Some(*expires_at))));
+            let write = derived.and_then(|derived| derived.by_name.get(name)).copied().map(Box::new);
+            put_change(
+                &mut out.0,
+                name,
+                new.as_ref().map(|(value, expires_at)| (&value[..], Some(*expires_at), write)),
+            );
         }
         out.0
     }

@@ -15,9 +15,11 @@
 //! ```
 //!
 //! In a hash, the highest bit of a value length says that an expiry of 8 bytes follows the value (`field_expiry`).
+//! The next bit says that a length of 4 bytes and a merge state come last (`merge_rules`).
 
 use super::join::merge_runs;
 use super::large;
+use super::merge_rules::state;
 use super::partial_read::UnparsedElements;
 use crate::id::ActorId;
 use crate::time::Wall;
@@ -41,6 +43,10 @@ pub(super) const HAS_EXPIRIES: u8 = 1;
 pub(super) const HIDES_EXPIRIES: u8 = 2;
 /// Flag: the value is a header, and a B-tree has its elements (`large`).
 pub(super) const LARGE: u8 = 4;
+/// Flag: an element has a merge state.
+pub(super) const HAS_MERGE_STATE: u8 = 8;
+/// The bit of a value length that marks an element with a merge state.
+const WITH_STATE: u32 = 1 << 30;
 /// The bit of a value length that marks an element with an expiry.
 const EXPIRES: u32 = 1 << 31;
 /// The expiry of an element that has none.
@@ -69,6 +75,8 @@ pub enum Kind {
     HyperLogLog,
     /// Entries with rising ids, and consumer groups (`stream`).
     Stream,
+    /// A string or a counter with derived writes (`merge_rules::string`). Clients never get this kind.
+    String,
 }
 
 impl Kind {
@@ -81,11 +89,32 @@ impl Kind {
             Self::List => 5,
             Self::HyperLogLog => 6,
             Self::Stream => 7,
+            Self::String => 8,
         }
     }
 
+    /// Whether clients read a value of this kind as text.
+    #[inline]
+    pub(crate) fn is_text(self) -> bool {
+        matches!(self, Self::Counter | Self::String)
+    }
+
+    /// Whether values of the two kinds merge.
+    pub(crate) fn merges_with(self, other: Self) -> bool {
+        self == other || self.is_text() && other.is_text()
+    }
+
     pub(crate) fn of(byte: u8) -> Option<Self> {
-        let all = [Self::Counter, Self::Set, Self::Hash, Self::SortedSet, Self::List, Self::HyperLogLog, Self::Stream];
+        let all = [
+            Self::Counter,
+            Self::Set,
+            Self::Hash,
+            Self::SortedSet,
+            Self::List,
+            Self::HyperLogLog,
+            Self::Stream,
+            Self::String,
+        ];
         all.into_iter().find(|kind| kind.byte() == byte)
     }
 
@@ -120,12 +149,27 @@ pub(super) struct Element<'a> {
     pub(super) at: Hlc,
     pub(super) run: Version,
     pub(super) expires_at: Wall,
+    /// The encoded merge state; empty without one.
+    pub(super) state: Cow<'a, [u8]>,
 }
 
-impl Element<'_> {
+/// The size of an encoded element with these parts.
+#[inline]
+pub(super) fn element_bytes(name: &[u8], value: &[u8], expires_at: Wall, state: &[u8]) -> usize {
+    let state = if state.is_empty() { 0 } else { size_of::<u32>() + state.len() };
+    ELEMENT + name.len() + value.len() + state + if expires_at == NEVER { 0 } else { size_of::<Wall>() }
+}
+
+impl<'a> Element<'a> {
+    /// The element of a plain write without an expiry.
+    #[inline]
+    pub(super) fn new(name: Cow<'a, [u8]>, value: Cow<'a, [u8]>, at: Hlc, run: Version) -> Self {
+        Self { name, value, at, run, expires_at: NEVER, state: Cow::Borrowed(&[]) }
+    }
+
     /// The size of its encoding.
     fn bytes(&self) -> usize {
-        ELEMENT + self.name.len() + self.value.len() + if self.expires_at == NEVER { 0 } else { size_of::<Wall>() }
+        element_bytes(&self.name, &self.value, self.expires_at, &self.state)
     }
 
     /// The version of the mutation that wrote it.
@@ -156,7 +200,13 @@ pub(super) type PeekedHead = Head<SmallVec<[Run; 4]>>;
 impl PeekedHead {
     /// The head of a typed value.
     pub(super) fn peek(value: &[u8]) -> Option<Self> {
-        Self::decode_into(value, SmallVec::with_capacity, SmallVec::push).map(|(head, _)| head)
+        Self::with_elements(value).map(|(head, _)| head)
+    }
+
+    /// As `peek`, and the bytes of the elements.
+    #[inline]
+    pub(super) fn with_elements(value: &[u8]) -> Option<(Self, Reader<'_>)> {
+        Self::decode_into(value, SmallVec::with_capacity, SmallVec::push)
     }
 }
 
@@ -183,7 +233,7 @@ impl<R: Deref<Target = [Run]>> Head<R> {
         Some((Self { kind, elements, cleared, expiry, runs: known }, rest))
     }
 
-    fn run(&self, id: Version) -> Option<&Run> {
+    pub(super) fn run(&self, id: Version) -> Option<&Run> {
         self.runs.binary_search_by_key(&id, |run| run.id).ok().map(|at| &self.runs[at])
     }
 
@@ -340,11 +390,17 @@ impl<'a> Typed<'a> {
             out.extend_from_slice(&u16::try_from(run).ok()?.to_be_bytes());
             out.extend_from_slice(&length(element.name.len())?);
             let mark = if element.expires_at == NEVER { 0 } else { EXPIRES };
+            let mark = if element.state.is_empty() { mark } else { mark | WITH_STATE };
             out.extend_from_slice(&(u32::try_from(element.value.len()).ok()? | mark).to_be_bytes());
             out.extend_from_slice(&element.name);
             out.extend_from_slice(&element.value);
             if element.expires_at != NEVER {
                 out.extend_from_slice(&element.expires_at.0.to_be_bytes());
+            }
+            if !element.state.is_empty() {
+                out[FLAGS_AT] |= HAS_MERGE_STATE;
+                out.extend_from_slice(&length(element.state.len())?);
+                out.extend_from_slice(&element.state);
             }
         }
         add_unparsed(None, &mut out);
@@ -419,7 +475,7 @@ impl<'a> Typed<'a> {
             for (name, value) in changes {
                 let begin = self.elements.partition_point(|element| element.name < name);
                 let replaced = self.elements[begin..].partition_point(|element| element.name == name);
-                let element = value.map(|value| Element { name, value, at, run, expires_at: NEVER });
+                let element = value.map(|value| Element::new(name, value, at, run));
                 drop(self.elements.splice(begin..begin + replaced, element));
             }
             return self.count();
@@ -430,20 +486,14 @@ impl<'a> Typed<'a> {
         let mut replaced: Option<Cow<'a, [u8]>> = None;
         for element in old {
             while let Some((name, value)) = changes.next_if(|(name, _)| *name <= element.name) {
-                self.elements.extend(value.map(|value| Element {
-                    name: name.clone(),
-                    value,
-                    at,
-                    run,
-                    expires_at: NEVER,
-                }));
+                self.elements.extend(value.map(|value| Element::new(name.clone(), value, at, run)));
                 replaced = Some(name);
             }
             if replaced.as_ref() != Some(&element.name) {
                 self.elements.push(element);
             }
         }
-        let made = |(name, value): (_, Option<_>)| Some(Element { name, value: value?, at, run, expires_at: NEVER });
+        let made = |(name, value): (_, Option<_>)| Some(Element::new(name, value?, at, run));
         self.elements.extend(changes.filter_map(made));
         self.count();
     }
@@ -456,6 +506,7 @@ impl<'a> Typed<'a> {
         let cleared = head.cleared;
         head.runs.retain(|run| run.last() > cleared);
         self.elements.retain(|element| element.version() > cleared);
+        state::refresh(self.head.kind, &mut self.elements);
         self.count();
     }
 
@@ -577,9 +628,10 @@ impl<'a> Reader<'a> {
         let (name, length) = (self.u32()?, self.u32()?);
         // An element cannot be newer than the last mutation of its run.
         let run = runs.get(usize::from(run)).filter(|run| at <= run.last)?.id;
-        let (name, value) = (self.take(name)?, self.take(length & !EXPIRES)?);
+        let (name, value) = (self.take(name)?, self.take(length & !(EXPIRES | WITH_STATE))?);
         let expires_at = if length & EXPIRES == 0 { NEVER } else { Wall(self.u64()?) };
-        Some((name, Element { name: Cow::Borrowed(name), value: Cow::Borrowed(value), at, run, expires_at }))
+        let state = Cow::Borrowed(if length & WITH_STATE == 0 { &[][..] } else { self.bytes()? });
+        Some((name, Element { name: Cow::Borrowed(name), value: Cow::Borrowed(value), at, run, expires_at, state }))
     }
 
     /// Reads a length-prefixed byte string.
@@ -607,7 +659,7 @@ impl<'a> Reader<'a> {
         self.array().map(u8::from_be_bytes)
     }
 
-    fn u16(&mut self) -> Option<u16> {
+    pub(super) fn u16(&mut self) -> Option<u16> {
         self.array().map(u16::from_be_bytes)
     }
 

@@ -5,6 +5,8 @@
 //! version and run, gets the same bytes.
 
 use super::crdt::{Changes, Kind, Reader, Typed};
+use super::field_expiry::Expiries;
+use super::merge_rules::{DerivedWrites, string};
 use super::mutation::{Base, MutationOp, begin, put};
 use super::stream::rebind_cursor;
 use crate::id::ActorId;
@@ -40,29 +42,41 @@ pub struct Delta<'a> {
     pub changes: Vec<(&'a [u8], Option<&'a [u8]>)>,
     /// The written fields of a hash that have an expiry, in ascending order.
     pub field_expiries: Vec<(&'a [u8], Wall)>,
+    /// `None` if the merge rules do not apply.
+    pub derived: Option<Box<DerivedWrites>>,
 }
 
 impl<'a> Delta<'a> {
     /// Applies the delta with the version `at`. `change` is the operation that holds it.
     pub(super) fn apply(&self, kind: Kind, change: &MutationOp<'_>, base: &Base<'a>, at: Version) -> Typed<'a> {
         let base = self.base(base, at);
+        let adds_to_string = kind == Kind::Counter && string::takes_additions(&base);
+        let kind = if adds_to_string { Kind::String } else { kind };
         let found = (self.start != Start::Replace).then(|| begin(kind, change, &base, at));
         let mut typed = found.and_then(|found| found.ok()?.ok()).unwrap_or_else(|| self.empty(kind, at));
         if self.sets_expiry {
-            typed.head.expiry = (at, self.expires_at);
+            typed.head.set_expiry(at, base.merge_time, self.expires_at);
         }
-        let run = typed.head.open_run(base.continued_run(), at, self.sum);
+        let run = typed.head.open_run(base.continued_run(), at, if adds_to_string { 0 } else { self.sum });
+        if adds_to_string {
+            string::add(&mut typed, self.sum, (at.hlc, run), base.wall);
+        }
         let value_of = |name: &[u8], value: &'a [u8]| {
             let rebound = (kind == Kind::Stream).then(|| rebind_cursor(name, value, self.drafter, run, at.hlc));
             rebound.flatten().map_or(Cow::Borrowed(value), Cow::Owned)
         };
         let changes =
             self.changes.iter().map(|(name, value)| (Cow::Borrowed(*name), value.map(|it| value_of(name, it))));
+        let mut changes: Changes<'a> = changes.collect();
+        let mut expiries: Expiries<'a> = self.field_expiries.iter().copied().collect();
+        if let Some(derived) = &self.derived {
+            typed.apply_derived(derived, (&mut changes, &mut expiries), (at.hlc, run));
+        }
         if kind != Kind::Counter {
-            typed.replace(changes.collect::<Changes<'a>>(), at.hlc, run);
+            typed.replace(changes, at.hlc, run);
         }
         if kind == Kind::Hash {
-            typed.set_expiries(self.field_expiries.iter().copied());
+            typed.set_expiries(expiries);
         }
         typed
     }
@@ -71,7 +85,12 @@ impl<'a> Delta<'a> {
     /// results.
     pub(super) fn base<'b>(&self, base: &Base<'b>, at: Version) -> Base<'b> {
         let wall = if self.start == Start::Create { at.hlc.wall() } else { Wall(0) };
-        Base { wall, expires_at: self.expires_at, ..*base }
+        Base { wall, merge_time: self.merge_time(), expires_at: self.expires_at, ..*base }
+    }
+
+    /// As in `Base`.
+    pub(super) fn merge_time(&self) -> Option<Wall> {
+        self.derived.as_ref().map(|derived| derived.time)
     }
 
     /// The value to start from in place of the base. It clears all earlier mutations.
@@ -81,13 +100,15 @@ impl<'a> Delta<'a> {
         empty
     }
 
-    /// Whether it writes an element.
+    /// Whether it has a plain write of an element.
     pub(crate) fn adds(&self) -> bool {
-        self.changes.iter().any(|(_, value)| value.is_some())
+        let is_derived = |name: &[u8]| self.derived.as_ref().is_some_and(|derived| derived.by_name.contains_key(name));
+        self.changes.iter().any(|(name, value)| value.is_some() && !is_derived(name))
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&[self.start as u8, u8::from(self.sets_expiry)]);
+        out.extend_from_slice(&[self.start as u8, u8::from(self.sets_expiry) | u8::from(self.derived.is_some()) << 1]);
+        self.derived.iter().for_each(|derived| derived.encode(out));
         for number in [self.expires_at.map_or(u64::MAX, |at| at.0), self.sum.cast_unsigned(), self.drafter.0] {
             out.extend_from_slice(&number.to_be_bytes());
         }
@@ -103,7 +124,9 @@ impl<'a> Delta<'a> {
 
     pub(super) fn decode(rest: &mut Reader<'a>) -> Option<Self> {
         let start = *[Start::Continue, Start::Create, Start::Replace].get(usize::from(rest.u8()?))?;
-        let sets_expiry = rest.u8()? == 1;
+        let flags = rest.u8()?;
+        let (sets_expiry, has_derived) = (flags & 1 != 0, flags & 2 != 0);
+        let derived = if has_derived { Some(Box::new(DerivedWrites::decode(rest)?)) } else { None };
         let expires_at = Some(rest.u64()?).filter(|at| *at != u64::MAX).map(Wall);
         let (sum, drafter, mut changes) = (rest.u64()?.cast_signed(), ActorId(rest.u64()?), Vec::new());
         let mut field_expiries = Vec::new();
@@ -115,6 +138,6 @@ impl<'a> Delta<'a> {
             }
         }
         let is_sorted = changes.is_sorted_by(|one, next| one.0 < next.0);
-        is_sorted.then_some(Self { start, expires_at, sets_expiry, sum, drafter, changes, field_expiries })
+        is_sorted.then_some(Self { start, expires_at, sets_expiry, sum, drafter, changes, field_expiries, derived })
     }
 }

@@ -13,6 +13,7 @@ use super::crdt::{
     Changes, EXPIRY_AT, FLAGS_AT, HAS_EXPIRIES, HIDES_EXPIRIES, Head, Kind, LARGE, NEVER, Reader, Typed, newest_of,
 };
 use super::large::{Header, is_large};
+use super::merge_rules::has_merge_state;
 use super::mutation::{MutationResult, put};
 use crate::time::Wall;
 use std::{
@@ -370,15 +371,20 @@ pub(crate) fn entry_expiry(value: &[u8], of_key: Option<Wall>) -> Option<Wall> {
     if has_expiries(value) { Typed::decode(value).and_then(|hash| hash.expires_at()) } else { of_key }
 }
 
-/// The fields of a stored hash that are live at `wall`, without their expiries; `None` if no field has one.
+/// The fields of a stored hash that are live at `wall`, without their expiries and merge states. A sorted set
+/// loses its merge states too. `None`: the value has neither.
 ///
-/// In place of the key's expiry, its header has the time for [`visible_until`].
+/// In place of the key's expiry, the header of a hash with expiries has the time for [`visible_until`].
 #[inline]
 pub(crate) fn visible_fields(value: &[u8], wall: Wall) -> Option<Vec<u8>> {
-    if !has_expiries(value) {
+    if !has_expiries(value) && !has_merge_state(value) {
         return None;
     }
-    let mut hash = Typed::decode(value)?;
+    let mut hash = Typed::decode(value).filter(|typed| typed.kind() != Kind::String)?;
+    hash.hide_merge_states();
+    if !has_expiries(value) {
+        return hash.encode();
+    }
     let next = hash.newest().map(|element| element.expires_at).filter(|at| *at > wall - RECENT).min();
     hash.drop_expired(wall);
     hash.head.expiry.1 = next;
@@ -403,8 +409,9 @@ pub fn visible_until(value: &[u8]) -> Option<Wall> {
     first.filter(|at| *at != NEVER)
 }
 
-/// Whether `value` is the result of a read of the stored hash or large collection `held`, at any moment.
+/// Whether `value` is the result of a read of the stored collection `held`, at any moment.
 pub(crate) fn is_read_of(value: &[u8], held: &[u8]) -> bool {
     let mutations = |value| Head::decode(value).map(|(head, _)| (head.cleared, head.runs));
-    (hides_expiries(value) && has_expiries(held) || is_large(held)) && mutations(value) == mutations(held)
+    (hides_expiries(value) && has_expiries(held) || is_large(held) || has_merge_state(held))
+        && mutations(value) == mutations(held)
 }

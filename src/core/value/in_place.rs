@@ -7,6 +7,7 @@
 use super::crdt::{ELEMENT, Element, HEADER, Head, Kind, RUN, Reader, Typed};
 use super::field_expiry::has_expiries;
 use super::large::is_large;
+use super::merge_rules::has_merge_state;
 use super::mutation::{Mutation, MutationOp, MutationResult, PutCondition, decide};
 use super::partial_read::UnparsedElements;
 use crate::version::Version;
@@ -19,7 +20,8 @@ const LENGTHS: usize = 10;
 /// Applies `mutation` to a live value that this process wrote as version `held`. `None`: nothing was changed, so use
 /// `mutation::run`.
 pub(crate) fn run(mutation: &Mutation<'_>, value: &mut [u8], held: Version, at: Version) -> Option<MutationResult> {
-    if Kind::of_value(value) != Some(mutation.kind) || has_expiries(value) || is_large(value) {
+    if Kind::of_value(value) != Some(mutation.kind) || has_expiries(value) || is_large(value) || has_merge_state(value)
+    {
         return None;
     }
     match &mutation.change {
@@ -165,7 +167,15 @@ mod tests {
             let body = Body::Value(value);
             Entry { version, expires_at: None, hold_until: None, body }
         });
-        let base = Base { entry, wall: Wall(0), forgotten: Version::ZERO, ours: true, resumes: None, expires_at: None };
+        let base = Base {
+            entry,
+            wall: Wall(0),
+            forgotten: Version::ZERO,
+            ours: true,
+            resumes: None,
+            merge_time: None,
+            expires_at: None,
+        };
         let (answer, typed) = run_anew(mutation, &base, at).unwrap();
         (answer, typed.map(|typed| typed.encode().unwrap()))
     }

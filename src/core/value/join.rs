@@ -11,12 +11,15 @@
 //! - For each run, the copy with the later last mutation stays. A counter is the sum of its runs.
 //! - Between different kinds, the copy with the newest mutation stays, without its parts that are older than the other
 //!   copy. Strings and tombstones count as kinds.
+//! - Two copies of an element join their merge states (`merge_rules`).
 //!
 //! If the result equals neither copy, the caller gives it a version above both. So a version identifies the same
 //! content on every node.
 
 use super::crdt::{Head, Kind, PeekedHead, Run, Typed, continues};
 use super::large::{Plan, Stays};
+use super::merge_rules::expiry::{is_expired_tombstone, renews};
+use super::merge_rules::{state, string};
 use super::partial_read::UnparsedElements;
 use super::register::{Body, Entry, OwnedEntry};
 use crate::version::Version;
@@ -82,11 +85,34 @@ pub fn join(one: &Entry<'_>, other: &Entry<'_>) -> Joined {
         };
     }
     // An entry that had expired when the newer copy was written is gone, also where the sweep has not dropped it yet.
-    if older.expires_at.is_some_and(|at| at <= newer.version.hlc.wall()) && matches!(older.body, Body::Value(_)) {
+    if had_expired(older, newer) {
         let buried = Entry { body: Body::Tombstone, ..*older };
         return if older.outlasts_its_end() { join_typed(newer, &buried) } else { Joined::Newer };
     }
+    if is_expired_tombstone(older) && renews(newer, older) {
+        return Joined::Newer;
+    }
     join_typed(newer, older)
+}
+
+/// Whether `older` is a value that had expired when `newer` was written, and that `newer` has not renewed.
+#[inline]
+pub(super) fn had_expired(older: &Entry<'_>, newer: &Entry<'_>) -> bool {
+    older.expires_at.is_some_and(|at| at <= newer.version.hlc.wall())
+        && matches!(older.body, Body::Value(_))
+        && !renews(newer, older)
+}
+
+/// Decodes two copies. The error is the version up to which a copy clears the other one, if they cannot merge.
+fn decode_both<'a>(newer: &Entry<'a>, older: &Entry<'a>) -> [Result<Typed<'a>, Version>; 2] {
+    let copies = [newer, older];
+    let is_converted = copies.iter().any(|copy| Kind::of_value(copy.value()) == Some(Kind::String));
+    let are_strings = Kind::of_value(newer.value()).is_some() && copies.iter().all(|it| string::is_string(it.value()));
+    if is_converted && are_strings {
+        // The result stays typed. A plain write or a tombstone with a new version could win over later writes.
+        return copies.map(|copy| Ok(string::convert(copy).unwrap_or_else(|| Typed::new(Kind::String, copy.version))));
+    }
+    copies.map(|copy| string::base_version(copy.value()).map_or_else(|| decode_typed(copy), Err))
 }
 
 /// Decodes the typed value of an entry. For a string or tombstone, the error is its version.
@@ -111,13 +137,12 @@ fn join_typed(newer: &Entry<'_>, older: &Entry<'_>) -> Joined {
         (Some(newer), None) if covers(newer.cleared, older.version) => return Joined::Newer,
         _ => {}
     }
-    let joined = match (decode_typed(newer), decode_typed(older)) {
+    let joined = match decode_both(newer, older).into() {
         (Err(_), Err(_)) => return Joined::Newer,
+        // The string or the tombstone stays.
+        (Err(written), Ok(typed)) if typed.head.newest() < written => return Joined::Newer,
+        (Ok(typed), Err(written)) if typed.head.newest() < written => return Joined::Older,
         (Err(written), Ok(mut typed)) | (Ok(mut typed), Err(written)) => {
-            if typed.head.newest() < written {
-                // The string or the tombstone stays.
-                return if written == newer.version { Joined::Newer } else { Joined::Older };
-            }
             typed.clear(written);
             typed
         }
@@ -164,7 +189,7 @@ pub fn includes(held: &Entry<'_>, arriving: &Entry<'_>) -> bool {
         Body::Tombstone => None,
     };
     let both = head(held).zip(head(arriving));
-    both.is_some_and(|(held, arriving)| held.kind == arriving.kind && held.cleared < arriving.newest())
+    both.is_some_and(|(held, arriving)| held.kind.merges_with(arriving.kind) && held.cleared < arriving.newest())
 }
 
 /// The join of two typed values: commutative, associative and idempotent.
@@ -189,8 +214,9 @@ pub(super) fn merge<'a>(one: Typed<'a>, other: Typed<'a>) -> Typed<'a> {
             std::cmp::Ordering::Less => (ours.next(), Some(&right)),
             std::cmp::Ordering::Greater => (theirs.next(), Some(&left)),
             std::cmp::Ordering::Equal => {
-                theirs.next();
-                (ours.next(), None)
+                let mut both = ours.next().zip(theirs.next());
+                both.iter_mut().for_each(|(our, their)| state::join(our, their));
+                (both.map(|(our, _)| our), None)
             }
         };
         elements.extend(element.filter(|it| seen_by.is_none_or(|head| !head.knows(it.run, it.at))));

@@ -11,6 +11,7 @@
 //! - `query`: reads from a typed value
 //! - `partial_read`: decodes only the elements that an operation needs
 //! - `join`: merges two copies that diverged
+//! - `merge_rules`: merges the derived writes of linked namespaces
 //! - `flush_marks`: flush timestamps inside typed values
 //! - `patch`: replicates a mutation instead of its result
 //! - `no_op`: recognizes mutations that changed nothing
@@ -26,6 +27,7 @@ pub mod large;
 #[cfg(test)]
 mod laws;
 pub mod list;
+pub mod merge_rules;
 pub mod mutation;
 mod no_op;
 mod pairs;

@@ -16,6 +16,7 @@ use super::field_expiry::{Expiries, FieldChange, has_expiries};
 use super::hyperloglog::Registers;
 use super::large::{PartQuery, SnapshotQuery, change_head, is_large};
 use super::list::ListChange;
+use super::merge_rules::{DerivedWrites, has_merge_state, string};
 use super::pairs::Pairs;
 use super::query::{Query, select_sorted};
 use super::register::{Body, Entry};
@@ -158,6 +159,10 @@ pub enum MutationOp<'a> {
 }
 
 impl<'a> MutationOp<'a> {
+    pub(super) fn as_delta(&self) -> Option<&Delta<'a>> {
+        if let Self::Delta(delta) = self { Some(delta) } else { None }
+    }
+
     /// The sorted names that the operation reads or writes; `None` if it may touch any name.
     pub(super) fn names(&self) -> Option<Vec<&'a [u8]>> {
         let mut names = match self {
@@ -279,7 +284,7 @@ pub fn score(value: &[u8]) -> f64 {
 }
 
 /// Parses a canonical decimal integer: an optional minus sign, and digits without leading zeros.
-fn number(text: &[u8]) -> Option<i64> {
+pub(super) fn number(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let plain = digits.iter().all(u8::is_ascii_digit) && text != b"-0" && (digits == b"0" || !digits.starts_with(b"0"));
     if plain { std::str::from_utf8(text).ok()?.parse().ok() } else { None }
@@ -298,6 +303,8 @@ pub struct Base<'a> {
     pub ours: bool,
     /// This process's last mutation, if others have changed the copy since. The run of that mutation continues.
     pub resumes: Option<Version>,
+    /// The time of the mutation, if the merge rules apply to it.
+    pub merge_time: Option<Wall>,
     /// When a new key expires.
     pub expires_at: Option<Wall>,
 }
@@ -322,16 +329,17 @@ pub fn run<'a>(
     base: &'a Base<'a>,
     at: Version,
 ) -> Result<(MutationResult, Option<Typed<'a>>), WrongKind> {
-    run_noting(mutation, base, at, |_, _| {})
+    run_noting(mutation, base, at, |_, _, _| {})
 }
 
-/// As `run`. If the value changes, `note` gets the changed names and the increment of a counter.
+/// As `run`. If the value changes, `note` gets the live elements before, the changed names, and the increment of a
+/// counter.
 #[inline]
 pub(crate) fn run_noting<'a>(
     mutation: &'a Mutation<'a>,
     base: &'a Base<'a>,
     at: Version,
-    note: impl FnOnce(&Changes<'a>, i64),
+    note: impl FnOnce(&Typed<'_>, &Changes<'a>, i64),
 ) -> Result<(MutationResult, Option<Typed<'a>>), WrongKind> {
     let change = match &mutation.change {
         MutationOp::Delta(delta) => {
@@ -347,24 +355,50 @@ pub(crate) fn run_noting<'a>(
         }
         change => change,
     };
+    if let MutationOp::Add(amount) = change
+        && string::takes_additions(base)
+    {
+        return string::run_addition(*amount, base, at);
+    }
     let mut typed = match begin(mutation.kind, change, base, at)? {
         Ok(typed) => typed,
         Err(answer) => return Ok((answer, None)),
     };
+    // Another region may have renewed an expired field, and a removal would win over that.
+    let keeps_expired = base.merge_time.is_some()
+        && !matches!(change, MutationOp::Reclaim | MutationOp::Query(_))
+        && base.entry.is_some_and(|entry| has_expiries(entry.value()));
+    let with_expired = keeps_expired.then(|| typed.elements.clone());
     let expired = typed.drop_expired(base.wall);
-    let (answer, changes, expiries, sum) = decide_on_fields(change, &typed, base.wall, at);
+    let (answer, changes, mut expiries, sum) = decide_on_fields(change, &typed, base.wall, at);
     let reclaims = *change == MutationOp::Reclaim && !expired.is_empty();
     let Some(mut changes) = changes.or_else(|| reclaims.then(Changes::new)) else { return Ok((answer, None)) };
-    for name in expired {
+    for name in expired.into_iter().filter(|_| !keeps_expired) {
         changes.entry(name).or_insert(None);
     }
-    note(&changes, sum);
+    note(&typed, &changes, sum);
     let run = typed.head.open_run(base.continued_run(), at, sum);
+    if let Some(time) = base.merge_time {
+        let derived = derived_writes(change, &typed, &changes, time);
+        with_expired.into_iter().for_each(|elements| typed.elements = elements);
+        typed.apply_derived(&derived, (&mut changes, &mut expiries), (at.hlc, run));
+    }
     if mutation.kind != Kind::Counter {
         typed.replace(changes, at.hlc, run);
         typed.set_expiries(expiries);
     }
     Ok((answer, Some(typed)))
+}
+
+/// The derived writes among the changes that an operation makes to `typed`.
+pub(crate) fn derived_writes(
+    change: &MutationOp<'_>,
+    typed: &Typed<'_>,
+    changes: &Changes<'_>,
+    time: Wall,
+) -> DerivedWrites {
+    let written = changes.iter().filter_map(|(name, new)| Some((&**name, typed.get(name), new.as_deref()?)));
+    DerivedWrites::of(typed.kind(), change, time, written)
 }
 
 /// As `decide`, and also gives the expiries of the written fields. `typed` has no field that has expired at `wall`.
@@ -405,7 +439,9 @@ pub(super) fn begin<'a>(
 ) -> Result<Result<Typed<'a>, MutationResult>, WrongKind> {
     let fresh = |cleared| {
         let mut typed = Typed::new(kind, cleared);
-        typed.head.expiry = (at, base.expires_at);
+        // A value that is created without an expiry must not undo the expiry of a concurrent one.
+        let time = base.merge_time.map(|time| base.expires_at.map_or(Wall(0), |_| time));
+        typed.head.set_expiry(at, time, base.expires_at);
         typed
     };
     let Some(entry) = base.entry else { return Ok(Ok(fresh(base.forgotten))) };
@@ -414,10 +450,12 @@ pub(super) fn begin<'a>(
         let is_last = |run: &Run| run.last() == entry.version;
         base.ours && Head::decode(value).is_some_and(|(head, _)| head.runs.iter().any(is_last))
     };
+    let has_plain_elements = || !has_expiries(value) && !has_merge_state(value);
     let typed = match change.names() {
+        _ if kind == Kind::String => string::convert(&entry),
         // A partial decode needs an existing run: a new one would renumber the runs of the other elements.
-        // With expiries, a mutation needs all fields: it removes the expired ones.
-        Some(names) if matches!(change, MutationOp::Query(_)) || continues_run() && !has_expiries(value) => {
+        // With expiries, a mutation needs all fields: it removes the expired ones. The flags need them too.
+        Some(names) if matches!(change, MutationOp::Query(_)) || continues_run() && has_plain_elements() => {
             Typed::decode_some(value, &names, base.ours)
         }
         _ if base.ours => Typed::decode_held(value),
@@ -430,7 +468,7 @@ pub(super) fn begin<'a>(
             }
             if is_emptied(value) {
                 // The key was absent. It keeps its removals, but not its old expiry.
-                typed.head.expiry = (at, base.expires_at);
+                typed.head.set_expiry(at, base.merge_time, base.expires_at);
             }
             Ok(Ok(typed))
         }

@@ -32,6 +32,8 @@ pub struct Patch<'a> {
     sum: u64,
     /// The coordinator's time; zero unless the mutation reads it.
     wall: Wall,
+    /// Whether the merge rules apply.
+    has_merge_rules: bool,
     mutation: &'a [u8],
 }
 
@@ -59,6 +61,11 @@ impl<'a> Patch<'a> {
         Some(out)
     }
 
+    /// Makes an encoded patch follow the merge rules. It must have the coordinator's time.
+    pub(crate) fn set_merge_rules(patch: &mut [u8]) {
+        patch[0] |= 8;
+    }
+
     /// Decodes a patch; `None` if it is truncated.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut rest = Reader(bytes);
@@ -66,6 +73,7 @@ impl<'a> Patch<'a> {
         Some(Self {
             ours: flags & 1 == 1,
             short: flags & 2 == 2,
+            has_merge_rules: flags & 8 == 8,
             base: rest.version()?,
             sum: rest.u64()?,
             wall: Wall(if flags & 4 == 4 { rest.u64()? } else { 0 }),
@@ -86,6 +94,7 @@ impl<'a> Patch<'a> {
             forgotten: Version::ZERO,
             ours: self.ours,
             resumes: None,
+            merge_time: self.has_merge_rules.then_some(self.wall),
             expires_at: None,
         };
         let typed = run(&mutation, &base, at).ok()?.1?;
@@ -126,6 +135,7 @@ mod tests {
                 forgotten: Version::ZERO,
                 ours: true,
                 resumes: None,
+                merge_time: None,
                 expires_at: None,
             };
             run(&Mutation::decode(mutation).unwrap(), &base, at).unwrap().1.unwrap().encode().unwrap()

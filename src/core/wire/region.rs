@@ -208,6 +208,8 @@ pub struct Beat {
     pub purge: Hlc,
     /// Only in answers. `None`: also if the sender's version does not retire flushes.
     pub flushes: Option<FlushState>,
+    /// The feature `merge-rules` is on in the sender's mesh.
+    pub has_merge_rules: bool,
 }
 
 /// The flushes of a namespace in the region that answers a heartbeat.
@@ -222,28 +224,25 @@ pub struct FlushState {
 }
 
 impl Listed<'_> for Beat {
-    const FIELDS: u32 = 9;
+    const FIELDS: u32 = 10;
 
     fn write(&self, encoder: &mut Encoder<'_>) {
         encoder.uint(self.namespace.0.into()).uint(self.flushed.0).uint(self.flush_known.0);
         encoder.uint(self.resync.0).uint(self.purge.0);
         let FlushState { mark, crossed, is_pending } = self.flushes.unwrap_or_default();
         encoder.uint(self.flushes.is_some().into()).uint(mark.0).uint(crossed.0).uint(is_pending.into());
+        encoder.uint(self.has_merge_rules.into());
     }
 
     fn read(decoder: &mut Decoder<'_>) -> Result<Self, DecodeError> {
         let namespace = NamespaceId(decoder.small()?);
         let (flushed, flush_known) = (Hlc(decoder.uint()?), Hlc(decoder.uint()?));
         let (resync, purge) = (Hlc(decoder.uint()?), Hlc(decoder.uint()?));
-        let flushes = match decoder.has_more() && decoder.uint()? != 0 {
-            true => Some(FlushState {
-                mark: Hlc(decoder.uint()?),
-                crossed: Hlc(decoder.uint()?),
-                is_pending: decoder.uint()? != 0,
-            }),
-            false => None,
-        };
-        Ok(Self { namespace, flushed, flush_known, resync, purge, flushes })
+        let mut next = || if decoder.has_more() { decoder.uint() } else { Ok(0) };
+        let has_flushes = next()? != 0;
+        let flushes = FlushState { mark: Hlc(next()?), crossed: Hlc(next()?), is_pending: next()? != 0 };
+        let (flushes, has_merge_rules) = (has_flushes.then_some(flushes), next()? != 0);
+        Ok(Self { namespace, flushed, flush_known, resync, purge, flushes, has_merge_rules })
     }
 }
 

@@ -5,6 +5,7 @@
 
 use super::frame::{DecodeError, Decoder, Encoder};
 use crate::time::Wall;
+use crate::value::merge_rules::WriteClass;
 
 /// Bits below the deadline. The lowest is `derived`; the others are zero, and receivers ignore them.
 const FLAG_BITS: u32 = 8;
@@ -13,6 +14,8 @@ const TAKES_HEADER: u64 = 1 << 24;
 const CACHE_READ: u64 = 1 << 25;
 const READS_PAGES: u64 = 1 << 26;
 const EMBEDDED: u64 = 1 << 27;
+/// The position of three bits with the `WriteClass`.
+const CLASS_SHIFT: u32 = 28;
 
 /// The result of a read when a cold value is not loaded in time, or when only silent owners may have an evicted key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -31,6 +34,8 @@ pub struct RequestOptions {
     pub deadline: Option<Wall>,
     /// The value of this `if_version` put may contain parts of the value that it replaces (`coordinator::derived`).
     pub derived: bool,
+    /// How the value of a conditional put follows from the old one.
+    pub class: WriteClass,
     /// A read of a large collection needs only its header, because the client can fetch pages.
     pub takes_header: bool,
     /// The client fetches pages if it gets the header of a collection above `value_max`. Clients up to 0.1.1 would
@@ -51,6 +56,7 @@ impl RequestOptions {
             + u64::from(self.reads_pages) * READS_PAGES
             + u64::from(self.embedded) * EMBEDDED
             + u64::from(self.purpose == ReadPurpose::Cache) * CACHE_READ
+            + ((self.class as u64) << CLASS_SHIFT)
     }
 
     /// Adds the options that the field of the consistency has.
@@ -58,7 +64,8 @@ impl RequestOptions {
     pub(super) fn with_read_bits(self, bits: u64) -> Self {
         let purpose = if bits & CACHE_READ == 0 { ReadPurpose::Exact } else { ReadPurpose::Cache };
         let [takes_header, reads_pages, embedded] = [TAKES_HEADER, READS_PAGES, EMBEDDED].map(|bit| bits & bit != 0);
-        Self { takes_header, reads_pages, purpose, embedded, ..self }
+        let class = WriteClass::of(bits >> CLASS_SHIFT & 7).unwrap_or_default();
+        Self { class, takes_header, reads_pages, purpose, embedded, ..self }
     }
 
     /// Fields that it adds to a frame.

@@ -136,7 +136,7 @@ async fn r#type(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> 
 pub(crate) fn name_of(value: Option<&Bytes>) -> &'static str {
     match value.map(|value| Kind::of_value(value)) {
         None => "none",
-        Some(None | Some(Kind::Counter | Kind::HyperLogLog)) => "string",
+        Some(None | Some(Kind::String | Kind::Counter | Kind::HyperLogLog)) => "string",
         Some(Some(Kind::Hash)) => "hash",
         Some(Some(Kind::Set)) => "set",
         Some(Some(Kind::SortedSet)) => "zset",

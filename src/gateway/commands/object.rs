@@ -60,6 +60,7 @@ fn encoding(value: &[u8]) -> &'static str {
     let item_bytes = || flat.as_ref().map(|flat| flat.iter().map(|(_, item)| item.len() + 2).sum::<usize>());
     match kind {
         Kind::Counter => "int",
+        Kind::String => "raw",
         Kind::HyperLogLog => "raw",
         Kind::Stream => "stream",
         Kind::List if item_bytes().is_some_and(|bytes| bytes <= LISTPACK_LIST_BYTES_MAX) => "listpack",

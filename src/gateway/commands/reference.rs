@@ -114,6 +114,17 @@ fn every_unsupported_command_has_a_hint() {
 }
 
 #[test]
+fn the_merge_rules_name_every_writing_command() {
+    let page =
+        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/merge-rules.md"))
+            .unwrap();
+    let writing = GROUPS.iter().flat_map(|(_, rows)| *rows).filter(|command| command.writes);
+    let missing: Vec<_> =
+        writing.map(|command| command.name).filter(|name| !page.contains(&format!("`{name}`"))).collect();
+    assert!(missing.is_empty(), "add {missing:?} to src/core/value/merge_rules/table.rs");
+}
+
+#[test]
 fn the_page_is_current() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/redis-commands.md");
     let page = render().expect("a string takes any text");

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use meshwork_client::{Entry, Error, ErrorKind, Namespace, QuorumInfo};
 use meshwork_core::time::Wall;
 use meshwork_core::transaction::{Access, Draft, DraftError, Stored};
+use meshwork_core::value::merge_rules::WriteClass;
 use meshwork_core::value::{Kind, Mutation, MutationResult, NoOpAnswers, Version};
 use meshwork_core::wire::ReadPurpose;
 use meshwork_core::wire::Ttl;
@@ -209,7 +210,7 @@ impl Context<'_> {
                 Some(entry) => Ok((Change::Write(entry.value.clone(), expiry), Reply::Integer(1))),
                 None => Ok((Change::Nothing, Reply::Integer(0))),
             };
-            return self.read_modify_write(key, decide).await;
+            return self.modify_as(WriteClass::Expiry, key, decide).await;
         }
         let is_allowed = self.metadata(key).await?.is_some_and(|entry| allows(&entry));
         match expiry {
@@ -396,19 +397,33 @@ impl Context<'_> {
     }
 
     /// Reads the value, and lets `decide` choose the change and the reply. Retries if another client wrote first.
-    pub(crate) async fn read_modify_write(
+    pub(crate) fn read_modify_write(
         &self,
         key: &Bytes,
         decide: impl Fn(Option<&Entry>) -> Result<(Change, Reply), Reply>,
+    ) -> impl Future<Output = Result<Reply, Reply>> {
+        self.modify_as(WriteClass::Conditional, key, decide)
+    }
+
+    /// As `read_modify_write`, for a write that merges by the rule of `class`.
+    pub(crate) async fn modify_as(
+        &self,
+        class: WriteClass,
+        key: &Bytes,
+        decide: impl Fn(Option<&Entry>) -> Result<(Change, Reply), Reply>,
     ) -> Result<Reply, Reply> {
-        if self.drafts.is_some() {
+        if let Some(drafts) = self.drafts {
             let entry = self.entry(key).await?;
             let (change, answer) = decide(entry.as_ref())?;
             match change {
                 Change::Nothing => self.record(key, false),
                 Change::Delete | Change::Write(_, Expiry::Past) if entry.is_none() => self.record(key, false),
-                Change::Delete => self.delete(key).await?,
-                Change::Write(value, expiry) => self.write(key, &value, expiry).await?,
+                Change::Delete | Change::Write(_, Expiry::Past) => self.delete(key).await?,
+                Change::Write(value, expiry) => {
+                    self.record(key, true);
+                    let put = |draft: &mut Draft| draft.put_as(class, value, expiry.ttl());
+                    self.with_draft(drafts, key, Access::Read, put).await.map_err(|error| errors::from_mesh(&error))?;
+                }
             }
             return Ok(answer);
         }
@@ -440,7 +455,7 @@ impl Context<'_> {
                     self.namespace.delete(key).if_version(entry.version).await
                 }
                 (Change::Write(value, expiry), entry) => {
-                    let set = self.namespace.set(key, value);
+                    let set = self.namespace.set(key, value).with_class(class);
                     let set = match entry {
                         Some(entry) => set.if_version(entry.version),
                         None => set.if_absent(),

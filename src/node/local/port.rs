@@ -8,6 +8,7 @@ use crate::shared::Shared;
 use crate::shared::shard_lock::guarded;
 use crate::worker::links::LinkId;
 use crate::worker::{Worker, WorkerRef};
+use meshwork_core::value::merge_rules::WriteClass;
 use meshwork_core::{
     id::{KeyHash, NamespaceId},
     input::Caller,
@@ -126,6 +127,7 @@ impl PortBatch for Batch<'_> {
         let options = RequestOptions {
             deadline: writes.then_some(self.deadline),
             derived: false,
+            class: WriteClass::Conditional,
             takes_header: true,
             reads_pages: true,
             purpose,

@@ -362,7 +362,7 @@ fn edit_of(kind: Kind, elements: &[(Vec<u8>, Vec<u8>)]) -> Mutation<'_> {
             elements.iter().flat_map(|(_, ranks)| ranks).enumerate().for_each(|(at, rank)| seen.add(at, *rank));
             MutationOp::Count(seen)
         }
-        Kind::Counter | Kind::Set | Kind::Hash | Kind::SortedSet => {
+        Kind::String | Kind::Counter | Kind::Set | Kind::Hash | Kind::SortedSet => {
             let pairs = elements.iter().map(|(name, value)| (&**name, &**value)).collect();
             MutationOp::Put { pairs, only: PutCondition::default() }
         }

@@ -116,7 +116,9 @@ fn is_same(entry: &Entry, kind: Kind, content: &BTreeMap<&Bytes, Bytes>) -> bool
     let Some(typed) = Typed::decode(&entry.value).filter(|typed| typed.kind() == kind) else { return false };
     let equal = |there: &[u8], wanted: &[u8]| match kind {
         Kind::SortedSet => score(there) == score(wanted),
-        Kind::Counter | Kind::Set | Kind::Hash | Kind::List | Kind::HyperLogLog | Kind::Stream => there == wanted,
+        Kind::String | Kind::Counter | Kind::Set | Kind::Hash | Kind::List | Kind::HyperLogLog | Kind::Stream => {
+            there == wanted
+        }
     };
     typed.len() == content.len()
         && typed

@@ -85,15 +85,18 @@ pub(in crate::coordinator) fn run_try(
     };
     let (setting, at) = (cx.replica.setting(key), Version { hlc: attempt.at, ..attempt.before });
     let decided = setting.decide_for_draft(&large, &mutation.change, attempt.wall, at);
-    let (result, edits) = decided.map_err(|rejection| rejected(rejection, setting.value_max))?;
-    let mut header = None;
+    let (result, mut edits) = decided.map_err(|rejection| rejected(rejection, setting.value_max))?;
+    let (mut header, mut derived) = (None, None);
     if !edits.is_empty() {
         let update = large.update(&mutation.change, &edits, Some(attempt.before), at);
+        if cx.replica.has_merge_rules(key.namespace) {
+            derived = Some(large.follow_merge_rules(&mutation.change, &mut edits, attempt.wall));
+        }
         large.apply(&update);
         header = update.header.encode().filter(|_| !update.header.is_empty());
     }
     let is_stale = attempt.base.is_some_and(|base| base != version);
-    let value = &Tried::encode(is_stale, &result, header.as_deref(), &edits);
+    let value = &Tried::encode(is_stale, &result, header.as_deref(), (&edits, derived.as_ref()));
     if value.len() > VALUE_BYTES_MAX as usize + (32 << 10) {
         return Err(refused(
             Status::TooLarge,
@@ -120,8 +123,15 @@ fn open_draft(
     let (setting, at) = (cx.replica.setting(key), attempt.before);
     let find = |entry| {
         // The draft has found the value live, so it does not expire here.
-        let base =
-            Base { entry, wall: Wall(0), forgotten: Version::ZERO, ours: false, resumes: None, expires_at: None };
+        let base = Base {
+            entry,
+            wall: Wall(0),
+            forgotten: Version::ZERO,
+            ours: false,
+            resumes: None,
+            merge_time: None,
+            expires_at: None,
+        };
         setting.base(cx.replica.large(slot, key), kind, &base, at).ok()
     };
     let held = cx.replica.held(slot, key).filter(|_| attempt.base.is_some());

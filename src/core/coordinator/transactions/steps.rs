@@ -32,6 +32,7 @@ use crate::transaction::step::{KeyState, LockRequest, Reservation, Revision, Rul
 use crate::transaction::{LEASE, LEASE_MAX, LIST_TICKS};
 use crate::value::crdt::latest_run;
 use crate::value::join::wins;
+use crate::value::merge_rules::string;
 use crate::value::{Body, Entry, Hlc, Kind, OwnedEntry, Version};
 use crate::wire::carried_vote::CarriedVote;
 use crate::wire::client::{Condition, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
@@ -71,7 +72,7 @@ fn may_be_evicted(cx: &Context, slot: NamespaceSlot, key: &KeyRef<'_>, revision:
 fn with_entry<'a>(state: KeyState<'a>, entry: Option<&Entry<'a>>, known: Option<Revision>) -> KeyState<'a> {
     let revision = revision_of(entry, state.now);
     let value = match entry.map(|entry| entry.body) {
-        Some(Body::Value(value)) if revision.is_live && known != Some(revision) => Some(value),
+        Some(Body::Value(value)) if revision.is_live && known != Some(revision) => Some(string::text(value)),
         _ => None,
     };
     KeyState { revision: Some(revision), expires_at: entry.and_then(|entry| entry.expires_at), value, ..state }
@@ -274,9 +275,9 @@ impl Coordinator {
                 let input = MutationInput { bytes, new_ttl: Ttl::Never, found: current, known, proof };
                 self.run_mutation(cx, task, input, quorum_info, out);
             }
-            Step::Apply { base, effect, .. } => {
+            Step::Apply { base, floor, effect, .. } => {
                 let (value, expiry) = plain_write(effect, current);
-                let stamp = if revision.is_live && base.is_some() {
+                let stamp = if revision.is_live && base.is_some() && floor == Hlc::default() {
                     Stamp::After(known, proof.advance_of_replacement())
                 } else {
                     Stamp::Newest
@@ -354,6 +355,7 @@ fn empty_state<'a>(cx: &mut Context, namespace: NamespaceId) -> KeyState<'a> {
         ttl_default: own.ttl_default,
         ttl_max: own.ttl_max,
         write_quorum: own.w,
+        has_merge_rules: own.has_merge_rules,
         is_durable: own.ack.is_durable(),
         flushed: cx.replica.flushed(own.slot).hlc,
         large_from: cx
@@ -435,7 +437,7 @@ fn has_silent_owner(cx: &Context, subject: &RequestKey, answered: u8) -> bool {
 
 /// Joins the quorum's entry into the local copy, so that one version names all that is known. Returns the local
 /// entry if it is newer than `found`.
-fn merge_found(
+pub(in crate::coordinator) fn merge_found(
     cx: &mut Context,
     subject: &RequestKey,
     found: Option<&Entry<'_>>,
@@ -468,7 +470,7 @@ fn reserve_version(
     let least = Hlc(known.hlc.0.saturating_add(spare)).max(request.floor);
     cx.replica.raise_clock(least, cx.now);
     // New elements must survive a delete that the read has missed. A string or a sum derives from the old one.
-    let is_collection = kind.is_some_and(|kind| kind != Kind::Counter);
+    let is_collection = kind.is_some_and(|kind| !kind.is_text());
     let advance = if is_collection { Advance::ToClock } else { proof.advance_of_replacement() };
     let seen = if is_live { Version { hlc: least, ..known } } else { known };
     let (mut at, own, forgotten) = cx.replica.stamp_mutation(cx.now, slot, &key, seen, is_live, advance);
@@ -490,7 +492,9 @@ fn reserve_version(
 fn plain_write<'a>(effect: Effect<'a>, current: Option<&Entry<'a>>) -> (Option<&'a [u8]>, Expiry) {
     match effect {
         Effect::Put { value, expires_at } => (Some(value), expires_at.map_or(Expiry::Never, Expiry::At)),
-        Effect::Touch { expires_at } => (current.map(|it| it.value()), expires_at.map_or(Expiry::Never, Expiry::At)),
+        Effect::Touch { expires_at } => {
+            (current.map(|it| string::text(it.value())), expires_at.map_or(Expiry::Never, Expiry::At))
+        }
         Effect::Delete | Effect::Delta(_) | Effect::Part { .. } => (None, Expiry::Never),
     }
 }

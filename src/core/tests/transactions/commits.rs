@@ -300,6 +300,7 @@ fn a_member_without_the_feature_makes_steps_unsupported() {
 #[test]
 fn a_delta_outside_a_transaction_and_an_unknown_step_are_refused() {
     let delta = Delta {
+        derived: None,
         start: Start::Replace,
         expires_at: None,
         sets_expiry: false,

@@ -120,6 +120,7 @@ fn an_edit_with_the_tag_of_an_overwrite_is_rejected() {
 fn key_states_round_trip_and_truncated_ones_are_rejected() {
     let rules = Rules {
         value_max: 1,
+        has_merge_rules: false,
         ttl_default: Some(2),
         ttl_max: None,
         write_quorum: 3,
@@ -178,7 +179,16 @@ fn delta(start: Start, changes: &[(&'static [u8], Option<&'static [u8]>)]) -> Mu
     let (expires_at, changes) = (Some(Wall(1)).filter(|_| start != Start::Create), changes.to_vec());
     let written = changes.iter().filter(|(_, value)| value.is_some() && start == Start::Replace);
     let field_expiries = written.map(|(name, _)| (*name, Wall(7))).collect();
-    let delta = Delta { start, expires_at, sets_expiry: true, sum: -2, drafter: ActorId(3), changes, field_expiries };
+    let delta = Delta {
+        derived: None,
+        start,
+        expires_at,
+        sets_expiry: true,
+        sum: -2,
+        drafter: ActorId(3),
+        changes,
+        field_expiries,
+    };
     Mutation { kind: Kind::Hash, change: MutationOp::Delta(delta) }
 }
 

@@ -79,7 +79,7 @@ fn operation(rng: &mut Rng, kind: Kind) -> MutationOp<'static> {
     let (name, value) = (pick(rng, &NAMES), pick(rng, &VALUES));
     let only = PutCondition { absent: rng.below(6) == 0, ..PutCondition::default() };
     match (kind, rng.below(8)) {
-        (Kind::Counter, _) => MutationOp::Add(pick(rng, &[1, 5, -2, 0, i64::MAX, i64::MIN])),
+        (Kind::Counter | Kind::String, _) => MutationOp::Add(pick(rng, &[1, 5, -2, 0, i64::MAX, i64::MIN])),
         (Kind::HyperLogLog, _) => {
             let mut registers = Registers::default();
             registers.add(pick(rng, &[0, 9, 500]), pick(rng, &[1, 2, 3]));

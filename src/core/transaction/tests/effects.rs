@@ -10,6 +10,7 @@ use crate::transaction::step::{KeyState, Reservation, Revision, Rules, Step, Urg
 use crate::transaction::{Access, Draft, Stored, Transaction};
 use crate::value::crdt::{counted, latest_run};
 use crate::value::join::{merged, newer_first};
+use crate::value::merge_rules::string;
 use crate::value::mutation::{Base, run};
 use crate::value::patch::Patch;
 use crate::value::{Hlc, Kind, Mutation, MutationOp, OwnedEntry, Version, join};
@@ -17,6 +18,7 @@ use crate::value::{Hlc, Kind, Mutation, MutationOp, OwnedEntry, Version, join};
 const NOW: Wall = Wall(1_767_225_600_000);
 const RULES: Rules = Rules {
     value_max: 1 << 20,
+    has_merge_rules: false,
     ttl_default: None,
     ttl_max: None,
     write_quorum: 2,
@@ -66,7 +68,7 @@ fn joined(held: &OwnedEntry, arriving: &OwnedEntry) -> OwnedEntry {
 }
 
 fn live(entry: &OwnedEntry) -> Option<Stored> {
-    let value = entry.value.clone().filter(|_| entry.as_entry().is_live(NOW))?.into();
+    let value = string::text(entry.value.as_ref().filter(|_| entry.as_entry().is_live(NOW))?).to_vec().into();
     Some(Stored { value, version: entry.version, expires_at: entry.expires_at })
 }
 
@@ -79,7 +81,8 @@ fn edited(held: &OwnedEntry, mutation: &Mutation<'_>, actor: ActorId, above: Ver
     let at = Version { hlc: above.hlc.next(), actor };
     let resumes = held.value.as_ref().and_then(|value| latest_run(value, actor)).map(|(_, last)| last);
     let entry = Some(held.as_entry());
-    let base = Base { entry, wall: NOW, forgotten: Version::ZERO, ours: false, resumes, expires_at: None };
+    let base =
+        Base { entry, wall: NOW, forgotten: Version::ZERO, ours: false, resumes, merge_time: None, expires_at: None };
     let typed = run(mutation, &base, at).ok()?.1?;
     let value = Some(typed.encode()?.into());
     Some(OwnedEntry { version: at, expires_at: typed.expires_at(), hold_until: None, value })
@@ -87,12 +90,17 @@ fn edited(held: &OwnedEntry, mutation: &Mutation<'_>, actor: ActorId, above: Ver
 
 /// Calls `check` for the effects of random transactions that follow each other, granted by two owners.
 fn for_random_effects(mut check: impl FnMut(&Case<'_>)) {
-    for (seed, kind) in (0..42).zip(KINDS.into_iter().cycle()) {
+    for (seed, kind) in (0..126).zip(KINDS.into_iter().cycle()) {
         let (mut rng, mut held) = (Rng::new(seed), None::<OwnedEntry>);
         for round in 1..=6 {
             let (edits, stored) = (Edit::several(&mut rng, kind), held.as_ref().and_then(live));
             let base = held.as_ref().map_or(Version::ZERO, |held| held.version);
-            let setting = Setting { rules: RULES, now: NOW, actor: ActorId(50 + round), clock: Hlc::at(NOW) };
+            let setting = Setting {
+                rules: Rules { has_merge_rules: seed >= 42, ..RULES },
+                now: NOW,
+                actor: ActorId(50 + round),
+                clock: Hlc::at(NOW),
+            };
             let mut draft = Draft::new(setting, Some(Revision { version: base, is_live: stored.is_some() }), stored);
             edits.iter().for_each(|edit| drop(edit.run(&mut draft)));
             if !draft.has_effect() {

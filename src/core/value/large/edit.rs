@@ -12,6 +12,7 @@ use crate::time::Wall;
 use crate::value::crdt::{Head, Kind, NEVER, Typed};
 use crate::value::delta::{Delta, Start};
 use crate::value::field_expiry::all_fields;
+use crate::value::merge_rules::{DerivedWrites, state};
 use crate::value::mutation::{Base, Draw, Mutation, MutationOp, MutationResult, WrongKind, begin, decide_on_fields};
 use crate::value::query::Query;
 use crate::value::stream::{rebind_cursor, window};
@@ -136,11 +137,15 @@ impl Setting<'_> {
             change = inner;
         }
         let mut large = self.begin(held, mutation, base, at)?;
-        let (result, edits) = self.decide(&large, change, base.wall, at)?;
+        let (result, mut edits) = self.decide(&large, change, base.wall, at)?;
+        let time = base.merge_time.filter(|_| !matches!(change, MutationOp::Delta(_) | MutationOp::Reclaim));
+        let derived = time.map(|time| large.follow_merge_rules(change, &mut edits, time));
         if edits.is_empty() && !matches!(change, MutationOp::Delta(_)) {
             return Ok((result, None));
         }
-        let update = large.update(change, &edits, base.continued_run(), at);
+        let delta = change.as_delta();
+        let (head, run) = large.next_head(delta, base.continued_run(), at);
+        let update = large.update_in_run(head, delta, (&edits, derived.as_ref()), run, at);
         let new = if self.stays_large(&update.header) {
             update.header.delta(&large.head, &update.names).map(|delta| (delta, update.header.expires_at()))
         } else {
@@ -229,16 +234,28 @@ pub(super) fn edits_of(delta: &Delta<'_>) -> Edits {
 impl Large {
     /// The update that applies the edits of `change` as the mutation `at`. `ours` is as for `Head::open_run`.
     pub(crate) fn update(&self, change: &MutationOp<'_>, edits: &Edits, ours: Option<Version>, at: Version) -> Update {
-        let delta = if let MutationOp::Delta(delta) = change { Some(delta) } else { None };
+        let delta = change.as_delta();
         let (head, run) = self.next_head(delta, ours, at);
-        self.update_in_run(head, delta, edits, run, at)
+        self.update_in_run(head, delta, (edits, None), run, at)
+    }
+
+    /// The derived writes among the edits of an operation at `time`. It takes the removals of expired fields out of
+    /// `edits`, because another region may have renewed them.
+    pub(crate) fn follow_merge_rules(&self, change: &MutationOp<'_>, edits: &mut Edits, time: Wall) -> DerivedWrites {
+        let live =
+            |name: &[u8]| packed::newest(self.item(name)?.1).filter(|it| it.expires_at > time).map(|it| it.bytes);
+        if self.expired(time) > 0 {
+            edits.retain(|name, new| new.is_some() || live(name).is_some());
+        }
+        let written = edits.iter().filter_map(|(name, new)| Some((&name[..], live(name), &new.as_ref()?.0[..])));
+        DerivedWrites::of(self.head.kind, change, time, written)
     }
 
     /// The head after the mutation `at`, and the run of that mutation.
     pub(super) fn next_head(&self, delta: Option<&Delta<'_>>, ours: Option<Version>, at: Version) -> (Head, Version) {
         let mut head = self.head.clone();
         if let Some(delta) = delta.filter(|delta| delta.sets_expiry) {
-            head.expiry = (at, delta.expires_at);
+            head.set_expiry(at, delta.merge_time(), delta.expires_at);
         }
         let run = head.open_run(ours, at, 0);
         (head, run)
@@ -249,19 +266,28 @@ impl Large {
         &self,
         head: Head,
         delta: Option<&Delta<'_>>,
-        edits: &Edits,
+        (edits, derived): (&Edits, Option<&DerivedWrites>),
         run: Version,
         at: Version,
     ) -> Update {
         let drafter = delta.filter(|_| head.kind == Kind::Stream).map(|delta| delta.drafter);
+        let derived = derived.or(delta.and_then(|delta| delta.derived.as_deref()));
         let pack = |(name, new): (&Vec<u8>, &Option<(Vec<u8>, Wall)>)| {
-            let mut packed = Vec::new();
+            let (key, mut packed) = (self.key_of(name), Vec::new());
             if let Some((value, expires_at)) = new {
                 let rebound = drafter.and_then(|drafter| rebind_cursor(name, value, drafter, run, at.hlc));
-                Value { at: at.hlc, run, bytes: rebound.as_ref().unwrap_or(value), expires_at: *expires_at }
-                    .pack(&mut packed);
+                let bytes = rebound.as_ref().unwrap_or(value);
+                let new = Value { at: at.hlc, run, bytes, expires_at: *expires_at, state: &[] };
+                match derived.and_then(|derived| Some((derived.by_name.get(name)?, derived.time))) {
+                    Some((write, time)) => {
+                        let mut siblings = packed::siblings(self.packed(&key));
+                        state::apply(self.head.kind, &mut siblings, new.element(&[]), *write, time);
+                        packed::pack_siblings(&siblings, &mut packed);
+                    }
+                    None => new.pack(&mut packed),
+                }
             }
-            (self.key_of(name), packed)
+            (key, packed)
         };
         let mut names: Vec<_> = edits.iter().map(pack).collect();
         names.sort_unstable();

@@ -77,8 +77,9 @@ impl Page {
     }
 
     fn result(part: &Typed<'_>, next: &[u8]) -> MutationResult {
-        let value = Typed::of_parts(part.head.clone(), part.elements.clone(), 0).encode();
-        Self { value: value.unwrap_or_default(), next: next.to_vec() }.into()
+        let mut page = Typed::of_parts(part.head.clone(), part.elements.clone(), 0);
+        page.hide_merge_states();
+        Self { value: page.encode().unwrap_or_default(), next: next.to_vec() }.into()
     }
 }
 

@@ -3,7 +3,9 @@
 
 use super::{Heap, Large, is_large};
 use crate::value::crdt::{Head, Kind, Typed};
-use crate::value::join::{newer_first, wins};
+use crate::value::join::{had_expired, newer_first, wins};
+use crate::value::merge_rules::expiry::{is_expired_tombstone, renews};
+use crate::value::merge_rules::string;
 use crate::value::register::{Body, Entry};
 use crate::version::Version;
 
@@ -58,6 +60,9 @@ pub(crate) struct Plan {
 
 /// The head of a typed value, or else the version up to which an entry clears mutations.
 fn head_of(entry: &Entry<'_>) -> Result<Head, Version> {
+    if let Some(base) = string::base_version(entry.value()) {
+        return Err(base);
+    }
     match entry.body {
         Body::Value(value) => Head::decode(value).map(|(head, _)| head).ok_or(entry.version),
         Body::Tombstone => Err(entry.version),
@@ -72,8 +77,9 @@ impl Plan {
         if let Some(ours) = ours.filter(|ours| ours.version != theirs.version) {
             let ((newer, new), (older, old)) = newer_first((ours, 0), (theirs, 1), |(entry, _)| entry.version);
             let is_ancestor = matches!((&heads[new], &heads[old]), (Ok(new), Ok(old)) if new.covers(old));
-            let has_expired = older.expires_at.is_some_and(|at| at <= newer.version.hlc.wall());
-            if has_expired && matches!(older.body, Body::Value(_)) && !is_ancestor {
+            if is_expired_tombstone(older) && renews(newer, older) {
+                heads[old] = Err(Version::ZERO);
+            } else if had_expired(older, newer) && !is_ancestor {
                 heads[old] = Err(if older.outlasts_its_end() { older.version } else { Version::ZERO });
             }
         }

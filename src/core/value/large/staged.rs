@@ -35,7 +35,7 @@ impl Staged {
     pub(crate) fn add(&mut self, part: &Mutation<'_>) -> Option<()> {
         let MutationOp::Delta(delta) = &part.change else { return None };
         let head = Some(self.large.head.clone()).filter(|head| head.kind == part.kind)?;
-        self.large.apply(&self.large.update_in_run(head, Some(delta), &edits_of(delta), self.run, self.at));
+        self.large.apply(&self.large.update_in_run(head, Some(delta), (&edits_of(delta), None), self.run, self.at));
         Some(())
     }
 

@@ -104,7 +104,14 @@ fn random_mutation(rng: &mut Rng, kind: Kind, wall: Wall, bulk: Option<u64>) -> 
         },
         (_, 0..5) => {
             let pairs = names.iter().enumerate().map(|(index, name)| (*name, value(index))).collect();
-            MutationOp::Put { pairs, only: PutCondition { absent: a > 15, ..PutCondition::default() } }
+            MutationOp::Put {
+                pairs,
+                only: PutCondition {
+                    absent: a > 15,
+                    greater: kind == Kind::SortedSet && a < -10,
+                    ..PutCondition::default()
+                },
+            }
         }
         (_, 5 | 6) => MutationOp::Remove(names),
         (Kind::Hash, 7 | 8) => MutationOp::AddTo { name, amount: last },
@@ -142,7 +149,7 @@ fn run_large(
     large: &mut Large,
     value_max: u32,
     mutation: &[u8],
-    wall: Wall,
+    (wall, has_merge_rules): (Wall, bool),
     at: Version,
     ours: &mut Option<Version>,
 ) -> (MutationResult, Vec<Vec<u8>>) {
@@ -151,9 +158,11 @@ fn run_large(
     for turn in 0.. {
         let Some(bytes) = next.take() else { break };
         let (change, at) = (Mutation::decode(&bytes).unwrap().change, Version { hlc: Hlc(at.hlc.0 + turn), ..at });
-        let (result, edits) = setting.decide(large, &change, wall, at).unwrap();
+        let (result, mut edits) = setting.decide(large, &change, wall, at).unwrap();
         if !edits.is_empty() {
-            let update = large.update(&change, &edits, *ours, at);
+            let derived = has_merge_rules.then(|| large.follow_merge_rules(&change, &mut edits, wall));
+            let (head, run) = large.next_head(None, *ours, at);
+            let update = large.update_in_run(head, None, (&edits, derived.as_ref()), run, at);
             sent.push(update.header.delta(&large.head, &update.names).unwrap());
             large.apply(&update);
             assert_eq!(update.header, large.header(), "{change:?}");
@@ -180,11 +189,19 @@ fn compare_forms(kind: Kind, seed: u64, bulk: Option<u64>) {
         let before = Typed::decode(&flat).unwrap();
         let mut large = Large::of_flat(&before, b"k", &heap);
         let entry = Entry { version: held, body: Body::Value(&flat), expires_at: None, hold_until: None };
-        let base =
-            Base { entry: Some(entry), wall, forgotten: Version::ZERO, ours: true, resumes: None, expires_at: None };
+        let base = Base {
+            entry: Some(entry),
+            wall,
+            forgotten: Version::ZERO,
+            ours: true,
+            resumes: None,
+            merge_time: (seed >= 20).then_some(wall),
+            expires_at: None,
+        };
         let (expected, after) = mutation::run(&mutation, &base, at).unwrap();
         let value_max = if bulk.is_some() { 1_000 } else { u32::MAX };
-        let (result, _) = run_large(&mut large, value_max, &bytes, wall, at, &mut base.continued_run());
+        let (result, _) =
+            run_large(&mut large, value_max, &bytes, (wall, base.merge_time.is_some()), at, &mut base.continued_run());
         assert_eq!(result, expected, "seed {seed}, step {step}: {mutation:?}");
         if let Some(after) = after.and_then(|after| after.encode()) {
             (flat, held) = (after, at);
@@ -199,7 +216,7 @@ fn compare_forms(kind: Kind, seed: u64, bulk: Option<u64>) {
 
 #[test]
 fn both_forms_give_the_same_results() {
-    KINDS.into_iter().for_each(|kind| (0..20).for_each(|seed| compare_forms(kind, seed, None)));
+    KINDS.into_iter().for_each(|kind| (0..30).for_each(|seed| compare_forms(kind, seed, None)));
 }
 
 #[test]
@@ -222,7 +239,7 @@ fn reconcile(ours: &Large, theirs: &Large, limits: &Limits) -> (Large, usize) {
 
 #[test]
 fn deltas_and_reconciliation_give_the_join_of_the_flat_values() {
-    for (kind, seed) in KINDS.into_iter().flat_map(|kind| (0..10).map(move |seed| (kind, seed))) {
+    for (kind, seed) in KINDS.into_iter().flat_map(|kind| (0..20).map(move |seed| (kind, seed))) {
         let (mut rng, heap) = (Rng::new(seed), Heap::default());
         let empty = Large::of_flat(&Typed::new(kind, Version::ZERO), b"k", &heap);
         let mut copies = [1, 2, 3].map(|actor| (actor, empty.clone(), None));
@@ -231,7 +248,7 @@ fn deltas_and_reconciliation_give_the_join_of_the_flat_values() {
             copies.rotate_left(usize::try_from(rng.below(3)).unwrap());
             let [(actor, editor, ours), (_, other, _), _] = &mut copies;
             let mutation = random_mutation(&mut rng, kind, wall, None);
-            let (_, sent) = run_large(editor, u32::MAX, &mutation, wall, version(wall, *actor), ours);
+            let (_, sent) = run_large(editor, u32::MAX, &mutation, (wall, seed >= 10), version(wall, *actor), ours);
             let expected = merge(other.flat(), editor.flat()).encode();
             match sent.first().and_then(|sent| other.join_delta(&deltas(sent)[0])) {
                 Some(update) => other.apply(&update),
@@ -251,7 +268,7 @@ fn a_reconciliation_costs_what_the_copies_differ_in() {
         let names: Vec<String> = names.map(|name| name.to_string()).collect();
         let pairs = names.iter().map(|name| (name.as_bytes(), &b""[..])).collect();
         let put = Mutation { kind: Kind::Set, change: MutationOp::Put { pairs, only: PutCondition::default() } };
-        run_large(large, u32::MAX, &put.encode(), wall, version(wall, 1), &mut None);
+        run_large(large, u32::MAX, &put.encode(), (wall, false), version(wall, 1), &mut None);
     };
     add(&mut theirs, 0..100_000);
     let ours = theirs.clone();

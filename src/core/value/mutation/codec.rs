@@ -44,7 +44,7 @@ pub(crate) fn is_for_collection(mutation: &[u8]) -> bool {
     mutation
         .first()
         .and_then(|byte| Kind::of(*byte))
-        .is_some_and(|kind| !matches!(kind, Kind::Counter | Kind::HyperLogLog))
+        .is_some_and(|kind| !matches!(kind, Kind::Counter | Kind::String | Kind::HyperLogLog))
 }
 
 /// Whether an encoded mutation is a delta.
@@ -203,6 +203,7 @@ impl<'a> MutationOp<'a> {
             _ if matches!(self, MutationOp::Reclaim) => matches!(kind, Kind::Hash | Kind::Stream),
             // A counter has no names, and only a counter supports `Add`.
             Kind::Counter => matches!(self, MutationOp::Add(_)),
+            Kind::String => false,
             // Only list operations may create the names of a list.
             Kind::List => matches!(self, MutationOp::List(_) | MutationOp::Query(_)),
             Kind::HyperLogLog => matches!(self, MutationOp::Count(_)),

@@ -10,6 +10,7 @@ use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 use meshwork_client::{Entry, ErrorKind};
+use meshwork_core::value::merge_rules::WriteClass;
 use meshwork_core::value::{self, Kind, MutationResult};
 
 pub(in crate::commands) const COMMANDS: &[Command] =
@@ -116,7 +117,7 @@ async fn incrbyfloat(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Re
         let text = Bytes::from(sum(after, [before, amount]));
         Ok((Change::Write(text.clone(), Expiry::Keep), Reply::Bulk(text)))
     };
-    ctx.read_modify_write(key, decide).await
+    ctx.modify_as(WriteClass::Addition, key, decide).await
 }
 
 /// Parses a decimal number or `inf`. Digits that overflow to infinity are rejected.

@@ -18,6 +18,7 @@ use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 use meshwork_client::{Entry, ErrorKind};
+use meshwork_core::value::merge_rules::WriteClass;
 use meshwork_core::wire::{ReadPurpose, Ttl};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -298,7 +299,7 @@ async fn getex(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
         let Some(entry) = entry else { return Ok((Change::Nothing, answer)) };
         Ok((Change::Write(entry.value.clone(), expiry.clone()?), answer))
     };
-    ctx.read_modify_write(&arguments[0], decide).await
+    ctx.modify_as(WriteClass::Expiry, &arguments[0], decide).await
 }
 
 /// `STRLEN key`

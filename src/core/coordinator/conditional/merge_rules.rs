@@ -1,0 +1,70 @@
+//! Runs a conditional put or a touch as a mutation, in a namespace with the merge rules (`value::merge_rules`).
+
+use crate::context::Context;
+use crate::coordinator::Coordinator;
+use crate::coordinator::admission::on_begun;
+use crate::coordinator::mutation::{MutationInput, apply_mutation};
+use crate::coordinator::request::{ConditionalOp, ConditionalWrite, RequestKey, Task};
+use crate::coordinator::write::{Expiry, NewWrite};
+use crate::outbox::ShardOutbox;
+use crate::replica::Stamp;
+use crate::time::Wall;
+use crate::value::crdt::counted;
+use crate::value::merge_rules::string::{self, KeyWrite};
+use crate::value::merge_rules::{ElementWrite, WriteClass};
+use crate::value::{Entry, Hlc, Kind};
+use crate::wire::client::{Condition, Ttl};
+
+/// The encoded mutation for a write that would store `stored` with `expiry`; `None` if the write stays a plain one.
+pub(super) fn mutation_for(
+    subject: &RequestKey,
+    conditional: &ConditionalWrite,
+    live: Option<&Entry<'_>>,
+    (stored, expiry): (&[u8], Expiry),
+    time: Wall,
+) -> Option<Vec<u8>> {
+    let kind = Kind::of_value(stored).filter(|kind| !kind.is_text()).unwrap_or(Kind::String);
+    let number = live.and_then(|live| counted(live.value())).map(|number| number.to_string());
+    let before = number.as_ref().map(String::as_bytes).or(live.map(|live| string::text(live.value())));
+    let is_too_long = |text: &[u8]| text.len() > string::BYTES_MAX;
+    let stays_plain = |before| !string::is_string(before) || is_too_long(before);
+    if kind == Kind::String && (is_too_long(stored) || before.is_some_and(stays_plain)) {
+        return None;
+    }
+    let (text, sets_expiry) = match &conditional.change {
+        ConditionalOp::Put { value, ttl } if kind == Kind::String => {
+            let write = |class| Some((&value[..], ElementWrite::new(kind, class, before, value)?));
+            let text = match subject.options.class {
+                _ if !subject.options.derived && conditional.condition != Condition::IfAbsent => return None,
+                WriteClass::Expiry if before == Some(value) => None,
+                WriteClass::Addition => Some(write(WriteClass::Addition)?),
+                _ => Some(write(WriteClass::Conditional)?),
+            };
+            (text, live.is_some() && *ttl != Ttl::Keep)
+        }
+        _ => (None, true),
+    };
+    let expires_at = expiry.of(Hlc::at(time));
+    Some(KeyWrite { kind, creates: live.is_none(), text, expires_at, sets_expiry, time }.encode())
+}
+
+impl Coordinator {
+    /// Applies the result of `mutation_for`. The caller gets the reply of a write.
+    pub(super) fn write_as_mutation(
+        &mut self,
+        cx: &mut Context,
+        task: Task,
+        input: MutationInput<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        match apply_mutation(cx, task.subject.slot, &task.subject.key_ref(), task.subject.copies, input) {
+            Ok((_, _, mutated)) => {
+                let mutated = mutated.expect("a delta always makes a value");
+                let (stamp, patch) = (Stamp::Mutated(mutated.at.hlc), mutated.patch.as_deref());
+                let new = NewWrite { stamp, patch, ..NewWrite::plain(Some(&mutated.value), mutated.expiry) };
+                self.write_decided(cx, task, Ok(new), out);
+            }
+            Err(refused) => on_begun(cx, task.origin, Err(refused), out),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Describes a derived write of one element, so that any owner can apply it to the element's merge state.
+
+use super::decimal::Decimal;
+use crate::time::Wall;
+use crate::value::crdt::{Kind, Reader};
+use crate::value::field_expiry::FieldChange;
+use crate::value::mutation::{MutationOp, put};
+use std::collections::BTreeMap;
+
+/// How a derived write changes a value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WriteClass {
+    /// It writes a value under a condition.
+    #[default]
+    Conditional,
+    /// It changes only the expiry.
+    Expiry,
+    /// It adds to a number.
+    Addition,
+    /// It raises a score.
+    Greater,
+    /// It lowers a score.
+    Less,
+}
+
+impl WriteClass {
+    /// The class with this number.
+    pub(crate) fn of(code: u64) -> Option<Self> {
+        let all = [Self::Conditional, Self::Expiry, Self::Addition, Self::Greater, Self::Less];
+        all.into_iter().find(|class| *class as u64 == code)
+    }
+}
+
+/// One or more derived writes of an element: a write of `class`, and then additions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ElementWrite {
+    pub(super) class: WriteClass,
+    /// The writer has found no element.
+    pub(super) is_new: bool,
+    pub(super) sets_expiry: bool,
+    /// The sum of the additions.
+    pub(super) added: Decimal,
+}
+
+impl ElementWrite {
+    /// The write that changes a value from `before` to `after`; `None` if it counts as a plain one.
+    pub(crate) fn new(kind: Kind, class: WriteClass, before: Option<&[u8]>, after: &[u8]) -> Option<Self> {
+        let (is_new, sets_expiry) = (before.is_none(), class == WriteClass::Expiry);
+        let write = Self { class, is_new, sets_expiry, added: Decimal::ZERO };
+        let difference = || {
+            let before = before.map_or(Some(Decimal::ZERO), |before| Decimal::of(kind, before))?;
+            Some(Decimal::of(kind, after)? - before).filter(|added| (before + *added).to_value(kind) == after)
+        };
+        match class {
+            WriteClass::Addition => match difference() {
+                Some(added) => Some(Self { added, ..write }),
+                None => Self::new(kind, WriteClass::Conditional, before, after),
+            },
+            // Only a number can be a start value.
+            WriteClass::Conditional if is_new => Decimal::of(kind, after).map(|_| write),
+            _ => Some(write),
+        }
+    }
+
+    /// An addition of an integer.
+    pub(crate) fn addition(amount: i64, is_new: bool) -> Self {
+        Self { class: WriteClass::Addition, is_new, sets_expiry: false, added: Decimal::new(amount.into(), 0) }
+    }
+
+    /// The net result of this write and a later one.
+    pub(crate) fn then(self, later: Self) -> Self {
+        let (class, added) = match (self.class, later.class) {
+            (WriteClass::Expiry, class) => (class, later.added),
+            (class, WriteClass::Expiry | WriteClass::Addition) => (class, self.added + later.added),
+            (first, class) if first == class && self.added == Decimal::ZERO => (class, later.added),
+            _ => (WriteClass::Conditional, later.added),
+        };
+        Self { class, added, is_new: self.is_new, sets_expiry: self.sets_expiry || later.sets_expiry }
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&[self.class as u8, self.is_new.into(), self.sets_expiry.into()]);
+        self.added.encode(out);
+    }
+
+    pub(crate) fn decode(rest: &mut Reader<'_>) -> Option<Self> {
+        let (class, is_new, sets_expiry) = (WriteClass::of(rest.u8()?.into())?, rest.u8()? == 1, rest.u8()? == 1);
+        Some(Self { class, is_new, sets_expiry, added: Decimal::decode(rest)? })
+    }
+}
+
+/// The derived writes of one mutation. Its other writes are plain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DerivedWrites {
+    /// The time that orders them among concurrent writes of their class.
+    pub(crate) time: Wall,
+    pub(crate) by_name: BTreeMap<Vec<u8>, ElementWrite>,
+}
+
+impl DerivedWrites {
+    /// The writes of `change`. `written` has each name with its live value before, and its new value.
+    pub(crate) fn of<'w>(
+        kind: Kind,
+        change: &MutationOp<'_>,
+        time: Wall,
+        written: impl Iterator<Item = (&'w [u8], Option<&'w [u8]>, &'w [u8])>,
+    ) -> Self {
+        let Some(class) = class_of(kind, change) else { return Self { time, by_name: BTreeMap::new() } };
+        let sets_expiry = class == WriteClass::Expiry
+            || matches!(change, MutationOp::Fields(FieldChange::Set { keeps_expiry: false, .. }));
+        let writes = written.filter_map(|(name, before, after)| {
+            Some((name.to_vec(), ElementWrite { sets_expiry, ..ElementWrite::new(kind, class, before, after)? }))
+        });
+        Self { time, by_name: writes.collect() }
+    }
+
+    /// Whether one of them is a conditional write.
+    pub(crate) fn replaces(&self) -> bool {
+        self.by_name.values().any(|write| write.class == WriteClass::Conditional)
+    }
+
+    pub(in crate::value) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.time.0.to_be_bytes());
+        out.extend_from_slice(&(self.by_name.len() as u64).to_be_bytes());
+        for (name, write) in &self.by_name {
+            put(out, name);
+            write.encode(out);
+        }
+    }
+
+    pub(in crate::value) fn decode(rest: &mut Reader<'_>) -> Option<Self> {
+        let (time, count) = (Wall(rest.u64()?), rest.u64()?);
+        let writes = (0..count).map(|_| Some((rest.bytes()?.to_vec(), ElementWrite::decode(rest)?)));
+        Some(Self { time, by_name: writes.collect::<Option<_>>()? })
+    }
+}
+
+/// The class of an operation's writes; `None` if they are plain.
+fn class_of(kind: Kind, change: &MutationOp<'_>) -> Option<WriteClass> {
+    Some(match change {
+        _ if !matches!(kind, Kind::Hash | Kind::SortedSet) => return None,
+        MutationOp::Put { only, .. } if only.greater => WriteClass::Greater,
+        MutationOp::Put { only, .. } if only.less => WriteClass::Less,
+        MutationOp::Put { only, .. } if only.present || only.absent => WriteClass::Conditional,
+        // Only `HINCRBYFLOAT` swaps a field.
+        MutationOp::AddTo { .. } | MutationOp::Raise { .. } | MutationOp::Swap { .. } => WriteClass::Addition,
+        MutationOp::Fields(FieldChange::Expire { .. } | FieldChange::Get { .. }) => WriteClass::Expiry,
+        MutationOp::Fields(FieldChange::Set { fields_exist: Some(_), .. }) => WriteClass::Conditional,
+        _ => return None,
+    })
+}

@@ -1,0 +1,53 @@
+//! The expiry of a key as a register: the later base wins, and then the later change.
+//!
+//! A head orders expiries by a version. Under the merge rules its clock reading stays at the value's base, and the time
+//! of the change takes the place of its actor. So a renewal does not make the value newer than a delete.
+
+use crate::id::ActorId;
+use crate::time::Wall;
+use crate::value::crdt::Head;
+use crate::value::register::{Body, Entry};
+use crate::version::{Hlc, Version};
+use std::time::Duration;
+
+/// A stamp that is further ahead has an actor, or the time of a wrong clock.
+const AHEAD_MAX: Duration = Duration::from_secs(60);
+
+impl Head {
+    /// Sets the expiry in the mutation `at`. Under the merge rules, `time` orders the change.
+    #[inline]
+    pub(in crate::value) fn set_expiry(&mut self, at: Version, time: Option<Wall>, expires_at: Option<Wall>) {
+        self.expiry = (time.map_or(at, |time| self.expiry_stamp(time)), expires_at);
+    }
+
+    fn expiry_stamp(&self, time: Wall) -> Version {
+        let last = self.expiry.0.max(Version { hlc: self.cleared.hlc.next(), actor: ActorId(0) });
+        let (changed_at, now) = (Hlc(last.actor.0), Hlc::at(time));
+        if changed_at.wall() > time + AHEAD_MAX {
+            return Version { hlc: last.hlc.next(), actor: ActorId(now.0) };
+        }
+        Version { hlc: last.hlc, actor: ActorId(now.max(changed_at.next()).0) }
+    }
+}
+
+/// Whether `entry` is the same value as `expired`, with a later change of its expiry. The end of `expired` must then
+/// not clear it.
+#[cold]
+pub(in crate::value) fn renews(entry: &Entry<'_>, expired: &Entry<'_>) -> bool {
+    let outlives = expired.expires_at.is_some_and(|end| entry.expires_at.is_none_or(|at| at > end));
+    let Some((head, _)) = Head::decode(entry.value()).filter(|_| outlives) else { return false };
+    match Head::decode(expired.value()) {
+        Some((old, _)) => head.expiry > old.expiry && old.runs.iter().any(|run| head.run(run.id).is_some()),
+        // Only its version is left. A delete or an overwrite is in no run.
+        None => {
+            let Version { hlc, actor } = expired.version;
+            head.runs.iter().any(|run| run.id.actor == actor && (run.id.hlc..=run.last).contains(&hlc))
+        }
+    }
+}
+
+/// Whether an entry is the tombstone that an expired value has left.
+#[inline]
+pub(in crate::value) fn is_expired_tombstone(entry: &Entry<'_>) -> bool {
+    entry.body == Body::Tombstone && entry.expires_at.is_some()
+}
