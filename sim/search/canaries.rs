@@ -136,6 +136,11 @@ pub const ALL: &[Canary] = &[
     bug("K104", "a read runs beside an earlier write of its key", &[S38], None),
     bug("K105", "a direct read accepts votes that differ", &[S1], None),
     bug("K106", "a small write counts a copy that is not ready", &[S7], None),
+    bug("K107", "the join of an element drops the additions of one copy", &[S34], Some(Mix::F25)),
+    bug("K108", "the region with more renewals sets the expiry", &[L10], Some(Mix::F25)),
+    bug("K109", "a longer chain of derived writes beats a conditional delete", &[S33], Some(Mix::F25)),
+    bug("K110", "a value that has expired during a cut is dropped", &[L10], Some(Mix::F25)),
+    bug("K111", "a start value is a plain write", &[S34], Some(Mix::F25)),
 ];
 
 /// The result of the hunt for one bug.

@@ -32,7 +32,7 @@ async fn read(client: &Mesh, key: &str, value: &[u8]) -> Result<Entry, Error> {
     let with_items = |kind, items| Entry { items, ..Entry::new(kind) };
     let with_elements = |kind, elements| Entry { elements, ..Entry::new(kind) };
     Ok(match StoredKind::of_value(value) {
-        None | Some(StoredKind::Counter | Kind::String) => with_items(Kind::String, vec![text_of(value)]),
+        None | Some(StoredKind::Counter | StoredKind::String) => with_items(Kind::String, vec![text_of(value)]),
         Some(StoredKind::HyperLogLog) => with_items(Kind::HyperLogLog, vec![String::new()]),
         Some(StoredKind::List) => {
             let items = client.lists(NAMESPACE).range(key, 0, -1).await?;
