@@ -22,7 +22,9 @@ use meshwork_core::input::PeerShard;
 use meshwork_core::limits;
 use meshwork_core::shard::Shard;
 use meshwork_core::time::Wall;
+use meshwork_core::value::Typed;
 use meshwork_core::value::large::is_large;
+use meshwork_core::value::merge_rules::string;
 use meshwork_core::value::{Body, Entry, Hlc, Kind, Version};
 use meshwork_core::view::View;
 use meshwork_core::wire::anti_entropy::{Exchange, GcItem, Packed};
@@ -93,6 +95,8 @@ pub struct Replicas {
     skew_max_ms: u64,
     /// Namespaces in which memory may be taken from entries.
     evictable: BTreeSet<NamespaceId>,
+    /// The digest of the content that clients read, for each version in a linked namespace.
+    contents: BTreeMap<(Version, Key), u128>,
     /// Namespaces that were linked to other regions.
     linked: BTreeSet<NamespaceId>,
     nodes: Vec<(NodeId, ActorId, Hlc)>,
@@ -145,6 +149,7 @@ impl Replicas {
             assumptions,
             skew_max_ms,
             evictable,
+            contents: BTreeMap::new(),
             linked: BTreeSet::new(),
             nodes: Vec::new(),
             kept: BTreeMap::new(),
@@ -354,6 +359,11 @@ impl Replicas {
     /// A value of a key reaches a client.
     pub fn on_reply(&mut self, key: Key, reply: &Reply<'_>) -> Option<(Invariant, String)> {
         match reply.body {
+            // A reply has no merge states, so its bytes differ from the stored ones.
+            ReplyBody::Value { version, expires_at, value } if self.linked.contains(&key.0) && !is_large(value) => {
+                let seen = Dot { value: None, unmarked: None, expires_at };
+                self.content(key, version, value).or_else(|| self.compare_dot(key, version, seen))
+            }
             ReplyBody::Value { version, expires_at, value } => self.dot(key, version, Body::Value(value), expires_at),
             ReplyBody::Empty | ReplyBody::Written { .. } | ReplyBody::Text(_) => None,
         }
@@ -452,7 +462,22 @@ impl Replicas {
             Body::Value(value) => Some(value),
             Body::Tombstone => None,
         };
-        let seen = dot_of(value, expires_at);
+        let linked = value.filter(|_| self.linked.contains(&key.0));
+        let differs = linked.and_then(|value| self.content(key, version, value));
+        differs.or_else(|| self.compare_dot(key, version, dot_of(value, expires_at)))
+    }
+
+    fn content(&mut self, key: Key, version: Version, value: &[u8]) -> Option<(Invariant, String)> {
+        let (text, mut hash) = (string::text(value), Trace::new(0..0));
+        match Typed::decode(text) {
+            Some(typed) => typed.iter().flat_map(<[_; 2]>::from).for_each(|bytes| hash.add_bytes(bytes)),
+            None => hash.add_bytes(text),
+        }
+        (*self.contents.entry((version, key)).or_insert(hash.hash()) != hash.hash())
+            .then(|| (Invariant::S9, format!("version {version} reads as two values")))
+    }
+
+    fn compare_dot(&mut self, key: Key, version: Version, seen: Dot) -> Option<(Invariant, String)> {
         let known = self.dots.entry((version, key)).or_insert(seen);
         match (known.value, seen.value) {
             (Some(_), Some(_)) if known.unmarked == seen.unmarked && self.linked.contains(&key.0) => {}

@@ -1,4 +1,4 @@
-"""Regions of real processes, each in a network namespace of its own, for regions.py and regions_history.py.
+"""Regions of real processes, each in a network namespace of its own.
 
 A namespace has only loopback and one TUN device. So every packet between two regions passes the relay, whichever
 addresses the nodes learn. The relay delays, cuts, throttles and counts; it replaces netem, which some kernels lack.
@@ -253,12 +253,15 @@ class Region(Mesh):
         client.call("SELECT", self.databases.index(namespace))
         return client
 
-    def command(self, *words: str, exit_codes: Sequence[int] = (0,)) -> str:
-        """Runs `meshwork` as this region's administrator, and returns its output."""
+    def environment(self) -> dict[str, str]:
+        """The variables of a program that runs as this region's administrator."""
         access = {"SEEDS": ",".join(self.seeds()), "CA": self.pki / "ca.pem"}
         access |= {"CERT": self.pki / "root.pem", "KEY": self.pki / "root.key"}
-        environment = os.environ | {f"MESHWORK_{name}": str(value) for name, value in access.items()}
-        command = [*self.inside(None), self.binary, *words]
+        return os.environ | {f"MESHWORK_{name}": str(value) for name, value in access.items()}
+
+    def command(self, *words: str, exit_codes: Sequence[int] = (0,)) -> str:
+        """Runs `meshwork` as this region's administrator, and returns its output."""
+        command, environment = [*self.inside(None), self.binary, *words], self.environment()
         done = subprocess.run(
             command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=150, check=False
         )

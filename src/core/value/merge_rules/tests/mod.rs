@@ -8,7 +8,7 @@ use crate::rng::Rng;
 use crate::time::Wall;
 use crate::value::field_expiry::visible_fields;
 use crate::value::join::merge;
-use crate::value::{Kind, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Typed};
+use crate::value::{End, Kind, ListChange, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Typed};
 use region::{KINDS, Region, Write, expiry, joins, sync};
 
 const BASE: i32 = 1_000;
@@ -124,6 +124,21 @@ fn a_key_that_is_created_later_stays() {
         regions[0].write(write(earlier, 100, 10));
         regions[1].write(write(later, 5, 20));
         assert!(joins(&regions).iter().all(|it| it.shown() == Some((number, None))), "{earlier:?}, {later:?}");
+    }
+}
+
+#[test]
+fn equal_counters_and_lists_from_before_the_link_count_for_each_region() {
+    let push = MutationOp::List(ListChange::Push { end: End::Last, present: false, values: vec![b"job"] });
+    for (kind, change, sizes) in [(Kind::Counter, MutationOp::Add(5), (15, 0)), (Kind::List, push, (0, 3))] {
+        let mut regions = Region::three(kind);
+        for (time, region) in (10..).zip(&mut regions) {
+            region.has_merge_rules = false;
+            region.mutate(&Mutation { kind, change: change.clone() }, Wall(time), false);
+        }
+        for joined in joins(&regions) {
+            assert_eq!(Typed::decode(joined.value()).map(|it| (it.total(), it.len())), Some(sizes));
+        }
     }
 }
 
