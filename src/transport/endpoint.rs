@@ -9,9 +9,11 @@ use crate::{
     identity::{Identity, Role},
     link::{Established, Link, canonical},
     options::TransportOptions,
+    region::invitation::{self, Acceptance, Answer, Invitation, VerifiedInvitation},
     region::{self, REGION_MARK, RegionTrust},
     reset, tls,
 };
+use meshwork_core::time::Wall;
 use quinn::{
     VarInt,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
@@ -30,6 +32,9 @@ const STREAMS: u8 = 2;
 
 /// Connection slots beyond `connections_max`, reserved for nodes, administrators and running handshakes.
 const RESERVED: usize = 512;
+
+/// The flow-control window of a link that carries one acceptance of an invitation.
+const INVITATION_WINDOW: u32 = 128 << 10;
 
 /// The buffer sizes that the kernel granted a socket, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,8 +183,27 @@ impl Endpoint {
         let tls = region::client_config(&self.identity(), &self.0.options, region).map_err(no_tls)?;
         let mut config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).map_err(no_tls)?));
         config.transport_config(region::transport(&self.0.options, 0, window));
-        config.initial_dst_cid_provider(Arc::new(region::marked_id));
+        config.initial_dst_cid_provider(Arc::new(|| region::marked_id(REGION_MARK)));
         self.dial_with(config, address, hello, within).await
+    }
+
+    /// Presents an invitation to a node of the inviting mesh, and returns its answer to `request`.
+    #[doc(hidden)]
+    pub async fn present(
+        &self,
+        address: SocketAddr,
+        invitation: &Invitation,
+        request: &Acceptance,
+        within: Duration,
+    ) -> Result<Answer, LinkError> {
+        let tls = invitation::client_config(&self.identity(), &self.0.options, invitation).map_err(no_tls)?;
+        let mut config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).map_err(no_tls)?));
+        config.transport_config(region::transport(&self.0.options, 0, INVITATION_WINDOW));
+        config.initial_dst_cid_provider(Arc::new(|| region::marked_id(invitation::MARK)));
+        let request = rmp_serde::to_vec_named(request).expect("an acceptance has no type that MessagePack lacks");
+        let established = self.dial_with(config, address, &request, within).await?;
+        established.link.close(0, "the answer has arrived");
+        rmp_serde::from_slice(&established.hello).map_err(|_| LinkError::Opening("this version cannot read its answer"))
     }
 
     async fn dial_with(
@@ -306,6 +330,24 @@ impl Incoming {
         config.migration(true);
         let established = self.establish_with(Some(config)).await?;
         Ok((verifier.matched().ok_or(LinkError::Opening("it showed no certificate"))?, established))
+    }
+
+    /// Whether the dialer claims to have an invitation. `establish` refuses such a dialer.
+    #[doc(hidden)]
+    pub fn is_invited(&self) -> bool {
+        self.incoming.orig_dst_cid().ends_with(invitation::MARK)
+    }
+
+    /// As `establish`, for a dialer with an invitation that is valid at `mesh_time`. `Link::peer` is not verified.
+    #[doc(hidden)]
+    pub async fn establish_invited(self, mesh_time: Wall) -> Result<(VerifiedInvitation, Established), LinkError> {
+        let options = &self.endpoint.0.options;
+        let (tls, verifier) =
+            invitation::server_config(&self.endpoint.identity(), options, mesh_time).map_err(no_tls)?;
+        let mut config = server_config(tls, options).map_err(no_tls)?;
+        config.transport_config(region::transport(options, STREAMS, INVITATION_WINDOW));
+        let established = self.establish_with(Some(config)).await?;
+        Ok((verifier.verified().ok_or(LinkError::Opening("it showed no invitation"))?, established))
     }
 
     async fn establish_with(self, config: Option<quinn::ServerConfig>) -> Result<Established, LinkError> {

@@ -4,6 +4,8 @@
 //! listener then uses these settings in place of its usual ones. The mark grants nothing: it only selects the verifier.
 //! The verifiers of `tls` never learn another region's authority, so its certificates cannot open any other link.
 
+pub mod invitation;
+
 use crate::{
     error::LinkError,
     identity::{Identity, PeerIdentity},
@@ -86,10 +88,10 @@ pub fn is_own_mesh(error: &LinkError) -> bool {
     matches!(error, LinkError::Refused(refusal) if refusal.text == OWN_MESH)
 }
 
-/// A first connection id with the mark.
-pub(crate) fn marked_id() -> ConnectionId {
+/// A first connection id that ends with `mark`.
+pub(crate) fn marked_id(mark: &[u8]) -> ConnectionId {
     let random = RandomConnectionIdGenerator::new(RANDOM_BYTES).generate_cid();
-    ConnectionId::new(&[&random[..], REGION_MARK].concat())
+    ConnectionId::new(&[&random[..], mark].concat())
 }
 
 /// quinn's settings for a long path. All frames take one stream, so that stream gets the whole `window`.
@@ -239,7 +241,7 @@ pub(crate) fn client_config(
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let provider = tls::provider(options.post_quantum.groups());
     let verifier = RegionVerifier::new(identity, std::slice::from_ref(region), &provider);
-    tls::client_config_with(identity, provider, verifier, REGION_ALPN)
+    tls::client_config_with(identity.chain_and_key(), provider, verifier, REGION_ALPN)
 }
 
 /// The accepting side of one handshake, which expects a node of one of `regions`.

@@ -22,7 +22,7 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use std::sync::Arc;
 
 /// The application protocol both sides must name.
@@ -67,17 +67,16 @@ pub(crate) fn client_config(
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let provider = provider(groups);
     let verifier = NodeVerifier::new(identity.roots(), &identity.own().cluster, provider.clone());
-    client_config_with(identity, provider, Arc::new(verifier), ALPN)
+    client_config_with(identity.chain_and_key(), provider, Arc::new(verifier), ALPN)
 }
 
 /// The dialling side of any link.
 pub(crate) fn client_config_with(
-    identity: &Identity,
+    (chain, key): (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>),
     provider: Arc<CryptoProvider>,
     verifier: Arc<dyn ServerCertVerifier>,
     alpn: &[u8],
 ) -> Result<rustls::ClientConfig, rustls::Error> {
-    let (chain, key) = identity.chain_and_key();
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -96,6 +95,16 @@ pub(crate) fn server_config(
     roles: &[Role],
 ) -> Result<rustls::ServerConfig, rustls::Error> {
     let provider = provider(groups);
+    let verifier = dialler_verifier(identity, &provider, roles)?;
+    server_config_with(identity, provider, verifier, ALPN)
+}
+
+/// Accepts a certificate of the own cluster with one of `roles`.
+pub(crate) fn dialler_verifier(
+    identity: &Identity,
+    provider: &Arc<CryptoProvider>,
+    roles: &[Role],
+) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
     let chain_verifier = WebPkiClientVerifier::builder_with_provider(identity.roots(), provider.clone())
         .clear_root_hint_subjects()
         .build()
@@ -104,7 +113,7 @@ pub(crate) fn server_config(
         chain: chain_verifier,
         expected: Expected { cluster: identity.own().cluster.clone(), roles: roles.to_vec() },
     };
-    server_config_with(identity, provider, Arc::new(verifier), ALPN)
+    Ok(Arc::new(verifier))
 }
 
 /// The accepting side of any link.

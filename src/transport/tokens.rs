@@ -5,6 +5,7 @@
 //! role instead.
 
 use crate::at_rest::KEY_PREFIX;
+use crate::region::invitation::INVITATION_PREFIX;
 use crate::{PeerIdentity, Role, decode_text};
 use rustls::crypto::aws_lc_rs;
 use std::{
@@ -26,10 +27,16 @@ pub fn redact_tokens(text: &str) -> Cow<'_, str> {
     const DIGITS_MIN: usize = 16;
     let (mut clean, mut copied) = (String::new(), 0);
     for (start, _) in text.match_indices(PREFIX) {
-        // A key of `encryption.keys` is a secret, too.
-        let secret = start + if text[start..].starts_with(KEY_PREFIX) { KEY_PREFIX.len() } else { PREFIX.len() };
-        let digits = text[secret..].bytes().take_while(u8::is_ascii_hexdigit).count();
-        if digits >= DIGITS_MIN {
+        // A key of `encryption.keys` and a region's invitation are secrets, too.
+        let prefix = [KEY_PREFIX, INVITATION_PREFIX].into_iter().find(|prefix| text[start..].starts_with(prefix));
+        let secret = start + prefix.unwrap_or(PREFIX).len();
+        let is_digit = |byte: &u8| match prefix {
+            Some(INVITATION_PREFIX) => byte.is_ascii_alphanumeric() || b"-_".contains(byte),
+            _ => byte.is_ascii_hexdigit(),
+        };
+        let digits = text[secret..].bytes().take_while(is_digit).count();
+        // The Base64 of an invitation can contain a prefix.
+        if digits >= DIGITS_MIN && start >= copied {
             clean.push_str(&text[copied..start]);
             clean.push_str("[redacted]");
             copied = secret + digits;
