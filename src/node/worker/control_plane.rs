@@ -41,8 +41,8 @@ const DEFAULT: &str = "default";
 /// Id of control frames between nodes. No request has it, so an `Unsupported` for it can be ignored.
 const NO_REQUEST: u64 = u64::MAX;
 
-/// Id of the node's own requests that declare a region.
-const DECLARE_REQUEST: u64 = 1;
+/// Id of the requests of `ControlPlane::request`.
+const OWN_REQUEST: u64 = 1;
 
 /// An effect that `Node` has requested.
 enum Effect {
@@ -246,21 +246,27 @@ impl ControlPlane {
         }
     }
 
-    /// Offers the configured regions to the control plane, which replies at once.
+    /// Offers the configured regions to the control plane.
     fn declare_regions(&mut self, now: Now, endpoint: &Endpoint) {
-        let (node, effects) = (&mut self.node, &mut self.effects);
-        self.regions.retry(&node.view().regions.clone(), |change| {
-            if let Err(reason) = declare::check(&change, &RegionTrust::of(&endpoint.identity()), &node.view().regions) {
+        let mut regions = std::mem::take(&mut self.regions);
+        regions.retry(&self.view().regions, |change| {
+            if let Err(reason) = declare::check(&change, &RegionTrust::of(&endpoint.identity()), &self.view().regions) {
                 return Some(ControlReply::Refused { reason, denied: false });
             }
-            let caller = Caller { link: LinkId::INTERNAL.0, id: DECLARE_REQUEST };
-            let request = ClientControl::RegionChange(Box::new(change));
-            node.handle(now, NodeInput::Client { caller, admin: true, request }, effects);
-            match effects.list.extract_if(.., |effect| matches!(effect, Effect::Reply(to, _) if *to == caller)).next() {
-                Some(Effect::Reply(_, reply)) => Some(reply),
-                _ => None,
-            }
+            self.request(now, ClientControl::RegionChange(Box::new(change)))
         });
+        self.regions = regions;
+    }
+
+    /// Makes a request with an administrator's rights. The control plane replies at once.
+    pub(crate) fn request(&mut self, now: Now, request: ClientControl) -> Option<ControlReply> {
+        let caller = Caller { link: LinkId::INTERNAL.0, id: OWN_REQUEST };
+        self.node.handle(now, NodeInput::Client { caller, admin: true, request }, &mut self.effects);
+        match self.effects.list.extract_if(.., |effect| matches!(effect, Effect::Reply(to, _) if *to == caller)).next()
+        {
+            Some(Effect::Reply(_, reply)) => Some(reply),
+            _ => None,
+        }
     }
 
     /// Warns once if the configured zone or weight differs from the mesh's. A member keeps the values with which it

@@ -312,6 +312,8 @@ pub(crate) async fn run_accept(worker_ref: WorkerRef) {
     while let Some(incoming) = endpoint.accept().await {
         if incoming.is_region() {
             spawn(&worker_ref, crate::worker::regions::accept::run(worker_ref.clone(), incoming));
+        } else if incoming.is_invited() {
+            spawn(&worker_ref, crate::worker::regions::invitation::run(worker_ref.clone(), incoming));
         } else {
             spawn(&worker_ref, greet(worker_ref.clone(), incoming));
         }

@@ -6,11 +6,13 @@
 //! - `table`: the links of one thread. `dial` and `accept` open them, and this file reads them.
 //! - `failure`: why a region cannot be reached, and the fix.
 //! - `declare`: checks the settings of a region, and adds the regions of the configuration.
+//! - `invitation`: links the mesh that presents an invitation.
 
 pub(crate) mod accept;
 pub(crate) mod declare;
 pub(crate) mod dial;
 mod failure;
+pub(crate) mod invitation;
 pub(crate) mod table;
 
 use crate::shared::message::WorkerMessage;
