@@ -2,51 +2,42 @@
 //!
 //! `meshwork dev -- cargo run --example offline_cart`
 
-use meshwork_client::crdts::{CmRDT, Orswot};
+use meshwork_client::crdts::Orswot;
 use meshwork_client::{ActorId, Error, Mesh, Replica};
 use std::collections::BTreeSet;
 
 type Cart = Replica<Orswot<String, ActorId>>;
 
-/// Starts the program on a device. `connect_lazy` does not wait for the mesh.
-fn start() -> Result<(Mesh, Cart), Error> {
+/// Starts the program on a device. `saved` is empty at the first start. `connect_lazy` does not wait for the mesh.
+fn start(saved: &[u8]) -> Result<(Mesh, Cart), Error> {
     let mesh = Mesh::builder().from_env().connect_lazy()?;
     let cart = mesh.namespace("default").replica("cart:42");
+    cart.resume(saved)?;
     Ok((mesh, cart))
 }
 
-fn add(cart: &Cart, item: &str) {
-    cart.update(|set, actor| set.apply(set.add(item.into(), set.read_ctx().derive_add_ctx(actor))));
-}
-
-fn remove(cart: &Cart, item: &str) {
-    cart.update(|set, _| set.apply(set.rm(item.to_owned(), set.contains(&item.to_owned()).derive_rm_ctx())));
-}
-
 fn items(cart: &Cart) -> BTreeSet<String> {
-    cart.read(|set| set.read().val.into_iter().collect())
+    cart.members().into_iter().collect()
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
-    let ((phone_mesh, phone), (laptop_mesh, laptop)) = (start()?, start()?);
-    add(&phone, "milk");
+    let ((phone_mesh, phone), (laptop_mesh, laptop)) = (start(&[])?, start(&[])?);
+    phone.add("milk");
     phone.synced().await?;
     laptop.synced().await?;
 
     // Closing the clients takes both devices offline. The replicas still take edits.
     phone_mesh.close().await;
     laptop_mesh.close().await;
-    add(&phone, "bread");
-    remove(&laptop, "milk");
-    add(&laptop, "tea");
+    phone.add("bread");
+    laptop.remove("milk");
+    laptop.add("tea");
     println!("offline: the phone has {:?}, the laptop has {:?}", items(&phone), items(&laptop));
 
     // A real program writes these bytes to a file, and reads them at its next start.
     let (phone_file, laptop_file) = (phone.save()?, laptop.save()?);
-    let ((phone_mesh, mut phone), (laptop_mesh, mut laptop)) = (start()?, start()?);
-    phone.resume(&phone_file)?;
-    laptop.resume(&laptop_file)?;
+    let ((phone_mesh, mut phone), (laptop_mesh, mut laptop)) = (start(&phone_file)?, start(&laptop_file)?);
 
     let expected = BTreeSet::from(["bread".to_owned(), "tea".to_owned()]);
     for cart in [&mut phone, &mut laptop] {

@@ -19,12 +19,8 @@ fn open(mesh: &Mesh) -> Cart {
     mesh.namespace("carts").replica("42")
 }
 
-fn add(cart: &Cart, item: &str) {
-    cart.update(|set, actor| set.apply(set.add(item.into(), set.read_ctx().derive_add_ctx(actor))));
-}
-
 fn items(cart: &Cart) -> BTreeSet<String> {
-    cart.read(|set| set.read().val.into_iter().collect())
+    cart.members().into_iter().collect()
 }
 
 /// The items that a new replica gets from the mesh.
@@ -66,13 +62,13 @@ async fn check(steps: Vec<(Step, usize, u8)>) {
         let cart = &mut carts[device];
         match step {
             Step::Add => {
-                add(cart, &number.to_string());
+                cart.add(number.to_string());
                 expected.insert(number.to_string());
             }
             Step::Remove => {
                 if let Some(item) = items(cart).pop_first() {
                     expected.remove(&item);
-                    cart.update(|set, _| set.apply(set.rm(item.clone(), set.contains(&item).derive_rm_ctx())));
+                    cart.remove(item);
                 }
             }
             Step::Cut => faults.disconnect(),
@@ -133,7 +129,7 @@ fn an_edit_reaches_another_replica_in_the_background_until_the_mesh_is_closed() 
         let mesh = Mesh::fake();
         let (phone, mut laptop) = (open(&mesh.faults().connect()), open(&mesh));
         laptop.synced().await.unwrap();
-        add(&phone, "milk");
+        phone.add("milk");
         laptop.changed().await.unwrap();
         assert!(items(&laptop).contains("milk"));
         mesh.close().await;
@@ -147,7 +143,7 @@ fn a_replica_writes_an_evicted_value_again_after_its_first_runtime_has_ended() {
     let (mesh, cart) = run(async {
         let mesh = Mesh::fake();
         let cart = open(&mesh);
-        add(&cart, "milk");
+        cart.add("milk");
         cart.synced().await.unwrap();
         (mesh, cart)
     });
@@ -165,7 +161,7 @@ fn a_foreign_or_oversized_value_fails_the_sync_and_no_edit_is_lost() {
         let carts = mesh.namespace("carts");
         carts.set("42", "text").await.unwrap();
         let cart = open(&mesh);
-        add(&cart, "milk");
+        cart.add("milk");
         let fails = async |kind: ErrorKind, words: &str| {
             let error = cart.synced().await.unwrap_err();
             assert!(*error.kind() == kind && error.to_string().contains(words), "{error}");
@@ -176,7 +172,7 @@ fn a_foreign_or_oversized_value_fails_the_sync_and_no_edit_is_lost() {
         fails(ErrorKind::Codec, "the type that wrote").await;
         carts.delete("42").await.unwrap();
         let large = "x".repeat(2 << 20);
-        add(&cart, &large);
+        cart.add(&large);
         fails(ErrorKind::TooLarge, "value_max").await;
         cart.update(|set, _| set.apply(set.rm(large.clone(), set.contains(&large).derive_rm_ctx())));
         cart.synced().await.unwrap();
@@ -197,9 +193,27 @@ fn an_edit_merges_many_siblings_that_together_exceed_the_largest_value() {
             siblings.put("42", MsgPack::encode(&own).unwrap(), &SiblingValues::default()).await.unwrap();
         }
         let cart = open(&mesh);
-        add(&cart, "milk");
+        cart.add("milk");
         cart.synced().await.unwrap();
         assert_eq!((siblings.get("42").await.unwrap().len(), stored(&mesh).await.len()), (1, 102));
+    });
+}
+
+#[test]
+fn a_first_start_resumes_from_empty_bytes_and_its_addition_beats_a_concurrent_removal() {
+    run(async {
+        let mesh = Mesh::fake();
+        let phone = open(&mesh);
+        phone.add("milk");
+        phone.add("tea");
+        phone.synced().await.unwrap();
+        let laptop = open(&mesh);
+        laptop.resume(&[]).unwrap();
+        laptop.add("milk");
+        ["milk", "tea", "absent"].into_iter().for_each(|item| phone.remove(item));
+        phone.synced().await.unwrap();
+        laptop.synced().await.unwrap();
+        assert_eq!(stored(&mesh).await, ["milk".to_owned()].into());
     });
 }
 
@@ -208,12 +222,12 @@ fn a_damaged_or_foreign_saved_replica_is_rejected() {
     run(async {
         let mesh = Mesh::fake();
         let cart = open(&mesh);
-        add(&cart, "milk");
+        cart.add("milk");
         let saved = cart.save().unwrap();
         for at in 0..saved.len() {
             let mut damaged = saved.clone();
             damaged[at] ^= 1;
-            assert!(cart.resume(&damaged).is_err() && cart.resume(&saved[..at]).is_err(), "byte {at}");
+            assert!(cart.resume(&damaged).is_err() && cart.resume(&saved[..at.max(1)]).is_err(), "byte {at}");
         }
         let other_key: Cart = mesh.namespace("carts").replica("43");
         assert!(other_key.resume(&saved).unwrap_err().to_string().contains("another namespace or key"));

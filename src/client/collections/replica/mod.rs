@@ -1,9 +1,10 @@
 //! Local-first replicas: a program keeps a mergeable value in its own memory, and a task syncs it with the mesh.
 //!
 //! This file has the handle. Its reads and edits never wait for the network. `state` holds the value, `sync` is the
-//! task, and `saved` is the format of a saved replica.
+//! task, and `saved` is the format of a saved replica. `set` has the calls for a replicated set.
 
 mod saved;
+mod set;
 mod state;
 mod sync;
 
@@ -40,12 +41,12 @@ impl Namespace {
     /// the mesh, so it also works offline after [`Builder::connect_lazy`](crate::Builder::connect_lazy).
     ///
     /// ```
-    /// use meshwork_client::crdts::{CmRDT, Orswot};
+    /// use meshwork_client::crdts::Orswot;
     /// use meshwork_client::{ActorId, Error, Mesh};
     ///
     /// async fn add_milk(mesh: &Mesh) -> Result<(), Error> {
     ///     let cart = mesh.namespace("carts").replica::<Orswot<String, ActorId>>("42");
-    ///     cart.update(|set, actor| set.apply(set.add("milk".into(), set.read_ctx().derive_add_ctx(actor))));
+    ///     cart.add("milk");
     ///     cart.synced().await
     /// }
     /// ```
@@ -111,9 +112,14 @@ impl<T: Mergeable> Replica<T> {
 
     /// Merges a saved replica of the same namespace and key into this one. This needs no connection.
     ///
+    /// Empty bytes stand for a first start, and change nothing.
+    ///
     /// # Errors
     /// `Codec`: the bytes are damaged, or belong to another key or type. The replica does not change.
     pub fn resume(&self, saved: &[u8]) -> Result<(), Error> {
+        if saved.is_empty() {
+            return Ok(());
+        }
         let (is_unsynced, value) = saved::decode(self.task.name(), saved)?;
         let value = MsgPack::<T>::decode(&Bytes::copy_from_slice(value))
             .map_err(|error| error.with_hint("resume the replica with the type that saved it"))?;
