@@ -25,7 +25,7 @@ pub enum State {
     InSync,
     /// The region answers, and the lag is 10 s or more.
     Behind,
-    /// All entries of a namespace are being offered to the region, or will be.
+    /// All entries of a namespace are being offered to the region or by it, or will be.
     Resyncing,
     /// The region answers, and one side refuses a namespace or some of its entries.
     Refused,
@@ -99,7 +99,7 @@ pub struct LinkedNamespace {
     pub name: String,
     /// Its state on this link.
     pub state: State,
-    /// The reason for `refused`, or for a resync that waits.
+    /// The reason for `refused`, or for a resync that waits or fills this region.
     pub problem: Option<&'static str>,
     /// The age of the oldest write that the region has not confirmed.
     pub lag_ms: u64,
@@ -107,6 +107,8 @@ pub struct LinkedNamespace {
     pub backlog_keys: u64,
     /// Whether the region has yet to confirm the last flush.
     pub is_flush_pending: bool,
+    /// Whether this region may still lack entries of the other one, after a restart or a new link.
+    pub is_catching_up: bool,
     /// The entries that the region has refused.
     pub refused: Vec<Refusal>,
     /// The reasons for which this region has refused entries of the other one in the last 30 s.
@@ -117,6 +119,9 @@ impl LinkedNamespace {
     /// `unreached` is the state of a link without answers.
     fn of(status: &LinkedNamespaceStatus, unreached: Option<State>) -> Self {
         let (state, problem) = match status.state {
+            LinkState::Linked | LinkState::Resyncing if status.is_catching_up => {
+                (State::Resyncing, Some("this region is catching up"))
+            }
             LinkState::Linked if status.lag_ms < BEHIND_FROM_MS => (State::InSync, None),
             LinkState::Linked | LinkState::Other => (State::Behind, None),
             LinkState::Resyncing => (State::Resyncing, None),
@@ -145,6 +150,7 @@ impl LinkedNamespace {
             lag_ms: status.lag_ms,
             backlog_keys: status.backlog_keys,
             is_flush_pending: status.is_flush_pending,
+            is_catching_up: status.is_catching_up,
             refused: refused.collect(),
             refusing: status.refusing.iter().map(|cause| cause.name()).collect(),
         }

@@ -7,6 +7,7 @@
 use super::{RefusalCause, RefusedEntries, RegionId};
 use crate::id::{NamespaceId, NodeId};
 use crate::namespace::retirement::Step;
+use crate::namespace::{Eviction, Namespace};
 use crate::value::Hlc;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,6 +131,26 @@ pub enum LinkState {
     Other,
 }
 
+/// The settings of a namespace that should be equal in all its regions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkedSettings {
+    /// Whether entries are evicted when memory is full.
+    pub evicts: bool,
+    /// The longest expiry in milliseconds.
+    pub ttl_max: Option<u64>,
+    /// The longest value in bytes.
+    pub value_max: u64,
+}
+
+impl LinkedSettings {
+    /// The settings of a namespace in this region.
+    pub fn of(namespace: &Namespace) -> Self {
+        let evicts = namespace.eviction == Eviction::On;
+        Self { evicts, ttl_max: namespace.ttl_max, value_max: namespace.value_max.into() }
+    }
+}
+
 /// One namespace on a link.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -154,6 +175,16 @@ pub struct LinkedNamespaceStatus {
     pub refusing: BTreeSet<RefusalCause>,
     /// A flush of this region keeps older entries of the other one out, until its timestamp has retired.
     pub retirement: Option<FlushRetirement>,
+    /// The time since this mesh has linked the namespace.
+    pub linked_ms: u64,
+    /// This region may lack entries of the other one, until that has ended a full sync. `state` does not show this.
+    pub is_catching_up: bool,
+    /// The settings here and in the region, if they differ.
+    pub differing_settings: Option<(LinkedSettings, LinkedSettings)>,
+    /// The namespace follows the basic merge rules, because the feature `merge-rules` is off in this mesh.
+    pub lacks_merge_rules_here: bool,
+    /// The namespace follows them because the region has not announced that feature.
+    pub lacks_merge_rules_there: bool,
 }
 
 impl LinkedNamespaceStatus {
@@ -167,6 +198,11 @@ impl LinkedNamespaceStatus {
         other.refused.iter().for_each(|(cause, more)| self.refused.entry(*cause).or_default().add(more));
         self.refusing.extend(&other.refusing);
         self.retirement = self.retirement.take().max(other.retirement.clone());
+        self.linked_ms = self.linked_ms.max(other.linked_ms);
+        self.is_catching_up |= other.is_catching_up;
+        self.differing_settings = self.differing_settings.or(other.differing_settings);
+        self.lacks_merge_rules_here |= other.lacks_merge_rules_here;
+        self.lacks_merge_rules_there |= other.lacks_merge_rules_there;
     }
 }
 

@@ -12,7 +12,8 @@ mod table;
 pub use crate::limits::REGIONS_MAX;
 pub(crate) use cause::Cause;
 pub use interface::{
-    FlushRetirement, LinkState, LinkedNamespaceStatus, RegionCommand, RegionInput, RegionReport, RegionStatus,
+    FlushRetirement, LinkState, LinkedNamespaceStatus, LinkedSettings, RegionCommand, RegionInput, RegionReport,
+    RegionStatus,
 };
 pub(crate) use refusals::Recent;
 pub use refusals::{REFUSAL_SHOWN_FOR, RefusalCause, RefusedEntries};

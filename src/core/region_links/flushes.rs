@@ -13,7 +13,7 @@ use crate::features::Feature;
 use crate::id::NamespaceId;
 use crate::namespace::NamespaceTable;
 use crate::namespace::retirement::Stage;
-use crate::region::{LinkStamps, RegionCommand, RegionId, RegionReport};
+use crate::region::{LinkStamps, LinkedSettings, RegionCommand, RegionId, RegionReport};
 use crate::time::Wall;
 use crate::value::{Entry, Hlc, flush_marks};
 use crate::wire::region::{Beat, FlushState};
@@ -179,6 +179,8 @@ impl Flushes<'_> {
             purge: self.stamps.purge,
             flushes: Some(FlushState { mark: self.mark(), crossed, is_pending }),
             has_merge_rules: host.view().is_on(Feature::MergeRules),
+            is_filling: false,
+            settings: self.table.get(namespace).map(LinkedSettings::of),
         };
         // A timestamp from a clock that is ahead waits. It would cover writes and requests that are yet to come.
         let news = |theirs: Hlc, known: Hlc| if theirs > known && theirs.wall() <= wall { theirs } else { Hlc(0) };

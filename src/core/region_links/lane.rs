@@ -4,6 +4,7 @@
 //! may have forgotten such a write, the lane asks the region for a purge after its scan.
 
 use super::backlog::{Backlog, Item, Step, Turn, bytes_of_deltas};
+use super::catch_up::CatchUp;
 use super::confirmations::Confirmations;
 use super::flushes::Flushes;
 use super::full_sync::{Part, Scan};
@@ -11,7 +12,9 @@ use super::{Host, STANDBY};
 use crate::features::Feature;
 use crate::id::{KeyHash, NamespaceId};
 use crate::namespace::SendMode;
-use crate::region::{LinkStamps, LinkState, LinkedNamespaceStatus, Recent, RefusalCause, RefusedEntries, RegionId};
+use crate::region::{
+    LinkStamps, LinkState, LinkedNamespaceStatus, LinkedSettings, Recent, RefusalCause, RefusedEntries, RegionId,
+};
 use crate::time::{Mono, Wall};
 use crate::value::{Hlc, OwnedEntry};
 use crate::view::View;
@@ -39,6 +42,7 @@ pub(super) struct Lane {
     pub(super) mode: SendMode,
     pub(super) backlog: Backlog,
     pub(super) confirmations: Confirmations,
+    pub(super) catch_up: CatchUp,
     /// Standby items wait until then, because another owner is catching up.
     pub(super) standby_from: Mono,
     /// A dropped backlog. Its memory is being freed.
@@ -58,6 +62,8 @@ pub(super) struct Lane {
     retired_at: Option<Hlc>,
     scan: Option<Scan>,
     scan_from: Mono,
+    /// The last full sync began for a new link, or at the region's request.
+    is_scan_awaited: bool,
     /// The region has asked for a purge, which begins after the running scan.
     owes_purge: bool,
     /// The backlog has lost items since the last purge that this lane asked for.
@@ -82,6 +88,7 @@ impl Lane {
             mode,
             backlog: Backlog::default(),
             confirmations: Confirmations::default(),
+            catch_up: CatchUp::default(),
             standby_from: Mono(0),
             dropped: Backlog::default(),
             stamps,
@@ -93,6 +100,7 @@ impl Lane {
             retired_at: None,
             scan: None,
             scan_from: Mono(0),
+            is_scan_awaited: false,
             owes_purge: false,
             has_lost_items: false,
             is_overflowed: false,
@@ -117,6 +125,7 @@ impl Lane {
         self.mode = mode;
         if (stamps.linked > before.linked || stamps.resync > before.resync) && mode == SendMode::Values {
             self.begin_scan(host, host.wall());
+            self.is_scan_awaited = true;
         }
         self.owes_purge |= stamps.purge > before.purge;
         let retired_at = host.view().namespaces.retirement(self.namespace).map_or(Hlc(0), |it| it.done_at);
@@ -157,6 +166,7 @@ impl Lane {
         self.has_lost_items = true;
         self.owes_purge |= self.stamps.purge > Hlc(0);
         self.requests.0 = self.requests.0.max(host.stamp());
+        self.catch_up.on_restart(host.now());
     }
 
     /// Frees a part of a dropped backlog.
@@ -245,6 +255,8 @@ impl Lane {
             purge,
             flushes: None,
             has_merge_rules: host.view().is_on(Feature::MergeRules),
+            is_filling: self.is_filling(),
+            settings: None,
         }
     }
 
@@ -284,14 +296,34 @@ impl Lane {
         }
     }
 
+    fn has_scanned_items(&self) -> bool {
+        self.scanned_since.is_some() && self.backlog.oldest().is_some_and(|at| Some(at) <= self.scanned_since)
+    }
+
+    /// See `Beat::is_filling`.
+    pub(super) fn is_filling(&self) -> bool {
+        let is_offering = self.scan.as_ref().is_some_and(|scan| scan.step == Step::Offer);
+        self.is_scan_awaited && (is_offering || self.has_scanned_items())
+    }
+
+    /// Whether the region has yet to begin or to end a full sync that fills this one.
+    fn is_catching_up(&self, now: Mono) -> bool {
+        let (is_requested, is_running) = match self.answer {
+            Ok(beat) => (self.requests.0.max(self.stamps.linked) > beat.resync, beat.is_filling),
+            // The region has not answered this process yet.
+            Err(LinkState::Linked) => (self.requests.0 > Hlc(0), false),
+            Err(_) => return false,
+        };
+        let is_expected = self.mode == SendMode::Values && (is_requested || self.catch_up.awaits_reports(now));
+        is_expected || is_running || self.catch_up.is_reported(now)
+    }
+
     /// Whether a scan, its items or a request for one are still open.
     pub(super) fn is_in_full_sync(&self) -> bool {
-        let has_scanned =
-            self.scanned_since.is_some() && self.backlog.oldest().is_some_and(|at| Some(at) <= self.scanned_since);
         let adopted = self.answer.map_or((Hlc(0), Hlc(0)), |beat| (beat.resync, beat.purge));
         self.scan.is_some()
             || self.owes_purge
-            || has_scanned
+            || self.has_scanned_items()
             || self.requests.0 > adopted.0
             || self.requests.1 > adopted.1
     }
@@ -311,6 +343,7 @@ impl Lane {
 
     /// Runs about once a second. `is_fetching`: the backlog of other owners has not arrived yet.
     pub(super) fn tick(&mut self, now: Mono, wall: Wall, is_fetching: bool) {
+        self.is_scan_awaited = self.is_filling();
         if !self.is_in_full_sync() {
             self.scanned_since = None;
         }
@@ -333,7 +366,7 @@ impl Lane {
         }
     }
 
-    /// The status of the outgoing side.
+    /// The status, without the entries that this region refuses.
     pub(super) fn status(&self, view: &View, now: Mono, wall: Wall) -> LinkedNamespaceStatus {
         let flushes = self.flushes(view);
         let flush_lag = if flushes.is_pending() { wall.0.saturating_sub(flushes.announced().wall().0) } else { 0 };
@@ -350,6 +383,9 @@ impl Lane {
             _ if self.is_in_full_sync() => LinkState::Resyncing,
             _ => LinkState::Linked,
         };
+        let own_settings = view.namespaces.get(self.namespace).map(LinkedSettings::of);
+        let settings = own_settings.zip(self.answer.ok().and_then(|beat| beat.settings));
+        let has_basic_rules = self.mode == SendMode::Values && self.answer.is_ok() && !self.stamps.has_merge_rules();
         LinkedNamespaceStatus {
             name: view.namespaces.get(self.namespace).map(|namespace| namespace.name.clone()).unwrap_or_default(),
             state,
@@ -359,6 +395,11 @@ impl Lane {
             is_flush_pending: flushes.is_pending(),
             deferred_keys: self.backlog.deferred(None),
             refused,
+            linked_ms: wall.0.saturating_sub(self.stamps.linked.wall().0),
+            is_catching_up: self.is_catching_up(now),
+            differing_settings: settings.filter(|(here, there)| here != there),
+            lacks_merge_rules_here: has_basic_rules && !view.is_on(Feature::MergeRules),
+            lacks_merge_rules_there: has_basic_rules && !self.knows_merge_rules(),
             ..LinkedNamespaceStatus::default()
         }
     }

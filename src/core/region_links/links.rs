@@ -333,12 +333,15 @@ impl Links {
             RegionFrame::Heartbeat { id, founded, namespaces } => {
                 let (is_outdated, mut accepted) = (view.regions.is_outdated(region, founded), BytesMut::new());
                 self.senders.entry(region).and_modify(|sender| sender.incoming = (host.now(), is_outdated));
-                let sender = &self.senders[&region];
                 for beat in Beat::each(namespaces).filter(|_| !is_outdated) {
-                    let Some(lane) = sender.lanes.get(&beat.namespace) else { continue };
+                    let Some(lane) = self.lane(region, beat.namespace) else { continue };
+                    lane.catch_up.on_heartbeat(host.now(), link, beat.is_filling);
+                    let sender = &self.senders[&region];
+                    let lane = &sender.lanes[&beat.namespace];
                     let mut lanes = self.senders.values().filter_map(|sender| sender.lanes.get(&beat.namespace));
                     let is_pending = lanes.any(|lane| lane.region != region && lane.flushes(&view).is_pending());
-                    lane.flushes(&view).adopt(host, region, beat, sender.behind(), is_pending).push_to(&mut accepted);
+                    let adopted = lane.flushes(&view).adopt(host, region, beat, sender.behind(), is_pending);
+                    Beat { is_filling: lane.is_filling(), ..adopted }.push_to(&mut accepted);
                 }
                 let (wall, encoding) = (host.wall(), ItemEncoding::Batch);
                 RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces: &accepted, encoding }.encode()

@@ -7,12 +7,14 @@
 //! - `lane`, `backlog`, `full_sync`, `confirmations`: one namespace on one link
 //! - `sender`, `window`: the outgoing link
 //! - `importer`: the incoming links
+//! - `catch_up`: whether another region is still filling this one
 //! - `fetch`: the backlog of a new owner
 //! - `flushes`, `retiring`: the flushes that cross a link, and those that stay local
 //!
 //! These parts reach the rest of the shard only through `Host`.
 
 mod backlog;
+mod catch_up;
 mod confirmations;
 mod fetch;
 mod flushes;

@@ -7,7 +7,7 @@ use super::batch;
 use super::frame::{DecodeError, Decoder, ENTRY_FIELDS, Encoder, FrameType};
 use crate::{
     id::{KeyHash, NamespaceId},
-    region::RegionId,
+    region::{LinkedSettings, RegionId},
     time::Wall,
     value::{Entry, Hlc, Version},
 };
@@ -210,6 +210,10 @@ pub struct Beat {
     pub flushes: Option<FlushState>,
     /// The feature `merge-rules` is on in the sender's mesh.
     pub has_merge_rules: bool,
+    /// The sending shard runs a full sync for a new link, or at the receiver's request.
+    pub is_filling: bool,
+    /// Only in answers. `None`: also if the sender's version does not report them.
+    pub settings: Option<LinkedSettings>,
 }
 
 /// The flushes of a namespace in the region that answers a heartbeat.
@@ -224,14 +228,17 @@ pub struct FlushState {
 }
 
 impl Listed<'_> for Beat {
-    const FIELDS: u32 = 10;
+    const FIELDS: u32 = 16;
 
     fn write(&self, encoder: &mut Encoder<'_>) {
         encoder.uint(self.namespace.0.into()).uint(self.flushed.0).uint(self.flush_known.0);
         encoder.uint(self.resync.0).uint(self.purge.0);
         let FlushState { mark, crossed, is_pending } = self.flushes.unwrap_or_default();
         encoder.uint(self.flushes.is_some().into()).uint(mark.0).uint(crossed.0).uint(is_pending.into());
-        encoder.uint(self.has_merge_rules.into());
+        encoder.uint(self.has_merge_rules.into()).uint(self.is_filling.into());
+        let LinkedSettings { evicts, ttl_max, value_max } = self.settings.unwrap_or_default();
+        encoder.uint(self.settings.is_some().into()).uint(evicts.into());
+        encoder.uint(ttl_max.is_some().into()).uint(ttl_max.unwrap_or(0)).uint(value_max);
     }
 
     fn read(decoder: &mut Decoder<'_>) -> Result<Self, DecodeError> {
@@ -242,7 +249,10 @@ impl Listed<'_> for Beat {
         let has_flushes = next()? != 0;
         let flushes = FlushState { mark: Hlc(next()?), crossed: Hlc(next()?), is_pending: next()? != 0 };
         let (flushes, has_merge_rules) = (has_flushes.then_some(flushes), next()? != 0);
-        Ok(Self { namespace, flushed, flush_known, resync, purge, flushes, has_merge_rules })
+        let (is_filling, has_settings, evicts) = (next()? != 0, next()? != 0, next()? != 0);
+        let (ttl_max, value_max) = ((next()? != 0).then_some(next()?), next()?);
+        let settings = has_settings.then_some(LinkedSettings { evicts, ttl_max, value_max });
+        Ok(Self { namespace, flushed, flush_known, resync, purge, flushes, has_merge_rules, is_filling, settings })
     }
 }
 

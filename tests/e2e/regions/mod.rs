@@ -6,3 +6,4 @@ mod link_errors;
 mod local_flushes;
 mod refusals;
 mod trust;
+mod warnings;

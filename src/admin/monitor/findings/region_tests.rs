@@ -100,6 +100,24 @@ fn each_fault_of_a_link_is_one_warning_with_its_fix() {
     faults.into_iter().for_each(assert_one_warning);
 }
 
+#[test]
+fn missing_entries_and_basic_merge_rules_are_warnings_unless_the_link_is_new() {
+    fn old(link: &mut RegionStatus) -> &mut LinkedNamespaceStatus {
+        link.namespaces[0].linked_ms = 10_000;
+        &mut link.namespaces[0]
+    }
+    let faults: [Fault; 3] = [
+        (|link| old(link).is_catching_up = true, "region_catching_up", State::Resyncing, &["with us", "of carts"]),
+        (|link| old(link).lacks_merge_rules_here = true, "region_merge_rules", State::InSync, &["finalize` here"]),
+        (|link| old(link).lacks_merge_rules_there = true, "region_merge_rules", State::InSync, &["finalize` in us"]),
+    ];
+    faults.into_iter().for_each(assert_one_warning);
+    assert_eq!(all(&linked(|link| link.namespaces[0].lacks_merge_rules_there = true)), []);
+    let new = linked(|link| link.namespaces[0].is_catching_up = true);
+    assert_eq!(all(&new), []);
+    assert_eq!(regions::resyncs(&new), ["this region is catching up with us in carts"]);
+}
+
 /// A change of a healthy link, with the rule, the state and some words that it must give.
 type Fault = (fn(&mut RegionStatus), &'static str, State, &'static [&'static str]);
 

@@ -8,10 +8,12 @@ use crate::manage::regions::summed;
 use crate::monitor::regions::{BEHIND_FROM_MS, cause_words, is_cut_off, is_one_way, lag_words};
 use crate::units;
 use meshwork_core::namespace::Namespace;
-use meshwork_core::region::{LinkState, LinkedNamespaceStatus, RefusalCause, Region, RegionStatus};
+use meshwork_core::region::{LinkState, LinkedNamespaceStatus, LinkedSettings, RefusalCause, Region, RegionStatus};
 
 /// The lag in milliseconds from which `check` warns. The alert `MeshworkRegionLags` has the same limit.
 const LAG_FROM_MS: u64 = 60_000;
+/// A namespace has this many milliseconds after its link to catch up, and to agree on the merge rules.
+const NEW_LINK_MS: u64 = 10_000;
 
 const CLOCK_FIX: &str = "check the time service (NTP) of both regions, and set the wrong clocks right";
 
@@ -25,7 +27,8 @@ const LINK_RULES: [(&str, LinkRule); 4] = [
     ("region_clock", clock),
 ];
 /// The faults of the way from the region to this one.
-const INCOMING_RULES: [(&str, LinkRule); 2] = [("region_one_way", one_way), ("region_old_data", old_data)];
+const INCOMING_RULES: [(&str, LinkRule); 3] =
+    [("region_one_way", one_way), ("region_old_data", old_data), ("region_catching_up", catching_up)];
 
 /// The findings of all links.
 pub(super) fn all(mesh_status: &MeshStatus) -> Vec<Finding> {
@@ -45,6 +48,8 @@ pub(super) fn all(mesh_status: &MeshStatus) -> Vec<Finding> {
         }
         found.extend(causes.into_iter().chain(INCOMING_RULES.into_iter().filter_map(apply)));
         found.extend(here.into_iter().flatten());
+        found.extend(link.namespaces.iter().filter_map(|namespace| differing_settings(&link, namespace)));
+        found.extend(apply(("region_merge_rules", basic_merge_rules)));
     }
     found
 }
@@ -143,9 +148,59 @@ fn old_data(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
     link.is_outdated.then(|| Finding::warning(what, fix))
 }
 
-/// The names of the link's namespaces in this state; `None` if there is none.
+fn catching_up(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
+    // Waiting does not help against refused entries, which have their own findings.
+    let namespaces = names_of(link, |it| it.is_catching_up && it.linked_ms >= NEW_LINK_MS && it.refusing.is_empty())?;
+    let what = format!("this region is catching up with {}, so reads of {namespaces} can miss entries", link.name);
+    let fix = "wait until `meshwork region status` shows `in sync` before you send clients here";
+    Some(Finding::warning(what, fix.to_owned()))
+}
+
+/// The name and the exact value of each setting.
+fn setting_words(settings: LinkedSettings) -> [(&'static str, String); 3] {
+    let duration = |ms: u64| format!("{} s", ms as f64 / 1000.0);
+    [
+        ("eviction", if settings.evicts { "on" } else { "none" }.to_owned()),
+        ("ttl_max", settings.ttl_max.map_or_else(|| "unlimited".to_owned(), duration)),
+        ("value_max", format!("{} bytes", settings.value_max)),
+    ]
+}
+
+fn differing_settings(link: &RegionStatus, namespace: &LinkedNamespaceStatus) -> Option<Finding> {
+    let (region, name, (here, there)) = (&link.name, &namespace.name, namespace.differing_settings?);
+    let (mut differences, mut flags) = (Vec::new(), Vec::new());
+    for ((setting, here), (_, there)) in setting_words(here).into_iter().zip(setting_words(there)) {
+        if here != there {
+            differences.push(format!("{setting} is {here} here and {there} there"));
+            flags.push(format!("--{}", setting.replace('_', "-")));
+        }
+    }
+    let what = format!("the settings of {name} differ in the region {region}: {}", differences.join(", "));
+    let fix = format!("run `meshwork namespace set {name}` with the same {} in both regions", flags.join(", "));
+    Some(Finding { rule: "region_settings", ..Finding::warning(what, fix) })
+}
+
+fn basic_merge_rules(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
+    let name = &link.name;
+    let namespaces =
+        names_of(link, |it| (it.lacks_merge_rules_here || it.lacks_merge_rules_there) && it.linked_ms >= NEW_LINK_MS)?;
+    let here = link.namespaces.iter().any(|it| it.lacks_merge_rules_here).then(|| "here".to_owned());
+    let there = link.namespaces.iter().any(|it| it.lacks_merge_rules_there).then(|| format!("in {name}"));
+    let places = here.into_iter().chain(there).collect::<Vec<_>>().join(" and ");
+    let what = format!(
+        "the feature merge-rules is off {places}, so the basic merge rules apply to {namespaces} on the link to \
+         {name}, and can lose concurrent additions and renewals"
+    );
+    Some(Finding::warning(what, format!("upgrade all nodes and run `meshwork upgrade finalize` {places}")))
+}
+
 fn in_state(link: &RegionStatus, state: LinkState) -> Option<String> {
-    let names: Vec<&str> = link.namespaces.iter().filter(|it| it.state == state).map(|it| it.name.as_str()).collect();
+    names_of(link, |it| it.state == state)
+}
+
+/// The names of the link's namespaces that pass a test; `None` if there is none.
+fn names_of(link: &RegionStatus, test: impl Fn(&LinkedNamespaceStatus) -> bool) -> Option<String> {
+    let names: Vec<&str> = link.namespaces.iter().filter(|it| test(it)).map(|it| it.name.as_str()).collect();
     (!names.is_empty()).then(|| names.join(", "))
 }
 
@@ -271,7 +326,10 @@ fn resync(link: &RegionStatus) -> Option<String> {
 
 /// The running resyncs. They are progress, and no findings.
 pub(in crate::monitor) fn resyncs(mesh_status: &MeshStatus) -> Vec<String> {
-    summed(&mesh_status.asked).iter().filter_map(resync).collect()
+    let incoming = |link: &RegionStatus| {
+        Some(format!("this region is catching up with {} in {}", link.name, names_of(link, |it| it.is_catching_up)?))
+    };
+    summed(&mesh_status.asked).iter().flat_map(|link| [resync(link), incoming(link)]).flatten().collect()
 }
 
 /// Reports namespaces that name a region which is not among the `linked` ones.
