@@ -40,13 +40,7 @@ impl ExpiryQueue {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sets the deadline of a key. Returns `false` if the queue is full.
-    pub(crate) fn set(&self, database: usize, key: &Bytes, after: Duration) -> bool {
-        self.forget(&(database, key.clone()));
-        self.set_if_earlier(database, key, after)
-    }
-
-    /// Like `set`, but keeps an earlier deadline.
+    /// Sets the deadline of a key, unless it has an earlier one. Returns `false` if the queue is full.
     pub(crate) fn set_if_earlier(&self, database: usize, key: &Bytes, after: Duration) -> bool {
         // Copy the key, so that it does not pin the receive buffer.
         let entry = (database, Bytes::copy_from_slice(key));
@@ -74,6 +68,11 @@ impl ExpiryQueue {
 
     /// Waits for the next deadline, and returns its key.
     pub(crate) async fn next(&self) -> DatabaseKey {
+        self.next_with_deadline().await.1
+    }
+
+    /// Like `next`, and also returns the deadline.
+    pub(crate) async fn next_with_deadline(&self) -> (Instant, DatabaseKey) {
         loop {
             let first = self.lock().due.first().map(|(at, _)| *at);
             let due = async {
@@ -88,10 +87,10 @@ impl ExpiryQueue {
             }
             let mut keys = self.lock();
             if keys.due.first().is_some_and(|(at, _)| *at <= Instant::now())
-                && let Some((_, entry)) = keys.due.pop_first()
+                && let Some((at, entry)) = keys.due.pop_first()
             {
                 keys.of.remove(&entry);
-                return entry;
+                return (at, entry);
             }
         }
     }
@@ -106,7 +105,8 @@ mod tests {
         let due = ExpiryQueue::default();
         let begun = Instant::now();
         for (key, after) in [("late", 30), ("moved", 10), ("gone", 15), ("early", 5), ("moved", 20)] {
-            assert!(due.set(1, &key.into(), Duration::from_millis(after)));
+            due.forget(&(1, key.into()));
+            assert!(due.set_if_earlier(1, &key.into(), Duration::from_millis(after)));
         }
         due.forget(&(1, "gone".into()));
         assert!(due.set_if_earlier(1, &"moved".into(), Duration::from_secs(9)), "it is due earlier");

@@ -6,7 +6,7 @@
 
 use crate::commands::events::{EventClass, EventRule, KeyEvent, TtlChange};
 use crate::commands::row::Command;
-use crate::pubsub::expiry_queue::ExpiryQueue;
+use crate::pubsub::expired_keys::ExpiredKeys;
 use crate::pubsub::{Broker, commands};
 use crate::resp::reply::Reply;
 use bytes::Bytes;
@@ -19,8 +19,6 @@ use std::{
 const CLASSES: &[u8] = b"g$lshzxetdnmKE";
 /// The classes that `A` stands for.
 const ALL: &[u8] = b"g$lshzxetd";
-/// The margin by which the mesh time may lag this machine's clock.
-const CLOCK_LAG: Duration = Duration::from_millis(20);
 
 /// The bits of `K` and `E`, the last two classes. Without one of them no message is sent.
 const CHANNELS: u32 = 0b11 << (CLASSES.len() - 2);
@@ -57,7 +55,7 @@ const REMOVALS: &[&str] = &["hdel", "lpop", "lrem", "ltrim", "rpop", "spop", "sr
 #[derive(Default)]
 pub(crate) struct KeyspaceEvents {
     wanted: AtomicU32,
-    expiring: ExpiryQueue,
+    expiring: ExpiredKeys,
 }
 
 impl KeyspaceEvents {
@@ -180,33 +178,23 @@ impl KeyspaceEvents {
 
     fn watch(&self, database: usize, key: &Bytes, after: Duration) {
         if self.wants(EventClass::Expired) {
-            // If the queue is full, this key gets no `expired` event.
-            self.expiring.set(database, key, after + CLOCK_LAG);
+            self.expiring.watch(database, key, after);
         } else {
             self.forget(database, key);
         }
     }
 
     fn forget(&self, database: usize, key: &Bytes) {
-        self.expiring.forget(&(database, key.clone()));
+        self.expiring.forget(database, key);
     }
 
     /// Publishes `expired` events until the gateway stops.
     pub(crate) async fn publish_expired(&self, broker: &Broker) {
-        loop {
-            let (database, key) = self.expiring.next().await;
+        let publish = |database, key: &Bytes| {
             broker.refresh_event_classes();
-            // After an error the event is dropped, because delivery is at most once.
-            match broker.namespace(database).get_entry(&key).await {
-                Ok(None) => self.send(broker, database, EventClass::Expired, "expired", &key),
-                Ok(Some(entry)) => {
-                    if let Some(left) = entry.ttl_left() {
-                        self.watch(database, &key, left);
-                    }
-                }
-                Err(_) => {}
-            }
-        }
+            self.send(broker, database, EventClass::Expired, "expired", key);
+        };
+        self.expiring.run(broker, publish).await;
     }
 }
 

@@ -5,6 +5,7 @@
 //! `remote_counts` tell each gateway how many subscribers the others have.
 
 pub(crate) mod commands;
+mod expired_keys;
 mod expiry_queue;
 pub(crate) mod keyspace_events;
 pub(crate) mod new_keys;

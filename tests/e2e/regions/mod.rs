@@ -2,6 +2,7 @@
 
 mod balancer;
 mod exchange;
+mod expired_events;
 mod link_errors;
 mod local_flushes;
 mod refusals;
