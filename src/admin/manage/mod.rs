@@ -1,9 +1,11 @@
 //! The changes that an operator can make. Each can describe its effect before it is applied, for dry runs.
 //!
 //! [`changes`] covers nodes and the layout, [`namespaces`] and [`settings`] cover namespaces, and [`regions`] the
-//! links to other regions. [`relink`] links a namespace again. [`upgrade`] finishes a rolling upgrade.
+//! links to other regions. [`invitations`] links two meshes at once, and [`relink`] links a namespace again.
+//! [`upgrade`] finishes a rolling upgrade.
 
 pub mod changes;
+pub mod invitations;
 pub mod namespaces;
 pub mod regions;
 pub mod relink;

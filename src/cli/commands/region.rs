@@ -2,6 +2,8 @@
 //!
 //! `meshwork_admin::manage::regions` makes the changes.
 
+mod invitation;
+
 use crate::args::{ChangeArgs, ClientArgs};
 use crate::error::Failure;
 use crate::output::{self, Output};
@@ -15,6 +17,16 @@ use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RegionCommand {
+    /// Print an invitation with which another mesh links itself to this one
+    ///
+    /// The invitation is a secret, works once, and pins this mesh's authority. Nothing changes until the other mesh
+    /// runs `meshwork region accept`.
+    Invite(invitation::InviteArgs),
+    /// Accept an invitation: add the region and link its namespaces, in both meshes
+    ///
+    /// This machine must reach a node of the inviting mesh over UDP. Missing namespaces get that mesh's kind, eviction,
+    /// TTL settings, value limit and send mode.
+    Accept(invitation::AcceptArgs),
     /// Link another region, or change its seeds or authority; that region must add this one, too
     ///
     /// Here --seeds and --ca describe the other region. The command reaches this mesh through its context, its
@@ -83,6 +95,8 @@ pub(super) const THIS_MESH: &str = "Connection to this mesh";
 /// `meshwork region`.
 pub(crate) async fn run(command: RegionCommand, output: Output) -> Result<(), Failure> {
     match command {
+        RegionCommand::Invite(args) => invitation::invite(args, output).await,
+        RegionCommand::Accept(args) => invitation::accept(args, output).await,
         RegionCommand::Add(args) => add(args, output).await,
         RegionCommand::Status(client) => {
             let regions = links::of(&connect::connect(&client).await?).await?;

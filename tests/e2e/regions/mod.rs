@@ -3,6 +3,7 @@
 mod balancer;
 mod exchange;
 mod expired_events;
+mod invitations;
 mod link_errors;
 mod local_flushes;
 mod refusals;
