@@ -66,6 +66,16 @@ CASES = [
     Case("", "HSETNX f 100, HINCRBY f 1", "HSETNX f 100, HINCRBY f 2", {"HGET f": "103"}),
     Case("ZADD 1 m", "ZADD GT 100 m", "ZADD GT 40 m, ZADD GT 50 m", {"ZSCORE m": "100"}),
     Case("", "ZADD LT 10 m", "ZADD LT 60 m, ZADD LT 50 m", {"ZSCORE m": "10"}),
+    Case("ZADD GT 1 m", "ZADD GT 100 m", "ZINCRBY 1 m, ZADD GT 50 m", {"ZSCORE m": "100"}),
+    Case("", "ZADD GT 100 m", "ZADD NX 0 m, ZADD GT 500 m", {"ZSCORE m": "500"}),
+    Case("SET v", "SET w", "SET 5, INCR", {"GET": "6"}),
+    Case("SET v", "SET w", "DEL, GET", {"GET": None}),
+    Case("", "SET w", "DEL", {"GET": None}),
+    Case("SET v", "EXPIREAT 4000000000", "SET w KEEPTTL", {"GET": "w", "EXPIRETIME": 4000000000}),
+    Case("", "DEL, INCR", "INCR, EXPIREAT 4000000000", {"GET": "2", "EXPIRETIME": 4000000000}),
+    Case("", "SET text", "SET 1 NX EXAT 4000000000", {"GET": "1", "EXPIRETIME": 4000000000}),
+    Case("HSET f 1, HDEL f", "HINCRBY f 1, EXPIREAT 4000000000", "HINCRBY f 1", {"EXPIRETIME": 4000000000}),
+    Case("ZADD 1 m", "ZADD XX 1e300 m, ZINCRBY -1e300 m, ZINCRBY 5 m", "", {"ZSCORE m": "5"}),
     Case("SETBIT 0 1", "SETBIT 1 1, SETBIT 2 1", "SETBIT 3 1", {"BITCOUNT": 2, "GETBIT 3": 1}),
 ]
 

@@ -66,7 +66,8 @@ def start_apps(stack: contextlib.ExitStack, regions: list[Region], script: pathl
     for region in regions:
         for node in range(3):
             ports = [APP_PORT + node, REDIS_PORT + 10 * node, IDLE_SECONDS]
-            app = subprocess.Popen([*region.inside(None), "node", script, *map(str, ports)], stdout=subprocess.PIPE)
+            command = [*region.inside(None), "node", str(script), *map(str, ports)]
+            app = subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True)
             stack.callback(end, app)
             if not (app.stdout and app.stdout.readline()):
                 raise Failed("the app did not start")

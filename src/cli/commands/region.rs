@@ -157,7 +157,7 @@ async fn add(args: AddArgs, output: Output) -> Result<(), Failure> {
 
 fn text_of(all: &Regions, is_wide: bool) -> String {
     if all.regions.is_empty() {
-        return "no region is linked; `meshwork region add` links one".to_owned();
+        return "no region is linked; `meshwork region invite` or `region add` links one".to_owned();
     }
     let mut parts = vec![links_table(&all.regions, is_wide)];
     if all.regions.iter().any(|link| !link.namespaces.is_empty()) {

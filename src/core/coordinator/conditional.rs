@@ -24,7 +24,7 @@ use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::region::Cause;
 use crate::replica::{Advance, Stamp};
-use crate::storage::{LocalCopy, is_flushed};
+use crate::storage::{LocalCopy, Lookup, is_flushed};
 use crate::transaction::step::{self, Step, Urgency};
 use crate::value::crdt::counted;
 use crate::value::field_expiry::is_read_of;
@@ -166,6 +166,11 @@ impl Coordinator {
         let joined = is_held.then(|| merge_found(cx, subject, found, known)).flatten();
         let joined = joined.as_ref().map(OwnedEntry::as_entry);
         let current = joined.as_ref().or(since).or(found);
+        // The ghost of another region's invalidation stands for a delete, so no write of the old value may pass it.
+        let minds_ghosts = !has_merge_rules
+            && (subject.options.derived || matches!(conditional.change, ConditionalOp::Touch { .. }))
+            && cx.replica.is_linked(subject.namespace);
+        let current = current.filter(|entry| !minds_ghosts || !has_newer_ghost(cx, subject, entry.version));
         let live = current.filter(|entry| entry.is_live(wall));
         let met = match conditional.condition {
             Condition::Always => true,
@@ -222,7 +227,8 @@ impl Coordinator {
                 }
             },
         };
-        if let (true, Some(value), Ok(expiry)) = (has_merge_rules, value, &expiry)
+        if let (Some(value), Ok(expiry)) = (value, &expiry)
+            && (has_merge_rules || Kind::of_value(value) == Some(Kind::String))
             && let Some(bytes) = &merge_rules::mutation_for(subject, conditional, live, (value, *expiry), wall)
         {
             let input = MutationInput { bytes, new_ttl: Ttl::Default, found: current, known, proof };
@@ -237,7 +243,8 @@ impl Coordinator {
             | ConditionalOp::Mutate { .. }
             | ConditionalOp::Step { .. } => proof.advance_of_replacement(),
         };
-        let stamp = if live.is_some() { Stamp::After(known, advance) } else { Stamp::Newest };
+        let stamp =
+            live.map_or(Stamp::Newest, |live| Stamp::After(if minds_ghosts { live.version } else { known }, advance));
         let new = expiry.map(|expiry| NewWrite { stamp, ..NewWrite::plain(value, expiry) });
         let cause = if conditional.condition == Condition::IfAbsent { Cause::Fill } else { Cause::Write };
         cx.export(Cause::Write);
@@ -321,6 +328,10 @@ impl Coordinator {
         let begun = self.route(cx, origin, &Classified::new(&request, subject.hash), decider, out);
         on_begun(cx, origin, begun, out);
     }
+}
+
+fn has_newer_ghost(cx: &Context, subject: &RequestKey, version: Version) -> bool {
+    matches!(cx.replica.peek(subject.slot, subject.hash, &subject.key), Lookup::Ghost(ghost) if wins(ghost, version))
 }
 
 /// The local entry, if it is newer than `found` and than `read`, the local version when the read began. Usually it

@@ -173,7 +173,11 @@ pub(super) fn apply_mutation(
         Body::Value(value) => latest_run(value, at.actor).map(|(_, last)| last).filter(|last| *last != entry.version),
         Body::Tombstone => None,
     });
-    let base = Base { entry, wall, forgotten, ours, resumes, merge_time, expires_at: new_key.of(Hlc::at(wall)) };
+    let reclaims_fields =
+        merge_time.is_some() && mutation == Mutation { kind: Kind::Hash, change: MutationOp::Reclaim };
+    let expired_by = if reclaims_fields { wall - cx.replica.field_grace(slot) } else { wall };
+    let base =
+        Base { entry, wall: expired_by, forgotten, ours, resumes, merge_time, expires_at: new_key.of(Hlc::at(wall)) };
     let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
     let is_own = joined.is_empty() && entry.map(|it| it.version) == own.map(|it| it.version);
     if let Some(query) = mutation.snapshot_query() {

@@ -413,7 +413,10 @@ impl Links {
                 let partitions: Vec<_> =
                     partitions.as_chunks().0.iter().map(|it| PartitionId(u16::from_be_bytes(*it))).collect();
                 let copies = self.copies(host);
-                let is_complete = !self.lanes().any(Lane::is_in_full_sync)
+                // The asking owner may have had the only copy of an import that this one has not resynced yet.
+                let is_syncing =
+                    |lane: &Lane| partitions.iter().any(|it| host.is_synced(lane.namespace, *it) == Some(false));
+                let is_complete = !self.lanes().any(|lane| lane.is_in_full_sync() || is_syncing(lane))
                     && !partitions.iter().any(|partition| self.fetch.lacks(*partition, &copies));
                 let (items, next) = self.part(&partitions, host.config().partitions, start);
                 host.send(

@@ -7,6 +7,10 @@ use crate::{
     value::{Body, Entry, Version, join::wins},
     wire::peer::KeyRef,
 };
+use std::time::Duration;
+
+/// An expired field waits this long for a renewal. A link that takes longer counts as lagging.
+const FIELD_GRACE: Duration = Duration::from_secs(30);
 
 impl Replica {
     /// Sets which namespaces are linked to other regions, and which of them follow the merge rules.
@@ -30,6 +34,11 @@ impl Replica {
     #[inline]
     pub(crate) fn has_merge_rules(&self, namespace: NamespaceId) -> bool {
         self.rules(namespace).is_some_and(|rules| rules.has_merge_rules)
+    }
+
+    /// How long an expired field stays under the merge rules, before it is reclaimed.
+    pub(crate) fn field_grace(&self, slot: NamespaceSlot) -> Duration {
+        if self.table.has_memory_for_expired(slot) { FIELD_GRACE } else { Duration::ZERO }
     }
 
     /// Sets the namespaces in which another region may have renewals that have not arrived.

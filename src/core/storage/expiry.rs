@@ -124,10 +124,14 @@ impl Memtable {
             || (!stuck && self.is_high())
     }
 
-    /// Whether a namespace keeps its expired values and fields now. They must not make a write fail.
+    /// Whether a namespace keeps its expired values and fields now.
     pub(super) fn awaits_renewals(&self, slot: NamespaceSlot) -> bool {
-        let has_memory = || self.unevictable_usage().bytes < self.limit() / 2 && !self.is_nearly_refusing(slot);
-        self.is_lagging(slot) && (self.is_evictable(slot.0) || has_memory())
+        self.is_lagging(slot) && self.has_memory_for_expired(slot)
+    }
+
+    /// Whether expired values and fields may stay in a namespace. They must not make a write fail.
+    pub(crate) fn has_memory_for_expired(&self, slot: NamespaceSlot) -> bool {
+        self.is_evictable(slot.0) || self.unevictable_usage().bytes < self.limit() / 2 && !self.is_nearly_refusing(slot)
     }
 
     /// Whether another region may have renewed this record after its expiry.

@@ -4,6 +4,7 @@
 //! A put is a join: the larger version stays, and keeps the other's expiry as `hold_until`. A put first frees memory,
 //! which may move or evict any record, even the old one of the same key. So it looks up handles again afterwards.
 
+mod exporting;
 mod overwrite;
 
 use super::actors::Actors;
@@ -11,7 +12,7 @@ use super::changes::{Changed, Changes};
 use super::demotion::Cold;
 use super::eviction::TOMBSTONE_SHARE;
 use super::expiry::Sweep;
-use super::exports::{ExportKind, ExportList, Exports};
+use super::exports::Exports;
 use super::ghosts::Ghosts;
 use super::index::{Index, Placement, SEVERAL};
 use super::large::Collections;
@@ -844,58 +845,5 @@ impl Memtable {
     #[inline]
     pub(crate) fn is_unchanged(&self) -> bool {
         !self.changes.has_keys()
-    }
-
-    /// Sets whether the changes of a namespace are exported.
-    pub(crate) fn set_linked(&mut self, slot: NamespaceSlot, is_linked: bool) {
-        self.exports.set_linked(slot, is_linked);
-    }
-
-    /// Sets the namespaces whose expired typed values stay (`expiry`).
-    pub(crate) fn set_lagging(&mut self, lagging: Vec<NamespaceSlot>) {
-        self.exports.lagging = lagging;
-    }
-
-    pub(super) fn is_lagging(&self, slot: NamespaceSlot) -> bool {
-        self.exports.lagging.contains(&slot)
-    }
-
-    /// Notes `entry` for export if `put` has stored it. Returns `put`.
-    #[inline]
-    fn exported(&mut self, put: Put, slot: NamespaceSlot, hash: u64, key: &[u8], entry: &Entry<'_>) -> Put {
-        let is_linked = self.exports.is_linked(slot);
-        if is_linked && matches!(put, Put::Applied { .. }) && !self.is_quiet() && self.restoring.is_none() {
-            let kind = if entry.body == Body::Tombstone { ExportKind::Tombstone } else { ExportKind::Value };
-            self.note_export(slot, KeyHash(hash), key, entry, kind);
-        }
-        put
-    }
-
-    /// Notes a change for export.
-    pub(crate) fn note_export(
-        &mut self,
-        slot: NamespaceSlot,
-        hash: KeyHash,
-        key: &[u8],
-        entry: &Entry<'_>,
-        kind: ExportKind,
-    ) {
-        self.exports.note(slot, hash, key, entry, kind);
-    }
-
-    /// Attaches a write with deltas to the export that it has just made.
-    pub(crate) fn note_deltas(&mut self, hash: KeyHash, write: &Entry<'_>) {
-        self.exports.attach_deltas(hash, write);
-    }
-
-    /// Whether exports were noted.
-    #[inline]
-    pub(crate) fn has_exports(&self) -> bool {
-        !self.exports.is_empty()
-    }
-
-    /// Takes the exports, oldest first.
-    pub(crate) fn take_exports(&mut self) -> ExportList {
-        self.exports.take()
     }
 }

@@ -7,11 +7,11 @@
 
 mod derived_string;
 
-use super::Limits;
 use super::changes::{Changes, Mark, NetChanges, Position, change_bytes, next_change, put_change};
 use super::effect::Effect;
 use super::remote::{Tried, Try};
 use super::step::{Revision, Rules, Step};
+use super::{Access, Limits};
 use crate::id::ActorId;
 use crate::limits::EXPIRES_MS_MAX;
 use crate::time::Wall;
@@ -107,8 +107,10 @@ pub struct Draft {
     may_be_evicted: bool,
     /// A delete has no effect, because the base has no value.
     skips_delete: bool,
-    /// The program has read the value, and not only its metadata.
-    was_read: bool,
+    /// The program that has used the draft last, and the most that it has seen of the base.
+    seen: (Option<u32>, Access),
+    /// A write has not depended on the base. Under the merge rules it must win over earlier writes of other regions.
+    has_plain_write: bool,
     /// `None` unless the merge rules apply, and the key is a string or absent.
     derived_string: Option<Box<DerivedString>>,
 }
@@ -146,7 +148,8 @@ impl Draft {
         let is_string = || base.is_some() && current.as_ref().is_none_or(|stored| string::is_string(&stored.value));
         Self {
             derived_string: (setting.rules.has_merge_rules && is_string()).then(Box::default),
-            was_read: false,
+            seen: (None, Access::Read),
+            has_plain_write: false,
             setting,
             base,
             base_bytes: content_bytes(current.as_ref()),
@@ -176,9 +179,12 @@ impl Draft {
         Self { skips_delete, ..self }
     }
 
-    /// Records whether the program reads the value now.
-    pub(super) fn note_use(&mut self, reads_value: bool) -> &mut Self {
-        self.was_read |= reads_value;
+    /// Records an access by the program with this number.
+    #[inline]
+    pub(super) fn note_use(&mut self, program: u32, access: Access) -> &mut Self {
+        if self.seen.0 != Some(program) || self.seen.1 == Access::Overwrite || access == Access::Read {
+            self.seen = (Some(program), access);
+        }
         self
     }
 
@@ -281,6 +287,9 @@ impl Draft {
         if Kind::of_value(&value).is_some() {
             return Err(DraftError::Invalid("the value begins like a hash, set or counter: write another value"));
         }
+        if self.setting.rules.has_merge_rules && self.seen.1 == Access::Overwrite {
+            (self.has_plain_write, self.start, self.derived_string) = (true, Start::Replace, None);
+        }
         let derived = self.derive_string(class, &value, ttl != Ttl::Keep);
         self.forget_changes();
         self.derived_string = derived;
@@ -290,9 +299,13 @@ impl Draft {
         Ok(())
     }
 
-    /// Deletes the value. A key that may be evicted gets a tombstone too, which removes its remaining copies.
+    /// Deletes the value. A key that may be evicted gets a tombstone too, which removes its remaining copies. So does
+    /// any key under the merge rules, because another region may have written or renewed it.
     pub fn delete(&mut self) {
-        if self.start == Start::Create && self.may_be_evicted {
+        let has_merge_rules = self.setting.rules.has_merge_rules;
+        // A `DEL` looks at the metadata only for its reply.
+        self.has_plain_write |= has_merge_rules && self.seen.1 != Access::Read;
+        if self.start == Start::Create && (self.may_be_evicted || has_merge_rules) {
             self.start = Start::Replace;
         }
         self.skips_delete |= self.start == Start::Create;
@@ -577,11 +590,9 @@ impl Draft {
 
     /// The effect's version must be above this reading. Later pushes then sort outside the elements of this draft.
     pub(super) fn floor(&self) -> Hlc {
-        let is_plain = self.start == Start::Replace && !self.was_read && self.derived_string.is_none();
         if self.kind == Some(Kind::List) && self.is_changed {
             self.setting.clock
-        } else if self.setting.rules.has_merge_rules && is_plain && self.base.is_some_and(|base| base.is_live) {
-            // A `DEL` looks at the key only for its reply. It must win over earlier writes of other regions.
+        } else if self.has_plain_write {
             Hlc::at(self.setting.now)
         } else {
             Hlc::default()
@@ -649,7 +660,7 @@ impl Draft {
         self.delta(self.kind.expect("it is a delta"), Some(self.start), 0, NetChanges::new())
     }
 
-    /// The encoded mutation with these changes. `start` is that of the effect; `None` for a draft's snapshot at an owner.
+    /// The encoded mutation with these changes. `start` is that of the effect; `None` for an owner's snapshot.
     fn delta(&self, kind: Kind, start: Option<Start>, sum: i64, changes: NetChanges<'_>) -> Vec<u8> {
         let writes = changes.iter().filter_map(|(name, new)| new.as_ref()?.2.as_deref().map(|it| (name.to_vec(), *it)));
         let derived = || Box::new(DerivedWrites { time: self.setting.now, by_name: writes.collect() });

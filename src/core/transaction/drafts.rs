@@ -138,6 +138,8 @@ pub struct Transaction {
     reported: Wall,
     actor: ActorId,
     savepoint: Savepoint,
+    /// The number of the running program. The programs of a group share the drafts.
+    program: u32,
     /// The memory of the slots with their snapshots.
     slots_bytes: usize,
 }
@@ -180,6 +182,7 @@ impl Transaction {
             time_floor: 0,
             now: None,
             savepoint: Savepoint::default(),
+            program: 0,
             reported: now,
             // The low bits go into the ids of stream entries. The others keep the names of list elements unique.
             actor: ActorId(nonce >> 1 & !PROCESSES | process & PROCESSES),
@@ -309,7 +312,7 @@ impl Transaction {
         slot.known_draft().filter(|draft| access != Access::Read || !draft.is_placeholder())?;
         self.savepoint.cover(key, slot);
         slot.needs_value |= access == Access::Read;
-        slot.draft.as_mut().map(|draft| draft.note_use(access == Access::Read))
+        slot.draft.as_mut().map(|draft| draft.note_use(self.program, access))
     }
 
     /// Calls `with` on the draft of a key; `None` if a step is `missing`. `estimate` is as for `now`.
@@ -362,13 +365,18 @@ impl Transaction {
         if let Some(snapshot) = slot.snapshot.as_ref().filter(|_| access == Access::Read && draft.is_placeholder()) {
             draft.fill_placeholder(snapshot.draft(setting));
         }
-        Some(draft.note_use(access == Access::Read))
+        Some(draft.note_use(self.program, access))
     }
 
     /// Whether a new expiry for this open key needs `Access::Read`, and not only `Access::Metadata`.
     pub fn needs_value_to_touch(&mut self, key: &Key, estimate: impl FnOnce() -> Wall) -> bool {
         let is_on = self.limits.has_long_effects;
         self.with_draft(key, Access::Metadata, estimate, |draft| draft.needs_value_to_touch(is_on)).unwrap_or(true)
+    }
+
+    /// Begins the next program of a group. Its writes do not derive from the reads of earlier ones.
+    pub fn begin_program(&mut self) {
+        self.program = self.program.wrapping_add(1);
     }
 
     /// Remembers the drafts as they are, until `end_savepoint`.

@@ -58,6 +58,7 @@ impl<'a> Delta<'a> {
             typed.head.set_expiry(at, base.merge_time, self.expires_at);
         }
         let run = typed.head.open_run(base.continued_run(), at, if adds_to_string { 0 } else { self.sum });
+        let creates = typed.is_empty();
         if adds_to_string {
             string::add(&mut typed, self.sum, (at.hlc, run), base.wall);
         }
@@ -74,6 +75,9 @@ impl<'a> Delta<'a> {
         }
         if kind != Kind::Counter {
             typed.replace(changes, at.hlc, run);
+        }
+        if kind == Kind::String && (self.sets_expiry || creates && self.expires_at.is_some()) {
+            string::set_expiry(&mut typed, base.merge_time.unwrap_or(base.wall), self.expires_at);
         }
         if kind == Kind::Hash {
             typed.set_expiries(expiries);
@@ -96,7 +100,7 @@ impl<'a> Delta<'a> {
     /// The value to start from in place of the base. It clears all earlier mutations.
     pub(super) fn empty<'e>(&self, kind: Kind, at: Version) -> Typed<'e> {
         let mut empty = Typed::new(kind, Version { hlc: Hlc(at.hlc.0.saturating_sub(1)), actor: ActorId(u64::MAX) });
-        empty.head.expiry = (at, self.expires_at);
+        empty.head.set_expiry(at, self.merge_time(), self.expires_at);
         empty
     }
 

@@ -437,10 +437,10 @@ pub(super) fn begin<'a>(
     base: &Base<'a>,
     at: Version,
 ) -> Result<Result<Typed<'a>, MutationResult>, WrongKind> {
+    // A value that is created without an expiry must not undo the expiry of a concurrent one.
+    let time = base.merge_time.map(|time| base.expires_at.map_or(Wall(0), |_| time));
     let fresh = |cleared| {
         let mut typed = Typed::new(kind, cleared);
-        // A value that is created without an expiry must not undo the expiry of a concurrent one.
-        let time = base.merge_time.map(|time| base.expires_at.map_or(Wall(0), |_| time));
         typed.head.set_expiry(at, time, base.expires_at);
         typed
     };
@@ -468,7 +468,7 @@ pub(super) fn begin<'a>(
             }
             if is_emptied(value) {
                 // The key was absent. It keeps its removals, but not its old expiry.
-                typed.head.set_expiry(at, base.merge_time, base.expires_at);
+                typed.head.set_expiry(at, time, base.expires_at);
             }
             Ok(Ok(typed))
         }
@@ -653,6 +653,6 @@ pub fn expiring(value: &[u8], ours: Option<Version>, at: Version, expires_at: Op
         if let Some(run) = head.runs.iter_mut().find(|run| Some(run.last()) == ours) {
             run.last = at.hlc;
         }
-        head.expiry = (at, expires_at);
+        head.set_expiry(at, None, expires_at);
     })
 }

@@ -28,14 +28,16 @@ pub(super) fn mutation_for(
     let before = number.as_ref().map(String::as_bytes).or(live.map(|live| string::text(live.value())));
     let is_too_long = |text: &[u8]| text.len() > string::BYTES_MAX;
     let stays_plain = |before| !string::is_string(before) || is_too_long(before);
-    if kind == Kind::String && (is_too_long(stored) || before.is_some_and(stays_plain)) {
+    if kind == Kind::String && (is_too_long(string::text(stored)) || before.is_some_and(stays_plain)) {
         return None;
     }
     let (text, sets_expiry) = match &conditional.change {
         ConditionalOp::Put { value, ttl } if kind == Kind::String => {
             let write = |class| Some((&value[..], ElementWrite::new(kind, class, before, value)?));
+            // `get_or_load` and clients before 0.1.2 write under a version, but derive nothing from the old value.
+            let is_loaded = !subject.options.derived && matches!(conditional.condition, Condition::IfVersion(_));
             let text = match subject.options.class {
-                _ if !subject.options.derived && conditional.condition != Condition::IfAbsent => return None,
+                _ if is_loaded => return None,
                 WriteClass::Expiry if before == Some(value) => None,
                 WriteClass::Addition => Some(write(WriteClass::Addition)?),
                 _ => Some(write(WriteClass::Conditional)?),

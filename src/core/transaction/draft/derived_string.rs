@@ -30,7 +30,7 @@ impl Draft {
         text: &[u8],
         sets_expiry: bool,
     ) -> Option<Box<DerivedString>> {
-        let (mut derived, before) = (self.derived_string.take().filter(|_| !self.skips_delete)?, self.get());
+        let (mut derived, before) = (self.derived_string.take()?, self.get());
         derived.add(ElementWrite::new(Kind::String, class, before.as_ref().map(|it| &it.value[..]), text)?);
         derived.sets_expiry |= sets_expiry && before.is_some();
         Some(derived)

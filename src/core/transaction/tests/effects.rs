@@ -279,3 +279,21 @@ fn a_delete_without_effect_is_repeated_when_the_quorum_reports_an_eviction() {
         assert!(!transaction.slot(&key).is_stale());
     }
 }
+
+#[test]
+fn the_read_of_another_program_makes_no_write_a_derived_one() {
+    for (deletes, writer) in [(true, 1), (true, 2), (false, 1), (false, 2)] {
+        let version = Version { hlc: Hlc(5), actor: ActorId(1) };
+        let setting =
+            Setting { rules: Rules { has_merge_rules: true, ..RULES }, now: NOW, actor: ActorId(2), clock: Hlc(9) };
+        let stored = Stored { value: "old".into(), version, expires_at: None };
+        let mut draft = Draft::new(setting, Some(Revision { version, is_live: true }), Some(stored));
+        draft.note_use(1, Access::Read).note_use(writer, Access::Overwrite);
+        if deletes {
+            draft.delete()
+        } else {
+            draft.put("new".into(), crate::wire::Ttl::Never).unwrap()
+        }
+        assert_eq!(draft.note_use(3, Access::Read).floor() == Hlc::at(NOW), writer == 2);
+    }
+}

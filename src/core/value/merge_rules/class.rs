@@ -43,6 +43,9 @@ pub struct ElementWrite {
 }
 
 impl ElementWrite {
+    pub(super) const EXPIRY: Self =
+        Self { class: WriteClass::Expiry, is_new: false, sets_expiry: true, added: Decimal::ZERO };
+
     /// The write that changes a value from `before` to `after`; `None` if it counts as a plain one.
     pub(crate) fn new(kind: Kind, class: WriteClass, before: Option<&[u8]>, after: &[u8]) -> Option<Self> {
         let (is_new, sets_expiry) = (before.is_none(), class == WriteClass::Expiry);
@@ -69,11 +72,18 @@ impl ElementWrite {
 
     /// The net result of this write and a later one.
     pub(crate) fn then(self, later: Self) -> Self {
+        let sum = self.added + later.added;
+        let is_exact = sum - self.added == later.added && sum - later.added == self.added;
+        // The new score also passes the base, unless additions have moved the other way first.
+        let passes_base = |sign: i128| {
+            (self.class == later.class || self.class == WriteClass::Addition) && self.added.sign() != -sign
+        };
         let (class, added) = match (self.class, later.class) {
             (WriteClass::Expiry, class) => (class, later.added),
-            (class, WriteClass::Expiry | WriteClass::Addition) => (class, self.added + later.added),
-            (first, class) if first == class && self.added == Decimal::ZERO => (class, later.added),
-            _ => (WriteClass::Conditional, later.added),
+            (class, WriteClass::Expiry | WriteClass::Addition) if is_exact => (class, sum),
+            (_, WriteClass::Greater) if self.is_new || passes_base(1) => (later.class, later.added),
+            (_, WriteClass::Less) if self.is_new || passes_base(-1) => (later.class, later.added),
+            _ => (WriteClass::Conditional, Decimal::ZERO),
         };
         Self { class, added, is_new: self.is_new, sets_expiry: self.sets_expiry || later.sets_expiry }
     }

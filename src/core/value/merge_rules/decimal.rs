@@ -48,6 +48,11 @@ impl Decimal {
         [whole, fraction].concat().parse().ok().filter(|_| is_valid).map(|digits| Self::new(digits, exponent))
     }
 
+    /// -1, 0 or 1.
+    pub(super) fn sign(self) -> i128 {
+        self.digits.signum()
+    }
+
     /// The nearest `f64`.
     pub(super) fn to_float(self) -> f64 {
         format!("{}e{}", self.digits, self.exponent).parse().expect("it has the form of a float")

@@ -1,11 +1,11 @@
-//! The expiry of a key as a register: the later base wins, and then the later change.
+//! The expiry of a collection as a register: the later base wins, and then the later change.
 //!
 //! A head orders expiries by a version. Under the merge rules its clock reading stays at the value's base, and the time
 //! of the change takes the place of its actor. So a renewal does not make the value newer than a delete.
 
 use crate::id::ActorId;
 use crate::time::Wall;
-use crate::value::crdt::Head;
+use crate::value::crdt::{Head, Kind};
 use crate::value::register::{Body, Entry};
 use crate::version::{Hlc, Version};
 use std::time::Duration;
@@ -14,10 +14,13 @@ use std::time::Duration;
 const AHEAD_MAX: Duration = Duration::from_secs(60);
 
 impl Head {
-    /// Sets the expiry in the mutation `at`. Under the merge rules, `time` orders the change.
+    /// Sets the expiry in the mutation `at`. Under the merge rules, `time` orders the change. A string
+    /// has its expiry in its merge state (`string::set_expiry`).
     #[inline]
     pub(in crate::value) fn set_expiry(&mut self, at: Version, time: Option<Wall>, expires_at: Option<Wall>) {
-        self.expiry = (time.map_or(at, |time| self.expiry_stamp(time)), expires_at);
+        if self.kind != Kind::String {
+            self.expiry = (time.map_or(at, |time| self.expiry_stamp(time)), expires_at);
+        }
     }
 
     fn expiry_stamp(&self, time: Wall) -> Version {
@@ -37,7 +40,10 @@ pub(in crate::value) fn renews(entry: &Entry<'_>, expired: &Entry<'_>) -> bool {
     let outlives = expired.expires_at.is_some_and(|end| entry.expires_at.is_none_or(|at| at > end));
     let Some((head, _)) = Head::decode(entry.value()).filter(|_| outlives) else { return false };
     match Head::decode(expired.value()) {
-        Some((old, _)) => head.expiry > old.expiry && old.runs.iter().any(|run| head.run(run.id).is_some()),
+        Some((old, _)) => {
+            (head.kind == Kind::String || head.expiry > old.expiry)
+                && old.runs.iter().any(|run| head.run(run.id).is_some())
+        }
         // Only its version is left. A delete or an overwrite is in no run.
         None => {
             let Version { hlc, actor } = expired.version;

@@ -7,7 +7,7 @@
 //! - `state`: the merge state, its join, and the value that reads get
 //! - `decimal`: the numbers in it
 //! - `string`: strings and counters, as typed values with one element
-//! - `expiry`: the register for the expiry of a key
+//! - `expiry`: the register for the expiry of a collection
 //! - `table`: the classes of commands, and the result of each pair
 
 mod class;

@@ -17,7 +17,7 @@ use crate::value::field_expiry::Expiries;
 use crate::value::mutation::{put, score};
 use crate::version::{Hlc, Version};
 use std::borrow::Cow;
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 
 const IS_DERIVED: u8 = 1;
@@ -171,7 +171,9 @@ impl<'s, 'a> Siblings<'s, 'a> {
     }
 
     fn expiry(&self) -> (Hlc, Wall) {
-        self.states.iter().map(|state| state.expiry).max().expect("a name has an element")
+        // A sibling that was created without an expiry does not remove that of a plain write.
+        let expiries = self.states.iter().map(|state| state.expiry);
+        expiries.max_by_key(|(stamp, at)| (*stamp, Reverse(*at))).expect("a name has an element")
     }
 
     fn restart(&mut self, stamp: Hlc, rank: Rank, value: Cow<'a, [u8]>) {
@@ -185,8 +187,9 @@ impl<'s, 'a> Siblings<'s, 'a> {
 
     /// Raises or lowers a score. The stamp follows from the old one, so that concurrent writes compare by score.
     fn bound(&mut self, rank: Rank, value: Cow<'a, [u8]>) {
-        let (stamp, continues) = (self.start().stamp, self.start().rank == rank && self.total().is_none());
-        self.restart(if continues { stamp } else { stamp.next() }, rank, value);
+        let (old, new) = (self.start(), Start { stamp: self.start().stamp, rank, value });
+        let continues = old.rank == rank && new.order(old).is_gt();
+        self.restart(if continues { new.stamp } else { new.stamp.next() }, rank, new.value);
     }
 
     fn add(&mut self, amount: Decimal, (run, at): (Version, Hlc), time: Wall) {
@@ -280,7 +283,7 @@ pub(super) fn of_counter_run<'a>(run: &Run, at: Hlc) -> Element<'a> {
     element
 }
 
-/// The additions to the initial values of a typed value: the element's version, the run, its last addition, and its sum.
+/// The additions to initial values: the element's version, the run, its last addition, and its sum.
 pub fn additions(typed: &Typed<'_>) -> Vec<(Version, Version, Hlc, f64)> {
     let mut all = Vec::new();
     for (element, state) in typed.elements.iter().map(|element| (element.version(), State::of(element))) {

@@ -8,7 +8,7 @@ use super::state;
 use crate::id::ActorId;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::time::Wall;
-use crate::value::crdt::{Element, Kind, PeekedHead, Run, Typed};
+use crate::value::crdt::{Element, Kind, NEVER, PeekedHead, Run, Typed};
 use crate::value::delta::{Delta, Start};
 use crate::value::mutation::{Base, Mutation, MutationOp, MutationResult, WrongKind, begin, number};
 use crate::value::register::{Body, Entry};
@@ -57,7 +57,7 @@ pub(in crate::value) fn convert<'a>(entry: &Entry<'a>) -> Option<Typed<'a>> {
     match Kind::of_value(value) {
         None => {
             let mut typed = of_plain(entry.version, value.into());
-            typed.head.set_expiry(entry.version, Some(Wall(0)), entry.expires_at);
+            typed.elements[0].expires_at = entry.expires_at.unwrap_or(NEVER);
             Some(typed)
         }
         Some(Kind::String) => Typed::decode(value),
@@ -91,10 +91,14 @@ fn of_counter<'a>(counter: &Typed<'_>) -> Typed<'a> {
         typed.head.runs.push(Run { sum: 0, ..*run });
         typed.elements.push(state::of_counter_run(run, at));
     }
-    typed.head.expiry = counter.head.expiry;
     typed.head.runs.sort_by_key(|run| run.id);
     typed.elements.sort_by_key(Element::version);
     typed.clear(Version::ZERO);
+    let (set_at, expires_at) = counter.head.expiry;
+    // A counter that was created without an expiry has no change to remember.
+    if expires_at.is_some() || counter.head.run(set_at).is_none() {
+        set_expiry(&mut typed, set_at.hlc.wall(), expires_at);
+    }
     typed
 }
 
@@ -115,8 +119,11 @@ pub(in crate::value) fn run_addition<'a>(
     let Ok(mut typed) = begin(Kind::String, &MutationOp::Add(amount), base, at)? else { return Err(WrongKind) };
     let Some(before) = typed.get(&[]).map_or(Some(0), number) else { return Ok((MutationResult::NoNumber, None)) };
     let Some(after) = before.checked_add(amount) else { return Ok((MutationResult::Overflow, None)) };
-    let run = typed.head.open_run(base.continued_run(), at, 0);
+    let (run, creates) = (typed.head.open_run(base.continued_run(), at, 0), typed.is_empty());
     add(&mut typed, amount, (at.hlc, run), base.wall);
+    if creates && base.expires_at.is_some() {
+        set_expiry(&mut typed, base.wall, base.expires_at);
+    }
     Ok((MutationResult::Number(after), Some(typed)))
 }
 
@@ -125,6 +132,14 @@ pub(in crate::value) fn add(typed: &mut Typed<'_>, amount: i64, (at, run): (Hlc,
     let new = Element::new(Cow::default(), Cow::default(), at, run);
     state::apply(Kind::String, &mut typed.elements, new, ElementWrite::addition(amount, false), time);
     typed.count();
+}
+
+/// Changes the expiry at `time`. It is that of the element, so it ends with the element's base.
+pub(in crate::value) fn set_expiry(typed: &mut Typed<'_>, time: Wall, expires_at: Option<Wall>) {
+    if let Some(shown) = typed.elements.last() {
+        let new = Element { expires_at: expires_at.unwrap_or(NEVER), ..shown.clone() };
+        state::apply(Kind::String, &mut typed.elements, new, ElementWrite::EXPIRY, time);
+    }
 }
 
 /// A derived write of a whole key: a new text, a new expiry, or both.

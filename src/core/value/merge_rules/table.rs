@@ -56,7 +56,7 @@ pub(super) const CLASSES: [(Class, &str, &str, &str); 9] = [
     (
         Conditional,
         "conditional write",
-        "SET XX, SET IFEQ, SET GET, GETSET, APPEND, SETRANGE, SETBIT, BITFIELD",
+        "SET XX, SET IFEQ, SET GET, SET KEEPTTL, GETSET, APPEND, SETRANGE, SETBIT, BITFIELD",
         "ZADD XX, GEOADD XX, HSETEX FXX",
     ),
     (Greater, "greater", "", "ZADD GT"),

@@ -328,6 +328,7 @@ async fn run_attempt(
         if index > 0 && begun.elapsed() > GROUP_TIME {
             break;
         }
+        attempt.drafts.inspect(|drafts| drafts.borrow().begin_program());
         let mut session = Session::new(attempt, job, spent);
         match session.run().await {
             _ if attempt.drafts.is_some_and(Drafts::is_unsupported) => return Err(Setback::Unsupported),
