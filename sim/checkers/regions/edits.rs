@@ -10,10 +10,6 @@ use crate::checkers::Invariant;
 use crate::scenario::regions::{Act, Key, RegionFaultKind, Regions, Space};
 use std::collections::BTreeSet;
 
-/// The bytes of a run with its sum and an element, and an upper bound for the rest of a counter.
-const RUN_BYTES: u64 = 32 + 29 + 25;
-const COUNTER_BYTES: u64 = 56 + 8;
-
 /// Judges the final reads of one key.
 pub(super) fn check(
     record: &Record,
@@ -56,7 +52,7 @@ pub(super) fn check(
     })
 }
 
-/// Judges the size of the counter that is never deleted. Each fault within a mesh, and each flush,
+/// Judges the runs of the counter that is never deleted. Each fault within a mesh, and each flush,
 /// may cost every process its copy.
 pub(super) fn check_runs(record: &Record, regions: &Regions) -> Option<(Invariant, String)> {
     let faults = regions
@@ -64,7 +60,7 @@ pub(super) fn check_runs(record: &Record, regions: &Regions) -> Option<(Invarian
         .iter()
         .filter(|fault| matches!(fault.kind, RegionFaultKind::Local(_) | RegionFaultKind::Flush(Space::Store)));
     let runs = record.processes * (1 + faults.count()) as u64;
-    (record.counter_bytes > COUNTER_BYTES + runs * RUN_BYTES).then(|| {
-        (Invariant::S34, format!("a counter has {} bytes, and should have at most {runs} runs", record.counter_bytes))
+    (record.counter_runs > runs).then(|| {
+        (Invariant::S34, format!("a counter has {} runs, and should have at most {runs}", record.counter_runs))
     })
 }

@@ -140,8 +140,8 @@ pub struct Record {
     pub destroyed: Option<(u8, Time)>,
     /// The number of processes that ever ran.
     pub processes: u64,
-    /// The size of the largest copy of a counter that is neither deleted nor evicted.
-    pub counter_bytes: u64,
+    /// The most runs in a copy of a counter that is neither deleted nor evicted.
+    pub counter_runs: u64,
 }
 
 impl Record {

@@ -4,20 +4,27 @@
 //! join, so it would take additions away from regions that have evicted nothing.
 
 use super::finding;
+use super::traffic::key_name;
 use crate::checkers::{Finding, Invariant};
+use crate::scenario::regions::{Key, Space};
 use crate::time::Time;
 use meshwork_core::id::NamespaceId;
 use meshwork_core::value::merge_rules::additions;
 use meshwork_core::value::{Body, Hlc, Kind, Typed, Version};
 use meshwork_core::wire::region::RegionFrame;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A run, by its namespace, key and first version, and the element that it adds to under the merge rules.
 type RunId = (NamespaceId, Box<[u8]>, Version, Option<Version>);
 
-/// The sums of all runs that have crossed a link, by the time of their last mutation.
+/// The runs that have crossed a link.
 #[derive(Debug, Default)]
-pub struct Runs(BTreeMap<RunId, BTreeMap<Hlc, i64>>);
+pub struct Runs {
+    /// Their sums, by the time of their last mutation.
+    sums: BTreeMap<RunId, BTreeMap<Hlc, i64>>,
+    /// See `Record::counter_runs`.
+    pub counter_runs: u64,
+}
 
 impl Runs {
     /// A shard sends a frame.
@@ -36,8 +43,12 @@ impl Runs {
                 }
                 None => continue,
             };
+            if item.key == key_name(Space::Store, Key::Counter(0)).as_bytes() {
+                let distinct: BTreeSet<_> = runs.iter().map(|(_, id, ..)| id).collect();
+                self.counter_runs = self.counter_runs.max(distinct.len() as u64);
+            }
             for (element, id, last, sum) in runs {
-                let sums = self.0.entry((namespace, item.key.into(), id, element)).or_default();
+                let sums = self.sums.entry((namespace, item.key.into(), id, element)).or_default();
                 sums.insert(last, sum);
                 if !sums.values().is_sorted() {
                     let (key, sums) = (item.key.escape_ascii(), sums.values());

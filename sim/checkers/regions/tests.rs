@@ -96,7 +96,7 @@ fn each_edit_counts_once_and_runs_are_bounded() {
     let mut case = Case::new(Space::Store, Key::Counter(0), &[(0, Act::Increment), (1, Act::Increment)]);
     let verdicts = [1, 2, 3].map(|count| case.judge_both(2, Content::Count(count)));
     assert_eq!(verdicts, [Some(Invariant::S34), None, Some(Invariant::S34)]);
-    (case.record.processes, case.record.counter_bytes) = (2, 1_000);
+    (case.record.processes, case.record.counter_runs) = (2, 3);
     assert_eq!(case.judge_both(2, Content::Count(2)), Some(Invariant::S34));
     let mut case = Case::new(Space::Store, Key::Set(0), &[(0, Act::Include), (1, Act::Include), (1, Act::Exclude(0))]);
     let sets: [&[u32]; 4] = [&[1], &[0, 1], &[], &[1, 9]];

@@ -15,7 +15,6 @@ use meshwork_core::{
         RequestOptions,
         client::{Condition, Consistency, Op, Quorum, Reply, ReplyBody, Request, Status, Ttl},
         frame::Decoder,
-        inspect::Inspection,
     },
 };
 
@@ -34,8 +33,6 @@ pub(super) enum Role {
     Planned,
     /// A read of all owners, after the links have drained.
     FinalRead,
-    /// Asks one node for the size of its copy.
-    Inspection,
 }
 
 /// The bytes of a member. A few dozen make a set large.
@@ -87,7 +84,7 @@ impl World<'_> {
         let consistency = match role {
             // A sloppy read may return an older value if the owners of the newest one have evicted it.
             Role::FinalRead => Consistency { read: Quorum::All, mode: Some(Mode::Strict), ..Consistency::default() },
-            Role::Planned | Role::Inspection => Consistency::default(),
+            Role::Planned => Consistency::default(),
         };
         let request = Request {
             id: FIRST + self.record.attempts.len() as u64,
@@ -97,7 +94,6 @@ impl World<'_> {
             namespace: NamespaceId::of(op.space.name()),
             key: key.as_bytes(),
             op: match op.act {
-                Act::Get if role == Role::Inspection => Op::Inspect,
                 Act::Get => Op::Get,
                 Act::Put { ttl_ms, .. } => Op::Put { value: &payload, ttl: ttl(ttl_ms), condition: Condition::Always },
                 Act::Delete => Op::Delete { condition: Condition::Always },
@@ -120,7 +116,6 @@ impl World<'_> {
             Some(EPOCH_MS + mesh.at / MS)
         });
         if let Some(clock_ms) = sent.flatten() {
-            self.roles.push(role);
             self.record.attempts.push(Attempt::new(op, self.at, clock_ms));
         }
     }
@@ -139,17 +134,12 @@ impl World<'_> {
         attempt.outcome = Outcome::of(&reply, attempt.op.act != Act::Get);
         attempt.copies = reply.worth.acks.saturating_sub(reply.worth.fallbacks);
         let version = version.filter(|_| reply.status == Status::Ok);
-        match (self.roles[number], attempt.op.act) {
-            (Role::Inspection, _) => {
-                let bytes = Inspection::decode(value).map_or(0, |copy| copy.value_bytes);
-                self.record.counter_bytes = self.record.counter_bytes.max(bytes);
-                attempt.outcome = Outcome::Fail;
-            }
-            (_, Act::Get) => {
+        match attempt.op.act {
+            Act::Get => {
                 attempt.shown = version.map(|version| Shown { version, content: content(attempt.op.key, value) });
             }
             // A removal that found no member has written nothing.
-            (_, Act::Exclude(_))
+            Act::Exclude(_)
                 if matches!(MutationResult::decode(value), Some(MutationResult::Names { changed: 0, .. })) => {}
             _ => attempt.written = version.filter(|_| !reply.worth.superseded),
         }

@@ -63,8 +63,6 @@ struct World<'p> {
     regions: Vec<Region<'p>>,
     links: Links,
     record: Record,
-    /// The role of each attempt in `record`.
-    roles: Vec<Role>,
     traffic: Traffic,
     runs: Runs,
     findings: Vec<Finding>,

@@ -55,7 +55,6 @@ pub(crate) fn run(plan: &Plan, settings: &Regions, recording: &Recording) -> Run
         regions: regions.collect(),
         links: super::Links::default(),
         record: Record::default(),
-        roles: Vec::new(),
         traffic: Traffic::new(settings, plan.config.memory),
         runs: Runs::default(),
         findings: Vec::new(),
@@ -312,15 +311,13 @@ impl World<'_> {
             return;
         }
         self.note("phase: read everything");
+        self.record.counter_runs = self.runs.counter_runs;
         self.record.final_from = self.record.attempts.len();
         let keys: BTreeSet<(Space, Key)> = self.settings.all_ops().map(|op| (op.space, op.key)).collect();
         for (id, (space, key)) in (u32::MAX / 2..).zip(keys) {
             for region in self.indexes() {
                 let op = RegionOp { id, at_ms: 0, region, space, key, act: Act::Get };
                 self.send(op, Role::FinalRead);
-                if (space, key) == (Space::Store, Key::Counter(0)) {
-                    self.send(op, Role::Inspection);
-                }
             }
             self.run_for(MS);
         }
