@@ -77,8 +77,13 @@ impl ConditionalWrite {
         matches!(&self.change, ConditionalOp::Step { step, lock: Some(_) } if step::writes(step))
     }
 
+    /// Whether it asks for a lock.
+    pub(super) fn is_lock(&self) -> bool {
+        matches!(&self.change, ConditionalOp::Step { step, .. } if step::is_lock(step))
+    }
+
     /// The request as it has arrived.
-    fn op(&self) -> Op<'_> {
+    pub(super) fn op(&self) -> Op<'_> {
         match &self.change {
             ConditionalOp::Put { value, ttl } => Op::Put { value, ttl: *ttl, condition: self.condition },
             ConditionalOp::Delete => Op::Delete { condition: self.condition },
@@ -367,8 +372,7 @@ pub(super) fn reject_locked(
         return false;
     }
     conditional.give_up_lock(cx, subject, out);
-    let is_lock = matches!(&conditional.change, ConditionalOp::Step { step, .. } if step::is_lock(step));
-    deliver(origin, locked_reply(is_lock), out);
+    deliver(origin, locked_reply(conditional.is_lock()), out);
     true
 }
 

@@ -266,6 +266,10 @@ impl Coordinator {
         }
         let (known, entry) = (votes.highest(), entry.as_ref());
         let since = written_since(cx, subject, votes.version_known_to(cx.routes.me()), entry, known);
+        // A crash could take the only copy of that write, and with it the base of the effect. The next read follows it.
+        if since.is_some() && conditional.is_lock() && !conditional.met_lock {
+            return self.restart(cx, &task, conditional.op(), None, votes.need(), out);
+        }
         let since = since.as_ref().map(OwnedEntry::as_entry);
         let result = ReadResult { found: entry, since: since.as_ref(), known, quorum_info, is_divergent };
         self.conditional_write(cx, task, &conditional, result, out);
