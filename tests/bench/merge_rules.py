@@ -136,7 +136,7 @@ def linked_regions(binary: pathlib.Path, folder: pathlib.Path) -> Iterator[list[
 def check_cases(eu: Region, us: Region) -> None:
     clients = {region: itertools.cycle([region.connect(node) for node in range(3)]) for region in (eu, us)}
     numbered = itertools.product(FORMS, enumerate(CASES))
-    runs = [(form, f"{form}:{number}", case) for form, (number, case) in numbered if "large" not in form or filler(case)]
+    runs = [(form, f"{form}:{nth}", case) for form, (nth, case) in numbered if "large" not in form or filler(case)]
     for form, key, case in runs:
         write(next(clients[eu]), "plain", key, f"{filler(case) if 'large' in form else ''}, {case.before}")
     drain([eu, us])
@@ -167,7 +167,8 @@ def check_old_region(eu: Region, us: Region, old: Region) -> None:
     eu.link([us, old], ["default"])
     eu.wait("a refusal", lambda: any(finding["rule"] == "region_refused" for finding in eu.findings()), LIMIT, every=1)
     eu.connect().pipeline([["HINCRBY", "hash", "f", 5], ["INCR", "count"], ["EXPIRE", "count", 900]])
-    client, reads = old.connect(), [["HGET", "hash", "f"], ["GET", "count"], ["EXISTS", "plain:1", "large:1", "plain:4"]]
+    client = old.connect()
+    reads = [["HGET", "hash", "f"], ["GET", "count"], ["EXISTS", "plain:1", "large:1", "plain:4"]]
     old.wait("the old encodings, and no others", lambda: client.pipeline(reads) == ["5", "1", 0], LIMIT)
     old.stop(0)
     old.binary = eu.binary

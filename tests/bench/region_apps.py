@@ -55,7 +55,7 @@ class Visitors:
         while time.monotonic() < until:
             for region, user, is_logged_in in visits:
                 if (self.get(region, "/user", user) == user) != is_logged_in:
-                    raise Failed(f"the session of {user} has {'ended' if is_logged_in else 'returned'} in {region.name}")
+                    raise Failed(f"the session {user} has {'ended' if is_logged_in else 'returned'} in {region.name}")
             for region in self.regions * 2:
                 self.get(region, f"/consume/{limit}")
                 self.consumed[limit] += 1
