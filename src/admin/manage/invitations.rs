@@ -110,7 +110,8 @@ pub async fn invite(
     let (identity, inviter) = own.describe(own_name, Feature::MergeRules).await?;
     let (linked, existing) = (regions::all(own.mesh).await?, namespaces::all(own.mesh).await?);
     if linked.iter().any(|region| region.name == name) {
-        let next = "choose another name, or link more namespaces with `meshwork namespace set NAME --regions`";
+        let next = "link more namespaces with `meshwork namespace set NAME --regions`; if the region was rebuilt, run \
+                    `meshwork region add` on both sides";
         return Err(refused(format!("the region {name} is linked already"), next));
     }
     check_new_region(name, &linked, &existing, &names)?;
@@ -252,7 +253,7 @@ fn check_inviter(inviter: &Region, own: &Region, linked: &[Region]) -> Result<bo
     let trust = |region: &Region| RegionTrust::new(&region.cluster, &region.ca).ok();
     let is_inviter = |region: &Region| trust(region).zip(trust(inviter)).is_some_and(|(one, it)| one.overlaps(&it));
     if is_inviter(own) {
-        return Err(invalid("this mesh has made the invitation", "accept it in the other mesh, as with --context"));
+        return Err(invalid("this mesh has made the invitation", "select the other mesh with --context"));
     }
     if let Some(Region { name, .. }) = linked.iter().find(|region| region.name != inviter.name && is_inviter(region)) {
         let what = format!("the inviting mesh is linked already as the region {name}");

@@ -85,6 +85,8 @@ pub(super) async fn accept(args: AcceptArgs, output: Output) -> Result<(), Failu
     super::show(&changed, output)?;
     if changed.changed && !output.is_json() {
         output.say("next: watch the link with `meshwork region status`");
+    } else if args.own.client.dry_run && !output.is_json() {
+        output.say("nothing has changed, because of --dry-run");
     }
     Ok(())
 }
