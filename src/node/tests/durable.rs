@@ -251,8 +251,9 @@ async fn a_node_ends_in_time_though_its_store_hangs_and_claims_nothing_that_is_n
     let (node, mut caller) = durable(&mint, &["node.drain=1s"]).await;
     let store = node.shared.store.clone().unwrap();
     store.stalled.store(true, Ordering::Release);
-    let hangs = caller.send(&[(b"hangs", put(b"1"))]);
-    until("the write to wait for the disk", || store.waiting() > 0).await;
+    // The bytes of the last acknowledged write may still count as waiting, so this one is larger.
+    let hangs = caller.send(&[(b"hangs", put(&[1; 8_192]))]);
+    until("the write to wait for the disk", || store.waiting() >= 8_192).await;
     within("stop", node.stop()).await.unwrap();
     let status = caller.replies.0.lock().unwrap().get(&hangs[0]).map(|frame| parse(frame).status);
     assert_ne!(status, Some(Status::Ok), "it was not stored");
