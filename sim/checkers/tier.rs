@@ -64,7 +64,7 @@ struct ShardTier {
     loads: BTreeMap<u64, Address>,
     /// The load that the current call ends. Its value stays cold if the shard has no room for it.
     arriving: Option<Address>,
-    /// A load of the current call whose value was in memory before it. The same call may have demoted that value.
+    /// The current call loads a value that was in memory. That is no violation if the call has demoted it first.
     needless_load: Option<String>,
     /// Records that were promoted for clients since the last demotion.
     warm: BTreeSet<Address>,

@@ -330,7 +330,7 @@ impl InviterDial<'_> {
             };
             for address in addresses {
                 match self.ask(address, true).await {
-                    // A node must not add namespaces to those that the operator has seen.
+                    // The operator has agreed only to the invitation's namespaces.
                     Answer::Granted(grant) if grant.namespaces.iter().map(|it| &it.name).ne(&terms.namespaces) => {
                         return Err(Error::UnexpectedReply);
                     }

@@ -12,7 +12,7 @@ const REDIAL_TIME: Duration = Duration::from_secs(6);
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
-    /// The incoming links whose last heartbeat has reported a full sync, and when that report expires.
+    /// For each incoming link in a full sync, the expiry of its last report.
     filling: BTreeMap<u64, Mono>,
     /// After a restart, some shards of the region may have no link until then.
     redialed_at: Mono,

@@ -62,7 +62,7 @@ impl Regions {
         }
     }
 
-    /// Tells the replica the namespaces whose links lag.
+    /// Marks the namespaces with a lagging link in the replica.
     pub(super) fn mark_lagging(&self, replica: &mut Replica, now: Mono) {
         if let Some(links) = &self.links {
             replica.set_lagging(|namespace| links.lags(now, namespace));

@@ -16,7 +16,7 @@ const CLOCK_LAG: Duration = Duration::from_millis(20);
 /// The first read precedes the deadline by this time.
 const LEAD: Duration = Duration::from_millis(250);
 
-/// The keys whose expiry is awaited.
+/// The timers of keys with a TTL.
 #[derive(Default)]
 pub(super) struct ExpiredKeys {
     first_reads: ExpiryQueue,

@@ -1,4 +1,4 @@
-//! The calls of a replica whose value is a set. They derive the contexts that the operations of an `Orswot` need.
+//! Set operations on a local-first replica. They derive the contexts that the operations of an `Orswot` need.
 
 use super::{Mergeable, Replica};
 use crate::ActorId;

@@ -11,7 +11,7 @@ impl Memtable {
         self.exports.set_linked(slot, is_linked);
     }
 
-    /// Sets the namespaces whose expired typed values stay (`expiry`).
+    /// Sets the namespaces with a lagging link. They keep their expired typed values (`expiry`).
     pub(crate) fn set_lagging(&mut self, lagging: Vec<NamespaceSlot>) {
         self.exports.lagging = lagging;
     }

@@ -3,7 +3,7 @@
 //! A derived write does not replace its element. It changes the element's *merge state*, which has a join of its own.
 //! So a removal or a plain write of the element drops all writes that derive from it.
 //!
-//! - `class`: what a write does to one element
+//! - `class`: the class and the amount of a derived write
 //! - `state`: the merge state, its join, and the value that reads get
 //! - `decimal`: the numbers in it
 //! - `string`: strings and counters, as typed values with one element

@@ -1,4 +1,4 @@
-//! Strings and counters under the merge rules: typed values of `Kind::String`, whose elements have the empty name.
+//! Strings and counters under the merge rules: typed values of `Kind::String`. Their elements have no name.
 //!
 //! The first derived write converts a plain string or a counter. Every node converts a copy to the same elements, so
 //! the results merge with each other, and with copies that are not converted. Clients get only the text.

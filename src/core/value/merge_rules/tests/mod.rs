@@ -70,7 +70,7 @@ fn expected(before: Before, writes: &[Write]) -> Option<(f64, Option<Wall>)> {
     Some(((start + added).into(), expires_at))
 }
 
-/// Each region runs some writes of its class, in a random order of regions. Returns those that took effect.
+/// Each region runs some writes of its class, in a random order of regions. Returns the applied writes.
 fn run_histories(rng: &mut Rng, regions: &mut [Region; 3], classes: [Class; 3], before: Before) -> Vec<Write> {
     let mut turns: Vec<usize> = (0..3).flat_map(|region| vec![region; pick(rng, &[1, 2, 20])]).collect();
     let is_plain = |region: usize| matches!(classes[region], Class::Overwrite | Class::Delete);
