@@ -177,6 +177,14 @@ stats! {
     resp_tokens_broken,
     /// Gauge of the node: the line of that error; 0 if the file cannot be read.
     resp_tokens_bad_line,
+    /// Gauge of the node: 1 if its Redis port serves other machines without TLS.
+    resp_allows_plaintext,
+    /// Gauge of the node: 1 if it renews its own certificate.
+    renewal_enabled,
+    /// Gauge of the node: 1 while its certificate is due for renewal, and the last attempt failed.
+    renewal_failing,
+    /// Gauge of the node: 1 if the issuer refused that attempt.
+    renewal_refused,
     /// Gauge of the node: the reads of the last 15 minutes; 0 while it predicts no hit ratios.
     recent_reads,
     /// Gauge of the node: the hits among them.
