@@ -9,12 +9,13 @@
 //! of each region, such as `dev-us`.
 
 use crate::args::ClientArgs;
+use crate::atomic_file;
 use crate::error::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
-    io::Write,
     net::{SocketAddr, UdpSocket},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -66,17 +67,10 @@ impl Contexts {
     pub(crate) fn store(&self, path: &Path) -> Result<(), Failure> {
         let directory = path.parent().expect("the path ends in a directory and a name");
         let text = toml::to_string(self).map_err(|error| Failure::new(Exit::Failed, error))?;
-        let beside = directory.join(format!(".contexts.{}", std::process::id()));
-        let write = || {
-            std::fs::create_dir_all(directory)?;
-            let mut options = std::fs::OpenOptions::new();
-            options.write(true).create(true).truncate(true);
-            #[cfg(unix)]
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-            options.open(&beside)?.write_all(text.as_bytes())?;
-            std::fs::rename(&beside, path)
-        };
-        write().map_err(|error| Failure::file(path, &error))
+        let written = std::fs::create_dir_all(directory)
+            .and_then(|()| atomic_file::replace(path, &text))
+            .and_then(|()| std::fs::set_permissions(path, PermissionsExt::from_mode(0o600)));
+        written.map_err(|error| Failure::file(path, &error))
     }
 }
 
@@ -184,6 +178,30 @@ fn choose(args: &ClientArgs, contexts: &Contexts) -> Result<Context, Failure> {
         cert: file(&args.cert, |context| &context.cert, "--cert")?,
         key: file(&args.key, |context| &context.key, "--key")?,
     })
+}
+
+/// Makes a new mesh the current context, and returns the context's name. It is `cluster`, with a number if another mesh
+/// has that name. A context that this mesh has already only gets the new seeds.
+pub(crate) fn add_current(cluster: &str, context: Context) -> Result<String, Failure> {
+    let path = known_path()?;
+    let mut contexts = Contexts::load(&path)?;
+    let authority = |context: &Context| std::fs::read(&context.ca).ok();
+    let is_same_mesh = |known: &Context| authority(known) == authority(&context);
+    let mut names = std::iter::once(cluster.to_owned()).chain((2..u32::MAX).map(|at| format!("{cluster}-{at}")));
+    // `dev` overwrites its own context.
+    let name = names.find(|name| name != DEV && contexts.contexts.get(name).is_none_or(is_same_mesh));
+    let name = name.expect("there are fewer contexts than numbers");
+    // A context with the same CA path is of an earlier node in that directory.
+    match contexts.contexts.get_mut(&name).filter(|known| known.ca != context.ca) {
+        Some(known) => {
+            known.seeds.retain(|seed| !context.seeds.contains(seed));
+            known.seeds.extend(context.seeds);
+        }
+        None => drop(contexts.contexts.insert(name.clone(), context)),
+    }
+    contexts.current = Some(name.clone());
+    contexts.store(&path)?;
+    Ok(name)
 }
 
 /// The context of a running `dev`. Dropping it removes the context from the file.

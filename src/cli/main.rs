@@ -7,12 +7,14 @@
 //! - `output`, `error`, `dry_run`: printing and exit codes. `terminal` escapes user text; `secrets` redacts tokens.
 //! - `log`, `traces`, `signals`, `runtime`: the setup of the process. `version`: the version and the commit.
 //! - `bulk_write`: the writes of `import` and `restore`. `local_http`: requests to the node on this machine.
+//! - `issuer`: admits joining nodes, and renews certificates. `atomic_file` replaces its files, and that of contexts.
 //!
 //! Results go to stdout, and messages to stderr. A panic ends the process with 101, unless the node contains it: a node
 //! must not keep running without one of its shards.
 #![forbid(unsafe_code)]
 
 mod args;
+mod atomic_file;
 mod bulk_parts;
 mod bulk_write;
 mod commands;
@@ -20,6 +22,7 @@ mod connect;
 mod context;
 mod dry_run;
 mod error;
+mod issuer;
 mod local_http;
 mod log;
 mod open_files;

@@ -56,6 +56,7 @@ mod tests {
         for (text, clean) in [
             (&*format!("cannot read {token}: no such file"), "cannot read [redacted]: no such file"),
             (&*format!("cannot read meshwork_key_{}: no", "0f".repeat(32)), "cannot read [redacted]: no"),
+            (&*format!("unexpected meshwork_join_{}", "0f".repeat(32)), "unexpected [redacted]"),
             ("unexpected 'redis://ada:a/b@c@cache:6379/0' found", "unexpected 'redis://[redacted]@cache:6379/0' found"),
             (r#"{"seed":"redis://cache?password=a@b"}"#, r#"{"seed":"redis://[redacted]"}"#),
             ("read -----BEGIN EC PRIVATE KEY-----\nMII\n-----END EC PRIVATE KEY-----: no", "read [redacted]: no"),

@@ -6,7 +6,7 @@
 use crate::{
     config::{Config, Reloaded},
     local::NodeLink,
-    shared::{Addresses, Shared, Stopped},
+    shared::{Addresses, Shared, Stopped, renewal::RenewalState},
 };
 use meshwork_core::{
     id::NodeId,
@@ -83,6 +83,18 @@ impl NodeHandle {
         }
         self.shared.config.send_replace(Arc::new(used));
         reloaded
+    }
+
+    /// The configuration in use, with all reloads.
+    #[doc(hidden)]
+    pub fn config(&self) -> Arc<Config> {
+        self.shared.config.borrow().clone()
+    }
+
+    /// Puts the state of the certificate's renewal into the node's statistics.
+    #[doc(hidden)]
+    pub fn report_renewal(&self, state: RenewalState) {
+        self.shared.renewal.store(Arc::new(state));
     }
 
     /// Makes `/readyz` fail, so that load balancers send new clients elsewhere. The node serves until [`Self::stop`].

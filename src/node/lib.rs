@@ -58,6 +58,8 @@ pub use allocator::Releasing;
 pub use config::{Config, ConfigError, ConfigProblem, MemoryLimit, Reloaded};
 pub use error::{IdentityError, StartError};
 pub use handle::NodeHandle;
+#[doc(hidden)]
+pub use shared::renewal::RenewalState;
 pub use shared::{Addresses, Stopped};
 pub use start::Node;
 #[doc(hidden)]

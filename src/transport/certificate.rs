@@ -8,14 +8,16 @@
 use crate::identity::{BadName, PeerIdentity, Role, cluster_ids, id_name};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    SanType,
+    PublicKeyData, SanType, SubjectPublicKeyInfo,
 };
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{
     io::Write,
+    net::IpAddr,
     path::{Path, PathBuf},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
+use x509_parser::extensions::GeneralName;
 
 /// How long an authority is valid: ten years.
 pub const AUTHORITY_DAYS: i64 = 3650;
@@ -142,7 +144,7 @@ impl Authority {
         let pem = PemPair { cert: read(&cert_path)?, key: read(&key_path)? };
         let not = |path: &Path, reason: String| CertificateIssueError::NotAnAuthority { path: path.to_owned(), reason };
         let key = KeyPair::from_pem(&pem.key).map_err(|e| not(&key_path, e.to_string()))?;
-        let public = rcgen::PublicKeyData::subject_public_key_info(&key);
+        let public = key.subject_public_key_info();
         let der = CertificateDer::from_pem_slice(pem.cert.as_bytes())
             .map_err(|_| not(&cert_path, "no certificate in PEM form".to_owned()))?;
         let parsed = webpki::EndEntityCert::try_from(&der).map_err(|e| not(&cert_path, e.to_string()))?;
@@ -200,12 +202,42 @@ impl Authority {
         days: i64,
         hosts: &[String],
     ) -> Result<PemPair, CertificateIssueError> {
-        let identity = PeerIdentity::new(cluster, role, name)?;
         let key = KeyPair::generate()?;
+        let cert = self.sign_key(&PeerIdentity::new(cluster, role, name)?, days, hosts, &key)?;
+        Ok(PemPair { cert, key: key.serialize_pem() })
+    }
+
+    /// As `issue_node`, for a key that the node has made itself. `public_key` is a `SubjectPublicKeyInfo` in DER.
+    #[doc(hidden)]
+    pub fn sign_node(
+        &self,
+        name: &str,
+        days: i64,
+        hosts: &[String],
+        public_key: &[u8],
+    ) -> Result<String, CertificateIssueError> {
+        let identity = PeerIdentity::new(&self.cluster, Role::Node, name)?;
+        self.sign_key(&identity, days, hosts, &SubjectPublicKeyInfo::from_der(public_key)?)
+    }
+
+    /// The certificate and the key, for the issuer's TLS.
+    #[cfg(feature = "web")]
+    pub(crate) fn der(&self) -> (CertificateDer<'static>, rustls_pki_types::PrivateKeyDer<'static>) {
+        let certificate = CertificateDer::from_pem_slice(self.pem.cert.as_bytes()).expect("it was made or parsed here");
+        (certificate, self.issuer.key().serialize_der().try_into().expect("it was made or parsed here"))
+    }
+
+    fn sign_key(
+        &self,
+        identity: &PeerIdentity,
+        days: i64,
+        hosts: &[String],
+        key: &impl PublicKeyData,
+    ) -> Result<String, CertificateIssueError> {
         let mut params = CertificateParams::default();
         set_validity(&mut params, days);
         params.distinguished_name = rcgen::DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, name);
+        params.distinguished_name.push(DnType::CommonName, &identity.name);
         params.subject_alt_names = vec![SanType::URI(identity.to_string().try_into()?)];
         for host in hosts {
             let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
@@ -216,12 +248,67 @@ impl Authority {
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        params.extended_key_usages = match role {
+        params.extended_key_usages = match identity.role {
             Role::Node => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
             Role::Client | Role::Admin => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
-        let cert = params.signed_by(&key, &self.issuer)?;
-        Ok(PemPair { cert: cert.pem(), key: key.serialize_pem() })
+        Ok(params.signed_by(key, &self.issuer)?.pem())
+    }
+}
+
+/// A key that has no certificate yet.
+pub struct NewKey {
+    /// The private key (PKCS #8).
+    pub private_pem: String,
+    /// The `SubjectPublicKeyInfo`.
+    pub public_der: Vec<u8>,
+}
+
+impl NewKey {
+    /// Makes a key.
+    pub fn generate() -> Result<Self, CertificateIssueError> {
+        let key = KeyPair::generate()?;
+        Ok(Self { private_pem: key.serialize_pem(), public_der: key.subject_public_key_info() })
+    }
+}
+
+/// The content of a certificate that an `Authority` has signed. Parsing does not verify the signature.
+#[derive(Clone, Debug)]
+pub struct SignedCertificate {
+    /// The holder.
+    pub identity: PeerIdentity,
+    /// Its host names and IP addresses.
+    pub hosts: Vec<String>,
+    /// The `SubjectPublicKeyInfo` in DER.
+    pub public_key: Vec<u8>,
+    /// The time of the signing, in whole seconds.
+    pub issued: SystemTime,
+    /// The end of its own validity; the authority's may be earlier.
+    pub expires: SystemTime,
+}
+
+impl SignedCertificate {
+    /// Parses the first certificate of a PEM text.
+    pub fn from_pem(text: &str) -> Option<Self> {
+        Self::parse(&CertificateDer::from_pem_slice(text.as_bytes()).ok()?)
+    }
+
+    pub(crate) fn parse(der: &CertificateDer<'_>) -> Option<Self> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+        let host = |name: &GeneralName<'_>| match *name {
+            GeneralName::DNSName(name) => Some(name.to_owned()),
+            GeneralName::IPAddress(&[a, b, c, d]) => Some(IpAddr::from([a, b, c, d]).to_string()),
+            GeneralName::IPAddress(bytes) => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string()),
+            _ => None,
+        };
+        let time = |seconds: i64| Some(UNIX_EPOCH + Duration::from_secs(seconds.try_into().ok()?));
+        Some(Self {
+            identity: PeerIdentity::of(der)?,
+            hosts: parsed.subject_alternative_name().ok()??.value.general_names.iter().filter_map(host).collect(),
+            public_key: parsed.public_key().raw.to_vec(),
+            issued: time(parsed.validity().not_before.timestamp())? + BACKDATED,
+            expires: time(parsed.validity().not_after.timestamp())?,
+        })
     }
 }
 

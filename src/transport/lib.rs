@@ -11,7 +11,7 @@
 //! - Identity: `identity` (names, loading), `pem` and `text` (file formats), `certificate` (issuing), `reload`
 //!   (watching files).
 //! - Verification: `tls` (verifiers, key exchange), `refusal` (why a handshake failed), `region` (nodes of other
-//!   meshes).
+//!   meshes), `issuer` (joins and renewals).
 //! - Links: `endpoint` (sockets), `options`, `link` (connections), `frames` (reading), `outbox` (writing), `activity`
 //!   (idle time), `reset` (after a restart), `trace` (trace context).
 //! - For the HTTP and Redis ports: `tcp` (listeners), `https`, `http3`, `tokens` (rights and tokens).
@@ -33,6 +33,9 @@ mod http3;
 #[cfg(feature = "web")]
 mod https;
 mod identity;
+#[cfg(all(feature = "authority", feature = "web"))]
+#[doc(hidden)]
+pub mod issuer;
 mod link;
 mod options;
 mod outbox;
@@ -54,6 +57,9 @@ mod trace;
 
 #[cfg(feature = "authority")]
 pub use certificate::{AUTHORITY_DAYS, Authority, CertificateIssueError, PemPair};
+#[cfg(feature = "authority")]
+#[doc(hidden)]
+pub use certificate::{NewKey, SignedCertificate};
 pub use endpoint::{Endpoint, Incoming, OPENING_CODE, SocketReport};
 pub use error::{EndpointError, LinkError};
 pub use frames::{FrameError, FrameLimits, FrameReader, Frames};

@@ -241,7 +241,7 @@ pub(crate) fn client_config(
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let provider = tls::provider(options.post_quantum.groups());
     let verifier = RegionVerifier::new(identity, std::slice::from_ref(region), &provider);
-    tls::client_config_with(identity.chain_and_key(), provider, verifier, REGION_ALPN)
+    tls::client_config_with(Some(identity.chain_and_key()), provider, verifier, REGION_ALPN)
 }
 
 /// The accepting side of one handshake, which expects a node of one of `regions`.
@@ -252,5 +252,5 @@ pub(crate) fn server_config(
 ) -> Result<(rustls::ServerConfig, Arc<RegionVerifier>), rustls::Error> {
     let provider = tls::provider(options.post_quantum.groups());
     let verifier = RegionVerifier::new(identity, regions, &provider);
-    Ok((tls::server_config_with(identity, provider, verifier.clone(), REGION_ALPN)?, verifier))
+    Ok((tls::server_config_with(identity.chain_and_key(), provider, verifier.clone(), REGION_ALPN)?, verifier))
 }

@@ -28,6 +28,8 @@ use std::sync::Arc;
 /// The application protocol both sides must name.
 pub const ALPN: &[u8] = b"meshwork/1";
 
+type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+
 /// Whether a link requires a post-quantum key exchange.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PostQuantum {
@@ -67,21 +69,24 @@ pub(crate) fn client_config(
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let provider = provider(groups);
     let verifier = NodeVerifier::new(identity.roots(), &identity.own().cluster, provider.clone());
-    client_config_with(identity.chain_and_key(), provider, Arc::new(verifier), ALPN)
+    client_config_with(Some(identity.chain_and_key()), provider, Arc::new(verifier), ALPN)
 }
 
 /// The dialling side of any link.
 pub(crate) fn client_config_with(
-    (chain, key): (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>),
+    own: Option<ChainAndKey>,
     provider: Arc<CryptoProvider>,
     verifier: Arc<dyn ServerCertVerifier>,
     alpn: &[u8],
 ) -> Result<rustls::ClientConfig, rustls::Error> {
-    let mut config = rustls::ClientConfig::builder_with_provider(provider)
+    let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_client_auth_cert(chain, key)?;
+        .with_custom_certificate_verifier(verifier);
+    let mut config = match own {
+        Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
+        None => builder.with_no_client_auth(),
+    };
     config.alpn_protocols = vec![alpn.to_vec()];
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
@@ -96,7 +101,7 @@ pub(crate) fn server_config(
 ) -> Result<rustls::ServerConfig, rustls::Error> {
     let provider = provider(groups);
     let verifier = dialler_verifier(identity, &provider, roles)?;
-    server_config_with(identity, provider, verifier, ALPN)
+    server_config_with(identity.chain_and_key(), provider, verifier, ALPN)
 }
 
 /// Accepts a certificate of the own cluster with one of `roles`.
@@ -118,12 +123,11 @@ pub(crate) fn dialler_verifier(
 
 /// The accepting side of any link.
 pub(crate) fn server_config_with(
-    identity: &Identity,
+    (chain, key): ChainAndKey,
     provider: Arc<CryptoProvider>,
     verifier: Arc<dyn ClientCertVerifier>,
     alpn: &[u8],
 ) -> Result<rustls::ServerConfig, rustls::Error> {
-    let (chain, key) = identity.chain_and_key();
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)

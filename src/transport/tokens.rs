@@ -19,6 +19,8 @@ use std::{
 
 /// Every token begins with this, so that people and scanners recognise one.
 const PREFIX: &str = "meshwork_";
+/// The start of a token of `meshwork join`.
+pub(crate) const JOIN_PREFIX: &str = "meshwork_join_";
 
 /// Replaces each token in `text` with `[redacted]`, also one that was cut short.
 #[must_use]
@@ -27,8 +29,9 @@ pub fn redact_tokens(text: &str) -> Cow<'_, str> {
     const DIGITS_MIN: usize = 16;
     let (mut clean, mut copied) = (String::new(), 0);
     for (start, _) in text.match_indices(PREFIX) {
-        // A key of `encryption.keys` and a region's invitation are secrets, too.
-        let prefix = [KEY_PREFIX, INVITATION_PREFIX].into_iter().find(|prefix| text[start..].starts_with(prefix));
+        // A key of `encryption.keys`, a join token and a region's invitation are secrets, too.
+        let prefix =
+            [KEY_PREFIX, JOIN_PREFIX, INVITATION_PREFIX].into_iter().find(|prefix| text[start..].starts_with(prefix));
         let secret = start + prefix.unwrap_or(PREFIX).len();
         let is_digit = |byte: &u8| match prefix {
             Some(INVITATION_PREFIX) => byte.is_ascii_alphanumeric() || b"-_".contains(byte),

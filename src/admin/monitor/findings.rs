@@ -89,7 +89,7 @@ type MeshRule = fn(&MeshStatus) -> Vec<Finding>;
 
 /// Rules for one node's own status.
 const NODE_RULES: [(&str, NodeRule); 8] = [
-    ("certificate", |status, now| certificate(status, now).into_iter().collect()),
+    ("certificate", |status, now| certificate(status, now).into_iter().chain(renewal(status)).collect()),
     ("disk", disk),
     ("tier", tier),
     ("memory", |status, _| memory(status).into_iter().collect()),
@@ -146,6 +146,18 @@ fn certificate(status: &NodeStatus, now: SystemTime) -> Option<Finding> {
             Some(Finding::critical(format!("the certificate of {name} expired at {}", rfc3339(end)), fix))
         }
     }
+}
+
+fn renewal(status: &NodeStatus) -> Option<Finding> {
+    let end = rfc3339(UNIX_EPOCH + Duration::from_secs(status.certificate_expires?));
+    let fix = match status.stats.renewal_refused {
+        0 => {
+            "check that the node at its issuer.address runs, and that this TCP port is open; its own log has the reason"
+        }
+        _ => "read in its log why the issuer refuses it",
+    };
+    let what = format!("{} cannot renew its certificate, which ends at {end}", status.name);
+    (status.stats.renewal_failing > 0).then(|| Finding::warning(what, fix.to_owned()))
 }
 
 fn tokens(status: &NodeStatus) -> Option<Finding> {

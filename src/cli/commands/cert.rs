@@ -158,7 +158,7 @@ fn print(written: &Written, output: Output) -> Result<(), Failure> {
 }
 
 /// Whether this is a host name or IP address that a certificate can hold.
-fn is_host(host: &str) -> bool {
+pub(super) fn is_host(host: &str) -> bool {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     bare.parse::<IpAddr>().is_ok() || !host.is_empty() && !host.contains([':', '/', '[', ']', ' '])
 }

@@ -6,7 +6,7 @@ use crate::output::{self, Output};
 use crate::secrets;
 use clap::Subcommand;
 use meshwork_node::{Config, config::SettingValue};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The paths that are tried, in order, without `--config`.
 const DEFAULT_PATHS: [&str; 2] = ["meshwork.toml", "/etc/meshwork/meshwork.toml"];
@@ -27,14 +27,20 @@ pub(crate) enum ConfigCommand {
     },
 }
 
+/// The configuration file without `--config`.
+pub(super) fn default_path() -> Option<PathBuf> {
+    DEFAULT_PATHS.iter().map(PathBuf::from).find(|path| path.exists())
+}
+
+/// The variables of this process. All settings are Unicode, so other variables are skipped.
+pub(super) fn environment() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+}
+
 /// Merges the configuration file, the environment and `--set`.
 pub(super) fn load(args: &NodeArgs) -> Result<Config, Failure> {
-    let path: Option<PathBuf> =
-        args.config.clone().or_else(|| DEFAULT_PATHS.iter().map(PathBuf::from).find(|path| Path::new(path).exists()));
-    // All settings are Unicode, so other variables can be skipped.
-    let environment =
-        std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let config = Config::load(path.as_deref(), environment, &args.sets);
+    let path = args.config.clone().or_else(default_path);
+    let config = Config::load(path.as_deref(), environment(), &args.sets);
     let mut config = config.map_err(|error| Failure::new(Exit::Usage, error))?;
     // Kubernetes sets this variable in every pod, and restarts a pod's process whatever its exit status.
     config.stay_when_superseded = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();

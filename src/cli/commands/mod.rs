@@ -20,6 +20,7 @@ mod layout;
 mod namespace;
 mod region;
 mod serve;
+mod setup;
 mod status;
 mod support_bundle;
 mod token;
@@ -61,6 +62,10 @@ impl Cli {
 pub(crate) enum Command {
     /// Start a temporary mesh on this machine, or run one command against it
     Dev(dev::DevArgs),
+    /// Set up and run the first node of a new mesh, and print the line for the others
+    Init(setup::init::InitArgs),
+    /// Set up and run a further node, with the line that `init` has printed
+    Join(setup::join::JoinArgs),
     /// Run a node
     Serve(NodeArgs),
     /// Print or validate a node's configuration
@@ -132,7 +137,7 @@ pub(crate) enum Command {
     /// Create certificates for nodes, services and administrators
     #[command(subcommand)]
     Cert(cert::CertCommand),
-    /// Create tokens for the HTTP API, the console and Redis clients
+    /// Create tokens for Redis clients, the HTTP API, the console and joining nodes
     #[command(subcommand)]
     Token(token::TokenCommand),
     /// Create keys that encrypt the files of nodes, and backups
@@ -154,6 +159,8 @@ impl Command {
     pub(crate) fn run(self, output: Output) -> Result<u8, Failure> {
         let done = match self {
             Self::Dev(args) => return block_on(dev::run(args, output)),
+            Self::Init(args) => setup::init::run(&args, output),
+            Self::Join(args) => block_on(setup::join::run(args, output)),
             Self::Serve(args) => block_on(serve::run(args, output)),
             Self::Config(command) => config::run(command, output),
             Self::Get(args) => block_on(keys::get(args, output)),

@@ -1,5 +1,6 @@
 //! `meshwork token`: creates tokens for callers without a certificate, as HTTP bearer tokens or Redis passwords.
 
+use super::setup::{self, token::JoinTokenArgs};
 use crate::error::Failure;
 use crate::output::{self, Output};
 use clap::Subcommand;
@@ -17,11 +18,19 @@ pub(crate) enum TokenCommand {
         #[arg(long, default_value = "read", value_name = "RIGHTS")]
         rights: Rights,
     },
+    /// Create a token for `meshwork join`, on the machine of `meshwork init`
+    Join(JoinTokenArgs),
 }
 
 /// `meshwork token`.
 pub(crate) fn run(command: TokenCommand, output: Output) -> Result<(), Failure> {
-    let TokenCommand::Create { name, rights } = command;
+    match command {
+        TokenCommand::Create { name, rights } => create(name, rights, output),
+        TokenCommand::Join(args) => setup::token::run(args, output),
+    }
+}
+
+fn create(name: String, rights: Rights, output: Output) -> Result<(), Failure> {
     let caller = Caller { name, rights };
     let NewToken { token, line, .. } = NewToken::draw(&caller).map_err(Failure::usage)?;
     let object = json!({ "name": caller.name, "rights": rights.names(), "token": token, "line": line });

@@ -161,6 +161,10 @@ pub struct Config {
     pub transport: TransportSection,
     /// Certificates.
     pub tls: TlsSection,
+    /// The authority with which the binary admits nodes and renews certificates; `None`: this node is not the issuer.
+    pub issuer_dir: Option<PathBuf>,
+    /// `host:port` at which the binary renews this node's certificate; `None`: the operator renews it.
+    pub issuer_address: Option<String>,
     /// Hard limit of all shards together.
     pub memory: MemoryLimit,
     /// Whether namespaces without eviction must leave a tenth of the memory to those that evict.
@@ -314,6 +318,9 @@ impl Config {
                     _ => Err("take \"preferred\" or \"required\"".to_owned()),
                 })?,
             },
+            issuer_dir: read.text("issuer.dir").filter(|dir| !dir.is_empty()).map(PathBuf::from),
+            issuer_address: read
+                .parsed("issuer.address", |text| (!text.is_empty()).then(|| host_and_port(text)).transpose())?,
             memory: read.parsed("memory.limit", MemoryLimit::parse)?,
             cache_reserve: read.boolean("memory.cache_reserve"),
             huge_pages: read.boolean("memory.huge_pages"),

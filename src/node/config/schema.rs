@@ -202,6 +202,22 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "Post-quantum key exchange: \"preferred\", or \"required\" to refuse peers and clients without it.",
     ),
     setting(
+        "issuer.dir",
+        Kind::Text,
+        None,
+        "\"/var/lib/meshwork/authority\"",
+        "Directory with ca.pem and ca.key, on one node only. That node is the issuer: at the TCP port of transport.listen \
+         it admits nodes with a join token, and renews the certificates of members. Only `meshwork serve` opens that port.",
+    ),
+    setting(
+        "issuer.address",
+        Kind::Text,
+        None,
+        "\"10.0.0.1:7400\"",
+        "host:port of the issuer. With it `meshwork serve` renews tls.cert every 30 days, and needs to write to the \
+         directory of that file.",
+    ),
+    setting(
         "memory.limit",
         Kind::Text,
         Some("\"75%\""),

@@ -9,6 +9,7 @@ pub(crate) mod extra_routes;
 pub(crate) mod mailbox;
 pub(crate) mod message;
 mod pubsub;
+pub(crate) mod renewal;
 pub(crate) mod shard_lock;
 pub(crate) mod tokens;
 
@@ -21,6 +22,7 @@ use crate::shared::extra_routes::ExtraRoutes;
 use crate::shared::mailbox::Mailbox;
 use crate::shared::message::WorkerMessage;
 use crate::shared::pubsub::PubSubListeners;
+use crate::shared::renewal::RenewalState;
 use crate::shared::shard_lock::ShardLock;
 use crate::shared::tokens::TokenFiles;
 use crate::storage::Store;
@@ -145,6 +147,7 @@ pub(crate) struct Shared {
     pub(crate) renewed: watch::Sender<Option<Identity>>,
     /// When the node's certificate chain expires, in seconds since 1970.
     pub(crate) certificate_expires: AtomicU64,
+    pub(crate) renewal: ArcSwap<RenewalState>,
     /// The size of a socket's receive buffer as the kernel granted it, in bytes.
     pub(crate) udp_receive_buffer: AtomicU64,
     /// The disk; `None`: this node has none.
@@ -208,6 +211,7 @@ impl Shared {
             config: watch::Sender::new(config),
             renewed: watch::Sender::new(None),
             certificate_expires: AtomicU64::new(0),
+            renewal: ArcSwap::default(),
             udp_receive_buffer: AtomicU64::new(0),
             store,
             tier: None,
@@ -393,6 +397,7 @@ impl Shared {
         self.tokens.report(&mut sum);
         self.tier.iter().for_each(|tier| tier.report_shortfalls(&mut sum));
         self.predictions.load().report(&mut sum);
+        self.renewal.load().report(&mut sum);
         sum
     }
 

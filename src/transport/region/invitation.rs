@@ -251,7 +251,7 @@ pub(crate) fn client_config(
     let (mut chain, key) = identity.chain_and_key();
     chain.truncate(1);
     chain.extend_from_slice(&invitation.parts);
-    tls::client_config_with((chain, key), provider, verifier, ALPN)
+    tls::client_config_with(Some((chain, key)), provider, verifier, ALPN)
 }
 
 /// The accepting side of one handshake. A signer needs a role that may add regions.
@@ -264,5 +264,5 @@ pub(crate) fn server_config(
     let signers = tls::dialler_verifier(identity, &provider, &[Role::Admin, Role::Node])?;
     let algorithms = provider.signature_verification_algorithms;
     let verifier = Arc::new(InvitationVerifier { signers, algorithms, mesh_time, verified: OnceLock::new() });
-    Ok((tls::server_config_with(identity, provider, verifier.clone(), ALPN)?, verifier))
+    Ok((tls::server_config_with(identity.chain_and_key(), provider, verifier.clone(), ALPN)?, verifier))
 }

@@ -8,6 +8,7 @@ mod full_restart;
 mod graceful_stop;
 mod histories;
 mod host;
+mod init_and_join;
 mod links;
 mod membership;
 mod memory;

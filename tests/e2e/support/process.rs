@@ -26,7 +26,12 @@ pub(crate) fn clean(program: &Path, home: &Path) -> Command {
             command.env_remove(name);
         }
     }
-    command.env_remove("XDG_CONFIG_HOME").env("HOME", home).current_dir(home).stdin(Stdio::null());
+    command
+        .env_remove("XDG_CONFIG_HOME")
+        .env_remove("XDG_DATA_HOME")
+        .env("HOME", home)
+        .current_dir(home)
+        .stdin(Stdio::null());
     command
 }
 

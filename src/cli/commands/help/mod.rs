@@ -15,7 +15,7 @@ pub(super) const GLOBAL: &str = "Global options";
 
 /// The headings of the top-level help, each with its commands.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Run a mesh", &["dev", "serve", "config"]),
+    ("Run a mesh", &["dev", "init", "join", "serve", "config"]),
     ("Read and write keys", &["get", "set", "del", "touch", "scan", "watch"]),
     ("Manage data", &["namespace", "import", "backup", "restore"]),
     (

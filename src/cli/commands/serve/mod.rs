@@ -11,12 +11,14 @@ mod systemd;
 use crate::args::NodeArgs;
 use crate::commands::config::load;
 use crate::error::{Exit, Failure};
+use crate::issuer;
 use crate::log::{self, SetLevel};
 use crate::output::Output;
 use crate::signals::{Signals, listen};
 use meshwork_gateway::{Access, Options};
 use meshwork_node::{Node, NodeHandle, Reloaded, StartError, Stopped};
 use rustix::{fs::Mode, process::umask};
+use std::sync::Arc;
 use tokio::signal::unix::SignalKind;
 
 /// `meshwork serve`.
@@ -48,7 +50,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
         }
     }
     let node = tokio::select! {
-        started = Node::start(config) => started.map_err(start_failure)?,
+        started = Node::start(config) => Arc::new(started.map_err(start_failure)?),
         // No request has been acknowledged yet, and loading a large store can take minutes, so exit at once.
         signal = signals.next() => {
             output.say(format!("{signal}: stopped before the node had started"));
@@ -58,6 +60,8 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     http::serve(&node, &files);
     options.cluster = cluster.then(|| node.addresses().advertise.ip());
     let gateway = resp.map(|address| resp::serve(address, node.link(), &files, options)).transpose()?;
+    tokio::spawn(issuer::server::run(node.clone()));
+    tokio::spawn(issuer::renewal::run(node.clone()));
     let addresses = node.addresses();
     let http = addresses.http.map_or_else(String::new, |http| {
         let scheme = if http.ip().is_loopback() { "http" } else { "https" };

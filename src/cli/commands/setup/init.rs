@@ -1,0 +1,124 @@
+//! `meshwork init`: sets up the first node of a mesh, with the authority, a Redis password and a join token.
+
+use super::directory::{self, NodeDirectory};
+use super::settings::{self, Settings, quoted};
+use super::token::{JoinLine, TtlArgs};
+use super::{MachineArgs, add_context, address::OwnAddress, shell_word};
+use crate::commands::cert::refusal;
+use crate::context::Context;
+use crate::error::{Exit, Failure};
+use crate::issuer::CERTIFICATE_DAYS;
+use crate::output::Output;
+use clap::Args;
+use meshwork_transport::{Authority, Caller, NewToken, Role};
+use serde::Serialize;
+use std::{net::SocketAddr, path::PathBuf};
+
+#[derive(Debug, Args)]
+pub(crate) struct InitArgs {
+    /// The cluster's name [default: mesh]
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// The number of machines, with this one. The mesh serves once all have joined
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1024), value_name = "COUNT")]
+    nodes: u16,
+    #[command(flatten)]
+    ttl: TtlArgs,
+    #[command(flatten)]
+    machine: MachineArgs,
+}
+
+#[derive(Serialize)]
+struct Initialized {
+    cluster: String,
+    name: String,
+    config: PathBuf,
+    context: Option<String>,
+    authority: PathBuf,
+    ca: PathBuf,
+    password_file: PathBuf,
+    /// `None` if the Redis port is off.
+    redis_cli: Option<String>,
+    /// `None` for a mesh of one node.
+    join: Option<JoinLine>,
+}
+
+/// `meshwork init`.
+pub(crate) fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
+    let machine = &args.machine;
+    let address = machine.advertise.as_deref().map_or_else(OwnAddress::detect, OwnAddress::resolve)?;
+    let mut directory = NodeDirectory::choose(machine.dir.as_deref(), &address)?;
+    let mut settings = first_settings(args, &address, &directory);
+    let advertise = settings.advertise(&address)?;
+    settings.set_default("issuer.address", quoted(&advertise));
+    // The certificate has the name, so it must not follow a renamed host.
+    settings.fix("node.name", quoted(settings.load()?.node.name));
+    let config = settings.checked()?;
+    let (cluster, name) = (config.cluster.name.clone(), config.node.name.clone());
+
+    let authority = Authority::new(&cluster).map_err(refusal)?;
+    let issuer_dir = directory.subdirectory(directory::AUTHORITY)?;
+    authority.write(&issuer_dir).map_err(refusal)?;
+    let admin = authority.issue(Role::Admin, "admin", CERTIFICATE_DAYS);
+    let (cert, key) = admin.and_then(|pair| pair.write(&issuer_dir, "admin")).map_err(refusal)?;
+    let hosts = settings::hosts(machine, &address, &config);
+    let node = authority.issue_node(&name, CERTIFICATE_DAYS, &hosts).map_err(refusal)?;
+    let caller = Caller { name: "default".to_owned(), rights: "data".parse().expect("the name of a right") };
+    let password = NewToken::draw(&caller).map_err(|error| Failure::new(Exit::Failed, error))?;
+    directory.write(directory::CA, authority.pem())?;
+    directory.write(directory::KEY, &node.key)?;
+    directory.write(directory::CERT, &node.cert)?;
+    directory.write(directory::PASSWORD, &format!("{}\n", password.token))?;
+    directory.write(directory::REDIS_TOKENS, &format!("{}\n", password.line))?;
+    let join = (args.nodes > 1).then(|| JoinLine::create(&config, args.nodes - 1, &args.ttl)).transpose()?;
+
+    let (ca, password_file) = (directory.join(directory::CA), directory.join(directory::PASSWORD));
+    let redis_cli = config.resp.map(|listen| {
+        let host = if listen.ip().is_unspecified() { address.host.clone() } else { listen.ip().to_string() };
+        let (password, ca, port) = (shell_word(&password_file), shell_word(&ca), listen.port());
+        format!("REDISCLI_AUTH=$(cat {password}) redis-cli --tls --cacert {ca} -h {host} -p {port}")
+    });
+    let config = directory.complete(&settings::render(&config))?;
+    let context = add_context(&cluster, Context { seeds: vec![advertise], ca: ca.clone(), cert, key }, output);
+    let done =
+        Initialized { cluster, name, config, context, authority: issuer_dir, ca, password_file, redis_cli, join };
+    output.data(&done, |done| done.text(machine))?;
+    machine.start(&done.config)
+}
+
+fn first_settings(args: &InitArgs, address: &OwnAddress, directory: &NodeDirectory) -> Settings {
+    let mut settings = Settings::new(&args.machine, directory);
+    match &args.cluster {
+        Some(name) => settings.fix("cluster.name", quoted(name)),
+        None => settings.set_default("cluster.name", quoted("mesh")),
+    }
+    settings.set_default("cluster.bootstrap_expect", args.nodes.to_string());
+    let listen = |port| quoted(SocketAddr::new(address.listen_ip(), port));
+    settings.set_default("transport.listen", listen(7400));
+    settings.set_default("resp.listen", listen(6379));
+    // Nodes on different loopback addresses can then share a machine.
+    if address.ip.is_loopback() {
+        settings.set_default("http.listen", listen(7480));
+    }
+    settings.fix_path("resp.tokens", &directory.join(directory::REDIS_TOKENS));
+    settings.fix_path("issuer.dir", &directory.join(directory::AUTHORITY));
+    settings
+}
+
+impl Initialized {
+    fn text(&self, machine: &MachineArgs) -> String {
+        let Self { cluster, name, .. } = self;
+        let authority = self.authority.display();
+        let alone =
+            "Run `meshwork upgrade finalize` once to turn on all features. `meshwork token join` adds machines.";
+        let paragraphs = [
+            Some(format!(
+                "Set up {name}, the first node of the cluster {cluster}.\nBack up {authority}, and keep it secret."
+            )),
+            Some(self.join.as_ref().map_or_else(|| alone.to_owned(), JoinLine::text)),
+            self.redis_cli.as_ref().map(|line| format!("When all nodes run, connect a Redis client:\n\n  {line}")),
+            Some(machine.next_steps(&self.config, self.context.as_ref())),
+        ];
+        paragraphs.into_iter().flatten().collect::<Vec<_>>().join("\n\n")
+    }
+}

@@ -1,0 +1,167 @@
+//! `meshwork join`: sets up a node with a join token. Its private key never leaves this machine.
+//!
+//! The command first fetches the mesh's settings, and checks this machine against them. It uses the token only after
+//! that, so a port in use or a wrong clock costs none of the token's uses.
+
+use super::directory::{self, NodeDirectory};
+use super::settings::{self, Settings, quoted};
+use super::{MachineArgs, TOKEN_VARIABLE, add_context, address::OwnAddress};
+use crate::commands::cert::refusal;
+use crate::context::Context;
+use crate::error::{Exit, Failure};
+use crate::issuer::protocol::{self, Grant, IssuerError, JoiningNode, Offer, Request};
+use crate::issuer::server::given_settings;
+use crate::output::Output;
+use crate::units;
+use clap::Args;
+use meshwork_transport::{
+    NewKey, TlsFiles,
+    issuer::{IssuerConnector, JoinToken},
+};
+use serde::de::DeserializeOwned;
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant, SystemTime},
+};
+
+/// Certificates are backdated by an hour. With a larger difference of the clocks, a new one would not be valid yet.
+const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(30 * 60);
+const RETRY_EVERY: Duration = Duration::from_millis(500);
+/// The settings with token files, and their files in the node's directory.
+const TOKEN_FILES: [(&str, &str); 2] =
+    [("resp.tokens", directory::REDIS_TOKENS), ("http.tokens", directory::HTTP_TOKENS)];
+
+#[derive(Debug, Args)]
+pub(crate) struct JoinArgs {
+    /// The address of the first machine
+    #[arg(value_name = "HOST:PORT")]
+    issuer: String,
+    /// The token from `meshwork init` or `meshwork token join`
+    #[arg(long, env = TOKEN_VARIABLE, hide_env_values = true)]
+    token: String,
+    /// How long to retry while the first machine does not answer
+    #[arg(long, value_parser = units::span, default_value = "30s", value_name = "DURATION")]
+    wait: Duration,
+    #[command(flatten)]
+    machine: MachineArgs,
+}
+
+/// `meshwork join`.
+pub(crate) async fn run(args: JoinArgs, output: Output) -> Result<(), Failure> {
+    let (machine, token) = (&args.machine, args.checked_token()?);
+    let address =
+        machine.advertise.as_deref().map_or_else(|| OwnAddress::towards(&args.issuer), OwnAddress::resolve)?;
+    let mut directory = NodeDirectory::choose(machine.dir.as_deref(), &address)?;
+    let offer: Offer = args.call(&token, &Request::Inspect { secret: token.secret().to_owned() }, output).await?;
+    check_clock(offer.now)?;
+    let mut settings = inherit(&offer, machine, &address, &directory)?;
+    settings.set_default("issuer.address", quoted(&args.issuer));
+    let advertise = settings.advertise(&address)?;
+    let config = settings.checked()?;
+
+    let key = NewKey::generate().map_err(refusal)?;
+    directory.write(directory::KEY, &key.private_pem)?;
+    let node = JoiningNode {
+        name: config.node.name.clone(),
+        may_rename: given_settings(&config).all(|(name, _)| name != "node.name"),
+        address: advertise.clone(),
+        hosts: settings::hosts(machine, &address, &config),
+        public_key: key.public_der,
+    };
+    let grant: Grant = args.call(&token, &Request::Join { secret: token.secret().to_owned(), node }, output).await?;
+    directory.write(directory::CERT, &grant.certificate)?;
+    directory.write(directory::CA, &grant.authorities)?;
+    for (setting, file) in TOKEN_FILES {
+        grant.token_files.get(setting).map(|text| directory.write(file, text)).transpose()?;
+    }
+    settings.fix("node.name", quoted(&grant.name));
+    settings.set_default("transport.seeds", toml::Value::from(grant.seeds.clone()).to_string());
+    let path = directory.complete(&settings::render(&settings.load()?))?;
+
+    // The node's certificate has an administrator's rights, so the operator can work here without the first machine.
+    let (TlsFiles { ca, cert, key }, cluster, name) = (config.tls.files, config.cluster.name, grant.name);
+    let seeds = std::iter::once(advertise).chain(grant.seeds).collect();
+    let context = add_context(&cluster, Context { seeds, ca, cert, key }, output);
+    let object = serde_json::json!({ "cluster": cluster, "name": name, "config": path, "context": context });
+    let next = machine.next_steps(&path, context.as_ref());
+    output.data(&object, |_| format!("Set up {name}, a node of the cluster {cluster}.\n\n{next}"))?;
+    machine.start(&path)
+}
+
+impl JoinArgs {
+    /// Parses the token here, because clap would quote it in an error.
+    fn checked_token(&self) -> Result<JoinToken, Failure> {
+        let next = "copy the whole line that `meshwork init` or `meshwork token join` has printed";
+        if self.issuer.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
+            return Err(Failure::usage(format!("{:?} is no HOST:PORT, like 10.0.0.1:7400", self.issuer)).next(next));
+        }
+        self.token.parse().map_err(|why| Failure::usage(why).next(next))
+    }
+
+    /// Repeats a request until the issuer decides it, or `--wait` has passed.
+    async fn call<T: DeserializeOwned>(
+        &self,
+        token: &JoinToken,
+        request: &Request,
+        output: Output,
+    ) -> Result<T, Failure> {
+        let (issuer, connector, started) = (&self.issuer, IssuerConnector::joining(token), Instant::now());
+        let mut is_first = true;
+        loop {
+            match protocol::call(issuer, &connector, request).await {
+                Ok(reply) => return Ok(reply),
+                Err(IssuerError::Refused { why, next }) => {
+                    return Err(Failure::new(Exit::Refused, format!("cannot join {issuer}: {why}")).next(next));
+                }
+                Err(IssuerError::Unavailable(why)) if started.elapsed() >= self.wait => {
+                    return Err(Failure::new(Exit::Unreachable, format!("cannot join {issuer}: {why}"))
+                        .next("check that the first node runs and that this TCP port is open, and read its log"));
+                }
+                Err(IssuerError::Unavailable(why)) if std::mem::take(&mut is_first) => {
+                    output.say(format!("{issuer}: {why}; retrying for {:?}", self.wait));
+                }
+                Err(IssuerError::Unavailable(_)) => {}
+            }
+            tokio::time::sleep(RETRY_EVERY).await;
+        }
+    }
+}
+
+fn check_clock(issuer: SystemTime) -> Result<(), Failure> {
+    let difference = issuer.elapsed().unwrap_or_else(|ahead| ahead.duration());
+    if difference <= CLOCK_DIFFERENCE_MAX {
+        return Ok(());
+    }
+    let difference = units::rough(difference.as_secs());
+    Err(Failure::new(Exit::Refused, format!("the clocks of this machine and the first one differ by {difference}"))
+        .next("correct the clock, and run this command again"))
+}
+
+/// The issuer's settings, with this machine's addresses and files.
+fn inherit(
+    offer: &Offer,
+    machine: &MachineArgs,
+    address: &OwnAddress,
+    directory: &NodeDirectory,
+) -> Result<Settings, Failure> {
+    let mut settings = Settings::new(machine, directory);
+    for (name, value) in &offer.settings {
+        let listen = value.trim_matches('"').parse::<SocketAddr>().ok().filter(|_| name.ends_with(".listen"));
+        let is_of_issuer = |listen: &SocketAddr| {
+            !listen.ip().is_unspecified() && listen.ip().is_loopback() == address.ip.is_loopback()
+        };
+        let own = listen.filter(is_of_issuer).map(|listen| quoted(SocketAddr::new(address.ip, listen.port())));
+        settings.set_default(name, own.unwrap_or_else(|| value.clone()));
+    }
+    // The mesh refuses a node that differs in these.
+    for name in ["cluster.name", "cluster.n", "cluster.partitions"] {
+        let missing = || Failure::new(Exit::Failed, format!("the first node did not send {name}"));
+        settings.fix(name, offer.settings.get(name).ok_or_else(missing)?.clone());
+    }
+    for (setting, file) in TOKEN_FILES {
+        if offer.settings.get(setting).is_some_and(|path| *path != quoted("")) {
+            settings.fix_path(setting, &directory.join(file));
+        }
+    }
+    Ok(settings)
+}

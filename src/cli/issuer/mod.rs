@@ -1,0 +1,15 @@
+//! The issuer: the node that has the authority's key. It admits nodes with a join token, and renews the certificates of
+//! members. No request of a client depends on it.
+//!
+//! - `protocol`: the messages, and a call to the issuer. `meshwork_transport::issuer` has their TLS.
+//! - `server`: the issuer's TCP port, and the settings that it hands out.
+//! - `ledger`: its tokens and admissions on disk, and the rules for both requests.
+//! - `renewal`: the task with which a member keeps its certificate valid.
+
+pub(crate) mod ledger;
+pub(crate) mod protocol;
+pub(crate) mod renewal;
+pub(crate) mod server;
+
+/// The validity of each certificate that `init` or the issuer signs.
+pub(crate) const CERTIFICATE_DAYS: i64 = 365;

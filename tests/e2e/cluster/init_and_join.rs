@@ -1,0 +1,229 @@
+//! `meshwork init` and `join`: three commands on three machines, refused tokens, and the renewal of certificates.
+
+use crate::support::command::{CommandOutput, finish};
+use crate::support::mesh::tcp_port;
+use crate::support::netns::{NetNamespace, Network};
+use crate::support::process::{Process, binary, clean};
+use crate::support::wait::{LIMIT, wait_for, wait_until};
+use meshwork_transport::{Authority, SignedCertificate};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::Write,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+use tempfile::TempDir;
+
+/// A home directory, and a network namespace unless the machine is on loopback.
+struct Machine {
+    home: TempDir,
+    logs: TempDir,
+    space: Option<Arc<NetNamespace>>,
+}
+
+impl Machine {
+    fn new(space: Option<Arc<NetNamespace>>) -> Self {
+        Self { home: tempfile::tempdir().unwrap(), logs: tempfile::tempdir().unwrap(), space }
+    }
+
+    fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        match &self.space {
+            Some(space) => space.within(work),
+            None => work(),
+        }
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = binary(self.home.path());
+        command.args(line.strip_prefix("meshwork ").unwrap_or(line).split_whitespace());
+        command
+    }
+
+    fn run(&self, line: &str) -> CommandOutput {
+        self.within(|| finish(self.command(line), 2 * LIMIT))
+    }
+
+    fn start(&self, line: &str) -> Process {
+        let (_, log) = tempfile::NamedTempFile::new_in(&self.logs).unwrap().keep().unwrap();
+        self.within(|| Process::start("node", self.command(line), log))
+    }
+
+    fn restart(&self) -> Process {
+        self.start(&format!("serve --config {}", self.file("meshwork.toml").display()))
+    }
+
+    fn until(&self, line: &str, test: impl Fn(&str) -> bool) {
+        wait_for(2 * LIMIT, line, || {
+            let output = self.run(line);
+            if test(&output.out) { Ok(()) } else { Err(output.out + &output.err) }
+        });
+    }
+
+    /// A file in the node's directory.
+    fn file(&self, name: &str) -> PathBuf {
+        self.home.path().join(".local/share/meshwork").read_dir().unwrap().next().unwrap().unwrap().path().join(name)
+    }
+
+    fn certificate(&self) -> SignedCertificate {
+        SignedCertificate::from_pem(&fs::read_to_string(self.file("node.pem")).unwrap()).unwrap()
+    }
+
+    /// Replaces the node's certificate with one that has 100 days left.
+    fn age_certificate(&self, authority: &Authority) -> SignedCertificate {
+        let old = self.certificate();
+        let aged = authority.sign_node(&old.identity.name, 100, &old.hosts, &old.public_key).unwrap();
+        fs::write(self.file("node.pem"), aged).unwrap();
+        old
+    }
+
+    fn has_fresh_certificate(&self) -> bool {
+        self.certificate().expires > SystemTime::now() + Duration::from_secs(364 * 86_400)
+    }
+}
+
+/// The printed command that begins with `start`.
+fn printed(process: &Process, start: &str) -> String {
+    wait_for(LIMIT, start, || {
+        let said = process.said();
+        let line = said.split_inclusive('\n').find(|line| line.trim().starts_with(start) && line.ends_with('\n'));
+        line.map(|line| line.trim().to_owned()).ok_or_else(|| said.clone())
+    })
+}
+
+/// All files and directories below `directory`.
+fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut all = BTreeMap::new();
+    for path in directory.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path()) {
+        all.extend(contents(&path));
+        all.insert(path.clone(), fs::read(path).unwrap_or_default());
+    }
+    all
+}
+
+/// Flags for a node on loopback with ports of its own.
+fn on_loopback() -> String {
+    let (transport, redis) = (tcp_port(), tcp_port());
+    format!("--advertise 127.0.0.1 --set transport.listen=127.0.0.1:{transport} --set resp.listen=127.0.0.1:{redis}")
+}
+
+#[test]
+fn a_refused_join_changes_nothing_and_a_token_admits_only_its_nodes() {
+    let (first, other) = (Machine::new(None), Machine::new(None));
+    let small = "--set node.shards=1 --set memory.limit=64MiB --set http.listen=off --set node.zone=east";
+    first.run(&format!("init {} --set memory.limit=1KiB", on_loopback())).ended(2).says(&["memory.limit"]);
+    assert_eq!(contents(first.home.path()), BTreeMap::new());
+    let node = first.start(&format!("init --name one {small} {}", on_loopback()));
+    let line = printed(&node, "meshwork join");
+    printed(&node, "listening on");
+    let brief = first.run("token join --ttl 1ms -o json").done().json();
+
+    let before = contents(&first.file("authority"));
+    let with_other_digit = |from_end: usize| {
+        let (head, tail) = line.split_at(line.len() - from_end);
+        format!("{head}{}{}", if tail.starts_with('0') { '1' } else { '0' }, &tail[1..])
+    };
+    let free = format!("{} --no-start", on_loopback());
+    for (attempt, code, words) in [
+        (format!("{} {free}", with_other_digit(1)), 5, "the token is wrong"),
+        (format!("{} {free}", with_other_digit(64)), 5, "pins another authority"),
+        (format!("{} {free}", &line[..line.len() - 1]), 2, "no join token"),
+        (format!("{} {free}", brief["command"].as_str().unwrap()), 5, "the token expired"),
+        (format!("{line} {free} --name one"), 5, "is taken"),
+        (format!("{line} {free} --set cluster.n=2"), 2, "cluster.n must be 3"),
+        (format!("{line} --no-start"), 1, "cannot listen"),
+    ] {
+        let refused = other.run(&attempt).ended(code).says(&[words, "next:"]);
+        assert!(!refused.err.contains(&line[line.len() - 30..line.len() - 2]), "{}", refused.err);
+        assert_eq!(contents(other.home.path()), BTreeMap::new(), "{words}");
+    }
+    first.run(&format!("init {free}")).ended(5).says(&["holds a node already", "meshwork serve --config"]);
+    assert_eq!(contents(&first.file("authority")), before);
+
+    // Four machines with one host name race for two places.
+    let machines = [(); 4].map(|()| Machine::new(None));
+    let mut joins = machines.each_ref().map(|it| it.start(&format!("{line} {} --no-start", on_loopback())));
+    let mut names = Vec::new();
+    for (machine, join) in machines.iter().zip(&mut joins) {
+        if !join.wait(LIMIT).success() {
+            assert!(join.said().contains("used up"), "{}", join.said());
+            assert_eq!(contents(machine.home.path()), BTreeMap::new());
+            continue;
+        }
+        names.push(machine.certificate().identity.name);
+        let config = fs::read_to_string(machine.file("meshwork.toml")).unwrap();
+        assert!(config.contains("64MiB") && !config.contains("east") && !config.contains("authority"), "{config}");
+        machine.run(&format!("config check --config {}", machine.file("meshwork.toml").display())).done();
+        let files = contents(machine.home.path());
+        let keys = files.iter().filter(|(_, bytes)| String::from_utf8_lossy(bytes).contains("PRIVATE KEY"));
+        assert_eq!(keys.map(|(path, _)| path.clone()).collect::<Vec<_>>(), [machine.file("node.key")]);
+        assert_eq!(machine.file("node.key").metadata().unwrap().permissions().mode() & 0o077, 0);
+    }
+    assert!(names.len() == 2 && names[0] != names[1], "{names:?}");
+
+    let revoked = first.run("token join -o json").done().json();
+    assert_eq!(first.run("token join --revoke -o json").done().json()["revoked"], 1);
+    other.run(&format!("{} {free}", revoked["command"].as_str().unwrap())).ended(5).says(&["revoked"]);
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
+fn three_commands_make_a_mesh_that_renews_its_certificates_and_serves_without_the_first_machine() {
+    let network = match Network::new(3) {
+        Ok(network) => network,
+        Err(missing) => return writeln!(std::io::stderr(), "SKIPPED: init and join: {missing}").unwrap(),
+    };
+    let [a, b, c] = [0, 1, 2].map(|number| Machine::new(Some(network.space(number))));
+    let mut first = a.start("init");
+    let line = printed(&first, "meshwork join");
+    let (mut second, mut third) = (b.start(&line), c.start(&line));
+    a.until("check rollout", |out| out.contains("all 3 members"));
+
+    let redis_cli = printed(&first, "REDISCLI_AUTH");
+    let redis = |line: &str, node: usize, words: &str| {
+        let mut command = clean("sh".as_ref(), a.home.path());
+        command.arg("-c").arg(format!("{line} -h {} {words}", network.address(node).ip()));
+        let output = network.clients().within(|| finish(command, LIMIT));
+        output.out + &output.err
+    };
+    assert_eq!(redis(&redis_cli, 1, "SET greeting hello"), "OK\n");
+    for node in 0..3 {
+        assert_eq!(redis(&redis_cli, node, "GET greeting"), "hello\n");
+        assert!(redis(redis_cli.split_once(") ").unwrap().1, node, "GET greeting").contains("NOAUTH"));
+    }
+    b.run("namespace create kept --ack log").done();
+    b.run("set -n kept greeting durable").done();
+
+    // All nodes stop, and the first one stays down.
+    for node in [&mut first, &mut second, &mut third] {
+        node.signal(libc::SIGINT);
+        node.wait(LIMIT);
+    }
+    let authority = Authority::load(&a.file("authority")).unwrap();
+    let old = [&a, &b].map(|machine| machine.age_certificate(&authority));
+    let (_second, mut third) = (b.restart(), c.restart());
+    c.until("get -n kept greeting", |out| out == "durable");
+    wait_until("a write without the first node", || redis(&redis_cli, 2, "SET greeting again") == "OK\n");
+    c.until("check", |out| out.contains(&format!("{} cannot renew its certificate", old[1].identity.name)));
+
+    let _first = a.restart();
+    c.until("check", |out| out.starts_with("OK"));
+    for (machine, old) in [&a, &b].into_iter().zip(old) {
+        wait_until("a renewed certificate", || machine.has_fresh_certificate());
+        let new = machine.certificate();
+        assert_eq!((new.identity, new.hosts, new.public_key), (old.identity, old.hosts, old.public_key));
+    }
+
+    // A removed node keeps a valid certificate. Here it runs as a mesh of its own, and asks for a new one.
+    third.kill();
+    let name = c.age_certificate(&authority).identity.name;
+    a.run(&format!("node remove {name} --force")).done();
+    a.until("status", |out| out.contains("removed") || !out.contains(&name));
+    let apart = "--set node.data_dir= --set transport.seeds= --set transport.listen=127.0.0.1:7500";
+    let removed = c.start(&format!("serve --config {} {apart}", c.file("meshwork.toml").display()));
+    wait_until("the refusal", || removed.said().contains("is no member of the mesh"));
+    assert!(!c.has_fresh_certificate());
+}
