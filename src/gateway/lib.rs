@@ -72,6 +72,15 @@ pub struct Options {
     pub hostname: Option<String>,
     /// Whether clients may use TLS 1.2 beside TLS 1.3.
     pub allows_tls12: bool,
+    /// Whether clients on other machines may connect without TLS. It needs `Access::tokens`. Tokens with the right
+    /// `operate` then work only with TLS.
+    pub allows_plaintext: bool,
+    /// Whether `CLIENT LIST` has the connections of all nodes. It needs a node in this process.
+    pub lists_mesh_clients: bool,
+    /// The memory of the machine or container in bytes, for `INFO`.
+    pub system_memory: Option<u64>,
+    /// The length of the node's slow log and its threshold, for `CONFIG GET`.
+    pub slow_log: Option<(usize, Duration)>,
     /// The memory limit of queued pub/sub messages and subscriptions, in bytes. The budget for replies is three times
     /// as large.
     pub messages_max: u64,
@@ -94,6 +103,10 @@ impl Default for Options {
             redirects: false,
             hostname: None,
             allows_tls12: false,
+            allows_plaintext: false,
+            lists_mesh_clients: false,
+            system_memory: None,
+            slow_log: None,
             messages_max: MESSAGES_BYTES_MAX,
             transaction_timeout: exec::COMMAND_TIMEOUT,
         }

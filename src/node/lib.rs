@@ -63,6 +63,8 @@ pub use start::Node;
 #[doc(hidden)]
 pub use start::announce_commit;
 pub use storage::contains_panics;
+#[doc(hidden)]
+pub use telemetry::hot_and_slow::SLOW_LOG;
 
 /// The former name of [`ConfigProblem`].
 #[deprecated(note = "renamed to `ConfigProblem`")]

@@ -157,6 +157,17 @@ async function schedulerRepeatsAJob() {
   await close(workers, queues);
 }
 
+// Needs resp.client_list = "mesh".
+async function workersAreFoundAtAllNodes() {
+  const [queues, workers] = [queuesOf("found"), workersOf("found", async () => {})];
+  const counts = () => Promise.all(queues.map(async (queue) => (await queue.getWorkers()).length));
+  await Promise.all(workers.map((worker) => worker.waitUntilReady()));
+  assert.deepEqual(await counts(), [3, 3, 3]);
+  await workers.pop().close();
+  await until("2 workers", async () => (await counts()).every((count) => count === 2));
+  await close(workers, queues);
+}
+
 await runChecks(
   everyJobRunsOnce,
   duplicatesAreDropped,
@@ -168,4 +179,5 @@ await runChecks(
   rateLimitIsExact,
   stalledJobIsTakenOver,
   schedulerRepeatsAJob,
+  workersAreFoundAtAllNodes,
 );

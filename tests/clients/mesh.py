@@ -111,7 +111,7 @@ class Nodes(Mesh):
         return any(death <= ended and begun <= death + failover for death in self.deaths)
 
     def more_settings(self, number):
-        return f'[resp]\nlisten = "{ADDRESSES[number]}:6379"\ntokens = "{self.folder}/tokens"\n'
+        return f'[resp]\nlisten = "{ADDRESSES[number]}:6379"\ntokens = "{self.folder}/tokens"\nclient_list = "mesh"\n'
 
 
 class Control(Nodes):

@@ -79,11 +79,19 @@ fn report(mesh_status: &MeshStatus, findings: Vec<Finding>) -> CheckReport {
         Some(worst) => worst.severity.name(),
     };
     let why = if findings.is_empty() {
-        [vec![well(&mesh_status.asked)], findings::regions::resyncs(mesh_status)].concat().join("; ")
+        let notes = findings::regions::resyncs(mesh_status).into_iter().chain(plaintext(&mesh_status.asked));
+        [well(&mesh_status.asked)].into_iter().chain(notes).collect::<Vec<_>>().join("; ")
     } else {
         findings.iter().map(Finding::words).collect::<Vec<_>>().join("; ")
     };
     CheckReport { verdict, why, findings }
+}
+
+/// The note on `resp.allow_plaintext`. The operator has chosen it, so it is no finding.
+fn plaintext(asked: &[MemberReport]) -> Option<String> {
+    let reported = asked.iter().filter_map(|asked| asked.reported.as_ref().ok());
+    let names: Vec<_> = reported.filter(|it| it.stats.resp_allows_plaintext > 0).map(|it| it.name.as_str()).collect();
+    (!names.is_empty()).then(|| format!("Redis clients need no TLS (resp.allow_plaintext) at {}", names.join(", ")))
 }
 
 fn well(asked: &[MemberReport]) -> String {

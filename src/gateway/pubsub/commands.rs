@@ -236,7 +236,8 @@ impl RemoteMessages {
         let on_frames: OnFrames = Arc::new(move |batch: Bytes| {
             let mut rest = &batch[..];
             let only = local::next(&mut rest).filter(|_| rest.is_empty()).and_then(|it| Published::decode(it).ok());
-            if let Some(message) = only.filter(|message| message.purpose == Purpose::Jobs) {
+            // The messages of `CLIENT LIST` share the purpose, and have a node id as their channel.
+            if let Some(message) = only.filter(|it| it.purpose == Purpose::Jobs && sender_of(it).is_none()) {
                 return on_jobs(&message, &batch);
             }
             let length = batch.len();

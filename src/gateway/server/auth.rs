@@ -3,11 +3,13 @@
 //! - If the gateway listens on loopback only and has no token file, no client has to log in.
 //! - Otherwise every client needs a password or a certificate of the mesh. This includes local clients, because a local
 //!   proxy may forward remote ones.
-//! - Clients on other machines need TLS.
+//! - Clients on other machines need TLS, unless `Options::allows_plaintext` is set. A token with the right `operate`
+//!   then needs TLS, also on loopback, because the sidecar of a service mesh forwards remote clients from there.
 //!
 //! A password is a token from the file `Access::tokens`. The file is read at each login, so a new token works at once.
 //! While the file has an error, the last valid tokens stay in effect.
 
+use crate::Options;
 use crate::resp::reply::Reply;
 use crate::server::Shared;
 use crate::server::logins::{Login, Logins};
@@ -139,6 +141,8 @@ pub(crate) struct Authenticator {
     logins: Logins,
     acceptor: Mutex<HttpsAcceptor>,
     allows_tls12: bool,
+    allows_plaintext: bool,
+    exposed_tokens: LogLimit,
     wrong_passwords: LogLimit,
     /// One limit for each cause, so that a frequent one does not hide the others.
     failed_handshakes: [LogLimit; 4],
@@ -146,15 +150,28 @@ pub(crate) struct Authenticator {
 
 impl Authenticator {
     /// Loads the certificates, and checks that the token file can be read.
-    pub(crate) fn new(access: Access, allows_tls12: bool) -> Result<(Self, IdentityWatch), String> {
+    pub(crate) fn new(access: Access, options: &Options) -> Result<(Self, IdentityWatch), String> {
+        let Options { allows_tls12, allows_plaintext, .. } = *options;
         // Start watching before the files are read, so that no change in between is missed.
         let watch = IdentityWatch::new(access.certificates.clone(), WATCH_EVERY);
         let identity = Identity::load(&access.certificates).map_err(|error| error.to_string())?;
         let acceptor = Mutex::new(acceptor_of(&identity, allows_tls12)?);
         let tokens = access.tokens.map(TokenFile::new);
         tokens.iter().try_for_each(TokenFile::reload).map_err(|error| error.to_string())?;
-        let (logins, wrong_passwords, failed_handshakes) = Default::default();
-        Ok((Self { tokens, logins, acceptor, allows_tls12, wrong_passwords, failed_handshakes }, watch))
+        let (logins, exposed_tokens, wrong_passwords, failed_handshakes) = Default::default();
+        Ok((
+            Self {
+                tokens,
+                logins,
+                acceptor,
+                allows_tls12,
+                allows_plaintext,
+                exposed_tokens,
+                wrong_passwords,
+                failed_handshakes,
+            },
+            watch,
+        ))
     }
 
     /// Uses renewed certificates for new connections, until the gateway stops.
@@ -197,6 +214,23 @@ impl Authenticator {
             }
             return Err(Reply::Error("WRONGPASS invalid username-password pair or user is disabled.".to_owned()));
         };
+        // A connection keeps the rights of its login, and is closed when its token gets others.
+        if self.allows_plaintext && !login.is_encrypted() && caller.rights.has(Right::Operate) {
+            let name = &caller.name;
+            if self.exposed_tokens.allows() {
+                tracing::warn!(
+                    target: "meshwork::audit",
+                    %peer,
+                    caller = %name,
+                    "a token with the right operate came without TLS, and was refused: replace it if others can read \
+                     this network"
+                );
+            }
+            return Err(Reply::Error(format!(
+                "NOPERM the token of {name} has the right operate, which needs TLS while resp.allow_plaintext is on: \
+                 connect with TLS, or use a token with `--rights data`"
+            )));
+        }
         let auth_state = AuthState::of(caller).ok_or_else(|| {
             let name = &caller.name;
             Reply::Error(format!(
@@ -245,7 +279,8 @@ pub(crate) async fn admit(
     stream: TcpStream,
     peer: SocketAddr,
 ) -> io::Result<Option<(ClientStream, AuthState)>> {
-    let is_local = peer.ip().to_canonical().is_loopback();
+    let allows_plaintext = shared.options.allows_plaintext;
+    let is_local = !allows_plaintext && peer.ip().to_canonical().is_loopback();
     let Some(authenticator) = &shared.authenticator else {
         return Ok(Some((ClientStream::Plain(stream), AuthState::Open)));
     };
@@ -279,11 +314,13 @@ pub(crate) async fn admit(
         let auth_state = if auth_state == AuthState::Unauthenticated { newcomer() } else { auth_state };
         return Ok(Some((stream, auth_state)));
     }
-    if is_local {
+    if is_local || allows_plaintext {
         return Ok(Some((ClientStream::Plain(stream), newcomer())));
     }
     // The client may be gone already.
-    let _ = stream
-        .try_write(b"-DENIED clients on other machines need TLS: connect with rediss:// or `redis-cli --tls`\r\n");
+    let _ = stream.try_write(
+        b"-DENIED clients on other machines need TLS: connect with rediss:// or `redis-cli --tls`, or set \
+          resp.allow_plaintext = true on the node\r\n",
+    );
     Ok(None)
 }

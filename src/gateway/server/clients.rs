@@ -6,7 +6,7 @@
 use crate::pubsub::subscriptions::InboxHandle;
 use crate::resp::reply::Protocol;
 use bytes::Bytes;
-use meshwork_client::{NodeId, NodeStatus};
+use meshwork_client::{LocalLink, MemberStatus, NodeId, NodeStatus};
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, TcpStream},
@@ -25,8 +25,8 @@ const COUNTER_BITS: u32 = 32;
 const PREFIXES: u128 = (1 << 21) - 1;
 
 /// The high bits of a node's ids. If two members draw the same value, the one with the higher node id takes the next.
-fn prefix_of(node: NodeId, status: &NodeStatus) -> i64 {
-    let lower = || status.members.iter().filter(|member| member.node < node);
+fn prefix_of(node: NodeId, members: &[MemberStatus]) -> i64 {
+    let lower = || members.iter().filter(|member| member.node < node);
     let mut prefix = node.0 % PREFIXES;
     while lower().any(|member| member.node.0 % PREFIXES == prefix) {
         prefix = (prefix + 1) % PREFIXES;
@@ -37,7 +37,9 @@ fn prefix_of(node: NodeId, status: &NodeStatus) -> i64 {
 /// The name of the other member that has issued this client id, if there is one.
 pub(crate) fn foreign_owner(id: i64, status: &NodeStatus) -> Option<&str> {
     let mut others = status.members.iter().filter(|member| member.node != status.node);
-    others.find(|member| prefix_of(member.node, status) == id >> COUNTER_BITS).map(|member| member.name.as_str())
+    others
+        .find(|member| prefix_of(member.node, &status.members) == id >> COUNTER_BITS)
+        .map(|member| member.name.as_str())
 }
 
 /// How `CLIENT UNBLOCK` ends a wait.
@@ -208,9 +210,12 @@ impl Clients {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a new connection. `status` is that of the node in this process.
-    pub(crate) fn add(&self, stream: &TcpStream, peer: SocketAddr, status: Option<&NodeStatus>) -> Arc<Client> {
-        let prefix = status.map_or(0, |status| prefix_of(status.node, status));
+    /// Registers a new connection. `node` is the one in this process.
+    pub(crate) fn add(&self, stream: &TcpStream, peer: SocketAddr, node: Option<&dyn LocalLink>) -> Arc<Client> {
+        // A node that has just started has no status yet.
+        let status = node.and_then(LocalLink::status);
+        let members = status.as_ref().map_or(&[][..], |status| &status.members[..]);
+        let prefix = node.map_or(0, |node| prefix_of(node.node(), members));
         let mut registry = self.lock();
         // The counter may wrap around while old connections are open.
         let id = loop {

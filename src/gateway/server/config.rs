@@ -54,7 +54,10 @@ pub(crate) async fn get(shared: &Shared, database: usize, patterns: &[Bytes]) ->
         ("slave-read-only", "no".to_owned()),
         ("proto-max-bulk-len", shared.options.value_max.to_string()),
     ];
-    let found = known.into_iter().filter(|(name, _)| asked(name));
+    let slow_log = shared.options.slow_log.into_iter().flat_map(|(length, threshold)| {
+        [("slowlog-max-len", length.to_string()), ("slowlog-log-slower-than", threshold.as_micros().to_string())]
+    });
+    let found = known.into_iter().chain(slow_log).filter(|(name, _)| asked(name));
     Reply::Map(found.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))).collect())
 }
 

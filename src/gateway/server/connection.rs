@@ -8,6 +8,7 @@ mod client;
 mod dispatch;
 mod exec;
 mod function;
+mod login;
 mod memory;
 mod tracking;
 mod wait;
@@ -25,7 +26,7 @@ use crate::exec::scheduler::seldom;
 use crate::pubsub;
 use crate::pubsub::subscriptions::Subscriber;
 use crate::resp::errors;
-use crate::resp::parser::{Limits, Parser, number};
+use crate::resp::parser::{Limits, Parser};
 use crate::resp::reply::{Protocol, Reply};
 use crate::server::auth::{AuthState, LOGIN_WITHIN};
 use crate::server::blocking::{self, Blocked, MessageWriter};
@@ -580,7 +581,7 @@ impl Connection {
                 _ => errors::syntax(),
             },
             ConnectionCommand::Blocking(_) => unreachable!("`answer` or a job runs blocking commands"),
-            ConnectionCommand::Client => self.client(arguments).unwrap_or_else(|refused| refused),
+            ConnectionCommand::Client => self.client(arguments).await.unwrap_or_else(|refused| refused),
             ConnectionCommand::Cluster => match &self.shared.cluster {
                 Some(cluster) => Box::pin(cluster.run(self.server_name.as_deref(), arguments)).await,
                 None => Reply::err("This instance has cluster support disabled"),
@@ -696,81 +697,6 @@ impl Connection {
             ConnectionCommand::Wait => self.wait(arguments),
             ConnectionCommand::WaitAof => Box::pin(self.wait_aof(arguments)).await,
         }
-    }
-
-    fn login(&mut self, user: &Bytes, password: &Bytes) -> Reply {
-        let Some(authenticator) = &self.shared.authenticator else {
-            // As in Redis, the default user has no password, so any password for that user is accepted.
-            match &user[..] {
-                b"" => {}
-                b"default" => return Reply::OK,
-                _ => return errors::wrong_password(),
-            }
-            return Reply::err(
-                "AUTH <password> called without any password configured for the default user. \
-                 Are you sure your configuration is correct?",
-            );
-        };
-        match authenticator.login(&self.login, self.client.peer, user, password) {
-            Ok(auth_state) => {
-                self.subscriber.set_rights(self.shared.rights_of(&auth_state));
-                self.client.state().user = auth_state.user().map(str::to_owned);
-                self.auth_state = auth_state;
-                Reply::OK
-            }
-            Err(refused) => refused,
-        }
-    }
-
-    fn hello(&mut self, arguments: &[Bytes]) -> Reply {
-        let needs_login = |connection: &Self| {
-            let words = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
-                         <pass> option can be used to authenticate the client and select the RESP protocol version at the same time";
-            (connection.auth_state == AuthState::Unauthenticated).then(|| Reply::Error(words.to_owned()))
-        };
-        let Some((version, options)) = arguments.split_first() else {
-            return needs_login(self).unwrap_or_else(|| info::hello(&self.shared, self.protocol, self.client.id));
-        };
-        let protocol = match number(version) {
-            Some(2) => Protocol::Resp2,
-            Some(3) => Protocol::Resp3,
-            Some(_) => return Reply::Error("NOPROTO unsupported protocol version".to_owned()),
-            None => return Reply::err("Protocol version is not an integer or out of range"),
-        };
-        let mut options = options.iter();
-        while let Some(option) = options.next() {
-            match option.to_ascii_uppercase().as_slice() {
-                b"SETNAME" => match options.next() {
-                    Some(name) => {
-                        if let Err(refused) = self.set_name(name) {
-                            return refused;
-                        }
-                    }
-                    None => return errors::syntax(),
-                },
-                // Without an authenticator the default user accepts any password, as in Redis.
-                b"AUTH" => match (options.next(), options.next()) {
-                    (Some(user), Some(password)) if self.shared.authenticator.is_some() => {
-                        let answer = self.login(user, password);
-                        if answer != Reply::OK {
-                            return answer;
-                        }
-                    }
-                    (Some(user), Some(_)) if **user == b"default"[..] => {}
-                    (Some(_), Some(_)) => return errors::wrong_password(),
-                    _ => return errors::syntax(),
-                },
-                _ => return errors::syntax(),
-            }
-        }
-        if let Some(refused) = needs_login(self) {
-            return refused;
-        }
-        if protocol == Protocol::Resp2 && self.subscriber.redirect.is_none() {
-            self.stop_tracking();
-        }
-        self.protocol = protocol;
-        info::hello(&self.shared, protocol, self.client.id)
     }
 
     async fn select(&mut self, database: &Bytes) -> Reply {

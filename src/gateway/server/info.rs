@@ -163,10 +163,17 @@ fn client_fields(shared: &Shared) -> [(&'static str, usize); 5] {
     ]
 }
 
-fn memory_fields(node: &ShardStats, settings: Option<&NamespaceSettings>) -> Vec<(&'static str, String)> {
+fn memory_fields(
+    shared: &Shared,
+    node: &ShardStats,
+    settings: Option<&NamespaceSettings>,
+) -> Vec<(&'static str, String)> {
+    let peak = shared.stats.record_memory(node.memory_bytes);
     let mut fields = vec![
         ("used_memory", node.memory_bytes.to_string()),
         ("used_memory_human", human(node.memory_bytes)),
+        ("used_memory_peak", peak.to_string()),
+        ("used_memory_peak_human", human(peak)),
         ("maxmemory", node.memory_limit_bytes.to_string()),
         ("maxmemory_human", human(node.memory_limit_bytes)),
         ("maxmemory_policy", config::eviction_policy(settings).to_owned()),
@@ -175,6 +182,15 @@ fn memory_fields(node: &ShardStats, settings: Option<&NamespaceSettings>) -> Vec
     ];
     if let Some(resident) = resident_bytes() {
         fields.extend([("used_memory_rss", resident.to_string()), ("used_memory_rss_human", human(resident))]);
+        if node.memory_bytes > 0 {
+            fields.extend([
+                ("mem_fragmentation_ratio", format!("{:.2}", resident as f64 / node.memory_bytes as f64)),
+                ("mem_fragmentation_bytes", (i128::from(resident) - i128::from(node.memory_bytes)).to_string()),
+            ]);
+        }
+    }
+    if let Some(total) = shared.options.system_memory {
+        fields.extend([("total_system_memory", total.to_string()), ("total_system_memory_human", human(total))]);
     }
     fields
 }
@@ -221,12 +237,13 @@ pub(crate) async fn info(shared: &Shared, rights: &Rights, database: usize, slot
     let mut sections = Sections { asked, text: String::new() };
     sections.add("Server", server_fields(shared, status.as_deref()));
     sections.add("Clients", client_fields(shared));
-    sections.add("Memory", memory_fields(&node, settings.as_ref()));
+    sections.add("Memory", memory_fields(shared, &node, settings.as_ref()));
     // Redis reports 0 once its data is loaded, and clients wait for that.
     let is_loading = shared.is_loading() || status.as_ref().is_none_or(|status| status.layout.is_none());
     let is_durable = settings.is_some_and(|settings| settings.ack.is_durable());
     sections.add("Persistence", [("loading", u8::from(is_loading)), ("aof_enabled", u8::from(is_durable))]);
-    sections.add("Stats", stats_fields(shared, &node));
+    let counts = stats_fields(shared, &node).map(|(name, count)| (name, count.to_string()));
+    sections.add("Stats", counts.into_iter().chain(shared.stats.traffic_fields()));
     sections.add("Replication", [("role", "master"), ("connected_slaves", "0")]);
     sections.add("CPU", cpu_fields().into_iter().flatten());
     sections.add("Commandstats", shared.stats.command_fields());

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 pub(crate) struct Login {
     token: Mutex<Option<Token>>,
     revoked: Notify,
+    is_encrypted: bool,
 }
 
 /// A token, and its name and rights at the time of the login.
@@ -19,6 +20,15 @@ struct Token {
 }
 
 impl Login {
+    /// The login of a connection with TLS.
+    pub(crate) fn encrypted() -> Self {
+        Self { is_encrypted: true, ..Self::default() }
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.is_encrypted
+    }
+
     fn token(&self) -> MutexGuard<'_, Option<Token>> {
         self.token.lock().unwrap_or_else(PoisonError::into_inner)
     }

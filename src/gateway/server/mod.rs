@@ -3,11 +3,14 @@
 //! `threads` spreads the connections over the node's threads, and `shared` is their common state. `auth` admits a
 //! client, and `connection` parses its requests and writes the replies. `pipeline` decides which commands run
 //! concurrently, and `port` hands the simple ones to the shard. `multi` has the state of `MULTI` and `WATCH`,
-//! `transaction` runs `EXEC` and scripts, and `blocking` has the wait of `BLPOP`. `clients` lists the connections, and
-//! `stats` and `key_counts` have the figures of `info`. `offline` is for a benchmark.
+//! `transaction` runs `EXEC` and scripts, and `blocking` has the wait of `BLPOP`. `clients` lists the connections,
+//! `client_filter` selects among them, and `client_list` adds those of other nodes. `stats` and `key_counts` have the
+//! figures of `info`. `offline` is for a benchmark.
 
 pub(crate) mod auth;
 mod blocking;
+mod client_filter;
+mod client_list;
 mod clients;
 mod cluster;
 mod config;
@@ -67,7 +70,10 @@ impl Gateway {
         if !address.ip().is_loopback() && options.access.is_none() {
             return Err(StartError::Exposed(address));
         }
-        let authenticator = options.access.clone().map(|access| Authenticator::new(access, options.allows_tls12));
+        if options.allows_plaintext && options.access.as_ref().is_none_or(|access| access.tokens.is_none()) {
+            return Err(StartError::Access("clients without TLS need a password: name a token file".to_owned()));
+        }
+        let authenticator = options.access.clone().map(|access| Authenticator::new(access, &options));
         let authenticator = authenticator.transpose().map_err(StartError::Access)?;
         let (authenticator, watch) = authenticator.unzip();
         let failed = |error| StartError::Listen(address, error);
@@ -167,12 +173,12 @@ fn spawn_background(shared: &Arc<Shared>, watch: Option<IdentityWatch>) {
     }
     let background = shared.clone();
     spawn_local(async move {
-        let Shared { broker, stats, .. } = &*background;
+        let Shared { broker, stats, mesh, .. } = &*background;
         tokio::join!(
             broker.events.publish_expired(broker),
             broker.tracking.invalidate_when_due(broker),
             broker.reporter.run(broker),
-            stats.measure_rate(),
+            stats.sample(|| Some(mesh.local_node()?.status()?.stats.memory_bytes)),
         );
     });
     if let Some(node) = shared.mesh.local_node() {
@@ -185,6 +191,7 @@ fn spawn_background(shared: &Arc<Shared>, watch: Option<IdentityWatch>) {
         spawn_local(async move {
             let on_announcement = |announcement: Published<'_>| match &receiver.cluster {
                 _ if announcement.purpose == Purpose::ScriptFlush => receiver.transactions.compiled.clear(),
+                _ if announcement.purpose == Purpose::Jobs => receiver.client_lister.receive(&receiver, &announcement),
                 Some(cluster) => cluster.record_announcement(&announcement),
                 None => {}
             };
@@ -232,8 +239,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, mut threads: Threads
         let _ = meshwork_transport::keep_alive(&stream);
         // The socket leaves this runtime, to join that of its thread.
         let Ok(stream) = stream.into_std() else { continue };
-        let status = shared.mesh.local_node().and_then(|node| node.status());
-        let client = shared.clients.add(&stream, peer, status.as_deref());
+        let client = shared.clients.add(&stream, peer, shared.mesh.local_node().map(|node| &**node));
         threads.add(stream, client);
     }
     drop(listener);

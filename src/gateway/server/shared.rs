@@ -10,6 +10,7 @@ use crate::pubsub::subscriptions::Subscriptions;
 use crate::pubsub::{Broker, commands};
 use crate::resp::{parser::number, reply::Reply, slots::Share};
 use crate::server::auth::{AuthState, Authenticator};
+use crate::server::client_list::ClientLister;
 use crate::server::clients::Clients;
 use crate::server::cluster::Cluster;
 use crate::server::key_counts::KeyCounts;
@@ -47,6 +48,7 @@ pub(crate) struct Shared {
     pub(crate) stopping: watch::Sender<bool>,
     pub(crate) connections: Arc<AtomicUsize>,
     pub(crate) clients: Arc<Clients>,
+    pub(crate) client_lister: Arc<ClientLister>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) key_counts: Arc<KeyCounts>,
     pub(crate) transactions: Arc<TransactionState>,
@@ -92,6 +94,7 @@ impl Shared {
             stopping,
             connections: Arc::default(),
             clients: Arc::default(),
+            client_lister: Arc::default(),
             thread_stats: stats.add_thread(),
             stats,
             key_counts: Arc::default(),

@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const ERROR_CODES_MAX: usize = 128;
 /// The most bytes of an error code.
 const ERROR_CODE_BYTES_MAX: usize = 32;
-/// The interval over which the rate of commands is measured.
+/// The interval over which rates are measured.
 const RATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A counter that one thread raises, and any thread reads or resets.
@@ -98,6 +98,9 @@ pub(crate) struct Stats {
     pub(crate) accepted: Counter,
     pub(crate) rejected_connections: Counter,
     commands_per_second: AtomicU64,
+    input_per_second: AtomicU64,
+    output_per_second: AtomicU64,
+    memory_peak: AtomicU64,
     threads: Mutex<Vec<Arc<ThreadStats>>>,
     errors: Mutex<BTreeMap<String, u64>>,
     /// The node's counters at the last reset. They keep rising, because the node's metrics use them.
@@ -125,6 +128,12 @@ impl Stats {
 
     pub(crate) fn commands_per_second(&self) -> u64 {
         self.commands_per_second.load(Ordering::Relaxed)
+    }
+
+    /// The network rates of `INFO stats`, in KiB a second.
+    pub(crate) fn traffic_fields(&self) -> [(&'static str, String); 2] {
+        [("instantaneous_input_kbps", &self.input_per_second), ("instantaneous_output_kbps", &self.output_per_second)]
+            .map(|(name, rate)| (name, format!("{:.2}", rate.load(Ordering::Relaxed) as f64 / 1024.0)))
     }
 
     pub(crate) fn error_replies(&self) -> u64 {
@@ -198,14 +207,23 @@ impl Stats {
         errors.iter().map(|(code, count)| (format!("errorstat_{code}"), format!("count={count}"))).collect()
     }
 
-    /// Updates `commands_per_second` until the gateway stops.
-    pub(crate) async fn measure_rate(&self) {
+    /// Records the memory that the node uses now, and returns the highest value so far.
+    pub(crate) fn record_memory(&self, bytes: u64) -> u64 {
+        self.memory_peak.fetch_max(bytes, Ordering::Relaxed).max(bytes)
+    }
+
+    /// Updates the rates and the peak of `memory_bytes` until the gateway stops.
+    pub(crate) async fn sample(&self, memory_bytes: impl Fn() -> Option<u64>) {
+        let totals = || [self.sum(|it| &it.commands), self.sum(|it| &it.input_bytes), self.sum(|it| &it.output_bytes)];
+        let rates = [&self.commands_per_second, &self.input_per_second, &self.output_per_second];
         loop {
-            let (before, begun) = (self.sum(|it| &it.commands), Instant::now());
+            let (before, begun) = (totals(), Instant::now());
             tokio::time::sleep(RATE_INTERVAL).await;
-            let commands = self.sum(|it| &it.commands).saturating_sub(before);
-            let rate = (commands as f64 / begun.elapsed().as_secs_f64()).round() as u64;
-            self.commands_per_second.store(rate, Ordering::Relaxed);
+            for ((rate, before), now) in rates.into_iter().zip(before).zip(totals()) {
+                let per_second = now.saturating_sub(before) as f64 / begun.elapsed().as_secs_f64();
+                rate.store(per_second.round() as u64, Ordering::Relaxed);
+            }
+            self.record_memory(memory_bytes().unwrap_or(0));
         }
     }
 }

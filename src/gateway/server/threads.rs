@@ -156,12 +156,13 @@ async fn admit_and_serve(
         () = client.killed() => None,
     };
     let Some((stream, auth_state)) = admitted else { return Ok(()) };
-    let connection = Connection::new(shared.clone(), local, client.clone(), auth_state, stream.server_name());
+    let mut connection = Connection::new(shared.clone(), local, client.clone(), auth_state, stream.server_name());
     let stats = &shared.thread_stats;
     match stream {
         ClientStream::Plain(stream) => connection.serve(Metered { stream, stats }, 0).await,
         ClientStream::Tls(mut stream) => {
             stream.get_mut().1.set_buffer_limit(Some(TLS_BYTES));
+            connection.set_encrypted();
             connection.serve(Metered { stream, stats }, TLS_BYTES).await
         }
     }

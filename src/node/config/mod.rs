@@ -28,6 +28,8 @@ pub use level::parse as parse_level;
 pub use live::Reloaded;
 pub use quantity::MemoryLimit;
 pub(crate) use quantity::format_bytes;
+#[doc(hidden)]
+pub use quantity::host_memory;
 pub(crate) use region_table::check_region;
 pub use tier::TierSection;
 
@@ -193,6 +195,10 @@ pub struct Config {
     pub resp_hostname: Option<String>,
     /// Whether Redis clients may use TLS 1.2.
     pub resp_allows_tls12: bool,
+    /// Whether Redis clients on other machines may connect without TLS.
+    pub resp_allows_plaintext: bool,
+    /// Whether `CLIENT LIST` has the connections of all nodes.
+    pub resp_lists_mesh_clients: bool,
     /// How long the Redis port keeps serving after SIGTERM.
     pub resp_stop_delay: Duration,
     /// The time limit of a script or transaction at the Redis port.
@@ -360,6 +366,12 @@ impl Config {
                 "1.3" => Ok(false),
                 _ => Err("take \"1.3\" or \"1.2\"".to_owned()),
             })?,
+            resp_allows_plaintext: read.boolean("resp.allow_plaintext"),
+            resp_lists_mesh_clients: read.parsed("resp.client_list", |text| match text {
+                "node" => Ok(false),
+                "mesh" => Ok(true),
+                _ => Err("take \"node\" or \"mesh\"".to_owned()),
+            })?,
             resp_stop_delay: read.parsed("resp.stop_delay", |text| match quantity::parse_duration(text)? {
                 delay if delay > Duration::from_secs(300) => Err("take a time from \"0s\" to \"5m\"".to_owned()),
                 delay => Ok(delay),
@@ -387,6 +399,7 @@ impl Config {
             unit_warnings: unit_warnings(layers),
             pem: None,
         };
+        config.check_resp(&read)?;
         for (namespace, origin) in &layers.namespaces {
             let refuse = |message: String| ConfigError::Namespace { origin: origin.clone(), message };
             namespace.check(config.cluster.n).map_err(|error| refuse(error.to_string()))?;
@@ -406,6 +419,21 @@ impl Config {
             .map(|(name, (value, origin))| (*name, Source { value: value.to_string(), origin: origin.clone() }))
             .collect();
         Ok(config)
+    }
+
+    /// Rejects settings of the Redis port that contradict each other.
+    fn check_resp(&self, read: &Reader<'_>) -> Result<(), ConfigError> {
+        if self.resp_allows_plaintext && self.resp_tokens.is_none() {
+            let reason = "clients without TLS need a password: set resp.tokens to a file with a line from \
+                          `meshwork token create NAME --rights data`";
+            return Err(read.bad("resp.allow_plaintext", reason.to_owned()));
+        }
+        if self.resp_lists_mesh_clients && self.resp_cluster {
+            let reason = "cluster clients ask every node, and would get each connection several times: take \"node\", \
+                          or set resp.cluster_mode = \"off\"";
+            return Err(read.bad("resp.client_list", reason.to_owned()));
+        }
+        Ok(())
     }
 
     /// Whether this node replaces a down member with the same name. `cluster.replace_by_name` decides if it is set.

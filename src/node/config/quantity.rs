@@ -75,7 +75,7 @@ const HOST_BYTES_GUESSED: u64 = 4 << 30;
 
 /// The memory that this process may use: the lowest of RAM and the limits of its cgroup and all ancestors. `None`:
 /// unknown.
-pub(super) fn host_memory() -> Option<u64> {
+pub fn host_memory() -> Option<u64> {
     cgroup_limit().into_iter().chain(super::host::ram_bytes()).min()
 }
 

@@ -32,7 +32,8 @@ A node takes each setting from the first of these sources that has it:
 - A duration is a number with the unit `ms`, `s`, `m`, `h` or `d`, such as `"30s"` or `"1.5h"`.
 - A size is a number of bytes, or has a unit: `KiB`, `MiB`, `GiB`, `TiB`, or Kubernetes' `Ki`, `Mi`, `Gi`, `Ti`. Commands
   take the same forms, such as `1.5GiB`.
-- `kB`, `MB`, `GB`, `TB` and their first letters are decimal here, and binary in commands. They cause a warning.
+- Write `MiB`, not `MB`. `kB`, `MB`, `GB`, `TB` and their first letters cause a warning, because they are decimal here
+  and binary in commands.
 
 ## Reloading
 
@@ -103,17 +104,12 @@ const DETAILS: &[(&str, &str)] = &[
         "cluster.replace_by_name",
         "A node without a data directory has a new identity after each start, and takes over its old role in this way.",
     ),
-    ("node.zone", "A zone is a failure domain, like a rack in Cassandra."),
     ("node.weight", "A node with weight 200 owns about twice as many partitions as a node with weight 100."),
     (
         "node.shards",
         "Open one UDP port for each shard in the firewall. Each shard needs at least 16 MiB of `memory.limit`.",
     ),
     ("node.data_dir", "The node creates a missing directory, and locks it against other processes."),
-    (
-        "node.warming_max",
-        "In other words, this duration limits how long sloppy quorums ignore a replica that is still syncing.",
-    ),
     ("node.transfer_rate", "Set the same rate on every node. See [Transfer rate](../operate/sizing.md#transfer-rate)."),
     ("transport.listen", "Nodes and Rust clients connect here, over QUIC. For IPv6, use `[::]:7400`."),
     ("transport.advertise", "The value is `host:port`. The node resolves it once, when it starts."),
@@ -153,7 +149,11 @@ fn render_setting(setting: &Setting) -> String {
         None => format!("not set (example: `{example}`)"),
     };
     let variable = format!("MESHWORK_{}__{}", setting.section(), setting.key()).to_ascii_uppercase();
-    let reloads = if LIVE.contains(name) { "yes" } else { "no" };
+    let reloads = match (LIVE.contains(name), setting.section()) {
+        (true, "tls") => "yes, but the Redis port takes a new path only after a restart",
+        (true, _) => "yes",
+        (false, _) => "no",
+    };
     let details = DETAILS.iter().find(|(of, _)| of == name).map_or("", |(_, details)| details);
     // Markdown renderers may take a dollar sign for the start of a formula.
     let description = paragraph(&format!("{doc} {details}").replace("$MESHWORK_ZONE", "`MESHWORK_ZONE`"));
@@ -170,7 +170,7 @@ fn render_namespace_key(key: &str) -> String {
     let fixed = "Fixed at creation.";
     let (kind, default, meaning) = match key {
         "name" => ("string", "required".to_owned(), format!("1 to {} bytes. {fixed}", limits::NAME_BYTES_MAX)),
-        "kind" => ("string", word(&defaults.kind), format!("The only kind is `register`. {fixed}")),
+        "kind" => ("string", word(&defaults.kind), "Omit it: there is no other value.".into()),
         "n" => ("integer", number(defaults.n.into()), format!("Replicas of each key, at most `cluster.n`. {fixed}")),
         "r" => {
             ("integer", number(defaults.r.into()), "Read quorum: replicas that must answer a read, 1 to `n`.".into())

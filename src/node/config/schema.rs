@@ -119,7 +119,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Kind::Text,
         None,
         "\"eu-1a\"",
-        "Place that can fail as a whole, like a data centre: the copies of a key are spread over zones. Default: \
+        "Failure domain, like a rack or a data centre: the copies of a key are spread over zones. Default: \
          $MESHWORK_ZONE, else /etc/podinfo/zone, else \"unknown\". Only used when the node first joins; `meshwork plan zone` moves a member.",
     ),
     setting(
@@ -307,8 +307,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Kind::Text,
         Some("\"off\""),
         "",
-        "Address for Redis clients, for example 127.0.0.1:6379. Those on other machines need TLS, and a password or certificate; \"off\" for \
-         none. Only `meshwork serve` opens it.",
+        "Address for Redis clients, for example 127.0.0.1:6379; \"off\" for none. Those on other machines need a \
+         password or certificate, and TLS unless resp.allow_plaintext is set. Only `meshwork serve` opens it.",
     ),
     setting(
         "resp.tokens",
@@ -317,6 +317,22 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "\"/etc/meshwork/tokens\"",
         "File with the passwords of Redis clients, a line each from `meshwork token create`; it is read at each \
          login. With it, local clients must log in, too.",
+    ),
+    setting(
+        "resp.allow_plaintext",
+        Kind::Boolean,
+        Some("false"),
+        "",
+        "Whether Redis clients on other machines may connect without TLS, so that the network sees passwords and \
+         values. It needs resp.tokens. Tokens with the right operate then work only with TLS, also on loopback.",
+    ),
+    setting(
+        "resp.client_list",
+        Kind::Text,
+        Some("\"node\""),
+        "",
+        "The connections in CLIENT LIST: those of this \"node\", or of the whole \"mesh\", so that BullMQ finds all its \
+         workers. \"mesh\" needs resp.cluster_mode = \"off\".",
     ),
     setting(
         "resp.databases",

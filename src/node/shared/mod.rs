@@ -8,7 +8,7 @@ mod client_memory;
 pub(crate) mod extra_routes;
 pub(crate) mod mailbox;
 pub(crate) mod message;
-mod pubsub;
+pub(crate) mod pubsub;
 pub(crate) mod shard_lock;
 pub(crate) mod tokens;
 

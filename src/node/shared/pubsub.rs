@@ -1,7 +1,9 @@
 //! The pub/sub listeners in this process, such as the Redis port. They receive the messages that other nodes publish.
 
 use bytes::{Bytes, BytesMut};
+use meshwork_core::id::NodeId;
 use meshwork_core::wire::local::{self, OnFrames};
+use meshwork_core::wire::pubsub::{Published, Purpose};
 use std::{
     fmt,
     sync::{
@@ -36,16 +38,23 @@ impl PubSubListeners {
         self.lock().push(Listener { on_frames: Arc::downgrade(on_frames), held });
     }
 
-    /// Passes a frame from another node to every listener.
-    pub(crate) fn deliver(&self, frame: &[u8]) {
+    /// Passes a frame from another node to every listener. Returns `false` if there is none.
+    pub(crate) fn deliver(&self, frame: &[u8]) -> bool {
         let mut listeners = self.lock();
         if listeners.is_empty() {
-            return;
+            return false;
         }
         let mut batch = BytesMut::with_capacity(frame.len() + 4);
         local::append(&mut batch, |buffer| buffer.extend_from_slice(frame));
         let batch = batch.freeze();
         listeners.retain(|listener| listener.on_frames.upgrade().map(|tell| tell(batch.clone())).is_some());
+        !listeners.is_empty()
+    }
+
+    /// Whether a frame that found no listener goes back to `from`. `CLIENT LIST` learns in this way that this node has
+    /// no Redis port. The channel names the first sender, so a frame returns only once.
+    pub(crate) fn returns_to(from: NodeId, frame: &[u8]) -> bool {
+        Published::decode(frame).is_ok_and(|it| it.purpose == Purpose::Jobs && it.channel == from.0.to_be_bytes())
     }
 
     /// Bytes that all listeners hold.

@@ -23,6 +23,8 @@ const REPORTED: usize = 32;
 const SPAN: Duration = Duration::from_secs(10);
 /// A request that takes longer enters the slow log.
 pub(crate) const SLOW: Duration = Duration::from_millis(50);
+/// The length of the slow log and its threshold, which the Redis port reports.
+pub const SLOW_LOG: (usize, Duration) = (REPORTED, SLOW);
 /// The slow log keeps this many bytes of a key.
 pub(crate) const KEY_BYTES: usize = 40;
 

@@ -6,6 +6,7 @@
 //! forwarded to that shard's thread.
 
 use crate::shared::message::{CrossShardRequests, WorkerMessage};
+use crate::shared::pubsub::PubSubListeners;
 use crate::storage::add;
 use crate::worker::links::{LinkId, LinkKind};
 use crate::worker::outbox::RETRY_AFTER_MS;
@@ -336,7 +337,9 @@ impl Worker {
                 }
             }
             FrameType::Publish => {
-                self.out.shared.pubsub.deliver(frame);
+                if !self.out.shared.pubsub.deliver(frame) && PubSubListeners::returns_to(from.node, frame) {
+                    self.send_published(Some(from.node), &Bytes::copy_from_slice(frame));
+                }
                 Ok(())
             }
             FrameType::Batch => match BatchReader::new(&mut decoder) {

@@ -11,7 +11,7 @@
 //! each keeps four processes busy.
 
 use crate::support::{
-    command::{alone, finish},
+    command::finish,
     history::judge,
     mesh::{Mesh, Plan},
     netns::Network,
@@ -180,24 +180,19 @@ fn redis_clients_on_other_machines_need_tls_and_a_password_or_certificate() {
         }
         let sets = vec!["resp.listen=0.0.0.0:6379", "resp.tokens=tokens"];
         let mut mesh = Mesh::planned(Plan { nodes: 1, network: Some(Arc::clone(network)), sets, ..Plan::default() });
-        let token = |name: &str, rights: &str| {
-            let made = alone(mesh.home(), &["token", "create", name, "--rights", rights, "-o", "json"]).done().json();
-            let text = |field: &str| made[field].as_str().expect("a text").to_owned();
-            (text("token"), text("line"))
-        };
-        let ((shop, first), (viewer, second)) = (token("shop", "data"), token("viewer", "read"));
-        std::fs::write(mesh.home().join("tokens"), format!("{first}\n{second}\n")).expect("our own directory");
+        let [shop, viewer, ada] =
+            [("shop", "data"), ("viewer", "read"), ("ada", "admin")].map(|(name, rights)| mesh.add_token(name, rights));
         mesh.launch(0);
         mesh.settle();
-        let host = mesh.nodes[0].address.ip().to_string();
+        let (host, home) = (mesh.nodes[0].address.ip().to_string(), mesh.home().to_owned());
         let said = |arguments: &[&str]| {
-            let mut command = crate::support::process::clean("redis-cli".as_ref(), mesh.home());
+            let mut command = crate::support::process::clean("redis-cli".as_ref(), &home);
             command.args(["-h", &host, "--no-auth-warning"]).args(arguments);
             let ran = finish(command, LIMIT);
             format!("{}{}", ran.out, ran.err).trim().to_owned()
         };
-        let (ca, cert, key) = (&mesh.client.ca, &mesh.client.cert, &mesh.client.key);
-        let [ca, cert, key] = [ca, cert, key].map(|path| path.to_str().expect("our own path"));
+        let files = [&mesh.client.ca, &mesh.client.cert, &mesh.client.key].map(Clone::clone);
+        let [ca, cert, key] = files.each_ref().map(|path| path.to_str().expect("our own path"));
         let sealed = ["--tls", "--cacert", ca];
         let tls = |rest: &[&str]| said(&[&sealed[..], rest].concat());
 
@@ -210,5 +205,17 @@ fn redis_clients_on_other_machines_need_tls_and_a_password_or_certificate() {
         assert!(tls(&["-a", &viewer, "GET", "a"]).contains("NOPERM"));
         assert!(tls(&["-a", &shop, "FLUSHDB"]).contains("NOPERM"), "a right of its own");
         assert_eq!(tls(&["--cert", cert, "--key", key, "GET", "a"]), "1", "a certificate of the mesh is enough");
+
+        assert!(said(&["GET", "a"]).contains("resp.allow_plaintext"), "the refusal names the setting");
+        mesh.kill(0);
+        let mut serve = mesh.serve(0);
+        serve.args(["--set", "resp.allow_plaintext=true", "--set", "resp.cluster_mode=cluster"]);
+        mesh.launch_as(0, serve);
+        mesh.settle();
+        assert!(said(&["GET", "a"]).contains("NOAUTH"));
+        assert_eq!(said(&["-a", &shop, "SET", "a", "2"]), "OK");
+        assert!(said(&["-a", &shop, "CLUSTER", "SLOTS"]).contains(&format!("{host}\n6379")));
+        assert!(said(&["AUTH", &ada]).contains("needs TLS"));
+        assert_eq!(tls(&["-a", &ada, "GET", "a"]), "2");
     });
 }

@@ -1,9 +1,12 @@
 //! `CLIENT LIST`, `KILL`, `UNBLOCK`, `REPLY` and tracking with `REDIRECT`: as in Redis, within one node.
+//! `resp.client_list` extends the list to the mesh.
 
 use super::pubsub::mesh;
 use crate::support::{
+    command::finish,
+    mesh::{Mesh, Plan},
     resp::{Client, Redis, port, words_of},
-    wait::wait_until,
+    wait::{LIMIT, wait_until},
 };
 
 fn id(client: &mut Client) -> String {
@@ -101,4 +104,53 @@ fn ids_are_unique_in_the_mesh_and_another_nodes_id_is_an_error() {
         assert!(answer.starts_with("-ERR") && answer.contains("node-1"), "{line}: {answer}");
     }
     assert_eq!(there.ask("PING"), "+PONG");
+}
+
+/// Node 0 lists the mesh, node 1 has the default setting, and node 2 has no Redis port.
+#[test]
+fn the_list_of_the_mesh_is_complete_or_an_error() {
+    let sets = vec!["resp.listen=127.0.0.1:0", "resp.tokens=tokens"];
+    let mut mesh = Mesh::planned(Plan { sets, ..Plan::default() });
+    let (shop, ada) = (mesh.add_token("shop", "data"), mesh.add_token("ada", "admin"));
+    let mut as_cluster = mesh.serve(0);
+    as_cluster.args(["--set", "resp.client_list=mesh", "--set", "resp.cluster_mode=cluster"]);
+    finish(as_cluster, LIMIT).ended(2).says(&["resp.client_list", "several times"]);
+    mesh.launch(1);
+    for (node, set) in [(0, "resp.client_list=mesh"), (2, "resp.listen=off")] {
+        let mut serve = mesh.serve(node);
+        serve.args(["--set", set]);
+        mesh.launch_as(node, serve);
+    }
+    mesh.settle();
+    let login = |node: usize, token: &str| {
+        let mut client = Client::connect(port(&mesh.nodes[node]));
+        // Long names fill several pages.
+        client.ask_until(&format!("HELLO 2 AUTH default {token} SETNAME {}", "n".repeat(8_000)), "proto");
+        client
+    };
+    let (mut user, mut operator, mut remote_operator) = (login(0, &shop), login(0, &ada), login(1, &ada));
+    let mut workers = [(); 12].map(|()| login(1, &shop));
+    let listed = |client: &mut Client, filter: &str| -> Vec<String> {
+        let answer = client.ask(&format!("CLIENT LIST{filter}"));
+        let id_of = |line: &str| Some(line.strip_prefix("id=")?.split_once(' ')?.0.to_owned());
+        answer.split_terminator(r"\n").map(|line| id_of(line).expect(line)).collect()
+    };
+    let worker_ids = workers.each_mut().map(id).to_vec();
+    let of_shop = [vec![id(&mut user)], worker_ids.clone()].concat();
+    assert_eq!(listed(&mut user, ""), of_shop);
+    assert_eq!(listed(&mut user, " SKIPME yes"), worker_ids);
+    assert_eq!(listed(&mut operator, " USER shop"), of_shop);
+    assert_eq!(listed(&mut operator, "").len(), 15);
+    assert_eq!(listed(&mut workers[0], ""), worker_ids, "the default is one node");
+    assert_eq!(listed(&mut user, &format!(" ID {} {}", worker_ids[0], id(&mut remote_operator))), worker_ids[..1]);
+    assert!(user.ask("CLIENT LIST USER ada").starts_with("-NOPERM"));
+    assert!(operator.ask(&format!("CLIENT KILL ID {}", worker_ids[0])).contains("belongs to the node node-1"));
+    assert_eq!(remote_operator.ask(&format!("CLIENT SETNAME {}", "n".repeat(40_000))), "+OK");
+    assert!(operator.ask("CLIENT LIST").starts_with("-TOOLARGE"));
+
+    mesh.nodes[1].process().signal(libc::SIGSTOP);
+    user.ask_until("CLIENT LIST", "-UNAVAILABLE the node node-1");
+    mesh.kill(1);
+    user.ask_until("CLIENT LIST", "id=");
+    assert_eq!(listed(&mut user, ""), of_shop[..1], "a node that is down has no clients");
 }

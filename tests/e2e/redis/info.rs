@@ -34,6 +34,12 @@ fn the_eviction_policy_and_the_keys_are_those_of_each_database() {
             if field(&info, name).parse::<u64>().is_ok_and(|value| value > 0) { Ok(()) } else { Err(info) }
         });
     }
+    // Datadog's check and the alerts of redis_exporter read these.
+    assert_eq!(client.ask("CONFIG GET slowlog-*"), "[slowlog-max-len 32 slowlog-log-slower-than 50000]");
+    let info = client.ask("INFO memory");
+    let number = |name| field(&info, name).parse::<f64>().expect("a number");
+    assert!(["used_memory", "used_memory_peak", "total_system_memory"].map(number).is_sorted(), "{info}");
+    assert!((number("used_memory_rss") / number("used_memory") - number("mem_fragmentation_ratio")).abs() < 0.01);
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! TLS at the Redis port: its versions, the log of failed handshakes, and the host name that a client asks for.
+//! `resp.allow_plaintext` makes it optional.
 
 use crate::support::{
-    command::alone,
+    command::{alone, finish},
     mesh::{Mesh, Plan, tcp_port},
-    resp::port,
+    resp::{Client, port},
     wait::{LIMIT, wait_for},
 };
 use rustls::{
@@ -99,11 +100,48 @@ fn a_client_with_one_endpoint_for_all_nodes_finds_all_keys_there() {
         serve.args(["--set", &format!("resp.listen=127.0.0.{}:{port}", node + 1)]);
         mesh.launch_as(node, serve);
     }
-    let mut plain = crate::support::resp::Client::connect(port);
+    let mut plain = Client::connect(port);
     plain.ask_until("CLUSTER INFO", "cluster_size:2");
     // These keys are in different halves of the slots.
     plain.ask_until("MSET foo 1 bar 2", "+OK");
     plain.ask_until("DBSIZE", ":1");
     wait_for_answer(&mesh, port, "CLUSTER SLOTS", |slots| slots.starts_with("*1\r\n*3\r\n:0\r\n:16383\r\n"));
     wait_for_answer(&mesh, port, "DBSIZE", |count| count.starts_with(":2\r\n"));
+}
+
+/// The sidecar of a service mesh connects from loopback, as these clients do.
+#[test]
+fn a_plaintext_port_needs_a_password_and_takes_operators_only_with_tls() {
+    let mut mesh = planned(vec!["resp.listen=127.0.0.1:0", "resp.tokens=tokens"]);
+    let (shop, ada) = (mesh.add_token("shop", "data"), mesh.add_token("ada", "admin"));
+    let [mut serve, mut without_tokens] = [1, 1].map(|node| mesh.serve(node));
+    without_tokens.args(["--set", "resp.allow_plaintext=true", "--set", "resp.tokens="]);
+    finish(without_tokens, LIMIT).ended(2).says(&["resp.allow_plaintext", "set resp.tokens"]);
+    serve.args(["--set", "resp.allow_plaintext=true"]);
+    mesh.launch(0);
+    mesh.launch_as(1, serve);
+    mesh.settle();
+    let [strict, lenient] = [0, 1].map(|node| port(&mesh.nodes[node]));
+    assert_eq!(Client::connect(strict).ask(&format!("AUTH {ada}")), "+OK");
+    let lines = format!("RESET\r\nAUTH {ada}\r\nCONFIG RESETSTAT");
+    assert_eq!(ask(&mesh, lenient, &TLS13, "localhost", &lines).expect("TLS"), "+RESET\r\n+OK\r\n+OK\r\n+OK\r\n");
+
+    let mut client = Client::connect(lenient);
+    for login in ["AUTH", "AUTH ada", "HELLO 3 AUTH default"] {
+        let answer = client.ask(&format!("{login} {ada}"));
+        assert!(answer.starts_with("-NOPERM") && answer.contains("needs TLS"), "{login}: {answer}");
+        assert!(client.ask("GET a").starts_with("-NOAUTH"));
+    }
+    assert_eq!(client.ask(&format!("AUTH {shop}")), "+OK");
+    client.ask_until("SET a 1", "+OK");
+    wait_for(LIMIT, "check to note the setting", || {
+        let ran = mesh.admin(&["check"]);
+        if ran.code() == 0 && ran.out.contains("(resp.allow_plaintext) at node-1") { Ok(()) } else { Err(ran.out) }
+    });
+
+    let path = mesh.home().join("tokens");
+    let promoted = std::fs::read_to_string(&path).expect("our own file").replace("shop data", "shop admin");
+    std::fs::write(path, promoted).expect("our own file");
+    assert!(Client::connect(lenient).ask(&format!("AUTH {shop}")).contains("needs TLS"));
+    assert!(client.is_closed());
 }

@@ -241,6 +241,16 @@ impl Mesh {
         std::fs::write(&node.config, text).expect("our own directory");
     }
 
+    /// Adds a token to the file `tokens` in the home directory, and returns it.
+    pub(crate) fn add_token(&self, name: &str, rights: &str) -> String {
+        let create = ["token", "create", name, "--rights", rights, "-o", "json"];
+        let (made, path) = (super::command::alone(self.home(), &create).done().json(), self.home().join("tokens"));
+        let [token, line] = ["token", "line"].map(|field| made[field].as_str().expect("a text"));
+        let before = std::fs::read_to_string(&path).unwrap_or_default();
+        std::fs::write(path, format!("{before}{line}\n")).expect("our own directory");
+        token.to_owned()
+    }
+
     /// `meshwork serve` for a node, with the plan's settings.
     pub(crate) fn serve(&self, number: usize) -> Command {
         self.write_config(number);

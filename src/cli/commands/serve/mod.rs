@@ -14,7 +14,7 @@ use crate::error::{Exit, Failure};
 use crate::log::{self, SetLevel};
 use crate::output::Output;
 use crate::signals::{Signals, listen};
-use meshwork_gateway::{Access, Options};
+use meshwork_gateway::Access;
 use meshwork_node::{Node, NodeHandle, Reloaded, StartError, Stopped};
 use rustix::{fs::Mode, process::umask};
 use tokio::signal::unix::SignalKind;
@@ -33,11 +33,12 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     // The storage engine creates its files with the default mode.
     umask(Mode::RWXG | Mode::RWXO);
     let (resp, cluster, files) = (config.resp, config.resp_cluster, config.tls.files.clone());
-    let mut options = Options::default();
-    options.messages_max = resp::messages_max(config.memory.bytes());
+    let mut options = resp::options(config.memory.bytes());
     options.transaction_timeout = config.resp_transaction_timeout;
     (options.splits_keys, options.allows_tls12) = (config.resp_splits_keys, config.resp_allows_tls12);
     options.redirects = config.resp_redirects;
+    options.allows_plaintext = config.resp_allows_plaintext;
+    options.lists_mesh_clients = config.resp_lists_mesh_clients;
     options.hostname.clone_from(&config.resp_hostname);
     let stop_delay = config.resp_stop_delay;
     options.access = Some(Access { certificates: files.clone(), tokens: config.resp_tokens.clone() });

@@ -30,9 +30,13 @@ pub(crate) fn serve(
     })
 }
 
-/// The part of a node's memory limit that messages queued for subscribers may use.
-pub(crate) fn messages_max(memory: u64) -> u64 {
-    memory / 8
+/// The default options beside a node with this memory limit.
+pub(crate) fn options(memory: u64) -> Options {
+    let mut options = Options::default();
+    options.messages_max = memory / 8;
+    options.system_memory = meshwork_node::config::host_memory();
+    options.slow_log = Some(meshwork_node::SLOW_LOG);
+    options
 }
 
 /// As `serve`, at port 6379 or the next free one. In a development mesh, clients may flush and create databases.
@@ -40,9 +44,8 @@ pub(crate) fn serve_for_dev(link: &Arc<dyn LocalLink>, context: &Context, memory
     // With certificates, the gateway reaches a key's owners directly, and all members for a flush.
     let tls = Tls::files(&context.ca, &context.cert, &context.key);
     let builder = || Mesh::builder().local(link.clone()).seeds(context.seeds.clone()).tls(tls.clone());
-    let mut options = Options::default();
+    let mut options = options(memory);
     (options.may_flush, options.may_create) = (true, true);
-    options.messages_max = messages_max(memory);
     for port in PORT..PORT + PORTS {
         let address = (Ipv4Addr::LOCALHOST, port).into();
         match Gateway::start(address, builder(), options.clone()) {

@@ -1,13 +1,13 @@
 //! `CLIENT`: describes this connection, and lists, unblocks and closes other connections of this node.
 //!
-//! A client with the right `operate` may act on all connections. Any other sees only those of its own token or
-//! certificate. Clients without a login count as one user.
+//! `client_filter` selects the connections, and `client_list` lists those of other nodes.
 
 use super::Connection;
 use crate::commands::connection::SubscriptionKind;
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
+use crate::server::client_filter::{Filter, Viewer};
 use crate::server::clients::{Activity, Client, Unblock, foreign_owner};
 use bytes::Bytes;
 use std::{sync::Arc, time::Instant};
@@ -60,67 +60,6 @@ impl ReplyMode {
     }
 }
 
-/// The conditions of `CLIENT LIST` and `CLIENT KILL`. A client must meet all of them.
-#[derive(Default)]
-struct Filter<'a> {
-    ids: Vec<i64>,
-    kind: Option<Vec<u8>>,
-    user: Option<&'a [u8]>,
-    peer: Option<&'a [u8]>,
-    local: Option<&'a [u8]>,
-    older_than_seconds: Option<u64>,
-    skips_caller: bool,
-}
-
-impl<'a> Filter<'a> {
-    fn parse(mut words: &'a [Bytes], skips_caller: bool) -> Result<Self, Reply> {
-        let mut filter = Self { skips_caller, ..Self::default() };
-        while !words.is_empty() {
-            let [option, value, rest @ ..] = words else { return Err(errors::syntax()) };
-            words = rest;
-            match (option.to_ascii_uppercase().as_slice(), value.to_ascii_lowercase().as_slice()) {
-                (b"ID", _) => {
-                    let id = number(value).filter(|id| *id > 0);
-                    filter.ids.push(id.ok_or_else(|| Reply::err("client-id should be greater than 0"))?);
-                    while let Some(id) = words.first().and_then(|word| number(word)) {
-                        filter.ids.push(id);
-                        words = &words[1..];
-                    }
-                }
-                (b"TYPE", kind @ (b"normal" | b"pubsub" | b"master" | b"primary" | b"replica" | b"slave")) => {
-                    filter.kind = Some(kind.to_vec());
-                }
-                (b"TYPE", _) => {
-                    return Err(Reply::err(format_args!("Unknown client type '{}'", errors::quoted(value))));
-                }
-                (b"USER", _) => filter.user = Some(value),
-                (b"ADDR", _) => filter.peer = Some(value),
-                (b"LADDR", _) => filter.local = Some(value),
-                (b"SKIPME", answer @ (b"yes" | b"no")) => filter.skips_caller = answer == b"yes",
-                (b"MAXAGE", _) => match number(value) {
-                    Some(seconds @ 1..) => filter.older_than_seconds = Some(seconds.unsigned_abs()),
-                    Some(_) => return Err(Reply::err("maxage should be greater than 0")),
-                    None => return Err(Reply::err("maxage is not an integer or out of range")),
-                },
-                _ => return Err(errors::syntax()),
-            }
-        }
-        filter.ids.sort_unstable();
-        Ok(filter)
-    }
-
-    fn matches(&self, client: &Client, caller: i64) -> bool {
-        let kind: &[u8] = if client.is_subscribed() { b"pubsub" } else { b"normal" };
-        (self.ids.is_empty() || self.ids.binary_search(&client.id).is_ok())
-            && self.kind.as_ref().is_none_or(|wanted| wanted == kind)
-            && self.user.is_none_or(|user| user == client.state().user.as_deref().unwrap_or("default").as_bytes())
-            && self.peer.is_none_or(|peer| peer == client.peer.to_string().as_bytes())
-            && self.local.is_none_or(|local| local == client.local.to_string().as_bytes())
-            && self.older_than_seconds.is_none_or(|seconds| client.connected.elapsed().as_secs() >= seconds)
-            && !(self.skips_caller && client.id == caller)
-    }
-}
-
 /// Copies a name that `CLIENT LIST` can show as one word.
 fn label(text: &[u8], subject: &str) -> Result<Bytes, Reply> {
     if text.iter().any(|byte| !byte.is_ascii_graphic()) {
@@ -156,7 +95,7 @@ impl Connection {
     }
 
     /// `CLIENT`.
-    pub(super) fn client(&mut self, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    pub(super) async fn client(&mut self, arguments: &[Bytes]) -> Result<Reply, Reply> {
         self.subcommand = SUBCOMMANDS.into_iter().find(|name| arguments[0].eq_ignore_ascii_case(name.as_bytes()));
         self.publish_activity(0);
         let Some(subcommand) = self.subcommand else {
@@ -177,10 +116,11 @@ impl Connection {
             ("SETNAME", [name]) => self.set_name(name).map(|()| Reply::OK)?,
             ("SETINFO", [field, value]) => self.set_info(field, value).map(|()| Reply::OK)?,
             ("INFO", []) => Reply::Text(self.client.describe()),
+            ("LIST", filter) if self.shared.options.lists_mesh_clients => Box::pin(self.list_mesh(filter)).await?,
             ("LIST", filter) => {
                 Reply::Text(self.matching(&Filter::parse(filter, false)?)?.iter().map(|it| it.describe()).collect())
             }
-            ("KILL", [peer]) => match self.kill(&Filter { peer: Some(peer), ..Filter::default() })? {
+            ("KILL", [peer]) => match self.kill(&Filter::of_peer(peer))? {
                 0 => Reply::err("No such client"),
                 _ => Reply::OK,
             },
@@ -218,14 +158,21 @@ impl Connection {
         Ok(())
     }
 
-    fn may_act_on(&self, client: &Client) -> bool {
-        self.auth_state.may_operate() || client.state().user.as_deref() == self.auth_state.user()
+    fn viewer(&self) -> Viewer {
+        let user = self.auth_state.user().map(str::to_owned);
+        Viewer { id: self.client.id, may_operate: self.auth_state.may_operate(), user }
+    }
+
+    async fn list_mesh(&self, filter: &[Bytes]) -> Result<Reply, Reply> {
+        let viewer = self.viewer();
+        Filter::parse(filter, false)?.check_user(&viewer)?;
+        self.shared.client_lister.list(&self.shared, &self.ctx(), viewer, filter).await
     }
 
     /// The connection with this id; `None` if it has closed. The id of another node or another user is an error.
     pub(super) fn find_client(&self, id: i64) -> Result<Option<Arc<Client>>, Reply> {
         if let Some(client) = self.shared.clients.get(id) {
-            let is_allowed = self.may_act_on(&client);
+            let is_allowed = self.viewer().may_act_on(&client);
             return if is_allowed { Ok(Some(client)) } else { Err(errors::needs_operate("act on other users")) };
         }
         let status = self.shared.mesh.local_node().and_then(|node| node.status());
@@ -239,15 +186,12 @@ impl Connection {
 
     /// The connections that match, among those on which this client may act.
     fn matching(&self, filter: &Filter<'_>) -> Result<Vec<Arc<Client>>, Reply> {
-        for id in &filter.ids {
+        for id in filter.ids() {
             self.find_client(*id)?;
         }
-        let own = self.auth_state.user().unwrap_or("default").as_bytes();
-        if !self.auth_state.may_operate() && filter.user.is_some_and(|user| user != own) {
-            return Err(errors::needs_operate("act on other users"));
-        }
-        let all = self.shared.clients.all().into_iter();
-        Ok(all.filter(|client| self.may_act_on(client) && filter.matches(client, self.client.id)).collect())
+        let viewer = self.viewer();
+        filter.check_user(&viewer)?;
+        Ok(self.shared.clients.all().into_iter().filter(|client| filter.matches(client, &viewer)).collect())
     }
 
     fn kill(&self, filter: &Filter<'_>) -> Result<usize, Reply> {

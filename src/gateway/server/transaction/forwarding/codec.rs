@@ -21,10 +21,10 @@ use std::time::Duration;
 const SIMPLE: [&str; 1] = ["OK"];
 
 #[derive(Default)]
-pub(super) struct Writer(pub(super) Vec<u8>);
+pub(crate) struct Writer(pub(crate) Vec<u8>);
 
 impl Writer {
-    pub(super) fn number(&mut self, mut number: u64) -> &mut Self {
+    pub(crate) fn number(&mut self, mut number: u64) -> &mut Self {
         while number >= 0x80 {
             self.0.push(number.to_le_bytes()[0] | 0x80);
             number >>= 7;
@@ -33,16 +33,16 @@ impl Writer {
         self
     }
 
-    pub(super) fn flag(&mut self, flag: bool) -> &mut Self {
+    pub(crate) fn flag(&mut self, flag: bool) -> &mut Self {
         self.number(flag.into())
     }
 
-    pub(super) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.number(bytes.len() as u64).0.extend_from_slice(bytes);
         self
     }
 
-    pub(super) fn list<T>(
+    pub(crate) fn list<T>(
         &mut self,
         items: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
         mut write: impl FnMut(&mut Self, T) -> &mut Self,
@@ -53,7 +53,7 @@ impl Writer {
         self
     }
 
-    fn strings(&mut self, strings: &[Bytes]) -> &mut Self {
+    pub(crate) fn strings(&mut self, strings: &[Bytes]) -> &mut Self {
         self.list(strings, |out, string| out.bytes(string))
     }
 
@@ -128,10 +128,10 @@ impl Writer {
 }
 
 /// Each method returns `None` if the bytes are malformed.
-pub(super) struct Reader(pub(super) Bytes);
+pub(crate) struct Reader(pub(crate) Bytes);
 
 impl Reader {
-    pub(super) fn number(&mut self) -> Option<u64> {
+    pub(crate) fn number(&mut self) -> Option<u64> {
         let length = self.0.iter().take(10).position(|byte| *byte < 0x80)? + 1;
         let number = self.0[..length].iter().rev().fold(0, |number, byte| number << 7 | u64::from(byte & 0x7F));
         self.0.advance(length);
@@ -142,20 +142,20 @@ impl Reader {
         self.number()?.try_into().ok()
     }
 
-    pub(super) fn flag(&mut self) -> Option<bool> {
+    pub(crate) fn flag(&mut self) -> Option<bool> {
         Some(self.number()? == 1)
     }
 
-    pub(super) fn bytes(&mut self) -> Option<Bytes> {
+    pub(crate) fn bytes(&mut self) -> Option<Bytes> {
         let length = self.index().filter(|length| *length <= self.0.len())?;
         Some(self.0.split_to(length))
     }
 
-    fn text(&mut self) -> Option<String> {
+    pub(crate) fn text(&mut self) -> Option<String> {
         String::from_utf8(self.bytes()?.to_vec()).ok()
     }
 
-    pub(super) fn list<T>(&mut self, mut read: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+    pub(crate) fn list<T>(&mut self, mut read: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let count = self.index().filter(|count| *count <= self.0.len())?;
         let mut items = Vec::with_capacity(count);
         for _ in 0..count {

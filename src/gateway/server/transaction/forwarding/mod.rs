@@ -14,7 +14,7 @@
 //! - The sender delivers the job's messages and events, so they keep their order with those of its connection.
 
 mod claims;
-mod codec;
+pub(crate) mod codec;
 mod messages;
 mod sending;
 mod serving;
