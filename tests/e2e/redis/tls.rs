@@ -140,7 +140,7 @@ fn a_plaintext_port_needs_a_password_and_takes_operators_only_with_tls() {
     });
 
     let path = mesh.home().join("tokens");
-    let promoted = std::fs::read_to_string(&path).expect("our own file").replace("shop data", "shop admin");
+    let promoted = std::fs::read_to_string(&path).expect("our own file").replace("shop read,data", "shop admin");
     std::fs::write(path, promoted).expect("our own file");
     assert!(Client::connect(lenient).ask(&format!("AUTH {shop}")).contains("needs TLS"));
     assert!(client.is_closed());
