@@ -10,6 +10,7 @@ pub(crate) mod mailbox;
 pub(crate) mod message;
 mod pubsub;
 pub(crate) mod renewal;
+pub(crate) mod pubsub;
 pub(crate) mod shard_lock;
 pub(crate) mod tokens;
 
