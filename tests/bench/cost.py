@@ -21,7 +21,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 
 import line_client
@@ -156,8 +156,8 @@ def mixed_requests(after_write: Request) -> list[Request]:
     return [one() for _ in range(line_client.PREPARED)]
 
 
-def highest_rates(servers: dict[str, Server], binary: str) -> dict[str, dict[str, float]]:
-    """For each side: the last of `RATES` before two in a row miss, and the p99 at that rate, or else at the first."""
+def highest_rates(servers: dict[str, Server], binary: str, rates: Sequence[int]) -> dict[str, dict[str, float]]:
+    """For each side: the last of `rates` before two in a row miss, and the p99 at that rate, or else at the first."""
     redis, mesh = servers[REPLICATED], servers["3 nodes, R = W = 2"]
     waiting = itertools.cycle(mixed_requests((line_client.resp(b"WAIT", b"1", b"0"), 1)))
     plain = itertools.cycle(mixed_requests((b"", 0)))
@@ -175,7 +175,7 @@ def highest_rates(servers: dict[str, Server], binary: str) -> dict[str, dict[str
         "Rust client": rust_client,
     }
     found, misses = {}, dict.fromkeys(sides, 0)
-    for rate in RATES:
+    for rate in rates:
         for side in [side for side in sides if misses[side] < 2]:
             p99 = statistics.median(sides[side](rate) for _ in range(3))
             misses[side] = 0 if p99 < 1_000 else misses[side] + 1
@@ -184,14 +184,14 @@ def highest_rates(servers: dict[str, Server], binary: str) -> dict[str, dict[str
     return found
 
 
-def measure(binary: str, rounds: int) -> dict:
+def measure(binary: str, rounds: int, rates: Sequence[int] = RATES) -> dict:
     with ExitStack() as stack:
         servers, by_load = Servers(stack).all(binary), {}
         for depth, name in itertools.product(REQUESTS, REDIS):
             print(f"bench: processor time of {name} -P {depth}", file=sys.stderr, flush=True)
             by_load[f"{name} -P {depth}"] = costs(servers, name, depth, rounds)
         print("bench: highest rate with a p99 under 1 ms", file=sys.stderr, flush=True)
-        return {"rounds": rounds, "costs": by_load, "rates": highest_rates(servers, binary)}
+        return {"rounds": rounds, "costs": by_load, "rates": highest_rates(servers, binary, rates)}
 
 
 if __name__ == "__main__":

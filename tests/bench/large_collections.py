@@ -70,9 +70,12 @@ class Nodes(Mesh):
     def more_settings(self, number: int) -> str:
         return f'[resp]\nlisten = "127.0.0.1:{self.redis_ports[number]}"\n'
 
-    def admin(self, *words: str) -> None:
+    def command(self, *words: str) -> list[str]:
         files = [f"--ca={self.pki}/ca.pem", f"--cert={self.pki}/node.pem", f"--key={self.pki}/node.key"]
-        run([self.binary, *words, "--seeds", ",".join(self.seeds()), *files], 400)
+        return [self.binary, *words, "--seeds", ",".join(self.seeds()), *files]
+
+    def admin(self, *words: str) -> None:
+        run(self.command(*words), 400)
 
 
 def name(number: int) -> str:
@@ -90,9 +93,13 @@ def mesh_of(binary: str, nodes: int) -> Iterator[Nodes]:
         mesh.admin("upgrade", "finalize")
         time.sleep(1)
         yield mesh
+        # A graceful stop takes seconds for each node.
+        for number in mesh.running():
+            mesh.kill(number)
 
 
-def commands(binary: str) -> None:
+def commands(binary: str, elements: int = ELEMENTS) -> dict[str, tuple[float, float]]:
+    found = {}
     rows: dict[str, Callable[[int, int], Words]] = {
         "HSET": lambda size, at: ["HSET", f"HSET{size}", name(at), f"{random.random():.14f}"],
         "HGET": lambda size, at: ["HGET", f"HSET{size}", name(at)],
@@ -111,22 +118,27 @@ def commands(binary: str) -> None:
             return (time.perf_counter() - began) * 1e6 / len(pipeline)
 
         for command in ("HSET", "ZADD", "RPUSH"):
-            for size in (100, ELEMENTS):
+            for size in (100, elements):
                 client.fill(command, f"{command}{size}", size)
         for row, words in rows.items():
-            turns = [(micros(words, 100), micros(words, ELEMENTS)) for _ in range(200)]
+            turns = [(micros(words, 100), micros(words, elements)) for _ in range(200)]
             small, large = map(statistics.median, zip(*turns, strict=True))
-            print(f"{row}: {small:.0f} µs at 100, {large:.0f} µs at {ELEMENTS:,} elements: {large / small:.1f} x")
+            print(f"{row}: {small:.0f} µs at 100, {large:.0f} µs at {elements:,} elements: {large / small:.1f} x")
+            found[row] = (small, large)
+    return found
 
 
-def memory(binary: str) -> None:
+def memory(binary: str, elements: int = ELEMENTS) -> dict[str, list[float]]:
+    found: dict[str, list[float]] = {"HSET": [], "ZADD": []}
+
     def measure(server: str, port: int, pid: int) -> None:
         client = Connection(port)
         client.fill("ZADD", "warm", 20_000)
-        for command in ("HSET", "ZADD"):
+        for command, sizes in found.items():
             before = settled_rss_bytes(pid)
-            client.fill(command, command, ELEMENTS)
-            print(f"{server}, {command}: {(settled_rss_bytes(pid) - before) / ELEMENTS:.0f} bytes for each element")
+            client.fill(command, command, elements)
+            sizes.append((settled_rss_bytes(pid) - before) / elements)
+            print(f"{server}, {command}: {sizes[-1]:.0f} bytes for each element")
 
     with mesh_of(binary, 1) as mesh:
         measure("meshwork", mesh.redis_ports[0], mesh.processes[0].pid)
@@ -138,6 +150,7 @@ def memory(binary: str) -> None:
         measure(pathlib.Path(VALKEY_SERVER).name, port, valkey.pid)
     finally:
         end(valkey)
+    return found
 
 
 def neighbours(binary: str) -> None:

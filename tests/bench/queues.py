@@ -53,42 +53,42 @@ class Side:
         return ["node", str(self.folder / script), *map(str, arguments), *map(str, self.ports)]
 
 
-def jobs(side: Side) -> float:
-    return float(run(side.bullmq("bullmq_rates.mjs", "work", WORKED_JOBS), 600))
+def jobs(side: Side, count: int = WORKED_JOBS) -> float:
+    return float(run(side.bullmq("bullmq_rates.mjs", "work", count), 600))
 
 
 def drain(side: Side) -> float:
     return float(run(side.bullmq("bullmq_rates.mjs", "drain", BACKLOG_JOBS), 600))
 
 
-def rate(side: Side, clients: int, requests: list[bytes], reply: bytes) -> float:
-    sample = exchange(side.ports, clients, itertools.cycle(requests), reply, SECONDS)
+def rate(side: Side, clients: int, requests: list[bytes], reply: bytes, seconds: float) -> float:
+    sample = exchange(side.ports, clients, itertools.cycle(requests), reply, seconds)
     return sample.operations / sample.seconds
 
 
-def hot(side: Side) -> float:
+def hot(side: Side, seconds: float = SECONDS) -> float:
     keys = random.Random(1)
-    return rate(side, 16, [encode("EVAL", MOVE, "2", *keys.sample("abcdefghij", 2)) for _ in range(1_000)], b":1\r\n")
+    requests = [encode("EVAL", MOVE, "2", *keys.sample("abcdefghij", 2)) for _ in range(1_000)]
+    return rate(side, 16, requests, b":1\r\n", seconds)
 
 
-def multi(side: Side) -> float:
+def multi(side: Side, seconds: float = SECONDS) -> float:
     keys = random.Random(1)
     bodies = (b"".join(map(encode_set, keys.sample(range(KEYS), TRANSACTION_SETS))) for _ in range(10_000))
     reply = b"+OK\r\n%b*%d\r\n%b" % (b"+QUEUED\r\n" * TRANSACTION_SETS, TRANSACTION_SETS, b"+OK\r\n" * TRANSACTION_SETS)
-    return rate(side, 48, [encode("MULTI") + body + encode("EXEC") for body in bodies], reply)
+    return rate(side, 48, [encode("MULTI") + body + encode("EXEC") for body in bodies], reply, seconds)
 
 
-def compare(measure: Callable[[Side], float], sides: list[Side], rounds: int) -> str:
-    """Returns a row of the table. The sides are the mesh and Redis."""
+def compare(part: str, measure: Callable[[Side], float], sides: list[Side], rounds: int) -> list[float]:
+    """Returns the median of each side. The sides are the mesh and Redis."""
     results: list[list[float]] = [[], []]
     for number, at in itertools.product(range(rounds), range(2)):
         before = sides[at].cpu_seconds()
         results[at].append(measure(sides[at]))
         took = sides[at].cpu_seconds() - before
-        name = f"{measure.__name__}, round {number + 1}, side {at}"
+        name = f"{part}, round {number + 1}, side {at}"
         print(f"{name}: {results[at][-1]:,.2f}; {took:.1f} s of CPU", file=sys.stderr)
-    mesh, redis = map(statistics.median, results)
-    return f"| {measure.__name__} | {mesh:,.1f} | {redis:,.1f} | {mesh / redis:.2f} |"
+    return list(map(statistics.median, results))
 
 
 def disturb(mesh: Nodes) -> Iterator[str]:
@@ -130,6 +130,19 @@ def faults(mesh: Nodes, side: Side) -> None:
         end(program)
 
 
+@contextlib.contextmanager
+def servers(binary: str) -> Iterator[tuple[Nodes, list[Side]]]:
+    libraries = pathlib.Path(os.environ.get("MESHWORK_CLIENTS", "~/.cache/meshwork-clients")).expanduser()
+    if not (libraries / "node_modules/bullmq").exists():
+        raise Failed(f"{libraries} has no BullMQ: run tests/clients/run first")
+    with mesh_of(binary, 3) as mesh, start_redis() as redis:
+        (mesh.folder / "node_modules").symlink_to(libraries / "node_modules")
+        for script in pathlib.Path(__file__).parent.glob("bullmq_*.mjs"):
+            shutil.copy(script, mesh.folder)
+        nodes = Side(mesh.redis_ports[:3], [process.pid for process in mesh.processes], mesh.folder)
+        yield mesh, [nodes, Side([redis.port] * 3, [redis.pid], mesh.folder)]
+
+
 def main() -> None:
     rows = {row.__name__: row for row in (jobs, hot, multi, drain)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -140,18 +153,13 @@ def main() -> None:
     parts = options.only.split(",")
     for unknown in set(parts) - {*rows, "faults"}:
         parser.error(f"there is no part {unknown}: choose from {', '.join(rows)}, faults")
-    libraries = pathlib.Path(os.environ.get("MESHWORK_CLIENTS", "~/.cache/meshwork-clients")).expanduser()
-    with contextlib.ExitStack() as stack:
-        mesh, redis = stack.enter_context(mesh_of(options.binary, 3)), stack.enter_context(start_redis())
-        (mesh.folder / "node_modules").symlink_to(libraries / "node_modules")
-        for script in pathlib.Path(__file__).parent.glob("bullmq_*.mjs"):
-            shutil.copy(script, mesh.folder)
-        nodes = Side(mesh.redis_ports[:3], [process.pid for process in mesh.processes], mesh.folder)
-        sides = [nodes, Side([redis.port] * 3, [redis.pid], mesh.folder)]
-        table = [compare(rows[part], sides, options.rounds) for part in parts if part in rows]
-        print("| part | meshwork | Redis | ratio |\n|---|--:|--:|--:|", *table, sep="\n")
+    with servers(options.binary) as (mesh, sides):
+        medians = {part: compare(part, rows[part], sides, options.rounds) for part in parts if part in rows}
+        print("| part | meshwork | Redis | ratio |\n|---|--:|--:|--:|")
+        for part, (ours, theirs) in medians.items():
+            print(f"| {part} | {ours:,.1f} | {theirs:,.1f} | {ours / theirs:.2f} |")
         if "faults" in parts:
-            faults(mesh, nodes)
+            faults(mesh, sides[0])
 
 
 if __name__ == "__main__":

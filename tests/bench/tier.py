@@ -116,6 +116,9 @@ class Bench:
     folder: pathlib.Path
     scale: Scale
 
+    def __post_init__(self) -> None:
+        run(["cc", "-O2", "-o", f"{self.folder}/load", str(pathlib.Path(__file__).with_name("tier_load.c"))], 60)
+
     @contextlib.contextmanager
     def meshwork(self, name: str, tier: str) -> Iterator[Server]:
         with contextlib.closing(Node(self.binary, self.folder / name, self.scale, tier)) as node:
@@ -231,7 +234,6 @@ def main() -> int:
     if not shutil.which("memcached") or not shutil.which("cc"):
         raise Missing("memcached or cc is missing; run `apt-get install memcached gcc`")
     with tempfile.TemporaryDirectory(prefix="meshwork-tier-") as name:
-        run(["cc", "-O2", "-o", f"{name}/load", str(pathlib.Path(__file__).with_name("tier_load.c"))], 60)
         scale = Scale(32, 0.4) if arguments.quick else Scale(64, 4)
         rows = Bench(arguments.binary.resolve(), pathlib.Path(name), scale).rows()
     print("| measure | meshwork | against | its figure | ratio | bar | met |\n|---|--:|---|--:|--:|--:|---|")

@@ -1,0 +1,207 @@
+"""Renders the samples of page_sections.py as the tables of docs/design/benchmarks.md and README.md."""
+import re
+import statistics
+
+import cost
+import follow
+import protocol
+from page_sections import ACKS, THREE_NODES, Rounds
+
+
+def number(value: float) -> str:
+    """Three significant digits: the noise is larger than the rest."""
+    return f"{float(f'{value:.3g}'):,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def table(head: list[str], rows: list[list[str]]) -> str:
+    lines = [f"| {' | '.join(cells)} |" for cells in (head, *rows)]
+    return "\n".join([lines[0], "|---|" + "--:|" * (len(head) - 1), *lines[1:]])
+
+
+def ratio(ours: float, theirs: float) -> str:
+    return f"{ours / theirs:.{2 if ours < 2 * theirs else 1}f}" if theirs else "–"
+
+
+def pair(name: str, ours: float, theirs: float) -> list[str]:
+    return [name, number(ours), number(theirs), ratio(ours, theirs)]
+
+
+def median(rounds: Rounds, load: str) -> str:
+    return number(statistics.median(rounds[load]))
+
+
+def sides(rounds: Rounds, load: str = "") -> list[float]:
+    """The medians of meshwork, and of the server that it is compared with."""
+    return [statistics.median(rounds[f"{load} {side}".strip()]) for side in ("ours", "theirs")]
+
+
+def rust_client(rounds: Rounds) -> str:
+    rows = [pair(f"{50 * depth} in flight, against `-P {depth}`", *sides(rounds, str(depth))) for depth in (1, 16)]
+    rates = table(["requests/s", "meshwork", "Redis", "ratio"], rows)
+    return f"{rates}\n\nWith one read in flight, p50 is {median(rounds, 'p50')} µs."
+
+
+def three_nodes(rounds: Rounds) -> str:
+    names = {mode: f"`mode = {mode}`, 480 in flight" for mode in ("sloppy", "strict")}
+    names |= {ack: f"`ack = {ack}`, only writes, 256 in flight" for ack in ACKS}
+    return table(["", "requests/s"], [[name, median(rounds, load)] for load, name in names.items()])
+
+
+def redis_port(rounds: Rounds) -> str:
+    def cell(load: str) -> str:
+        return ratio(*sides(rounds, load)) if f"{load} ours" in rounds else "–"
+
+    loads = [(way, depth) for way in ("plain", "TLS") for depth in (1, 16)]
+    rows = [
+        [f"`{command}`{shape}", *(cell(protocol.name(shape, command, *load)) for load in loads)]
+        for shape, commands in {"": ("GET", "SET", "INCR", "HSET"), THREE_NODES: ("GET", "SET")}.items()
+        for command in commands
+    ]
+    return table(["", *(f"{way.replace('plain', 'TCP')} `-P {depth}`" for way, depth in loads)], rows)
+
+
+def equal_guarantees(rounds: Rounds) -> str:
+    return table(["", "meshwork", "Redis", "ratio"], [pair("requests/s", *sides(rounds))])
+
+
+def cost_table(costs: dict) -> str:
+    names = list(next(iter(costs.values())))
+    rows = [
+        [f"`{load.removesuffix(' -P 1')}`", *(number(found[name]["us"]) if name in found else "–" for name in names)]
+        for load, found in costs.items()
+    ]
+    return table(["µs", *names], rows)
+
+
+def cost_ratios(costs: dict) -> str:
+    pairs = [("1 node", peer) for peer in ("Redis", "Valkey", "memcached")]
+    pairs += [("1 node, 4 shards", "1 node"), *((f"3 nodes, R = W = {it}", cost.REPLICATED) for it in (1, 2))]
+    rows = []
+    for ours, theirs in pairs:
+        ratios = {load: found[ours]["us"] / found[theirs]["us"] for load, found in costs.items() if theirs in found}
+        of_strings = [ratio for load, ratio in ratios.items() if load.startswith(("GET", "SET"))]
+        if ratios:
+            means = (statistics.geometric_mean(some) for some in (ratios.values(), of_strings))
+            rows.append([f"{ours} against {theirs}", *(f"{it:.2f}" for it in (*means, max(ratios.values())))])
+    return table(["ratio of processor time", "all loads", "`GET` and `SET`", "worst load"], rows)
+
+
+def rate_table(rates: dict) -> str:
+    names = {cost.REPLICATED: "Redis with two replicas and `WAIT 1`"}
+    rows = [
+        [names.get(side, f"three nodes, {side}"), number(it["rate"]) if it["rate"] else "none", number(it["p99_us"])]
+        for side, it in rates.items()
+    ]
+    return table(["", "requests/s", "p99 (µs)"], rows)
+
+
+def memory(sizes: dict[str, float]) -> str:
+    return table(["", *sizes], [["bytes for each entry", *map(number, sizes.values())]])
+
+
+def embedded(rounds: Rounds) -> str:
+    names = {"T7": "one thread, 256 in flight", "T7 two threads": "two threads"}
+    names["T7 get_many"] = "one thread, 256 keys in each `get_many`"
+    return table(["", "keys/s"], [[name, median(rounds, load)] for load, name in names.items()])
+
+
+def import_rate(rates: dict[str, float]) -> str:
+    rows = [pair(f"against the {name}", rates["follow"], rates[name]) for name in ("Redis client", "Rust client")]
+    verdict = "reaches" if rates["follow"] >= follow.BAR * rates["Redis client"] else "misses"
+    goal = f"The import {verdict} its goal, which is {follow.BAR} × the rate of the Redis client."
+    return table(["writes/s", "`import --follow`", "direct writes", "ratio"], rows) + f"\n\n{goal}"
+
+
+def transactions(rates: dict[str, list[float]]) -> str:
+    names = {
+        "jobs": "BullMQ: jobs of three workers with a concurrency of 32",
+        "hot": "16 clients: a script on two of 10 hot keys",
+        "multi": "48 clients: `MULTI` with 10 `SET`s on random keys",
+    }
+    return table(["a second", "meshwork", "Redis", "ratio"], [pair(name, *rates[load]) for load, name in names.items()])
+
+
+def collection_costs(found: dict) -> str:
+    times = [pair(re.sub("[A-Z]+", r"`\g<0>`", name), *reversed(both)) for name, both in found["commands"].items()]
+    names = {"HSET": "hash, with values of 16 bytes", "ZADD": "sorted set"}
+    sizes = [pair(name, *found["memory"][command]) for command, name in names.items()]
+    first = table(["µs for a command", "large", "small", "ratio"], times)
+    return f"{first}\n\n" + table(["bytes for an element", "meshwork", "Valkey", "ratio"], sizes)
+
+
+def ssd_tier(found: dict[str, dict[str, float]]) -> str:
+    names = {"hit_ratio": "hit ratio (%)", "rate": "reads/s from the disk", "p99": "p99 of cold reads (µs)"}
+    names["resident"] = "resident memory (MiB)"
+    rows = [pair(name, found["ours"][figure], found["theirs"][figure]) for figure, name in names.items()]
+    return table(["", "meshwork", "memcached", "ratio"], rows)
+
+
+def region_links(found: list[dict]) -> str:
+    rows = [pair(f"{row['measure']}; baseline: {row['against']}", *row["figures"]) for row in found]
+    return table(["", "measured", "baseline", "ratio"], rows)
+
+
+def faults(found: dict[str, list[float]]) -> str:
+    names = {"T9": "p99 while a fourth node joins (µs)", "T10": "requests/s, 5 s after one of three nodes was killed"}
+    return table(["", "with the event", "before", "ratio"], [pair(name, *found[it]) for it, name in names.items()])
+
+
+def round_trips(hosts: tuple[float, dict]) -> str:
+    round_trip, took = hosts
+    names = {
+        "quorum read, two votes": "Rust client: direct quorum read",
+        "quorum read, one node asks the others": "Rust client: quorum read through a coordinator",
+    }
+    rows = [
+        [names.get(way, re.sub(r"(, .*)`", r"`\1", way)), number(p50), number(p99), f"{p50 / round_trip:.1f}"]
+        for way, [(p50, p99)] in took.items()
+    ]
+    return table(["", "p50 (µs)", "p99 (µs)", "p50 in round trips"], rows)
+
+
+def tables(sections: dict) -> dict[str, str]:
+    """The tables by their names in the template."""
+    renderers = (
+        rust_client, three_nodes, redis_port, equal_guarantees, memory, embedded, import_rate, transactions,
+        collection_costs, ssd_tier, region_links, round_trips, faults,
+    )
+    skipped = "This run did not measure it."
+    found = {it.__name__: it(sections[it.__name__]) if it.__name__ in sections else skipped for it in renderers}
+    costs, rates = (sections["processor_time"][part] for part in ("costs", "rates"))
+    return found | {"costs": cost_table(costs), "cost_ratios": cost_ratios(costs), "rates": rate_table(rates)}
+
+
+def headline(sections: dict) -> str:
+    """The table of README.md."""
+    def processor_time(ours: str, theirs: str) -> str:
+        costs = sections["processor_time"]["costs"].values()
+        return f"{statistics.geometric_mean(found[ours]['us'] / found[theirs]['us'] for found in costs):.2f}"
+
+    def port_range(way: str) -> str:
+        rates = (sides(sections["redis_port"], protocol.name("", *load)) for load in protocol.LOADS if way in load)
+        ratios = [ours / theirs for ours, theirs in rates]
+        return f"{min(ratios):.1f} to {max(ratios):.1f}"
+
+    replicated = processor_time("3 nodes, R = W = 2", cost.REPLICATED)
+    few, many = (ratio(*sides(sections["rust_client"], depth)) for depth in ("1", "16"))
+    single, batched = (median(sections["embedded"], load) for load in ("T7", "T7 get_many"))
+    ours, theirs = (number(sections["memory"][name]) for name in ("meshwork", "Redis"))
+    quorum, waiting = median(sections["three_nodes"], "sloppy"), ratio(*sides(sections["equal_guarantees"]))
+    reads, commands = "95 % reads", "`GET`, `SET`, `INCR` and `HSET`, singly and in pipelines"
+    rows = {
+        f"one node, the Rust client | {reads}": f"{few} × the requests of Redis over TLS with 50 in "
+        f"flight, and {many} × with 800",
+        f"one node, a Redis client | {commands}": f"{port_range('plain')} × the requests of Redis over plain "
+        f"TCP, and {port_range('TLS')} × over TLS; {processor_time('1 node', 'Redis')} × its processor time",
+        f"three nodes, R = W = 2, the Rust client | {reads}": f"{quorum} requests a second",
+        f"three nodes, R = W = 2, a Redis client | {reads}, in pipelines": f"{waiting} × the requests of "
+        "Redis with two replicas and `WAIT 1`",
+        f"three nodes, R = W = 2, a Redis client | {commands}": f"{replicated} × the processor time of Redis with "
+        "two replicas",
+        "a node inside your program | only reads": f"one thread reads {single} values a second, and "
+        f"{batched} with `get_many`",
+        "memory | values of 100 bytes with a TTL": f"{ours} bytes for each entry beside its key and "
+        f"value; Redis takes {theirs}",
+    }
+    head = "\n| | mix | measured |\n|---|---|---|\n"
+    return "".join([head, *(f"| {name} | {text} |\n" for name, text in rows.items()), "\n"])
