@@ -9,7 +9,7 @@ function figure(title, now, unit, values, more = {}) {
   const known = values.filter((value) => value !== null);
   const label = known.length > 1 ? `${title} in the last 15 minutes` : `${title}: no history yet`;
   return h("section", { class: "panel figure" }, h("h2", {}, title),
-    h("p", { class: "now" }, now, unit && h("small", {}, ` ${unit}`)), line(values, { label, ...more }));
+    h("p", { class: "now" }, now, " ", unit && h("small", {}, unit)), line(values, { label, ...more }));
 }
 
 /** The shares of memory and SSD tier in all hits since the start; empty without a tier. */

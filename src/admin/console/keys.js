@@ -54,6 +54,49 @@ function readable(buffer) {
   }
 }
 
+const score = ([, it]) => Number(String(it).replace("inf", "Infinity"));
+
+/** Adds a page to the earlier elements. The pages of a sorted set come in no order, so it is sorted again. */
+function joined(kind, elements, page) {
+  if (kind === "hash") return { ...elements, ...page };
+  const all = [...elements, ...page];
+  return kind === "sorted_set" ? all.sort((a, b) => score(a) - score(b) || (a[0] < b[0] ? -1 : 1)) : all;
+}
+
+/** The elements of a collection, with their count. A large one comes in pages, and a button loads the next. */
+async function collection(kind, path, first) {
+  const shown = h("pre", { class: "mono", tabindex: 0 });
+  if (kind === "hyperloglog") {
+    shown.textContent = "A HyperLogLog keeps no elements. PFCOUNT gives its estimate.";
+    return [shown];
+  }
+  const counted = h("p", { class: "muted small", role: "status" });
+  let [elements, cursor] = [[], null];
+  const add = async (response) => {
+    elements = joined(kind, elements, await response.json());
+    cursor = response.headers.get("meshwork-cursor");
+    shown.textContent = JSON.stringify(elements, null, 2);
+    const gaps = kind === "sorted_set" ? " The others can have any rank." : "";
+    counted.textContent = `${some(Object.keys(elements).length, "element")}${cursor ? ` so far.${gaps}` : "."}`;
+    if (!cursor) row.remove();
+  };
+  const load = async () => {
+    button.disabled = true;
+    row.querySelector(".note")?.remove();
+    try {
+      await add(await ask("GET", path, { query: { cursor } }));
+      shown.focus();
+    } catch (error) {
+      row.append(problem(error));
+    }
+    button.disabled = false;
+  };
+  const button = h("button", { type: "button", onclick: load }, "Show more");
+  const row = h("div", { class: "buttons" }, button);
+  await add(first);
+  return [shown, counted, cursor ? row : ""];
+}
+
 function value(context, namespace, key, again) {
   const path = keyPath(namespace, key);
   const place = h("div", { class: "body" });
@@ -90,36 +133,17 @@ function value(context, namespace, key, again) {
   const remove = async () => {
     if (await confirmed({ title: `Delete ${key}?`, button: "Delete", method: "DELETE", path, done: `${key} is deleted` })) await again();
   };
-  // A large collection comes in pages. The button adds the next one above itself.
-  const more = (response) => {
-    const cursor = response.headers.get("meshwork-cursor");
-    const load = async () => {
-      button.disabled = true;
-      place.querySelectorAll(".note").forEach((note) => note.remove());
-      try {
-        const next = await ask("GET", path, { query: { cursor } });
-        const page = h("pre", { class: "mono", tabindex: 0 }, JSON.stringify(await next.json(), null, 2));
-        row.replaceWith(page, more(next));
-        page.focus();
-      } catch (error) {
-        button.disabled = false;
-        fail(error);
-      }
-    };
-    const button = h("button", { type: "button", onclick: load }, "Show more");
-    const row = h("div", { class: "buttons" }, button);
-    return cursor ? row : "";
-  };
   const reveal = async () => {
     try {
       const response = await ask("GET", path);
       const kind = response.headers.get("meshwork-kind");
       const { text, fixed } = kind
-        ? { text: JSON.stringify(await response.json(), null, 2), fixed: `It is a ${kind.replace("_", " ")}: change it with a Redis client or the client crate.` }
+        ? { fixed: `It is a ${kind.replace("_", " ")}: change it with a Redis client or the client crate.` }
         : readable(await response.arrayBuffer());
       const etag = response.headers.get("etag");
       const left = response.headers.get("meshwork-ttl");
-      place.replaceChildren(h("pre", { class: "mono", tabindex: 0 }, text || "(empty)"), more(response),
+      const content = kind ? await collection(kind, path, response) : [h("pre", { class: "mono", tabindex: 0 }, text || "(empty)")];
+      place.replaceChildren(...content,
         h("p", { class: "muted small" }, left ? `Expires in ${span(+left)}.` : "It does not expire."),
         fixed ? h("p", { class: "muted small" }, fixed) : "",
         h("div", { class: "buttons" }, !fixed && h("button", { type: "button", onclick: () => edit(text, etag, left) }, "Edit"),

@@ -10,10 +10,10 @@ function row(name, ratios) {
     SIZES.map(([size]) => h("td", { class: "number" }, percent(ratios[size]))));
 }
 
-function hits({ hit_ratio, namespaces }) {
+function hits({ hit_ratio, namespaces }, hasTier) {
   if (!hit_ratio) return h("p", { class: "empty" }, "Hit ratios for other amounts of memory appear after enough reads.");
   const read = namespaces.filter((it) => it.hit_ratio);
-  return table("Predicted hit ratios", [["Hit ratio"], ...SIZES.map(([, title]) => [title, "number"])],
+  return table("Predicted hit ratios", [[hasTier ? "Hits from memory, without the SSD tier" : "Hit ratio"], ...SIZES.map(([, title]) => [title, "number"])],
     [row("All reads", hit_ratio), ...(read.length > 1 ? read.map((it) => row(it.name, it.hit_ratio)) : [])]);
 }
 
@@ -24,9 +24,10 @@ function filling({ name, full }) {
 }
 
 /** The panel of the overview. */
-export function predictions({ predictions: all }) {
+export function predictions({ predictions: all, nodes }) {
+  const hasTier = nodes.some((node) => node.stats?.tier_size_bytes > 0);
   const wanted = all.nodes_wanted;
   const beside = wanted && h("span", { class: "muted small" },
     `${some(wanted.nodes, "node")} wanted${wanted.reason === "minimum" ? "" : `, ${wanted.why}`}`);
-  return panel("Predictions", beside, all.namespaces.filter((it) => it.full).map(filling), hits(all));
+  return panel("Predictions", beside, all.namespaces.filter((it) => it.full).map(filling), hits(all, hasTier));
 }
