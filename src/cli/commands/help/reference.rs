@@ -106,7 +106,7 @@ fn describe(command: &Command, name: &str, blocks: &mut Vec<String>, variables: 
     }
     let usage = command.clone().render_usage().to_string();
     blocks.push(format!("```text\n{}\n```", usage.trim_start_matches("Usage:").trim()));
-    if command.get_arguments().any(|arg| arg.get_help_heading().is_none()) {
+    if visible(command).any(|arg| arg.get_help_heading().is_none()) {
         blocks.push(arguments(command, None));
     }
     if command.get_arguments().any(|arg| arg.get_help_heading() == Some(CONNECTION)) {
@@ -115,16 +115,21 @@ fn describe(command: &Command, name: &str, blocks: &mut Vec<String>, variables: 
     if command.get_arguments().any(|arg| arg.get_help_heading() == Some(THIS_MESH)) {
         blocks.extend([format!("{THIS_MESH}:"), arguments(command, Some(THIS_MESH))]);
     }
-    for arg in command.get_arguments().filter(|arg| arg.get_help_heading() != Some(THIS_MESH)) {
+    for arg in visible(command).filter(|arg| arg.get_help_heading() != Some(THIS_MESH)) {
         if let (Some(variable), Some(flag)) = (arg.get_env(), arg.get_long()) {
             variables.insert(variable.to_string_lossy().into_owned(), flag.to_owned());
         }
     }
 }
 
+/// The arguments that `--help` shows.
+fn visible(command: &Command) -> impl Iterator<Item = &Arg> {
+    command.get_arguments().filter(|arg| !arg.is_hide_set())
+}
+
 /// The table of a command's arguments under one help heading, positional arguments first.
 fn arguments(command: &Command, heading: Option<&str>) -> String {
-    let mut args: Vec<&Arg> = command.get_arguments().filter(|arg| arg.get_help_heading() == heading).collect();
+    let mut args: Vec<&Arg> = visible(command).filter(|arg| arg.get_help_heading() == heading).collect();
     args.sort_by_key(|arg| !arg.is_positional());
     table("argument", "meaning", args.into_iter().map(row))
 }

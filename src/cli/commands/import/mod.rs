@@ -61,7 +61,7 @@ pub(crate) struct ImportArgs {
     /// Copy only keys that match this pattern, such as user:*
     #[arg(long = "match", value_name = "PATTERN")]
     pattern: Option<String>,
-    /// Keep existing keys instead of overwriting them, and name the collections whose elements were left behind
+    /// Do not overwrite existing keys. The report names each kept collection with missing elements
     #[arg(long)]
     keep: bool,
     /// Compare the source with the mesh by value and expiry, name the keys that differ, and write nothing. With

@@ -148,7 +148,7 @@ impl Backlog {
         Ok(until.map(|until| (std::mem::take(&mut self.changes), until)))
     }
 
-    /// Whether keys are queued for a server whose notifications may be off.
+    /// Whether a server has queued keys, but has neither shown its notification setting nor sent a write event.
     pub(super) fn has_unnotified_changes(&self) -> bool {
         let mut feeds = self.changes.keys.keys().map(|(_, server)| &self.feeds[*server]);
         feeds.any(|feed| feed.is_setting_unreadable && !feed.has_write_event)

@@ -46,7 +46,7 @@ pub(super) struct FollowArgs {
     /// means that the mesh has every write
     #[arg(long, conflicts_with_all = ["keep", "dry_run"])]
     pub(super) follow: bool,
-    /// With --follow, accept a namespace that has keys: overwrite them, and delete those that the source lacks
+    /// With --follow, overwrite existing keys in the namespace. Keys missing from the source are deleted
     #[arg(long, requires = "follow", conflicts_with_all = ["keep", "dry_run"])]
     replace: bool,
     /// With --follow, block all writes to the source for this time from the switch on, such as 5m
