@@ -78,13 +78,13 @@ fn report(mesh_status: &MeshStatus, findings: Vec<Finding>) -> CheckReport {
         None => "OK",
         Some(worst) => worst.severity.name(),
     };
-    let why = if findings.is_empty() {
-        let notes = findings::regions::resyncs(mesh_status).into_iter().chain(plaintext(&mesh_status.asked));
-        [well(&mesh_status.asked)].into_iter().chain(notes).collect::<Vec<_>>().join("; ")
+    let mut why = if findings.is_empty() {
+        [vec![well(&mesh_status.asked)], findings::regions::resyncs(mesh_status)].concat()
     } else {
-        findings.iter().map(Finding::words).collect::<Vec<_>>().join("; ")
+        findings.iter().map(Finding::words).collect()
     };
-    CheckReport { verdict, why, findings }
+    why.extend(plaintext(&mesh_status.asked));
+    CheckReport { verdict, why: why.join("; "), findings }
 }
 
 /// The note on `resp.allow_plaintext`. The operator has chosen it, so it is no finding.
