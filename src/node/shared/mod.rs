@@ -8,7 +8,6 @@ mod client_memory;
 pub(crate) mod extra_routes;
 pub(crate) mod mailbox;
 pub(crate) mod message;
-mod pubsub;
 pub(crate) mod renewal;
 pub(crate) mod pubsub;
 pub(crate) mod shard_lock;
