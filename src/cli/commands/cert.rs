@@ -4,6 +4,9 @@
 //! beside them or under `--out`. No file is ever overwritten, and private keys get mode 0600.
 //! `meshwork_transport::Authority` does the signing.
 
+mod kubernetes;
+mod secret_api;
+
 use crate::error::{Exit, Failure};
 use crate::output::{self, Output};
 use clap::{Args, Subcommand};
@@ -39,6 +42,8 @@ pub(crate) enum CertCommand {
     Client(IssueArgs),
     /// Issue a certificate for an administrator, who may also change the cluster
     Admin(IssueArgs),
+    /// Create the missing secrets of a mesh from inside a Kubernetes pod; the Helm chart runs this
+    Kubernetes(kubernetes::KubernetesArgs),
     /// Show the owner of a certificate and the days until it expires
     Show {
         /// The certificate (PEM)
@@ -102,15 +107,13 @@ pub(crate) fn run(command: CertCommand, output: Output) -> Result<(), Failure> {
         CertCommand::Node { issue, host } => write_certificate(Role::Node, &issue, &host, output),
         CertCommand::Client(issue) => write_certificate(Role::Client, &issue, &[], output),
         CertCommand::Admin(issue) => write_certificate(Role::Admin, &issue, &[], output),
+        CertCommand::Kubernetes(args) => kubernetes::run(&args, output),
         CertCommand::Show { cert, key, ca } => show(&cert, key, ca, output),
     }
 }
 
 fn write_certificate(role: Role, issue: &IssueArgs, hosts: &[String], output: Output) -> Result<(), Failure> {
-    if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
-        return Err(Failure::usage(format!("--host {host:?} is no host name or address"))
-            .next("give it without port and scheme, as in `--host mesh-0.example`"));
-    }
+    check_hosts(hosts)?;
     let authority = Authority::load(&issue.authority.dir).map_err(refusal)?;
     let out = issue.out.as_ref().unwrap_or(&issue.authority.dir);
     std::fs::create_dir_all(out).map_err(|error| Failure::file(out, &error))?;
@@ -155,6 +158,14 @@ fn print(written: &Written, output: Output) -> Result<(), Failure> {
             ("key", written.key.display().to_string()),
         ])
     })
+}
+
+fn check_hosts(hosts: &[String]) -> Result<(), Failure> {
+    if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
+        return Err(Failure::usage(format!("--host {host:?} is no host name or address"))
+            .next("give it without port and scheme, as in `--host mesh-0.example`"));
+    }
+    Ok(())
 }
 
 /// Whether this is a host name or IP address that a certificate can hold.

@@ -3,6 +3,7 @@
 mod backup;
 mod basics;
 mod inspect;
+mod kubernetes;
 mod regions;
 mod settings;
 mod signals;
