@@ -17,11 +17,9 @@ import sys
 import tempfile
 from typing import Any
 
+from containers import CONTAINER, PATH, READY_WITHIN, isolate, prepare, wait_for
+
 HERE = pathlib.Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parent))
-
-from pods import CONTAINER, PATH, READY_WITHIN, isolate, prepare, wait_for
-
 # The user of the image.
 USER = 65532
 
@@ -136,7 +134,7 @@ def life(project: Project) -> None:
 
 def main(arguments: list[str]) -> None:
     if len(arguments) == 2:
-        print(f"SKIPPED: compose rehearsal: {isolate(['--inside', *arguments])}")
+        print(f"SKIPPED: compose: {isolate(['--inside', *arguments])}")
         return
     if len(arguments) != 3 or arguments[0] != "--inside":
         sys.exit(__doc__)
