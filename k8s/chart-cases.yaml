@@ -5,6 +5,7 @@
 second:
   values:
     fullnameOverride: jobs
+    secrets: {create: true}
     redis: {enabled: true, durable: true}
     certManager: {enabled: true}
     monitoring: {enabled: true}
@@ -41,6 +42,8 @@ second:
       spec:
         ingress: [{from: *peers, ports: [{protocol: UDP, port: 7400, endPort: 7463}]}]
         egress: [{to: *peers, ports: [{protocol: UDP, port: 7400}, {protocol: UDP, port: 9000, endPort: 9063}]}]
+    Job/jobs-secrets:
+      spec: {template: {spec: {serviceAccountName: jobs-secrets, containers: [{args: [jobs, --password]}]}}}
     Service/jobs-regions: {metadata: {annotations: {lb: udp}}}
     Service/jobs-redis:
       metadata: {annotations: {lb: internal}}
@@ -112,6 +115,47 @@ overrides:
         containers: [{args: ["r=1,w=3,strict"], resources: {limits: {cpu: 1}}}]
         volumes: [{secret: {secretName: b}}]
 
+# A new release on one small machine.
+new:
+  values:
+    legacyDefaults: false
+    redis: {allowPlaintext: true}
+    secrets: {hosts: [redis.example]}
+  expected:
+    Service/meshwork-redis: {}
+    pod:
+      affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: null}}
+      topologySpreadConstraints:
+        - {topologyKey: topology.kubernetes.io/zone, whenUnsatisfiable: ScheduleAnyway}
+        - {topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway}
+      volumes: [{name: podinfo}]
+    node:
+      resources: {requests: {cpu: 100m, memory: 512Mi}}
+      env: [{name: MESHWORK_NODE__SHARDS, value: "1"}, {name: MESHWORK_RESP__ALLOW_PLAINTEXT, value: "true"}]
+    Job/meshwork-secrets:
+      metadata: {annotations: {helm.sh/hook: "pre-install,pre-upgrade"}}
+      spec:
+        template:
+          metadata: {labels: {app.kubernetes.io/name: null}}
+          spec:
+            securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
+            containers:
+              - securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+                args:
+                  - --cluster=meshwork
+                  - "--host=meshwork-redis,meshwork-redis.default,meshwork-redis.default.svc,\
+                    meshwork-redis.default.svc.cluster.local,meshwork-http,redis.example"
+
+# Values of a new release, the secrets that its Job may read, and a part of its notes.
+jobs:
+  - [{}, [ca, tls, admin, password, tokens], "-- redis-cli -h meshwork-redis --tls --cacert /tls/ca.pem\n"]
+  - [{redis: {allowPlaintext: true}}, [ca, tls, admin, password, tokens], "-- redis-cli -h meshwork-redis\n"]
+  - [{redis: {enabled: false}}, [ca, tls, admin], The Redis port is closed]
+  - [{certManager: {enabled: true}}, [password, tokens], '"key":"ca.crt"']
+  - [{secrets: {tls: own}}, [password, tokens], '"secretName":"own"']
+  - [{secrets: {tokens: own}}, [ca, tls, admin], --askpass]
+  - [{secrets: {create: false}}, [], need your secret "meshwork-tls"]
+
 # The first release of the chart. Installed releases depend on these facts, so never edit them.
 released:
   defaults:
@@ -164,6 +208,8 @@ rejected:
   Set persistence.enabled=true.: {redis: {durable: true}, persistence: {enabled: false}}
   Put db0 first: {redis: {durable: true}, settings: {resp: {databases: [a, db0]}}}
   Set its ack to log: {redis: {durable: true}, namespaces: [{name: db0, ack: mem}]}
+  or remove redis.allowPlaintext: {redis: {enabled: false, allowPlaintext: true}}
+  or into certManager.dnsNames: {secrets: {create: true, hosts: [a]}, certManager: {enabled: true}}
   Set tier.size: {tier: {writePerDay: 1Ti}}
   below 4Mi for each shard: {tier: {size: 7Mi}}
   Use an `ephemeral` volume: {tier: {size: 1Gi, volume: {persistentVolumeClaim: {claimName: a}}}}

@@ -4,8 +4,9 @@
 Usage: chart_checks.py FOLDER
 
 FOLDER has the overlays as k8s/validate renders them. This program adds chart.yaml, with all values changed.
-It also adds the cases of chart-cases.yaml, as chart-second.yaml and chart/overrides.yaml.
+It also adds the cases of chart-cases.yaml, as chart-second.yaml and in the folder chart.
 """
+import contextlib
 import http.server
 import json
 import os
@@ -27,6 +28,7 @@ Values = dict[str, Any]
 CASES: Values = yaml.safe_load((CHART.parent / "chart-cases.yaml").read_text())
 
 ON, OFF = {"enabled": True}, {"enabled": False}
+NEW: Values = {"legacyDefaults": False}
 BASE: Values = {"memory": "1Gi", "persistence": OFF, "networkPolicy": OFF, "requireZones": False}
 OVERLAYS: dict[str, Values] = {
     "production": {},
@@ -34,6 +36,12 @@ OVERLAYS: dict[str, Values] = {
     "development": {**BASE, "replicas": 1, "shards": 1, "memory": "512Mi"},
 }
 COMPONENTS: Values = {"redis": ON, "certManager": ON, "monitoring": ON, "guardedRollout": True}
+API_KINDS = {
+    "v1": ["ConfigMap", "Secret", "Service"],
+    "apps/v1": ["StatefulSet"],
+    "policy/v1": ["PodDisruptionBudget"],
+    "networking.k8s.io/v1": ["NetworkPolicy"],
+}
 
 # Each value that no overlay sets, and a text that the output must contain.
 CUSTOM: list[tuple[Values, str]] = [
@@ -106,7 +114,7 @@ def overlay_faults(folder: pathlib.Path) -> Iterator[str]:
 
 def value_faults(folder: pathlib.Path) -> Iterator[str]:
     everything = COMPONENTS | {key: value for values, _ in CUSTOM for key, value in values.items()}
-    others = BASE | CASES["second"]["values"] | CASES["overrides"]["values"]
+    others = BASE | CASES["second"]["values"] | CASES["overrides"]["values"] | CASES["new"]["values"]
     for key in yaml.safe_load((CHART / "values.yaml").read_text()).keys() - everything.keys() - others.keys():
         yield f"no check sets the value {key}: add it to CUSTOM"
     text = render(everything)
@@ -143,7 +151,8 @@ def missing_parts(case: str, text: str) -> Iterator[str]:
 
 def case_faults(folder: pathlib.Path) -> Iterator[str]:
     (folder / "chart").mkdir(exist_ok=True)
-    for case, file in (("second", "chart-second.yaml"), ("overrides", "chart/overrides.yaml")):
+    files = {"second": "chart-second.yaml", "overrides": "chart/overrides.yaml", "new": "chart/new.yaml"}
+    for case, file in files.items():
         text = render(CASES[case]["values"], "--skip-tests=false")
         (folder / file).write_text(text)
         yield from missing_parts(case, text)
@@ -190,40 +199,83 @@ def upgrade_faults() -> Iterator[str]:
                 yield f"an upgrade with --reuse-values gives other objects for {values}"
 
 
-class FivePods(http.server.BaseHTTPRequestHandler):
-    """A Kubernetes API with one StatefulSet of five pods."""
+@contextlib.contextmanager
+def cluster(installed: list[Values]) -> Iterator[list[str]]:
+    """Serves these objects as a Kubernetes API, and yields the flags that point helm at it."""
+    answers: Values = {"/version": {"major": "1", "minor": "32", "gitVersion": "v1.32.0"}}
+    groups: list[Values] = []
+    answers.update({"/api": {"versions": ["v1"]}, "/apis": {"groups": groups}})
+    for version, kinds in API_KINDS.items():
+        group = version.rpartition("/")[0]
+        root = "apis" if group else "api"
+        if group:
+            groups.append({"name": group, "versions": [{"groupVersion": version, "version": "v1"}]})
+        resources = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True} for kind in kinds]
+        answers[f"/{root}/{version}"] = {"kind": "APIResourceList", "groupVersion": version, "resources": resources}
+        for kind in kinds:
+            path = f"/{root}/{version}/namespaces/default/{kind.lower()}s"
+            items = [it | {"apiVersion": version} for it in installed if it["kind"] == kind]
+            answers[path] = {"apiVersion": version, "kind": f"{kind}List", "items": items}
+            answers |= {f"{path}/{it['metadata']['name']}": it for it in items}
 
-    def do_GET(self) -> None:
-        resource = {"name": "statefulsets", "kind": "StatefulSet", "namespaced": True}
-        metadata = {"name": "meshwork", "annotations": {"meta.helm.sh/release-name": "release-name"}}
-        answer = {
-            "/apis/apps/v1": {"kind": "APIResourceList", "groupVersion": "apps/v1", "resources": [resource]},
-            "/apis/apps/v1/namespaces/default/statefulsets/meshwork": {
-                "apiVersion": "apps/v1",
-                "kind": "StatefulSet",
-                "metadata": metadata,
-                "spec": {"replicas": 5},
-            },
-            "/apis/apps/v1/namespaces/default/statefulsets": {
-                "apiVersion": "apps/v1",
-                "kind": "StatefulSetList",
-                "items": [{"metadata": metadata}],
-            },
-            "/version": {"major": "1", "minor": "32", "gitVersion": "v1.32.0"},
-        }.get(self.path.split("?")[0], {})
-        self.send_response(404 if self.path.endswith("/jobs") else 200)
-        self.send_header("Content-Type", "application/json")
-        self.end_headers()
-        self.wfile.write(json.dumps(answer).encode())
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            path = self.path.split("?")[0]
+            self.send_response(200 if path in answers else 404)
+            self.send_header("Content-Type", "application/json")
+            self.end_headers()
+            self.wfile.write(json.dumps(answers.get(path, {})).encode())
 
-    def log_message(self, *_: Any) -> None:
-        pass
+        def log_message(self, *_: Any) -> None:
+            pass
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
+        try:
+            address = f"http://127.0.0.1:{server.server_port}"
+            yield ["--dry-run=server", "--disable-openapi-validation", f"--kube-apiserver={address}"]
+        finally:
+            server.shutdown()
+
+
+def job_faults() -> Iterator[str]:
+    for values, secrets, note in CASES["jobs"]:
+        found = objects(render(values | NEW))
+        rules = found.get("Role/meshwork-secrets", {}).get("rules", [])
+        expected = [(["get"], [f"meshwork-{it}" for it in secrets]), (["create"], None)] if secrets else []
+        if [(it["verbs"], it.get("resourceNames")) for it in rules] != expected:
+            yield f"with {values} the Job has the rights {rules}"
+        job = json.dumps(found.get("Job/meshwork-secrets"))
+        if ("--cluster" in job, "--password" in job) != ("ca" in secrets, "password" in secrets):
+            yield f"with {values} the Job should make {secrets}: {job}"
+        done = helm("install", "mesh", "--dry-run=client", values=values | NEW)
+        if note not in done.stdout.partition("NOTES:")[2]:
+            yield f"with {values} the notes lack {note!r}: {done.stderr}"
+
+
+def default_faults() -> Iterator[str]:
+    new, legacy = (documents(render({"legacyDefaults": it})) for it in (False, True))
+    secrets = [{"kind": "Secret", "metadata": {"name": f"meshwork-{it}"}} for it in ("ca", "tls", "admin", "tokens")]
+    without_job = [it for it in new if it["metadata"]["name"] != "meshwork-secrets"]
+    cases: dict[str, tuple[list[Values], list[Values]]] = {
+        "an empty namespace": ([], new),
+        "a new release": (new + secrets, without_job),
+        "a new release without its secrets": (new, new),
+        "a release of 0.1.2": (legacy, legacy),
+        "a release of 0.1.2 without its StatefulSet": ([it for it in legacy if it["kind"] != "StatefulSet"], legacy),
+    }
+    for case, (installed, expected) in cases.items():
+        with cluster(installed) as flags:
+            if documents(render({}, "--is-upgrade", *flags)) != expected:
+                yield f"{case} gets the wrong defaults"
+    with cluster(new + secrets) as flags:
+        if "Remove certManager.enabled" not in helm("template", *flags, values={"certManager": ON}).stderr:
+            yield "cert-manager may replace the authority of a running mesh"
 
 
 def scale_faults() -> Iterator[str]:
-    with http.server.HTTPServer(("127.0.0.1", 0), FivePods) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        flags = ["--dry-run=server", f"--kube-apiserver=http://127.0.0.1:{server.server_port}"]
+    metadata = {"name": "meshwork", "annotations": {"meta.helm.sh/release-name": "release-name"}}
+    with cluster([{"kind": "StatefulSet", "metadata": metadata, "spec": {"replicas": 5}}]) as flags:
         for replicas, is_rejected in ((4, True), (5, False)):
             said = helm("template", *flags, values={"replicas": replicas}).stderr
             if ("first run `k8s/scale" in said) != is_rejected:
@@ -232,12 +284,11 @@ def scale_faults() -> Iterator[str]:
             said = helm("template", release, "--is-upgrade", *flags, values={"fullnameOverride": name}).stderr
             if advice not in said:
                 yield f"the release {release} with fullnameOverride={name} beside a running mesh: {said}"
-        server.shutdown()
 
 
 def main(folder: pathlib.Path) -> int:
     faults = [*overlay_faults(folder), *value_faults(folder), *scale_faults()]
-    faults += [*case_faults(folder), *second_mesh_faults(), *upgrade_faults()]
+    faults += [*case_faults(folder), *second_mesh_faults(), *upgrade_faults(), *job_faults(), *default_faults()]
     for fault in faults:
         print(f"k8s: chart: {fault}", file=sys.stderr)
     if not faults:

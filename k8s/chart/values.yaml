@@ -1,4 +1,13 @@
-# The defaults give the same objects as k8s/overlays/production. k8s/README.md describes the secrets that the pods need.
+# Chooses the defaults of the values that are null below:
+#                    false                  true (the chart 0.1.2, and k8s/overlays/production)
+#   shards           1, with 100m of CPU    2
+#   memory           512Mi                  4Gi
+#   requireZones     false                  true
+#   redis.enabled    true                   false
+#   secrets.create   true                   false
+# null: false for a new release, and an installed release keeps its choice.
+# Argo CD and `helm template` cannot see what is installed, so null is true there. Set false for a new release.
+legacyDefaults: null
 
 # The name of the mesh: of its objects and pods, and the cluster in its certificates. Empty: meshwork.
 # Each release in a namespace needs its own. It cannot change after the installation.
@@ -16,9 +25,9 @@ imagePullSecrets: []
 # Scale down with k8s/scale first. The chart rejects a number below that of the running StatefulSet.
 replicas: 3
 # CPUs that each pod requests. A node runs one shard, with one UDP port, for each.
-shards: 2
+shards: null
 # Request and limit of each pod. The node takes 75 % of it for data.
-memory: 4Gi
+memory: null
 # Replaces single requests and limits, such as {requests: {cpu: 500m}, limits: {cpu: 2}}. It does not change `shards`.
 resources: {}
 
@@ -54,8 +63,8 @@ regionService:
   enabled: false
   annotations: {}
 
-# true: the pods need three zones, and each node learns its zone. false: the scheduler only prefers to spread them.
-requireZones: true
+# true: the pods need three zones. false: the scheduler only prefers to spread them.
+requireZones: null
 
 # true: Kubernetes replaces no pod after a change. k8s/rollout does, and only while all nodes are up and in sync.
 guardedRollout: false
@@ -67,9 +76,11 @@ networkPolicy:
   extraIngress: []
   extraEgress: []
 
-# Port 6379 for Redis clients, with TLS and passwords. Needs the secret meshwork-tokens.
+# Port 6379 for Redis clients, with TLS and passwords.
 redis:
-  enabled: false
+  enabled: null
+  # true: clients need no TLS. They still need a password, and tokens with the right `operate` are refused without TLS.
+  allowPlaintext: false
   # true: database 0 is the namespace db0, which is on disk and never evicts. Existing keys do not move there.
   durable: false
 
@@ -78,8 +89,12 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Names of the secrets. Empty: the name of the mesh with this key, such as meshwork-tls.
 secrets:
+  # true: a Job makes the certificates and a Redis password if they are missing. It never changes a secret.
+  create: null
+  # Further host names and addresses for the nodes' certificate. They apply only when the Job makes it.
+  hosts: []
+  # Names of your own secrets, which the Job never makes. Empty: the mesh's name with this key, such as meshwork-tls.
   tls: ""
   admin: ""
   tokens: ""

@@ -7,7 +7,7 @@
 {{- toJson $fields }}
 {{- end }}
 
-{{/* The fields that the pods of the nodes share with those of `helm test`. */}}
+{{/* The fields that the pods of the nodes share with those of `helm test` and the Job. */}}
 {{- define "meshwork.podFields" -}}
 enableServiceLinks: false
 {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
@@ -41,6 +41,12 @@ securityContext: {{ include "meshwork.override" (list $context .Values.securityC
 {{- $requests := dict "cpu" (toString .Values.shards) "memory" $memory -}}
 requests: {{ include "meshwork.override" (list $requests $given.requests) }}
 limits: {{ include "meshwork.override" (list (dict "memory" $memory) $given.limits) }}
+{{- end }}
+
+{{/* For a pod that runs one command. A quota that makes the nodes set a CPU limit also applies to it. */}}
+{{- define "meshwork.commandResources" -}}
+requests: {cpu: 50m, memory: 64Mi}
+limits: {{ set (pick (include "meshwork.resources" . | fromYaml).limits "cpu") "memory" "128Mi" | toJson }}
 {{- end }}
 
 {{/* Takes a list: the user's fields, then the default period and failure threshold. */}}

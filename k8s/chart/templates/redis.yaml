@@ -1,3 +1,4 @@
+{{- include "meshwork.defaults" . }}
 {{- if .Values.redis.enabled }}
 {{- $name := include "meshwork.name" . }}
 apiVersion: v1

@@ -1,3 +1,4 @@
+{{- include "meshwork.defaults" . }}
 {{- if (.Values.regionService).enabled }}
 apiVersion: v1
 kind: Service

@@ -1,3 +1,4 @@
+{{- include "meshwork.defaults" . }}
 {{- $name := include "meshwork.name" . }}
 apiVersion: v1
 kind: Service

@@ -1,7 +1,9 @@
+{{- include "meshwork.defaults" . }}
 {{- /* The files of k8s/base and k8s/overlays give the reasons for these fields. */}}
 {{- $replicas := int .Values.replicas }}
 {{- $tier := .Values.tier | default dict }}
 {{- $tokens := or .Values.redis.enabled .Values.monitoring.enabled }}
+{{- $knowsZone := or .Values.requireZones (not .Values.legacyDefaults) }}
 {{- $name := include "meshwork.name" . }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -43,6 +45,18 @@ spec:
       {{- with get $.Values $field }}
       {{ $field }}: {{ toJson . }}
       {{- end }}
+      {{- end }}
+      {{- if not (or .Values.legacyDefaults .Values.requireZones .Values.affinity .Values.topologySpreadConstraints) }}
+      {{- /* The scheduler ignores both constraints below on machines without a zone. */}}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    {{- include "meshwork.selector" $ | nindent 20 }}
       {{- end }}
       topologySpreadConstraints:
         {{- range .Values.topologySpreadConstraints }}
@@ -117,6 +131,10 @@ spec:
               value: "[::]:6379"
             - name: MESHWORK_RESP__TOKENS
               value: /etc/meshwork/tokens/tokens
+            {{- end }}
+            {{- if .Values.redis.allowPlaintext }}
+            - name: MESHWORK_RESP__ALLOW_PLAINTEXT
+              value: "true"
             {{- end }}
             {{- if include "meshwork.hasKubernetesTls" . }}
             - name: MESHWORK_TLS__CA
@@ -200,7 +218,7 @@ spec:
             - name: data
               mountPath: /var/lib/meshwork
             {{- end }}
-            {{- if .Values.requireZones }}
+            {{- if $knowsZone }}
             - name: podinfo
               mountPath: /etc/podinfo
               readOnly: true
@@ -234,7 +252,7 @@ spec:
             secretName: {{ include "meshwork.secret" (list . "tokens") }}
             defaultMode: 0440
         {{- end }}
-        {{- if .Values.requireZones }}
+        {{- if $knowsZone }}
         - name: podinfo
           downwardAPI:
             items:

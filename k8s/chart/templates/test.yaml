@@ -1,7 +1,7 @@
+{{- include "meshwork.defaults" . }}
 {{- /* `helm test`. The image has no shell, so each command gets a pod. `check` is no test: it fails on mere warnings. */}}
 {{- $files := list "ca.pem" "admin.pem" "admin.key" }}
 {{- if include "meshwork.hasKubernetesTls" . }}{{ $files = list "ca.crt" "tls.crt" "tls.key" }}{{ end }}
-{{- $limits := pick (include "meshwork.resources" . | fromYaml).limits "cpu" }}
 {{- $copies := min 3 .Values.replicas (dig "cluster" "n" 3 .Values.settings) }}
 {{- $write := list "set" "meshwork:helm-test" "ok" "--ttl" "1s" "--consistency" (printf "r=1,w=%d,strict" $copies) }}
 {{- range $weight, $command := list (list "status") $write }}
@@ -36,8 +36,7 @@ spec:
           value: /tls/{{ index $files $index }}
         {{- end }}
       resources:
-        requests: {cpu: 50m, memory: 64Mi}
-        limits: {{ set $limits "memory" "128Mi" | toJson }}
+        {{- include "meshwork.commandResources" $ | nindent 8 }}
       volumeMounts:
         - name: tls
           mountPath: /tls

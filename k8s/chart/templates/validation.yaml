@@ -1,3 +1,4 @@
+{{- include "meshwork.defaults" . }}
 {{- /* Renders nothing. Rejects values that fit the schema, but would lose data or keep the pods from working. */}}
 {{- $name := include "meshwork.name" . }}
 {{- $values := .Values }}
@@ -26,6 +27,10 @@
 {{- if lt $replicas $running }}
 {{- $mesh := ternary "" (printf "MESH=%s " $name) (eq $name "meshwork") }}
 {{- fail (printf "replicas is %d and the mesh has %d pods, so data would be lost. Set replicas to %d, or first run `%sk8s/scale %d`." $replicas $running $running $mesh $replicas) }}
+{{- end }}
+
+{{- if and $installed $values.certManager.enabled (not (include "meshwork.lacksSecret" (list . "ca"))) (include "meshwork.lacksSecret" (list . "authority")) }}
+{{- fail (printf "cert-manager would replace the authority in %s-ca, and the nodes would no longer recognize their mesh. Remove certManager.enabled, or install a new mesh." $name) }}
 {{- end }}
 
 {{- /* The pod. */}}
@@ -79,6 +84,12 @@
 {{- if or (eq $type "ClusterIP") (and (eq $type "NodePort") (hasPrefix "loadBalancer" $field)) }}
 {{- fail (printf "service.%s does not apply to the type %s. Remove it, or set service.type=LoadBalancer." $field $type) }}
 {{- end }}
+{{- end }}
+{{- if and $values.redis.allowPlaintext (not $values.redis.enabled) }}
+{{- fail "redis.allowPlaintext applies to the Redis port, which is closed. Set redis.enabled=true, or remove redis.allowPlaintext." }}
+{{- end }}
+{{- if and $values.secrets.hosts (not (include "meshwork.makesCertificates" .)) }}
+{{- fail "secrets.hosts applies only to certificates that the Job makes. Put the names into your own certificate, or into certManager.dnsNames." }}
 {{- end }}
 {{- if $values.redis.durable }}
 {{- if not $values.persistence.enabled }}
