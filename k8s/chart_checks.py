@@ -214,7 +214,7 @@ def cluster(installed: list[Values]) -> Iterator[list[str]]:
         answers[f"/{root}/{version}"] = {"kind": "APIResourceList", "groupVersion": version, "resources": resources}
         for kind in kinds:
             path = f"/{root}/{version}/namespaces/default/{kind.lower()}s"
-            items = [it | {"apiVersion": version} for it in installed if it["kind"] == kind]
+            items: list[Values] = [it | {"apiVersion": version} for it in installed if it["kind"] == kind]
             answers[path] = {"apiVersion": version, "kind": f"{kind}List", "items": items}
             answers |= {f"{path}/{it['metadata']['name']}": it for it in items}
 
