@@ -184,6 +184,10 @@ fn choose(args: &ClientArgs, contexts: &Contexts) -> Result<Context, Failure> {
 /// has that name. A context that this mesh has already only gets the new seeds.
 pub(crate) fn add_current(cluster: &str, context: Context) -> Result<String, Failure> {
     let path = known_path()?;
+    // Nodes that share a home directory may join at the same time. Not every file system has locks.
+    let directory = path.parent().expect("the path ends in a directory and a name");
+    let lock = std::fs::create_dir_all(directory).and_then(|()| std::fs::File::open(directory));
+    let _lock = lock.and_then(|lock| lock.lock().map(|()| lock));
     let mut contexts = Contexts::load(&path)?;
     let authority = |context: &Context| std::fs::read(&context.ca).ok();
     let is_same_mesh = |known: &Context| authority(known) == authority(&context);

@@ -3,6 +3,7 @@
 //! Container probes run it, so it needs no certificate and no async runtime. It sends one HTTP/1.1 GET, and bounds the
 //! response in bytes and time.
 
+use crate::http_response;
 use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
@@ -59,18 +60,8 @@ pub(crate) fn get(address: SocketAddr, path: &str, timeout: Duration, most: u64)
             break;
         }
     }
-    parse(&answer)
-}
-
-fn parse(answer: &[u8]) -> std::io::Result<(u16, String)> {
-    let wrong =
-        || std::io::Error::new(std::io::ErrorKind::InvalidData, "the program at this address does not speak HTTP");
-    let text = String::from_utf8_lossy(answer);
-    let (head, body) = text.split_once("\r\n\r\n").ok_or_else(wrong)?;
-    let mut words = head.lines().next().unwrap_or_default().split(' ');
-    if !words.next().is_some_and(|version| version.starts_with("HTTP/1.")) {
-        return Err(wrong());
-    }
-    let status = words.next().and_then(|status| status.parse().ok()).ok_or_else(wrong)?;
-    Ok((status, body.to_owned()))
+    let (status, body) = http_response::parse(&answer).ok_or_else(|| {
+        std::io::Error::new(std::io::ErrorKind::InvalidData, "the program at this address does not speak HTTP")
+    })?;
+    Ok((status, String::from_utf8_lossy(&body).into_owned()))
 }

@@ -6,7 +6,8 @@
 //! - `args`: shared flags. `context` and `connect` turn them into a client.
 //! - `output`, `error`, `dry_run`: printing and exit codes. `terminal` escapes user text; `secrets` redacts tokens.
 //! - `log`, `traces`, `signals`, `runtime`: the setup of the process. `version`: the version and the commit.
-//! - `bulk_write`: the writes of `import` and `restore`. `local_http`: requests to the node on this machine.
+//! - `bulk_write`: the writes of `import` and `restore`.
+//! - `local_http`: requests to the node on this machine. `http_response` parses its answers.
 //! - `issuer`: admits joining nodes, and renews certificates. `atomic_file` replaces its files, and that of contexts.
 //!
 //! Results go to stdout, and messages to stderr. A panic ends the process with 101, unless the node contains it: a node
@@ -22,6 +23,7 @@ mod connect;
 mod context;
 mod dry_run;
 mod error;
+mod http_response;
 mod issuer;
 mod local_http;
 mod log;

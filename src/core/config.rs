@@ -8,6 +8,9 @@ use crate::{
 };
 use std::{net::SocketAddr, time::Duration};
 
+/// The `bootstrap_expect` of a node that only joins an existing mesh. No mesh has this many nodes.
+pub const NEVER_BOOTSTRAP: u16 = u16::MAX;
+
 /// Settings that every node of a cluster must share; a joiner that differs is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {

@@ -136,12 +136,24 @@ impl Authority {
 
     /// Reads the authority from `ca.pem` and `ca.key` in `directory`.
     pub fn load(directory: &Path) -> Result<Self, CertificateIssueError> {
-        let (cert_path, key_path) = (directory.join("ca.pem"), directory.join("ca.key"));
         let read = |path: &Path| {
             std::fs::read_to_string(path)
                 .map_err(|source| CertificateIssueError::File { path: path.to_owned(), source })
         };
-        let pem = PemPair { cert: read(&cert_path)?, key: read(&key_path)? };
+        let pem = PemPair { cert: read(&directory.join("ca.pem"))?, key: read(&directory.join("ca.key"))? };
+        Self::from_pair(pem, directory)
+    }
+
+    /// The certificate and the private key.
+    #[doc(hidden)]
+    pub fn pair(&self) -> &PemPair {
+        &self.pem
+    }
+
+    /// The inverse of `pair`. `directory` is used only in error messages.
+    #[doc(hidden)]
+    pub fn from_pair(pem: PemPair, directory: &Path) -> Result<Self, CertificateIssueError> {
+        let (cert_path, key_path) = (directory.join("ca.pem"), directory.join("ca.key"));
         let not = |path: &Path, reason: String| CertificateIssueError::NotAnAuthority { path: path.to_owned(), reason };
         let key = KeyPair::from_pem(&pem.key).map_err(|e| not(&key_path, e.to_string()))?;
         let public = key.subject_public_key_info();

@@ -71,7 +71,7 @@ impl FromStr for JoinToken {
     fn from_str(text: &str) -> Result<Self, String> {
         let is_whole = |hex: &&str| hex.len() == 2 * DIGITS && hex.bytes().all(|digit| digit.is_ascii_hexdigit());
         let Some(hex) = text.trim().strip_prefix(JOIN_PREFIX).filter(is_whole) else {
-            return Err(format!("this is no join token, which has {} hex digits after {JOIN_PREFIX}", 2 * DIGITS));
+            return Err(format!("this is not a join token, which has {} hex digits after {JOIN_PREFIX}", 2 * DIGITS));
         };
         Ok(Self { pin: hex[..DIGITS].to_owned(), secret: hex[DIGITS..].to_owned() })
     }

@@ -90,11 +90,4 @@ spec:
           args: {{ concat (list "cert" "kubernetes" $name) $arguments | toJson }}
           resources:
             {{- include "meshwork.commandResources" . | nindent 12 }}
-          volumeMounts:
-            - name: tmp
-              mountPath: /tmp
-      volumes:
-        {{- /* The authority's key passes through a file, which must not reach a disk. */}}
-        - name: tmp
-          emptyDir: {medium: Memory, sizeLimit: 1Mi}
 {{- end }}

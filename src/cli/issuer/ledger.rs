@@ -6,6 +6,7 @@
 
 use super::protocol::{IssuerError, JoiningNode};
 use crate::atomic_file;
+use crate::version::Version;
 use meshwork_client::MemberStatus;
 use meshwork_transport::{NAME_BYTES_MAX, Role, SignedCertificate, issuer::fingerprint, rfc3339};
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ pub(crate) struct Ledger {
 
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
+    /// The version and commit that ran `init`.
+    created_by: Option<String>,
     /// By the hash of the secret.
     tokens: BTreeMap<String, Token>,
     /// The latest admission of each name.
@@ -46,6 +49,8 @@ struct Token {
 struct Admission {
     at: SystemTime,
     address: String,
+    /// The hash of its public key.
+    key: String,
     /// The hash of the request, until the node appears in the mesh. It reserves the name, and identifies a retry.
     pending_request: Option<String>,
 }
@@ -66,6 +71,17 @@ impl Ledger {
             Ok(Self { path: path.clone(), record, _lock: lock })
         };
         open().map_err(|error| with_path(&path, &error))
+    }
+
+    /// Writes the record of a new mesh.
+    pub(crate) fn create(directory: &Path) -> io::Result<()> {
+        let mut ledger = Self::open(directory)?;
+        ledger.record.created_by = Some(Version::own().text());
+        ledger.store()
+    }
+
+    pub(super) fn is_created_by_this_build(&self) -> bool {
+        self.record.created_by == Some(Version::own().text())
     }
 
     pub(crate) fn store(&self) -> io::Result<()> {
@@ -118,19 +134,25 @@ impl Ledger {
         self.check_token(secret, now)?;
         let name = self.free_name(node, members)?;
         self.unexpired_token(secret, now)?.uses_left -= 1;
-        let admission = Admission { at: now, address: node.address.clone(), pending_request: request };
+        let admission = Admission {
+            at: now,
+            address: node.address.clone(),
+            key: fingerprint(&node.public_key),
+            pending_request: request,
+        };
         self.record.nodes.insert(name.clone(), admission);
         Ok(name)
     }
 
     fn free_name(&self, node: &JoiningNode, members: &[MemberStatus]) -> Result<String, IssuerError> {
+        // A machine that starts over gets the name of its abandoned attempt.
+        let is_reserved = |known: &Admission| known.pending_request.is_some() && known.address != node.address;
         let is_free = |name: &String| {
-            named(members, name).next().is_none()
-                && self.record.nodes.get(name).is_none_or(|known| known.pending_request.is_none())
+            named(members, name).next().is_none() && !self.record.nodes.get(name).is_some_and(is_reserved)
         };
         // A certificate for `*` would be valid for every node.
         if node.name == "*" {
-            return Err(IssuerError::refused("\"*\" is no name of a node", "give another --name"));
+            return Err(IssuerError::refused("\"*\" is not a valid name", "give another --name"));
         }
         let stem: String = node.name.chars().take(NAME_BYTES_MAX - "-65535".len()).collect();
         let numbered = (2..=u16::MAX).take_while(|_| node.may_rename).map(|number| format!("{stem}-{number}"));
@@ -162,10 +184,13 @@ impl Ledger {
         // A node that has left keeps the role `leaving` until it is removed.
         let current = || named(members, name).filter(|member| member.role != "leaving" || member.partitions > 0);
         if role != Role::Node || current().next().is_none() {
-            return refused(format!("the {role} {name:?} is no member of the mesh"));
+            return refused(format!("the {role} {name:?} is not a member of the mesh"));
         }
-        // Certificates count whole seconds.
-        if self.record.nodes.get(name).is_some_and(|node| certificate.issued + Duration::from_secs(1) <= node.at) {
+        // A later certificate for another key is one that the operator has issued.
+        let is_later = |node: &Admission| {
+            node.key != fingerprint(&certificate.public_key) && node.at >= certificate.issued + Duration::from_secs(1)
+        };
+        if self.record.nodes.get(name).is_some_and(is_later) {
             return refused(format!("another node has joined as {name:?} since this certificate was issued"));
         }
         // An issuer that is cut off from the mesh may have missed a removal.
@@ -193,7 +218,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     fn node(name: &str, may_rename: bool, key: u8) -> JoiningNode {
-        JoiningNode { name: name.into(), may_rename, address: "a:1".into(), hosts: vec![], public_key: vec![key] }
+        JoiningNode { name: name.into(), may_rename, address: format!("a:{key}"), hosts: vec![], public_key: vec![key] }
     }
 
     fn member(name: &str, role: &str, health: &str, partitions: u32) -> [MemberStatus; 1] {
@@ -220,7 +245,7 @@ mod tests {
         fails(ledger.admit("other", &node("b", false, 1), &first, now), "wrong");
         fails(ledger.admit("secret", &node("b", false, 1), &first, now + HOUR), "expired");
         fails(ledger.admit("secret", &node("a", false, 1), &first, now), "taken");
-        fails(ledger.admit("secret", &node("*", true, 1), &first, now), "no name");
+        fails(ledger.admit("secret", &node("*", true, 1), &first, now), "not a valid name");
         assert_eq!(ledger.admit("secret", &node("a", true, 1), &first, now).unwrap(), "a-2");
         assert_eq!(ledger.admit("secret", &node("a", true, 2), &first, now).unwrap(), "a-3");
         ledger.store().unwrap();
@@ -231,6 +256,11 @@ mod tests {
         fails(ledger.admit("secret", &node("a", true, 3), &first, now), "used up");
         assert!(ledger.note_members(&member("a-3", "joining", "alive", 0)));
         fails(ledger.admit("secret", &node("a", true, 2), &first, now), "used up");
+
+        ledger.add_token("next", 1, now + HOUR);
+        fails(ledger.admit("next", &node("a-2", false, 3), &first, now), "taken");
+        let restarted = JoiningNode { public_key: vec![9], ..node("a-2", false, 1) };
+        assert_eq!(ledger.admit("next", &restarted, &first, now).unwrap(), "a-2");
     }
 
     #[test]
@@ -246,10 +276,10 @@ mod tests {
         assert_eq!(ledger.check_renewal(&own, &alive), Ok(()));
         assert_eq!(ledger.check_renewal(&own, &member("a", "leaving", "alive", 8)), Ok(()));
         for (role, name) in [(Role::Client, "a"), (Role::Admin, "a"), (Role::Node, "b"), (Role::Node, "*")] {
-            fails(ledger.check_renewal(&issue(role, name), &alive), "no member");
+            fails(ledger.check_renewal(&issue(role, name), &alive), "not a member");
         }
-        fails(ledger.check_renewal(&own, &member("a", "removed", "alive", 8)), "no member");
-        fails(ledger.check_renewal(&own, &member("a", "leaving", "alive", 0)), "no member");
+        fails(ledger.check_renewal(&own, &member("a", "removed", "alive", 8)), "not a member");
+        fails(ledger.check_renewal(&own, &member("a", "leaving", "alive", 0)), "not a member");
         fails(ledger.check_renewal(&own, &member("a", "member", "down", 8)), "Unavailable");
 
         ledger.admit("secret", &node("a", false, 2), &member("a", "removed", "down", 0), now + HOUR).unwrap();

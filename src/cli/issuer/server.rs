@@ -170,10 +170,9 @@ fn offer(config: &Config, status: &NodeStatus) -> Offer {
     let mut settings: BTreeMap<_, _> = shared.map(|(name, value)| (name.to_owned(), value)).collect();
     settings.insert("cluster.n".to_owned(), config.cluster.n.to_string());
     settings.insert("cluster.partitions".to_owned(), config.cluster.partitions.to_string());
-    // A late node must not found a second mesh while it cannot reach this one.
-    let expected = config.cluster.bootstrap_expect;
-    if status.layout.is_some() || expected == 1 {
-        settings.insert("cluster.bootstrap_expect".to_owned(), expected.max(3).to_string());
+    // Late nodes must not bootstrap a second mesh while they cannot reach this one.
+    if status.layout.is_some() || config.cluster.bootstrap_expect == 1 {
+        settings.insert("cluster.bootstrap_expect".to_owned(), "0".to_owned());
     }
     Offer { settings, now: SystemTime::now() }
 }
@@ -201,7 +200,7 @@ fn grant(
     let invalid = |why: String| IssuerError::refused(why, "correct --name, --advertise or --host");
     // The address becomes a seed of later nodes.
     if !node.address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
-        return Err(invalid(format!("{:?} is no HOST:PORT", node.address)));
+        return Err(invalid(format!("{:?} is not HOST:PORT", node.address)));
     }
     let certificate = authority.sign_node(&name, CERTIFICATE_DAYS, &node.hosts, &node.public_key);
     let certificate = certificate.map_err(|error| invalid(error.to_string()))?;
@@ -214,7 +213,13 @@ fn grant(
             .map_err(|why| IssuerError::Unavailable(format!("{setting}: {why}")))?;
         token_files.insert(setting.to_owned(), text);
     }
-    Ok(Grant { name, certificate, authorities: read(&config.tls.files.ca)?, seeds, token_files })
+    let authorities = read(&config.tls.files.ca)?;
+    let unwrapped = |pem: &str| pem.split_whitespace().collect::<String>();
+    if !unwrapped(&authorities).contains(&unwrapped(authority.pem())) {
+        let next = "add it to the file of tls.ca on all nodes";
+        return Err(IssuerError::refused("the first node does not trust the authority in its issuer.dir", next));
+    }
+    Ok(Grant { name, certificate, authorities, seeds, token_files })
 }
 
 fn read(path: &Path) -> Result<String, IssuerError> {

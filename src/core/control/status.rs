@@ -8,7 +8,7 @@ use super::next_layout::{self, Absences};
 use super::replicated::Replicated;
 use super::vote_state::VoteState;
 use crate::{
-    config::NodeConfig,
+    config::{NEVER_BOOTSTRAP, NodeConfig},
     id::{KeyHasher, NamespaceId, NodeId},
     membership::{Health, Membership},
     outbox::ShardReport,
@@ -90,6 +90,9 @@ impl NodeFacts<'_> {
         };
         match (self.ring, self.fence) {
             (_, Some(fence @ (Fence::Superseded | Fence::Removed | Fence::Outdated))) => format!("fenced: {fence}"),
+            (None, _) if expect == NEVER_BOOTSTRAP => {
+                obstacle("waiting for a member of the mesh (bootstrap_expect = 0)".to_owned())
+            }
             (None, _) => {
                 let missing = usize::from(expect).saturating_sub(self.starters());
                 obstacle(format!("waiting for {missing} more (bootstrap_expect = {expect})"))

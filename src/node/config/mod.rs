@@ -35,6 +35,7 @@ pub use tier::TierSection;
 
 use layers::{Layers, Value};
 use meshwork_core::{
+    config::NEVER_BOOTSTRAP,
     limits,
     namespace::Namespace,
     region::Region,
@@ -72,7 +73,7 @@ pub struct ClusterSection {
     pub n: u8,
     /// The number of partitions on the ring.
     pub partitions: u16,
-    /// How many nodes make the first layout.
+    /// How many nodes make the first layout. The setting 0 becomes `u16::MAX`.
     pub bootstrap_expect: u16,
     /// Whether a new node replaces a down member with the same name. If the setting is absent, a node without a data
     /// directory does so regardless of this field; see [`Config::replaces_by_name`].
@@ -284,7 +285,10 @@ impl Config {
                 name: read.name("cluster.name", "set cluster.name to the cluster in this node's certificate")?,
                 n,
                 partitions,
-                bootstrap_expect: read.within("cluster.bootstrap_expect", 1..=1024)?,
+                bootstrap_expect: match read.within("cluster.bootstrap_expect", 0..=1024)? {
+                    0 => NEVER_BOOTSTRAP,
+                    nodes => nodes,
+                },
                 replace_by_name: read.boolean("cluster.replace_by_name"),
                 manual_layout: match read.text("cluster.layout").as_deref() {
                     Some("manual") => true,

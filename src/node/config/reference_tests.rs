@@ -97,7 +97,7 @@ const DETAILS: &[(&str, &str)] = &[
     ("cluster.n", "This is the replication factor, N in Dynamo's terms."),
     (
         "cluster.bootstrap_expect",
-        "The range is 1 to 1024. With half of the nodes or fewer, two groups that cannot reach each other could each \
+        "The range is 0 to 1024. With half of the nodes or fewer, two groups that cannot reach each other could each \
          start a mesh.",
     ),
     (

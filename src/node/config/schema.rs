@@ -90,7 +90,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Some("3"),
         "",
         "A new mesh starts once this many nodes have found each other. Set it to the number of initial nodes, or at least \
-         above half of it.",
+         above half of it. With 0 the node only joins an existing mesh.",
     ),
     setting(
         "cluster.replace_by_name",

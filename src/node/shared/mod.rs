@@ -8,8 +8,8 @@ mod client_memory;
 pub(crate) mod extra_routes;
 pub(crate) mod mailbox;
 pub(crate) mod message;
-pub(crate) mod renewal;
 pub(crate) mod pubsub;
+pub(crate) mod renewal;
 pub(crate) mod shard_lock;
 pub(crate) mod tokens;
 

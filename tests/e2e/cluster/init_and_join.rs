@@ -59,7 +59,8 @@ impl Machine {
     fn until(&self, line: &str, test: impl Fn(&str) -> bool) {
         wait_for(2 * LIMIT, line, || {
             let output = self.run(line);
-            if test(&output.out) { Ok(()) } else { Err(output.out + &output.err) }
+            let said = output.out + &output.err;
+            if test(&said) { Ok(()) } else { Err(said) }
         });
     }
 
@@ -130,7 +131,7 @@ fn a_refused_join_changes_nothing_and_a_token_admits_only_its_nodes() {
     for (attempt, code, words) in [
         (format!("{} {free}", with_other_digit(1)), 5, "the token is wrong"),
         (format!("{} {free}", with_other_digit(64)), 5, "pins another authority"),
-        (format!("{} {free}", &line[..line.len() - 1]), 2, "no join token"),
+        (format!("{} {free}", &line[..line.len() - 1]), 2, "not a join token"),
         (format!("{} {free}", brief["command"].as_str().unwrap()), 5, "the token expired"),
         (format!("{line} {free} --name one"), 5, "is taken"),
         (format!("{line} {free} --set cluster.n=2"), 2, "cluster.n must be 3"),
@@ -194,6 +195,7 @@ fn three_commands_make_a_mesh_that_renews_its_certificates_and_serves_without_th
         assert_eq!(redis(&redis_cli, node, "GET greeting"), "hello\n");
         assert!(redis(redis_cli.split_once(") ").unwrap().1, node, "GET greeting").contains("NOAUTH"));
     }
+    a.until("upgrade status", |said| said.contains("all features are on"));
     b.run("namespace create kept --ack log").done();
     b.run("set -n kept greeting durable").done();
 
@@ -224,6 +226,29 @@ fn three_commands_make_a_mesh_that_renews_its_certificates_and_serves_without_th
     a.until("status", |out| out.contains("removed") || !out.contains(&name));
     let apart = "--set node.data_dir= --set transport.seeds= --set transport.listen=127.0.0.1:7500";
     let removed = c.start(&format!("serve --config {} {apart}", c.file("meshwork.toml").display()));
-    wait_until("the refusal", || removed.said().contains("is no member of the mesh"));
+    wait_until("the refusal", || removed.said().contains("is not a member of the mesh"));
     assert!(!c.has_fresh_certificate());
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
+fn late_nodes_wait_for_their_mesh_and_bootstrap_no_second_one() {
+    let first = Machine::new(None);
+    let small = "--set node.shards=1 --set memory.limit=64MiB --set http.listen=off";
+    let mut node = first.start(&format!("init --nodes 1 {small} {}", on_loopback()));
+    first.until("upgrade status", |said| said.contains("all features are on"));
+    let line = first.run("token join --nodes 3 -o json").done().json();
+    let late = [(); 3].map(|()| Machine::new(None));
+    for machine in &late {
+        machine.run(&format!("{} {} --no-start", line["command"].as_str().unwrap(), on_loopback())).done();
+    }
+    node.signal(libc::SIGINT);
+    node.wait(LIMIT);
+
+    let _late = late.each_ref().map(Machine::restart);
+    late[0].until("status -o json", |said| said.matches("\"weight\": 100").count() == 3);
+    let status = late[0].run("status -o json").json();
+    assert!(status["layout"].is_null() && status["state"].to_string().contains("a member of the mesh"), "{status}");
+    let _first = first.restart();
+    first.until("check rollout", |said| said.contains("all 4 members"));
 }

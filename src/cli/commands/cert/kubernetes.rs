@@ -108,9 +108,8 @@ impl MeshSecrets<'_> {
         };
         let (cert, key) =
             stored.text("ca.pem").zip(stored.text("ca.key")).ok_or_else(|| unusable("lacks ca.pem or ca.key"))?;
-        let directory = temporary_directory()?;
-        PemPair { cert, key }.write(directory.path(), "ca").map_err(refusal)?;
-        let authority = Authority::load(directory.path()).map_err(|error| unusable(&format!("is invalid: {error}")))?;
+        let authority = Authority::from_pair(PemPair { cert, key }, "".as_ref())
+            .map_err(|error| unusable(&format!("is invalid: {error}")))?;
         if authority.cluster() != cluster {
             return Err(unusable(&format!("is the authority of {:?}, not of {cluster:?}", authority.cluster())));
         }
@@ -159,13 +158,6 @@ fn trusts(holder: &Secret, authority: &Secret) -> bool {
 }
 
 fn new_authority(cluster: &str) -> Result<Secret, Failure> {
-    let (authority, directory) = (Authority::new(cluster).map_err(refusal)?, temporary_directory()?);
-    let (_, path) = authority.write(directory.path()).map_err(refusal)?;
-    let key = std::fs::read_to_string(&path).map_err(|error| Failure::file(&path, &error))?;
-    Ok(Secret::new(&[("ca.pem", authority.pem()), ("ca.key", &key)]))
-}
-
-/// `Authority` exports and imports its key only as a file.
-fn temporary_directory() -> Result<tempfile::TempDir, Failure> {
-    tempfile::tempdir().map_err(|error| Failure::file(&std::env::temp_dir(), &error).next("mount an emptyDir there"))
+    let PemPair { cert, key } = Authority::new(cluster).map_err(refusal)?.pair().clone();
+    Ok(Secret::new(&[("ca.pem", &cert), ("ca.key", &key)]))
 }

@@ -4,6 +4,7 @@
 //! Job. Errors never quote the data of a Secret.
 
 use crate::error::{Exit, Failure};
+use crate::http_response;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -147,7 +148,8 @@ impl SecretApi {
         match stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response) {
             // Some proxies close without a TLS alert. A truncated body still fails, because it is not valid JSON.
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
-            _ => parse_response(&response).ok_or_else(|| io::Error::other("the response is incomplete or not HTTP")),
+            _ => http_response::parse(&response)
+                .ok_or_else(|| io::Error::other("the response is incomplete or not HTTP")),
         }
     }
 }
@@ -155,29 +157,4 @@ impl SecretApi {
 /// A field of the `Status` object that comes with an error; empty if the body is something else.
 fn status_field(body: &[u8], field: &str) -> String {
     serde_json::from_slice::<Value>(body).unwrap_or_default()[field].as_str().unwrap_or_default().to_owned()
-}
-
-/// The status and body of an HTTP/1.1 response.
-fn parse_response(response: &[u8]) -> Option<(u16, Vec<u8>)> {
-    let (head, mut rest) = split_text(response, b"\r\n\r\n")?;
-    let status = head.strip_prefix("HTTP/1.")?.split_whitespace().nth(1)?.parse().ok()?;
-    if !head.lines().any(|line| line.replace(' ', "").eq_ignore_ascii_case("transfer-encoding:chunked")) {
-        return Some((status, rest.to_vec()));
-    }
-    let mut body = Vec::new();
-    loop {
-        let (size, after) = split_text(rest, b"\r\n")?;
-        let (chunk, after) = after.split_at_checked(usize::from_str_radix(size.split(';').next()?, 16).ok()?)?;
-        if chunk.is_empty() {
-            return Some((status, body));
-        }
-        body.extend_from_slice(chunk);
-        rest = after.strip_prefix(b"\r\n")?;
-    }
-}
-
-/// The text before the first `separator`, and the bytes after it.
-fn split_text<'a>(bytes: &'a [u8], separator: &[u8]) -> Option<(&'a str, &'a [u8])> {
-    let at = bytes.windows(separator.len()).position(|window| window == separator)?;
-    Some((std::str::from_utf8(&bytes[..at]).ok()?, &bytes[at + separator.len()..]))
 }

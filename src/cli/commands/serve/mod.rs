@@ -62,6 +62,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     options.cluster = cluster.then(|| node.addresses().advertise.ip());
     let gateway = resp.map(|address| resp::serve(address, node.link(), &files, options)).transpose()?;
     tokio::spawn(issuer::server::run(node.clone()));
+    tokio::spawn(issuer::new_mesh::finalize(node.clone()));
     tokio::spawn(issuer::renewal::run(node.clone()));
     let addresses = node.addresses();
     let http = addresses.http.map_or_else(String::new, |http| {

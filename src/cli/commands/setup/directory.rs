@@ -3,6 +3,7 @@
 use super::{address::OwnAddress, serve_line};
 use crate::atomic_file;
 use crate::error::{Exit, Failure};
+use rustix::fs::{Access, access};
 use std::{
     fs::{DirBuilder, File},
     io::Write,
@@ -47,6 +48,9 @@ impl NodeDirectory {
         if path.to_str().is_none() {
             return Err(Failure::usage(format!("{} is not UTF-8", path.display())).next("give another --dir"));
         }
+        let existing = path.ancestors().find(|path| path.exists()).unwrap_or(&path);
+        access(existing.join("."), Access::WRITE_OK)
+            .map_err(|error| Failure::file(existing, &error.into()).next("give a --dir that this user can write to"))?;
         let names = [CONFIG, CA, CERT, KEY, DATA, AUTHORITY, PASSWORD, REDIS_TOKENS, HTTP_TOKENS];
         match names.into_iter().find(|name| path.join(name).symlink_metadata().is_ok()) {
             None => Ok(Self { path, created_parents: Vec::new(), created_entries: Vec::new() }),

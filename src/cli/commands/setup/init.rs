@@ -5,12 +5,11 @@ use super::settings::{self, Settings, quoted};
 use super::token::{JoinLine, TtlArgs};
 use super::{MachineArgs, add_context, address::OwnAddress, shell_word};
 use crate::commands::cert::refusal;
-use crate::context::Context;
 use crate::error::{Exit, Failure};
-use crate::issuer::CERTIFICATE_DAYS;
+use crate::issuer::{CERTIFICATE_DAYS, ledger::Ledger};
 use crate::output::Output;
 use clap::Args;
-use meshwork_transport::{Authority, Caller, NewToken, Role};
+use meshwork_transport::{Authority, Caller, NewToken};
 use serde::Serialize;
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -59,8 +58,7 @@ pub(crate) fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
     let authority = Authority::new(&cluster).map_err(refusal)?;
     let issuer_dir = directory.subdirectory(directory::AUTHORITY)?;
     authority.write(&issuer_dir).map_err(refusal)?;
-    let admin = authority.issue(Role::Admin, "admin", CERTIFICATE_DAYS);
-    let (cert, key) = admin.and_then(|pair| pair.write(&issuer_dir, "admin")).map_err(refusal)?;
+    Ledger::create(&issuer_dir).map_err(|error| Failure::new(Exit::Failed, error))?;
     let hosts = settings::hosts(machine, &address, &config);
     let node = authority.issue_node(&name, CERTIFICATE_DAYS, &hosts).map_err(refusal)?;
     let caller = Caller { name: "default".to_owned(), rights: "data".parse().expect("the name of a right") };
@@ -78,10 +76,10 @@ pub(crate) fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
         let (password, ca, port) = (shell_word(&password_file), shell_word(&ca), listen.port());
         format!("REDISCLI_AUTH=$(cat {password}) redis-cli --tls --cacert {ca} -h {host} -p {port}")
     });
-    let config = directory.complete(&settings::render(&config))?;
-    let context = add_context(&cluster, Context { seeds: vec![advertise], ca: ca.clone(), cert, key }, output);
+    let path = directory.complete(&settings::render(&config))?;
+    let context = add_context(&config, vec![advertise], output);
     let done =
-        Initialized { cluster, name, config, context, authority: issuer_dir, ca, password_file, redis_cli, join };
+        Initialized { cluster, name, config: path, context, authority: issuer_dir, ca, password_file, redis_cli, join };
     output.data(&done, |done| done.text(machine))?;
     machine.start(&done.config)
 }
@@ -109,8 +107,7 @@ impl Initialized {
     fn text(&self, machine: &MachineArgs) -> String {
         let Self { cluster, name, .. } = self;
         let authority = self.authority.display();
-        let alone =
-            "Run `meshwork upgrade finalize` once to turn on all features. `meshwork token join` adds machines.";
+        let alone = "To add a machine, run `meshwork token join`.";
         let paragraphs = [
             Some(format!(
                 "Set up {name}, the first node of the cluster {cluster}.\nBack up {authority}, and keep it secret."

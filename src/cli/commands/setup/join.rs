@@ -7,7 +7,6 @@ use super::directory::{self, NodeDirectory};
 use super::settings::{self, Settings, quoted};
 use super::{MachineArgs, TOKEN_VARIABLE, add_context, address::OwnAddress};
 use crate::commands::cert::refusal;
-use crate::context::Context;
 use crate::error::{Exit, Failure};
 use crate::issuer::protocol::{self, Grant, IssuerError, JoiningNode, Offer, Request};
 use crate::issuer::server::given_settings;
@@ -15,7 +14,7 @@ use crate::output::Output;
 use crate::units;
 use clap::Args;
 use meshwork_transport::{
-    NewKey, TlsFiles,
+    NewKey,
     issuer::{IssuerConnector, JoinToken},
 };
 use serde::de::DeserializeOwned;
@@ -60,7 +59,6 @@ pub(crate) async fn run(args: JoinArgs, output: Output) -> Result<(), Failure> {
     let config = settings.checked()?;
 
     let key = NewKey::generate().map_err(refusal)?;
-    directory.write(directory::KEY, &key.private_pem)?;
     let node = JoiningNode {
         name: config.node.name.clone(),
         may_rename: given_settings(&config).all(|(name, _)| name != "node.name"),
@@ -69,6 +67,7 @@ pub(crate) async fn run(args: JoinArgs, output: Output) -> Result<(), Failure> {
         public_key: key.public_der,
     };
     let grant: Grant = args.call(&token, &Request::Join { secret: token.secret().to_owned(), node }, output).await?;
+    directory.write(directory::KEY, &key.private_pem)?;
     directory.write(directory::CERT, &grant.certificate)?;
     directory.write(directory::CA, &grant.authorities)?;
     for (setting, file) in TOKEN_FILES {
@@ -78,10 +77,8 @@ pub(crate) async fn run(args: JoinArgs, output: Output) -> Result<(), Failure> {
     settings.set_default("transport.seeds", toml::Value::from(grant.seeds.clone()).to_string());
     let path = directory.complete(&settings::render(&settings.load()?))?;
 
-    // The node's certificate has an administrator's rights, so the operator can work here without the first machine.
-    let (TlsFiles { ca, cert, key }, cluster, name) = (config.tls.files, config.cluster.name, grant.name);
-    let seeds = std::iter::once(advertise).chain(grant.seeds).collect();
-    let context = add_context(&cluster, Context { seeds, ca, cert, key }, output);
+    let context = add_context(&config, std::iter::once(advertise).chain(grant.seeds).collect(), output);
+    let (cluster, name) = (config.cluster.name, grant.name);
     let object = serde_json::json!({ "cluster": cluster, "name": name, "config": path, "context": context });
     let next = machine.next_steps(&path, context.as_ref());
     output.data(&object, |_| format!("Set up {name}, a node of the cluster {cluster}.\n\n{next}"))?;
@@ -93,7 +90,7 @@ impl JoinArgs {
     fn checked_token(&self) -> Result<JoinToken, Failure> {
         let next = "copy the whole line that `meshwork init` or `meshwork token join` has printed";
         if self.issuer.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
-            return Err(Failure::usage(format!("{:?} is no HOST:PORT, like 10.0.0.1:7400", self.issuer)).next(next));
+            return Err(Failure::usage(format!("{:?} is not HOST:PORT, like 10.0.0.1:7400", self.issuer)).next(next));
         }
         self.token.parse().map_err(|why| Failure::usage(why).next(next))
     }

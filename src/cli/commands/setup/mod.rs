@@ -17,6 +17,8 @@ use crate::context::{self, Context};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
+use meshwork_node::Config;
+use meshwork_transport::TlsFiles;
 use std::{
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
@@ -50,8 +52,11 @@ struct MachineArgs {
 }
 
 /// Makes the mesh the current context, and returns the context's name. The node also works without one.
-fn add_context(cluster: &str, context: Context, output: Output) -> Option<String> {
-    let added = context::add_current(cluster, context);
+///
+/// The context uses the node's certificate, which has an administrator's rights and is renewed.
+fn add_context(config: &Config, seeds: Vec<String>, output: Output) -> Option<String> {
+    let TlsFiles { ca, cert, key } = config.tls.files.clone();
+    let added = context::add_current(&config.cluster.name, Context { seeds, ca, cert, key });
     added.inspect_err(|failure| output.say(format!("warning: no context was saved: {failure}"))).ok()
 }
 
