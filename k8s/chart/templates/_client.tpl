@@ -5,6 +5,8 @@
 {{- $container := pick (include "meshwork.containerFields" . | fromYaml) "securityContext" }}
 {{- $_ := set $container "name" (print $name "-cli") }}
 {{- $_ := set $container "resources" (include "meshwork.commandResources" . | fromYaml) }}
+{{- /* The terminal has no width until kubectl attaches. redis-cli would query it, and take the first keys as the reply. */}}
+{{- $_ := set $container "command" (list "sh" "-c" `stty cols 80; exec "$@"` "sh") }}
 {{- $command := printf "redis-cli -h %s-redis" $name }}
 {{- if not .Values.redis.allowPlaintext }}
 {{- $item := dict "key" (ternary "ca.pem" "ca.crt" (empty (include "meshwork.hasKubernetesTls" .))) "path" "ca.pem" }}
