@@ -5,6 +5,7 @@ import secrets
 from clients import Redis
 from mesh import Mesh, expect, must_fail
 from programs import K8S
+from terminal import converse
 
 
 def _follow_notes(mesh: Mesh, notes: str, redis: Redis) -> None:
@@ -13,8 +14,10 @@ def _follow_notes(mesh: Mesh, notes: str, redis: Redis) -> None:
     expect(len(lines), 1, "lines of the notes that connect")
     value = secrets.token_hex(8)
     redis.call("SET", "notes", "not written")
-    output = mesh.local("sh", "-c", lines[0], stdin=f"SET notes {value}\n")
-    expect(redis.call("GET", "notes"), value, f"the key that redis-cli wrote ({output!r})")
+    prompt = f"{mesh.name}-redis:6379> "
+    dialogue = [("try pressing enter", "\r"), (prompt, f"SET notes {value}\r"), ("OK", ""), (prompt, "quit\r")]
+    converse(lines[0], dialogue)
+    expect(redis.call("GET", "notes"), value, "the key that redis-cli wrote")
 
 
 def _refuses(redis: Redis, error: str) -> None:

@@ -35,8 +35,8 @@ def tour(mesh: Mesh) -> None:
         mesh.local("meshwork", "key", "add", "keys")
         mesh.create_secret("meshwork-keys", "keys")
         mesh.deploy("upgrade", values | {"tier": {"size": "64Mi"}, "encryption": {"enabled": True}})
-        lines = re.compile("^(?:tier|encryption +all nodes)", re.MULTILINE)
-        wait_for(lambda: len(lines.findall(status := mesh.admin("status"))) != 2 and f"the status is:\n{status}")
+        lines = re.compile("^tier .* of 192.0 MiB.*^encryption +all nodes", re.MULTILINE | re.DOTALL)
+        wait_for(lambda: not lines.search(status := mesh.admin("status")) and f"the status is:\n{status}", 120)
     with load.during("grow"):
         mesh.scale(5)
     with load.during("shrink"):

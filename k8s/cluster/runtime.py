@@ -13,6 +13,7 @@ from api import Failure, Object, background
 from network import PodNetwork, resolver
 from pod_inputs import PodInputs, expand, quantity
 from programs import run
+from terminal import resize
 
 STDOUT, STDERR = 1, 2
 # Pieces of output, each with its stream. None follows the last.
@@ -78,6 +79,11 @@ class Process:
         with contextlib.suppress(OSError, ValueError):
             self._input.write(data)
             self._input.flush()
+
+    def resize(self, rows: int, columns: int) -> None:
+        """As in a real runtime, the terminal has no size before this call."""
+        with contextlib.suppress(OSError, ValueError):
+            resize(self._input.fileno(), rows, columns)
 
     def close_input(self) -> None:
         with contextlib.suppress(OSError):

@@ -22,7 +22,7 @@ BINARY, CLOSE, PING, PONG = 2, 8, 9, 10
 HANDSHAKE_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 # In this protocol the first byte of a message names its channel.
 PROTOCOL = "v5.channel.k8s.io"
-STDIN, STATUS, END_OF_CHANNEL = 0, 3, 255
+STDIN, STATUS, RESIZE, END_OF_CHANNEL = 0, 3, 4, 255
 
 Query = dict[str, list[str]]
 
@@ -166,6 +166,9 @@ def _relay(socket: WebSocket, process: Process, output: Output, query: Query, ow
         message = socket.receive(0.05 if output.empty() else 0)
         if message[:1] == bytes([STDIN]):
             process.write(message[1:])
+        elif message[:1] == bytes([RESIZE]):
+            size = json.loads(message[1:])
+            process.resize(size["Height"], size["Width"])
         elif message == bytes([END_OF_CHANNEL, STDIN]) and owns_input:
             process.close_input()
         if not output.empty():
