@@ -179,6 +179,8 @@ stats! {
     resp_tokens_bad_line,
     /// Gauge of the node: 1 if its Redis port serves other machines without TLS.
     resp_allows_plaintext,
+    /// Gauge of the node: the id of the namespace that Redis clients find as database 0; 0 if that is `default`.
+    resp_first_database,
     /// Gauge of the node: 1 if it renews its own certificate.
     renewal_enabled,
     /// Gauge of the node: 1 while its certificate is due for renewal, and the last attempt failed.

@@ -91,6 +91,12 @@ impl NodeHandle {
         self.shared.config.borrow().clone()
     }
 
+    /// Notifies of each later reload.
+    #[doc(hidden)]
+    pub fn config_reloads(&self) -> tokio::sync::watch::Receiver<Arc<Config>> {
+        self.shared.config.subscribe()
+    }
+
     /// Puts the state of the certificate's renewal into the node's statistics.
     #[doc(hidden)]
     pub fn report_renewal(&self, state: RenewalState) {

@@ -253,7 +253,22 @@ fn removed(mesh_status: &MeshStatus) -> Vec<Finding> {
         "{count} partitions may have lost acknowledged writes with the removed nodes, so the change of layouts waits"
     );
     let fix = "complete it without those writes: `meshwork layout skip-dead --accept-data-loss`".to_owned();
-    (count > 0).then(|| Finding::warning(what, fix)).into_iter().collect()
+    (count > 0).then(|| Finding::warning(what, fix)).or_else(|| syncing_sources(mesh_status)).into_iter().collect()
+}
+
+/// Reports a change of layouts that may wait for a removed node, because the other owners are not ready.
+fn syncing_sources(mesh_status: &MeshStatus) -> Option<Finding> {
+    let members = &mesh_status.first.members;
+    let lost = &members.iter().find(|member| member.role == "removed" && member.partitions > 0)?.name;
+    let reported = mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok());
+    let own = reported.filter_map(|status| status.members.iter().find(|member| member.node == status.node));
+    let syncing: Vec<&str> =
+        own.filter(|it| it.role == "member" && it.replica == "warming").map(|it| it.name.as_str()).collect();
+    let what =
+        format!("the removed node {lost} may have had writes that these syncing owners lack: {}", syncing.join(", "));
+    let fix = "if `meshwork plan show` makes no progress, complete the change without those writes: \
+               `meshwork layout skip-dead --accept-data-loss`";
+    (!syncing.is_empty()).then(|| Finding::warning(what, fix.to_owned()).at(syncing))
 }
 
 /// Reports members that are down or do not serve clients.

@@ -5,7 +5,7 @@ use crate::error::{Exit, Failure};
 use crate::output::{self, Output};
 use crate::secrets;
 use clap::Subcommand;
-use meshwork_node::{Config, config::SettingValue};
+use meshwork_node::{Config, ConfigError, config::SettingValue};
 use std::path::PathBuf;
 
 /// The paths that are tried, in order, without `--config`.
@@ -41,7 +41,12 @@ pub(super) fn environment() -> impl Iterator<Item = (String, String)> {
 pub(super) fn load(args: &NodeArgs) -> Result<Config, Failure> {
     let path = args.config.clone().or_else(default_path);
     let config = Config::load(path.as_deref(), environment(), &args.sets);
-    let mut config = config.map_err(|error| Failure::new(Exit::Usage, error))?;
+    let mut config = config.map_err(|error| match error {
+        ConfigError::Missing { .. } if path.is_none() => Failure::usage(error).next(
+            "name the node's meshwork.toml with --config; `init` and `join` write it below ~/.local/share/meshwork",
+        ),
+        error => Failure::usage(error),
+    })?;
     // Kubernetes sets this variable in every pod, and restarts a pod's process whatever its exit status.
     config.stay_when_superseded = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
     Ok(config)

@@ -20,9 +20,22 @@ const CHECK_EVERY: Duration = Duration::from_secs(60);
 /// Earlier failures are not reported, because the issuer needs a moment to see a node that has just started.
 const REPORT_FROM_BACKOFF: Duration = Duration::from_secs(8);
 
-/// Keeps the certificate valid until the task is dropped. It returns at once without `issuer.address`.
+/// Keeps the certificate valid until the task is dropped. Each reload of the configuration starts over.
 pub(crate) async fn run(node: Arc<NodeHandle>) {
-    let Some(issuer) = node.config().issuer_address.clone() else { return };
+    let mut reloads = node.config_reloads();
+    loop {
+        tokio::select! {
+            () = keep_valid(&node) => {}
+            _ = reloads.changed() => {}
+        }
+    }
+}
+
+async fn keep_valid(node: &NodeHandle) {
+    let Some(issuer) = node.config().issuer_address.clone() else {
+        node.report_renewal(RenewalState::Manual);
+        return std::future::pending().await;
+    };
     let (mut backoff, mut logged) = (BACKOFF_MIN, None);
     node.report_renewal(RenewalState::Working);
     loop {

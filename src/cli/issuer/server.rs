@@ -58,11 +58,21 @@ struct Issuer {
     warned: Mutex<Option<Instant>>,
 }
 
-/// Serves joins and renewals until the task is dropped. It returns at once without `issuer.dir`.
+/// Serves joins and renewals until the task is dropped. It follows reloads of `issuer.dir`.
 pub(crate) async fn run(node: Arc<NodeHandle>) {
-    let Some(directory) = node.config().issuer_dir.clone() else { return };
-    let issuer = Arc::new(Issuer { directory, node, warned: Mutex::default() });
-    tokio::join!(issuer.listen(), issuer.watch_members());
+    let mut reloads = node.config_reloads();
+    loop {
+        let directory = node.config().issuer_dir.clone();
+        let serve = async {
+            let Some(directory) = directory.clone() else { return std::future::pending().await };
+            let issuer = Arc::new(Issuer { directory, node: node.clone(), warned: Mutex::default() });
+            tokio::join!(issuer.listen(), issuer.watch_members());
+        };
+        tokio::select! {
+            () = serve => {}
+            _ = reloads.wait_for(|config| config.issuer_dir != directory) => {}
+        }
+    }
 }
 
 impl Issuer {

@@ -3,8 +3,17 @@
 use super::{Config, SETTINGS};
 
 /// The reloadable settings. The surrounding program applies `log.level`.
-pub(super) const LIVE: [&str; 7] =
-    ["node.transfer_rate", "tls.ca", "tls.cert", "tls.key", "transport.seeds", "encryption.keys", "log.level"];
+pub(super) const LIVE: [&str; 9] = [
+    "node.transfer_rate",
+    "tls.ca",
+    "tls.cert",
+    "tls.key",
+    "issuer.dir",
+    "issuer.address",
+    "transport.seeds",
+    "encryption.keys",
+    "log.level",
+];
 
 /// The result of reloading a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +56,7 @@ impl Config {
             self.encryption_keys = new.encryption_keys;
         }
         self.tls.files = new.tls.files;
+        (self.issuer_dir, self.issuer_address) = (new.issuer_dir, new.issuer_address);
         self.transport.seeds = new.transport.seeds;
         self.log.level = new.log.level;
         self.namespaces = new.namespaces;

@@ -10,6 +10,7 @@ pub(crate) mod mailbox;
 pub(crate) mod message;
 pub(crate) mod pubsub;
 pub(crate) mod renewal;
+mod resp_settings;
 pub(crate) mod shard_lock;
 pub(crate) mod tokens;
 
@@ -397,6 +398,7 @@ impl Shared {
         self.tokens.report(&mut sum);
         self.tier.iter().for_each(|tier| tier.report_shortfalls(&mut sum));
         self.predictions.load().report(&mut sum);
+        resp_settings::report(&self.config.borrow(), &mut sum);
         self.renewal.load().report(&mut sum);
         sum
     }

@@ -17,8 +17,6 @@ use std::{
 pub(crate) struct TokenFiles {
     http: Option<Watched>,
     resp: Option<Watched>,
-    /// Whether other machines may send the tokens of `resp` without TLS.
-    resp_allows_plaintext: bool,
 }
 
 #[derive(Debug)]
@@ -63,7 +61,6 @@ impl TokenFiles {
         Self {
             http: Watched::open("http.tokens", config.http_access.tokens.as_ref()),
             resp: Watched::open("resp.tokens", config.resp_tokens.as_ref()),
-            resp_allows_plaintext: config.resp.is_some() && config.resp_allows_plaintext,
         }
     }
 
@@ -72,9 +69,8 @@ impl TokenFiles {
         self.http.as_ref().map(|watched| watched.file.clone())
     }
 
-    /// Adds the errors of the files, and whether tokens may come without TLS, to the node's statistics.
+    /// Adds the errors of the files to the node's statistics.
     pub(crate) fn report(&self, stats: &mut ShardStats) {
-        stats.resp_allows_plaintext = self.resp_allows_plaintext.into();
         (stats.http_tokens_broken, stats.http_tokens_bad_line) = self.http.as_ref().map_or((0, 0), Watched::gauges);
         (stats.resp_tokens_broken, stats.resp_tokens_bad_line) = self.resp.as_ref().map_or((0, 0), Watched::gauges);
     }

@@ -53,7 +53,7 @@ pub(crate) fn node_event(event: &NodeEvent, was_stopped: impl Fn(NodeId) -> bool
             tracing::info!(epoch, "an old layout retired: all its partitions have moved")
         }
         NodeEvent::Fenced(Some(fence)) => tracing::warn!(%fence, "this node stopped serving requests"),
-        NodeEvent::Fenced(None) => tracing::info!("this node serves requests"),
+        NodeEvent::Fenced(None) => tracing::info!("this node serves requests if it has a layout"),
         NodeEvent::PassedBy { epoch } => tracing::warn!(
             epoch,
             "the other members went on without this node's data, which is dropped: it copies its partitions from them"

@@ -4,6 +4,7 @@ use crate::support::command::{CommandOutput, finish};
 use crate::support::mesh::tcp_port;
 use crate::support::netns::{NetNamespace, Network};
 use crate::support::process::{Process, binary, clean};
+use crate::support::resp::Redis;
 use crate::support::wait::{LIMIT, wait_for, wait_until};
 use meshwork_transport::{Authority, SignedCertificate};
 use std::{
@@ -251,4 +252,30 @@ fn late_nodes_wait_for_their_mesh_and_bootstrap_no_second_one() {
     assert!(status["layout"].is_null() && status["state"].to_string().contains("a member of the mesh"), "{status}");
     let _first = first.restart();
     first.until("check rollout", |said| said.contains("all 4 members"));
+}
+
+#[test]
+fn a_reload_moves_the_issuer_and_import_names_a_durable_first_database() {
+    let (first, second) = (Machine::new(None), Machine::new(None));
+    let sets = "--set node.shards=1 --set memory.limit=64MiB --set http.listen=off --set resp.databases=main";
+    let mut lost = first.start(&format!("init --nodes 2 {sets} {}", on_loopback()));
+    let node = second.start(&format!("{} {}", printed(&lost, "meshwork join"), on_loopback()));
+    first.until("check", |said| said.contains("2 members, all alive"));
+    first.run("namespace create main --ack log --eviction none").done();
+    if let Some(redis) = Redis::start("import into a durable database", first.logs.path(), &[]) {
+        let import = format!("import redis://127.0.0.1:{}", redis.port);
+        first.run(&format!("{import} --follow")).ended(2).says(&["-n main"]);
+        first.run(&import).done().says(&["warning", "-n main"]);
+        assert!(!first.run(&format!("{import} -n default")).done().err.contains("warning"));
+    }
+
+    lost.kill();
+    second.age_certificate(&Authority::load(&first.file("authority")).unwrap());
+    let mut config: toml::Table = fs::read_to_string(second.file("meshwork.toml")).unwrap().parse().unwrap();
+    let own = config["transport"]["advertise"].clone();
+    config["issuer"] =
+        BTreeMap::from([("address", own), ("dir", first.file("authority").to_str().unwrap().into())]).into();
+    fs::write(second.file("meshwork.toml"), config.to_string()).unwrap();
+    node.signal(libc::SIGHUP);
+    wait_until("a renewal at the new issuer", || second.has_fresh_certificate());
 }

@@ -111,6 +111,19 @@ fn a_node_that_became_slow_is_named_and_one_that_is_far_away_is_not() {
 }
 
 #[test]
+fn a_removal_that_waits_for_syncing_owners_names_the_way_out() {
+    let remove = |mesh_status: &mut MeshStatus| mesh_status.first.members[2].role = "removed".to_owned();
+    let restart = |mesh_status: &mut MeshStatus| second(mesh_status).members[1].replica = "warming".to_owned();
+    assert_eq!((found(remove), found(restart)), (vec![], vec![]));
+    let both = found(|mesh_status| {
+        remove(mesh_status);
+        restart(mesh_status);
+    });
+    let [(Severity::Warning, words)] = &both[..] else { panic!("{both:?}") };
+    assert!(["removed node mesh-3", "lack: mesh-2", "skip-dead"].iter().all(|part| words.contains(part)), "{words}");
+}
+
+#[test]
 fn each_fault_is_found_once_with_the_node_and_the_fix() {
     type Change = fn(&mut MeshStatus);
     let faults: [(Change, Severity, &[&str]); 17] = [

@@ -36,7 +36,9 @@ use address::Address;
 use clap::Args;
 use connection::Dialer;
 use destination::{Destination, WriteMode};
+use meshwork_admin::{manage::namespaces, rpc};
 use meshwork_client::Mesh;
+use meshwork_core::id::NamespaceId;
 use report::{Copied, Report};
 use snapshot::Snapshot;
 use source::Source;
@@ -55,9 +57,9 @@ pub(crate) struct ImportArgs {
     // Not an `Address`, because clap would print an invalid one with its password.
     #[arg(value_name = "URL")]
     source: String,
-    /// The namespace to write to
-    #[arg(short, long, default_value = "default", value_name = "NAME")]
-    namespace: String,
+    /// The namespace to write to [default: default]
+    #[arg(short, long, value_name = "NAME")]
+    namespace: Option<String>,
     /// Copy only keys that match this pattern, such as user:*
     #[arg(long = "match", value_name = "PATTERN")]
     pattern: Option<String>,
@@ -91,13 +93,39 @@ pub(crate) struct ImportArgs {
 }
 
 impl ImportArgs {
+    fn namespace(&self) -> &str {
+        self.namespace.as_deref().unwrap_or("default")
+    }
+
+    /// Connects to the mesh. Without `--namespace`, it checks that Redis clients will find the keys.
+    async fn connect(&self, output: Output) -> Result<Mesh, Failure> {
+        let mesh = connect::connect(&self.client).await?;
+        let id = match self.namespace {
+            None => rpc::status(&mesh).await?.stats.resp_first_database,
+            Some(_) => 0,
+        };
+        if id == 0 {
+            return Ok(mesh);
+        }
+        let all = namespaces::all(&mesh).await?;
+        let name = all.iter().map(|it| it.name.as_str()).find(|name| u64::from(NamespaceId::of(name).0) == id);
+        let hidden = Failure::usage("database 0 of this mesh is not the namespace default, because of resp.databases")
+            .next(format!("give -n {} so that Redis clients find the keys, or -n default", name.unwrap_or("NAME")));
+        // A plain import may be part of a script that fills `default` for Rust clients.
+        if self.follow.follow {
+            return Err(hidden);
+        }
+        output.say(format!("warning: {hidden}"));
+        Ok(mesh)
+    }
+
     /// The namespace of a database.
     fn namespace_of(&self, database: u32) -> Result<String, Failure> {
         if !self.all_databases || database == 0 {
-            return Ok(self.namespace.clone());
+            return Ok(self.namespace().to_owned());
         }
         let name = format!("db{database}");
-        if name == self.namespace {
+        if name == self.namespace() {
             let what = format!("databases 0 and {database} would both be copied into {name}");
             return Err(Failure::usage(what).next("give --namespace another name"));
         }
@@ -144,7 +172,7 @@ impl Finished {
 }
 
 async fn from_file(args: &ImportArgs, output: Output) -> Result<Finished, Failure> {
-    let mesh = connect::connect(&args.client).await?;
+    let mesh = args.connect(output).await?;
     let snapshot = Snapshot::load(Path::new(&args.source), output).await?;
     import(args, &mesh, &Address::of(snapshot.endpoint.clone()), output).await
 }
@@ -162,7 +190,7 @@ async fn from_url(args: &ImportArgs, output: Output) -> Result<(), Failure> {
     if !address.ignored.is_empty() {
         output.say(format!("ignoring these options of the URL: {}", address.ignored.join(", ")));
     }
-    let mesh = connect::connect(&args.client).await?;
+    let mesh = args.connect(output).await?;
     if args.follow.follow {
         return Box::pin(follow::run(args, &mesh, &address, output)).await;
     }
@@ -177,7 +205,7 @@ async fn import(args: &ImportArgs, mesh: &Mesh, address: &Address, output: Outpu
     if args.verify {
         return verify::run(args, mesh, &dialer, survey, output).await.map(Finished::Verified);
     }
-    let mut report = Report { namespace: args.namespace.clone(), dry_run, ..Report::default() };
+    let mut report = Report { namespace: args.namespace().to_owned(), dry_run, ..Report::default() };
 
     // All namespaces are opened first, so that a missing one stops the import before it writes a key.
     let mut destinations = BTreeMap::new();

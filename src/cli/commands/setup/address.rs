@@ -2,6 +2,7 @@
 
 use crate::commands::cert::is_host;
 use crate::error::{Exit, Failure};
+use crate::output::Output;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
@@ -29,7 +30,7 @@ impl OwnAddress {
     }
 
     /// From `--advertise`.
-    pub(super) fn resolve(host: &str) -> Result<Self, Failure> {
+    pub(super) fn resolve(host: &str, output: Output) -> Result<Self, Failure> {
         let all = (host, 0).to_socket_addrs().into_iter().flatten().map(|address| address.ip());
         // Debian's hosts file gives a machine's own name a loopback address.
         let wants_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok();
@@ -38,6 +39,9 @@ impl OwnAddress {
             Failure::usage(format!("--advertise {host} resolves to no address that other machines can reach"))
                 .next("give an IP address of this machine")
         })?;
+        if UdpSocket::bind((ip, 0)).is_err() {
+            output.say(format!("warning: {ip} is not an address of this machine; it works only if a NAT forwards it"));
+        }
         Ok(Self { host: host.to_owned(), ip })
     }
 

@@ -45,7 +45,8 @@ struct Initialized {
 /// `meshwork init`.
 pub(crate) fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
     let machine = &args.machine;
-    let address = machine.advertise.as_deref().map_or_else(OwnAddress::detect, OwnAddress::resolve)?;
+    let address =
+        machine.advertise.as_deref().map_or_else(OwnAddress::detect, |host| OwnAddress::resolve(host, output))?;
     let mut directory = NodeDirectory::choose(machine.dir.as_deref(), &address)?;
     let mut settings = first_settings(args, &address, &directory);
     let advertise = settings.advertise(&address)?;

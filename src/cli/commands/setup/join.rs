@@ -48,8 +48,10 @@ pub(crate) struct JoinArgs {
 /// `meshwork join`.
 pub(crate) async fn run(args: JoinArgs, output: Output) -> Result<(), Failure> {
     let (machine, token) = (&args.machine, args.checked_token()?);
-    let address =
-        machine.advertise.as_deref().map_or_else(|| OwnAddress::towards(&args.issuer), OwnAddress::resolve)?;
+    let address = machine
+        .advertise
+        .as_deref()
+        .map_or_else(|| OwnAddress::towards(&args.issuer), |host| OwnAddress::resolve(host, output))?;
     let mut directory = NodeDirectory::choose(machine.dir.as_deref(), &address)?;
     let offer: Offer = args.call(&token, &Request::Inspect { secret: token.secret().to_owned() }, output).await?;
     check_clock(offer.now)?;
@@ -112,7 +114,7 @@ impl JoinArgs {
                 }
                 Err(IssuerError::Unavailable(why)) if started.elapsed() >= self.wait => {
                     return Err(Failure::new(Exit::Unreachable, format!("cannot join {issuer}: {why}"))
-                        .next("check that the first node runs and that this TCP port is open, and read its log"));
+                        .next("check that the first node runs, and that this TCP port is open and that of its transport.listen"));
                 }
                 Err(IssuerError::Unavailable(why)) if std::mem::take(&mut is_first) => {
                     output.say(format!("{issuer}: {why}; retrying for {:?}", self.wait));

@@ -21,7 +21,8 @@ async fn nodes(args: &ImportArgs, mesh: &Mesh) -> Nodes {
     let node = |member: members::MemberReport| {
         let figures = member.reported.ok()?.namespaces?;
         // The figures without a name are the sum of the namespaces that have none of their own.
-        let written = figures.iter().filter(|it| args.all_databases || it.name.is_empty() || it.name == args.namespace);
+        let written =
+            figures.iter().filter(|it| args.all_databases || it.name.is_empty() || it.name == args.namespace());
         Some((member.observed.name, (member.observed.incarnation, written.map(|it| it.evictions).sum())))
     };
     members::ask(mesh, owners).await.into_iter().map(node).collect()
