@@ -5,6 +5,9 @@
 //! 0600, and no file is ever overwritten, because a lost CA key cannot be recreated. There is no revocation; use short
 //! validity periods and reloading instead.
 
+#[cfg(feature = "web")]
+pub mod issuer;
+
 use crate::identity::{BadName, PeerIdentity, Role, cluster_ids, id_name};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -234,7 +237,7 @@ impl Authority {
 
     /// The certificate and the key, for the issuer's TLS.
     #[cfg(feature = "web")]
-    pub(crate) fn der(&self) -> (CertificateDer<'static>, rustls_pki_types::PrivateKeyDer<'static>) {
+    fn der(&self) -> (CertificateDer<'static>, rustls_pki_types::PrivateKeyDer<'static>) {
         let certificate = CertificateDer::from_pem_slice(self.pem.cert.as_bytes()).expect("it was made or parsed here");
         (certificate, self.issuer.key().serialize_der().try_into().expect("it was made or parsed here"))
     }

@@ -33,9 +33,6 @@ mod http3;
 #[cfg(feature = "web")]
 mod https;
 mod identity;
-#[cfg(all(feature = "authority", feature = "web"))]
-#[doc(hidden)]
-pub mod issuer;
 mod link;
 mod options;
 mod outbox;
@@ -55,6 +52,9 @@ mod tls;
 mod tokens;
 mod trace;
 
+#[cfg(all(feature = "authority", feature = "web"))]
+#[doc(hidden)]
+pub use certificate::issuer;
 #[cfg(feature = "authority")]
 pub use certificate::{AUTHORITY_DAYS, Authority, CertificateIssueError, PemPair};
 #[cfg(feature = "authority")]

@@ -1,8 +1,8 @@
 //! The issuer's record of join tokens and admitted nodes, and its rules for joins and renewals.
 //!
 //! The record is the file `ledger.json` in `issuer.dir`. It has only the hashes of tokens. The node and
-//! `meshwork token join` both change it, under a lock on the directory. An admission is on disk before its reply leaves,
-//! so a restart never gives a token more uses.
+//! `meshwork token join` both change it, under a lock on the directory. An admission is on disk before its reply
+//! leaves, so a restart never gives a token more uses.
 
 use super::protocol::{IssuerError, JoiningNode};
 use crate::atomic_file;

@@ -3,7 +3,7 @@
 
 use crate::support::{
     command::{alone, finish},
-    mesh::{Mesh, Plan, tcp_port},
+    mesh::{Mesh, Plan},
     resp::{Client, port},
     wait::{LIMIT, wait_for},
 };
@@ -94,7 +94,7 @@ fn cluster_replies_have_the_name_that_the_client_asked_for() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_client_with_one_endpoint_for_all_nodes_finds_all_keys_there() {
-    let (mut mesh, port) = (planned(vec!["resp.cluster_mode=cluster"]), tcp_port());
+    let (mut mesh, port) = (planned(vec!["resp.cluster_mode=cluster"]), crate::support::mesh::tcp_port());
     for node in 0..2 {
         let mut serve = mesh.serve(node);
         serve.args(["--set", &format!("resp.listen=127.0.0.{}:{port}", node + 1)]);
