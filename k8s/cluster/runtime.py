@@ -61,8 +61,10 @@ class Process:
             (stdin, keyboard), (out, stdout), (errors, stderr) = os.pipe(), os.pipe(), os.pipe()
             outputs = {STDOUT: out, STDERR: errors}
         self._input = os.fdopen(keyboard, "wb")
-        self._child = subprocess.Popen(command, env=environment, stdin=stdin, stdout=stdout, stderr=stderr,
-                                       start_new_session=True)
+        # Only a controlling terminal turns Ctrl-C into SIGINT.
+        session = ["setsid", "--ctty"] if tty else []
+        self._child = subprocess.Popen([*session, *command], env=environment, stdin=stdin, stdout=stdout, stderr=stderr,
+                                       start_new_session=not tty)
         self.pid = self._child.pid
         for descriptor in {stdin, stdout, stderr}:
             os.close(descriptor)

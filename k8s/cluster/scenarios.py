@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 import install
+import move
 import operate
 import overlays
 import upgrade
@@ -25,6 +26,7 @@ SCENARIOS = {
     "defaults": Scenario(1, install.defaults),
     "releases": Scenario(1, install.releases),
     "backup": Scenario(1, operate.backup),
+    "move": Scenario(1, move.move),
     "rendered": Scenario(1, install.rendered),
     "plaintext": Scenario(1, install.plaintext),
     "development": Scenario(1, overlays.development),

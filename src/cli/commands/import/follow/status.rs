@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 /// The shortest time between two lines.
 const LINE_INTERVAL: Duration = Duration::from_secs(1);
+/// An unchanged line is repeated after this time, for a terminal that has attached late.
+const REPEAT_AFTER: Duration = Duration::from_secs(10);
 /// The lag is not 0 if the source has confirmed nothing for this time.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 
@@ -60,7 +62,8 @@ impl Status {
             for doubt in doubts.difference(&known) {
                 self.output.say(format!("the switch will compare all keys, because {doubt}"));
             }
-            if let Some(line) = self.line(backlog).filter(|line| *line != shown && Instant::now() >= due) {
+            let is_due = |line: &String| Instant::now() >= if *line == shown { due + REPEAT_AFTER } else { due };
+            if let Some(line) = self.line(backlog).filter(is_due) {
                 self.output.say(&line);
                 (shown, due) = (line, Instant::now() + LINE_INTERVAL);
             }
