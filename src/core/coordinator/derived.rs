@@ -45,6 +45,8 @@ enum Dependence {
     Replacement,
     /// It computes an element from an old element.
     Element,
+    /// It frees dead elements, and no client has asked for it.
+    Cleanup,
 }
 
 impl ReadProof {
@@ -106,6 +108,8 @@ impl ReadProof {
             )),
             Dependence::Replacement => Ok(self.advance_of_replacement()),
             Dependence::Value | Dependence::Element => Ok(self.advance()),
+            // It must also lose to the writes of a region that is linked later, which no read can see.
+            Dependence::Cleanup => Ok(Advance::Ticks(0)),
         }
     }
 }
@@ -129,11 +133,11 @@ fn dependence(change: &MutationOp<'_>) -> Dependence {
             ListChange::Push { .. } | ListChange::Turn { .. } | ListChange::Insert { .. } | ListChange::Set { .. },
         )
         | MutationOp::Stream(_) => Dependence::None,
+        MutationOp::Reclaim => Dependence::Cleanup,
         MutationOp::Add(_)
         | MutationOp::Count(_)
         | MutationOp::Delta(_)
         | MutationOp::Remove(_)
-        | MutationOp::Reclaim
         | MutationOp::RemoveScores { .. }
         | MutationOp::Take { .. }
         | MutationOp::List(

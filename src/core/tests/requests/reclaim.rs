@@ -56,6 +56,19 @@ fn expired_fields_of_large_and_small_hashes_are_freed_at_every_owner() {
     }
 }
 
+/// A later version would erase a string that an unlinked region has written since, when the regions are linked.
+#[test]
+fn reclaiming_keeps_the_time_of_the_last_write() {
+    for hashes in [1, 400] {
+        let mut rig = rig_with(RigConfig::default(), without_eviction());
+        fill_hashes(&mut rig, hashes);
+        let written = rig.call(A, &set_field("hash-0", "last", None)).version;
+        rig.run_for(SECOND * 45);
+        let reclaimed = rig.call(B, &edit("hash-0", Kind::Hash, MutationOp::Query(Query::Count)).within(SPACE)).version;
+        assert!(written < reclaimed && reclaimed.hlc.wall() <= written.hlc.wall() + MILLI, "{written:?} {reclaimed:?}");
+    }
+}
+
 #[test]
 fn nothing_is_reclaimed_while_a_member_does_not_know_the_mutation() {
     let features = Feature::ALL.into_iter().filter(|feature| *feature != Feature::Reclaim).collect();
