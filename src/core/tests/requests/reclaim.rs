@@ -62,9 +62,10 @@ fn reclaiming_keeps_the_time_of_the_last_write() {
     for hashes in [1, 400] {
         let mut rig = rig_with(RigConfig::default(), without_eviction());
         fill_hashes(&mut rig, hashes);
-        let written = rig.call(A, &set_field("hash-0", "last", None)).version;
+        let written = rig.call(A, &set_field("hash-0", "last", None)).version.unwrap();
         rig.run_for(SECOND * 45);
-        let reclaimed = rig.call(B, &edit("hash-0", Kind::Hash, MutationOp::Query(Query::Count)).within(SPACE)).version;
+        let reclaimed =
+            rig.call(B, &edit("hash-0", Kind::Hash, MutationOp::Query(Query::Count)).within(SPACE)).version.unwrap();
         assert!(written < reclaimed && reclaimed.hlc.wall() <= written.hlc.wall() + MILLI, "{written:?} {reclaimed:?}");
     }
 }
