@@ -82,7 +82,7 @@ impl<'a> Filter<'a> {
         &self.ids
     }
 
-    /// Rejects a filter on a user whose connections `viewer` may not see.
+    /// Rejects a filter on another user, unless `viewer` has the right `operate`.
     pub(crate) fn check_user(&self, viewer: &Viewer) -> Result<(), Reply> {
         let own = viewer.user.as_deref().unwrap_or("default").as_bytes();
         let is_allowed = viewer.may_operate || self.user.is_none_or(|user| user == own);
