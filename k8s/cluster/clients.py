@@ -95,21 +95,17 @@ class Load:
         self._mesh, self._redis = mesh, redis
         self._numbers = itertools.count()
         self._acknowledged: dict[int, list[str]] = {IN_MEMORY: [], DURABLE: []}
-        self._keys_before_step: set[str] = set()
 
     @contextlib.contextmanager
     def during(self, step: str, *, crash: bool = False, outage: bool = False) -> Iterator[None]:
         """Works during a step, and then reads all keys that were ever acknowledged.
 
         Commands may fail in a `crash` of some pods. An `outage` of all pods also empties the database in memory.
-        A pod that has just returned from a crash may miss a key that was written without it, until it reaches the
-        other owners (docs/design/guarantees.md, "no false misses"). A miss of an older key always fails.
         """
         for database, keys in self._acknowledged.items():
             fresh = [f"key:{next(self._numbers)}" for _ in range(50)]
             self._redis.call("MSET", *(word for key in fresh for word in (key, key)), database=database)
             keys += fresh
-        self._keys_before_step = set(itertools.chain(*self._acknowledged.values()))
         stop = threading.Event()
         with ThreadPoolExecutor(5) as pool:
             clients = [pool.submit(self._work, DURABLE if outage else at % 2, at == 4, stop) for at in range(5)]
@@ -152,7 +148,4 @@ class Load:
         keys.append(key)
         connection.call("INCR", f"count:{threading.get_ident()}")
         earlier = random.choice(keys)
-        value = connection.call("GET", earlier)
-        if value is None and earlier not in self._keys_before_step:
-            return "miss of a new key"
-        return "ok" if value == earlier else "miss"
+        return "ok" if connection.call("GET", earlier) == earlier else "miss"

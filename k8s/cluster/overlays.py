@@ -50,8 +50,6 @@ def _rollout_waits(mesh: Mesh) -> None:
         mesh.script("rollout", "5s")
     expect(mesh.pod_ids(), before, "the pods after k8s/rollout while one was down")
     _signal(frozen, signal.SIGCONT)
-    # The step ends with a search for lost keys, and this pod misses new keys until it reaches the others again.
-    mesh.admin("check", "rollout", "--wait", "2m")
 
 
 def _lose_a_zone(mesh: Mesh) -> None:

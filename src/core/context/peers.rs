@@ -12,10 +12,12 @@
 //!   requests wait for a new handshake, so five of them can time out at once.
 //! - A peer that membership considers alive again may be probed at once. Otherwise a false suspicion of 50 ms would
 //!   block its requests for a second.
+//! - A pause of this process times out its requests and links, and so opens the breakers of healthy peers. Sloppy reads
+//!   without R votes therefore *recheck* a newly opened breaker: they pass it for `RECHECK_WINDOW`.
 //! - A peer is slow if its latency is far above that of the fastest peer. It gets writes, but no reads.
 
 use crate::id::NodeId;
-use crate::limits::HEDGE_PERCENT_MAX;
+use crate::limits::{HEDGE_PERCENT_MAX, READ_TIMEOUT};
 use crate::time::Mono;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,6 +27,8 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 const STALE_AFTER: Duration = Duration::from_secs(5);
 /// How long requests may follow an unanswered probe.
 const PROBE_FOLLOW_WINDOW: Duration = Duration::from_millis(250);
+/// How long reads pass a newly opened breaker: until the first of them has timed out.
+const RECHECK_WINDOW: Duration = READ_TIMEOUT;
 /// A peer is slow if its mean latency exceeds that of the fastest peer by this factor.
 const SLOW_FACTOR: u64 = 5;
 /// A peer is never slow below this latency: on a fast network the factor alone is noise.
@@ -41,6 +45,8 @@ struct Peer {
     probe_at: Option<Mono>,
     /// When the last probe was sent.
     probed: Option<Mono>,
+    /// When the recheck of the open breaker ends. `None`: it has not begun.
+    recheck_until: Option<Mono>,
     /// Round trip time in nanoseconds, as an exponential moving average with weight 1/16.
     mean: u64,
     /// The peer declined to coordinate. Other owners are preferred until this time.
@@ -57,6 +63,14 @@ impl Peer {
     fn on_contact(&mut self, now: Mono) {
         (self.timeouts, self.probe_at, self.probed) = (0, None, None);
         (self.last_contact, self.silent_until) = (now, Mono::default());
+    }
+
+    /// Opens the breaker, with a probe in a second. A breaker that is already open gets no new recheck.
+    fn open(&mut self, now: Mono, probed: Option<Mono>) {
+        if self.probe_at.is_none() {
+            self.recheck_until = None;
+        }
+        (self.probe_at, self.probed) = (Some(now + PROBE_EVERY), probed);
     }
 }
 
@@ -93,6 +107,12 @@ impl Peers {
     pub(crate) fn may_follow(&self, member: u16, now: Mono) -> bool {
         let peer = self.peers.get(usize::from(member));
         peer.and_then(|peer| peer.probed).is_some_and(|at| now < at + PROBE_FOLLOW_WINDOW)
+    }
+
+    /// Whether a sloppy read without R votes may pass the open breaker of `member`. The first call begins the recheck.
+    pub(crate) fn try_recheck(&mut self, member: u16, now: Mono) -> bool {
+        let open = self.peers.get_mut(usize::from(member)).filter(|peer| peer.probe_at.is_some());
+        open.is_some_and(|peer| now < *peer.recheck_until.get_or_insert(now + RECHECK_WINDOW))
     }
 
     /// Records a request to `member`. If the breaker is open, this is the probe, and the next one is due in a second.
@@ -176,7 +196,7 @@ impl Peers {
         let Some(peer) = self.peers.get_mut(usize::from(member)) else { return };
         peer.timeouts = peer.timeouts.saturating_add(1);
         if peer.timeouts >= TIMEOUTS_TO_OPEN && peer.probe_at.is_none() {
-            (peer.probe_at, peer.probed) = (Some(now + PROBE_EVERY), Some(now));
+            peer.open(now, Some(now));
         } else if peer.probed.is_some_and(|probed| asked >= probed) {
             peer.probed = None;
         }
@@ -186,15 +206,15 @@ impl Peers {
     /// until then, so that no client's request is the probe.
     pub(crate) fn on_lost(&mut self, member: u16, now: Mono) {
         let Some(peer) = self.peers.get_mut(usize::from(member)) else { return };
-        (peer.probe_at, peer.probed) = (Some(now + PROBE_EVERY), None);
+        peer.open(now, None);
         peer.silent_until = now + STALE_AFTER;
     }
 
-    /// Membership considers `member` alive again: an open breaker lets a probe through at once.
+    /// Membership considers `member` alive again: an open breaker lets a probe through at once, and gets a recheck.
     pub(crate) fn on_up(&mut self, member: u16, now: Mono) {
         let Some(peer) = self.peers.get_mut(usize::from(member)) else { return };
         peer.probe_at = peer.probe_at.map(|at| at.min(now));
-        peer.silent_until = now;
+        (peer.silent_until, peer.recheck_until) = (now, None);
     }
 
     /// Whether reads should avoid `member`.

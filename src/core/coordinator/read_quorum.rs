@@ -206,6 +206,17 @@ impl ReadQuorum {
             }
     }
 
+    /// Whether the votes include an owner of every acknowledged write.
+    pub(crate) fn meets_write_quorums(&self) -> bool {
+        let has_voted = |at: &usize| match self.targets.answer(*at) {
+            ReadResponse::Holds(state, _) | ReadResponse::Cold(state, _) | ReadResponse::Absent(state, _) => {
+                self.eligible(*at, state)
+            }
+            ReadResponse::Unasked | ReadResponse::Pending | ReadResponse::Lost | ReadResponse::Unreached => false,
+        };
+        (0..self.targets.owners()).filter(has_voted).count() >= usize::from(self.overlap)
+    }
+
     /// Whether the read could complete if the owners `more` and all pending members voted.
     pub(crate) fn suffices_with(mut self, more: &[usize]) -> bool {
         for at in 0..self.targets.len() {

@@ -6,6 +6,7 @@ use crate::coordinator::read_quorum::{ReadResponse, Verdict};
 use crate::coordinator::request::RequestKey;
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
+use crate::owners::is_up;
 use crate::wire::client::Status;
 use crate::wire::peer::PeerMessage;
 use std::sync::Arc;
@@ -75,6 +76,28 @@ impl Read {
             self.send(cx, id, at, true, out);
         }
         true
+    }
+
+    /// Asks the live owners whose breakers have newly opened, before a sloppy read ends without R votes. After a pause
+    /// of this process they are healthy, and have the writes that it missed. Returns whether it asked any owner.
+    #[cold]
+    pub(super) fn recheck_owners(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) -> bool {
+        if cx.now.mono >= self.task.deadline || self.votes.meets_write_quorums() {
+            return false;
+        }
+        let mut has_asked = false;
+        for at in 0..self.votes.targets.owners() {
+            let member = self.votes.targets.member(at);
+            if matches!(self.votes.targets.answer(at), ReadResponse::Lost | ReadResponse::Unreached)
+                && is_up(&cx.view, member)
+                && cx.peers.try_recheck(member, cx.now.mono)
+            {
+                self.votes.targets.set(at, ReadResponse::Pending);
+                self.send(cx, id, at, true, out);
+                has_asked = true;
+            }
+        }
+        has_asked
     }
 
     /// Asks one more owner, preferring fast ones, then near ones, then round robin. Returns `false` if none is left.

@@ -229,6 +229,7 @@ impl Read {
         while self.fetching.is_none() {
             match self.votes.verdict() {
                 Verdict::Wait => break,
+                Verdict::Decided(outcome) if outcome.sloppy && self.recheck_owners(cx, id, out) => break,
                 Verdict::Decided(outcome) if outcome.sloppy && self.is_doubtful_miss(cx, &outcome) => {
                     if self.ask_unreached(cx, id, true, out) {
                         break;

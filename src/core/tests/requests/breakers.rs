@@ -271,6 +271,66 @@ fn a_sloppy_read_waits_for_no_probe_that_may_not_be_answered() {
     assert!(rig.now().since(released) < MILLI * 5, "after {:?}", rig.now().since(released));
 }
 
+/// A has missed the key `k`, as a paused node does.
+fn with_a_missed_key() -> Rig {
+    let mut rig = Rig::three();
+    rig.set_fate(|_, to, message| match message {
+        PeerMessage::Replicate { .. } if to == A => Fate::Drop,
+        _ => Fate::Deliver,
+    });
+    assert_written(&rig.call(B, &put("v")));
+    rig.clear_fate();
+    rig
+}
+
+#[test]
+fn a_sloppy_read_asks_live_owners_again_after_their_breakers_have_opened() {
+    let lose_links: fn(&mut Rig) = |rig| [B, C].into_iter().for_each(|owner| rig.lose_link(A, owner));
+    let time_out_reads: fn(&mut Rig) = |rig| {
+        rig.set_fate(|_, _, _| Fate::Drop);
+        (0..6).for_each(|number| _ = rig.ask(A, &Call::get(format!("other{number}"))));
+        rig.run_for(MILLI * 251);
+    };
+    let come_back: fn(&mut Rig) = |rig| {
+        [B, C].into_iter().for_each(|owner| back(rig, A, owner));
+        // These reads are the two probes.
+        rig.set_fate(|_, _, _| Fate::Drop);
+        (0..2).for_each(|number| _ = rig.ask(A, &Call::get(format!("other{number}"))));
+    };
+    for (cause, open_breakers) in [("links", lose_links), ("timeouts", time_out_reads), ("gossip", come_back)] {
+        let mut rig = with_a_missed_key();
+        open_breakers(&mut rig);
+        rig.clear_fate();
+        let answer = rig.call(A, &Call::get("k"));
+        assert!(answer.status == Status::Ok && !answer.worth.sloppy, "{cause}: {answer:?}");
+    }
+}
+
+#[test]
+fn a_sloppy_read_that_was_sent_on_dead_links_is_sent_again() {
+    let mut rig = with_a_missed_key();
+    rig.set_fate(|_, _, _| Fate::Drop);
+    let read = rig.ask(A, &Call::get("k"));
+    rig.run_for(MILLI * 5);
+    rig.clear_fate();
+    [B, C].into_iter().for_each(|owner| rig.lose_link(A, owner));
+    let answer = rig.wait(read);
+    assert!(answer.status == Status::Ok && !answer.worth.sloppy, "{answer:?}");
+}
+
+#[test]
+fn only_the_first_sloppy_reads_wait_for_owners_that_stay_silent() {
+    let mut rig = with_a_missed_key();
+    [B, C].into_iter().for_each(|owner| rig.cut(A, owner));
+    for waits in [true, false] {
+        [B, C].into_iter().for_each(|owner| rig.lose_link(A, owner));
+        let asked = rig.now();
+        let answer = rig.call(A, &Call::get("k"));
+        assert!(answer.status == Status::NotFound && answer.worth.sloppy, "{answer:?}");
+        assert_eq!(rig.now().since(asked) > MILLI, waits);
+    }
+}
+
 #[test]
 fn a_write_prefers_another_fallback_to_the_probe_of_an_owner() {
     let mut rig = Rig::new(RigConfig { nodes: 6, ..RigConfig::default() });
