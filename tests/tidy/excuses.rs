@@ -6,12 +6,16 @@
 use super::{Complaint, Source, comments::comments_in, complaint, planted};
 
 const FOLDERS: [&str; 4] = ["sim/", "tests/bench/", "tests/e2e/combinations/", "tests/e2e/support/"];
-const PAGES: [(&str, &str); 2] =
-    [("guarantees: \"", "docs/design/guarantees.md"), ("known issues: \"", "docs/design/known-issues.md")];
+const PAGES: [(&str, &[&str]); 2] = [
+    ("guarantees: \"", &["docs/reference/exceptions.md", "docs/design/guarantees.md"]),
+    ("known issues: \"", &["docs/design/known-issues.md"]),
+];
 const EXCUSE_WORDS: [&str; 3] = ["excus", "exempt", "not judged"];
 
 pub(super) fn excuses(tree: &[Source]) -> Vec<Complaint> {
-    let rows = PAGES.map(|(_, path)| tree.iter().find(|page| page.path == path).map(rows_of).unwrap_or_default());
+    let rows = PAGES.map(|(_, paths)| {
+        tree.iter().filter(|page| paths.contains(&page.path.as_str())).flat_map(rows_of).collect::<Vec<_>>()
+    });
     let mut complaints = Vec::new();
     for file in tree.iter().filter(|file| FOLDERS.iter().any(|folder| file.path.starts_with(folder))) {
         let comments = match file.path.rsplit('.').next() {
@@ -21,11 +25,12 @@ pub(super) fn excuses(tree: &[Source]) -> Vec<Complaint> {
         };
         for comment in comments {
             let mut names_a_row = false;
-            for ((label, page), rows) in PAGES.iter().zip(&rows) {
+            for ((label, paths), rows) in PAGES.iter().zip(&rows) {
                 for name in comment.split(label).skip(1).filter_map(|rest| rest.split('"').next()) {
                     names_a_row = true;
                     if name.is_empty() || !rows.iter().any(|row| row.starts_with(name)) {
-                        complaints.push(complaint("excuses", file, format!("no row of {page} begins with \"{name}\"")));
+                        let what = format!("no row of {} begins with \"{name}\"", paths.join(" or "));
+                        complaints.push(complaint("excuses", file, what));
                     }
                 }
             }
@@ -50,8 +55,8 @@ fn rows_of(page: &Source) -> Vec<String> {
 fn an_excuse_without_its_row_is_found() {
     let count = |path: &str, text: &str| {
         let mut tree = planted(path, text);
-        tree.extend(planted(PAGES[0].1, "| lost copies | All disks fail |\nA sentence.\n"));
-        tree.extend(planted(PAGES[1].1, "- **A rare bug.** It happens.\n"));
+        tree.extend(planted(PAGES[0].1[0], "| lost copies | All disks fail |\nA sentence.\n"));
+        tree.extend(planted(PAGES[1].1[0], "- **A rare bug.** It happens.\n"));
         excuses(&tree).len()
     };
     assert_eq!(count("sim/a.rs", "// Exempt (guarantees: \"lost\n// copies\"; known issues: \"A rare bug\")."), 0);
