@@ -13,7 +13,7 @@
 //! - A peer that membership considers alive again may be probed at once. Otherwise a false suspicion of 50 ms would
 //!   block its requests for a second.
 //! - A pause of this process times out its requests and links, and so opens the breakers of healthy peers. Sloppy reads
-//!   without R votes therefore *recheck* a newly opened breaker: they pass it for `RECHECK_WINDOW`.
+//!   that lack votes therefore *recheck* an open breaker once: they pass it for `RECHECK_WINDOW`.
 //! - A peer is slow if its latency is far above that of the fastest peer. It gets writes, but no reads.
 
 use crate::id::NodeId;
@@ -27,7 +27,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 const STALE_AFTER: Duration = Duration::from_secs(5);
 /// How long requests may follow an unanswered probe.
 const PROBE_FOLLOW_WINDOW: Duration = Duration::from_millis(250);
-/// How long reads pass a newly opened breaker: until the first of them has timed out.
+/// How long reads pass an open breaker, from the first one that needs its peer.
 const RECHECK_WINDOW: Duration = READ_TIMEOUT;
 /// A peer is slow if its mean latency exceeds that of the fastest peer by this factor.
 const SLOW_FACTOR: u64 = 5;

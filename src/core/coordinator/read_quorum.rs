@@ -206,15 +206,15 @@ impl ReadQuorum {
             }
     }
 
-    /// Whether the votes include an owner of every acknowledged write.
-    pub(crate) fn meets_write_quorums(&self) -> bool {
+    /// Whether more than half of the owners have voted.
+    pub(crate) fn has_majority(&self) -> bool {
         let has_voted = |at: &usize| match self.targets.answer(*at) {
             ReadResponse::Holds(state, _) | ReadResponse::Cold(state, _) | ReadResponse::Absent(state, _) => {
                 self.eligible(*at, state)
             }
             ReadResponse::Unasked | ReadResponse::Pending | ReadResponse::Lost | ReadResponse::Unreached => false,
         };
-        (0..self.targets.owners()).filter(has_voted).count() >= usize::from(self.overlap)
+        2 * (0..self.targets.owners()).filter(has_voted).count() > self.targets.owners()
     }
 
     /// Whether the read could complete if the owners `more` and all pending members voted.

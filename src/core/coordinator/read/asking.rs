@@ -4,6 +4,7 @@ use super::{Read, ReadStep};
 use crate::context::Context;
 use crate::coordinator::read_quorum::{ReadResponse, Verdict};
 use crate::coordinator::request::RequestKey;
+use crate::limits::READ_TIMEOUT;
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::owners::is_up;
@@ -78,20 +79,27 @@ impl Read {
         true
     }
 
-    /// Asks the live owners whose breakers have newly opened, before a sloppy read ends without R votes. After a pause
-    /// of this process they are healthy, and have the writes that it missed. Returns whether it asked any owner.
+    /// Rechecks the missing owners, before a sloppy read ends with the votes of a minority. They may be healthy, and
+    /// have writes that this node missed during a pause. Returns whether it asked any owner.
     #[cold]
     pub(super) fn recheck_owners(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) -> bool {
-        if cx.now.mono >= self.task.deadline || self.votes.meets_write_quorums() {
+        // The read of a conditional write times out before its request does.
+        let has_timed_out = cx.now.mono >= self.task.deadline.min(self.started + READ_TIMEOUT);
+        if has_timed_out || self.task.subject.strict || self.votes.has_majority() {
             return false;
         }
         let mut has_asked = false;
         for at in 0..self.votes.targets.owners() {
             let member = self.votes.targets.member(at);
-            if matches!(self.votes.targets.answer(at), ReadResponse::Lost | ReadResponse::Unreached)
-                && is_up(&cx.view, member)
-                && cx.peers.try_recheck(member, cx.now.mono)
-            {
+            let asks = match self.votes.targets.answer(at) {
+                // The recheck of another read has closed the breaker.
+                ReadResponse::Unreached if cx.is_back(member) => true,
+                ReadResponse::Lost | ReadResponse::Unreached => {
+                    is_up(&cx.view, member) && cx.peers.try_recheck(member, cx.now.mono)
+                }
+                _ => false,
+            };
+            if asks {
                 self.votes.targets.set(at, ReadResponse::Pending);
                 self.send(cx, id, at, true, out);
                 has_asked = true;

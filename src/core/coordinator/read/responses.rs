@@ -128,6 +128,7 @@ impl Read {
         if self.conditional.is_none()
             && let Verdict::Decided(outcome) = self.votes.verdict()
             && outcome.version == Some(entry.version)
+            && !(outcome.sloppy && self.recheck_owners(cx, id, out))
         {
             return self.conclude(cx, id, &outcome, Some(entry), out);
         }

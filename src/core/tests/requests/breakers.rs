@@ -332,6 +332,57 @@ fn only_the_first_sloppy_reads_wait_for_owners_that_stay_silent() {
 }
 
 #[test]
+fn a_conditional_write_goes_on_after_its_recheck_has_timed_out() {
+    let mut rig = Rig::three();
+    [B, C].into_iter().for_each(|owner| rig.cut(A, owner));
+    let call = (0..).map(|number| Call::put(format!("k{number}"), "v")).find(|call| rig.owners(call)[0] == A).unwrap();
+    let asked = rig.ask(A, &call.w(1).when(Condition::IfAbsent));
+    rig.run_for(MILLI * 50);
+    [B, C].into_iter().for_each(|owner| rig.lose_link(A, owner));
+    assert_written(&rig.wait(asked));
+}
+
+#[test]
+fn a_sloppy_read_asks_the_owners_that_another_recheck_has_reached() {
+    let mut rig = Rig::new(RigConfig { nodes: 5, ..RigConfig::default() });
+    let get = Call::get("k");
+    let (owners, fallbacks) = (rig.owners(&get), rig.fallbacks(&get));
+    owners[1..].iter().for_each(|owner| rig.lose_link(owners[0], *owner));
+    rig.set_fate(move |from, _, _| if fallbacks.contains(&from) { Fate::Hold } else { Fate::Deliver });
+    let late = rig.ask(owners[0], &get);
+    rig.run_for(MILLI * 5);
+    rig.clear_fate();
+    assert!(!rig.call(owners[0], &get).worth.sloppy);
+    rig.release();
+    assert!(!rig.wait(late).worth.sloppy);
+}
+
+#[test]
+fn a_sloppy_read_of_two_copies_rechecks_the_other_owner() {
+    let namespaces = vec![Namespace { n: 2, r: 2, w: 2, ..Namespace::new("two") }];
+    let mut rig = Rig::new(RigConfig { namespaces, ..RigConfig::default() });
+    let get = Call::get("k").within("two");
+    let owners = rig.owners(&get);
+    (0..3).filter(|node| *node != owners[0]).for_each(|node| rig.lose_link(owners[0], node));
+    assert!(!rig.call(owners[0], &get).worth.sloppy);
+}
+
+#[test]
+fn the_old_value_of_a_fallback_ends_no_read_before_its_recheck() {
+    let mut rig = Rig::new(RigConfig { nodes: 4, ..RigConfig::default() });
+    let get = Call::get("k");
+    let owners = rig.owners(&get);
+    rig.cut(owners[1], owners[0]);
+    rig.cut(rig.fallbacks(&get)[0], owners[2]);
+    rig.believe_down(owners[1], owners[2], true);
+    rig.believe_down(rig.fallbacks(&get)[0], owners[2], true);
+    assert_written(&rig.call(owners[1], &Call::put("k", "old")));
+    assert_eq!(rig.stats(rig.fallbacks(&get)[0]).hints, 1);
+    owners[1..].iter().for_each(|owner| rig.lose_link(owners[0], *owner));
+    assert!(!rig.call(owners[0], &get).worth.sloppy);
+}
+
+#[test]
 fn a_write_prefers_another_fallback_to_the_probe_of_an_owner() {
     let mut rig = Rig::new(RigConfig { nodes: 6, ..RigConfig::default() });
     let call = Call::put("k", "v").w(3);
