@@ -7,6 +7,7 @@ redis-tools, openssl, and valkey-server or VALKEY_SERVER. Some sections need mor
     transactions               Node.js, and the libraries that `tests/clients/run` installs
     ssd_tier                   memcached and cc
     region_links, round_trips  root and /dev/net/tun
+    guided_build               MESHWORK_PGO_BIN, or llvm-profdata and the time of two more release builds
 
 The samples go to target/bench/page.json after each section. If a section fails, the others still run, and no page
 changes. `--resume` measures only the missing sections; if none is missing, it just writes the pages.

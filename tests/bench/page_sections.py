@@ -14,6 +14,7 @@ import cost
 import distant
 import follow
 import large_collections
+import pgo
 import protocol
 import queues
 import regions
@@ -218,7 +219,11 @@ def faults(setup: Setup) -> dict[str, list[float]]:
     return {row["target"]: [row[side]["median"] for side in ("ours", "theirs")] for row in report["rows"]}
 
 
+def guided_build(setup: Setup) -> dict[str, dict[str, float]]:
+    return pgo.measure(setup.binary, setup.sizes.runs, setup.sizes.seconds)
+
+
 # README.md quotes these, so a run cannot skip them.
 HEADLINE = (rust_client, three_nodes, redis_port, equal_guarantees, processor_time, memory, embedded)
-OPTIONAL = (import_rate, transactions, collection_costs, ssd_tier, region_links, round_trips, faults)
+OPTIONAL = (import_rate, transactions, collection_costs, ssd_tier, region_links, round_trips, faults, guided_build)
 SECTIONS: dict[str, Callable[[Setup], object]] = {section.__name__: section for section in HEADLINE + OPTIONAL}

@@ -159,11 +159,17 @@ def round_trips(hosts: tuple[float, dict]) -> str:
     return table(["", "p50 (µs)", "p99 (µs)", "p50 in round trips"], rows)
 
 
+def guided_build(found: dict[str, dict[str, float]]) -> str:
+    names = {"rate": "Rust client: requests/s, 480 in flight", "us": "Redis port: µs of processor time for a request"}
+    rows = [pair(name, found["guided"][figure], found["plain"][figure]) for figure, name in names.items()]
+    return table(["", "with PGO", "without", "ratio"], rows)
+
+
 def tables(sections: dict) -> dict[str, str]:
     """The tables by their names in the template."""
     renderers = (
         rust_client, three_nodes, redis_port, equal_guarantees, memory, embedded, import_rate, transactions,
-        collection_costs, ssd_tier, region_links, round_trips, faults,
+        collection_costs, ssd_tier, region_links, round_trips, faults, guided_build,
     )
     skipped = "This run did not measure it."
     found = {it.__name__: it(sections[it.__name__]) if it.__name__ in sections else skipped for it in renderers}
