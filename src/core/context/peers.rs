@@ -17,7 +17,7 @@
 //! - A peer is slow if its latency is far above that of the fastest peer. It gets writes, but no reads.
 
 use crate::id::NodeId;
-use crate::limits::{HEDGE_PERCENT_MAX, READ_TIMEOUT};
+use crate::limits::HEDGE_PERCENT_MAX;
 use crate::time::Mono;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,8 +27,9 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 const STALE_AFTER: Duration = Duration::from_secs(5);
 /// How long requests may follow an unanswered probe.
 const PROBE_FOLLOW_WINDOW: Duration = Duration::from_millis(250);
-/// How long reads pass an open breaker, from the first one that needs its peer.
-const RECHECK_WINDOW: Duration = READ_TIMEOUT;
+/// How long reads pass an open breaker, from the first one that needs its peer. On a busy machine a new link can
+/// take longer than one read, so the window lasts until a probe is due.
+const RECHECK_WINDOW: Duration = PROBE_EVERY;
 /// A peer is slow if its mean latency exceeds that of the fastest peer by this factor.
 const SLOW_FACTOR: u64 = 5;
 /// A peer is never slow below this latency: on a fast network the factor alone is noise.

@@ -322,7 +322,8 @@ fn a_sloppy_read_that_was_sent_on_dead_links_is_sent_again() {
 fn only_the_first_sloppy_reads_wait_for_owners_that_stay_silent() {
     let mut rig = with_a_missed_key();
     [B, C].into_iter().for_each(|owner| rig.cut(A, owner));
-    for waits in [true, false] {
+    // Four reads of 250 ms fill the second of the recheck.
+    for waits in [true, true, true, true, false] {
         [B, C].into_iter().for_each(|owner| rig.lose_link(A, owner));
         let asked = rig.now();
         let answer = rig.call(A, &Call::get("k"));
