@@ -124,8 +124,10 @@ impl Comparison {
         if self.different == 0 {
             return Ok(());
         }
-        Err(Failure::new(Exit::Failed, format!("{} keys differ between the source and the mesh", self.different))
-            .next("stop all writers, check with --dry-run that all keys fit, and copy them again with --follow"))
+        Err(Failure::new(Exit::Failed, format!("{} keys differ between the source and the mesh", self.different)).next(
+            "stop all writers, check with --dry-run that all keys fit, and copy them again with --follow --replace; \
+             do not copy after the switch, because that discards the mesh's new writes",
+        ))
     }
 }
 

@@ -66,7 +66,7 @@ impl Mirror<'_> {
         }
         Err(Failure::new(Exit::Refused, occupied.join("; ")).next(
             "use empty namespaces, or add --replace to overwrite these keys and delete those that the source lacks; \
-             that empties a namespace whose database is empty",
+             that deletes all keys of a namespace whose database is empty in the source",
         ))
     }
 
