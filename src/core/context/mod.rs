@@ -154,6 +154,7 @@ impl Context {
     /// Sets the time. Called with every input.
     #[inline]
     pub(crate) fn observe(&mut self, now: Now) {
+        self.peers.observe(self.now.mono, now.mono);
         self.now = now;
         self.replica.observe(now);
     }

@@ -14,6 +14,8 @@
 //!   block its requests for a second.
 //! - A pause of this process times out its requests and links, and so opens the breakers of healthy peers. Sloppy reads
 //!   that lack votes therefore *recheck* an open breaker once: they pass it for `RECHECK_WINDOW`.
+//! - After a pause the process first handles old packets and opens new links. So healthy peers may seem silent for
+//!   `RESUME_WINDOW`.
 //! - A peer is slow if its latency is far above that of the fastest peer. It gets writes, but no reads.
 
 use crate::id::NodeId;
@@ -30,6 +32,10 @@ const PROBE_FOLLOW_WINDOW: Duration = Duration::from_millis(250);
 /// How long reads pass an open breaker, from the first one that needs its peer. On a busy machine a new link can
 /// take longer than one read, so the window lasts until a probe is due.
 const RECHECK_WINDOW: Duration = PROBE_EVERY;
+/// A shard has a timer every 100 ms, so a longer gap between two inputs is a pause of this process.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// How long after a pause peers may seem silent. Membership needs about as long to find a dead peer.
+const RESUME_WINDOW: Duration = Duration::from_secs(3);
 /// A peer is slow if its mean latency exceeds that of the fastest peer by this factor.
 const SLOW_FACTOR: u64 = 5;
 /// A peer is never slow below this latency: on a fast network the factor alone is noise.
@@ -84,6 +90,8 @@ pub(crate) struct Peers {
     turn: usize,
     /// The budget for hedges, in hundredths of a hedge.
     hedge_credit: u64,
+    /// The end of the window that follows the last pause of this process.
+    resuming_until: Mono,
 }
 
 impl Peers {
@@ -91,6 +99,19 @@ impl Peers {
     pub(crate) fn set_members(&mut self, old: &[NodeId], new: &[NodeId]) {
         let known: BTreeMap<NodeId, Peer> = old.iter().copied().zip(self.peers.iter().copied()).collect();
         self.peers = new.iter().map(|node| known.get(node).copied().unwrap_or_default()).collect();
+    }
+
+    /// Notices a pause of this process between two inputs. `previous` is zero before the first input.
+    #[inline]
+    pub(crate) fn observe(&mut self, previous: Mono, now: Mono) {
+        if now > previous + PAUSE_MIN && previous != Mono::default() {
+            self.resuming_until = now + RESUME_WINDOW;
+        }
+    }
+
+    /// Whether a recent pause of this process may be the reason for the silence of peers.
+    pub(crate) fn is_resuming(&self, now: Mono) -> bool {
+        now < self.resuming_until
     }
 
     /// Whether a request may be sent to `member` now. Call `on_ask` for each request that is sent.

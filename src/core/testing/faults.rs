@@ -64,6 +64,11 @@ impl Rig {
         }
     }
 
+    /// All nodes stand still for `time`.
+    pub fn pause(&mut self, time: Duration) {
+        self.now = self.now + time;
+    }
+
     /// `at` is told that every link to `node` is gone.
     pub fn lose_link(&mut self, at: usize, node: usize) {
         self.input(at, &node_id(node).0.to_le_bytes(), |shard, now, out| {

@@ -54,28 +54,21 @@ fn the_port_serves_after_sigterm_while_the_node_is_not_ready() {
 #[test]
 #[ignore = "slow: bash .ci/run slow-tests"]
 fn a_node_whose_links_timed_out_in_a_pause_finds_the_keys_that_it_missed() {
-    let mut mesh = Mesh::start(Plan { sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
+    let mesh = Mesh::start(Plan { shards: 2, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
     let links = meshwork_transport::TransportOptions::default();
     let [mut writer, mut reader] = [0, 1].map(|node| Client::connect(port(&mesh.nodes[node])));
-    for round in 0..3 {
-        reader.ask_until("SET ready 1", "+OK");
-        mesh.nodes[1].process().signal(libc::SIGSTOP);
-        let (paused, mut keys) = (Instant::now(), 0);
-        while paused.elapsed() < links.idle_timeout + links.keep_alive {
-            keys += 1;
-            writer.ask_until(&format!("SET {round}:{keys} value"), "+OK");
-        }
-        mesh.nodes[1].process().signal(libc::SIGCONT);
-        let first_miss = (1..=keys).rev().take(1_000).find_map(|key| {
-            let (asked, answer) = (Instant::now(), reader.ask(&format!("GET {round}:{key}")));
-            (answer != "value").then(|| (answer, asked.elapsed()))
-        });
-        let Some((answer, took)) = first_miss else { return };
-        // On a busy machine the other owners can time out (guarantees: "sloppy quorum"), so the round is repeated.
-        assert!(took >= meshwork_core::limits::READ_TIMEOUT, "{answer} after {took:?}");
-        mesh.settle();
+    reader.ask_until("SET ready 1", "+OK");
+    mesh.nodes[1].process().signal(libc::SIGSTOP);
+    let (paused, mut reads) = (Instant::now(), Vec::new());
+    while paused.elapsed() < links.idle_timeout + links.keep_alive {
+        writer.ask_until(&format!("SET key:{} value", reads.len()), "+OK");
+        reads.push(format!("GET key:{}", reads.len()));
     }
-    panic!("a read timed out in each round");
+    mesh.nodes[1].process().signal(libc::SIGCONT);
+    for batch in reads.rchunks(50).take(20) {
+        let lines: Vec<&str> = batch.iter().map(String::as_str).collect();
+        assert_eq!(reader.try_pipeline(&lines).expect("the node answers"), vec!["value"; lines.len()]);
+    }
 }
 
 #[test]

@@ -128,7 +128,7 @@ impl Read {
         if self.conditional.is_none()
             && let Verdict::Decided(outcome) = self.votes.verdict()
             && outcome.version == Some(entry.version)
-            && !(outcome.sloppy && self.recheck_owners(cx, id, out))
+            && !outcome.sloppy
         {
             return self.conclude(cx, id, &outcome, Some(entry), out);
         }
@@ -231,7 +231,9 @@ impl Read {
             match self.votes.verdict() {
                 Verdict::Wait => break,
                 Verdict::Decided(outcome) if outcome.sloppy && self.recheck_owners(cx, id, out) => break,
-                Verdict::Decided(outcome) if outcome.sloppy && self.is_doubtful_miss(cx, &outcome) => {
+                Verdict::Decided(outcome)
+                    if outcome.sloppy && (self.is_doubtful_miss(cx, &outcome) || self.may_be_behind(cx)) =>
+                {
                     if self.ask_unreached(cx, id, true, out) {
                         break;
                     }
@@ -266,6 +268,16 @@ impl Read {
             && self.conditional.is_none()
             && subject.options.purpose == ReadPurpose::Exact
             && may_have_evicted()
+            && self.votes.unheard_owners().any(|member| is_up(&cx.view, member))
+    }
+
+    /// Whether a sloppy read may miss writes from a recent pause of this node, which a live owner has. A retry then
+    /// finds the links working again.
+    #[cold]
+    fn may_be_behind(&self, cx: &Context) -> bool {
+        cx.peers.is_resuming(cx.now.mono)
+            && !self.task.subject.strict
+            && !self.votes.has_majority()
             && self.votes.unheard_owners().any(|member| is_up(&cx.view, member))
     }
 

@@ -333,6 +333,23 @@ fn only_the_first_sloppy_reads_wait_for_owners_that_stay_silent() {
 }
 
 #[test]
+fn a_resuming_node_answers_alone_only_if_the_other_owners_are_down_or_stay_silent() {
+    for are_down in [false, true] {
+        let mut rig = with_a_missed_key();
+        [B, C].into_iter().for_each(|owner| rig.cut(A, owner));
+        rig.pause(Duration::from_secs(10));
+        assert_eq!(rig.call(A, &Call::get("k")).status, Status::Unavailable { need: 2, have: 1 });
+        if are_down {
+            [B, C].into_iter().for_each(|owner| rig.believe_down(A, owner, true));
+        } else {
+            rig.run_for(Duration::from_secs(3));
+        }
+        let alone = rig.call(A, &Call::get("k"));
+        assert!(alone.status == Status::NotFound && alone.worth.sloppy, "{alone:?}");
+    }
+}
+
+#[test]
 fn a_conditional_write_goes_on_after_its_recheck_has_timed_out() {
     let mut rig = Rig::three();
     [B, C].into_iter().for_each(|owner| rig.cut(A, owner));
