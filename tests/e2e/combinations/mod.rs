@@ -39,6 +39,8 @@ use std::{
 const FIXED_SEEDS: &[u64] = &[9532, 3616, 9651, 1880, 3310, 9928, 6037, 4389, 9782, 1576, 7844];
 /// Runs mostly wait for the timers of nodes, so several fit on two cores.
 const RUNS_AT_ONCE: usize = 3;
+/// So many fixed seeds run by default. The long step of CI runs all.
+const DEFAULT_SEEDS: usize = 3;
 
 fn number_in(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
@@ -79,7 +81,14 @@ fn run_seeds(seeds: Vec<u64>, shows_progress: bool) {
 
 #[test]
 fn fixed_seeds_pass() {
-    run_seeds(number_in("MESHWORK_COMBINATIONS_SEED").map_or(FIXED_SEEDS.to_vec(), |seed| vec![seed]), false);
+    let fixed = FIXED_SEEDS[..DEFAULT_SEEDS].to_vec();
+    run_seeds(number_in("MESHWORK_COMBINATIONS_SEED").map_or(fixed, |seed| vec![seed]), false);
+}
+
+#[test]
+#[ignore = "runs for minutes: bash .ci/run combinations"]
+fn every_pair_of_rows_passes() {
+    run_seeds(FIXED_SEEDS.to_vec(), true);
 }
 
 #[test]
