@@ -163,7 +163,7 @@ class Script(threading.Thread):
             elif answer.startswith("failed: "):
                 self.failed[number] = (begun, now(), answer[8:300])
             else:
-                self.wrong = f"number {number}: {answer or 'it ended: ' + self.log.read_text()[-500:]}"
+                self.wrong = f"number {number}: {answer or 'it ended: ' + self.log.read_text()[-5000:]}"
 
     def end(self):
         self.over.set()

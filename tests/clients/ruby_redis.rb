@@ -1,4 +1,5 @@
 # redis-rb connects again and repeats what had no answer, as often as `reconnect_attempts` says.
+# Version 4 neither retries nor wraps the error of a TLS handshake with a dying server, so the script rescues it.
 require "redis"
 
 $stdout.sync = true
@@ -27,6 +28,6 @@ end
 
 $stdin.each_line(chomp: true) do |number|
   puts work.call(number) ? "ok" : "wrong answers"
-rescue Redis::BaseError => error
+rescue Redis::BaseError, Errno::ECONNRESET, OpenSSL::SSL::SSLError => error
   puts "failed: #{error.message}"
 end

@@ -44,6 +44,6 @@ end
 
 $stdin.each_line(chomp: true) do |number|
   puts squared?(number.to_i) ? "ok" : "wrong answers"
-rescue Redis::BaseError => error
+rescue Redis::BaseError, Errno::ECONNRESET, OpenSSL::SSL::SSLError => error
   puts "failed: #{error.message}"
 end
