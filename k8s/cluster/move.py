@@ -49,7 +49,8 @@ def move(mesh: Mesh) -> None:
     mesh.say(f"all {increments} increments arrived")
 
     for interruption in (signal.SIGINT, signal.SIGHUP):
-        with _running(K8S / "admin", "watch", NAMESPACE=mesh.namespace) as admin:
+        # Under nohup the script would inherit an ignored SIGHUP.
+        with _running("env", "--default-signal", K8S / "admin", "watch", NAMESPACE=mesh.namespace) as admin:
             wait_for(lambda: "Running" not in mesh.kubectl("get", "pods", "--selector=meshwork-client=true"), 120)
             os.killpg(admin.pid, interruption)
             admin.wait(120)
