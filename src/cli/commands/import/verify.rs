@@ -111,7 +111,8 @@ impl Comparison {
     }
 
     pub(super) fn rows(&self) -> Vec<(&'static str, String)> {
-        let mut rows = vec![("compared", format!("{} keys; {} differ", self.compared, self.different))];
+        let counts = format!("{} keys of the source with all of the mesh; {} differ", self.compared, self.different);
+        let mut rows = vec![("compared", counts)];
         rows.extend(
             self.differences.iter().map(|it| ("differs", format!("{} in {}: {}", it.key, it.namespace, it.why))),
         );

@@ -132,6 +132,17 @@ fn without_psync_it_follows_notifications_and_repairs_what_they_miss() {
 }
 
 #[test]
+fn the_count_of_changed_keys_includes_deletes_and_outlasts_a_comparison() {
+    let mesh = one_node();
+    let Some((server, mut redis)) = source(&mesh, &[]) else { return };
+    let mut import = Import::start(&mesh, &server, &["--verify"]);
+    import.until("To switch", || {});
+    run(&mut redis, &["DEL old stream", "SET new 1", "SET newer 1", "SET newest 1"]);
+    import.until("lag 0: 5 changed keys copied", || {});
+    import.switch(0, "all keys once, and 5 changed keys");
+}
+
+#[test]
 fn closed_pipes_do_not_change_the_exit_code() {
     let mesh = one_node();
     let Some((server, mut redis)) = source(&mesh, &[]) else { return };

@@ -99,7 +99,7 @@ impl Mirror<'_> {
                 self.open([number]).await?;
                 let Database { destination, sources, .. } = self.databases.get_mut(&number).expect("it was opened");
                 sources[server].restrict(keys);
-                destination.copy(&mut sources[server], &mut self.report, &self.status.keys).await?;
+                destination.copy(&mut sources[server], &mut self.report, &self.status.changed).await?;
             }
             self.note_doubts();
             self.status.copied_until.set(Some(until));

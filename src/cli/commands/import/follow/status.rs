@@ -22,13 +22,16 @@ pub(super) struct Status {
     pub(super) copied_until: Cell<Option<Instant>>,
     /// Counts the keys of the current task.
     pub(super) keys: ProgressBar,
+    /// Counts each copy of a changed key, also of a deleted or expired one.
+    pub(super) changed: ProgressBar,
     pub(super) output: Output,
     task: Cell<Option<&'static str>>,
 }
 
 impl Status {
     pub(super) fn new(output: Output) -> Self {
-        Self { copied_until: Cell::new(None), keys: ProgressBar::hidden(), output, task: Cell::new(None) }
+        let (keys, changed) = (ProgressBar::hidden(), ProgressBar::hidden());
+        Self { copied_until: Cell::new(None), keys, changed, output, task: Cell::new(None) }
     }
 
     /// Shows the progress of a pass over all keys, or with `None` the lag.
@@ -38,9 +41,9 @@ impl Status {
     }
 
     fn line(&self, backlog: &SharedBacklog) -> Option<String> {
-        let (backlog, keys) = (backlog.lock(), self.keys.position());
+        let (backlog, keys) = (backlog.lock(), self.changed.position());
         if let Some(task) = self.task.get() {
-            return Some(format!("{task}: {keys} keys read"));
+            return Some(format!("{task}: {} keys read", self.keys.position()));
         }
         let until = self.copied_until.get()?;
         if until >= backlog.last_write() && until.elapsed() < STALE_AFTER {

@@ -15,6 +15,8 @@ pub(super) struct Summary {
     followed: BTreeMap<String, &'static str>,
     /// A key counts each time that it is copied.
     copied: u64,
+    /// The count of the lag line: it includes deletes, and leaves out the full copies.
+    changed: u64,
     full_copies: u64,
     resumes: u64,
     /// The number of keys that the full copies have deleted, by namespace.
@@ -36,6 +38,7 @@ impl Summary {
         Self {
             followed,
             copied,
+            changed: mirror.status.changed.position(),
             full_copies,
             resumes,
             deleted,
@@ -60,7 +63,8 @@ impl Summary {
     pub(super) fn text(&self) -> String {
         let mut rows: Vec<_> =
             self.followed.iter().map(|(server, way)| ("followed", format!("{server} by {way}"))).collect();
-        rows.push(("copied", format!("{} versions of keys", self.copied)));
+        let times = if self.full_copies == 1 { "once".to_owned() } else { format!("{} times", self.full_copies) };
+        rows.push(("copied", format!("all keys {times}, and {} changed keys", self.changed)));
         rows.extend(self.deleted.iter().map(|(name, keys)| ("deleted", format!("{keys} keys in {name}"))));
         rows.extend(self.created.iter().map(|name| ("created", format!("the namespace {name}"))));
         rows.extend(self.libraries.iter().map(|name| ("library", name.clone())));
