@@ -121,6 +121,9 @@ fn a_refused_join_changes_nothing_and_a_token_admits_only_its_nodes() {
     let node = first.start(&format!("init --name one {small} {}", on_loopback()));
     let line = printed(&node, "meshwork join");
     printed(&node, "listening on");
+    for backed_up in ["authority", "redis-password"] {
+        printed(&node, first.file(backed_up).to_str().unwrap());
+    }
     let brief = first.run("token join --ttl 1ms -o json").done().json();
 
     let before = contents(&first.file("authority"));

@@ -107,11 +107,13 @@ fn first_settings(args: &InitArgs, address: &OwnAddress, directory: &NodeDirecto
 impl Initialized {
     fn text(&self, machine: &MachineArgs) -> String {
         let Self { cluster, name, .. } = self;
-        let authority = self.authority.display();
+        let (authority, password) = (self.authority.display(), self.password_file.display());
         let alone = "To add a machine, run `meshwork token join`.";
         let paragraphs = [
             Some(format!(
-                "Set up {name}, the first node of the cluster {cluster}.\nBack up {authority}, and keep it secret."
+                "Set up {name}, the first node of the cluster {cluster}.\n\
+                 Only this machine has its authority and its Redis password. Back up both, and keep them secret:\n\n  \
+                 {authority}\n  {password}"
             )),
             Some(self.join.as_ref().map_or_else(|| alone.to_owned(), JoinLine::text)),
             self.redis_cli.as_ref().map(|line| format!("When all nodes run, connect a Redis client:\n\n  {line}")),

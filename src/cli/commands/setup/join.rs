@@ -83,7 +83,8 @@ pub(crate) async fn run(args: JoinArgs, output: Output) -> Result<(), Failure> {
     let (cluster, name) = (config.cluster.name, grant.name);
     let object = serde_json::json!({ "cluster": cluster, "name": name, "config": path, "context": context });
     let next = machine.next_steps(&path, context.as_ref());
-    output.data(&object, |_| format!("Set up {name}, a node of the cluster {cluster}.\n\n{next}"))?;
+    let password = format!("The Redis password is in the first machine's file {}.", directory::PASSWORD);
+    output.data(&object, |_| format!("Set up {name}, a node of the cluster {cluster}.\n{password}\n\n{next}"))?;
     machine.start(&path)
 }
 
