@@ -44,6 +44,8 @@ pub(super) struct Workload {
     /// Keys that no client edits, because they or their fields are about to expire.
     expiring: BTreeSet<String>,
     all_expired_at: Instant,
+    /// Keys whose last edit has emptied a collection with an expiry.
+    emptied: BTreeSet<String>,
 }
 
 impl Workload {
@@ -58,6 +60,7 @@ impl Workload {
             inspector,
             expiring: BTreeSet::new(),
             all_expired_at: Instant::now(),
+            emptied: BTreeSet::new(),
         }
     }
 
@@ -180,6 +183,10 @@ impl Workload {
 
     /// Creates a small key. `variant` chooses its type.
     fn create(&mut self, key: &str, variant: u64) -> bool {
+        // The manual's workaround (known issues: "A refilled collection gets its old expiry").
+        if self.emptied.contains(key) && self.is_evicted(key) && !self.delete_evicted(key.to_owned()) {
+            return false;
+        }
         // A full cache would have to evict a counter or a HyperLogLog, which are too short for the tier.
         let variant = variant % if self.setup.is_full_cache() { 6 } else { 8 };
         let kinds = [&Kind::COLLECTIONS[..], &[Kind::String, Kind::HyperLogLog, Kind::String]].concat();
@@ -232,6 +239,11 @@ impl Workload {
             self.all_expired_at = Instant::now() + EXPIRED_AFTER;
         }
         for (key, entry) in changes {
+            if entry.len() == 0 && entry.expires_at.is_some() {
+                self.emptied.insert(key.clone());
+            } else if outcome.is_ok() {
+                self.emptied.remove(&key);
+            }
             let entry = Some(entry).filter(|entry| entry.len() > 0);
             let time = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis();
             self.model.history.entry(key.clone()).or_default().push(format!("{time} :{port} {:.60}", commands[0].0));
