@@ -44,7 +44,7 @@ pub(super) struct Workload {
     /// Keys that no client edits, because they or their fields are about to expire.
     expiring: BTreeSet<String>,
     all_expired_at: Instant,
-    /// Keys whose last edit has emptied a collection with an expiry.
+    /// The keys of emptied collections that had an expiry.
     emptied: BTreeSet<String>,
 }
 
