@@ -35,6 +35,8 @@ const EXPIRED_AFTER: Duration = Duration::from_millis(SHORT_TTL_MS + 500);
 /// The keys with one suffix, their model, and the client that writes them.
 pub(super) struct Workload {
     pub(super) model: Model,
+    /// Whether another region may have copies of the keys.
+    pub(super) has_second_region: bool,
     setup: Setup,
     suffix: String,
     draws: Draws,
@@ -53,6 +55,7 @@ impl Workload {
     pub(super) fn new(seed: u64, number: u64, setup: &Setup, ports: Ports, inspector: Option<Inspector>) -> Self {
         Self {
             model: Model::default(),
+            has_second_region: false,
             setup: setup.clone(),
             suffix: format!("-{number}"),
             draws: Draws::new(Stream::new(seed, Purpose::Workload, number)),
@@ -184,7 +187,8 @@ impl Workload {
     /// Creates a small key. `variant` chooses its type.
     fn create(&mut self, key: &str, variant: u64) -> bool {
         // The manual's workaround (known issues: "A refilled collection gets its old expiry").
-        if self.emptied.contains(key) && self.is_evicted(key) && !self.delete_evicted(key.to_owned()) {
+        let needs_delete = self.has_second_region && self.emptied.contains(key) && self.is_evicted(key);
+        if needs_delete && !self.delete_evicted(key.to_owned()) {
             return false;
         }
         // A full cache would have to evict a counter or a HyperLogLog, which are too short for the tier.
