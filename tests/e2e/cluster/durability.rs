@@ -247,13 +247,16 @@ fn what_was_flushed_or_deleted_while_a_node_was_down_stays_gone_wherever_it_was_
 /// Damages what lies on the disk of a node that is down.
 type Harm = fn(&Path);
 
+/// The bit is in a value. fjall's checksum leaves out a length that it never uses, and the sequence number of a batch
+/// (known issues: "A flipped bit brings back an older value").
 fn flip_a_bit_of_every_journal(dir: &Path) {
     for path in journals(dir) {
         let file = fs::File::options().read(true).write(true).open(path).expect("a journal");
-        let mut byte = [0];
         // Amid the records: they are far more than this.
-        file.read_exact_at(&mut byte, 20_000).expect("it is long");
-        file.write_all_at(&[byte[0] ^ 4], 20_000).expect("it is ours");
+        let (start, mut page) = (20_000, [0; 8192]);
+        file.read_exact_at(&mut page, start).expect("it is long");
+        let at = page.windows(8).position(|bytes| bytes == b" of key-").expect("the page has a value of the ledger");
+        file.write_all_at(&[page[at] ^ 4], start + at as u64).expect("it is ours");
     }
 }
 
