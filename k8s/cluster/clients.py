@@ -135,6 +135,7 @@ class Load:
                     while not reconnects and not stop.wait(0.2):
                         outcomes.append(self._round(connection, database))
             except Failure as error:
+                self._mesh.say(f"a client of database {database} got: {error}")
                 outcomes.append(str(error).split()[0])
             except OSError as error:
                 # A pod that stops closes its connections.
