@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures one binary, and writes docs/design/benchmarks.md and the figures of README.md.
 
-It measures the binary in MESHWORK_BIN, or builds one. A run takes about 15 minutes on two cores. It needs redis-server,
+It measures the binary in MESHWORK_BIN, or builds one. A run takes about 30 minutes on two cores. It needs redis-server,
 redis-tools, openssl, and valkey-server or VALKEY_SERVER. Some sections need more, or `--skip`:
 
     transactions               Node.js, and the libraries that `tests/clients/run` installs

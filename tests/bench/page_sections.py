@@ -49,7 +49,7 @@ Rounds = dict[str, list[float]]
 class Sizes:
     """The template names these in its methods."""
 
-    runs: int = 3
+    runs: int = 7
     seconds: int = 1
     port_seconds: float = 0.5
     highest_rate: int = 128_000
