@@ -19,9 +19,9 @@ async fn work(mesh: &Client, name: &str, number: &str) -> Result<bool, Error> {
         .zadd(format!("{name}:scores"), None, None, false, false, (number.parse::<f64>().unwrap_or(0.0), number))
         .await?;
     let (_, _): (i64, i64) = transaction.exec(true).await?;
-    // After a crash fred resends the commands in flight. A second `SET NX` answers nil, and a second release 0.
-    // So the lock's value decides.
-    let _: Option<String> = mesh.set(&lock, "me", Some(Expiration::PX(10_000)), Some(SetOptions::NX), false).await?;
+    let reconnects = mesh.reconnect_rx();
+    let locked: Option<String> =
+        mesh.set(&lock, "me", Some(Expiration::PX(10_000)), Some(SetOptions::NX), false).await?;
     let holder: Option<String> = mesh.get(&lock).await?;
     let (mut found, mut cursor) = (false, "0".to_owned());
     loop {
@@ -32,9 +32,11 @@ async fn work(mesh: &Client, name: &str, number: &str) -> Result<bool, Error> {
             break;
         }
     }
-    let _: i64 = mesh.eval(RELEASE, &lock, "me").await?;
+    let released: i64 = mesh.eval(RELEASE, &lock, "me").await?;
     let still_locked: bool = mesh.exists(&lock).await?;
-    Ok(read == number && found && holder.as_deref() == Some("me") && !still_locked)
+    // After a reconnect fred resends the commands in flight. A second `SET NX` answers nil, and a second release 0.
+    let replies_fit = (locked.is_some() && released == 1) || !reconnects.is_empty();
+    Ok(read == number && found && replies_fit && holder.as_deref() == Some("me") && !still_locked)
 }
 
 #[tokio::main]
