@@ -2,7 +2,7 @@
 //!
 //! Every member is queried, because only a node knows which of its replicas are ready. Stopping one is safe when:
 //!
-//! - all members answer, agree on one layout, and see each other alive;
+//! - all members answer, agree on one layout, know no further member, and see each other alive;
 //! - no replica is syncing, no hint waits for its owner, and no partition waits for repair;
 //! - each member has compared its copies with all other owners since one of them may have missed a write.
 //!
@@ -15,11 +15,11 @@
 use crate::manage::namespaces;
 use crate::monitor::findings::MeshStatus;
 use crate::{Error, members, rpc};
-use meshwork_client::{Mesh, NodeStatus};
+use meshwork_client::{Mesh, NodeId, NodeStatus};
 use meshwork_core::{namespace::Namespace, wire::control::MemberStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// The interval at which `--wait` polls.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -72,8 +72,20 @@ fn judge(first: &NodeStatus, reported: &[(String, Result<NodeStatus, String>)], 
             Err(why) => blocking.push(format!("{name} does not answer: {why}")),
         }
     }
+    blocking.extend(unasked(first, reported));
     let warnings = namespaces.iter().filter_map(|namespace| cost(namespace, reported.len())).collect();
     Rollout { safe: blocking.is_empty(), blocking, warnings, members: reported.len() }
+}
+
+/// The reasons to wait for nodes that became members after `first` had listed them. The layout's name does not show
+/// that, because it is the same during a layout change and after it.
+fn unasked(first: &NodeStatus, reported: &[(String, Result<NodeStatus, String>)]) -> Vec<String> {
+    let is_member = |node: &&MemberStatus| node.role == "member";
+    let asked: BTreeSet<NodeId> = first.members.iter().filter(is_member).map(|member| member.node).collect();
+    let answers = reported.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+    let seen = answers.flat_map(|status| &status.members).filter(is_member);
+    let names: BTreeSet<&str> = seen.filter(|it| !asked.contains(&it.node)).map(|it| it.name.as_str()).collect();
+    names.into_iter().map(|name| format!("{name} has just become a member, and was not asked")).collect()
 }
 
 /// Adds the reasons to wait that one member reports.
@@ -162,7 +174,7 @@ impl Rollout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meshwork_core::{id::NodeId, ring::LayoutName, stats::ShardStats, value::Hlc, wire::control::MemberStatus};
+    use meshwork_core::{ring::LayoutName, stats::ShardStats, value::Hlc, wire::control::MemberStatus};
 
     fn member(node: u128, role: &str, health: &str) -> MemberStatus {
         MemberStatus {
@@ -246,6 +258,17 @@ mod tests {
         }
         assert!(judged(|status| status.members.push(member(4, "joining", "down"))).safe, "it will not join");
         assert!(!judged(|status| status.members.push(member(4, "leaving", "alive"))).safe);
+    }
+
+    /// A node without a data directory has restarted, and its layout change ends between the two rounds of questions.
+    #[test]
+    fn a_node_that_became_a_member_after_the_list_was_made_blocks() {
+        let mut first = whole(1);
+        first.members[2].role = "joining".to_owned();
+        let reported: Vec<_> = (1..=2).map(|node| (format!("node-{node}"), Ok(whole(node)))).collect();
+        let rollout = judge(&first, &reported, &[Namespace::new("default")]);
+        assert!(!rollout.safe);
+        assert_eq!(rollout.blocking, ["node-3 has just become a member, and was not asked"]);
     }
 
     #[test]
