@@ -10,10 +10,16 @@ impl Mesh {
     /// If the node rejects a request to create, flush or delete a namespace, the other members are asked. The node's
     /// clock may be fenced, or it may have no disk.
     ///
+    /// A flush or deletion first waits until the slowest node's clock has reached the fastest, so that it covers all
+    /// earlier writes. That takes a few milliseconds, and 500 ms if a live node does not tell its time.
+    ///
     /// # Errors
     /// No node answered, or the node rejected the message. A rejection has the kind `Denied` or `Invalid`, and the
     /// node's text.
     pub async fn control(&self, message: ClientControl) -> Result<ControlReply, Error> {
+        if matches!(message, ClientControl::NamespaceFlush(_) | ClientControl::NamespaceDelete(_)) {
+            self.wait_for_slowest_clock().await;
+        }
         // A refusal proves that nothing changed, and these changes are safe to repeat. A change of the layout is not: a
         // node that lags behind could accept what the first one knew to be too old.
         let others_may_accept = matches!(

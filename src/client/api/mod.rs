@@ -1,6 +1,7 @@
 //! The public handles and the builders of their calls. They run on `engine`.
 //!
-//! - `builder` makes a `mesh`, which has `namespace` views. `control` sends control messages.
+//! - `builder` makes a `mesh`, which has `namespace` views. `control` sends control messages, and
+//!   `clock_wait` prepares a flush.
 //! - `operations` has the calls on one key, `batch` those on many keys, and `scan` and `watch` the sequences.
 //! - `typed`, `typed_scan` and `update` use a program's own types. `stream_adapter` turns sequences into streams.
 //! - `get_or_load` is the read-through cache, and `lease` coordinates its loads across processes.
@@ -9,6 +10,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod builder;
+mod clock_wait;
 mod control;
 pub(crate) mod embedded;
 mod embedded_reads;

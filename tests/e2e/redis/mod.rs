@@ -11,6 +11,7 @@ mod cluster_mode;
 mod collections;
 mod exact_answers;
 mod field_expiry;
+mod flush;
 mod geo;
 mod histories;
 mod import;
