@@ -2,7 +2,7 @@
 //!
 //! A flush removes the versions up to its timestamp, which one node takes from its clock and from samples of the
 //! others. A sample can be a second old, and a peer's time may have stepped forward since. After this wait the
-//! timestamp is above every acknowledged write, whichever node takes it.
+//! samples no longer matter, whichever node takes the timestamp. Nodes that count as down are not asked.
 
 use crate::{ErrorKind, Mesh};
 use futures_util::future::{select, try_join_all};
@@ -13,15 +13,18 @@ use meshwork_core::{
 };
 use std::{future::pending, net::SocketAddr, pin::pin, time::Duration};
 
-/// The wait for a node that does not tell its time. Nodes that serve together differ by less.
+/// The wait for a node that does not report its time. Nodes that serve together differ by less.
 const WAIT_MAX: Duration = CLOCK_OFFSET_MAX;
 
-/// A live node has not told its time.
+/// A live node has not reported its time.
 struct NoReading;
 
 impl Mesh {
-    /// Returns when no node's time is below a version that was stamped before this call.
-    pub(super) async fn wait_for_slowest_clock(&self) {
+    /// Returns when each live node's time has reached the highest time that any of them had at this call.
+    #[doc(hidden)]
+    pub async fn wait_for_slowest_clock(&self) {
+        // The timer below needs a runtime that runs.
+        self.shared.keep_running();
         let measured = async {
             match self.read_clocks().await {
                 Ok(readings) => self.shared.pause(catch_up_time(&readings)).await,

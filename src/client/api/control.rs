@@ -11,7 +11,7 @@ impl Mesh {
     /// clock may be fenced, or it may have no disk.
     ///
     /// A flush or deletion first waits until the slowest node's clock has reached the fastest, so that it covers all
-    /// earlier writes. That takes a few milliseconds, and 500 ms if a live node does not tell its time.
+    /// earlier writes. That usually takes less than 25 ms, and 500 ms if a live node does not report its time.
     ///
     /// # Errors
     /// No node answered, or the node rejected the message. A rejection has the kind `Denied` or `Invalid`, and the
@@ -20,6 +20,15 @@ impl Mesh {
         if matches!(message, ClientControl::NamespaceFlush(_) | ClientControl::NamespaceDelete(_)) {
             self.wait_for_slowest_clock().await;
         }
+        self.control_at_once(message).await
+    }
+
+    /// As `control`, without the wait for clocks. Several flushes can so share one `wait_for_slowest_clock`.
+    ///
+    /// # Errors
+    /// As `control`.
+    #[doc(hidden)]
+    pub async fn control_at_once(&self, message: ClientControl) -> Result<ControlReply, Error> {
         // A refusal proves that nothing changed, and these changes are safe to repeat. A change of the layout is not: a
         // node that lags behind could accept what the first one knew to be too old.
         let others_may_accept = matches!(

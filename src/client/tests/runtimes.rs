@@ -2,7 +2,7 @@
 
 use super::patient;
 use crate::testing::mock_server::{FakeMesh, Fault, until};
-use crate::{Change, Mesh};
+use crate::{Change, ClientControl, ErrorKind, Mesh};
 use futures_core::Stream;
 use meshwork_core::wire::Status;
 use std::{
@@ -104,6 +104,17 @@ fn a_watch_and_a_stream_may_be_the_first_use_from_another_runtime() {
     drop(home);
     let mut scan = mesh.default_namespace().scan("");
     assert!(runtime().block_on(std::future::poll_fn(|context| Pin::new(&mut scan).poll_next(context))).is_none());
+}
+
+/// Mock nodes refuse to report their status, so the flush waits for its timer. Then they refuse the flush.
+#[test]
+fn a_flush_may_be_the_first_use_from_another_runtime() {
+    let fake = fake_elsewhere(1);
+    let home = runtime();
+    let mesh = home.block_on(fake.connect(patient()));
+    drop(home);
+    let refusal = runtime().block_on(mesh.control(ClientControl::NamespaceFlush("default".to_owned()))).unwrap_err();
+    assert_eq!(*refusal.kind(), ErrorKind::Denied);
 }
 
 /// Wakes a thread.

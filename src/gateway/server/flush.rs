@@ -29,8 +29,9 @@ pub(crate) async fn run(shared: &Shared, may_flush: bool, names: &[String], skip
             "NOPERM FLUSHDB and FLUSHALL are off here: run `meshwork namespace flush NAME`, or log in with the right to operate".to_owned(),
         );
     }
+    shared.mesh.wait_for_slowest_clock().await;
     for name in names {
-        let mark = match shared.mesh.control(ClientControl::NamespaceFlush(name.clone())).await {
+        let mark = match shared.mesh.control_at_once(ClientControl::NamespaceFlush(name.clone())).await {
             Ok(ControlReply::Emptied(mark)) => mark,
             Ok(_) => return Reply::err("the node gave another answer than to a flush: upgrade the nodes"),
             Err(error) if skip_missing && matches!(error.kind(), ErrorKind::Invalid) => continue,
