@@ -3,6 +3,7 @@
 mod bootstrap;
 mod durability;
 mod faults;
+mod flush;
 mod foreign_keys;
 mod full_restart;
 mod graceful_stop;

@@ -11,7 +11,6 @@ mod cluster_mode;
 mod collections;
 mod exact_answers;
 mod field_expiry;
-mod flush;
 mod geo;
 mod histories;
 mod import;

@@ -1,8 +1,10 @@
 //! `FLUSHDB` removes every write that was acknowledged before it, also while the nodes' times differ.
 
-use super::lists::connect;
-use crate::support::mesh::{Mesh, Plan};
-use std::{io::Write, path::PathBuf, thread, time::Duration};
+use crate::support::{
+    mesh::{Mesh, Plan},
+    resp::{Client, port},
+};
+use std::{io::Write, path::PathBuf};
 
 /// The library of Debian's package `faketime`.
 fn libfaketime() -> Option<PathBuf> {
@@ -25,11 +27,11 @@ fn a_flush_leaves_no_key_while_the_times_of_nodes_step_forward() {
         let mut serve = mesh.serve(number);
         serve.env("LD_PRELOAD", &library).env("FAKETIME", "+0 x1.05").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         mesh.launch_as(number, serve);
-        // Nodes ping once a second from their start.
-        thread::sleep(Duration::from_millis(330));
+        // Nodes ping once a second from their start, so they must not start together.
+        mesh.nodes[number].says(&["redis://"]);
     }
     mesh.settle();
-    let mut clients: Vec<_> = (0..3).map(|number| connect(&mesh, number)).collect();
+    let mut clients: Vec<_> = mesh.nodes.iter().map(|node| Client::connect(port(node))).collect();
     for client in &mut clients {
         assert_eq!(client.ask(&format!("AUTH {token}")), "+OK");
     }
