@@ -43,7 +43,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>, T> Future for OpFuture<'_, K, V, T> {
     #[inline]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let (answer, link) = ready!(Pin::new(&mut self.call).poll(context))?;
-        Poll::Ready((self.finish)(answer, link).map_err(|error| self.call.about(error)))
+        Poll::Ready((self.finish)(answer, link).map_err(|error| self.call.lend().about(error)))
     }
 }
 

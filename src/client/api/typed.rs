@@ -231,7 +231,7 @@ impl<T, A> Future for TypedCall<'_, T, A> {
             call.answer = Some(answer);
             return Poll::Pending;
         }
-        Poll::Ready(answer.and_then(|answer| (call.read)(answer).map_err(|error| call.future.call.about(error))))
+        Poll::Ready(answer.and_then(|answer| (call.read)(answer).map_err(|error| call.future.call.lend().about(error))))
     }
 }
 

@@ -73,7 +73,7 @@ impl Future for MutationFuture<'_> {
 }
 
 impl MutationFuture<'_> {
-    fn decode(&self, outcome: Result<(Response, Arc<Connection>), Error>) -> <Self as Future>::Output {
+    fn decode(&mut self, outcome: Result<(Response, Arc<Connection>), Error>) -> <Self as Future>::Output {
         let (answer, link) = outcome.map_err(|error| {
             if self.is_query && error.maybe_applied() {
                 Error::new(ErrorKind::Timeout, error.message()).with_hint(error.hint())
@@ -93,6 +93,7 @@ impl MutationFuture<'_> {
             let text = "the elements are gone, but their count is unknown: an attempt before got no reply";
             return Err(self
                 .call
+                .lend()
                 .about(Error::new(ErrorKind::Unknown, text).at(link.address).with_maybe_applied(true)));
         }
         known.map(|known| (known, answer.worth)).ok_or_else(|| {

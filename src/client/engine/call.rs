@@ -2,7 +2,7 @@
 //!
 //! A call validates its request, tries a shortcut, or else chooses a link, submits and waits. After a failure it may
 //! back off and choose again. The future is written by hand and does not allocate, because it is polled millions of
-//! times a second.
+//! times a second. It lends its key and value as slices to the state machine, which is therefore compiled once.
 //!
 //! Invariants:
 //! - An invalid request is never sent, and no attempt outlives the call's deadline.
@@ -13,7 +13,7 @@ use crate::clock::millis;
 use crate::engine::direct_read::DirectRead;
 use crate::engine::first_attempt::FirstAttempt;
 use crate::engine::near_cache::NearCacheState;
-use crate::engine::op::Payload;
+use crate::engine::op::{LentPayload, Payload};
 use meshwork_core::value::merge_rules::WriteClass;
 
 use crate::engine::router::{Order, Tried};
@@ -37,6 +37,7 @@ use meshwork_core::{
 };
 use std::{
     future::Future,
+    ops::{Deref, DerefMut},
     pin::Pin,
     sync::{Arc, atomic::Ordering},
     task::{Context, Poll, ready},
@@ -95,6 +96,20 @@ enum Attempt {
 
 /// A request with its retries. Resolves to the response and the link that delivered it.
 pub(crate) struct Call<'a, K, V> {
+    pub(crate) key: K,
+    pub(crate) payload: Payload<V>,
+    state: CallState<'a>,
+}
+
+/// A call during one poll, with its key and value as slices.
+pub(crate) struct LentCall<'c, 'a> {
+    pub(super) key: &'c [u8],
+    pub(super) payload: LentPayload<'c>,
+    pub(super) state: &'c mut CallState<'a>,
+}
+
+/// The options and the progress of a call.
+pub(crate) struct CallState<'a> {
     /// Kept alive by its calls, so that a call can outlive the handle it was made with.
     pub(crate) mesh: Arc<Shared>,
     /// `None` selects the profile of the mesh.
@@ -108,8 +123,6 @@ pub(crate) struct Call<'a, K, V> {
     pub(crate) always_queues: bool,
     /// The call needs no order among concurrent calls on its key, so it may take either way to the deciding owner.
     pub(crate) may_be_forwarded: bool,
-    pub(crate) key: K,
-    pub(crate) payload: Payload<V>,
     pub(super) stage: Stage,
     pub(crate) tried: Tried,
     /// A direct read was tried.
@@ -141,6 +154,34 @@ pub(crate) struct Call<'a, K, V> {
 // Nothing in it is ever pinned in place.
 impl<K, V> Unpin for Call<'_, K, V> {}
 
+impl<'a, K, V> Deref for Call<'a, K, V> {
+    type Target = CallState<'a>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.state
+    }
+}
+
+impl<K, V> DerefMut for Call<'_, K, V> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.state
+    }
+}
+
+impl<'a> Deref for LentCall<'_, 'a> {
+    type Target = CallState<'a>;
+
+    fn deref(&self) -> &Self::Target {
+        self.state
+    }
+}
+
+impl DerefMut for LentCall<'_, '_> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        self.state
+    }
+}
+
 impl<'a, V> Call<'a, [u8; 0], V> {
     /// A call to one link, for control messages.
     pub(crate) fn to(mesh: &Arc<Shared>, link: Arc<Connection>, payload: Payload<V>, limit: Duration) -> Self {
@@ -159,6 +200,13 @@ impl<'a, K, V> Call<'a, K, V> {
     }
 
     pub(crate) fn new(mesh: &Arc<Shared>, namespace: NamespaceId, key: K, payload: Payload<V>) -> Self {
+        Self { key, payload, state: CallState::new(mesh, namespace) }
+    }
+}
+
+impl CallState<'_> {
+    #[inline]
+    fn new(mesh: &Arc<Shared>, namespace: NamespaceId) -> Self {
         Self {
             mesh: mesh.clone(),
             profile: None,
@@ -168,8 +216,6 @@ impl<'a, K, V> Call<'a, K, V> {
             pinned: None,
             always_queues: false,
             may_be_forwarded: false,
-            key,
-            payload,
             stage: Stage::New,
             tried: Tried::default(),
             voted: false,
@@ -188,9 +234,14 @@ impl<'a, K, V> Call<'a, K, V> {
             first_attempt: None,
         }
     }
+
+    /// Whether it was not polled yet.
+    pub(crate) fn is_new(&self) -> bool {
+        matches!(self.stage, Stage::New)
+    }
 }
 
-impl<K, V> Drop for Call<'_, K, V> {
+impl Drop for CallState<'_> {
     #[inline]
     fn drop(&mut self) {
         match &self.stage {
@@ -211,11 +262,14 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Future for Call<'_, K, V> {
 
     #[inline]
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let call = self.get_mut();
-        match call.session.clone() {
-            None => call.poll_once(context),
-            Some(versions) => call.poll_in_session(&versions, context),
-        }
+        self.get_mut().lend().poll(context)
+    }
+}
+
+impl<'a, K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'a, K, V> {
+    #[inline]
+    pub(crate) fn lend(&mut self) -> LentCall<'_, 'a> {
+        LentCall { key: self.key.as_ref(), payload: self.payload.lend(), state: &mut self.state }
     }
 }
 
@@ -231,7 +285,14 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), Error> {
     }
 }
 
-impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
+impl LentCall<'_, '_> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(Response, Arc<Connection>), Error>> {
+        match self.session.clone() {
+            None => self.poll_once(context),
+            Some(versions) => self.poll_in_session(&versions, context),
+        }
+    }
+
     #[inline]
     pub(crate) fn poll_once(&mut self, context: &mut Context<'_>) -> Poll<Result<(Response, Arc<Connection>), Error>> {
         match self.near_state {
@@ -259,7 +320,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     pub(crate) fn step(&mut self, context: &mut Context<'_>) -> Poll<Result<(Response, Arc<Connection>), Error>> {
         let call = self;
         loop {
-            match &mut call.stage {
+            match &mut call.state.stage {
                 Stage::New => {
                     call.check().map_err(|error| call.about(error))?;
                     match call.try_local() {
@@ -293,18 +354,20 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
                         return Poll::Ready(end);
                     }
                 }
-                Stage::DirectRead(read) => match ready!(call.mesh.poll_direct_read(call.namespace, read, context)) {
-                    Ok(answer) => {
-                        call.mesh.observe_epoch(answer.worth.epoch);
-                        let link = read.link();
-                        call.done();
-                        return Poll::Ready(Ok((answer, link)));
+                Stage::DirectRead(read) => {
+                    match ready!(call.state.mesh.poll_direct_read(call.state.namespace, read, context)) {
+                        Ok(answer) => {
+                            call.state.mesh.observe_epoch(answer.worth.epoch);
+                            let link = read.link();
+                            call.done();
+                            return Poll::Ready(Ok((answer, link)));
+                        }
+                        Err(missing) => {
+                            missing.into_iter().for_each(|member| call.tried.add(member));
+                            call.stage = Stage::Next;
+                        }
                     }
-                    Err(missing) => {
-                        missing.into_iter().for_each(|member| call.tried.add(member));
-                        call.stage = Stage::Next;
-                    }
-                },
+                }
                 Stage::Waiting { link, request_id } => {
                     let outcome = ready!(link.poll(*request_id, context));
                     let Stage::Waiting { link, .. } = std::mem::replace(&mut call.stage, Stage::Next) else {
@@ -340,11 +403,6 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         self.mesh.leave();
     }
 
-    /// Whether it was not polled yet.
-    pub(crate) fn is_new(&self) -> bool {
-        matches!(self.stage, Stage::New)
-    }
-
     pub(super) fn profile(&self) -> &Profile {
         self.profile.unwrap_or(&self.mesh.profile)
     }
@@ -356,7 +414,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             Payload::Control(_) | Payload::List { .. } => return Ok(()),
             Payload::Get(_) | Payload::Delete { .. } | Payload::Step(_) | Payload::Inspect => Ttl::Default,
             Payload::Put { value, ttl, .. } | Payload::Mutation { bytes: value, new_ttl: ttl } => {
-                let (length, most) = (value.as_ref().len(), self.mesh.value_max.load(Ordering::Relaxed));
+                let (length, most) = (value.len(), self.mesh.value_max.load(Ordering::Relaxed));
                 if length > most {
                     let text = format!("the value has {length} bytes, the mesh takes at most {most}");
                     return Err(Error::new(ErrorKind::TooLarge, text).with_hint("split it over several keys"));
@@ -365,7 +423,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             }
             Payload::Touch { ttl } => *ttl,
         };
-        check_key(self.key.as_ref())?;
+        check_key(self.key)?;
         let Ttl::Millis(ttl) = ttl else { return Ok(()) };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         if ttl == 0 {
@@ -391,7 +449,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         if let Deadline::After(after) = deadline {
             self.end = now.saturating_add(millis(after));
         }
-        self.trace.begin(&self.payload);
+        self.state.trace.begin(&self.payload);
         self.admit()
     }
 
@@ -439,7 +497,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             return Ok(Attempt::Deferred);
         };
         let (end, deadline_ms) = self.attempt_end(now);
-        let (namespace, consistency, key) = (self.namespace, self.consistency, self.key.as_ref());
+        let (namespace, consistency, key) = (self.namespace, self.consistency, self.key);
         let (payload, trace) = (&self.payload, &self.trace);
         // A node that forwards the request adds its own vote.
         let forwarding = self.forwarding_link();
@@ -452,7 +510,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         let bytes = key.len() + request.as_ref().map_or(0, |request| request.op.payload_bytes());
         let encode = |out: &mut BytesMut, id: u64| match (&request, payload) {
             (Some(request), _) => trace.encode(out, |out| Request { id, ..*request }.encode(out)),
-            (None, Payload::Control(message)) => control::encode(out, id, message),
+            (None, Payload::Control(message)) => control::encode(out, id, *message),
             (None, _) => unreachable!("all others are operations on keys"),
         };
         let outgoing = Outgoing { bytes, request: request.as_ref().filter(|_| !trace.is_on()), encode };
@@ -516,7 +574,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         if let Some(table) = &**table
             && !matches!(self.payload, Payload::Control(_))
         {
-            self.hash = self.hash.or_else(|| table.hash(self.namespace, self.key.as_ref()));
+            self.hash = self.hash.or_else(|| table.hash(self.namespace, self.key));
             let hash = self.hash.unwrap_or_default();
             let call = self.mesh.calls.load(Ordering::Relaxed);
             let order = match self.payload {
@@ -597,7 +655,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
             | Payload::Delete { .. }
             | Payload::Touch { .. }
             | Payload::Step(_)
-            | Payload::Inspect => Some(self.key.as_ref()).filter(|key| key.len() <= KEY_BYTES_MAX),
+            | Payload::Inspect => Some(self.key).filter(|key| key.len() <= KEY_BYTES_MAX),
         };
         error.about(&name, key)
     }

@@ -11,7 +11,7 @@
 //! The client learns from coordinators' responses which namespaces have R = 2. After a rejected or missing vote, reads
 //! of the namespace go to coordinators for a second. The owner may be down, overloaded, or on another layout.
 
-use crate::engine::call::Call;
+use crate::engine::call::LentCall;
 use crate::engine::inline::local_request;
 use crate::engine::op::Payload;
 use crate::engine::router::RoutingTable;
@@ -190,7 +190,7 @@ fn version(answer: &Response) -> Option<Version> {
     }
 }
 
-impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
+impl LentCall<'_, '_> {
     /// Whether this call reads with the namespace's default quorum. A collection query counts only with an embedded
     /// node, which alone answers it as a vote.
     #[inline]
@@ -203,7 +203,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     fn query(&self) -> Option<&[u8]> {
         match &self.payload {
             Payload::Mutation { bytes, .. } if self.consistency == Consistency::default() => {
-                Some(bytes.as_ref()).filter(|edit| is_query(edit))
+                Some(*bytes).filter(|edit| is_query(edit))
             }
             _ => None,
         }
@@ -218,12 +218,12 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
 
     /// Starts a direct read. Returns `None` if the call must ask a coordinator.
     pub(crate) fn start_direct_read(&mut self, now: u64, waker: &Waker) -> Option<DirectRead> {
-        let mesh = &self.mesh;
+        let mesh = &self.state.mesh;
         let table = mesh.table.load();
         let table = table.as_ref().as_ref()?;
-        let hash = table.hash(self.namespace, self.key.as_ref())?;
-        self.hash = Some(hash);
-        let (key, query) = (self.key.as_ref(), self.query());
+        let hash = table.hash(self.namespace, self.key)?;
+        self.state.hash = Some(hash);
+        let (key, query) = (self.key, self.query());
         let read = KeyRead { namespace: self.namespace, hash, key, query, end: self.end, trace: &self.trace };
         mesh.start_direct_read(table, &read, now, waker)
     }
@@ -248,7 +248,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         // read quorum. It yields nothing if the replica may not vote or the node is busy. The node counts it as a
         // replica read, not as a get.
         let op = Op::Vote { layout, digest: true };
-        let vote = local_request(self.namespace, self.key.as_ref(), op, self.consistency, 1);
+        let vote = local_request(self.namespace, self.key, op, self.consistency, 1);
         let mut found = None;
         node.answer(shard, hash, &vote, InlineMode::Quick, &mut |reply| {
             let version = match reply.body {

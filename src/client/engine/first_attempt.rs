@@ -3,7 +3,7 @@
 //! The next call of the namespace's view takes the node's reply as the result of its first attempt. It then ends or
 //! retries like any other call.
 
-use crate::engine::call::Call;
+use crate::engine::call::LentCall;
 use crate::engine::router::Links;
 use crate::net::connection::{Connection, answer};
 use crate::net::pending::Response;
@@ -25,7 +25,7 @@ impl FirstAttempt {
     }
 }
 
-impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
+impl LentCall<'_, '_> {
     /// Whether `first` counts as an attempt. A read that was refused for load does not: other owners may have refused
     /// it for a congested link between the nodes, and this client has links of its own.
     pub(super) fn counts(&self, first: &FirstAttempt) -> bool {
@@ -37,7 +37,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     pub(super) fn adopt(&mut self, first: FirstAttempt) -> (Response, Arc<Connection>) {
         let table = self.mesh.table.load();
         let table = table.as_ref().as_ref();
-        let place = table.and_then(|table| table.locate_here(self.namespace, self.key.as_ref()));
+        let place = table.and_then(|table| table.locate_here(self.namespace, self.key));
         if self.payload.is_guarded() || place.is_none() {
             // The node has passed the request on, so the first owner counts as tried.
             drop(self.link());

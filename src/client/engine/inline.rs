@@ -2,7 +2,7 @@
 //!
 //! `shortcut` says when this is allowed. If the node declines, nothing has happened, and the call uses a link.
 
-use crate::engine::call::{Call, Stage};
+use crate::engine::call::{LentCall, Stage};
 
 use crate::engine::shortcut::Shortcut;
 use crate::net::connection::{Connection, answer};
@@ -31,17 +31,17 @@ pub(crate) fn local_request<'a>(
     Request { id: 0, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None, options: Default::default() }
 }
 
-impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
+impl LentCall<'_, '_> {
     /// Routes a local read: returns the embedded node's shard for the key, and its link. Returns `None` if the call
     /// cannot read locally.
     pub(crate) fn try_local(&mut self) -> Option<(u16, Arc<Connection>)> {
         if !self.may_take(Shortcut::LocalRead) {
             return None;
         }
-        let mesh = &self.mesh;
+        let mesh = &self.state.mesh;
         let table = mesh.table.load();
         let table = table.as_ref().as_ref()?;
-        self.hash = table.hash(self.namespace, self.key.as_ref());
+        self.state.hash = table.hash(self.namespace, self.key);
         let (shard, link) = table.here(self.hash?, &**mesh)?;
         Some((shard, link.clone()))
     }
@@ -49,14 +49,13 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     /// Reads the embedded node's replica on this thread. No message is sent, and no other thread wakes up.
     pub(crate) fn read_here(&mut self, context: &mut Context<'_>) -> Poll<Option<Response>> {
         let mesh = &self.mesh;
-        let (Stage::Local { shard, .. }, Some(node), Some(hash)) = (&mut self.stage, &mesh.dialer.local, self.hash)
-        else {
+        let (Stage::Local { shard, .. }, Some(node), Some(hash)) = (&self.stage, &mesh.dialer.local, self.hash) else {
             return Poll::Ready(None);
         };
         // A task that reads in a loop never waits, but must still yield to other tasks.
         let turn = ready!(tokio::task::coop::poll_proceed(context));
         let mut found = None;
-        node.hit(*shard, (self.namespace, hash), self.key.as_ref(), self.consistency, &mut |entry, worth| {
+        node.hit(*shard, (self.namespace, hash), self.key, self.consistency, &mut |entry, worth| {
             if let Value::Value(value) = entry.body {
                 let value = Bytes::copy_from_slice(value);
                 let body = Body::Value { version: entry.version, expires_at: entry.expires_at, value };
@@ -84,13 +83,13 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
         }
         let table = self.mesh.table.load();
         let (table, op) = (table.as_ref().as_ref()?, self.payload.op()?);
-        let hash = self.hash.or_else(|| table.hash(self.namespace, self.key.as_ref()))?;
+        let hash = self.hash.or_else(|| table.hash(self.namespace, self.key))?;
         let (shard, link) = table.here(hash, &*self.mesh).filter(|(_, link)| link.is_settled())?;
         // tokio gives each task a budget, so that one that never waits cannot keep others from running. If the budget
         // is used up, the write still runs now, and the task pauses before it takes the answer. If it paused first, a
         // later write could overtake this one.
         let turn = tokio::task::coop::poll_proceed(context);
-        let request = local_request(self.namespace, self.key.as_ref(), op, self.consistency, self.attempt_end(now).1);
+        let request = local_request(self.namespace, self.key, op, self.consistency, self.attempt_end(now).1);
         let request = Request { options: self.read_options(), ..request };
         let mut found = None;
         node.answer(shard, hash, &request, InlineMode::All, &mut |reply| found = Some(answer(reply)));

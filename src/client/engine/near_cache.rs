@@ -9,7 +9,7 @@
 //! Eviction is first in, first out. Results live for seconds, so a better policy would not pay off.
 
 use crate::Error;
-use crate::engine::call::Call;
+use crate::engine::call::LentCall;
 use crate::engine::op::Payload;
 use crate::engine::shared::Shared;
 use crate::engine::subscription::{Listener, WatchEvent};
@@ -324,7 +324,7 @@ pub(crate) struct ReadStart {
     writes: u64,
 }
 
-impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
+impl LentCall<'_, '_> {
     /// Polls a call of a namespace with a near view.
     pub(crate) fn poll_with_near_cache(
         &mut self,
@@ -333,7 +333,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     ) -> Poll<Result<(Response, Arc<Connection>), Error>> {
         let mesh = self.mesh.clone();
         let near = &mesh.near;
-        let hash = near.hash(self.namespace, self.key.as_ref());
+        let hash = near.hash(self.namespace, self.key);
         match near_state {
             NearCacheState::Read(max_stale) => {
                 // A task that reads in a loop never waits here, but must still yield to other tasks.
@@ -365,7 +365,7 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
     }
 
     fn cache_key(&self, hash: u64) -> CacheKey<'_> {
-        CacheKey { hash, namespace: self.namespace, key: self.key.as_ref() }
+        CacheKey { hash, namespace: self.namespace, key: self.key }
     }
 }
 

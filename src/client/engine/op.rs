@@ -8,7 +8,7 @@ use meshwork_core::{
 };
 
 /// The operation of a call.
-pub(crate) enum Payload<V> {
+pub(crate) enum Payload<V, C = ClientControl> {
     Get(ReadPurpose),
     Put {
         value: V,
@@ -33,10 +33,30 @@ pub(crate) enum Payload<V> {
         from: KeyHash,
         most: u32,
     },
-    Control(ClientControl),
+    Control(C),
 }
 
-impl<V> Payload<V> {
+/// A payload that borrows its value or its message.
+pub(crate) type LentPayload<'a> = Payload<&'a [u8], &'a ClientControl>;
+
+impl<V: AsRef<[u8]>> Payload<V> {
+    #[inline]
+    pub(crate) fn lend(&self) -> LentPayload<'_> {
+        match *self {
+            Self::Get(purpose) => Payload::Get(purpose),
+            Self::Put { ref value, ttl, condition } => Payload::Put { value: value.as_ref(), ttl, condition },
+            Self::Mutation { ref bytes, new_ttl } => Payload::Mutation { bytes: bytes.as_ref(), new_ttl },
+            Self::Delete { condition } => Payload::Delete { condition },
+            Self::Touch { ttl } => Payload::Touch { ttl },
+            Self::Step(ref step) => Payload::Step(step.as_ref()),
+            Self::Inspect => Payload::Inspect,
+            Self::List { from, most } => Payload::List { from, most },
+            Self::Control(ref message) => Payload::Control(message),
+        }
+    }
+}
+
+impl<'a> LentPayload<'a> {
     pub(crate) fn is_write(&self) -> bool {
         match self {
             Self::Get(_) | Self::Inspect | Self::List { .. } => false,
@@ -51,9 +71,7 @@ impl<V> Payload<V> {
             ),
         }
     }
-}
 
-impl<V: AsRef<[u8]>> Payload<V> {
     /// Whether it may be sent again although an earlier attempt may have been applied.
     pub(crate) fn is_repeatable(&self) -> bool {
         self.op().is_none_or(|op| retry::is_repeatable(&op))
@@ -61,29 +79,27 @@ impl<V: AsRef<[u8]>> Payload<V> {
 
     /// The operation on a key, or `None` for a control message.
     #[inline]
-    pub(crate) fn op(&self) -> Option<Op<'_>> {
+    pub(crate) fn op(&self) -> Option<Op<'a>> {
         Some(match self {
             Self::Get(_) => Op::Get,
-            Self::Put { value, ttl, condition } => Op::Put { value: value.as_ref(), ttl: *ttl, condition: *condition },
-            Self::Mutation { bytes, new_ttl } => Op::of_mutation(bytes.as_ref(), *new_ttl),
+            Self::Put { value, ttl, condition } => Op::Put { value, ttl: *ttl, condition: *condition },
+            Self::Mutation { bytes, new_ttl } => Op::of_mutation(bytes, *new_ttl),
             Self::Delete { condition } => Op::Delete { condition: *condition },
             Self::Touch { ttl } => Op::Touch { ttl: *ttl },
-            Self::Step(step) => Op::Transact { step: step.as_ref() },
+            Self::Step(step) => Op::Transact { step },
             Self::Inspect => Op::Inspect,
             Self::List { from, most } => Op::List { from: *from, most: *most },
             Self::Control(_) => return None,
         })
     }
-}
 
-impl<V: AsRef<[u8]>> Payload<V> {
     /// Whether its effect depends on the current value. The first live owner decides such operations.
     pub(crate) fn is_guarded(&self) -> bool {
         match self {
             Self::Put { ttl, condition, .. } => *ttl == Ttl::Keep || *condition != Condition::Always,
             Self::Delete { condition } => *condition != Condition::Always,
             Self::Mutation { .. } | Self::Touch { .. } => true,
-            Self::Step(bytes) => step::is_decided(bytes.as_ref()),
+            Self::Step(bytes) => step::is_decided(bytes),
             Self::Get(_) | Self::Inspect | Self::List { .. } | Self::Control(_) => false,
         }
     }

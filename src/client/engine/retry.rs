@@ -4,7 +4,7 @@
 //! retry limit. It draws on the retry budget, unless the failed attempt cost the mesh no work.
 
 use crate::clock::millis;
-use crate::engine::call::{Call, FOREVER, Stage};
+use crate::engine::call::{FOREVER, LentCall, Stage};
 use crate::engine::op::Payload;
 use crate::net::connection::Connection;
 use crate::net::pending::{Body, Failure, Outcome, Response};
@@ -40,7 +40,7 @@ impl Retry {
     }
 }
 
-impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
+impl LentCall<'_, '_> {
     /// Returns the result of the call, or `None` if another attempt follows.
     #[inline(always)] // The answer is large: each function that it passes copies it.
     pub(super) fn end_attempt(

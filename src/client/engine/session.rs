@@ -6,7 +6,7 @@
 //!
 //! A session orders neither different keys nor different sessions.
 
-use crate::engine::call::Call;
+use crate::engine::call::LentCall;
 use crate::engine::op::Payload;
 use crate::net::connection::Connection;
 use crate::net::pending::{Body, Response};
@@ -94,7 +94,7 @@ impl SessionVersions {
     }
 }
 
-impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
+impl LentCall<'_, '_> {
     /// Polls a call of a session.
     pub(crate) fn poll_in_session(
         &mut self,
@@ -107,12 +107,11 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
                 Body::Value { version, .. } | Body::Written { version } => Some(*version),
                 Body::Empty | Body::Text(_) | Body::Control(_) => None,
             };
-            let is_old =
-                matches!(self.payload, Payload::Get(_)) && !versions.allows(self.namespace, self.key.as_ref(), found);
+            let is_old = matches!(self.payload, Payload::Get(_)) && !versions.allows(self.namespace, self.key, found);
             if is_old && self.ask_again(Consistency::MAJORITY) {
                 continue;
             }
-            let (namespace, key) = (self.namespace, self.key.as_ref());
+            let (namespace, key) = (self.namespace, self.key);
             match &self.payload {
                 Payload::Get(_) if is_old && found.is_some() => {
                     let text = "the nodes that answer have an older value than this session knows";

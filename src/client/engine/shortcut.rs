@@ -16,7 +16,7 @@
 //! Two checks depend on the key, and follow after routing: the embedded node must own the key, and the inline write of
 //! a call must not overtake an unanswered request (`Connection::is_settled`). The node itself may still decline.
 
-use crate::engine::call::Call;
+use crate::engine::call::LentCall;
 use crate::engine::op::Payload;
 use crate::engine::shared::Shared;
 use crate::engine::traces;
@@ -41,7 +41,7 @@ pub(crate) struct BatchView {
     pub(crate) in_session: bool,
 }
 
-impl<K: AsRef<[u8]>, V: AsRef<[u8]>> Call<'_, K, V> {
+impl LentCall<'_, '_> {
     /// Whether this call may take the shortcut.
     #[inline(always)] // Each caller names one shortcut, so one arm remains.
     pub(super) fn may_take(&self, shortcut: Shortcut) -> bool {

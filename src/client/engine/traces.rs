@@ -6,7 +6,7 @@
 //! Without the feature `otlp`, `traces_noop.rs` replaces this file.
 
 use crate::Error;
-use crate::engine::op::Payload;
+use crate::engine::op::{LentPayload, Payload};
 use bytes::BytesMut;
 use meshwork_transport::TraceContext;
 use opentelemetry::{
@@ -34,7 +34,7 @@ pub(crate) struct Trace(Option<Box<(BoxedSpan, TraceContext)>>);
 impl Trace {
     /// Begins the span before the first attempt, if the call is sampled.
     #[inline]
-    pub(crate) fn begin<V>(&mut self, payload: &Payload<V>) {
+    pub(crate) fn begin(&mut self, payload: &LentPayload<'_>) {
         if self.0.is_none()
             && let Some(name) = name_of(payload)
             && is_wanted()
@@ -100,7 +100,7 @@ fn start(name: &'static str) -> Option<Box<(BoxedSpan, TraceContext)>> {
 }
 
 /// The name of the span. Control messages have none.
-fn name_of<V>(payload: &Payload<V>) -> Option<&'static str> {
+fn name_of(payload: &LentPayload<'_>) -> Option<&'static str> {
     Some(match payload {
         Payload::Get(_) => "get",
         Payload::Put { .. } | Payload::Mutation { .. } => "put",

@@ -1,7 +1,7 @@
 //! Replaces `traces.rs` in a build without the feature `otlp`. It does nothing, and the compiler removes its calls.
 
 use crate::Error;
-use crate::engine::op::Payload;
+use crate::engine::op::LentPayload;
 use bytes::BytesMut;
 
 /// No span.
@@ -10,7 +10,7 @@ pub(crate) struct Trace(());
 
 impl Trace {
     #[inline]
-    pub(crate) fn begin<V>(&mut self, _payload: &Payload<V>) {}
+    pub(crate) fn begin(&mut self, _payload: &LentPayload<'_>) {}
 
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
