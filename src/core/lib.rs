@@ -55,20 +55,29 @@
 //! corrupt one.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(feature = "node"), allow(dead_code, reason = "the control plane uses it"))]
+#![cfg_attr(not(feature = "shard"), allow(unused_imports, unreachable_pub, reason = "the data plane uses it"))]
 
+#[cfg(feature = "shard")]
 mod acceptor;
+#[cfg(feature = "shard")]
 pub mod anti_entropy;
 mod cache_line;
 pub mod clock;
+#[cfg(feature = "shard")]
 pub mod config;
+#[cfg(feature = "shard")]
 mod context;
 #[cfg(feature = "node")]
 pub mod control;
+#[cfg(feature = "shard")]
 mod coordinator;
 pub mod features;
+#[cfg(feature = "shard")]
 mod handoff;
+#[cfg(feature = "shard")]
 pub mod hints;
 pub mod id;
+#[cfg(feature = "shard")]
 pub mod input;
 mod intent;
 pub mod limits;
@@ -79,25 +88,34 @@ pub mod namespace;
 #[cfg(feature = "node")]
 pub mod node;
 mod origin;
+#[cfg(feature = "shard")]
 pub mod outbox;
+#[cfg(feature = "shard")]
 mod owners;
 #[doc = include_str!("protocol.md")]
 pub mod protocol {}
 pub mod pipeline;
 pub mod prediction;
+#[cfg(feature = "shard")]
 mod pull;
 pub mod region;
+#[cfg(feature = "shard")]
 mod region_links;
+#[cfg(feature = "shard")]
 mod replica;
+#[cfg(feature = "shard")]
 pub use replica::durable;
+#[cfg(feature = "shard")]
 mod restore;
 pub mod retry;
 pub mod ring;
 pub mod rng;
 pub mod scratch;
 mod serde_bytes_vec;
+#[cfg(feature = "shard")]
 pub mod shard;
 pub mod stats;
+#[cfg(feature = "shard")]
 pub mod storage;
 pub mod striped;
 #[cfg(any(test, feature = "testing"))]
@@ -108,6 +126,7 @@ pub mod tier;
 pub mod time;
 pub mod timers;
 pub mod transaction;
+#[cfg(feature = "shard")]
 mod transfer;
 pub mod value;
 mod version;

@@ -120,7 +120,7 @@ fn leave_out_features(message: &mut PeerControl) {
     }
 }
 
-fn decoded<T: serde::de::DeserializeOwned>(frame: &[u8]) -> T {
+fn decoded<T: control::Message>(frame: &[u8]) -> T {
     let (_, id, mut decoder) = Decoder::start(frame).expect("encoded by this rig");
     control::decode(id, &mut decoder).expect("encoded by this rig")
 }

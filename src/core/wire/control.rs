@@ -22,7 +22,7 @@ use crate::{
     value::Hlc,
 };
 use bytes::BytesMut;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr};
 
 /// A control message between nodes.
@@ -484,10 +484,34 @@ pub struct MemberStatus {
     pub clock_wrong_by_ms: Option<i64>,
 }
 
+/// The content of a control frame. The methods are not generic, so that no other crate compiles serde for them.
+pub trait Message: Sized {
+    /// The message as MessagePack, with named fields.
+    fn to_bytes(&self) -> Vec<u8>;
+    /// `None` if the bytes hold no such message.
+    fn from_bytes(bytes: &[u8]) -> Option<Self>;
+}
+
+macro_rules! messages {
+    ($($name:ty),+) => {$(
+        impl Message for $name {
+            #[inline(never)]
+            fn to_bytes(&self) -> Vec<u8> {
+                rmp_serde::to_vec_named(self).expect("control messages have no type that MessagePack lacks")
+            }
+
+            #[inline(never)]
+            fn from_bytes(bytes: &[u8]) -> Option<Self> {
+                rmp_serde::from_slice(bytes).ok()
+            }
+        }
+    )+};
+}
+messages!(PeerControl, ClientControl, ControlReply);
+
 /// Appends a control frame.
-pub fn encode<T: Serialize>(out: &mut BytesMut, id: u64, message: &T) {
-    let bytes = rmp_serde::to_vec_named(message).expect("control messages have no type that MessagePack lacks");
-    Encoder::start(out, FrameType::Control, id, 1).bytes(&bytes);
+pub fn encode<T: Message>(out: &mut BytesMut, id: u64, message: &T) {
+    Encoder::start(out, FrameType::Control, id, 1).bytes(&message.to_bytes());
 }
 
 /// Reads what follows type and id of a control frame.
@@ -495,7 +519,7 @@ pub fn encode<T: Serialize>(out: &mut BytesMut, id: u64, message: &T) {
 /// # Errors
 /// The field is missing, or holds no such message. The latter is `Unknown`, because a newer peer may have more
 /// messages.
-pub fn decode<T: DeserializeOwned>(id: u64, decoder: &mut Decoder<'_>) -> Result<T, DecodeError> {
+pub fn decode<T: Message>(id: u64, decoder: &mut Decoder<'_>) -> Result<T, DecodeError> {
     let bytes = decoder.bytes()?;
-    rmp_serde::from_slice(bytes).map_err(|_| DecodeError::Unknown { frame_type: FrameType::Control as u8, id })
+    T::from_bytes(bytes).ok_or(DecodeError::Unknown { frame_type: FrameType::Control as u8, id })
 }
