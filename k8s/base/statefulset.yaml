@@ -47,8 +47,8 @@ spec:
               app.kubernetes.io/name: meshwork
       containers:
         - name: meshwork
-          # `kustomize edit set image meshwork=REGISTRY/meshwork:0.1.3` in an overlay.
-          image: meshwork:0.1.3
+          # `kustomize edit set image meshwork=REGISTRY/meshwork:0.1.4` in an overlay.
+          image: meshwork:0.1.4
           args: ["serve", "--config", "/etc/meshwork/config/meshwork.toml"]
           env:
             - name: POD_IP

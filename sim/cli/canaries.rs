@@ -30,8 +30,7 @@ pub(crate) struct HuntOptions {
 
 fn chosen(only: &[String]) -> Result<Vec<&'static Canary>, String> {
     if !canaries::CANARIES {
-        let words =
-            "this build has no planted bugs: run `sim/planted/build`, then `target/planted/sim/meshwork-sim canaries`";
+        let words = "this build has no planted bugs: run `sim/planted/build`, then `target/planted/quick/meshwork-sim canaries`";
         return Err(words.to_owned());
     }
     let is_called = |canary: &Canary, name: &String| canary.name.eq_ignore_ascii_case(name);

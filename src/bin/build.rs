@@ -28,7 +28,7 @@ fn of_package() -> Option<String> {
 
 fn of_repository() -> Option<String> {
     // A source archive may be unpacked inside the repository of another project.
-    if git(&["rev-parse", "--show-prefix"])? != "src/cli/" {
+    if git(&["rev-parse", "--show-prefix"])? != "src/bin/" {
         return None;
     }
     for path in ["HEAD", "reftable"].into_iter().filter_map(git_path).filter(|path| path.exists()) {

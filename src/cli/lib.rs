@@ -1,4 +1,4 @@
-//! The `meshwork` binary: the server, a temporary mesh for development, and the command-line client.
+//! The commands of the `meshwork` binary: the server, a temporary mesh for development, and the command-line client.
 //!
 //! `commands` has a file or folder for each command. The reports and changes themselves are in `meshwork_admin`. The
 //! files beside this one are shared by commands, and import nothing from `commands`:
@@ -12,6 +12,8 @@
 //!
 //! Results go to stdout, and messages to stderr. A panic ends the process with 101, unless the node contains it: a node
 //! must not keep running without one of its shards.
+//!
+//! This crate is internal to the binary, and optimized for size. The path of a request belongs in the other crates.
 #![forbid(unsafe_code)]
 
 mod args;
@@ -46,14 +48,15 @@ use error::{Exit, Failure};
 use output::Output;
 use std::process::ExitCode;
 
-/// Replaces the system allocator, because nodes allocate in many sizes and often free on another thread.
-#[global_allocator]
-static ALLOCATOR: meshwork_node::Releasing<mimalloc::MiMalloc> = meshwork_node::Releasing(mimalloc::MiMalloc);
-
 /// The exit code of a panic in Rust's main thread.
 const PANICKED: i32 = 101;
 
-fn main() -> ExitCode {
+/// Runs the command line of this process. `commit` is the one that the binary was built from, if that is known.
+pub fn run(commit: Option<&'static str>) -> ExitCode {
+    if let Some(commit) = commit {
+        version::set_commit(commit);
+        meshwork_node::announce_commit(commit);
+    }
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         default_hook(info);
@@ -75,9 +78,6 @@ fn main() -> ExitCode {
             };
         }
     };
-    if let Some(commit) = version::Version::own().commit {
-        meshwork_node::announce_commit(commit);
-    }
     let output = Output::new(cli.output, cli.quiet);
     let failed = |failure: Failure| {
         output.failure(&failure);

@@ -77,7 +77,7 @@ const CRATES: &[Crate] = &[
         root: "lib.rs",
         layers: &[&["http/"], &["monitor/", "backup/"], &["manage/"], &["*.rs"]],
     },
-    Crate { folder: "src/cli/", root: "main.rs", layers: &[&["main.rs"], &["commands/"], &["issuer/"], &["*.rs"]] },
+    Crate { folder: "src/cli/", root: "lib.rs", layers: &[&["lib.rs"], &["commands/"], &["issuer/"], &["*.rs"]] },
     Crate {
         folder: "sim/",
         root: "lib.rs",

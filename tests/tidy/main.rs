@@ -28,7 +28,7 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[(
 )];
 
 /// These folders and no others.
-const FOLDERS: &[&str] = &["src", "docs", "sim", "tests", "examples", "k8s", ".ci"];
+const FOLDERS: &[&str] = &["src", "docs", "sim", "tests", "examples", "k8s", ".cargo", ".ci"];
 
 const ROOT_FILES: &[&str] = &[
     ".editorconfig",
@@ -424,7 +424,8 @@ fn unsafe_is_forbidden(tree: &[Source]) -> Vec<Complaint> {
         "src/transport/lib.rs",
         "src/client/lib.rs",
         "src/lua/lib.rs",
-        "src/cli/main.rs",
+        "src/cli/lib.rs",
+        "src/bin/main.rs",
         "sim/lib.rs",
     ];
     rust(tree)

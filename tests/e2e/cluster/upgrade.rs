@@ -10,7 +10,7 @@ use crate::support::{
     mesh::{Mesh, Node, Plan, tcp_port, udp_block},
     process::{BINARY, Process, binary, clean},
     redis_history::{Disruption, Endpoint, History, NAMESPACES, Workload},
-    releases::{Release, V0_1_0, V0_1_1, V0_1_2, with_binary},
+    releases::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, with_binary},
     resp::{Client, is_late, port},
     wait::{LIMIT, run, wait_for, wait_until},
 };
@@ -347,13 +347,19 @@ fn upgrade(release: Release, order: [usize; 3]) {
 #[test]
 #[ignore = "runs for minutes and needs the released binary: bash .ci/run upgrades"]
 fn a_mesh_is_upgraded_rolled_back_and_finalized_without_losing_a_write() {
-    upgrade(V0_1_2, [0, 1, 2]);
+    upgrade(V0_1_3, [0, 1, 2]);
 }
 
 #[test]
 #[ignore = "runs for minutes and needs the released binary: bash .ci/run upgrades"]
 fn the_order_of_the_nodes_does_not_matter() {
-    upgrade(V0_1_2, [2, 1, 0]);
+    upgrade(V0_1_3, [2, 1, 0]);
+}
+
+#[test]
+#[ignore = "runs for minutes and needs the binary of 0.1.2: bash .ci/run upgrades"]
+fn an_upgrade_may_skip_a_version() {
+    upgrade(V0_1_2, [0, 1, 2]);
 }
 
 #[test]
@@ -392,7 +398,7 @@ fn serves_the_client_of(release: Release) {
 #[test]
 #[ignore = "needs the released binaries: bash .ci/run upgrades"]
 fn the_clients_of_all_released_versions_are_served() {
-    [V0_1_0, V0_1_1, V0_1_2].into_iter().for_each(serves_the_client_of);
+    [V0_1_0, V0_1_1, V0_1_2, V0_1_3].into_iter().for_each(serves_the_client_of);
 }
 
 #[test]
