@@ -52,9 +52,9 @@ struct Command {
 impl Command {
     fn access(&self) -> Access {
         match self.verb {
-            Verb::Set => Access::Write(Some("SET")),
-            Verb::Get => Access::Read,
-            Verb::Increment => Access::Write(Some("INCR")),
+            Verb::Set => Access::Set,
+            Verb::Get => Access::Get,
+            Verb::Increment => Access::Write("INCR"),
         }
     }
 }

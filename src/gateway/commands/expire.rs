@@ -1,7 +1,7 @@
 //! `EXPIRE`, `TTL`, `PERSIST` and their variants, and the parsing of expiry arguments for all commands.
 
 use crate::commands::events::{EventClass, EventOn, TtlChange};
-use crate::commands::row::{Command, FIRST_KEY, handler};
+use crate::commands::row::{Command, FIRST_KEY, WriteOrder, handler};
 use crate::exec::COMMAND_TIMEOUT;
 use crate::exec::context::{CLOCK_LAG, Context, Expiry};
 use crate::exec::simple::Simple;
@@ -18,28 +18,28 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("EXPIRE", -3, FIRST_KEY, handler!(expire), "Set the expiry in seconds")
-        .unordered()
+        .order(WriteOrder::OptionsAt(3))
         .event(EventClass::Generic, "expire", EventOn::NonZero)
         .ttl(|arguments| TimeUnit::Seconds.ttl_change(&arguments[1]))
         .simple_if(|arguments| touch(TimeUnit::Seconds, arguments)),
     Command::write("EXPIREAT", -3, FIRST_KEY, handler!(expireat), "Set the expiry as seconds since 1970")
-        .unordered()
+        .order(WriteOrder::OptionsAt(3))
         .event(EventClass::Generic, "expire", EventOn::NonZero)
         .ttl(|arguments| TimeUnit::SecondsAt.ttl_change(&arguments[1]))
         .simple_if(|arguments| touch(TimeUnit::SecondsAt, arguments)),
     Command::read("EXPIRETIME", 2, FIRST_KEY, handler!(expiretime), "Return the expiry as seconds since 1970"),
-    Command::write("PERSIST", 2, FIRST_KEY, handler!(persist), "Remove the expiry").unordered().event(
+    Command::write("PERSIST", 2, FIRST_KEY, handler!(persist), "Remove the expiry").event(
         EventClass::Generic,
         "persist",
         EventOn::NonZero,
     ),
     Command::write("PEXPIRE", -3, FIRST_KEY, handler!(pexpire), "Set the expiry in milliseconds")
-        .unordered()
+        .order(WriteOrder::OptionsAt(3))
         .event(EventClass::Generic, "expire", EventOn::NonZero)
         .ttl(|arguments| TimeUnit::Millis.ttl_change(&arguments[1]))
         .simple_if(|arguments| touch(TimeUnit::Millis, arguments)),
     Command::write("PEXPIREAT", -3, FIRST_KEY, handler!(pexpireat), "Set the expiry as milliseconds since 1970")
-        .unordered()
+        .order(WriteOrder::OptionsAt(3))
         .event(EventClass::Generic, "expire", EventOn::NonZero)
         .ttl(|arguments| TimeUnit::MillisAt.ttl_change(&arguments[1]))
         .simple_if(|arguments| touch(TimeUnit::MillisAt, arguments)),

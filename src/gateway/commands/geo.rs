@@ -5,7 +5,7 @@
 
 use crate::commands::events::{EventClass, EventOn, KeyEvent};
 use crate::commands::row::{
-    Command, FIRST_KEY, KeyCommand, MovableKeys, Reads, TWO_KEYS, handler, is_geo_store as is_store,
+    Command, FIRST_KEY, KeyCommand, MovableKeys, Reads, TWO_KEYS, WriteOrder, handler, is_geo_store as is_store,
 };
 use crate::commands::zsets::{self, float, pairs};
 use crate::commands::{filling, split_key};
@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("GEOADD", -5, FIRST_KEY, handler!(geoadd), "Add members with positions")
+        .order(WriteOrder::OptionsAt(2))
         .reads(Reads::Nothing)
         .event(EventClass::SortedSet, "zadd", EventOn::NonEmpty),
     Command::read("GEODIST", -4, FIRST_KEY, handler!(geodist), "Return the distance of two members")

@@ -4,7 +4,7 @@
 
 use crate::commands::events::{EventClass, EventOn, KeyEvent};
 use crate::commands::expire::{TimeUnit, condition_of};
-use crate::commands::row::{AsyncHandler, Command, FIRST_KEY, KeyCommand, Reads, handler};
+use crate::commands::row::{AsyncHandler, Command, FIRST_KEY, KeyCommand, Reads, WriteOrder, handler};
 use crate::commands::split_key;
 use crate::exec::context::Context;
 use crate::exec::mutation::{mutate, query, unexpected_reply, values};
@@ -34,15 +34,14 @@ pub(super) const COMMANDS: &[Command] = &[
         "Return the expiry of fields as seconds since 1970",
     ),
     Command::write("HGETDEL", -5, FIRST_KEY, handler!(hgetdel), "Return the values of fields, and delete them")
+        .order(WriteOrder::Conditional)
         .reads(Reads::Collection)
         .event(EventClass::Hash, "hdel", EventOn::Success),
     Command::write("HGETEX", -5, FIRST_KEY, handler!(hgetex), "Return the values of fields, and set their expiry")
         .reads(Reads::Collection)
-        .unordered()
         .events(&["hexpire", "hpersist", "hdel"], hgetex_events),
     Command::write("HPERSIST", -5, FIRST_KEY, handler!(hpersist), "Remove the expiry of fields")
         .reads(Reads::Nothing)
-        .unordered()
         .event(EventClass::Hash, "hpersist", EventOn::Success),
     sets_expiry(
         "HPEXPIRE",
@@ -65,8 +64,8 @@ pub(super) const COMMANDS: &[Command] = &[
         "Return the time to live of fields in milliseconds",
     ),
     Command::write("HSETEX", -6, FIRST_KEY, handler!(hsetex), "Set fields and their expiry")
+        .order(WriteOrder::OptionsAt(2))
         .reads(Reads::Nothing)
-        .unordered()
         .events(&["hset", "hexpire", "hdel"], hsetex_events),
     gets_expiry(
         "HTTL",
@@ -80,7 +79,7 @@ const PAST: Wall = Wall(0);
 
 const fn sets_expiry(name: &'static str, handler: AsyncHandler, summary: &'static str) -> Command {
     let command = Command::write(name, -6, FIRST_KEY, KeyCommand::Async(handler), summary);
-    command.reads(Reads::Nothing).unordered().events(&["hexpire", "hdel"], expire_events)
+    command.reads(Reads::Nothing).order(WriteOrder::OptionsAt(3)).events(&["hexpire", "hdel"], expire_events)
 }
 
 const fn gets_expiry(name: &'static str, handler: AsyncHandler, summary: &'static str) -> Command {

@@ -3,7 +3,7 @@
 //! A command that is one mutation or one query parses into a [`SingleOp`], which can run inline.
 
 use crate::commands::events::{EventClass, EventOn};
-use crate::commands::row::{Command, FIRST_KEY, KeyCommand, Reads, handler};
+use crate::commands::row::{Command, FIRST_KEY, KeyCommand, Reads, WriteOrder, handler};
 use crate::commands::split_key;
 use crate::commands::strings::counters::{decimal, sum};
 use crate::exec::context::Context;
@@ -19,10 +19,11 @@ use meshwork_core::value::{Kind, MutationOp, MutationResult, PutCondition, Query
 use std::hash::{BuildHasher, RandomState};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::write("HDEL", -3, FIRST_KEY, KeyCommand::Single(hdel), "Delete fields")
-        .reads(Reads::Nothing)
-        .unordered()
-        .event(EventClass::Hash, "hdel", EventOn::NonZero),
+    Command::write("HDEL", -3, FIRST_KEY, KeyCommand::Single(hdel), "Delete fields").reads(Reads::Nothing).event(
+        EventClass::Hash,
+        "hdel",
+        EventOn::NonZero,
+    ),
     Command::read("HEXISTS", 3, FIRST_KEY, KeyCommand::Single(hexists), "Tell whether a field is there")
         .reads(Reads::Element),
     Command::read("HGET", 3, FIRST_KEY, KeyCommand::Single(hget), "Return the value of a field").reads(Reads::Element),
@@ -30,19 +31,18 @@ pub(super) const COMMANDS: &[Command] = &[
         .reads(Reads::Collection),
     Command::write("HINCRBY", 4, FIRST_KEY, KeyCommand::Single(hincrby), "Add to the number in a field")
         .reads(Reads::Nothing)
-        .unordered()
         .event(EventClass::Hash, "hincrby", EventOn::Success),
     Command::write("HINCRBYFLOAT", 4, FIRST_KEY, handler!(hincrbyfloat), "Add to the decimal number in a field")
         .reads(Reads::Collection)
-        .unordered()
         .event(EventClass::Hash, "hincrbyfloat", EventOn::Success),
     Command::read("HKEYS", 2, FIRST_KEY, handler!(hkeys), "Return all fields").reads(Reads::Collection),
     Command::read("HLEN", 2, FIRST_KEY, KeyCommand::Single(hlen), "Count the fields").reads(Reads::Nothing),
     Command::read("HMGET", -3, FIRST_KEY, handler!(hmget), "Return the values of several fields").reads(Reads::Element),
-    Command::write("HMSET", -4, FIRST_KEY, KeyCommand::Single(hmset), "Set fields")
-        .reads(Reads::Nothing)
-        .unordered()
-        .event(EventClass::Hash, "hset", EventOn::Success),
+    Command::write("HMSET", -4, FIRST_KEY, KeyCommand::Single(hmset), "Set fields").reads(Reads::Nothing).event(
+        EventClass::Hash,
+        "hset",
+        EventOn::Success,
+    ),
     Command::read("HRANDFIELD", -2, FIRST_KEY, handler!(hrandfield), "Return random fields")
         .reads(Reads::Collection)
         .unbounded_if(has_negative_count),
@@ -50,11 +50,10 @@ pub(super) const COMMANDS: &[Command] = &[
         .reads(Reads::Collection),
     Command::write("HSET", -4, FIRST_KEY, KeyCommand::Single(hset), "Set fields, and count the new ones")
         .reads(Reads::Nothing)
-        .unordered()
         .event(EventClass::Hash, "hset", EventOn::Success),
     Command::write("HSETNX", 4, FIRST_KEY, KeyCommand::Single(hsetnx), "Set a field that is not there")
+        .order(WriteOrder::Conditional)
         .reads(Reads::Nothing)
-        .unordered()
         .event(EventClass::Hash, "hset", EventOn::NonZero),
     Command::read("HSTRLEN", 3, FIRST_KEY, KeyCommand::Single(hstrlen), "Return the length of a field's value")
         .reads(Reads::Element),

@@ -25,7 +25,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::read("MEMORY", -2, KEY_AFTER_SUBCOMMAND, handler!(memory), "Return how much memory a value takes"),
     Command::read("TOUCH", -2, ALL_KEYS, handler!(exists), "Count the keys that are there"),
     Command::read("TYPE", 2, FIRST_KEY, handler!(r#type), "Return the type of a value"),
-    Command::write("UNLINK", -2, ALL_KEYS, handler!(del), "Delete keys").ordered_as("DEL").event(
+    Command::write("UNLINK", -2, ALL_KEYS, handler!(del), "Delete keys").event(
         EventClass::Generic,
         "del",
         EventOn::NonZero,

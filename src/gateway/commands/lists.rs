@@ -1,7 +1,7 @@
 //! List commands: `LPUSH`, `LPOP`, `LRANGE`, `LMOVE` and others. The blocking variants are in `blocking`.
 
 use crate::commands::events::{EventClass, EventOn, KeyEvent};
-use crate::commands::row::{Command, FIRST_KEY, Reads, TWO_KEYS, handler};
+use crate::commands::row::{Command, FIRST_KEY, Reads, TWO_KEYS, WriteOrder, handler};
 use crate::commands::split_key;
 use crate::exec::context::Context;
 use crate::exec::mutation::{bytes_of, count, mutate, names, query, unexpected_reply};
@@ -21,6 +21,7 @@ const SEARCH_WINDOW: std::ops::RangeInclusive<i64> = 32..=500;
 pub(super) const COMMANDS: &[Command] = &[
     Command::read("LINDEX", 3, FIRST_KEY, handler!(lindex), "Return the element at an index").reads(Reads::Element),
     Command::write("LINSERT", 5, FIRST_KEY, handler!(linsert), "Add an element beside another one")
+        .order(WriteOrder::Conditional)
         .reads(Reads::Nothing)
         .event(EventClass::List, "linsert", EventOn::Positive),
     Command::read("LLEN", 2, FIRST_KEY, handler!(llen), "Count the elements").reads(Reads::Nothing),
@@ -29,6 +30,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .atomic()
         .events(&["lpush", "rpush", "lpop", "rpop"], lmove_events),
     Command::write("LPOP", -2, FIRST_KEY, handler!(lpop), "Remove the first elements and return them")
+        .order(WriteOrder::Conditional)
         .reads(Reads::ByArguments(pop_footprint))
         .event(EventClass::List, "lpop", EventOn::NonEmpty),
     Command::read("LPOS", -3, FIRST_KEY, handler!(lpos), "Return the index of an element"),
@@ -38,6 +40,7 @@ pub(super) const COMMANDS: &[Command] = &[
         EventOn::Success,
     ),
     Command::write("LPUSHX", -3, FIRST_KEY, handler!(lpushx), "Add elements at the front of a list that is there")
+        .order(WriteOrder::Conditional)
         .reads(Reads::Nothing)
         .event(EventClass::List, "lpush", EventOn::NonZero),
     Command::read("LRANGE", 4, FIRST_KEY, handler!(lrange), "Return elements by index"),
@@ -51,6 +54,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .reads(Reads::Nothing)
         .event(EventClass::List, "ltrim", EventOn::Success),
     Command::write("RPOP", -2, FIRST_KEY, handler!(rpop), "Remove the last elements and return them")
+        .order(WriteOrder::Conditional)
         .reads(Reads::ByArguments(pop_footprint))
         .event(EventClass::List, "rpop", EventOn::NonEmpty),
     Command::write("RPOPLPUSH", 3, TWO_KEYS, handler!(rpoplpush), "Move the last element to the front of another list")
@@ -63,6 +67,7 @@ pub(super) const COMMANDS: &[Command] = &[
         EventOn::Success,
     ),
     Command::write("RPUSHX", -3, FIRST_KEY, handler!(rpushx), "Add elements at the end of a list that is there")
+        .order(WriteOrder::Conditional)
         .reads(Reads::Nothing)
         .event(EventClass::List, "rpush", EventOn::NonZero),
 ];

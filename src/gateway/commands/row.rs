@@ -16,6 +16,7 @@ use crate::resp::reply::Reply;
 use crate::resp::slots::Share;
 use crate::spare::reuse;
 use bytes::Bytes;
+use meshwork_core::pipeline::Access;
 use meshwork_core::wire::ReadPurpose;
 use std::pin::Pin;
 
@@ -110,6 +111,31 @@ pub(super) enum Reads {
     ByArguments(fn(&[Bytes]) -> Option<Footprint>),
 }
 
+/// Which adjacent commands of a pipeline a write may run with (`meshwork_core::pipeline::Order`).
+#[derive(Clone, Copy, Debug)]
+pub(super) enum WriteOrder {
+    /// Other uses of the same command.
+    Unconditional,
+    /// The same, unless one of its options is a condition. They begin at this position.
+    OptionsAt(usize),
+    /// `GET` and `SET`, unless one of the options after its value is a condition.
+    Set,
+    /// None.
+    Conditional,
+}
+
+/// The options that make a write conditional, or return the value that it replaces.
+const CONDITIONS: [&[u8]; 9] = [b"NX", b"XX", b"GT", b"LT", b"IFEQ", b"GET", b"FNX", b"FXX", b"NOMKSTREAM"];
+/// No command has more words of options, so a condition is among these.
+const OPTIONS_MAX: usize = 6;
+
+/// Whether the options from position `first` on have a condition. An element with such a name only costs a wait.
+#[inline]
+fn has_condition(request: &[Bytes], first: usize) -> bool {
+    let mut options = request.iter().skip(first).take(OPTIONS_MAX);
+    options.any(|option| CONDITIONS.iter().any(|word| option.eq_ignore_ascii_case(word)))
+}
+
 /// A row of the command table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Command {
@@ -122,9 +148,7 @@ pub(crate) struct Command {
     pub(crate) writes: bool,
     /// The text of `COMMAND DOCS`.
     pub(crate) summary: &'static str,
-    /// A write waits for the earlier writes of its pipeline that have another class, because a program may treat it as
-    /// the signal that they are done. `None`: it waits only for commands on the same keys.
-    pub(crate) write_class: Option<&'static str>,
+    order: WriteOrder,
     /// The command may read keys that are not among its arguments.
     pub(crate) reads_any_key: bool,
     /// The command runs as a transaction even outside `MULTI`, as `LMOVE` and `EVAL` do.
@@ -149,7 +173,7 @@ impl Command {
             handler,
             writes: false,
             summary,
-            write_class: None,
+            order: WriteOrder::Unconditional,
             reads_any_key: false,
             is_atomic: false,
             events: EventRule::None,
@@ -172,7 +196,7 @@ impl Command {
         Self::new(name, arity, keys, Handler::Key(handler), summary)
     }
 
-    /// A command that may write keys. It has a write class of its own.
+    /// A command that may write keys.
     pub(super) const fn write(
         name: &'static str,
         arity: i64,
@@ -180,7 +204,7 @@ impl Command {
         handler: KeyCommand,
         summary: &'static str,
     ) -> Self {
-        Self { writes: true, write_class: Some(name), ..Self::read(name, arity, keys, handler, summary) }
+        Self { writes: true, ..Self::read(name, arity, keys, handler, summary) }
     }
 
     /// A command that may wait for its keys.
@@ -272,14 +296,23 @@ impl Command {
         self.storing.filter(|row| row.keys_of(request).count() > 1).unwrap_or(self)
     }
 
-    /// Gives the command the write class of another command.
-    pub(super) const fn ordered_as(self, other: &'static str) -> Self {
-        Self { write_class: Some(other), ..self }
+    /// Declares which adjacent commands of a pipeline the write may run with.
+    pub(super) const fn order(self, order: WriteOrder) -> Self {
+        Self { order, ..self }
     }
 
-    /// Lets the write run concurrently with earlier writes to other keys.
-    pub(super) const fn unordered(self) -> Self {
-        Self { write_class: None, ..self }
+    /// What a request does with its keys, for the order of its pipeline.
+    #[inline]
+    pub(crate) fn access(&self, request: &[Bytes]) -> Access {
+        match self.order {
+            _ if matches!(self.handler, Handler::Key(KeyCommand::Get)) => Access::Get,
+            _ if !self.writes => Access::Read,
+            WriteOrder::Unconditional => Access::Write(self.name),
+            WriteOrder::OptionsAt(first) if !has_condition(request, first) => Access::Write(self.name),
+            // `SETEX` and `PSETEX` have a fixed arity, and no options.
+            WriteOrder::Set if request.len() == 3 || self.arity > 0 || !has_condition(request, 3) => Access::Set,
+            WriteOrder::OptionsAt(_) | WriteOrder::Set | WriteOrder::Conditional => Access::Conditional,
+        }
     }
 
     /// Declares a keyspace event for each key of the command.

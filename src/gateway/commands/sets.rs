@@ -1,7 +1,7 @@
 //! Set commands: `SADD`, `SMEMBERS`, `SPOP` and others. Unions, intersections and differences are in `set_algebra`.
 
 use crate::commands::events::{EventClass, EventOn, KeyEvent};
-use crate::commands::row::{Command, FIRST_KEY, KeyCommand, Reads, TWO_KEYS, handler};
+use crate::commands::row::{Command, FIRST_KEY, KeyCommand, Reads, TWO_KEYS, WriteOrder, handler};
 use crate::commands::{hashes, split_key};
 use crate::exec::context::Context;
 use crate::exec::mutation::{added, changed, counted, mutate, names, query, scan, unexpected_reply, value, values};
@@ -31,6 +31,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .atomic()
         .events(&["srem", "sadd"], smove_events),
     Command::write("SPOP", -2, FIRST_KEY, handler!(spop), "Remove random members and return them")
+        .order(WriteOrder::Conditional)
         .reads(Reads::ByArguments(spop_footprint))
         .event(EventClass::Set, "spop", EventOn::NonEmpty),
     Command::read("SRANDMEMBER", -2, FIRST_KEY, handler!(srandmember), "Return random members")

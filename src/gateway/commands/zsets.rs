@@ -3,7 +3,7 @@
 //! Unions, intersections and differences are in `set_algebra`, and the blocking pops are in `blocking`.
 
 use crate::commands::events::{EventClass, EventOn};
-use crate::commands::row::{Command, FIRST_KEY, Reads, TWO_KEYS, handler};
+use crate::commands::row::{Command, FIRST_KEY, Reads, TWO_KEYS, WriteOrder, handler};
 use crate::commands::strings::counters;
 use crate::commands::{filling, hashes, lists, split_key};
 use crate::exec::context::Context;
@@ -20,11 +20,10 @@ use meshwork_core::value::query::By as Which;
 use meshwork_core::value::{Kind, MutationOp, MutationResult, PutCondition, Query};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::write("ZADD", -4, FIRST_KEY, handler!(zadd), "Add members with scores").reads(Reads::Nothing).event(
-        EventClass::SortedSet,
-        "zadd",
-        EventOn::NonEmpty,
-    ),
+    Command::write("ZADD", -4, FIRST_KEY, handler!(zadd), "Add members with scores")
+        .order(WriteOrder::OptionsAt(2))
+        .reads(Reads::Nothing)
+        .event(EventClass::SortedSet, "zadd", EventOn::NonEmpty),
     Command::read("ZCARD", 2, FIRST_KEY, handler!(zcard), "Count the members").reads(Reads::Nothing),
     Command::read("ZCOUNT", 4, FIRST_KEY, handler!(zcount), "Count the members with such scores").reads(Reads::Nothing),
     Command::write("ZINCRBY", 4, FIRST_KEY, handler!(zincrby), "Add to a member's score").reads(Reads::Nothing).event(
@@ -42,6 +41,7 @@ pub(super) const COMMANDS: &[Command] = &[
         handler!(zpopmax),
         "Remove the members with the highest scores and return them",
     )
+    .order(WriteOrder::Conditional)
     .reads(Reads::ByArguments(lists::pop_footprint))
     .event(EventClass::SortedSet, "zpopmax", EventOn::NonEmpty),
     Command::write(
@@ -51,6 +51,7 @@ pub(super) const COMMANDS: &[Command] = &[
         handler!(zpopmin),
         "Remove the members with the lowest scores and return them",
     )
+    .order(WriteOrder::Conditional)
     .reads(Reads::ByArguments(lists::pop_footprint))
     .event(EventClass::SortedSet, "zpopmin", EventOn::NonEmpty),
     Command::read("ZRANDMEMBER", -2, FIRST_KEY, handler!(zrandmember), "Return random members")

@@ -1,7 +1,7 @@
-//! Runs a pipeline's commands on keys, concurrently where their order does not matter.
+//! Runs a pipeline's commands on keys, concurrently where the pipeline has a run of like commands.
 //!
 //! Replies are always in request order. Concurrent commands share packets, and wait for the mesh once.
-//! `meshwork_core::pipeline::Order` keeps the order that programs rely on.
+//! `meshwork_core::pipeline::Order` decides which commands wait for the earlier ones.
 //!
 //! Several adjacent commands on one key would each wait for a round trip. They run as one transaction instead, which
 //! sends the key's owner one change (`same_key_prefix`).
@@ -59,7 +59,7 @@ pub(crate) fn same_key_prefix(requests: &[Request]) -> usize {
     }
 }
 
-/// How many of the first requests may run concurrently: commands on keys, none of which depends on another.
+/// How many of the first requests may run concurrently: commands on keys that form one run.
 pub(crate) fn independent_prefix(requests: &[Request]) -> usize {
     let limit = requests.len().min(CONCURRENT_MAX);
     if limit < 2 || !is_data(&requests[0]) {
@@ -67,18 +67,20 @@ pub(crate) fn independent_prefix(requests: &[Request]) -> usize {
     }
     // Reads alone do not depend on each other.
     let reads = requests[..limit].iter().take_while(|request| is_data(request) && !request.0.writes).count();
-    if reads == limit || !is_data(&requests[reads]) {
+    let is_set =
+        |request @ (command, arguments): &Request| is_data(request) && command.access(arguments) == Access::Set;
+    if reads == limit || reads > 0 && !is_set(&requests[reads]) {
         return reads;
     }
     ORDER.with_borrow_mut(|order| {
         order.begin();
         let joins = |request @ (command, arguments): &&Request| {
-            let access = if command.writes { Access::Write(command.write_class) } else { Access::Read };
+            let access = command.access(arguments);
             // A command on very many keys runs alone, because comparing its keys would keep other clients waiting.
             let is_comparable = !command.reads_any_key && arguments.len() <= COMPARED_ARGUMENTS_MAX;
             is_comparable && is_data(request) && order.admits(access, command.keys_of(arguments).map(|key| &key[..]))
         };
-        requests[..limit].iter().take_while(joins).count().max(1)
+        requests[..limit].iter().take_while(joins).count().max(reads).max(1)
     })
 }
 
@@ -155,19 +157,25 @@ mod tests {
     }
 
     #[test]
-    fn commands_run_together_until_one_needs_what_another_did() {
+    fn commands_run_together_only_within_a_run() {
         for (lines, count) in [
             (&["GET a", "GET a", "GET b"][..], 3),
             (&["SET a 1", "GET b", "GET a"], 2),
             (&["GET a", "SET a 1"], 1),
             (&["SET a 1", "SET a 2"], 1),
-            (&["MSET a 1 b 2", "GET 1", "GET b"], 2),
-            (&["GET b", "MSET a 1 a 2", "GET c", "GET a"], 3),
+            (&["MSET a 1 b 2", "MSET c 1 c 2", "MSET 1 1", "MSET b 3"], 3),
+            (&["MSET a 1 b 2", "SET newest b"], 1),
             (&["GET a", "PING", "GET b"], 1),
+            (&["GET a", "HGET b f", "TTL a", "SET c 1"], 3),
+            (&["GET a", "SET b 1 EX 9", "GET c", "SETEX d 9 NX", "SET e NX", "HGET f f"], 5),
             (&["HSET data:1 a 1", "RPUSH queue 1"], 1),
-            (&["HSET a f 1", "HSET b f 1", "EXPIRE c 9", "HSET d f 1", "SADD all d"], 4),
-            (&["SADD all a", "HSET b f 1", "SADD some b"], 2),
+            (&["RPUSH result 1", "HSET job done 1"], 1),
+            (&["HSET a f 1", "HSET b f 1", "EXPIRE c 9"], 2),
+            (&["INCR a", "INCR b", "GET c"], 2),
+            (&["GET balance", "DEL lock"], 1),
             (&["SET a 1", "SETEX b 9 1", "SET c 1", "DEL lock"], 3),
+            (&["ZADD a 1 m", "ZADD b CH 1 m", "ZADD c CH gt 1 m"], 2),
+            (&["EXPIRE a 9", "EXPIRE b 9", "EXPIRE c 9 NX"], 2),
             (&["SET w_1 1", "SORT_RO a BY w_*"], 1),
             (&["SORT_RO a BY w_*", "SET w_1 1"], 1),
             (&["PING", "GET a"], 1),
@@ -176,6 +184,36 @@ mod tests {
             (&["GET a"], 1),
         ] {
             assert_eq!(independent_prefix(&requests(lines)), count, "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn a_conditional_write_runs_alone() {
+        for line in [
+            "SET @ 1 NX",
+            "SET @ 1 EX 9 nx",
+            "SET @ 1 XX",
+            "SET @ 1 IFEQ 0",
+            "SET @ 1 GET",
+            "SETNX @ 1",
+            "GETSET @ 1",
+            "GETDEL @",
+            "DELIFEQ @ 1",
+            "HSETNX @ f 1",
+            "HSETEX @ EX 9 FNX FIELDS 1 f 1",
+            "HEXPIRE @ 9 NX FIELDS 1 f",
+            "RPUSHX @ 1",
+            "LPOP @",
+            "SPOP @",
+            "ZPOPMIN @",
+            "ZADD @ NX 1 m",
+            "XADD @ MAXLEN ~ 9 LIMIT 9 NOMKSTREAM * f 1",
+        ] {
+            let [one, other] = ["a", "b"].map(|key| line.replace('@', key));
+            for neighbour in [&other, "GET b", "SET b 1"] {
+                assert_eq!(independent_prefix(&requests(&[&one, neighbour])), 1, "{one}, {neighbour}");
+                assert_eq!(independent_prefix(&requests(&[neighbour, &one])), 1, "{neighbour}, {one}");
+            }
         }
     }
 

@@ -204,6 +204,8 @@ pub struct Config {
     pub resp_allows_plaintext: bool,
     /// Whether `CLIENT LIST` has the connections of all nodes.
     pub resp_lists_mesh_clients: bool,
+    /// Whether each command of a Redis pipeline waits for the one before it.
+    pub resp_orders_all_commands: bool,
     /// How long the Redis port keeps serving after SIGTERM.
     pub resp_stop_delay: Duration,
     /// The time limit of a script or transaction at the Redis port.
@@ -382,6 +384,11 @@ impl Config {
                 "node" => Ok(false),
                 "mesh" => Ok(true),
                 _ => Err("take \"node\" or \"mesh\"".to_owned()),
+            })?,
+            resp_orders_all_commands: read.parsed("resp.pipeline_order", |text| match text {
+                "runs" => Ok(false),
+                "complete" => Ok(true),
+                _ => Err("take \"runs\" or \"complete\"".to_owned()),
             })?,
             resp_stop_delay: read.parsed("resp.stop_delay", |text| match quantity::parse_duration(text)? {
                 delay if delay > Duration::from_secs(300) => Err("take a time from \"0s\" to \"5m\"".to_owned()),

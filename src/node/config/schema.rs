@@ -351,6 +351,15 @@ pub(crate) const SETTINGS: &[Setting] = &[
          workers. \"mesh\" needs resp.cluster_mode = \"off\".",
     ),
     setting(
+        "resp.pipeline_order",
+        Kind::Text,
+        Some("\"runs\""),
+        "",
+        "\"runs\": a command of a pipeline waits for the earlier ones, except within a run of reads, of one unconditional \
+         command, or of plain GET and SET. \"complete\": it always waits, which costs a round trip between nodes for each \
+         command.",
+    ),
+    setting(
         "resp.databases",
         Kind::Texts,
         Some("[]"),

@@ -1,5 +1,7 @@
 //! A pipeline keeps the order of each key's commands: across shards, retries, and commands that need their handlers.
+//! Other clients see the commands on different keys in their order, too.
 
+use super::checks::{self, Cluster, concurrently, observe_during};
 use crate::support::{
     mesh::{Mesh, Plan},
     resp::{Client, is_late, port},
@@ -117,4 +119,65 @@ fn each_answer_of_a_pipeline_is_right_while_the_other_nodes_restart() {
             wait_until("more pipelines", || judged.load(Relaxed) >= enough || asking.is_finished());
         }
     });
+}
+
+/// Makes reads and writes meet at an owner, also on a busy machine.
+fn make_strict(cluster: &Cluster) {
+    cluster.mesh.admin(&["namespace", "set", "default", "--mode", "strict"]).done();
+}
+
+fn a_read_waits_for_the_lock_before_it(cluster: &Cluster) {
+    make_strict(cluster);
+    let added = concurrently(&mut cluster.clients(6), |_, client| {
+        let mut added = 0;
+        for _ in 0..100 {
+            let replies = client.pipeline(&["SET lock 1 NX", "GET balance"]);
+            if replies[0] == "+OK" {
+                let balance = replies[1].parse().unwrap_or(0) + 1;
+                client.expect(&[(&format!("SET balance {balance}"), "+OK"), ("DEL lock", ":1")]);
+                added += 1;
+            }
+        }
+        added
+    });
+    cluster.connect(0).expect(&[("GET balance", &added.iter().sum::<u32>().to_string())]);
+}
+
+/// Writes pages, each with its number as the newest one after it. A reader must find the newest page.
+fn assert_pointer_follows(cluster: &Cluster, write_page: &str) {
+    let (mut writer, mut reader, page) = (cluster.connect(0), cluster.connect(1), "p".repeat(70_000));
+    let write = move || {
+        for number in 0..100 {
+            writer.pipeline(&[&format!("{write_page} page{number} {page}"), &format!("SET newest {number}")]);
+        }
+    };
+    observe_during(write, || {
+        if let Ok(newest) = reader.ask("GET newest").parse::<u32>() {
+            reader.expect(&[(&format!("EXISTS page{newest}"), ":1")]);
+        }
+    });
+}
+
+#[test]
+fn a_command_waits_for_an_earlier_one_of_another_kind() {
+    let plan = || Plan { nodes: 4, ..Plan::default() };
+    checks::run(
+        plan,
+        &[a_read_waits_for_the_lock_before_it, |cluster| {
+            make_strict(cluster);
+            assert_pointer_follows(cluster, "MSET");
+        }],
+    );
+}
+
+#[test]
+fn with_the_complete_order_a_set_waits_for_a_set() {
+    let plan = || Plan { nodes: 4, sets: vec!["resp.pipeline_order=complete"], ..Plan::default() };
+    checks::run(
+        plan,
+        &[|cluster| {
+            make_strict(cluster);
+            assert_pointer_follows(cluster, "SET");
+        }],
+    );
 }

@@ -41,6 +41,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     options.redirects = config.resp_redirects;
     options.allows_plaintext = config.resp_allows_plaintext;
     options.lists_mesh_clients = config.resp_lists_mesh_clients;
+    options.orders_all_commands = config.resp_orders_all_commands;
     options.hostname.clone_from(&config.resp_hostname);
     let stop_delay = config.resp_stop_delay;
     options.access = Some(Access { certificates: files.clone(), tokens: config.resp_tokens.clone() });

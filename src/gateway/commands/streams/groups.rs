@@ -1,7 +1,7 @@
 //! Consumer groups of streams: `XGROUP`, `XACK`, `XCLAIM`, `XAUTOCLAIM`, `XPENDING` and `XINFO`.
 
 use crate::commands::events::{EventClass, KeyEvent};
-use crate::commands::row::{Command, FIRST_KEY, KEY_AFTER_SUBCOMMAND, Reads, handler};
+use crate::commands::row::{Command, FIRST_KEY, KEY_AFTER_SUBCOMMAND, Reads, WriteOrder, handler};
 use crate::commands::split_key;
 use crate::commands::streams::{change, count, end, entry, exactly, id_of, state_of};
 use crate::exec::context::Context;
@@ -34,15 +34,18 @@ pub(in crate::commands) const COMMANDS: &[Command] = &[
         FIRST_KEY,
         handler!(xautoclaim),
         "Take over entries that were not confirmed for long",
-    ),
+    )
+    .order(WriteOrder::Conditional),
     Command::write(
         "XCLAIM",
         -6,
         FIRST_KEY,
         handler!(xclaim),
         "Take over entries that another consumer has not confirmed",
-    ),
+    )
+    .order(WriteOrder::Conditional),
     Command::write("XGROUP", -2, KEY_AFTER_SUBCOMMAND, handler!(xgroup), "Make, change and remove groups of consumers")
+        .order(WriteOrder::Conditional)
         .events(
             &["xgroup-create", "xgroup-createconsumer", "xgroup-delconsumer", "xgroup-destroy", "xgroup-setid"],
             xgroup_events,

@@ -6,7 +6,7 @@ pub(super) mod groups;
 pub(super) mod reads;
 
 use crate::commands::events::{EventClass, EventOn};
-use crate::commands::row::{Command, FIRST_KEY, Reads, handler};
+use crate::commands::row::{Command, FIRST_KEY, Reads, WriteOrder, handler};
 use crate::commands::split_key;
 use crate::exec::context::Context;
 use crate::exec::mutation::{mutate, query, try_mutate, unexpected_reply};
@@ -24,11 +24,10 @@ use meshwork_core::value::{
 
 pub(super) const COMMANDS: &[Command] =
     &[
-        Command::write("XADD", -5, FIRST_KEY, handler!(xadd), "Add an entry to a stream").reads(Reads::Nothing).event(
-            EventClass::Stream,
-            "xadd",
-            EventOn::NonEmpty,
-        ),
+        Command::write("XADD", -5, FIRST_KEY, handler!(xadd), "Add an entry to a stream")
+            .order(WriteOrder::OptionsAt(2))
+            .reads(Reads::Nothing)
+            .event(EventClass::Stream, "xadd", EventOn::NonEmpty),
         Command::write("XDEL", -3, FIRST_KEY, handler!(xdel), "Remove entries of a stream")
             .reads(Reads::Nothing)
             .event(EventClass::Stream, "xdel", EventOn::NonZero),

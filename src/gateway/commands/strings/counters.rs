@@ -17,18 +17,15 @@ pub(in crate::commands) const COMMANDS: &[Command] =
     &[
         Command::write("DECR", 2, FIRST_KEY, KeyCommand::Counter(decr), "Subtract one from a number")
             .reads(Reads::Nothing)
-            .ordered_as("INCR")
             .event(EventClass::String, "decrby", EventOn::Success),
         Command::write("DECRBY", 3, FIRST_KEY, KeyCommand::Counter(decrby), "Subtract from a number")
             .reads(Reads::Nothing)
-            .ordered_as("INCR")
             .event(EventClass::String, "decrby", EventOn::Success),
         Command::write("INCR", 2, FIRST_KEY, KeyCommand::Counter(incr), "Add one to a number")
             .reads(Reads::Nothing)
             .event(EventClass::String, "incrby", EventOn::Success),
         Command::write("INCRBY", 3, FIRST_KEY, KeyCommand::Counter(incrby), "Add to a number")
             .reads(Reads::Nothing)
-            .ordered_as("INCR")
             .event(EventClass::String, "incrby", EventOn::Success),
         Command::write("INCRBYFLOAT", 3, FIRST_KEY, handler!(incrbyfloat), "Add to a decimal number").event(
             EventClass::String,

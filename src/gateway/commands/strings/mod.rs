@@ -8,7 +8,7 @@ pub(super) mod lcs;
 use crate::commands::events::{EventClass, EventOn, TtlChange};
 use crate::commands::expire::TimeUnit;
 use crate::commands::has_word;
-use crate::commands::row::{ALL_KEYS, Command, FIRST_KEY, KEY_VALUE_PAIRS, KeyCommand, Reads, handler};
+use crate::commands::row::{ALL_KEYS, Command, FIRST_KEY, KEY_VALUE_PAIRS, KeyCommand, Reads, WriteOrder, handler};
 use crate::exec::context::{Change, Context, Expiry};
 use crate::exec::mutation::string;
 use crate::exec::read_batches::{BATCH_KEYS_MAX, Footprint};
@@ -27,53 +27,47 @@ pub(super) const COMMANDS: &[Command] = &[
         "append",
         EventOn::Success,
     ),
-    Command::write("DELIFEQ", 3, FIRST_KEY, handler!(delifeq), "Delete a key that has this value").event(
-        EventClass::Generic,
-        "del",
-        EventOn::NonZero,
-    ),
+    Command::write("DELIFEQ", 3, FIRST_KEY, handler!(delifeq), "Delete a key that has this value")
+        .order(WriteOrder::Conditional)
+        .event(EventClass::Generic, "del", EventOn::NonZero),
     Command::read("GET", 2, FIRST_KEY, KeyCommand::Get, "Return a value"),
-    Command::write("GETDEL", 2, FIRST_KEY, handler!(getdel), "Return a value and delete its key").event(
-        EventClass::Generic,
-        "del",
-        EventOn::NonEmpty,
-    ),
+    Command::write("GETDEL", 2, FIRST_KEY, handler!(getdel), "Return a value and delete its key")
+        .order(WriteOrder::Conditional)
+        .event(EventClass::Generic, "del", EventOn::NonEmpty),
     Command::write("GETEX", -2, FIRST_KEY, handler!(getex), "Return a value and change its expiry")
         .event(EventClass::Generic, "expire", EventOn::NonEmpty)
         .ttl(getex_ttl),
     Command::read("GETRANGE", 4, FIRST_KEY, handler!(getrange), "Return a part of a value"),
-    Command::write("GETSET", 3, FIRST_KEY, handler!(getset), "Return a value and replace it").event(
-        EventClass::String,
-        "set",
-        EventOn::Success,
-    ),
+    Command::write("GETSET", 3, FIRST_KEY, handler!(getset), "Return a value and replace it")
+        .order(WriteOrder::Conditional)
+        .event(EventClass::String, "set", EventOn::Success),
     Command::read("MGET", -2, ALL_KEYS, handler!(mget), "Return several values"),
     Command::write("MSET", -3, KEY_VALUE_PAIRS, handler!(mset), "Set several values, not atomically")
         .reads(Reads::Nothing)
-        .ordered_as("SET")
         .event(EventClass::String, "set", EventOn::Success),
     Command::write("MSETNX", -3, KEY_VALUE_PAIRS, handler!(msetnx), "Set several values if none of the keys exists")
         .atomic()
         .event(EventClass::String, "set", EventOn::NonZero),
     Command::write("PSETEX", 4, FIRST_KEY, handler!(psetex), "Set a value with an expiry in milliseconds")
+        .order(WriteOrder::Set)
         .reads(Reads::Nothing)
-        .ordered_as("SET")
         .event(EventClass::String, "set", EventOn::Success)
         .ttl(|arguments| TimeUnit::Millis.ttl_change(&arguments[1]))
         .simple_if(|arguments| expiring(&arguments[2], TimeUnit::Millis, &arguments[1])),
     Command::write("SET", -3, FIRST_KEY, KeyCommand::Set, "Set a value")
+        .order(WriteOrder::Set)
         .reads(Reads::ByArguments(set_footprint))
         .event(EventClass::String, "set", EventOn::NonEmpty)
         .ttl(set_ttl)
         .simple_if(simple_set),
     Command::write("SETEX", 4, FIRST_KEY, handler!(setex), "Set a value with an expiry in seconds")
+        .order(WriteOrder::Set)
         .reads(Reads::Nothing)
-        .ordered_as("SET")
         .event(EventClass::String, "set", EventOn::Success)
         .ttl(|arguments| TimeUnit::Seconds.ttl_change(&arguments[1]))
         .simple_if(|arguments| expiring(&arguments[2], TimeUnit::Seconds, &arguments[1])),
     Command::write("SETNX", 3, FIRST_KEY, handler!(setnx), "Set a value if there is none")
-        .ordered_as("SET")
+        .order(WriteOrder::Conditional)
         .event(EventClass::String, "set", EventOn::NonZero)
         .simple_if(|arguments| {
             Some(Simple::PutIfAbsent { value: &arguments[1], ttl: Ttl::Default, reply: one_or_zero })

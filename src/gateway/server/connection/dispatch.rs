@@ -63,6 +63,7 @@ impl Connection {
 
     /// As `run`, for commands that the client may send. `only_sequential` is as for `pipeline::run`.
     async fn run_allowed(&mut self, group: &[Request], only_sequential: bool) -> Vec<Reply> {
+        let group = if self.shared.options.orders_all_commands { &group[..1] } else { group };
         let read = self.track_reads(group);
         let is_reported = self.shared.broker.tracking.has_clients() || self.shared.broker.events.are_wanted();
         let no_ops = is_reported.then(NoOps::default);
