@@ -38,11 +38,31 @@ use crate::time::Wall;
 use crate::version::{Hlc, Version};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 /// The `from` of the page of a stream that begins with this entry. The consumer groups follow the last entry.
 pub fn page_from(id: StreamId) -> Vec<u8> {
     entry_name(id)
+}
+
+/// The names of the cursor of one group, or of all groups. A page may begin at the start of such a range.
+pub fn cursor_names(group: Option<&[u8]>) -> Range<Vec<u8>> {
+    group.map_or_else(|| vec![GROUP]..vec![LATE], |group| group_name(group)..[&group_name(group)[..], &[0]].concat())
+}
+
+/// The names of the consumers of a group.
+pub fn consumer_names(group: &[u8]) -> Range<Vec<u8>> {
+    let start = part_name(CONSUMER, group, &[]);
+    // The first byte is `CONSUMER`, so some byte can rise.
+    let mut end = start[..=start.iter().rposition(|byte| *byte < u8::MAX).unwrap_or(0)].to_vec();
+    end.last_mut().into_iter().for_each(|byte| *byte += 1);
+    start..end
+}
+
+/// The names of a group's pending entries in an inclusive range of ids.
+pub fn pending_names(group: &[u8], from: StreamId, to: StreamId) -> Range<Vec<u8>> {
+    part_name(PENDING, group, &from.to_bytes())..part_name(PENDING, group, &[&to.to_bytes()[..], &[0]].concat())
 }
 
 /// The name of the summary.
@@ -370,6 +390,11 @@ impl<'t> Stream<'t> {
     /// The names of its groups.
     pub fn groups(self) -> impl Iterator<Item = &'t [u8]> {
         newest_of(self.under(&[GROUP])).map(|element| &element.name[1..])
+    }
+
+    /// The pending entries of a group in one page of a large stream. The page need not have the group's cursor.
+    pub fn pending(self, group: &'t [u8]) -> Vec<(StreamId, PendingEntry<'t>)> {
+        Group { stream: self, name: group, cursors: Vec::new() }.given().collect()
     }
 
     /// A group; `None`: there is none of this name.

@@ -9,6 +9,7 @@ use crate::resp::reply::Reply;
 use bytes::Bytes;
 use meshwork_core::value::large::{Page, PartQuery, is_large};
 use meshwork_core::value::{Kind, MutationResult, Query, Typed};
+use std::ops::{ControlFlow, Range};
 
 /// The elements of one state of a collection. A list's pages are in its order.
 pub(crate) struct Pages<'a> {
@@ -41,6 +42,25 @@ pub(crate) async fn for_each_page(
             return Ok(());
         }
         from = next;
+        ctx.account.yield_if_due().await;
+    }
+}
+
+/// Passes the pages with a range of names to `each`, until it breaks. The first page has `first` names, and each later
+/// one twice as many. So it reads at most about twice the names that it needs. A page may have names outside the range.
+pub(crate) async fn for_each_page_in(
+    ctx: &Context<'_>,
+    state: &mut State<'_>,
+    (Range { start: mut from, end }, first): (Range<Vec<u8>>, usize),
+    mut each: impl AsyncFnMut(Vec<u8>) -> Result<ControlFlow<()>, Reply>,
+) -> Result<(), Reply> {
+    let mut most = u32::try_from(first).unwrap_or(u32::MAX).max(1);
+    loop {
+        let Page { value, next } = page(state.query(Query::Part(PartQuery::Page { from: &from, most })).await?)?;
+        if each(value).await?.is_break() || next.is_empty() || next >= end {
+            return Ok(());
+        }
+        (from, most) = (next, most.saturating_mul(2));
         ctx.account.yield_if_due().await;
     }
 }

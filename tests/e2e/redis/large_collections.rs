@@ -131,6 +131,46 @@ fn a_stream_keeps_its_entries(cluster: &Cluster) {
     ]);
 }
 
+/// All pending entries of the group `busy` together exceed the memory of one command.
+fn a_few_pending_entries_are_read_without_the_others(cluster: &Cluster) {
+    let (mut client, long_name) = (cluster.connect(0), "c".repeat(8_000));
+    client.expect(&[("XGROUP CREATE tasks busy 0 MKSTREAM", "+OK"), ("XGROUP CREATE tasks idle 0", "+OK")]);
+    for first in (1..=1_000).step_by(50) {
+        let lines: Vec<_> = (first..first + 50).map(|id| format!("XADD tasks {id}-1 f v")).collect();
+        client.pipeline(&lines.iter().map(String::as_str).collect::<Vec<_>>());
+        client.ask(&format!("XREADGROUP GROUP busy {long_name} STREAMS tasks >"));
+    }
+    client.ask("XREADGROUP GROUP idle one COUNT 2 STREAMS tasks >");
+    client.expect(&[("XCLAIM tasks busy other 0 3-1 400-1 401-1 JUSTID", "[3-1 400-1 401-1]")]);
+    for (arguments, ids) in [
+        ("busy - + 2", "1-1 2-1"),
+        ("busy (998-1 + 5", "999-1 1000-1"),
+        ("busy 7 8 5", "7-1 8-1"),
+        ("busy 8 7 5", ""),
+        ("busy - + 0", ""),
+        ("busy - + 2 other", "3-1 400-1"),
+        ("busy IDLE 9999999 - 200 5", ""),
+        ("idle - + 5", "1-1 2-1"),
+    ] {
+        let reply = client.ask(&format!("XPENDING tasks {arguments}"));
+        let found: Vec<_> = reply.split([' ', '[']).filter(|word| word.ends_with("-1")).collect();
+        assert!(reply.starts_with('[') && found.join(" ") == ids, "{arguments}: {reply:.300}");
+    }
+    client.expect(&[
+        ("XPENDING tasks idle", "[:2 1-1 2-1 [[one 2]]]"),
+        ("XPENDING tasks missing - + 5", "-NOGROUP"),
+        ("XINFO CONSUMERS tasks missing", "-NOGROUP"),
+    ]);
+    for (line, words) in [
+        ("XINFO CONSUMERS tasks idle", "[[name one pending :2 "),
+        ("XINFO STREAM tasks", "groups :2 first-entry [1-1 [f v]] last-entry [1000-1 [f v]]"),
+    ] {
+        let reply = client.ask(line);
+        assert!(reply.contains(words), "{line}: {reply:.300}");
+    }
+    client.expect(&[("DEL tasks", ":1")]);
+}
+
 #[test]
 fn collections_outgrow_value_max() {
     checks::run(
@@ -142,6 +182,7 @@ fn collections_outgrow_value_max() {
             ranks_and_long_ranges_are_exact,
             transactions_take_each_job_once,
             a_stream_keeps_its_entries,
+            a_few_pending_entries_are_read_without_the_others,
         ],
     );
 }

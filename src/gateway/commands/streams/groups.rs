@@ -3,24 +3,20 @@
 use crate::commands::events::{EventClass, KeyEvent};
 use crate::commands::row::{Command, FIRST_KEY, KEY_AFTER_SUBCOMMAND, Reads, WriteOrder, handler};
 use crate::commands::split_key;
-use crate::commands::streams::{change, count, end, entry, exactly, id_of, state_of};
+use crate::commands::streams::outline::{Outline, PendingFilter, Wanted, outline};
+use crate::commands::streams::{change, count, end, entry, exactly, id_of};
 use crate::exec::context::Context;
-use crate::exec::mutation::{bytes_of, try_mutate, unexpected_reply};
-use crate::exec::pages::{for_each_page, malformed_page};
-use crate::exec::read_batches::Footprint;
-use crate::exec::snapshot::{State, read_state};
+use crate::exec::mutation::{try_mutate, unexpected_reply};
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 use meshwork_client::ErrorKind;
-use meshwork_core::value::large::assemble;
 use meshwork_core::{
     time::Wall,
     value::{
-        Kind, MutationOp, MutationResult, Query, Stream, StreamChange, StreamId, Typed,
-        large::is_large,
-        stream::{Claim, Consumer, Extent, Group, GroupChange, PendingEntry, Refusal, StreamQuery, Which, page_from},
+        Kind, MutationOp, MutationResult, StreamChange, StreamId,
+        stream::{Claim, Consumer, Extent, Group, GroupChange, PendingEntry, Refusal, Which},
     },
 };
 use std::collections::BTreeMap;
@@ -292,68 +288,6 @@ fn help(lines: &[&'static str]) -> Reply {
     Reply::Array(lines.iter().map(|line| Reply::Simple(line)).collect())
 }
 
-/// A stream with its groups. A large one has only some of its entries here, so its counts come from its owner.
-#[derive(Clone, Copy)]
-struct Outline<'t> {
-    stream: Stream<'t>,
-    length: u64,
-    /// The number of undelivered entries by group, if the stream is large.
-    waiting: &'t BTreeMap<Vec<u8>, u64>,
-}
-
-/// The elements, the length and the backlogs for the `Outline` of a large stream.
-async fn large_outline(
-    ctx: &Context<'_>,
-    mut stream: State<'_>,
-    entries: usize,
-) -> Result<(Bytes, Option<u64>, BTreeMap<Vec<u8>, u64>), Reply> {
-    let last = StreamQuery::Entries { from: StreamId::ZERO, to: StreamId::MAX, down: true, most: 1 };
-    let last = match stream.query(Query::Stream(last)).await? {
-        MutationResult::Taken(parts) => parts.first().and_then(|id| StreamId::of(id)).unwrap_or(StreamId::MAX),
-        other => return Err(unexpected_reply(&other)),
-    };
-    let mut pages = Vec::new();
-    // The first name is the summary.
-    let mut charge = ctx.account.charge();
-    let mut keep = async |page: Vec<u8>| {
-        charge.add(page.len() * Footprint::Collection as usize).await?;
-        pages.push(page);
-        Ok(())
-    };
-    for_each_page(ctx, &mut stream, (Vec::new(), entries.saturating_add(1)), &mut keep).await?;
-    for_each_page(ctx, &mut stream, (page_from(last), usize::MAX), &mut keep).await?;
-    let (value, mut waiting) = (Bytes::from(assemble(&pages).ok_or_else(malformed_page)?), BTreeMap::new());
-    let length = state_of(stream.query(Query::Stream(StreamQuery::State { group: None })).await?)?.map(|it| it.length);
-    let groups: Vec<Vec<u8>> =
-        Typed::decode(&value).iter().filter_map(Stream::new).flat_map(Stream::groups).map(<[u8]>::to_vec).collect();
-    for group in groups {
-        let state = state_of(stream.query(Query::Stream(StreamQuery::State { group: Some(&group) })).await?)?;
-        waiting.insert(group, state.and_then(|state| state.waiting).unwrap_or_default());
-    }
-    Ok((value, length, waiting))
-}
-
-/// Reads a stream for queries about its groups: at least its first `entries` entries, its last one, and all groups.
-async fn outline<T>(
-    ctx: &Context<'_>,
-    key: &Bytes,
-    entries: usize,
-    read: impl FnOnce(Option<Outline<'_>>) -> Result<T, Reply>,
-) -> Result<T, Reply> {
-    let Some(mut value) = bytes_of(ctx, key).await? else { return read(None) };
-    if Kind::of_value(&value) != Some(Kind::Stream) {
-        return Err(errors::wrong_type());
-    }
-    let (mut length, mut waiting) = (None, BTreeMap::new());
-    if is_large(&value) {
-        let parts = async |state: State<'_>| large_outline(ctx, state, entries).await;
-        (value, length, waiting) = Box::pin(read_state(ctx, key, (Kind::Stream, &value), parts)).await?;
-    }
-    let typed = Typed::decode(&value).filter(|typed| !typed.is_empty());
-    let stream = typed.as_ref().and_then(Stream::new);
-    read(stream.map(|stream| Outline { stream, length: length.unwrap_or(stream.len() as u64), waiting: &waiting }))
-}
-
 /// `XPENDING key group [[IDLE min-idle] start end count [consumer]]`
 async fn xpending(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, arguments) = split_key(arguments);
@@ -364,24 +298,20 @@ async fn xpending(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply
         }
         rest => (0, rest),
     };
-    let range = match rest {
+    let now = now(ctx);
+    let filter = match rest {
         [] if arguments.len() == 1 => None,
         [from, to, count] | [from, to, count, _] => {
-            let count = number(count).ok_or_else(errors::not_an_integer)?;
-            Some((end(from, true)?, end(to, false)?, usize::try_from(count).unwrap_or(0)))
+            let count = usize::try_from(number(count).ok_or_else(errors::not_an_integer)?).unwrap_or(0);
+            let consumer = rest.get(3).map(|name| &name[..]);
+            Some(PendingFilter { from: end(from, true)?, to: end(to, false)?, count, consumer, idle: least, now })
         }
         _ => return Err(errors::syntax()),
     };
-    let (only, now) = (rest.get(3), now(ctx));
-    outline(ctx, key, 0, |found| {
+    outline(ctx, key, filter.map_or(Wanted::Group(name), |filter| Wanted::Pending(name, filter)), |found| {
         let group = found.and_then(|found| found.stream.group(name)).ok_or_else(|| no_group(key, name))?;
-        let Some((from, to, count)) = range else { return Ok(summary(&group)) };
-        let is_asked = |(id, given): &(StreamId, PendingEntry<'_>)| {
-            (from..=to).contains(id)
-                && only.is_none_or(|only| *given.consumer == **only)
-                && i64::try_from(now.saturating_sub(given.at.0)).unwrap_or(i64::MAX) >= least
-        };
-        let shown = group.given().filter(is_asked).take(count).map(|(id, given)| {
+        let Some(filter) = filter else { return Ok(summary(&group)) };
+        let shown = group.given().filter(|it| filter.matches(it)).take(filter.count).map(|(id, given)| {
             let consumer = Reply::Bulk(Bytes::copy_from_slice(given.consumer));
             Reply::Array(vec![
                 id_of(id),
@@ -429,7 +359,7 @@ async fn xinfo(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
             "GROUPS <key>",
             "STREAM <key> [FULL [COUNT <count>]]",
         ])),
-        (b"STREAM", [key]) => outline(ctx, key, 1, |found| Ok(about(found.ok_or_else(no_key)?))).await,
+        (b"STREAM", [key]) => outline(ctx, key, Wanted::Ends, |found| Ok(about(found.ok_or_else(no_key)?))).await,
         (b"STREAM", [key, full, options @ ..]) if full.eq_ignore_ascii_case(b"FULL") => {
             let most = match options {
                 [] => INFO_COUNT,
@@ -440,10 +370,11 @@ async fn xinfo(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
                 },
                 _ => return Err(errors::syntax()),
             };
-            outline(ctx, key, most.max(1), |found| Ok(all_about(found.ok_or_else(no_key)?, most))).await
+            let wanted = Wanted::AllGroups { entries: most.max(1) };
+            outline(ctx, key, wanted, |found| Ok(all_about(found.ok_or_else(no_key)?, most))).await
         }
         (b"GROUPS", [key]) => {
-            outline(ctx, key, 1, |found| {
+            outline(ctx, key, Wanted::AllGroups { entries: 1 }, |found| {
                 let found @ Outline { stream, .. } = found.ok_or_else(no_key)?;
                 let groups = stream.groups().filter_map(|name| Some((name, stream.group(name)?)));
                 Ok(Reply::Array(groups.map(|(name, group)| map(about_group(found, name, &group))).collect()))
@@ -453,7 +384,7 @@ async fn xinfo(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
         (b"CONSUMERS", [key, name]) => {
             let now = now(ctx);
             let idle = |since: Wall| Reply::number(now.saturating_sub(since.0));
-            outline(ctx, key, 0, |found| {
+            outline(ctx, key, Wanted::Group(name), |found| {
                 let group = found.ok_or_else(no_key)?.stream.group(name).ok_or_else(|| no_group_of(key, name))?;
                 let pending = counts(&group);
                 let one = |(name, consumer): (&[u8], Consumer)| {

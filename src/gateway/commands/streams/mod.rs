@@ -3,6 +3,7 @@
 //! `groups` has the commands on consumer groups, and `reads` has the reads that may block.
 
 pub(super) mod groups;
+mod outline;
 pub(super) mod reads;
 
 use crate::commands::events::{EventClass, EventOn};
