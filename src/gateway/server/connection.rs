@@ -319,7 +319,10 @@ impl Connection {
                 break;
             }
             if self.buffers.kept.commands() >= SMALL {
-                Box::pin(self.admit_transaction()).await;
+                tokio::select! {
+                    () = Box::pin(self.admit_transaction()) => {}
+                    () = &mut ended => break,
+                }
             }
         }
         stream.shutdown().await

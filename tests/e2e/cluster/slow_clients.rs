@@ -7,14 +7,14 @@ use crate::support::{
     mesh::{Mesh, Plan},
     raw::{self, RawClient},
     resp::{self, Client},
-    wait::{LIMIT, run_steps, wait_for},
+    wait::{LIMIT, run_steps, wait_for, wait_until},
 };
 use bytes::BytesMut;
 use meshwork_core::wire::client::Op;
 use std::{
     io::Write,
     net::{Ipv4Addr, TcpStream},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 const CLIENTS: usize = 200;
@@ -93,6 +93,27 @@ fn many_large_transactions_at_once_all_commit() {
             scope.spawn(|| {
                 let replies = Client::connect(resp::port(&mesh.nodes[0])).try_pipeline(&lines).unwrap();
                 assert!(replies[21].starts_with("[+OK") || resp::is_late(&replies[21]), "{}", replies[21]);
+            });
+        }
+    });
+}
+
+/// Together they have five eighths of the node's memory, and none ends in the first two seconds.
+#[test]
+fn many_large_transactions_that_arrive_slowly_all_commit() {
+    let (mesh, _) = start();
+    let (set, begun) = (format!("SET k {}", "x".repeat(20_000)), Instant::now());
+    std::thread::scope(|scope| {
+        for _ in 0..40 {
+            scope.spawn(|| {
+                let mut client = Client::connect(resp::port(&mesh.nodes[0]));
+                client.ask("MULTI");
+                for command in 0..50 {
+                    wait_until("the command's time", || begun.elapsed() >= Duration::from_millis(50) * command);
+                    assert_eq!(client.ask(&set), "+QUEUED");
+                }
+                let reply = client.ask("EXEC");
+                assert!(reply.starts_with("[+OK") || resp::is_late(&reply), "{reply}");
             });
         }
     });

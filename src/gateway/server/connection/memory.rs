@@ -11,6 +11,9 @@ use std::time::Duration;
 
 /// How often a connection that holds memory checks whether its client has stalled.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// The longest first pause of a transaction that others wait for. The node finds a stalled client only after it has
+/// read all its commands, so the pauses of hundreds of them add up.
+const FIRST_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The memory that a blocked command needs for each key beside its bytes: a future, and a place in a queue.
 const BLOCKED_KEY_BYTES: usize = 512;
 
@@ -47,9 +50,7 @@ impl Connection {
 
     /// Waits until an open transaction may grow further, or discards it.
     pub(super) async fn admit_transaction(&mut self) {
-        if !self.buffers.kept.may_not_queue() {
-            self.buffers.kept.wait_for_turn().await;
-        } else {
+        if !self.buffers.kept.admit().await {
             self.discard_transaction();
         }
     }
@@ -59,13 +60,19 @@ impl Connection {
         tracing::warn!(%peer, "the transaction of a Redis client was discarded: memory for queued commands is short");
         self.queue.iter_mut().for_each(Queue::discard);
         (self.watches, self.is_discarded) = (Watches::default(), true);
-        self.buffers.kept.end_turn();
         self.buffers.kept.set_commands(0);
     }
 
     /// The client has sent nothing for this long. Returns `false` if the connection must close.
     pub(super) fn on_silence(&mut self, silence: Duration) -> bool {
-        self.buffers.kept.end_turn();
+        let kept = &mut self.buffers.kept;
+        if silence == CHECK_EVERY {
+            kept.on_pause();
+        }
+        if kept.holds_up_others() && silence >= if kept.has_resumed() { STUCK_AFTER } else { FIRST_PAUSE_MAX } {
+            self.discard_transaction();
+            return true;
+        }
         if silence < STUCK_AFTER {
             return true;
         }
