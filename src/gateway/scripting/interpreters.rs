@@ -5,10 +5,11 @@
 //! rolls its changes back, and runs it again in a later tier.
 
 use super::running::{RunningScript, RunningScripts};
+use super::start_gate::StartGate;
 use super::worker::{Order, Request, ScriptRun, Worker};
 use crate::exec::rights::Rights;
 use bytes::Bytes;
-use meshwork_lua::{Aborted, MemoryLimits, Stop};
+use meshwork_lua::{Aborted, CHECKPOINT_INTERVAL, MemoryLimits, Stop};
 use std::{
     cell::RefCell,
     collections::VecDeque,
@@ -182,11 +183,12 @@ pub(crate) struct Interpreters {
     idle: [RefCell<VecDeque<(Worker, Instant)>>; 2],
     /// Long scripts queue here between their slices, so that other clients wait for one slice and not for all.
     turn: Mutex<()>,
+    starts: StartGate,
 }
 
 impl Interpreters {
     pub(crate) fn new(slots: Arc<ScriptSlots>) -> Self {
-        Self { slots, idle: Default::default(), turn: Mutex::new(()) }
+        Self { slots, idle: Default::default(), turn: Mutex::new(()), starts: StartGate::default() }
     }
 
     /// Runs a script. Its commands run on this thread.
@@ -201,6 +203,8 @@ impl Interpreters {
         let mut drive = Drive { interpreters: self, tier, run, supervision, slot: None };
         if tier != Tier::Short {
             Box::pin(drive.wait_for_slot(if is_small { &self.slots.small } else { &self.slots.large })).await?;
+        } else if self.starts.is_closed() {
+            drive.supervision.wait_for(Box::pin(self.starts.pass()).as_mut()).await;
         }
         let mut worker = self.worker(tier).map_err(|_| Halt::NoWorker)?;
         let reply_max = if is_small { reply_max.min(SMALL_MEMORY) } else { reply_max };
@@ -209,6 +213,10 @@ impl Interpreters {
             let answer = match (worker.resume(order).await.ok_or(Halt::NoWorker)?, halt) {
                 (Request::Done(done), _) => break done,
                 // The worker frees the memory of the script.
+                (_, Some(halt)) if drive.slot.is_none() => {
+                    self.starts.close_for_a_turn().await;
+                    Err(halt)
+                }
                 (_, Some(halt)) => {
                     self.take_turn().await;
                     Err(halt)
@@ -223,6 +231,10 @@ impl Interpreters {
             let mut idle = self.idle[usize::from(tier == Tier::Direct)].borrow_mut();
             while idle.pop_front_if(|(_, since)| since.elapsed() > IDLE_MAX).is_some() {}
             idle.push_back((worker, Instant::now()));
+        }
+        // A script without a slot has not given up the thread yet.
+        if done.is_err() && drive.slot.is_none() && drive.supervision.run_time() >= CHECKPOINT_INTERVAL {
+            drive.supervision.wait_for(Box::pin(self.starts.close_for_a_turn()).as_mut()).await;
         }
         done.map_err(|stop| match (stop, tier) {
             (Stop::Aborted, _) => halt.unwrap_or(Halt::NoWorker),
@@ -306,9 +318,69 @@ impl<'a> Drive<'a, '_> {
             if work > UNINTERRUPTED_TIME {
                 return Err(Halt::Outgrew(if self.tier.is_small() { Tier::Direct } else { Tier::Thread }));
             }
+            let is_first_slice = self.slot.is_none();
             self.take_slot()?;
+            if is_first_slice {
+                self.supervision.wait_for(pin!(self.interpreters.starts.close_for_a_turn())).await;
+            }
             self.supervision.wait_for(pin!(self.interpreters.take_turn())).await;
         }
         Ok(Order::Continue)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exec::scheduler;
+    use meshwork_lua::Script;
+    use std::{cell::Cell, rc::Rc};
+
+    /// Counts the commands of scripts.
+    struct Counter(Rc<Cell<usize>>);
+
+    impl Commands for Counter {
+        async fn call(&mut self, _: Vec<Bytes>, _: bool) -> Result<Bytes, Aborted> {
+            self.0.set(self.0.get() + 1);
+            Ok(Bytes::from_static(b"+PONG\r\n"))
+        }
+
+        fn may_call(&self, _: &[Bytes]) -> Option<bool> {
+            Some(true)
+        }
+
+        fn may_repeat(&self) -> bool {
+            true
+        }
+    }
+
+    #[tokio::test]
+    async fn another_client_runs_between_the_first_slices_of_slow_scripts() {
+        const SCRIPTS: usize = 50;
+        let slots = Arc::new(ScriptSlots::new(0));
+        let _taken = slots.small.acquire_many(SMALL_SLOTS.try_into().unwrap()).await.unwrap();
+        let interpreters = Rc::new(Interpreters::new(slots.clone()));
+        let script = Arc::new(Script::compile(b"redis.call('PING') while true do end").unwrap());
+        let run = Arc::new(ScriptRun { script, function: None, keys: vec![], arguments: vec![], resp3: false });
+        let (started, ended) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
+        let other_client = async move {
+            for _ in 0..SCRIPTS {
+                let (interpreters, run, ended) = (interpreters.clone(), run.clone(), ended.clone());
+                let mut commands = Counter(started.clone());
+                scheduler::spawn(async move {
+                    let rights = Rights::default();
+                    let mut supervision = Supervision::new(&rights, Duration::from_secs(600));
+                    let halted = interpreters.run(Tier::Short, (&run, 1 << 10), &mut supervision, &mut commands).await;
+                    assert!(halted == Err(Halt::Outgrew(Tier::Small)));
+                    ended.set(ended.get() + 1);
+                });
+            }
+            while ended.get() < SCRIPTS {
+                let before = started.get();
+                yield_now().await;
+                assert!(started.get() - before <= 3, "{} scripts started in a row", started.get() - before);
+            }
+        };
+        scheduler::run(other_client, drop).await;
     }
 }

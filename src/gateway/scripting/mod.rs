@@ -3,7 +3,7 @@
 //!
 //! - `cache`, `functions`, `catalog`: scripts and libraries by name. `stores` has their namespaces.
 //! - `compiler`: compiles long texts on other threads.
-//! - `interpreters`, `worker`, `running`: run a script, and stop it.
+//! - `interpreters`, `worker`, `running`: run a script, and stop it. `start_gate` spaces the starts of slow ones.
 
 pub(crate) mod cache;
 pub(crate) mod catalog;
@@ -11,6 +11,7 @@ pub(crate) mod compiler;
 pub(crate) mod functions;
 pub(crate) mod interpreters;
 pub(crate) mod running;
+mod start_gate;
 pub(crate) mod stores;
 pub(crate) mod worker;
 
