@@ -8,6 +8,7 @@ use std::sync::{
     Mutex, MutexGuard, PoisonError,
     atomic::{AtomicBool, AtomicUsize, Ordering},
 };
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// Most bytes of clients' frames waiting for one thread.
@@ -18,6 +19,9 @@ pub(crate) trait Weighted {
     /// Its size in bytes. A message of weight zero is always accepted.
     fn weight(&self) -> usize;
 }
+
+/// A reader that never has to wait yields after this time.
+const TIME_SLICE: Duration = Duration::from_micros(500);
 
 /// The queued messages of one thread.
 #[derive(Debug)]
@@ -76,6 +80,17 @@ impl<T: Weighted> Mailbox<T> {
     /// Waits until there is a message. Safe to cancel.
     pub(crate) async fn arrived(&self) {
         self.wake.notified().await;
+    }
+
+    /// Lets the thread's other tasks run if the reader has found new messages for `TIME_SLICE` without a wait. A shard
+    /// that answers its own messages, as in the replay of a long effect, would otherwise not read its sockets.
+    pub(crate) async fn yield_if_busy(&self, busy_since: &mut Option<Instant>) {
+        if self.lock().is_empty() {
+            *busy_since = None;
+        } else if busy_since.get_or_insert_with(Instant::now).elapsed() >= TIME_SLICE {
+            tokio::task::yield_now().await;
+            *busy_since = Some(Instant::now());
+        }
     }
 
     /// Swaps all messages into the empty `into`, so that both buffers are reused.
@@ -170,5 +185,21 @@ mod tests {
         });
         senders.into_iter().for_each(|sender| sender.join().unwrap());
         assert_eq!(seen, 4000);
+    }
+
+    #[test]
+    fn a_reader_that_sends_to_itself_lets_other_tasks_run() {
+        let (mailbox, runtime) = (Mailbox::new(10), tokio::runtime::Builder::new_current_thread().build().unwrap());
+        runtime.block_on(async {
+            let (other, begun, mut busy_since) = (tokio::spawn(async {}), Instant::now(), None);
+            mailbox.send(WorkerMessage(1)).unwrap();
+            while !other.is_finished() {
+                assert!(begun.elapsed() < Duration::from_secs(60), "the other task has not run");
+                mailbox.arrived().await;
+                mailbox.take(&mut Vec::new());
+                mailbox.send(WorkerMessage(1)).unwrap();
+                mailbox.yield_if_busy(&mut busy_since).await;
+            }
+        });
     }
 }

@@ -555,8 +555,9 @@ pub(crate) async fn run_mailbox(worker_ref: WorkerRef) {
         let worker = worker_ref.borrow();
         (worker.shared().clone(), usize::from(worker.out.shard))
     };
-    let mut messages = Vec::new();
+    let (mut messages, mut busy_since) = (Vec::new(), None);
     loop {
+        shared.mailboxes[number].yield_if_busy(&mut busy_since).await;
         shared.mailboxes[number].arrived().await;
         shared.mailboxes[number].take(&mut messages);
         let mut left = messages.drain(..);
