@@ -4,6 +4,7 @@
 //! listener then uses these settings in place of its usual ones. The mark grants nothing: it only selects the verifier.
 //! The verifiers of `tls` never learn another region's authority, so its certificates cannot open any other link.
 
+mod congestion;
 pub mod invitation;
 
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
     refusal::{RefusalReason, TlsRefusal},
     tls::{self, NodeVerifier},
 };
-use quinn::{ConnectionId, ConnectionIdGenerator, TransportConfig, congestion::CubicConfig};
+use quinn::{ConnectionId, ConnectionIdGenerator, TransportConfig};
 use quinn_proto::RandomConnectionIdGenerator;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
@@ -99,8 +100,7 @@ pub(crate) fn transport(options: &TransportOptions, incoming_streams: u8, window
     let mut config = options.quinn_settings(incoming_streams);
     config
         .initial_rtt(FIRST_ROUND_TRIP)
-        // It starts with ten packets (RFC 9002 §7.2). The large `initial_window` suits only a data centre.
-        .congestion_controller_factory(Arc::new(CubicConfig::default()))
+        .congestion_controller_factory(Arc::new(congestion::LossTolerance))
         .stream_receive_window(window.into())
         .receive_window(window.into())
         .send_window(window.into())

@@ -178,6 +178,8 @@ pub struct Link {
     pub silent_ms: u64,
     /// The round-trip time, with the time in queues; zero before the first answer.
     pub round_trip_ms: u64,
+    /// The recently lost packets of the worst link, in parts per million.
+    pub packet_loss_ppm: u64,
     /// Its clock minus this region's.
     pub clock_offset_ms: i64,
     /// The age of the oldest write that it has not confirmed.
@@ -208,6 +210,12 @@ pub struct Link {
     pub namespaces: Vec<LinkedNamespace>,
 }
 
+/// A packet loss in parts per million, as `1.5 %`; `None` below 0.1 %.
+#[must_use]
+pub fn loss_words(ppm: u64) -> Option<String> {
+    (ppm >= 1_000).then(|| format!("{}.{} %", ppm / 10_000, ppm / 1_000 % 10))
+}
+
 impl Link {
     fn of(region: &Region, status: RegionStatus) -> Self {
         let is_new = status.round_trip_ms == 0;
@@ -228,6 +236,7 @@ impl Link {
             link_error: status.link_error,
             silent_ms: status.silent_ms,
             round_trip_ms: status.round_trip_ms,
+            packet_loss_ppm: status.packet_loss_ppm,
             clock_offset_ms: status.clock_offset_ms,
             lag_ms: status.lag_ms,
             backlog_keys: status.backlog_keys,

@@ -10,7 +10,7 @@ use crate::output::{self, Output};
 use crate::{connect, context, dry_run, units};
 use clap::{Args, Subcommand};
 use meshwork_admin::manage::{changes::Changed, regions, relink};
-use meshwork_admin::monitor::regions::{self as links, Link, Refusal, Regions, State, lag_words};
+use meshwork_admin::monitor::regions::{self as links, Link, Refusal, Regions, State, lag_words, loss_words};
 use meshwork_admin::rpc;
 use meshwork_transport::{Identity, TlsFiles, region::RegionTrust};
 use std::path::PathBuf;
@@ -212,7 +212,11 @@ fn links_table(links: &[Link], is_wide: bool) -> String {
             link.state.words().to_owned(),
             lag_words(link.lag_ms),
             link.backlog_words(),
-            if answers { format!("{} ms", link.round_trip_ms) } else { String::new() },
+            match loss_words(link.packet_loss_ppm) {
+                _ if !answers => String::new(),
+                Some(loss) => format!("{} ms, {loss} loss", link.round_trip_ms),
+                None => format!("{} ms", link.round_trip_ms),
+            },
         ];
         if is_wide {
             row.extend([

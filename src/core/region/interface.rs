@@ -31,6 +31,9 @@ pub enum RegionInput<'a> {
         /// The frame.
         frame: &'a [u8],
     },
+    /// The region has acknowledged more bytes of the outgoing link's frames. The driver reports this about twice a
+    /// second, so that the shard does not take a long frame for silence.
+    Progress(RegionId),
     /// The outgoing link has ended, or could not be opened. The driver dials again at the next `Send`.
     Lost(RegionId),
 }
@@ -226,7 +229,7 @@ pub struct FlushRetirement {
 pub struct RegionStatus {
     /// The region's name.
     pub name: String,
-    /// The time since its last answer, or since the link was added.
+    /// The time since its last answer, or since the link was added. An acknowledged part of a long frame is an answer.
     pub silent_ms: u64,
     /// The time since its last heartbeat on an incoming link, or since the link was added. `None`: an older version
     /// does not report it.
@@ -237,6 +240,8 @@ pub struct RegionStatus {
     pub link_error: Option<String>,
     /// The smoothed round trip time, with the time in queues; zero before the first answer.
     pub round_trip_ms: u64,
+    /// The recently lost packets of the outgoing link, in parts per million. The driver fills this in.
+    pub packet_loss_ppm: u64,
     /// Its clock minus this region's.
     pub clock_offset_ms: i64,
     /// The largest lag of its namespaces.
@@ -288,6 +293,7 @@ impl RegionStatus {
         self.is_outdated |= other.is_outdated;
         self.link_error = self.link_error.take().or_else(|| other.link_error.clone());
         self.round_trip_ms = self.round_trip_ms.max(other.round_trip_ms);
+        self.packet_loss_ppm = self.packet_loss_ppm.max(other.packet_loss_ppm);
         if other.clock_offset_ms.unsigned_abs() > self.clock_offset_ms.unsigned_abs() {
             self.clock_offset_ms = other.clock_offset_ms;
         }

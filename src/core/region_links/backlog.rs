@@ -267,6 +267,13 @@ impl Backlog {
         self.queues.set_turn(hash, item, item.turn.map_or(turn, |before| before.min(turn)));
     }
 
+    /// Makes the next step of an item in a batch an offer. Returns `false` if it is queued or gone.
+    pub(super) fn offer_again(&mut self, hash: KeyHash) -> bool {
+        let Some(item) = self.items.get_mut(&hash).filter(|item| item.is_in_batch()) else { return false };
+        item.step = item.step.min(Step::Offer);
+        true
+    }
+
     /// The region has answered `Later` for an item. Returns whether this cause is new for it.
     pub(super) fn defer(&mut self, hash: KeyHash, cause: Option<RefusalCause>) -> bool {
         self.items.get_mut(&hash).is_some_and(|item| set_deferred(&mut self.deferred, item, Some(cause)))

@@ -4,7 +4,7 @@
 //! one message.
 
 use super::{Host, STANDBY, owners};
-use crate::id::NamespaceId;
+use crate::id::{KeyHash, NamespaceId};
 use crate::origin::PeerShard;
 use crate::region::RegionId;
 use crate::time::{Mono, Wall};
@@ -32,16 +32,30 @@ pub(super) struct Confirmations {
     is_late: bool,
 }
 
+/// The shards of the other live owners of a key.
+fn other_owners(host: &dyn Host, namespace: NamespaceId, hash: KeyHash) -> impl Iterator<Item = PeerShard> {
+    let (view, partition) = (host.view(), hash.partition(host.config().partitions));
+    let copies = host.rules(namespace).map_or(0, |rules| rules.n);
+    owners::all(view, partition, copies)
+        .filter(move |member| owners::is_up(view, *member) && !owners::is_me(view, *member))
+        .map(move |member| owners::shard_of(view, member, partition))
+}
+
 impl Confirmations {
     /// Queues a confirmation for the other live owners of its key.
     pub(super) fn push(&mut self, host: &dyn Host, namespace: NamespaceId, confirmation: Confirmation) {
-        let (view, partition) = (host.view(), confirmation.hash.partition(host.config().partitions));
-        let copies = host.rules(namespace).map_or(0, |rules| rules.n);
-        for member in owners::all(view, partition, copies) {
-            if owners::is_up(view, member) && !owners::is_me(view, member) {
-                confirmation.push_to(self.lists.entry(owners::shard_of(view, member, partition)).or_default());
-                self.due.get_or_insert(host.now() + WAIT);
-            }
+        for owner in other_owners(host, namespace, confirmation.hash) {
+            confirmation.push_to(self.lists.entry(owner).or_default());
+            self.due.get_or_insert(host.now() + WAIT);
+        }
+    }
+
+    /// Tells the other live owners of a key that this one is still sending it, so that they keep waiting.
+    pub(super) fn hold_back(&mut self, host: &dyn Host, namespace: NamespaceId, hash: KeyHash) {
+        for owner in other_owners(host, namespace, hash) {
+            self.lists.entry(owner).or_default();
+            self.due.get_or_insert(host.now() + WAIT);
+            self.is_late = true;
         }
     }
 

@@ -11,6 +11,7 @@
 //! - The verdict names a cause if the owners reject an entry, or confirm a live value that none of them stores.
 
 use super::flushes::Gate;
+use super::late_values::LateValues;
 use super::{Host, owners};
 use crate::id::{KeyHash, NamespaceId, NodeId};
 use crate::limits::{CLOCK_FENCE, CLOCK_OFFSET_MAX, KEY_BYTES_MAX, MESSAGE_AGE_MAX, VALUE_BYTES_MAX, WRITE_TIMEOUT};
@@ -158,6 +159,7 @@ pub(super) struct Importer {
     /// For each region, the batches that wait until this clock has reached their versions. They keep their order.
     early: BTreeMap<RegionId, VecDeque<EarlyBatch>>,
     routes: BTreeMap<(KeyHash, RegionId), Route>,
+    late: LateValues,
     bytes: u64,
     imported: BTreeMap<RegionId, u64>,
     refusals: BTreeMap<(RegionId, NamespaceId), Recent>,
@@ -181,7 +183,7 @@ impl Importer {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes + (self.routes.len() * 2 * size_of::<Route>()) as u64
+        self.bytes + self.late.bytes() + (self.routes.len() * 2 * size_of::<Route>()) as u64
     }
 
     /// The number of keys that imports from a region have changed.
@@ -227,9 +229,22 @@ impl Importer {
         fits
     }
 
+    /// Late values have a share of the memory of their own, so that they leave room for their offers.
+    fn keep_late_values(&mut self, host: &mut dyn Host, arrival: &Arrival, items: &[BatchItem<'_>]) {
+        for item in items.iter().filter(|item| LateValues::is_worth_keeping(item)) {
+            let (kept, bytes) = (self.late.bytes(), item.entry.body.len() as u64);
+            if (kept == 0 || kept + bytes <= host.config().memory / MEMORY_SHARE) && host.make_room(bytes) {
+                self.late.keep(host.now(), (arrival.link, arrival.namespace), item);
+            }
+        }
+    }
+
     fn begin(&mut self, host: &mut dyn Host, arrival: Arrival, items: &[u8]) {
         let (wall, view) = (host.wall(), Arc::clone(host.view()));
         let items: Vec<_> = arrival.encoding.each(items).take(1 << ITEM_BITS).collect();
+        if arrival.echo + MESSAGE_AGE_MAX < wall {
+            self.keep_late_values(host, &arrival, &items);
+        }
         let bytes = items.iter().map(|item| TALLY_BYTES + item.key.len() as u64).sum();
         let rules =
             host.rules(arrival.namespace).filter(|_| arrival.echo + MESSAGE_AGE_MAX >= wall && view.ring.is_some());
@@ -238,7 +253,10 @@ impl Importer {
         let (header, first_id) = (host.header(), IMPORT_IDS | self.last_number << ITEM_BITS);
         let mut causes = Vec::with_capacity(items.len());
         let mut tallies = Vec::with_capacity(items.len());
-        for (id, BatchItem { form, key, entry, is_lone }) in (first_id..).zip(items) {
+        for (id, item @ BatchItem { form, key, entry, is_lone }) in (first_id..).zip(items) {
+            let late = self.late.take((arrival.link, arrival.namespace), &item);
+            let (form, entry) =
+                (if late.is_some() { ImportForm::Entry } else { form }, entry.with_value(late.as_deref()));
             let key = KeyRef { namespace: arrival.namespace, hash: host.hash(arrival.namespace, key), key };
             let partition = key.hash.partition(host.config().partitions);
             let unmarked = host.without_retired_marks(key.namespace, entry.value());
@@ -330,8 +348,9 @@ impl Importer {
         }
     }
 
-    /// Drops the routes that are no longer used, and old refusals.
+    /// Drops the routes that are no longer used, old refusals, and old late values.
     pub(super) fn expire(&mut self, now: Mono) {
+        self.late.expire(now);
         self.refusals.retain(|_, recent| recent.causes(now).next().is_some());
         self.routes.retain(|_, route| route.until > now);
     }

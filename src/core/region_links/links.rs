@@ -320,6 +320,9 @@ impl Links {
             RegionInput::Answer { region, frame } => {
                 RegionFrame::decode(frame).into_iter().for_each(|frame| self.on_answer(host, region, frame));
             }
+            RegionInput::Progress(region) => {
+                self.senders.get_mut(&region).into_iter().for_each(|sender| sender.on_progress(host));
+            }
             RegionInput::Lost(region) => {
                 self.senders.get_mut(&region).into_iter().for_each(|it| it.on_lost(host.now()))
             }
@@ -380,12 +383,15 @@ impl Links {
             }
             RegionFrame::Unready => sender.redial(host),
             RegionFrame::Pull(frame) => {
-                let Some(pull @ PeerMessage::Pull { key, .. }) = nested(frame) else { return };
+                let Some(pull @ PeerMessage::Pull { key, id, round, question, .. }) = nested(frame) else { return };
+                // An empty question ends the pull.
+                let is_repeated = !question.is_empty() && sender.transit.has_answer_to((key.hash, id, round));
                 if let Some(lane) = sender.lanes.get(&key.namespace).filter(|lane| lane.mode == SendMode::Values)
+                    && !is_repeated
                     && let marks = lane.flushes(host.view()).local_marks()
                     && let Some(pulled) = host.answer_pull(region, marks, &pull)
                 {
-                    sender.send(host, &RegionFrame::Pulled(&pulled));
+                    sender.send_pulled(host, (key.hash, id, round), &pulled);
                 }
             }
             RegionFrame::Heartbeat { .. } | RegionFrame::Batch { .. } | RegionFrame::Pulled(_) => {}

@@ -5,8 +5,8 @@
 //!
 //! - `links`: the state of one shard, and its entry points
 //! - `lane`, `backlog`, `full_sync`, `confirmations`: one namespace on one link
-//! - `sender`, `window`: the outgoing link
-//! - `importer`: the incoming links
+//! - `sender`, `window`, `transit`: the outgoing link
+//! - `importer`, `late_values`: the incoming links
 //! - `catch_up`: whether another region is still filling this one
 //! - `fetch`: the backlog of a new owner
 //! - `flushes`, `retiring`: the flushes that cross a link, and those that stay local
@@ -21,10 +21,12 @@ mod flushes;
 mod full_sync;
 mod importer;
 mod lane;
+mod late_values;
 mod links;
 mod owners;
 mod retiring;
 mod sender;
+mod transit;
 mod window;
 
 pub(crate) use flushes::LocalMarks;
@@ -47,6 +49,9 @@ use std::time::Duration;
 
 /// The other owners of a key, and the other regions, give its sender this much time. Then they offer it themselves.
 const STANDBY: Duration = Duration::from_secs(2);
+
+/// A frame or value of this many bytes is *long*: a slow link may need many seconds for it.
+const LONG_BYTES: u64 = 64 << 10;
 
 /// The local copy of a key.
 pub(crate) enum Held<'a> {

@@ -3,14 +3,17 @@
 //! Invariants:
 //! - A batch is sent only soon after an answer, and echoes the region's clock from it. So the region can refuse a late
 //!   batch, which could bring back a deleted value.
-//! - Each item of a batch is confirmed, or returns to a queue: at its verdict, or when the link ends.
+//! - Each item of a batch is confirmed, or returns to a queue: at its verdict, or when the link ends. The
+//!   items of a long batch that has arrived too late move to a batch of offers instead (`late_values`).
+//! - A link is not given up while its frames move, so a long value is not sent twice.
 
 use super::backlog::{Step, Turn};
 use super::lane::Lane;
+use super::transit::{Question, Transit};
 use super::window::Window;
-use super::{Held, Host, LocalMarks, STANDBY, owners};
+use super::{Held, Host, LONG_BYTES, LocalMarks, STANDBY, owners};
 use crate::id::{KeyHash, NamespaceId};
-use crate::limits::REPAIR_END_MARGIN;
+use crate::limits::{MESSAGE_AGE_MAX, REPAIR_END_MARGIN};
 use crate::namespace::SendMode;
 use crate::region::{LinkState, RefusalCause, RegionCommand, RegionId, RegionStatus};
 use crate::time::{Mono, Wall};
@@ -34,7 +37,7 @@ const BATCH_ITEMS: usize = 256;
 const BATCH_BYTES: u64 = 128 << 10;
 /// A batch echoes a clock reading of at most this age.
 const ECHO_AGE_MAX: Duration = Duration::from_secs(10);
-/// A batch without a verdict after this time is given up, even if the link answers others.
+/// A batch without a verdict this long after it has stopped moving is given up, even if the link answers others.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(40);
 /// A link that was just opened has this time for its handshake and its first answer.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -66,6 +69,9 @@ struct Batch {
     items: Vec<Sent>,
     bytes: u64,
     sent_at: Mono,
+    /// When it was sent, or when the link last moved bytes while it was on its way.
+    moved_at: Mono,
+    echo: Wall,
     read_at: Wall,
     /// Some items had waited longer than the other owners do.
     is_late: bool,
@@ -100,6 +106,7 @@ pub(super) struct Sender {
     region: RegionId,
     pub(super) lanes: BTreeMap<NamespaceId, Lane>,
     window: Window,
+    pub(super) transit: Transit,
     batches: BTreeMap<u64, Batch>,
     sent_items: u64,
     last_id: u64,
@@ -128,6 +135,7 @@ impl Sender {
             region,
             lanes: BTreeMap::new(),
             window: Window::new(host.config().memory),
+            transit: Transit::default(),
             batches: BTreeMap::new(),
             sent_items: 0,
             last_id: 0,
@@ -152,7 +160,8 @@ impl Sender {
     /// The link's status, without its namespaces.
     pub(super) fn status(&self, now: Mono) -> RegionStatus {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let (silent_ms, round_trip_ms) = (millis(now.since(self.heard_at)), millis(self.window.round_trip()));
+        let silence = now.since(self.heard_at.max(self.transit.moved_at()));
+        let (silent_ms, round_trip_ms) = (millis(silence), millis(self.window.round_trip()));
         // Zero means that the region has not answered, so a link within one machine reports 1.
         let round_trip_ms = round_trip_ms.max(self.echo.is_some().into());
         RegionStatus { silent_ms, round_trip_ms, ..self.counted.clone() }
@@ -256,7 +265,44 @@ impl Sender {
         self.counted.sent_offers += offers;
         self.counted.sent_entries += items.len() as u64 - offers;
         self.sent_items += items.len() as u64;
-        self.batches.insert(id, Batch { namespace, items, bytes, sent_at: host.now(), read_at: host.wall(), is_late });
+        let (sent_at, read_at) = (host.now(), host.wall());
+        self.batches.insert(id, Batch { namespace, items, bytes, sent_at, moved_at: sent_at, echo, read_at, is_late });
+    }
+
+    /// Offers the items of a late batch at once, and alone. Behind another long value the offers would be late, too.
+    fn offer_again(&mut self, host: &mut dyn Host, mut batch: Batch, echo: Wall) {
+        let Some(lane) = self.lanes.get_mut(&batch.namespace) else { return };
+        let local_marks = lane.flushes(host.view()).local_marks();
+        let mut draft = Draft { encoding: self.encoding, local_marks, ..Draft::default() };
+        batch.items.dedup_by_key(|sent| sent.hash);
+        for Sent { hash, .. } in batch.items {
+            if lane.backlog.offer_again(hash) {
+                add_item(host, lane, hash, &mut draft);
+            }
+        }
+        if !draft.items.is_empty() {
+            self.send_batch(host, batch.namespace, echo, draft);
+        }
+    }
+
+    /// Sends the answer to a question of a pull.
+    pub(super) fn send_pulled(&mut self, host: &mut dyn Host, question: Question, pulled: &[u8]) {
+        if self.send(host, &RegionFrame::Pulled(pulled)) >= LONG_BYTES {
+            self.transit.on_long_answer(question, self.last_id);
+        }
+    }
+
+    /// Handles `RegionInput::Progress`. The other owners of a slow batch's keys must not send their copies now.
+    pub(super) fn on_progress(&mut self, host: &dyn Host) {
+        let now = host.now();
+        self.transit.on_progress(now);
+        for (_, batch) in self.batches.range_mut(self.transit.first_moving()..) {
+            batch.moved_at = now;
+            let is_slow = batch.bytes >= LONG_BYTES && now.since(batch.sent_at) >= STANDBY / 2;
+            if let Some(lane) = self.lanes.get_mut(&batch.namespace).filter(|_| is_slow) {
+                batch.items.iter().for_each(|sent| lane.confirmations.hold_back(host, batch.namespace, sent.hash));
+            }
+        }
     }
 
     /// Sends a frame, and returns its length.
@@ -273,8 +319,9 @@ impl Sender {
         let largest = self.batches.values().map(|batch| batch.bytes).max().unwrap_or(0);
         let patience =
             self.window.silence_max(largest).max(if self.echo.is_none() { DIAL_TIMEOUT } else { Duration::ZERO });
-        let is_silent = self.heartbeat.is_some_and(|(_, sent_at)| now.since(sent_at.max(self.heard_at)) > patience);
-        let asked_at = self.batches.values().map(|batch| batch.sent_at).chain(self.heartbeat.map(|(_, at)| at)).min();
+        let beat_at = self.heartbeat.map(|(_, sent_at)| sent_at.max(self.transit.moved_at()));
+        let is_silent = beat_at.is_some_and(|at| now.since(at.max(self.heard_at)) > patience);
+        let asked_at = self.batches.values().map(|batch| batch.moved_at).chain(beat_at).min();
         if is_silent || asked_at.is_some_and(|at| now.since(at) > VERDICT_TIMEOUT) {
             self.redial(host);
         }
@@ -301,6 +348,7 @@ impl Sender {
         }
         (self.heartbeat, self.sent_items) = (None, 0);
         self.window.on_lost();
+        self.transit.on_lost();
         for batch in std::mem::take(&mut self.batches).into_values() {
             let Some(lane) = self.lanes.get_mut(&batch.namespace) else { continue };
             for sent in batch.items {
@@ -316,6 +364,7 @@ impl Sender {
     pub(super) fn on_heartbeat_answer(&mut self, host: &dyn Host, answer: RegionFrame<'_>) {
         let RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces: list, encoding } = answer else { return };
         let Some((_, sent_at)) = self.heartbeat.take_if(|(open, _)| *open == id) else { return };
+        self.transit.on_answer(id);
         let (now, is_first) = (host.now(), self.echo.is_none());
         // The first answer on a link includes the handshake. The region's clock was read just before it came.
         let took = if is_first { self.window.round_trip() } else { now.since(sent_at) };
@@ -348,7 +397,12 @@ impl Sender {
         (self.echo, self.heard_at) = (Some(wall), now);
         self.sent_items -= batch.items.len() as u64;
         self.window.on_answer(batch.bytes, now.since(batch.sent_at));
+        self.transit.on_answer(id);
         let Some(lane) = self.lanes.get_mut(&batch.namespace) else { return };
+        let was_late = verdicts.is_empty() && batch.echo + MESSAGE_AGE_MAX < wall;
+        if was_late && batch.bytes >= LONG_BYTES && lane.is_accepted() {
+            return self.offer_again(host, batch, wall);
+        }
         let copies = host.rules(batch.namespace).map_or(0, |rules| rules.n);
         for (number, sent) in batch.items.iter().enumerate() {
             let Sent { hash, version, is_probe, is_value } = *sent;

@@ -285,6 +285,9 @@ table! {
         /// The region answers a heartbeat each second.
         REGION_SILENT_SECONDS: Gauge "meshwork_region_silent_seconds" ["region"]
             "Time since the region's last answer.";
+        /// It is that of the worst shard, over its last 2,000 packets or so.
+        REGION_PACKET_LOSS_RATIO: Gauge "meshwork_region_packet_loss_ratio" ["region"]
+            "Share of the packets to the region that were lost.";
         REGION_CLOCK_OFFSET_SECONDS: Gauge "meshwork_region_clock_offset_seconds" ["region"]
             "The region's clock minus this mesh's.";
         /// Each owner of a key counts it.

@@ -161,6 +161,7 @@ fn feed_regions(regions: &[RegionStatus]) {
         table::REGION_SILENT_SECONDS.gauge(&name).set(float(region.silent_ms) / 1000.0);
         #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
         table::REGION_CLOCK_OFFSET_SECONDS.gauge(&name).set(region.clock_offset_ms as f64 / 1000.0);
+        table::REGION_PACKET_LOSS_RATIO.gauge(&name).set(float(region.packet_loss_ppm) / 1e6);
         table::REGION_BACKLOG_KEYS.gauge(&name).set(float(region.backlog_keys));
         table::REGION_BACKLOG_BYTES.gauge(&name).set(float(region.backlog_bytes));
         table::REGION_BACKLOG_LIMIT_BYTES.gauge(&name).set(float(region.backlog_limit_bytes));

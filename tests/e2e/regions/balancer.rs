@@ -35,7 +35,7 @@ fn balancer(mut target: watch::Receiver<SocketAddr>) -> SocketAddr {
     address
 }
 
-async fn pass_answers(back: Arc<UdpSocket>, front: Arc<UdpSocket>, source: SocketAddr) {
+pub(super) async fn pass_answers(back: Arc<UdpSocket>, front: Arc<UdpSocket>, source: SocketAddr) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(length) = back.recv(&mut buffer).await {
         let _ = front.send_to(&buffer[..length], source).await;

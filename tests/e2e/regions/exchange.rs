@@ -71,7 +71,7 @@ fn two_meshes_exchange_writes_and_keep_the_link_without_the_seed() {
 
     hears_of_imports(&us, &mut in_eu);
     let metrics = http::get(eu.nodes[0].http, "/metrics").unwrap().1;
-    assert_eq!(metrics.lines().filter(|line| line.starts_with("meshwork_region_")).count(), 20, "{metrics}");
+    assert_eq!(metrics.lines().filter(|line| line.starts_with("meshwork_region_")).count(), 21, "{metrics}");
     let sent = metrics.lines().find_map(|line| line.strip_prefix("meshwork_region_sent_bytes_total{region=\"us\"} "));
     assert!(sent.is_some_and(|bytes| bytes != "0"), "{metrics}");
     // The senders have spread over the nodes, although they know only one seed.

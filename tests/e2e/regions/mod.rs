@@ -7,5 +7,6 @@ mod invitations;
 mod link_errors;
 mod local_flushes;
 mod refusals;
+mod slow_paths;
 mod trust;
 mod warnings;

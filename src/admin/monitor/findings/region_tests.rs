@@ -54,7 +54,14 @@ fn a_healthy_link_has_no_findings_also_during_a_burst_or_a_redial() {
 
 #[test]
 fn each_fault_of_a_link_is_one_warning_with_its_fix() {
-    let faults: [Fault; 9] = [
+    let faults: [Fault; 11] = [
+        (|link| (link.lag_ms, link.packet_loss_ppm) = (60_000, 52_000), "region_lag", State::Behind, &["loses 5.2 %"]),
+        (
+            |link| (link.lag_ms, link.full_in_seconds, link.packet_loss_ppm) = (20_000, Some(300), 10_000),
+            "region_slow",
+            State::Behind,
+            &["loses 1.0 %"],
+        ),
         (|link| link.lag_ms = 60_000, "region_lag", State::Behind, &["us lags by 60 s", "`meshwork check` in us"]),
         (
             |link| (link.silent_ms, link.lag_ms, link.full_in_seconds) = (7_200_000, 7_200_000, Some(14_400)),

@@ -5,7 +5,7 @@
 
 use super::{CLOCK_WRONG_FROM, Finding, MeshStatus};
 use crate::manage::regions::summed;
-use crate::monitor::regions::{BEHIND_FROM_MS, cause_words, is_cut_off, is_one_way, lag_words};
+use crate::monitor::regions::{BEHIND_FROM_MS, cause_words, is_cut_off, is_one_way, lag_words, loss_words};
 use crate::units;
 use meshwork_core::namespace::Namespace;
 use meshwork_core::region::{LinkState, LinkedNamespaceStatus, LinkedSettings, RefusalCause, Region, RegionStatus};
@@ -14,6 +14,8 @@ use meshwork_core::region::{LinkState, LinkedNamespaceStatus, LinkedSettings, Re
 const LAG_FROM_MS: u64 = 60_000;
 /// A namespace has this many milliseconds after its link to catch up, and to agree on the merge rules.
 const NEW_LINK_MS: u64 = 10_000;
+/// From this packet loss on, in parts per million, the fix for a slow link names the loss.
+const LOSSY_FROM_PPM: u64 = 5_000;
 
 const CLOCK_FIX: &str = "check the time service (NTP) of both regions, and set the wrong clocks right";
 
@@ -271,6 +273,16 @@ fn deferred_keys(link: &RegionStatus) -> u64 {
     link.namespaces.iter().map(|it| it.deferred_keys).sum()
 }
 
+/// The fix for a slow link that loses many packets.
+fn loss_fix(link: &RegionStatus) -> Option<String> {
+    let loss = loss_words(link.packet_loss_ppm).filter(|_| link.packet_loss_ppm >= LOSSY_FROM_PPM)?;
+    Some(format!(
+        "the path to {} loses {loss} of its packets: repair it; if it loses them only under load, raise the bandwidth, \
+         or use `meshwork namespace set NAME --send invalidations`",
+        link.name
+    ))
+}
+
 /// Reports a link that answers while its backlog grows.
 fn slow(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
     (link.full_in_seconds.is_some() && link.lag_ms >= BEHIND_FROM_MS).then(|| {
@@ -283,6 +295,9 @@ fn slow(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
             );
         }
         let what = format!("the link to the region {name} is slower than the writes{}", backlog(link));
+        if let Some(fix) = loss_fix(link) {
+            return Finding::warning(what, fix);
+        }
         let fix = format!(
             "run `meshwork check` in {name}; then raise the bandwidth, or let a namespace with eviction send less, \
              with `meshwork namespace set NAME --send invalidations`"
@@ -310,7 +325,9 @@ fn lag(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
                 format!("run `meshwork check` in {name}: too few of its owners answer, and deletes need all of them")
             }
             Some(progress) => format!("wait while it is {progress}"),
-            None => format!("if the lag does not fall, run `meshwork check` in {name}, and measure the bandwidth"),
+            None => loss_fix(link).unwrap_or_else(|| {
+                format!("if the lag does not fall, run `meshwork check` in {name}, and measure the bandwidth")
+            }),
         };
         Finding::warning(what, fix)
     })

@@ -4,6 +4,7 @@
 //! another region can send region frames, and nothing else. All frames take the `bulk` stream, which keeps their order.
 //!
 //! - `table`: the links of one thread. `dial` and `accept` open them, and this file reads them.
+//! - `path`: whether the frames of an outgoing link move, and its packet loss.
 //! - `failure`: why a region cannot be reached, and the fix.
 //! - `declare`: checks the settings of a region, and adds the regions of the configuration.
 //! - `invitation`: links the mesh that presents an invitation.
@@ -13,6 +14,7 @@ pub(crate) mod declare;
 pub(crate) mod dial;
 mod failure;
 pub(crate) mod invitation;
+mod path;
 pub(crate) mod table;
 
 use crate::shared::message::WorkerMessage;
@@ -89,11 +91,16 @@ impl Worker {
         }
     }
 
-    /// Publishes the status of the shard's links.
+    /// Tells the shard which links move frames, and publishes their status. Call it once per tick.
     pub(crate) fn publish_regions(&mut self, now: Now) {
+        for region in self.out.regions.measure() {
+            self.on_region_input(now, RegionInput::Progress(region));
+        }
         let mut regions = self.shard.region_status(now);
         for status in &mut regions {
-            status.link_error = self.out.regions.error(RegionId::of(&status.name)).map(str::to_owned);
+            let region = RegionId::of(&status.name);
+            status.link_error = self.out.regions.error(region).map(str::to_owned);
+            status.packet_loss_ppm = self.out.regions.loss_ppm(region);
         }
         self.out.shared.publish_regions(self.out.shard, regions);
     }

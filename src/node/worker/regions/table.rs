@@ -3,6 +3,7 @@
 //! A link ends when its region is removed or gets other settings. Incoming links also end when this node cannot import.
 //! The task of a removed link has no effect on the shard.
 
+use super::path::PathMeter;
 use super::{RegionLinkId, RegionNode};
 use crate::worker::link_memory::{self, LINK_BYTES};
 use crate::worker::{STOP_CODE, VIOLATION_CODE};
@@ -78,6 +79,8 @@ enum Outgoing {
 struct LinkedRegion {
     settings: Rc<RegionSettings>,
     outgoing: Outgoing,
+    /// The counters of the last outgoing link.
+    path: PathMeter,
     /// The serial number of the current dial, and of its link.
     serial: u64,
     /// Outgoing links so far.
@@ -95,6 +98,7 @@ impl LinkedRegion {
         Self {
             settings: Rc::new(RegionSettings { id, region: region.clone(), trust }),
             outgoing: Outgoing::Idle,
+            path: PathMeter::default(),
             serial: 0,
             opened: 0,
             failures: 0,
@@ -249,7 +253,7 @@ impl RegionLinks {
         if !learned.is_empty() {
             known.learned = learned;
         }
-        (known.error, known.opened) = (None, known.opened + 1);
+        (known.error, known.opened, known.path) = (None, known.opened + 1, PathMeter::new(link.stats()));
     }
 
     /// Enters an incoming link. The handshake has verified its peer with `settings`.
@@ -308,6 +312,19 @@ impl RegionLinks {
 
     pub(super) fn error(&self, region: RegionId) -> Option<&str> {
         self.regions.get(&region)?.error.as_deref()
+    }
+
+    /// Reads the counters of the outgoing links, and returns the regions whose frames have moved.
+    pub(super) fn measure(&mut self) -> Vec<RegionId> {
+        let moving = self.regions.iter_mut().filter_map(|(region, known)| match &known.outgoing {
+            Outgoing::Open(open) => known.path.update(open.link.stats()).then_some(*region),
+            Outgoing::Idle | Outgoing::Dialling(_) => None,
+        });
+        moving.collect()
+    }
+
+    pub(super) fn loss_ppm(&self, region: RegionId) -> u64 {
+        self.regions.get(&region).map_or(0, |known| known.path.loss_ppm())
     }
 
     pub(super) fn name(&self, region: RegionId) -> Option<&str> {
