@@ -17,7 +17,6 @@
 use super::policy::{Item, KeyNumber, Policy, low_bits, spread};
 use super::{Correction, REAL_SIZE, ReadKind, SIZES};
 use crate::id::NamespaceSlot;
-use crate::merkle::{GRACE_MS, STEP_MS};
 use crate::time::Wall;
 use hashbrown::HashTable;
 use std::collections::BTreeMap;
@@ -42,8 +41,6 @@ const SPARSE_SECONDS: u32 = 600;
 const RELIABLE_KEYS: usize = 200;
 /// Places that one call of `maintain` checks for expired keys.
 const SWEPT_KEYS: usize = 512;
-/// The mean time for which the memtable keeps an expired entry.
-const GRACE_SECONDS: u32 = ((GRACE_MS + STEP_MS / 2) / 1_000) as u32;
 /// The evidence of fills is halved at this many misses, so that it follows the application.
 const EVIDENCE_MAX: u32 = 256;
 /// A quorum read repeats a vote on its key within `REPEAT_TICKS` ticks of `TICK_MS`.
@@ -448,10 +445,10 @@ impl Models {
         }
         self.set_threshold(threshold);
         self.evict();
-        let ended = self.now.saturating_sub(GRACE_SECONDS);
+        // A full memtable releases its expired values before it evicts.
         for number in self.numbers().skip(self.swept).take(SWEPT_KEYS) {
             for policy in &mut self.policies {
-                if policy.expires_at(number).is_some_and(|at| at <= ended) {
+                if policy.expires_at(number).is_some_and(|at| at <= self.now) {
                     policy.remove(item(&self.keys, number));
                 }
             }

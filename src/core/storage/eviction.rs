@@ -27,6 +27,7 @@
 //! after two uses instead of one costs up to 1.4 points. A small queue of 5 % instead of 10 % wins 0.2 at most.
 //!
 //! Invariants:
+//! - Dead bytes are reclaimed first (`memtable::dead_bytes`).
 //! - Tombstones, pinned entries and entries of namespaces that never evict survive every cleaning.
 //! - Cleaning needs no free memory: the log's spare segment takes the survivors. Slices allocate only within the limit.
 //! - Eviction terminates. Each cleaned segment evicts an entry, reclaims bytes or lowers a use count. After
@@ -53,6 +54,8 @@ const SEGMENTS_PER_LEVEL: u32 = 8;
 /// `make_room` fails after this many consecutive segments that free nothing. That can happen after a namespace became
 /// evictable, while unevictable entries of other namespaces share its queue.
 const FUTILE_MAX: u32 = 128;
+/// A write evicts after this many steps on dead bytes that have freed no memory. That bounds its latency.
+const FUTILE_RECLAIMS_MAX: u32 = 64;
 /// Ghosts take at most 1/`GHOST_SHARE` of the limit (5 %).
 pub(super) const GHOST_SHARE: u64 = 20;
 /// Above 1/`TOMBSTONE_SHARE` of the limit (5 %), tombstones are dropped or collected early.
@@ -148,8 +151,17 @@ impl Memtable {
     /// Evicts until `need` more bytes fit. Returns `false` if that is impossible.
     pub(super) fn make_room(&mut self, need: u64) -> bool {
         let (mut cleaned, mut futile) = (0, 0);
+        let (mut reclaims, mut lowest) = (0, u64::MAX);
         while self.accounted() + need > self.limit() {
             if self.free_large(1) {
+                continue;
+            }
+            let before = self.accounted();
+            if before < lowest {
+                (reclaims, lowest) = (0, before);
+            }
+            if reclaims < FUTILE_RECLAIMS_MAX && self.reclaim_dead(None) {
+                reclaims += 1;
                 continue;
             }
             let cleaning = match cleaned / SEGMENTS_PER_LEVEL {
@@ -157,7 +169,6 @@ impl Memtable {
                 1 => Cleaning::Force,
                 _ => Cleaning::All,
             };
-            let before = self.accounted();
             if futile == FUTILE_MAX || !self.clean_one(cleaning, None) {
                 return self.make_room_of_ghosts(need) || self.sampling.release() && self.make_room_of_ghosts(need);
             }
@@ -188,17 +199,9 @@ impl Memtable {
     /// memory.
     pub(super) fn clean_one(&mut self, cleaning: Cleaning, mut budget: Option<&mut usize>) -> bool {
         // Segments with many dead records come first, because they free memory without an eviction.
-        for class in CLASSES {
-            let waste = self.log.class_waste(class);
-            // Most of the memory may be stubs, and each promotion leaves a dead one.
-            let share = if class == Class::Stubs { 16 } else { 4 };
-            if waste * share >= self.log.class_bytes(class)
-                && waste >= u64::from(self.log.segment_bytes())
-                && let Some(slot) = self.log.most_fragmented(class)
-            {
-                self.clean_within(slot, Cleaning::Compact, budget);
-                return true;
-            }
+        if let Some(slot) = CLASSES.into_iter().find_map(|class| self.most_wasteful(class)) {
+            self.clean_within(slot, Cleaning::Compact, budget);
+            return true;
         }
         if self.evict_large_in_turn() {
             return true;
@@ -246,6 +249,15 @@ impl Memtable {
         self.evict_stubs(budget) || self.evict_large(can_wait)
     }
 
+    /// The most fragmented segment of a class, if a large share of the class is dead.
+    pub(super) fn most_wasteful(&self, class: Class) -> Option<u16> {
+        let waste = self.log.class_waste(class);
+        // Most of the memory may be stubs, and each promotion leaves a dead one.
+        let share = if class == Class::Stubs { 16 } else { 4 };
+        let is_wasteful = waste * share >= self.log.class_bytes(class) && waste >= u64::from(self.log.segment_bytes());
+        if is_wasteful { self.log.most_fragmented(class) } else { None }
+    }
+
     /// Evicts the oldest segment of stubs. Returns whether that made progress.
     fn evict_stubs(&mut self, budget: Option<&mut usize>) -> bool {
         self.log.oldest(Class::Stubs).is_some_and(|slot| self.clean_within(slot, Cleaning::Stubs, budget))
@@ -253,7 +265,7 @@ impl Memtable {
 
     /// As `clean`, but stops when it has used up a `budget`. The records that it has handled are dead, so the next call
     /// continues after them, and the last one frees the segment.
-    fn clean_within(&mut self, slot: u16, cleaning: Cleaning, budget: Option<&mut usize>) -> bool {
+    pub(super) fn clean_within(&mut self, slot: u16, cleaning: Cleaning, budget: Option<&mut usize>) -> bool {
         let Some(budget) = budget.filter(|_| self.log.is_closed(slot) && !self.log.stands_alone(handle(slot, 0)))
         else {
             return self.clean(slot, cleaning);
@@ -518,6 +530,12 @@ impl Memtable {
         let gone = self.entry_hash(header, record);
         let version = Version { hlc: Hlc(header.hlc), actor: self.actors.resolve(header.actor()) };
         match clean_outcome {
+            // No client misses an expired value, so it does not count as an eviction.
+            CleanOutcome::Evicted if header.live_until(record) <= self.wall.0 => {
+                self.stats.expired += 1;
+                self.make_ghost(header, record, gone);
+                return;
+            }
             CleanOutcome::Evicted | CleanOutcome::Skipped => {
                 if matches!(clean_outcome, CleanOutcome::Skipped) {
                     self.count_skipped(header);
@@ -541,6 +559,15 @@ impl Memtable {
         }
         self.tree_remove(header.namespace(), header.hash, gone);
         self.actors.release(header.actor());
+    }
+
+    /// Makes a ghost of the record at `handle`. The caller frees memory for the ghost afterwards.
+    pub(super) fn evict_record(&mut self, handle: Handle) {
+        let header = Header::read(self.log.record(handle));
+        let without_value = self.log.record(handle)[..(header.needed() - header.value_len()) as usize].to_vec();
+        self.index.remove(self.placement.local(header.hash), header.hash, handle);
+        self.lose(&header, &without_value, &CleanOutcome::Evicted);
+        self.log.kill(handle);
     }
 
     /// Turns an evicted record into a ghost, and drops older ghosts to stay within their share.
@@ -683,7 +710,7 @@ impl Memtable {
 
     /// One step of background eviction, which takes its records off `budget`; false when there is nothing to evict.
     pub(super) fn evict_in_background(&mut self, budget: &mut usize) -> bool {
-        self.clean_one(Cleaning::Evict, Some(budget))
+        self.reclaim_dead(Some(budget)) || self.clean_one(Cleaning::Evict, Some(budget))
     }
 
     pub(super) fn pin_of(&self, handle: Handle) -> Pin {

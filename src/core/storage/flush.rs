@@ -60,6 +60,7 @@ impl Memtable {
         }
         (namespace.flush_timestamp, namespace.swept) = (flush_timestamp, Some(0));
         self.begin_flush_sweep();
+        self.release_flushed_first(slot);
         self.sample_flush(slot);
         true
     }

@@ -4,6 +4,7 @@
 //! A put is a join: the larger version stays, and keeps the other's expiry as `hold_until`. A put first frees memory,
 //! which may move or evict any record, even the old one of the same key. So it looks up handles again afterwards.
 
+mod dead_bytes;
 mod exporting;
 mod overwrite;
 
@@ -36,6 +37,7 @@ use crate::value::field_expiry::has_expiring_field;
 use crate::value::join::{order, wins};
 use crate::value::{Body, Entry, Hlc, Version};
 use crate::version::Watermarks;
+use dead_bytes::DeadBytes;
 use std::cmp::Ordering;
 use std::sync::{Arc, atomic::AtomicU32};
 
@@ -72,6 +74,7 @@ pub struct Memtable {
     /// Flushed entries may still be in memory (`flush`).
     flushing: bool,
     sweep: Sweep,
+    dead_bytes: DeadBytes,
     unevictable: Unevictable,
     changes: Changes,
     exports: Exports,
@@ -107,6 +110,7 @@ impl Memtable {
             namespaces: Vec::new(),
             stats: MemtableStats::default(),
             sweep: Sweep::default(),
+            dead_bytes: DeadBytes::default(),
             flushing: false,
             changes: Changes::default(),
             exports: Exports::default(),
@@ -626,6 +630,7 @@ impl Memtable {
         self.sweep.expect(due);
         let segment = self.log.segment_mut(slot_of(handle));
         segment.live_until = segment.live_until.min(live_until);
+        segment.release_at = segment.release_at.min(live_until);
         segment.namespaces |= namespace_bit(header.namespace());
         self.log.note(handle, due, if header.is_pinned() { header.capacity() } else { 0 });
         self.note_suited(&header, handle);

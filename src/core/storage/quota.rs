@@ -1,10 +1,10 @@
 //! Declares namespaces, accounts their memory, and keeps their quotas (`memory_max`).
 //!
-//! A namespace above its quota evicts its own entries with the CLOCK (second chance) algorithm. Its hand visits only
-//! segments that have its records, so the size of other namespaces does not matter. An entry stays if it was used since
-//! the hand last passed. A write evicts at least its own size. Background work evicts the rest, for example after the
-//! quota was lowered, or while writes were pinned. A namespace without eviction rejects writes above its quota instead.
-//! Tombstones have a separate limit.
+//! A namespace above its quota first releases its expired values (`memtable::dead_bytes`). It then evicts its own
+//! entries with the CLOCK (second chance) algorithm. Its hand visits only segments that have its records, so the size
+//! of other namespaces does not matter. An entry stays if it was used since the hand last passed. A write evicts at
+//! least its own size. Background work evicts the rest, for example after the quota was lowered, or while writes were
+//! pinned. A namespace without eviction rejects writes above its quota instead. Tombstones have a separate limit.
 //!
 //! Counters are evicted only if they crowd out other entries, because an evicted counter silently restarts at 0.
 
@@ -50,6 +50,8 @@ pub(super) struct Namespace {
     /// Entries evicted so far.
     pub(super) evictions: u64,
     pub(super) hand: ClockHand,
+    /// When a search for its expired values last freed too little.
+    searched_at: Wall,
 }
 
 impl Namespace {
@@ -73,6 +75,7 @@ impl Namespace {
             large: 0,
             evictions: 0,
             hand: ClockHand::default(),
+            searched_at: Wall(0),
         }
     }
 
@@ -94,6 +97,8 @@ const WRITE_BATCH_BYTES: u64 = 16 << 10;
 const BACKGROUND_FACTOR: usize = 4;
 /// Eviction stops when a namespace is 1/`BELOW_SHARE` below its quota.
 const BELOW_SHARE: u64 = 64;
+/// After a search for expired values has freed too little, the next one waits for this many milliseconds.
+const SEARCH_PAUSE_MS: u64 = 16;
 
 /// The next record that a namespace's eviction visits.
 #[derive(Clone, Copy, Debug, Default)]
@@ -276,8 +281,31 @@ impl Memtable {
         trim.budget == 0 || self.bytes_of(NamespaceSlot(trim.namespace)) <= trim.target
     }
 
+    /// Releases the namespace's expired values until the target is reached, or the budget is spent.
+    fn trim_expired(&mut self, trim: &mut Trim) {
+        let at = usize::from(trim.namespace);
+        if self.namespaces[at].is_some_and(|it| self.wall.0.abs_diff(it.searched_at.0) < SEARCH_PAUSE_MS) {
+            return;
+        }
+        for slot in 0..self.log.slots() {
+            let segment = self.log.segment(slot);
+            if segment.release_at <= self.wall.0 && segment.namespaces & namespace_bit(trim.namespace) != 0 {
+                let mut records = trim.budget / PASSED_PER_DROP;
+                self.release_segment(slot, trim.spared, &mut records);
+                trim.budget = records * PASSED_PER_DROP;
+                if self.is_trimmed(trim) {
+                    return;
+                }
+            }
+        }
+        if let Some(namespace) = &mut self.namespaces[at] {
+            namespace.searched_at = self.wall;
+        }
+    }
+
     /// Moves the namespace's hand until the target is reached, the budget is spent, or a round finds no candidate.
     fn trim(&mut self, trim: &mut Trim) {
+        self.trim_expired(trim);
         let Some(Namespace { mut hand, .. }) = self.namespaces[usize::from(trim.namespace)] else { return };
         let mut futile = 0;
         while !self.is_trimmed(trim) && futile <= u32::from(self.log.slots()) {

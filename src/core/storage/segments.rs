@@ -52,6 +52,8 @@ pub(super) struct Segment {
     pub(super) due: u64,
     /// No live value expires before this wall time, in milliseconds.
     pub(super) live_until: u64,
+    /// Few bytes of values expire before this wall time, in milliseconds (`memtable::dead_bytes`).
+    pub(super) release_at: u64,
     /// The `namespace_bit` of each namespace that may have records here.
     pub(super) namespaces: u64,
     /// It may have values that suit the SSD tier.
@@ -69,6 +71,7 @@ impl Segment {
             generation,
             due: u64::MAX,
             live_until: u64::MAX,
+            release_at: u64::MAX,
             namespaces: 0,
             has_values: false,
             class,
@@ -118,6 +121,8 @@ fn length(bytes: &[u8]) -> u32 {
 
 /// The bytes of segments that handles can address. A shard with a larger limit leaves memory unused.
 pub const SHARD_BYTES_MAX: u64 = 1 << 34;
+/// A segment is compacted only if that frees 1/`FRAGMENTED_SHARE` of it. This bounds the write amplification.
+const FRAGMENTED_SHARE: u32 = 8;
 /// Slots are allocated this many at a time, so that their growth is small compared with a segment.
 const SLOTS_STEP: usize = 64;
 /// Free slots an append needs: its own and one for the spare segment.
@@ -480,7 +485,16 @@ impl Log {
             (u64::from(segment.dead + slack) << 16) / u64::from(bytes)
         };
         let slot = self.queues[class as usize].iter().copied().max_by_key(share)?;
-        (share(&slot) >= 1 << 13).then_some(slot)
+        (share(&slot) >= u64::from((1 << 16) / FRAGMENTED_SHARE)).then_some(slot)
+    }
+
+    /// Whether a segment is closed, and at least an eighth of it is reclaimable.
+    #[inline]
+    pub(super) fn is_fragmented(&self, slot: u16) -> bool {
+        let segment = self.segment(slot);
+        segment.dead + segment.slack >= self.segment_bytes / FRAGMENTED_SHARE
+            && self.is_closed(slot)
+            && !self.stands_alone(handle(slot, 0))
     }
 
     #[cfg(test)]

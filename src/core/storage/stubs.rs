@@ -7,7 +7,6 @@
 
 use super::{
     NamespaceSlot,
-    eviction::CleanOutcome,
     memtable::Memtable,
     record::Header,
     segments::{Class, Handle},
@@ -140,11 +139,7 @@ impl Memtable {
 
     /// Makes a ghost of a stub. The caller frees memory for it afterwards.
     pub(super) fn evict_stub(&mut self, handle: Handle) {
-        let header = Header::read(self.log.record(handle));
-        let record = self.log.record(handle)[..header.needed() as usize].to_vec();
-        self.index.remove(self.placement.local(header.hash), header.hash, handle);
-        self.lose(&header, &record, &CleanOutcome::Evicted);
-        self.log.kill(handle);
+        self.evict_record(handle);
     }
 
     /// The queue for the stubs of a namespace.

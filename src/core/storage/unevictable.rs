@@ -14,7 +14,7 @@ use super::{
     memtable::Memtable,
     quota::Namespace,
     record::Header,
-    segments::{Class, handle, namespace_bit},
+    segments::{Class, Handle, handle, namespace_bit},
 };
 use crate::time::Wall;
 
@@ -271,18 +271,23 @@ impl Memtable {
                 continue;
             }
             released += 1;
-            if header.is_typed(record) {
-                let mut marked = header;
-                marked.set_garbage(self.log.record_mut(handle));
-                self.count(&header, false);
-                self.count(&marked, true);
-            } else {
-                // The disk drops the value, too. Otherwise its records would not fit the memory at the next start.
-                self.note_gone_at(handle);
-                self.make_tombstone_in_place(&header, handle);
-            }
+            self.release_unevictable(&header, handle);
         }
         self.log.segment_mut(slot).live_until = earliest;
         released + passed / PASSED_PER_DROP
+    }
+
+    /// Turns an expired value of a namespace without eviction into garbage.
+    pub(super) fn release_unevictable(&mut self, header: &Header, handle: Handle) {
+        if header.is_typed(self.log.record(handle)) {
+            let mut marked = *header;
+            marked.set_garbage(self.log.record_mut(handle));
+            self.count(header, false);
+            self.count(&marked, true);
+        } else {
+            // The disk drops the value, too. Otherwise its records would not fit the memory at the next start.
+            self.note_gone_at(handle);
+            self.make_tombstone_in_place(header, handle);
+        }
     }
 }

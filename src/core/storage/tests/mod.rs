@@ -4,6 +4,7 @@
 
 mod amend;
 pub(super) mod audit;
+mod dead_bytes;
 mod full_memory;
 mod overwrite;
 mod stubs;

@@ -199,6 +199,28 @@ fn a_deleted_or_expired_collection_frees_its_memory() {
     }
 }
 
+#[test]
+fn expired_collections_go_before_idle_entries() {
+    // Flat values, and B-trees.
+    for (members, collections) in [(100, 1_500), (5_000, 50)] {
+        let mut rig = rig_with(RigConfig { memory: 4 << 20, ..RigConfig::default() }, Namespace::new(SPACE));
+        for session in 0..300 {
+            assert_eq!(rig.call(A, &Call::put(format!("s{session}"), [1; 1_000]).within(SPACE)).status, Status::Ok);
+        }
+        for key in (0..collections).map(|number| format!("c{number}")) {
+            for first in (0..members).step_by(500) {
+                answered(&rig.call(A, &adding(&key, first..members.min(first + 500))));
+            }
+            assert_eq!(rig.call(A, &Call::touch(&key, Ttl::Millis(500)).within(SPACE)).status, Status::Ok);
+            rig.run_for(Duration::from_secs(15) / collections);
+        }
+        for stats in [A, B, C].map(|node| rig.stats(node)) {
+            assert!(stats.evictions == 0 && stats.expired > 0, "{members} members: {stats:?}");
+        }
+        assert_eq!(rig.call(B, &Call::get("c0").within(SPACE).r(3)).status, Status::NotFound);
+    }
+}
+
 fn part(rig: &mut Rig, node: usize, query: PartQuery<'_>) -> MutationResult {
     answered(&rig.call(node, &edit("k", Kind::Set, MutationOp::Query(Query::Part(query))).within(SPACE)))
 }
