@@ -12,6 +12,7 @@ use crate::engine::shared::Shared;
 use crate::mesh_clock::MeshClock;
 use crate::net::dialer::Dialer;
 use crate::net::endpoints::Endpoints;
+use crate::net::redials::Redials;
 use crate::{Error, ErrorKind, Mesh, MeshState, Profile};
 use meshwork_core::wire::local::LocalLink;
 use meshwork_transport::{Identity, IdentityWatch, TlsFiles, WATCH_EVERY};
@@ -194,6 +195,7 @@ impl Builder {
             jitter: Jitter::new(),
             events: Arc::default(),
             endpoints: Endpoints::default(),
+            redials: Redials::default(),
         };
 
         let shared = Arc::new_cyclic(|me| {

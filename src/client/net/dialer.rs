@@ -1,8 +1,8 @@
 //! Connects and reconnects links: dials, sends `Hello`, reads responses and flushes requests.
 //!
-//! Each connection has one task, which sleeps until the link is first needed. It redials a lost link forever, each time
-//! from a fresh local port (`endpoints`). The backoff doubles from 50 ms to 5 s, with full jitter. Links to the
-//! embedded node work the same way, without sockets.
+//! Each connection has one task, which sleeps until the link is first needed. It redials a lost link forever, from a
+//! fresh local port (`endpoints`). The backoff doubles from 50 ms to 5 s, with full jitter, and `redials` paces the
+//! dials to each host. Links to the embedded node work the same way, without sockets.
 
 use crate::backoff::Jitter;
 use crate::clock::Clock;
@@ -10,6 +10,7 @@ use crate::mesh_clock::MeshClock;
 use crate::net::connection::{Connection, LocalBatch, Wire};
 use crate::net::endpoints::Endpoints;
 use crate::net::events::LinkEvents;
+use crate::net::redials::Redials;
 use crate::net::runtime;
 use crate::{Error, ErrorKind};
 use bytes::Bytes;
@@ -33,6 +34,9 @@ use tokio::sync::Notify;
 
 const REDIAL_MIN: Duration = Duration::from_millis(50);
 const REDIAL_MAX: Duration = Duration::from_secs(5);
+/// The age at which a link's first failed dial replaces the socket, and the age for its further failed dials.
+const FIRST_SOCKET_AGE: Duration = Duration::from_millis(500);
+const SOCKET_AGE: Duration = Duration::from_secs(10);
 /// Turns of the runtime for which a batch may grow. tokio runs some 60 tasks in a turn.
 const BATCH_TURNS: usize = 8;
 
@@ -47,6 +51,7 @@ pub(crate) struct Dialer {
     pub(crate) jitter: Jitter,
     pub(crate) events: Arc<LinkEvents>,
     pub(crate) endpoints: Endpoints,
+    pub(crate) redials: Redials,
 }
 
 /// Where a connection leads.
@@ -60,24 +65,11 @@ pub(crate) enum Target {
 /// The task of one connection. It runs until it is aborted.
 pub(crate) async fn keep(connection: Arc<Connection>, target: Target, dialer: Arc<Dialer>) {
     connection.wanted.notified().await;
-    let mut failures = 0;
+    let (mut failures, mut last_dial) = (0, LastDial::default());
     loop {
         let lost = match target {
             Target::Local(shard) => serve_local(&connection, shard, &dialer, &mut failures).await,
-            Target::Remote => match dialer.endpoint(connection.address) {
-                Ok((endpoint, cluster)) => {
-                    let lost = match dialer.dial(&endpoint, cluster, connection.address).await {
-                        Ok((parts, welcome)) => {
-                            failures = 0;
-                            serve_remote(&connection, parts, *welcome, &dialer).await
-                        }
-                        Err(error) => error,
-                    };
-                    dialer.endpoints.replace(&endpoint);
-                    lost
-                }
-                Err(error) => error,
-            },
+            Target::Remote => dial_and_serve(&connection, &dialer, &mut failures, &mut last_dial).await,
         };
         tracing::debug!(address = %connection.address, error = %lost, "no link");
         connection.lose(lost);
@@ -85,6 +77,42 @@ pub(crate) async fn keep(connection: Arc<Connection>, target: Target, dialer: Ar
         tokio::time::sleep(dialer.jitter.backoff(REDIAL_MIN, REDIAL_MAX, failures)).await;
         failures += 1;
     }
+}
+
+/// What a connection keeps from one dial to the next.
+#[derive(Default)]
+struct LastDial {
+    has_failed: bool,
+    /// Keeps the shared socket open during the backoff.
+    socket: Option<Arc<Endpoint>>,
+}
+
+/// Dials once, and serves the link until it is lost.
+async fn dial_and_serve(
+    connection: &Arc<Connection>,
+    dialer: &Dialer,
+    failures: &mut u32,
+    last: &mut LastDial,
+) -> Error {
+    let address = connection.address;
+    let permit = if last.has_failed { Some(dialer.redials.admit(address.ip()).await) } else { None };
+    let (endpoint, cluster) = match dialer.endpoint(address) {
+        Ok(found) => found,
+        Err(error) => return error,
+    };
+    last.socket = None;
+    let dialed = dialer.dial(&endpoint, cluster, address).await;
+    drop(permit);
+    let had_failed = std::mem::replace(&mut last.has_failed, dialed.is_err());
+    let (lost, age) = match dialed {
+        Ok((parts, welcome)) => {
+            *failures = 0;
+            (serve_remote(connection, parts, *welcome, dialer).await, Duration::ZERO)
+        }
+        Err(error) => (error, if had_failed { SOCKET_AGE } else { FIRST_SOCKET_AGE }),
+    };
+    last.socket = dialer.endpoints.replace(endpoint, age);
+    lost
 }
 
 impl Dialer {

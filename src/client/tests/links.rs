@@ -49,6 +49,22 @@ async fn links_share_a_socket_until_one_is_lost() {
 }
 
 #[tokio::test]
+async fn failed_dials_share_a_socket() {
+    let fake = FakeMesh::start(1).await;
+    let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let builder = fake.builder_at([silent.local_addr().unwrap()]).profile(patient().dial(ms(20)));
+    let _mesh = builder.connect_lazy().unwrap();
+    let (mut dials, mut ports, mut packet) = (BTreeSet::new(), BTreeSet::new(), [0; 2_048]);
+    while dials.len() < 5 {
+        let (_, from) = silent.recv_from(&mut packet).await.unwrap();
+        // The first bytes of the connection id, which each dial draws at random.
+        dials.insert(packet[6..14].to_vec());
+        ports.insert(from.port());
+    }
+    assert!(ports.len() <= 3, "{ports:?}");
+}
+
+#[tokio::test]
 async fn a_mesh_that_falls_silent_is_noticed_without_calls_and_fails_the_impatient_at_once() {
     let fake = FakeMesh::start(3).await;
     let mesh = fake.connect(patient()).await;
