@@ -67,6 +67,8 @@ pub use start::announce_commit;
 pub use storage::contains_panics;
 #[doc(hidden)]
 pub use telemetry::hot_and_slow::SLOW_LOG;
+#[doc(hidden)]
+pub use worker::resident::bound_resident_memory;
 
 /// The former name of [`ConfigProblem`].
 #[deprecated(note = "renamed to `ConfigProblem`")]

@@ -35,6 +35,11 @@ impl Replica {
         if self.table.keeps_acknowledged(slot) { format!("{reason}; {advice}").into() } else { reason.into() }
     }
 
+    /// See `Shard::set_memory_ceiling`.
+    pub(crate) fn set_memory_ceiling(&mut self, bytes: Option<u64>) {
+        self.table.set_ceiling(bytes);
+    }
+
     /// Turns the cache reserve on or off.
     pub(crate) fn set_cache_reserve(&mut self, is_on: bool) {
         self.table.set_cache_reserve(is_on);

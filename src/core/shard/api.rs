@@ -210,6 +210,12 @@ impl Shard {
         self.cx.hold_for_links(bytes);
     }
 
+    /// Evicts entries above so many accounted bytes, because the process has too much resident memory. No write is
+    /// refused for it. Each call allows one step towards the ceiling; `None` removes it.
+    pub fn set_memory_ceiling(&mut self, bytes: Option<u64>) {
+        self.cx.replica.set_memory_ceiling(bytes);
+    }
+
     /// Whether namespaces without eviction must leave a tenth of the memory to the others. On by default.
     pub fn set_cache_reserve(&mut self, is_on: bool) {
         self.cx.replica.set_cache_reserve(is_on);

@@ -695,10 +695,13 @@ impl Memtable {
 
     /// Whether background eviction is due: less than 15 % of the memory available to evictable entries is free.
     /// Unevictable entries, stubs and reserved bytes do not count as available. Otherwise a cache beside many
-    /// unevictable entries would evict every write at once.
+    /// unevictable entries would evict every write at once. It is also due above the ceiling.
     pub(super) fn is_high(&self) -> bool {
         if self.large.has_garbage() {
             return false;
+        }
+        if self.is_above_ceiling() {
+            return true;
         }
         let (evictable, unevictable) = (self.large_bytes(true), self.large_bytes(false));
         let all = self.log.segments_bytes() + evictable + unevictable;

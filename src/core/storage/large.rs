@@ -270,6 +270,7 @@ impl Memtable {
         let (slot, hash) = (NamespaceSlot(place.1), KeyHash(place.0));
         self.may_weigh(slot, hash, weight)?;
         let growth = weight.saturating_sub(self.large_weight(slot, hash));
+        self.keep_ceiling(growth);
         let fits = match change {
             LargeChange::Update { .. } => growth == 0 || self.make_room(2 * growth + (16 << 10)),
             LargeChange::Replace { .. } => self.make_room((2 * size_of::<Held>() + key.len()) as u64),

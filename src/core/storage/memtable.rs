@@ -4,6 +4,7 @@
 //! A put is a join: the larger version stays, and keeps the other's expiry as `hold_until`. A put first frees memory,
 //! which may move or evict any record, even the old one of the same key. So it looks up handles again afterwards.
 
+mod ceiling;
 mod dead_bytes;
 mod exporting;
 mod overwrite;
@@ -37,6 +38,7 @@ use crate::value::field_expiry::has_expiring_field;
 use crate::value::join::{order, wins};
 use crate::value::{Body, Entry, Hlc, Version};
 use crate::version::Watermarks;
+use ceiling::Ceiling;
 use dead_bytes::DeadBytes;
 use std::cmp::Ordering;
 use std::sync::{Arc, atomic::AtomicU32};
@@ -66,6 +68,7 @@ pub struct Memtable {
     pub(super) sampling: Sampling,
 
     limit: u64,
+    ceiling: Ceiling,
     reserved: u64,
     /// The limit that the last put reached, if it was `OutOfMemory`.
     full: Full,
@@ -99,6 +102,7 @@ impl Memtable {
         let placement = Placement::new(config.partitions, config.shards, config.shard);
         let mut made = Self {
             limit: config.limit,
+            ceiling: Ceiling::default(),
             reserved: 0,
             placement,
             log: Log::new(config.limit),
@@ -501,6 +505,7 @@ impl Memtable {
         let WinningPut { slot, hash, key, pin, .. } = *winner;
         let (local, needed) = (self.placement.local(hash), draft.needed());
         let cleaned = self.stats.segments_cleaned;
+        self.keep_ceiling(u64::from(needed));
         let is_refused = class == Class::Held && !self.fits_beside_cache(needed);
         if is_refused || !self.room_to_append(class, needed, hash) {
             return Put::OutOfMemory;

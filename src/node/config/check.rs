@@ -12,7 +12,7 @@ use std::{fmt, path::Path};
 
 /// Memory that the store needs in addition to `memory.limit` with its default settings, in bytes. The header of
 /// `storage` has the measurement; this figure includes a margin.
-const STORE_BYTES: u64 = 128 << 20;
+pub(crate) const STORE_BYTES: u64 = 128 << 20;
 /// Least memory of a shard, bytes: below it segments and trees leave no room for entries.
 const SHARD_BYTES_MIN: u64 = 16 << 20;
 

@@ -21,15 +21,16 @@ mod schema;
 mod tier;
 
 pub use check::ConfigProblem;
+pub(crate) use check::STORE_BYTES;
 pub use error::ConfigError;
 pub(crate) use host::is_in_ram;
 pub use layers::Origin;
 pub use level::parse as parse_level;
 pub use live::Reloaded;
 pub use quantity::MemoryLimit;
-pub(crate) use quantity::format_bytes;
 #[doc(hidden)]
 pub use quantity::host_memory;
+pub(crate) use quantity::{format_bytes, usable_memory};
 pub(crate) use region_table::check_region;
 pub use tier::TierSection;
 

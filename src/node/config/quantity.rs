@@ -8,7 +8,7 @@ use std::{fmt, path::Path, time::Duration};
 pub enum MemoryLimit {
     /// A number of bytes.
     Bytes(u64),
-    /// A percentage of the cgroup's limit, or of RAM if there is none.
+    /// A percentage of the cgroup's limit (`memory.max` or `memory.high`), or of RAM if there is none.
     Percent(u8),
 }
 
@@ -29,7 +29,7 @@ impl MemoryLimit {
     pub fn bytes(self) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes,
-            Self::Percent(percent) => host_memory().unwrap_or(HOST_BYTES_GUESSED) / 100 * u64::from(percent),
+            Self::Percent(percent) => usable_memory().unwrap_or(HOST_BYTES_GUESSED) / 100 * u64::from(percent),
         }
     }
 }
@@ -76,11 +76,21 @@ const HOST_BYTES_GUESSED: u64 = 4 << 30;
 /// The memory that this process may use: the lowest of RAM and the limits of its cgroup and all ancestors. `None`:
 /// unknown.
 pub fn host_memory() -> Option<u64> {
-    cgroup_limit().into_iter().chain(super::host::ram_bytes()).min()
+    lowest_limit(&["memory.max"])
 }
 
-fn cgroup_limit() -> Option<u64> {
+/// As `host_memory`, but also within `memory.high`, above which the kernel throttles the process.
+pub(crate) fn usable_memory() -> Option<u64> {
+    lowest_limit(&["memory.max", "memory.high"])
+}
+
+fn lowest_limit(files: &[&str]) -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    cgroup_limit(Path::new("/sys/fs/cgroup"), &groups, files).into_iter().chain(super::host::ram_bytes()).min()
+}
+
+/// The lowest limit of `groups` and their ancestors below `mount`. `files` names the limits of cgroup v2.
+fn cgroup_limit(mount: &Path, groups: &str, files: &[&str]) -> Option<u64> {
     let mut smallest: Option<u64> = None;
     let mut read = |path: &Path| {
         if let Some(limit) = std::fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<u64>().ok()) {
@@ -90,16 +100,17 @@ fn cgroup_limit() -> Option<u64> {
     for line in groups.lines() {
         let mut parts = line.splitn(3, ':');
         let (Some(_), Some(controllers), Some(group)) = (parts.next(), parts.next(), parts.next()) else { continue };
-        let (root, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
-            some if some.split(',').any(|name| name == "memory") => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+        let (root, files) = match controllers {
+            "" => (mount.to_owned(), files),
+            some if some.split(',').any(|name| name == "memory") => {
+                (mount.join("memory"), &["memory.limit_in_bytes"][..])
+            }
             _ => continue,
         };
-        let root = Path::new(root);
         let own = root.join(group.trim_start_matches('/'));
         // Inside a container the group named here may not be visible: the root then is the container's own.
-        for path in own.ancestors().take_while(|path| path.starts_with(root)) {
-            read(&path.join(file));
+        for path in own.ancestors().take_while(|path| path.starts_with(&root)) {
+            files.iter().for_each(|file| read(&path.join(file)));
         }
     }
     smallest
@@ -128,6 +139,17 @@ mod tests {
         for bad in ["10", "m", "10 weeks"] {
             assert!(parse_duration(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn the_lowest_limit_of_a_cgroup_and_its_ancestors_counts() {
+        let mount = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(mount.path().join("slice/unit")).unwrap();
+        for (file, limit) in [("unit/memory.max", "max"), ("unit/memory.high", "300"), ("memory.max", "500")] {
+            std::fs::write(mount.path().join("slice").join(file), format!("{limit}\n")).unwrap();
+        }
+        let limit = |files: &[&str]| cgroup_limit(mount.path(), "0::/slice/unit\n", files);
+        assert_eq!((limit(&["memory.max"]), limit(&["memory.max", "memory.high"])), (Some(500), Some(300)));
     }
 
     #[test]

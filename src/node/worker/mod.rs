@@ -8,6 +8,7 @@
 //! - A request's path: `inbound` (decoding, admission), `client_batch`, `acl`, `request_age`, `prefetch`, the core,
 //!   `outbox` (replies, peer messages), `ports` (replies to tasks of this thread).
 //! - Links: `handshake`, `links` (the table), `link_memory` (queue limits), `coalescer` (when to flush).
+//! - The memory of the process: `resident`.
 //! - Links to other meshes: `regions`.
 //! - Notifications: `watch` (changed keys), `pubsub` (channels).
 //! - Node-wide tasks, run by shard 0: `control_plane`, `discovery`, `cert_reload`.
@@ -32,6 +33,7 @@ mod prefetch;
 mod pubsub;
 pub(crate) mod regions;
 mod request_age;
+pub(crate) mod resident;
 pub(crate) mod shutdown;
 pub(crate) mod turn;
 mod watch;
@@ -46,6 +48,7 @@ use crate::worker::control_plane::ControlPlane;
 use crate::worker::links::{LinkId, LinkKind, LocalCaller};
 use crate::worker::old_clients::OldClients;
 use crate::worker::outbox::{Outbox, RETRY_AFTER_MS};
+use crate::worker::resident::ResidentWatch;
 use crate::worker::turn::Flushers;
 use crate::worker::watch::Watchers;
 use bytes::BytesMut;
@@ -121,6 +124,7 @@ pub(crate) struct Worker {
     /// The hits of local callers that the shard's statistics already include.
     hits_counted: u64,
     old_clients: OldClients,
+    resident: Option<ResidentWatch>,
     rearm: Rc<Notify>,
     flushers: Flushers,
     /// The rest of a client's batch, as a frame. `read` handles it once the client has read its replies.
@@ -169,6 +173,7 @@ impl Worker {
             ticked: Mono::default(),
             hits_counted: 0,
             old_clients: OldClients::default(),
+            resident: ResidentWatch::new(number, memory),
             rearm: Rc::new(Notify::new()),
             flushers: Flushers::default(),
             unread: None,
@@ -210,6 +215,9 @@ impl Worker {
         if let Some(bytes) = self.out.budget.take_growth() {
             allocator::begin_releasing();
             self.shard.hold_for_links(bytes);
+        }
+        if let Some(resident) = self.resident.as_mut().filter(|resident| resident.is_due(now.mono)) {
+            resident.measure(now.mono, &mut self.shard);
         }
         let control = self.control.as_ref().and_then(ControlPlane::poll_timeout);
         let due = [self.shard.poll_timeout(), control].into_iter().flatten().min();

@@ -32,6 +32,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
         refuse_huge_pages();
     }
     crate::open_files::raise_to_maximum();
+    meshwork_node::bound_resident_memory(&config);
     // The storage engine creates its files with the default mode.
     umask(Mode::RWXG | Mode::RWXO);
     let (resp, cluster, files) = (config.resp, config.resp_cluster, config.tls.files.clone());
