@@ -1,13 +1,15 @@
 //! The socket buffers of connections: accounts for large requests that are being received, and sends replies.
 //!
 //! The node counts this memory towards its limit, and evicts entries for it. When the requests of all clients exceed
-//! `max`, a client with an incomplete large request is rejected if it holds more than the average. A single client may
-//! always finish, unless it sends more than 32 MiB before it reads a reply.
+//! `max`, incomplete large requests take turns (`receive_turns`). A client that can wait no longer is rejected if it
+//! holds more than the average. A single client may always finish, unless it sends more than 32 MiB before it reads a
+//! reply.
 //!
 //! Replies count in `reply_budget`. A client that stops reading is disconnected if other clients wait for that memory.
 
 use crate::exec::kept_budget::{Kept, KeptBudget};
 use crate::exec::pool::{Holding, Pool};
+use crate::exec::receive_turns::{ReceiveTurn, ReceiveTurns};
 use crate::exec::reply_budget::{Account, ReplyBudget, UNCOUNTED_BYTES};
 use crate::resp::encoder::{Encoder, Filled};
 use crate::resp::reply::{Protocol, Reply};
@@ -41,12 +43,16 @@ pub(crate) const OUTPUT_BYTES: usize = 256 * 1024;
 /// A client that reads or sends no byte for this long counts as stalled.
 pub(crate) const STUCK_AFTER: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 5_000 });
 
+/// No client waits for a turn while requests take this multiple of their budget.
+const WAITING_FACTOR: u64 = 4;
+
 /// The buffer memory of all connections.
 #[derive(Debug)]
 pub(crate) struct BufferBudget {
     /// Commands that were received and have not run.
     requests: Arc<Pool>,
     max: u64,
+    turns: ReceiveTurns,
     kept: Arc<KeptBudget>,
     pub(crate) budget: Arc<ReplyBudget>,
 }
@@ -57,7 +63,7 @@ impl BufferBudget {
         let reported = [beside, held];
         let (budget, kept) =
             (Arc::new(ReplyBudget::new(max, reported.clone())), KeptBudget::new(reported.clone(), max));
-        Self { requests: Pool::new(reported), max, kept, budget }
+        Self { requests: Pool::new(reported), max, turns: ReceiveTurns::default(), kept, budget }
     }
 
     /// Whether large requests have exhausted the budget.
@@ -71,6 +77,7 @@ impl BufferBudget {
 pub(crate) struct BufferLease {
     buffer_budget: Arc<BufferBudget>,
     requests: Holding,
+    turn: ReceiveTurn,
     /// The most that `requests` has been since the receive buffer was last replaced.
     peak: u64,
     pub(crate) kept: Kept,
@@ -86,6 +93,7 @@ impl BufferLease {
         Self {
             buffer_budget: buffer_budget.clone(),
             requests: Holding::new(&buffer_budget.requests),
+            turn: ReceiveTurn::default(),
             peak: 0,
             kept: Kept::new(&buffer_budget.kept),
             stream_bytes: 0,
@@ -102,6 +110,9 @@ impl BufferLease {
     /// Sets the number of request bytes that the connection holds.
     #[inline]
     pub(crate) fn hold(&mut self, bytes: usize) {
+        if (bytes as u64) < self.requests.bytes() {
+            self.turn = ReceiveTurn::default();
+        }
         self.requests.set(bytes, SMALL);
         self.peak = self.peak.max(self.requests.bytes());
     }
@@ -129,8 +140,27 @@ impl BufferLease {
         self.requests.bytes() > 0 || self.kept.is_counted()
     }
 
+    /// Whether the connection holds a part of a large request, and the budget is exhausted.
+    #[inline]
+    pub(crate) fn needs_turn(&self) -> bool {
+        self.requests.bytes() > 0 && self.buffer_budget.is_short()
+    }
+
+    /// Waits until the connection may read more of its large request. Returns `false` if the request must be rejected.
+    pub(crate) async fn admit(&mut self) -> bool {
+        let BufferBudget { requests, max, turns, .. } = &*self.buffer_budget;
+        let must_wait = || requests.holders() > 1 && (max + 1..=WAITING_FACTOR * max).contains(&requests.taken());
+        self.turn.acquire(turns, must_wait).await || !self.is_too_much()
+    }
+
+    /// The client has begun a pause, so others get its turns.
+    pub(crate) fn on_pause(&mut self) {
+        self.turn.on_pause(&self.buffer_budget.turns);
+        self.kept.on_pause();
+    }
+
     /// Whether the budget is exhausted and this connection holds at least the average.
-    pub(crate) fn is_too_much(&self) -> bool {
+    fn is_too_much(&self) -> bool {
         self.requests.is_excessive(self.buffer_budget.max)
     }
 

@@ -15,6 +15,7 @@ pub(crate) mod pages;
 pub(crate) mod pool;
 pub(crate) mod port;
 pub(crate) mod read_batches;
+mod receive_turns;
 pub(crate) mod reply_budget;
 pub(crate) mod reply_builder;
 pub(crate) mod rights;

@@ -313,10 +313,16 @@ impl Connection {
             has_more = received.len() > unread;
             self.count_idle(&mut parser, &mut received);
             // Complete requests are served even if memory is short.
-            if !has_more && self.buffers.is_too_much() {
-                memory::too_many_long_commands().write(self.protocol, &mut out);
-                stream.write_all_buf(&mut out).await?;
-                break;
+            if !has_more && self.buffers.needs_turn() {
+                let is_admitted = tokio::select! {
+                    is_admitted = Box::pin(self.buffers.admit()) => is_admitted,
+                    () = &mut ended => break,
+                };
+                if !is_admitted {
+                    memory::too_many_long_commands().write(self.protocol, &mut out);
+                    stream.write_all_buf(&mut out).await?;
+                    break;
+                }
             }
             if self.buffers.kept.commands() >= SMALL {
                 tokio::select! {

@@ -12,7 +12,7 @@ use crate::support::{
 use bytes::BytesMut;
 use meshwork_core::wire::client::Op;
 use std::{
-    io::Write,
+    io::{BufRead, BufReader, Write},
     net::{Ipv4Addr, TcpStream},
     time::{Duration, Instant},
 };
@@ -93,6 +93,30 @@ fn many_large_transactions_at_once_all_commit() {
             scope.spawn(|| {
                 let replies = Client::connect(resp::port(&mesh.nodes[0])).try_pipeline(&lines).unwrap();
                 assert!(replies[21].starts_with("[+OK") || resp::is_late(&replies[21]), "{}", replies[21]);
+            });
+        }
+    });
+}
+
+/// Together they take four times the budget of partly received commands.
+#[test]
+fn many_long_commands_at_once_wait_in_their_sockets() {
+    let (mesh, _) = start();
+    let (value, all_connected) = (vec![b'x'; 1_000_000], std::sync::Barrier::new(32));
+    let command = [&b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000000\r\n"[..], &value, b"\r\n"].concat();
+    std::thread::scope(|scope| {
+        for _ in 0..32 {
+            scope.spawn(|| {
+                let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, resp::port(&mesh.nodes[0]))).unwrap();
+                stream.set_read_timeout(Some(LIMIT)).unwrap();
+                all_connected.wait();
+                for part in command.chunks(100_000) {
+                    stream.write_all(part).expect("the node keeps the connection");
+                    std::thread::yield_now();
+                }
+                let mut reply = String::new();
+                BufReader::new(stream).read_line(&mut reply).unwrap();
+                assert!(reply == "+OK\r\n" || resp::is_late(&reply) && !reply.contains("long commands"), "{reply}");
             });
         }
     });

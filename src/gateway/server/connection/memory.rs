@@ -65,10 +65,10 @@ impl Connection {
 
     /// The client has sent nothing for this long. Returns `false` if the connection must close.
     pub(super) fn on_silence(&mut self, silence: Duration) -> bool {
-        let kept = &mut self.buffers.kept;
         if silence == CHECK_EVERY {
-            kept.on_pause();
+            self.buffers.on_pause();
         }
+        let kept = &self.buffers.kept;
         if kept.holds_up_others() && silence >= if kept.has_resumed() { STUCK_AFTER } else { FIRST_PAUSE_MAX } {
             self.discard_transaction();
             return true;
