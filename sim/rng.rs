@@ -56,6 +56,8 @@ pub enum Purpose {
     Driver = 30,
     /// Pipelines of simple commands.
     Pipelines = 31,
+    /// The bursts and the slow machine of mix F26.
+    Load = 32,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

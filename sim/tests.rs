@@ -114,6 +114,15 @@ fn seeds_of_regions_are_clean_and_repeat_themselves() {
 }
 
 #[test]
+fn seeds_under_load_fail_no_request_that_their_links_carry() {
+    let totals = runner::run(Seeds { from: 0, count: 4, jobs: 1, mix: Some(Mix::F26), failures_max: 1 }, |_, _| {});
+    assert_eq!(totals.failures, []);
+    for probe in ["send_waits", "overloaded", "a slow or half-reachable node was passed over"] {
+        assert!(totals.probes.contains_key(probe), "{probe}");
+    }
+}
+
+#[test]
 fn the_patch_plants_what_the_list_names() {
     let patch = include_str!("planted/bugs.patch");
     let added = patch.lines().filter(|line| line.starts_with('+'));

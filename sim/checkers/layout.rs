@@ -259,6 +259,7 @@ mod tests {
             node: NodeId(node),
             shards: 1,
             up: true,
+            passed_over: false,
             near: false,
             features: FeatureSet::all(),
         };

@@ -6,6 +6,7 @@
 //!   `flushes`, `bounds`, `hints`, `layout` and `tier`.
 //! - `convergence` and `tombstone_gc` compare the contents of replicas.
 //! - `transactions` judges the record of a round of transactions.
+//! - `load` judges the failed requests and the bytes of bursts.
 //! - `regions` judges the clients and links of several meshes.
 //!
 //! Checkers share only message types with the core, because shared logic would share its bugs. A verdict is valid,
@@ -22,6 +23,7 @@ mod flush_exemptions;
 pub mod flushes;
 pub mod hints;
 pub mod layout;
+pub mod load;
 mod loss_exemptions;
 pub mod observer;
 pub mod overload;
@@ -128,6 +130,8 @@ pub enum Invariant {
     L9,
     /// After the faults the links drain, and each region has the newest version of a key or nothing.
     L10,
+    /// Under load no request fails that the links can carry, no outcome is unknown, and no value is sent twice.
+    L11,
     /// No node panics.
     Panic,
 }
@@ -178,6 +182,7 @@ impl Invariant {
             Self::L8 => "L8 writable",
             Self::L9 => "L9 transactions-end",
             Self::L10 => "L10 regions-converge",
+            Self::L11 => "L11 load-slows",
             Self::Panic => "panic",
         }
     }
@@ -195,7 +200,8 @@ impl Invariant {
             | Self::L7
             | Self::L8
             | Self::L9
-            | Self::L10 => 12,
+            | Self::L10
+            | Self::L11 => 12,
             Self::S1
             | Self::S2
             | Self::S3

@@ -391,6 +391,7 @@ impl Observer {
             | PeerMessage::StreamRequest { .. }
             | PeerMessage::StreamRefused { .. }
             | PeerMessage::Lock { .. }
+            | PeerMessage::Extend { .. }
             | PeerMessage::Unlock { .. }
             | PeerMessage::Pull { .. }
             | PeerMessage::Pulled { .. }
@@ -464,6 +465,7 @@ impl Observer {
             }
             PeerMessage::StreamChunk { .. }
             | PeerMessage::Decided { .. }
+            | PeerMessage::Extend { .. }
             | PeerMessage::Unlock { .. }
             | PeerMessage::Pull { .. }
             | PeerMessage::Pulled { .. }
@@ -653,9 +655,9 @@ impl Observer {
             let what = format!("{site:?} accounts {accounted} bytes for loads and their requests, which hold {held}");
             self.report_violation(Invariant::S23, at, what);
         }
-        // A request without messages may wait for a lock or a load. It then resumes during another input.
+        // A request without messages may wait for a lock, a load or a send window. It resumes during another input.
         if let Cause::Request(origin) = self.cause
-            && (shard.open_transactions().0 > 0 || tier.is_some())
+            && (shard.open_transactions().0 > 0 || tier.is_some() || stats.send_waiting > 0)
             && let Some(observed) = self.observed.get_mut(&site)
             && let Some(tracked) = observed.requests.get_mut(&origin)
         {

@@ -262,6 +262,7 @@ impl Replicas {
             | PeerMessage::Pulled { .. }
             | PeerMessage::Backlog(_)
             | PeerMessage::Decided { .. }
+            | PeerMessage::Extend { .. }
             | PeerMessage::Unsupported { .. } => None,
         };
     }
@@ -307,7 +308,7 @@ impl Replicas {
             | PeerMessage::Pulled { hlc, .. }
             | PeerMessage::StreamChunk { hlc, .. } => *hlc,
             PeerMessage::StreamRefused { .. } | PeerMessage::Unlock { .. } => return None,
-            PeerMessage::Forward { .. } => return None,
+            PeerMessage::Forward { .. } | PeerMessage::Extend { .. } => return None,
             PeerMessage::ForwardReply(_) | PeerMessage::Decided { .. } => return None,
             PeerMessage::Backlog(_) | PeerMessage::Unsupported { .. } => return None,
         };
@@ -352,6 +353,7 @@ impl Replicas {
             | PeerMessage::Pulled { .. }
             | PeerMessage::Backlog(_)
             | PeerMessage::Decided { .. }
+            | PeerMessage::Extend { .. }
             | PeerMessage::Unsupported { .. } => None,
         }
     }

@@ -337,6 +337,7 @@ impl Plane {
                 Effect::Event(
                     NodeEvent::LayoutAdopted { .. }
                     | NodeEvent::LayoutRetired { .. }
+                    | NodeEvent::PassedOver(_)
                     | NodeEvent::Fenced(_)
                     | NodeEvent::PassedBy { .. }
                     | NodeEvent::RestoredTooOld { .. }

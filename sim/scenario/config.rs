@@ -138,6 +138,9 @@ pub struct Network {
     pub damage_ppm: u32,
     /// The idle timeout of a connection, ms.
     pub idle_ms: u64,
+    /// Bytes a second that each machine can send; `None`: a frame of any size takes only its delay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bandwidth: Option<u64>,
 }
 
 impl Network {
@@ -153,6 +156,7 @@ impl Network {
             unknown_ppm: 0,
             damage_ppm: 0,
             idle_ms: self.idle_ms,
+            bandwidth: self.bandwidth,
         }
     }
 }
@@ -217,6 +221,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         unknown_ppm: some(stream, hostile, 2_000),
         damage_ppm: some(stream, hostile, 500),
         idle_ms: stream.pick(&[3_000u64, 8_000, 8_000]),
+        bandwidth: None,
     };
     let beyond = stream.chance(120) || (mix == Some(Mix::F5) && stream.chance(400));
     let off = stream.below(u64::from(nodes)) as u16;
@@ -347,7 +352,7 @@ fn clock(stream: &mut Stream, perfect: bool, beyond: bool) -> ClockOptions {
 fn weights(stream: &mut Stream, mix: Option<Mix>) -> Vec<u32> {
     use crate::scenario::nemesis::FaultClass;
     let lean: &[FaultClass] = match mix {
-        None | Some(Mix::F22 | Mix::F24 | Mix::F25) => &[],
+        None | Some(Mix::F22 | Mix::F24 | Mix::F25 | Mix::F26) => &[],
         Some(Mix::F2) => &[FaultClass::Crash],
         Some(Mix::F3) => &[FaultClass::Clone, FaultClass::CrashOld],
         Some(Mix::F4) => &[FaultClass::Cut, FaultClass::Isolate],

@@ -2,7 +2,8 @@
 //!
 //! A seed expands to a `config`, faults (`nemesis`) and operations (`workload`). `late_hints`, `mutations`, `tier`,
 //! `tombstone_gc` and `transactions` add special scenarios, and `assumptions` derives the guarantees that apply.
-//! `driver` chooses the optional calls of the core, and `regions` draws plans of several meshes.
+//! `driver` chooses the optional calls of the core, `regions` draws plans of several meshes, and `load` those
+//! of bursts.
 //!
 //! A plan is plain data, saved as JSON, so it outlives changes to the generator. A run is a function of its plan and of
 //! the code. Draws during a run, such as message delays, are keyed by the plan's seed (see `rng`).
@@ -11,6 +12,7 @@ pub mod assumptions;
 pub mod config;
 pub mod driver;
 mod late_hints;
+pub(crate) mod load;
 pub(crate) mod mutations;
 pub mod nemesis;
 pub mod regions;
@@ -98,10 +100,12 @@ pub enum Mix {
     F24,
     /// F25: two or three linked regions.
     F25,
+    /// F26: bursts and overload on limited bandwidth, and a slow machine. Such a seed has no other fault.
+    F26,
 }
 
 impl Mix {
-    /// The mixes that seeds choose by themselves. F17 and F21 to F25 have separate draws.
+    /// The mixes that seeds choose by themselves. F17 and F21 to F26 have separate draws.
     pub const ALL: [Self; 12] = [
         Self::F2,
         Self::F3,
@@ -122,7 +126,9 @@ impl Mix {
     /// # Errors
     /// There is no such mix. The message lists the valid names.
     pub fn parse(name: &str) -> Result<Self, String> {
-        let mixes = || Self::ALL.into_iter().chain([Self::F17, Self::F21, Self::F22, Self::F23, Self::F24, Self::F25]);
+        let mixes = || {
+            Self::ALL.into_iter().chain([Self::F17, Self::F21, Self::F22, Self::F23, Self::F24, Self::F25, Self::F26])
+        };
         let all: Vec<String> = mixes().map(|mix| format!("{mix:?}")).collect();
         let found = mixes().find(|mix| format!("{mix:?}").eq_ignore_ascii_case(name));
         found.ok_or_else(|| format!("there is no mix {name:?}: the mixes built so far are {}", all.join(" ")))
@@ -135,6 +141,10 @@ impl Plan {
         let mut config = config::draw(seed, mix);
         if mix == Some(Mix::F25) {
             return regions::draw(seed, config);
+        }
+        if mix == Some(Mix::F26) {
+            let (config, note) = (load::configure(seed, config), String::new());
+            return Self { version: PLAN_VERSION, note, seed, config, faults: vec![], ops: vec![], regions: None };
         }
         tier::configure(seed, mix, &mut config);
         config.driver = driver::draw(seed, &config);

@@ -63,6 +63,8 @@ impl Cluster<'_> {
             NodeEvent::LayoutRetired { .. } => "layout retired",
             NodeEvent::Fenced(Some(_)) => "node fenced",
             NodeEvent::Fenced(None) => "node unfenced",
+            NodeEvent::PassedOver(Some(_)) => "a slow or half-reachable node was passed over",
+            NodeEvent::PassedOver(None) => "a node that was passed over decides again",
             NodeEvent::PassedBy { .. } => "a node was passed by",
             NodeEvent::RestoredTooOld { .. } => "an older disk was dropped",
             NodeEvent::Refused { .. } => "node refused somebody",

@@ -182,7 +182,7 @@ impl Cluster<'_> {
             let shard = there.shard;
             self.processes[acceptor as usize].links.entry((node, dialer.shard, shard)).or_insert(link);
         }
-        let (at, _) = self.network.arrival(link, 1, self.at);
+        let (at, _) = self.network.arrival(link, 1, 0, self.at);
         self.push(at, Event::Welcome { link, frame: welcome.to_bytes() });
         self.meet(acceptor, from, hello.wall);
     }
@@ -244,7 +244,7 @@ impl Cluster<'_> {
             }
             return;
         }
-        let (arrives, delivery) = self.network.arrival(link, end, self.at);
+        let (arrives, delivery) = self.network.arrival(link, end, frame.len(), self.at);
         if let Some(timeline) = &mut self.timeline {
             timeline.frame(self.at, arrives, machines[end], machines[1 - end], &frame);
         }

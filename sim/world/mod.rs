@@ -6,7 +6,8 @@
 //! - Environment: `clock`, `network`, `disk`, `tier`, `process`, `queue`.
 //! - Driver: `links` (connections), `control_output` (views and node events), `sync_state`, `inline`,
 //!   `graceful_stop`.
-//! - Load and faults: `clients`, `direct_reads`, `mutations`, `sessions`, `pipelines`, `transactions`, `inject`.
+//! - Load and faults: `clients`, `direct_reads`, `mutations`, `sessions`, `pipelines`, `transactions`, `load`,
+//!   `inject`.
 //! - Course of a run: `phases`, `after_heal`, `tombstone_gc`, and `replica_state`, which compares replicas.
 //! - Several linked clusters: `regions`.
 
@@ -20,6 +21,7 @@ mod graceful_stop;
 mod inject;
 mod inline;
 mod links;
+mod load;
 mod mutations;
 pub mod network;
 pub mod phases;
@@ -454,13 +456,17 @@ impl<'p> Cluster<'p> {
     ) {
         let now = self.now_of(site.process);
         self.note_syncing(site);
-        let shard = &mut self.processes[site.process as usize].shards[usize::from(site.shard)];
+        // The outbox reads the state of all processes.
+        let mut shards = std::mem::take(&mut self.processes[site.process as usize].shards);
+        let shard = &mut shards[usize::from(site.shard)];
         self.observer.before(self.at, shard.wall(now), site, observed);
         let (observer, effects, trace) = (&mut self.observer, &mut self.effects, &mut self.trace);
-        call(shard, now, &mut ShardOut { observer, effects, trace, site, at: self.at });
+        let (network, processes) = (&self.network, &self.processes[..]);
+        call(shard, now, &mut ShardOut { observer, effects, trace, network, processes, site, at: self.at });
         let stats = shard.stats();
         self.trace.add(stats.memory_bytes);
         self.observer.after(self.at, site, shard, &stats);
+        self.processes[site.process as usize].shards = shards;
         if !self.observer.behind.is_empty() {
             self.asked_early(site);
         }
@@ -660,6 +666,7 @@ impl<'p> Cluster<'p> {
             | FrameType::Region
             | FrameType::Batch
             | FrameType::Decided
+            | FrameType::Extend
             | FrameType::Unsupported => {
                 let Some(message) = PeerMessage::decode(frame_type, id, &mut decoder)? else {
                     return Err(DecodeError::Malformed("a client's frame on a node's link"));

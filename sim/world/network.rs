@@ -4,14 +4,17 @@
 //! direction keeps its order. Packet loss delays its frames, a reset drops those in flight, and the idle timeout closes
 //! it. Datagrams can be lost, late and reordered.
 //!
+//! With a limited bandwidth the frames of a machine leave one after another. Bulk frames then have their own stream,
+//! and all others pass them.
+//!
 //! Each draw is keyed by the sender, the receiver and the message's sequence number. A partition holds frames until it
 //! ends or the connection is lost, and drops datagrams.
 
 use crate::rng::{Purpose, below, draw};
 use crate::scenario::{Site, config};
 use crate::time::{MS, Time};
-use meshwork_core::id::NodeId;
-use std::collections::BTreeMap;
+use meshwork_core::{id::NodeId, limits::BULK_BYTES_MIN, outbox::LinkActivity};
+use std::{collections::BTreeMap, time::Duration};
 
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +48,8 @@ pub struct Link {
     pub is_drained: bool,
     /// By sending end: when the last frame arrives.
     last: [Time; 2],
+    /// The same for the bulk stream.
+    last_bulk: [Option<Time>; 2],
 }
 
 /// Frames that wait for a handshake, at most.
@@ -66,6 +71,10 @@ pub struct Network {
     slow: Vec<Time>,
     /// Datagram loss added by faults, per million.
     loss: u32,
+    /// By machine: when its last short frame, and its last bulk frame, have left.
+    busy_until: Vec<[Time; 2]>,
+    /// The bytes of all frames so far.
+    pub sent_bytes: u64,
     /// All connections, including closed ones.
     pub links: Vec<Link>,
 }
@@ -91,6 +100,8 @@ impl Network {
             sent: vec![0; machines * machines],
             slow: vec![0; machines],
             loss: 0,
+            busy_until: vec![[0; 2]; machines],
+            sent_bytes: 0,
             links: Vec::new(),
         }
     }
@@ -167,14 +178,43 @@ impl Network {
         Delivery { delay, bits: bits.rotate_left(37).wrapping_mul(0x9e37_79b9_7f4a_7c15) }
     }
 
-    /// The arrival time of a frame that `end` of `link` sends now. Frames keep their order, and a loss costs a
-    /// retransmission.
-    pub fn arrival(&mut self, link: u32, end: usize, at: Time) -> (Time, Delivery) {
+    /// When the last of `bytes` has left `machine`, and whether they take the bulk stream.
+    fn departure(&mut self, machine: u16, bytes: usize, at: Time) -> (Time, bool) {
+        self.sent_bytes += bytes as u64;
+        let Some(bandwidth) = self.options.bandwidth else { return (at, false) };
+        let takes = bytes as u64 * 1_000 * MS / bandwidth;
+        let [short, bulk] = &mut self.busy_until[usize::from(machine)];
+        *bulk = at.max(*bulk) + takes;
+        if bytes >= BULK_BYTES_MIN {
+            return (*bulk, true);
+        }
+        *short = at.max(*short) + takes;
+        (*short, false)
+    }
+
+    /// What the other end of `link` observes of `end`, whose process may be paused.
+    pub fn activity(&self, link: u32, end: usize, is_running: bool, at: Time) -> LinkActivity {
+        let Link { machines: [a, b], state, last_bulk, .. } = self.links[link as usize];
+        let works = is_running && state == LinkState::Open && !self.is_blocked(a, b) && !self.is_blocked(b, a);
+        let bulk_silence = last_bulk[end].filter(|_| works).map(|last| Duration::from_nanos(at.saturating_sub(last)));
+        let delay = self.options.delay_us * 1_000 + self.slow[usize::from(a)].max(self.slow[usize::from(b)]);
+        LinkActivity {
+            received: if works { at } else { 0 },
+            bulk_silence: bulk_silence.unwrap_or(Duration::MAX),
+            round_trip: Duration::from_nanos(2 * delay),
+        }
+    }
+
+    /// The arrival time of a frame of `bytes` that `end` of `link` sends now. The frames of a stream keep their order,
+    /// and a loss costs a retransmission.
+    pub fn arrival(&mut self, link: u32, end: usize, bytes: usize, at: Time) -> (Time, Delivery) {
         let machines = self.links[link as usize].machines;
         let delivery = self.delivery(Some(machines[end]), Some(machines[1 - end]), 1);
         let lost = below(delivery.bits, 1_000_000) < u64::from(self.options.loss_ppm + self.loss);
         let resend = if lost { 2 * delivery.delay + 20 * MS } else { 0 };
-        let last = &mut self.links[link as usize].last[end];
+        let (at, is_bulk) = self.departure(machines[end], bytes, at);
+        let link = &mut self.links[link as usize];
+        let last = if is_bulk { link.last_bulk[end].get_or_insert(0) } else { &mut link.last[end] };
         *last = (at + delivery.delay + resend).max(*last + 1);
         (*last, delivery)
     }
@@ -196,6 +236,7 @@ impl Network {
             is_drained: false,
             held: [Vec::new(), Vec::new()],
             last: [0; 2],
+            last_bulk: [None; 2],
         });
         (self.links.len() - 1) as u32
     }
@@ -242,6 +283,7 @@ mod tests {
             unknown_ppm: 0,
             damage_ppm: 0,
             idle_ms: 3_000,
+            bandwidth: None,
         };
         Network::new(1, options, 3)
     }
@@ -251,7 +293,7 @@ mod tests {
         let mut network = network();
         let ends = [Site { process: 0, shard: 0 }, Site { process: 1, shard: 0 }];
         let link = network.dial(ends, [0, 1], NodeId(1));
-        let arrivals: Vec<Time> = (0..2_000).map(|nth| network.arrival(link, 0, nth * 1_000).0).collect();
+        let arrivals: Vec<Time> = (0..2_000).map(|nth| network.arrival(link, 0, 100, nth * 1_000).0).collect();
         assert!(arrivals.windows(2).all(|pair| pair[0] < pair[1]));
         let delays: Vec<Time> = arrivals.iter().enumerate().map(|(nth, at)| at - nth as u64 * 1_000).collect();
         assert!(delays.iter().all(|delay| *delay >= 100_000) && delays.iter().any(|delay| *delay > 5_000_000));

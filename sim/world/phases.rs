@@ -3,7 +3,7 @@
 //! Each phase has a limit of virtual time. This file checks the conditions at the end of a phase (L2, L6, L8). The
 //! `Observer` checks every event as it happens. A run ends at its first finding.
 
-use crate::checkers::{CHECKERS, Finding, Invariant, Verdict, layout, tier};
+use crate::checkers::{CHECKERS, Finding, Invariant, Verdict, layout, load, tier};
 use crate::record::history::{Event as Recorded, HISTORY_VERSION, Header, History, SpaceRules};
 use crate::record::timeline::Timeline;
 use crate::rng::{Purpose, below, draw};
@@ -89,6 +89,10 @@ pub fn run(plan: &Plan, recording: &Recording) -> RunOutcome {
     if plan.config.mix == Some(Mix::F22) {
         cluster.run_until(cluster.at + JOINED);
         cluster.run_transaction_rounds();
+        return cluster.outcome();
+    }
+    if plan.config.mix == Some(Mix::F26) {
+        cluster.run_under_load();
         return cluster.outcome();
     }
     cluster.chaos();
@@ -534,7 +538,8 @@ impl Cluster<'_> {
         let history = History { header, events: self.recorded };
         let mut findings = self.observer.findings;
         let mut unknown = Vec::new();
-        for (name, check) in CHECKERS {
+        let under_load = (config.mix == Some(Mix::F26)).then_some(("load", load::check as _));
+        for (name, check) in CHECKERS.into_iter().chain(under_load) {
             match check(&history) {
                 Verdict::Valid => {}
                 Verdict::Invalid(finding) => findings.push(finding),

@@ -11,9 +11,11 @@ use crate::scenario::Site;
 use crate::time::Time;
 use crate::world::disk::Write;
 use crate::world::graceful_stop::GracefulStop;
+use crate::world::network::Network;
 use crate::world::regions;
 use crate::world::tier::{Command, Driver};
 use bytes::BytesMut;
+use meshwork_core::outbox::LinkActivity;
 use meshwork_core::{
     config::{NodeConfig, ShardConfig},
     id::{ActorId, NodeId, ShardId},
@@ -162,6 +164,10 @@ pub struct ShardOut<'a> {
     pub effects: &'a mut Vec<Effect>,
     /// Hashes every output, also one that never arrives.
     pub trace: &'a mut Trace,
+    /// The links, and the processes at their ends.
+    pub network: &'a Network,
+    /// See `network`.
+    pub processes: &'a [Process],
     /// The shard that owns this outbox.
     pub site: Site,
     /// The time of the call.
@@ -185,6 +191,14 @@ impl ShardOutbox for ShardOut<'_> {
 
     fn end_copies(&mut self, needed: u8) {
         self.trace.add(u64::from(needed));
+    }
+
+    fn activity(&mut self, to: PeerShard) -> Option<LinkActivity> {
+        let link = *self.processes[self.site.process as usize].links.get(&(to.node, to.shard, self.site.shard))?;
+        let ends = self.network.links[link as usize].ends;
+        let far = usize::from(ends[0].process == self.site.process);
+        let is_running = self.processes.get(ends[far].process as usize).is_some_and(|it| it.paused_until <= self.at);
+        Some(self.network.activity(link, far, is_running, self.at))
     }
 
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>) {

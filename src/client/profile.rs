@@ -25,6 +25,7 @@ impl From<Duration> for Deadline {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
     pub(crate) deadline: Deadline,
+    pub(crate) metered_deadline: Option<Duration>,
     pub(crate) attempt_read: Duration,
     pub(crate) attempt_write: Duration,
     pub(crate) dial: Duration,
@@ -40,6 +41,7 @@ impl Default for Profile {
     fn default() -> Self {
         Self {
             deadline: Deadline::After(Duration::from_secs(1)),
+            metered_deadline: None,
             attempt_read: Duration::from_millis(300),
             attempt_write: Duration::from_millis(550),
             dial: Duration::from_secs(1),
@@ -92,8 +94,19 @@ impl Profile {
         self
     }
 
+    /// The total time of a write that flow control counts, in place of the deadline. The Redis port uses it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn metered_deadline(mut self, deadline: Duration) -> Self {
+        self.metered_deadline = Some(deadline);
+        self
+    }
+
     /// The timeout of one attempt; default 300 ms for reads and 550 ms for writes. A node waits 250 and 500 ms for its
     /// replicas, so its response still arrives in time.
+    ///
+    /// A write of 1 KiB or more gets 1 ms more for each KiB in flight, up to three quarters of the call's remaining
+    /// time. No attempt times out while a value of 64 KiB or more arrives on its link.
     #[must_use]
     pub fn attempt(mut self, read: Duration, write: Duration) -> Self {
         (self.attempt_read, self.attempt_write) = (read, write);

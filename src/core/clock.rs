@@ -172,7 +172,7 @@ impl Clock {
     }
 
     /// The stamp of a write that derives from the version `seen`. It is above `seen`, and below the writes that were in
-    /// flight during the read. Those were stamped at most `WRITE_TIMEOUT` ago.
+    /// flight during the read. None of those is acknowledged with a stamp from more than `WRITE_TIMEOUT` ago.
     pub fn stamp_after(&mut self, seen: Hlc, now: Now) -> Hlc {
         self.raise(seen, now);
         let newest = self.stamp(now);

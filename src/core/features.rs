@@ -73,11 +73,13 @@ pub enum Feature {
     LongEffects,
     /// Derived writes of linked namespaces keep a merge state. Other nodes cannot decode such values.
     MergeRules,
+    /// A node extends the deadline of a forwarded write while its value moves. Other nodes get a fixed deadline.
+    Extensions,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -97,6 +99,7 @@ impl Feature {
         Self::Batches,
         Self::LongEffects,
         Self::MergeRules,
+        Self::Extensions,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -121,6 +124,7 @@ impl Feature {
             Self::Batches => "batches",
             Self::LongEffects => "long-effects",
             Self::MergeRules => "merge-rules",
+            Self::Extensions => "deadline-extensions",
         }
     }
 
@@ -370,6 +374,7 @@ mod tests {
         let newer = names(&[
             "batches",
             "channels",
+            "deadline-extensions",
             "early-collection",
             "encrypted-store",
             "exact-times",

@@ -44,9 +44,10 @@ pub const CLOCK_JUMP: Duration = Duration::from_millis(100);
 /// A peer message with a clock further behind is refused: it could bring back data after its tombstone is gone.
 pub const MESSAGE_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Total time for a read at the coordinator.
+/// Total time for a read at the coordinator, unless a bulk value is arriving for it.
 pub const READ_TIMEOUT: Duration = Duration::from_millis(250);
-/// Total time for a write at the coordinator.
+/// Total time for a write at the coordinator, unless its value still moves. No plain write is acknowledged with an
+/// older version.
 pub const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longest deadline that a request may ask for.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(30);
@@ -60,6 +61,21 @@ pub const HEDGE_AFTER_MIN: Duration = Duration::from_millis(1);
 pub const HEDGE_PERCENT_MAX: u64 = 5;
 /// Re-stamps of one write after `Superseded`.
 pub const RESTAMPS_MAX: u8 = 2;
+
+/// Flow control counts a value of at least this many bytes. The limits on requests in flight bound smaller ones.
+pub const METERED_BYTES_MIN: usize = 1 << 10;
+/// A value of at least this many bytes takes the bulk stream of a link, which small messages pass.
+pub const BULK_BYTES_MIN: usize = 64 << 10;
+/// The longest wait of a write for its send windows. It is refused after that.
+pub const SEND_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A bulk value counts as arriving for this long after its last bytes.
+pub const BULK_SILENCE_MAX: Duration = Duration::from_millis(200);
+
+/// The time that is planned for `bytes` to cross a link of unknown speed: 1 ms for each KiB.
+#[inline]
+pub fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis(bytes as u64 >> 10)
+}
 
 /// Default rate limit of range transfer into one node, bytes per second (`node.transfer_rate`).
 pub const TRANSFER_BYTES_PER_SECOND: u64 = 16 << 20;

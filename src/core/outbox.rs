@@ -16,6 +16,7 @@ use crate::wire::control::{ControlReply, PeerControl};
 use crate::wire::peer::PeerMessage;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A shard's progress in a transition. The control plane derives the member's stage from these reports (ring/README.md,
 /// "Transitions").
@@ -53,6 +54,17 @@ pub struct StoreWrite<'a> {
     pub value: Option<&'a [u8]>,
 }
 
+/// The state of the link to a peer's shard. It tells a slow transfer from a silent peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkActivity {
+    /// Rises with each packet from the peer, also with one that only acknowledges bytes.
+    pub received: u64,
+    /// The time since the last bytes of the peer's bulk stream.
+    pub bulk_silence: Duration,
+    /// The round trip of a packet. It leaves out the wait in the send queue.
+    pub round_trip: Duration,
+}
+
 /// Effects of a shard.
 pub trait ShardOutbox {
     /// Sends a message of the data plane to a peer's shard.
@@ -75,6 +87,11 @@ pub trait ShardOutbox {
         false
     }
 
+    /// The state of the link to this peer; `None` without one.
+    fn activity(&mut self, _to: PeerShard) -> Option<LinkActivity> {
+        None
+    }
+
     /// Replies to a caller. Each caller gets exactly one reply.
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>);
 
@@ -92,6 +109,15 @@ pub trait ShardOutbox {
     /// Works with the links to other regions. Called only by `Shard::handle` and `Shard::handle_timeout`, and never
     /// for a client's request.
     fn region(&mut self, _command: &RegionCommand<'_>) {}
+}
+
+/// Why a node is passed over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Impairment {
+    /// Its peers wait much longer for it than for each other.
+    Slow,
+    /// It cannot reach some peers that are alive.
+    HalfReachable,
 }
 
 /// An event for operators. The driver logs it.
@@ -113,6 +139,8 @@ pub enum NodeEvent {
         /// Whether the member announced its stop.
         announced: bool,
     },
+    /// Other owners now decide on this node's keys, for this reason. `None`: this node decides on them again.
+    PassedOver(Option<Impairment>),
     /// A layout was adopted.
     LayoutAdopted {
         /// Its epoch.

@@ -11,6 +11,12 @@ pub(crate) fn is_up(view: &View, member: u16) -> bool {
     view.members.get(usize::from(member)).is_some_and(|known| known.up && known.node != view.me)
 }
 
+/// See `MemberView::passed_over`.
+#[inline]
+pub(crate) fn is_passed_over(view: &View, member: u16) -> bool {
+    view.members.get(usize::from(member)).is_some_and(|known| known.passed_over)
+}
+
 /// The owners of a tree, as member indexes.
 pub(crate) fn owners(ring: &Ring, (copies, partition): TreeName) -> &[u16] {
     let owners = ring.owners(partition);

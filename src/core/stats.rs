@@ -42,6 +42,14 @@ stats! {
     errors,
     /// Requests refused because too much was in flight.
     overloaded,
+    /// Writes that waited for a send window.
+    send_waits,
+    /// Gauge: writes that wait for a send window now.
+    send_waiting,
+    /// Gauge of the node: 1 while other owners decide on its keys, because it is slow or half-reachable.
+    passed_over,
+    /// Gauge of the node: live peers that it cannot reach, and that cannot reach it.
+    peers_cut_off,
     /// Reads and writes that could not reach their quorum.
     unavailable,
     /// Writes that ended without knowing whether they were applied.

@@ -26,6 +26,8 @@ pub struct MemberView {
     pub shards: u16,
     /// Whether the failure detector considers it alive. This node's own entry is always up.
     pub up: bool,
+    /// It has announced that it is slow or half-reachable, so other owners decide on its keys.
+    pub passed_over: bool,
     /// Whether it is in this node's zone.
     pub near: bool,
     /// The features that its running process announced.
@@ -212,7 +214,14 @@ impl View {
             Arc::new(Ring::derive_among(&Layout { epoch: *epoch, n: 2, partitions: 8, members }, &nodes))
         };
         let mut rings = layouts.iter().map(ring);
-        let member = |node| MemberView { node, shards: 1, up: true, near: false, features: FeatureSet::default() };
+        let member = |node| MemberView {
+            node,
+            shards: 1,
+            up: true,
+            passed_over: false,
+            near: false,
+            features: FeatureSet::default(),
+        };
         let members = nodes.iter().copied().map(member).collect();
         let empty = Self::empty(me, Arc::new(NamespaceTable::with_default(2)));
         Self { ring: rings.next(), other_layout: rings.next(), members, state: ReplicaState::Ready, ..empty }

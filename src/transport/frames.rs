@@ -67,14 +67,15 @@ pub struct FrameReader {
     stream: quinn::RecvStream,
     decoder: Decoder,
     chunks: Box<[Bytes; CHUNKS]>,
-    activity: Arc<Activity>,
+    /// Those of its link: one for all streams, and one for the bulk stream if it reads that.
+    activities: Vec<Arc<Activity>>,
     idle: Duration,
 }
 
 impl FrameReader {
-    pub(crate) fn new(stream: quinn::RecvStream, limit: usize, activity: Arc<Activity>, idle: Duration) -> Self {
+    pub(crate) fn new(stream: quinn::RecvStream, limit: usize, activities: Vec<Arc<Activity>>, idle: Duration) -> Self {
         let chunks = Box::new(std::array::from_fn(|_| Bytes::new()));
-        Self { stream, decoder: Decoder::new(limit), chunks, activity, idle }
+        Self { stream, decoder: Decoder::new(limit), chunks, activities, idle }
     }
 
     /// Waits for bytes, and returns the frames that they complete, which may be none. Returns `None` when the peer has
@@ -95,7 +96,7 @@ impl FrameReader {
             let Some(filled) = taken else {
                 return if self.decoder.within_frame() { Err(FrameError::Truncated) } else { Ok(None) };
             };
-            self.activity.touch();
+            self.activities.iter().for_each(|activity| activity.touch());
             self.decoder.offer(filled);
         }
         Ok(Some(Frames { decoder: &mut self.decoder, chunks: &mut self.chunks[..] }))

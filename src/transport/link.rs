@@ -56,6 +56,8 @@ struct Inner {
     small: Arc<Outbox>,
     bulk: Arc<Outbox>,
     activity: Arc<Activity>,
+    /// Of the bytes that arrive on `bulk`.
+    bulk_arrivals: Arc<Activity>,
     idle: Duration,
     /// A client's connection slot at the endpoint. It is released with the link.
     slot: OnceLock<OwnedSemaphorePermit>,
@@ -152,8 +154,9 @@ impl Link {
         // Fails only on a closed stream, which the first write reports.
         let _ = bulk.0.set_priority(-1);
         let (activity, limits, idle) = (Arc::new(Activity::new()), options.frames, options.idle_timeout);
-        let reader = |stream, limit| FrameReader::new(stream, limit, activity.clone(), idle);
-        let (small_reader, bulk_reader) = (reader(small.1, limits.small), reader(bulk.1, limits.bulk));
+        let bulk_arrivals = Arc::new(Activity::new());
+        let small_reader = FrameReader::new(small.1, limits.small, vec![activity.clone()], idle);
+        let bulk_reader = FrameReader::new(bulk.1, limits.bulk, vec![activity.clone(), bulk_arrivals.clone()], idle);
         let inner = Inner {
             connection,
             peer,
@@ -161,6 +164,7 @@ impl Link {
             small: Outbox::start(small.0, activity.clone()),
             bulk: Outbox::start(bulk.0, activity.clone()),
             activity,
+            bulk_arrivals,
             idle,
             slot: OnceLock::new(),
         };
@@ -205,6 +209,11 @@ impl Link {
     /// enforce one, for example by answering `Overloaded`.
     pub fn queued_bytes(&self) -> usize {
         self.0.small.queued() + self.0.bulk.queued()
+    }
+
+    /// The part of `queued_bytes` that is on `small`.
+    pub fn small_queued_bytes(&self) -> usize {
+        self.0.small.queued()
     }
 
     /// Bytes of both streams that the connection has taken since the start: if bytes are queued and this number does
@@ -286,6 +295,11 @@ impl Link {
     /// Time since the last frame in either direction; keep-alives and datagrams do not count.
     pub fn idle_for(&self) -> Duration {
         self.0.activity.idle_for()
+    }
+
+    /// Time since bytes last arrived on `bulk`, or since the link was made. It is short while a long frame arrives.
+    pub fn bulk_silence(&self) -> Duration {
+        self.0.bulk_arrivals.idle_for()
     }
 
     /// Smoothed round-trip time.

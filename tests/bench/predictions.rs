@@ -196,7 +196,14 @@ fn shard(memory: u64, out: &mut LastStatus) -> Shard {
     let members = vec![LayoutMember { node, token_id: node, zone: "z".to_owned(), weight: 100 }];
     let view = View {
         ring: Some(Arc::new(Ring::derive(&Layout { epoch: 1, n: 1, partitions, members }))),
-        members: vec![MemberView { node, shards: 1, up: true, near: true, features: FeatureSet::all() }],
+        members: vec![MemberView {
+            node,
+            shards: 1,
+            up: true,
+            passed_over: false,
+            near: true,
+            features: FeatureSet::all(),
+        }],
         agreed: true,
         state: ReplicaState::Ready,
         time: Some(MeshTime::of(at(0.0))),

@@ -62,7 +62,14 @@ fn main() {
     let ring = Ring::derive(&Layout { epoch: 1, n: 1, partitions: 1024, members });
     let view = View {
         ring: Some(Arc::new(ring)),
-        members: vec![MemberView { node: me, shards: 1, up: true, near: true, features: FeatureSet::all() }],
+        members: vec![MemberView {
+            node: me,
+            shards: 1,
+            up: true,
+            passed_over: false,
+            near: true,
+            features: FeatureSet::all(),
+        }],
         agreed: true,
         state: ReplicaState::Ready,
         ..View::empty(me, Arc::new(NamespaceTable::with_default(1)))

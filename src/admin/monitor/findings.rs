@@ -83,12 +83,15 @@ const CLOCK_WRONG_FROM: u64 = 500;
 /// A node is slow if its round-trip time reaches this many microseconds, and `SLOWER` times its minimum.
 const SLOW_FROM_US: u64 = 50_000;
 const SLOWER: u64 = 10;
+/// A node that is passed over is also slow from this round-trip time on: three of them exceed a write's timeout.
+const TOO_FAR_FROM_US: u64 = 160_000;
 
 type NodeRule = fn(&NodeStatus, SystemTime) -> Vec<Finding>;
 type MeshRule = fn(&MeshStatus) -> Vec<Finding>;
 
 /// Rules for one node's own status.
-const NODE_RULES: [(&str, NodeRule); 8] = [
+const NODE_RULES: [(&str, NodeRule); 9] = [
+    ("half_reachable", |status, _| half_reachable(status).into_iter().collect()),
     ("certificate", |status, now| certificate(status, now).into_iter().chain(renewal(status)).collect()),
     ("disk", disk),
     ("tier", tier),
@@ -416,7 +419,15 @@ fn clocks(mesh_status: &MeshStatus) -> Vec<Finding> {
     known.iter().filter(off).map(finding).collect()
 }
 
-/// Reports members whose round-trip time from all peers has risen sharply. A node that was always distant is not slow.
+/// Reports a node that is passed over, because it cannot reach peers that are alive.
+fn half_reachable(NodeStatus { name, stats, .. }: &NodeStatus) -> Option<Finding> {
+    let cut_off = Some(stats.peers_cut_off).filter(|count| *count > 0 && stats.passed_over > 0)?;
+    let what = format!("{name} cannot reach {cut_off} of the live nodes, so other owners decide on its keys");
+    Some(Finding::warning(what, "look at the firewalls and routes between its machine and the others".to_owned()))
+}
+
+/// Reports members whose round-trip time from all peers has risen sharply. A node that was always distant is slow only
+/// if it is too far away to decide on its keys.
 fn slow(mesh_status: &MeshStatus) -> Vec<Finding> {
     let reported: Vec<&NodeStatus> =
         mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok()).collect();
@@ -428,11 +439,16 @@ fn slow(mesh_status: &MeshStatus) -> Vec<Finding> {
             trip.took_us >= SLOW_FROM_US && trip.least_us > 0 && trip.took_us >= SLOWER * trip.least_us
         };
         // With one observer it is unknown which of the two nodes is slow.
-        if trips.len() < 2 || !trips.iter().all(is_slow) {
+        let is_passed_over = asked.reported.as_ref().is_ok_and(|status| status.stats.passed_over > 0);
+        let is_too_far = is_passed_over && trips.iter().all(|trip| trip.took_us >= TOO_FAR_FROM_US);
+        if trips.len() < 2 || !is_too_far && !trips.iter().all(is_slow) {
             return None;
         }
         let (name, took) = (asked.observed.name.as_str(), trips.iter().map(|trip| trip.took_us).min()? / 1_000);
-        let what = format!("{name} answers the other nodes only after {took} ms, and was {SLOWER} times as fast");
+        let what = match is_passed_over {
+            true => format!("{name} answers the other nodes only after {took} ms, so other owners decide on its keys"),
+            false => format!("{name} answers the other nodes only after {took} ms, and was {SLOWER} times as fast"),
+        };
         let fix =
             "look at the CPU, the memory and the network of its machine: requests that need its copies wait for it";
         Some(Finding::warning(what, fix.to_owned()).at([name]))

@@ -28,7 +28,7 @@ use crate::{Error, ErrorKind};
 use bytes::BytesMut;
 use meshwork_core::{
     id::{KeyHash, NamespaceId},
-    limits::{DEADLINE_MAX, EXPIRES_MS_MAX, KEY_BYTES_MAX},
+    limits::{DEADLINE_MAX, EXPIRES_MS_MAX, KEY_BYTES_MAX, METERED_BYTES_MIN, transfer_time},
     retry,
     wire::{
         CarriedVote, Condition, Consistency, Op, ReadPurpose, Request, RequestOptions, Ttl,
@@ -439,7 +439,10 @@ impl LentCall<'_, '_> {
 
     /// Starts the deadline, and admits the call.
     fn enter(&mut self) -> Result<(), Error> {
-        let deadline = self.deadline.unwrap_or(self.profile().deadline);
+        // An attempt at the port has had that time already.
+        let metered =
+            self.profile().metered_deadline.filter(|_| self.first_attempt.is_none() && self.metered_bytes().is_some());
+        let deadline = self.deadline.or(metered.map(Deadline::After)).unwrap_or(self.profile().deadline);
         let clock = &self.mesh.dialer.clock;
         let now = match deadline {
             Deadline::After(after) if after < PRECISE_BELOW => clock.now(),
@@ -513,7 +516,8 @@ impl LentCall<'_, '_> {
             (None, Payload::Control(message)) => control::encode(out, id, *message),
             (None, _) => unreachable!("all others are operations on keys"),
         };
-        let outgoing = Outgoing { bytes, request: request.as_ref().filter(|_| !trace.is_on()), encode };
+        let outgoing =
+            Outgoing { bytes, deadline: self.end, request: request.as_ref().filter(|_| !trace.is_on()), encode };
         match link.submit(now, end, self.hash, context.waker(), outgoing) {
             Ok(request_id) => {
                 (self.attempts, self.attempt_ends) = (self.attempts + 1, end);
@@ -526,6 +530,11 @@ impl LentCall<'_, '_> {
                 Ok(Attempt::Deferred)
             }
             Err(SubmitError::Closed) => Err(Error::new(ErrorKind::Closed, "this program closed the mesh")),
+            Err(SubmitError::Full) if self.may_wait_for_link(now) => {
+                self.tried.take_back();
+                self.stage = Stage::Pausing(self.mesh.pause(QUEUE_POLL));
+                Ok(Attempt::Deferred)
+            }
             Err(SubmitError::Full) => {
                 let text = "too many bytes wait to be sent to this node";
                 Err(Error::new(ErrorKind::Overloaded, text).at(link.address))
@@ -534,11 +543,28 @@ impl LentCall<'_, '_> {
         }
     }
 
+    /// Whether the call waits until a link has sent more of its queue.
+    fn may_wait_for_link(&self, now: u64) -> bool {
+        self.end != FOREVER && !self.profile().fail_fast && now + millis(self.profile().attempt_write) < self.end
+    }
+
+    /// The size of the value of a write, if flow control counts it.
+    fn metered_bytes(&self) -> Option<usize> {
+        let (Payload::Put { value, .. } | Payload::Mutation { bytes: value, .. }) = self.payload else { return None };
+        Some(value.len()).filter(|bytes| *bytes >= METERED_BYTES_MIN)
+    }
+
     /// The end of an attempt that begins now, and its timeout in milliseconds for the node.
     pub(super) fn attempt_end(&self, now: u64) -> (u64, u32) {
         let profile = self.profile();
         let limit = if self.payload.is_write() { profile.attempt_write } else { profile.attempt_read };
-        let end = now.saturating_add(millis(limit)).min(self.end);
+        let mut end = now.saturating_add(millis(limit)).min(self.end);
+        if let Some(bytes) = self.metered_bytes() {
+            // The value may wait behind those of the other calls. A quarter of the time is left for a retry.
+            let bytes = bytes.saturating_mul(self.mesh.in_flight.load(Ordering::Relaxed).max(1));
+            let longest = (self.end.saturating_sub(now) / 4 * 3).min(millis(DEADLINE_MAX));
+            end = end.max(now + millis(limit.saturating_add(transfer_time(bytes))).min(longest));
+        }
         (end, u32::try_from((end - now).min(millis(DEADLINE_MAX))).unwrap_or(u32::MAX))
     }
 

@@ -2,7 +2,8 @@
 //!
 //! The refresh task (`keep`) dials the seeds until a node welcomes the client. It dials them again when no node
 //! answers, because all nodes may have moved. It installs the layouts that links bring, and asks for the routing when a
-//! response shows a newer epoch. It also asks every 10 s, to learn which nodes are down.
+//! response shows a newer epoch. It also asks every 10 s and after an edit's timeout, to learn which nodes are down or
+//! slow.
 //!
 //! The timeout task (`sweep`) ticks every 5 ms while calls are in flight, so calls need no timers of their own.
 //!
@@ -33,6 +34,8 @@ const SWEEP_EVERY: Duration = Duration::from_millis(5);
 /// Sweeps without a call in flight before the sweep sleeps.
 const QUIET_SWEEPS: u32 = 200;
 const REFRESH_EVERY: Duration = Duration::from_secs(10);
+/// The same with an embedded node, which answers without a message.
+const LOCAL_REFRESH_EVERY: Duration = Duration::from_millis(500);
 /// The first pause between two tries to reach the seeds or get a first layout.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 /// The longest such pause, which limits the load on DNS resolvers.
@@ -91,7 +94,7 @@ pub(crate) async fn keep(mesh: Weak<Shared>, events: Arc<LinkEvents>) {
         let wait = if strong.table.load().is_some() && !strong.is_disconnected() {
             (due, pause) = (Instant::now(), RETRY_EVERY);
             strong.forget_nodes();
-            REFRESH_EVERY
+            if strong.dialer.local.is_some() { LOCAL_REFRESH_EVERY } else { REFRESH_EVERY }
         } else {
             if due <= Instant::now() {
                 strong.reach_seeds().await;

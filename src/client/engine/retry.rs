@@ -181,7 +181,7 @@ impl LentCall<'_, '_> {
                 (ErrorKind::Unavailable { need: 0, have: 0 }, "the node is not ready to serve, or is stopping")
             }
         };
-        if matches!(answer.status, Status::StaleEpoch | Status::NotOwner | Status::NotReady) {
+        if matches!(answer.status, Status::StaleEpoch | Status::NotOwner | Status::NotReady | Status::Unknown) {
             self.mesh.dialer.events.stale();
         }
         let own_state = matches!(answer.status, Status::ClockSkew | Status::NotReady);
@@ -234,7 +234,13 @@ impl LentCall<'_, '_> {
         let unsent = matches!(failure, Failure::Lost { sent: false, .. });
         let (sent, mut error) = match failure {
             Failure::LinkUp => unreachable!("handled by the caller"),
-            Failure::Late { sent: true } => (true, Error::new(ErrorKind::Timeout, "the node did not answer in time")),
+            Failure::Late { sent: true } => {
+                // No other node may get this call. The mesh may know that this one is slow or down.
+                if self.payload.is_write() && !self.payload.is_repeatable() {
+                    self.mesh.dialer.events.stale();
+                }
+                (true, Error::new(ErrorKind::Timeout, "the node did not answer in time"))
+            }
             Failure::Late { sent: false } => {
                 let why = link.last_error().map_or_else(String::new, |why| format!(": {}", why.message()));
                 let kind = if why.is_empty() { ErrorKind::Timeout } else { ErrorKind::Connect };

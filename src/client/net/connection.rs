@@ -15,6 +15,7 @@ use crate::{Error, ErrorKind};
 use bytes::{Bytes, BytesMut};
 use meshwork_core::{
     id::{KeyHash, NamespaceId, NodeId},
+    limits::BULK_SILENCE_MAX,
     wire::{
         Consistency, DecodeError, FrameType, Op, Reply, ReplyBody, Request,
         batch::{BatchReader, BatchWriter},
@@ -104,6 +105,8 @@ fn finish_batch(link: &Link, batch: &mut Option<BatchWriter>) {
 pub(crate) struct Outgoing<'a, F> {
     /// The bytes of its key and value.
     pub(crate) bytes: usize,
+    /// The deadline of its call. The attempt may last until then while a bulk value arrives.
+    pub(crate) deadline: u64,
     /// The request, unless it needs a frame of its own. Its id is ignored.
     pub(crate) request: Option<&'a Request<'a>>,
     /// Appends its frame, given its id.
@@ -254,7 +257,7 @@ impl Connection {
         due: u64,
         hash: Option<KeyHash>,
         waker: &Waker,
-        Outgoing { bytes, request, encode }: Outgoing<'_, impl FnOnce(&mut BytesMut, u64)>,
+        Outgoing { bytes, deadline, request, encode }: Outgoing<'_, impl FnOnce(&mut BytesMut, u64)>,
     ) -> Result<RequestId, SubmitError> {
         let mut guard = self.lock();
         let state = &mut *guard;
@@ -280,6 +283,7 @@ impl Connection {
                     // The link has ended, and its task is about to notice. The request waits for the next link.
                     return Ok(state.pending.park(waker.clone(), due));
                 }
+                state.pending.set_deadline(request_id, deadline);
                 state.unsent += 1;
                 request_id
             }
@@ -453,6 +457,14 @@ impl Connection {
     pub(crate) fn sweep(&self, now: u64, wakers: &mut Vec<Waker>) -> bool {
         let mut guard = self.lock();
         let state = &mut *guard;
+        // The responses are that value, or wait behind it. Another attempt would only add its bytes.
+        if let Phase::Up(Wire::Quic(link, _)) = &state.phase
+            && state.pending.occupied() > 0
+            && link.bulk_silence() < BULK_SILENCE_MAX
+        {
+            state.heard = now;
+            state.pending.postpone(now + 1);
+        }
         let silent = state.pending.occupied() > 0 && now.saturating_sub(state.heard) > SILENCE_MS;
         state.pending.sweep(now, wakers);
         if silent {
@@ -625,6 +637,7 @@ impl State {
             | FrameType::Backlog
             | FrameType::Region
             | FrameType::Decided
+            | FrameType::Extend
             | FrameType::Publish => {
                 return Err(DecodeError::Malformed("a node sends replies to its clients, nothing else"));
             }

@@ -98,6 +98,8 @@ enum State {
 #[derive(Debug)]
 struct Slot {
     generation: u32,
+    /// The deadline of its call.
+    deadline: u64,
     state: State,
 }
 
@@ -132,13 +134,13 @@ impl PendingRequests {
         let index = match self.free.pop() {
             Some(index) => index as usize,
             None => {
-                self.slots.push(Slot { generation: 0, state: State::Free });
+                self.slots.push(Slot { generation: 0, deadline: NEVER, state: State::Free });
                 self.due.push(NEVER);
                 self.slots.len() - 1
             }
         };
         let slot = &mut self.slots[index];
-        slot.state = state;
+        (slot.state, slot.deadline) = (state, due);
         self.due[index] = due;
         RequestId::new(slot.generation, index)
     }
@@ -152,6 +154,20 @@ impl PendingRequests {
     #[inline]
     pub(crate) fn wait(&mut self, waker: Waker, due: u64) -> RequestId {
         self.insert(State::Waiting(waker), due)
+    }
+
+    /// Lets `postpone` keep a request until `deadline`.
+    #[inline]
+    pub(crate) fn set_deadline(&mut self, request_id: RequestId, deadline: u64) {
+        self.slots[request_id.index()].deadline = deadline;
+    }
+
+    /// No request that was sent times out before `until`, unless its deadline is earlier.
+    pub(crate) fn postpone(&mut self, until: u64) {
+        for (slot, due) in self.slots.iter().zip(&mut self.due).filter(|(it, _)| matches!(it.state, State::Waiting(_)))
+        {
+            *due = (*due).max(until.min(slot.deadline));
+        }
     }
 
     /// Polls for the request's outcome, and frees the slot when it is ready. The id must still be valid.

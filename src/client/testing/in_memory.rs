@@ -279,6 +279,7 @@ impl State {
                 node: *other,
                 shards: 1,
                 up: true,
+                passed_over: false,
                 near: *other == node(me),
                 features: FeatureSet::all(),
             };

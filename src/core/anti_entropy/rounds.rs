@@ -5,14 +5,17 @@ use super::responder::answer_roots;
 use super::{AntiEntropy, HeldByRegions, QUEUED_BYTES, REPAIR_BYTES, UNSETTLED};
 use crate::context::Context;
 use crate::id::{NodeId, PartitionId};
+use crate::limits::transfer_time;
 use crate::merkle::TreeName;
 use crate::origin::{PeerShard, REPAIR_ID};
 use crate::outbox::ShardOutbox;
 use crate::ring::Ring;
+use crate::time::Wall;
+use crate::value::Entry;
 use crate::view::View;
 use crate::wire::anti_entropy::Exchange;
 use crate::wire::peer::{Header, KeyRef, PeerMessage, ReplicaState, ReplicationKind};
-use crate::{merkle, owners};
+use crate::{limits, merkle, owners};
 use std::sync::Arc;
 
 /// Comparisons that a shard runs at once.
@@ -214,12 +217,22 @@ pub(super) fn send_exchange(
     }
 }
 
+/// Whether the write of a bulk value may still be on its way, although a comparison no longer takes it for young. A
+/// later round repairs it.
+fn may_be_crossing(entry: &Entry<'_>, wall: Wall) -> bool {
+    let old_from = entry.version.hlc.wall() + 2 * limits::WRITE_TIMEOUT;
+    entry.body.len() >= limits::BULK_BYTES_MIN && (old_from..old_from + transfer_time(entry.body.len())).contains(&wall)
+}
+
 /// Sends an entry whose value is in memory or staged, and returns its bytes.
 fn send_entry(cx: &mut Context, to: PeerShard, (slot, hash): KeyPlace, out: &mut dyn ShardOutbox) -> Option<usize> {
     let header = exchange_header(cx)?;
     let held = cx.replica.scan_hash(hash).find(|held| held.slot == slot)?;
     let key = KeyRef { namespace: cx.replica.namespace_in(slot)?, hash, key: held.key };
     let (entry, stub) = (cx.replica.with_value(&held)?, held.stub);
+    if stub.is_none() && may_be_crossing(&entry, cx.wall()) {
+        return None;
+    }
     let bytes = key.key.len() + entry.body.len() + REPAIR_BYTES;
     let (fallback_for, kind) = (None, ReplicationKind::Repair { popular: held.popular });
     out.send(to, &PeerMessage::Replicate { id: REPAIR_ID, header, key, entry, fallback_for, kind });

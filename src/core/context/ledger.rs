@@ -10,6 +10,8 @@ pub(crate) enum Account {
     RequestHeap,
     /// Bytes that the current request does not own yet. Otherwise a hint for an unreachable owner could take them.
     RequestReserve,
+    /// The writes that wait for a send window.
+    SendQueue,
     BatchLog,
     Regions,
     /// The driver's queues, windows and connections.

@@ -6,6 +6,7 @@
 //! | module | decides |
 //! |---|---|
 //! | `routes`, `peers` | which nodes own a key, and which of them can be asked |
+//! | `send_windows`, `extensions` | how many bytes a peer may get, and how long a forwarded value may take |
 //! | `copies`, `readiness`, `incomplete`, `losses` | whether the local copy votes, and whether it may say "absent" |
 //! | `ownership` | which partitions the shard has, waits for and drops |
 //! | `accept`, `imports` | whether an entry from elsewhere is stored |
@@ -21,6 +22,7 @@
 mod accept;
 mod copies;
 mod disk;
+mod extensions;
 pub(crate) mod gate;
 mod hints;
 mod imports;
@@ -35,6 +37,7 @@ pub(crate) mod peers;
 pub(crate) mod pulls;
 pub(crate) mod readiness;
 pub(crate) mod routes;
+pub(crate) mod send_windows;
 pub(crate) mod snapshots;
 
 pub(crate) use accept::Source;
@@ -55,6 +58,7 @@ use crate::tier::in_use::InUse;
 use crate::time::{Now, Wall};
 use crate::view::View;
 use crate::wire::peer::{Replicated, ReplicationKind};
+use extensions::Extensions;
 use gate::locks::Locks;
 use gate::queue::WaitQueue;
 use ledger::Ledger;
@@ -64,6 +68,7 @@ use peers::Peers;
 use pulls::Pulls;
 use readiness::Readiness;
 use routes::Routes;
+use send_windows::SendWindows;
 use snapshots::Snapshots;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -78,6 +83,8 @@ pub(crate) struct Context {
     pub(crate) view: Arc<View>,
     pub(crate) routes: Routes,
     pub(crate) peers: Peers,
+    pub(crate) windows: SendWindows,
+    pub(crate) extensions: Extensions,
     pub(crate) replica: Replica,
     pub(crate) readiness: Readiness,
     /// Partitions that may have lost a write. Anti-entropy fills it, and compares them first.
@@ -127,6 +134,8 @@ impl Context {
             routes: Routes::of(&view),
             view: Arc::new(view),
             peers: Peers::default(),
+            windows: SendWindows::new(config.memory),
+            extensions: Extensions::default(),
             replica: Replica::new(&config),
             readiness: Readiness::default(),
             urgent: BTreeSet::new(),

@@ -17,6 +17,8 @@
 //! - After a pause the process first handles old packets and opens new links. So healthy peers may seem silent for
 //!   `RESUME_WINDOW`.
 //! - A peer is slow if its latency is far above that of the fastest peer. It gets writes, but no reads.
+//! - A peer that acknowledges the bytes of a value is alive. Requests that time out behind that value do not count.
+//! - A peer that returns coordinates only after it has answered this shard. So no client's edit is its first request.
 
 use crate::id::NodeId;
 use crate::limits::HEDGE_PERCENT_MAX;
@@ -40,6 +42,8 @@ const RESUME_WINDOW: Duration = Duration::from_secs(3);
 const SLOW_FACTOR: u64 = 5;
 /// A peer is never slow below this latency: on a fast network the factor alone is noise.
 const SLOW_MIN: Duration = Duration::from_millis(2);
+/// How long timeouts do not count after a peer has acknowledged bytes.
+const RECEIVING_FOR: Duration = Duration::from_millis(50);
 /// The credit that a hedge costs. Each read earns `HEDGE_PERCENT_MAX`.
 const HEDGE_COST: u64 = 100;
 /// The largest burst of hedges.
@@ -64,6 +68,10 @@ struct Peer {
     silent_until: Mono,
     /// The peer has refused its vote on a direct read, or was silent. Other voters are preferred until this time.
     withholds_until: Mono,
+    /// The peer counts as receiving values until this time.
+    receiving_until: Mono,
+    /// See `MemberView::passed_over`.
+    is_passed_over: bool,
 }
 
 impl Peer {
@@ -99,6 +107,18 @@ impl Peers {
     pub(crate) fn set_members(&mut self, old: &[NodeId], new: &[NodeId]) {
         let known: BTreeMap<NodeId, Peer> = old.iter().copied().zip(self.peers.iter().copied()).collect();
         self.peers = new.iter().map(|node| known.get(node).copied().unwrap_or_default()).collect();
+    }
+
+    /// Takes `MemberView::passed_over` of all members.
+    pub(crate) fn set_passed_over(&mut self, members: impl Iterator<Item = bool>) {
+        self.peers.iter_mut().zip(members).for_each(|(peer, is_passed_over)| peer.is_passed_over = is_passed_over);
+    }
+
+    /// `member` has acknowledged bytes of a value.
+    pub(crate) fn on_receiving(&mut self, member: u16, now: Mono) {
+        if let Some(peer) = self.peers.get_mut(usize::from(member)) {
+            peer.receiving_until = now + RECEIVING_FOR;
+        }
     }
 
     /// Notices a pause of this process between two inputs. `previous` is zero before the first input.
@@ -179,7 +199,8 @@ impl Peers {
 
     /// Whether other owners are preferred to `member` as coordinators.
     pub(crate) fn refuses(&self, member: u16, now: Mono) -> bool {
-        self.peers.get(usize::from(member)).is_some_and(|peer| now < peer.refuses_until.max(peer.silent_until))
+        let peer = self.peers.get(usize::from(member));
+        peer.is_some_and(|peer| now < peer.refuses_until.max(peer.silent_until) || peer.is_passed_over)
     }
 
     /// `member` has not given its vote on a direct read.
@@ -207,6 +228,7 @@ impl Peers {
     pub(crate) fn on_silence(&mut self, member: u16, asked: Mono, now: Mono) {
         if let Some(peer) = self.peers.get_mut(usize::from(member))
             && peer.last_contact < asked
+            && now >= peer.receiving_until
         {
             peer.silent_until = now + STALE_AFTER;
         }
@@ -215,7 +237,7 @@ impl Peers {
     /// A request sent to `member` at `asked` timed out. The request that opens the breaker may still get a response, so
     /// it counts as a probe.
     pub(crate) fn on_timeout(&mut self, member: u16, asked: Mono, now: Mono) {
-        let Some(peer) = self.peers.get_mut(usize::from(member)) else { return };
+        let Some(peer) = self.peers.get_mut(usize::from(member)).filter(|it| now >= it.receiving_until) else { return };
         peer.timeouts = peer.timeouts.saturating_add(1);
         if peer.timeouts >= TIMEOUTS_TO_OPEN && peer.probe_at.is_none() {
             peer.open(now, Some(now));
@@ -236,13 +258,13 @@ impl Peers {
     pub(crate) fn on_up(&mut self, member: u16, now: Mono) {
         let Some(peer) = self.peers.get_mut(usize::from(member)) else { return };
         peer.probe_at = peer.probe_at.map(|at| at.min(now));
-        (peer.silent_until, peer.recheck_until) = (now, None);
+        (peer.silent_until, peer.recheck_until) = (now + STALE_AFTER, None);
     }
 
     /// Whether reads should avoid `member`.
     pub(crate) fn is_slow(&self, member: u16) -> bool {
-        let mean = self.peers.get(usize::from(member)).map_or(0, |peer| peer.mean);
-        mean > self.fastest.saturating_mul(SLOW_FACTOR) && Duration::from_nanos(mean) > SLOW_MIN
+        let Some(&Peer { mean, is_passed_over, .. }) = self.peers.get(usize::from(member)) else { return false };
+        mean > self.fastest.saturating_mul(SLOW_FACTOR) && Duration::from_nanos(mean) > SLOW_MIN || is_passed_over
     }
 
     /// Advances the round-robin counter.
@@ -359,6 +381,16 @@ mod tests {
         assert!(!peers.refuses(0, Mono(6 + soft_timeout) + STALE_AFTER));
         peers.on_answer(0, Mono(6), Mono(7 + soft_timeout));
         assert!(!peers.refuses(0, Mono(7 + soft_timeout)));
+    }
+
+    #[test]
+    fn a_peer_that_returns_coordinates_after_its_first_answer() {
+        let mut peers = peers(1);
+        peers.on_lost(0, Mono(10));
+        peers.on_up(0, Mono(20));
+        assert!(peers.refuses(0, Mono(21)));
+        peers.on_answer(0, Mono(21), Mono(22));
+        assert!(!peers.refuses(0, Mono(22)));
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! - `next_layout`: the members of the first and the next layout, and replacements of dead members
 //! - `mesh_time`: the mesh's time, and the clock bound on disk
 //! - `peer_clocks`: the measured clocks of peers
+//! - `slow_nodes`: the nodes that are slow or half-reachable, and leave their decisions to other owners
 //! - `disk`: the state on disk, and whether restored data may be used
 //! - `vote_state`: whether this node's copies vote
 //! - `seeds`: the addresses to dial while no node answers
@@ -22,6 +23,7 @@ pub mod peer_clocks;
 pub mod plan;
 pub mod replicated;
 pub mod seeds;
+pub mod slow_nodes;
 pub mod status;
 pub mod upgrade;
 pub mod vote_state;

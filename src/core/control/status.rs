@@ -50,6 +50,8 @@ pub struct NodeFacts<'a> {
     pub absences: &'a Absences,
     /// Mesh time, and the clock offsets of peers.
     pub clock_watch: &'a ClockWatch,
+    /// The nodes that are passed over.
+    pub slow_nodes: &'a super::slow_nodes::SlowNodes,
     /// Why the node does not coordinate.
     pub fence: Option<Fence>,
     /// Why the node cannot become a member, if the operator has to act.
@@ -216,7 +218,11 @@ impl NodeFacts<'_> {
             partitions_at_risk: self.at_risk(),
             members: self.members(incarnation, now),
             fenced: self.fence.map(|fence| fence.to_string()),
-            stats,
+            stats: ShardStats {
+                passed_over: self.slow_nodes.impairment().is_some().into(),
+                peers_cut_off: self.slow_nodes.cut_off(now).count() as u64,
+                ..stats
+            },
             disk: None,
             certificate_expires: None,
             upgrade: Some(self.upgrade()),
@@ -302,7 +308,9 @@ impl NodeFacts<'_> {
         let layout = self.replicated.layouts().read(self.replicated.roles())?;
         let place = |member: &crate::ring::LayoutMember| {
             let (address, shards) = self.address_of(member.node)?;
-            let up = self.is_up(member.node) && !self.is_drained(member.node);
+            let up = self.is_up(member.node)
+                && !self.is_drained(member.node)
+                && !self.slow_nodes.is_passed_over(member.node);
             Some((member.node, NodeLocation { address, shards, zone: member.zone.clone(), up }))
         };
         Some(Routing {

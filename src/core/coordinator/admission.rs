@@ -21,8 +21,10 @@ use crate::id::{KeyBytes, KeyHash, NamespaceId, NodeId};
 use crate::intent::{Classified, Intent, Replacement};
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
+use crate::owners::is_passed_over;
 use crate::replica::NamespaceRules;
 use crate::storage::{Full, RECORD_SHARE};
+use crate::time::Mono;
 use crate::transaction::step::Step;
 use crate::value::mutation::{feature_of, is_delta, is_for_collection};
 use crate::value::{Hlc, Version};
@@ -30,7 +32,10 @@ use crate::wire::client::{Condition, Reply, ReplyBody, Request, Status, Ttl};
 use crate::wire::peer::KeyRef;
 use crate::wire::request_options::RequestOptions;
 use crate::{limits, retry};
-use std::time::Duration;
+
+/// `limits::DEADLINE_MAX` in the unit of a request.
+const DEADLINE_MS_MAX: u32 = 30_000;
+const _: () = assert!(DEADLINE_MS_MAX as u128 == limits::DEADLINE_MAX.as_millis());
 
 pub(super) fn check_key(key: &[u8]) -> Result<(), Refused> {
     if key.is_empty() {
@@ -123,8 +128,11 @@ impl Coordinator {
         }
         let rules = *rules_of(cx, request)?;
         let (subject, read) = validate(cx, &rules, classified)?;
-        self.admit(cx, request.key.len() as u64, request.op.payload_bytes() as u64)?;
         let first = self.decider(cx, origin, classified, &subject, again);
+        if self.waits_for_window(cx, origin, classified, (&subject, first))? {
+            return Ok(());
+        }
+        self.admit(cx, request.key.len() as u64, request.op.payload_bytes() as u64)?;
         let route = cx.route(&rules, subject.partition).filter(|route| {
             first.is_none() && self.is_fit(cx) && (route.is_owner() || acts_as_fallback(cx, &subject, route))
         });
@@ -134,8 +142,7 @@ impl Coordinator {
         }
         let limit =
             if matches!(classified.intent, Intent::Read) { limits::READ_TIMEOUT } else { limits::WRITE_TIMEOUT };
-        let allowed = Duration::from_millis(u64::from(request.deadline_ms)).min(limits::DEADLINE_MAX).min(limit);
-        let task = Task { origin, subject, deadline: cx.now.mono + allowed };
+        let task = Task { origin, deadline: subject.limit.min(cx.now.mono + limit), subject };
         self.coordinate(cx, &route, task, classified, read, out)
     }
 
@@ -182,8 +189,10 @@ impl Coordinator {
         }
         node_ahead(cx, subject, origin).or_else(|| {
             // A forwarding node considers this one the first live owner. Forwarding again could cause a loop.
-            let may_forward = !is_fit || !matches!(origin, Origin::Peer { hops: 1.., .. });
             let (owners, me) = (cx.view.owners(subject.partition, subject.copies).0, cx.routes.me());
+            let may_forward = !is_fit
+                || !matches!(origin, Origin::Peer { hops: 1.., .. })
+                || me.is_some_and(|me| is_passed_over(&cx.view, me));
             may_forward.then(|| self.first_live(cx, owners, me, is_fit)).flatten().filter(|first| Some(*first) != me)
         })
     }
@@ -282,7 +291,10 @@ pub(super) fn reject_late(
     out: &mut dyn ShardOutbox,
 ) -> bool {
     // A fenced node may have the wrong time, and it assigns no versions.
-    if cx.view.fence.is_some() || !retry::is_late(options.deadline, cx.wall()) {
+    if cx.view.fence.is_some()
+        || !retry::is_late(options.deadline, cx.wall())
+        || !retry::is_late(cx.extensions.deadline_of(origin, options.deadline), cx.wall())
+    {
         return false;
     }
     cx.stats.errors += 1;
@@ -380,6 +392,7 @@ pub(super) fn validate(
         write_least: if strict { rules.w } else { 0 },
         conditional: false,
         options: request.options,
+        limit: Mono(cx.now.mono.0 + u64::from(request.deadline_ms.min(DEADLINE_MS_MAX)) * 1_000_000),
         strict,
         degraded,
     };

@@ -19,6 +19,7 @@ use crate::context::Context;
 use crate::context::ledger::Account;
 use crate::id::NodeId;
 use crate::intent::Classified;
+use crate::limits::{BULK_BYTES_MIN, METERED_BYTES_MIN};
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
@@ -29,6 +30,7 @@ use crate::transaction::step::{self, Step, Urgency};
 use crate::value::crdt::counted;
 use crate::value::field_expiry::is_read_of;
 use crate::value::join::wins;
+use crate::value::patch::Patch;
 use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
 use crate::wire::client::{Condition, Op, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
 
@@ -250,7 +252,11 @@ impl Coordinator {
         };
         let stamp =
             live.map_or(Stamp::Newest, |live| Stamp::After(if minds_ghosts { live.version } else { known }, advance));
-        let new = expiry.map(|expiry| NewWrite { stamp, ..NewWrite::plain(value, expiry) });
+        let is_touch = matches!(conditional.change, ConditionalOp::Touch { .. });
+        let touched =
+            value.filter(|value| is_touch && value.len() >= BULK_BYTES_MIN && Kind::of_value(value).is_none());
+        let patch = live.zip(touched).map(|(live, value)| Patch::empty(live.version, value));
+        let new = expiry.map(|expiry| NewWrite { stamp, patch: patch.as_deref(), ..NewWrite::plain(value, expiry) });
         let cause = if conditional.condition == Condition::IfAbsent { Cause::Fill } else { Cause::Write };
         cx.export(Cause::Write);
         self.write_decided(cx, task, new, out);
@@ -329,7 +335,10 @@ impl Coordinator {
         if origin == Origin::Nobody {
             return;
         }
-        let request = Request { deadline_ms: cx.millis_until(*deadline), ..subject.request(op, read) };
+        // A value may need more time to move.
+        let may_take_long = matches!(op, Op::Get) || op.payload_bytes() >= METERED_BYTES_MIN;
+        let deadline_ms = cx.millis_until(if may_take_long { subject.limit } else { *deadline });
+        let request = Request { deadline_ms, ..subject.request(op, read) };
         let begun = self.route(cx, origin, &Classified::new(&request, subject.hash), decider, out);
         on_begun(cx, origin, begun, out);
     }

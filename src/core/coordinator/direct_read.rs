@@ -22,7 +22,6 @@ use crate::time::{Mono, Wall};
 use crate::value::Version;
 use crate::wire::client::{Op, QuorumInfo, Reply, ReplyBody, Request, Status};
 use crate::wire::peer::PeerMessage;
-use std::time::Duration;
 
 /// The only read quorum that direct reads serve.
 const QUORUM: u8 = 2;
@@ -97,6 +96,11 @@ impl DirectRead {
         self.pending.contains(&Some(member))
     }
 
+    /// The members that have not voted yet.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = u16> {
+        self.pending.into_iter().flatten()
+    }
+
     /// Asks the member in one place of `pending` for its vote.
     #[inline]
     fn ask(&self, cx: &mut Context, id: OperationId, place: usize, out: &mut dyn ShardOutbox) {
@@ -169,7 +173,7 @@ impl Coordinator {
                 ([Some(one), Some(voter(cx, &subject, turn, [Some(one), None])?)], None, None, limits::READ_TIMEOUT)
             }
         };
-        let deadline = now + Duration::from_millis(request.deadline_ms.into()).min(limit);
+        let deadline = subject.limit.min(now + limit);
         let task = Task { origin, subject, deadline };
         let direct = DirectRead { task, asked_at: now, query, voters, pending: voters, first, has_replaced: false };
         self.admit(cx, request.key.len() as u64, direct.heap_bytes()).ok()?;
@@ -225,7 +229,7 @@ impl Coordinator {
     /// A voter is silent: asks another owner in its place, once. Otherwise the request is forwarded.
     pub(super) fn on_silent_voter(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
         let Some(Operation::DirectRead(direct)) = self.requests.get_mut(id) else { return };
-        for member in direct.pending.into_iter().flatten() {
+        for member in direct.awaited() {
             cx.peers.on_vote_missing(member, cx.now.mono);
         }
         let place = usize::from(direct.pending[0].is_none());

@@ -8,6 +8,7 @@
 //! `Decided`, and waits for the deciding owner's reply, which always follows.
 
 use super::Coordinator;
+use super::flow::ends_flight;
 use super::forward::Forwarded;
 use super::in_flight::Operation;
 use super::reply::deliver_written;
@@ -111,6 +112,7 @@ impl Coordinator {
         let Some(Operation::Forwarded(Forwarded { task, started, to, .. })) = self.requests.get_mut(id) else { return };
         if is_fit && cx.member_of(decision.from.node) == Some(*to) && votes_for(cx, &task.subject, decision) {
             cx.peers.on_answer(*to, *started, cx.now.mono);
+            ends_flight(cx, id, &task.subject, *to);
             let (epoch, degraded) = (decision.epoch, task.subject.degraded);
             let worth = QuorumInfo { acks: BOTH, epoch, degraded, ..QuorumInfo::default() };
             let origin = std::mem::replace(&mut task.origin, Origin::Nobody);

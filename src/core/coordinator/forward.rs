@@ -6,25 +6,26 @@
 //! `HOPS_MAX` hops.
 
 use super::Coordinator;
+use super::flow::{ends_flight, meter};
 use super::in_flight::Operation;
 use super::reply::deliver;
 use super::request::{Refused, RequestKey, Task, refused};
 use super::transactions::batch_log::BatchLog;
 use super::transactions::forwarded_lock::ForwardedLock;
 use crate::context::Context;
+use crate::context::send_windows::WindowKind;
 use crate::features::Feature;
 use crate::id::{KeyHash, NodeId};
 use crate::intent::{Classified, Intent};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
-use crate::time::Mono;
+use crate::time::{Mono, Wall};
 use crate::transaction::step;
 use crate::view::View;
 use crate::wire::carried_vote::CarriedVote;
 use crate::wire::client::{Op, Reply, Request, Status};
 use crate::wire::peer::PeerMessage;
 use crate::{limits, retry};
-use std::time::Duration;
 
 /// A request that waits for the reply of another coordinator.
 #[derive(Debug)]
@@ -37,6 +38,8 @@ pub(super) struct Forwarded {
     pub(super) writes: bool,
     /// The lock that this node completes after a provisional grant.
     pub(super) lock: Option<ForwardedLock>,
+    /// The `RequestOptions::deadline` that the request came with. No extension passes it.
+    pub(super) client_deadline: Option<Wall>,
 }
 
 /// Whether `member` understands a request that needs this feature.
@@ -67,6 +70,11 @@ fn choose(
     near.or_else(|| live.clone().nth(far_turn % live.clone().count().max(1)))
         .or_else(|| view.fallbacks(subject.partition, owners.len()).take_while(|_| !subject.strict).find(may_ask))
         .or_else(|| owners.iter().copied().find(|owner| knows(view, *owner, feature) && cx.follows(*owner)))
+}
+
+/// The member to which this node would forward a plain write of a client in its process.
+pub(super) fn likely_coordinator(cx: &Context, subject: &RequestKey) -> Option<u16> {
+    choose(cx, subject, (0, 0), None, None)
 }
 
 impl Coordinator {
@@ -118,11 +126,16 @@ impl Coordinator {
         };
         let writes = !matches!(classified.intent, Intent::Read);
         let limit = if writes { limits::WRITE_TIMEOUT } else { limits::READ_TIMEOUT };
-        let deadline = now + Duration::from_millis(u64::from(request.deadline_ms)).min(limit);
+        let (deadline, client_deadline) = (subject.limit.min(now + limit), request.options.deadline);
+        let bytes = request.op.payload_bytes();
+        // The owner may keep a value for as long as this node grants extensions.
+        let is_extended = bytes >= limits::METERED_BYTES_MIN && knows(&cx.view, to, Some(Feature::Extensions));
+        let owners_limit = if is_extended { subject.limit } else { deadline };
         cx.peers.on_ask(to, now);
         // A fenced node's time may be wrong.
         if classified.intent.writes() && cx.view.fence.is_none() {
-            subject.options.deadline = Some(retry::forwarded_deadline(cx.wall(), request.options.deadline));
+            subject.options.deadline =
+                Some(retry::forwarded_deadline(cx.wall(), cx.extensions.deadline_of(origin, client_deadline)));
         }
         let reads_first = matches!(classified.intent, Intent::Replace(..) | Intent::Mutate { .. } | Intent::Query(_));
         subject.options.embedded = is_embedded && (reads_first || !writes);
@@ -135,10 +148,12 @@ impl Coordinator {
         let is_lock = matches!(classified.intent, Intent::Step(bytes, _) if step::is_lock(bytes));
         let vote = own_vote.as_ref().map(CarriedVote).or(request.vote.filter(|_| !is_lock));
         let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);
-        let forwarded = Forwarded { task: Task { origin, subject, deadline }, started: now, to, writes, lock };
-        let (id, _) = self.requests.park(cx, Operation::Forwarded(forwarded), None);
+        let task = Task { origin, subject, deadline };
+        let forwarded = Forwarded { task, started: now, to, writes, lock, client_deadline };
+        let (id, parked) = self.requests.park(cx, Operation::Forwarded(forwarded), None);
+        meter(cx, (id, &parked.task().subject), to, WindowKind::forward, bytes);
         cx.stats.forwarded += 1;
-        let (deadline_ms, sent) = (cx.millis_until(deadline), now.millis());
+        let (deadline_ms, sent) = (cx.millis_until(owners_limit), now.millis());
         let mut request = Request { deadline_ms, sent, vote, options, ..*request };
         if let Op::Put { ttl, .. } | Op::Touch { ttl } | Op::Mutate { new_ttl: ttl, .. } = &mut request.op
             && !knows(&cx.view, to, Some(Feature::ExactTimes))
@@ -169,7 +184,10 @@ impl Coordinator {
                 if task.origin == Origin::Nobody && task.subject.options.embedded {
                     return self.requests.remove(cx, id);
                 }
-                cx.peers.on_answer(*to, *started, cx.now.mono);
+                match ends_flight(cx, id, &task.subject, *to) {
+                    true => cx.peers.on_heard(*to, cx.now.mono),
+                    false => cx.peers.on_answer(*to, *started, cx.now.mono),
+                }
                 if matches!(reply.status, Status::ClockSkew | Status::NotReady) {
                     cx.peers.on_refused(*to, cx.now.mono);
                 }

@@ -24,7 +24,7 @@ use crate::value::OwnedEntry;
 const SLOT_BITS: u32 = 16;
 const _: () = assert!(IN_FLIGHT_PER_SHARD <= 1 << SLOT_BITS);
 /// The accounted memory of a slot. It is a constant, so that the limits do not follow the compiler's layout.
-const SLOT_BYTES: usize = 738;
+const SLOT_BYTES: usize = 746;
 const _: () = assert!(size_of::<Slot>() + size_of::<u16>() + OpenWrites::BYTES_EACH <= SLOT_BYTES);
 /// The minimum capacity, however small the memory limit is.
 const FEWEST: usize = 8;
@@ -233,6 +233,15 @@ impl InFlight {
         self.post(cx);
     }
 
+    /// As `rearm`, but the request gets its whole timeout again.
+    pub(super) fn restart_timer(&mut self, cx: &mut Context, fired: Timer) {
+        if let Some(operation) = find(&self.slots, fired.id) {
+            self.due.restart(cx.now.mono, fired, operation.task().deadline);
+            self.leave_queue(fired.id);
+        }
+        self.post(cx);
+    }
+
     #[inline]
     fn leave_queue(&mut self, id: OperationId) {
         if std::mem::take(&mut self.slots[usize::from(id.index())].is_queued) {
@@ -297,6 +306,9 @@ impl InFlight {
         let kept = if operation.writes() { cx.open_writes.close(id.index()) } else { 0 };
         cx.ledger.subtract(Account::RequestHeap, operation.heap_bytes() + kept);
         cx.in_use().leave(operation.task().subject.hash);
+        if cx.windows.is_busy() {
+            cx.windows.on_ended(id);
+        }
         self.leave_queue(id);
         self.free.push(id.index());
         self.len -= 1;
@@ -353,11 +365,12 @@ mod tests {
             write_least: 0,
             conditional: false,
             options: Default::default(),
+            limit: Mono(u64::MAX),
             strict: false,
             degraded: false,
         };
         let task = Task { origin: Origin::Nobody, subject, deadline: Mono(u64::MAX) };
-        let forwarded = Forwarded { task, started: Mono(0), to: 0, writes: false, lock: None };
+        let forwarded = Forwarded { task, started: Mono(0), to: 0, writes: false, lock: None, client_deadline: None };
         requests.park(cx, Operation::Forwarded(forwarded), None).0
     }
 

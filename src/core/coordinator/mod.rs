@@ -3,6 +3,7 @@
 //! This file has the part's state, and passes timers and changes of peers to the requests in flight.
 //!
 //! - `admission`: admits or rejects a request, and chooses its path
+//! - `flow`: makes writes wait for their send windows, and keeps a request alive while its value moves
 //! - `read`, `write`, `replicate`, `forward`: send the messages of a request
 //! - `read_quorum`, `write_quorum`, `quorum`: count votes and decide; they send nothing
 //! - `small_write`: counts the acknowledgements of a write while nothing is unusual
@@ -24,6 +25,7 @@ mod conditional;
 mod derived;
 mod direct_read;
 mod early_reply;
+mod flow;
 mod forward;
 mod in_flight;
 mod large;
@@ -60,6 +62,7 @@ use crate::ring::hot_keys::HotKeys;
 use crate::striped::Striped;
 use crate::time::Mono;
 use crate::wire::client::Status;
+use flow::SendQueue;
 use in_flight::{InFlight, Operation};
 use local::hits::Uses;
 use primary::PrimaryState;
@@ -76,6 +79,11 @@ use write_quorum::WriteResponse;
 /// The requests that this shard coordinates or has forwarded.
 pub(crate) struct Coordinator {
     requests: InFlight,
+    send_queue: SendQueue,
+    /// The current request has left the send queue, and must not enter it again.
+    is_resuming: bool,
+    /// A write in the send queue may be ready, although no window has changed.
+    has_new_waiter: bool,
     precedence: PrimaryState,
     repairs: RepairBudget,
     batch_log: BatchLog,
@@ -90,6 +98,9 @@ impl Coordinator {
     pub(crate) fn new(cx: &mut Context) -> Self {
         Self {
             requests: InFlight::new(cx),
+            send_queue: SendQueue::default(),
+            is_resuming: false,
+            has_new_waiter: false,
             precedence: PrimaryState::default(),
             repairs: RepairBudget::default(),
             batch_log: BatchLog::new(cx.config.actor.0),
@@ -131,7 +142,7 @@ impl Coordinator {
 
     /// Whether a caller waits for a request that this node coordinates.
     pub(crate) fn has_callers(&self) -> bool {
-        self.requests.coordinated().any(|(task, _)| task.origin != Origin::Nobody)
+        self.send_queue.len() > 0 || self.requests.coordinated().any(|(task, _)| task.origin != Origin::Nobody)
     }
 
     /// Whether this node still coordinates a request that began at or before `since`.
@@ -156,12 +167,17 @@ impl Coordinator {
 
     /// When a timer is due next.
     pub(crate) fn next_due(&self) -> Option<Mono> {
-        self.requests.next_due().into_iter().chain(self.batch_log.next_due()).min()
+        [self.requests.next_due(), self.batch_log.next_due(), self.send_queue.next_due()].into_iter().flatten().min()
     }
 
     /// Fires all request timers that are due.
     pub(crate) fn on_timeout(&mut self, cx: &mut Context, out: &mut dyn ShardOutbox) {
+        self.on_flow_timeout(cx, out);
         while let Some(timer @ Timer { id, kind, .. }) = self.requests.due(cx) {
+            if kind != TimerKind::Hedge && self.extend(cx, id, out) {
+                self.requests.restart_timer(cx, timer);
+                continue;
+            }
             match (self.requests.widened(id), kind) {
                 (None, _) => {}
                 (Some(Operation::Read(read)), TimerKind::Hedge) => read.on_hedge(cx, id, out),
@@ -318,6 +334,7 @@ impl Coordinator {
 
     /// A client's link closed. Its requests continue so that the replicas converge, but get no reply.
     pub(crate) fn on_caller_lost(&mut self, cx: &mut Context, link: u64) {
+        self.send_queue.on_caller_lost(link);
         for id in self.requests.ids() {
             let Some(task) = self.requests.get_mut(id).map(Operation::task_mut) else { continue };
             if matches!(task.origin, Origin::Caller(caller) if caller.link == link) {

@@ -3,6 +3,9 @@
 //! The key's first live owner decides, and other nodes forward to it. Its writes enter its memtable at once, so each
 //! decision sees the previous write.
 //!
+//! An owner that is slow or half-reachable is *passed over*, while another one is live (`control::slow_nodes`). It
+//! announces that itself, after it has stopped deciding. So the next owner need not wait for it.
+//!
 //! Nodes may briefly disagree about the first live owner, for example when a node starts or stops, or the layout
 //! changes. Two nodes may then coordinate the same key. During that time a coordinator is *careful*: it announces its
 //! decision to all other owners, and waits for them. An owner that has written the key answers with that entry. If an
@@ -21,7 +24,7 @@ use crate::context::Context;
 use crate::context::routes::Route;
 use crate::features::Feature;
 use crate::id::NodeId;
-use crate::owners::is_up;
+use crate::owners::{is_passed_over, is_up};
 use crate::time::{Mono, Now};
 use crate::view::View;
 use crate::wire::client::Status;
@@ -71,9 +74,10 @@ impl PrimaryState {
     }
 }
 
-/// The first of `owners` that is up. `me` is this node's member index.
+/// The first of `owners` that is up, and not passed over if possible. `me` is this node's member index.
 fn first_up(view: &View, owners: &[u16], me: Option<u16>) -> Option<u16> {
-    owners.iter().copied().find(|owner| Some(*owner) == me || is_up(view, *owner))
+    let mut up = owners.iter().copied().filter(|owner| Some(*owner) == me || is_up(view, *owner));
+    up.clone().find(|owner| !is_passed_over(view, *owner)).or_else(|| up.next())
 }
 
 impl Coordinator {
@@ -125,7 +129,34 @@ impl Coordinator {
             let decides = || self.precedence.decides(cx.view.members[usize::from(*owner)].node, cx.now.mono);
             !cx.peers.refuses(*owner, cx.now.mono) && (cx.may_be_back(*owner) || decides())
         };
-        owners.iter().copied().find(|owner| if Some(*owner) == me { fit } else { live(owner) })
+        let is_passed = |owner: u16| is_passed_over(&cx.view, owner);
+        let first = owners
+            .iter()
+            .copied()
+            .find(|owner| if Some(*owner) == me { fit && !is_passed(*owner) } else { live(owner) });
+        first.or_else(|| {
+            let is_there = |owner: &u16| if Some(*owner) == me { fit } else { cx.may_be_back(*owner) };
+            // To a slow node all peers seem silent. It must not take that for a reason to decide.
+            let is_slow_here = me.is_some_and(is_passed);
+            let mut there = owners.iter().copied().filter(is_there).filter(|owner| is_slow_here || is_passed(*owner));
+            there.clone().find(|owner| !is_passed(*owner)).or_else(|| there.next())
+        })
+    }
+
+    /// This node is passed over from now on: it leaves the decisions that it has begun to the next owners.
+    pub(crate) fn hand_over_decisions(&mut self, cx: &Context) {
+        for id in self.requests.ids() {
+            let Some(Operation::Read(Read { task, conditional: Some(_), .. })) = self.requests.get(id) else {
+                continue;
+            };
+            let (owners, me) = (cx.view.owners(task.subject.partition, task.subject.copies).0, cx.routes.me());
+            let next = self.first_live(cx, owners, me, true).filter(|next| Some(*next) != me);
+            if let Some(next) = next
+                && let Some(Operation::Read(Read { conditional: Some(conditional), .. })) = self.requests.get_mut(id)
+            {
+                conditional.left_to = Some(cx.view.members[usize::from(next)].node);
+            }
+        }
     }
 
     /// Whether the live nodes or layouts changed recently, so that other nodes may still coordinate this node's keys.

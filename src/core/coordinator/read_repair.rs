@@ -70,10 +70,11 @@ pub(super) fn stale(votes: &ReadQuorum, version: Version) -> impl Iterator<Item 
 }
 
 /// Whether an entry should be repaired at `wall`: it is no longer in flight, and not about to be dropped. A write may
-/// start up to `WRITE_TIMEOUT` after the time of its version.
+/// start up to `WRITE_TIMEOUT` after the time of its version, and a long value needs time to cross.
 fn is_due(entry: &Entry<'_>, wall: Wall) -> bool {
     let ends = entry.expires_at.map(|at| at.max(entry.hold_until.unwrap_or_default()) + EXPIRY_GRACE);
-    entry.version.hlc.wall() + 2 * WRITE_TIMEOUT <= wall && ends.is_none_or(|ends| wall + REPAIR_ENDS_WITHIN < ends)
+    let arrived = entry.version.hlc.wall() + 2 * WRITE_TIMEOUT + crate::limits::transfer_time(entry.body.len());
+    arrived <= wall && ends.is_none_or(|ends| wall + REPAIR_ENDS_WITHIN < ends)
 }
 
 impl Coordinator {

@@ -5,18 +5,22 @@
 //! never counts for the new one.
 
 use super::Coordinator;
+use super::flow::{meter, skipped_owners};
 use super::in_flight::Operation;
 use super::reply::answer_failure;
 use super::request::RequestKey;
 use super::write::{Write, WriteStep, own_answer};
 use super::write_quorum::WriteResponse;
 use crate::context::Context;
+use crate::context::send_windows::WindowKind;
 use crate::features::Feature;
+use crate::limits::{METERED_BYTES_MIN, WRITE_TIMEOUT};
 use crate::origin::OperationId;
 use crate::outbox::ShardOutbox;
 use crate::retry;
 use crate::storage::Put;
-use crate::value::{Body, Entry, OwnedEntry, Version};
+use crate::value::patch::Patch;
+use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
 use crate::version::FLUSHED;
 use crate::wire::client::Status;
 use crate::wire::peer::{Header, PeerMessage, ReplicaState, ReplicationKind};
@@ -59,18 +63,21 @@ impl Write {
         &mut self,
         cx: &mut Context,
         id: OperationId,
-        content @ (entry, _): Content<'_>,
+        content @ (entry, patch): Content<'_>,
         out: &mut dyn ShardOutbox,
     ) {
         let (mut votes, subject, me) = (self.votes, &self.task.subject, cx.routes.me().expect("a member coordinates"));
         let (needed, message, mut is_short) = (votes.acks_missing(me), self.copy(cx, id, content), false);
-        for at in 0..votes.targets.owners() {
+        let bytes = patch.map_or(entry.body.len(), <[u8]>::len);
+        let skipped = if bytes >= METERED_BYTES_MIN { skipped_owners(cx, subject, bytes) } else { Default::default() };
+        for at in (0..self.votes.targets.owners()).filter(|at| !skipped.contains(&self.votes.targets.member(*at))) {
             let member = votes.targets.member(at);
             // No fallback can cover an owner of a strict write.
             if cx.reachable(member) || votes.is_strict() && cx.follows(member) {
                 votes.targets.set(at, WriteResponse::Pending);
                 cx.peers.on_ask(member, cx.now.mono);
                 out.send_copy(cx.shard_of(member, subject.partition), &message);
+                meter(cx, (id, subject), member, WindowKind::copy, bytes);
             } else {
                 is_short |= member != me;
             }
@@ -86,7 +93,7 @@ impl Write {
     /// Sends an entry to the target at this position.
     fn send_to(
         &self,
-        cx: &Context,
+        cx: &mut Context,
         id: OperationId,
         at: usize,
         header: Header,
@@ -99,6 +106,7 @@ impl Write {
         let (key, entry, kind) = (subject.key_ref(), *entry, ReplicationKind::Client);
         let message = PeerMessage::Replicate { id: id.0, header, key, entry, fallback_for, kind };
         out.send(cx.shard_of(targets.member(at), subject.partition), &message);
+        meter(cx, (id, subject), targets.member(at), WindowKind::copy, entry.body.len());
     }
 
     /// An owner lacks the base version of a patch. Sends it the whole value, or the newer entry that has replaced it
@@ -212,13 +220,19 @@ impl Write {
             return Err(self.fail(cx, Status::ClockSkew, Some(BEYOND_THE_CLOCK), true, out));
         }
         let held = self.held_entry(cx, id);
-        if self.task.subject.conditional || held.is_none() && self.successor(cx).is_some() {
+        let successor = if held.is_none() { self.successor(cx).map(|it| it.version.actor) } else { None };
+        if self.is_outdated(cx) && successor.is_some_and(|actor| actor != cx.config.actor) {
+            // That entry may derive from the value before this write, which would then be lost.
+            return Err(self.fail(cx, Status::Unknown, None, true, out));
+        }
+        if self.task.subject.conditional || successor.is_some() {
             // The write loses if a concurrent write of this coordinator has replaced it. A conditional write loses to
             // any other write: with a higher version it would undo a change that its client has not seen.
             self.votes.give_up();
             return Err(self.advance(cx, id, out));
         }
-        if !retry::may_restamp(self.task.subject.options.deadline, cx.wall(), hlc) {
+        let deadline = cx.extensions.deadline_of(self.task.origin, self.task.subject.options.deadline);
+        if !retry::may_restamp(deadline, cx.wall(), hlc) {
             return Err(self.fail(cx, Status::Unknown, None, true, out));
         }
         Ok(held)
@@ -288,6 +302,12 @@ impl Coordinator {
             write.unpin(cx);
             return answer_failure(cx, write.task.origin, Status::OutOfMemory, None, true, out);
         };
+        // Owners that hold a long string get only its new version.
+        let string = held.value.as_deref().filter(|it| it.len() >= METERED_BYTES_MIN && Kind::of_value(it).is_none());
+        let (patch, before) = (string.map(|value| Patch::empty(held.version, value)), write.votes.targets);
+        if write.task.deadline > write.started + WRITE_TIMEOUT {
+            write.task.deadline = write.task.subject.limit.min(cx.now.mono + WRITE_TIMEOUT);
+        }
         let entry = write.stamp_again(cx, held);
         let own = cx.routes.me().and_then(|me| write.votes.targets.position(me));
         let ticket = own.and_then(|at| write.store_again(cx, at, &entry.as_entry(), out));
@@ -298,7 +318,16 @@ impl Coordinator {
         let (header, targets) = (cx.header(write.task.deadline), &write.votes.targets);
         for at in (0..targets.len()).filter(|at| targets.answer(*at) == WriteResponse::Pending && Some(*at) != own) {
             cx.peers.on_ask(targets.member(at), cx.now.mono);
-            write.send_to(cx, id, at, header, &entry.as_entry(), out);
+            match patch
+                .as_deref()
+                .filter(|_| before.is_owner(at) && matches!(before.answer(at), WriteResponse::Applied(_)))
+            {
+                Some(patch) => {
+                    let to = cx.shard_of(targets.member(at), write.task.subject.partition);
+                    out.send(to, &write.copy(cx, id, (&entry.as_entry(), Some(patch))));
+                }
+                None => write.send_to(cx, id, at, header, &entry.as_entry(), out),
+            }
         }
         let next = write.advance(cx, id, out);
         self.continue_write(cx, id, next, out);

@@ -42,6 +42,8 @@ pub(super) struct RequestKey {
     pub(super) conditional: bool,
     /// The options that the client sent.
     pub(super) options: RequestOptions,
+    /// When the client gives up. `Task::deadline` is earlier, and moves up to this time while a value moves.
+    pub(super) limit: Mono,
     pub(super) strict: bool,
     pub(super) degraded: bool,
 }

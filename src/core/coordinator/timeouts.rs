@@ -3,7 +3,7 @@
 //! At a soft timeout a request turns to other nodes and keeps running. At its timeout it ends.
 //!
 //! A request has one timer at a time. It shares the first with its batch, and gets the next only if it is still in
-//! flight then.
+//! flight then. Its timers begin again while its value moves (`flow`).
 
 use crate::limits;
 use crate::origin::OperationId;
@@ -104,6 +104,11 @@ impl RequestTimers {
         let (due, kind) =
             soft.filter(|at| *at <= end).map_or((end, TimerKind::Timeout), |at| (at, TimerKind::SoftTimeout));
         self.others.push(due, Timer { kind, ..fired });
+    }
+
+    /// Starts the timers of the request of `fired` again, from a soft timeout.
+    pub(super) fn restart(&mut self, now: Mono, fired: Timer, deadline: Mono) {
+        self.add_next(now, Timer { kind: TimerKind::SoftTimeout, added: now, ..fired }, deadline, true);
     }
 
     /// Takes the next timer that is due. Sets the hedge delay of later reads to `hedge_after`.

@@ -8,6 +8,7 @@
 
 use super::Coordinator;
 use super::early_reply::is_completed_by_forwarder;
+use super::flow::ends_flight;
 use super::in_flight::Operation;
 use super::replicate::BEYOND_THE_CLOCK;
 use super::reply::{answer_failure, deliver_written};
@@ -19,7 +20,7 @@ use crate::context::{Context, Event};
 use crate::durable::Durability;
 use crate::durable::pending_acks::{PendingAck, Vote};
 use crate::id::NodeId;
-use crate::limits::{VALUE_BYTES_MAX, WRITE_SOFT_TIMEOUT};
+use crate::limits::{METERED_BYTES_MIN, VALUE_BYTES_MAX, WRITE_SOFT_TIMEOUT};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::replica::Stamp;
@@ -143,6 +144,7 @@ impl Coordinator {
         let sends_decision = is_edit && is_ready && is_completed_by_forwarder(cx, route, &task);
         if is_ready
             && !entry.is_large()
+            && patch.map_or(entry.body.len(), <[u8]>::len) < METERED_BYTES_MIN
             && let Some(votes) = Acks::new(cx, route, is_derived)
         {
             let write = Write { task, started, votes, version, expiry, pin, answer, sends_decision };
@@ -359,7 +361,10 @@ impl Write {
     ) -> WriteStep {
         let (votes, WriteVote { state, outcome, .. }) = (&mut self.votes, vote);
         let Some(at) = votes.targets.position(member) else { return WriteStep::Wait };
-        cx.peers.on_answer(member, self.started, cx.now.mono);
+        match ends_flight(cx, id, &self.task.subject, member) {
+            true => cx.peers.on_heard(member, cx.now.mono),
+            false => cx.peers.on_answer(member, self.started, cx.now.mono),
+        }
         let answer = match outcome {
             Replicated::Refused(Refusal::Pulling) => {
                 votes.on_pulling(at);
@@ -422,7 +427,10 @@ impl Write {
         if self.task.origin != Origin::Nobody {
             match self.votes.verdict() {
                 Verdict::Wait => return WriteStep::Wait,
-                Verdict::Restamp => return WriteStep::Restamp,
+                Verdict::Restamp => return self.next_version(cx, id, out),
+                Verdict::Done(_) if self.is_outdated(cx) && !self.votes.has_lost() => {
+                    return self.next_version(cx, id, out);
+                }
                 Verdict::Short { have } => return self.on_short(cx, id, have, out),
                 Verdict::Done(outcome) => {
                     answer_written(cx, &self.task, self.version, self.answer.as_deref(), &outcome, out);
@@ -435,6 +443,18 @@ impl Write {
             }
         }
         if self.votes.is_waiting() { WriteStep::Wait } else { WriteStep::End }
+    }
+
+    /// The step of a write that needs a new version.
+    #[cold]
+    fn next_version(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) -> WriteStep {
+        if !self.votes.may_restamp() {
+            self.fail(cx, Status::Unknown, None, true, out)
+        } else if !self.task.subject.conditional && self.delays_restamp(cx, id) {
+            WriteStep::Wait
+        } else {
+            WriteStep::Restamp
+        }
     }
 
     /// All have responded without W votes: asks the remaining fallbacks, or fails.

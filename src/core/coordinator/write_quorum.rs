@@ -258,6 +258,16 @@ impl WriteQuorum {
         self.soft_timed_out
     }
 
+    /// Whether the write may get another version.
+    pub(crate) fn may_restamp(&self) -> bool {
+        self.restamps_left > 0
+    }
+
+    /// Whether the write has lost to a newer one.
+    pub(crate) fn has_lost(&self) -> bool {
+        self.lost
+    }
+
     /// Begins again with a new version: all reached members are asked again.
     pub(crate) fn restamp(&mut self) {
         assert!(self.restamps_left > 0, "a verdict of Restamp is only given while stamps are left");

@@ -170,7 +170,9 @@ impl Replay {
     /// Targets with overdue answers: their number, and when the last of these hints was sent.
     pub(crate) fn overdue(&self, now: Mono) -> BTreeMap<NodeId, (u64, Mono)> {
         let mut overdue: BTreeMap<NodeId, (u64, Mono)> = BTreeMap::new();
-        for sent in self.sent.values().filter(|sent| sent.asked + WRITE_TIMEOUT <= now) {
+        let timeout =
+            |sent: &SentHint| WRITE_TIMEOUT + crate::limits::transfer_time(usize::try_from(sent.bytes).unwrap_or(0));
+        for sent in self.sent.values().filter(|sent| sent.asked + timeout(sent) <= now) {
             let (count, last) = overdue.entry(sent.target).or_default();
             (*count, *last) = (*count + 1, sent.asked.max(*last));
         }

@@ -28,6 +28,7 @@ use crate::control::next_layout::Absences;
 use crate::control::peer_clocks::ClockReport;
 use crate::control::replicated::{Digests, Replicated};
 use crate::control::seeds::Seeds;
+use crate::control::slow_nodes::SlowNodes;
 use crate::control::status::NodeFacts;
 use crate::control::vote_state::VoteState;
 use crate::features::{Build, FeatureNames, VERSION};
@@ -80,6 +81,7 @@ pub struct Node {
     unsent: bool,
     dissemination: Dissemination,
     clock_watch: ClockWatch,
+    slow_nodes: SlowNodes,
     seeds: Seeds,
     absences: Absences,
     vote_state: VoteState,
@@ -172,6 +174,7 @@ impl Node {
             unsent: false,
             dissemination: Dissemination::default(),
             clock_watch: ClockWatch::new(config.clock_floor, incarnation),
+            slow_nodes: SlowNodes::new(config.node),
             seeds: Seeds::new(config.address, config.seeds.clone()),
             absences: Absences::default(),
             vote_state,
@@ -308,6 +311,7 @@ impl Node {
             vote_state: &self.vote_state,
             absences: &self.absences,
             clock_watch: &self.clock_watch,
+            slow_nodes: &self.slow_nodes,
             fence: self.fence,
             obstacle: self.obstacle.as_deref(),
             held_back: self.disk.obstacle(),
@@ -414,12 +418,17 @@ impl Node {
 
     fn on_peer(&mut self, now: Now, from: NodeId, message: PeerControl, out: &mut dyn NodeOutbox) {
         match message {
-            PeerControl::Ping { nonce, wall } => {
+            PeerControl::Ping { nonce, wall, complains, reports } => {
                 self.clock_watch.on_pinged(wall, now);
                 self.send(from, &self.clock_watch.pong(nonce, now), out);
+                self.slow_nodes.on_pinged(from, complains, reports, now.mono, self.clock.wall(now));
+                self.judge_own_links(now, out);
             }
             PeerControl::Pong { nonce, wall, machine, trust } => {
                 self.clock_watch.on_pong(from, nonce, ClockReport { wall, machine, trust }, now);
+                if self.slow_nodes.on_pong(from, nonce, now.mono) {
+                    self.ping(from, now, out);
+                }
             }
             PeerControl::MetaDigest { digest, features } => {
                 let theirs = Digests { base: digest, features };
@@ -559,8 +568,17 @@ impl Node {
         self.announce_to_down(now, out);
         self.forget(now);
         self.finalize_new_mesh(now);
+        if paused {
+            self.slow_nodes.on_paused();
+        }
         let peers = self.peers();
-        for peer in dissemination::sample(peers.clone(), &mut self.rng) {
+        self.slow_nodes.retain(&peers);
+        self.judge_own_links(now, out);
+        let mut pinged = dissemination::sample(peers.clone(), &mut self.rng);
+        for suspect in self.slow_nodes.suspects().filter(|suspect| peers.contains(suspect)) {
+            pinged.extend(Some(suspect).filter(|suspect| !pinged.contains(suspect)));
+        }
+        for peer in pinged {
             self.ping(peer, now, out);
         }
         if let Some(peer) = dissemination::pick(&peers, &mut self.rng) {
@@ -571,7 +589,18 @@ impl Node {
 
     fn ping(&mut self, peer: NodeId, now: Now, out: &mut dyn NodeOutbox) {
         let nonce = self.clock_watch.on_ping(peer, now.mono);
-        self.send(peer, &PeerControl::Ping { nonce, wall: self.clock.wall(now) }, out);
+        let wall = self.clock.wall(now);
+        let (complains, reports) = self.slow_nodes.on_ping(peer, nonce, now.mono, wall);
+        self.send(peer, &PeerControl::Ping { nonce, wall, complains, reports }, out);
+    }
+
+    /// Decides whether this node is passed over. Its shards learn of a change before its peers do.
+    fn judge_own_links(&mut self, now: Now, out: &mut dyn NodeOutbox) {
+        if self.slow_nodes.update(now.mono, self.clock.wall(now)) {
+            out.event(NodeEvent::PassedOver(self.slow_nodes.impairment()));
+            self.reconcile(now, out);
+            self.peers().into_iter().for_each(|peer| self.ping(peer, now, out));
+        }
     }
 
     // Effects.
@@ -591,6 +620,7 @@ impl Node {
                 Change::Up(peer) | Change::Renewed(peer) => {
                     out.event(NodeEvent::MemberUp { node: peer.node, name: self.facts().name_of(peer.node) });
                     self.dissemination.forget(peer.node);
+                    self.slow_nodes.forget(peer.node);
                     self.send_digest(peer.node, out);
                     self.ping(peer.node, now, out);
                 }
@@ -602,6 +632,7 @@ impl Node {
                         announced,
                     });
                     self.dissemination.forget(peer.node);
+                    self.slow_nodes.forget(peer.node);
                     self.clock_watch.forget(peer.node);
                 }
             }

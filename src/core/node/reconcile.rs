@@ -435,6 +435,7 @@ impl Node {
             node: *node,
             shards: place.map_or(1, |(_, shards)| shards),
             up: facts.is_up(*node),
+            passed_over: self.slow_nodes.is_passed_over(*node),
             near: near(*node),
             features: facts.features_of(*node),
         };

@@ -22,7 +22,7 @@ pub enum Access {
     Set,
     /// Any other write without a condition, with the name of its command.
     Write(&'static str),
-    /// A write whose reply names a winner, such as `SET NX` or `LPOP`. It runs alone.
+    /// A write that picks a winner, such as `SET NX` or `LPOP`. It runs alone.
     Conditional,
 }
 

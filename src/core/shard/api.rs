@@ -262,6 +262,7 @@ impl Shard {
         let stats = ShardStats {
             partitions_missing: cx.ownership.missing() as u64,
             in_flight: (self.coordinator.open().0 + cx.waiters.for_loads().count) as u64,
+            send_waiting: self.coordinator.waiting_writes() as u64,
             pulls_running: cx.pulls.len() as u64,
             hints: cx.hints.len() as u64,
             hint_bytes: cx.hints.bytes(),

@@ -248,6 +248,7 @@ impl Shard {
             PeerMessage::Decided { id, epoch, version, answer } => {
                 self.coordinator.on_decided(cx, OperationId(id), &Decision { from, epoch, version, answer }, out);
             }
+            PeerMessage::Extend { id, deadline } => cx.extensions.grant(from, id, deadline),
             PeerMessage::Unlock { hash, holder, after: None } => cx.abandon_lock(hash, holder),
             PeerMessage::Unlock { hash, holder, after: Some(version) } => {
                 cx.locks.expect_effect(hash, holder, from.node, version);
@@ -317,6 +318,7 @@ impl Shard {
             | PeerMessage::Forward { .. }
             | PeerMessage::ForwardReply(_)
             | PeerMessage::Decided { .. }
+            | PeerMessage::Extend { .. }
             | PeerMessage::Unlock { .. } => unreachable!("`on_peer_message` has taken it"),
         }
         self.after_background(out);
@@ -406,6 +408,9 @@ impl Shard {
         if self.cx.locks.any_ended() {
             self.resume_unlocked(out);
         }
+        if self.coordinator.waiting_writes() > 0 {
+            self.resume_writes(out);
+        }
         self.export(Cause::Write, out);
         if let Some(trees) = self.cx.replica.take_filled() {
             trees.into_iter().for_each(|tree| self.anti_entropy.on_filled(tree));
@@ -479,6 +484,8 @@ impl Shard {
     fn maintain(&mut self, out: &mut dyn ShardOutbox) {
         let (now, cx) = (self.cx.now, &mut self.cx);
         cx.snapshots.expire(now.mono);
+        cx.windows.expire(now.mono);
+        cx.extensions.expire(cx.wall());
         self.part_sender.expire(now.mono);
         cx.replica.maintain_tier(now.mono);
         restore::drop_unneeded_hidden(cx);
@@ -497,6 +504,7 @@ impl Shard {
     pub fn poll_timeout(&self) -> Option<Mono> {
         let queues = [
             self.coordinator.next_due(),
+            self.cx.windows.next_due(),
             self.cx.locks.next_due(),
             self.cx.pulls.next_due(),
             self.handoff.next_due(),

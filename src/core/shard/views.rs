@@ -97,13 +97,22 @@ impl Shard {
             self.coordinator.on_new_ring(&mut self.cx, &before, &after, out);
             self.deliver_events(out);
         }
+        self.cx.peers.set_passed_over(view.members.iter().map(|member| member.passed_over));
+        let passed_over = |view: &View| -> Vec<NodeId> {
+            view.members.iter().filter(|it| it.passed_over).map(|it| it.node).collect()
+        };
+        let (was_passed, is_passed) = (passed_over(old), passed_over(view));
+        if is_passed.contains(&view.me) && !was_passed.contains(&view.me) {
+            self.coordinator.hand_over_decisions(&self.cx);
+        }
         let turned = |up: bool| -> Vec<NodeId> {
             let turned = |was: &&MemberView| view.members.iter().any(|is| is.node == was.node && is.up == up);
             old.members.iter().filter(|was| was.up != up).filter(turned).map(|was| was.node).collect()
         };
         let (went_down, came_up) = (turned(false), turned(true));
         let standing = |view: &View| (view.ring.as_ref().map(|ring| ring.name()), view.fence, view.state);
-        if is_renumbered || !went_down.is_empty() || !came_up.is_empty() || standing(old) != standing(view) {
+        let has_turned = !went_down.is_empty() || !came_up.is_empty() || was_passed != is_passed;
+        if is_renumbered || has_turned || standing(old) != standing(view) {
             self.coordinator.become_careful(now, old.ring.is_none());
         }
         for node in went_down {

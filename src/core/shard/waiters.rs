@@ -1,4 +1,4 @@
-//! Resumes the requests and votes that have waited: for a lock, a cold value, a pull, or the disk.
+//! Resumes the requests and votes that have waited: for a lock, a cold value, a pull, a send window, or the disk.
 //!
 //! A request waits as its frame, and starts again from the beginning. `context::gate` decides what waits.
 
@@ -12,6 +12,7 @@ use crate::id::KeyHash;
 use crate::intent::{Classified, Intent};
 use crate::origin::Sender;
 use crate::outbox::ShardOutbox;
+use crate::region::Cause;
 use crate::replica::LoadResult;
 use crate::tier::TierEvent;
 use crate::tier::loads::Loads;
@@ -58,6 +59,17 @@ impl Shard {
         }
         if self.cx.replica.may_be_synced_now() {
             self.advance_transfers(None, out);
+        }
+    }
+
+    /// Starts the writes again whose send windows have opened.
+    #[cold]
+    pub(super) fn resume_writes(&mut self, out: &mut dyn ShardOutbox) {
+        self.export(Cause::Write, out);
+        self.coordinator.resume_writes(&mut self.cx, out);
+        self.deliver_events(out);
+        if self.cx.locks.any_ended() {
+            self.resume_unlocked(out);
         }
     }
 

@@ -19,7 +19,7 @@ use crate::input::ShardInput;
 use crate::limits;
 use crate::namespace::{Ack, Namespace, NamespaceTable};
 use crate::origin::{Caller, PeerShard};
-use crate::outbox::{ShardOutbox, ShardReport, StoreWrite};
+use crate::outbox::{LinkActivity, ShardOutbox, ShardReport, StoreWrite};
 use crate::ring::{Layout, LayoutMember, LayoutName, Ring};
 use crate::rng::Rng;
 use crate::shard::Shard;
@@ -141,6 +141,8 @@ pub(crate) struct Effects {
     stores: Vec<Stored>,
     tier: Vec<Command>,
     is_congested: bool,
+    /// The links that work, if the rig limits their bandwidth.
+    links: BTreeMap<NodeId, LinkActivity>,
 }
 
 /// A `StoreWrite` that owns its bytes.
@@ -160,6 +162,10 @@ impl ShardOutbox for Effects {
 
     fn is_congested(&mut self, _to: PeerShard) -> bool {
         self.is_congested
+    }
+
+    fn activity(&mut self, to: PeerShard) -> Option<LinkActivity> {
+        self.links.get(&to.node).copied()
     }
 
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>) {
@@ -214,6 +220,14 @@ pub struct Rig {
     pub(crate) cuts: BTreeSet<(usize, usize)>,
     /// Pairs of nodes in which the first considers the second down.
     pub(crate) down: BTreeSet<(usize, usize)>,
+    /// Pairs of nodes in which the first knows that the second is passed over.
+    pub(crate) passed_over: BTreeSet<(usize, usize)>,
+    /// Bytes a second that each link carries; `None`: a message of any size takes only the latency.
+    pub(crate) bandwidth: Option<u64>,
+    /// By sender, receiver and whether it is the bulk stream: when the last message has left.
+    busy_until: BTreeMap<(usize, usize, bool), Mono>,
+    /// The bytes of all messages so far.
+    pub(crate) sent_bytes: u64,
     pub(crate) held: Vec<Flight>,
     /// Parallel to the nodes.
     pub(crate) disks: Vec<NodeDisk>,
@@ -272,6 +286,10 @@ impl Rig {
             sequence: 0,
             cuts: BTreeSet::new(),
             down: BTreeSet::new(),
+            passed_over: BTreeSet::new(),
+            bandwidth: None,
+            busy_until: BTreeMap::new(),
+            sent_bytes: 0,
             held: Vec::new(),
             disks: (0..config.nodes).map(|_| NodeDisk::default()).collect(),
             tiers: (0..config.nodes).map(|_| NodeTier::default()).collect(),
@@ -464,6 +482,7 @@ impl Rig {
                 node: *member,
                 shards: 1,
                 up,
+                passed_over: self.passed_over.contains(&(node, whom)),
                 near: whom == node || self.config.is_one_zone,
                 features: self.config.known,
             }
@@ -561,9 +580,9 @@ impl Rig {
 
     /// One input to one node, then its effects; the invariants are asserted here.
     pub(crate) fn input(&mut self, node: usize, bytes: &[u8], act: impl FnOnce(&mut Shard, Now, &mut Effects)) {
-        let now = self.now_at(node);
+        let (now, links) = (self.now_at(node), self.links_of(node));
         let Some(shard) = self.nodes[node].shard.as_mut() else { return };
-        let mut effects = Effects { is_congested: self.is_congested, ..Effects::default() };
+        let mut effects = Effects { is_congested: self.is_congested, links, ..Effects::default() };
         act(shard, now, &mut effects);
         self.inputs += 1;
         let stats = shard.stats();
@@ -601,6 +620,16 @@ impl Rig {
         }
     }
 
+    fn links_of(&self, node: usize) -> BTreeMap<NodeId, LinkActivity> {
+        let works =
+            |peer: &usize| self.bandwidth.is_some() && self.is_running(*peer) && !self.cuts.contains(&(*peer, node));
+        let link = |peer: usize| {
+            let bulk_silence = self.busy_until.get(&(peer, node, true)).map_or(Duration::MAX, |at| self.now.since(*at));
+            (node_id(peer), LinkActivity { received: self.now.0, bulk_silence, round_trip: 2 * self.config.latency.0 })
+        };
+        (0..self.nodes.len()).filter(works).map(link).collect()
+    }
+
     fn note(&mut self, node: usize, bytes: &[u8]) {
         self.trace.update(&self.now.0.to_le_bytes()).update(&(node as u64).to_le_bytes()).update(bytes);
     }
@@ -634,6 +663,14 @@ impl Rig {
         let spread = u64::try_from((most - least).as_nanos()).expect("latencies are short");
         let latency = least + Duration::from_nanos(self.rng.below(spread + 1));
         self.sequence += 1;
-        self.flights.insert((self.now + latency, self.sequence), flight);
+        self.sent_bytes += flight.frame.len() as u64;
+        let mut left = self.now;
+        if let Some(bandwidth) = self.bandwidth {
+            let stream = (flight.from, flight.to, flight.frame.len() >= limits::BULK_BYTES_MIN);
+            let busy_until = self.busy_until.entry(stream).or_default();
+            left = left.max(*busy_until) + Duration::from_nanos(flight.frame.len() as u64 * 1_000_000_000 / bandwidth);
+            *busy_until = left;
+        }
+        self.flights.insert((left + latency, self.sequence), flight);
     }
 }

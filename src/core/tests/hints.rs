@@ -495,7 +495,7 @@ fn a_storm_of_stale_reads_repairs_no_more_than_its_budget() {
     for number in 0..12 {
         assert_written(&rig.call(A, &Call::put(format!("k{number}"), body)));
     }
-    rig.run_for(SECOND);
+    rig.run_for(SECOND + crate::limits::transfer_time(body.len()));
     rig.heal();
     let repaired = Rc::new(Cell::new(0u64));
     let count = Rc::clone(&repaired);

@@ -8,11 +8,14 @@
 //! version identifies its content, and it avoids hashing every byte. Nodes that support streams also support short
 //! checksums.
 //!
+//! An *empty* patch has no mutation: it gives the held value a new version and expiry. Older nodes cannot apply it, and
+//! ask for the whole value.
+//!
 //! A mutation of a stream records the time, so its patch carries the coordinator's (feature `exact-times`).
 
 use super::crdt::{Reader, Typed, first};
 use super::mutation::{Base, Mutation, run};
-use super::register::Entry;
+use super::register::{Body, Entry};
 use crate::time::Wall;
 use crate::version::Version;
 
@@ -61,6 +64,12 @@ impl<'a> Patch<'a> {
         Some(out)
     }
 
+    /// Encodes the empty patch for `value`, which has the version `base`. Its checksum is the value's length.
+    pub(crate) fn empty(base: Version, value: &[u8]) -> Vec<u8> {
+        let numbers = [base.hlc.0, base.actor.0, value.len() as u64];
+        [0].into_iter().chain(numbers.into_iter().flat_map(u64::to_be_bytes)).collect()
+    }
+
     /// Makes an encoded patch follow the merge rules. It must have the coordinator's time.
     pub(crate) fn set_merge_rules(patch: &mut [u8]) {
         patch[0] |= 8;
@@ -85,6 +94,9 @@ impl<'a> Patch<'a> {
     pub fn apply(&self, held: &Entry<'_>, at: Version) -> Option<Vec<u8>> {
         if held.version != self.base {
             return None;
+        }
+        if let (Body::Value(value), []) = (held.body, self.mutation) {
+            return (value.len() as u64 == self.sum).then(|| value.to_vec());
         }
         let mutation = Mutation::decode(self.mutation)?;
         // The coordinator found the value live at its time, so it does not expire here.

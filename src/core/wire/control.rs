@@ -34,6 +34,12 @@ pub enum PeerControl {
         nonce: u64,
         /// The sender's time.
         wall: Wall,
+        /// The sender finds the receiver slow.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        complains: bool,
+        /// The reports that the sender knows. A healthy mesh has none.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        reports: Vec<HealthReport>,
     },
     /// The response to `Ping`.
     Pong {
@@ -59,6 +65,19 @@ pub enum PeerControl {
     },
     /// All replicated state; the receiver joins it.
     MetaSync(Box<Meta>),
+}
+
+/// A node's statement about its links to other nodes (`control::slow_nodes`).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthReport {
+    /// The node.
+    pub node: NodeId,
+    /// The mesh time of the statement. The newest one counts.
+    pub at: Wall,
+    /// The node leaves the decisions on its keys to other owners.
+    pub passed_over: bool,
+    /// The peers that count as up, and do not answer its pings.
+    pub unreachable: Vec<NodeId>,
 }
 
 /// All state that the control plane replicates. Each field merges on its own.

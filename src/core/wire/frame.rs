@@ -58,6 +58,8 @@ pub enum FrameType {
     Batch = 34,
     /// `PeerMessage::Decided`.
     Decided = 35,
+    /// `PeerMessage::Extend`.
+    Extend = 36,
     /// The receiver does not know the message with this id.
     Unsupported = 63,
 }
@@ -65,7 +67,7 @@ pub enum FrameType {
 impl FrameType {
     #[inline]
     fn of(byte: u8) -> Option<Self> {
-        const ALL: [FrameType; 22] = [
+        const ALL: [FrameType; 23] = [
             FrameType::Request,
             FrameType::Reply,
             FrameType::Replicate,
@@ -87,6 +89,7 @@ impl FrameType {
             FrameType::Region,
             FrameType::Batch,
             FrameType::Decided,
+            FrameType::Extend,
             FrameType::Unsupported,
         ];
         ALL.into_iter().find(|frame_type| *frame_type as u8 == byte)

@@ -107,7 +107,7 @@ pub struct NodeLocation {
     pub shards: u16,
     /// Its zone.
     pub zone: String,
-    /// Whether it is up and not drained. Clients ask a drained node only if no other is available.
+    /// Whether it is up, and neither drained nor passed over. Clients ask such a node only if no other is available.
     pub up: bool,
 }
 

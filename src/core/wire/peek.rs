@@ -49,6 +49,7 @@ impl<'a> PeerMessage<'a> {
             | FrameType::Region
             | FrameType::Batch
             | FrameType::Decided
+            | FrameType::Extend
             | FrameType::Control => None,
         }
     }

@@ -483,6 +483,14 @@ pub enum PeerMessage<'a> {
         /// The encoded result of the edit.
         answer: &'a [u8],
     },
+    /// A forwarded write may get a version until a later time, because its sender still waits for it. It goes only to
+    /// nodes with `Feature::Extensions`.
+    Extend {
+        /// The forwarder's request id.
+        id: u64,
+        /// The new `RequestOptions::deadline`.
+        deadline: Wall,
+    },
     /// An anti-entropy message.
     Exchange {
         /// The id that the initiator chose for the comparison.
@@ -653,6 +661,9 @@ impl<'a> PeerMessage<'a> {
             Self::Decided { id, epoch, version, answer } => {
                 Encoder::start(out, FrameType::Decided, *id, 4).uint(*epoch).version(*version).bytes(answer);
             }
+            Self::Extend { id, deadline } => {
+                Encoder::start(out, FrameType::Extend, *id, 1).uint(deadline.0);
+            }
             Self::Exchange { id, header, exchange } => anti_entropy::encode(out, *id, header, exchange),
             Self::Backlog(message) => message.encode(out),
             Self::Unsupported { id } => super::frame::encode_unsupported(out, *id),
@@ -731,6 +742,7 @@ impl<'a> PeerMessage<'a> {
             FrameType::Decided => {
                 Self::Decided { id, epoch: decoder.uint()?, version: decoder.version()?, answer: decoder.bytes()? }
             }
+            FrameType::Extend => Self::Extend { id, deadline: Wall(decoder.uint()?) },
             FrameType::Exchange => {
                 let (header, exchange) = anti_entropy::decode(id, decoder)?;
                 Self::Exchange { id, header, exchange }

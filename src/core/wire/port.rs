@@ -7,10 +7,12 @@ use super::ReadPurpose;
 use super::client::{Op, Reply};
 use crate::id::NamespaceId;
 
-/// The timeouts of a request in milliseconds, as in the client's default profile.
-pub const READ_MS: u32 = 300;
-/// See `READ_MS`.
+/// The deadline of a read in milliseconds. It takes longer than `READ_TIMEOUT` only while a bulk value arrives.
+pub const READ_MS: u32 = 5_000;
+/// The deadline of a small write in milliseconds, as in the client's default profile.
 pub const WRITE_MS: u32 = 550;
+/// The deadline of a write that flow control counts. It covers `SEND_WAIT_MAX`, and as much for the transfer.
+pub const METERED_WRITE_MS: u32 = 10_000;
 
 /// Takes the replies of a `Port`.
 pub trait ReplySink {

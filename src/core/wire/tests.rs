@@ -234,6 +234,7 @@ impl<'a> Draw<'a> {
             PeerMessage::Forward { id, hash, hops: 1 + u8::from(full), request: self.request() },
             PeerMessage::ForwardReply(self.reply()),
             PeerMessage::Decided { id, epoch, version, answer: body },
+            PeerMessage::Extend { id, deadline: crate::time::Wall(epoch) },
             PeerMessage::Exchange { id, header: Header { deadline_ms: 0, ..header }, exchange: self.exchange(state) },
             PeerMessage::StreamRequest { id, header, partition, after, leaves: body },
             PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body },
@@ -288,6 +289,7 @@ fn decode(frame: &[u8]) -> Result<(), DecodeError> {
         | FrameType::Backlog
         | FrameType::Region
         | FrameType::Decided
+        | FrameType::Extend
         | FrameType::Unsupported => PeerMessage::decode(frame_type, id, &mut decoder).map(|_| ()),
         FrameType::Batch => messages_of(frame).map(|_| ()),
         FrameType::Publish => Published::decode(frame).map(|_| ()),
@@ -421,6 +423,7 @@ fn what_a_frame_is_about_is_known_before_it_is_decoded() {
             PeerMessage::Replicated { id, .. } | PeerMessage::ReadReply { id, .. } => Some(Ahead::Answer(*id)),
             PeerMessage::ForwardReply(_)
             | PeerMessage::Decided { .. }
+            | PeerMessage::Extend { .. }
             | PeerMessage::Exchange { .. }
             | PeerMessage::StreamRequest { .. }
             | PeerMessage::StreamChunk { .. }

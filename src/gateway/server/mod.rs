@@ -37,6 +37,7 @@ use crate::server::shared::Shared;
 use crate::server::threads::Threads;
 use bytes::Bytes;
 use meshwork_client::{Builder, Error, Profile};
+use meshwork_core::wire::port::METERED_WRITE_MS;
 use meshwork_core::wire::pubsub::{Published, Purpose};
 use meshwork_transport::IdentityWatch;
 use std::{
@@ -81,8 +82,9 @@ impl Gateway {
         let address = listener.local_addr().map_err(failed)?;
         // Redis has no limit on commands in flight. Calls above the client's limit therefore queue until the command
         // timeout.
+        let profile = Profile::default().deadline(COMMAND_TIMEOUT).retries(10).queue(true);
         let builder =
-            builder.profile(Profile::default().deadline(COMMAND_TIMEOUT).retries(10).queue(true)).takes_headers();
+            builder.profile(profile.metered_deadline(Duration::from_millis(METERED_WRITE_MS.into()))).takes_headers();
         let stopping = watch::Sender::new(false);
         let (report_start, started) = mpsc::sync_channel(1);
         let stop = stopping.clone();

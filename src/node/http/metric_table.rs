@@ -104,6 +104,11 @@ table! {
         /// `late` means that the deadline had passed when the request arrived.
         REQUEST_REFUSALS: Counter "meshwork_request_refusals_total" ["reason"]
             "Requests refused before they were coordinated, by reason: overloaded, late, denied, stopping.";
+        /// It rises during bursts. If it rises all the time, the links between nodes are the bottleneck.
+        SEND_WAITS: Counter "meshwork_send_waits_total" [] "Writes that waited for a link to another node.";
+        SEND_WAITING: Gauge "meshwork_send_waiting" [] "Writes that wait for a link to another node now.";
+        PASSED_OVER: Gauge "meshwork_passed_over" []
+            "1 while other owners decide on this node's keys, because it is slow or half-reachable.";
         UNAVAILABLE: Counter "meshwork_unavailable_total" [] "Requests that could not reach their quorum.";
         /// Too few replicas acknowledged the write before its deadline.
         UNKNOWN: Counter "meshwork_unknown_total" [] "Writes that may or may not have been applied.";

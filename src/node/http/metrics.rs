@@ -65,6 +65,9 @@ fn feed_stats(stats: &ShardStats) {
     table::LOOKUPS.counter(&["miss"]).absolute(stats.misses);
     table::REQUEST_ERRORS.counter(&[]).absolute(stats.errors);
     table::OVERLOADED.counter(&[]).absolute(stats.overloaded);
+    table::SEND_WAITS.counter(&[]).absolute(stats.send_waits);
+    table::SEND_WAITING.gauge(&[]).set(float(stats.send_waiting));
+    table::PASSED_OVER.gauge(&[]).set(float(stats.passed_over));
     table::UNAVAILABLE.counter(&[]).absolute(stats.unavailable);
     table::UNKNOWN.counter(&[]).absolute(stats.unknown);
     table::FORWARDED.counter(&[]).absolute(stats.forwarded);

@@ -12,13 +12,13 @@ use meshwork_core::value::merge_rules::WriteClass;
 use meshwork_core::{
     id::{KeyHash, NamespaceId},
     input::Caller,
-    limits::KEY_BYTES_MAX,
+    limits::{KEY_BYTES_MAX, METERED_BYTES_MIN},
     retry,
     time::{Now, Wall},
     wire::{
         Condition, Consistency, Op, ReadPurpose, Request, RequestOptions, Status,
         local::InlineMode,
-        port::{AnswersAlone, Port, PortBatch, READ_MS, ReplySink, WRITE_MS},
+        port::{AnswersAlone, METERED_WRITE_MS, Port, PortBatch, READ_MS, ReplySink, WRITE_MS},
     },
 };
 use std::{
@@ -112,7 +112,7 @@ struct Batch<'a> {
     now: Now,
     namespace: NamespaceId,
     alone: AnswersAlone,
-    /// The deadline of its writes.
+    /// The deadline of its small writes.
     deadline: Wall,
 }
 
@@ -124,8 +124,15 @@ impl PortBatch for Batch<'_> {
             return false;
         };
         let is_get = matches!(op, Op::Get);
+        let (deadline_ms, deadline) = match op.payload_bytes() {
+            _ if is_get => (READ_MS, self.deadline),
+            METERED_BYTES_MIN.. if writes => {
+                (METERED_WRITE_MS, self.deadline + Duration::from_millis((METERED_WRITE_MS - WRITE_MS).into()))
+            }
+            _ => (WRITE_MS, self.deadline),
+        };
         let options = RequestOptions {
-            deadline: writes.then_some(self.deadline),
+            deadline: writes.then_some(deadline),
             derived: false,
             class: WriteClass::Conditional,
             takes_header: true,
@@ -133,7 +140,7 @@ impl PortBatch for Batch<'_> {
             purpose,
             embedded: true,
         };
-        let (deadline_ms, consistency) = (if is_get { READ_MS } else { WRITE_MS }, Consistency::default());
+        let consistency = Consistency::default();
         let request = Request { id, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None, options };
         let shard = worker.shard_of(hash);
         if shard != worker.out.shard && (self.alone.writes || is_get && self.alone.reads) {

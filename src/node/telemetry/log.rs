@@ -54,6 +54,11 @@ pub(crate) fn node_event(event: &NodeEvent, was_stopped: impl Fn(NodeId) -> bool
         }
         NodeEvent::Fenced(Some(fence)) => tracing::warn!(%fence, "this node stopped serving requests"),
         NodeEvent::Fenced(None) => tracing::info!("this node serves requests if it has a layout"),
+        NodeEvent::PassedOver(Some(impairment)) => tracing::warn!(
+            ?impairment,
+            "other owners now decide on this node's keys: look at the CPU and the network of this machine"
+        ),
+        NodeEvent::PassedOver(None) => tracing::info!("this node decides on its keys again"),
         NodeEvent::PassedBy { epoch } => tracing::warn!(
             epoch,
             "the other members went on without this node's data, which is dropped: it copies its partitions from them"

@@ -51,8 +51,8 @@ async fn messages_that_find_a_full_queue_are_counted() {
     let node = mint.start("a", 1, &[], &[]).await;
     let mut out = Outbox::new(node.shared.clone(), 0, 64 << 20);
     let (peer, address) = (PeerShard { node: NodeId(9), shard: 0 }, "127.0.0.1:9".parse().unwrap());
-    // The messages wait for a link, and this outbox dials none. The first message fills the queue.
-    for _ in 0..3 {
+    // The messages wait for a link, and this outbox dials none. Two bulk frames and a third fill the queue.
+    for _ in 0..5 {
         out.send_to_peer(peer, Some(address), |buffer| buffer.resize(buffer.len() + (1 << 20), 0));
     }
     let (_, metrics) = http(&node, "/metrics", "localhost").await;

@@ -419,7 +419,12 @@ impl Worker {
             Effect::Gossip(to, address, packet) => self.out.packet(to, address, &packet),
             Effect::Control(to, address, message) => {
                 let to = PeerShard { node: to, shard: 0 };
-                self.out.send_to_peer(to, Some(address), |buffer| control::encode(buffer, NO_REQUEST, &message));
+                let mut frame = bytes::BytesMut::new();
+                control::encode(&mut frame, NO_REQUEST, &message);
+                match self.out.links.of_peer(to) {
+                    Some(name) => self.out.urgent_frame(name, &frame),
+                    None => self.out.send_to_peer(to, Some(address), |buffer| buffer.extend_from_slice(&frame)),
+                }
             }
             Effect::Dial(address) => {
                 self.out.dial(DialTarget::Anyone(address), None);

@@ -103,7 +103,7 @@ impl Worker {
     fn send_waiting(&mut self, name: LinkId, waiting: &PendingDial) {
         let mut rest = &waiting.frames[..];
         while let Some(frame) = local::next(&mut rest) {
-            self.out.frame(name, 1, |buffer| buffer.extend_from_slice(frame));
+            self.out.urgent_frame(name, frame);
         }
         if let Some(entry) = self.out.links.get(name) {
             for packet in &waiting.packets {

@@ -186,6 +186,7 @@ impl Worker {
             | FrameType::Backlog
             | FrameType::Region
             | FrameType::Decided
+            | FrameType::Extend
             | FrameType::Publish => {
                 Err("a client may send requests only: nodes need a certificate with the role node".to_owned())
             }
@@ -365,6 +366,7 @@ impl Worker {
             | FrameType::Backlog
             | FrameType::Region
             | FrameType::Decided
+            | FrameType::Extend
             | FrameType::Unsupported => match PeerMessage::decode(frame_type, id, &mut decoder) {
                 Ok(Some(PeerMessage::ForwardReply(_))) if StopNotice::of(id).is_some() => {
                     self.on_stop_notice(now, name, from.node, id);
@@ -434,6 +436,7 @@ impl Worker {
             | PeerMessage::ReadReply { .. }
             | PeerMessage::ForwardReply(_)
             | PeerMessage::Decided { .. }
+            | PeerMessage::Extend { .. }
             | PeerMessage::Exchange { .. }
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }

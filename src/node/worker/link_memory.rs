@@ -8,6 +8,7 @@
 //! shrink as the number of links grows. While memory is short, the node disconnects clients that do not read.
 
 use crate::worker::links::{LinkEntry, LinkKind, Links};
+use meshwork_core::limits::BULK_BYTES_MIN;
 
 /// Bytes of a connection by itself: its TLS and QUIC state, our buffers and tasks. Measured: 45 to 70 KiB.
 pub(crate) const LINK_BYTES: u64 = 50 << 10;
@@ -47,6 +48,15 @@ pub(crate) fn connections_max(shard_memory: u64, most: usize) -> usize {
 /// The initial receive window of a connection, before this thread adjusts it.
 pub(crate) fn first_window(shard_memory: u64) -> u32 {
     u32::try_from((shard_memory / 256).clamp(WINDOW_MIN, WINDOW_MAX)).expect("at most WINDOW_MAX")
+}
+
+/// Whether a peer's full queue still takes a message with so many bytes that a client waits for. A short one passes
+/// the bulk frames. The core's send windows bound the others, and a dropped one would be sent again.
+pub(crate) fn takes_urgent(entry: &LinkEntry, bytes: usize) -> bool {
+    match bytes < BULK_BYTES_MIN {
+        true => entry.link.small_queued_bytes() < PEER_QUEUE_BYTES_MIN,
+        false => entry.queued < PEER_QUEUE_BYTES_MAX,
+    }
 }
 
 /// The memory account of one thread's links.

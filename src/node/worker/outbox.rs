@@ -4,8 +4,8 @@
 //! The short messages for a peer or a client share one frame until the flush (`meshwork_core::wire::batch`).
 //!
 //! Every queue is bounded (`link_memory`). A full link to a peer drops further messages, and the core's timeouts handle
-//! the loss. A client with a full link gets `Overloaded` instead of a value. Messages for a peer without a link wait in
-//! a bounded queue while `handshake` dials it.
+//! the loss. Requests and their replies pass the bulk values that fill it. A client with a full link gets `Overloaded`
+//! instead of a value. Messages for a peer without a link wait in a bounded queue while `handshake` dials it.
 
 use crate::shared::Shared;
 use crate::shared::mailbox::SendError;
@@ -15,7 +15,7 @@ use crate::telemetry::request_stats::RequestStats;
 use crate::telemetry::traces::Traces;
 use crate::tier::TierOutbox;
 use crate::worker::coalescer::Coalescer;
-use crate::worker::link_memory::LinkBudget;
+use crate::worker::link_memory::{LinkBudget, takes_urgent};
 use crate::worker::links::{LinkEntry, LinkId, LinkKind, Links, StoppedNodes};
 use crate::worker::ports::Ports;
 use crate::worker::regions::table::RegionLinks;
@@ -24,7 +24,8 @@ use bytes::BytesMut;
 use meshwork_core::{
     id::{KeyHash, NodeId},
     input::{Caller, PeerShard},
-    outbox::{ShardOutbox, ShardReport, StoreWrite},
+    limits::BULK_BYTES_MIN,
+    outbox::{LinkActivity, ShardOutbox, ShardReport, StoreWrite},
     region::RegionCommand,
     tier::TierCommand,
     time::Mono,
@@ -32,13 +33,15 @@ use meshwork_core::{
         batch::BatchWriter,
         client::{Reply, ReplyBody, Status},
         local,
-        peer::PeerMessage,
+        peer::{Found, PeerMessage, ReplicationKind},
     },
 };
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 /// Most bytes queued for a peer that is being dialled.
 const DIALLING_BYTES_MAX: usize = 1 << 20;
+/// So many bulk frames are queued for it beside those bytes: a copy and a forwarded write.
+const DIALLING_BULK_FRAMES: usize = 2;
 /// Most gossip packets queued for one.
 const DIALLING_PACKETS_MAX: usize = 16;
 /// A failed dial counts towards the backoff until this long after its delay has ended.
@@ -68,7 +71,25 @@ pub(crate) struct PendingDial {
     pub(crate) not_before: Mono,
     /// Frames with their lengths, to be sent once there is a link.
     pub(crate) frames: BytesMut,
+    /// The lengths of those of `frames` that `DIALLING_BYTES_MAX` does not count.
+    bulk_frames: Vec<usize>,
     pub(crate) packets: Vec<Vec<u8>>,
+}
+
+impl PendingDial {
+    /// Queues a frame. Returns `false` if the queue is full.
+    fn push(&mut self, encode: impl FnOnce(&mut BytesMut)) -> bool {
+        let before = self.frames.len();
+        if before - self.bulk_frames.iter().sum::<usize>() >= DIALLING_BYTES_MAX {
+            return false;
+        }
+        local::append(&mut self.frames, encode);
+        let length = self.frames.len() - before;
+        if length >= BULK_BYTES_MIN && self.bulk_frames.len() < DIALLING_BULK_FRAMES {
+            self.bulk_frames.push(length);
+        }
+        true
+    }
 }
 
 /// The pending output of one thread.
@@ -140,16 +161,24 @@ impl Outbox {
     /// Appends a frame to a link's queue. Returns `false` if the link is closed, or may queue fewer than `least` bytes.
     #[inline]
     pub(crate) fn frame(&mut self, name: LinkId, least: usize, encode: impl FnOnce(&mut BytesMut)) -> bool {
-        self.queue(name, least, false, |entry| append_frame(entry, encode))
+        self.queue(name, least, false, || None, |entry| append_frame(entry, encode))
+    }
+
+    /// As `frame`, for a frame of this length that a request or the failure detector waits for.
+    pub(crate) fn urgent_frame(&mut self, name: LinkId, frame: &[u8]) {
+        let append = |entry: &mut LinkEntry| append_frame(entry, |buffer| buffer.extend_from_slice(frame));
+        self.queue(name, 1, false, || Some(frame.len()), append);
     }
 
     /// As `frame`, for the bytes that `append` gives the link. `is_copy`: they are a copy of the current write.
+    /// `urgent_bytes` gives their size, if they may pass the limit of a peer's queue (`link_memory::takes_urgent`).
     #[inline]
     fn queue(
         &mut self,
         name: LinkId,
         least: usize,
         is_copy: bool,
+        urgent_bytes: impl FnOnce() -> Option<usize>,
         append: impl FnOnce(&mut LinkEntry) -> Option<usize>,
     ) -> bool {
         let Some(entry) = self.links.get(name) else { return false };
@@ -162,7 +191,7 @@ impl Outbox {
                 LinkKind::Client { .. } => self.touched_clients.push(name),
             }
         }
-        if entry.queue_allowance < least {
+        if entry.queue_allowance < least && !urgent_bytes().is_some_and(|bytes| takes_urgent(entry, bytes)) {
             entry.on_reply_lost(self.now);
             self.shared.rejections.message();
             return false;
@@ -269,9 +298,7 @@ impl Outbox {
             return self.send_to_own_shard(to.shard, encode);
         }
         let Some(dialling) = self.dial(DialTarget::Peer(to), address) else { return };
-        if dialling.frames.len() < DIALLING_BYTES_MAX {
-            local::append(&mut dialling.frames, encode);
-        } else {
+        if !dialling.push(encode) {
             self.shared.rejections.message();
         }
     }
@@ -285,11 +312,17 @@ impl Outbox {
         };
         match self.links.of_peer(to) {
             Some(name) => {
-                self.queue(name, 1, is_copy, |entry| {
-                    let batched =
-                        if trace.is_none() { append_to_batch(entry, |batch| batch.push(message)) } else { None };
-                    batched.or_else(|| append_frame(entry, |buffer| encode(message, buffer)))
-                });
+                self.queue(
+                    name,
+                    1,
+                    is_copy,
+                    || awaited_bytes(message),
+                    |entry| {
+                        let batched =
+                            if trace.is_none() { append_to_batch(entry, |batch| batch.push(message)) } else { None };
+                        batched.or_else(|| append_frame(entry, |buffer| encode(message, buffer)))
+                    },
+                );
             }
             None => self.send_to_peer(to, None, |buffer| encode(&without_vote(message), buffer)),
         }
@@ -375,6 +408,7 @@ impl Outbox {
         for (target, dialling) in &mut self.dialling {
             if matches!(target, DialTarget::Peer(peer) if peer.node == node) {
                 dialling.frames.clear();
+                dialling.bulk_frames.clear();
             }
         }
     }
@@ -485,6 +519,29 @@ fn without_vote<'a>(message: &PeerMessage<'a>) -> PeerMessage<'a> {
     message
 }
 
+/// The size of the value in a message that a client waits for; `None` for other messages, and for bulk replies. No
+/// send window bounds those.
+#[cold]
+fn awaited_bytes(message: &PeerMessage<'_>) -> Option<usize> {
+    let short = |bytes: usize| (bytes < BULK_BYTES_MIN).then_some(bytes);
+    match message {
+        PeerMessage::Replicate { entry, kind: ReplicationKind::Client | ReplicationKind::Patch, .. } => {
+            Some(entry.body.len())
+        }
+        PeerMessage::Forward { request, .. } => Some(request.op.payload_bytes()),
+        PeerMessage::ReadReply { found: Found::Entry(entry), .. } => short(entry.body.len()),
+        PeerMessage::ForwardReply(reply) => short(reply.payload_bytes()),
+        PeerMessage::Decided { answer, .. } => short(answer.len()),
+        PeerMessage::Replicated { .. }
+        | PeerMessage::Read { .. }
+        | PeerMessage::ReadReply { .. }
+        | PeerMessage::Lock { .. }
+        | PeerMessage::Unlock { .. }
+        | PeerMessage::Extend { .. } => Some(0),
+        _ => None,
+    }
+}
+
 /// Queues a frame behind the link's open batch. Returns its length; `None` if the link is closed.
 #[inline]
 fn append_frame(entry: &mut LinkEntry, encode: impl FnOnce(&mut BytesMut)) -> Option<usize> {
@@ -545,6 +602,12 @@ impl ShardOutbox for Outbox {
         entry.queued > self.budget.most(entry.kind) / 2
     }
 
+    fn activity(&mut self, to: PeerShard) -> Option<LinkActivity> {
+        let link = &self.links.of_peer(to).and_then(|name| self.links.get(name))?.link;
+        let stats = link.stats();
+        Some(LinkActivity { received: stats.received_bytes, bulk_silence: link.bulk_silence(), round_trip: stats.rtt })
+    }
+
     #[inline]
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>) {
         debug_assert_eq!(caller.id, reply.id);
@@ -571,9 +634,13 @@ impl ShardOutbox for Outbox {
         // Only a link of this thread has an entry.
         let Some(entry) = self.links.get(name) else { return self.answer(caller.link, encode) };
         entry.in_flight = entry.in_flight.saturating_sub(1);
-        self.queue(name, 0, false, |entry| {
-            append_to_batch(entry, |batch| batch.push_reply(reply)).or_else(|| append_frame(entry, encode))
-        });
+        self.queue(
+            name,
+            0,
+            false,
+            || None,
+            |entry| append_to_batch(entry, |batch| batch.push_reply(reply)).or_else(|| append_frame(entry, encode)),
+        );
     }
 
     fn report(&mut self, report: ShardReport) {

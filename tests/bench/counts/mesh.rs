@@ -187,7 +187,14 @@ impl Mesh {
                 seed: node as u64,
             });
             shard.start_predictions();
-            let member = |node| MemberView { node, shards: 1, up: true, near: true, features: FeatureSet::all() };
+            let member = |node| MemberView {
+                node,
+                shards: 1,
+                up: true,
+                passed_over: false,
+                near: true,
+                features: FeatureSet::all(),
+            };
             let view = View {
                 ring: Some(Arc::clone(&ring)),
                 members: ring.members().iter().copied().map(member).collect(),

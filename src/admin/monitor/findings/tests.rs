@@ -111,6 +111,21 @@ fn a_node_that_became_slow_is_named_and_one_that_is_far_away_is_not() {
 }
 
 #[test]
+fn a_node_that_is_passed_over_is_named_with_the_reason() {
+    let words = |to_second, peers_cut_off| {
+        let found = found(|mesh_status| {
+            trips(mesh_status, to_second, (900, 300));
+            let stats = &mut second(mesh_status).stats;
+            (stats.passed_over, stats.peers_cut_off) = (1, peers_cut_off);
+        });
+        found.into_iter().map(|(_, words)| words).collect::<String>()
+    };
+    assert!(words((200_000, 199_000), 0).contains("mesh-2 answers the other nodes only after 200 ms, so other owners"));
+    assert!(words((900, 300), 1).contains("mesh-2 cannot reach 1 of the live nodes"));
+    assert_eq!(words((900, 300), 0), "", "it has recovered");
+}
+
+#[test]
 fn a_removal_that_waits_for_syncing_owners_names_the_way_out() {
     let remove = |mesh_status: &mut MeshStatus| mesh_status.first.members[2].role = "removed".to_owned();
     let restart = |mesh_status: &mut MeshStatus| second(mesh_status).members[1].replica = "warming".to_owned();

@@ -4,10 +4,11 @@ use super::{Read, ReadStep};
 use crate::context::Context;
 use crate::coordinator::read_quorum::{ReadResponse, Verdict};
 use crate::coordinator::request::RequestKey;
-use crate::limits::READ_TIMEOUT;
+use crate::limits::{BULK_BYTES_MIN, READ_TIMEOUT};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::owners::is_up;
+use crate::storage::Lookup;
 use crate::wire::client::Status;
 use crate::wire::peer::PeerMessage;
 use std::sync::Arc;
@@ -184,8 +185,15 @@ impl Read {
         out.send(cx.shard_of(member, subject.partition), &message);
     }
 
+    /// Whether a member that is asked late sends its value, to save a round trip. The local copy of a bulk value is
+    /// most likely current, and a second one would delay other requests.
+    fn wants_values(&self, cx: &Context) -> bool {
+        let RequestKey { slot, hash, ref key, .. } = self.task.subject;
+        !matches!(cx.replica.peek(slot, hash, key), Lookup::Found(held) if held.body.len() >= BULK_BYTES_MIN)
+    }
+
     pub(in crate::coordinator) fn on_hedge(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
-        if cx.peers.may_hedge() && self.ask_another(cx, id, true, out) {
+        if cx.peers.may_hedge() && self.ask_another(cx, id, self.wants_values(cx), out) {
             cx.peers.on_hedge();
             cx.stats.hedges += 1;
         }
@@ -201,7 +209,7 @@ impl Read {
         for member in silent {
             cx.peers.on_timeout(member, self.started, cx.now.mono);
         }
-        if !self.ask_another(cx, id, true, out) && self.fetching.is_none() {
+        if !self.ask_another(cx, id, self.wants_values(cx), out) && self.fetching.is_none() {
             // A sloppy read uses the responses that it has, and does not wait for a probe that may go unanswered.
             self.ask_unreached(cx, id, self.task.subject.strict, out);
         }

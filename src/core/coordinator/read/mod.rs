@@ -15,6 +15,7 @@ pub(crate) use responses::ReadVote;
 
 use super::admission::{on_begun, refuse_not_loaded};
 use super::conditional::{ReadResult, is_overtaken, reject_locked, written_since};
+use super::flow::reserve_windows;
 use super::in_flight::Operation;
 use super::large::{answer_large, catch_up, holder_ahead, is_being_joined};
 use super::local::votes::count_carried;
@@ -25,8 +26,10 @@ use super::{Coordinator, timeouts};
 use crate::context::incomplete::Loss;
 use crate::context::routes::Route;
 use crate::context::{Context, open_writes};
+use crate::limits::METERED_BYTES_MIN;
 use crate::origin::OperationId;
 use crate::outbox::ShardOutbox;
+use crate::owners::is_passed_over;
 use crate::prediction::ReadKind;
 use crate::storage::LocalCopy;
 use crate::time::Mono;
@@ -65,6 +68,11 @@ pub(super) enum ReadStep<'a> {
 }
 
 impl Read {
+    /// Whether it waits for the value of the target at this position.
+    pub(super) fn fetches_from(&self, at: usize) -> bool {
+        self.fetching.is_some_and(|(_, holder)| holder == at)
+    }
+
     /// The heap bytes that it is charged for, including those reserved for its write.
     #[inline]
     pub(super) fn heap_bytes(&self) -> u64 {
@@ -159,9 +167,15 @@ impl Coordinator {
             self.call_deciders(cx, subject, &mut votes);
         }
         let missing = usize::from(need).saturating_sub(usize::from(state.votes(subject.strict)));
-        let wanted = if careful { 0 } else { missing.max(usize::from(begins) * owners.len()) };
+        let others = || owners.iter().filter(|owner| *owner != me && !is_passed_over(&cx.view, **owner)).count();
+        let wanted = if careful { 0 } else { missing.max(if begins { others() } else { 0 }) };
         let read = Read { task, started: cx.now.mono, votes, body: None, fetching: None, conditional };
         let (id, Operation::Read(read)) = self.requests.park(cx, Operation::Read(read), None) else { unreachable!() };
+        if let Some(bytes) = read.conditional.as_ref().map(|conditional| conditional.change.payload_bytes())
+            && bytes >= METERED_BYTES_MIN
+        {
+            reserve_windows(cx, id, &read.task.subject, bytes);
+        }
         let has_asked = read.ask_first(cx, id, wanted, full, out);
         if has_asked && missing > 0 && vote.is_none() {
             // A vote is missing and on its way, so the verdict is to wait.
