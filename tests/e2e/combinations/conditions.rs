@@ -186,8 +186,11 @@ fn has_collections(site: &Site, model: &Model, bounds: &[u64]) {
 
 fn has_its_shards(site: &Site, _: &Model) {
     let status = wait_for(LIMIT, "the status", || site.mesh.nodes[site.running()[0]].status());
-    let mut members = status["members"].as_array().expect("a list").iter();
-    assert!(members.all(|member| member["shards"] == site.setup.shards), "{status}");
+    let members = status["members"].as_array().expect("a list");
+    for node in site.running() {
+        let member = members.iter().find(|member| member["name"] == site.mesh.nodes[node].name.as_str());
+        assert!(member.is_some_and(|it| it["shards"] == site.shape.shards_of(node, &site.setup)), "{status}");
+    }
 }
 
 fn has(site: &Site, setting: &str, value: &str) {

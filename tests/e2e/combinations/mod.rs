@@ -5,6 +5,7 @@
 //! do.
 //!
 //! - The tables, to which each feature adds its row: `conditions`, `events` and `readers`. `plan` draws from them.
+//! - `shape` draws 3 to 9 nodes in zones. Such a run also has bursts, and judges failed calls and resident memory.
 //! - `model` is the oracle, `edits` has the commands of the workload, and `workload` sends them.
 //! - `site` is one mesh, `connections` reaches its Redis ports, and `run` has the steps of a run.
 //!
@@ -25,6 +26,7 @@ mod model;
 mod plan;
 mod readers;
 mod run;
+mod shape;
 mod site;
 mod workload;
 

@@ -5,12 +5,11 @@ use super::{
     conditions::{Condition, DIMENSIONS, Setup},
     events::{EVENTS, Event},
     readers::{READERS, Reader},
+    shape::{FIRST_DRAWN_SEED, Shape},
 };
 use meshwork_sim::rng::{Purpose, Stream};
 use std::{collections::BTreeSet, fmt};
 
-/// The nodes of the mesh at the start.
-pub(super) const NODES: usize = 3;
 /// How often a plan takes an event that fits its setup, per mille. Each plan draws one of these.
 const EVENT_CHANCES: [u64; 3] = [150, 400, 850];
 
@@ -20,6 +19,7 @@ pub(super) struct Plan {
     /// One row of each dimension.
     pub(super) conditions: Vec<&'static Condition>,
     pub(super) setup: Setup,
+    pub(super) shape: Shape,
     /// The events, each with the reader that compares after it.
     pub(super) steps: Vec<(&'static Event, &'static Reader)>,
 }
@@ -33,17 +33,23 @@ impl Plan {
                 break (rows, setup);
             }
         };
+        let shape = Shape::draw(seed, &setup);
         let chance = random.pick(&EVENT_CHANCES);
         let events = loop {
             let mut events: Vec<&Event> =
                 EVENTS.iter().filter(|event| (event.fits)(&setup) && random.chance(chance)).collect();
             events.sort_by_cached_key(|_| random.bits());
-            if !events.is_empty() && keeps_a_quorum(&events) {
+            if !events.is_empty() && keeps_a_quorum(shape, &events) {
                 break events;
             }
         };
         let steps = events.into_iter().map(|event| (event, &READERS[random.below(READERS.len() as u64) as usize]));
-        Self { seed, conditions, setup, steps: steps.collect() }
+        Self { seed, conditions, setup, shape, steps: steps.collect() }
+    }
+
+    /// Whether a burst of writes comes before each event.
+    pub(super) fn has_bursts(&self) -> bool {
+        self.seed >= FIRST_DRAWN_SEED
     }
 
     /// The pairs of rows that this plan tries. A reader tries the events since the last one that erased all data.
@@ -70,16 +76,16 @@ impl fmt::Display for Plan {
         let conditions: Vec<_> = self.conditions.iter().map(|row| row.name).collect();
         let steps: Vec<_> =
             self.steps.iter().map(|(event, reader)| format!("{} ({})", event.name, reader.name)).collect();
-        write!(f, "seed {}: {}; {}", self.seed, conditions.join(", "), steps.join(", "))
+        write!(f, "seed {}: {}; {}; {}", self.seed, self.shape, conditions.join(", "), steps.join(", "))
     }
 }
 
 /// Whether each event finds the nodes that it needs.
-fn keeps_a_quorum(events: &[&Event]) -> bool {
+fn keeps_a_quorum(shape: Shape, events: &[&Event]) -> bool {
     let step = |nodes: usize, event: &&Event| {
         nodes.checked_add_signed(event.adds_nodes).filter(|_| nodes >= event.needs_nodes)
     };
-    events.iter().try_fold(NODES, step).is_some()
+    events.iter().try_fold(shape.nodes, step).is_some()
 }
 
 /// The names of two rows, in alphabetical order.
@@ -112,7 +118,7 @@ fn possible_pairs() -> BTreeSet<Pair> {
 /// Searches cheap seeds that cover `all`. Each round drops three seeds, and covers the rest greedily.
 fn covering_seeds(all: &BTreeSet<Pair>) -> Vec<u64> {
     let all: Vec<&Pair> = all.iter().collect();
-    let plans: Vec<Plan> = (0..10_000).map(Plan::draw).collect();
+    let plans: Vec<Plan> = (0..FIRST_DRAWN_SEED).map(Plan::draw).collect();
     let bits_of = |plan: &Plan| {
         let mut bits = vec![0u128; all.len().div_ceil(128)];
         let places = plan.pairs().into_iter().filter_map(|pair| all.binary_search(&&pair).ok());

@@ -2,7 +2,7 @@
 
 use super::{
     model::{MISSING, Model},
-    plan::{NODES, Plan},
+    plan::Plan,
     readers::{PLAIN_CLIENT, READERS, Reader},
     site::Site,
     workload::Workload,
@@ -41,7 +41,7 @@ pub(super) struct Run<'a> {
 pub(super) fn run(plan: &Plan) {
     let started = Instant::now();
     let say = |what: &str| println!("seed {} after {:.1?}: {what}", plan.seed, started.elapsed());
-    let home = Site::start(&plan.setup, NODES);
+    let home = Site::start(&plan.setup, plan.shape);
     say("started");
     let workload = Workload::new(plan.seed, 0, &plan.setup, home.ports.clone(), Some(home.inspector.clone()));
     let random = Stream::new(plan.seed, Purpose::Faults, 0);
@@ -53,6 +53,10 @@ pub(super) fn run(plan: &Plan) {
         run.workload.fill_collections();
         run.workload.fill_bulk();
         run.workload.settle();
+        if plan.has_bursts() {
+            run.workload.burst();
+            run.home.assert_resident_memory_is_bounded();
+        }
         (event.happen)(&mut run);
         say(event.name);
         run.write_at_home();

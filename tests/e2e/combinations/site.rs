@@ -4,6 +4,7 @@ use super::{
     conditions::{Setup, VALUE_MAX},
     connections::{Connections, Ports},
     readers::redis::ClusterClient,
+    shape::{COPIES, Shape},
 };
 use crate::support::{
     command::CommandOutput,
@@ -20,9 +21,12 @@ use std::{path::PathBuf, process::Command, time::Duration};
 pub(super) const NAMESPACE: &str = "data";
 /// The key file of an encrypted mesh, in its directory.
 pub(super) const KEY_FILE: &str = "keys";
+/// What a debug build may need beside `memory.limit`: its code, its sockets and the store's buffers.
+const HEADROOM_BYTES: u64 = 128 << 20;
 
 pub(super) struct Site {
     pub(super) setup: Setup,
+    pub(super) shape: Shape,
     pub(super) ports: Ports,
     pub(super) rust_client: meshwork_client::Mesh,
     pub(super) cluster_client: ClusterClient,
@@ -33,13 +37,14 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// Starts a mesh with all features on. Its namespace has a copy on each node, and majorities as quorums.
-    pub(super) fn start(setup: &Setup, nodes: usize) -> Self {
-        let (ack, quorum) = (if setup.is_durable { "log" } else { "mem" }, nodes / 2 + 1);
+    /// Starts a mesh with all features on. The quorums of its namespace are majorities.
+    pub(super) fn start(setup: &Setup, shape: Shape) -> Self {
+        let (nodes, copies) = (shape.nodes, shape.nodes.min(COPIES));
+        let (ack, quorum) = (if setup.is_durable { "log" } else { "mem" }, copies / 2 + 1);
         let eviction = if setup.evicts { "on" } else { "none" };
         let mode = if setup.is_strict { "strict" } else { "sloppy" };
         let tables = format!(
-            "[[namespace]]\nname = {NAMESPACE:?}\nn = {nodes}\nr = {quorum}\nw = {quorum}\nmode = {mode:?}\n\
+            "[[namespace]]\nname = {NAMESPACE:?}\nn = {copies}\nr = {quorum}\nw = {quorum}\nmode = {mode:?}\n\
              ack = {ack:?}\neviction = {eviction:?}\nvalue_max = {VALUE_MAX}\n"
         );
         let mut sets = vec!["cluster.partitions=32", "resp.stop_delay=0s", "node.transfer_rate=1GiB"];
@@ -55,6 +60,7 @@ impl Site {
         let ports = Ports::default();
         let mut site = Self {
             setup: setup.clone(),
+            shape,
             rust_client: client_of(&mesh, Duration::from_secs(10)),
             cluster_client: ClusterClient::new(ports.clone()),
             inspector: Inspector(client_of(&mesh, Duration::from_secs(1))),
@@ -81,6 +87,8 @@ impl Site {
     pub(super) fn serve_without_tier(&self, node: usize) -> Command {
         let mut command = self.mesh.serve(node);
         command.args(["--set", &format!("resp.listen=127.0.0.1:{}", self.redis_ports[node])]);
+        command.args(["--set", &format!("node.zone={}", self.shape.zone_of(node))]);
+        command.args(["--set", &format!("node.shards={}", self.shape.shards_of(node, &self.setup))]);
         command
     }
 
@@ -136,6 +144,15 @@ impl Site {
                 let value = self.mesh.nodes[node].status()?["stats"][name].take();
                 if value.as_u64().is_some_and(&test) { Ok(()) } else { Err(value.to_string()) }
             });
+        }
+    }
+
+    /// No node has ever had more resident memory than its limit and the headroom.
+    pub(super) fn assert_resident_memory_is_bounded(&self) {
+        let bound = self.setup.memory_bytes() as u64 + HEADROOM_BYTES;
+        for node in self.running() {
+            let peak = self.mesh.nodes[node].process().status("VmHWM") << 10;
+            assert!(peak <= bound, "node-{node} has had {} MiB resident, above {}", peak >> 20, bound >> 20);
         }
     }
 

@@ -18,6 +18,7 @@ use crate::support::{
 use meshwork_sim::rng::{Purpose, Stream};
 use std::{
     collections::BTreeSet,
+    sync::Barrier,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -29,6 +30,9 @@ const TIER_WIDTH: usize = 600;
 /// The sizes of the large collections of each type: one below `value_max`, and one above.
 const LARGE_BYTES: [usize; 2] = [24 << 10, VALUE_MAX as usize + (8 << 10)];
 const LARGE_WIDTH: usize = 120;
+const BURST_CLIENTS: u64 = 40;
+/// The keys of a burst have the role `bulk`, and numbers that no other write uses.
+const FIRST_BURST_KEY: u64 = 1_000_000;
 /// A short TTL has ended at all nodes after this time (guarantees: "wrong clocks").
 const EXPIRED_AFTER: Duration = Duration::from_millis(SHORT_TTL_MS + 500);
 
@@ -106,6 +110,37 @@ impl Workload {
             if bytes >= self.setup.bulk_bytes() {
                 return;
             }
+        }
+    }
+
+    /// Clients at all nodes write strings from 10 bytes to `value_max` at the same moment. No call may fail.
+    pub(super) fn burst(&mut self) {
+        let least = if self.setup.is_full_cache() { TIER_WIDTH } else { 10 };
+        let most = VALUE_MAX as usize - 64;
+        let mut writes = Vec::new();
+        for number in FIRST_BURST_KEY..FIRST_BURST_KEY + BURST_CLIENTS {
+            let (key, mut entry) = (self.key("bulk", number), Entry::default());
+            self.draws.width = self.draws.random.pick(&[least, 2_000, 70_000, most, most]);
+            let (line, _) = edits::add(&mut self.draws, &key, &mut entry, 1).remove(0);
+            writes.push((self.connections.next_port(), key, entry, line));
+        }
+        let (ports, start) = (&self.connections.ports, &Barrier::new(writes.len()));
+        let write = move |port: u16, line: &str| {
+            start.wait();
+            Connections::new(ports.clone()).send(port, &[line.split(' ').map(str::as_bytes).collect()])
+        };
+        let outcomes: Vec<_> = std::thread::scope(|scope| {
+            let clients = writes.iter().map(|(port, .., line)| scope.spawn(move || write(*port, line)));
+            Vec::from_iter(clients).into_iter().map(|client| client.join().expect("no client panics")).collect()
+        });
+        for ((_, key, entry, _), outcome) in writes.into_iter().zip(outcomes) {
+            match outcome {
+                Ok(reply) => assert_eq!(reply.to_string(), "+OK", "the reply to {key} in a burst"),
+                // A node whose disk is behind its writes has no memory for a moment.
+                Err(Failure::Rejected(why)) if self.setup.has_tier && why.starts_with("-OOM") => continue,
+                Err(failure) => panic!("{key} has failed in a burst: {failure:?}"),
+            }
+            self.model.set(key, Some(entry));
         }
     }
 

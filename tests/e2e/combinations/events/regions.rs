@@ -7,6 +7,7 @@ use crate::combinations::{
     conditions::Setup,
     model::Model,
     run::{Run, wait_until_equal},
+    shape::Shape,
     site::{NAMESPACE, Site},
     workload::Workload,
 };
@@ -19,7 +20,7 @@ use crate::support::{
 /// Links a region that an operator has tried out and flushed, and that has got keys of its own since.
 pub(super) fn link(run: &mut Run) {
     if run.far.is_none() {
-        let far = Site::start(&run.plan.setup, 1);
+        let far = Site::start(&run.plan.setup, Shape::plain(1));
         own_keys(run, &far);
         far.admin(&format!("namespace flush {NAMESPACE}")).done();
         let own = own_keys(run, &far);

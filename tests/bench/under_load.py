@@ -1,0 +1,304 @@
+"""Measures six nodes of two shards under bursts, overload and a faulty node, at their Redis ports.
+
+    python3 -B tests/bench/under_load.py BINARY [burst] [slow] [kill] [pause] [overload] [--mbit 1000]
+
+It needs root: it runs in a network namespace of its own, where all traffic between nodes shares one limited link.
+It exits with 1 if a figure misses its bar.
+"""
+
+import argparse
+import collections
+import os
+import queue
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+
+from line_client import resp
+from processes import Mesh
+from sides import Failed, run
+
+NODES = 6
+FIRST_REDIS_PORT = 7000
+# The bars: bytes of a burst against the same writes in turn, and completed writes under overload against the peak.
+BYTES_MAX = 1.15
+GOODPUT_MIN = 0.8
+# Calls count from so many seconds after a fault has begun.
+GRACE = 5
+# The seconds that a slow node adds to each packet.
+SLOW_BY = 0.1
+
+
+class Client:
+    """A Redis connection with one command in flight."""
+
+    def __init__(self, node: int) -> None:
+        self.link = socket.create_connection(("127.0.0.1", FIRST_REDIS_PORT + node), 30)
+        self.link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.replies = self.link.makefile("rb")
+
+    def call(self, *words: bytes) -> str:
+        """The code of the reply's error, or an empty string."""
+        self.link.sendall(resp(*words))
+        line = self.replies.readline()
+        if not line:
+            raise Failed("a node has closed a connection")
+        if line[:1] == b"$" and line != b"$-1\r\n":
+            self.replies.read(int(line[1:]) + 2)
+        return line.split()[0].decode() if line[:1] == b"-" else ""
+
+    def close(self) -> None:
+        self.replies.close()
+        self.link.close()
+
+
+class RedisMesh(Mesh):
+    """A mesh with a Redis port at each node. Each node has its own address, so its shards find free ports."""
+
+    def host(self, number: int) -> str:
+        return f"127.0.0.{10 + number}"
+
+    def more_settings(self, number: int) -> str:
+        return f'[resp]\nlisten = "127.0.0.1:{FIRST_REDIS_PORT + number}"\n'
+
+    def admin(self, *words: str) -> None:
+        files = {"CA": "ca.pem", "CERT": "root.pem", "KEY": "root.key"}
+        access = [f"MESHWORK_{name}={self.pki / file}" for name, file in files.items()]
+        run(["env", f"MESHWORK_SEEDS={','.join(self.seeds())}", *access, self.binary, *words], 60)
+
+    def stat(self, name: str) -> int:
+        return sum(status["stats"].get(name, 0) for status in map(self.status, self.running()) if status)
+
+
+def tc(command: str) -> None:
+    subprocess.run(["tc", *command.split()], check=True)
+
+
+@contextmanager
+def limited(mbit: int) -> Iterator[Callable[[], int]]:
+    """Sends all UDP packets through one link. Gives a function for the bytes that it has carried."""
+    tc("qdisc add dev lo root handle 1: htb")
+    tc("class add dev lo parent 1: classid 1:2 htb rate 20gbit burst 4mb cburst 4mb quantum 65536")
+    tc(f"qdisc add dev lo parent 1:2 handle 2: tbf rate {mbit}mbit burst 256kb latency 50ms")
+    tc("filter add dev lo parent 1: protocol ip u32 match ip protocol 17 0xff flowid 1:2")
+
+    def carried() -> int:
+        shown = subprocess.run(["tc", "-s", "qdisc", "show", "dev", "lo"], check=True, capture_output=True, text=True)
+        return int(shown.stdout.split("qdisc tbf")[1].split("Sent ")[1].split()[0])
+
+    try:
+        yield carried
+    finally:
+        tc("qdisc del dev lo root")
+
+
+def run_all(commands: list[tuple[bytes, ...]], at_once: int) -> tuple[collections.Counter[str], float]:
+    """Runs each command on a connection of its own. Returns the errors, and the seconds for all."""
+    clients = [Client(number % NODES) for number in range(len(commands))]
+    begun = time.monotonic()
+    with ThreadPoolExecutor(at_once) as pool:
+        errors = list(pool.map(lambda client, words: client.call(*words), clients, commands))
+    took = time.monotonic() - begun
+    for client in clients:
+        client.close()
+    return collections.Counter(filter(None, errors)), took
+
+
+def burst(_mesh: RedisMesh, mbit: int) -> bool:
+    holds = True
+    # With their copies the values take 1.5 s on the link.
+    total = mbit * 60_000
+    with limited(mbit) as carried:
+        for size in (total // 12, 400_000, 60_000):
+            keys, value = [b"burst:%d" % number for number in range(min(total // size, 300))], os.urandom(size)
+            sent = []
+            for at_once in (1, len(keys)):
+                before = carried()
+                errors, took = run_all([(b"SET", key, value) for key in keys], at_once)
+                time.sleep(1)
+                sent.append(carried() - before)
+            failed_reads, read_took = run_all([(b"GET", key) for key in keys], len(keys))
+            print(
+                f"burst of {len(keys)} values of {size} bytes: {errors.total()} writes failed in {took:.1f} s, "
+                f"with {sent[1] / sent[0]:.2f} times the bytes of writes in turn; "
+                f"{failed_reads.total()} reads failed in {read_took:.1f} s",
+                *(errors + failed_reads),
+            )
+            holds &= not errors and not failed_reads and sent[1] <= BYTES_MAX * sent[0]
+    return holds
+
+
+def at_rate(rate: float, seconds: float, value: bytes) -> tuple[float, collections.Counter[str]]:
+    """Writes at a fixed rate. Returns the completed writes a second after the first second, and the errors."""
+    idle: list[queue.SimpleQueue[Client]] = [queue.SimpleQueue() for _ in range(NODES)]
+    begun = time.monotonic()
+
+    def write(number: int) -> tuple[str, float]:
+        node = number % NODES
+        try:
+            client = idle[node].get_nowait()
+        except queue.Empty:
+            client = Client(node)
+        error = client.call(b"SET", b"load:%d" % number, value, b"EX", b"5")
+        idle[node].put(client)
+        return error, time.monotonic() - begun
+
+    with ThreadPoolExecutor(2_000) as pool:
+        calls = []
+        for number in range(int(rate * seconds)):
+            time.sleep(max(0, begun + number / rate - time.monotonic()))
+            calls.append(pool.submit(write, number))
+    for clients in idle:
+        while not clients.empty():
+            clients.get().close()
+    ends = [call.result() for call in calls]
+    done = sum(not error and 1 <= at <= seconds for error, at in ends)
+    return done / (seconds - 1), collections.Counter(error for error, _ in ends if error)
+
+
+def overload(_mesh: RedisMesh, mbit: int) -> bool:
+    # A tenth of the link, so that the link is the bottleneck and not the processors.
+    mbit, value = mbit // 10, os.urandom(100_000)
+    with limited(mbit):
+        # A value crosses the link 2.5 times.
+        sustainable = mbit * 125_000 / 2.5 / len(value)
+        peak = max(at_rate(sustainable * share, 5, value)[0] for share in (0.9, 1.1))
+        goodput, errors = at_rate(3 * peak, 12, value)
+    print(f"overload: {goodput:.1f} writes a second, {goodput / peak:.2f} of the peak of {peak:.1f}", dict(errors))
+    return goodput >= GOODPUT_MIN * peak and set(errors) <= {"-OVERLOADED"}
+
+
+@contextmanager
+def slowed(mesh: RedisMesh, node: int) -> Iterator[None]:
+    """Delays the packets of a node. A filter drops them, and a thread sends copies with a TTL that passes."""
+    ports = range(mesh.ports[node][0], mesh.ports[node][0] + mesh.shards)
+    wanted, held = {port.to_bytes(2, "big") for port in ports}, queue.SimpleQueue[tuple[float, bytes] | None]()
+    tap = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(0x800))
+    tap.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 20)
+    tap.settimeout(0.1)
+    raw, ends = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW), threading.Event()
+
+    def take() -> None:
+        while not ends.is_set():
+            try:
+                packet = tap.recv(65_536)
+            except TimeoutError:
+                continue
+            if packet[8:10] == bytes([64, 17]) and wanted & {packet[20:22], packet[22:24]}:
+                held.put((time.monotonic() + SLOW_BY, packet[:8] + bytes([9]) + packet[9:26] + bytes(2) + packet[28:]))
+        held.put(None)
+
+    def give() -> None:
+        for due, packet in iter(held.get, None):
+            time.sleep(max(0, due - time.monotonic()))
+            raw.sendto(packet, (socket.inet_ntoa(packet[16:20]), 0))
+
+    rules = "".join(f"ip ttl 64 udp {side} {ports[0]}-{ports[-1]} drop\n" for side in ("sport", "dport"))
+    table = f"table inet slow {{\nchain in {{\ntype filter hook input priority 0\n{rules}}}\n}}\n"
+    subprocess.run(["ip", "link", "set", "lo", "gso_max_segs", "1"], check=True)
+    with closing(tap), closing(raw), ThreadPoolExecutor(2) as pool:
+        pool.submit(take), pool.submit(give)
+        try:
+            subprocess.run(["nft", "-f", "-"], input=table, text=True, check=True)
+            yield
+        finally:
+            subprocess.run(["nft", "delete", "table", "inet", "slow"], check=False)
+            ends.set()
+
+
+@contextmanager
+def killed(mesh: RedisMesh, node: int) -> Iterator[None]:
+    mesh.kill(node)
+    yield
+    mesh.launch(node)
+
+
+@contextmanager
+def paused(mesh: RedisMesh, node: int) -> Iterator[None]:
+    mesh.processes[node].send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        mesh.processes[node].send_signal(signal.SIGCONT)
+
+
+def through_fault(mesh: RedisMesh, name: str) -> bool:
+    """Calls the five healthy nodes for 12 s of a fault, and for 15 s after it."""
+    begun, ends = time.monotonic(), threading.Event()
+
+    def call(node: int) -> list[tuple[float, str]]:
+        calls: list[tuple[float, str]] = []
+        with closing(Client(node)) as client:
+            while not ends.wait(0.03):
+                key, sent = b"%b:%d:%d" % (name.encode(), node, len(calls)), time.monotonic() - begun
+                commands = [
+                    (b"INCR", key),
+                    (b"HSET", key, b"f", b"1"),
+                    (b"SET", key, b"1", b"NX"),
+                    (b"EVAL", b"return redis.call('INCR', KEYS[1])", b"1", key),
+                    (b"SET", key, b"v" * 4_000),
+                    (b"GET", key),
+                ]
+                words = commands[len(calls) % len(commands)]
+                error = client.call(*words)
+                calls.append((sent, error and f"{words[0].decode()} {error}"))
+        return calls
+
+    with ThreadPoolExecutor(NODES) as pool:
+        callers = [pool.submit(call, node) for node in range(1, NODES)]
+        try:
+            with {"slow": slowed, "kill": killed, "pause": paused}[name](mesh, 0):
+                time.sleep(12)
+                passed_over = mesh.stat("passed_over") if name == "slow" else 0
+            time.sleep(15)
+        finally:
+            ends.set()
+    calls = [one for caller in callers for one in caller.result()]
+    late = [f"{error} at {sent:.1f} s" for sent, error in calls if error and sent >= GRACE]
+    early = sum(bool(error) for sent, error in calls if sent < GRACE)
+    note = f"; nodes passed over: {passed_over}" if name == "slow" else ""
+    print(f"{name}: {len(late)} of {len(calls)} calls failed after {GRACE} s, and {early} before{note}", *late[:5])
+    mesh.settle()
+    return not late
+
+
+def main() -> int:
+    # Overload comes last, because it leaves hints behind.
+    scenarios = ["burst", "slow", "kill", "pause", "overload"]
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary")
+    parser.add_argument("scenarios", nargs="*", default=scenarios, metavar="SCENARIO")
+    parser.add_argument("--mbit", type=int, default=1_000, help="the rate of the link, Mbit/s")
+    options = parser.parse_args()
+    if unknown := set(options.scenarios) - set(scenarios):
+        parser.error(f"there is no scenario {unknown.pop()}: choose among {', '.join(scenarios)}")
+    if not os.environ.get("IN_OWN_NETWORK"):
+        os.execvp("unshare", ["unshare", "--net", "env", "IN_OWN_NETWORK=1", sys.executable, "-B", "-u", *sys.argv])
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    with tempfile.TemporaryDirectory() as folder:
+        hosts = [f"127.0.0.{10 + number}" for number in range(NODES)]
+        with closing(RedisMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, "512MiB", hosts, 2)) as mesh:
+            run([mesh.binary, "cert", "admin", "root", "--dir", str(mesh.pki)], 30)
+            mesh.start().admin("upgrade", "finalize")
+            mesh.admin("namespace", "set", "default", "--value-max", "8MiB")
+            measures = {"burst": burst, "overload": overload}
+            results = [
+                measures[name](mesh, options.mbit) if name in measures else through_fault(mesh, name)
+                for name in scenarios
+                if name in options.scenarios
+            ]
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except Failed as failure:
+        sys.exit(f"the benchmark failed: {failure}")

@@ -1,0 +1,51 @@
+//! The shape of a mesh: its nodes, their zones and their shards.
+
+use super::conditions::Setup;
+use meshwork_sim::rng::{Purpose, Stream};
+use std::fmt;
+
+/// Lower seeds have three equal nodes. They are cheap, so the fixed seeds are chosen among them.
+pub(super) const FIRST_DRAWN_SEED: u64 = 10_000;
+/// A namespace has so many copies, if the mesh has as many nodes.
+pub(super) const COPIES: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Shape {
+    /// The nodes at the start.
+    pub(super) nodes: usize,
+    zones: usize,
+    /// Each second node has one shard, whatever the setup says.
+    has_unequal_shards: bool,
+}
+
+impl Shape {
+    /// Equal nodes in one zone.
+    pub(super) const fn plain(nodes: usize) -> Self {
+        Self { nodes, zones: 1, has_unequal_shards: false }
+    }
+
+    pub(super) fn draw(seed: u64, setup: &Setup) -> Self {
+        if seed < FIRST_DRAWN_SEED {
+            return Self::plain(COPIES);
+        }
+        let mut random = Stream::new(seed, Purpose::Config, 2);
+        // With a tier the data must exceed the memory of each node. More nodes would need too much data.
+        let nodes = if setup.has_tier { COPIES } else { random.between(3, 9) as usize };
+        Self { nodes, zones: random.pick(&[1, 3, 3]), has_unequal_shards: setup.shards > 1 && random.chance(700) }
+    }
+
+    pub(super) fn zone_of(self, node: usize) -> String {
+        format!("zone-{}", node % self.zones)
+    }
+
+    pub(super) fn shards_of(self, node: usize, setup: &Setup) -> u16 {
+        if self.has_unequal_shards && node % 2 == 1 { 1 } else { setup.shards }
+    }
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let zones = if self.zones == 1 { String::new() } else { format!(" in {} zones", self.zones) };
+        write!(f, "{} nodes{zones}{}", self.nodes, if self.has_unequal_shards { ", unequal shards" } else { "" })
+    }
+}
