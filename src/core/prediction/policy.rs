@@ -53,7 +53,7 @@ pub(super) struct Policy {
     len: usize,
     ghosts: Vec<u32>,
     evictions: u32,
-    /// A ghost lasts for this many evictions.
+    /// A ghost lasts for this many evictions, and for at most `len`.
     ghosts_max: u32,
     bytes_max: u64,
 }
@@ -208,7 +208,8 @@ impl Policy {
         if self.ghosts[at] & !SEQUENCE_MASK != fingerprint {
             return false;
         }
-        self.evictions.wrapping_sub(std::mem::take(&mut self.ghosts[at])) & SEQUENCE_MASK < self.ghosts_max
+        let age = self.evictions.wrapping_sub(std::mem::take(&mut self.ghosts[at])) & SEQUENCE_MASK;
+        age < self.ghosts_max && (age as usize) < self.len
     }
 }
 

@@ -80,14 +80,14 @@ impl Cache {
 
 #[test]
 fn memory_without_eviction_counts_as_fixed() {
-    let [one, two] = [LIMIT, 2 * LIMIT].map(|limit| {
+    let [(one, one_bytes), (two, two_bytes)] = [LIMIT, 2 * LIMIT].map(|limit| {
         let mut cache = Cache::new(limit, true);
         (1 << 40..).take(1_000).for_each(|key| _ = cache.put(KEPT, key, Body::Value(&[7; 2_000])));
         cache.read_skewed(8_000, 10_000);
-        cache.read_skewed(8_000, 30_000)
+        (cache.read_skewed(8_000, 30_000), cache.table.bytes_of(CACHE))
     });
-    // Twice the memory is over three times the cache.
-    assert!(two[REAL_SIZE] > 2.5 * one[REAL_SIZE], "{one:?} {two:?}");
+    // Twice the memory is far more than twice the cache.
+    assert!(2 * two_bytes > 5 * one_bytes, "{one_bytes} {two_bytes}");
     assert!((one[2] - two[REAL_SIZE]).abs() < 3.0 && (two[0] - one[REAL_SIZE]).abs() < 3.0, "{one:?} {two:?}");
 }
 

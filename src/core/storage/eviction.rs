@@ -1,9 +1,12 @@
 //! Eviction: S3-FIFO (Yang et al., SOSP 2023) over the log of segments.
 //!
 //! New values are on probation in a small queue of about 10 % of the bytes. When their segment is cleaned, used values
-//! move to the main queue, and the others become ghosts. A key that still has a ghost goes straight to the main queue.
+//! move to the main queue, and the others become ghosts. A key with a recent ghost goes straight to the main queue.
 //! That queue gives a value one more round for each counted use (at most 3). The unit of work is one segment. In
 //! the background it is cleaned in slices, because a whole one takes milliseconds.
+//!
+//! As many ghosts are recent as there are entries. A cache of large values has far more ghosts than that. If all
+//! counted, no key would be on probation, and the policy would be no better than LRU.
 //!
 //! Counters enter the main queue with the highest use count, used or not. An evicted counter restarts at 0, and no
 //! client is notified.

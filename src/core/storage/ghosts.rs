@@ -111,6 +111,13 @@ impl Ghosts {
         self.find(hash).map(|sequence| Self::cell(&self.chunks, self.base, sequence))
     }
 
+    /// The ghost of a key hash, and the number of ghosts that were made after it.
+    #[inline]
+    pub(super) fn lookup_with_age(&self, hash: u64) -> Option<(&Ghost, u64)> {
+        let sequence = self.find(hash)?;
+        Some((Self::cell(&self.chunks, self.base, sequence), u64::from(self.tail.wrapping_sub(sequence) - 1)))
+    }
+
     /// Forgets the ghost of `hash` because the key is held again; the caller owns its actor reference.
     pub(super) fn remove(&mut self, hash: u64) -> Option<Ghost> {
         let sequence = self.find(hash)?;

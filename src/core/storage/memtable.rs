@@ -298,11 +298,11 @@ impl Memtable {
             found = None;
         }
         let Some(handle) = found else {
-            let ghost = self.ghosts.lookup(hash).map(|ghost| self.ghost_version(ghost));
+            let (ghost, age) = self.ghosts.lookup_with_age(hash).map(|(it, age)| (self.ghost_version(it), age)).unzip();
             if let Some(version) = ghost.filter(|version| wins(*version, entry.version)) {
                 return Put::Superseded { version, hold_until: None };
             }
-            let class = if ghost.is_some() { Class::Main } else { Class::Small };
+            let class = if age.is_some_and(|age| age < self.stats.entries) { Class::Main } else { Class::Small };
             let stored = self.store(&WinningPut { slot, hash, key, entry, pin }, None, class);
             if ghost == Some(entry.version) && matches!(stored, Put::Applied { .. }) {
                 self.note_filled(slot, hash);

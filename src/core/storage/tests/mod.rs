@@ -226,6 +226,27 @@ fn fill(table: &mut Memtable, from: u64, count: u64, size: usize) {
 }
 
 #[test]
+fn a_repeated_scan_of_large_values_pushes_out_no_value_in_use() {
+    let (mut table, bytes) = (memtable(8 << 20), vec![1; 60_000]);
+    let (mut hits, mut now) = (0, 0);
+    // The scan reads 300 values, and about 100 fit. Each pass finds the ghosts of the one before.
+    for _ in 0..6 {
+        hits = 0;
+        for number in (0..40).chain(0..40).chain(1_000..1_300).map(|number: u64| number.to_be_bytes()) {
+            now += 1;
+            match table.read(EVICTABLE, hash_of(EVICTABLE, &number), &number) {
+                LocalCopy::Entry(_) => hits += 1,
+                _ => assert_eq!(
+                    put(&mut table, now, EVICTABLE, &number, &value(now, &bytes)),
+                    Put::Applied { pin: None }
+                ),
+            }
+        }
+    }
+    assert!(hits >= 80, "{hits} hits in the last pass");
+}
+
+#[test]
 fn tombstones_and_pinned_entries_outlast_any_pressure_and_an_unpinned_one_does_not() {
     let mut table = memtable(2 << 20);
     assert_eq!(put(&mut table, 1, EVICTABLE, b"gone", &tombstone(5)), Put::Applied { pin: None });
