@@ -46,6 +46,8 @@ struct Probes {
     /// The oldest ping without a pong: its nonce, and when it was sent.
     waiting: Option<(u64, Mono)>,
     round_trip: Option<Duration>,
+    /// When the ping of that round trip was sent.
+    measured_at: Mono,
     /// The slow round trips since the last fast one: their number, and the time from the first ping to the last pong.
     slow_pings: u8,
     slow_during: Option<(Mono, Mono)>,
@@ -54,6 +56,12 @@ struct Probes {
 impl Probes {
     fn is_slow(&self) -> bool {
         self.slow_pings >= SLOW_PINGS_MIN && self.slow_during.is_some_and(|(from, to)| to.since(from) >= SLOW_FOR)
+    }
+
+    /// The last round trip if its ping left at `from` or later, or the longer time that a ping has waited by `now`.
+    fn round_trip_since(&self, from: Mono, now: Mono) -> Option<Duration> {
+        let waited = self.waiting.map(|(_, sent)| now.since(sent)).filter(|waited| *waited >= SLOW_FROM);
+        self.round_trip.filter(|_| self.measured_at >= from).max(waited)
     }
 
     fn is_unreachable(&self, now: Mono) -> bool {
@@ -99,11 +107,8 @@ impl SlowNodes {
 
     /// Records a ping. Returns whether it complains about `peer`, and the reports that it carries.
     pub fn on_ping(&mut self, peer: NodeId, nonce: u64, now: Mono, wall: Wall) -> (bool, Vec<HealthReport>) {
-        let probes = self.probes.entry(peer).or_default();
-        probes.waiting.get_or_insert((nonce, now));
-        // If most peers are slow, they are in another place and serve each other well.
-        let complains =
-            probes.is_slow() && 2 * self.probes.values().filter(|it| it.is_slow()).count() <= self.probes.len();
+        self.probes.entry(peer).or_default().waiting.get_or_insert((nonce, now));
+        let complains = self.complains_about(peer, now);
         let own = (now < self.reports_until).then(|| HealthReport {
             node: self.me,
             at: wall,
@@ -113,6 +118,19 @@ impl SlowNodes {
         let mut others: Vec<&HealthReport> = self.reports.values().map(|(report, _)| report).collect();
         others.sort_by_key(|report| (!report.passed_over, std::cmp::Reverse(report.at)));
         (complains, own.into_iter().chain(others.into_iter().cloned()).take(REPORTS_MAX).collect())
+    }
+
+    /// Whether `peer` is slow while others are fast. If this node or the whole network is busy, all pings take long,
+    /// and the earlier round trips of other peers prove nothing.
+    fn complains_about(&self, peer: NodeId, now: Mono) -> bool {
+        let Some(probes) = self.probes.get(&peer).filter(|probes| probes.is_slow()) else { return false };
+        let Some(((from, _), took)) = probes.slow_during.zip(probes.round_trip) else { return false };
+        let others = self.probes.iter().filter(|(other, _)| **other != peer);
+        let recent = others.filter_map(|(_, other)| other.round_trip_since(from, now));
+        let fast = recent.clone().filter(|other| *other * SLOW_FACTOR <= took).count();
+        // If most peers are slow, they are in another place and serve each other well.
+        let is_rare = 2 * self.probes.values().filter(|it| it.is_slow()).count() <= self.probes.len();
+        is_rare && fast > 0 && 2 * fast >= recent.count()
     }
 
     /// `peer` has answered the ping with this nonce. Returns whether it needs another ping at once, because it may have
@@ -126,7 +144,7 @@ impl SlowNodes {
         let Some((_, sent)) = answered else { return false };
         let (took, was_slow) = (now.since(sent), probes.is_slow());
         let is_slow = took >= SLOW_FROM && fastest.is_some_and(|fastest| took >= fastest * SLOW_FACTOR);
-        probes.round_trip = Some(took);
+        (probes.round_trip, probes.measured_at) = (Some(took), sent);
         probes.slow_pings = if is_slow { probes.slow_pings.saturating_add(1) } else { 0 };
         probes.slow_during = is_slow.then(|| (probes.slow_during.map_or(sent, |(from, _)| from), now));
         is_slow && !was_slow
@@ -260,6 +278,21 @@ mod tests {
         assert_eq!(Mesh::new(6).run(9, |one, other| Some(if one / 3 == other / 3 { 1 } else { 150 })), [0; 0]);
         assert_eq!(Mesh::new(4).run(9, |one, other| Some(if (one, other) == (0, 1) { 150 } else { 1 })), [0; 0]);
         assert_eq!(Mesh::new(4).run(9, |_, other| (other != 3).then_some(1)), [0; 0]);
+    }
+
+    #[test]
+    fn a_peer_gets_no_complaint_while_all_recent_pings_are_slow() {
+        let mut node = SlowNodes::new(NodeId(0));
+        let mut ping = |peer: u128, second: u64, took_ms: u64| {
+            let now = Mono(second * 1_000_000_000);
+            let (complains, _) = node.on_ping(NodeId(peer), second, now, Wall(second * 1_000));
+            node.on_pong(NodeId(peer), second, now + Duration::from_millis(took_ms));
+            complains
+        };
+        assert!(!(1..6).any(|peer| ping(peer, 1, 1)));
+        assert!(!(2..6).any(|second| ping(1, second, 200)), "no other peer was measured since");
+        assert!(!ping(2, 6, 150) && !ping(3, 6, 150) && !ping(4, 6, 1) && !ping(1, 6, 200));
+        assert!(!ping(5, 7, 1) && ping(1, 7, 200));
     }
 
     #[test]
