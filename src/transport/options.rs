@@ -92,7 +92,8 @@ impl TransportOptions {
             .receive_window(self.receive_window.into())
             .send_window(self.send_window)
             .send_fairness(false)
-            .initial_rtt(Duration::from_millis(2))
+            // It sets the first retransmission of a handshake, which a busy peer answers only after some milliseconds.
+            .initial_rtt(Duration::from_millis(20))
             .ack_frequency_config(Some(ack))
             .congestion_controller_factory(Arc::new(cubic))
             .mtu_discovery_config(Some(discovery))

@@ -10,9 +10,9 @@ use crate::clock::Clock;
 use crate::engine::router::Links;
 use crate::engine::shared::Shared;
 use crate::mesh_clock::MeshClock;
+use crate::net::dial_pace::DialPace;
 use crate::net::dialer::Dialer;
 use crate::net::endpoints::Endpoints;
-use crate::net::redials::Redials;
 use crate::{Error, ErrorKind, Mesh, MeshState, Profile};
 use meshwork_core::wire::local::LocalLink;
 use meshwork_transport::{Identity, IdentityWatch, TlsFiles, WATCH_EVERY};
@@ -195,7 +195,7 @@ impl Builder {
             jitter: Jitter::new(),
             events: Arc::default(),
             endpoints: Endpoints::default(),
-            redials: Redials::default(),
+            pace: DialPace::default(),
         };
 
         let shared = Arc::new_cyclic(|me| {

@@ -166,7 +166,9 @@ impl Shared {
     pub(crate) fn dial_all(&self, table: &RoutingTable) {
         let shards = self.dialer.local.as_ref().map_or(0, |node| usize::from(node.shards()));
         if table.len() <= EAGER_NODES_MAX && shards * shards * table.len().saturating_sub(1) <= EAGER_LINKS_MAX {
-            table.links(self).for_each(|link| link.want());
+            // Nodes often start together, and each has several clients. All their dials at once would starve the links
+            // between the nodes.
+            table.links(self).for_each(|link| if shards > 0 { link.expect() } else { link.want() });
         }
     }
 

@@ -175,6 +175,8 @@ pub(crate) struct Connection {
     state: Mutex<State>,
     pub(crate) flush: Notify,
     pub(crate) wanted: Notify,
+    /// Notified when a call may need the link later.
+    pub(crate) expected: Notify,
     /// This address is a seed. Messages that any node can answer go here first.
     pub(crate) is_seed: AtomicBool,
     /// Routing avoids the link, because it is down or silent.
@@ -226,6 +228,7 @@ impl Connection {
             state: Mutex::new(state),
             flush: Notify::new(),
             wanted: Notify::new(),
+            expected: Notify::new(),
             is_seed: AtomicBool::new(false),
             avoided: AtomicBool::new(false),
             refuses_until: AtomicU64::new(0),
@@ -338,6 +341,11 @@ impl Connection {
             state.phase = Phase::Dialing;
             self.wanted.notify_one();
         }
+    }
+
+    /// Starts dialing when the link has its turn, unless a call needs it before.
+    pub(crate) fn expect(&self) {
+        self.expected.notify_one();
     }
 
     /// The number of unflushed requests, if more are likely to join them. That is so while callers have responses to

@@ -1,16 +1,16 @@
 //! Connects and reconnects links: dials, sends `Hello`, reads responses and flushes requests.
 //!
 //! Each connection has one task, which sleeps until the link is first needed. It redials a lost link forever, from a
-//! fresh local port (`endpoints`). The backoff doubles from 50 ms to 5 s, with full jitter, and `redials` paces the
+//! fresh local port (`endpoints`). The backoff doubles from 50 ms to 5 s, with full jitter, and `dial_pace` paces the
 //! dials to each host. Links to the embedded node work the same way, without sockets.
 
 use crate::backoff::Jitter;
 use crate::clock::Clock;
 use crate::mesh_clock::MeshClock;
 use crate::net::connection::{Connection, LocalBatch, Wire};
+use crate::net::dial_pace::DialPace;
 use crate::net::endpoints::Endpoints;
 use crate::net::events::LinkEvents;
-use crate::net::redials::Redials;
 use crate::net::runtime;
 use crate::{Error, ErrorKind};
 use bytes::Bytes;
@@ -30,7 +30,7 @@ use std::{
     sync::{Arc, Mutex, OnceLock, PoisonError, RwLock},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 const REDIAL_MIN: Duration = Duration::from_millis(50);
 const REDIAL_MAX: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ pub(crate) struct Dialer {
     pub(crate) jitter: Jitter,
     pub(crate) events: Arc<LinkEvents>,
     pub(crate) endpoints: Endpoints,
-    pub(crate) redials: Redials,
+    pub(crate) pace: DialPace,
 }
 
 /// Where a connection leads.
@@ -64,8 +64,19 @@ pub(crate) enum Target {
 
 /// The task of one connection. It runs until it is aborted.
 pub(crate) async fn keep(connection: Arc<Connection>, target: Target, dialer: Arc<Dialer>) {
-    connection.wanted.notified().await;
-    let (mut failures, mut last_dial) = (0, LastDial::default());
+    let early = async {
+        connection.expected.notified().await;
+        match target {
+            Target::Local(_) => None,
+            Target::Remote => Some(dialer.pace.admit_early().await),
+        }
+    };
+    let permit = tokio::select! {
+        () = connection.wanted.notified() => None,
+        permit = early => permit,
+    };
+    connection.want();
+    let (mut failures, mut last_dial) = (0, LastDial { permit, ..LastDial::default() });
     loop {
         let lost = match target {
             Target::Local(shard) => serve_local(&connection, shard, &dialer, &mut failures).await,
@@ -83,6 +94,8 @@ pub(crate) async fn keep(connection: Arc<Connection>, target: Target, dialer: Ar
 #[derive(Default)]
 struct LastDial {
     has_failed: bool,
+    /// The turn of an early dial, until that begins.
+    permit: Option<OwnedSemaphorePermit>,
     /// Keeps the shared socket open during the backoff.
     socket: Option<Arc<Endpoint>>,
 }
@@ -95,7 +108,7 @@ async fn dial_and_serve(
     last: &mut LastDial,
 ) -> Error {
     let address = connection.address;
-    let permit = if last.has_failed { Some(dialer.redials.admit(address.ip()).await) } else { None };
+    let permit = if last.has_failed { Some(dialer.pace.admit(address.ip()).await) } else { last.permit.take() };
     let (endpoint, cluster) = match dialer.endpoint(address) {
         Ok(found) => found,
         Err(error) => return error,

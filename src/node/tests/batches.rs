@@ -1,7 +1,7 @@
 //! Batches of a client on a real link, and messages that wait for a link.
 
 use super::{Caller, LIMIT, Mint, parse, put, request, within};
-use crate::worker::outbox::{DialTarget, Outbox};
+use crate::worker::{dials::DialTarget, outbox::Outbox};
 use bytes::BytesMut;
 use meshwork_core::id::{KeyHash, NodeId};
 use meshwork_core::wire::{
@@ -10,7 +10,6 @@ use meshwork_core::wire::{
     carried_vote,
     frame::Decoder,
     hello::{Hello, PROTOCOL},
-    local,
 };
 use meshwork_core::{input::PeerShard, outbox::ShardOutbox};
 use meshwork_transport::{Endpoint, Role, TransportOptions};
@@ -58,7 +57,7 @@ async fn a_forwarded_request_that_waits_for_a_link_loses_its_vote() {
     let forward = |request| PeerMessage::Forward { id: 1, hash: KeyHash(1), hops: 1, request };
     out.send(peer, &forward(Request { vote: Some(CarriedVote(&[0; carried_vote::BYTES])), ..plain }));
     let mut expected = BytesMut::new();
-    local::append(&mut expected, |buffer| forward(plain).encode(buffer));
-    assert_eq!(out.dialling[&DialTarget::Peer(peer)].frames, expected);
+    forward(plain).encode(&mut expected);
+    assert_eq!(out.dials.on_linked(DialTarget::Peer(peer)).frames().collect::<Vec<_>>(), [&expected[..]]);
     within("stop", node.stop()).await.unwrap();
 }

@@ -10,8 +10,8 @@ use crate::shared::message::{AddressBook, WorkerMessage};
 use crate::shared::{Shared, Stopped};
 use crate::storage::{CoalescingWriter, MetaFile, identity::NodeIdentity};
 use crate::worker::Worker;
+use crate::worker::dials::DialTarget;
 use crate::worker::links::LinkId;
-use crate::worker::outbox::DialTarget;
 use crate::worker::regions::declare::{self, DeclaredRegions};
 use meshwork_core::{
     features::Feature,

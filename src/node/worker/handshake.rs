@@ -5,8 +5,8 @@
 //! process of its identity. A rejected peer gets the reason in its `HelloReply`. The node logs each reason at most once
 //! in ten seconds.
 
+use crate::worker::dials::{DialTarget, Waiting};
 use crate::worker::links::{LinkId, LinkKind};
-use crate::worker::outbox::{DialTarget, PendingDial};
 use crate::worker::{
     NEWER_PROCESS, STOP_CODE, VIOLATION_CODE, Worker, WorkerRef, read, read_gossip, spawn, spawn_guarded, watch,
 };
@@ -15,10 +15,7 @@ use meshwork_core::{
     input::{PeerShard, ShardInput},
     limits::VALUE_BYTES_MAX,
     time::{Now, Wall},
-    wire::{
-        hello::{Hello, HelloReply, NodeHello, PROTOCOL, Welcome},
-        local,
-    },
+    wire::hello::{Hello, HelloReply, NodeHello, PROTOCOL, Welcome},
 };
 use meshwork_transport::{Established, FrameLimits, Incoming, Link, LinkError, Role};
 use std::{net::SocketAddr, time::Duration};
@@ -68,15 +65,16 @@ async fn dial(worker_ref: WorkerRef, target: DialTarget, address: SocketAddr) {
                 DialTarget::Peer(meant) => meant == peer,
                 DialTarget::Anyone(_) => true,
             };
-            if let Some(waiting) = worker.out.dialled(target, meant, now.mono, jitter) {
+            if meant {
+                let waiting = worker.out.dials.on_linked(target);
                 worker.send_waiting(name, &waiting);
-            }
-            if !meant {
+            } else {
+                worker.out.dials.on_failed(target, now.mono, jitter);
                 worker.give_up(now, target);
             }
         }
         Err(reason) => {
-            worker.out.dialled(target, false, now.mono, jitter);
+            worker.out.dials.on_failed(target, now.mono, jitter);
             worker.give_up(now, target);
             if worker.stopping || reason.ends_with(STOPPING) || worker.out.stopped.is(target, address) {
                 tracing::debug!(%address, %reason, "no link, because one of the two nodes was stopped");
@@ -100,13 +98,12 @@ impl Worker {
         }
     }
 
-    fn send_waiting(&mut self, name: LinkId, waiting: &PendingDial) {
-        let mut rest = &waiting.frames[..];
-        while let Some(frame) = local::next(&mut rest) {
+    fn send_waiting(&mut self, name: LinkId, waiting: &Waiting) {
+        for frame in waiting.frames() {
             self.out.urgent_frame(name, frame);
         }
         if let Some(entry) = self.out.links.get(name) {
-            for packet in &waiting.packets {
+            for packet in waiting.packets() {
                 // Gossip may be lost.
                 let _ = entry.link.send_datagram(packet);
             }
@@ -193,7 +190,7 @@ impl Worker {
             })
             .collect();
         self.out.stopped.forget(node);
-        self.out.forget_failures(node);
+        self.out.dials.forget_failures(node);
         let peer = PeerShard { node, shard };
         let gossips = self.control.is_some();
         let name = self.enter(worker_ref, established, LinkKind::Node { peer, incarnation }, gossips);

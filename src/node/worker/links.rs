@@ -5,7 +5,7 @@
 //! used. Callers in this process have ids too, but no slots.
 
 use crate::worker::coalescer::LinkPace;
-use crate::worker::outbox::DialTarget;
+use crate::worker::dials::DialTarget;
 use crate::worker::request_age::RequestAge;
 use bytes::BytesMut;
 use meshwork_core::{

@@ -7,7 +7,8 @@
 //!
 //! - A request's path: `inbound` (decoding, admission), `client_batch`, `acl`, `request_age`, `prefetch`, the core,
 //!   `outbox` (replies, peer messages), `ports` (replies to tasks of this thread).
-//! - Links: `handshake`, `links` (the table), `link_memory` (queue limits), `coalescer` (when to flush).
+//! - Links: `dials` (their pace), `handshake`, `links` (the table), `link_memory` (queue limits), `coalescer` (when to
+//!   flush).
 //! - The memory of the process: `resident`.
 //! - Links to other meshes: `regions`.
 //! - Notifications: `watch` (changed keys), `pubsub` (channels).
@@ -20,6 +21,7 @@ pub(crate) mod cert_reload;
 mod client_batch;
 mod coalescer;
 pub(crate) mod control_plane;
+pub(crate) mod dials;
 pub(crate) mod discovery;
 pub(crate) mod handshake;
 pub(crate) mod inbound;
@@ -223,7 +225,7 @@ impl Worker {
         let due = [self.shard.poll_timeout(), control].into_iter().flatten().min();
         self.shard.release();
         self.out.flush();
-        for (target, address) in std::mem::take(&mut self.out.dials) {
+        for (target, address) in self.out.dials.take_due() {
             crate::worker::handshake::spawn_dial(self, worker_ref, target, address);
         }
         regions::dial::spawn_dials(self, worker_ref);
@@ -376,7 +378,7 @@ impl Worker {
             self.note_flushes(&view.namespaces);
         }
         // The shard sends to these members from now on. During a dial's backoff its messages would be dropped.
-        view.members.iter().filter(|member| member.up).for_each(|member| self.out.forget_failures(member.node));
+        view.members.iter().filter(|member| member.up).for_each(|member| self.out.dials.forget_failures(member.node));
         self.out.request_stats.set_namespaces(&view.namespaces);
         self.shard.request_stats().set_namespaces(&view.namespaces);
         self.update_regions(now, &view);

@@ -5,7 +5,7 @@
 //!
 //! Every queue is bounded (`link_memory`). A full link to a peer drops further messages, and the core's timeouts handle
 //! the loss. Requests and their replies pass the bulk values that fill it. A client with a full link gets `Overloaded`
-//! instead of a value. Messages for a peer without a link wait in a bounded queue while `handshake` dials it.
+//! instead of a value. Messages for a peer without a link wait in a bounded queue (`dials`).
 
 use crate::shared::Shared;
 use crate::shared::mailbox::SendError;
@@ -15,6 +15,7 @@ use crate::telemetry::request_stats::RequestStats;
 use crate::telemetry::traces::Traces;
 use crate::tier::TierOutbox;
 use crate::worker::coalescer::Coalescer;
+use crate::worker::dials::{DialTarget, Dials, Waiting};
 use crate::worker::link_memory::{LinkBudget, takes_urgent};
 use crate::worker::links::{LinkEntry, LinkId, LinkKind, Links, StoppedNodes};
 use crate::worker::ports::Ports;
@@ -36,61 +37,12 @@ use meshwork_core::{
         peer::{Found, PeerMessage, ReplicationKind},
     },
 };
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc};
 
-/// Most bytes queued for a peer that is being dialled.
-const DIALLING_BYTES_MAX: usize = 1 << 20;
-/// So many bulk frames are queued for it beside those bytes: a copy and a forwarded write.
-const DIALLING_BULK_FRAMES: usize = 2;
-/// Most gossip packets queued for one.
-const DIALLING_PACKETS_MAX: usize = 16;
-/// A failed dial counts towards the backoff until this long after its delay has ended.
-const FAILURE_KEPT: Duration = Duration::from_secs(60);
 /// The retry delay that an `Overloaded` reply suggests.
 pub(crate) const RETRY_AFTER_MS: u32 = 20;
 /// A reply of up to this many bytes is always queued, because its request was admitted.
 const SMALL_REPLY: usize = 256;
-
-/// The target of a dial.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum DialTarget {
-    /// A member's shard.
-    Peer(PeerShard),
-    /// Any node at this address.
-    Anyone(SocketAddr),
-}
-
-/// The dial state of a target that has no link.
-#[derive(Debug, Default)]
-pub(crate) struct PendingDial {
-    /// A dial is under way.
-    pub(crate) under_way: bool,
-    /// Failures in a row.
-    pub(crate) failures: u32,
-    /// The backoff: no new dial starts before this time.
-    pub(crate) not_before: Mono,
-    /// Frames with their lengths, to be sent once there is a link.
-    pub(crate) frames: BytesMut,
-    /// The lengths of those of `frames` that `DIALLING_BYTES_MAX` does not count.
-    bulk_frames: Vec<usize>,
-    pub(crate) packets: Vec<Vec<u8>>,
-}
-
-impl PendingDial {
-    /// Queues a frame. Returns `false` if the queue is full.
-    fn push(&mut self, encode: impl FnOnce(&mut BytesMut)) -> bool {
-        let before = self.frames.len();
-        if before - self.bulk_frames.iter().sum::<usize>() >= DIALLING_BYTES_MAX {
-            return false;
-        }
-        local::append(&mut self.frames, encode);
-        let length = self.frames.len() - before;
-        if length >= BULK_BYTES_MIN && self.bulk_frames.len() < DIALLING_BULK_FRAMES {
-            self.bulk_frames.push(length);
-        }
-        true
-    }
-}
 
 /// The pending output of one thread.
 pub(crate) struct Outbox {
@@ -101,10 +53,8 @@ pub(crate) struct Outbox {
     pub(crate) regions: RegionLinks,
     pub(crate) budget: LinkBudget,
     pub(crate) addresses: Arc<AddressBook>,
-    pub(crate) dialling: BTreeMap<DialTarget, PendingDial>,
     pub(crate) stopped: StoppedNodes,
-    /// To be dialled after this batch.
-    pub(crate) dials: Vec<(DialTarget, SocketAddr)>,
+    pub(crate) dials: Dials,
     /// When this batch began.
     pub(crate) now: Mono,
     /// Whether a large value was queued since the last `is_behind`.
@@ -142,9 +92,8 @@ impl Outbox {
             watched_writes: watch::WatchedWrites::default(),
             traces,
             addresses: Arc::new(AddressBook::new()),
-            dialling: BTreeMap::new(),
             stopped: StoppedNodes::default(),
-            dials: Vec::new(),
+            dials: Dials::default(),
             now: Mono::default(),
             touched_peers: Vec::new(),
             touched_clients: Vec::new(),
@@ -297,8 +246,8 @@ impl Outbox {
         if to.node == self.shared.hello.node {
             return self.send_to_own_shard(to.shard, encode);
         }
-        let Some(dialling) = self.dial(DialTarget::Peer(to), address) else { return };
-        if !dialling.push(encode) {
+        let Some(waiting) = self.dial(DialTarget::Peer(to), address) else { return };
+        if !waiting.push_frame(encode) {
             self.shared.rejections.message();
         }
     }
@@ -352,15 +301,13 @@ impl Outbox {
             let _ = entry.link.send_datagram(packet);
             return;
         }
-        if let Some(dialling) = self.dial(DialTarget::Peer(to), Some(address))
-            && dialling.packets.len() < DIALLING_PACKETS_MAX
-        {
-            dialling.packets.push(packet.to_vec());
+        if let Some(waiting) = self.dial(DialTarget::Peer(to), Some(address)) {
+            waiting.push_packet(packet);
         }
     }
 
-    /// Starts a dial unless one is running. Returns `None` during the backoff, or if the address is unknown.
-    pub(crate) fn dial(&mut self, target: DialTarget, address: Option<SocketAddr>) -> Option<&mut PendingDial> {
+    /// Starts a dial unless one is running. Returns `None` if it must wait, or the address is unknown.
+    pub(crate) fn dial(&mut self, target: DialTarget, address: Option<SocketAddr>) -> Option<&mut Waiting> {
         let address = match target {
             DialTarget::Anyone(address) => address,
             DialTarget::Peer(to) => {
@@ -369,48 +316,7 @@ impl Outbox {
                 SocketAddr::new(base.ip(), base.port().checked_add(to.shard)?)
             }
         };
-        let dialling = self.dialling.entry(target).or_default();
-        if !dialling.under_way {
-            if self.now < dialling.not_before {
-                return None;
-            }
-            dialling.under_way = true;
-            self.dials.push((target, address));
-        }
-        Some(dialling)
-    }
-
-    /// Records the end of a dial. After a success, returns the frames that waited for it.
-    pub(crate) fn dialled(&mut self, target: DialTarget, success: bool, now: Mono, jitter: u64) -> Option<PendingDial> {
-        if success {
-            return self.dialling.remove(&target);
-        }
-        // A node without a disk gets a new id at each start, and its old one is never dialled again.
-        self.dialling.retain(|_, other| other.under_way || now.since(other.not_before) < FAILURE_KEPT);
-        let dialling = self.dialling.get_mut(&target)?;
-        let failures = dialling.failures + 1;
-        // Exponential backoff up to 3.2 s. Half of the delay is jitter, so that not all peers dial a returning node at
-        // once.
-        let most = Duration::from_millis(50 << failures.min(6));
-        let pause = most / 2 + most / 2 * u32::try_from(jitter % 100).expect("below 100") / 100;
-        *dialling = PendingDial { failures, not_before: now + pause, ..PendingDial::default() };
-        None
-    }
-
-    /// Ends the backoff for all shards of a node that is known to be up.
-    pub(crate) fn forget_failures(&mut self, node: NodeId) {
-        let of_node = |target: &DialTarget| matches!(target, DialTarget::Peer(peer) if peer.node == node);
-        self.dialling.retain(|target, dialling| dialling.under_way || !of_node(target));
-    }
-
-    /// Drops the frames that wait for a link to `node`.
-    pub(crate) fn drop_waiting_frames(&mut self, node: NodeId) {
-        for (target, dialling) in &mut self.dialling {
-            if matches!(target, DialTarget::Peer(peer) if peer.node == node) {
-                dialling.frames.clear();
-                dialling.bulk_frames.clear();
-            }
-        }
+        self.dials.want(target, address, self.now)
     }
 
     /// Passes the batch's writes to the store. The worker must still hold the shard's lock, so that the writes keep

@@ -265,7 +265,7 @@ impl Worker {
             self.out.links.iter_mut().filter(of_node).for_each(|entry| entry.on_reply_lost(now.mono));
         } else if !self.out.links.reaches(node) {
             // The node's next process must not get requests whose callers are about to retry them.
-            self.out.drop_waiting_frames(node);
+            self.out.dials.drop_frames(node);
             self.shard.on_peer_drained(node, &mut self.out);
         }
     }
