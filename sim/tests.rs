@@ -120,6 +120,9 @@ fn seeds_under_load_fail_no_request_that_their_links_carry() {
     for probe in ["send_waits", "overloaded", "a slow or half-reachable node was passed over"] {
         assert!(totals.probes.contains_key(probe), "{probe}");
     }
+    // A forwarded read waits behind the values of an overloaded node for longer than `READ_TIMEOUT`.
+    let held_up = Seeds { from: 0xde, count: 1, jobs: 1, mix: Some(Mix::F26), failures_max: 1 };
+    assert_eq!(runner::run(held_up, |_, _| {}).failures, []);
 }
 
 #[test]

@@ -28,10 +28,10 @@ pub fn deadline(now: Wall, timeout: Duration) -> Wall {
     now + (timeout - CLOCK_MARGIN.min(timeout / MARGIN_SHARE))
 }
 
-/// The deadline with which a node forwards a write. That node gives up after `WRITE_TIMEOUT`, perhaps before the
-/// client.
-pub(crate) fn forwarded_deadline(now: Wall, of_client: Option<Wall>) -> Wall {
-    let own = deadline(now, WRITE_TIMEOUT);
+/// The deadline with which a node forwards a write. That node gives up after `WRITE_TIMEOUT` or a longer `patience`,
+/// perhaps before the client.
+pub(crate) fn forwarded_deadline(now: Wall, patience: Duration, of_client: Option<Wall>) -> Wall {
+    let own = deadline(now, WRITE_TIMEOUT.max(patience));
     of_client.map_or(own, |of_client| of_client.min(own))
 }
 
@@ -130,9 +130,10 @@ mod tests {
         let millis = Duration::from_millis;
         assert_eq!(deadline(Wall(1_000), millis(550)), Wall(1_500));
         assert_eq!(deadline(Wall(1_000), millis(16)), Wall(1_014));
-        assert_eq!(forwarded_deadline(Wall(1_000), Some(Wall(6_000))), Wall(1_450));
-        assert_eq!(forwarded_deadline(Wall(1_000), Some(Wall(1_014))), Wall(1_014));
-        assert_eq!(forwarded_deadline(Wall(1_000), None), Wall(1_450));
+        assert_eq!(forwarded_deadline(Wall(1_000), millis(300), Some(Wall(6_000))), Wall(1_450));
+        assert_eq!(forwarded_deadline(Wall(1_000), millis(300), Some(Wall(1_014))), Wall(1_014));
+        assert_eq!(forwarded_deadline(Wall(1_000), millis(300), None), Wall(1_450));
+        assert_eq!(forwarded_deadline(Wall(1_000), millis(2_000), None), Wall(2_950));
     }
 
     #[test]

@@ -134,6 +134,8 @@ pub(crate) struct CallState<'a> {
     /// When its last attempt ends.
     pub(super) attempt_ends: u64,
     pub(crate) maybe_applied: bool,
+    /// A node that is alive had no time for this write's value, so the next attempt gets all the time that is left.
+    pub(super) is_congested: bool,
     /// The value of this `if_version` write comes from a loader, and is not derived from the value that it replaces.
     pub(crate) is_loaded: bool,
     /// See `RequestOptions::class`.
@@ -224,6 +226,7 @@ impl CallState<'_> {
             end: FOREVER,
             attempt_ends: 0,
             maybe_applied: false,
+            is_congested: false,
             is_loaded: false,
             class: WriteClass::default(),
             near_state: None,
@@ -549,7 +552,7 @@ impl LentCall<'_, '_> {
     }
 
     /// The size of the value of a write, if flow control counts it.
-    fn metered_bytes(&self) -> Option<usize> {
+    pub(super) fn metered_bytes(&self) -> Option<usize> {
         let (Payload::Put { value, .. } | Payload::Mutation { bytes: value, .. }) = self.payload else { return None };
         Some(value.len()).filter(|bytes| *bytes >= METERED_BYTES_MIN)
     }
@@ -562,8 +565,9 @@ impl LentCall<'_, '_> {
         if let Some(bytes) = self.metered_bytes() {
             // The value may wait behind those of the other calls. A quarter of the time is left for a retry.
             let bytes = bytes.saturating_mul(self.mesh.in_flight.load(Ordering::Relaxed).max(1));
-            let longest = (self.end.saturating_sub(now) / 4 * 3).min(millis(DEADLINE_MAX));
-            end = end.max(now + millis(limit.saturating_add(transfer_time(bytes))).min(longest));
+            let (planned, left) = (millis(limit.saturating_add(transfer_time(bytes))), self.end.saturating_sub(now));
+            let time = if self.is_congested { left } else { planned.min(left / 4 * 3) };
+            end = end.max(now + time.min(millis(DEADLINE_MAX)));
         }
         (end, u32::try_from((end - now).min(millis(DEADLINE_MAX))).unwrap_or(u32::MAX))
     }

@@ -132,7 +132,11 @@ impl LentCall<'_, '_> {
     /// Whether the call may retry after this pause. A paid retry is taken from the budget. If the deadline would pass
     /// during the pause, the call fails with its last error.
     fn may_retry(&self, retry: Retry, pause: Duration) -> bool {
-        let is_in_time = || self.mesh.dialer.clock.now().saturating_add(millis(pause)) < self.end;
+        // A short attempt on a congested link would turn a refusal into an unknown outcome. The pause is the time that
+        // the value has waited there.
+        let needed = if self.is_congested { pause.min(self.profile().attempt_write) } else { Duration::ZERO };
+        let is_in_time =
+            || self.mesh.dialer.clock.now().saturating_add(millis(pause.saturating_add(needed))) < self.end;
         let allowed = match retry {
             Retry::No => false,
             Retry::Waits => return is_in_time(),
@@ -199,6 +203,8 @@ impl LentCall<'_, '_> {
             && (own_state || is_late || matches!(answer.status, Status::StaleEpoch | Status::NotOwner))
             && self.mesh.has_healthy_link();
         let is_locked = answer.status == Status::Overloaded { retry_after_ms: RETRY_WHEN_UNLOCKED } && !maybe;
+        let is_overloaded = matches!(answer.status, Status::Overloaded { .. }) && !is_locked;
+        self.is_congested |= (is_overloaded || is_late) && self.metered_bytes().is_some();
         let retry = if is_locked && self.end != FOREVER {
             Retry::Waits
         } else if is_free {

@@ -184,6 +184,18 @@ async fn an_error_that_proves_nothing_was_applied_is_retried_even_for_conditiona
 }
 
 #[tokio::test]
+async fn a_refused_value_is_sent_again_only_with_time_to_wait_as_long_again() {
+    let fake = FakeMesh::start(1).await;
+    let mesh = fake.connect(patient().deadline(ms(3_900)).attempt(ms(3_000), ms(3_000))).await;
+    let status = Status::Overloaded { retry_after_ms: 2_000 };
+    fake.set_all(&Fault::First(1, status, false));
+    mesh.set("short", "v").await.unwrap();
+    fake.set_all(&Fault::First(1, status, false));
+    let error = mesh.set("long", vec![0u8; 4_000]).await.unwrap_err();
+    assert!(*error.kind() == ErrorKind::Overloaded && error.attempts() == 1 && !error.maybe_applied(), "{error}");
+}
+
+#[tokio::test]
 async fn a_node_that_refuses_for_its_own_state_is_avoided_and_costs_no_budget() {
     let fake = FakeMesh::start(3).await;
     let mesh = fake.connect(patient()).await;

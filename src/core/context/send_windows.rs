@@ -26,7 +26,10 @@ use std::time::Duration;
 const POLL_EVERY: Duration = Duration::from_millis(20);
 /// A flight has stalled after this time without a packet from its peer. A busy machine causes shorter silences.
 const STALLED_AFTER: Duration = Duration::from_millis(250);
-/// A long value keeps its receiver busy, so it may add half of its `transfer_time` to that silence, up to this bound.
+/// QUIC repeats a lost packet after about two round trips, and doubles that time after each further loss. So three
+/// losses in a row add this many round trips to that silence.
+const STALLED_ROUND_TRIPS: u32 = 16;
+/// A long value keeps its receiver busy, so it adds half of its `transfer_time` too. This bounds the sum.
 const STALLED_AFTER_MAX: Duration = Duration::from_secs(2);
 /// A total counts as congested for this long after it was halved.
 const CONGESTED_FOR: Duration = Duration::from_secs(3);
@@ -250,6 +253,11 @@ impl SendWindows {
             && self.windows.get(&(node, kind)).is_none_or(|window| window.in_flight < window.size)
     }
 
+    /// Whether flights of any kind were late at several nodes a moment ago.
+    pub(crate) fn is_congested(&self, now: Mono) -> bool {
+        self.totals.iter().any(|total| total.is_congested(now))
+    }
+
     /// The time that a flight needs while its total is congested; zero otherwise.
     pub(crate) fn congested_time(&self, kind: WindowKind, now: Mono) -> Duration {
         let total = &self.totals[kind.index()];
@@ -306,7 +314,8 @@ impl SendWindows {
         self.totals[kind.index()] = total;
     }
 
-    /// The request `id` sends `bytes` to a peer. `is_durable`: the peer answers after its disk.
+    /// The request `id` sends `bytes` to a peer. `is_durable`: the peer answers after its disk. A flight of no bytes
+    /// has progress like others, but its time sizes no window.
     pub(crate) fn on_sent(
         &mut self,
         (id, to): (OperationId, PeerShard),
@@ -342,7 +351,7 @@ impl SendWindows {
     pub(crate) fn on_answer(&mut self, id: OperationId, from: PeerShard, now: Mono) -> bool {
         let Some(flight) = self.take(id, from) else { return false };
         self.links.entry(from).and_modify(|link| link.heard_at = now);
-        if let Some(window) = self.windows.get_mut(&(from.node, flight.kind)) {
+        if let Some(window) = self.windows.get_mut(&(from.node, flight.kind)).filter(|_| flight.bytes > 0) {
             window.measure(&flight, self.size_max, now);
             let total = &mut self.totals[flight.kind.index()];
             total.took = now.since(flight.sent);
@@ -379,13 +388,23 @@ impl SendWindows {
 
     /// Whether the request `id` has a flight to `to` that has not stalled.
     pub(crate) fn is_moving(&self, id: OperationId, to: PeerShard) -> bool {
-        let Some(flight) = self.flights.get(&(id, to)) else { return false };
+        self.stalls_at(id, to).is_some_and(|at| self.polled_at < at)
+    }
+
+    /// When the flight of the request `id` to `to` counts as stalled, unless the peer sends a packet before.
+    pub(crate) fn stalls_at(&self, id: OperationId, to: PeerShard) -> Option<Mono> {
+        let flight = self.flights.get(&(id, to))?;
+        Some(self.links.get(&to)?.heard_at + self.silence_allowed(to.node, flight.kind, flight.load))
+    }
+
+    /// How long `node` may send no packet before a flight has stalled. `load` is the bytes up to its end.
+    pub(crate) fn silence_allowed(&self, node: NodeId, kind: WindowKind, load: u64) -> Duration {
         // A congested link loses packets, and QUIC waits ever longer before it repeats them.
-        let allowed = match self.totals.iter().any(|total| total.is_congested(self.polled_at)) {
-            true => STALLED_AFTER_MAX,
-            false => (STALLED_AFTER + transfer_time(flight.load) / 2).min(STALLED_AFTER_MAX),
-        };
-        self.silence(to).is_some_and(|silence| silence < allowed)
+        if self.is_congested(self.polled_at) {
+            return STALLED_AFTER_MAX;
+        }
+        let round_trip = self.windows.get(&(node, kind)).map_or(Duration::ZERO, |window| window.round_trip);
+        (STALLED_AFTER + round_trip * STALLED_ROUND_TRIPS + transfer_time(load) / 2).min(STALLED_AFTER_MAX)
     }
 
     /// When `poll` is due.

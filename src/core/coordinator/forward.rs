@@ -26,6 +26,7 @@ use crate::wire::carried_vote::CarriedVote;
 use crate::wire::client::{Op, Reply, Request, Status};
 use crate::wire::peer::PeerMessage;
 use crate::{limits, retry};
+use std::time::Duration;
 
 /// A request that waits for the reply of another coordinator.
 #[derive(Debug)]
@@ -40,6 +41,8 @@ pub(super) struct Forwarded {
     pub(super) lock: Option<ForwardedLock>,
     /// The `RequestOptions::deadline` that the request came with. No extension passes it.
     pub(super) client_deadline: Option<Wall>,
+    /// The request does not time out before this, because the owner may have a deadline until then.
+    pub(super) waits_until: Mono,
 }
 
 /// Whether `member` understands a request that needs this feature.
@@ -131,11 +134,21 @@ impl Coordinator {
         // The owner may keep a value for as long as this node grants extensions.
         let is_extended = bytes >= limits::METERED_BYTES_MIN && knows(&cx.view, to, Some(Feature::Extensions));
         let owners_limit = if is_extended { subject.limit } else { deadline };
+        // The first extension may be held up as long as the value.
+        let patience = match is_extended {
+            true => cx.windows.silence_allowed(
+                cx.view.members[usize::from(to)].node,
+                WindowKind::forward(bytes),
+                bytes as u64,
+            ),
+            false => Duration::ZERO,
+        };
+        let waits_until = subject.limit.min(now + patience);
         cx.peers.on_ask(to, now);
         // A fenced node's time may be wrong.
         if classified.intent.writes() && cx.view.fence.is_none() {
-            subject.options.deadline =
-                Some(retry::forwarded_deadline(cx.wall(), cx.extensions.deadline_of(origin, client_deadline)));
+            let of_client = cx.extensions.deadline_of(origin, client_deadline);
+            subject.options.deadline = Some(retry::forwarded_deadline(cx.wall(), waits_until.since(now), of_client));
         }
         let reads_first = matches!(classified.intent, Intent::Replace(..) | Intent::Mutate { .. } | Intent::Query(_));
         subject.options.embedded = is_embedded && (reads_first || !writes);
@@ -149,7 +162,7 @@ impl Coordinator {
         let vote = own_vote.as_ref().map(CarriedVote).or(request.vote.filter(|_| !is_lock));
         let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);
         let task = Task { origin, subject, deadline };
-        let forwarded = Forwarded { task, started: now, to, writes, lock, client_deadline };
+        let forwarded = Forwarded { task, started: now, to, writes, lock, client_deadline, waits_until };
         let (id, parked) = self.requests.park(cx, Operation::Forwarded(forwarded), None);
         meter(cx, (id, &parked.task().subject), to, WindowKind::forward, bytes);
         cx.stats.forwarded += 1;

@@ -370,7 +370,15 @@ mod tests {
             degraded: false,
         };
         let task = Task { origin: Origin::Nobody, subject, deadline: Mono(u64::MAX) };
-        let forwarded = Forwarded { task, started: Mono(0), to: 0, writes: false, lock: None, client_deadline: None };
+        let forwarded = Forwarded {
+            task,
+            started: Mono(0),
+            to: 0,
+            writes: false,
+            lock: None,
+            client_deadline: None,
+            waits_until: Mono(0),
+        };
         requests.park(cx, Operation::Forwarded(forwarded), None).0
     }
 

@@ -325,6 +325,8 @@ impl Coordinator {
                 Some(patch) => {
                     let to = cx.shard_of(targets.member(at), write.task.subject.partition);
                     out.send(to, &write.copy(cx, id, (&entry.as_entry(), Some(patch))));
+                    // The link that delayed the value may delay its patch as long.
+                    cx.windows.on_sent((id, to), WindowKind::copy(0), 0, false, cx.now.mono);
                 }
                 None => write.send_to(cx, id, at, header, &entry.as_entry(), out),
             }

@@ -427,10 +427,8 @@ impl Write {
         if self.task.origin != Origin::Nobody {
             match self.votes.verdict() {
                 Verdict::Wait => return WriteStep::Wait,
-                Verdict::Restamp => return self.next_version(cx, id, out),
-                Verdict::Done(_) if self.is_outdated(cx) && !self.votes.has_lost() => {
-                    return self.next_version(cx, id, out);
-                }
+                Verdict::Restamp => return self.next_version(cx, id),
+                Verdict::Done(_) if self.is_outdated(cx) && !self.votes.has_lost() => return self.next_version(cx, id),
                 Verdict::Short { have } => return self.on_short(cx, id, have, out),
                 Verdict::Done(outcome) => {
                     answer_written(cx, &self.task, self.version, self.answer.as_deref(), &outcome, out);
@@ -447,14 +445,12 @@ impl Write {
 
     /// The step of a write that needs a new version.
     #[cold]
-    fn next_version(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) -> WriteStep {
-        if !self.votes.may_restamp() {
-            self.fail(cx, Status::Unknown, None, true, out)
-        } else if !self.task.subject.conditional && self.delays_restamp(cx, id) {
-            WriteStep::Wait
-        } else {
-            WriteStep::Restamp
+    fn next_version(&mut self, cx: &Context, id: OperationId) -> WriteStep {
+        if !self.task.subject.conditional && self.delays_restamp(cx, id) {
+            return WriteStep::Wait;
         }
+        self.votes.allow_restamp();
+        WriteStep::Restamp
     }
 
     /// All have responded without W votes: asks the remaining fallbacks, or fails.

@@ -258,9 +258,9 @@ impl WriteQuorum {
         self.soft_timed_out
     }
 
-    /// Whether the write may get another version.
-    pub(crate) fn may_restamp(&self) -> bool {
-        self.restamps_left > 0
+    /// Allows another version beyond `RESTAMPS_MAX`, for a write that is only too slow. Its deadline bounds these.
+    pub(crate) fn allow_restamp(&mut self) {
+        self.restamps_left = self.restamps_left.max(1);
     }
 
     /// Whether the write has lost to a newer one.

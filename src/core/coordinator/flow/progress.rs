@@ -21,6 +21,10 @@ use crate::origin::{OperationId, PeerShard};
 use crate::outbox::ShardOutbox;
 use crate::retry;
 use crate::wire::peer::PeerMessage;
+use std::time::Duration;
+
+/// On a congested link the timeout of a forwarded read begins at most this much later. Its owner may be dead.
+const HELD_UP_MAX: Duration = Duration::from_millis(400);
 
 /// The shard of `member` that a request has asked; `None` if the member has left the layouts.
 fn peer_of(cx: &Context, task: &Task, member: u16) -> Option<PeerShard> {
@@ -56,19 +60,29 @@ impl Write {
 }
 
 impl Forwarded {
+    /// Whether this is a read that may still wait behind the values of this node. Those below the bulk size share its
+    /// stream.
+    fn is_held_up(&self, cx: &Context) -> bool {
+        !self.writes && cx.windows.is_congested(cx.now.mono) && cx.now.mono < self.started + HELD_UP_MAX
+    }
+
     /// Grants the owner more time for a value that moves. Returns whether this node waits longer.
-    fn extend(&self, cx: &Context, id: OperationId, out: &mut dyn ShardOutbox) -> bool {
-        let Some(to) = peer_of(cx, &self.task, self.to) else { return false };
-        let extends = cx.windows.is_moving(id, to)
-            && cx.view.members[usize::from(self.to)].knows(Feature::Extensions)
-            && cx.view.fence.is_none();
-        if extends {
-            let left = self.task.subject.limit.since(cx.now.mono).min(WRITE_TIMEOUT);
-            let of_client = cx.extensions.deadline_of(self.task.origin, self.client_deadline);
-            let own = retry::deadline(cx.wall(), left);
-            out.send(to, &PeerMessage::Extend { id: id.0, deadline: of_client.map_or(own, |it| it.min(own)) });
-        }
-        extends
+    ///
+    /// The grant covers the silence that this node would bear anyway, because the next one may be held up as long.
+    fn extend(&mut self, cx: &Context, id: OperationId, out: &mut dyn ShardOutbox) -> bool {
+        let now = cx.now.mono;
+        let takes_grant = |to: &PeerShard| {
+            cx.windows.is_moving(id, *to)
+                && cx.view.members[usize::from(self.to)].knows(Feature::Extensions)
+                && cx.view.fence.is_none()
+        };
+        let Some(to) = peer_of(cx, &self.task, self.to).filter(takes_grant) else { return now < self.waits_until };
+        self.waits_until = self.waits_until.max(cx.windows.stalls_at(id, to).unwrap_or(now));
+        let end = self.waits_until.max(now + WRITE_TIMEOUT).min(self.task.subject.limit);
+        let of_client = cx.extensions.deadline_of(self.task.origin, self.client_deadline);
+        let own = retry::deadline(cx.wall(), end.since(now));
+        out.send(to, &PeerMessage::Extend { id: id.0, deadline: of_client.map_or(own, |it| it.min(own)) });
+        true
     }
 }
 
@@ -79,7 +93,7 @@ impl Coordinator {
         let Some(operation) = self.requests.get_mut(id).filter(|it| now < it.task().subject.limit) else {
             return false;
         };
-        let (is_moving, timeout) = match &*operation {
+        let (is_moving, timeout) = match &mut *operation {
             Operation::Write(write) => (write.has_moving_copy(cx, id), WRITE_TIMEOUT),
             // The votes for a conditional write must be recent.
             Operation::Read(read) if read.conditional.is_none() => {
@@ -92,7 +106,7 @@ impl Coordinator {
                 (direct.awaited().any(|member| is_arriving(cx, &direct.task, member, out)), READ_TIMEOUT)
             }
             Operation::Forwarded(it) => {
-                let is_moving = it.extend(cx, id, out) || is_arriving(cx, &it.task, it.to, out);
+                let is_moving = it.extend(cx, id, out) || it.is_held_up(cx) || is_arriving(cx, &it.task, it.to, out);
                 (is_moving, if it.writes { WRITE_TIMEOUT } else { READ_TIMEOUT })
             }
             Operation::Read(_) | Operation::SmallWrite(_) => return false,

@@ -1,8 +1,9 @@
 //! On links of limited bandwidth a burst is slower, sends no value twice, and leaves no outcome unknown.
 
-use crate::testing::{Call, CallResult, Rig, RigConfig, Ticket};
+use crate::testing::{Call, CallResult, Fate, Rig, RigConfig, Ticket};
 use crate::tests::schedules::{A, MILLI, assert_written};
 use crate::wire::client::{Condition, Status, Ttl};
+use crate::wire::peer::{PeerMessage, ReplicationKind};
 use crate::wire::port::METERED_WRITE_MS;
 use std::time::Duration;
 
@@ -113,6 +114,40 @@ fn a_slow_write_is_acknowledged_with_a_recent_version_and_a_touch_sends_no_value
     rig.run_for(100 * MILLI);
     assert!(rig.sent_bytes - before < 2 * LARGE as u64 + 10_000);
     assert!((0..3).all(|node| rig.call(node, &Call::get("k0").r(1)).expires_at.is_some()));
+}
+
+#[test]
+fn a_slow_write_gets_new_versions_until_one_is_acknowledged_in_time() {
+    let mut rig = mesh(3, 1_000_000);
+    let is_patch = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Replicate { kind: ReplicationKind::Patch, .. });
+    rig.set_fate(move |_, _, message| if is_patch(message) { Fate::Hold } else { Fate::Deliver });
+    let (before, ticket) = (rig.sent_bytes, rig.ask(A, &put(&rig, 0, LARGE)));
+    rig.run_for(1_100 * MILLI);
+    for _ in 0..4 {
+        rig.run_for(700 * MILLI);
+        assert!(rig.held() == 2 && rig.reply(ticket).is_none(), "an old version must not be acknowledged");
+        rig.release();
+    }
+    rig.clear_fate();
+    assert_written(&rig.wait(ticket).clone());
+    assert!(rig.sent_bytes - before < 2 * LARGE as u64 + 10_000);
+}
+
+#[test]
+fn a_forwarded_value_outlasts_extensions_that_are_held_up() {
+    // The value needs longer than `WRITE_TIMEOUT`, and arrives after no extension, or after only the first.
+    for (bandwidth, extensions) in [(1_600_000, 0), (1_350_000, 1)] {
+        let (mut rig, passed) = (mesh(6, bandwidth), std::cell::Cell::new(0));
+        rig.set_fate(move |_, _, message| match message {
+            PeerMessage::Extend { .. } if passed.replace(passed.get() + 1) >= extensions => Fate::Hold,
+            _ => Fate::Deliver,
+        });
+        let call = put(&rig, 0, LARGE);
+        let ticket = rig.ask(rig.fallbacks(&call)[0], &call);
+        rig.run_for(800 * MILLI);
+        rig.clear_fate();
+        assert_written(&rig.wait(ticket).clone());
+    }
 }
 
 #[test]
