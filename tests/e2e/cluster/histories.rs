@@ -109,7 +109,7 @@ fn a_mesh_cut_one_way_and_in_two_in_bad_weather_tells_nothing_that_was_not_so() 
     };
     must_serve(&traffic, &ALL);
     traffic.wait_for_ops(200);
-    let quality = LinkQuality { delay_max: Duration::from_millis(8), lost: 10, doubled: 10 };
+    let quality = LinkQuality { delay_max: Duration::from_millis(8), lost: 10, doubled: 10, ..LinkQuality::default() };
     relay(&mesh, "bad weather").quality(quality);
     traffic.wait_for_ops(300);
     relay(&mesh, "nothing passes from node-0 to node-2").cut(0, 2);

@@ -5,7 +5,7 @@
 //! do.
 //!
 //! - The tables, to which each feature adds its row: `conditions`, `events` and `readers`. `plan` draws from them.
-//! - `shape` draws 3 to 9 nodes in zones. Such a run also has bursts, and judges failed calls and resident memory.
+//! - `shape` draws 3 to 9 nodes in zones. Such a run also gets the bursts and network faults of `load`.
 //! - `model` is the oracle, `edits` has the commands of the workload, and `workload` sends them.
 //! - `site` is one mesh, `connections` reaches its Redis ports, and `run` has the steps of a run.
 //!
@@ -22,6 +22,7 @@ mod conditions;
 mod connections;
 mod edits;
 mod events;
+mod load;
 mod model;
 mod plan;
 mod readers;
@@ -33,7 +34,7 @@ mod workload;
 use plan::Plan;
 use std::{
     io::Write,
-    sync::Mutex,
+    sync::{Condvar, Mutex},
     time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -41,6 +42,8 @@ use std::{
 const FIXED_SEEDS: &[u64] = &[9532, 3616, 9651, 1880, 3310, 9928, 6037, 4389, 9782, 1576, 7844];
 /// Runs mostly wait for the timers of nodes, so several fit on two cores.
 const RUNS_AT_ONCE: usize = 3;
+/// The most nodes of all runs at once. More would starve each other, and be taken for dead.
+const NODES_AT_ONCE: usize = 9;
 /// So many fixed seeds run by default. The long step of CI runs all.
 const DEFAULT_SEEDS: usize = 3;
 
@@ -52,14 +55,23 @@ fn number_in(variable: &str) -> Option<u64> {
 /// Runs all seeds, and then fails with the report of each that has failed.
 fn run_seeds(seeds: Vec<u64>, shows_progress: bool) {
     let (count, left, failures) = (seeds.len(), Mutex::new(seeds.into_iter()), Mutex::new(Vec::new()));
-    let next = || left.lock().expect("no run holds it").next();
-    let run_one = |seed: u64| {
-        let (mut plan, started) = (Plan::draw(seed), Instant::now());
+    let (nodes, ended) = (Mutex::new(0), Condvar::new());
+    let next = || {
+        let mut left = left.lock().expect("no run holds it");
+        let plan = Plan::draw(left.next()?);
+        let is_full = |nodes: &mut usize| *nodes + plan.shape.nodes > NODES_AT_ONCE;
+        *ended.wait_while(nodes.lock().expect("no run holds it"), is_full).expect("as before") += plan.shape.nodes;
+        Some(plan)
+    };
+    let run_one = |mut plan: Plan| {
+        let (seed, started) = (plan.seed, Instant::now());
         if let Ok(names) = std::env::var("MESHWORK_COMBINATIONS_EVENTS") {
             plan.steps.retain(|(event, _)| names.split(',').any(|name| name == event.name));
         }
         let thread = std::thread::Builder::new().name(format!("seed {seed}"));
         let outcome = std::thread::scope(|scope| thread.spawn_scoped(scope, || run::run(&plan)).unwrap().join());
+        *nodes.lock().expect("no run holds it") -= plan.shape.nodes;
+        ended.notify_one();
         if shows_progress {
             let verdict = if outcome.is_ok() { "passed" } else { "FAILED" };
             // Passing tests hide the output of `eprintln!`.

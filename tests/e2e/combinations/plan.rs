@@ -47,11 +47,6 @@ impl Plan {
         Self { seed, conditions, setup, shape, steps: steps.collect() }
     }
 
-    /// Whether a burst of writes comes before each event.
-    pub(super) fn has_bursts(&self) -> bool {
-        self.seed >= FIRST_DRAWN_SEED
-    }
-
     /// The pairs of rows that this plan tries. A reader tries the events since the last one that erased all data.
     fn pairs(&self) -> BTreeSet<Pair> {
         let conditions = self.conditions.iter().map(|row| row.name);

@@ -53,9 +53,9 @@ pub(super) fn run(plan: &Plan) {
         run.workload.fill_collections();
         run.workload.fill_bulk();
         run.workload.settle();
-        if plan.has_bursts() {
-            run.workload.burst();
-            run.home.assert_resident_memory_is_bounded();
+        if plan.shape.is_drawn {
+            super::load::apply(&mut run);
+            run.workload.settle();
         }
         (event.happen)(&mut run);
         say(event.name);

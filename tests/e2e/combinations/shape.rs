@@ -13,6 +13,8 @@ pub(super) const COPIES: usize = 3;
 pub(super) struct Shape {
     /// The nodes at the start.
     pub(super) nodes: usize,
+    /// Its nodes reach each other through a relay, and it gets a `load` before each event.
+    pub(super) is_drawn: bool,
     zones: usize,
     /// Each second node has one shard, whatever the setup says.
     has_unequal_shards: bool,
@@ -21,7 +23,7 @@ pub(super) struct Shape {
 impl Shape {
     /// Equal nodes in one zone.
     pub(super) const fn plain(nodes: usize) -> Self {
-        Self { nodes, zones: 1, has_unequal_shards: false }
+        Self { nodes, is_drawn: false, zones: 1, has_unequal_shards: false }
     }
 
     pub(super) fn draw(seed: u64, setup: &Setup) -> Self {
@@ -31,7 +33,8 @@ impl Shape {
         let mut random = Stream::new(seed, Purpose::Config, 2);
         // With a tier the data must exceed the memory of each node. More nodes would need too much data.
         let nodes = if setup.has_tier { COPIES } else { random.between(3, 9) as usize };
-        Self { nodes, zones: random.pick(&[1, 3, 3]), has_unequal_shards: setup.shards > 1 && random.chance(700) }
+        let zones = random.pick(&[1, 3, 3]);
+        Self { nodes, is_drawn: true, zones, has_unequal_shards: setup.shards > 1 && random.chance(700) }
     }
 
     pub(super) fn zone_of(self, node: usize) -> String {

@@ -10,19 +10,21 @@ use crate::support::{
     command::CommandOutput,
     mesh::{Mesh, Plan, tcp_port},
     process::BINARY,
+    relay::Relay,
     resp::Client,
     wait::{LIMIT, run, wait_for, wait_until},
 };
 use meshwork_admin::monitor::explain::explain;
 use meshwork_client::{Profile, ReplicaCopy, Tls};
-use std::{path::PathBuf, process::Command, time::Duration};
+use std::{path::PathBuf, process::Command, sync::Arc, time::Duration};
 
 /// The namespace of all keys. It is database 0.
 pub(super) const NAMESPACE: &str = "data";
 /// The key file of an encrypted mesh, in its directory.
 pub(super) const KEY_FILE: &str = "keys";
-/// What a debug build may need beside `memory.limit`: its code, its sockets and the store's buffers.
-const HEADROOM_BYTES: u64 = 128 << 20;
+/// The process of a node with a `data_dir` takes this share of `memory.limit`, and so many bytes more (sizing.md).
+const RESIDENT_PERCENT: u64 = 115;
+const HEADROOM_BYTES: u64 = (32 + 128) << 20;
 
 pub(super) struct Site {
     pub(super) setup: Setup,
@@ -54,8 +56,10 @@ impl Site {
         let named = std::env::var_os("MESHWORK_COMBINATIONS_SERVER").unwrap_or_else(|| BINARY.into());
         let binary = std::fs::canonicalize(&named).unwrap_or_else(|error| panic!("the server {named:?}: {error}"));
         let (memory, tables) = (format!("{}MiB", setup.memory_bytes() >> 20).leak(), tables.leak());
-        let shards = setup.shards;
-        let mesh = Mesh::planned(Plan { nodes, shards, memory, kept: true, sets, tables, binary, ..Plan::default() });
+        let (shards, relayed) = (setup.shards, shape.is_drawn);
+        let plan = Plan { nodes, shards, memory, kept: true, sets, tables, relayed, network: None, binary };
+        let mesh = Mesh::planned(plan);
+        mesh.relay.iter().for_each(|relay| relay.pass_clients());
         mesh.admin(&["key", "add", KEY_FILE]).done();
         let ports = Ports::default();
         let mut site = Self {
@@ -147,9 +151,9 @@ impl Site {
         }
     }
 
-    /// No node has ever had more resident memory than its limit and the headroom.
+    /// No node has ever had more resident memory than the manual says.
     pub(super) fn assert_resident_memory_is_bounded(&self) {
-        let bound = self.setup.memory_bytes() as u64 + HEADROOM_BYTES;
+        let bound = self.setup.memory_bytes() as u64 * RESIDENT_PERCENT / 100 + HEADROOM_BYTES;
         for node in self.running() {
             let peak = self.mesh.nodes[node].process().status("VmHWM") << 10;
             assert!(peak <= bound, "node-{node} has had {} MiB resident, above {}", peak >> 20, bound >> 20);
@@ -160,6 +164,11 @@ impl Site {
     pub(super) fn skipped_demotions(&self) -> usize {
         let of = |node: usize| self.mesh.nodes[node].status().ok()?["stats"]["tier_demotions_skipped"].as_u64();
         usize::try_from(self.running().into_iter().filter_map(of).sum::<u64>()).expect("a small count")
+    }
+
+    /// The network between the nodes of a drawn shape.
+    pub(super) fn relay(&self) -> Arc<Relay> {
+        self.mesh.relay.clone().expect("the shape is drawn")
     }
 
     /// The numbers of the nodes that run.

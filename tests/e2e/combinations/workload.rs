@@ -114,16 +114,22 @@ impl Workload {
     }
 
     /// Clients at all nodes write strings from 10 bytes to `value_max` at the same moment. No call may fail.
-    pub(super) fn burst(&mut self) {
+    /// Some values expire at once, beside those that stay. Returns the bytes of all.
+    pub(super) fn burst(&mut self) -> u64 {
         let least = if self.setup.is_full_cache() { TIER_WIDTH } else { 10 };
         let most = VALUE_MAX as usize - 64;
         let mut writes = Vec::new();
         for number in FIRST_BURST_KEY..FIRST_BURST_KEY + BURST_CLIENTS {
             let (key, mut entry) = (self.key("bulk", number), Entry::default());
             self.draws.width = self.draws.random.pick(&[least, 2_000, 70_000, most, most]);
-            let (line, _) = edits::add(&mut self.draws, &key, &mut entry, 1).remove(0);
-            writes.push((self.connections.next_port(), key, entry, line));
+            let (mut line, _) = edits::add(&mut self.draws, &key, &mut entry, 1).remove(0);
+            let stays = self.draws.random.chance(750);
+            if !stays {
+                line += &format!(" PX {SHORT_TTL_MS}");
+            }
+            writes.push((self.connections.next_port(), key, stays.then_some(entry), line));
         }
+        let bytes = writes.iter().map(|(.., line)| line.len() as u64).sum();
         let (ports, start) = (&self.connections.ports, &Barrier::new(writes.len()));
         let write = move |port: u16, line: &str| {
             start.wait();
@@ -140,8 +146,10 @@ impl Workload {
                 Err(Failure::Rejected(why)) if self.setup.has_tier && why.starts_with("-OOM") => continue,
                 Err(failure) => panic!("{key} has failed in a burst: {failure:?}"),
             }
-            self.model.set(key, Some(entry));
+            self.model.set(key, entry);
         }
+        self.all_expired_at = Instant::now() + EXPIRED_AFTER;
+        bytes
     }
 
     /// Makes edits until `count` were acknowledged.

@@ -2,6 +2,7 @@
 
 use crate::support::{
     regions::{self, crosses, plan, redis},
+    relay::flow_of,
     wait::run_steps,
 };
 use meshwork_core::region::Region;
@@ -16,30 +17,18 @@ fn balancer(mut target: watch::Receiver<SocketAddr>) -> SocketAddr {
     let address = front.local_addr().unwrap();
     let serve = async move {
         let front = Arc::new(UdpSocket::from_std(front).unwrap());
-        let (mut flows, mut buffer) = (BTreeMap::new(), vec![0; 1 << 16]);
+        let (mut flows, mut nodes, mut buffer) = (BTreeMap::new(), BTreeMap::new(), vec![0; 1 << 16]);
         loop {
             let (length, source) = tokio::select! {
                 Ok(received) = front.recv_from(&mut buffer) => received,
                 changed = target.changed() => if changed.is_ok() { continue } else { return },
             };
-            if !flows.contains_key(&source) {
-                let back = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
-                tokio::spawn(pass_answers(Arc::clone(&back), Arc::clone(&front), source));
-                flows.extend([(source, (back, *target.borrow()))]);
-            }
-            let (back, node) = &flows[&source];
-            let _ = back.send_to(&buffer[..length], node).await;
+            let node = *nodes.entry(source).or_insert(*target.borrow());
+            let _ = flow_of(&mut flows, &front, source).await.send_to(&buffer[..length], node).await;
         }
     };
     std::thread::spawn(move || run_steps(serve));
     address
-}
-
-pub(super) async fn pass_answers(back: Arc<UdpSocket>, front: Arc<UdpSocket>, source: SocketAddr) {
-    let mut buffer = vec![0; 1 << 16];
-    while let Ok(length) = back.recv(&mut buffer).await {
-        let _ = front.send_to(&buffer[..length], source).await;
-    }
 }
 
 #[test]

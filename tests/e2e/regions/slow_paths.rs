@@ -3,6 +3,7 @@
 use crate::support::{
     mesh::Mesh,
     regions::{self, crosses, expect, plan, redis, status, until_printed, wait_for_status},
+    relay::flow_of,
     wait::{LIMIT, run_steps, wait_for},
 };
 use meshwork_core::region::Region;
@@ -35,16 +36,11 @@ fn relay(target: SocketAddr, path: Path) -> (SocketAddr, oneshot::Sender<()>) {
                 Ok(received) = front.recv_from(&mut buffer) => received,
                 _ = &mut stopped => return,
             };
-            if !flows.contains_key(&source) {
-                let back = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
-                tokio::spawn(super::balancer::pass_answers(Arc::clone(&back), Arc::clone(&front), source));
-                flows.extend([(source, back)]);
-            }
             if length > MTU || count % path.loses_every == 0 || busy_until > Instant::now() + QUEUE_TIME {
                 continue;
             }
             busy_until = busy_until.max(Instant::now()) + Duration::from_secs(length as u64) / path.bytes_per_second;
-            let (back, datagram) = (Arc::clone(&flows[&source]), buffer[..length].to_vec());
+            let (back, datagram) = (flow_of(&mut flows, &front, source).await, buffer[..length].to_vec());
             tokio::spawn(async move {
                 let _ = tokio::time::timeout_at(busy_until, std::future::pending::<()>()).await;
                 let _ = back.send_to(&datagram, target).await;

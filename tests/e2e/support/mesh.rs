@@ -57,7 +57,7 @@ pub(crate) struct Plan {
     pub(crate) sets: Vec<&'static str>,
     /// Further lines of every configuration file, such as `[[namespace]]` tables.
     pub(crate) tables: &'static str,
-    /// Whether nodes reach each other through a relay; then each has one shard, and only those planned take part.
+    /// Whether nodes reach each other through a relay.
     pub(crate) relayed: bool,
     /// Where nodes live apart, each in a network namespace of its own; clients must be in the network's.
     pub(crate) network: Option<Arc<Network>>,
@@ -167,17 +167,10 @@ impl Mesh {
         };
         let (client, admin, node) =
             (issue(Role::Client, "app", "client"), issue(Role::Admin, "ops", "admin"), issue(Role::Node, "*", "node"));
-        let mut mesh = Self { nodes: Vec::new(), relay: None, client, admin, node, home, plan };
+        let relay = plan.relayed.then(|| Arc::new(Relay::start()));
+        let mut mesh = Self { nodes: Vec::new(), relay, client, admin, node, home, plan };
         for number in 0..mesh.plan.nodes {
             mesh.add(&format!("node-{number}"));
-        }
-        if mesh.plan.relayed {
-            assert_eq!(mesh.plan.shards, 1, "the relay has one address a node");
-            let relay = Relay::start(mesh.nodes.iter().map(|node| node.address).collect());
-            for (number, node) in mesh.nodes.iter_mut().enumerate() {
-                node.reached = relay.front(number);
-            }
-            mesh.relay = Some(Arc::new(relay));
         }
         mesh
     }
@@ -211,7 +204,8 @@ impl Mesh {
         let address = apart.map_or_else(|| here(udp_block(self.plan.shards)), |network| network.address(number));
         let http = here(if apart.is_some() { 7480 } else { tcp_port() });
         let config = self.home().join(format!("{name}-{number}.toml"));
-        self.nodes.push(Node { name: name.to_owned(), address, reached: address, http, config, process: None, space });
+        let reached = self.relay.as_ref().map_or(address, |relay| relay.add(address, self.plan.shards));
+        self.nodes.push(Node { name: name.to_owned(), address, reached, http, config, process: None, space });
         number
     }
 
