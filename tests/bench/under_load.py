@@ -73,8 +73,19 @@ class RedisMesh(Mesh):
         access = [f"MESHWORK_{name}={self.pki / file}" for name, file in files.items()]
         run(["env", f"MESHWORK_SEEDS={','.join(self.seeds())}", *access, self.binary, *words], 60)
 
+    def start_finalized(self) -> None:
+        run([self.binary, "cert", "admin", "root", "--dir", str(self.pki)], 30)
+        self.start().admin("upgrade", "finalize")
+
     def stat(self, name: str) -> int:
         return sum(status["stats"].get(name, 0) for status in map(self.status, self.running()) if status)
+
+
+def enter_own_network() -> None:
+    """Starts this program again in a new network namespace, unless it is there."""
+    if not os.environ.get("IN_OWN_NETWORK"):
+        os.execvp("unshare", ["unshare", "--net", "env", "IN_OWN_NETWORK=1", sys.executable, "-B", "-u", *sys.argv])
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
 
 def tc(command: str) -> None:
@@ -279,14 +290,11 @@ def main() -> int:
     options = parser.parse_args()
     if unknown := set(options.scenarios) - set(scenarios):
         parser.error(f"there is no scenario {unknown.pop()}: choose among {', '.join(scenarios)}")
-    if not os.environ.get("IN_OWN_NETWORK"):
-        os.execvp("unshare", ["unshare", "--net", "env", "IN_OWN_NETWORK=1", sys.executable, "-B", "-u", *sys.argv])
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    enter_own_network()
     with tempfile.TemporaryDirectory() as folder:
         hosts = [f"127.0.0.{10 + number}" for number in range(NODES)]
         with closing(RedisMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, "512MiB", hosts, 2)) as mesh:
-            run([mesh.binary, "cert", "admin", "root", "--dir", str(mesh.pki)], 30)
-            mesh.start().admin("upgrade", "finalize")
+            mesh.start_finalized()
             mesh.admin("namespace", "set", "default", "--value-max", "8MiB")
             measures = {"burst": burst, "overload": overload}
             results = [
