@@ -2,6 +2,7 @@
 //!
 //! The driver passes the pieces in any order, so they wait here until their root is loaded. They do not count against
 //! the memory limit: each is freed as it enters the B-tree. Pieces that no root names are removed from the disk.
+//! Those of a root that did not fit into memory stay there with it, for a later start.
 
 use super::Replica;
 use super::large_log::Series;
@@ -13,7 +14,7 @@ use crate::value::crdt::Reader;
 use crate::value::large::{Header, Large, without_deltas};
 use crate::value::{Entry, OwnedEntry};
 use crate::wire::peer::KeyRef;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How far a collection was loaded.
 pub(crate) enum Loaded {
@@ -42,11 +43,19 @@ struct Loading {
 pub(super) struct RestoredLogs {
     pieces: BTreeMap<PieceId, Vec<u8>>,
     loading: BTreeMap<(KeyHash, NamespaceId), Loading>,
+    /// The collections whose roots did not fit into memory.
+    unloaded: BTreeSet<(KeyHash, NamespaceId)>,
 }
 
 impl RestoredLogs {
     pub(super) fn push(&mut self, id: PieceId, bytes: &[u8]) {
         self.pieces.insert(id, bytes.to_vec());
+    }
+
+    /// This process does not load a root, or not to its end.
+    pub(super) fn on_unloaded(&mut self, hash: KeyHash, namespace: NamespaceId) {
+        self.loading.remove(&(hash, namespace));
+        self.unloaded.insert((hash, namespace));
     }
 
     /// Takes the bytes that the next pieces of a series hold together. `None`: one of them is missing.
@@ -155,9 +164,12 @@ impl Replica {
     /// Queues the pieces that no root has named for removal. Call it when no record of a known namespace waits.
     pub(crate) fn remove_unused_logs(&mut self) {
         let (durable, rules) = (&mut self.durable, &self.rules);
-        for (id, _) in durable.restored_logs.pieces.extract_if(.., |id, _| rules.contains_key(&id.namespace)) {
+        let RestoredLogs { pieces, unloaded, .. } = &mut durable.restored_logs;
+        let left = pieces.extract_if(.., |id, _| rules.contains_key(&id.namespace));
+        for (id, _) in left.filter(|(id, _)| !unloaded.contains(&(id.hash, id.namespace))) {
             record::piece_key(&mut durable.key, id);
             durable.removals.push(&durable.key);
         }
+        unloaded.retain(|(_, namespace)| !rules.contains_key(namespace));
     }
 }

@@ -80,6 +80,9 @@ impl Replica {
         if let Record::Entry { namespace, hash, term, entry, .. } = *read {
             let partition = hash.partition(self.config.partitions);
             self.durable.deferred.lose((namespace, partition, term), entry.version, entry.body);
+            if entry.is_large() {
+                self.durable.restored_logs.on_unloaded(hash, namespace);
+            }
         }
     }
 
