@@ -2,7 +2,8 @@
 //!
 //! The first dial of a target begins at once. After a failure the target has a backoff, and then waits for its turn.
 //! Without turns, nodes that start together with little processor time run all handshakes at once. Each then takes
-//! longer than its timeout, and so does each repeat.
+//! longer than its timeout, and so does each repeat. For the same reason a dial waits longer for a node that is up:
+//! its silence means that it is busy, and a new handshake would add to its work.
 //!
 //! Invariants:
 //! - A target has at most one dial, and messages wait only while that runs.
@@ -11,11 +12,15 @@
 use bytes::BytesMut;
 use meshwork_core::{id::NodeId, input::PeerShard, limits::BULK_BYTES_MIN, time::Mono, wire::local};
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     net::SocketAddr,
     time::Duration,
 };
 
+/// How long a dial may take, handshake and `Hello` together.
+const DIAL_WITHIN: Duration = Duration::from_secs(2);
+/// The same for a node that is up. A link survives as long a silence.
+const DIAL_UP_WITHIN: Duration = Duration::from_secs(8);
 /// Most bytes queued for a peer that is being dialled.
 const BYTES_MAX: usize = 1 << 20;
 /// So many bulk frames are queued for it beside those bytes: a copy and a forwarded write.
@@ -103,6 +108,8 @@ pub(crate) struct Dials {
     turns: VecDeque<(DialTarget, SocketAddr)>,
     /// New dials. Their tasks begin after this batch.
     due: Vec<(DialTarget, SocketAddr)>,
+    /// The members that are up, and the nodes that have made a link since the last view.
+    up: BTreeSet<NodeId>,
 }
 
 impl Dials {
@@ -163,8 +170,21 @@ impl Dials {
         self.give_turns();
     }
 
-    /// Ends the backoff for all shards of a node that is known to be up.
-    pub(crate) fn forget_failures(&mut self, node: NodeId) {
+    /// The time limit of a dial that begins now.
+    pub(crate) fn timeout(&self, target: DialTarget) -> Duration {
+        let is_up = matches!(target, DialTarget::Peer(peer) if self.up.contains(&peer.node));
+        if is_up { DIAL_UP_WITHIN } else { DIAL_WITHIN }
+    }
+
+    /// A new view names the members that are up.
+    pub(crate) fn on_view(&mut self, up: impl Iterator<Item = NodeId>) {
+        self.up.clear();
+        up.for_each(|node| self.on_up(node));
+    }
+
+    /// A node is known to be up. That ends the backoff of all its shards.
+    pub(crate) fn on_up(&mut self, node: NodeId) {
+        self.up.insert(node);
         self.failed.retain(|target, _| !target.is_of(node) || self.running.contains_key(target));
         self.turns.retain(|(target, _)| !target.is_of(node));
     }
@@ -209,9 +229,20 @@ mod tests {
         dials.on_linked(peer(1));
         assert_eq!(started(&mut dials), [2, 3].map(peer));
 
-        dials.forget_failures(NodeId(4));
+        dials.on_up(NodeId(4));
         assert!(dials.want(peer(4), ADDRESS, LATER).is_some(), "a node that is up waits for no turn");
         dials.on_linked(peer(2));
         assert_eq!(started(&mut dials), [4, 0].map(peer));
+    }
+
+    #[test]
+    fn a_dial_waits_longer_only_while_its_node_is_up() {
+        let mut dials = Dials::default();
+        let waits_longer = |dials: &Dials| [1, 2].map(|node| dials.timeout(peer(node)) > DIAL_WITHIN);
+        dials.on_up(NodeId(1));
+        assert_eq!(waits_longer(&dials), [true, false]);
+        dials.on_view([NodeId(2)].into_iter());
+        assert_eq!(waits_longer(&dials), [false, true]);
+        assert_eq!(dials.timeout(DialTarget::Anyone(ADDRESS)), DIAL_WITHIN);
     }
 }
