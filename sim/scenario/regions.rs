@@ -18,6 +18,8 @@ pub const NAMES: [&str; 3] = ["eu", "us", "ap"];
 pub const AMPLE_MEMORY: u64 = 16 << 20;
 /// A fault of this length outlasts the 15 minutes of a tombstone, and its collection.
 const LONG_MS: u64 = 17 * 60_000;
+/// A string of this length needs four fragments.
+const LONG_VALUE_BYTES: u32 = 100_000;
 /// The length of a `Prelude`. The link then has a second to reach the disks before the faults begin.
 pub const PRELUDE_MS: u64 = 3_800;
 /// A write this long before a flush has ended, and one this long after it finds the flush on every node.
@@ -348,7 +350,7 @@ pub(crate) fn draw(seed: u64, mut config: Config) -> Plan {
     ops.extend(merges::draw(seed, count, busy_ms, &faults));
     faults.sort_by_key(|fault| fault.at_ms);
     ops.sort_by_key(|op| op.at_ms);
-    let regions = Regions {
+    let mut regions = Regions {
         meshes,
         delays_ms: [(); 3].map(|()| stream.between(15, 150)),
         bytes_per_second: stream.chance(200).then(|| stream.pick(&[30_000, 100_000, 1_000_000])),
@@ -358,9 +360,22 @@ pub(crate) fn draw(seed: u64, mut config: Config) -> Plan {
         faults,
         ops,
     };
+    if config.memory == AMPLE_MEMORY && regions.bytes_per_second.is_none_or(|rate| rate >= u64::from(LONG_VALUE_BYTES))
+    {
+        lengthen_values(&mut regions.ops);
+    }
     config.chaos_ms = regions.chaos_ms().max(busy_ms);
     let (note, faults) = (String::new(), Vec::new());
     Plan { version: PLAN_VERSION, note, seed, config, faults, ops: local_ops, regions: Some(regions) }
+}
+
+/// Makes some strings so long that they cross in fragments, and later writes pass them.
+fn lengthen_values(ops: &mut [RegionOp]) {
+    for op in ops.iter_mut().filter(|op| op.id % 16 == 5) {
+        if let Act::Put { size, .. } = &mut op.act {
+            *size = LONG_VALUE_BYTES;
+        }
+    }
 }
 
 /// Draws a prelude for three seeds of ten. In half of them the first fault of a flushed region moves to the start, so

@@ -9,6 +9,7 @@ use super::fetch::Fetch;
 use super::flushes::Gate;
 use super::importer::{Arrival, Importer, nested};
 use super::lane::Lane;
+use super::reassembly::Reassembly;
 use super::retiring::Retiring;
 use super::sender::Sender;
 use super::{Host, STANDBY, owners};
@@ -53,6 +54,7 @@ const OUTDATED_FOR: Duration = Duration::from_secs(5);
 pub(crate) struct Links {
     senders: BTreeMap<RegionId, Sender>,
     importer: Importer,
+    reassembly: Reassembly,
     fetch: Fetch,
     retiring: Retiring,
     /// The limit of all backlogs together.
@@ -66,12 +68,21 @@ impl Links {
     pub(crate) fn new(process: u64, backlog_max: u64) -> Self {
         let (importer, fetch) = (Importer::new(process), Fetch::new(process));
         let (senders, retiring, growth) = (BTreeMap::new(), Retiring::default(), VecDeque::new());
-        Self { senders, importer, fetch, retiring, backlog_max, growth, tick_at: Mono(0) }
+        Self {
+            senders,
+            importer,
+            reassembly: Reassembly::default(),
+            fetch,
+            retiring,
+            backlog_max,
+            growth,
+            tick_at: Mono(0),
+        }
     }
 
     /// The memory to account.
     pub(crate) fn bytes(&self) -> u64 {
-        self.senders.values().map(Sender::bytes).sum::<u64>() + self.importer.bytes()
+        self.senders.values().map(Sender::bytes).sum::<u64>() + self.importer.bytes() + self.reassembly.bytes()
     }
 
     /// Whether this shard still lacks the backlog of other owners.
@@ -203,6 +214,7 @@ impl Links {
             self.lanes_mut().for_each(|lane| lane.tick(now, wall, is_fetching));
             self.senders.values_mut().for_each(|sender| sender.note_lag(now, wall));
             self.importer.expire(now);
+            self.reassembly.expire(now);
             self.growth.push_front(self.backlog_bytes());
             self.growth.truncate(GROWTH_TICKS + 1);
         }
@@ -346,8 +358,18 @@ impl Links {
                     let adopted = lane.flushes(&view).adopt(host, region, beat, sender.behind(), is_pending);
                     Beat { is_filling: lane.is_filling(), ..adopted }.push_to(&mut accepted);
                 }
-                let (wall, encoding) = (host.wall(), ItemEncoding::Batch);
-                RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces: &accepted, encoding }.encode()
+                let (wall, namespaces, encoding) = (host.wall(), &accepted[..], ItemEncoding::Batch);
+                RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces, encoding, takes_fragments: true }
+                    .encode()
+            }
+            RegionFrame::Fragment { id, total, offset, bytes } => {
+                let whole = self.reassembly.add(host, link, (offset, total), bytes);
+                let mut batch = whole.as_deref().and_then(RegionFrame::decode);
+                if let Some(RegionFrame::Batch { id: answer_id, .. }) = &mut batch {
+                    *answer_id = id;
+                    return batch.into_iter().for_each(|batch| self.on_incoming(host, region, link, batch));
+                }
+                RegionFrame::Verdicts { id, wall: host.wall(), verdicts: &[], causes: &[] }.encode()
             }
             RegionFrame::Batch { id, founded, echo, namespace, items, encoding, mark } => {
                 let gate = Gate::default();
@@ -394,7 +416,10 @@ impl Links {
                     sender.send_pulled(host, (key.hash, id, round), &pulled);
                 }
             }
-            RegionFrame::Heartbeat { .. } | RegionFrame::Batch { .. } | RegionFrame::Pulled(_) => {}
+            RegionFrame::Heartbeat { .. }
+            | RegionFrame::Batch { .. }
+            | RegionFrame::Fragment { .. }
+            | RegionFrame::Pulled(_) => {}
         }
     }
 

@@ -6,7 +6,7 @@
 //! - `links`: the state of one shard, and its entry points
 //! - `lane`, `backlog`, `full_sync`, `confirmations`: one namespace on one link
 //! - `sender`, `window`, `transit`: the outgoing link
-//! - `importer`, `late_values`: the incoming links
+//! - `importer`, `reassembly`, `late_values`: the incoming links
 //! - `catch_up`: whether another region is still filling this one
 //! - `fetch`: the backlog of a new owner
 //! - `flushes`, `retiring`: the flushes that cross a link, and those that stay local
@@ -24,6 +24,7 @@ mod lane;
 mod late_values;
 mod links;
 mod owners;
+mod reassembly;
 mod retiring;
 mod sender;
 mod transit;

@@ -7,6 +7,8 @@
 //!   items of a long batch that has arrived too late move to a batch of offers instead (`late_values`).
 //! - A link is not given up while its frames move, so a long value is not sent twice.
 
+mod long_values;
+
 use super::backlog::{Step, Turn};
 use super::lane::Lane;
 use super::transit::{Question, Transit};
@@ -22,6 +24,7 @@ use crate::value::{Body, Entry, Version};
 use crate::wire::peer::KeyRef;
 use crate::wire::region::{BatchItem, Beat, Confirmation, ImportForm, ItemEncoding, Listed, RegionFrame, Verdict};
 use bytes::BytesMut;
+use long_values::LongValues;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -63,11 +66,14 @@ struct Sent {
     is_value: bool,
 }
 
+/// A batch, or one of its fragments. Only the last fragment has the items.
 #[derive(Debug)]
 struct Batch {
     namespace: NamespaceId,
     items: Vec<Sent>,
     bytes: u64,
+    /// The whole batch is long.
+    is_long: bool,
     sent_at: Mono,
     /// When it was sent, or when the link last moved bytes while it was on its way.
     moved_at: Mono,
@@ -88,6 +94,8 @@ struct Draft {
     unsupported: u64,
     is_late: bool,
     local_marks: LocalMarks,
+    /// The keys of the long values that it has left out. `None`: it takes values of any length.
+    long: Option<Vec<KeyHash>>,
 }
 
 impl Draft {
@@ -108,6 +116,7 @@ pub(super) struct Sender {
     window: Window,
     pub(super) transit: Transit,
     batches: BTreeMap<u64, Batch>,
+    long: LongValues,
     sent_items: u64,
     last_id: u64,
     /// The open heartbeat, and when it was sent.
@@ -119,6 +128,8 @@ pub(super) struct Sender {
     heard_at: Mono,
     /// The encoding that the node on this link reads. It is valid while there is an `echo`.
     encoding: ItemEncoding,
+    /// Whether that node reads fragments.
+    takes_fragments: bool,
     /// When the region last sent a heartbeat to this shard, and whether its data was refused as outdated.
     pub(super) incoming: (Mono, bool),
     /// See `Links::lags`.
@@ -137,6 +148,7 @@ impl Sender {
             window: Window::new(host.config().memory),
             transit: Transit::default(),
             batches: BTreeMap::new(),
+            long: LongValues::default(),
             sent_items: 0,
             last_id: 0,
             heartbeat: None,
@@ -145,6 +157,7 @@ impl Sender {
             echo: None,
             heard_at: host.now(),
             encoding: ItemEncoding::default(),
+            takes_fragments: false,
             incoming: (host.now(), false),
             lags_until: Mono(0),
             last_lane: NamespaceId(0),
@@ -154,7 +167,7 @@ impl Sender {
 
     /// The memory of the backlogs and of the open batches.
     pub(super) fn bytes(&self) -> u64 {
-        self.lanes.values().map(Lane::bytes).sum::<u64>() + self.sent_items * SENT_BYTES
+        self.lanes.values().map(Lane::bytes).sum::<u64>() + self.sent_items * SENT_BYTES + self.long.bytes()
     }
 
     /// The link's status, without its namespaces.
@@ -190,14 +203,19 @@ impl Sender {
         confirmations.chain(self.batch_due(room)).fold(self.heartbeat_at, Mono::min)
     }
 
+    fn may_send(&self) -> bool {
+        self.echo.is_some() && self.window.room() > 0
+    }
+
     fn batch_due(&self, room: u64) -> Option<Mono> {
         let due = |lane: &Lane| {
             let standby = lane.backlog.next_due(true).map(|due| due.max(lane.standby_from));
-            let may_send = self.echo.is_some() && self.window.room() > 0 && lane.is_accepted();
+            let may_send = self.may_send() && lane.is_accepted();
             let sending = [lane.backlog.next_due(false), standby, lane.scan_due(room)].into_iter().flatten().min();
             if lane.has_dropped() { Some(Mono(0)) } else { sending.filter(|_| may_send) }
         };
-        self.lanes.values().filter_map(due).min().map(|due| due.max(self.batch_at))
+        let long = self.long.next_due().filter(|_| self.may_send());
+        self.lanes.values().filter_map(due).chain(long).min().map(|due| due.max(self.batch_at))
     }
 
     /// Sends the heartbeat and the batches that are due.
@@ -217,11 +235,15 @@ impl Sender {
         self.batch_at = now + (self.window.round_trip() / BATCHES_IN_ROUND_TRIP).clamp(BATCH_EVERY.0, BATCH_EVERY.1);
         let later = self.lanes.keys().filter(|namespace| **namespace > self.last_lane);
         let in_turn: Vec<_> = later.chain(self.lanes.range(..=self.last_lane).map(|(id, _)| id)).copied().collect();
+        let had_room = self.may_send();
         for namespace in in_turn {
             if self.run_lane(host, namespace, room) {
                 (self.last_lane, self.batch_at) = (namespace, now + PAUSE);
                 break;
             }
+        }
+        if had_room {
+            self.send_long_values(host);
         }
     }
 
@@ -237,7 +259,8 @@ impl Sender {
             lane.scan_part(host, room);
         }
         let local_marks = lane.flushes(host.view()).local_marks();
-        let (mut draft, mut popped) = (Draft { encoding: self.encoding, local_marks, ..Draft::default() }, 0);
+        let long = self.takes_fragments.then(Vec::new);
+        let (mut draft, mut popped) = (Draft { encoding: self.encoding, local_marks, long, ..Draft::default() }, 0);
         while popped < BATCH_ITEMS && (draft.list.len() as u64) < most {
             let (backlog, takes_standby) = (&mut lane.backlog, lane.standby_from <= now);
             let next = backlog.pop(now, false).or_else(|| takes_standby.then(|| backlog.pop(now, true)).flatten());
@@ -246,6 +269,7 @@ impl Sender {
             add_item(host, lane, hash, &mut draft);
         }
         let has_more = scans || popped == BATCH_ITEMS || draft.list.len() as u64 >= most || lane.has_dropped();
+        draft.long.take().into_iter().flatten().for_each(|hash| self.long.push(namespace, hash));
         if draft.unsupported > 0 {
             *self.counted.refused_entries.entry(RefusalCause::Unsupported).or_default() += draft.unsupported;
         }
@@ -256,17 +280,34 @@ impl Sender {
     }
 
     fn send_batch(&mut self, host: &mut dyn Host, namespace: NamespaceId, echo: Wall, draft: Draft) {
-        let Draft { list, encoding, items, offers, is_late, .. } = draft;
+        let (frame, batch) = self.seal(host, namespace, echo, draft);
+        self.send_request(host, &frame, batch);
+    }
+
+    fn next_id(&mut self) -> u64 {
         self.last_id += 1;
-        let (id, founded) = (self.last_id, host.view().regions.founded());
+        self.last_id
+    }
+
+    /// Encodes a batch under the next id, and counts its items.
+    fn seal(&mut self, host: &dyn Host, namespace: NamespaceId, echo: Wall, draft: Draft) -> (BytesMut, Batch) {
+        let Draft { list, encoding, items, offers, is_late, .. } = draft;
+        let (id, founded) = (self.next_id(), host.view().regions.founded());
         let mark = Some(host.view().namespaces.mark(namespace));
-        let bytes = self.send(host, &RegionFrame::Batch { id, founded, echo, namespace, items: &list, encoding, mark });
-        self.window.on_sent(bytes);
+        let frame = RegionFrame::Batch { id, founded, echo, namespace, items: &list, encoding, mark }.encode();
         self.counted.sent_offers += offers;
         self.counted.sent_entries += items.len() as u64 - offers;
         self.sent_items += items.len() as u64;
-        let (sent_at, read_at) = (host.now(), host.wall());
-        self.batches.insert(id, Batch { namespace, items, bytes, sent_at, moved_at: sent_at, echo, read_at, is_late });
+        let (bytes, sent_at, read_at) = (frame.len() as u64, host.now(), host.wall());
+        let is_long = bytes >= LONG_BYTES;
+        (frame, Batch { namespace, items, bytes, is_long, sent_at, moved_at: sent_at, echo, read_at, is_late })
+    }
+
+    /// Sends the frame with the last id, and waits for its verdicts.
+    fn send_request(&mut self, host: &mut dyn Host, frame: &[u8], batch: Batch) {
+        self.send(host, frame);
+        self.window.on_sent(batch.bytes);
+        self.batches.insert(self.last_id, batch);
     }
 
     /// Offers the items of a late batch at once, and alone. Behind another long value the offers would be late, too.
@@ -287,7 +328,9 @@ impl Sender {
 
     /// Sends the answer to a question of a pull.
     pub(super) fn send_pulled(&mut self, host: &mut dyn Host, question: Question, pulled: &[u8]) {
-        if self.send(host, &RegionFrame::Pulled(pulled)) >= LONG_BYTES {
+        let frame = RegionFrame::Pulled(pulled).encode();
+        self.send(host, &frame);
+        if frame.len() as u64 >= LONG_BYTES {
             self.transit.on_long_answer(question, self.last_id);
         }
     }
@@ -296,21 +339,19 @@ impl Sender {
     pub(super) fn on_progress(&mut self, host: &dyn Host) {
         let now = host.now();
         self.transit.on_progress(now);
+        self.hold_back_long_value(host);
         for (_, batch) in self.batches.range_mut(self.transit.first_moving()..) {
             batch.moved_at = now;
-            let is_slow = batch.bytes >= LONG_BYTES && now.since(batch.sent_at) >= STANDBY / 2;
+            let is_slow = batch.is_long && batch.read_at + STANDBY / 2 <= host.wall();
             if let Some(lane) = self.lanes.get_mut(&batch.namespace).filter(|_| is_slow) {
                 batch.items.iter().for_each(|sent| lane.confirmations.hold_back(host, batch.namespace, sent.hash));
             }
         }
     }
 
-    /// Sends a frame, and returns its length.
-    pub(super) fn send(&mut self, host: &mut dyn Host, frame: &RegionFrame<'_>) -> u64 {
-        let frame = frame.encode();
-        host.command(&RegionCommand::Send { region: self.region, frame: &frame });
+    fn send(&mut self, host: &mut dyn Host, frame: &[u8]) {
+        host.command(&RegionCommand::Send { region: self.region, frame });
         self.counted.sent_bytes += frame.len() as u64;
-        frame.len() as u64
     }
 
     /// Gives up a silent link, and sends a heartbeat unless one is open.
@@ -328,10 +369,9 @@ impl Sender {
         if self.heartbeat.is_none() {
             let mut namespaces = BytesMut::new();
             self.lanes.values().for_each(|lane| lane.beat(host).push_to(&mut namespaces));
-            self.last_id += 1;
-            self.heartbeat = Some((self.last_id, now));
-            let founded = host.view().regions.founded();
-            self.send(host, &RegionFrame::Heartbeat { id: self.last_id, founded, namespaces: &namespaces });
+            let (id, founded) = (self.next_id(), host.view().regions.founded());
+            self.heartbeat = Some((id, now));
+            self.send(host, &RegionFrame::Heartbeat { id, founded, namespaces: &namespaces }.encode());
         }
     }
 
@@ -349,7 +389,7 @@ impl Sender {
         (self.heartbeat, self.sent_items) = (None, 0);
         self.window.on_lost();
         self.transit.on_lost();
-        for batch in std::mem::take(&mut self.batches).into_values() {
+        for batch in std::mem::take(&mut self.batches).into_values().chain(self.long.on_lost()) {
             let Some(lane) = self.lanes.get_mut(&batch.namespace) else { continue };
             for sent in batch.items {
                 let turn = Turn { is_standby: false, due: now };
@@ -362,7 +402,11 @@ impl Sender {
 
     /// Handles `RegionFrame::HeartbeatAnswer`.
     pub(super) fn on_heartbeat_answer(&mut self, host: &dyn Host, answer: RegionFrame<'_>) {
-        let RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces: list, encoding } = answer else { return };
+        let RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces: list, encoding, takes_fragments } =
+            answer
+        else {
+            return;
+        };
         let Some((_, sent_at)) = self.heartbeat.take_if(|(open, _)| *open == id) else { return };
         self.transit.on_answer(id);
         let (now, is_first) = (host.now(), self.echo.is_none());
@@ -378,7 +422,7 @@ impl Sender {
             // Behind batches the two ways take different times, so the answer only bounds the offset.
             false => self.counted.clock_offset_ms.clamp(offset_if_read(Duration::ZERO), offset_if_read(took)),
         };
-        (self.echo, self.heard_at, self.encoding) = (Some(wall), now, encoding);
+        (self.echo, self.heard_at, self.encoding, self.takes_fragments) = (Some(wall), now, encoding, takes_fragments);
         let accepted: BTreeMap<_, _> = Beat::each(list).map(|beat| (beat.namespace, beat)).collect();
         let refusal = if is_outdated { LinkState::Removed } else { LinkState::OneSided };
         let behind = self.behind();
@@ -398,9 +442,9 @@ impl Sender {
         self.sent_items -= batch.items.len() as u64;
         self.window.on_answer(batch.bytes, now.since(batch.sent_at));
         self.transit.on_answer(id);
-        let Some(lane) = self.lanes.get_mut(&batch.namespace) else { return };
+        let Some(lane) = self.lanes.get_mut(&batch.namespace).filter(|_| !batch.items.is_empty()) else { return };
         let was_late = verdicts.is_empty() && batch.echo + MESSAGE_AGE_MAX < wall;
-        if was_late && batch.bytes >= LONG_BYTES && lane.is_accepted() {
+        if was_late && batch.is_long && lane.is_accepted() {
             return self.offer_again(host, batch, wall);
         }
         let copies = host.rules(batch.namespace).map_or(0, |rules| rules.n);
@@ -481,6 +525,11 @@ fn add_item(host: &mut dyn Host, lane: &mut Lane, hash: KeyHash, draft: &mut Dra
     }
     let retry_after = match host.held(&KeyRef { namespace, hash, key }, item.step == Step::Send) {
         Held::Entry(entry) if covers(entry.version, item.version) => {
+            let is_long = item.step == Step::Send && writes.is_empty() && entry.body.len() as u64 >= LONG_BYTES;
+            if let Some(long) = draft.long.as_mut().filter(|_| is_long) {
+                long.push(hash);
+                return host.release(&KeyRef { namespace, hash, key });
+            }
             let writes = writes.iter().map(|write| write.as_entry());
             let is_last = writes.clone().next_back().is_some_and(|write| write.version == entry.version);
             writes

@@ -13,7 +13,7 @@ use crate::{
 };
 use bytes::{BufMut, BytesMut};
 
-/// A frame between regions. The dialer sends `Heartbeat`, `Batch` and `Pulled`, and the other side the rest.
+/// A frame between regions. The dialer sends `Heartbeat`, `Batch`, `Fragment` and `Pulled`, the other side the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegionFrame<'a> {
     /// The namespaces that the sender links to the receiver.
@@ -37,6 +37,8 @@ pub enum RegionFrame<'a> {
         namespaces: &'a [u8],
         /// The newest encoding of items that the answering node reads.
         encoding: ItemEncoding,
+        /// The answering node reads `Fragment`.
+        takes_fragments: bool,
     },
     /// Items of one namespace's backlog.
     Batch {
@@ -55,7 +57,18 @@ pub enum RegionFrame<'a> {
         /// The flush timestamp that the sender applies. `None`: its version does not retire flushes.
         mark: Option<Hlc>,
     },
-    /// The answer to `Batch`.
+    /// A slice of an encoded `Batch`. The last one gets the verdicts of that batch, and the others get none.
+    Fragment {
+        /// Identifies the answer.
+        id: u64,
+        /// The length of the batch's frame.
+        total: u64,
+        /// Where `bytes` begin in it.
+        offset: u64,
+        /// The slice.
+        bytes: &'a [u8],
+    },
+    /// The answer to `Batch` or `Fragment`.
     Verdicts {
         /// As in the request.
         id: u64,
@@ -87,9 +100,10 @@ impl<'a> RegionFrame<'a> {
             Self::Heartbeat { id, founded, namespaces } => {
                 start(&mut out, id, 0, 2).uint(founded.0).bytes(namespaces);
             }
-            Self::HeartbeatAnswer { id, wall, is_outdated, namespaces, encoding } => {
-                let mut encoder = start(&mut out, id, 1, 4);
+            Self::HeartbeatAnswer { id, wall, is_outdated, namespaces, encoding, takes_fragments } => {
+                let mut encoder = start(&mut out, id, 1, 5);
                 encoder.uint(wall.0).uint(is_outdated.into()).bytes(namespaces).uint(encoding as u64);
+                encoder.uint(takes_fragments.into());
             }
             Self::Batch { id, founded, echo, namespace, items, encoding, mark } => {
                 out.reserve(items.len() + 64);
@@ -99,6 +113,9 @@ impl<'a> RegionFrame<'a> {
                 if let Some(mark) = mark {
                     encoder.uint(mark.0);
                 }
+            }
+            Self::Fragment { id, total, offset, bytes } => {
+                start(&mut out, id, 8, 3).uint(total).uint(offset).bytes(bytes);
             }
             Self::Verdicts { id, wall, verdicts, causes } => {
                 start(&mut out, id, 3, 3).uint(wall.0).bytes(verdicts).bytes(causes);
@@ -135,6 +152,7 @@ impl<'a> RegionFrame<'a> {
                 } else {
                     ItemEncoding::List
                 },
+                takes_fragments: decoder.has_more() && decoder.uint()? != 0,
             },
             kind @ (2 | 7) => Self::Batch {
                 id,
@@ -154,6 +172,7 @@ impl<'a> RegionFrame<'a> {
             4 => Self::Unready,
             5 => Self::Pull(decoder.bytes()?),
             6 => Self::Pulled(decoder.bytes()?),
+            8 => Self::Fragment { id, total: decoder.uint()?, offset: decoder.uint()?, bytes: decoder.bytes()? },
             _ => return Ok(None),
         }))
     }
@@ -537,14 +556,16 @@ mod tests {
     fn a_region_that_names_no_encoding_gets_lists() {
         let mut old = BytesMut::new();
         Encoder::start(&mut old, FrameType::Region, 3, 4).uint(1).uint(9).uint(0).bytes(&[]);
-        let answer = |encoding| RegionFrame::HeartbeatAnswer {
+        let answer = |encoding, takes_fragments| RegionFrame::HeartbeatAnswer {
             id: 3,
             wall: Wall(9),
             is_outdated: false,
             namespaces: &[],
             encoding,
+            takes_fragments,
         };
-        assert_eq!(RegionFrame::decode(&old), Some(answer(ItemEncoding::List)));
-        assert_eq!(RegionFrame::decode(&answer(ItemEncoding::Batch).encode()), Some(answer(ItemEncoding::Batch)));
+        assert_eq!(RegionFrame::decode(&old), Some(answer(ItemEncoding::List, false)));
+        let new = answer(ItemEncoding::Batch, true);
+        assert_eq!(RegionFrame::decode(&new.encode()), Some(new));
     }
 }

@@ -1,4 +1,4 @@
-//! Long values cross a path that is slow or loses packets, and cross it once.
+//! Long values cross a path that is slow or loses packets, and cross it once. Short values pass them.
 
 use crate::support::{
     mesh::Mesh,
@@ -51,8 +51,9 @@ fn relay(target: SocketAddr, path: Path) -> (SocketAddr, oneshot::Sender<()>) {
     (address, stop)
 }
 
-/// Links a mesh of so many nodes to another one over `path`, and waits until a long value has crossed.
-fn send_long_value(nodes: usize, path: Path) -> ([Mesh; 2], oneshot::Sender<()>) {
+/// Links a mesh of so many nodes to another one over `path`, and waits until a long value has crossed. `meanwhile`
+/// runs after its write.
+fn send_long_value(nodes: usize, path: Path, meanwhile: impl FnOnce(&Mesh, &Mesh)) -> ([Mesh; 2], oneshot::Sender<()>) {
     let [eu, us] = regions::start([plan(nodes, 1), plan(1, 1)]);
     let (address, stop) = relay(us.nodes[0].address, path);
     regions::add(&eu, Region { seeds: vec![address.to_string()], ..regions::region("us", &us) });
@@ -65,6 +66,7 @@ fn send_long_value(nodes: usize, path: Path) -> ([Mesh; 2], oneshot::Sender<()>)
 
     let value = "x".repeat(VALUE_BYTES);
     expect(&mut in_eu, &format!("SET long {value}"), "+OK");
+    meanwhile(&eu, &us);
     wait_for(2 * LIMIT, "the long value", || if in_us.ask("GET long") == value { Ok(()) } else { Err("none".into()) });
     crosses(&mut in_eu, &mut in_us, "greeting", "second");
     ([eu, us], stop)
@@ -72,16 +74,26 @@ fn send_long_value(nodes: usize, path: Path) -> ([Mesh; 2], oneshot::Sender<()>)
 
 #[test]
 fn the_status_shows_the_loss_of_a_path() {
-    let ([eu, _us], _relay) = send_long_value(1, Path { bytes_per_second: 10_000_000, loses_every: 50 });
+    let ([eu, _us], _relay) = send_long_value(1, Path { bytes_per_second: 10_000_000, loses_every: 50 }, |_, _| {});
     wait_for_status(&eu.nodes[0], "us", |link| link.packet_loss_ppm >= 5_000);
     until_printed(&eu, "region status", &["% loss"]);
+}
+
+#[test]
+fn a_short_value_passes_a_long_one() {
+    send_long_value(1, Path { bytes_per_second: 100_000, loses_every: u64::MAX }, |eu, us| {
+        let sent = || status(&eu.nodes[0], "us").unwrap().sent_bytes;
+        wait_for(LIMIT, "the long value to leave", || if sent() > 64 << 10 { Ok(()) } else { Err("it waits".into()) });
+        crosses(&mut redis(eu, 0), &mut redis(us, 0), "short", "value");
+        expect(&mut redis(us, 0), "EXISTS long", ":0");
+    });
 }
 
 /// The value needs more than 40 s: longer than any timeout of a link, and than a batch may be old.
 #[test]
 #[ignore = "slow: bash .ci/run slow-tests"]
 fn a_value_crosses_a_slow_path_once() {
-    let ([eu, _us], _relay) = send_long_value(3, Path { bytes_per_second: 24_000, loses_every: u64::MAX });
+    let ([eu, _us], _relay) = send_long_value(3, Path { bytes_per_second: 24_000, loses_every: u64::MAX }, |_, _| {});
     regions::wait_in_sync(&eu, "us");
     let sent: u64 = eu.nodes.iter().map(|node| status(node, "us").unwrap().sent_bytes).sum();
     assert!(sent < 3 * VALUE_BYTES as u64 / 2, "{sent} bytes were sent");
