@@ -181,6 +181,7 @@ fn wait_for_pull(cx: &mut Context, sent: &SentEntry<'_>) -> Replicated {
     match kind {
         ReplicationKind::Import { form: ImportForm::PullingEntry, .. } => cx.pulls.route(key, from),
         ReplicationKind::Import { .. } => {}
+        ReplicationKind::Hint => cx.pulls.suggest_hint_holder(key, from),
         _ => {
             let is_behind = |slot| cx.replica.is_behind(slot, key, entry);
             cx.pulls.suggest(key, from.node, is_write && cx.replica.slot(key.namespace).is_some_and(is_behind));

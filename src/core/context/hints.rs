@@ -5,11 +5,11 @@ use crate::config::ShardConfig;
 use crate::hints::{HintRefused, HintStore};
 use crate::id::{NamespaceId, NodeId};
 use crate::limits;
-use crate::storage::CollectionWatermark;
+use crate::storage::{CollectionWatermark, NamespaceSlot};
 use crate::value::join::{merged, newer_first};
 use crate::value::large::{Plan, has_deltas};
 use crate::value::{Entry, Hlc, Joined, Kind, OwnedEntry, Version, join};
-use crate::wire::peer::KeyRef;
+use crate::wire::peer::{KeyRef, ReplicaState};
 use std::time::Duration;
 
 /// Hints may take the memory limit divided by this.
@@ -49,6 +49,14 @@ impl Context {
             && self.hints.store(wall, target, key.namespace, key.hash, key.key, entry).is_ok();
         self.stats.hints_stored += u64::from(kept);
         kept
+    }
+
+    /// Keeps the elements for the hints of a large collection, if a transition may take the local copy away.
+    pub(crate) fn keep_hinted_elements(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>) {
+        let may_leave = self.view.other_layout.is_some() || self.state_for(key) == ReplicaState::Fallback;
+        if may_leave && let Some((header, elements)) = self.replica.held(slot, key).zip(self.replica.large(slot, key)) {
+            self.snapshots.hinted.keep(key, OwnedEntry::from(&header), elements.clone());
+        }
     }
 
     /// This shard's hint horizon. From now on it keeps no hint from a late message below it.

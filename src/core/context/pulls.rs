@@ -56,6 +56,8 @@ pub(crate) struct Pull {
     pub(crate) source: Option<NodeId>,
     /// The shard that passes the questions on to another region. Its node is then the `source`.
     pub(crate) importer: Option<PeerShard>,
+    /// The shard that has sent a hint. Its node may have left the layouts, and then no view names its shards.
+    pub(crate) hint_holder: Option<PeerShard>,
     pub(crate) failed: Vec<NodeId>,
     /// A node that has all mutations of the local copy. It decides on the key until the pull ends.
     pub(crate) ahead: Option<NodeId>,
@@ -151,6 +153,15 @@ impl Pulls {
         }
     }
 
+    /// As `suggest`, for the sender of a hint.
+    pub(crate) fn suggest_hint_holder(&mut self, key: &KeyRef<'_>, holder: PeerShard) {
+        self.suggest(key, holder.node, false);
+        let pull = self.running.get_mut(&(key.hash, key.namespace));
+        if let Some(pull) = pull.filter(|pull| pull.source == Some(holder.node)) {
+            pull.hint_holder = Some(holder);
+        }
+    }
+
     /// Makes a pull that has not begun ask another region first, through this shard.
     pub(crate) fn route(&mut self, key: &KeyRef<'_>, importer: PeerShard) {
         let pull = self.running.get_mut(&(key.hash, key.namespace));
@@ -187,6 +198,7 @@ impl Context {
             tombstone: self.replica.watermarks(slot, key.hash.partition(self.config.partitions)).tombstone,
             source: None,
             importer: None,
+            hint_holder: None,
             failed: Vec::new(),
             ahead: None,
             stage: join.map_or(Stage::Start, |join| Stage::Joining { join, snapshot_at: None, is_asked: false }),

@@ -580,6 +580,9 @@ impl Write {
                 cx.mark_urgent(key.hash);
             }
         }
+        if entry.is_large() {
+            cx.keep_hinted_elements(self.task.subject.slot, &key);
+        }
     }
 }
 
@@ -623,7 +626,7 @@ pub(super) fn own_answer(durability: Durability, state: ReplicaState, after: &mu
 /// may need replacing.
 fn needs_hints(votes: &WriteQuorum, has_hints: bool) -> bool {
     let owners = &votes.targets.answers()[..votes.targets.owners()];
-    votes.applied() > 0
+    votes.may_be_stored()
         && owners.iter().any(|answer| match answer {
             WriteResponse::Unasked | WriteResponse::Lost => true,
             WriteResponse::Full => has_hints,

@@ -304,7 +304,13 @@ impl WriteQuorum {
     /// Whether any member may hold or have served the write. That includes an earlier version of it, and members that
     /// have left the layouts.
     pub(crate) fn may_be_held(&self) -> bool {
-        self.applied() > 0 || self.gone || self.restamps_left < crate::limits::RESTAMPS_MAX
+        self.may_be_stored() || self.restamps_left < crate::limits::RESTAMPS_MAX
+    }
+
+    /// As `may_be_held`, without the earlier versions of the write.
+    #[inline]
+    pub(crate) fn may_be_stored(&self) -> bool {
+        self.applied() > 0 || self.gone
     }
 
     /// Maps all members to their indexes in a new ring. A member that left loses its vote, but may still hold the

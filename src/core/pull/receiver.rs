@@ -199,10 +199,11 @@ impl Puller {
 
 /// Sends a question to the source.
 fn ask(cx: &mut Context, place: PullKey, pull: &Pull, question: &[u8], out: &mut dyn ShardOutbox) {
-    let partition = place.0.partition(cx.config.partitions);
-    let member = cx.view.members.iter().find(|member| Some(member.node) == pull.source);
-    let owner = member.map(|member| PeerShard { node: member.node, shard: partition.0 % member.shards.max(1) });
-    let Some(to) = pull.importer.or(owner).filter(|_| pull.id != 0 && pull.source.is_some()) else { return };
+    let Some(to) =
+        pull.importer.or_else(|| source_shard(cx, place, pull)).filter(|_| pull.id != 0 && pull.source.is_some())
+    else {
+        return;
+    };
     let header = cx.header(cx.now.mono + WRITE_TIMEOUT);
     let message = PeerMessage::Pull { id: pull.id, header, key: pull.key_ref(place), round: pull.round, question };
     match pull.importer {
@@ -211,12 +212,20 @@ fn ask(cx: &mut Context, place: PullKey, pull: &Pull, question: &[u8], out: &mut
     }
 }
 
+/// The shard of the source in this region; `None` if it is unknown.
+fn source_shard(cx: &Context, (hash, _): PullKey, pull: &Pull) -> Option<PeerShard> {
+    let partition = hash.partition(cx.config.partitions);
+    let member = cx.view.members.iter().find(|member| Some(member.node) == pull.source);
+    let shard = member.map(|member| PeerShard { node: member.node, shard: partition.0 % member.shards.max(1) });
+    shard.or(pull.hint_holder.filter(|holder| Some(holder.node) == pull.source))
+}
+
 /// The suggested source, or else an owner that is up and has not failed.
 fn next_source(cx: &Context, (hash, namespace): PullKey, pull: &Pull) -> Option<NodeId> {
     let view = &*cx.view;
     let (owners, other_layout) = view.owners(hash.partition(cx.config.partitions), cx.replica.copies(namespace));
     let owners = owners.iter().chain(other_layout).filter(|owner| is_up(view, **owner));
-    let suggested = pull.source.filter(|node| view.members.iter().any(|member| member.node == *node));
+    let suggested = source_shard(cx, (hash, namespace), pull).map(|shard| shard.node);
     let mut sources = suggested.into_iter().chain(owners.map(|owner| view.members[usize::from(*owner)].node));
     sources.find(|node| *node != view.me && !pull.failed.contains(node))
 }

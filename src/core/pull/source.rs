@@ -31,8 +31,12 @@ pub(crate) fn on_pull(
     let (mut entry, mut answer) = (None, Vec::new());
     let snapshot = match admitted {
         Ok(NamespaceRules { slot, .. }) if round == 0 => {
-            entry = cx.replica.held(slot, key).map(|held| OwnedEntry::from(&held));
-            let large = cx.replica.large(slot, key).cloned().zip(entry.as_ref());
+            let elements;
+            (entry, elements) = match cx.replica.held(slot, key) {
+                Some(held) => (Some(OwnedEntry::from(&held)), cx.replica.large(slot, key)),
+                None => cx.snapshots.hinted.get(key).map(|(header, elements)| (header.clone(), elements)).unzip(),
+            };
+            let large = elements.cloned().zip(entry.as_ref());
             large.map(|(large, entry)| Snapshot { large, version: entry.version, state: 0, changes: 0, until })
         }
         Ok(_) => kept,

@@ -422,9 +422,9 @@ impl Replica {
         self.leaving.add(now, trees);
     }
 
-    /// Drops the next queued trees, if they are due.
-    pub(crate) fn remove_next(&mut self, now: Mono) {
-        if let Some(trees) = self.leaving.due(now) {
+    /// Drops the next queued trees, if they are due. See `PendingCleanup::due`.
+    pub(crate) fn remove_next(&mut self, now: Mono, has_request_since: impl FnOnce(Mono) -> bool) {
+        if let Some(trees) = self.leaving.due(now, has_request_since) {
             self.table.remove_trees(trees, true);
         }
     }

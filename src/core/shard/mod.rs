@@ -464,7 +464,7 @@ impl Shard {
         if is_due(self.regions.next_due(&self.cx.view)) {
             self.with_links(out, Links::run);
         }
-        self.cx.replica.remove_next(now.mono);
+        self.cx.replica.remove_next(now.mono, |since| self.coordinator.has_request_since(since));
         if now.mono >= self.slice_at {
             self.regions.mark_lagging(&mut self.cx.replica, now.mono);
             let more = self.cx.replica.expire(now, SLICE_RECORDS);
@@ -484,6 +484,7 @@ impl Shard {
     fn maintain(&mut self, out: &mut dyn ShardOutbox) {
         let (now, cx) = (self.cx.now, &mut self.cx);
         cx.snapshots.expire(now.mono);
+        cx.snapshots.hinted.retain_for(&cx.hints);
         cx.windows.expire(now.mono);
         cx.extensions.expire(cx.wall());
         self.part_sender.expire(now.mono);

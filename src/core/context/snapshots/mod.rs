@@ -1,6 +1,8 @@
 //! Snapshots of large collections that a shard keeps for others: for a replica that pulls, and for the draft or the
-//! long effect of a transaction. A snapshot shares its pages with the live B-tree, and ends with a short lease.
+//! long effect of a transaction. A snapshot shares its pages with the live B-tree, and ends with a short lease. One
+//! that backs a hint ends with that hint.
 
+mod hinted;
 mod readers;
 
 pub(crate) use readers::Turn;
@@ -9,6 +11,7 @@ use crate::id::{ActorId, KeyHash, NodeId, TransactionId};
 use crate::time::Mono;
 use crate::value::Version;
 use crate::value::large::{Large, Staged};
+use hinted::Hinted;
 use readers::Readers;
 use std::collections::BTreeMap;
 
@@ -59,6 +62,7 @@ pub(crate) struct Snapshots {
     pub(crate) effects: BTreeMap<(KeyHash, TransactionId), StagedEffect>,
     /// They have their own limit, because their long leases would displace all others.
     pub(crate) readers: Readers,
+    pub(crate) hinted: Hinted,
 }
 
 impl Snapshots {
@@ -87,6 +91,6 @@ impl Snapshots {
 
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {
-        (self.kept.len() + self.effects.len() + self.readers.len()) as u64 * SNAPSHOT_BYTES
+        (self.kept.len() + self.effects.len() + self.readers.len() + self.hinted.len()) as u64 * SNAPSHOT_BYTES
     }
 }

@@ -150,6 +150,57 @@ fn new_owners_receive_the_elements() {
 }
 
 #[test]
+fn a_write_that_the_new_owners_missed_outlives_the_old_layout() {
+    for wait in [Duration::ZERO, Duration::from_secs(1)] {
+        let mut rig = rig_with(RigConfig { nodes: 6, ..RigConfig::default() }, Namespace::new(SPACE));
+        rig.relayout(&[A, B, C]);
+        fill(&mut rig, A, 0..10_000);
+        rig.begin_transition(&[3, 4, 5]);
+        rig.begin_moving();
+        rig.wait_until_moved();
+        [A, B, C].into_iter().for_each(|old| (3..6).for_each(|new| rig.cut(old, new)));
+        fill(&mut rig, A, 10_000..10_500);
+        assert_eq!(rig.call(A, &Call::put("plain", "v").within(SPACE)).status, Status::Ok);
+        rig.run_for(wait);
+        rig.flip();
+        rig.retire();
+        rig.run_for(Duration::from_secs(2));
+        assert_eq!([A, B, C].map(|node| rig.stats(node).entries), [0; 3]);
+        let memory = |rig: &Rig| [A, B, C].map(|node| rig.stats(node).memory_bytes).iter().sum::<u64>();
+        let kept = memory(&rig);
+        rig.heal();
+        rig.run_for(REPAIRED);
+        assert!(scan(&mut rig, 4, 3) == names(0..10_500), "retired after {wait:?}");
+        assert_eq!(rig.call(4, &Call::get("plain").within(SPACE)).status, Status::Ok, "retired after {wait:?}");
+        assert!(memory(&rig) + (100 << 10) < kept, "the elements go with the hints");
+    }
+}
+
+#[test]
+fn a_collection_that_did_not_fit_at_one_start_is_whole_at_the_next() {
+    let (memory, n) = (4 << 20, 1);
+    let space = Namespace { n, r: n, w: n, ack: Ack::Log, eviction: Eviction::None, ..Namespace::new(SPACE) };
+    let mut rig = rig_with(RigConfig { nodes: 1, n, memory, disks: 1, ..RigConfig::default() }, space);
+    let keys = || (0..5).map(|number| format!("set-{number}"));
+    for key in keys() {
+        answered(&rig.call(A, &adding(&key, 0..1_000)));
+    }
+    for key in 0..2_000_u32 {
+        assert_eq!(rig.call(A, &Call::put(key.to_be_bytes(), [7; 1_000]).within(SPACE)).status, Status::Ok);
+    }
+    let mut found_with = |memory| {
+        rig.set_memory(memory);
+        rig.kill(A);
+        rig.restart_from_disk(A);
+        rig.run_for(Duration::from_secs(30));
+        let reads = keys().map(|key| rig.call(A, &Call::get(key).within(SPACE)));
+        reads.filter(|read| read.status == Status::Ok && members(read) == names(0..1_000)).count()
+    };
+    assert!(found_with(memory / 4) < 5);
+    assert_eq!(found_with(memory), 5);
+}
+
+#[test]
 fn acknowledged_edits_outlive_the_loss_of_all_processes() {
     let config = RigConfig { disks: 3, ..RigConfig::default() };
     let mut rig = rig_with(config, Namespace { ack: Ack::Fsync, ..Namespace::new(SPACE) });
