@@ -363,7 +363,9 @@ impl Links {
                     .encode()
             }
             RegionFrame::Fragment { id, total, offset, bytes } => {
-                let whole = self.reassembly.add(host, link, (offset, total), bytes);
+                let Ok(whole) = self.reassembly.add(host, link, (offset, total), bytes) else {
+                    return host.command(&RegionCommand::Answer { link, frame: &RegionFrame::Dropped { id }.encode() });
+                };
                 let mut batch = whole.as_deref().and_then(RegionFrame::decode);
                 if let Some(RegionFrame::Batch { id: answer_id, .. }) = &mut batch {
                     *answer_id = id;
@@ -390,6 +392,7 @@ impl Links {
             RegionFrame::Pulled(frame) => return self.importer.on_pulled(host, region, frame),
             RegionFrame::HeartbeatAnswer { .. }
             | RegionFrame::Verdicts { .. }
+            | RegionFrame::Dropped { .. }
             | RegionFrame::Unready
             | RegionFrame::Pull(_) => return,
         };
@@ -403,6 +406,7 @@ impl Links {
             RegionFrame::Verdicts { id, wall, verdicts, causes } => {
                 sender.on_verdicts(host, id, wall, verdicts, causes)
             }
+            RegionFrame::Dropped { id } => sender.on_dropped(host, id),
             RegionFrame::Unready => sender.redial(host),
             RegionFrame::Pull(frame) => {
                 let Some(pull @ PeerMessage::Pull { key, id, round, question, .. }) = nested(frame) else { return };

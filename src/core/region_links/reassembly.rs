@@ -1,7 +1,7 @@
 //! Puts the fragments of a long batch together again (region_links/README.md, "Long values").
 //!
-//! A link carries the fragments of one batch at a time, in order. A batch that finds no memory is dropped, and its
-//! sender repeats its item.
+//! A link carries the fragments of one batch at a time, in order. A batch that finds no memory is dropped. Its
+//! sender then sends it whole, which needs no memory of the shard.
 
 use super::Host;
 use crate::limits::VALUE_BYTES_MAX;
@@ -23,6 +23,9 @@ struct Unfinished {
     until: Mono,
 }
 
+/// The batch of a fragment is not kept.
+pub(super) struct Dropped;
+
 /// The unfinished batches, by incoming link.
 #[derive(Debug, Default)]
 pub(super) struct Reassembly(BTreeMap<u64, Unfinished>);
@@ -39,20 +42,22 @@ impl Reassembly {
         link: u64,
         (offset, total): (u64, u64),
         bytes: &[u8],
-    ) -> Option<Vec<u8>> {
+    ) -> Result<Option<Vec<u8>>, Dropped> {
         let earlier = self.0.remove(&link).filter(|batch| (batch.frame.len() as u64, batch.total) == (offset, total));
         let mut frame = match earlier {
             Some(batch) => batch.frame,
-            None if offset == 0 && self.reserve(host, total) => Vec::with_capacity(usize::try_from(total).ok()?),
-            None => return None,
+            None if offset == 0 && self.reserve(host, total) => {
+                Vec::with_capacity(usize::try_from(total).or(Err(Dropped))?)
+            }
+            None => return Err(Dropped),
         };
-        let left = (total - offset).checked_sub(bytes.len() as u64)?;
+        let left = (total - offset).checked_sub(bytes.len() as u64).ok_or(Dropped)?;
         frame.extend_from_slice(bytes);
         if left == 0 {
-            return Some(frame);
+            return Ok(Some(frame));
         }
         self.0.insert(link, Unfinished { frame, total, until: host.now() + SILENCE_MAX });
-        None
+        Ok(None)
     }
 
     fn reserve(&self, host: &mut dyn Host, total: u64) -> bool {

@@ -235,16 +235,14 @@ impl Sender {
         self.batch_at = now + (self.window.round_trip() / BATCHES_IN_ROUND_TRIP).clamp(BATCH_EVERY.0, BATCH_EVERY.1);
         let later = self.lanes.keys().filter(|namespace| **namespace > self.last_lane);
         let in_turn: Vec<_> = later.chain(self.lanes.range(..=self.last_lane).map(|(id, _)| id)).copied().collect();
-        let had_room = self.may_send();
+        let sent_before = self.counted.sent_bytes;
         for namespace in in_turn {
             if self.run_lane(host, namespace, room) {
                 (self.last_lane, self.batch_at) = (namespace, now + PAUSE);
                 break;
             }
         }
-        if had_room {
-            self.send_long_values(host);
-        }
+        self.send_long_values(host, self.counted.sent_bytes - sent_before);
     }
 
     /// Sends one batch of a lane. Returns whether the lane has more to do at once.
@@ -266,7 +264,10 @@ impl Sender {
             let next = backlog.pop(now, false).or_else(|| takes_standby.then(|| backlog.pop(now, true)).flatten());
             let Some(hash) = next else { break };
             popped += 1;
-            add_item(host, lane, hash, &mut draft);
+            // The verdict of the long batch will settle such an item.
+            if !lane.backlog.get(hash).is_some_and(|item| self.long.is_sending(namespace, hash, item.version)) {
+                add_item(host, lane, hash, &mut draft);
+            }
         }
         let has_more = scans || popped == BATCH_ITEMS || draft.list.len() as u64 >= most || lane.has_dropped();
         draft.long.take().into_iter().flatten().for_each(|hash| self.long.push(namespace, hash));

@@ -79,6 +79,11 @@ pub enum RegionFrame<'a> {
         /// The code of a `RefusalCause` for each item. Zero and missing ones mean none.
         causes: &'a [u8],
     },
+    /// The answer to a `Fragment` whose batch the receiver has no memory for.
+    Dropped {
+        /// As in the request.
+        id: u64,
+    },
     /// The receiver's node cannot import now, so the sender must ask another one.
     Unready,
     /// A nested `PeerMessage::Pull`, for a large collection that the dialer has sent.
@@ -119,6 +124,9 @@ impl<'a> RegionFrame<'a> {
             }
             Self::Verdicts { id, wall, verdicts, causes } => {
                 start(&mut out, id, 3, 3).uint(wall.0).bytes(verdicts).bytes(causes);
+            }
+            Self::Dropped { id } => {
+                start(&mut out, id, 9, 0);
             }
             Self::Unready => {
                 start(&mut out, 0, 4, 0);
@@ -173,6 +181,7 @@ impl<'a> RegionFrame<'a> {
             5 => Self::Pull(decoder.bytes()?),
             6 => Self::Pulled(decoder.bytes()?),
             8 => Self::Fragment { id, total: decoder.uint()?, offset: decoder.uint()?, bytes: decoder.bytes()? },
+            9 => Self::Dropped { id },
             _ => return Ok(None),
         }))
     }

@@ -9,15 +9,20 @@ use crate::id::{KeyHash, NamespaceId};
 use crate::region_links::backlog::Turn;
 use crate::region_links::{Held, Host, LONG_BYTES, STANDBY};
 use crate::time::Mono;
+use crate::value::Version;
+use crate::value::join::covers;
 use crate::wire::peer::KeyRef;
 use crate::wire::region::RegionFrame;
 use bytes::BytesMut;
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 /// The smallest window has room for one fragment.
 const FRAGMENT_BYTES: usize = 32 << 10;
 /// One turn of the shard takes this many steps.
 const STEPS_MAX: usize = 32;
+/// After the region has dropped a fragment, batches are sent whole for this long.
+const WHOLE_FOR: Duration = Duration::from_secs(60);
 /// The memory of a waiting item.
 const WAITING_BYTES: u64 = 64;
 
@@ -27,6 +32,14 @@ struct Outgoing {
     batch: Batch,
     frame: BytesMut,
     offset: usize,
+    /// Its fragments have higher ids.
+    id: u64,
+}
+
+impl Batch {
+    fn carries(&self, namespace: NamespaceId, hash: KeyHash, version: Version) -> bool {
+        self.namespace == namespace && self.items.iter().any(|sent| sent.hash == hash && covers(sent.version, version))
+    }
 }
 
 /// The long values of one link.
@@ -38,6 +51,7 @@ pub(super) struct LongValues {
     outgoing: Option<Outgoing>,
     /// The first item waits until then for its cold value.
     loading_until: Mono,
+    whole_until: Mono,
 }
 
 impl LongValues {
@@ -45,6 +59,11 @@ impl LongValues {
         if self.listed.insert((namespace, hash)) {
             self.waiting.push_back((namespace, hash));
         }
+    }
+
+    /// Whether the fragments of this version are being sent. An offer would pass them, and the region would want it.
+    pub(super) fn is_sending(&self, namespace: NamespaceId, hash: KeyHash, version: Version) -> bool {
+        self.outgoing.as_ref().is_some_and(|outgoing| outgoing.batch.carries(namespace, hash, version))
     }
 
     fn remove_first(&mut self) {
@@ -72,11 +91,12 @@ impl LongValues {
 }
 
 impl Sender {
-    /// Fills the window with fragments. The first one needs no room, so that short values cannot starve the long ones.
-    pub(super) fn send_long_values(&mut self, host: &mut dyn Host) {
-        for step in 0..STEPS_MAX {
+    /// Fills the window with fragments. `share` bytes need no room, so that short values cannot starve the long ones.
+    pub(super) fn send_long_values(&mut self, host: &mut dyn Host, share: u64) {
+        let share_ends = self.counted.sent_bytes + share;
+        for _ in 0..STEPS_MAX {
             let is_due = self.long.next_due().is_some_and(|due| due <= host.now());
-            if !is_due || step > 0 && self.window.room() == 0 {
+            if !is_due || self.window.room() == 0 && self.counted.sent_bytes >= share_ends {
                 return;
             }
             if self.long.outgoing.is_none() {
@@ -91,7 +111,8 @@ impl Sender {
     fn begin_long_value(&mut self, host: &mut dyn Host) {
         let (Some(&(namespace, hash)), Some(echo)) = (self.long.waiting.front(), self.echo) else { return };
         let Some(lane) = self.lanes.get_mut(&namespace) else { return self.long.remove_first() };
-        let Some(item) = lane.backlog.get(hash).filter(|item| item.is_in_batch()) else {
+        let is_open = |version| self.batches.values().any(|it| it.is_long && it.carries(namespace, hash, version));
+        let Some(item) = lane.backlog.get(hash).filter(|item| item.is_in_batch() && !is_open(item.version)) else {
             return self.long.remove_first();
         };
         if !lane.is_accepted() {
@@ -110,8 +131,9 @@ impl Sender {
             return;
         }
         let (frame, batch) = self.seal(host, namespace, echo, draft);
-        if self.takes_fragments && batch.bytes >= LONG_BYTES && host.make_room(batch.bytes) {
-            self.long.outgoing = Some(Outgoing { batch, frame, offset: 0 });
+        let may_cut = self.takes_fragments && self.long.whole_until <= host.now();
+        if may_cut && batch.bytes >= LONG_BYTES && host.make_room(batch.bytes) {
+            self.long.outgoing = Some(Outgoing { batch, frame, offset: 0, id: self.last_id });
         } else {
             self.send_request(host, &frame, batch);
         }
@@ -119,7 +141,7 @@ impl Sender {
 
     fn send_fragment(&mut self, host: &mut dyn Host) {
         self.hold_back_long_value(host);
-        let Some(Outgoing { batch, frame, offset }) = self.long.outgoing.take() else { return };
+        let Some(Outgoing { batch, frame, offset, id: batch_id }) = self.long.outgoing.take() else { return };
         let end = frame.len().min(offset + FRAGMENT_BYTES);
         let (id, total, bytes) = (self.next_id(), frame.len() as u64, &frame[offset..end]);
         let fragment = RegionFrame::Fragment { id, total, offset: offset as u64, bytes }.encode();
@@ -128,7 +150,21 @@ impl Sender {
             return self.send_request(host, &fragment, Batch { bytes, sent_at, moved_at: sent_at, ..batch });
         }
         self.send_request(host, &fragment, Batch { items: Vec::new(), bytes, sent_at, moved_at: sent_at, ..batch });
-        self.long.outgoing = Some(Outgoing { batch, frame, offset: end });
+        self.long.outgoing = Some(Outgoing { batch, frame, offset: end, id: batch_id });
+    }
+
+    /// Handles `RegionFrame::Dropped`: the items of the fragment's batch return to their queue.
+    pub(in crate::region_links) fn on_dropped(&mut self, host: &dyn Host, id: u64) {
+        let (now, Some(fragment)) = (host.now(), self.batches.remove(&id)) else { return };
+        self.window.on_answer(fragment.bytes, now.since(fragment.sent_at));
+        self.transit.on_answer(id);
+        (self.heard_at, self.long.whole_until) = (now, now + WHOLE_FOR);
+        let batch = self.long.outgoing.take_if(|it| it.id < id).map_or(fragment, |it| it.batch);
+        self.sent_items -= batch.items.len() as u64;
+        if let Some(lane) = self.lanes.get_mut(&batch.namespace) {
+            let turn = Turn { is_standby: false, due: now };
+            batch.items.iter().for_each(|sent| lane.backlog.schedule(sent.hash, turn, |_| {}));
+        }
     }
 
     /// Tells the other owners of a slow value to keep waiting.
