@@ -85,8 +85,18 @@ impl Context {
             self.snapshots.readers.drop_taken_below(least);
         }
         if self.replica.is_over_limit() && !self.replica.free(0) {
+            self.drop_snapshots();
+        }
+    }
+
+    /// The snapshots behind hints go last, because they may be the only copies of a write.
+    #[cold]
+    fn drop_snapshots(&mut self) {
+        self.snapshots.drop_leased();
+        self.drop_pulls();
+        self.reserve();
+        if !self.replica.free(0) {
             self.snapshots = Snapshots::default();
-            self.drop_pulls();
             self.reserve();
             self.replica.free(0);
         }

@@ -55,7 +55,7 @@ pub(crate) use read::ReadVote;
 pub(crate) use write::WriteVote;
 
 use crate::context::Context;
-use crate::id::{KeyHash, NodeId};
+use crate::id::{KeyHash, NodeId, PartitionId};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::ring::hot_keys::HotKeys;
@@ -69,6 +69,7 @@ use primary::PrimaryState;
 use read_quorum::ReadResponse;
 use read_repair::RepairBudget;
 use reply::answer_failure;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use timeouts::{Timer, TimerKind};
 use transactions::batch_log::BatchLog;
@@ -148,6 +149,11 @@ impl Coordinator {
     /// Whether this node still coordinates a request that began at or before `since`.
     pub(crate) fn has_request_since(&self, since: Mono) -> bool {
         self.requests.coordinated().any(|(_, started)| started <= since)
+    }
+
+    /// The partitions of the reads and writes that this node coordinates.
+    pub(crate) fn busy_partitions(&self) -> BTreeSet<PartitionId> {
+        self.requests.coordinated().map(|(task, _)| task.subject.partition).collect()
     }
 
     /// Whether this node keeps a batch log that it got at or before `since`.

@@ -79,10 +79,11 @@ impl Shard {
         self.with_links(out, |links, host| links.on_view(host, &old));
         self.regions.mark_linked(&mut self.cx.replica);
         self.on_members(&old, view, out);
+        let busy = self.coordinator.busy_partitions();
         let refuse = |cx: &mut Context, parked, out: &mut dyn ShardOutbox| {
             send_vote(&mut self.coordinator, cx, parked, false, out)
         };
-        transfer::on_layouts(&mut self.cx, refuse, out);
+        transfer::on_layouts(&mut self.cx, &busy, refuse, out);
         self.advance_transfers(None, out);
     }
 

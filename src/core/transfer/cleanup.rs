@@ -17,6 +17,7 @@ use crate::outbox::ShardOutbox;
 use crate::storage::LowTrees;
 use crate::value::Hlc;
 use crate::view::View;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Empties the partitions that `view` assigns here again, before any request uses its layouts.
@@ -25,9 +26,11 @@ pub(crate) fn empty_assigned(cx: &mut Context, view: &View) {
 }
 
 /// Applies the layouts of a new view, and drops data that is no longer assigned here: at once where it must be empty
-/// now, the rest step by step. `refuse` gets the votes for that data which still wait for the disk.
+/// now, the rest step by step. `refuse` gets the votes for that data which still wait for the disk. The
+/// `busy` partitions have requests in flight, which need the data even if memory is short.
 pub(crate) fn on_layouts(
     cx: &mut Context,
+    busy: &BTreeSet<PartitionId>,
     mut refuse: impl FnMut(&mut Context, PendingAck, &mut dyn ShardOutbox),
     out: &mut dyn ShardOutbox,
 ) {
@@ -57,7 +60,7 @@ pub(crate) fn on_layouts(
             void_trees(cx, trees, out);
         }
         let assigned = !was_reset && assigns(&view, trees);
-        if was_reset || assigned || cx.is_tight() {
+        if was_reset || assigned || cx.is_tight() && !busy.contains(&trees.0) {
             // The new data of assigned partitions replaces the void records on the disk, so no key needs a removal.
             cx.replica.remove_trees(trees, !assigned);
             cx.readiness.note_emptied(trees);

@@ -1,6 +1,6 @@
 //! Snapshots of large collections that a shard keeps for others: for a replica that pulls, and for the draft or the
 //! long effect of a transaction. A snapshot shares its pages with the live B-tree, and ends with a short lease. One
-//! that backs a hint ends with that hint.
+//! that backs a hint has no lease.
 
 mod hinted;
 mod readers;
@@ -80,6 +80,11 @@ impl Snapshots {
 
     pub(crate) fn take(&mut self, hash: KeyHash, holder: Holder) -> Option<Snapshot> {
         self.kept.remove(&(hash, holder))
+    }
+
+    /// Drops all but those that back hints.
+    pub(crate) fn drop_leased(&mut self) {
+        *self = Self { hinted: std::mem::take(&mut self.hinted), ..Self::default() };
     }
 
     /// Drops the expired snapshots.
