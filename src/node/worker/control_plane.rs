@@ -426,6 +426,8 @@ impl Worker {
                     None => self.out.send_to_peer(to, Some(address), |buffer| buffer.extend_from_slice(&frame)),
                 }
             }
+            // Members seem down on a busy machine, and a second handshake would make it busier.
+            Effect::Dial(address) if self.out.links.has_node_at(address) => {}
             Effect::Dial(address) => {
                 self.out.dial(DialTarget::Anyone(address), None);
             }

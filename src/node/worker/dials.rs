@@ -1,26 +1,22 @@
 //! Paces the dials of a shard, and keeps the messages that wait for a link.
 //!
-//! The first dial of a target begins at once. After a failure the target has a backoff, and then waits for its turn.
 //! Without turns, nodes that start together with little processor time run all handshakes at once. Each then takes
-//! longer than its timeout, and so does each repeat. For the same reason a dial waits longer for a node that is up:
-//! its silence means that it is busy, and a new handshake would add to its work.
+//! longer than its timeout, and so does each repeat. So the first dial of a target waits for its turn, with its
+//! messages. After a failure the target has a backoff, and then waits for another kind of turn, without messages.
 //!
 //! Invariants:
-//! - A target has at most one dial, and messages wait only while that runs.
+//! - A target has at most one dial, and messages wait only while that is deferred or runs.
+//! - At most `FIRST_DIALS_MAX` first dials run, each to another node. Those of seeds and for gossip never wait.
 //! - At most `REDIALS_MAX` dials of failed targets run, in the order in which they were wanted.
 
 use bytes::BytesMut;
 use meshwork_core::{id::NodeId, input::PeerShard, limits::BULK_BYTES_MIN, time::Mono, wire::local};
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     net::SocketAddr,
     time::Duration,
 };
 
-/// How long a dial may take, handshake and `Hello` together.
-const DIAL_WITHIN: Duration = Duration::from_secs(2);
-/// The same for a node that is up. A link survives as long a silence.
-const DIAL_UP_WITHIN: Duration = Duration::from_secs(8);
 /// Most bytes queued for a peer that is being dialled.
 const BYTES_MAX: usize = 1 << 20;
 /// So many bulk frames are queued for it beside those bytes: a copy and a forwarded write.
@@ -29,6 +25,8 @@ const BULK_FRAMES_MAX: usize = 2;
 const PACKETS_MAX: usize = 16;
 /// A failed dial counts towards the backoff until this long after its delay has ended.
 const FAILURE_KEPT: Duration = Duration::from_secs(60);
+/// Most concurrent first dials.
+const FIRST_DIALS_MAX: usize = 2;
 /// Most concurrent dials of failed targets.
 const REDIALS_MAX: usize = 2;
 
@@ -102,22 +100,37 @@ struct Backoff {
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Dials {
+    /// Whether this shard runs the control plane.
+    gossips: bool,
+    /// The dials that run or are deferred.
     running: BTreeMap<DialTarget, Waiting>,
+    /// The first dials that have a turn, and those that wait for one.
+    first: Vec<PeerShard>,
+    deferred: VecDeque<(PeerShard, SocketAddr)>,
     failed: BTreeMap<DialTarget, Backoff>,
     /// The failed targets that wait for their turn.
     turns: VecDeque<(DialTarget, SocketAddr)>,
     /// New dials. Their tasks begin after this batch.
     due: Vec<(DialTarget, SocketAddr)>,
-    /// The members that are up, and the nodes that have made a link since the last view.
-    up: BTreeSet<NodeId>,
 }
 
 impl Dials {
-    /// Starts a dial unless one is running. Returns `None` while the target waits for its backoff or its turn.
+    pub(crate) fn new(shard: u16) -> Self {
+        Self { gossips: shard == 0, ..Self::default() }
+    }
+
+    /// Starts or defers a dial unless there is one. Returns `None` while a failed target waits.
     pub(crate) fn want(&mut self, target: DialTarget, address: SocketAddr, now: Mono) -> Option<&mut Waiting> {
         if !self.running.contains_key(&target) {
             match self.failed.get_mut(&target) {
-                None => self.start(target, address),
+                None => match target {
+                    DialTarget::Peer(peer) if !(self.gossips && peer.shard == 0) => {
+                        self.running.insert(target, Waiting::default());
+                        self.deferred.push_back((peer, address));
+                        self.start_deferred();
+                    }
+                    DialTarget::Peer(_) | DialTarget::Anyone(_) => self.start(target, address),
+                },
                 Some(backoff) if now < backoff.until || backoff.is_queued => {}
                 Some(backoff) => {
                     backoff.is_queued = true;
@@ -134,7 +147,30 @@ impl Dials {
         self.due.push((target, address));
     }
 
+    fn start_deferred(&mut self) {
+        while self.first.len() < FIRST_DIALS_MAX {
+            let is_free = |peer: &PeerShard| self.first.iter().all(|other| other.node != peer.node);
+            let at = self.deferred.iter().position(|(peer, _)| is_free(peer));
+            let Some((peer, address)) = at.and_then(|at| self.deferred.remove(at)) else { return };
+            self.first.push(peer);
+            self.due.push((DialTarget::Peer(peer), address));
+        }
+    }
+
+    /// A peer has dialled this shard. Returns the messages of its deferred dial, which is no longer needed.
+    pub(crate) fn on_dialled(&mut self, peer: PeerShard) -> Option<Waiting> {
+        self.deferred.remove(self.deferred.iter().position(|(other, _)| *other == peer)?);
+        self.running.remove(&DialTarget::Peer(peer))
+    }
+
+    /// A dial has ended. Returns its messages.
+    fn end(&mut self, target: DialTarget) -> Waiting {
+        self.first.retain(|peer| DialTarget::Peer(*peer) != target);
+        self.running.remove(&target).unwrap_or_default()
+    }
+
     fn give_turns(&mut self) {
+        self.start_deferred();
         let redials = self.running.keys().filter(|target| self.failed.contains_key(target)).count();
         for _ in redials..REDIALS_MAX {
             let Some((target, address)) = self.turns.pop_front() else { return };
@@ -151,14 +187,24 @@ impl Dials {
     /// A dial has made a link. Returns the messages that waited for it.
     pub(crate) fn on_linked(&mut self, target: DialTarget) -> Waiting {
         self.failed.remove(&target);
-        let waiting = self.running.remove(&target).unwrap_or_default();
+        let waiting = self.end(target);
         self.give_turns();
         waiting
     }
 
-    /// A dial has failed, and its messages are dropped. `jitter` is any random number.
+    /// A dial has failed, and its messages are dropped. The deferred dials of its node fail with it, or a dead node would
+    /// keep a turn for each of its shards. `jitter` is any random number.
     pub(crate) fn on_failed(&mut self, target: DialTarget, now: Mono, jitter: u64) {
-        self.running.remove(&target);
+        let (doomed, others): (VecDeque<_>, _) = self.deferred.drain(..).partition(|(peer, _)| target.is_of(peer.node));
+        self.deferred = others;
+        for target in doomed.into_iter().map(|(peer, _)| DialTarget::Peer(peer)).chain([target]) {
+            self.back_off(target, now, jitter);
+        }
+        self.give_turns();
+    }
+
+    fn back_off(&mut self, target: DialTarget, now: Mono, jitter: u64) {
+        self.end(target);
         let failures = self.failed.get(&target).map_or(0, |backoff| backoff.failures) + 1;
         // Exponential backoff up to 3.2 s. Half of the delay is jitter, so that not all peers dial a returning node at
         // once.
@@ -167,24 +213,10 @@ impl Dials {
         // A node without a disk gets a new id at each start, and its old one is never dialled again.
         self.failed.retain(|_, other| other.is_queued || now.since(other.until) < FAILURE_KEPT);
         self.failed.insert(target, Backoff { failures, until, is_queued: false });
-        self.give_turns();
     }
 
-    /// The time limit of a dial that begins now.
-    pub(crate) fn timeout(&self, target: DialTarget) -> Duration {
-        let is_up = matches!(target, DialTarget::Peer(peer) if self.up.contains(&peer.node));
-        if is_up { DIAL_UP_WITHIN } else { DIAL_WITHIN }
-    }
-
-    /// A new view names the members that are up.
-    pub(crate) fn on_view(&mut self, up: impl Iterator<Item = NodeId>) {
-        self.up.clear();
-        up.for_each(|node| self.on_up(node));
-    }
-
-    /// A node is known to be up. That ends the backoff of all its shards.
-    pub(crate) fn on_up(&mut self, node: NodeId) {
-        self.up.insert(node);
+    /// Ends the backoff for all shards of a node that is known to be up.
+    pub(crate) fn forget_failures(&mut self, node: NodeId) {
         self.failed.retain(|target, _| !target.is_of(node) || self.running.contains_key(target));
         self.turns.retain(|(target, _)| !target.is_of(node));
     }
@@ -214,8 +246,27 @@ mod tests {
     }
 
     #[test]
-    fn first_dials_begin_at_once_and_failed_targets_take_turns() {
-        let mut dials = Dials::default();
+    fn first_dials_take_turns_by_node() {
+        let mut dials = Dials::new(1);
+        let shard = |(node, shard)| PeerShard { node: NodeId(node), shard };
+        let target = |place| DialTarget::Peer(shard(place));
+        for place in [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1), (3, 0), (4, 0)] {
+            assert!(dials.want(target(place), ADDRESS, Mono(0)).unwrap().push_frame(|frame| frame.extend([7])));
+        }
+        assert_eq!(started(&mut dials), [(1, 0), (2, 0)].map(target));
+        assert_eq!(dials.on_dialled(shard((3, 0))).unwrap().frames().count(), 1);
+        assert!(dials.on_dialled(shard((2, 0))).is_none(), "that dial runs");
+        dials.on_linked(target((2, 0)));
+        assert_eq!(started(&mut dials), [target((2, 1))]);
+        assert_eq!(dials.on_linked(target((2, 1))).frames().count(), 1);
+        assert_eq!(started(&mut dials), [target((4, 0))]);
+        dials.on_failed(target((1, 0)), Mono(0), 0);
+        assert!(started(&mut dials).is_empty() && dials.want(target((1, 2)), ADDRESS, Mono(1)).is_none());
+    }
+
+    #[test]
+    fn dials_for_gossip_begin_at_once_and_failed_targets_take_turns() {
+        let mut dials = Dials::new(0);
         assert!((0..5).all(|node| dials.want(peer(node), ADDRESS, Mono(0)).is_some()));
         assert_eq!(started(&mut dials).len(), 5);
         (0..5).for_each(|node| dials.on_failed(peer(node), Mono(0), 0));
@@ -229,20 +280,9 @@ mod tests {
         dials.on_linked(peer(1));
         assert_eq!(started(&mut dials), [2, 3].map(peer));
 
-        dials.on_up(NodeId(4));
+        dials.forget_failures(NodeId(4));
         assert!(dials.want(peer(4), ADDRESS, LATER).is_some(), "a node that is up waits for no turn");
         dials.on_linked(peer(2));
         assert_eq!(started(&mut dials), [4, 0].map(peer));
-    }
-
-    #[test]
-    fn a_dial_waits_longer_only_while_its_node_is_up() {
-        let mut dials = Dials::default();
-        let waits_longer = |dials: &Dials| [1, 2].map(|node| dials.timeout(peer(node)) > DIAL_WITHIN);
-        dials.on_up(NodeId(1));
-        assert_eq!(waits_longer(&dials), [true, false]);
-        dials.on_view([NodeId(2)].into_iter());
-        assert_eq!(waits_longer(&dials), [false, true]);
-        assert_eq!(dials.timeout(DialTarget::Anyone(ADDRESS)), DIAL_WITHIN);
     }
 }

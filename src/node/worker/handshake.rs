@@ -20,6 +20,8 @@ use meshwork_core::{
 use meshwork_transport::{Established, FrameLimits, Incoming, Link, LinkError, Role};
 use std::{net::SocketAddr, time::Duration};
 
+/// How long a dial may take, handshake and `Hello` together.
+const DIAL_WITHIN: Duration = Duration::from_secs(2);
 /// A stopping node's answer to new links. Both sides recognize this text, and log no warning for it.
 const STOPPING: &str = "this node is stopping: use another";
 /// The logged reason when all connection slots for clients are taken.
@@ -35,7 +37,7 @@ pub(crate) fn spawn_dial(worker: &Worker, worker_ref: &WorkerRef, target: DialTa
 }
 
 async fn dial(worker_ref: WorkerRef, target: DialTarget, address: SocketAddr) {
-    let (endpoint, hello, within) = {
+    let (endpoint, hello) = {
         let worker = worker_ref.borrow();
         let shared = worker.shared();
         let hello = Hello {
@@ -45,9 +47,9 @@ async fn dial(worker_ref: WorkerRef, target: DialTarget, address: SocketAddr) {
             node: Some(shared.hello.clone()),
             shard: worker.out.shard,
         };
-        (worker.endpoint.clone(), hello.to_bytes(), worker.out.dials.timeout(target))
+        (worker.endpoint.clone(), hello.to_bytes())
     };
-    let outcome = endpoint.dial(address, &hello, within).await;
+    let outcome = endpoint.dial(address, &hello, DIAL_WITHIN).await;
     let worker = &mut *worker_ref.borrow_mut();
     let now = worker.begin();
     let linked = match outcome {
@@ -188,12 +190,15 @@ impl Worker {
             })
             .collect();
         self.out.stopped.forget(node);
-        self.out.dials.on_up(node);
+        self.out.dials.forget_failures(node);
         let peer = PeerShard { node, shard };
         let gossips = self.control.is_some();
         let name = self.enter(worker_ref, established, LinkKind::Node { peer, incarnation }, gossips);
         if let Some(entry) = self.out.links.get(name) {
             entry.batch = knows_batches.then(BatchWriter::default);
+        }
+        if let Some(waiting) = self.out.dials.on_dialled(peer) {
+            self.send_waiting(name, &waiting);
         }
         // The old links go after the new one is registered, so that the node does not count as lost.
         older.into_iter().for_each(|name| self.on_link_lost(now, name, false));

@@ -239,6 +239,11 @@ impl Links {
         self.peers.keys().any(|peer| peer.node == node)
     }
 
+    /// Whether there is a link to a node at this address.
+    pub(crate) fn has_node_at(&self, address: SocketAddr) -> bool {
+        self.iter().any(|entry| matches!(entry.kind, LinkKind::Node { .. }) && entry.link.remote_address() == address)
+    }
+
     /// Links to `node`, with the incarnation of each.
     pub(crate) fn of_node(&self, node: NodeId) -> impl Iterator<Item = (&LinkEntry, Hlc)> {
         self.iter().filter_map(move |entry| match entry.kind {

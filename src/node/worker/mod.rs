@@ -378,7 +378,7 @@ impl Worker {
             self.note_flushes(&view.namespaces);
         }
         // The shard sends to these members from now on. During a dial's backoff its messages would be dropped.
-        self.out.dials.on_view(view.members.iter().filter(|member| member.up).map(|member| member.node));
+        view.members.iter().filter(|member| member.up).for_each(|member| self.out.dials.forget_failures(member.node));
         self.out.request_stats.set_namespaces(&view.namespaces);
         self.shard.request_stats().set_namespaces(&view.namespaces);
         self.update_regions(now, &view);

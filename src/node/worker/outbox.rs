@@ -93,7 +93,7 @@ impl Outbox {
             traces,
             addresses: Arc::new(AddressBook::new()),
             stopped: StoppedNodes::default(),
-            dials: Dials::default(),
+            dials: Dials::new(shard),
             now: Mono::default(),
             touched_peers: Vec::new(),
             touched_clients: Vec::new(),
