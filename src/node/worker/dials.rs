@@ -192,8 +192,8 @@ impl Dials {
         waiting
     }
 
-    /// A dial has failed, and its messages are dropped. The deferred dials of its node fail with it, or a dead node would
-    /// keep a turn for each of its shards. `jitter` is any random number.
+    /// A dial has failed, and its messages are dropped. The deferred dials of its node fail with it, or a dead node
+    /// would keep a turn for each of its shards. `jitter` is any random number.
     pub(crate) fn on_failed(&mut self, target: DialTarget, now: Mono, jitter: u64) {
         let (doomed, others): (VecDeque<_>, _) = self.deferred.drain(..).partition(|(peer, _)| target.is_of(peer.node));
         self.deferred = others;
