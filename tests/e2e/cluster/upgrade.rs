@@ -178,7 +178,11 @@ struct Program<'a> {
 
 /// Waits until `upgrade status` shows what the node `number` runs, whichever node it asks first.
 fn wait_until_shown(mesh: &Mesh, number: usize, program: Program) {
-    let commit = if program.binary == Path::new(BINARY) { env!("BUILD_COMMIT") } else { "" };
+    let commit = match program.version {
+        _ if program.binary == Path::new(BINARY) => env!("BUILD_COMMIT"),
+        "0.1.3" => "4b9d95f",
+        _ => "",
+    };
     for asked in 0..3 {
         wait_for(LIMIT, &format!("node-{asked} to show {} at node-{number}", program.version), || {
             let status = mesh.cli_at(asked, &["upgrade", "status", "-o", "json"]).done().json();
