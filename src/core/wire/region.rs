@@ -79,7 +79,7 @@ pub enum RegionFrame<'a> {
         /// The code of a `RefusalCause` for each item. Zero and missing ones mean none.
         causes: &'a [u8],
     },
-    /// The answer to a `Fragment` whose batch the receiver has no memory for.
+    /// The receiver has dropped a `Fragment`, because it has no memory for the batch.
     Dropped {
         /// As in the request.
         id: u64,

@@ -104,7 +104,7 @@ pub(crate) struct Dials {
     gossips: bool,
     /// The dials that run or are deferred.
     running: BTreeMap<DialTarget, Waiting>,
-    /// The first dials that have a turn, and those that wait for one.
+    /// Running first dials. The others wait in `deferred`.
     first: Vec<PeerShard>,
     deferred: VecDeque<(PeerShard, SocketAddr)>,
     failed: BTreeMap<DialTarget, Backoff>,

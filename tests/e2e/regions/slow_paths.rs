@@ -52,7 +52,7 @@ fn relay(target: SocketAddr, path: Path) -> (SocketAddr, oneshot::Sender<()>) {
 }
 
 /// Links a mesh of so many nodes to another one over `path`, and waits until a long value has crossed. `meanwhile`
-/// runs after its write.
+/// runs while that value crosses.
 fn send_long_value(nodes: usize, path: Path, meanwhile: impl FnOnce(&Mesh, &Mesh)) -> ([Mesh; 2], oneshot::Sender<()>) {
     let [eu, us] = regions::start([plan(nodes, 1), plan(1, 1)]);
     let (address, stop) = relay(us.nodes[0].address, path);

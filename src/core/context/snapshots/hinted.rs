@@ -35,7 +35,7 @@ impl Hinted {
         Some((&kept.header, &kept.elements))
     }
 
-    /// Drops the collections whose hints have ended.
+    /// Drops each collection that no hint needs any more.
     pub(crate) fn retain_for(&mut self, hints: &HintStore) {
         self.collections.retain(|(hash, namespace), it| hints.find(*namespace, *hash, &it.key).is_some());
     }

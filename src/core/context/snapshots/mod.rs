@@ -82,7 +82,7 @@ impl Snapshots {
         self.kept.remove(&(hash, holder))
     }
 
-    /// Drops all but those that back hints.
+    /// Drops all snapshots except `hinted`.
     pub(crate) fn drop_leased(&mut self) {
         *self = Self { hinted: std::mem::take(&mut self.hinted), ..Self::default() };
     }

@@ -26,7 +26,7 @@ const WHOLE_FOR: Duration = Duration::from_secs(60);
 /// The memory of a waiting item.
 const WAITING_BYTES: u64 = 64;
 
-/// The batch whose fragments are being sent.
+/// A batch that is being sent in fragments.
 #[derive(Debug)]
 struct Outgoing {
     batch: Batch,

@@ -43,7 +43,7 @@ struct Loading {
 pub(super) struct RestoredLogs {
     pieces: BTreeMap<PieceId, Vec<u8>>,
     loading: BTreeMap<(KeyHash, NamespaceId), Loading>,
-    /// The collections whose roots did not fit into memory.
+    /// Collections that did not fit into memory. Their pieces stay on the disk.
     unloaded: BTreeSet<(KeyHash, NamespaceId)>,
 }
 
