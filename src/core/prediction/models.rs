@@ -37,8 +37,8 @@ const THRESHOLD_STEP: u32 = 16;
 /// The threshold doubles after the sample has used under 1/`SPARSE_SHARE` of its places for `SPARSE_SECONDS`.
 const SPARSE_SHARE: usize = 8;
 const SPARSE_SECONDS: u32 = 600;
-/// A filled model of the real size needs this many keys. With fewer, chance moves the prediction by many points.
-const RELIABLE_KEYS: usize = 200;
+/// A full model of the real size needs this many keys. With fewer, chance moves the prediction by many points.
+const RELIABLE_KEYS: u64 = 200;
 /// Places that one call of `maintain` checks for expired keys.
 const SWEPT_KEYS: usize = 512;
 /// The evidence of fills is halved at this many misses, so that it follows the application.
@@ -213,8 +213,7 @@ impl Models {
 
     /// See `ShardPrediction::is_reliable`.
     pub(crate) fn is_reliable(&self) -> bool {
-        let real = &self.policies[REAL_SIZE];
-        !real.is_filled() || real.len() >= RELIABLE_KEYS
+        self.policies[REAL_SIZE].keys_when_full().is_none_or(|keys| keys >= RELIABLE_KEYS)
     }
 
     pub(crate) fn evictions(&self) -> [f64; SIZES.len()] {

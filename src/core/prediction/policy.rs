@@ -82,14 +82,10 @@ impl Policy {
         self.ghosts_max = u32::try_from(ghosts).unwrap_or(u32::MAX).min(SEQUENCE_MASK / 2);
     }
 
-    /// The number of keys that it holds.
-    pub(super) fn len(&self) -> usize {
-        self.len
-    }
-
-    /// Whether its keys take at least half of its limit.
-    pub(super) fn is_filled(&self) -> bool {
-        self.bytes() >= self.bytes_max / 2
+    /// The number of keys that fit, at the mean size of those it holds. `None` until they take half of its limit.
+    pub(super) fn keys_when_full(&self) -> Option<u64> {
+        let bytes = self.bytes();
+        (bytes >= self.bytes_max / 2).then(|| (self.len as u64).saturating_mul(self.bytes_max) / bytes.max(1))
     }
 
     fn bytes(&self) -> u64 {

@@ -136,6 +136,15 @@ fn few_large_values_give_no_prediction() {
 }
 
 #[test]
+fn a_cache_that_will_hold_enough_keys_is_reliable_while_it_fills() {
+    let mut cache = Cache::new(LIMIT, true);
+    for key in 0..2_000 {
+        cache.put(CACHE, key, Body::Value(&[7; 3_000]));
+        assert!(cache.prediction().unwrap().is_reliable, "with {key} keys");
+    }
+}
+
+#[test]
 fn hits_on_a_hot_sampled_key_stop_reaching_the_models() {
     let mut cache = Cache::new(LIMIT, true);
     let key = (0..).find(|key| cache.table.is_sampled(hash(*key))).unwrap();
