@@ -1,9 +1,10 @@
 //! Long values cross a path that is slow or loses packets, and cross it once. Short values pass them.
 
 use crate::support::{
-    mesh::Mesh,
+    mesh::{Mesh, Plan},
     regions::{self, crosses, expect, plan, redis, status, until_printed, wait_for_status},
     relay::flow_of,
+    releases::V0_1_3,
     wait::{LIMIT, run_steps, wait_for},
 };
 use meshwork_core::region::Region;
@@ -87,6 +88,20 @@ fn a_short_value_passes_a_long_one() {
         crosses(&mut redis(eu, 0), &mut redis(us, 0), "short", "value");
         expect(&mut redis(us, 0), "EXISTS long", ":0");
     });
+}
+
+#[test]
+fn long_values_cross_to_and_from_a_region_without_fragments() {
+    let Some(binary) = V0_1_3.binary("long values and a region of 0.1.3") else { return };
+    let [eu, us] = regions::start([plan(1, 1), Plan { binary, ..plan(1, 1) }]);
+    regions::link_all(&[("eu", &eu), ("us", &us)], "default");
+    for (from, to, letter) in [(&eu, &us, "e"), (&us, &eu, "u")] {
+        let (mut writer, mut reader) = (redis(from, 0), redis(to, 0));
+        for bytes in [VALUE_BYTES, 64 << 10, 5] {
+            crosses(&mut writer, &mut reader, &format!("{letter}{bytes}"), &letter.repeat(bytes));
+        }
+    }
+    until_printed(&eu, "region status", &["in sync"]);
 }
 
 /// The value needs more than 40 s: longer than any timeout of a link, and than a batch may be old.
