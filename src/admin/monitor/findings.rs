@@ -426,28 +426,31 @@ fn half_reachable(NodeStatus { name, stats, .. }: &NodeStatus) -> Option<Finding
     Some(Finding::warning(what, "look at the firewalls and routes between its machine and the others".to_owned()))
 }
 
-/// Reports members whose round-trip time from all peers has risen sharply. A node that was always distant is slow only
-/// if it is too far away to decide on its keys.
+/// Reports members whose round-trip time has risen sharply: from all peers, or from two if it is passed over. A node
+/// that was always distant is slow only if it is too far away to decide on its keys.
 fn slow(mesh_status: &MeshStatus) -> Vec<Finding> {
     let reported: Vec<&NodeStatus> =
         mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok()).collect();
     let finding = |asked: &MemberReport| {
         let trips =
             reported.iter().filter_map(|it| it.round_trips.as_ref()?.iter().find(|to| to.node == asked.observed.node));
-        let trips: Vec<_> = trips.collect();
+        let mut trips: Vec<_> = trips.collect();
         let is_slow = |trip: &&RoundTrip| {
             trip.took_us >= SLOW_FROM_US && trip.least_us > 0 && trip.took_us >= SLOWER * trip.least_us
         };
-        // With one observer it is unknown which of the two nodes is slow.
         let is_passed_over = asked.reported.as_ref().is_ok_and(|status| status.stats.passed_over > 0);
-        let is_too_far = is_passed_over && trips.iter().all(|trip| trip.took_us >= TOO_FAR_FROM_US);
-        if trips.len() < 2 || !is_too_far && !trips.iter().all(is_slow) {
+        if is_passed_over {
+            // The complaints of some peers are enough for that.
+            trips.retain(|trip| is_slow(trip) || trip.took_us >= TOO_FAR_FROM_US);
+        }
+        // With one observer it is unknown which of the two nodes is slow.
+        if trips.len() < 2 || !is_passed_over && !trips.iter().all(is_slow) {
             return None;
         }
         let (name, took) = (asked.observed.name.as_str(), trips.iter().map(|trip| trip.took_us).min()? / 1_000);
         let what = match is_passed_over {
             true => format!("{name} answers the other nodes only after {took} ms, so other owners decide on its keys"),
-            false => format!("{name} answers the other nodes only after {took} ms, and was {SLOWER} times as fast"),
+            false => format!("{name} answers the other nodes only after {took} ms, {SLOWER} times slower than before"),
         };
         let fix =
             "look at the CPU, the memory and the network of its machine: requests that need its copies wait for it";

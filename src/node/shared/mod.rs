@@ -400,6 +400,7 @@ impl Shared {
         self.predictions.load().report(&mut sum);
         resp_settings::report(&self.config.borrow(), &mut sum);
         self.renewal.load().report(&mut sum);
+        sum.passed_over = self.status.load().stats.passed_over;
         sum
     }
 

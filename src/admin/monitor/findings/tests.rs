@@ -126,6 +126,23 @@ fn a_node_that_is_passed_over_is_named_with_the_reason() {
 }
 
 #[test]
+fn a_node_that_is_slow_to_some_peers_is_named_once_it_is_passed_over() {
+    let words = |passed_over| {
+        let found = found(|mesh_status| {
+            trips(mesh_status, (130_000, 400), (900, 300));
+            let fast = RoundTrip { node: NodeId(2), took_us: 900, least_us: 300 };
+            let status =
+                mesh_status.asked[0].reported.clone().map(|it| NodeStatus { round_trips: Some(vec![fast]), ..it });
+            mesh_status.asked.push(MemberReport { reported: status, ..mesh_status.asked[0].clone() });
+            second(mesh_status).stats.passed_over = passed_over;
+        });
+        found.into_iter().map(|(_, words)| words).collect::<String>()
+    };
+    assert!(words(1).contains("mesh-2 answers the other nodes only after 130 ms, so other owners"));
+    assert!(!words(0).contains("answers the other nodes"));
+}
+
+#[test]
 fn a_removal_that_waits_for_syncing_owners_names_the_way_out() {
     let remove = |mesh_status: &mut MeshStatus| mesh_status.first.members[2].role = "removed".to_owned();
     let restart = |mesh_status: &mut MeshStatus| second(mesh_status).members[1].replica = "warming".to_owned();
