@@ -37,6 +37,8 @@ pub(super) struct Forwarded {
     pub(super) to: u16,
     /// Whether the request may change an entry there.
     pub(super) writes: bool,
+    /// Whether it is a write that depends on the key's value, such as an edit.
+    pub(super) is_edit: bool,
     /// The lock that this node completes after a provisional grant.
     pub(super) lock: Option<ForwardedLock>,
     /// The `RequestOptions::deadline` that the request came with. No extension passes it.
@@ -133,7 +135,9 @@ impl Coordinator {
         let bytes = request.op.payload_bytes();
         // The owner may keep a value for as long as this node grants extensions.
         let is_extended = bytes >= limits::METERED_BYTES_MIN && knows(&cx.view, to, Some(Feature::Extensions));
-        let owners_limit = if is_extended { subject.limit } else { deadline };
+        let is_edit = matches!(classified.intent, Intent::Replace(..) | Intent::Mutate { .. })
+            || matches!(classified.intent, Intent::Step(bytes, _) if !step::is_repeatable(bytes));
+        let owners_limit = if is_extended || is_edit { subject.limit } else { deadline };
         // The first extension may be held up as long as the value.
         let patience = match is_extended {
             true => cx.windows.silence_allowed(
@@ -162,7 +166,7 @@ impl Coordinator {
         let vote = own_vote.as_ref().map(CarriedVote).or(request.vote.filter(|_| !is_lock));
         let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);
         let task = Task { origin, subject, deadline };
-        let forwarded = Forwarded { task, started: now, to, writes, lock, client_deadline, waits_until };
+        let forwarded = Forwarded { task, started: now, to, writes, is_edit, lock, client_deadline, waits_until };
         let (id, parked) = self.requests.park(cx, Operation::Forwarded(forwarded), None);
         meter(cx, (id, &parked.task().subject), to, WindowKind::forward, bytes);
         cx.stats.forwarded += 1;

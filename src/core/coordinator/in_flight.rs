@@ -375,6 +375,7 @@ mod tests {
             started: Mono(0),
             to: 0,
             writes: false,
+            is_edit: false,
             lock: None,
             client_deadline: None,
             waits_until: Mono(0),

@@ -9,8 +9,10 @@ use crate::id::NamespaceId;
 
 /// The deadline of a read in milliseconds. It takes longer than `READ_TIMEOUT` only while a bulk value arrives.
 pub const READ_MS: u32 = 5_000;
-/// The deadline of a small write in milliseconds, as in the client's default profile.
+/// The milliseconds in which a small write must get its version, as in the client's default profile.
 pub const WRITE_MS: u32 = 550;
+/// The deadline of its reply. It takes longer than `WRITE_TIMEOUT` only on a congested link.
+pub const WRITE_REPLY_MS: u32 = 3_000;
 /// The deadline of a write that flow control counts. It covers `SEND_WAIT_MAX`, and as much for the transfer.
 pub const METERED_WRITE_MS: u32 = 10_000;
 

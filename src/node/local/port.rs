@@ -18,7 +18,7 @@ use meshwork_core::{
     wire::{
         Condition, Consistency, Op, ReadPurpose, Request, RequestOptions, Status,
         local::InlineMode,
-        port::{AnswersAlone, METERED_WRITE_MS, Port, PortBatch, READ_MS, ReplySink, WRITE_MS},
+        port::{AnswersAlone, METERED_WRITE_MS, Port, PortBatch, READ_MS, ReplySink, WRITE_MS, WRITE_REPLY_MS},
     },
 };
 use std::{
@@ -129,6 +129,7 @@ impl PortBatch for Batch<'_> {
             METERED_BYTES_MIN.. if writes => {
                 (METERED_WRITE_MS, self.deadline + Duration::from_millis((METERED_WRITE_MS - WRITE_MS).into()))
             }
+            _ if writes => (WRITE_REPLY_MS, self.deadline),
             _ => (WRITE_MS, self.deadline),
         };
         let options = RequestOptions {

@@ -3,6 +3,8 @@
 //! The timers of such a request begin again, so it asks no fallback and sends nothing twice. It ends at the deadline
 //! of its client at the latest.
 //!
+//! A small edit also waits longer on a congested link. Nobody may repeat it, so a timeout leaves its outcome unknown.
+//!
 //! Invariant: no plain write is acknowledged with a version that is older than `WRITE_TIMEOUT`. A derived write may
 //! take a version that far behind the clock, and would overwrite it (`Clock::stamp_after`). So a slower write gets a
 //! new version once its copies have arrived.
@@ -17,7 +19,7 @@ use crate::coordinator::write::Write;
 use crate::coordinator::write_quorum::WriteResponse;
 use crate::features::Feature;
 use crate::limits::{BULK_SILENCE_MAX, READ_TIMEOUT, WRITE_TIMEOUT};
-use crate::origin::{OperationId, PeerShard};
+use crate::origin::{OperationId, Origin, PeerShard};
 use crate::outbox::ShardOutbox;
 use crate::retry;
 use crate::wire::peer::PeerMessage;
@@ -25,6 +27,11 @@ use std::time::Duration;
 
 /// On a congested link the timeout of a forwarded read begins at most this much later. Its owner may be dead.
 const HELD_UP_MAX: Duration = Duration::from_millis(400);
+/// A link counts as congested from this round trip on.
+const CONGESTED_FROM: Duration = Duration::from_millis(10);
+/// There an edit gets so many further round trips, which cover three lost packets in a row. Its forwarder waits twice
+/// as long, because the request and the reply may be lost too.
+const GRACE_ROUND_TRIPS: u32 = 16;
 
 /// The shard of `member` that a request has asked; `None` if the member has left the layouts.
 fn peer_of(cx: &Context, task: &Task, member: u16) -> Option<PeerShard> {
@@ -37,7 +44,26 @@ fn is_arriving(cx: &Context, task: &Task, member: u16, out: &mut dyn ShardOutbox
     activity.is_some_and(|link| link.bulk_silence < BULK_SILENCE_MAX)
 }
 
+/// The time beyond `WRITE_TIMEOUT` that an edit waits for `member`.
+fn grace(cx: &Context, task: &Task, member: u16, out: &mut dyn ShardOutbox) -> Duration {
+    let round_trip = peer_of(cx, task, member).and_then(|peer| out.activity(peer)).map(|link| link.round_trip);
+    round_trip.filter(|took| *took >= CONGESTED_FROM).unwrap_or_default() * GRACE_ROUND_TRIPS
+}
+
 impl Write {
+    /// Whether this is an edit whose votes may only be held up by congested links.
+    fn is_held_up(&self, cx: &Context, out: &mut dyn ShardOutbox) -> bool {
+        let (targets, waited) = (&self.votes.targets, cx.now.mono.since(self.started));
+        let mut pending = (0..targets.len()).filter(|at| targets.answer(*at) == WriteResponse::Pending);
+        self.task.subject.conditional
+            && self.task.origin != Origin::Nobody
+            && self.task.deadline <= cx.now.mono
+            && pending.any(|at| {
+                let grace = grace(cx, &self.task, targets.member(at), out);
+                !grace.is_zero() && waited < WRITE_TIMEOUT + grace
+            })
+    }
+
     /// Whether a copy is still on its way to a member that acknowledges its bytes.
     pub(in crate::coordinator) fn has_moving_copy(&self, cx: &Context, id: OperationId) -> bool {
         let targets = &self.votes.targets;
@@ -60,10 +86,15 @@ impl Write {
 }
 
 impl Forwarded {
-    /// Whether this is a read that may still wait behind the values of this node. Those below the bulk size share its
-    /// stream.
-    fn is_held_up(&self, cx: &Context) -> bool {
-        !self.writes && cx.windows.is_congested(cx.now.mono) && cx.now.mono < self.started + HELD_UP_MAX
+    /// Whether this is an edit on a congested link, or a read that may still wait behind the values of this node. Those
+    /// below the bulk size share its stream.
+    fn is_held_up(&self, cx: &Context, out: &mut dyn ShardOutbox) -> bool {
+        let now = cx.now.mono;
+        if self.is_edit {
+            return self.task.deadline <= now
+                && now < self.started + WRITE_TIMEOUT + 2 * grace(cx, &self.task, self.to, out);
+        }
+        !self.writes && cx.windows.is_congested(now) && now < self.started + HELD_UP_MAX
     }
 
     /// Grants the owner more time for a value that moves. Returns whether this node waits longer.
@@ -94,7 +125,7 @@ impl Coordinator {
             return false;
         };
         let (is_moving, timeout) = match &mut *operation {
-            Operation::Write(write) => (write.has_moving_copy(cx, id), WRITE_TIMEOUT),
+            Operation::Write(write) => (write.has_moving_copy(cx, id) || write.is_held_up(cx, out), WRITE_TIMEOUT),
             // The votes for a conditional write must be recent.
             Operation::Read(read) if read.conditional.is_none() => {
                 let targets = &read.votes.targets;
@@ -106,7 +137,8 @@ impl Coordinator {
                 (direct.awaited().any(|member| is_arriving(cx, &direct.task, member, out)), READ_TIMEOUT)
             }
             Operation::Forwarded(it) => {
-                let is_moving = it.extend(cx, id, out) || it.is_held_up(cx) || is_arriving(cx, &it.task, it.to, out);
+                let is_moving =
+                    it.extend(cx, id, out) || it.is_held_up(cx, out) || is_arriving(cx, &it.task, it.to, out);
                 (is_moving, if it.writes { WRITE_TIMEOUT } else { READ_TIMEOUT })
             }
             Operation::Read(_) | Operation::SmallWrite(_) => return false,

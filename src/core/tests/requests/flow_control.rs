@@ -4,7 +4,7 @@ use crate::testing::{Call, CallResult, Fate, Rig, RigConfig, Ticket};
 use crate::tests::schedules::{A, MILLI, assert_written};
 use crate::wire::client::{Condition, Status, Ttl};
 use crate::wire::peer::{PeerMessage, ReplicationKind};
-use crate::wire::port::METERED_WRITE_MS;
+use crate::wire::port::{METERED_WRITE_MS, WRITE_REPLY_MS};
 use std::time::Duration;
 
 /// The largest value of the namespace `default`.
@@ -147,6 +147,33 @@ fn a_forwarded_value_outlasts_extensions_that_are_held_up() {
         rig.run_for(800 * MILLI);
         rig.clear_fate();
         assert_written(&rig.wait(ticket).clone());
+    }
+}
+
+/// Holds the messages that `holds` selects for 700 ms during a small conditional write. Returns its status.
+fn held_up_edit(latency_ms: u32, is_forwarded: bool, holds: fn(&PeerMessage<'_>) -> bool) -> Status {
+    let latency = (latency_ms * MILLI, latency_ms * MILLI);
+    let mut rig = Rig::new(RigConfig { nodes: 6, latency, ..RigConfig::default() });
+    rig.run_for(Duration::from_secs(6));
+    rig.bandwidth = Some(1 << 30);
+    rig.set_fate(move |_, _, message| if holds(message) { Fate::Hold } else { Fate::Deliver });
+    let call = Call::put("k", "v").when(Condition::IfAbsent).embedded().deadline_ms(WRITE_REPLY_MS);
+    let node = if is_forwarded { rig.fallbacks(&call)[0] } else { rig.owners(&call)[0] };
+    let ticket = rig.ask(node, &call);
+    rig.run_for(700 * MILLI);
+    rig.clear_fate();
+    rig.release();
+    rig.wait(ticket).status
+}
+
+#[test]
+fn a_small_edit_outlasts_lost_packets_on_a_congested_link_and_no_silence_on_an_idle_one() {
+    let votes = |message: &PeerMessage<'_>| matches!(message, PeerMessage::Replicated { .. });
+    let replies = |message: &PeerMessage<'_>| matches!(message, PeerMessage::ForwardReply(_));
+    for (latency_ms, status) in [(20, Status::Ok), (1, Status::Unknown)] {
+        assert_eq!(held_up_edit(latency_ms, false, votes), status);
+        assert_eq!(held_up_edit(latency_ms, true, votes), status);
+        assert_eq!(held_up_edit(latency_ms, true, replies), status);
     }
 }
 
