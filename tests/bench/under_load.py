@@ -1,6 +1,6 @@
 """Measures six nodes of two shards under bursts, overload and a faulty node, at their Redis ports.
 
-    python3 -B tests/bench/under_load.py BINARY [burst] [slow] [kill] [pause] [overload] [--mbit 1000]
+    python3 -B tests/bench/under_load.py BINARY [burst] [transactions] [slow] [kill] [pause] [overload] [--mbit 1000]
 
 It needs root: it runs in a network namespace of its own, where all traffic between nodes shares one limited link.
 It exits with 1 if a figure misses its bar.
@@ -68,10 +68,18 @@ class RedisMesh(Mesh):
     def more_settings(self, number: int) -> str:
         return f'[resp]\nlisten = "127.0.0.1:{FIRST_REDIS_PORT + number}"\n'
 
-    def admin(self, *words: str) -> None:
+    def as_admin(self, *words: str) -> list[str]:
         files = {"CA": "ca.pem", "CERT": "root.pem", "KEY": "root.key"}
         access = [f"MESHWORK_{name}={self.pki / file}" for name, file in files.items()]
-        run(["env", f"MESHWORK_SEEDS={','.join(self.seeds())}", *access, self.binary, *words], 60)
+        return ["env", f"MESHWORK_SEEDS={','.join(self.seeds())}", *access, self.binary, *words]
+
+    def admin(self, *words: str) -> None:
+        run(self.as_admin(*words), 60)
+
+    def names_slow_node(self) -> bool:
+        """Whether `meshwork check` reports a node that is passed over."""
+        checked = subprocess.run(self.as_admin("check"), capture_output=True, text=True, timeout=60, check=False)
+        return "other owners decide on its keys" in checked.stdout
 
     def start_finalized(self) -> None:
         run([self.binary, "cert", "admin", "root", "--dir", str(self.pki)], 30)
@@ -122,28 +130,64 @@ def run_all(commands: list[tuple[bytes, ...]], at_once: int) -> tuple[collection
     return collections.Counter(filter(None, errors)), took
 
 
-def burst(_mesh: RedisMesh, mbit: int) -> bool:
+@contextmanager
+def edits_beside() -> Iterator[list[str]]:
+    """Sends small edits to all nodes. Gives the error of each, or an empty string."""
+    errors: list[str] = []
+    ends = threading.Event()
+
+    def edit(node: int) -> None:
+        with closing(Client(node)) as client:
+            while not ends.wait(0.02):
+                errors.append(client.call(b"INCR", b"beside:%d:%d" % (node, len(errors) % 50)))
+
+    with ThreadPoolExecutor(NODES) as pool:
+        editors = [pool.submit(edit, node) for node in range(NODES)]
+        try:
+            yield errors
+        finally:
+            ends.set()
+    for editor in editors:
+        editor.result()
+
+
+def bursts(name: str, mbit: int, total: int, command: Callable[[bytes, bytes], tuple[bytes, ...]]) -> bool:
+    """Writes `total` bytes in values of three sizes, in turn and at once. `command` takes a key and a value."""
     holds = True
-    # With their copies the values take 1.5 s on the link.
-    total = mbit * 60_000
     with limited(mbit) as carried:
         for size in (total // 12, 400_000, 60_000):
             keys, value = [b"burst:%d" % number for number in range(min(total // size, 300))], os.urandom(size)
-            sent = []
-            for at_once in (1, len(keys)):
-                before = carried()
-                errors, took = run_all([(b"SET", key, value) for key in keys], at_once)
-                time.sleep(1)
-                sent.append(carried() - before)
+            commands, before = [command(key, value) for key in keys], carried()
+            run_all(commands, 1)
+            time.sleep(1)
+            in_turn = carried() - before
+            with edits_beside() as edits:
+                errors, took = run_all(commands, len(keys))
+            time.sleep(1)
+            ratio = (carried() - before - in_turn) / in_turn
+            failed_edits = collections.Counter(filter(None, edits))
             failed_reads, read_took = run_all([(b"GET", key) for key in keys], len(keys))
             print(
-                f"burst of {len(keys)} values of {size} bytes: {errors.total()} writes failed in {took:.1f} s, "
-                f"with {sent[1] / sent[0]:.2f} times the bytes of writes in turn; "
-                f"{failed_reads.total()} reads failed in {read_took:.1f} s",
-                *(errors + failed_reads),
+                f"burst of {len(keys)} {name} of {size} bytes: {errors.total()} writes failed in {took:.1f} s, "
+                f"with {ratio:.2f} times the bytes of writes in turn, and {failed_edits.total()} of {len(edits)} "
+                f"edits beside them; {failed_reads.total()} reads failed in {read_took:.1f} s",
+                *(errors + failed_edits + failed_reads),
             )
-            holds &= not errors and not failed_reads and sent[1] <= BYTES_MAX * sent[0]
+            holds &= not errors and not failed_edits and not failed_reads and ratio <= BYTES_MAX
     return holds
+
+
+def burst(_mesh: RedisMesh, mbit: int) -> bool:
+    # With their copies the values take 1.5 s on the link.
+    return bursts("values", mbit, mbit * 60_000, lambda key, value: (b"SET", key, value))
+
+
+def transactions(_mesh: RedisMesh, mbit: int) -> bool:
+    script = b"redis.call('SET', KEYS[1], ARGV[1]) return redis.call('INCR', KEYS[2])"
+    # With their copies and logs the values take 3.5 s on a fifth of the link.
+    return bursts(
+        "transactions", mbit // 5, mbit * 24_000, lambda key, value: (b"EVAL", script, b"2", key, key + b":n", value)
+    )
 
 
 def at_rate(rate: float, seconds: float, value: bytes) -> tuple[float, collections.Counter[str]]:
@@ -268,21 +312,22 @@ def through_fault(mesh: RedisMesh, name: str) -> bool:
             with {"slow": slowed, "kill": killed, "pause": paused}[name](mesh, 0):
                 time.sleep(12)
                 passed_over = mesh.stat("passed_over") if name == "slow" else 0
+                is_named = name != "slow" or mesh.names_slow_node()
             time.sleep(15)
         finally:
             ends.set()
     calls = [one for caller in callers for one in caller.result()]
     late = [f"{error} at {sent:.1f} s" for sent, error in calls if error and sent >= GRACE]
     early = sum(bool(error) for sent, error in calls if sent < GRACE)
-    note = f"; nodes passed over: {passed_over}" if name == "slow" else ""
+    note = f"; nodes passed over: {passed_over}, named by check: {is_named}" if name == "slow" else ""
     print(f"{name}: {len(late)} of {len(calls)} calls failed after {GRACE} s, and {early} before{note}", *late[:5])
     mesh.settle()
-    return not late
+    return not late and is_named
 
 
 def main() -> int:
     # Overload comes last, because it leaves hints behind.
-    scenarios = ["burst", "slow", "kill", "pause", "overload"]
+    scenarios = ["burst", "transactions", "slow", "kill", "pause", "overload"]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary")
     parser.add_argument("scenarios", nargs="*", default=scenarios, metavar="SCENARIO")
@@ -296,7 +341,7 @@ def main() -> int:
         with closing(RedisMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, "512MiB", hosts, 2)) as mesh:
             mesh.start_finalized()
             mesh.admin("namespace", "set", "default", "--value-max", "8MiB")
-            measures = {"burst": burst, "overload": overload}
+            measures = {"burst": burst, "transactions": transactions, "overload": overload}
             results = [
                 measures[name](mesh, options.mbit) if name in measures else through_fault(mesh, name)
                 for name in scenarios

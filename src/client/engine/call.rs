@@ -551,9 +551,12 @@ impl LentCall<'_, '_> {
         self.end != FOREVER && !self.profile().fail_fast && now + millis(self.profile().attempt_write) < self.end
     }
 
-    /// The size of the value of a write, if flow control counts it.
+    /// The size of the value of a write or of a step, if flow control counts it.
     pub(super) fn metered_bytes(&self) -> Option<usize> {
-        let (Payload::Put { value, .. } | Payload::Mutation { bytes: value, .. }) = self.payload else { return None };
+        let (Payload::Put { value, .. } | Payload::Mutation { bytes: value, .. } | Payload::Step(value)) = self.payload
+        else {
+            return None;
+        };
         Some(value.len()).filter(|bytes| *bytes >= METERED_BYTES_MIN)
     }
 
@@ -566,7 +569,8 @@ impl LentCall<'_, '_> {
             // The value may wait behind those of the other calls. A quarter of the time is left for a retry.
             let bytes = bytes.saturating_mul(self.mesh.in_flight.load(Ordering::Relaxed).max(1));
             let (planned, left) = (millis(limit.saturating_add(transfer_time(bytes))), self.end.saturating_sub(now));
-            let time = if self.is_congested { left } else { planned.min(left / 4 * 3) };
+            // A retry on the same link would only queue behind this attempt.
+            let time = if self.is_congested || self.pinned.is_some() { left } else { planned.min(left / 4 * 3) };
             end = end.max(now + time.min(millis(DEADLINE_MAX)));
         }
         (end, u32::try_from((end - now).min(millis(DEADLINE_MAX))).unwrap_or(u32::MAX))

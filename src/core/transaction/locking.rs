@@ -8,14 +8,16 @@ use super::drafts::{Grant, Key, Slot, Transaction};
 use super::host::{Call, Host, Response, call};
 use super::step::{KeyState, LockRequest, ScriptTimes, Step};
 use super::{Draft, LEASE, LEASE_MAX, Limits, WINDOW_STEPS, millis, small};
+use crate::limits::transfer_time;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// A value may grow by this much, and double, before its lock is requested again for the memory check.
 const UNCHECKED_BYTES: usize = 4 << 10;
-/// So many changed elements, or bytes of them, get a millisecond to reach their owners.
+/// So many changed elements get a millisecond to reach their owners.
 const CHANGES_PER_MS: usize = 20;
-const BYTES_PER_MS: usize = 4 << 10;
+/// Changed bytes get this multiple of their `transfer_time`: once for the log, and once for the writes.
+const TRANSFERS: u64 = 2;
 
 impl Slot {
     /// Whether the lock suffices to commit this draft now.
@@ -33,7 +35,8 @@ impl Slot {
 impl Transaction {
     /// The milliseconds that the owners may need for this transaction's keys and `changes`.
     pub(super) fn work_ms(&self, (count, bytes): (usize, usize)) -> u64 {
-        (self.slots.len() + self.absent.used() / ABSENT_PER_MS + count / CHANGES_PER_MS + bytes / BYTES_PER_MS) as u64
+        let of_names = self.slots.len() + self.absent.used() / ABSENT_PER_MS + count / CHANGES_PER_MS;
+        of_names as u64 + TRANSFERS * millis(transfer_time(bytes))
     }
 
     /// The lease of this transaction's locks, in milliseconds.

@@ -4,16 +4,18 @@ use super::drafts::Key;
 use super::host::{Call, Host};
 use super::step::{LoggedWrite, Step};
 use super::writing::window;
-use super::{RETRY_MS, small};
+use super::{RETRY_MS, millis, small};
 use crate::id::TransactionId;
+use crate::limits::transfer_time;
 use bytes::Bytes;
 
 /// A part of a log ends before it exceeds this size, unless it has only one write.
 const PART_BYTES: usize = 1 << 20;
 /// The parts of a long log are larger, so that it has about this many. A log can have 255.
 const PARTS: usize = 100;
-/// A node must store a window within the lease divided by this. The sender then asks the next node. No node takes a log
-/// later than this time after the last moment to begin a commit, so that its replay comes before the locks end.
+/// A node must store a window within the lease divided by this, beside the transfer. The sender then asks the next
+/// node. No node takes a log later than this time after the last moment to begin a commit, so that its replay comes
+/// before the locks end.
 const TIMEOUT_SHARE: u64 = 8;
 
 /// See the module.
@@ -93,7 +95,8 @@ impl<N: Clone> Log<N> {
                 && let mut window = window(&mut calls)
                 && !window.is_empty()
             {
-                let deadline = latest.min(host.millis() + self.timeout);
+                let transfer = transfer_time(window.iter().map(|call| call.step.len()).sum());
+                let deadline = latest.min(host.millis() + self.timeout + millis(transfer));
                 window.iter_mut().for_each(|call| call.deadline = deadline);
                 for (result, receiver) in host.send(window).await.into_iter().zip(&mut receivers) {
                     failures[receiver].extend(result.err());

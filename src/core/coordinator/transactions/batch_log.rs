@@ -7,10 +7,11 @@
 //! - Only a complete log is replayed.
 //! - Each write is repeated until it is acknowledged, or `GIVE_UP_AFTER` has passed.
 //! - The parts of a long effect go to one owner, one after another. After a failure they start again.
+//! - An attempt gets time for the bytes in flight, and more after failures. So replays cannot keep a slow link full.
 //! - An effect that fails gives up its place in the window, because the others must arrive while their locks last.
 
 use crate::id::TransactionId;
-use crate::limits::WRITE_TIMEOUT;
+use crate::limits::{BULK_BYTES_MIN, WRITE_TIMEOUT, transfer_time};
 use crate::time::Mono;
 use crate::transaction::step::{LoggedWrite, Step, Urgency, part_of};
 use crate::value::Hlc;
@@ -33,6 +34,8 @@ const COMPLETE_WITHIN: Duration = Duration::from_secs(30);
 /// The pause before unacknowledged writes are sent again. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The time for the transfer doubles after every second failure, at most so often.
+const TRANSFER_DOUBLINGS_MAX: usize = 2;
 /// The most writes of one log in flight, and their bytes. One larger write travels alone.
 const WINDOW_WRITES: usize = 256;
 const WINDOW_BYTES: usize = 1 << 20;
@@ -51,6 +54,8 @@ pub(crate) struct Replay {
     /// How often the effect has failed. It selects another owner each time.
     pub(crate) attempt: usize,
     pub(crate) urgency: Urgency,
+    /// The time that the owner gets for it.
+    pub(crate) timeout: Duration,
     entry: Bytes,
 }
 
@@ -200,8 +205,11 @@ impl BatchLog {
                 age if age >= OVERDUE_AFTER => Urgency::Overdue,
                 _ => Urgency::Normal,
             };
+            // The pause covers fewer bytes.
+            let bytes = log.window.iter().map(Pending::bytes_in_flight).sum();
+            let transfer = if bytes < BULK_BYTES_MIN { Duration::ZERO } else { transfer_time(bytes) };
             let unsent = log.window.iter_mut().filter(|effect| effect.fails_at.is_none());
-            replays.extend(unsent.map(|effect| effect.send(now, urgency)));
+            replays.extend(unsent.map(|effect| effect.send(now, urgency, transfer)));
             log.due = log.window.iter().filter_map(|effect| effect.fails_at).min().unwrap_or(now + PAUSE_MAX);
         }
         ended.into_iter().for_each(|id| self.forget(id));
@@ -239,10 +247,13 @@ fn version_of(write: LoggedWrite<'_>) -> Option<Hlc> {
 }
 
 impl Pending {
-    fn send(&mut self, now: Mono, urgency: Urgency) -> Replay {
+    /// Begins an attempt. `transfer` is the time that is planned for all writes of the log in flight.
+    fn send(&mut self, now: Mono, urgency: Urgency, transfer: Duration) -> Replay {
         let pause = (PAUSE_MIN * (1 << (self.failures / 4).min(4))).min(PAUSE_MAX);
-        self.fails_at = Some(now + if self.entries.len() > 1 { pause.max(WRITE_TIMEOUT) } else { pause });
-        Replay { id: self.id, attempt: self.failures, urgency, entry: self.entries[self.next].clone() }
+        let transfer = transfer * (1 << (self.failures / 2).min(TRANSFER_DOUBLINGS_MAX));
+        self.fails_at = Some(now + transfer + if self.entries.len() > 1 { pause.max(WRITE_TIMEOUT) } else { pause });
+        let (timeout, entry) = (WRITE_TIMEOUT + transfer, self.entries[self.next].clone());
+        Replay { id: self.id, attempt: self.failures, urgency, timeout, entry }
     }
 
     fn bytes_in_flight(&self) -> usize {

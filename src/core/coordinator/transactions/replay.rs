@@ -4,7 +4,6 @@ use super::batch_log::Replay;
 use crate::context::Context;
 use crate::context::ledger::Account;
 use crate::coordinator::Coordinator;
-use crate::limits::WRITE_TIMEOUT;
 use crate::namespace::Mode;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
@@ -61,7 +60,7 @@ fn replay(cx: &mut Context, replay: &Replay, out: &mut dyn ShardOutbox) {
     let any_owner = Consistency { read: Quorum::Default, write: Quorum::Exactly(1), mode: Some(Mode::Sloppy) };
     let request = Request {
         id: 0,
-        deadline_ms: u32::try_from(WRITE_TIMEOUT.as_millis()).unwrap_or(u32::MAX),
+        deadline_ms: u32::try_from(replay.timeout.as_millis()).unwrap_or(u32::MAX),
         sent: cx.now.mono.millis(),
         consistency: if overdue.is_some() { any_owner } else { Consistency::default() },
         namespace: write.namespace,

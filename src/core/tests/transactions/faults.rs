@@ -206,7 +206,7 @@ fn a_log_in_several_parts_is_replayed_only_if_it_is_complete() {
             commit.die_after_one_step(&mut rig);
         }
         // The lease has grown with the values.
-        rig.run_for(LEASE + MILLI * 320);
+        rig.run_for(LEASE + MILLI * 2_420);
         assert_eq!(locks_and_logs(&mut rig), (0, usize::from(!is_complete)));
         assert_eq!([A, B, C].map(|node| rig.stats(node).entries), [2 * u64::from(is_complete); 3]);
     }

@@ -3,6 +3,7 @@
 //! The jobs run in order on the same drafts, so each sees the writes of those before it. If one job aborts, the others
 //! run again without it, in the same order.
 
+use super::commit_window::CommitWindows;
 use super::session::{Attempt, Interrupt, Notice, Session};
 use super::{Job, JobKind, Outcome, Transactions};
 use crate::commands::row::{Command, Handler, KeyCommand};
@@ -23,6 +24,8 @@ use std::{
 /// A group starts no further job after this time. So a slow job does not hold back the replies of the others, and the
 /// lane can turn to jobs that have waited.
 pub(super) const GROUP_TIME: Duration = Duration::from_millis(100);
+/// A group waits for its commit window for this multiple of `transaction_timeout`.
+const WINDOW_WAIT_TIMEOUTS: u32 = 2;
 
 /// Why some jobs did not commit together.
 enum Setback {
@@ -61,6 +64,10 @@ enum Pending<'j> {
     Aborted(Outcome),
 }
 
+fn argument_bytes(jobs: &[&Job]) -> usize {
+    jobs.iter().flat_map(|job| &job.requests).flat_map(|(_, arguments)| arguments).map(Bytes::len).sum()
+}
+
 fn failed(error: Error) -> Setback {
     use ErrorKind::{Invalid, NoSuchNamespace, OutOfMemory, TooLarge, Unsupported};
     if *error.kind() == Unsupported {
@@ -87,7 +94,7 @@ impl Transactions {
                 }
             };
             let mut jobs = all;
-            let committed = self.commit_together(&mut jobs).await;
+            let committed = self.commit_in_turn(&mut jobs).await;
             pending.push(Pending::Jobs(&all[jobs.len()..]));
             match committed {
                 Ok(done) => outcomes.extend(done),
@@ -129,9 +136,25 @@ impl Transactions {
     /// A group has an account of its own. On its connections' accounts, one job could wait for another one's memory.
     fn account(&self, jobs: &[&Job]) -> (Rc<Account>, Memory) {
         let account = Rc::new(Account::new(&self.shared.buffer_budget.budget));
-        let arguments = jobs.iter().flat_map(|job| &job.requests).flat_map(|(_, arguments)| arguments);
-        let memory = Memory::new(&account, arguments.map(Bytes::len).sum());
+        let memory = Memory::new(&account, argument_bytes(jobs));
         (account, memory)
+    }
+
+    /// As `commit_together`, when the window for the jobs' bytes has room.
+    async fn commit_in_turn(&self, jobs: &mut &[&Job]) -> Result<Vec<Outcome>, Setback> {
+        let (bytes, wait_max) = (argument_bytes(jobs), jobs[0].timeout.saturating_mul(WINDOW_WAIT_TIMEOUTS));
+        if !CommitWindows::counts(bytes) {
+            return self.commit_together(jobs).await;
+        }
+        let committed = Box::pin(self.windows.run(bytes, wait_max, self.commit_together(jobs))).await;
+        committed.unwrap_or_else(|| {
+            let text = format!(
+                "OVERLOADED nothing was written: this transaction waited for {} s behind other large ones; write fewer \
+                 bytes at once, or add bandwidth or nodes",
+                wait_max.as_secs_f64()
+            );
+            Err(Setback::Failed { reply: Reply::Error(text), is_of_one_key: false })
+        })
     }
 
     /// Runs jobs as one transaction, until an attempt commits. Cuts off the jobs that are left for later.

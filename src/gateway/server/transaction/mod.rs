@@ -6,6 +6,7 @@
 //! - `forwarding`: sends jobs whose keys conflict with those of other gateways to one of them
 //! - `lanes`: queues jobs with common keys, and runs those that wait as one group
 //! - `commit_delay`: lets a busy lane wait for a larger group
+//! - `commit_window`: lets a burst of large transactions wait for the links
 //! - `group`: the attempts and the commit of one group
 //! - `session`: runs the commands of one job in one attempt
 //! - `script`: `EVAL`, `FCALL`, `SCRIPT`, and the commands that a script calls
@@ -14,6 +15,7 @@
 //! first write is conditional on what the job has read.
 
 mod commit_delay;
+mod commit_window;
 pub(crate) mod forwarding;
 mod group;
 mod lanes;
@@ -34,6 +36,7 @@ use crate::scripting::interpreters::{Interpreters, ScriptSlots};
 use crate::server::Shared;
 use crate::server::multi::Watches;
 use bytes::Bytes;
+use commit_window::CommitWindows;
 use forwarding::Forwarding;
 use meshwork_client::{Mesh, Namespace, NamespaceId};
 use meshwork_core::{features::Feature, transaction::Limits};
@@ -179,6 +182,7 @@ pub(crate) struct Transactions {
     /// The namespace of each database.
     namespaces: Vec<Namespace>,
     pub(crate) host: StepHost,
+    windows: CommitWindows,
     /// Whether the feature `long-effects` is known to be on.
     has_long_effects: Cell<bool>,
     scripts: ScriptCache,
@@ -192,6 +196,7 @@ impl Transactions {
         Self {
             namespaces: (0..shared.options.databases.len()).map(|database| shared.namespace(database)).collect(),
             host: StepHost::new(&shared.mesh, has_shard),
+            windows: CommitWindows::default(),
             has_long_effects: Cell::new(false),
             scripts: ScriptCache::new(shared.mesh.clone(), state.compiled.clone(), state.compiler.clone()),
             interpreters: Interpreters::new(state.script_slots.clone()),

@@ -45,6 +45,17 @@ fn a_forgotten_log_is_never_replayed() {
 }
 
 #[test]
+fn a_long_write_gets_time_for_its_bytes_and_more_after_failures() {
+    let mut logs = holding(&part(0..1, 4_000 << 10));
+    let attempts = [(); 6].map(|()| {
+        let now = logs.next_due().unwrap();
+        let timeout = logs.take_due(now).0[0].timeout;
+        (timeout.as_secs(), logs.next_due().unwrap().since(now).as_secs())
+    });
+    assert_eq!(attempts, [(4, 4), (4, 4), (8, 8), (8, 8), (16, 16), (16, 16)]);
+}
+
+#[test]
 fn a_write_is_repeated_until_it_is_acknowledged() {
     let mut logs = holding(&part(0..3, 10));
     let (first, _) = logs.take_due(at_ms(500));

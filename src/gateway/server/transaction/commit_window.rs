@@ -1,0 +1,143 @@
+//! Admits the transactions of one thread by the bytes of their arguments.
+//!
+//! Steps cannot wait for the links between nodes, because their locks would end. So a burst waits here, before it reads
+//! a key. The window has the size that recent transactions have carried in `DELAY`.
+//!
+//! Invariants:
+//! - An empty window takes a transaction of any size.
+//! - Bulk transactions have a window of their own, so smaller ones pass them.
+//! - A transaction that takes long stops counting, so it alone gets no other one refused.
+
+use meshwork_core::limits::{BULK_BYTES_MIN, METERED_BYTES_MIN};
+use std::{cell::Cell, pin::pin, time::Duration};
+use tokio::{
+    sync::{Mutex, Notify},
+    time::{Instant, timeout},
+};
+
+/// The time in which the transactions of a full window should end. Their logs are replayed after 500 ms.
+const DELAY: Duration = Duration::from_millis(100);
+/// The first and smallest size of a window, and the largest, in bytes.
+const SIZE_MIN: usize = 256 << 10;
+const SIZE_MAX: usize = 16 << 20;
+
+struct Window {
+    /// Its holder enters next. The others wait in their order.
+    queue: Mutex<()>,
+    left: Notify,
+    in_flight: Cell<usize>,
+    size: Cell<usize>,
+}
+
+/// The bytes of one transaction in a window.
+struct Place<'w> {
+    window: &'w Window,
+    bytes: usize,
+    /// The bytes in the window after it had entered.
+    load: usize,
+    entered: Instant,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self { queue: Mutex::new(()), left: Notify::new(), in_flight: Cell::new(0), size: Cell::new(SIZE_MIN) }
+    }
+}
+
+impl Window {
+    async fn enter(&self, bytes: usize) -> Place<'_> {
+        let _first = self.queue.lock().await;
+        while self.in_flight.get() >= self.size.get() {
+            self.left.notified().await;
+        }
+        self.in_flight.set(self.in_flight.get() + bytes);
+        Place { window: self, bytes, load: self.in_flight.get(), entered: Instant::now() }
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let Window { in_flight, size, left, .. } = self.window;
+        size.set(next_size(size.get(), self.load, self.entered.elapsed()));
+        in_flight.set(in_flight.get() - self.bytes);
+        left.notify_one();
+    }
+}
+
+/// The size of a window after `load` bytes in it `took` so long. It at most doubles.
+fn next_size(size: usize, load: usize, took: Duration) -> usize {
+    let carried = load as u128 * DELAY.as_micros() / took.as_micros().max(1);
+    usize::try_from(carried).unwrap_or(SIZE_MAX).clamp(SIZE_MIN, (2 * size).min(SIZE_MAX))
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct CommitWindows {
+    small: Window,
+    bulk: Window,
+}
+
+impl CommitWindows {
+    /// Whether a transaction with so many bytes must pass a window.
+    pub(super) fn counts(bytes: usize) -> bool {
+        bytes >= METERED_BYTES_MIN
+    }
+
+    /// Runs a transaction of `bytes` when its window has room. `None`: it had none for `wait_max`, and nothing ran.
+    pub(super) async fn run<T>(
+        &self,
+        bytes: usize,
+        wait_max: Duration,
+        transaction: impl Future<Output = T>,
+    ) -> Option<T> {
+        let window = if bytes < BULK_BYTES_MIN { &self.small } else { &self.bulk };
+        let place = timeout(wait_max, window.enter(bytes)).await.ok()?;
+        let mut transaction = pin!(transaction);
+        let ended = timeout(wait_max / 2, &mut transaction).await;
+        drop(place);
+        Some(match ended {
+            Ok(result) => result,
+            Err(_) => transaction.await,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::future::{pending, ready};
+
+    const WAIT_MAX: Duration = Duration::from_millis(100);
+    const MB: usize = 1_000_000;
+
+    #[tokio::test]
+    async fn a_full_window_refuses_bulk_transactions_and_smaller_ones_pass() {
+        let windows = CommitWindows::default();
+        let first = windows.bulk.enter(50 * MB).await;
+        assert_eq!(windows.run(MB, WAIT_MAX, async { unreachable!("it must not begin") }).await, None::<()>);
+        assert_eq!(windows.run(2_000, WAIT_MAX, ready(())).now_or_never(), Some(Some(())));
+        let mut next = pin!(windows.run(MB, WAIT_MAX, ready(())));
+        assert_eq!(next.as_mut().now_or_never(), None);
+        drop(first);
+        assert_eq!(next.now_or_never(), Some(Some(())));
+        assert_eq!((windows.bulk.in_flight.get(), windows.small.in_flight.get()), (0, 0));
+    }
+
+    #[tokio::test]
+    async fn one_long_transaction_gets_no_other_refused() {
+        let windows = CommitWindows::default();
+        tokio::select! {
+            biased;
+            _ = windows.run(MB, WAIT_MAX, pending::<()>()) => unreachable!("it never ends"),
+            second = windows.run(MB, WAIT_MAX, ready(())) => assert_eq!(second, Some(())),
+        }
+    }
+
+    #[test]
+    fn a_window_grows_with_fast_commits_and_shrinks_with_slow_ones() {
+        let after = |size, load, ms| next_size(size, load, Duration::from_millis(ms));
+        assert_eq!([after(MB, MB, 1), after(SIZE_MAX, SIZE_MAX, 1)], [2 * MB, SIZE_MAX]);
+        assert_eq!([after(8 * MB, 8 * MB, 400), after(8 * MB, 8 * MB, 9_000)], [2 * MB, SIZE_MIN]);
+    }
+}
