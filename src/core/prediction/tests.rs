@@ -139,7 +139,7 @@ fn few_large_values_give_no_prediction() {
 fn a_cache_that_will_hold_enough_keys_is_reliable_while_it_fills() {
     let mut cache = Cache::new(LIMIT, true);
     for key in 0..2_000 {
-        cache.put(CACHE, key, Body::Value(&[7; 3_000]));
+        _ = cache.put(CACHE, key, Body::Value(&[7; 3_000]));
         assert!(cache.prediction().unwrap().is_reliable, "with {key} keys");
     }
 }
