@@ -98,7 +98,7 @@ impl StepHost {
     /// Sends steps of one namespace together.
     async fn send_together(&self, calls: &[Call<LogHolder>]) -> Vec<StepResult> {
         let Parts { client, namespace, port, .. } = &*self.0;
-        // An attempt at the port must not outlast the step's deadline.
+        // An attempt at the port may outlast the step's deadline only while its bytes move, or its link is congested.
         let earliest = client.millis() + u64::from(WRITE_MS);
         let fits = |call: &Call<LogHolder>| call.node.is_none() && call.deadline >= earliest;
         let Some(port) = port.as_ref().filter(|_| calls.iter().all(fits) && namespace.may_skip_calls()) else {

@@ -125,12 +125,11 @@ impl PortBatch for Batch<'_> {
         };
         let is_get = matches!(op, Op::Get);
         let (deadline_ms, deadline) = match op.payload_bytes() {
-            _ if is_get => (READ_MS, self.deadline),
-            METERED_BYTES_MIN.. if writes => {
+            _ if !writes => (READ_MS, self.deadline),
+            METERED_BYTES_MIN.. => {
                 (METERED_WRITE_MS, self.deadline + Duration::from_millis((METERED_WRITE_MS - WRITE_MS).into()))
             }
-            _ if writes => (WRITE_REPLY_MS, self.deadline),
-            _ => (WRITE_MS, self.deadline),
+            _ => (WRITE_REPLY_MS, self.deadline),
         };
         let options = RequestOptions {
             deadline: writes.then_some(deadline),
