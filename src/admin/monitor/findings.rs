@@ -426,8 +426,8 @@ fn half_reachable(NodeStatus { name, stats, .. }: &NodeStatus) -> Option<Finding
     Some(Finding::warning(what, "look at the firewalls and routes between its machine and the others".to_owned()))
 }
 
-/// Reports members whose round-trip time has risen sharply: from all peers, or from two if it is passed over. A node
-/// that was always distant is slow only if it is too far away to decide on its keys.
+/// Reports members whose round-trip time from all peers has risen sharply. For a member that is passed over, two peers
+/// are enough. A node that was always distant is slow only if it is too far away to decide on its keys.
 fn slow(mesh_status: &MeshStatus) -> Vec<Finding> {
     let reported: Vec<&NodeStatus> =
         mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok()).collect();

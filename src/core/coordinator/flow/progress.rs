@@ -3,7 +3,7 @@
 //! The timers of such a request begin again, so it asks no fallback and sends nothing twice. It ends at the deadline
 //! of its client at the latest.
 //!
-//! A small edit also waits longer on a congested link. Nobody may repeat it, so a timeout leaves its outcome unknown.
+//! A small edit also waits longer on a congested link, because a client cannot retry it after a timeout.
 //!
 //! Invariant: no plain write is acknowledged with a version that is older than `WRITE_TIMEOUT`. A derived write may
 //! take a version that far behind the clock, and would overwrite it (`Clock::stamp_after`). So a slower write gets a
@@ -51,7 +51,7 @@ fn grace(cx: &Context, task: &Task, member: u16, out: &mut dyn ShardOutbox) -> D
 }
 
 impl Write {
-    /// Whether this is an edit whose votes may only be held up by congested links.
+    /// Whether this edit waits longer, because a pending vote must cross a congested link.
     fn is_held_up(&self, cx: &Context, out: &mut dyn ShardOutbox) -> bool {
         let (targets, waited) = (&self.votes.targets, cx.now.mono.since(self.started));
         let mut pending = (0..targets.len()).filter(|at| targets.answer(*at) == WriteResponse::Pending);
