@@ -5,8 +5,8 @@
 //! `MeshTime` from the clocks of its peers and gives the same value to every shard. A step of the machine's wall clock
 //! therefore changes nothing here.
 //!
-//! Invariants: readings only rise, and a message with a clock out of bounds is rejected without changing the clock. The
-//! driver stores an upper bound of the clock on disk, and `NodeConfig::clock_floor` restores it.
+//! Invariants: the readings in messages only rise, and a message with a clock out of bounds is rejected without
+//! changing the clock. The driver stores an upper bound of the clock on disk, and `NodeConfig::clock_floor` restores it.
 
 use crate::{
     limits::{CLOCK_OFFSET_MAX, MESSAGE_AGE_MAX, WRITE_TIMEOUT},
@@ -94,7 +94,7 @@ pub(crate) fn offset_of(now: Now) -> i64 {
 #[derive(Clone, Debug)]
 pub struct Clock {
     last: Hlc,
-    /// The highest clock received before mesh time was known. Peers have seen it in replies, so it must be kept.
+    /// The highest clock received before mesh time was known. Stored versions reach up to it.
     received: Hlc,
     /// Earlier processes of this node stamped nothing above it.
     floor: Hlc,
@@ -188,7 +188,14 @@ impl Clock {
         Hlc(seen.0.saturating_add(1 + ticks + self.offset)).min(self.stamp_after(seen, now))
     }
 
-    /// A reading for a message header. It is at or above every stamp, and may repeat.
+    /// The reading for a message. It is `Hlc::UNKNOWN` until mesh time is known, so peers count no vote of this node.
+    /// Until then the node checks their clocks only against its machine's, and both may be wrong.
+    #[inline]
+    pub fn reading_for_peers(&mut self, now: Now) -> Hlc {
+        if self.synced { self.reading(now) } else { Hlc::UNKNOWN }
+    }
+
+    /// A reading that is at or above every stamp, and may repeat.
     #[inline]
     pub fn reading(&mut self, now: Now) -> Hlc {
         self.reading_at(now.mono)
@@ -309,6 +316,18 @@ mod tests {
         assert_eq!(clock.stamp(at(0, 0)).wall(), Wall(1_000_000 + HOUR));
         clock.follow(MeshTime::of(at(5, 1_000_005)), at(5, 0));
         assert_eq!((clock.stamp(at(5, 0)).wall(), clock.is_synced()), (Wall(1_000_005), true));
+    }
+
+    #[test]
+    fn a_wrong_clock_of_a_peer_is_not_repeated_before_mesh_time_is_known() {
+        let (mut clock, wrong) = (Clock::new(Hlc(0)), at(0, 1_000_000 + HOUR));
+        clock.observe(wrong);
+        assert_eq!(clock.receive(Hlc::at(wrong.wall), wrong), Ok(()));
+        assert_eq!(clock.reading_for_peers(wrong), Hlc::UNKNOWN);
+        let right = at(5, 1_000_005);
+        assert_eq!(synced(right).receive(Hlc::UNKNOWN, right), Err(Skew::Behind));
+        clock.follow(MeshTime::of(right), right);
+        assert_eq!(clock.reading_for_peers(right).wall(), right.wall);
     }
 
     #[test]

@@ -11,6 +11,9 @@ use std::fmt;
 pub struct Hlc(pub u64);
 
 impl Hlc {
+    /// The clock in the messages of a node that does not know mesh time yet. Every receiver finds it too old.
+    pub const UNKNOWN: Self = Self(0);
+
     /// The first reading of a millisecond. Milliseconds beyond 48 bits (the year 10889) are cut to the largest.
     pub fn at(wall: Wall) -> Self {
         Self(wall.0.min((1 << 48) - 1) << 16)

@@ -31,7 +31,7 @@ pub(crate) fn on_read(
     cx.stats.replica_reads += 1;
     let admitted = cx.admit_peer(header, key);
     let (state, loss) = (cx.state_for(key), cx.loss_at(key.namespace, key.hash));
-    let hlc = cx.replica.reading(cx.now);
+    let hlc = cx.replica.reading_for_peers(cx.now);
     let found = match admitted {
         Err(refusal) => Found::Refused(refusal),
         Ok(_) if decides && !gives_way(cx) => Found::Refused(Refusal::Undecided),

@@ -37,7 +37,7 @@ fn stops_at_tier(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, o
     };
     let passage = cx.pass_tier_as_peer(from, &key, need, message);
     if passage == Passage::Refused {
-        let (hlc, state, refusal) = (cx.replica.reading(cx.now), ReplicaState::Fallback, Refusal::Overloaded);
+        let (hlc, state, refusal) = (cx.replica.reading_for_peers(cx.now), ReplicaState::Fallback, Refusal::Overloaded);
         let refused = match message {
             PeerMessage::Pull { .. } => {
                 let found = Found::Refused(refusal);
@@ -74,7 +74,7 @@ fn stops_at_lock(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, o
     // A node that was paused may not know that another one has taken over its keys, and announces nothing.
     let is_refused = decides || is_for_write;
     if is_refused {
-        let (hlc, found) = (cx.replica.reading(cx.now), Found::Refused(Refusal::Locked));
+        let (hlc, found) = (cx.replica.reading_for_peers(cx.now), Found::Refused(Refusal::Locked));
         out.send(from, &PeerMessage::ReadReply { id, hlc, state: ReplicaState::Fallback, found });
     }
     is_refused

@@ -98,7 +98,7 @@ fn send_vote(
     out: &mut dyn ShardOutbox,
 ) {
     cx.stats.replica_writes += u64::from(outcome == Replicated::Applied);
-    let hlc = cx.replica.reading(cx.now);
+    let hlc = cx.replica.reading_for_peers(cx.now);
     out.send(to, &PeerMessage::Replicated { id, hlc, state, outcome });
 }
 

@@ -89,7 +89,7 @@ impl AntiEntropy {
         out: &mut dyn ShardOutbox,
     ) {
         if cx.replica.receive(header.hlc, cx.now).is_err() {
-            cx.stats.clock_refusals += 1;
+            cx.count_clock_refusal(header.hlc);
             return;
         }
         let view = Arc::clone(&cx.view);
@@ -201,7 +201,7 @@ pub(super) fn sum_of(cx: &Context, trees: &[TreeName]) -> u64 {
 
 fn exchange_header(cx: &mut Context) -> Option<Header> {
     let layout = cx.view.newest()?.name();
-    Some(Header { layout, hlc: cx.replica.reading(cx.now), deadline_ms: 0 })
+    Some(Header { layout, hlc: cx.replica.reading_for_peers(cx.now), deadline_ms: 0 })
 }
 
 pub(super) fn send_exchange(

@@ -42,7 +42,7 @@ impl Context {
     #[inline]
     pub(crate) fn admit_peer(&mut self, header: &Header, key: &KeyRef<'_>) -> Result<NamespaceRules, Refusal> {
         if self.replica.receive(header.hlc, self.now).is_err() {
-            self.stats.clock_refusals += 1;
+            self.count_clock_refusal(header.hlc);
             return Err(Refusal::ClockSkew);
         }
         // `NotOwner` would tell a coordinator that a layout retired.
@@ -52,6 +52,12 @@ impl Context {
             return Err(Refusal::StaleEpoch);
         }
         self.replica.live_rules(key.namespace).copied().ok_or(Refusal::NoSuchNamespace)
+    }
+
+    /// Counts a message that was refused for its clock. A starting peer has none yet, which is no fault.
+    #[cold]
+    pub(crate) fn count_clock_refusal(&mut self, theirs: Hlc) {
+        self.stats.clock_refusals += u64::from(theirs != Hlc::UNKNOWN);
     }
 
     /// Joins an entry with the held one. Refuses versions that are not above the forgotten ones.

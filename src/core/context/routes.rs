@@ -160,7 +160,7 @@ impl Context {
     #[inline]
     pub(crate) fn header(&mut self, deadline: Mono) -> Header {
         let layout = self.routes.newest.expect("requests run under a ring");
-        Header { layout, hlc: self.replica.reading(self.now), deadline_ms: self.millis_until(deadline) }
+        Header { layout, hlc: self.replica.reading_for_peers(self.now), deadline_ms: self.millis_until(deadline) }
     }
 
     /// The time that a request has left.

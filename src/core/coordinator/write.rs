@@ -376,7 +376,7 @@ impl Write {
                 return self.send_whole(cx, id, at, out);
             }
             _ if is_skewed => {
-                cx.stats.clock_refusals += 1;
+                cx.count_clock_refusal(vote.hlc);
                 WriteResponse::Lost
             }
             Replicated::Applied => WriteResponse::Applied(*state),

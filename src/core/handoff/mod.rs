@@ -309,7 +309,7 @@ impl Handoff {
     /// A replication that no request waits for was answered.
     pub(crate) fn on_vote(&mut self, cx: &mut Context, from: NodeId, id: u64, hlc: Hlc, outcome: &Replicated) {
         if cx.replica.receive(hlc, cx.now).is_err() {
-            cx.stats.clock_refusals += 1;
+            cx.count_clock_refusal(hlc);
             return;
         }
         let Some((asked, fate)) = self.on_answer(&mut cx.hints, cx.now.mono, from, id, outcome) else { return };

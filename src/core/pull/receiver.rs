@@ -169,7 +169,7 @@ impl Puller {
         let found = cx.pulls.iter().find(|(place, pull)| place.0 == answer.hash && is_awaited(pull));
         let Some(place) = found.map(|(place, _)| place) else { return };
         if cx.replica.receive(answer.hlc, cx.now).is_err() {
-            cx.stats.clock_refusals += 1;
+            cx.count_clock_refusal(answer.hlc);
             return;
         }
         cx.stats.pulled_bytes += answer.body.len() as u64;

@@ -52,6 +52,6 @@ pub(crate) fn on_pull(
         }
         cx.snapshots.keep(hash, holder, Snapshot { until, ..snapshot });
     }
-    let hlc = cx.replica.reading(cx.now);
+    let hlc = cx.replica.reading_for_peers(cx.now);
     reply(&PeerMessage::Pulled { id, hlc, hash, round, found, answer: &answer });
 }

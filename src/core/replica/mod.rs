@@ -140,10 +140,16 @@ impl Replica {
         self.clock.reading(now).wall()
     }
 
-    /// A reading of the clock for a message.
+    /// A reading of the clock.
     #[inline]
     pub(crate) fn reading(&mut self, now: Now) -> Hlc {
         self.clock.reading(now)
+    }
+
+    /// See `Clock::reading_for_peers`.
+    #[inline]
+    pub(crate) fn reading_for_peers(&mut self, now: Now) -> Hlc {
+        self.clock.reading_for_peers(now)
     }
 
     /// Merges the clock reading of a message.

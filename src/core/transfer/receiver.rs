@@ -82,7 +82,7 @@ pub(crate) fn request_parts(cx: &mut Context, only: Option<PartitionId>, out: &m
     // The clock is read only for messages, because reading it ticks it.
     if let Some(newest) = view.newest().map(|ring| ring.name()).filter(|_| !asks.is_empty()) {
         let deadline_ms = u32::try_from(WRITE_TIMEOUT.as_millis()).expect("half a second");
-        let header = Header { layout: newest, hlc: cx.replica.reading(cx.now), deadline_ms };
+        let header = Header { layout: newest, hlc: cx.replica.reading_for_peers(cx.now), deadline_ms };
         for PartRequest { partition, member, after, number } in asks {
             let known = &view.members[usize::from(member)];
             let to = PeerShard { node: known.node, shard: partition.0 % known.shards.max(1) };
@@ -143,7 +143,7 @@ pub(crate) fn on_part(cx: &mut Context, from: NodeId, part: &ReceivedPart<'_>) -
     let partition = part.partition;
     note_response(cx, from);
     if cx.replica.receive(part.hlc, cx.now).is_err() {
-        cx.stats.clock_refusals += 1;
+        cx.count_clock_refusal(part.hlc);
         return false;
     }
     let newest = cx.view.newest().map(|ring| ring.name().epoch);

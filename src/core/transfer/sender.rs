@@ -95,7 +95,7 @@ impl PartSender {
             self.keep_list(cx, name, list);
             return self.park_request(cx, request, deadline, out);
         };
-        let (hlc, epoch) = (cx.replica.reading(cx.now), header.layout.epoch);
+        let (hlc, epoch) = (cx.replica.reading_for_peers(cx.now), header.layout.epoch);
         cx.stats.parts_sent += 1;
         out.send(from, &PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body: &body });
         staged.iter().for_each(|stub| cx.replica.unstage(stub));
@@ -132,7 +132,7 @@ impl PartSender {
 /// Checks whether this node may serve a request, and returns the state of its copy.
 fn admit_request(cx: &mut Context, header: &Header, partition: PartitionId) -> Result<ReplicaState, Refusal> {
     if cx.replica.receive(header.hlc, cx.now).is_err() {
-        cx.stats.clock_refusals += 1;
+        cx.count_clock_refusal(header.hlc);
         return Err(Refusal::ClockSkew);
     }
     let (Some(newest), Some(oldest)) = (cx.view.newest(), cx.view.oldest()) else {

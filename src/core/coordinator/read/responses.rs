@@ -79,7 +79,7 @@ impl Read {
         let found = if vote.found.version().is_some_and(|version| version <= flushed) { &void } else { vote.found };
         let answer = match found {
             _ if is_skewed => {
-                cx.stats.clock_refusals += 1;
+                cx.count_clock_refusal(vote.hlc);
                 ReadResponse::Lost
             }
             Found::Entry(entry) => ReadResponse::Holds(state, entry.version),
