@@ -70,6 +70,8 @@ pub(super) struct Mailbox {
     pub(super) outgoing: Vec<(u64, Call)>,
     pub(super) results: BTreeMap<u64, CallResult>,
     pub(super) calls: u64,
+    /// The program wants a poll after so many milliseconds.
+    pub(super) sleeps: Option<u64>,
     /// The program's record. It is complete before each commit, because the sender may die there.
     pub(super) operation: Operation,
 }
@@ -145,5 +147,12 @@ impl Host for SimHost {
         for call in calls {
             self.post(call.into());
         }
+    }
+
+    async fn sleep_until(&self, millis: u64) {
+        // A sender's clock may be slower than the simulator's, so it sleeps a millisecond longer.
+        let left = millis.saturating_sub(self.millis()) + 1;
+        self.0.borrow_mut().sleeps = Some(left);
+        poll_fn(|_| if self.millis() < millis { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 }

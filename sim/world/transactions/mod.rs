@@ -13,7 +13,7 @@ mod rounds;
 
 use crate::checkers::transactions::{Operation, OperationId, Outcome, Round};
 use crate::rng::{Purpose, Stream};
-use crate::time::Time;
+use crate::time::{MS, Time};
 use crate::world::{Cluster, Event, sessions};
 use host::{Mailbox, SimHost};
 use meshwork_core::transaction::Key;
@@ -36,6 +36,8 @@ pub(crate) const FIRST: u64 = sessions::FIRST + (1 << 55);
 pub(crate) enum Input {
     /// The operation with this number begins.
     Start(u64),
+    /// Its sleep ends.
+    Wake(u64),
     /// The attempt with this request id is sent.
     Send(u64),
     /// The reply to an attempt arrives.
@@ -92,6 +94,7 @@ impl Cluster<'_> {
         });
         match input {
             Input::Start(number) => self.start_operation(number),
+            Input::Wake(number) => self.poll_task(number),
             Input::Send(id) => self.send_attempt(id),
             Input::Reply(id, frame) => self.on_attempt_reply(id, &frame),
             Input::Timeout(id) => self.on_attempt_timeout(id),
@@ -128,6 +131,7 @@ impl Cluster<'_> {
             outgoing: Vec::new(),
             results: BTreeMap::new(),
             calls: 0,
+            sleeps: None,
             operation,
         })));
         let has_long_effects = running.view.is_on(Feature::LongEffects);
@@ -162,6 +166,9 @@ impl Cluster<'_> {
             self.open_call(sender, (number, result), call);
         }
         let Poll::Ready(outcome) = polled else {
+            if let Some(millis) = mailbox.sleeps.take() {
+                self.push_input(self.at + millis * MS, Some(sender), Input::Wake(number));
+            }
             self.transactions.tasks.insert(number, task);
             return;
         };

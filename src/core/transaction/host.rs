@@ -67,6 +67,9 @@ pub trait Host {
         async {}
     }
 
+    /// Waits until `millis` has this value.
+    fn sleep_until(&self, millis: u64) -> impl Future<Output = ()>;
+
     /// Waits before a failed step is sent again.
     fn back_off(&self) -> impl Future<Output = ()> {
         self.pause()

@@ -6,8 +6,9 @@ use super::step::{LoggedWrite, Step};
 use super::writing::window;
 use super::{RETRY_MS, millis, small};
 use crate::id::TransactionId;
-use crate::limits::transfer_time;
+use crate::limits::{METERED_BYTES_MIN, transfer_time};
 use bytes::Bytes;
+use std::{future::poll_fn, pin::pin, task::Poll};
 
 /// A part of a log ends before it exceeds this size, unless it has only one write.
 const PART_BYTES: usize = 1 << 20;
@@ -17,6 +18,8 @@ const PARTS: usize = 100;
 /// node. No node takes a log later than this time after the last moment to begin a commit, so that its replay comes
 /// before the locks end.
 const TIMEOUT_SHARE: u64 = 8;
+/// A sender postpones the replay so often in each `replay_after_ms`.
+const RENEWALS: u64 = 4;
 
 /// See the module.
 pub(super) struct Log<N> {
@@ -27,7 +30,8 @@ pub(super) struct Log<N> {
     parts: Vec<Vec<u8>>,
     replay_after_ms: u32,
     timeout: u64,
-    holders: Vec<N>,
+    /// The nodes that may hold it, and whether each has acknowledged all parts.
+    holders: Vec<(N, bool)>,
 }
 
 impl<N: Clone> Log<N> {
@@ -105,17 +109,55 @@ impl<N: Clone> Log<N> {
             let unsent = calls.take(nodes.len()).count();
             for (index, failures) in failures.into_iter().enumerate() {
                 let has_all_parts = index + unsent < nodes.len();
+                self.holders.push((nodes[index].clone(), failures.is_empty()));
                 stored += usize::from(failures.is_empty());
                 may_be_replayed |= has_all_parts && failures.iter().all(|failed| failed.maybe_applied);
                 rejection = rejection.or(failures.into_iter().find(|it| !it.maybe_applied && !it.is_unreachable));
             }
-            self.holders.extend(nodes);
         }
         match rejection {
             _ if may_be_replayed => Ok(true),
             _ if host.millis() >= latest => Ok(false),
             Some(rejection) => Err(rejection.error),
             None => Ok(true),
+        }
+    }
+
+    /// Whether its writes have so many bytes that a replay beside them would burden the links.
+    pub(super) fn is_metered(&self) -> bool {
+        self.parts.len() > 1 || self.parts[0].len() >= METERED_BYTES_MIN
+    }
+
+    /// Postpones the replay while `writing` runs, but no further than a log that is stored at the last moment.
+    pub(super) async fn postponing<H: Host<Node = N>, T>(
+        &self,
+        host: &H,
+        commit_by: u64,
+        writing: impl Future<Output = T>,
+    ) -> T {
+        let (mut writing, mut renewing) = (pin!(writing), pin!(self.renew(host, commit_by + self.timeout)));
+        let first = poll_fn(|context| match writing.as_mut().poll(context) {
+            Poll::Ready(written) => Poll::Ready(Some(written)),
+            Poll::Pending => renewing.as_mut().poll(context).map(|()| None),
+        });
+        match first.await {
+            Some(written) => written,
+            None => writing.await,
+        }
+    }
+
+    /// Stores the first part again and again, without its writes. A holder keeps the part that it has, and takes the
+    /// new time. At a node that has dropped the log, it makes an empty one.
+    async fn renew<H: Host<Node = N>>(&self, host: &H, latest: u64) {
+        let Self { id, replay_after_ms, .. } = *self;
+        while let next = host.millis() + u64::from(replay_after_ms) / RENEWALS
+            && next < latest
+        {
+            host.sleep_until(next).await;
+            let step = Step::Log { id, part: 0, parts: 1, replay_after_ms, writes: &[] }.encode().into();
+            // At another holder, the empty part could take the place of the real one.
+            let complete = self.holders.iter().filter(|(_, is_complete)| *is_complete);
+            host.send_unawaited(complete.map(|(node, _)| self.call(&step, node, latest)).collect());
         }
     }
 
@@ -132,7 +174,7 @@ impl<N: Clone> Log<N> {
 
     pub(super) fn forget<H: Host<Node = N>>(&self, host: &H) {
         let (forget, deadline) = (Step::Forget(self.id).encode().into(), host.millis() + self.timeout);
-        let calls: Vec<_> = self.holders.iter().map(|node| self.call(&forget, node, deadline)).collect();
+        let calls: Vec<_> = self.holders.iter().map(|(node, _)| self.call(&forget, node, deadline)).collect();
         if !calls.is_empty() {
             host.send_unawaited(calls);
         }

@@ -157,7 +157,11 @@ impl Transaction {
         self.release(host).await;
         let (mut acks, single) = (None, waves.iter().flatten().next().map(|write| write.last.key.clone()));
         for wave in waves {
-            let written = Self::write_wave(host, wave, (commit_by, deadline), lease).await;
+            let writing = Self::write_wave(host, wave, (commit_by, deadline), lease);
+            let written = match log.as_ref().filter(|log| log.is_metered()) {
+                Some(log) => Box::pin(log.postponing(host, commit_by, writing)).await,
+                None => writing.await,
+            };
             match (written, &log) {
                 (Ok(least), _) => acks = acks.into_iter().chain(least).min(),
                 (Err(failed), Some(log)) => {

@@ -19,7 +19,7 @@ use std::{cell::RefCell, future::poll_fn, rc::Rc, time::Duration};
 /// So many steps enter the port at once. One call of `send` has a few such slices in flight.
 const SLICE_STEPS: usize = 256;
 const SLICES_IN_FLIGHT: usize = 4;
-/// A step that drops a log waits this long for others, so that they share a packet.
+/// A step that drops or renews a log waits this long for others, so that they share a packet.
 const FORGET_DELAY: Duration = Duration::from_millis(20);
 /// The wait before a transaction repeats a failed step.
 const BACK_OFF: Duration = Duration::from_millis(20);
@@ -169,6 +169,10 @@ impl Host for StepHost {
 
     async fn pause(&self) {
         tokio::task::yield_now().await;
+    }
+
+    async fn sleep_until(&self, millis: u64) {
+        tokio::time::sleep(Duration::from_millis(millis.saturating_sub(self.millis()))).await;
     }
 
     async fn back_off(&self) {

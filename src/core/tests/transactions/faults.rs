@@ -58,6 +58,28 @@ fn the_holder_replays_the_log_of_a_dead_sender_before_the_locks_end() {
 }
 
 #[test]
+fn a_sender_that_still_writes_long_values_postpones_the_replay_only_while_its_locks_last() {
+    let value = "v".repeat(2_000);
+    for is_dying in [true, false] {
+        let mut rig = rig();
+        let mut sender = transfer(&mut rig, A);
+        sender.put(&mut rig, "c", &value);
+        let mut commit = sender.begin_commit(&rig);
+        commit.run_until(&mut rig, "write");
+        commit.stall(&mut rig, LEASE * 3 / 8);
+        assert_eq!(locks_and_logs(&mut rig).1, 1, "it was replayed");
+        if is_dying {
+            crash(&mut rig, A);
+            rig.run_for(LEASE * 5 / 16);
+        } else {
+            commit.stall(&mut rig, LEASE * 9 / 16);
+        }
+        assert_eq!(locks_and_logs(&mut rig), (0, 0), "{is_dying}");
+        assert_eq!(read(&mut rig, &["a", "b", "c"]), format!("7 23 {value}"));
+    }
+}
+
+#[test]
 fn with_one_copy_another_node_still_holds_the_log() {
     let mut rig = rig_with(vec![Namespace { n: 1, r: 1, w: 1, ..Namespace::new("single") }]);
     let get = |key: &str| Call::get(key).within("single");

@@ -14,6 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 /// How long a commit may take, in milliseconds.
 const TIMEOUT_MS: u64 = 1_000;
@@ -62,6 +63,10 @@ impl Host for QueueHost {
 
     fn send_unawaited(&self, calls: Vec<Call<usize>>) {
         self.queue.borrow_mut().push_back(Batch { calls, is_awaited: false });
+    }
+
+    async fn sleep_until(&self, millis: u64) {
+        std::future::poll_fn(|_| if self.millis() < millis { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 }
 
@@ -275,6 +280,18 @@ impl Commit<'_> {
     /// The steps of the batch at which `run_until` has stopped.
     pub(crate) fn next_steps(&self) -> Vec<Call<usize>> {
         self.host.queue.borrow()[0].calls.clone()
+    }
+
+    /// Lets time pass while the next batch is held up. Later batches pass it.
+    pub(crate) fn stall(&mut self, rig: &mut Rig, time: Duration) {
+        let (held, end) = (self.host.queue.take(), rig.now() + time);
+        while rig.now() < end {
+            while self.next_batch(rig).is_some() {
+                self.send_batch(rig);
+            }
+            rig.run_for(Duration::from_millis(10));
+        }
+        self.host.queue.replace(held);
     }
 
     /// Sends only the first step of the next batch, and dies.
