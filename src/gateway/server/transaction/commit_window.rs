@@ -7,6 +7,7 @@
 //! - An empty window takes a transaction of any size.
 //! - Bulk transactions have a window of their own, so smaller ones pass them.
 //! - A transaction that takes long stops counting, so it alone gets no other one refused.
+//! - Only the time of commits shrinks a window or gets a transaction refused. Slow scripts say nothing of the links.
 
 use meshwork_core::limits::{BULK_BYTES_MIN, METERED_BYTES_MIN};
 use std::{cell::Cell, pin::pin, time::Duration};
@@ -18,8 +19,43 @@ use tokio::{
 /// The time in which the transactions of a full window should end. Their logs are replayed after 500 ms.
 const DELAY: Duration = Duration::from_millis(100);
 /// The first and smallest size of a window, and the largest, in bytes.
-const SIZE_MIN: usize = 256 << 10;
+const SIZE_MIN: usize = 128 << 10;
 const SIZE_MAX: usize = 16 << 20;
+
+/// Adds up the time in which a transaction of a window commits.
+#[derive(Default)]
+pub(super) struct CommitTimer {
+    commits: Cell<usize>,
+    /// When `commits` last rose from zero.
+    since: Cell<Option<Instant>>,
+    before: Cell<Duration>,
+}
+
+/// One commit that a `CommitTimer` counts.
+pub(super) struct TimedCommit<'t>(&'t CommitTimer);
+
+impl CommitTimer {
+    pub(super) fn begin(&self) -> TimedCommit<'_> {
+        if self.commits.replace(self.commits.get() + 1) == 0 {
+            self.since.set(Some(Instant::now()));
+        }
+        TimedCommit(self)
+    }
+
+    fn total(&self) -> Duration {
+        self.before.get() + self.since.get().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+}
+
+impl Drop for TimedCommit<'_> {
+    fn drop(&mut self) {
+        let timer = self.0;
+        if timer.commits.replace(timer.commits.get() - 1) == 1 {
+            timer.before.set(timer.total());
+            timer.since.set(None);
+        }
+    }
+}
 
 struct Window {
     /// Its holder enters next. The others wait in their order.
@@ -27,6 +63,7 @@ struct Window {
     left: Notify,
     in_flight: Cell<usize>,
     size: Cell<usize>,
+    timer: CommitTimer,
 }
 
 /// The bytes of one transaction in a window.
@@ -35,12 +72,14 @@ struct Place<'w> {
     bytes: usize,
     /// The bytes in the window after it had entered.
     load: usize,
-    entered: Instant,
+    /// The window's timer at that moment.
+    entered: Duration,
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Self { queue: Mutex::new(()), left: Notify::new(), in_flight: Cell::new(0), size: Cell::new(SIZE_MIN) }
+        let (queue, left, in_flight, timer) = Default::default();
+        Self { queue, left, in_flight, size: Cell::new(SIZE_MIN), timer }
     }
 }
 
@@ -51,20 +90,31 @@ impl Window {
             self.left.notified().await;
         }
         self.in_flight.set(self.in_flight.get() + bytes);
-        Place { window: self, bytes, load: self.in_flight.get(), entered: Instant::now() }
+        Place { window: self, bytes, load: self.in_flight.get(), entered: self.timer.total() }
+    }
+
+    /// As `enter`. `None`: other transactions have committed for `wait_max` in the meantime.
+    async fn enter_within(&self, bytes: usize, wait_max: Duration) -> Option<Place<'_>> {
+        let (mut entering, began) = (pin!(self.enter(bytes)), self.timer.total());
+        loop {
+            let left = wait_max.checked_sub(self.timer.total() - began)?;
+            if let Ok(place) = timeout(left.max(DELAY), &mut entering).await {
+                return Some(place);
+            }
+        }
     }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let Window { in_flight, size, left, .. } = self.window;
-        size.set(next_size(size.get(), self.load, self.entered.elapsed()));
+        let Window { in_flight, size, left, timer, .. } = self.window;
+        size.set(next_size(size.get(), self.load, timer.total() - self.entered));
         in_flight.set(in_flight.get() - self.bytes);
         left.notify_one();
     }
 }
 
-/// The size of a window after `load` bytes in it `took` so long. It at most doubles.
+/// The size of a window after the commits of `load` bytes `took` so long. It at most doubles.
 fn next_size(size: usize, load: usize, took: Duration) -> usize {
     let carried = load as u128 * DELAY.as_micros() / took.as_micros().max(1);
     usize::try_from(carried).unwrap_or(SIZE_MAX).clamp(SIZE_MIN, (2 * size).min(SIZE_MAX))
@@ -83,16 +133,17 @@ impl CommitWindows {
         bytes >= METERED_BYTES_MIN
     }
 
-    /// Runs a transaction of `bytes` when its window has room. `None`: it had none for `wait_max`, and nothing ran.
+    /// Runs a transaction of `bytes` when its window has room, and gives it the timer for its commits. `None`: the
+    /// window had no room during `wait_max` of commits, and nothing ran.
     pub(super) async fn run<T>(
         &self,
         bytes: usize,
         wait_max: Duration,
-        transaction: impl Future<Output = T>,
+        transaction: impl AsyncFnOnce(&CommitTimer) -> T,
     ) -> Option<T> {
         let window = if bytes < BULK_BYTES_MIN { &self.small } else { &self.bulk };
-        let place = timeout(wait_max, window.enter(bytes)).await.ok()?;
-        let mut transaction = pin!(transaction);
+        let place = window.enter_within(bytes, wait_max).await?;
+        let mut transaction = pin!(transaction(&window.timer));
         let ended = timeout(wait_max / 2, &mut transaction).await;
         drop(place);
         Some(match ended {
@@ -105,8 +156,8 @@ impl CommitWindows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures_util::FutureExt;
-    use std::future::{pending, ready};
+    use futures_util::{FutureExt, future::join_all};
+    use std::future::pending;
 
     const WAIT_MAX: Duration = Duration::from_millis(100);
     const MB: usize = 1_000_000;
@@ -114,10 +165,10 @@ mod tests {
     #[tokio::test]
     async fn a_full_window_refuses_bulk_transactions_and_smaller_ones_pass() {
         let windows = CommitWindows::default();
-        let first = windows.bulk.enter(50 * MB).await;
-        assert_eq!(windows.run(MB, WAIT_MAX, async { unreachable!("it must not begin") }).await, None::<()>);
-        assert_eq!(windows.run(2_000, WAIT_MAX, ready(())).now_or_never(), Some(Some(())));
-        let mut next = pin!(windows.run(MB, WAIT_MAX, ready(())));
+        let first = (windows.bulk.enter(50 * MB).await, windows.bulk.timer.begin());
+        assert_eq!(windows.run(MB, WAIT_MAX, async |_| unreachable!("it must not begin")).await, None::<()>);
+        assert_eq!(windows.run(2_000, WAIT_MAX, async |_| ()).now_or_never(), Some(Some(())));
+        let mut next = pin!(windows.run(MB, WAIT_MAX, async |_| ()));
         assert_eq!(next.as_mut().now_or_never(), None);
         drop(first);
         assert_eq!(next.now_or_never(), Some(Some(())));
@@ -129,9 +180,21 @@ mod tests {
         let windows = CommitWindows::default();
         tokio::select! {
             biased;
-            _ = windows.run(MB, WAIT_MAX, pending::<()>()) => unreachable!("it never ends"),
-            second = windows.run(MB, WAIT_MAX, ready(())) => assert_eq!(second, Some(())),
+            _ = windows.run(MB, WAIT_MAX, async |timer| (timer.begin(), pending::<()>().await).1) => unreachable!("it never ends"),
+            second = windows.run(MB, WAIT_MAX, async |_| ()) => assert_eq!(second, Some(())),
         }
+    }
+
+    #[tokio::test]
+    async fn slow_scripts_with_fast_commits_get_no_transaction_refused() {
+        let windows = CommitWindows::default();
+        let slow_script = async |timer: &CommitTimer| {
+            tokio::time::sleep(WAIT_MAX * 2 / 5).await;
+            drop(timer.begin());
+        };
+        let ends = join_all((0..8).map(|_| windows.run(SIZE_MAX, WAIT_MAX, slow_script))).await;
+        assert_eq!(ends, [Some(()); 8]);
+        assert!(windows.bulk.size.get() > SIZE_MIN);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! The jobs run in order on the same drafts, so each sees the writes of those before it. If one job aborts, the others
 //! run again without it, in the same order.
 
-use super::commit_window::CommitWindows;
+use super::commit_window::{CommitTimer, CommitWindows};
 use super::session::{Attempt, Interrupt, Notice, Session};
 use super::{Job, JobKind, Outcome, Transactions};
 use crate::commands::row::{Command, Handler, KeyCommand};
@@ -144,9 +144,10 @@ impl Transactions {
     async fn commit_in_turn(&self, jobs: &mut &[&Job]) -> Result<Vec<Outcome>, Setback> {
         let (bytes, wait_max) = (argument_bytes(jobs), jobs[0].timeout.saturating_mul(WINDOW_WAIT_TIMEOUTS));
         if !CommitWindows::counts(bytes) {
-            return self.commit_together(jobs).await;
+            return self.commit_together(jobs, None).await;
         }
-        let committed = Box::pin(self.windows.run(bytes, wait_max, self.commit_together(jobs))).await;
+        let commit = async |timer: &CommitTimer| self.commit_together(jobs, Some(timer)).await;
+        let committed = Box::pin(self.windows.run(bytes, wait_max, commit)).await;
         committed.unwrap_or_else(|| {
             let text = format!(
                 "OVERLOADED nothing was written: this transaction waited for {} s behind other large ones; write fewer \
@@ -158,11 +159,11 @@ impl Transactions {
     }
 
     /// Runs jobs as one transaction, until an attempt commits. Cuts off the jobs that are left for later.
-    async fn commit_together(&self, jobs: &mut &[&Job]) -> Result<Vec<Outcome>, Setback> {
+    async fn commit_together(&self, jobs: &mut &[&Job], timer: Option<&CommitTimer>) -> Result<Vec<Outcome>, Setback> {
         let ((account, memory), (nonce, process)) = (self.account(jobs), self.random_numbers());
         let transaction = Transaction::new(self.host.wall(), nonce, process).with_limits(self.limits());
         let mut drafts = Drafts::new(transaction, &self.host, &memory);
-        let committed = self.attempt_until_committed(jobs, &mut drafts, &account, &memory).await;
+        let committed = self.attempt_until_committed(jobs, &mut drafts, &account, &memory, timer).await;
         drafts.end().await;
         committed
     }
@@ -173,6 +174,7 @@ impl Transactions {
         drafts: &mut Drafts<'_>,
         account: &Account,
         memory: &Memory,
+        timer: Option<&CommitTimer>,
     ) -> Result<Vec<Outcome>, Setback> {
         self.open_named_keys(jobs, drafts, account).await?;
         let (spent, mut deadline) = (vec![Cell::new(Duration::ZERO); jobs.len()], None);
@@ -195,7 +197,9 @@ impl Transactions {
                 }
             };
             *jobs = &jobs[..outcomes.len()];
+            let timed = timer.map(CommitTimer::begin);
             let committed = drafts.transaction().commit(&self.host, deadline).await;
+            drop(timed);
             drafts.borrow().contended().inspect(|key| self.claim_after_conflict(jobs, key));
             if matches!(committed, Ok(Verdict::Committed { .. }) | Err(Abort::Unknown(_) | Abort::Lost)) {
                 self.wake_blocked_clients(drafts);
