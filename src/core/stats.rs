@@ -50,6 +50,8 @@ stats! {
     passed_over,
     /// Gauge of the node: live peers that it cannot reach, and that cannot reach it.
     peers_cut_off,
+    /// Gauge of the node: peers that find it slow.
+    peers_complaining,
     /// Reads and writes that could not reach their quorum.
     unavailable,
     /// Writes that ended without knowing whether they were applied.

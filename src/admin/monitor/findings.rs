@@ -83,8 +83,6 @@ const CLOCK_WRONG_FROM: u64 = 500;
 /// A node is slow if its round-trip time reaches this many microseconds, and `SLOWER` times its minimum.
 const SLOW_FROM_US: u64 = 50_000;
 const SLOWER: u64 = 10;
-/// A node that is passed over is also slow from this round-trip time on: three of them exceed a write's timeout.
-const TOO_FAR_FROM_US: u64 = 160_000;
 
 type NodeRule = fn(&NodeStatus, SystemTime) -> Vec<Finding>;
 type MeshRule = fn(&MeshStatus) -> Vec<Finding>;
@@ -426,31 +424,28 @@ fn half_reachable(NodeStatus { name, stats, .. }: &NodeStatus) -> Option<Finding
     Some(Finding::warning(what, "look at the firewalls and routes between its machine and the others".to_owned()))
 }
 
-/// Reports members whose round-trip time from all peers has risen sharply. For a member that is passed over, two peers
-/// are enough. A node that was always distant is slow only if it is too far away to decide on its keys.
+/// Reports members that are passed over while peers find them slow, and those whose round-trip time from all peers has
+/// risen sharply.
 fn slow(mesh_status: &MeshStatus) -> Vec<Finding> {
     let reported: Vec<&NodeStatus> =
         mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok()).collect();
-    let finding = |asked: &MemberReport| {
-        let trips =
-            reported.iter().filter_map(|it| it.round_trips.as_ref()?.iter().find(|to| to.node == asked.observed.node));
-        let mut trips: Vec<_> = trips.collect();
-        let is_slow = |trip: &&RoundTrip| {
+    let risen_to_ms = |node| {
+        let trips = reported.iter().filter_map(|it| it.round_trips.as_ref()?.iter().find(|to| to.node == node));
+        let is_slow = |trip: &RoundTrip| {
             trip.took_us >= SLOW_FROM_US && trip.least_us > 0 && trip.took_us >= SLOWER * trip.least_us
         };
-        let is_passed_over = asked.reported.as_ref().is_ok_and(|status| status.stats.passed_over > 0);
-        if is_passed_over {
-            // The complaints of some peers are enough for that.
-            trips.retain(|trip| is_slow(trip) || trip.took_us >= TOO_FAR_FROM_US);
-        }
         // With one observer it is unknown which of the two nodes is slow.
-        if trips.len() < 2 || !is_passed_over && !trips.iter().all(is_slow) {
-            return None;
-        }
-        let (name, took) = (asked.observed.name.as_str(), trips.iter().map(|trip| trip.took_us).min()? / 1_000);
-        let what = match is_passed_over {
-            true => format!("{name} answers the other nodes only after {took} ms, so other owners decide on its keys"),
-            false => format!("{name} answers the other nodes only after {took} ms, {SLOWER} times slower than before"),
+        let has_risen = trips.clone().count() >= 2 && trips.clone().all(is_slow);
+        trips.map(|trip| trip.took_us / 1_000).min().filter(|_| has_risen)
+    };
+    let finding = |asked: &MemberReport| {
+        let (name, stats) = (asked.observed.name.as_str(), asked.reported.as_ref().ok().map(|status| &status.stats));
+        let what = match stats.filter(|stats| stats.passed_over > 0).map_or(0, |stats| stats.peers_complaining) {
+            0 => {
+                let took = risen_to_ms(asked.observed.node)?;
+                format!("{name} answers the other nodes only after {took} ms, {SLOWER} times slower than before")
+            }
+            peers => format!("{name} answers {peers} of the nodes too slowly, so other owners decide on its keys"),
         };
         let fix =
             "look at the CPU, the memory and the network of its machine: requests that need its copies wait for it";

@@ -97,6 +97,11 @@ impl SlowNodes {
         self.impairment.map(|(impairment, _)| impairment)
     }
 
+    /// The number of peers that find this node slow.
+    pub fn complaints(&self) -> usize {
+        self.complaints.len()
+    }
+
     /// Whether other owners decide on the keys of `node`.
     pub fn is_passed_over(&self, node: NodeId) -> bool {
         if node == self.me {

@@ -221,6 +221,7 @@ impl NodeFacts<'_> {
             stats: ShardStats {
                 passed_over: self.slow_nodes.impairment().is_some().into(),
                 peers_cut_off: self.slow_nodes.cut_off(now).count() as u64,
+                peers_complaining: self.slow_nodes.complaints() as u64,
                 ..stats
             },
             disk: None,

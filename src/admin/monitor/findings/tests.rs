@@ -111,35 +111,19 @@ fn a_node_that_became_slow_is_named_and_one_that_is_far_away_is_not() {
 }
 
 #[test]
-fn a_node_that_is_passed_over_is_named_with_the_reason() {
-    let words = |to_second, peers_cut_off| {
+fn a_node_that_is_passed_over_is_named_with_the_reason_whatever_the_round_trips_of_its_links() {
+    let words = |passed_over, peers_complaining, peers_cut_off| {
         let found = found(|mesh_status| {
-            trips(mesh_status, to_second, (900, 300));
+            trips(mesh_status, (900, 300), (900, 300));
             let stats = &mut second(mesh_status).stats;
-            (stats.passed_over, stats.peers_cut_off) = (1, peers_cut_off);
+            *stats = ShardStats { passed_over, peers_complaining, peers_cut_off, ..*stats };
         });
         found.into_iter().map(|(_, words)| words).collect::<String>()
     };
-    assert!(words((200_000, 199_000), 0).contains("mesh-2 answers the other nodes only after 200 ms, so other owners"));
-    assert!(words((900, 300), 1).contains("mesh-2 cannot reach 1 of the live nodes"));
-    assert_eq!(words((900, 300), 0), "", "it has recovered");
-}
-
-#[test]
-fn a_node_that_is_slow_to_some_peers_is_named_once_it_is_passed_over() {
-    let words = |passed_over| {
-        let found = found(|mesh_status| {
-            trips(mesh_status, (130_000, 400), (900, 300));
-            let fast = RoundTrip { node: NodeId(2), took_us: 900, least_us: 300 };
-            let status =
-                mesh_status.asked[0].reported.clone().map(|it| NodeStatus { round_trips: Some(vec![fast]), ..it });
-            mesh_status.asked.push(MemberReport { reported: status, ..mesh_status.asked[0].clone() });
-            second(mesh_status).stats.passed_over = passed_over;
-        });
-        found.into_iter().map(|(_, words)| words).collect::<String>()
-    };
-    assert!(words(1).contains("mesh-2 answers the other nodes only after 130 ms, so other owners"));
-    assert!(!words(0).contains("answers the other nodes"));
+    assert!(words(1, 2, 0).contains("mesh-2 answers 2 of the nodes too slowly, so other owners"));
+    assert!(words(1, 0, 1).contains("mesh-2 cannot reach 1 of the live nodes"));
+    assert_eq!(words(1, 0, 0), "", "it has recovered");
+    assert_eq!(words(0, 1, 0), "", "one link is bad");
 }
 
 #[test]
