@@ -6,9 +6,14 @@
 //! length. A zero or oversized length is an error that ends the stream. Payloads are opaque here, and `outbox.rs`
 //! writes frames.
 
-use crate::{activity::Activity, error::LinkError};
+use crate::activity::{Activity, TransferWatch};
+use crate::error::LinkError;
 use bytes::{Bytes, BytesMut};
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// Size of the length prefix.
 pub(crate) const HEADER: usize = 4;
@@ -67,15 +72,22 @@ pub struct FrameReader {
     stream: quinn::RecvStream,
     decoder: Decoder,
     chunks: Box<[Bytes; CHUNKS]>,
-    /// Those of its link: one for all streams, and one for the bulk stream if it reads that.
-    activities: Vec<Arc<Activity>>,
+    /// That of its link.
+    activity: Arc<Activity>,
+    transfers: TransferWatch,
     idle: Duration,
 }
 
 impl FrameReader {
-    pub(crate) fn new(stream: quinn::RecvStream, limit: usize, activities: Vec<Arc<Activity>>, idle: Duration) -> Self {
+    pub(crate) fn new(
+        stream: quinn::RecvStream,
+        limit: usize,
+        activity: Arc<Activity>,
+        transfers: TransferWatch,
+        idle: Duration,
+    ) -> Self {
         let chunks = Box::new(std::array::from_fn(|_| Bytes::new()));
-        Self { stream, decoder: Decoder::new(limit), chunks, activities, idle }
+        Self { stream, decoder: Decoder::new(limit), chunks, activity, transfers, idle }
     }
 
     /// Waits for bytes, and returns the frames that they complete, which may be none. Returns `None` when the peer has
@@ -96,7 +108,8 @@ impl FrameReader {
             let Some(filled) = taken else {
                 return if self.decoder.within_frame() { Err(FrameError::Truncated) } else { Ok(None) };
             };
-            self.activities.iter().for_each(|activity| activity.touch());
+            self.activity.touch();
+            self.transfers.on_bytes(self.decoder.within_frame(), Instant::now());
             self.decoder.offer(filled);
         }
         Ok(Some(Frames { decoder: &mut self.decoder, chunks: &mut self.chunks[..] }))

@@ -9,7 +9,7 @@
 //! are separate values, so that each can have its own task.
 
 use crate::{
-    activity::Activity,
+    activity::{Activity, TransferWatch},
     error::LinkError,
     frames::{FrameError, FrameLimits, FrameReader},
     identity::PeerIdentity,
@@ -56,8 +56,8 @@ struct Inner {
     small: Arc<Outbox>,
     bulk: Arc<Outbox>,
     activity: Arc<Activity>,
-    /// Of the bytes that arrive on `bulk`.
-    bulk_arrivals: Arc<Activity>,
+    /// See `TransferWatch`.
+    transfers: Arc<Activity>,
     idle: Duration,
     /// A client's connection slot at the endpoint. It is released with the link.
     slot: OnceLock<OwnedSemaphorePermit>,
@@ -154,9 +154,11 @@ impl Link {
         // Fails only on a closed stream, which the first write reports.
         let _ = bulk.0.set_priority(-1);
         let (activity, limits, idle) = (Arc::new(Activity::new()), options.frames, options.idle_timeout);
-        let bulk_arrivals = Arc::new(Activity::new());
-        let small_reader = FrameReader::new(small.1, limits.small, vec![activity.clone()], idle);
-        let bulk_reader = FrameReader::new(bulk.1, limits.bulk, vec![activity.clone(), bulk_arrivals.clone()], idle);
+        let transfers = Arc::new(Activity::new());
+        let small_reader =
+            FrameReader::new(small.1, limits.small, activity.clone(), TransferWatch::of_small(&transfers), idle);
+        let bulk_reader =
+            FrameReader::new(bulk.1, limits.bulk, activity.clone(), TransferWatch::of_bulk(&transfers), idle);
         let inner = Inner {
             connection,
             peer,
@@ -164,7 +166,7 @@ impl Link {
             small: Outbox::start(small.0, activity.clone()),
             bulk: Outbox::start(bulk.0, activity.clone()),
             activity,
-            bulk_arrivals,
+            transfers,
             idle,
             slot: OnceLock::new(),
         };
@@ -297,9 +299,10 @@ impl Link {
         self.0.activity.idle_for()
     }
 
-    /// Time since bytes last arrived on `bulk`, or since the link was made. It is short while a long frame arrives.
+    /// Time since bytes last arrived on `bulk` or out of a backlog of `small`, or since the link was made. It is short
+    /// while a long frame arrives, or many shorter ones.
     pub fn bulk_silence(&self) -> Duration {
-        self.0.bulk_arrivals.idle_for()
+        self.0.transfers.idle_for()
     }
 
     /// Smoothed round-trip time.

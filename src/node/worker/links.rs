@@ -6,6 +6,7 @@
 
 use crate::worker::coalescer::LinkPace;
 use crate::worker::dials::DialTarget;
+use crate::worker::reply_share::ReplyShare;
 use crate::worker::request_age::RequestAge;
 use bytes::BytesMut;
 use meshwork_core::{
@@ -95,6 +96,7 @@ pub(crate) struct LinkEntry {
     /// Written to since the last flush.
     pub(crate) touched: bool,
     pub(crate) pace: LinkPace,
+    pub(crate) reply_share: ReplyShare,
     /// Messages that are not in the link's queue yet; `None` if the other side knows no batches.
     pub(crate) batch: Option<BatchWriter>,
     /// Bytes that it may still queue. The first write of each batch recomputes this.
@@ -200,6 +202,7 @@ impl Links {
             stuck: 0,
             received: 0,
             peer_drained: false,
+            reply_share: ReplyShare::default(),
             replies_lost_until: Mono::default(),
         });
         if let LinkKind::Node { peer, .. } = kind {

@@ -34,6 +34,7 @@ mod predictions;
 mod prefetch;
 mod pubsub;
 pub(crate) mod regions;
+mod reply_share;
 mod request_age;
 pub(crate) mod resident;
 pub(crate) mod shutdown;

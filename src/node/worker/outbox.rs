@@ -20,6 +20,7 @@ use crate::worker::link_memory::{LinkBudget, takes_urgent};
 use crate::worker::links::{LinkEntry, LinkId, LinkKind, Links, StoppedNodes};
 use crate::worker::ports::Ports;
 use crate::worker::regions::table::RegionLinks;
+use crate::worker::reply_share::is_long_reply;
 use crate::worker::watch;
 use bytes::BytesMut;
 use meshwork_core::{
@@ -260,7 +261,11 @@ impl Outbox {
             Some(trace) => trace.encode(buffer, |buffer| message.encode(buffer)),
         };
         match self.links.of_peer(to) {
+            Some(name) if is_long_reply(message) => {
+                self.send_long_reply(name, message, |buffer| encode(message, buffer))
+            }
             Some(name) => {
+                let now = self.now;
                 self.queue(
                     name,
                     1,
@@ -269,12 +274,28 @@ impl Outbox {
                     |entry| {
                         let batched =
                             if trace.is_none() { append_to_batch(entry, |batch| batch.push(message)) } else { None };
-                        batched.or_else(|| append_frame(entry, |buffer| encode(message, buffer)))
+                        let length = batched.or_else(|| append_frame(entry, |buffer| encode(message, buffer)))?;
+                        entry.reply_share.on_frame(length, false, now);
+                        Some(length)
                     },
                 );
             }
             None => self.send_to_peer(to, None, |buffer| encode(&without_vote(message), buffer)),
         }
+    }
+
+    /// Queues a reply on the stream that `reply_share` chooses.
+    #[inline(never)]
+    fn send_long_reply(&mut self, name: LinkId, message: &PeerMessage<'_>, encode: impl FnOnce(&mut BytesMut)) {
+        let now = self.now;
+        let takes_bulk = self.links.get(name).is_some_and(|entry| entry.reply_share.takes_bulk(now));
+        // The limit of urgent frames covers only the stream `small`.
+        let urgent_bytes = || awaited_bytes(message).filter(|_| !takes_bulk);
+        self.queue(name, 1, false, urgent_bytes, |entry| {
+            let length = if takes_bulk { append_bulk_frame(entry, encode) } else { append_frame(entry, encode) }?;
+            entry.reply_share.on_frame(length, true, now);
+            Some(length)
+        });
     }
 
     /// Sets the link of the current request, or `None` between requests.
@@ -453,12 +474,23 @@ fn awaited_bytes(message: &PeerMessage<'_>) -> Option<usize> {
 fn append_frame(entry: &mut LinkEntry, encode: impl FnOnce(&mut BytesMut)) -> Option<usize> {
     entry.finish_batch();
     let mut length = 0;
-    let sent = entry.link.frame(|buffer| {
+    entry.link.frame(measured(encode, &mut length)).ok().map(|()| length)
+}
+
+/// As `append_frame`, on the stream `bulk`.
+fn append_bulk_frame(entry: &LinkEntry, encode: impl FnOnce(&mut BytesMut)) -> Option<usize> {
+    let mut length = 0;
+    entry.link.bulk_frame(measured(encode, &mut length)).ok().map(|()| length)
+}
+
+/// An encoder that also sets `length` to the bytes that it has appended.
+#[inline]
+fn measured(encode: impl FnOnce(&mut BytesMut), length: &mut usize) -> impl FnOnce(&mut BytesMut) {
+    move |buffer| {
         let before = buffer.len();
         encode(buffer);
-        length = buffer.len() - before;
-    });
-    sent.ok().map(|()| length)
+        *length = buffer.len() - before;
+    }
 }
 
 /// Adds a message to the link's open batch. Returns its length; `None` if it needs a frame of its own.

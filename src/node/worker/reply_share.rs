@@ -1,0 +1,73 @@
+//! Chooses the stream for a reply with a value that is long, but below the bulk size.
+//!
+//! No send window bounds replies. In a burst of reads they would fill the stream `small`, and the requests and pings
+//! behind them would time out. So they take `bulk`, which all other frames pass. That does not hold while most bytes of
+//! the link are other frames: there a reply would starve, or wait behind a bulk value.
+
+use meshwork_core::limits::{BULK_BYTES_MIN, METERED_BYTES_MIN};
+use meshwork_core::time::Mono;
+use meshwork_core::wire::peer::{Found, PeerMessage};
+
+/// A reply is long from a value of so many bytes on.
+const LONG_FROM: usize = 4 << 10;
+
+/// The recent bytes of one link's long replies, minus those of its other frames. It halves each second.
+#[derive(Debug, Default)]
+pub(crate) struct ReplyShare {
+    lead: i64,
+    second: u64,
+}
+
+/// Whether a message is a long reply.
+#[inline]
+pub(crate) fn is_long_reply(message: &PeerMessage<'_>) -> bool {
+    let bytes = match message {
+        PeerMessage::ReadReply { found: Found::Entry(entry), .. } => entry.body.len(),
+        PeerMessage::ForwardReply(reply) => reply.payload_bytes(),
+        _ => 0,
+    };
+    (LONG_FROM..BULK_BYTES_MIN).contains(&bytes)
+}
+
+impl ReplyShare {
+    /// Counts a frame of `length` bytes, unless it is short.
+    #[inline]
+    pub(crate) fn on_frame(&mut self, length: usize, is_long_reply: bool, now: Mono) {
+        if length >= METERED_BYTES_MIN {
+            let length = i64::try_from(length).expect("a frame is below 4 GiB");
+            let lead = self.lead_at(now) + if is_long_reply { length } else { -length };
+            (self.lead, self.second) = (lead, now.millis() / 1_000);
+        }
+    }
+
+    /// Whether a long reply takes the stream `bulk` now.
+    pub(crate) fn takes_bulk(&self, now: Mono) -> bool {
+        self.lead_at(now) > -(BULK_BYTES_MIN as i64)
+    }
+
+    fn lead_at(&self, now: Mono) -> i64 {
+        self.lead >> (now.millis() / 1_000).saturating_sub(self.second).min(63)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn second(number: u64) -> Mono {
+        Mono(number * 1_000_000_000)
+    }
+
+    #[test]
+    fn a_reply_takes_the_bulk_stream_unless_other_frames_fill_the_link() {
+        let mut share = ReplyShare::default();
+        assert!(share.takes_bulk(second(1)));
+        for _ in 0..50 {
+            share.on_frame(60_000, true, second(1));
+            share.on_frame(30_000, false, second(1));
+        }
+        assert!(share.takes_bulk(second(1)), "replies are most of the bytes");
+        share.on_frame(5_000_000, false, second(1));
+        assert_eq!([1, 5, 8, 500].map(|at| share.takes_bulk(second(at))), [false, false, true, true]);
+    }
+}
