@@ -54,6 +54,7 @@ const FOUND: [(u64, &str); 43] = [
     (0x46_b4c6, "L2: batch logs waited for a strict quorum that a stuck transition withheld"),
     (0x46_b76e, "L2: a batch log with W = all waited for an owner that never returned"),
     (0x0680_8b0c_3c32_092a, "S13: three processes of one machine made its wrong clock the majority"),
+    (0x5022, "S13: a node repeated a peer's wrong clock before it knew mesh time"),
     (0x7a_009c, "S29: the replay of a batch log brought back an element of a list that was collected early"),
     (0x7a_0222, "S15: the checker missed that a replica had pulled a forgotten collection back"),
     (0x91_009b, "S28: a long effect without a quorum held back the other effects until their locks had ended"),

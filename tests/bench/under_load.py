@@ -17,6 +17,7 @@ import sys
 import tempfile
 import threading
 import time
+import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -80,6 +81,11 @@ class RedisMesh(Mesh):
         """Whether `meshwork check` reports a node that is passed over."""
         checked = subprocess.run(self.as_admin("check"), capture_output=True, text=True, timeout=60, check=False)
         return "other owners decide on its keys" in checked.stdout
+
+    def shows_passed_over(self, number: int) -> bool:
+        """Whether the metrics of a node say that it is passed over."""
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.ports[number][1]}/metrics", timeout=5) as response:
+            return b"\nmeshwork_passed_over 1" in response.read()
 
     def start_finalized(self) -> None:
         run([self.binary, "cert", "admin", "root", "--dir", str(self.pki)], 30)
@@ -312,14 +318,14 @@ def through_fault(mesh: RedisMesh, name: str) -> bool:
             with {"slow": slowed, "kill": killed, "pause": paused}[name](mesh, 0):
                 time.sleep(12)
                 passed_over = mesh.stat("passed_over") if name == "slow" else 0
-                is_named = name != "slow" or mesh.names_slow_node()
+                is_named = name != "slow" or (mesh.names_slow_node() and mesh.shows_passed_over(0))
             time.sleep(15)
         finally:
             ends.set()
     calls = [one for caller in callers for one in caller.result()]
     late = [f"{error} at {sent:.1f} s" for sent, error in calls if error and sent >= GRACE]
     early = sum(bool(error) for sent, error in calls if sent < GRACE)
-    note = f"; nodes passed over: {passed_over}, named by check: {is_named}" if name == "slow" else ""
+    note = f"; nodes passed over: {passed_over}, in check and metrics: {is_named}" if name == "slow" else ""
     print(f"{name}: {len(late)} of {len(calls)} calls failed after {GRACE} s, and {early} before{note}", *late[:5])
     mesh.settle()
     return not late and is_named
