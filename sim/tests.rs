@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::{collections::BTreeSet, path::Path};
 
 /// Seeds that found a bug in core, with the bug.
-const FOUND: [(u64, &str); 43] = [
+const FOUND: [(u64, &str); 44] = [
     (0xe002f5, "S1: of three owners one was left, and it was none of the two that had acknowledged"),
     (0xe033c0, "S3: a write that was stamped again and refused had been read under its first stamp"),
     (0xe0068b, "S7: the first mend of that took a vote back that had been given"),

@@ -6,7 +6,7 @@
 //! therefore changes nothing here.
 //!
 //! Invariants: the readings in messages only rise, and a message with a clock out of bounds is rejected without
-//! changing the clock. The driver stores an upper bound of the clock on disk, and `NodeConfig::clock_floor` restores it.
+//! changing the clock. The driver stores an upper bound of the clock, and `NodeConfig::clock_floor` restores it.
 
 use crate::{
     limits::{CLOCK_OFFSET_MAX, MESSAGE_AGE_MAX, WRITE_TIMEOUT},

@@ -424,8 +424,8 @@ fn half_reachable(NodeStatus { name, stats, .. }: &NodeStatus) -> Option<Finding
     Some(Finding::warning(what, "look at the firewalls and routes between its machine and the others".to_owned()))
 }
 
-/// Reports members that are passed over while peers find them slow, and those whose round-trip time from all peers has
-/// risen sharply.
+/// Reports slow members. One that is passed over knows the complaints of its peers. Another one is slow if its
+/// round-trip time from all peers has risen sharply.
 fn slow(mesh_status: &MeshStatus) -> Vec<Finding> {
     let reported: Vec<&NodeStatus> =
         mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok()).collect();

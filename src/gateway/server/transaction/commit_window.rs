@@ -156,7 +156,7 @@ impl CommitWindows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures_util::{FutureExt, future::join_all};
+    use futures_util::FutureExt;
     use std::future::pending;
 
     const WAIT_MAX: Duration = Duration::from_millis(100);
@@ -186,15 +186,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slow_scripts_with_fast_commits_get_no_transaction_refused() {
+    async fn a_slow_script_gets_no_transaction_refused_and_shrinks_no_window() {
         let windows = CommitWindows::default();
-        let slow_script = async |timer: &CommitTimer| {
-            tokio::time::sleep(WAIT_MAX * 2 / 5).await;
-            drop(timer.begin());
-        };
-        let ends = join_all((0..8).map(|_| windows.run(SIZE_MAX, WAIT_MAX, slow_script))).await;
-        assert_eq!(ends, [Some(()); 8]);
-        assert!(windows.bulk.size.get() > SIZE_MIN);
+        let slow_script = windows.bulk.enter(MB).await;
+        let mut next = pin!(windows.run(MB, WAIT_MAX, async |_| ()));
+        assert!(timeout(3 * WAIT_MAX, &mut next).await.is_err(), "it was refused");
+        drop(slow_script);
+        assert_eq!(windows.bulk.size.get(), 2 * SIZE_MIN);
+        assert_eq!(next.await, Some(()));
     }
 
     #[test]
