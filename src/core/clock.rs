@@ -189,7 +189,7 @@ impl Clock {
     }
 
     /// The reading for a message. It is `Hlc::UNKNOWN` until mesh time is known, so peers count no vote of this node.
-    /// Until then the node checks their clocks only against its machine's, and both may be wrong.
+    /// Until then it can check a peer's clock only against its machine's, which may be just as wrong.
     #[inline]
     pub fn reading_for_peers(&mut self, now: Now) -> Hlc {
         if self.synced { self.reading(now) } else { Hlc::UNKNOWN }

@@ -68,7 +68,7 @@ pub const METERED_BYTES_MIN: usize = 1 << 10;
 pub const BULK_BYTES_MIN: usize = 64 << 10;
 /// The longest wait of a write for its send windows. It is refused after that.
 pub const SEND_WAIT_MAX: Duration = Duration::from_secs(5);
-/// A bulk value counts as arriving for this long after its last bytes.
+/// A bulk value or a backlog counts as arriving for this long after its last bytes.
 pub const BULK_SILENCE_MAX: Duration = Duration::from_millis(200);
 
 /// The time that is planned for `bytes` to cross a link of unknown speed: 1 ms for each KiB.

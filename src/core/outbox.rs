@@ -59,7 +59,7 @@ pub struct StoreWrite<'a> {
 pub struct LinkActivity {
     /// Rises with each packet from the peer, also with one that only acknowledges bytes.
     pub received: u64,
-    /// The time since the last bytes of the peer's bulk stream.
+    /// The time since the last bytes of a bulk value from the peer, or of a backlog of shorter frames.
     pub bulk_silence: Duration,
     /// The round trip of a packet. It leaves out the wait in the send queue.
     pub round_trip: Duration,

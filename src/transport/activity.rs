@@ -36,37 +36,32 @@ impl Activity {
     }
 }
 
-/// The stream `small` has a backlog if each read has ended within a frame for this long. A sender that keeps up ends
-/// with a whole frame.
+/// A stream has a backlog if each read has ended within a frame for this long. A sender that keeps up ends with a whole
+/// frame.
 const BACKLOG_AFTER: Duration = Duration::from_millis(20);
 
-/// Records when a stream delivers a part of a transfer that the link limits. Responses wait behind such a transfer, so
-/// a retry would only add bytes.
+/// Records when a stream delivers a part of a transfer: of a frame above the limit of `small`, or of a backlog.
+/// Responses wait behind a transfer, so a retry would only add bytes.
 pub(crate) struct TransferWatch {
     transfers: Arc<Activity>,
-    is_bulk: bool,
+    small_limit: usize,
     /// When the last read returned that began with a new frame.
     caught_up: Instant,
 }
 
 impl TransferWatch {
-    /// Counts all bytes.
-    pub(crate) fn of_bulk(transfers: &Arc<Activity>) -> Self {
-        Self { is_bulk: true, ..Self::of_small(transfers) }
+    pub(crate) fn new(transfers: Arc<Activity>, small_limit: usize) -> Self {
+        Self { transfers, small_limit, caught_up: Instant::now() }
     }
 
-    /// Counts the bytes of a backlog.
-    pub(crate) fn of_small(transfers: &Arc<Activity>) -> Self {
-        Self { transfers: Arc::clone(transfers), is_bulk: false, caught_up: Instant::now() }
-    }
-
-    /// A read has returned bytes. `continues_frame`: the read before it has ended within a frame.
-    pub(crate) fn on_bytes(&mut self, continues_frame: bool, now: Instant) {
-        if !continues_frame {
-            self.caught_up = now;
-        }
-        if self.is_bulk || now - self.caught_up >= BACKLOG_AFTER {
-            self.transfers.touch();
+    /// A read has returned bytes. `continued` is the length of the frame within which the read before it has ended.
+    pub(crate) fn on_bytes(&mut self, continued: Option<usize>, now: Instant) {
+        match continued {
+            None => self.caught_up = now,
+            Some(length) if length > self.small_limit || now - self.caught_up >= BACKLOG_AFTER => {
+                self.transfers.touch()
+            }
+            Some(_) => {}
         }
     }
 }
@@ -75,23 +70,20 @@ impl TransferWatch {
 mod tests {
     use super::*;
 
-    /// Whether reads at these milliseconds count as a transfer. Each says whether it continues a frame.
-    fn counts(watch: fn(&Arc<Activity>) -> TransferWatch, reads: &[(u64, bool)]) -> bool {
+    /// Whether reads at these milliseconds count as a transfer. Each has the length of the frame that it continues.
+    fn counts(reads: &[(u64, Option<usize>)]) -> bool {
         let transfers = Arc::new(Activity { since: Instant::now(), last: AtomicU64::new(u64::MAX) });
-        let mut watch = watch(&transfers);
-        for (ms, continues_frame) in reads {
-            watch.on_bytes(*continues_frame, transfers.since + Duration::from_millis(*ms));
+        let mut watch = TransferWatch::new(Arc::clone(&transfers), 100);
+        for (ms, continued) in reads {
+            watch.on_bytes(*continued, transfers.since + Duration::from_millis(*ms));
         }
         transfers.last.load(Ordering::Relaxed) != u64::MAX
     }
 
     #[test]
     fn short_frames_are_a_transfer_only_while_their_sender_does_not_catch_up() {
-        assert!(counts(TransferWatch::of_bulk, &[(0, false)]));
-        assert!(counts(TransferWatch::of_small, &[(500, false), (510, true), (520, true)]));
-        assert!(!counts(
-            TransferWatch::of_small,
-            &[(500, false), (510, true), (520, false), (530, true), (900, false)]
-        ));
+        assert!(counts(&[(500, None), (500, Some(101))]));
+        assert!(counts(&[(500, None), (510, Some(100)), (520, Some(100))]));
+        assert!(!counts(&[(500, None), (510, Some(100)), (520, None), (530, Some(100)), (900, None)]));
     }
 }

@@ -109,7 +109,7 @@ impl FrameReader {
                 return if self.decoder.within_frame() { Err(FrameError::Truncated) } else { Ok(None) };
             };
             self.activity.touch();
-            self.transfers.on_bytes(self.decoder.within_frame(), Instant::now());
+            self.transfers.on_bytes(self.decoder.unfinished_length(), Instant::now());
             self.decoder.offer(filled);
         }
         Ok(Some(Frames { decoder: &mut self.decoder, chunks: &mut self.chunks[..] }))
@@ -222,6 +222,11 @@ impl Decoder {
 
     fn within_frame(&self) -> bool {
         !self.carry_done && !self.carry.is_empty()
+    }
+
+    /// The length of the frame whose rest is missing; zero while its prefix is incomplete.
+    fn unfinished_length(&self) -> Option<usize> {
+        self.within_frame().then(|| self.carry.first_chunk().map_or(0, |header| u32::from_be_bytes(*header) as usize))
     }
 
     /// Validates a length prefix, before anything is allocated for its payload.

@@ -155,10 +155,9 @@ impl Link {
         let _ = bulk.0.set_priority(-1);
         let (activity, limits, idle) = (Arc::new(Activity::new()), options.frames, options.idle_timeout);
         let transfers = Arc::new(Activity::new());
-        let small_reader =
-            FrameReader::new(small.1, limits.small, activity.clone(), TransferWatch::of_small(&transfers), idle);
-        let bulk_reader =
-            FrameReader::new(bulk.1, limits.bulk, activity.clone(), TransferWatch::of_bulk(&transfers), idle);
+        let watch = || TransferWatch::new(Arc::clone(&transfers), limits.small);
+        let small_reader = FrameReader::new(small.1, limits.small, activity.clone(), watch(), idle);
+        let bulk_reader = FrameReader::new(bulk.1, limits.bulk, activity.clone(), watch(), idle);
         let inner = Inner {
             connection,
             peer,
@@ -299,8 +298,7 @@ impl Link {
         self.0.activity.idle_for()
     }
 
-    /// Time since bytes last arrived on `bulk` or out of a backlog of `small`, or since the link was made. It is short
-    /// while a long frame arrives, or many shorter ones.
+    /// Time since the last bytes of a frame above 64 KiB or of a backlog of shorter ones, or since the link was made.
     pub fn bulk_silence(&self) -> Duration {
         self.0.transfers.idle_for()
     }

@@ -440,7 +440,10 @@ fn slow(mesh_status: &MeshStatus) -> Vec<Finding> {
     };
     let finding = |asked: &MemberReport| {
         let (name, stats) = (asked.observed.name.as_str(), asked.reported.as_ref().ok().map(|status| &status.stats));
-        let what = match stats.filter(|stats| stats.passed_over > 0).map_or(0, |stats| stats.peers_complaining) {
+        let what = match stats
+            .filter(|it| it.passed_over > 0 && it.peers_cut_off == 0)
+            .map_or(0, |stats| stats.peers_complaining)
+        {
             0 => {
                 let took = risen_to_ms(asked.observed.node)?;
                 format!("{name} answers the other nodes only after {took} ms, {SLOWER} times slower than before")

@@ -18,7 +18,7 @@ const PARTS: usize = 100;
 /// node. No node takes a log later than this time after the last moment to begin a commit, so that its replay comes
 /// before the locks end.
 const TIMEOUT_SHARE: u64 = 8;
-/// A sender postpones the replay so often in each `replay_after_ms`.
+/// A sender postpones the replay this many times in each `replay_after_ms`.
 const RENEWALS: u64 = 4;
 
 /// See the module.

@@ -148,6 +148,7 @@ impl Outbox {
         }
         let Some(length) = append(entry) else { return false };
         entry.pace.on_frame(length, is_copy);
+        entry.reply_share.on_frame(length, self.now);
         if is_copy {
             self.coalescer.on_copy(name, &mut entry.pace);
         }
@@ -265,7 +266,6 @@ impl Outbox {
                 self.send_long_reply(name, message, |buffer| encode(message, buffer))
             }
             Some(name) => {
-                let now = self.now;
                 self.queue(
                     name,
                     1,
@@ -274,9 +274,7 @@ impl Outbox {
                     |entry| {
                         let batched =
                             if trace.is_none() { append_to_batch(entry, |batch| batch.push(message)) } else { None };
-                        let length = batched.or_else(|| append_frame(entry, |buffer| encode(message, buffer)))?;
-                        entry.reply_share.on_frame(length, false, now);
-                        Some(length)
+                        batched.or_else(|| append_frame(entry, |buffer| encode(message, buffer)))
                     },
                 );
             }
@@ -288,14 +286,19 @@ impl Outbox {
     #[inline(never)]
     fn send_long_reply(&mut self, name: LinkId, message: &PeerMessage<'_>, encode: impl FnOnce(&mut BytesMut)) {
         let now = self.now;
-        let takes_bulk = self.links.get(name).is_some_and(|entry| entry.reply_share.takes_bulk(now));
-        // The limit of urgent frames covers only the stream `small`.
-        let urgent_bytes = || awaited_bytes(message).filter(|_| !takes_bulk);
-        self.queue(name, 1, false, urgent_bytes, |entry| {
-            let length = if takes_bulk { append_bulk_frame(entry, encode) } else { append_frame(entry, encode) }?;
-            entry.reply_share.on_frame(length, true, now);
-            Some(length)
-        });
+        self.queue(
+            name,
+            1,
+            false,
+            || awaited_bytes(message),
+            |entry| {
+                // Only the stream `small` may pass the limit of the queue.
+                let takes_bulk = entry.queue_allowance > 0 && entry.reply_share.takes_bulk(now);
+                let length = if takes_bulk { append_bulk_frame(entry, encode) } else { append_frame(entry, encode) }?;
+                entry.reply_share.on_long_reply(length, now);
+                Some(length)
+            },
+        );
     }
 
     /// Sets the link of the current request, or `None` between requests.

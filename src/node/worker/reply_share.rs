@@ -30,14 +30,21 @@ pub(crate) fn is_long_reply(message: &PeerMessage<'_>) -> bool {
 }
 
 impl ReplyShare {
-    /// Counts a frame of `length` bytes, unless it is short.
+    /// Counts a frame of any kind. A short one reads no time, because it is on the path of every request.
     #[inline]
-    pub(crate) fn on_frame(&mut self, length: usize, is_long_reply: bool, now: Mono) {
+    pub(crate) fn on_frame(&mut self, length: usize, now: Mono) {
         if length >= METERED_BYTES_MIN {
-            let length = i64::try_from(length).expect("a frame is below 4 GiB");
-            let lead = self.lead_at(now) + if is_long_reply { length } else { -length };
-            (self.lead, self.second) = (lead, now.millis() / 1_000);
+            let lead = self.lead_at(now);
+            // No earlier reply makes up for a bulk value, behind which the next one would wait.
+            (self.lead, self.second) =
+                (if length >= BULK_BYTES_MIN { lead.min(0) } else { lead }, now.millis() / 1_000);
         }
+        self.lead -= length as i64;
+    }
+
+    /// Counts a long reply, which `on_frame` also sees.
+    pub(crate) fn on_long_reply(&mut self, length: usize, now: Mono) {
+        (self.lead, self.second) = (self.lead_at(now) + 2 * length as i64, now.millis() / 1_000);
     }
 
     /// Whether a long reply takes the stream `bulk` now.
@@ -63,11 +70,15 @@ mod tests {
         let mut share = ReplyShare::default();
         assert!(share.takes_bulk(second(1)));
         for _ in 0..50 {
-            share.on_frame(60_000, true, second(1));
-            share.on_frame(30_000, false, second(1));
+            share.on_frame(60_000, second(1));
+            share.on_long_reply(60_000, second(1));
+            share.on_frame(30_000, second(1));
         }
         assert!(share.takes_bulk(second(1)), "replies are most of the bytes");
-        share.on_frame(5_000_000, false, second(1));
+        share.on_frame(1_200_000, second(1));
         assert_eq!([1, 5, 8, 500].map(|at| share.takes_bulk(second(at))), [false, false, true, true]);
+        share.on_frame(4_000, second(500));
+        (0..1_000).for_each(|_| share.on_frame(100, second(500)));
+        assert!(!share.takes_bulk(second(500)), "short frames count too");
     }
 }

@@ -122,6 +122,7 @@ fn a_node_that_is_passed_over_is_named_with_the_reason_whatever_the_round_trips_
     };
     assert!(words(1, 2, 0).contains("mesh-2 answers 2 of the nodes too slowly, so other owners"));
     assert!(words(1, 0, 1).contains("mesh-2 cannot reach 1 of the live nodes"));
+    assert_eq!(words(1, 1, 1), words(1, 0, 1));
     assert_eq!(words(1, 0, 0), "", "it has recovered");
     assert_eq!(words(0, 1, 0), "", "one link is bad");
 }

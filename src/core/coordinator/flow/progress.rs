@@ -38,7 +38,7 @@ fn peer_of(cx: &Context, task: &Task, member: u16) -> Option<PeerShard> {
     (usize::from(member) < cx.view.members.len()).then(|| cx.shard_of(member, task.subject.partition))
 }
 
-/// Whether a bulk value is arriving from `member`. The awaited response is that value, or waits behind it.
+/// Whether a bulk value or a backlog is arriving from `member`. The awaited response is in it, or waits behind it.
 fn is_arriving(cx: &Context, task: &Task, member: u16, out: &mut dyn ShardOutbox) -> bool {
     let activity = peer_of(cx, task, member).and_then(|peer| out.activity(peer));
     activity.is_some_and(|link| link.bulk_silence < BULK_SILENCE_MAX)

@@ -7,7 +7,8 @@
 //! - An empty window takes a transaction of any size.
 //! - Bulk transactions have a window of their own, so smaller ones pass them.
 //! - A transaction that takes long stops counting, so it alone gets no other one refused.
-//! - Only the time of commits shrinks a window or gets a transaction refused. Slow scripts say nothing of the links.
+//! - Only the time of commits, with their waits for locks, resizes a window or gets a transaction refused. Slow scripts
+//!   say nothing of the links.
 
 use meshwork_core::limits::{BULK_BYTES_MIN, METERED_BYTES_MIN};
 use std::{cell::Cell, pin::pin, time::Duration};
@@ -108,7 +109,11 @@ impl Window {
 impl Drop for Place<'_> {
     fn drop(&mut self) {
         let Window { in_flight, size, left, timer, .. } = self.window;
-        size.set(next_size(size.get(), self.load, timer.total() - self.entered));
+        let took = timer.total() - self.entered;
+        // Without a commit it has learned nothing of the links.
+        if !took.is_zero() {
+            size.set(next_size(size.get(), self.load, took));
+        }
         in_flight.set(in_flight.get() - self.bytes);
         left.notify_one();
     }
@@ -188,11 +193,12 @@ mod tests {
     #[tokio::test]
     async fn a_slow_script_gets_no_transaction_refused_and_shrinks_no_window() {
         let windows = CommitWindows::default();
+        windows.bulk.size.set(MB);
         let slow_script = windows.bulk.enter(MB).await;
         let mut next = pin!(windows.run(MB, WAIT_MAX, async |_| ()));
         assert!(timeout(3 * WAIT_MAX, &mut next).await.is_err(), "it was refused");
         drop(slow_script);
-        assert_eq!(windows.bulk.size.get(), 2 * SIZE_MIN);
+        assert_eq!(windows.bulk.size.get(), MB);
         assert_eq!(next.await, Some(()));
     }
 
