@@ -117,7 +117,8 @@ const fn first_slot(mut name: &[u8]) -> usize {
 pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
     let first = (name.len() <= NAME_BYTES_MAX).then(|| first_slot(name))?;
     let mut rows = (first..).map_while(|slot| COMMANDS.get(usize::from(BY_NAME[slot % SLOTS])));
-    rows.find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
+    // Most clients send upper case, and an exact comparison is cheaper.
+    rows.find(|command| command.name.as_bytes() == name || command.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// Finds the row of a request. Argument 0 is the command's name.

@@ -42,8 +42,7 @@ impl Shape {
             (Self::Map | Self::Pairs, Protocol::Resp2) => (b'*', 2 * count),
             _ => (b'*', count),
         };
-        out.put_u8(mark);
-        digits(out, count as u64);
+        number_line(out, mark, count as u64);
     }
 
     /// Appends the line before each pair, if there is one.
@@ -193,13 +192,10 @@ impl Reply {
                 // A line break inside would start another reply.
                 line(out, b'-', &words.replace(['\r', '\n'], " "));
             }
+            Self::Integer(value @ 0..) => number_line(out, b':', value.unsigned_abs()),
             Self::Integer(value) => {
-                if *value < 0 {
-                    out.put_slice(b":-");
-                } else {
-                    out.put_u8(b':');
-                }
-                digits(out, value.unsigned_abs());
+                out.put_u8(b':');
+                number_line(out, b'-', value.unsigned_abs());
             }
             Self::Bulk(bytes) => bulk(out, b'$', &[bytes]),
             Self::Text(text) if protocol == Protocol::Resp3 => bulk(out, b'=', &[b"txt:", text.as_bytes()]),
@@ -247,24 +243,25 @@ fn line(out: &mut BytesMut, kind: u8, text: &str) {
     out.put_slice(b"\r\n");
 }
 
-/// Appends a number and CRLF. Nearly every reply needs this, so it does not allocate.
-fn digits(out: &mut BytesMut, mut value: u64) {
-    let mut text = *b"00000000000000000000\r\n";
+/// Appends `mark`, a number and CRLF. Nearly every reply needs this, so it copies once and does not allocate.
+fn number_line(out: &mut BytesMut, mark: u8, mut value: u64) {
+    let mut text = *b"$00000000000000000000\r\n";
     let mut at = text.len() - 2;
     loop {
         at -= 1;
         text[at] = b'0' + (value % 10) as u8;
         value /= 10;
         if value == 0 {
-            return out.put_slice(&text[at..]);
+            text[at - 1] = mark;
+            return out.put_slice(&text[at - 1..]);
         }
     }
 }
 
+#[inline(always)] // Each caller has a fixed number of parts.
 fn bulk(out: &mut BytesMut, kind: u8, parts: &[&[u8]]) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
-    out.put_u8(kind);
-    digits(out, length as u64);
+    number_line(out, kind, length as u64);
     parts.iter().for_each(|part| out.put_slice(part));
     out.put_slice(b"\r\n");
 }
