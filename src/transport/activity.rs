@@ -1,7 +1,7 @@
 //! Tracks when a link last carried a frame, in either direction, and when a transfer last arrived on it.
 //!
-//! This costs one relaxed store per batch. Keep-alives are not frames, so an unused link becomes idle while its
-//! connection stays open. Its owner may then close it.
+//! Each batch costs up to three clock reads and two relaxed stores. Keep-alives are not frames, so an unused link
+//! becomes idle while its connection stays open. Its owner may then close it.
 
 use std::{
     sync::{

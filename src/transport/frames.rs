@@ -224,7 +224,7 @@ impl Decoder {
         !self.carry_done && !self.carry.is_empty()
     }
 
-    /// The length of the frame whose rest is missing; zero while its prefix is incomplete.
+    /// The length of a partly received frame. It is zero until the length prefix has arrived.
     fn unfinished_length(&self) -> Option<usize> {
         self.within_frame().then(|| self.carry.first_chunk().map_or(0, |header| u32::from_be_bytes(*header) as usize))
     }

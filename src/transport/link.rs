@@ -1,9 +1,9 @@
 //! A link: one QUIC connection between two shards, or between a client and a shard.
 //!
 //! The dialling side opens two bidirectional streams. `small` begins with its `Hello` frame, and the accepting side
-//! replies with its own first frame. `bulk` has a lower priority and carries every frame above 64 KiB. It begins with a
-//! one-byte frame, because the peer sees a QUIC stream only once it has data. Datagrams carry gossip. A link never
-//! reconnects and tracks no requests; its owner does both.
+//! replies with its own first frame. `bulk` has a lower priority and carries every frame above 64 KiB, and those of
+//! `Link::bulk_frame`. It begins with a one-byte frame, because the peer sees a QUIC stream only once it has data.
+//! Datagrams carry gossip. A link never reconnects and tracks no requests; its owner does both.
 //!
 //! `Link` is cheap to clone and `Send + Sync`. Dropping the last clone closes the connection. The two `FrameReader`s
 //! are separate values, so that each can have its own task.
