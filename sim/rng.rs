@@ -58,6 +58,8 @@ pub enum Purpose {
     Pipelines = 31,
     /// The bursts and the slow machine of mix F26.
     Load = 32,
+    /// The steps and the requests of mix F27.
+    Healing = 33,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

@@ -127,6 +127,13 @@ fn seeds_under_load_fail_no_request_that_their_links_carry() {
 }
 
 #[test]
+fn seeds_of_self_healing_replace_members_and_keep_acknowledged_writes() {
+    let totals = runner::run(Seeds { from: 0x10, count: 3, jobs: 1, mix: Some(Mix::F27), failures_max: 1 }, |_, _| {});
+    assert_eq!(totals.failures, []);
+    assert!(totals.probes.contains_key("a dead member was removed"), "{:?}", totals.probes.keys());
+}
+
+#[test]
 fn the_patch_plants_what_the_list_names() {
     let patch = include_str!("planted/bugs.patch");
     let added = patch.lines().filter(|line| line.starts_with('+'));

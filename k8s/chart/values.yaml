@@ -69,6 +69,10 @@ requireZones: null
 # true: Kubernetes replaces no pod after a change. k8s/rollout does, and only while all nodes are up and in sync.
 guardedRollout: false
 
+# What a node does while it reaches too few others. serve: it answers from its own copies, which may be stale.
+# unready: it leaves the Services, and fails PING. fence: it also refuses requests. See docs/operate/self-healing.md.
+whenCutOff: serve
+
 # Only pods with the label meshwork-client: "true", and Prometheus, reach the nodes.
 networkPolicy:
   enabled: true

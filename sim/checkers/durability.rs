@@ -11,8 +11,7 @@
 //!   acknowledged the write (guarantees: "copied node"; guarantees: "lost copies"). A disk is lost if it is wiped,
 //!   rolled back or damaged, or for `log` loses power.
 
-use super::flush_exemptions::FlushExemptions;
-use super::loss_exemptions::LossExemptions;
+use super::exemptions::{FlushExemptions, LossExemptions};
 use super::{Finding, Invariant, Verdict, quorum};
 use crate::record::history::{History, Op};
 use meshwork_core::{namespace::Ack, value::Version};

@@ -69,6 +69,11 @@ impl Layouts {
         self.processes.insert(process, (node, shards));
     }
 
+    /// A process continues as `node`.
+    pub fn on_resume(&mut self, process: u32, node: NodeId) {
+        self.processes.entry(process).and_modify(|(known, _)| *known = node);
+    }
+
     /// A node publishes its active layouts. It adopts a single layout at once, because no older one is left to drain.
     pub fn on_published(&mut self, view: &View) {
         if let (Some(ring), None) = (&view.ring, &view.other_layout) {
@@ -93,7 +98,8 @@ impl Layouts {
         *known = name.max(*known);
     }
 
-    /// Members of the active layouts of `view` that cannot have acked `newest` yet, except members with abandoned data.
+    /// Members of the active layouts of `view` that cannot have acked `newest` yet, except those that it does not wait
+    /// for.
     pub fn behind(&self, view: &View, newest: LayoutName) -> Vec<NodeId> {
         let adopted = |node: &NodeId| self.adopted.get(node).is_some_and(|name| *name >= newest);
         let members = view.ring.iter().flat_map(|ring| ring.members());

@@ -18,13 +18,13 @@ pub mod bounds;
 pub mod convergence;
 pub mod deadline;
 pub mod durability;
+mod exemptions;
 pub mod expiry;
-mod flush_exemptions;
 pub mod flushes;
+pub mod healing;
 pub mod hints;
 pub mod layout;
 pub mod load;
-mod loss_exemptions;
 pub mod observer;
 pub mod overload;
 pub mod quorum;
@@ -110,6 +110,10 @@ pub enum Invariant {
     S37,
     /// The commands of a pipeline get the replies that they would get one after the other.
     S38,
+    /// After self-healing, every acknowledged write is there, and no deleted key has returned.
+    S39,
+    /// Self-healing takes a step only with a majority, and only if that accepts no loss.
+    S40,
     /// All live owners of a key get the newest version.
     L1,
     /// Repairs and hints stop once the owners agree.
@@ -132,6 +136,8 @@ pub enum Invariant {
     L10,
     /// Under load no request fails that the links can carry, no outcome is unknown, and no value is sent twice.
     L11,
+    /// After an ordinary loss, all running nodes become members with complete copies, without an operator.
+    L12,
     /// No node panics.
     Panic,
 }
@@ -172,6 +178,8 @@ impl Invariant {
             Self::S36 => "S36 link-frugal",
             Self::S37 => "S37 lag-honest",
             Self::S38 => "S38 pipeline-ordered",
+            Self::S39 => "S39 healing-keeps",
+            Self::S40 => "S40 healing-safe",
             Self::L1 => "L1 converges",
             Self::L2 => "L2 quiesces",
             Self::L3 => "L3 garbage-goes",
@@ -183,6 +191,7 @@ impl Invariant {
             Self::L9 => "L9 transactions-end",
             Self::L10 => "L10 regions-converge",
             Self::L11 => "L11 load-slows",
+            Self::L12 => "L12 heals-itself",
             Self::Panic => "panic",
         }
     }
@@ -201,7 +210,8 @@ impl Invariant {
             | Self::L8
             | Self::L9
             | Self::L10
-            | Self::L11 => 12,
+            | Self::L11
+            | Self::L12 => 12,
             Self::S1
             | Self::S2
             | Self::S3
@@ -233,7 +243,9 @@ impl Invariant {
             | Self::S35
             | Self::S36
             | Self::S37
-            | Self::S38 => 11,
+            | Self::S38
+            | Self::S39
+            | Self::S40 => 11,
         }
     }
 }

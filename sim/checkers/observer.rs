@@ -199,6 +199,13 @@ impl Observer {
         }
     }
 
+    /// A process continues as `node`, without the disk of its last process.
+    pub fn on_resume(&mut self, process: u32, node: NodeId) {
+        self.nodes[process as usize].0 = node;
+        self.layouts.on_resume(process, node);
+        self.replicas.on_resume(process, node);
+    }
+
     /// A process died, so its open requests need no reply.
     pub fn on_death(&mut self, process: u32) {
         self.observed.retain(|site, _| site.process != process);
@@ -419,6 +426,7 @@ impl Observer {
                     // The answers to these are not votes.
                     ReplicationKind::Repair { .. } => self.probe("stale responder repaired"),
                     ReplicationKind::Hint => self.probe("hint replayed"),
+                    ReplicationKind::Handback => self.probe("entry handed back"),
                     ReplicationKind::Stream => self.probe("entry streamed"),
                     ReplicationKind::Import { .. } => self.probe("entry imported"),
                     ReplicationKind::Client | ReplicationKind::Patch => {
@@ -682,10 +690,12 @@ impl Observer {
             self.replicas.on_early_count(site, stats.collected_early, view);
         }
         let active = view.is_some_and(|view| view.other_layout.is_some());
+        // A handback drops the partitions of layouts that have retired without this node.
+        let hands_back = view.is_some_and(|view| view.absence.handback.is_some());
         if self.layouts.has_dropped(site, stats.partitions_dropped) {
             self.probe("partition dropped after a transition");
             self.replicas.on_dropped(site.process);
-            if active && !self.layouts.was_reset(site) && !self.layouts.missed_transition_end(site) {
+            if active && !hands_back && !self.layouts.was_reset(site) && !self.layouts.missed_transition_end(site) {
                 let what = format!("{site:?} dropped a partition while two layouts are active");
                 self.report_violation(Invariant::S21, at, what);
             }

@@ -9,8 +9,7 @@
 //! many machines as acknowledged it lost their memory at the same time (guarantees: "lost copies"). Flushed writes, and
 //! writes before a second bootstrap, are exempt too (guarantees: "flush"; guarantees: "new mesh").
 
-use super::flush_exemptions::FlushExemptions;
-use super::loss_exemptions::LossExemptions;
+use super::exemptions::{FlushExemptions, LossExemptions};
 use super::{Finding, Invariant, Verdict};
 use crate::record::history::{History, Op, SpaceRules};
 use meshwork_core::value::Version;

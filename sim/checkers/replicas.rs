@@ -176,6 +176,12 @@ impl Replicas {
         }
     }
 
+    /// A process continues as `node`, without the disk of its last process.
+    pub fn on_resume(&mut self, process: u32, node: NodeId) {
+        self.nodes[process as usize].0 = node;
+        self.stamps.retain(|(of, _), _| *of != node);
+    }
+
     /// A process dropped partitions that a new layout assigns elsewhere, or a value that its disk has damaged. Its
     /// copies are not known any more (guarantees: "lost copies"; known issues: "The faults and invariants").
     pub fn on_dropped(&mut self, process: u32) {

@@ -6,8 +6,7 @@
 //! only owners voted and no node loses memory (guarantees: "sloppy quorum"; guarantees: "lost copies"). A flushed
 //! delete is exempt, because S16 covers flushed data (guarantees: "flush").
 
-use super::flush_exemptions::FlushExemptions;
-use super::loss_exemptions::LossExemptions;
+use super::exemptions::{FlushExemptions, LossExemptions};
 use super::{Finding, Invariant, Verdict};
 use crate::record::history::{History, Op};
 use meshwork_core::value::Version;

@@ -9,7 +9,7 @@
 //! - S14: the stubs of an earlier process count only in answer to a peer. Histories cannot show that, because they
 //!   excuse a key whose owners all lost their memory (guarantees: "lost copies").
 
-use super::loss_exemptions::LossExemptions;
+use super::exemptions::LossExemptions;
 use super::{Invariant, Verdict, quorum};
 use crate::record::history::History;
 use crate::record::trace::Trace;

@@ -341,6 +341,10 @@ impl Plane {
                     | NodeEvent::Fenced(_)
                     | NodeEvent::PassedBy { .. }
                     | NodeEvent::RestoredTooOld { .. }
+                    | NodeEvent::Healed { .. }
+                    | NodeEvent::HealingWaits { .. }
+                    | NodeEvent::HandedBack { .. }
+                    | NodeEvent::Copied { .. }
                     | NodeEvent::Refused { .. }
                     | NodeEvent::MustStop { .. },
                 )
@@ -353,6 +357,7 @@ impl Plane {
                 | Effect::Report(_)
                 | Effect::Tier { .. }
                 | Effect::Region { .. }
+                | Effect::Resume(_)
                 | Effect::Peer { .. } => {}
             }
         }

@@ -28,7 +28,7 @@ impl Assumptions {
         let steps = faults.iter().any(|fault| matches!(fault.kind, FaultKind::ClockStep { .. }));
         Self {
             clocks: clocks_agree(config, faults) && !steps,
-            memories: !faults.iter().any(|fault| loses_memory(&fault.kind)),
+            memories: config.healing.is_none() && !faults.iter().any(|fault| loses_memory(&fault.kind)),
             identities: !faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clone { .. })),
             rising: !forgets_the_time(faults),
         }

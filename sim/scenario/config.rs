@@ -71,6 +71,9 @@ pub struct Config {
     /// The SSD tier of every shard; `None`: there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tier: Option<Tier>,
+    /// The settings and the steps of mix F27.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub healing: Option<super::healing::Healing>,
     /// Mutations of sets and counters during the chaos.
     #[serde(default)]
     pub edits: u32,
@@ -265,6 +268,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         large_from: Stream::new(seed, Purpose::LargeCollections, 0).pick(&[None, None, Some(0), Some(200), Some(600)]),
         has_tiny_transactions: Stream::new(seed, Purpose::LargeCollections, 1).chance(600),
         tier: None,
+        healing: None,
         edits: 0,
         sessions: 0,
         pipelines: 0,
@@ -352,7 +356,7 @@ fn clock(stream: &mut Stream, perfect: bool, beyond: bool) -> ClockOptions {
 fn weights(stream: &mut Stream, mix: Option<Mix>) -> Vec<u32> {
     use crate::scenario::nemesis::FaultClass;
     let lean: &[FaultClass] = match mix {
-        None | Some(Mix::F22 | Mix::F24 | Mix::F25 | Mix::F26) => &[],
+        None | Some(Mix::F22 | Mix::F24 | Mix::F25 | Mix::F26 | Mix::F27) => &[],
         Some(Mix::F2) => &[FaultClass::Crash],
         Some(Mix::F3) => &[FaultClass::Clone, FaultClass::CrashOld],
         Some(Mix::F4) => &[FaultClass::Cut, FaultClass::Isolate],
@@ -415,6 +419,9 @@ impl Config {
         }
         if self.core.is_empty() || self.core.iter().any(|machine| *machine >= self.nodes) {
             return bad("the core needs at least one machine that exists");
+        }
+        if self.healing.as_ref().is_some_and(|healing| healing.members > self.nodes) {
+            return bad("healing has more members than there are nodes");
         }
         if self.durable && !self.disks {
             return bad("what is durable needs disks");

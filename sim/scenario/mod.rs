@@ -2,8 +2,8 @@
 //!
 //! A seed expands to a `config`, faults (`nemesis`) and operations (`workload`). `late_hints`, `mutations`, `tier`,
 //! `tombstone_gc` and `transactions` add special scenarios, and `assumptions` derives the guarantees that apply.
-//! `driver` chooses the optional calls of the core, `regions` draws plans of several meshes, and `load` those
-//! of bursts.
+//! `driver` chooses the optional calls of the core, `regions` draws plans of several meshes, `load` those of
+//! bursts, and `healing` those of lost and replaced machines.
 //!
 //! A plan is plain data, saved as JSON, so it outlives changes to the generator. A run is a function of its plan and of
 //! the code. Draws during a run, such as message delays, are keyed by the plan's seed (see `rng`).
@@ -11,6 +11,7 @@
 pub mod assumptions;
 pub mod config;
 pub mod driver;
+pub mod healing;
 mod late_hints;
 pub(crate) mod load;
 pub(crate) mod mutations;
@@ -102,10 +103,12 @@ pub enum Mix {
     F25,
     /// F26: bursts and overload on limited bandwidth, and a slow machine. Such a seed has no other fault.
     F26,
+    /// F27: machines are replaced, restarted and cut off, and the mesh heals itself.
+    F27,
 }
 
 impl Mix {
-    /// The mixes that seeds choose by themselves. F17 and F21 to F26 have separate draws.
+    /// The mixes that seeds choose by themselves. F17 and F21 to F27 have separate draws.
     pub const ALL: [Self; 12] = [
         Self::F2,
         Self::F3,
@@ -127,7 +130,16 @@ impl Mix {
     /// There is no such mix. The message lists the valid names.
     pub fn parse(name: &str) -> Result<Self, String> {
         let mixes = || {
-            Self::ALL.into_iter().chain([Self::F17, Self::F21, Self::F22, Self::F23, Self::F24, Self::F25, Self::F26])
+            Self::ALL.into_iter().chain([
+                Self::F17,
+                Self::F21,
+                Self::F22,
+                Self::F23,
+                Self::F24,
+                Self::F25,
+                Self::F26,
+                Self::F27,
+            ])
         };
         let all: Vec<String> = mixes().map(|mix| format!("{mix:?}")).collect();
         let found = mixes().find(|mix| format!("{mix:?}").eq_ignore_ascii_case(name));
@@ -142,8 +154,9 @@ impl Plan {
         if mix == Some(Mix::F25) {
             return regions::draw(seed, config);
         }
-        if mix == Some(Mix::F26) {
-            let (config, note) = (load::configure(seed, config), String::new());
+        if matches!(mix, Some(Mix::F26 | Mix::F27)) {
+            let configure = if mix == Some(Mix::F26) { load::configure } else { healing::configure };
+            let (config, note) = (configure(seed, config), String::new());
             return Self { version: PLAN_VERSION, note, seed, config, faults: vec![], ops: vec![], regions: None };
         }
         tier::configure(seed, mix, &mut config);
@@ -178,9 +191,6 @@ impl Plan {
         }
         tier::extend(seed, &config, &mut faults, &mut ops);
         late_hints::append(seed, &mut config, &mut faults, &mut ops);
-        // A recent disk image resurrects data whose tombstones were collected early (known issues: "A recent
-        // snapshot").
-        config.collects_early &= !faults.iter().any(|fault| matches!(fault.kind, nemesis::FaultKind::CrashOld { .. }));
         config.silence_ms = tombstone_gc::draw(seed, &config);
         config.edits = mutations::draw(seed, &config, &faults);
         config.sessions = if mix == Some(Mix::F23) { 0 } else { config.edits / 2 };

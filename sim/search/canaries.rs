@@ -7,8 +7,8 @@
 //! The bugs are in `sim/planted/bugs.patch`, and `sim/planted/build` builds a copy of the sources with them.
 
 use crate::checkers::Invariant::{
-    self, L2, L3, L4, L5, L6, L8, L9, L10, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21, S22,
-    S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38,
+    self, L2, L3, L4, L5, L6, L8, L9, L10, L12, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21,
+    S22, S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38, S39, S40,
 };
 use crate::scenario::{Mix, Plan};
 use crate::search::runner;
@@ -141,6 +141,14 @@ pub const ALL: &[Canary] = &[
     bug("K109", "a longer chain of derived writes beats a conditional delete", &[S33], Some(Mix::F25)),
     bug("K110", "a value that has expired during a cut is dropped", &[L10], Some(Mix::F25)),
     bug("K111", "a start value is a plain write", &[S34], Some(Mix::F25)),
+    bug("K112", "half of the members are a majority", &[S40], Some(Mix::F27)),
+    bug("K113", "a step ignores the copies of a partition", &[S40], Some(Mix::F27)),
+    bug("K114", "a step ignores a quorum behind a partition", &[S40], Some(Mix::F27)),
+    bug("K115", "a removal leaves fewer nodes than copies", &[S40], Some(Mix::F27)),
+    bug("K116", "a returning node hands back nothing", &[S39], Some(Mix::F27)),
+    bug("K117", "an owner takes every entry of a handback", &[S39, S14, S1], Some(Mix::F27)),
+    bug("K118", "a node stops before its partitions have moved", &[S39, L12], Some(Mix::F27)),
+    bug("K119", "a restart without a disk is a new node", &[L12], Some(Mix::F27)),
 ];
 
 /// The result of the hunt for one bug.

@@ -254,7 +254,9 @@ impl Shrinker<'_> {
         smaller.config.clients = last + 1;
         self.accept(smaller);
         let mut nth = 0;
-        while nth < self.best.config.spaces.len() && self.best.config.spaces.len() > 1 {
+        // The load of a healing plan uses all its namespaces.
+        let fewest = if self.best.config.healing.is_some() { usize::MAX } else { 1 };
+        while nth < self.best.config.spaces.len() && self.best.config.spaces.len() > fewest {
             let mut smaller = self.best.clone();
             smaller.config.spaces.remove(nth);
             let unused = smaller.ops.iter().all(|op| usize::from(op.space) != nth);

@@ -5,7 +5,11 @@ use crate::record::history::Event as Recorded;
 use crate::rng::{Purpose, below, draw};
 use crate::scenario::Site;
 use crate::world::{Cluster, Event};
-use meshwork_core::{outbox::NodeEvent, view::View, wire::peer::ReplicaState};
+use meshwork_core::{
+    outbox::{HealingStep, NodeEvent},
+    view::View,
+    wire::peer::ReplicaState,
+};
 use std::sync::Arc;
 
 impl Cluster<'_> {
@@ -66,6 +70,12 @@ impl Cluster<'_> {
             NodeEvent::PassedOver(Some(_)) => "a slow or half-reachable node was passed over",
             NodeEvent::PassedOver(None) => "a node that was passed over decides again",
             NodeEvent::PassedBy { .. } => "a node was passed by",
+            NodeEvent::Healed { step: HealingStep::Removed, .. } => "a dead member was removed",
+            NodeEvent::Healed { step: HealingStep::Replaced(_), .. } => "a dead member was replaced",
+            NodeEvent::Healed { step: HealingStep::Skipped, .. } => "a layout change went on without a member",
+            NodeEvent::HealingWaits { .. } => "self-healing waited",
+            NodeEvent::HandedBack { .. } => "a returning node handed back its entries",
+            NodeEvent::Copied { .. } => "a clone was reported",
             NodeEvent::RestoredTooOld { .. } => "an older disk was dropped",
             NodeEvent::Refused { .. } => "node refused somebody",
             NodeEvent::MustStop { .. } => "node must stop",
@@ -75,6 +85,9 @@ impl Cluster<'_> {
         {
             self.fewest_members = *members;
             self.record_fault(format!("layout of {members} members"));
+        }
+        if let NodeEvent::Healed { node, step, .. } = event {
+            self.on_healing_step(process, *node, step);
         }
         if let NodeEvent::MustStop { .. } = event {
             self.processes[process as usize].stopping = true;

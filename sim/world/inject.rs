@@ -344,13 +344,13 @@ impl Cluster<'_> {
         }
     }
 
-    fn revive(&mut self, machine: u16) {
+    pub(super) fn revive(&mut self, machine: u16) {
         if self.machines[usize::from(machine)].process.is_none() {
             self.start(machine);
         }
     }
 
-    fn wipe(&mut self, machine: u16) {
+    pub(super) fn wipe(&mut self, machine: u16) {
         let on = &mut self.machines[usize::from(machine)];
         (on.disk, on.disk_intact) = (crate::world::disk::Disk::default(), false);
         self.record_fault(format!("disk of machine {machine} is lost"));

@@ -219,6 +219,20 @@ impl Cluster<'_> {
         }
     }
 
+    /// A process continues as `node`. Its peers know its links by its earlier id, so those end.
+    pub(crate) fn on_resume(&mut self, process: u32, node: NodeId) {
+        self.observer.probe("a process without a disk resumed its node");
+        let running = &mut self.processes[process as usize];
+        running.node_id = node;
+        running.links.clear();
+        let machine = running.machine;
+        self.machines[usize::from(machine)].disk.node = Some(node);
+        self.observer.on_resume(process, node);
+        for link in self.network.of_machine(machine) {
+            self.close(link, "its process has another id");
+        }
+    }
+
     /// A process reads a peer's `Hello`.
     fn meet(&mut self, process: u32, hello: NodeHello, wall: meshwork_core::time::Wall) {
         let met = &self.processes[process as usize];

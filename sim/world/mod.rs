@@ -8,7 +8,7 @@
 //!   `graceful_stop`.
 //! - Load and faults: `clients`, `direct_reads`, `mutations`, `sessions`, `pipelines`, `transactions`, `load`,
 //!   `inject`.
-//! - Course of a run: `phases`, `after_heal`, `tombstone_gc`, and `replica_state`, which compares replicas.
+//! - Course of a run: `phases`, `after_heal`, `healing`, `tombstone_gc`, and `replica_state`, which compares replicas.
 //! - Several linked clusters: `regions`.
 
 mod after_heal;
@@ -18,6 +18,7 @@ mod control_output;
 mod direct_reads;
 pub mod disk;
 mod graceful_stop;
+mod healing;
 mod inject;
 mod inline;
 mod links;
@@ -60,7 +61,7 @@ use crate::world::transactions::Senders;
 use bytes::BytesMut;
 use meshwork_core::value::large::Limits;
 use meshwork_core::{
-    config::NodeConfig,
+    config::{NodeConfig, WhenCutOff},
     id::{ActorId, ClusterId, KeyHasher, NamespaceId, NodeId},
     input::{NodeInput, PeerShard, ShardInput},
     node::Node,
@@ -155,6 +156,8 @@ pub(crate) struct Machine {
     pub(crate) tier_failing: u32,
     /// The machine whose node runs here: the original for a clone, otherwise this machine.
     pub(crate) of: u16,
+    /// The name of the node that starts here.
+    pub(crate) name: String,
 }
 
 impl Machine {
@@ -179,6 +182,7 @@ pub(crate) struct Cluster<'p> {
     pub(crate) sessions: Sessions,
     pub(crate) pipelines: Pipelines,
     pub(crate) transactions: Senders,
+    fleet: healing::Fleet,
     pub(crate) observer: Observer,
     pub(crate) recorded: Vec<Recorded>,
     pub(crate) trace: Trace,
@@ -221,6 +225,7 @@ impl<'p> Cluster<'p> {
             tier_stalled: 0,
             tier_failing: 0,
             of: *of,
+            name: format!("n{of}"),
         });
         let machines: Vec<Machine> = machines.collect();
         let assumptions = Assumptions::of(config, &plan.faults);
@@ -239,6 +244,7 @@ impl<'p> Cluster<'p> {
             sessions: Sessions::default(),
             pipelines: Pipelines::default(),
             transactions: Senders::default(),
+            fleet: healing::Fleet::default(),
             observer: Observer::new(assumptions, config.skew_max_ms(), config.memory, evictable),
             recorded: Vec::new(),
             trace: Trace::new(window),
@@ -539,6 +545,7 @@ impl<'p> Cluster<'p> {
                     self.tell_regions(Output::Command(Site { process, shard }, command))
                 }
                 Effect::StoreMeta { number, bytes } => self.store_meta(process, number, bytes),
+                Effect::Resume(node) => self.on_resume(process, node),
                 Effect::Event(event) => self.on_node_event(process, &event),
             }
         }
@@ -577,7 +584,13 @@ impl<'p> Cluster<'p> {
         settings.cluster.replace_by_name = config.replace_by_name;
         settings.known = known;
         settings.actor = actor;
-        settings.name = format!("n{}", on.of);
+        settings.may_resume = !config.disks && config.replace_by_name;
+        if let Some(healing) = &config.healing {
+            settings.healing.replace_after = healing.replace_after_ms.map(Duration::from_millis);
+            settings.healing.remove_after = healing.remove_after_ms.map(Duration::from_millis);
+            settings.healing.when_cut_off = if healing.fences { WhenCutOff::Fence } else { WhenCutOff::Serve };
+        }
+        settings.name.clone_from(&on.name);
         settings.zone = format!("z{}", on.of % config.zones);
         settings.shards = config.shards[usize::from(on.of)];
         settings.seeds = (0..config.nodes).map(address_of).collect();

@@ -3,7 +3,7 @@
 //! Each phase has a limit of virtual time. This file checks the conditions at the end of a phase (L2, L6, L8). The
 //! `Observer` checks every event as it happens. A run ends at its first finding.
 
-use crate::checkers::{CHECKERS, Finding, Invariant, Verdict, layout, load, tier};
+use crate::checkers::{CHECKERS, Finding, Invariant, Verdict, healing, layout, load, tier};
 use crate::record::history::{Event as Recorded, HISTORY_VERSION, Header, History, SpaceRules};
 use crate::record::timeline::Timeline;
 use crate::rng::{Purpose, below, draw};
@@ -95,6 +95,10 @@ pub fn run(plan: &Plan, recording: &Recording) -> RunOutcome {
         cluster.run_under_load();
         return cluster.outcome();
     }
+    if let Some(healing) = &plan.config.healing {
+        cluster.run_healing(healing);
+        return cluster.outcome();
+    }
     cluster.chaos();
     cluster.converge();
     cluster.read_everything();
@@ -151,9 +155,9 @@ impl Cluster<'_> {
             // The order of starting is the order of times: processes are numbered by it.
             self.machines[usize::from(machine)].old_disk.bound.0 = at;
         }
-        let mut starts: Vec<(Time, u16)> = (0..self.plan.config.nodes)
-            .map(|machine| (self.machines[usize::from(machine)].old_disk.bound.0, machine))
-            .collect();
+        let members = self.plan.config.healing.as_ref().map_or(self.plan.config.nodes, |healing| healing.members);
+        let mut starts: Vec<(Time, u16)> =
+            (0..members).map(|machine| (self.machines[usize::from(machine)].old_disk.bound.0, machine)).collect();
         starts.sort_unstable();
         for (at, machine) in starts {
             self.run_until(from + at);
@@ -539,7 +543,8 @@ impl Cluster<'_> {
         let mut findings = self.observer.findings;
         let mut unknown = Vec::new();
         let under_load = (config.mix == Some(Mix::F26)).then_some(("load", load::check as _));
-        for (name, check) in CHECKERS.into_iter().chain(under_load) {
+        let healed = config.healing.is_some().then_some(("healing", healing::check as _));
+        for (name, check) in CHECKERS.into_iter().chain(under_load).chain(healed) {
             match check(&history) {
                 Verdict::Valid => {}
                 Verdict::Invalid(finding) => findings.push(finding),

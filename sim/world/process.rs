@@ -32,6 +32,7 @@ use meshwork_core::{
     wire::{
         client::Reply,
         control::{self, ControlReply, PeerControl},
+        hello::NodeHello,
         peer::PeerMessage,
     },
 };
@@ -69,6 +70,8 @@ pub struct Process {
     pub reports_at: Vec<Time>,
     /// The newest view that it published.
     pub view: Arc<View>,
+    /// When its node next gets the statistics of the shards.
+    pub stats_at: Time,
     /// The node asked to be stopped.
     pub stopping: bool,
     /// `Some`: a rolling restart is stopping it.
@@ -152,6 +155,8 @@ pub enum Effect {
         /// The encoded state.
         bytes: Vec<u8>,
     },
+    /// The process continues as this node.
+    Resume(NodeId),
     /// An event for the node's log.
     Event(NodeEvent),
 }
@@ -277,6 +282,10 @@ impl NodeOutbox for NodeOut<'_> {
         self.effects.push(Effect::StoreMeta { number, bytes: bytes.to_vec() });
     }
 
+    fn resume(&mut self, hello: NodeHello) {
+        self.effects.push(Effect::Resume(hello.node));
+    }
+
     fn event(&mut self, event: NodeEvent) {
         self.effects.push(Effect::Event(event));
     }
@@ -339,6 +348,7 @@ impl Process {
             views_at,
             reports_at,
             view,
+            stats_at: 0,
             stopping: false,
             stop: None,
             replies_lost_until: 0,

@@ -1,10 +1,11 @@
 //! Tracks syncing replicas: gives shard statistics to the control plane, and sync progress to the checkers.
 //!
-//! The real driver reports statistics every second. Here that happens at the control plane's timeouts, while the node
-//! syncs or has a disk. The history records when a node becomes Ready, and when a new node has received its partitions.
-//! From then on the node must have its data.
+//! The real driver reports statistics every second. Here that happens at the control plane's timeouts, and at each of
+//! them while the node syncs or has a disk. The history records when a node becomes Ready, and when a new node has
+//! received its partitions. From then on the node must have its data.
 
 use crate::scenario::Site;
+use crate::time::MS;
 use crate::world::Cluster;
 use crate::world::process::Process;
 use meshwork_core::{id::PartitionId, input::NodeInput, stats::ShardStats, view::View, wire::peer::ReplicaState};
@@ -23,10 +24,11 @@ impl Process {
 }
 
 impl Cluster<'_> {
-    /// Handles the node's timer. A node that syncs or has a disk first gets the statistics of its shards.
+    /// Handles the node's timer. The node first gets the statistics of its shards.
     pub(crate) fn node_due(&mut self, process: u32) {
-        let running = &self.processes[process as usize];
-        if is_syncing(running.view.state) || self.plan.config.durable {
+        let running = &mut self.processes[process as usize];
+        if is_syncing(running.view.state) || self.plan.config.durable || running.stats_at <= self.at {
+            running.stats_at = self.at + 1_000 * MS;
             let mut sum = ShardStats::default();
             running.shards.iter().for_each(|shard| sum.add(&shard.stats()));
             self.node_input(process, NodeInput::Stats(sum));

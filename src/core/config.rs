@@ -32,6 +32,31 @@ pub struct ClusterConfig {
     pub manual_layout: bool,
 }
 
+/// The behaviour of a node while it reaches too few members.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum WhenCutOff {
+    /// It stays ready, and serves what it can.
+    #[default]
+    Serve,
+    /// It is not ready while it reaches fewer than W members.
+    Unready,
+    /// As `Unready`. It also refuses all requests while it reaches no majority of the members.
+    Fence,
+}
+
+/// A node's part in self-healing. A step needs the consent of most members, so all should have the same settings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HealingConfig {
+    /// A new node replaces a member that has been down for this long. `None`: never.
+    pub replace_after: Option<Duration>,
+    /// A member that has been down for this long is removed. `None`: never.
+    pub remove_after: Option<Duration>,
+    /// What the node does while it reaches too few members.
+    pub when_cut_off: WhenCutOff,
+}
+
 /// Settings of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeConfig {
@@ -41,6 +66,10 @@ pub struct NodeConfig {
     pub node: NodeId,
     /// Whether the identity was there before: a known node that returns to its role.
     pub known: bool,
+    /// Nothing keeps `node`, so the process may continue under the id of a member with its name (`node::resume`).
+    pub may_resume: bool,
+    /// The settings of self-healing.
+    pub healing: HealingConfig,
     /// Drawn at each start.
     pub actor: ActorId,
     /// The node's name. After the loss of a disk, the node finds its earlier role by this name.
@@ -137,6 +166,8 @@ impl NodeConfig {
             },
             node,
             known: false,
+            may_resume: false,
+            healing: HealingConfig::default(),
             actor: ActorId(1),
             name: format!("node-{node}"),
             zone: "unknown".to_owned(),

@@ -75,11 +75,14 @@ pub enum Feature {
     MergeRules,
     /// A node extends the deadline of a forwarded write while its value moves. Other nodes get a fixed deadline.
     Extensions,
+    /// Layout changes go on without a dead member, and a removal may be undone. Other nodes would collect tombstones
+    /// that such a member lacks.
+    SelfHealing,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -100,6 +103,7 @@ impl Feature {
         Self::LongEffects,
         Self::MergeRules,
         Self::Extensions,
+        Self::SelfHealing,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -125,6 +129,7 @@ impl Feature {
             Self::LongEffects => "long-effects",
             Self::MergeRules => "merge-rules",
             Self::Extensions => "deadline-extensions",
+            Self::SelfHealing => "self-healing",
         }
     }
 
@@ -390,6 +395,7 @@ mod tests {
             "reclaim",
             "regions",
             "retired-flushes",
+            "self-healing",
             "streams",
             "transactions",
             "typed-values",

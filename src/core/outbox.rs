@@ -13,6 +13,7 @@ use crate::value::Hlc;
 use crate::view::View;
 use crate::wire::client::Reply;
 use crate::wire::control::{ControlReply, PeerControl};
+use crate::wire::hello::NodeHello;
 use crate::wire::peer::PeerMessage;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,8 +29,10 @@ pub struct ShardReport {
     pub newest: LayoutName,
     /// The layout it reads by.
     pub read: LayoutName,
-    /// The number of data resets that it has carried out (`View::resets`).
+    /// The number of data resets that it has carried out, and synced to its disk (`View::resets`).
     pub resets: u64,
+    /// The last handback that it has completed.
+    pub handed_back: HandedBack,
     /// No request is in flight that began under other layouts than these two.
     pub drained: bool,
     /// Its partitions of the newest layout that are not Ready.
@@ -38,6 +41,15 @@ pub struct ShardReport {
     pub partitions: u32,
     /// Bytes of entries that were moved here since the start.
     pub moved_bytes: u64,
+}
+
+/// The result of a shard's handback.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HandedBack {
+    /// `Handback::number`.
+    pub number: u64,
+    /// Values of namespaces without eviction that no owner has taken.
+    pub refused: u64,
 }
 
 /// A change of the ordered map from bytes to bytes that a driver keeps for a shard. The core decides on its content
@@ -120,6 +132,17 @@ pub enum Impairment {
     HalfReachable,
 }
 
+/// A step that the mesh has taken without an operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HealingStep {
+    /// The member was removed.
+    Removed,
+    /// The node of this name has replaced the member.
+    Replaced(String),
+    /// A layout change goes on without the member.
+    Skipped,
+}
+
 /// An event for operators. The driver logs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeEvent {
@@ -159,6 +182,34 @@ pub enum NodeEvent {
     PassedBy {
         /// Its epoch.
         epoch: u64,
+    },
+    /// This node has taken a step of self-healing.
+    Healed {
+        /// The member that is down.
+        node: NodeId,
+        /// Its name.
+        name: String,
+        /// The step.
+        step: HealingStep,
+    },
+    /// Self-healing waits.
+    HealingWaits {
+        /// The reason, and the command that goes on.
+        reason: String,
+    },
+    /// This node has handed back its entries after an absence.
+    HandedBack {
+        /// Values of namespaces without eviction that no owner has taken.
+        refused: u64,
+        /// The node keeps those values, and waits for an operator. Otherwise it drops them.
+        waits: bool,
+    },
+    /// Two processes run from copies of one data directory.
+    Copied {
+        /// Their node.
+        node: NodeId,
+        /// Its name.
+        name: String,
     },
     /// The disk is older than the state that peers remember of this node: the restored data is dropped.
     RestoredTooOld {
@@ -200,6 +251,10 @@ pub trait NodeOutbox {
     /// Atomically replaces the stored state with `bytes`, syncs it, and answers with `NodeInput::MetaStored(number)`.
     /// If several calls wait, the driver may store only the last. Never called without `NodeConfig.disk`.
     fn store_meta(&mut self, number: u64, bytes: &[u8]);
+
+    /// From now on this process is the node of `hello`. The driver closes all links to nodes, which know it by its
+    /// earlier id. Called at most once, and before any view has a layout.
+    fn resume(&mut self, hello: NodeHello);
 
     /// Reports an event for the log.
     fn event(&mut self, event: NodeEvent);

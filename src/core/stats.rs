@@ -52,6 +52,24 @@ stats! {
     peers_cut_off,
     /// Gauge of the node: peers that find it slow.
     peers_complaining,
+    /// Members that this node has removed, replaced or skipped without an operator.
+    healing_steps,
+    /// Gauge of the node: 1 while a step of self-healing is due, and not safe.
+    healing_waits,
+    /// Gauge of the node: `cluster.remove_after` in seconds; 0 if it is off.
+    remove_after_seconds,
+    /// Gauge of the node: 1 if no source has set `cluster.remove_after`.
+    remove_after_unset,
+    /// Gauge of the node: 1 while `cluster.when_cut_off` takes it out of service.
+    cut_off,
+    /// Gauge of the node: 1 if its mesh was founded with all features off, and they do not come on by themselves.
+    features_stay_off,
+    /// Gauge of the node: nodes that ran in two processes at once, within the last 25 hours.
+    nodes_copied,
+    /// Entries that their owners have taken from this node after its absence.
+    handed_back,
+    /// Gauge of the node: values that it could not hand back, and keeps until an operator acts.
+    handback_refused,
     /// Reads and writes that could not reach their quorum.
     unavailable,
     /// Writes that ended without knowing whether they were applied.
@@ -138,6 +156,8 @@ stats! {
     read_repairs_skipped,
     /// Gauge: partitions that anti-entropy compares first, because a write has no hint.
     partitions_urgent,
+    /// Gauge: the part of `partitions_warming` with a number of copies that a namespace has.
+    partitions_warming_in_use,
     /// Gauge: comparisons with peers that must end before no owner may lack a write of this node.
     comparisons_pending,
     /// Gauge: hints held now.
@@ -191,6 +211,10 @@ stats! {
     resp_allows_plaintext,
     /// Gauge of the node: the id of the namespace that Redis clients find as database 0; 0 if that is `default`.
     resp_first_database,
+    /// Gauge of the node: open connections of its Redis port.
+    resp_connections,
+    /// Gauge of the node: 1 if it has `issuer.dir`.
+    is_issuer,
     /// Gauge of the node: 1 if it renews its own certificate.
     renewal_enabled,
     /// Gauge of the node: 1 while its certificate is due for renewal, and the last attempt failed.
@@ -265,6 +289,10 @@ stats! {
     unevictable_limit_bytes,
     /// Gauge: the part of `unevictable_bytes` in tombstones, emptied collections and expired values.
     garbage_bytes,
+    /// Gauge: shards with enough of that garbage to collect it early.
+    shards_with_garbage,
+    /// Gauge: shards whose early collection waits for a new life stamp.
+    shards_awaiting_stamp,
     /// Gauge: shards in which `unevictable_bytes` is above 80 % of its limit.
     shards_nearly_full,
     /// Gauge: namespaces without eviction above 80 % of their `memory_max`, counted once for each shard.

@@ -13,6 +13,7 @@ use crate::{
     namespace::NamespaceTable,
     region::RegionTable,
     ring::{LayoutName, Ring},
+    value::Hlc,
     wire::peer::ReplicaState,
 };
 use std::sync::Arc;
@@ -55,6 +56,10 @@ pub enum Fence {
     Removed,
     /// The mesh uses features that this version does not know.
     Outdated,
+    /// The node hands back and drops data that it can no longer trust.
+    Resetting,
+    /// The node reaches no majority of the members, and has `WhenCutOff::Fence`.
+    NoMajority,
 }
 
 impl std::fmt::Display for Fence {
@@ -76,9 +81,46 @@ impl std::fmt::Display for Fence {
             Self::Outdated => f.write_str(
                 "the mesh uses features that this version does not know (`meshwork upgrade status` names them): start the newer version",
             ),
+            Self::Resetting => f.write_str(
+                "the mesh went on without this node, which hands back its writes and then resets its data: ask another node",
+            ),
+            Self::NoMajority => f.write_str(
+                "this node reaches no majority of the members, and cluster.when_cut_off is \"fence\": ask another node",
+            ),
             Self::Removed => f.write_str("this node was removed from the mesh: to rejoin, empty its node.data_dir and start it again"),
         }
     }
+}
+
+/// An order to send entries to their present owners (`transfer::handback`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Handback {
+    /// Counts the handbacks of this process.
+    pub number: u64,
+    /// Entries with an older version are not sent.
+    pub since: Hlc,
+    /// The entries come from another mesh, so no delete of this one was meant for them.
+    pub is_foreign: bool,
+}
+
+/// The part of a view that concerns members which are absent, or have returned.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AbsenceView {
+    /// The nodes of `View::skipped` whose data an operator has abandoned.
+    pub abandoned: Vec<NodeId>,
+    /// No tombstone is collected until these nodes have caught up.
+    pub awaited: Vec<NodeId>,
+    /// No garbage with a later version was collected early.
+    pub collected_early: Hlc,
+    /// This node is to hand back the entries that it does not own, and to drop them. If it is withdrawn, it hands back
+    /// all entries, and drops none.
+    pub handback: Option<Handback>,
+    /// This node's data is about to be reset, so it serves no peer.
+    pub is_withdrawn: bool,
+    /// Data that no layout assigns here stays, because it has not been handed back.
+    pub keeps_unowned: bool,
+    /// All copies resync when this rises.
+    pub resyncs: u64,
 }
 
 /// The snapshot.
@@ -100,12 +142,16 @@ pub struct View {
     /// The last layout for which this node reached `Settled`, or an earlier process of it `Synced`. Other nodes may
     /// have dropped tombstones of data that this layout does not assign here.
     pub settled: Option<LayoutName>,
-    /// Members whose data `layout skip-dead` abandoned for the newest layout.
+    /// Members that the transition does not wait for.
     pub skipped: Vec<NodeId>,
-    /// During a transition: removed members that a new node has replaced. Their copies are permanently gone.
+    /// During a transition: members that were replaced, or removed by self-healing. Their copies are permanently gone.
     pub replaced: Vec<NodeId>,
     /// Number of data resets. A shard drops all its data when this rises.
     pub resets: u64,
+    /// Absent members, and this node's return.
+    pub absence: AbsenceView,
+    /// The newest life stamp of this node that all other members have stored.
+    pub life: Hlc,
     /// Parallel to the ring's members; empty without a ring.
     pub members: Vec<MemberView>,
     /// Whether all members acknowledged the layout that is read: strict requests are served.
@@ -183,6 +229,8 @@ impl View {
             skipped: Vec::new(),
             replaced: Vec::new(),
             resets: 0,
+            absence: AbsenceView::default(),
+            life: Hlc(u64::MAX),
             members: Vec::new(),
             agreed: false,
             namespaces,

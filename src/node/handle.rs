@@ -10,10 +10,23 @@ use crate::{
 };
 use meshwork_core::{
     id::NodeId,
+    node::Departure,
     stats::ShardStats,
     wire::{control::NodeStatus, local::LocalLink},
 };
 use std::sync::Arc;
+
+/// Why a node has not left the layout.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LeaveError {
+    /// It cannot leave, for this reason. It stays a member.
+    #[error("{0}")]
+    Refused(String),
+    /// It stopped first.
+    #[error(transparent)]
+    Stopped(Stopped),
+}
 
 /// A running node.
 #[derive(Debug)]
@@ -68,9 +81,9 @@ impl NodeHandle {
         self.shared.addresses
     }
 
-    /// The node's id.
+    /// The node's id. A node without a `data_dir` that has restarted takes its earlier id before it is ready.
     pub fn node(&self) -> NodeId {
-        self.shared.hello.node
+        self.shared.node()
     }
 
     /// Applies the reloadable settings of `config`, and reads the certificate and key files again. The caller
@@ -106,6 +119,24 @@ impl NodeHandle {
     /// Makes `/readyz` fail, so that load balancers send new clients elsewhere. The node serves until [`Self::stop`].
     pub fn announce_stop(&self) {
         self.shared.announce_stop();
+    }
+
+    /// Moves the node's partitions to other nodes, and waits until it may stop. The node serves in the meantime.
+    ///
+    /// The leave goes on if the future is dropped. A later process with the same `data_dir` joins again.
+    ///
+    /// # Errors
+    /// The node cannot leave, or it stopped first.
+    pub async fn leave(&self) -> Result<(), LeaveError> {
+        self.shared.departure.send_replace(Some(Departure::Leaving));
+        let mut departure = self.shared.departure.subscribe();
+        tokio::select! {
+            why = self.shared.stop_begun() => Err(LeaveError::Stopped(why)),
+            end = departure.wait_for(|now| *now != Some(Departure::Leaving)) => match end.as_deref() {
+                Ok(Some(Departure::Refused(reason))) => Err(LeaveError::Refused((*reason).to_owned())),
+                Ok(Some(Departure::Left | Departure::Leaving) | None) | Err(_) => Ok(()),
+            },
+        }
     }
 
     /// Stops the node gracefully, and waits until all its threads have ended.

@@ -57,7 +57,7 @@ mod worker;
 pub use allocator::Releasing;
 pub use config::{Config, ConfigError, ConfigProblem, MemoryLimit, Reloaded};
 pub use error::{IdentityError, StartError};
-pub use handle::NodeHandle;
+pub use handle::{LeaveError, NodeHandle};
 #[doc(hidden)]
 pub use shared::renewal::RenewalState;
 pub use shared::{Addresses, Stopped};

@@ -162,6 +162,8 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
         cluster: cluster.clone(),
         node: identity.node,
         known: identity.known,
+        may_resume: config.node.data_dir.is_none() && config.replaces_by_name(),
+        healing: config.healing,
         actor,
         name: config.node.name.clone(),
         zone: config.node.zone.clone(),

@@ -122,6 +122,10 @@ spec:
             - name: MESHWORK_TRANSPORT__SEEDS
               value: {{ include "meshwork.seeds" . }}
             {{- end }}
+            {{- if ne (.Values.whenCutOff | default "serve") "serve" }}
+            - name: MESHWORK_CLUSTER__WHEN_CUT_OFF
+              value: {{ .Values.whenCutOff }}
+            {{- end }}
             {{- if .Values.persistence.enabled }}
             - name: MESHWORK_NODE__DATA_DIR
               value: /var/lib/meshwork/node

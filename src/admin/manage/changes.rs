@@ -208,7 +208,7 @@ fn judge(status: &NodeStatus, wanted: &str, request: ChangeRequest) -> Result<Pr
     })
 }
 
-/// If several nodes share the name, this picks the one that is down. After a restart without a disk, the mesh may know
+/// If several nodes share the name, this picks the one that is down. After the loss of a disk, the mesh may know
 /// both the old and the new identity.
 fn remove(status: &NodeStatus, wanted: &str, force: bool) -> Result<Prepared, Error> {
     let (removed, known): (Vec<&MemberStatus>, Vec<_>) =

@@ -52,13 +52,16 @@ pub async fn of(mesh: &Mesh) -> Result<CheckReport, Error> {
     Ok(judge_with_namespaces(mesh, &mesh_status, &namespaces).await)
 }
 
-/// As [`judge`], with the rule for the settings of namespaces.
+/// As [`judge`], with the rules for the settings of namespaces, and for removed nodes that run.
 pub(crate) async fn judge_with_namespaces(
     mesh: &Mesh,
     mesh_status: &MeshStatus,
     namespaces: &[Namespace],
 ) -> CheckReport {
     let mut findings = findings::all(mesh_status);
+    findings.extend(findings::healing::too_few_members(&mesh_status.first, namespaces));
+    let returned = mesh_status.first.members.iter().filter(|it| it.role == "removed" && it.health == "alive");
+    findings.extend(findings::healing::refused_values(&members::ask(mesh, returned.cloned().collect()).await));
     if namespaces.iter().any(|namespace| !namespace.regions().is_empty())
         && let Ok(linked) = regions::all(mesh).await
     {
@@ -79,7 +82,8 @@ fn report(mesh_status: &MeshStatus, findings: Vec<Finding>) -> CheckReport {
         Some(worst) => worst.severity.name(),
     };
     let mut why = if findings.is_empty() {
-        [vec![well(&mesh_status.asked)], findings::regions::resyncs(mesh_status)].concat()
+        let offer = findings::healing::offer(mesh_status).into_iter().collect();
+        [vec![well(&mesh_status.asked)], findings::regions::resyncs(mesh_status), offer].concat()
     } else {
         findings.iter().map(Finding::words).collect()
     };

@@ -5,6 +5,7 @@
 //! - Add the fact to `NodeStatus`, as an `Option` that is `None` from older nodes.
 //! - Write a function for it here, and list it in `NODE_RULES` or `MESH_RULES`.
 
+pub(super) mod healing;
 pub(super) mod regions;
 
 use super::disk::Problem;
@@ -77,6 +78,13 @@ pub struct MeshStatus {
     pub now: SystemTime,
 }
 
+impl MeshStatus {
+    /// The status of each node that has answered.
+    pub(super) fn reported(&self) -> impl Iterator<Item = &NodeStatus> + Clone {
+        self.asked.iter().filter_map(|asked| asked.reported.as_ref().ok())
+    }
+}
+
 /// The largest accepted clock error in milliseconds. NTP keeps clocks closer than this.
 const CLOCK_WRONG_FROM: u64 = 500;
 
@@ -101,7 +109,7 @@ const NODE_RULES: [(&str, NodeRule); 9] = [
 ];
 
 /// Rules that compare what several nodes say.
-const MESH_RULES: [(&str, MeshRule); 9] = [
+const MESH_RULES: [(&str, MeshRule); 13] = [
     ("serving", serving),
     ("reachable", reachable),
     ("connected", connected),
@@ -111,6 +119,10 @@ const MESH_RULES: [(&str, MeshRule); 9] = [
     ("joining", joining),
     ("clocks", clocks),
     ("slow", slow),
+    ("healing", healing::waits),
+    ("cloned", cloned),
+    ("issuer", issuer),
+    ("features", features),
 ];
 
 /// Applies all rules, and returns the findings with the worst first.
@@ -119,7 +131,7 @@ pub fn all(mesh_status: &MeshStatus) -> Vec<Finding> {
     for (name, rule) in MESH_RULES {
         found.extend(rule(mesh_status).into_iter().map(|finding| Finding { rule: name, ..finding }));
     }
-    for status in mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok()) {
+    for status in mesh_status.reported() {
         for (name, rule) in NODE_RULES {
             let named = |finding: Finding| Finding { rule: name, ..finding.at([status.name.as_str()]) };
             found.extend(rule(status, mesh_status.now).into_iter().map(named));
@@ -159,6 +171,37 @@ fn renewal(status: &NodeStatus) -> Option<Finding> {
     };
     let what = format!("{} cannot renew its certificate, which ends at {end}", status.name);
     (status.stats.renewal_failing > 0).then(|| Finding::warning(what, fix.to_owned()))
+}
+
+/// Reports a mesh whose nodes renew their certificates, while none of them is the issuer.
+fn issuer(mesh_status: &MeshStatus) -> Vec<Finding> {
+    // An older version does not say whether it is the issuer.
+    let is_no_issuer = |asked: &MemberReport| {
+        asked.reported.as_ref().is_ok_and(|it| it.stats.is_issuer == 0 && healing::is_known_to(it))
+    };
+    let is_needed = mesh_status.reported().any(|status| status.stats.renewal_enabled > 0);
+    let what = "no member is the issuer, so no node can join with a token or renew its certificate";
+    let fix = "restore the authority's directory on a member, set its issuer.dir, and set issuer.address on all nodes";
+    let is_missing = is_needed && mesh_status.asked.iter().all(is_no_issuer);
+    is_missing.then(|| Finding::warning(what.to_owned(), fix.to_owned())).into_iter().collect()
+}
+
+/// Reports a new mesh that has not turned on its features.
+fn features(MeshStatus { first, .. }: &MeshStatus) -> Vec<Finding> {
+    let ready = first.upgrade.iter().flat_map(|it| &it.off).filter(|feature| feature.missing.is_empty()).count();
+    let what = format!("this mesh was founded with {ready} features off, such as large collections and self-healing");
+    let fix = "run `meshwork upgrade finalize`".to_owned();
+    (first.stats.features_stay_off > 0 && ready > 0).then(|| Finding::warning(what, fix)).into_iter().collect()
+}
+
+/// Reports nodes that have met two processes from copies of one data directory.
+fn cloned(mesh_status: &MeshStatus) -> Vec<Finding> {
+    let witnesses = mesh_status.reported().filter(|status| status.stats.nodes_copied > 0);
+    let names: Vec<&str> = witnesses.map(|status| status.name.as_str()).collect();
+    let what =
+        format!("two processes have run from copies of one data_dir; the log of {} names them", names.join(", "));
+    let fix = "stop the copy, and empty its data_dir; this warning ends 25 hours after they last met";
+    (!names.is_empty()).then(|| Finding::warning(what, fix.to_owned()).at(names)).into_iter().collect()
 }
 
 fn tokens(status: &NodeStatus) -> Option<Finding> {
@@ -261,7 +304,7 @@ fn removed(mesh_status: &MeshStatus) -> Vec<Finding> {
 fn syncing_sources(mesh_status: &MeshStatus) -> Option<Finding> {
     let members = &mesh_status.first.members;
     let lost = &members.iter().find(|member| member.role == "removed" && member.partitions > 0)?.name;
-    let reported = mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok());
+    let reported = mesh_status.reported();
     let own = reported.filter_map(|status| status.members.iter().find(|member| member.node == status.node));
     let syncing: Vec<&str> =
         own.filter(|it| it.role == "member" && it.replica == "warming").map(|it| it.name.as_str()).collect();
@@ -291,6 +334,7 @@ fn serving(mesh_status: &MeshStatus) -> Vec<Finding> {
     if !down.is_empty() {
         let what = format!("{} of {} members are not alive: {}", down.len(), members.len(), down.join(", "));
         let fix = format!("start them again, or remove a lost node with `meshwork node remove {}`", down[0]);
+        let fix = healing::removal_words(first).map_or(fix.clone(), |words| format!("{fix}; {words}"));
         found.push(Finding::warning(what, fix).at(down.iter().copied()));
     }
     for status in &idle {
@@ -332,10 +376,9 @@ fn reachable(mesh_status: &MeshStatus) -> Vec<Finding> {
 
 /// Reports live members that another member cannot reach.
 fn connected(mesh_status: &MeshStatus) -> Vec<Finding> {
-    let up: Vec<_> =
-        mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok()).map(|it| it.node).collect();
+    let up: Vec<_> = mesh_status.reported().map(|it| it.node).collect();
     let mut found = Vec::new();
-    for status in mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok()) {
+    for status in mesh_status.reported() {
         let lost = |other: &&meshwork_core::wire::control::MemberStatus| {
             other.role == "member" && other.health == "down" && up.contains(&other.node)
         };
@@ -350,7 +393,7 @@ fn connected(mesh_status: &MeshStatus) -> Vec<Finding> {
 }
 
 fn layout(mesh_status: &MeshStatus) -> Vec<Finding> {
-    let reported = mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok());
+    let reported = mesh_status.reported();
     let behind: Vec<&str> =
         reported.filter(|status| !status.layout_agreed).map(|status| status.name.as_str()).collect();
     if behind.is_empty() || mesh_status.first.layout.is_none() {
@@ -399,7 +442,7 @@ fn joining(mesh_status: &MeshStatus) -> Vec<Finding> {
 /// Reports machines with wrong clocks. Their nodes keep serving, because they use the mesh's time.
 fn clocks(mesh_status: &MeshStatus) -> Vec<Finding> {
     // Use each node's report on its own clock. The first node may be too old to report any.
-    let reported = mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok());
+    let reported = mesh_status.reported();
     let own = reported.filter_map(|status| status.members.iter().find(|member| member.node == status.node));
     let known: Vec<(&str, i64)> = own.filter_map(|it| Some((it.name.as_str(), it.clock_wrong_by_ms?))).collect();
     let off = |(_, ms): &&(&str, i64)| ms.unsigned_abs() > CLOCK_WRONG_FROM;
@@ -417,18 +460,18 @@ fn clocks(mesh_status: &MeshStatus) -> Vec<Finding> {
     known.iter().filter(off).map(finding).collect()
 }
 
-/// Reports a node that is passed over, because it cannot reach peers that are alive.
+/// Reports a node that cannot reach peers that are alive.
 fn half_reachable(NodeStatus { name, stats, .. }: &NodeStatus) -> Option<Finding> {
-    let cut_off = Some(stats.peers_cut_off).filter(|count| *count > 0 && stats.passed_over > 0)?;
-    let what = format!("{name} cannot reach {cut_off} of the live nodes, so other owners decide on its keys");
+    let cut_off = Some(stats.peers_cut_off).filter(|count| *count > 0)?;
+    let effect = if stats.passed_over > 0 { ", so other owners decide on its keys" } else { "" };
+    let what = format!("{name} cannot reach {cut_off} of the live nodes{effect}");
     Some(Finding::warning(what, "look at the firewalls and routes between its machine and the others".to_owned()))
 }
 
 /// Reports slow members. One that is passed over knows the complaints of its peers. Another one is slow if its
 /// round-trip time from all peers has risen sharply.
 fn slow(mesh_status: &MeshStatus) -> Vec<Finding> {
-    let reported: Vec<&NodeStatus> =
-        mesh_status.asked.iter().filter_map(|asked| asked.reported.as_ref().ok()).collect();
+    let reported: Vec<&NodeStatus> = mesh_status.reported().collect();
     let risen_to_ms = |node| {
         let trips = reported.iter().filter_map(|it| it.round_trips.as_ref()?.iter().find(|to| to.node == node));
         let is_slow = |trip: &RoundTrip| {

@@ -25,7 +25,7 @@ pub enum State {
     InSync,
     /// The region answers, and the lag is 10 s or more.
     Behind,
-    /// All entries of a namespace are being offered to the region or by it, or will be.
+    /// All entries of a namespace are being offered to the region or by it, or will be, or a flush is on its way.
     Resyncing,
     /// The region answers, and one side refuses a namespace or some of its entries.
     Refused,
@@ -121,6 +121,9 @@ impl LinkedNamespace {
         let (state, problem) = match status.state {
             LinkState::Linked | LinkState::Resyncing if status.is_catching_up => {
                 (State::Resyncing, Some("this region is catching up"))
+            }
+            LinkState::Linked if status.lag_ms < BEHIND_FROM_MS && status.is_flush_pending => {
+                (State::Resyncing, Some("a flush has yet to reach it"))
             }
             LinkState::Linked if status.lag_ms < BEHIND_FROM_MS => (State::InSync, None),
             LinkState::Linked | LinkState::Other => (State::Behind, None),

@@ -260,7 +260,7 @@ mod tests {
         assert!(!judged(|status| status.members.push(member(4, "leaving", "alive"))).safe);
     }
 
-    /// A node without a data directory has restarted, and its layout change ends between the two rounds of questions.
+    /// A layout change ends between the two rounds of questions.
     #[test]
     fn a_node_that_became_a_member_after_the_list_was_made_blocks() {
         let mut first = whole(1);

@@ -5,9 +5,11 @@
 //! - `server`: the issuer's TCP port, and the settings that it hands out.
 //! - `ledger`: its tokens and admissions on disk, and the rules for both requests.
 //! - `renewal`: the task with which a member keeps its certificate valid.
+//! - `member_list`: keeps a member with an emptied `data_dir` from founding a second mesh.
 //! - `new_mesh`: turns on the features of a mesh from `init`.
 
 pub(crate) mod ledger;
+pub(crate) mod member_list;
 pub(crate) mod new_mesh;
 pub(crate) mod protocol;
 pub(crate) mod renewal;

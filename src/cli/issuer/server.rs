@@ -3,9 +3,9 @@
 //! Each connection reads the authority from `issuer.dir`, so an operator can replace it, or take its key offline. A
 //! fault here is logged, and never stops the node.
 
-use super::CERTIFICATE_DAYS;
 use super::ledger::Ledger;
 use super::protocol::{self, Grant, IssuerError, JoiningNode, Offer, REQUEST_BYTES_MAX, Request, TIMEOUT};
+use super::{CERTIFICATE_DAYS, member_list};
 use meshwork_client::NodeStatus;
 use meshwork_node::{Config, NodeHandle, config::Origin};
 use meshwork_transport::{Authority, SignedCertificate, decode_text, issuer, listen_tcp};
@@ -181,7 +181,7 @@ fn offer(config: &Config, status: &NodeStatus) -> Offer {
     settings.insert("cluster.n".to_owned(), config.cluster.n.to_string());
     settings.insert("cluster.partitions".to_owned(), config.cluster.partitions.to_string());
     // Late nodes must not bootstrap a second mesh while they cannot reach this one.
-    if status.layout.is_some() || config.cluster.bootstrap_expect == 1 {
+    if status.layout.is_some() || config.cluster.bootstrap_expect == 1 || !member_list::read(config).is_empty() {
         settings.insert("cluster.bootstrap_expect".to_owned(), "0".to_owned());
     }
     Offer { settings, now: SystemTime::now() }

@@ -424,6 +424,11 @@ impl Connection {
         wakers.drain(..).for_each(Waker::wake);
     }
 
+    /// The node in this process has taken its earlier id.
+    pub(crate) fn set_node(&self, node: NodeId) {
+        self.lock().node = Some(node);
+    }
+
     /// Both streams of the link were read to their end.
     pub(crate) fn on_streams_ended(&self) {
         let mut state = self.lock();

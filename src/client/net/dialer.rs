@@ -304,7 +304,8 @@ async fn serve_local(connection: &Arc<Connection>, shard: u16, dialer: &Dialer, 
             }
         }),
     );
-    connection.establish(Wire::Local { sender, buffer: Default::default() }, local.node(), dialer.clock.now());
+    let mut node = local.node();
+    connection.establish(Wire::Local { sender, buffer: Default::default() }, node, dialer.clock.now());
     *failures = 0;
     let reading = async {
         let (mut taken, mut wakers) = (Vec::new(), Vec::new());
@@ -312,6 +313,10 @@ async fn serve_local(connection: &Arc<Connection>, shard: u16, dialer: &Dialer, 
             inbox.filled.notified().await;
             std::mem::swap(&mut taken, &mut *inbox.batches.lock().unwrap_or_else(PoisonError::into_inner));
             let now = dialer.clock.now();
+            if local.node() != node {
+                node = local.node();
+                connection.set_node(node);
+            }
             for bytes in taken.drain(..) {
                 let mut batch = LocalBatch { bytes, at: 0 };
                 if let Err(error) = connection.receive(now, &mut batch, &mut wakers) {

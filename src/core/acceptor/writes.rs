@@ -15,7 +15,7 @@ use crate::outbox::ShardOutbox;
 use crate::replica::NamespaceRules;
 use crate::storage::NamespaceSlot;
 use crate::value::large::has_deltas;
-use crate::value::{Body, Entry};
+use crate::value::{Body, Entry, Kind};
 use crate::wire::peer::{Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
 use crate::wire::region::ImportForm;
 
@@ -52,7 +52,9 @@ pub(crate) fn on_entry(cx: &mut Context, sent: &SentEntry<'_>, out: &mut dyn Sha
     {
         cx.locks.on_written(key.hash, sent.entry.version);
     }
-    if matches!(sent.kind, ReplicationKind::Repair { .. } | ReplicationKind::Hint) && sent.fallback_for.is_none() {
+    let is_late =
+        matches!(sent.kind, ReplicationKind::Repair { .. } | ReplicationKind::Hint | ReplicationKind::Handback);
+    if is_late && sent.fallback_for.is_none() {
         let (place, bytes) =
             ((key.namespace, key.hash.partition(cx.config.partitions)), key.key.len() + sent.entry.body.len());
         cx.emit(Event::Arrived { from, key: place, kind: sent.kind, bytes, outcome });
@@ -123,11 +125,31 @@ fn store(cx: &mut Context, rules: &NamespaceRules, sent: &SentEntry<'_>) -> (Rep
         ReplicationKind::Hint if is_dead(entry, cx.wall()) || is_over(entry, cx.wall()) => {
             Replicated::Refused(Refusal::Outlived)
         }
-        ReplicationKind::Hint | ReplicationKind::Repair { .. } | ReplicationKind::Stream => {
-            store_repair(cx, slot, sent)
-        }
+        ReplicationKind::Handback if may_resurrect(cx, rules, sent) => Replicated::Refused(Refusal::Outlived),
+        ReplicationKind::Hint
+        | ReplicationKind::Handback
+        | ReplicationKind::Repair { .. }
+        | ReplicationKind::Stream => store_repair(cx, slot, sent),
     };
     (state, outcome)
+}
+
+/// Whether the entry of a handback may have been deleted or flushed by a write that no owner remembers.
+#[cold]
+fn may_resurrect(cx: &Context, rules: &NamespaceRules, sent: &SentEntry<'_>) -> bool {
+    let SentEntry { from, key, entry, .. } = *sent;
+    let (absence, mut retirements) = (&cx.view.absence, cx.view.namespaces.retirements());
+    if retirements.any(|(namespace, it)| namespace == key.namespace && entry.version.hlc <= it.swept_at) {
+        return true;
+    }
+    let may_be_collected =
+        is_dead(entry, cx.wall()) || !rules.evictable && entry.version.hlc <= absence.collected_early;
+    if !may_be_collected || absence.awaited.contains(&from.node) {
+        return false;
+    }
+    // A delete would have replaced an older entry. A newer entry replaces a string, but joins a typed value.
+    let is_string = Kind::of_value(entry.value()).is_none();
+    cx.replica.version_of(rules.slot, key).is_none_or(|held| held > entry.version && !is_string)
 }
 
 /// Keeps a write for its owner `target`.
@@ -181,7 +203,9 @@ fn wait_for_pull(cx: &mut Context, sent: &SentEntry<'_>) -> Replicated {
     match kind {
         ReplicationKind::Import { form: ImportForm::PullingEntry, .. } => cx.pulls.route(key, from),
         ReplicationKind::Import { .. } => {}
-        ReplicationKind::Hint => cx.pulls.suggest_hint_holder(key, from),
+        // These senders need not be owners. A node of another mesh hands back its entries as repairs.
+        ReplicationKind::Hint | ReplicationKind::Handback => cx.pulls.suggest_hint_holder(key, from),
+        ReplicationKind::Repair { .. } if cx.member_of(from.node).is_none() => cx.pulls.suggest_hint_holder(key, from),
         _ => {
             let is_behind = |slot| cx.replica.is_behind(slot, key, entry);
             cx.pulls.suggest(key, from.node, is_write && cx.replica.slot(key.namespace).is_some_and(is_behind));

@@ -153,7 +153,9 @@ impl AntiEntropy {
     pub(crate) fn counted(&self, cx: &Context, stats: ShardStats) -> ShardStats {
         let view = &cx.view;
         let syncing = cx.readiness.len() as u64;
+        let is_in_use = |tree: &TreeName| view.namespaces.iter().any(|(_, namespace)| namespace.n == tree.0);
         ShardStats {
+            partitions_warming_in_use: cx.readiness.syncing().filter(is_in_use).count() as u64,
             partitions_urgent: cx.urgent.len() as u64,
             partitions_short: cx.readiness.incomplete().partitions(Loss::Memory),
             partitions_lost: cx.readiness.incomplete().partitions(Loss::Damage),
@@ -195,8 +197,9 @@ impl AntiEntropy {
         let moved = layouts(old) != layouts(view);
         let was_reset = view.resets > old.resets;
         let before: BTreeSet<TreeName> = cx.readiness.syncing().filter(|_| !was_reset).collect();
-        // A data reset voids earlier results.
-        if moved || was_reset {
+        // A data reset voids earlier results, and so do layouts that this node has missed.
+        let starts_over = was_reset || view.absence.resyncs > old.absence.resyncs;
+        if moved || starts_over || view.absence.is_withdrawn {
             self.forget();
         }
         if moved {
@@ -204,7 +207,7 @@ impl AntiEntropy {
             cx.readiness.on_layouts(old, view, self.shard);
         }
         let syncs = |state: ReplicaState| matches!(state, ReplicaState::Syncing | ReplicaState::SloppyOnly);
-        let was_syncing = syncs(old.state) && !was_reset;
+        let was_syncing = syncs(old.state) && !starts_over;
         // Copies that still sync when the node is Ready came with a layout that it did not know when it called itself
         // Ready.
         if syncs(view.state) && !was_syncing {

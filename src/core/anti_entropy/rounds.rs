@@ -94,7 +94,8 @@ impl AntiEntropy {
         }
         let view = Arc::clone(&cx.view);
         let (Some(ring), Some(newest)) = (view.ring.as_deref(), view.newest().map(|ring| ring.name())) else { return };
-        if header.layout != newest || ring.index_of(from.node).is_none() || ring.index_of(view.me).is_none() {
+        let are_members = ring.index_of(from.node).is_some() && ring.index_of(view.me).is_some();
+        if header.layout != newest || !are_members || view.absence.is_withdrawn {
             cx.stats.stale_epochs += 1;
             return;
         }

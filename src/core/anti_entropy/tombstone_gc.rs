@@ -173,7 +173,7 @@ impl AntiEntropy {
             asked.push(PeerShard { node: member.node, shard: tree.1.0 % member.shards.max(1) });
         }
         let mut items = find(cx);
-        items.retain(|item| may_agree(cx, item, is_held));
+        items.retain(|item| may_agree(cx, item, horizon, is_held));
         if items.is_empty() || !self.make_room(cx, bytes_for(items.len())) {
             return;
         }
@@ -218,7 +218,7 @@ impl AntiEntropy {
                         && is_collectable(cx, item, partition, horizon, wall, limits::EXPIRY_GRACE)
                 };
                 let mut held: Vec<GcItem> = GcItem::list(items).take(ITEMS_MAX).filter(consents).collect();
-                held.retain(|item| may_agree(cx, item, is_held));
+                held.retain(|item| may_agree(cx, item, horizon, is_held));
                 let held = pack(&held);
                 send_exchange(cx, from, id, Exchange::Prepared { partition, items: &held }, out);
             }
@@ -310,11 +310,12 @@ fn is_collectable(
 }
 
 /// Whether the value that the item covers can no longer return to this copy. It could return from an unsynced disk,
-/// with a write in flight that has read it, or from another region.
-fn may_agree(cx: &mut Context, item: &GcItem, is_held: HeldByRegions<'_>) -> bool {
-    cx.open_writes.of(item.hash).next().is_none()
+/// with a write in flight that has read it, with a node that layout changes went on without, or from another region.
+fn may_agree(cx: &mut Context, item: &GcItem, horizon: Option<Hlc>, is_held: HeldByRegions<'_>) -> bool {
+    cx.view.absence.awaited.is_empty()
+        && cx.open_writes.of(item.hash).next().is_none()
         && !is_held(item.namespace, item.hash)
-        && cx.replica.may_promise(item.namespace, item.hash)
+        && cx.replica.may_promise(item.namespace, item.hash, horizon.is_some())
 }
 
 fn collect(cx: &mut Context, items: &[GcItem], horizon: Option<Hlc>) {

@@ -6,6 +6,7 @@
 //! |---|---|---|---|
 //! | a write, patch, repair or import | `accept`, as `Current` | yes | if it was sent before that rose |
 //! | a hint, read repair or result of a read | `accept`, as `Delayed` | yes | yes |
+//! | in a handback | `accept`, as `Delayed`, if `acceptor` finds that safe | yes | yes |
 //! | in a range transfer | `merge_entry` | `transfer` checks the tombstone watermark | no |
 //! | the result of a pull | `merge_now`, `merging` | `pull` checks whether that has risen | as `Current` |
 //! | a record on the disk | `merge_entry`, `merge_large` | no | no |
@@ -52,6 +53,16 @@ impl Context {
             return Err(Refusal::StaleEpoch);
         }
         self.replica.live_rules(key.namespace).copied().ok_or(Refusal::NoSuchNamespace)
+    }
+
+    /// As `admit_peer`, for a pull. A withdrawn node still serves the pulls that its handback causes.
+    pub(crate) fn admit_pull(&mut self, header: &Header, key: &KeyRef<'_>) -> Result<NamespaceRules, Refusal> {
+        match self.admit_peer(header, key) {
+            Err(Refusal::StaleEpoch) if self.view.absence.handback.is_some() => {
+                self.replica.live_rules(key.namespace).copied().ok_or(Refusal::NoSuchNamespace)
+            }
+            admitted => admitted,
+        }
     }
 
     /// Counts a message that was refused for its clock. A starting peer has none yet, which is no fault.
@@ -160,7 +171,7 @@ impl Context {
         let merged = merge(&mut self.replica, self.now);
         self.replica.lend_cache_reserve(was_lent);
         if let Merged::Done { is_new: true, .. } = merged {
-            self.mark_urgent(key.hash);
+            self.on_merged(key);
         }
         merged
     }
@@ -171,13 +182,21 @@ impl Context {
         // A write in flight here may yet get a version above the entry that replaces it.
         self.keep_displaced(slot, key, joining.as_entry().version);
         if joining.is_merged {
-            self.mark_urgent(key.hash);
+            self.on_merged(key);
         }
         // A copy that resyncs must get all that its peers hold, or it never becomes ready.
         self.replica.lend_cache_reserve(self.readiness.len() > 0);
         let put = self.replica.take(self.now, slot, key, &joining);
         self.replica.lend_cache_reserve(false);
         put
+    }
+
+    /// Concurrent values of `key` were merged. Within one region that follows a fault, in which an owner may have
+    /// missed one of them. Between regions it needs no fault, and each owner gets both values.
+    fn on_merged(&mut self, key: &KeyRef<'_>) {
+        if !self.replica.rules(key.namespace).is_some_and(|rules| rules.is_linked) {
+            self.mark_urgent(key.hash);
+        }
     }
 
     /// A peer's entry of `version` is about to replace the held one. If the held entry is a write in flight, that write

@@ -42,6 +42,12 @@ impl Context {
         replica.store_changes(&mut disk);
     }
 
+    /// See `Ownership::sync_drops`.
+    pub(crate) fn sync_drops(&mut self, out: &mut dyn ShardOutbox) {
+        let mut disk = Disk { hints: &mut self.hints, stats: &mut self.stats, out };
+        self.ownership.sync_drops(self.now.mono, |barrier| self.replica.is_synced_through(barrier, &mut disk));
+    }
+
     /// See `Replica::is_moved_synced`.
     pub(crate) fn is_moved_synced(&mut self, view: &View, out: &mut dyn ShardOutbox) -> bool {
         let (replica, mut disk) = self.with_disk(out);

@@ -19,6 +19,7 @@ pub(crate) enum Account {
     /// The hints in flight. This account and the following ones are the *background*, which has its own reserve.
     Handoff,
     AntiEntropy,
+    Handback,
     Transfer,
 }
 

@@ -9,11 +9,14 @@
 //! rely on are on disk first: a layout before its ack, each stage before the next, and a namespace that asks for a log
 //! before its first use.
 //!
-//! The node also stores the layout under which its copies were last complete. If the next process finds the same record
-//! store and the same layout, the restored copies vote at once.
+//! A disk that no peer has confirmed gets no new stamp, because that would replace the one which the peers remember.
+//!
+//! The node also stores facts about its own data (`DataFacts`). One is the layout under which its copies were last
+//! complete. If the next process finds the same record store and the same layout, the restored copies vote at once.
 //!
 //! Not here: entries, which shards store, and the bound of the clock (`mesh_time`).
 
+use super::rejoin::PendingReset;
 use super::replicated::Digests;
 use crate::{
     id::{NamespaceId, NodeId},
@@ -33,6 +36,8 @@ use std::{
 
 /// Minimum time between two stores. It is short, because durable namespaces and stages of transitions wait for them.
 const STORE_EVERY: Duration = Duration::from_millis(100);
+/// The time between two life stamps while an early collection waits for one.
+const URGENT_STAMP_EVERY: Duration = Duration::from_millis(400);
 /// An unconfirmed store is repeated after this.
 const STORE_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// A restored node trusts its disk if no peer has remembered it within this time. All peers may have forgotten it.
@@ -52,6 +57,27 @@ struct Stored {
     /// An older version drops this field when it stores, so the next process resyncs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     whole: Option<CompleteCopies>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    settled: Option<LayoutName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    reset_for: Option<LayoutName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    reset: Option<PendingReset>,
+}
+
+/// The facts that a node stores about its own data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DataFacts {
+    /// The layout under which all copies are complete.
+    pub complete: Option<LayoutName>,
+    /// The last layout that the node has settled.
+    pub settled: Option<LayoutName>,
+    /// The layout that others had reached without the node at its last data reset.
+    pub reset_for: Option<LayoutName>,
+    /// A data reset that the shards have not synced yet.
+    pub reset: Option<PendingReset>,
+    /// The data resets of this process. The next one starts at 0.
+    pub resets: u64,
 }
 
 /// The layout under which all copies of this node were complete, and the record store that held them.
@@ -66,6 +92,8 @@ struct CompleteCopies {
 enum DiskTrust {
     /// No peer that remembers this node has answered.
     Unconfirmed,
+    /// The data is used, because no peer has answered in time.
+    Assumed,
     /// The data may be used, or there is none.
     Good,
     /// The disk is older than the state that peers remember, so the data is dropped.
@@ -81,10 +109,12 @@ struct StoredFacts {
     durable: BTreeSet<NamespaceId>,
     marks: BTreeMap<NamespaceId, Hlc>,
     retiring: BTreeMap<NamespaceId, Step>,
+    lives: BTreeMap<NodeId, Hlc>,
+    data: DataFacts,
 }
 
-/// The stored state, for comparison: the digest of the replicated state, and the layout by which copies are complete.
-type State = (Digests, Option<LayoutName>);
+/// The stored state, for comparison.
+type State = (Digests, DataFacts);
 
 /// The control plane's disk.
 #[derive(Debug)]
@@ -104,8 +134,10 @@ pub struct Disk {
     last: Option<(Mono, State, Hlc, Mono)>,
     /// Identifies the driver's record store. 0: unknown.
     store: u64,
-    /// The layout under which an earlier process had complete copies in that store.
-    complete: Option<LayoutName>,
+    /// The facts of an earlier process. Its copies count as complete only if they were in that store.
+    restored: DataFacts,
+    /// An early collection waits for a new life stamp.
+    is_stamp_wanted: bool,
     /// Cache of `usable`: a namespace table, and its usable part.
     used: Option<(Arc<NamespaceTable>, Arc<NamespaceTable>)>,
 }
@@ -119,6 +151,11 @@ impl Disk {
         let complete = found.as_ref().and_then(|stored| stored.as_ref()?.whole);
         let complete =
             complete.filter(|complete| store != 0 && complete.store == store).map(|complete| complete.layout);
+        let facts = |stored: &Stored| {
+            let Stored { settled, reset_for, reset, .. } = *stored;
+            DataFacts { complete, settled, reset_for, reset, resets: 0 }
+        };
+        let restored = found.as_ref().and_then(Option::as_ref).map(facts).unwrap_or_default();
         let (trust, life, meta) = match found {
             None => (DiskTrust::Good, None, None),
             Some(None) => (DiskTrust::Dropped, None, None),
@@ -135,7 +172,8 @@ impl Disk {
             confirmed: None,
             last: None,
             store,
-            complete,
+            restored,
+            is_stamp_wanted: false,
             used: None,
         };
         (disk, meta)
@@ -160,7 +198,7 @@ impl Disk {
             self.trust = DiskTrust::Dropped;
             return news;
         }
-        if self.trust == DiskTrust::Unconfirmed {
+        if matches!(self.trust, DiskTrust::Unconfirmed | DiskTrust::Assumed) {
             self.trust = DiskTrust::Good;
         }
         false
@@ -168,14 +206,37 @@ impl Disk {
 
     /// Trusts the disk without a peer's confirmation if the node is the only member, or after `TRUST_AFTER`.
     pub fn observe(&mut self, alone: bool, now: Mono) {
-        if self.trust == DiskTrust::Unconfirmed && (alone || now.since(self.started) >= TRUST_AFTER) {
-            self.trust = DiskTrust::Good;
+        match self.trust {
+            DiskTrust::Unconfirmed | DiskTrust::Assumed if alone => self.trust = DiskTrust::Good,
+            DiskTrust::Unconfirmed if now.since(self.started) >= TRUST_AFTER => self.trust = DiskTrust::Assumed,
+            DiskTrust::Unconfirmed | DiskTrust::Assumed | DiskTrust::Good | DiskTrust::Dropped => {}
         }
+    }
+
+    /// The facts that an earlier process has stored.
+    pub fn restored(&self) -> DataFacts {
+        self.restored
+    }
+
+    /// Sets whether life stamps are renewed as fast as they can spread.
+    pub fn want_stamps(&mut self, is_wanted: bool) {
+        self.is_stamp_wanted = is_wanted;
+    }
+
+    /// The life stamp of `node` that is on this disk.
+    pub fn life_of(&self, node: NodeId) -> Option<Hlc> {
+        self.confirmed.as_ref()?.lives.get(&node).copied()
+    }
+
+    /// Whether the disk says that the data reset with this number is complete. The next process then does not repeat
+    /// it.
+    pub fn has_reset(&self, resets: u64) -> bool {
+        !self.exists || self.confirmed.as_ref().is_some_and(|it| it.data.resets == resets && it.data.reset.is_none())
     }
 
     /// The layout under which the copies were complete when the last process ended, if their store is still the same.
     pub fn complete_layout(&self) -> Option<LayoutName> {
-        self.complete.filter(|_| self.trust != DiskTrust::Dropped)
+        self.restored.complete.filter(|_| self.trust != DiskTrust::Dropped)
     }
 
     /// Whether the shards may be given a layout.
@@ -222,12 +283,12 @@ impl Disk {
         !self.exists || self.confirmed.as_ref().is_some_and(|stored| stored.retiring.get(&id) == Some(&step))
     }
 
-    /// The number and bytes of the state to store now, if any. `stamp` takes a new clock reading. `state` has the
-    /// digests of `meta`, and the layout under which all copies are complete now.
+    /// The number and bytes of the state to store now, if any. `stamp` takes a new clock reading. The digests are
+    /// those of `meta`.
     pub fn due(
         &mut self,
         node: NodeId,
-        (digests, complete): State,
+        (digests, data): State,
         meta: impl FnOnce() -> Meta,
         stamp: impl FnOnce() -> Hlc,
         now: Mono,
@@ -238,18 +299,24 @@ impl Disk {
         let life = match self.last {
             None => None,
             Some((at, given, life, stamped)) => {
-                let old = now.since(stamped) >= LIFE_STAMP_EVERY;
+                let is_urgent = self.is_stamp_wanted && self.given.is_empty();
+                let every = if is_urgent { URGENT_STAMP_EVERY } else { LIFE_STAMP_EVERY };
+                let old = self.trust != DiskTrust::Assumed && (self.first.is_none() || now.since(stamped) >= every);
                 let again = !self.given.is_empty() && now.since(at) >= STORE_AGAIN_AFTER;
-                if now.since(at) < STORE_EVERY || given == (digests, complete) && !old && !again {
+                if now.since(at) < STORE_EVERY || given == (digests, data) && !old && !again {
                     return None;
                 }
                 (!old).then_some((life, stamped))
             }
         };
         let earlier = self.last.map(|(_, _, life, _)| life).max(self.found);
-        let (life, stamped) = life.unwrap_or_else(|| (stamp().max(earlier.map_or(Hlc::default(), Hlc::next)), now));
-        self.first.get_or_insert(life);
-        self.last = Some((now, (digests, complete), life, stamped));
+        let unconfirmed = self.found.filter(|_| self.trust == DiskTrust::Assumed).map(|found| (found, now));
+        let (life, stamped) = unconfirmed.or(life).unwrap_or_else(|| {
+            let life = stamp().max(earlier.map_or(Hlc::default(), Hlc::next));
+            self.first.get_or_insert(life);
+            (life, now)
+        });
+        self.last = Some((now, (digests, data), life, stamped));
         self.number += 1;
         let meta = meta();
         let durable = meta.namespaces.all().filter(|it| it.namespace.ack.is_durable()).map(|it| it.id).collect();
@@ -261,9 +328,11 @@ impl Disk {
         let marks = meta.namespaces.all().map(|known| (known.id, known.newest_mark()));
         let marks = marks.filter(|(_, mark)| *mark > Hlc::default()).collect();
         let retiring = meta.namespaces.retirements().filter_map(|(id, it)| Some((id, it.running()?))).collect();
-        self.given.insert(self.number, StoredFacts { life, newest, stage, durable, marks, retiring });
-        let complete = complete.filter(|_| self.store != 0).map(|layout| CompleteCopies { layout, store: self.store });
-        let stored = Stored { format: FORMAT, node, life, meta, whole: complete };
+        let lives = meta.lives.clone();
+        self.given.insert(self.number, StoredFacts { life, newest, stage, durable, marks, retiring, lives, data });
+        let DataFacts { complete, settled, reset_for, reset, resets: _ } = data;
+        let whole = complete.filter(|_| self.store != 0).map(|layout| CompleteCopies { layout, store: self.store });
+        let stored = Stored { format: FORMAT, node, life, meta, whole, settled, reset_for, reset };
         let bytes = rmp_serde::to_vec_named(&stored).expect("the state has no type that MessagePack lacks");
         Some((self.number, bytes))
     }
@@ -282,7 +351,9 @@ impl Disk {
         match self.trust {
             _ if !self.exists || self.may_serve() => None,
             DiskTrust::Unconfirmed => Some("waiting for a peer to confirm that its disk is not an older copy"),
-            DiskTrust::Good | DiskTrust::Dropped => Some("waiting for its disk: if this lasts, read its log"),
+            DiskTrust::Assumed | DiskTrust::Good | DiskTrust::Dropped => {
+                Some("waiting for its disk: if this lasts, read its log")
+            }
         }
     }
 }
@@ -310,7 +381,7 @@ mod tests {
     }
 
     fn store(disk: &mut Disk, state: &Replicated, stamp: u64, now: u64) -> Option<(u64, Vec<u8>)> {
-        disk.due(ME, (state.digests(), None), || state.meta(), || Hlc(stamp), at(now))
+        disk.due(ME, (state.digests(), DataFacts::default()), || state.meta(), || Hlc(stamp), at(now))
     }
 
     #[test]
@@ -384,10 +455,30 @@ mod tests {
     }
 
     #[test]
+    fn a_disk_that_no_peer_has_confirmed_keeps_its_life_stamp() {
+        let state = state();
+        let (_, bytes) = store(&mut Disk::new(true, None, ME, 0, at(0)).0, &state, 10, 0).unwrap();
+        let (mut disk, _) = Disk::new(true, Some(&bytes), ME, 0, at(0));
+        disk.observe(false, at(30));
+        let (number, bytes) = store(&mut disk, &state, 50, 30).unwrap();
+        assert_eq!(disk.on_stored(number), Some(Hlc(10)));
+        assert!(store(&mut disk, &state, 60, 900).is_none());
+        assert!(Disk::new(true, Some(&bytes), ME, 0, at(0)).0.on_remembered(Some(Hlc(20))), "also after a restart");
+        assert!(!disk.on_remembered(Some(Hlc(10))));
+        assert_eq!(store(&mut disk, &state, 70, 901).and_then(|(number, _)| disk.on_stored(number)), Some(Hlc(70)));
+    }
+
+    #[test]
     fn copies_were_whole_by_one_layout_and_in_one_store() {
         let (state, layout) = (state(), LayoutName { epoch: 3, hash: 5 });
         let (mut first, _) = Disk::new(true, None, ME, 7, at(0));
-        let given = first.due(ME, (state.digests(), Some(layout)), || state.meta(), || Hlc(10), at(0));
+        let given = first.due(
+            ME,
+            (state.digests(), DataFacts { complete: Some(layout), ..DataFacts::default() }),
+            || state.meta(),
+            || Hlc(10),
+            at(0),
+        );
         let (_, bytes) = given.unwrap();
         for (store, complete) in [(7, Some(layout)), (8, None), (0, None)] {
             let (mut disk, _) = Disk::new(true, Some(&bytes), ME, store, at(0));
@@ -398,7 +489,7 @@ mod tests {
             );
         }
         assert!(
-            first.due(ME, (state.digests(), None), || state.meta(), || Hlc(10), at(1)).is_some(),
+            first.due(ME, (state.digests(), DataFacts::default()), || state.meta(), || Hlc(10), at(1)).is_some(),
             "it is taken back"
         );
     }

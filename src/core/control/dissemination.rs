@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn a_peer_that_has_the_state_is_owed_nothing() {
         let (mut dissemination, mut rng) = (Dissemination::default(), Rng::new(1));
-        let state = |base, features| Digests { base, features };
+        let state = |base, features| Digests { base, features, healing: None };
         dissemination.learn(NodeId(2), state(77, Some(1)));
         assert_eq!(dissemination.targets(&[NodeId(2), NodeId(3)], state(77, Some(1)), &mut rng), [NodeId(3)]);
         assert_eq!(

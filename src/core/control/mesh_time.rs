@@ -122,13 +122,13 @@ impl ClockWatch {
         self.peers.forget(peer);
     }
 
-    /// The answer to a ping.
-    pub fn pong(&self, nonce: u64, now: Now) -> PeerControl {
+    /// The answer to a ping. `life` is the stored life stamp of its sender.
+    pub fn pong(&self, nonce: u64, life: Option<Hlc>, now: Now) -> PeerControl {
         let (wall, trust) = match self.time {
             Some(time) => (time.wall(now.mono), self.trust),
             None => (self.least(now), Trust::None),
         };
-        PeerControl::Pong { nonce, wall, machine: Some(now.wall), trust: Some(trust.to_wire()) }
+        PeerControl::Pong { nonce, wall, machine: Some(now.wall), trust: Some(trust.to_wire()), life }
     }
 
     /// Takes the time in a peer's ping. If it is far ahead, the machines' clocks may just have been corrected, so this

@@ -5,6 +5,8 @@
 //! - `replicated`: roles, layouts and namespaces as one mergeable state, and its digest
 //! - `dissemination`: which peers lack that state, and when to send it
 //! - `next_layout`: the members of the first and the next layout, and replacements of dead members
+//! - `healing`: what the mesh does about members that stay down, and whether that is safe
+//! - `rejoin`: the steps of a node that layout changes went on without
 //! - `mesh_time`: the mesh's time, and the clock bound on disk
 //! - `peer_clocks`: the measured clocks of peers
 //! - `slow_nodes`: the nodes that are slow or half-reachable, and leave their decisions to other owners
@@ -17,10 +19,12 @@
 
 pub mod disk;
 pub mod dissemination;
+pub mod healing;
 pub mod mesh_time;
 pub mod next_layout;
 pub mod peer_clocks;
 pub mod plan;
+pub mod rejoin;
 pub mod replicated;
 pub mod seeds;
 pub mod slow_nodes;

@@ -60,8 +60,8 @@ pub fn wanted(
     let joins = |(node, role): &(NodeId, &Role)| {
         role.state == RoleState::Active
             && layout.member(*node).is_none()
-            && role.token_id == *node
-            && !taken.contains(node)
+            && (role.token_id == *node || role.replaces.is_none())
+            && !taken.contains(&role.token_id)
             && is_up(*node)
             && (!names.contains(role.name.as_str()) || is_second(*node))
     };
@@ -98,17 +98,25 @@ pub fn starters(roles: &RoleMap, is_live: impl Fn(NodeId) -> bool) -> Vec<NodeId
     active.filter(|node| is_live(*node)).collect()
 }
 
-/// Since when each member has been down, and since when each joiner has shared its name with a live member.
+/// Since when each node has been down, and since when each joiner has shared its name with a live member.
 #[derive(Debug, Default)]
 pub struct Absences {
+    /// The members that are down.
     since: BTreeMap<NodeId, Mono>,
+    /// The other nodes that are down, and not removed.
+    outside: BTreeMap<NodeId, Mono>,
     beside: BTreeMap<NodeId, Mono>,
 }
 
 impl Absences {
     /// Updates which members are down. Call it after every change, and periodically.
-    pub fn observe(&mut self, layout: Option<&Layout>, is_up: impl Fn(NodeId) -> bool, now: Mono) {
-        let absent = layout.iter().flat_map(|layout| &layout.members).map(|member| member.node);
+    pub fn observe<'a>(
+        &mut self,
+        layouts: impl IntoIterator<Item = &'a Layout>,
+        is_up: impl Fn(NodeId) -> bool,
+        now: Mono,
+    ) {
+        let absent = layouts.into_iter().flat_map(|layout| &layout.members).map(|member| member.node);
         let absent: BTreeSet<NodeId> = absent.filter(|node| !is_up(*node)).collect();
         self.since.retain(|node, _| absent.contains(node));
         for node in absent {
@@ -116,7 +124,7 @@ impl Absences {
         }
     }
 
-    /// Looks for joiners that have the name of a live member; call it every second.
+    /// Looks for joiners that are down, or have the name of a live member; call it every second.
     pub fn observe_names(
         &mut self,
         layout: Option<&Layout>,
@@ -126,6 +134,9 @@ impl Absences {
     ) {
         let live = |(node, role): &(NodeId, &Role)| role.state == RoleState::Active && is_up(*node);
         let is_member = |node: NodeId| layout.is_some_and(|layout| layout.member(node).is_some());
+        let is_down = |(node, role): &(NodeId, &Role)| role.state != RoleState::Removed && !is_up(*node);
+        let outside = roles.iter().filter(is_down).map(|(node, _)| node).filter(|node| !is_member(*node));
+        self.outside = outside.map(|node| (node, self.outside.get(&node).copied().unwrap_or(now))).collect();
         let joiners: Vec<_> = roles.iter().filter(|(node, _)| !is_member(*node)).filter(live).collect();
         let taken: BTreeSet<&str> = if joiners.is_empty() {
             BTreeSet::new()
@@ -151,8 +162,13 @@ impl Absences {
         self.beside.keys().copied().filter(|node| self.is_second(*node, now)).collect()
     }
 
+    /// How long `node` has been down, as far as this process knows; `None`: it is up.
+    pub fn down_for(&self, node: NodeId, now: Mono) -> Option<Duration> {
+        self.since.get(&node).or_else(|| self.outside.get(&node)).map(|since| now.since(*since))
+    }
+
     fn lasted(&self, node: NodeId, now: Mono) -> bool {
-        self.since.get(&node).is_some_and(|since| now.since(*since) >= REPLACE_AFTER)
+        self.down_for(node, now) >= Some(REPLACE_AFTER)
     }
 }
 
@@ -188,6 +204,7 @@ pub fn heir(node: NodeId, old: &Role, own: &Role) -> Role {
         shards: own.shards,
         replaces: Some(node),
         drained: false,
+        may_return: false,
     }
 }
 
@@ -211,6 +228,7 @@ mod tests {
             shards: 1,
             replaces: None,
             drained: false,
+            may_return: false,
         }
     }
 

@@ -7,7 +7,7 @@ use super::next_layout;
 use super::status::NodeFacts;
 use crate::{
     id::{NodeId, PartitionId},
-    ring::{Layout, Ring, RoleMap, RoleState, Stage},
+    ring::{Layout, Ring, Role, RoleMap, RoleState, Stage},
     stats::ShardStats,
     time::Mono,
     wire::control::{Plan, Share},
@@ -50,14 +50,25 @@ impl NodeFacts<'_> {
         }
     }
 
-    /// Members of the oldest active layout that were removed and replaced by a new node.
+    /// Whether an operator has abandoned the data of `node` for the newest layout. Self-healing skips a member without
+    /// that.
+    pub fn is_abandoned(&self, node: NodeId) -> bool {
+        let (layouts, absence) = (self.replicated.layouts(), self.replicated.healing().absence(node));
+        let epoch = layouts.current().map_or(0, |layout| layout.epoch);
+        layouts.skipped().contains(&node) && (absence.missed < epoch || absence.abandoned >= epoch)
+    }
+
+    /// Members of the oldest active layout that a new node has replaced, or that self-healing has removed.
     pub fn replaced(&self) -> Vec<NodeId> {
         let roles = self.replicated.roles();
         let heirs = roles.iter().filter(|(_, role)| role.replaces.is_some() && role.state != RoleState::Removed);
         let positions: BTreeSet<NodeId> = heirs.map(|(_, role)| role.token_id).collect();
         let is_removed = |node| roles.get(node).is_some_and(|role| role.state == RoleState::Removed);
         let members = self.replicated.layouts().active().first().into_iter().flat_map(|layout| &layout.members);
-        members.filter(|it| positions.contains(&it.token_id) && is_removed(it.node)).map(|it| it.node).collect()
+        let is_dismissed = |node| roles.get(node).is_some_and(Role::is_dismissed);
+        let members =
+            members.filter(|it| positions.contains(&it.token_id) && is_removed(it.node) || is_dismissed(it.node));
+        members.map(|it| it.node).collect()
     }
 
     /// Partitions that may have lost an acknowledged write, because removed nodes held too many of their copies. The
@@ -72,7 +83,7 @@ impl NodeFacts<'_> {
         let is_gone = |index: &u16| {
             let node = ring.node(*index);
             let removed = roles.get(node).is_some_and(|role| role.state == RoleState::Removed);
-            removed && !layouts.skipped().contains(&node)
+            removed && !self.is_abandoned(node)
         };
         if !(0..ring.members().len()).any(|index| u16::try_from(index).is_ok_and(|index| is_gone(&index))) {
             return 0;
@@ -148,6 +159,9 @@ impl NodeFacts<'_> {
     /// The state of the layout change, with the progress of this node's shards.
     pub fn plan(&self, stats: &ShardStats, now: Mono) -> Plan {
         let mut plan = self.outline(stats, now);
+        if let Some(reason) = self.healing_waits {
+            reason.clone_into(&mut plan.waits);
+        }
         let layouts = self.replicated.layouts();
         let Some(layout) = layouts.current() else { return plan };
         let staged = self.staged(now);

@@ -1,7 +1,7 @@
 //! The state that the control plane replicates: roles, layouts with their acks, namespaces, life stamps.
 //!
-//! Features have a digest of their own. Nodes of the first version do not know them, and must get equal digests for the
-//! rest. Every later part needs its own digest for the same reason.
+//! Features and the state of self-healing each have a digest of their own. Older nodes do not know them, and must get
+//! equal digests for the rest. Every later part needs its own digest for the same reason.
 //!
 //! The state is merged part by part, roles first. A conflict of two layouts is resolved from the merged roles
 //! (`ring::transition`). Only the roles of `next_layout::due` count there, because a new node has a role long before it
@@ -23,7 +23,10 @@ use crate::{
     region::RegionTable,
     ring::{Layout, LayoutHistory, RoleMap, RoleState, layout::EPOCH_MAX},
     value::Hlc,
-    wire::control::Meta,
+    wire::{
+        control::Meta,
+        healing::{HealingState, NodeReport},
+    },
 };
 use std::{
     cmp::Ordering,
@@ -38,13 +41,15 @@ pub struct Digests {
     pub base: u64,
     /// The digest of the features. `None`: the node's version has no features.
     pub features: Option<u64>,
+    /// The same for the state of self-healing.
+    pub healing: Option<u64>,
 }
 
 impl Digests {
     /// Whether two nodes have the same state, in all parts that both know.
     pub fn agree(self, other: Self) -> bool {
-        let features = self.features.zip(other.features).is_none_or(|(here, there)| here == there);
-        self.base == other.base && features
+        let agree = |here: Option<u64>, there| here.zip(there).is_none_or(|(here, there)| here == there);
+        self.base == other.base && agree(self.features, other.features) && agree(self.healing, other.healing)
     }
 }
 
@@ -59,6 +64,7 @@ pub struct Replicated {
     partitions: u16,
     lives: BTreeMap<NodeId, Hlc>,
     features: Features,
+    healing: HealingState,
     digests: Digests,
 }
 
@@ -74,7 +80,8 @@ impl Replicated {
             partitions: cluster.partitions,
             lives: BTreeMap::new(),
             features: Features::default(),
-            digests: Digests { base: 0, features: None },
+            healing: HealingState::default(),
+            digests: Digests { base: 0, features: None, healing: None },
         };
         state.redigest();
         state
@@ -110,6 +117,26 @@ impl Replicated {
         &self.features
     }
 
+    /// The absences of members, and the reports of nodes.
+    pub fn healing(&self) -> &HealingState {
+        &self.healing
+    }
+
+    /// The report of the newest known process of `node`.
+    pub fn report(&self, node: NodeId) -> Option<&NodeReport> {
+        let newest = self.features.announced(node)?.incarnation;
+        self.healing.reports.get(&node).filter(|report| report.incarnation >= newest)
+    }
+
+    /// Applies `change` to the state of self-healing. Returns whether that has changed.
+    pub fn update_healing(&mut self, change: impl FnOnce(&mut HealingState)) -> bool {
+        let before = self.digests.healing;
+        change(&mut self.healing);
+        self.healing.retain(|node| self.roles.get(node).is_some());
+        self.digests.healing = Some(self.healing.digest());
+        self.digests.healing != before
+    }
+
     /// Equal states have equal digests.
     pub fn digests(&self) -> Digests {
         self.digests
@@ -126,6 +153,7 @@ impl Replicated {
             lives: self.lives.clone(),
             features: Some(self.features.clone()),
             regions: (*self.regions).clone(),
+            healing: Some(self.healing.clone()),
         }
     }
 
@@ -230,6 +258,11 @@ impl Replicated {
         if let Some(features) = &theirs.features {
             changed |= self.features.join(features, |node| roles.get(node).is_some());
         }
+        if let Some(healing) = theirs.healing.as_ref().filter(|healing| **healing != self.healing) {
+            let before = self.healing.clone();
+            self.healing.join(healing, |node| roles.get(node).is_some());
+            changed |= self.healing != before;
+        }
         if changed {
             self.redigest();
         }
@@ -290,6 +323,7 @@ impl Replicated {
         let (roles, before) = (&self.roles, self.lives.len());
         self.lives.retain(|node, _| roles.get(*node).is_some());
         changed |= self.lives.len() != before;
+        changed |= self.healing.retain(|node| roles.get(node).is_some());
         changed | self.features.keep(|node| roles.get(node).is_some())
     }
 
@@ -321,12 +355,13 @@ impl Replicated {
     /// The digests of a peer's state.
     pub fn digests_of(meta: &Meta) -> Digests {
         let base = digest(&meta.roles, &meta.layouts, &meta.namespaces, &meta.lives, &meta.regions);
-        Digests { base, features: meta.features.as_ref().map(Features::digest) }
+        let healing = meta.healing.as_ref().map(HealingState::digest);
+        Digests { base, features: meta.features.as_ref().map(Features::digest), healing }
     }
 
     fn redigest(&mut self) {
         let base = digest(&self.roles, &self.layouts, &self.namespaces, &self.lives, &self.regions);
-        self.digests = Digests { base, features: Some(self.features.digest()) };
+        self.digests = Digests { base, features: Some(self.features.digest()), healing: Some(self.healing.digest()) };
     }
 }
 

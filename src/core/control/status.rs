@@ -8,7 +8,7 @@ use super::next_layout::{self, Absences};
 use super::replicated::Replicated;
 use super::vote_state::VoteState;
 use crate::{
-    config::{NEVER_BOOTSTRAP, NodeConfig},
+    config::{NEVER_BOOTSTRAP, NodeConfig, WhenCutOff},
     id::{KeyHasher, NamespaceId, NodeId},
     membership::{Health, Membership},
     outbox::ShardReport,
@@ -58,6 +58,10 @@ pub struct NodeFacts<'a> {
     pub obstacle: Option<&'a str>,
     /// Why it does not serve yet, though it has a layout.
     pub held_back: Option<&'a str>,
+    /// Why a step of self-healing waits.
+    pub healing_waits: Option<&'a str>,
+    /// The values that this node could not hand back, and keeps for an operator.
+    pub handback_refused: u64,
 }
 
 impl NodeFacts<'_> {
@@ -83,6 +87,40 @@ impl NodeFacts<'_> {
         node == self.config.node || self.membership.is_up(node)
     }
 
+    /// Whether requests may go to `node`. A member that has missed layouts would answer from copies that it takes for
+    /// complete, until it has learned of them.
+    pub fn may_be_asked(&self, node: NodeId) -> bool {
+        let absence = self.replicated.healing().absence(node);
+        node == self.config.node || self.is_up(node) && (!absence.is_open() || absence.seen >= absence.missed)
+    }
+
+    /// The members of the oldest active layout that are up, and all of them. Removed ones are left out.
+    fn reached(&self) -> (usize, usize) {
+        let members = self.replicated.layouts().active().first().into_iter().flat_map(|layout| &layout.members);
+        let members = members.filter(|member| !self.is_removed(member.node));
+        members.fold((0, 0), |(up, all), member| (up + usize::from(self.is_up(member.node)), all + 1))
+    }
+
+    /// Whether this node fences itself, because it reaches no majority.
+    pub fn lacks_majority(&self) -> bool {
+        self.config.healing.when_cut_off == WhenCutOff::Fence && {
+            let (up, all) = self.reached();
+            all > 0 && 2 * up <= all
+        }
+    }
+
+    /// The members that this node reaches and those that a write needs, if it is unready because they are too few. W
+    /// counts as at most a majority of N, or one failure could take all nodes out of service.
+    fn lacks_quorum(&self) -> Option<(usize, usize)> {
+        if self.config.healing.when_cut_off == WhenCutOff::Serve {
+            return None;
+        }
+        let (up, all) = self.reached();
+        let needs =
+            self.replicated.namespaces().iter().map(|(_, it)| usize::from(it.w.min(it.n / 2 + 1))).max()?.min(all);
+        (up < needs).then_some((up, needs))
+    }
+
     /// The node's state in one line, for the operator.
     pub fn state(&self, now: Mono) -> String {
         let expect = self.config.cluster.bootstrap_expect;
@@ -99,7 +137,15 @@ impl NodeFacts<'_> {
                 let missing = usize::from(expect).saturating_sub(self.starters());
                 obstacle(format!("waiting for {missing} more (bootstrap_expect = {expect})"))
             }
+            (Some(_), Some(Fence::Resetting)) if self.handback_refused > 0 => format!(
+                "waiting for an operator: the mesh went on without this node, and {} of its values may be the only copies of \
+                 acknowledged writes, but may also have been deleted since: to drop them and join, restart it with an empty data_dir",
+                self.handback_refused
+            ),
             (Some(_), Some(fence)) => format!("fenced: {fence}"),
+            (Some(_), None) if let Some((up, needs)) = self.lacks_quorum() => {
+                format!("cut off: this node reaches {up} of the {needs} members that a write needs, itself included")
+            }
             (Some(_), None) if self.held_back.is_some() => {
                 format!("starting: {}", self.held_back.unwrap_or_default())
             }
@@ -163,8 +209,11 @@ impl NodeFacts<'_> {
 
     fn joining(&self) -> String {
         let own = self.replicated.roles().get(self.config.node).map(|role| role.state);
+        if self.replicated.roles().get(self.config.node).is_some_and(|role| role.may_return) {
+            return "left: it owns no partitions, and joins again unless it is stopping".to_owned();
+        }
         if own == Some(RoleState::Leaving) {
-            return "left: it owns no partitions any more, so you can stop it; to let it join again, restart it with an empty data_dir".to_owned();
+            return "left: it owns no partitions any more, so stop it once no client uses it; to let it join again, restart it with an empty data_dir".to_owned();
         }
         let waits = self.waits();
         let next = if self.config.cluster.manual_layout { "`meshwork plan commit`" } else { "the next layout" };
@@ -176,6 +225,9 @@ impl NodeFacts<'_> {
                  as a member of its own after {} s",
                 next_layout::SECOND_AFTER.as_secs()
             ),
+            Some(node) if self.config.may_resume && self.replicated.life(node).is_none() => {
+                format!("joining: it continues as the member called {name:?} once that has been down for 5 s")
+            }
             Some(_) if self.config.cluster.replace_by_name => {
                 format!("joining: it takes the place of the member called {name:?} once that has been down for 10 s")
             }
@@ -199,7 +251,7 @@ impl NodeFacts<'_> {
     /// is not drained.
     pub fn is_ready(&self) -> bool {
         let serves = self.fence.is_none() && self.held_back.is_none() && !self.is_drained(self.config.node);
-        self.ring.is_some() && serves && self.vote_state.serves() && self.reads_here()
+        self.ring.is_some() && serves && self.vote_state.serves() && self.reads_here() && self.lacks_quorum().is_none()
     }
 
     /// Everything, for `status`.
@@ -214,7 +266,11 @@ impl NodeFacts<'_> {
             ready: self.is_ready(),
             layout: layouts.current_name(),
             layout_agreed: layouts.is_agreed(self.replicated.roles()),
-            transition: self.transition(&stats, now),
+            transition: [self.transition(&stats, now).as_str(), self.healing_waits.unwrap_or_default()]
+                .into_iter()
+                .filter(|part| !part.is_empty())
+                .collect::<Vec<&str>>()
+                .join("; "),
             partitions_at_risk: self.at_risk(),
             members: self.members(incarnation, now),
             fenced: self.fence.map(|fence| fence.to_string()),
@@ -222,6 +278,10 @@ impl NodeFacts<'_> {
                 passed_over: self.slow_nodes.impairment().is_some().into(),
                 peers_cut_off: self.slow_nodes.cut_off(now).count() as u64,
                 peers_complaining: self.slow_nodes.complaints() as u64,
+                cut_off: (self.fence == Some(Fence::NoMajority) || self.lacks_quorum().is_some()).into(),
+                healing_waits: self.healing_waits.is_some().into(),
+                remove_after_seconds: self.config.healing.remove_after.map_or(0, |delay| delay.as_secs()),
+                handback_refused: self.handback_refused,
                 ..stats
             },
             disk: None,
@@ -279,7 +339,7 @@ impl NodeFacts<'_> {
         let role = self.replicated.roles().get(node);
         role.is_none_or(|role| role.state == RoleState::Removed)
             && !self.is_up(node)
-            && !self.replicated.layouts().active().iter().any(|layout| layout.member(node).is_some())
+            && !self.replicated.layouts().has_member(node)
     }
 
     fn role_word(&self, node: NodeId) -> &'static str {
@@ -309,7 +369,7 @@ impl NodeFacts<'_> {
         let layout = self.replicated.layouts().read(self.replicated.roles())?;
         let place = |member: &crate::ring::LayoutMember| {
             let (address, shards) = self.address_of(member.node)?;
-            let up = self.is_up(member.node)
+            let up = self.may_be_asked(member.node)
                 && !self.is_drained(member.node)
                 && !self.slow_nodes.is_passed_over(member.node);
             Some((member.node, NodeLocation { address, shards, zone: member.zone.clone(), up }))

@@ -54,8 +54,13 @@ impl VoteState {
         self.returned = true;
     }
 
-    /// After a data reset the node syncs again.
-    pub fn reset(&mut self, now: Mono) {
+    /// Whether a process of this node was a member before this one, or the node has reset its data.
+    pub fn has_returned(&self) -> bool {
+        self.returned
+    }
+
+    /// After a data reset, or layouts that it has missed, the node syncs again.
+    pub fn resync(&mut self, now: Mono) {
         if self.state != ReplicaState::Fallback {
             (self.state, self.syncing_since) = (ReplicaState::Syncing, now);
         }
@@ -175,7 +180,7 @@ mod tests {
         vote_state.observe(false, false, false, true, Mono(0));
         vote_state.observe(true, true, true, true, Mono(0));
         assert_eq!(vote_state.state(), ReplicaState::Ready);
-        vote_state.reset(Mono(0));
+        vote_state.resync(Mono(0));
         assert_eq!(vote_state.state(), ReplicaState::Syncing);
     }
 }

@@ -13,7 +13,7 @@ use super::mutation::MutationInput;
 use super::reply::{deliver, locked_reply};
 use super::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, Task, refused};
 use super::timeouts::WRITE_BYTES;
-use super::transactions::steps::{give_up_lock, merge_found};
+use super::transactions::steps::{give_up_lock, merge_found, undo_renewal};
 use super::write::{Expiry, NewWrite};
 use crate::context::Context;
 use crate::context::ledger::Account;
@@ -98,8 +98,12 @@ impl ConditionalWrite {
     /// Whether its locks stay after a failure that will pass soon. A committed effect is retried, and no other
     /// transaction may read the key before it. An overdue effect would block the key for minutes.
     pub(super) fn keeps_lock(&self) -> bool {
+        !self.met_lock && self.is_timely_effect()
+    }
+
+    fn is_timely_effect(&self) -> bool {
         let ConditionalOp::Step { step, .. } = &self.change else { return false };
-        !self.met_lock && matches!(Step::decode(step), Some(Step::Write { urgency: Urgency::Normal, .. }))
+        matches!(Step::decode(step), Some(Step::Write { urgency: Urgency::Normal, .. }))
     }
 
     /// As `give_up_lock`, after a failure that will pass soon.
@@ -109,10 +113,12 @@ impl ConditionalWrite {
         }
     }
 
-    /// Releases the lock that its read has taken, if it is a step with one.
+    /// Releases the lock that its read has taken, if it is a step with one. An effect keeps its earlier lease.
     fn give_up_lock(&self, cx: &mut Context, subject: &RequestKey, out: &mut dyn ShardOutbox) {
-        if let Some((id, _)) = self.change.lock() {
-            give_up_lock(cx, subject, id, out);
+        match self.change.lock() {
+            Some((id, _)) if self.is_timely_effect() => undo_renewal(cx, subject, id, out),
+            Some((id, _)) => give_up_lock(cx, subject, id, out),
+            None => {}
         }
     }
 }
@@ -368,8 +374,7 @@ pub(super) fn written_since(
     since.map(|entry| OwnedEntry::from(&entry))
 }
 
-/// Returns `true` after rejecting a write, because another transaction has locked a replica. The write releases its
-/// own lock. Otherwise the replays of two logs could each renew their locks at some owners, and block each other.
+/// Returns `true` after rejecting a write, because another transaction has locked a replica. It gives up its own lock.
 pub(super) fn reject_locked(
     cx: &mut Context,
     origin: Origin,

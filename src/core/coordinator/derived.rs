@@ -50,9 +50,11 @@ enum Dependence {
 }
 
 impl ReadProof {
-    /// The proof of a node that is the key's only owner.
-    pub(super) const SOLE_OWNER: Self =
-        Self { is_current: true, owners: 1, copies: 1, has_quorum: true, is_takeover: false };
+    /// The proof of a node that is the key's only owner, in a namespace that is not linked.
+    pub(super) fn of_sole_owner(view: &View, rules: &NamespaceRules) -> Self {
+        let is_current = only_owners_acknowledge(view, rules, 1);
+        Self { is_current, owners: 1, copies: 1, has_quorum: true, is_takeover: false }
+    }
 
     /// The proof of a read with this result. `careful`: other nodes may have decided on the key recently.
     pub(super) fn new(
@@ -65,14 +67,11 @@ impl ReadProof {
         let (owners, copies) = (read.acks - read.fallbacks, subject.copies);
         // A syncing owner may have lost an acknowledged write.
         let voters = owners.saturating_sub(u8::from(read.warming));
-        // In a sloppy namespace one owner and a fallback can acknowledge a delete, and the R owners of a read may
-        // exclude that owner.
-        let only_owners_acknowledge = rules.mode == Mode::Strict || view.members.len() <= usize::from(copies);
-        let overlaps = only_owners_acknowledge && !read.sloppy && voters + rules.w > copies;
+        let overlaps = !read.sloppy && voters + rules.w > copies || copies == 1 && owners == 1;
         let is_down = |member: &u16| !is_up(view, *member) && view.members[usize::from(*member)].node != view.me;
         Self {
             // No read here sees the deletes that another region has yet to send.
-            is_current: !rules.is_linked && (overlaps || copies == 1 && owners == 1),
+            is_current: !rules.is_linked && overlaps && only_owners_acknowledge(view, rules, copies),
             owners,
             copies,
             has_quorum: !read.sloppy,
@@ -112,6 +111,12 @@ impl ReadProof {
             Dependence::Cleanup => Ok(Advance::Ticks(0)),
         }
     }
+}
+
+/// In a sloppy namespace one owner and a fallback can acknowledge a delete, and the R owners of a read may exclude that
+/// owner. With one copy, the owner of an earlier layout can acknowledge it alone.
+fn only_owners_acknowledge(view: &View, rules: &NamespaceRules, copies: u8) -> bool {
+    rules.mode == Mode::Strict || view.members.len() <= usize::from(copies)
 }
 
 fn dependence(change: &MutationOp<'_>) -> Dependence {

@@ -26,7 +26,7 @@ use crate::features::Feature;
 use crate::id::NodeId;
 use crate::owners::{is_passed_over, is_up};
 use crate::time::{Mono, Now};
-use crate::view::View;
+use crate::view::{Fence, View};
 use crate::wire::client::Status;
 use crate::wire::peer::KeyRef;
 use std::borrow::Cow;
@@ -118,7 +118,11 @@ impl Coordinator {
 
     /// Why this node must not coordinate now; `None` if it may.
     pub(super) fn unfit(&self, cx: &Context) -> Option<Refused> {
-        let fenced = cx.view.fence.map(|fence| Refused(Status::ClockSkew, fence.to_string().into()));
+        let status = |fence| match fence {
+            Fence::Resetting | Fence::NoMajority => Status::NotReady,
+            _ => Status::ClockSkew,
+        };
+        let fenced = cx.view.fence.map(|fence| Refused(status(fence), fence.to_string().into()));
         let stops = || Refused(Status::NotReady, Cow::Borrowed("this node is stopping: ask another"));
         fenced.or_else(|| self.precedence.resigned.then(stops))
     }

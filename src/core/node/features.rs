@@ -9,7 +9,7 @@ use crate::{
     ring::ROLES_MAX,
     time::{Now, Wall},
     value::Hlc,
-    wire::hello::NodeHello,
+    wire::{healing::FirstFinalize, hello::NodeHello},
 };
 use std::time::Duration;
 
@@ -60,16 +60,27 @@ impl Node {
         }
     }
 
-    /// Turns on all common features, `FEATURES_AFTER` after this process bootstrapped the mesh. In that time it meets
-    /// the other initial nodes, and any older mesh that it missed at first. A new mesh has no older version to
+    /// Whether the mesh has never had a feature, although it is not an upgraded one.
+    pub(super) fn features_stay_off(&self, now: Now) -> bool {
+        let healing = self.replicated.healing();
+        let is_overdue =
+            healing.founded_at > Hlc(0) && healing.founded_at.wall() + FEATURES_AFTER < self.clock.wall(now);
+        is_overdue && healing.first_finalize != FirstFinalize::Due && self.replicated.features().on().is_empty()
+    }
+
+    /// Turns on all common features, `FEATURES_AFTER` after this process learned that the mesh is new. In that time it
+    /// meets the other initial nodes, and any older mesh that it missed at first. A new mesh has no older version to
     /// downgrade to.
     pub(super) fn finalize_new_mesh(&mut self, now: Now) {
-        if self.bootstrapped_at.is_none_or(|bootstrapped_at| now.mono.since(bootstrapped_at) < FEATURES_AFTER) {
+        let healing = self.replicated.healing();
+        let is_due = healing.first_finalize == FirstFinalize::Due;
+        self.found_new_at = is_due.then(|| self.found_new_at.unwrap_or(now.mono));
+        if self.found_new_at.is_none_or(|at| now.mono.since(at) < FEATURES_AFTER) {
             return;
         }
-        self.bootstrapped_at = None;
         // A node that has run for long belongs to an older mesh, so the operator decides.
-        let new = self.incarnation.wall().0.saturating_sub(NEW_MS);
+        let new = healing.founded_at.wall().0.saturating_sub(NEW_MS);
+        self.unsent |= self.replicated.update_healing(|healing| healing.first_finalize = FirstFinalize::Done);
         let features = self.replicated.features();
         let is_old = |node| features.announced(node).is_some_and(|said| said.incarnation.wall().0 < new);
         if !self.replicated.roles().iter().any(|(node, _)| is_old(node)) {

@@ -4,20 +4,27 @@
 //! (`reconcile`), and publishes a new `View` if anything in it changed.
 //!
 //! Invariants:
-//! - Liveness never changes a role. A layout changes only by bootstrap, by a change of roles, or by a merge with a
-//!   peer's layout (ring/README.md, "Layouts").
+//! - Liveness changes a role only by the rules of `control::healing`. A layout changes only by bootstrap, by a change
+//!   of roles, or by a merge with a peer's layout (ring/README.md, "Layouts").
 //! - A node acks the newest layout that it is a member of, once its shards use it and no older request is in flight.
 //! - A superseded or removed node reports that once, and then only answers control requests.
 //! - All messages go through the outbox. The next tick repeats a lost one.
 //!
 //! Not here: entries and their transfer. Shards do that, and report their progress (`ShardReport`).
 
+mod departure;
 mod features;
+mod healing;
+mod lives;
 mod namespaces;
 mod peers;
 mod reconcile;
 mod regions;
+mod rejoin;
+mod resume;
 mod roles;
+
+pub use departure::Departure;
 
 use crate::clock::Clock;
 use crate::config::NodeConfig;
@@ -26,12 +33,13 @@ use crate::control::dissemination::{self, Dissemination};
 use crate::control::mesh_time::ClockWatch;
 use crate::control::next_layout::Absences;
 use crate::control::peer_clocks::ClockReport;
+use crate::control::rejoin::{PendingReset, Rejoin};
 use crate::control::replicated::{Digests, Replicated};
 use crate::control::seeds::Seeds;
 use crate::control::slow_nodes::SlowNodes;
 use crate::control::status::NodeFacts;
 use crate::control::vote_state::VoteState;
-use crate::features::{Build, FeatureNames, VERSION};
+use crate::features::{Build, Feature, FeatureNames, VERSION};
 use crate::id::{KeyHasher, NodeId};
 use crate::input::NodeInput;
 use crate::membership::{Change, Effects, Identity, Membership};
@@ -86,8 +94,17 @@ pub struct Node {
     absences: Absences,
     vote_state: VoteState,
     disk: Disk,
-    /// When this process bootstrapped the mesh. `None` if it did not, or once it has decided on the features.
-    bootstrapped_at: Option<Mono>,
+    healer: healing::Healer,
+    rejoin: Rejoin,
+    lives: lives::Lives,
+    /// The node leaves the layout, because its process is about to end.
+    is_departing: bool,
+    /// After it has resumed an id: the members that were up before, and until when it waits for their links.
+    relinking: Option<(Mono, Vec<NodeId>)>,
+    /// When this process learned that the mesh is new, and has yet to turn on its features.
+    found_new_at: Option<Mono>,
+    /// `HealingState::founded_at` of the mesh to which the rings belong.
+    founded_at: Hlc,
     /// When roles last came to differ from the layout.
     differs_since: Option<Mono>,
     /// A fence that lasts until the process ends.
@@ -112,8 +129,10 @@ pub struct Node {
     settled: Option<LayoutName>,
     /// The inputs of the last check for a new layout: state digest, live peers, and joiners with a duplicate name.
     last_checked: Option<(u64, Vec<NodeId>, Vec<NodeId>)>,
-    /// The layout that a transition last led to.
-    completed: Option<LayoutName>,
+    /// Number of times that all copies had to resync after an absence.
+    resyncs: u64,
+    /// The layout for which this process last began a catch-up.
+    caught_up_with: Option<LayoutName>,
     /// The last stage that this process reached, and for which layout.
     stage_reached: Option<(LayoutName, Stage)>,
     view: Arc<View>,
@@ -138,7 +157,7 @@ impl Node {
         let mut vote_state = VoteState::new(config.warming_max);
         let (mut disk, restored) =
             Disk::new(config.disk, config.restored.as_deref(), config.node, config.store, now.mono);
-        let settled = restored.as_ref().and_then(|meta| meta.layouts.held_by(config.node));
+        let settled = restored.as_ref().and_then(|meta| meta.layouts.held_by(config.node)).or(disk.restored().settled);
         let mut obstacle = None;
         if let Some(meta) = restored {
             match replicated.join(&meta) {
@@ -151,7 +170,10 @@ impl Node {
             }
         }
         // If the state cannot be read, the age of the shards' data is unknown.
-        let resets = u64::from(disk.is_unreadable());
+        let mut rejoin = Rejoin::default();
+        if let Some(reset) = disk.is_unreadable().then(PendingReset::default).or(disk.restored().reset) {
+            rejoin.begin_reset(reset);
+        }
         if disk.is_unreadable() {
             let words =
                 "the state on its disk cannot be read: it joins others, and founds no mesh (empty data_dir for that)";
@@ -178,8 +200,15 @@ impl Node {
             seeds: Seeds::new(config.address, config.seeds.clone()),
             absences: Absences::default(),
             vote_state,
+            reset_for: disk.restored().reset_for,
             disk,
-            bootstrapped_at: None,
+            healer: healing::Healer::default(),
+            rejoin,
+            lives: lives::Lives::default(),
+            is_departing: false,
+            relinking: None,
+            found_new_at: None,
+            founded_at: Hlc::default(),
             differs_since: None,
             permanent_fence: None,
             fence: view.fence,
@@ -191,11 +220,11 @@ impl Node {
             other_layout: None,
             reports: BTreeMap::new(),
             shard_steps: regions::ShardSteps::default(),
-            resets,
+            resets: 0,
             settled,
-            reset_for: None,
             last_checked: None,
-            completed: None,
+            resyncs: 0,
+            caught_up_with: None,
             stage_reached: None,
             view: Arc::new(view),
             addresses: Vec::new(),
@@ -232,7 +261,11 @@ impl Node {
                 self.dial(now, out);
             }
             NodeInput::Stats(stats) => {
+                if stats.shards_with_garbage > 0 || stats.collected_early > self.stats.collected_early {
+                    self.note_early_collection(now);
+                }
                 self.stats = stats;
+                self.spread_life_stamp(now, out);
                 let owned = self.trees_owned();
                 let all_ready = owned > 0 && stats.partitions_ready == owned && stats.partitions_warming == 0;
                 self.all_synced = all_ready && stats.shards_whole == u64::from(self.config.shards);
@@ -287,6 +320,11 @@ impl Node {
             .min()
     }
 
+    /// Whether all shards have reported, and `holds` is true of each report.
+    fn all_shards(&self, holds: impl Fn(&ShardReport) -> bool) -> bool {
+        (0..self.config.shards).all(|shard| self.reports.get(&shard).is_some_and(&holds))
+    }
+
     /// Trees of this node in the active layouts, over all its shards.
     fn trees_owned(&self) -> u64 {
         let rings = self.ring.as_deref().map(|ring| (ring, self.other_layout.as_deref()));
@@ -315,17 +353,32 @@ impl Node {
             fence: self.fence,
             obstacle: self.obstacle.as_deref(),
             held_back: self.disk.obstacle(),
+            healing_waits: self.healer.waits(),
+            handback_refused: self.rejoin.refused(),
         }
     }
 
     /// This node's status, and its knowledge of the mesh.
     pub fn status(&self, now: Now) -> NodeStatus {
-        self.facts().status(self.stats, self.incarnation, now.mono)
+        let stats = ShardStats {
+            healing_steps: self.healer.steps(),
+            features_stay_off: self.features_stay_off(now).into(),
+            nodes_copied: self.lives.copies(now.mono),
+            ..self.stats
+        };
+        self.facts().status(stats, self.incarnation, now.mono)
     }
 
     /// The layout and the members' addresses, by which a client routes; `None` until there is a layout.
     pub fn routing(&self) -> Option<Routing> {
-        self.facts().routing()
+        // A process that may yet change its id gives clients no table, which would hold the earlier id.
+        self.facts().routing().filter(|_| !self.config.may_resume && self.relinking.is_none())
+    }
+
+    /// Whether this process is a member of the mesh's first layout, and not a restart of one.
+    pub fn is_founder(&self) -> bool {
+        let is_first = |ring: &Arc<Ring>| ring.name().epoch == 1 && ring.index_of(self.config.node).is_some();
+        self.ring.as_ref().is_some_and(is_first) && !self.vote_state.has_returned()
     }
 
     /// This node's handshake for every link.
@@ -392,6 +445,7 @@ impl Node {
         let peer = peers::identity_of(&hello);
         let known = self.hellos.get(&hello.node);
         if known.is_some_and(|known| known.incarnation > hello.incarnation) {
+            self.on_older_process(hello.node, now.mono, out);
             let effects = self.membership.notify_superseded(peer, now.mono);
             self.apply(effects, now, out);
             return;
@@ -420,23 +474,24 @@ impl Node {
         match message {
             PeerControl::Ping { nonce, wall, complains, reports } => {
                 self.clock_watch.on_pinged(wall, now);
-                self.send(from, &self.clock_watch.pong(nonce, now), out);
+                self.send(from, &self.clock_watch.pong(nonce, self.stored_life_of(from), now), out);
                 self.slow_nodes.on_pinged(from, complains, reports, now.mono, self.clock.wall(now));
                 self.judge_own_links(now, out);
             }
-            PeerControl::Pong { nonce, wall, machine, trust } => {
+            PeerControl::Pong { nonce, wall, machine, trust, life } => {
+                self.on_life_stored(from, life);
                 self.clock_watch.on_pong(from, nonce, ClockReport { wall, machine, trust }, now);
                 if self.slow_nodes.on_pong(from, nonce, now.mono) {
                     self.ping(from, now, out);
                 }
             }
-            PeerControl::MetaDigest { digest, features } => {
-                let theirs = Digests { base: digest, features };
+            PeerControl::MetaDigest { digest, features, healing } => {
+                let theirs = Digests { base: digest, features, healing };
                 self.dissemination.learn(from, theirs);
                 if theirs.agree(self.replicated.digests()) {
                     // Equal digests mean that the peer has the same life stamp of this node.
                     let known = self.replicated.life(self.config.node);
-                    self.check_life_stamp(now, known, out);
+                    self.check_life_stamp(known, out);
                 }
                 if !theirs.agree(self.replicated.digests()) {
                     self.send(from, &PeerControl::MetaSync(Box::new(self.replicated.meta())), out);
@@ -468,23 +523,13 @@ impl Node {
         if !self.disk.is_unreadable() || self.replicated.layout().is_some() {
             self.obstacle = None;
         }
-        self.check_life_stamp(now, meta.lives.get(&self.config.node).copied(), out);
+        self.check_life_stamp(meta.lives.get(&self.config.node).copied(), out);
         let theirs = Replicated::digests_of(meta);
         self.dissemination.learn(from, theirs);
         if changed {
             self.dissemination.forward(now.mono);
         } else if !theirs.agree(self.replicated.digests()) {
             self.send(from, &PeerControl::MetaSync(Box::new(self.replicated.meta())), out);
-        }
-    }
-
-    /// Resets the data if the life stamp that a peer remembers shows that this node's disk is an old copy.
-    fn check_life_stamp(&mut self, now: Now, known: Option<Hlc>, out: &mut dyn NodeOutbox) {
-        if self.disk.on_remembered(known) {
-            self.reset(now, self.replicated.layouts().current_name());
-            let reason =
-                "a peer remembers a newer state of this node than its disk has: it is an older copy".to_owned();
-            out.event(NodeEvent::RestoredTooOld { reason });
         }
     }
 
@@ -570,6 +615,8 @@ impl Node {
         self.finalize_new_mesh(now);
         if paused {
             self.slow_nodes.on_paused();
+        } else {
+            self.heal(now, out);
         }
         let peers = self.peers();
         self.slow_nodes.retain(&peers);
@@ -625,7 +672,8 @@ impl Node {
                     self.ping(peer.node, now, out);
                 }
                 Change::Down(peer) | Change::Stopped(peer) => {
-                    let announced = matches!(change, Change::Stopped(_));
+                    self.on_member_down(peer.node, now);
+                    let announced = matches!(change, Change::Stopped(_)) || self.facts().is_removed(peer.node);
                     out.event(NodeEvent::MemberDown {
                         node: peer.node,
                         name: self.facts().name_of(peer.node),
@@ -644,6 +692,10 @@ impl Node {
 
     /// Announces a graceful stop, so that peers send this node no more requests.
     pub fn stop(&mut self, now: Now, out: &mut dyn NodeOutbox) {
+        if self.is_on(Feature::SelfHealing) && self.permanent_fence.is_none() {
+            self.report(true, None);
+            self.reconcile(now, out);
+        }
         let effects = self.membership.stop(now.mono);
         self.apply(effects, now, out);
     }
@@ -653,6 +705,9 @@ impl Node {
         if self.permanent_fence.is_none() {
             self.permanent_fence = Some(permanent_fence);
             out.event(NodeEvent::MustStop { reason: permanent_fence.to_string() });
+            if permanent_fence == Fence::Superseded {
+                self.show_clone(out);
+            }
         }
     }
 }

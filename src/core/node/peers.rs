@@ -19,15 +19,15 @@ use crate::wire::hello::NodeHello;
 use std::{collections::BTreeSet, time::Duration};
 
 /// Most absent members to dial at once beside the seeds, and most unknown peers to announce to.
-const DIALS_MAX: usize = 16;
+pub(super) const DIALS_MAX: usize = 16;
 /// Between two announcements to nodes that are down and have a role.
 const ANNOUNCE_TO_DOWN_EVERY: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Sends the digest of the replicated state. A peer with another digest answers with its state.
     pub(super) fn send_digest(&self, peer: NodeId, out: &mut dyn NodeOutbox) {
-        let Digests { base: digest, features } = self.replicated.digests();
-        self.send(peer, &PeerControl::MetaDigest { digest, features }, out);
+        let Digests { base: digest, features, healing } = self.replicated.digests();
+        self.send(peer, &PeerControl::MetaDigest { digest, features, healing }, out);
     }
 
     /// Drops gossip to removed nodes, to which SWIM would announce itself for a day. A removed node that returns dials

@@ -5,15 +5,17 @@
 //! The view is published last. Reconciling twice changes nothing, so an input need not list its changes.
 
 use super::{Node, roles::own_role};
+use crate::control::disk::DataFacts;
 use crate::control::mesh_time::{PeerPresence, VOTERS_MAX};
 use crate::control::{dissemination, next_layout};
 use crate::id::NodeId;
 use crate::outbox::{NodeEvent, NodeOutbox, ShardReport};
 use crate::ring::{Layout, LayoutName, Ring, Role, RoleState, Stage};
-use crate::time::Now;
+use crate::time::{Mono, Now};
 use crate::value::{Hlc, Version};
 use crate::view::{Fence, MemberView, View};
 use crate::wire::control::PeerControl;
+use crate::wire::healing::FirstFinalize;
 use crate::wire::peer::ReplicaState;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -25,33 +27,36 @@ const BOOTSTRAP_AFTER: Duration = Duration::from_secs(3);
 impl Node {
     pub(super) fn reconcile(&mut self, now: Now, out: &mut dyn NodeOutbox) {
         if self.permanent_fence.is_none() {
-            self.declare_own_role();
-            self.announce();
             let (me, membership) = (self.config.node, &self.membership);
             let is_up = |node| node == me || membership.is_up(node);
-            self.absences.observe(self.replicated.layout(), is_up, now.mono);
+            self.absences.observe(self.replicated.layouts().active(), is_up, now.mono);
             self.update_mesh_time(now, out);
+            self.resume(now, out);
+            self.declare_own_role();
+            self.announce();
             self.bootstrap(now);
             self.replace_dead_member(now);
             self.adopt_layouts(now, out);
             self.disseminate(now, out);
             self.persist(now, out);
         }
-        if self.own_state() == Some(RoleState::Removed) {
+        if self.is_banned() && self.rejoin.handback().is_none() {
             self.fence_permanently(Fence::Removed, out);
         }
         if self.is_outdated() {
             self.fence_permanently(Fence::Outdated, out);
         }
         let fence = self.permanent_fence.or_else(|| self.clock_watch.fence());
+        let fence = fence.or(self.rejoin.is_resetting().then_some(Fence::Resetting));
+        let fence = fence.or_else(|| self.facts().lacks_majority().then_some(Fence::NoMajority));
         if fence != self.fence {
             self.fence = fence;
             out.event(NodeEvent::Fenced(fence));
         }
-        self.publish(out);
+        self.publish(now, out);
     }
 
-    fn own_state(&self) -> Option<RoleState> {
+    pub(super) fn own_state(&self) -> Option<RoleState> {
         self.replicated.roles().get(self.config.node).map(|role| role.state)
     }
 
@@ -67,9 +72,7 @@ impl Node {
             }
             Some((known, version)) if known.state == RoleState::Active => {
                 let layout = self.replicated.layout();
-                let member = layout.is_some_and(|layout| layout.member(me).is_some());
-                let member =
-                    member || self.replicated.layouts().active().iter().any(|layout| layout.member(me).is_some());
+                let member = self.replicated.layouts().has_member(me);
                 let lost = layout.is_some_and(|layout| {
                     !member && known.replaces.is_some() && next_layout::due(&[layout], roles).get(me).is_none()
                 });
@@ -78,15 +81,34 @@ impl Node {
                 if !member && role.replaces.is_none() {
                     // A member keeps its zone and weight, because a change would move data.
                     (role.zone, role.weight) = (own.zone, own.weight);
+                    if layout.is_some_and(|layout| layout.members.iter().any(|it| it.token_id == role.token_id)) {
+                        // Another node has replaced this one, and has its position.
+                        role.token_id = NodeId(me.0 ^ u128::from(version.hlc.next().0));
+                    }
                 }
                 if role == *known {
                     return;
                 }
                 (role, Version { hlc: version.hlc.next(), actor: self.config.actor })
             }
+            Some((known, version)) if known.may_return && self.may_join_again(known) => {
+                let stays = Role { state: RoleState::Active, may_return: false, ..known.clone() };
+                let role = if self.replicated.layouts().has_member(me) { stays } else { own };
+                (role, Version { hlc: version.hlc.next(), actor: self.config.actor })
+            }
             Some(_) => return,
         };
         self.unsent |= self.replicated.update(|roles, _| roles.set(me, role, version));
+    }
+
+    /// Whether this node may undo a leave or a removal that no operator has asked for. A removed node first waits until
+    /// no layout has it, and resets its data.
+    fn may_join_again(&self, role: &Role) -> bool {
+        let (me, layouts) = (self.config.node, self.replicated.layouts());
+        // The rings show whether this process has compared its data with the present layouts.
+        let is_current = self.known() == layouts.names().first().copied().zip(layouts.current_name());
+        let is_clear = is_current && self.rejoin.is_idle() && !self.replicated.healing().absence(me).is_open();
+        !self.is_departing && is_clear && (role.state == RoleState::Leaving || !layouts.has_member(me))
     }
 
     fn update_mesh_time(&mut self, now: Now, out: &mut dyn NodeOutbox) {
@@ -120,7 +142,11 @@ impl Node {
         if let Some(roles) = next_layout::first(self.replicated.roles(), is_live, cluster.bootstrap_expect) {
             let layout = Layout::derive(1, cluster.n, cluster.partitions, &roles);
             // A node that does not wait for others may meet a mesh of an older version.
-            self.bootstrapped_at = (cluster.bootstrap_expect > 1).then_some(now.mono);
+            let finalize = if cluster.bootstrap_expect > 1 { FirstFinalize::Due } else { FirstFinalize::NotDue };
+            self.replicated.update_healing(|healing| {
+                healing.founded_at = healing.founded_at.max(self.incarnation);
+                healing.first_finalize = healing.first_finalize.max(finalize);
+            });
             self.propose(layout);
         }
     }
@@ -143,8 +169,8 @@ impl Node {
             let old = roles.get(node).expect("its role made it replaceable").clone();
             let version = Version { hlc: self.clock.stamp(now), actor: self.config.actor };
             // The replacement of a leaving member leaves, too.
-            let heir = Role { state: old.state, ..next_layout::heir(node, &old, &own) };
-            let removed = Role { state: RoleState::Removed, ..old };
+            let heir = Role { state: old.state, may_return: old.may_return, ..next_layout::heir(node, &old, &own) };
+            let removed = Role { state: RoleState::Removed, may_return: false, ..old };
             self.unsent |= self.replicated.update(|roles, _| {
                 let removed = roles.set(node, removed, version);
                 roles.set(me, heir, version) || removed
@@ -172,17 +198,22 @@ impl Node {
             self.differs_since = None;
             return;
         }
-        let since = *self.differs_since.get_or_insert(now.mono);
-        let quiet = now.mono.since(since) >= BATCH_ROLES_FOR
+        self.differs_since.get_or_insert(now.mono);
+        let quiet = self.is_batched(now.mono)
             || wanted.iter().any(|(node, role)| layout.member(node).is_none() && role.replaces.is_some());
         if !quiet || layouts.in_transition() || !layouts.is_agreed(roles) {
             return;
         }
-        // A transition waits for every member. A down member that is not removed would stall it halfway.
+        // While a member is down, only self-healing begins a transition.
         if self.facts().missing_member().is_none() {
             self.differs_since = None;
             self.propose(Layout::derive(epoch, n, partitions, &wanted));
         }
+    }
+
+    /// Whether the staged changes of roles have waited long enough for more.
+    pub(super) fn is_batched(&self, now: Mono) -> bool {
+        self.differs_since.is_some_and(|since| now.since(since) >= BATCH_ROLES_FOR)
     }
 
     pub(super) fn propose(&mut self, layout: Option<Layout>) {
@@ -195,17 +226,16 @@ impl Node {
     /// Derives the rings of the active layouts, and advances to the stage that the shards have reached.
     fn adopt_layouts(&mut self, now: Now, out: &mut dyn NodeOutbox) {
         let me = self.config.node;
-        let Some(newest) = self.replicated.layouts().current_name() else { return };
+        let Some(newest) = self.replicated.layouts().current_name() else { return self.advance_rejoin(now, out) };
         let before = self.known();
-        // Reset before advancing to any stage, because the shards' reports describe data that is dropped.
-        if let Some(passed) = before.and_then(|(oldest, newest)| self.overtaken(oldest, newest)) {
-            self.reset(now, Some(passed));
-            out.event(NodeEvent::PassedBy { epoch: passed.epoch });
-        }
+        // This comes before any stage, because the shards' reports may describe data that is about to be dropped.
+        self.notice_absence(before, now, out);
+        self.advance_rejoin(now, out);
         loop {
             self.make_rings();
             let Some(stage) = self.reached() else { break };
             if self.own_state() == Some(RoleState::Removed)
+                || self.rejoin.is_resetting()
                 || !self.disk.may_advance(newest, stage)
                 || !self.replicated.update(|_, layouts| layouts.advance(me, newest, stage))
             {
@@ -219,14 +249,16 @@ impl Node {
         }
         if self.replicated.update(|roles, layouts| layouts.retire(roles)) {
             self.unsent = true;
+            self.notice_absence(self.known(), now, out);
             self.make_rings();
         }
+        self.founded_at = self.replicated.healing().founded_at;
         let oldest = before.map(|(oldest, _)| oldest);
         if let Some(left) = oldest.filter(|left| self.known().is_some_and(|(oldest, _)| oldest > *left)) {
             out.event(NodeEvent::LayoutRetired { epoch: left.epoch });
         }
         let layouts = self.replicated.layouts();
-        let member = layouts.active().iter().any(|layout| layout.member(me).is_some());
+        let member = layouts.has_member(me);
         let of = |layout: Option<&Layout>| layout.is_some_and(|layout| layout.member(me).is_some());
         let arrives = layouts.in_transition() && of(layouts.current()) && !of(layouts.active().first());
         if before.is_none_or(|(_, last)| last != newest) {
@@ -234,56 +266,9 @@ impl Node {
             out.event(NodeEvent::LayoutAdopted { epoch: newest.epoch, members });
         }
         let (roles, layouts) = (self.replicated.roles(), self.replicated.layouts());
-        if layouts.is_complete(roles) && self.completed != Some(newest) {
-            self.completed = Some(newest);
-            // The others completed the transition without this node. If they did not abandon its data, this process or
-            // an earlier one had reached the newest layout. That case is handled like any restart.
-            let given_up = layouts.is_given_up(me) && !self.has_part_in(newest);
-            if before.is_some() && of(layouts.current()) && given_up {
-                self.reset(now, Some(newest));
-                out.event(NodeEvent::PassedBy { epoch: newest.epoch });
-            }
-        }
-        let (roles, layouts) = (self.replicated.roles(), self.replicated.layouts());
         let replaces = roles.get(me).is_some_and(|role| role.replaces.is_some());
         let agreed = layouts.is_agreed(roles);
         self.vote_state.observe(member, arrives, replaces, agreed, now.mono);
-    }
-
-    /// The layout that other members reached without this node, if any. The node's data is then outdated. `oldest` and
-    /// `newest` are the layouts that the node knew before.
-    ///
-    /// There are three cases:
-    /// - It took no part in any layout after the newer one. Another layout of the same epoch may have replaced that
-    ///   one.
-    /// - Its data was abandoned for the newest layout, and no member waits for it.
-    /// - Its data was abandoned for the layout that is now the oldest. It may hear of that only now. While it was cut
-    ///   off with another member, it resolved a conflict with that member, and the newest layout stays the same.
-    fn overtaken(&self, oldest: LayoutName, newest: LayoutName) -> Option<LayoutName> {
-        let (me, layouts) = (self.config.node, self.replicated.layouts());
-        let (base, current) = layouts.names().first().copied().zip(layouts.current_name())?;
-        let was_member = self.rings().any(|ring| ring.index_of(me).is_some());
-        let is_member = layouts.active().iter().any(|layout| layout.member(me).is_some());
-        if !layouts.in_transition() || !was_member || !is_member {
-            return None;
-        }
-        let missed = newest.epoch <= base.epoch && !layouts.names().contains(&newest);
-        let given_up = oldest != base && layouts.is_given_up(me) && !self.has_part_in(base);
-        let skipped = layouts.skipped().contains(&me) && !self.has_part_in(current);
-        if skipped { Some(current) } else { (missed || given_up).then_some(base) }
-    }
-
-    /// Whether it reached `layout`, or reset its data because others reached it: its data is then current.
-    fn has_part_in(&self, layout: LayoutName) -> bool {
-        self.settled == Some(layout) || self.reset_for == Some(layout)
-    }
-
-    /// Resets the data of all shards: other members reached `passed` without this node, or its disk is an old copy.
-    pub(super) fn reset(&mut self, now: Now, passed: Option<LayoutName>) {
-        self.resets += 1;
-        self.reset_for = passed;
-        (self.stage_reached, self.settled) = (None, None);
-        self.vote_state.reset(now.mono);
     }
 
     /// The oldest and the newest layout that it has rings of.
@@ -292,7 +277,7 @@ impl Node {
         names().min().zip(names().max())
     }
 
-    fn rings(&self) -> impl Iterator<Item = &Arc<Ring>> {
+    pub(super) fn rings(&self) -> impl Iterator<Item = &Arc<Ring>> {
         self.ring.iter().chain(&self.other_layout)
     }
 
@@ -306,12 +291,7 @@ impl Node {
         }
         let read = self.ring.as_ref().map(|ring| ring.name());
         let shards = |holds: &dyn Fn(&ShardReport) -> bool| {
-            (0..self.config.shards).all(|shard| {
-                self.reports
-                    .get(&shard)
-                    .filter(|report| (report.newest, report.resets) == (newest, self.resets))
-                    .is_some_and(|report| report.drained && holds(report))
-            })
+            self.all_shards(|it| (it.newest, it.resets) == (newest, self.resets) && it.drained && holds(it))
         };
         match layouts.stage(self.config.node) {
             None => shards(&|_| true).then_some(Stage::Acked),
@@ -380,9 +360,15 @@ impl Node {
         let alone =
             self.replicated.layout().is_some_and(|layout| layout.members.iter().all(|member| member.node == me));
         self.disk.observe(alone, now.mono);
-        let complete = self.complete_layout();
+        let data = DataFacts {
+            complete: self.complete_layout(),
+            settled: self.settled,
+            reset_for: self.reset_for,
+            reset: self.rejoin.pending_reset(),
+            resets: self.resets,
+        };
         let (replicated, clock) = (&self.replicated, &mut self.clock);
-        let state = (replicated.digests(), complete);
+        let state = (replicated.digests(), data);
         let due = self.disk.due(me, state, || replicated.meta(), || clock.stamp(now), now.mono);
         if let Some((number, bytes)) = due {
             out.store_meta(number, &bytes);
@@ -399,7 +385,8 @@ impl Node {
     /// writes.
     fn complete_layout(&self) -> Option<LayoutName> {
         let layouts = self.replicated.layouts();
-        let current = layouts.current_name().filter(|_| !layouts.in_transition());
+        let is_behind = self.rejoin.is_resetting() || self.replicated.healing().absence(self.config.node).is_open();
+        let current = layouts.current_name().filter(|_| !layouts.in_transition() && !is_behind);
         match self.vote_state.state() {
             ReplicaState::Ready => current.filter(|_| self.all_synced),
             // The node has not resynced since its start, so only the claim on its disk counts.
@@ -410,12 +397,11 @@ impl Node {
         }
     }
 
-    fn publish(&mut self, out: &mut dyn NodeOutbox) {
+    fn publish(&mut self, now: Now, out: &mut dyn NodeOutbox) {
         let me = self.config.node;
-        let (serves, namespaces) = (
-            self.clock_watch.time().is_some() && self.disk.may_serve(),
-            self.disk.usable(self.replicated.namespaces()),
-        );
+        let serves = self.clock_watch.time().is_some() && self.disk.may_serve() && !self.awaits_identity(now.mono);
+        self.config.may_resume &= !serves || self.ring.is_none();
+        let namespaces = self.disk.usable(self.replicated.namespaces());
         let layouts = self.replicated.layouts();
         let roles = self.replicated.roles();
         let zone = roles.get(me).map_or(self.config.zone.as_str(), |role| role.zone.as_str());
@@ -434,7 +420,7 @@ impl Node {
         let view = |(node, place): (&NodeId, &Option<(SocketAddr, u16)>)| MemberView {
             node: *node,
             shards: place.map_or(1, |(_, shards)| shards),
-            up: facts.is_up(*node),
+            up: facts.may_be_asked(*node),
             passed_over: self.slow_nodes.is_passed_over(*node),
             near: near(*node),
             features: facts.features_of(*node),
@@ -451,6 +437,8 @@ impl Node {
             skipped: layouts.skipped().iter().copied().collect(),
             replaced: if layouts.in_transition() { facts.replaced() } else { Vec::new() },
             resets: self.resets,
+            absence: self.absence_view(),
+            life: self.life_known_to_all(),
             members,
             agreed: layouts.is_agreed(roles),
             namespaces,
@@ -479,6 +467,7 @@ fn is_same(new: &View, old: &View) -> bool {
     names(new) == names(old)
         && (new.moving, new.complete, new.resets) == (old.moving, old.complete, old.resets)
         && (&new.skipped, &new.replaced) == (&old.skipped, &old.replaced)
+        && (new.me, &new.absence, new.life) == (old.me, &old.absence, old.life)
         && new.members == old.members
         && new.agreed == old.agreed
         && Arc::ptr_eq(&new.namespaces, &old.namespaces)

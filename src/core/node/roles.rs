@@ -8,9 +8,10 @@ use super::Node;
 use crate::config::NodeConfig;
 use crate::control::next_layout;
 use crate::id::NodeId;
-use crate::ring::{LayoutMember, Role, RoleState, Stage};
+use crate::ring::{LayoutMember, Role, RoleState};
 use crate::time::Now;
 use crate::value::Version;
+use crate::view::Fence;
 use crate::wire::control::LayoutChange;
 use crate::wire::hello::NodeHello;
 
@@ -21,8 +22,9 @@ impl Node {
             return Err(format!("there is no layout yet: {}", self.facts().state(now.mono)));
         }
         match self.fence {
+            // Only an operator can let the members go on that are left after the loss of a majority.
+            None | Some(Fence::NoMajority) => Ok(()),
             Some(fence) => Err(format!("this node must not stamp now: {fence}")),
-            None => Ok(()),
         }
     }
 
@@ -38,13 +40,14 @@ impl Node {
                 if role.state == RoleState::Active && self.active_members() == 1 {
                     return Err("the last active node cannot leave: its data would be nowhere".to_owned());
                 }
-                self.declare_role(now, node, Role { state: RoleState::Leaving, ..role })
+                self.declare_role(now, node, Role { state: RoleState::Leaving, may_return: false, ..role })
             }
             LayoutChange::Remove(node) => {
                 if node == self.config.node {
                     return Err("a node does not remove itself: let it leave, or ask another node".to_owned());
                 }
-                let role = self.role(node)?;
+                let dismissed = self.replicated.roles().get(node).filter(|role| role.is_dismissed()).cloned();
+                let role = dismissed.map_or_else(|| self.role(node), Ok)?;
                 let layouts = self.replicated.layouts();
                 let stays = |member: &NodeId| {
                     let role = self.replicated.roles().get(*member);
@@ -54,7 +57,8 @@ impl Node {
                 if members.contains(&node) && !members.iter().any(stays) {
                     return Err("it is the last member of the layout: let others join before it is removed".to_owned());
                 }
-                self.declare_role(now, node, Role { state: RoleState::Removed, ..role })
+                self.note_removal(node, now);
+                self.declare_role(now, node, Role { state: RoleState::Removed, may_return: false, ..role })
             }
             LayoutChange::Weight(node, weight) => {
                 let role = self.role(node)?;
@@ -73,6 +77,13 @@ impl Node {
             LayoutChange::Commit(version) => self.commit(now, version),
             LayoutChange::Clear => self.clear(now),
             LayoutChange::Finalize => self.finalize(),
+        }
+    }
+
+    /// Records that the next layout goes on without `node`. If it is only cut off, it hands back its writes later.
+    fn note_removal(&mut self, node: NodeId, now: Now) {
+        if !self.facts().is_up(node) {
+            self.note_command(node, self.replicated.layout().map_or(0, |layout| layout.epoch + 1), false, now);
         }
     }
 
@@ -106,7 +117,7 @@ impl Node {
     /// Replaces the dead member `old` with the joiner `new`, as `replace_by_name` does automatically.
     fn replace(&mut self, now: Now, old: NodeId, new: NodeId) -> Result<bool, String> {
         let (gone, own) = (self.role(old)?, self.role(new)?);
-        let is_member = |node| self.replicated.layouts().active().iter().any(|layout| layout.member(node).is_some());
+        let is_member = |node| self.replicated.layouts().has_member(node);
         if !is_member(old) {
             return Err(format!("{} ({old}) is no member of the layout: there is no place to take", gone.name));
         }
@@ -119,9 +130,10 @@ impl Node {
                 gone.name
             ));
         }
+        self.note_removal(old, now);
         let version = Version { hlc: self.clock.stamp(now), actor: self.config.actor };
         let heir = next_layout::heir(old, &gone, &own);
-        let removed = Role { state: RoleState::Removed, ..gone };
+        let removed = Role { state: RoleState::Removed, may_return: false, ..gone };
         let changed = self.replicated.update(|roles, _| {
             let removed = roles.set(old, removed, version);
             roles.set(new, heir, version) || removed
@@ -146,11 +158,11 @@ impl Node {
         if !layouts.is_agreed(roles) {
             return Err("not all members have acknowledged the layout yet: ask again in a moment".to_owned());
         }
-        let waits = self.facts().waits();
-        if !waits.is_empty() {
+        let (waits, next) = (self.facts().waits(), self.facts().staged(now.mono));
+        if !waits.is_empty() && !next.as_ref().is_some_and(|next| self.may_skip_dead(next, now.mono)) {
             return Err(format!("the change would stop half way: {waits}"));
         }
-        let Some(next) = self.facts().staged(now.mono) else {
+        let Some(next) = next else {
             return Err("nothing is staged: no node joins, leaves, or has another weight or zone".to_owned());
         };
         self.propose(Some(next));
@@ -171,7 +183,7 @@ impl Node {
         let before = |member: &LayoutMember| {
             let role = self.replicated.roles().get(member.node).filter(|role| role.state != RoleState::Removed)?;
             let (zone, weight) = (member.zone.clone(), member.weight);
-            let before = Role { zone, weight, state: RoleState::Active, ..role.clone() };
+            let before = Role { zone, weight, state: RoleState::Active, may_return: false, ..role.clone() };
             (before != *role).then_some((member.node, before))
         };
         let staged: Vec<(NodeId, Role)> = layout.members.iter().filter_map(before).collect();
@@ -197,10 +209,15 @@ impl Node {
             return Err("no change of layouts is under way: there is nothing to skip".to_owned());
         }
         let dead: Vec<NodeId> = layouts.members().into_iter().filter(|node| !self.facts().is_up(*node)).collect();
-        if dead.is_empty() && layouts.behind(Stage::Settled, self.replicated.roles()).is_empty() {
-            return Ok(false);
+        let (epoch, before) = (layouts.current().map_or(0, |layout| layout.epoch), self.replicated.digests());
+        self.replicated.update(|_, layouts| dead.iter().filter(|node| layouts.skip(**node)).count() > 0);
+        for node in dead {
+            let is_news = self.replicated.healing().absence(node).abandoned < epoch;
+            if is_news && self.replicated.layouts().skipped().contains(&node) {
+                self.note_command(node, epoch, true, now);
+            }
         }
-        let changed = self.replicated.update(|_, layouts| dead.iter().filter(|node| layouts.skip(**node)).count() > 0);
+        let changed = self.replicated.digests() != before;
         self.unsent |= changed;
         Ok(changed)
     }
@@ -218,6 +235,7 @@ pub(super) fn own_role(config: &NodeConfig) -> Role {
         shards: config.shards,
         replaces: None,
         drained: false,
+        may_return: false,
     }
 }
 
@@ -233,5 +251,6 @@ pub(super) fn role_of(hello: &NodeHello) -> Role {
         shards: hello.shards,
         replaces: None,
         drained: false,
+        may_return: false,
     }
 }

@@ -27,7 +27,7 @@ pub(crate) fn on_pull(
     if question.is_empty() {
         return;
     }
-    let (admitted, until) = (cx.admit_peer(header, key), cx.now.mono + PULL_LEASE);
+    let (admitted, until) = (cx.admit_pull(header, key), cx.now.mono + PULL_LEASE);
     let (mut entry, mut answer) = (None, Vec::new());
     let snapshot = match admitted {
         Ok(NamespaceRules { slot, .. }) if round == 0 => {

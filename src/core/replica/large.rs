@@ -117,6 +117,15 @@ impl Replica {
         if let Lookup::Found(entry) = self.table.peek(slot, key.hash, key.key) { Some(entry) } else { None }
     }
 
+    /// The version of a key's entry or ghost.
+    pub(crate) fn version_of(&self, slot: NamespaceSlot, key: &KeyRef<'_>) -> Option<Version> {
+        match self.table.peek(slot, key.hash, key.key) {
+            Lookup::Found(entry) => Some(entry.version),
+            Lookup::Cold(version) | Lookup::Ghost(version) => Some(version),
+            Lookup::Absent => None,
+        }
+    }
+
     /// Whether an encoded mutation moves a flat value of `held` bytes into a B-tree.
     #[inline]
     pub(crate) fn moves_into_btree(&self, key: &KeyRef<'_>, held: usize, mutation: &[u8]) -> bool {

@@ -199,13 +199,17 @@ impl Replica {
         slot: NamespaceSlot,
         key: &KeyRef<'_>,
         mutation: &Mutation<'_>,
+        advance: Advance,
     ) -> Option<(Version, MutationResult)> {
         let Self { config, table, clock, .. } = self;
         // The same version that `stamp_mutation` chooses.
-        let forgotten = table.watermarks(slot, key.hash.partition(config.partitions)).tombstone;
+        let forgotten = match advance {
+            Advance::ToClock => table.watermarks(slot, key.hash.partition(config.partitions)).tombstone,
+            Advance::Ticks(_) => Version::ZERO,
+        };
         let stamp = |held: &Entry<'_>| {
             let continues_run = held.version.actor == config.actor && held.is_live(clock.reading(now).wall());
-            continues_run.then(|| clock.stamp_after(held.version.max(forgotten).hlc, now))
+            continues_run.then(|| advance.stamp(clock, held.version.max(forgotten).hlc, now))
         };
         table.amend(slot, key.hash, key.key, stamp, |value, [held, at]| in_place::run(mutation, value, held, at))
     }

@@ -167,7 +167,7 @@ impl fmt::Debug for Ring {
 }
 
 /// First 8 bytes of blake3 over the MessagePack encoding of `value`, which must have one encoding only: no hash maps.
-fn digest_of<T: Serialize>(value: &T) -> u64 {
+pub(crate) fn digest_of<T: Serialize>(value: &T) -> u64 {
     let encoded = rmp_serde::to_vec(value).expect("roles and layouts hold no type that MessagePack refuses");
     let hash = blake3::hash(&encoded);
     let bytes = hash.as_bytes();

@@ -2,8 +2,8 @@
 //!
 //! A role map is a last-writer-wins register for each `NodeId`, stamped with a version. So maps may arrive by gossip in
 //! any order, twice, or through other nodes.
-//! - `Removed` is final. It outranks every version, so a node that returns with a newer clock stays removed, and must
-//!   draw a new `NodeId`. Otherwise the larger version wins.
+//! - A removal by an operator is final. It outranks every version, so a node that returns with a newer clock stays
+//!   removed, and must draw a new `NodeId`. Otherwise the larger version wins.
 //! - Equal versions should not have different content. If a peer sends such roles, the larger hash of the content wins,
 //!   so that both sides still agree.
 //!
@@ -52,7 +52,7 @@ pub enum RoleState {
     Active,
     /// Gives its partitions away with the next layout.
     Leaving,
-    /// Permanently gone: this `NodeId` never returns.
+    /// Gone. This `NodeId` never returns, except with `Role::may_return`.
     Removed,
 }
 
@@ -79,6 +79,9 @@ pub struct Role {
     /// Clients are sent to others; it keeps its copies and its vote.
     #[serde(default)]
     pub drained: bool,
+    /// No operator has asked for the state `Leaving` or `Removed`, so the node may become active again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_return: bool,
 }
 
 /// Why a role is not acceptable. Nothing was changed; the node that declared it is at fault; a retry does not help.
@@ -107,6 +110,16 @@ pub enum RoleError {
 }
 
 impl Role {
+    /// Whether the node was removed, and may not return.
+    pub fn is_banned(&self) -> bool {
+        self.state == RoleState::Removed && !self.may_return
+    }
+
+    /// Whether the node was removed without an operator.
+    pub fn is_dismissed(&self) -> bool {
+        self.state == RoleState::Removed && self.may_return
+    }
+
     /// Checks the bounds that every node relies on. A role from a configuration must pass before [`RoleMap::set`];
     /// roles in a decoded [`RoleMap`] have passed.
     pub fn check(&self) -> Result<(), RoleError> {
@@ -127,17 +140,17 @@ impl Role {
     }
 }
 
-/// Total order of the states of one node's role: removal first, then time, then content.
+/// Total order of the states of one node's role: a ban first, then time, then content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Stamp {
-    removed: bool,
+    banned: bool,
     version: Version,
     content: u64,
 }
 
 impl Stamp {
     fn of(role: &Role, version: Version) -> Self {
-        Self { removed: role.state == RoleState::Removed, version, content: super::digest_of(role) }
+        Self { banned: role.is_banned(), version, content: super::digest_of(role) }
     }
 }
 

@@ -24,6 +24,7 @@ pub(super) fn role(token_id: u128, zone: &str, weight: u16) -> Role {
         shards: 1,
         replaces: None,
         drained: false,
+        may_return: false,
     }
 }
 

@@ -41,9 +41,9 @@ pub struct LayoutHistory {
     layouts: Vec<Layout>,
     /// Stages of the active layouts' members, towards the newest layout.
     stages: BTreeMap<NodeId, Stage>,
-    /// Members with data abandoned for the newest layout (`layout skip-dead`).
+    /// Members that the transition does not wait for.
     skipped: BTreeSet<NodeId>,
-    /// Members with data abandoned when the oldest active layout took over.
+    /// Members that were skipped when the oldest active layout took over.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     given_up: BTreeSet<NodeId>,
     /// The names of `layouts`, kept because each costs a hash over all members.
@@ -113,6 +113,11 @@ impl LayoutHistory {
         all.into_iter().collect()
     }
 
+    /// Whether `node` is a member of an active layout.
+    pub fn has_member(&self, node: NodeId) -> bool {
+        self.layouts.iter().any(|layout| layout.member(node).is_some())
+    }
+
     /// How far `node` got towards the newest layout.
     pub fn stage(&self, node: NodeId) -> Option<Stage> {
         self.stages.get(&node).copied()
@@ -123,7 +128,7 @@ impl LayoutHistory {
         self.current_name().filter(|_| self.stage(node) >= Some(Stage::Synced) && !self.skipped.contains(&node))
     }
 
-    /// Members with abandoned data.
+    /// Members that the transition does not wait for.
     pub fn skipped(&self) -> &BTreeSet<NodeId> {
         &self.skipped
     }
@@ -186,19 +191,17 @@ impl LayoutHistory {
     /// Records that member `me` reached `stage` for the layout `name`. Returns whether that is new. Only the newest
     /// layout is accepted, and epochs only grow, so a node acks one hash per epoch.
     pub fn advance(&mut self, me: NodeId, name: LayoutName, stage: Stage) -> bool {
-        let is_member = self.layouts.iter().any(|layout| layout.member(me).is_some());
-        if !is_member || self.current_name() != Some(name) || self.stage(me) >= Some(stage) {
+        if !self.has_member(me) || self.current_name() != Some(name) || self.stage(me) >= Some(stage) {
             return false;
         }
         self.stages.insert(me, stage);
         true
     }
 
-    /// Abandons the data of a dead member for the newest layout, unless it had reached that: the transition no longer
-    /// waits for it. Returns whether that is new.
+    /// Lets the transition go on without a dead member, unless that has reached the newest layout. Returns whether that
+    /// is new.
     pub fn skip(&mut self, node: NodeId) -> bool {
-        let is_member = self.layouts.iter().any(|layout| layout.member(node).is_some());
-        let waits = self.in_transition() && is_member && self.stage(node) < Some(Stage::Settled);
+        let waits = self.in_transition() && self.has_member(node) && self.stage(node) < Some(Stage::Settled);
         if !waits || !self.skipped.insert(node) {
             return false;
         }
@@ -236,6 +239,8 @@ impl LayoutHistory {
         };
         let before = self.clone();
         let older = self.names[0].max(other.names[0]);
+        let merges = their_name != my_name && their_name.epoch == my_name.epoch;
+        let merges = merges && !self.in_transition() && !other.in_transition();
         if their_name == my_name {
             for (node, stage) in &other.stages {
                 let known = self.stages.entry(*node).or_insert(*stage);
@@ -249,7 +254,8 @@ impl LayoutHistory {
         }
         self.set_older_layout(older, &before, other);
         let base = self.names.first();
-        let of_base = |side: &&Self| side.names.first() == base;
+        // A layout that merges two single ones keeps the lists of both.
+        let of_base = |side: &&Self| merges || side.names.first() == base;
         let given_up = [&before, other].into_iter().filter(of_base).flat_map(|side| side.given_up.iter().copied());
         self.given_up = given_up.collect();
         self.forget_non_members();

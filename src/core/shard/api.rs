@@ -228,6 +228,7 @@ impl Shard {
         self.cx.ownership.set_rate(rate, &self.cx.config);
         self.anti_entropy.set_rate(rate);
         self.puller.set_rate(rate);
+        self.handback.set_rate(rate);
     }
 
     /// Starts the models that predict hit ratios. They take 1/32 of the memory at most. Off by default.
@@ -267,6 +268,8 @@ impl Shard {
             hints: cx.hints.len() as u64,
             hint_bytes: cx.hints.bytes(),
             hints_dropped: cx.hints.dropped(),
+            shards_with_garbage: cx.replica.has_much_garbage().into(),
+            shards_awaiting_stamp: cx.replica.awaits_life_stamp().into(),
             ..cx.stats
         };
         let mut stats = self.anti_entropy.counted(cx, stats);

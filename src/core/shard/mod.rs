@@ -40,7 +40,7 @@ use crate::pull::{Answer, Puller};
 use crate::region::{Cause, RegionCommand, RegionInput};
 use crate::region_links::{Host, Links, is_import};
 use crate::time::{Mono, Now};
-use crate::transfer::{ArrivedRequest, PartSender, ReceivedPart};
+use crate::transfer::{ArrivedRequest, HandbackSender, PartSender, ReceivedPart};
 use crate::wire::Request;
 use crate::wire::peer::{PeerMessage, ReplicaState};
 use crate::wire::region::RegionFrame;
@@ -63,6 +63,7 @@ pub struct Shard {
     handoff: Handoff,
     anti_entropy: AntiEntropy,
     part_sender: PartSender,
+    handback: HandbackSender,
     puller: Puller,
     regions: Regions,
     /// An input of this batch needs `settle`.
@@ -83,6 +84,7 @@ impl Shard {
             handoff: Handoff::default(),
             anti_entropy: AntiEntropy::new(&cx.config),
             part_sender: PartSender::default(),
+            handback: HandbackSender::default(),
             puller: Puller::new(cx.config.actor.0),
             regions: Regions::new(&cx.config),
             is_unsettled: false,
@@ -249,8 +251,9 @@ impl Shard {
                 self.coordinator.on_decided(cx, OperationId(id), &Decision { from, epoch, version, answer }, out);
             }
             PeerMessage::Extend { id, deadline } => cx.extensions.grant(from, id, deadline),
-            PeerMessage::Unlock { hash, holder, after: None } => cx.abandon_lock(hash, holder),
-            PeerMessage::Unlock { hash, holder, after: Some(version) } => {
+            PeerMessage::Unlock { hash, holder, is_renewal: true, .. } => _ = cx.locks.undo_renewal(hash, holder),
+            PeerMessage::Unlock { hash, holder, after: None, .. } => cx.abandon_lock(hash, holder),
+            PeerMessage::Unlock { hash, holder, after: Some(version), .. } => {
                 cx.locks.expect_effect(hash, holder, from.node, version);
             }
             _ => self.on_background_message(from, message, out),
@@ -277,7 +280,9 @@ impl Shard {
                 self.with_links(out, |links, host| links.on_vote(host, from.node, id, outcome));
             }
             PeerMessage::Replicated { id, hlc, ref outcome, .. } => {
-                self.handoff.on_vote(cx, from.node, id, hlc, outcome)
+                if !self.handback.on_vote(from.node, id, outcome) {
+                    self.handoff.on_vote(cx, from.node, id, hlc, outcome);
+                }
             }
             PeerMessage::Pull { id, ref header, ref key, round, question } => {
                 pull::on_pull(cx, from.node, id, header, key, (round, question), |pulled| out.send(from, pulled));
@@ -390,10 +395,11 @@ impl Shard {
         }
     }
 
-    fn background_bytes(&self) -> [(Account, u64); 3] {
+    fn background_bytes(&self) -> [(Account, u64); 4] {
         [
             (Account::Handoff, self.handoff.bytes()),
             (Account::AntiEntropy, self.anti_entropy.bytes()),
+            (Account::Handback, self.handback.bytes()),
             (Account::Transfer, self.part_sender.bytes()),
         ]
     }
@@ -457,7 +463,9 @@ impl Shard {
         }
         self.anti_entropy.on_timeout(&mut self.cx, &self.regions.holds_tombstone(now.mono), out);
         self.after_background(out);
-        if is_due(self.cx.ownership.poll_timeout()) {
+        let is_handed_back = self.handback.on_timeout(&mut self.cx, out);
+        self.after_background(out);
+        if is_handed_back || is_due(self.cx.ownership.poll_timeout()) {
             self.advance_transfers(None, out);
         }
         self.export(Cause::Write, out);
@@ -495,6 +503,7 @@ impl Shard {
         let all_vote = cx.view.state == ReplicaState::Ready && cx.readiness.len() == 0;
         let all_vote = all_vote && !cx.readiness.incomplete().has_unknown_keys();
         if self.pending_view.is_none() {
+            cx.replica.follow_life_stamp(now, cx.view.life);
             let (replica, mut disk) = cx.with_disk(out);
             replica.maintain_disk(now, all_vote, &mut disk);
         }
@@ -514,6 +523,7 @@ impl Shard {
             Some(self.anti_entropy.next_due()),
             self.cx.ownership.poll_timeout(),
             self.part_sender.next_due(),
+            self.handback.next_due(),
             self.cx.replica.next_removal(),
             self.regions.next_due(&self.cx.view),
             self.cx.waiters.next_due(),

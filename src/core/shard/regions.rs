@@ -115,7 +115,10 @@ pub(super) fn cause_of(cx: &Context, message: &PeerMessage<'_>) -> Cause {
             Cause::Bulk
         }
         PeerMessage::StreamChunk { .. } => Cause::Transfer,
-        PeerMessage::Replicate { kind: ReplicationKind::Repair { .. } | ReplicationKind::Hint, .. }
+        PeerMessage::Replicate {
+            kind: ReplicationKind::Repair { .. } | ReplicationKind::Hint | ReplicationKind::Handback,
+            ..
+        }
         | PeerMessage::Exchange { .. }
         | PeerMessage::Pulled { .. } => Cause::Repair,
         _ => Cause::Write,

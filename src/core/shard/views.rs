@@ -84,6 +84,8 @@ impl Shard {
             send_vote(&mut self.coordinator, cx, parked, false, out)
         };
         transfer::on_layouts(&mut self.cx, &busy, refuse, out);
+        self.handback.on_view(&self.cx);
+        self.after_background(out);
         self.advance_transfers(None, out);
     }
 

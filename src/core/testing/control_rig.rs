@@ -8,15 +8,17 @@
 use crate::config::NodeConfig;
 use crate::id::{ActorId, ClusterId, NodeId};
 use crate::input::NodeInput;
-use crate::node::Node;
+use crate::node::{Departure, Node};
 use crate::origin::Caller;
-use crate::outbox::{NodeEvent, NodeOutbox, ShardReport};
+use crate::outbox::{HandedBack, NodeEvent, NodeOutbox, ShardReport};
 use crate::rng::Rng;
+use crate::stats::ShardStats;
 use crate::time::{Mono, Now, Wall};
 use crate::value::Hlc;
 use crate::view::View;
 use crate::wire::control::{self, ClientControl, ControlReply, Meta, NodeStatus, PeerControl};
 use crate::wire::frame::Decoder;
+use crate::wire::hello::NodeHello;
 use bytes::BytesMut;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -52,6 +54,12 @@ struct Process {
     moves: bool,
     /// Whether it is of a version without features.
     older: bool,
+    /// The statistics of its imagined shards. `None`: it gets none.
+    stats: Option<ShardStats>,
+    /// The values that the owners refuse in its handbacks.
+    refused: u64,
+    /// Whether its imagined shards report.
+    reports: bool,
 }
 
 #[derive(Debug)]
@@ -74,6 +82,7 @@ enum Effect {
     Publish,
     Store(Hlc),
     StoreMeta(u64, Vec<u8>),
+    Resume(NodeId),
     Event(NodeEvent),
 }
 
@@ -106,6 +115,9 @@ impl NodeOutbox for Collected {
     fn store_meta(&mut self, number: u64, bytes: &[u8]) {
         self.0.push(Effect::StoreMeta(number, bytes.to_vec()));
     }
+    fn resume(&mut self, hello: NodeHello) {
+        self.0.push(Effect::Resume(hello.node));
+    }
     fn event(&mut self, event: NodeEvent) {
         self.0.push(Effect::Event(event));
     }
@@ -114,8 +126,8 @@ impl NodeOutbox for Collected {
 /// Leaves out the fields that a node without features neither sends nor reads.
 fn leave_out_features(message: &mut PeerControl) {
     match message {
-        PeerControl::MetaDigest { features, .. } => *features = None,
-        PeerControl::MetaSync(meta) => meta.features = None,
+        PeerControl::MetaDigest { features, healing, .. } => (*features, *healing) = (None, None),
+        PeerControl::MetaSync(meta) => (meta.features, meta.healing) = (None, None),
         PeerControl::Ping { .. } | PeerControl::Pong { .. } => {}
     }
 }
@@ -201,6 +213,9 @@ impl ControlRig {
             paused_until: Mono::default(),
             moves: true,
             older: false,
+            stats: None,
+            refused: 0,
+            reports: true,
             keeps: true,
             config,
         });
@@ -212,6 +227,28 @@ impl ControlRig {
     /// Kills a process: nothing of it is heard again, and its links are lost after a while.
     pub fn kill(&mut self, index: Index) {
         self.processes[index].alive = false;
+        self.unlink(index);
+    }
+
+    /// Stops a process gracefully.
+    pub fn stop(&mut self, index: Index) {
+        self.call(index, Node::stop);
+        self.kill(index);
+    }
+
+    /// Lets a process take the next step of leaving before it stops.
+    pub fn leave(&mut self, index: Index) -> Departure {
+        self.call(index, Node::leave)
+    }
+
+    fn call<T>(&mut self, index: Index, work: impl FnOnce(&mut Node, Now, &mut dyn NodeOutbox) -> T) -> T {
+        let (now, mut out) = (self.now_of(index), Collected::default());
+        let answer = work(&mut self.processes[index].node, now, &mut out);
+        self.perform(index, out);
+        answer
+    }
+
+    fn unlink(&mut self, index: Index) {
         let peer = self.processes[index].config.node;
         let links: Vec<(Index, Index)> =
             self.links.iter().copied().filter(|(a, b)| *a == index || *b == index).collect();
@@ -274,6 +311,22 @@ impl ControlRig {
         self.processes[index].older = true;
     }
 
+    /// From now on the process gets these statistics at each timeout.
+    pub fn set_stats(&mut self, index: Index, stats: ShardStats) {
+        self.processes[index].stats = Some(stats);
+    }
+
+    /// Sets how many values the owners refuse in the handbacks of a process.
+    pub fn set_refused(&mut self, index: Index, refused: u64) {
+        self.processes[index].refused = refused;
+    }
+
+    /// Whether the shards of a process report. They do not while its disk stalls.
+    pub fn set_reports(&mut self, index: Index, reports: bool) {
+        self.processes[index].reports = reports;
+        self.report(index);
+    }
+
     /// How often a node received another one's whole state.
     pub fn syncs(&self) -> u64 {
         self.syncs
@@ -291,17 +344,20 @@ impl ControlRig {
         let (Some(newest), Some(read)) = (view.newest(), view.ring.as_ref()) else { return };
         let owned = newest.shares().iter().find(|(node, _)| *node == view.me).map_or(0, |(_, share)| *share);
         let has = view.other_layout.is_none() || (view.moving && self.processes[index].moves);
+        let (number, refused) = (view.absence.handback.map_or(0, |it| it.number), self.processes[index].refused);
         let report = |shard| ShardReport {
             shard,
             newest: newest.name(),
             read: read.name(),
             resets: view.resets,
+            handed_back: HandedBack { number, refused },
             drained: true,
             missing: if has || shard > 0 { 0 } else { owned },
             partitions: if shard > 0 { 0 } else { owned },
             moved_bytes: 0,
         };
-        for shard in 0..self.processes[index].config.shards {
+        let shards = if self.processes[index].reports { self.processes[index].config.shards } else { 0 };
+        for shard in 0..shards {
             let at = self.now + Duration::from_millis(500) + self.latency();
             self.push(at, Event::Report { to: index, report: report(shard) });
         }
@@ -372,10 +428,7 @@ impl ControlRig {
 
     /// An input from outside the rig.
     pub fn input(&mut self, index: Index, input: NodeInput<'_>) {
-        let now = self.now_of(index);
-        let mut out = Collected::default();
-        self.processes[index].node.handle(now, input, &mut out);
-        self.perform(index, out);
+        self.call(index, |node, now, out| node.handle(now, input, out));
     }
 
     /// Runs for so long.
@@ -458,10 +511,10 @@ impl ControlRig {
         match event {
             Event::Timeout(index) => {
                 self.processes[index].armed = None;
-                let now = self.now_of(index);
-                let mut out = Collected::default();
-                self.processes[index].node.handle_timeout(now, &mut out);
-                self.perform(index, out);
+                if let Some(stats) = self.processes[index].stats {
+                    self.input(index, NodeInput::Stats(stats));
+                }
+                self.call(index, Node::handle_timeout);
             }
             Event::Gossip { packet, .. } => self.input(to, NodeInput::Gossip(&packet)),
             Event::Control { from, frame, .. } => {
@@ -545,7 +598,17 @@ impl ControlRig {
                         self.push(at, Event::MetaStored { to: from, number, bytes });
                     }
                 }
-                Effect::Event(event) => self.processes[from].events.push(event),
+                Effect::Resume(node) => {
+                    self.unlink(from);
+                    self.processes[from].config.node = node;
+                }
+                Effect::Event(event) => {
+                    // Peers close the links of a superseded process.
+                    if matches!(event, NodeEvent::MustStop { .. }) && self.processes[from].node.is_superseded() {
+                        self.links.retain(|(a, b)| *a != from && *b != from);
+                    }
+                    self.processes[from].events.push(event);
+                }
             }
         }
         self.arm(from);

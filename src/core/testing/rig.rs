@@ -234,6 +234,10 @@ pub struct Rig {
     pub(crate) tiers: Vec<NodeTier>,
     /// The number of data resets of each node.
     pub(crate) resets: Vec<u64>,
+    /// The absences in the view of each node.
+    pub(crate) absences: Vec<crate::view::AbsenceView>,
+    /// `View::life` of all nodes.
+    pub(crate) life: Hlc,
     /// The `ack` for which the disks of complete copies kept every write, if any.
     pub(crate) kept: Vec<Option<Ack>>,
     /// The records that a starting node finds on its disk.
@@ -294,6 +298,8 @@ impl Rig {
             disks: (0..config.nodes).map(|_| NodeDisk::default()).collect(),
             tiers: (0..config.nodes).map(|_| NodeTier::default()).collect(),
             resets: vec![0; config.nodes],
+            absences: vec![Default::default(); config.nodes],
+            life: Hlc(u64::MAX),
             kept: vec![None; config.nodes],
             restored: vec![None; config.nodes],
             fate: None,
@@ -460,7 +466,8 @@ impl Rig {
                 old.ring.as_ref().map(|ring| ring.name()) == view.ring.as_ref().map(|ring| ring.name())
                     && old.members == view.members
                     && (old.agreed, old.state, old.fence) == (view.agreed, view.state, view.fence)
-                    && (old.time, old.resets) == (view.time, view.resets)
+                    && (old.time, old.resets, &old.absence, old.life)
+                        == (view.time, view.resets, &view.absence, view.life)
                     && (name(old), old.moving, old.complete) == (name(&view), view.moving, view.complete)
                     && Arc::ptr_eq(&old.namespaces, &view.namespaces)
             });
@@ -500,6 +507,8 @@ impl Rig {
             skipped: Vec::new(),
             replaced: Vec::new(),
             resets: self.resets[node],
+            absence: self.absences[node].clone(),
+            life: self.life,
             kept: self.kept[node].is_some(),
             members: self.ring.members().iter().map(member).collect(),
             agreed: self.agreed,

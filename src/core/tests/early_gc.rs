@@ -4,8 +4,10 @@ use super::requests::mutations::{answered, edit, members, push};
 use super::schedules::{A, B, C, MILLI, assert_written};
 use super::transactions::sender::Sender;
 use crate::features::{Feature, FeatureSet};
+use crate::id::NodeId;
 use crate::input::ShardInput;
 use crate::namespace::{Ack, Eviction, Namespace};
+use crate::testing::rig::node_id;
 use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::value::{End, Kind, ListChange, MutationOp};
 use crate::view::View;
@@ -131,6 +133,42 @@ fn garbage_stays_while_an_owner_is_down_cut_off_or_syncing() {
         rig.run_for(4 * COLLECTED);
         assert_eq!(entries(&rig), [0; 3]);
     }
+}
+
+/// The handback of a removed node would otherwise bring back the values that were deleted meanwhile.
+#[test]
+fn garbage_stays_while_a_removed_member_is_awaited() {
+    let mut rig = eager(3, Ack::Mem);
+    let await_members = |rig: &mut Rig, awaited: &[NodeId]| {
+        rig.absences.iter_mut().for_each(|absence| absence.awaited = awaited.to_vec());
+        rig.publish();
+    };
+    await_members(&mut rig, &[node_id(9)]);
+    make_garbage(&mut rig);
+    rig.run_for(4 * COLLECTED);
+    assert_eq!(entries(&rig), [4; 3]);
+    await_members(&mut rig, &[]);
+    rig.run_for(4 * COLLECTED);
+    assert_eq!(entries(&rig), [0; 3]);
+}
+
+/// A snapshot of a disk from before the garbage would otherwise pass for current, and bring back its values.
+#[test]
+fn garbage_on_a_disk_stays_until_all_members_know_a_later_life_stamp() {
+    let mut rig = eager(3, Ack::Log);
+    let spread_stamp = |rig: &mut Rig| {
+        rig.life = crate::value::Hlc::at(rig.wall(A));
+        rig.publish();
+    };
+    spread_stamp(&mut rig);
+    make_garbage(&mut rig);
+    rig.run_for(4 * COLLECTED);
+    assert_eq!((entries(&rig), rig.stats(A).shards_awaiting_stamp), (vec![4; 3], 1));
+    for _ in 0..20 {
+        spread_stamp(&mut rig);
+        rig.run_for(COLLECTED / 5);
+    }
+    assert_eq!(entries(&rig), [0; 3]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod durable_restart;
 mod early_gc;
 mod flushes;
 mod full_memory;
+mod handback;
 mod hints;
 mod incomplete_copies;
 mod regained_partitions;

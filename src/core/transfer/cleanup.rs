@@ -25,6 +25,17 @@ pub(crate) fn empty_assigned(cx: &mut Context, view: &View) {
     cx.replica.remove_waiting(|trees| assigns(view, trees));
 }
 
+/// Drops trees that no active layout assigns here, after their handback. No vote waits for their records any more.
+pub(super) fn drop_handed_back(cx: &mut Context, trees: LowTrees, out: &mut dyn ShardOutbox) {
+    let is_empty = (1..=trees.1.min(cx.replica.copies_max())).all(|copies| cx.replica.root((copies, trees.0)) == 0);
+    if !is_empty {
+        cx.stats.partitions_dropped += 1;
+        let (replica, mut disk) = cx.with_disk(out);
+        replica.void_trees(trees, &mut disk);
+        cx.replica.remove_later(cx.now.mono, vec![trees]);
+    }
+}
+
 /// Applies the layouts of a new view, and drops data that is no longer assigned here: at once where it must be empty
 /// now, the rest step by step. `refuse` gets the votes for that data which still wait for the disk. The
 /// `busy` partitions have requests in flight, which need the data even if memory is short.

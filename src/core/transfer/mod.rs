@@ -12,6 +12,7 @@
 //!
 //! - `receiver`: the new owner's side. `context::ownership` tracks its partitions.
 //! - `sender`, `source`, `hash_lists`, `cold_requests`: the former owner's side
+//! - `handback`: sends the entries of a node that layout changes went on without
 //! - `cleanup`: drops the partitions that have moved away
 //!
 //! Invariants:
@@ -30,6 +31,7 @@
 
 mod cleanup;
 mod cold_requests;
+mod handback;
 mod hash_lists;
 mod receiver;
 mod sender;
@@ -38,6 +40,7 @@ mod source;
 mod tests;
 
 pub(crate) use cleanup::{empty_assigned, on_layouts};
+pub(crate) use handback::HandbackSender;
 pub(crate) use receiver::{ReceivedPart, on_part, on_refused, report, request_parts};
 pub(crate) use sender::PartSender;
 pub(crate) use source::ArrivedRequest;

@@ -107,6 +107,7 @@ pub(crate) fn report(
     if cx.ownership.draining(cx.now.mono).is_some_and(|since| !has_request_since(since)) {
         cx.ownership.on_drained();
     }
+    cx.sync_drops(out);
     let synced = cx.ownership.missing() > 0 || cx.is_moved_synced(&view, out);
     let synced = synced && !lacks_backlog;
     if let Some(report) = cx.ownership.report(cx.config.shard.0, cx.stats.moved_bytes, synced) {

@@ -138,7 +138,7 @@ fn admit_request(cx: &mut Context, header: &Header, partition: PartitionId) -> R
     let (Some(newest), Some(oldest)) = (cx.view.newest(), cx.view.oldest()) else {
         return Err(Refusal::NotOwner);
     };
-    if header.layout != newest.name() {
+    if header.layout != newest.name() || cx.view.absence.is_withdrawn {
         cx.stats.stale_epochs += 1;
         return Err(Refusal::StaleEpoch);
     }

@@ -6,6 +6,7 @@
 
 use super::{
     frame::{DecodeError, Decoder, Encoder, FrameType},
+    healing::HealingState,
     hello::Routing,
     prediction::{FullIn, PredictedHits},
     traffic::Traffic,
@@ -53,6 +54,9 @@ pub enum PeerControl {
         /// How far its time can be trusted: `control::peer_clocks::Trust`.
         #[serde(default)]
         trust: Option<u8>,
+        /// The life stamp of the asking node that the responder has stored.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        life: Option<Hlc>,
     },
     /// A digest of the sender's replicated state. If the receiver's differs, it responds with its own state.
     MetaDigest {
@@ -62,6 +66,9 @@ pub enum PeerControl {
         /// sync.
         #[serde(default)]
         features: Option<u64>,
+        /// The digest of `Meta::healing`, with the same meaning of `None`.
+        #[serde(default)]
+        healing: Option<u64>,
     },
     /// All replicated state; the receiver joins it.
     MetaSync(Box<Meta>),
@@ -102,6 +109,9 @@ pub struct Meta {
     /// The linked regions. It is empty until all nodes know the feature `regions`, so the first digest covers it.
     #[serde(default, skip_serializing_if = "RegionTable::is_empty")]
     pub regions: RegionTable,
+    /// The state of self-healing. `None`: the sender predates it.
+    #[serde(default)]
+    pub healing: Option<HealingState>,
 }
 
 /// A control request from a client or an administrator.

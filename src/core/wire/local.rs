@@ -118,7 +118,7 @@ pub trait LocalLink: Send + Sync {
     /// The layout and the members' addresses; `None` until there is a layout.
     fn routing(&self) -> Option<Routing>;
 
-    /// The node's own id, to find it among the owners.
+    /// The node's own id, to find it among the owners. Without a disk it may change once, before there is a layout.
     fn node(&self) -> crate::id::NodeId;
 
     /// Calls `found` on this thread with the key's entry, if the local replica may answer alone. Returns `false` if it
@@ -209,6 +209,18 @@ pub trait LocalLink: Send + Sync {
     /// As `publish`, to one node.
     fn publish_to(&self, _node: crate::id::NodeId, _frame: Bytes) -> bool {
         false
+    }
+
+    /// Whether `cluster.when_cut_off` takes the node out of service.
+    #[doc(hidden)]
+    fn is_cut_off(&self) -> bool {
+        false
+    }
+
+    /// Counts one Redis connection until the result is dropped.
+    #[doc(hidden)]
+    fn count_connection(&self) -> Arc<()> {
+        Arc::default()
     }
 
     /// Passes the messages that other nodes publish to `on_frames`, until the caller drops it. `held` is the size of

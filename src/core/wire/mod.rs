@@ -26,6 +26,7 @@ pub mod client;
 pub mod consistency;
 pub mod control;
 pub mod frame;
+pub mod healing;
 pub mod hello;
 pub mod inspect;
 pub mod local;

@@ -220,6 +220,8 @@ pub enum ReplicationKind {
     Stream,
     /// As `Client`, but the entry carries a patch instead of its value (`value::patch`).
     Patch,
+    /// An entry of a node that layout changes went on without. It may be of any age (`transfer::handback`).
+    Handback,
     /// An item from another region. The receiver's response is a vote, also if it is `Superseded`.
     Import {
         /// The region that has sent it.
@@ -238,8 +240,15 @@ const LONE_BIT: u64 = 1 << 7;
 
 impl ReplicationKind {
     /// All kinds except imports.
-    pub const ALL: [Self; 6] =
-        [Self::Client, Self::REPAIR, Self::Hint, Self::Stream, Self::Repair { popular: true }, Self::Patch];
+    pub const ALL: [Self; 7] = [
+        Self::Client,
+        Self::REPAIR,
+        Self::Hint,
+        Self::Stream,
+        Self::Repair { popular: true },
+        Self::Patch,
+        Self::Handback,
+    ];
     /// A repair of an entry that is not known to be popular.
     pub const REPAIR: Self = Self::Repair { popular: false };
 
@@ -251,6 +260,7 @@ impl ReplicationKind {
             Self::Stream => 3,
             Self::Repair { popular: true } => 4,
             Self::Patch => 5,
+            Self::Handback => 6,
             Self::Import { region, form, is_lone } => {
                 (u64::from(region.0) << 8) + u64::from(is_lone) * LONE_BIT + IMPORT_CODES + form as u64
             }
@@ -418,6 +428,8 @@ pub enum PeerMessage<'a> {
         holder: TransactionId,
         /// The lock lasts until the replica has stored this version, which the sender replicates next.
         after: Option<Version>,
+        /// Only the last renewal of the lock ends. Older versions release the lock.
+        is_renewal: bool,
     },
     /// The response to `Read` and `Lock`.
     ReadReply {
@@ -620,10 +632,11 @@ impl<'a> PeerMessage<'a> {
                 encoder.uint(u64::from(*full) | u64::from(*decides) << 1).uint(u64::from(*lease_ms));
                 encode_holder(&mut encoder, *holder);
             }
-            Self::Unlock { hash, holder, after } => {
-                let mut encoder = Encoder::start(out, FrameType::Unlock, 0, 6);
+            Self::Unlock { hash, holder, after, is_renewal } => {
+                let mut encoder = Encoder::start(out, FrameType::Unlock, 0, 7);
                 encoder.fixed(hash.0).version(after.unwrap_or_default());
                 encode_holder(&mut encoder, *holder);
+                encoder.uint(u64::from(*is_renewal));
             }
             Self::ReadReply { id, hlc, state, found } => {
                 let mut encoder = Encoder::start(out, FrameType::ReadReply, *id, 2 + found.fields());
@@ -709,7 +722,8 @@ impl<'a> PeerMessage<'a> {
             }
             FrameType::Unlock => {
                 let (hash, after) = (KeyHash(decoder.uint()?), Some(decoder.version()?));
-                Self::Unlock { hash, after: after.filter(|it| *it != Version::ZERO), holder: decode_holder(decoder)? }
+                let (holder, is_renewal) = (decode_holder(decoder)?, decoder.has_more() && decoder.uint()? == 1);
+                Self::Unlock { hash, after: after.filter(|it| *it != Version::ZERO), holder, is_renewal }
             }
             FrameType::ReadReply => {
                 let hlc = Hlc(decoder.uint()?);

@@ -230,7 +230,12 @@ impl<'a> Draw<'a> {
                 holder,
                 lease_ms: 2_000,
             },
-            PeerMessage::Unlock { hash, holder, after: Some(version).filter(|it| full && *it != Version::ZERO) },
+            PeerMessage::Unlock {
+                hash,
+                holder,
+                after: Some(version).filter(|it| full && *it != Version::ZERO),
+                is_renewal: !full,
+            },
             PeerMessage::Forward { id, hash, hops: 1 + u8::from(full), request: self.request() },
             PeerMessage::ForwardReply(self.reply()),
             PeerMessage::Decided { id, epoch, version, answer: body },

@@ -126,6 +126,11 @@ pub(crate) fn loading() -> Reply {
     Reply::Error("LOADING this node has no layout yet: `meshwork status` says what it waits for".to_owned())
 }
 
+/// The answer to `PING` that makes health checks fail.
+pub(crate) fn cut_off() -> Reply {
+    Reply::Error("CLUSTERDOWN this node reaches too few members of its mesh: use another node".to_owned())
+}
+
 /// Whether an error says that the mesh could not be reached, and that nothing was written.
 pub(crate) fn is_unreachable(words: &str) -> bool {
     ["UNAVAILABLE ", "TRYAGAIN ", "TIMEOUT "].iter().any(|code| words.starts_with(code))

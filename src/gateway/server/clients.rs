@@ -93,6 +93,8 @@ pub(crate) struct Client {
     state: Mutex<ClientState>,
     is_killed: AtomicBool,
     signal: Notify,
+    /// See `LocalLink::count_connection`.
+    _counted: Option<Arc<()>>,
 }
 
 /// Marks a client as blocked until it is dropped.
@@ -235,6 +237,7 @@ impl Clients {
             state: Mutex::default(),
             is_killed: AtomicBool::new(false),
             signal: Notify::new(),
+            _counted: node.map(LocalLink::count_connection),
         });
         registry.by_id.insert(id, client.clone());
         client

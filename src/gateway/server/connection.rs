@@ -639,6 +639,7 @@ impl Connection {
             }
             ConnectionCommand::Ignored => Reply::OK,
             ConnectionCommand::Ping if self.shared.is_loading() => errors::loading(),
+            ConnectionCommand::Ping if self.shared.is_cut_off() => errors::cut_off(),
             ConnectionCommand::Ping if self.protocol == Protocol::Resp2 && self.subscriber.is_subscribed() => {
                 match arguments {
                     [] => Reply::Array(vec![Reply::bulk("pong"), Reply::bulk("")]),

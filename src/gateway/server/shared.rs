@@ -112,6 +112,11 @@ impl Shared {
         self.mesh.local_node().is_some_and(|node| node.namespaces().is_none())
     }
 
+    /// Whether `cluster.when_cut_off` takes the node in this process out of service.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.mesh.local_node().is_some_and(|node| node.is_cut_off())
+    }
+
     pub(crate) async fn status(&self) -> Option<Box<NodeStatus>> {
         match self.mesh.control(ClientControl::Status).await {
             Ok(ControlReply::Status(status)) => Some(status),

@@ -10,6 +10,7 @@
 mod check;
 mod code;
 mod error;
+mod healing;
 mod host;
 mod layers;
 mod level;
@@ -27,6 +28,7 @@ pub(crate) use host::is_in_ram;
 pub use layers::Origin;
 pub use level::parse as parse_level;
 pub use live::Reloaded;
+pub use meshwork_core::config::{HealingConfig, WhenCutOff};
 pub use quantity::MemoryLimit;
 #[doc(hidden)]
 pub use quantity::host_memory;
@@ -157,8 +159,12 @@ pub struct LogSection {
 pub struct Config {
     /// Settings that must agree on every node.
     pub cluster: ClusterSection,
+    /// `cluster.replace_after`, `cluster.remove_after` and `cluster.when_cut_off`.
+    pub healing: HealingConfig,
     /// This node.
     pub node: NodeSection,
+    /// How long the binary waits for the node to leave the layout after SIGTERM; `None`: it stays a member.
+    pub leave_on_sigterm: Option<Duration>,
     /// Bytes a second for range transfer to this node, and as many for its repair.
     pub transfer_rate: u64,
     /// Sockets.
@@ -299,6 +305,8 @@ impl Config {
                     Some(_) => return Err(read.bad("cluster.layout", "take \"auto\" or \"manual\"".to_owned())),
                 },
             },
+            healing: healing::read(&read)?,
+            leave_on_sigterm: healing::read_leave(&read)?,
             node: NodeSection {
                 name: read.name("node.name", "this host has no name: set node.name")?,
                 zone: read.bounded("node.zone", ZONE_BYTES_MAX)?,
@@ -456,7 +464,7 @@ impl Config {
     }
 
     /// Whether this node replaces a down member with the same name. `cluster.replace_by_name` decides if it is set.
-    /// Otherwise a node without a data directory does, because it has a new identity after each start.
+    /// Otherwise a node without a data directory does, because nothing keeps its id.
     pub fn replaces_by_name(&self) -> bool {
         let is_set = self.sources.contains_key("cluster.replace_by_name");
         self.cluster.replace_by_name || !is_set && self.node.data_dir.is_none()

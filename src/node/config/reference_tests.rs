@@ -102,8 +102,11 @@ const DETAILS: &[(&str, &str)] = &[
     ),
     (
         "cluster.replace_by_name",
-        "A node without a data directory has a new identity after each start, and takes over its old role in this way.",
+        "If neither has a data directory, the new process continues as that member, and the layout stays the same.",
     ),
+    ("cluster.replace_after", "`meshwork init` sets 2m. See [Self-healing](../operate/self-healing.md)."),
+    ("cluster.remove_after", "`meshwork init` sets 15m. Keep it above the longest restart of a machine."),
+    ("cluster.when_cut_off", "See [A node is cut off](../operate/self-healing.md#a-node-is-cut-off)."),
     ("node.weight", "A node with weight 200 owns about twice as many partitions as a node with weight 100."),
     (
         "node.shards",

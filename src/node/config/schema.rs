@@ -100,6 +100,30 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "Whether a new node replaces the member of its name that is down. Default: true without node.data_dir, else false.",
     ),
     setting(
+        "cluster.replace_after",
+        Kind::Text,
+        Some("\"off\""),
+        "",
+        "A new node of any name replaces a member that has been down for this long, like \"2m\", if that loses no \
+         acknowledged write; the same on every node. It has no effect with layout = \"manual\".",
+    ),
+    setting(
+        "cluster.remove_after",
+        Kind::Text,
+        Some("\"off\""),
+        "",
+        "A member that has been down for this long, like \"15m\", is removed, and its copies are rebuilt, if that loses no \
+         acknowledged write; the same on every node. The node joins again if it returns.",
+    ),
+    setting(
+        "cluster.when_cut_off",
+        Kind::Text,
+        Some("\"serve\""),
+        "",
+        "serve: a node that reaches too few members answers from its own copies. unready: it fails /readyz and PING while it \
+         reaches fewer than W members. fence: it also refuses all requests while it reaches no majority.",
+    ),
+    setting(
         "cluster.layout",
         Kind::Text,
         Some("\"auto\""),
@@ -142,8 +166,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Kind::Text,
         None,
         "\"/var/lib/meshwork\"",
-        "Directory for the node's identity and for the entries of namespaces with ack = log or fsync. Without it the node has \
-         a new identity after each start.",
+        "Directory for the node's identity and for the entries of namespaces with ack = log or fsync. Without it a restarted \
+         node is empty, and finds its place by its name.",
     ),
     setting(
         "node.warming_max",
@@ -159,6 +183,21 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Some("\"30s\""),
         "",
         "How long a stopping node waits for requests in flight. They rarely need more than a second.",
+    ),
+    setting(
+        "node.leave_on_sigterm",
+        Kind::Boolean,
+        Some("false"),
+        "",
+        "Whether `meshwork serve` moves its partitions to other nodes before it stops for SIGTERM, as autoscalers and spot \
+         machines need. SIGINT still stops it as a member.",
+    ),
+    setting(
+        "node.leave_timeout",
+        Kind::Text,
+        Some("\"10m\""),
+        "",
+        "The longest wait for that leave. The node then stops, and the other owners rebuild its copies.",
     ),
     setting(
         "node.transfer_rate",

@@ -1,7 +1,7 @@
 //! The liveness probe `/livez` and the readiness probe `/readyz`.
 //!
-//! A node that waits for its mesh is live but not ready, because restarting it would not help. Losing peers never makes
-//! a node unready, or one failure would take the other nodes out of service.
+//! A node that waits for its mesh is live but not ready, because restarting it would not help. Losing peers makes a
+//! node unready only with `cluster.when_cut_off`.
 
 use super::HttpServer;
 use axum::{

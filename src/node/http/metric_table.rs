@@ -109,6 +109,16 @@ table! {
         SEND_WAITING: Gauge "meshwork_send_waiting" [] "Writes that wait for a link to another node now.";
         PASSED_OVER: Gauge "meshwork_passed_over" []
             "1 while other owners decide on this node's keys, because it is slow or half-reachable.";
+        CUT_OFF: Gauge "meshwork_cut_off" []
+            "1 while cluster.when_cut_off takes this node out of service, because it reaches too few members.";
+        /// One node of the mesh takes each step.
+        HEALING_STEPS: Counter "meshwork_healing_steps_total" []
+            "Members that this node has removed, replaced or skipped without an operator.";
+        /// `meshwork check` has the reason.
+        HEALING_WAITS: Gauge "meshwork_healing_waits" []
+            "1 while a step of self-healing is due and not safe, or this node keeps refused values for an operator.";
+        HANDED_BACK: Counter "meshwork_handed_back_total" []
+            "Entries that their owners have taken from this node after its absence.";
         UNAVAILABLE: Counter "meshwork_unavailable_total" [] "Requests that could not reach their quorum.";
         /// Too few replicas acknowledged the write before its deadline.
         UNKNOWN: Counter "meshwork_unknown_total" [] "Writes that may or may not have been applied.";

@@ -68,6 +68,10 @@ fn feed_stats(stats: &ShardStats) {
     table::SEND_WAITS.counter(&[]).absolute(stats.send_waits);
     table::SEND_WAITING.gauge(&[]).set(float(stats.send_waiting));
     table::PASSED_OVER.gauge(&[]).set(float(stats.passed_over));
+    table::CUT_OFF.gauge(&[]).set(float(stats.cut_off));
+    table::HEALING_STEPS.counter(&[]).absolute(stats.healing_steps);
+    table::HEALING_WAITS.gauge(&[]).set(float((stats.healing_waits + stats.handback_refused).min(1)));
+    table::HANDED_BACK.counter(&[]).absolute(stats.handed_back);
     table::UNAVAILABLE.counter(&[]).absolute(stats.unavailable);
     table::UNKNOWN.counter(&[]).absolute(stats.unknown);
     table::FORWARDED.counter(&[]).absolute(stats.forwarded);

@@ -91,7 +91,7 @@ impl LocalLink for NodeLink {
     }
 
     fn node(&self) -> NodeId {
-        self.shared.hello.node
+        self.shared.node()
     }
 
     fn start_on_shard(&self, shard: u16, start: Box<dyn FnOnce() + Send>) {
@@ -212,6 +212,14 @@ impl LocalLink for NodeLink {
 
     fn status(&self) -> Option<Arc<NodeStatus>> {
         Some(self.shared.status())
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.shared.is_cut_off()
+    }
+
+    fn count_connection(&self) -> Arc<()> {
+        self.shared.resp_connections.clone()
     }
 
     fn release_freed_memory(&self) {

@@ -83,6 +83,8 @@ pub(crate) enum WorkerMessage {
     LocalClose { link: u64 },
     /// The control plane's newest view, and the addresses of its members.
     View(Arc<View>, Arc<AddressBook>),
+    /// The process has resumed an earlier id.
+    Resumed,
     /// For shard 0's thread: a control frame from a node.
     PeerControl { from: NodeId, frame: Bytes },
     /// For shard 0's thread: a control frame from a client of another thread.
@@ -128,6 +130,7 @@ impl Weighted for WorkerMessage {
             | Self::LocalRefused { .. }
             | Self::LocalClose { .. }
             | Self::View(..)
+            | Self::Resumed
             | Self::PeerHello { .. }
             | Self::Report(_)
             | Self::RegionReport(_)
@@ -157,6 +160,7 @@ impl fmt::Debug for WorkerMessage {
             Self::LocalRefused { .. } => "LocalRefused",
             Self::LocalClose { .. } => "LocalClose",
             Self::View(..) => "View",
+            Self::Resumed => "Resumed",
             Self::PeerControl { .. } => "PeerControl",
             Self::ClientControl { .. } => "ClientControl",
             Self::PeerHello { .. } => "PeerHello",

@@ -10,7 +10,7 @@ pub(crate) mod mailbox;
 pub(crate) mod message;
 pub(crate) mod pubsub;
 pub(crate) mod renewal;
-mod resp_settings;
+mod reported_settings;
 pub(crate) mod shard_lock;
 pub(crate) mod tokens;
 
@@ -37,6 +37,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use meshwork_core::ring::hot_keys::HotKeys;
 use meshwork_core::{
     id::{ClusterId, NodeId},
+    node::Departure,
     prediction::ShardPrediction,
     region::RegionStatus,
     stats::ShardStats,
@@ -125,7 +126,8 @@ pub(crate) struct ShardHeartbeat {
 pub(crate) struct Shared {
     pub(crate) cluster: ClusterId,
     pub(crate) cluster_name: String,
-    pub(crate) hello: NodeHello,
+    /// It changes if the process resumes an earlier id (`NodeOutbox::resume`).
+    pub(crate) hello: ArcSwap<NodeHello>,
     pub(crate) addresses: Addresses,
     pub(crate) clocks: crate::clock::Clocks,
     /// One per shard. Callers in this process may use a shard between its batches.
@@ -165,6 +167,10 @@ pub(crate) struct Shared {
     pub(crate) rejections: Rejections,
     /// The control plane renews them at each tick.
     pub(crate) predictions: ArcSwap<Predictions>,
+    /// `Some`: the node was asked to leave the layout. The control plane updates it at each tick.
+    pub(crate) departure: watch::Sender<Option<Departure>>,
+    /// Each Redis connection holds a clone.
+    pub(crate) resp_connections: Arc<()>,
     heartbeats: Vec<ShardHeartbeat>,
     /// The shortest round trip to each node since the start.
     min_round_trips: Mutex<BTreeMap<NodeId, Duration>>,
@@ -198,7 +204,7 @@ impl Shared {
         Self {
             cluster,
             cluster_name: config.cluster.name.clone(),
-            hello,
+            hello: ArcSwap::from_pointee(hello),
             addresses,
             clocks,
             shards: (0..shards).map(|_| ShardLock::default()).collect(),
@@ -223,6 +229,8 @@ impl Shared {
             change_log: ChangeLog::default(),
             rejections: Rejections::default(),
             predictions: ArcSwap::default(),
+            departure: watch::Sender::new(None),
+            resp_connections: Arc::default(),
             heartbeats: (0..shards).map(|_| ShardHeartbeat::default()).collect(),
             min_round_trips: Mutex::default(),
             status: ArcSwap::from_pointee(status),
@@ -243,6 +251,15 @@ impl Shared {
 
     pub(crate) fn with_tier(self, tier: Option<Tier>) -> Self {
         Self { tier, ..self }
+    }
+
+    pub(crate) fn node(&self) -> NodeId {
+        self.hello.load().node
+    }
+
+    /// This node's handshake for a new link.
+    pub(crate) fn own_hello(&self) -> NodeHello {
+        NodeHello::clone(&self.hello.load())
     }
 
     /// Sends a message to a shard's thread. It is dropped only if the thread has ended, or if it has a weight and the
@@ -398,10 +415,12 @@ impl Shared {
         self.tokens.report(&mut sum);
         self.tier.iter().for_each(|tier| tier.report_shortfalls(&mut sum));
         self.predictions.load().report(&mut sum);
-        resp_settings::report(&self.config.borrow(), &mut sum);
+        reported_settings::report(&self.config.borrow(), &mut sum);
         self.renewal.load().report(&mut sum);
-        sum.passed_over = self.status.load().stats.passed_over;
-        sum
+        sum.resp_connections = Arc::strong_count(&self.resp_connections) as u64 - 1;
+        let ShardStats { passed_over, cut_off, healing_steps, healing_waits, handback_refused, .. } =
+            self.status.load().stats;
+        ShardStats { passed_over, cut_off, healing_steps, healing_waits, handback_refused, ..sum }
     }
 
     /// Begins the shutdown. Only the first reason is kept.
@@ -509,6 +528,10 @@ impl Shared {
             why = self.stop_begun() => Err(why),
             _ = ready.wait_for(|ready| *ready) => Ok(()),
         }
+    }
+
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.status.load().stats.cut_off > 0
     }
 
     /// Whether clients are served now.

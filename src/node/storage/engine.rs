@@ -7,13 +7,13 @@
 //!   A store with fewer batches has lost acknowledged writes, and counts as damaged.
 //! - A store whose sealed journals were shortened counts as damaged too. fjall silently truncates a journal at the
 //!   first unreadable byte. If fjall rejects the newest journal instead, `truncate` shortens it.
+//! - A batch with a wrong sequence number counts as damage in its journal (`batch_order`).
 //! - A store belongs to one node of one cluster. The record with the batch number names both.
 //! - A store is plain or encrypted as a whole (`encryption`). Callers see plain keys and values either way.
 //!
 //! fjall panics on some damaged files, so opening and reading catch panics. After an I/O error fjall is poisoned, and
 //! fails every write until `writer` reopens it.
 
-use super::StoreOptions;
 use super::checkpoint::{self, NumberFile};
 use super::compaction::Compaction;
 use super::encryption::{RecordCipher, SEALED};
@@ -22,6 +22,7 @@ use super::health::DiskSpace;
 use super::point_read::RecordReader;
 use super::throttle::WriteThrottle;
 use super::truncate::{self, Cut};
+use super::{StoreOptions, batch_order};
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Slice, compaction::Leveled, config};
 use meshwork_core::id::{ClusterId, NodeId};
 use meshwork_transport::at_rest::Keys;
@@ -189,6 +190,7 @@ impl Engine {
         workers: usize,
     ) -> Result<Self, EngineError> {
         let mark = NumberFile::open(&checkpoint::synced(directory)).map_err(|error| system(&error))?;
+        journals.paths.iter().try_for_each(|journal| batch_order::check(journal))?;
         let database = Database::builder(directory)
             .cache_size(options.cache)
             .max_journaling_size(JOURNAL_BYTES)
@@ -332,6 +334,7 @@ impl Engine {
                     }
                 }
             }
+            batch.insert(&self.records, batch_order::BOUND, self.database.seqno().to_be_bytes());
             batch.insert(&self.records, MARK, mark_bytes(self.mark_format(), number, self.owner));
             batch.commit().map_err(failure)?;
             self.number = number;
@@ -621,6 +624,8 @@ struct Journals {
     sealed: Vec<(File, u64)>,
     /// The active journal, which a crash may have ended anywhere.
     newest: Option<PathBuf>,
+    /// All of them.
+    paths: Vec<PathBuf>,
 }
 
 impl Journals {
@@ -639,13 +644,14 @@ impl Journals {
             }
         }
         journals.sort_unstable();
+        let paths = journals.iter().map(|(_, path)| path.clone()).collect();
         let newest = journals.pop().map(|(_, path)| path);
         let sealed = journals.into_iter().map(|(_, path)| {
             let file = File::open(path)?;
             let written = written_length(&file)?;
             Ok((file, written))
         });
-        Ok(Self { sealed: sealed.collect::<io::Result<_>>()?, newest })
+        Ok(Self { sealed: sealed.collect::<io::Result<_>>()?, newest, paths })
     }
 
     /// Checks after opening that fjall truncated no sealed journal. The files are held open, so that their lengths are

@@ -228,6 +228,40 @@ fn synced_batches_that_are_missing_are_damage() {
     assert!(error.to_string().contains("the last 1 of 2 synced batches are missing"), "{error}");
 }
 
+/// fjall's checksum leaves out these bytes.
+#[test]
+fn a_flipped_bit_in_the_sequence_number_of_a_batch_brings_back_no_older_value() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = open(dir.path()).unwrap();
+    let journal = Journals::look(&dir.path().join("store")).unwrap().newest.unwrap();
+    let mut starts = Vec::new();
+    for (name, bytes) in [("k", &b"old"[..]), ("k", b"older"), ("k", b"new"), ("other", b"1"), ("other", b"2")] {
+        starts.push(written_length(&File::open(&journal).unwrap()).unwrap());
+        put(&mut log, name, bytes);
+        log.sync().unwrap();
+    }
+    let expected = all(&log).unwrap();
+    close(log);
+    let mut damaged = 0;
+    for (start, bit) in starts.iter().flat_map(|start| [1u8, 2, 4, 64].map(|bit| (start, bit))) {
+        let home = dir.path().join("harmed");
+        copy(&dir.path().join("store"), &home.join("store"));
+        fs::copy(dir.path().join("store.synced"), home.join("store.synced")).unwrap();
+        let path = home.join(journal.strip_prefix(dir.path()).unwrap());
+        let (file, mut byte) = (File::options().read(true).write(true).open(path).unwrap(), [0]);
+        // The tag and the number of records come first.
+        file.read_exact_at(&mut byte, start + 5).unwrap();
+        file.write_all_at(&[byte[0] ^ bit], start + 5).unwrap();
+        match open(&home).and_then(|log| all(&log)) {
+            Ok(found) => assert_eq!(found, expected, "bit {bit} of the batch at {start}"),
+            Err(EngineError::Damaged(_)) => damaged += 1,
+            Err(error) => panic!("{error}"),
+        }
+        fs::remove_dir_all(&home).unwrap();
+    }
+    assert!(damaged >= 16, "{damaged}");
+}
+
 /// One file after the other, bits flipped and ends cut off all over: either it is damaged, or all is there and right.
 #[test]
 fn whatever_is_damaged_nothing_wrong_is_read() {

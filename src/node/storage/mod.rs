@@ -18,6 +18,7 @@
 //! With the defaults this measured below 110 MiB during minutes of full load. Allow 128 MiB.
 
 mod atomic_file;
+mod batch_order;
 mod checkpoint;
 mod coalesce;
 mod compaction;

@@ -2,10 +2,11 @@
 //! before it.
 //!
 //! Journals are preallocated. So a power loss leaves holes among the unsynced writes instead of a short file, and some
-//! holes make fjall reject the whole database. Only fjall knows the journal's format. A binary search therefore opens
+//! holes make fjall reject the whole database. Only fjall knows which holes those are. A binary search therefore opens
 //! prefixes of the journal in a scratch database, to find the longest valid one. `engine` then checks that no synced
 //! batch is missing. If one is, the original journal is put back.
 
+use super::batch_order;
 use super::engine::{guarded, written_length};
 use super::error::{Cause, EngineError, failure, system};
 use fjall::Database;
@@ -63,7 +64,8 @@ impl Cut {
             .map_err(|error| refused(io::Error::other(error.to_string())))?;
         let opens = |length: u64| {
             copy_start(journal, &copy, length).map_err(refused)?;
-            match guarded(|| Database::builder(&trial).worker_threads(1).open().map(drop).map_err(failure)) {
+            let open = || Database::builder(&trial).worker_threads(1).open().map(drop).map_err(failure);
+            match batch_order::check(&copy).and_then(|()| guarded(open)) {
                 Ok(()) => Ok(true),
                 Err(EngineError::Damaged(_)) => Ok(false),
                 Err(error) => Err(error),

@@ -4,7 +4,11 @@
 //! most once in ten seconds, with the number of suppressed lines. Each distinct reason counts as its own line, up to a
 //! bound.
 
-use meshwork_core::{id::NodeId, outbox::NodeEvent, time::Mono};
+use meshwork_core::{
+    id::NodeId,
+    outbox::{HealingStep, NodeEvent},
+    time::Mono,
+};
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
     time::Duration,
@@ -62,6 +66,32 @@ pub(crate) fn node_event(event: &NodeEvent, was_stopped: impl Fn(NodeId) -> bool
         NodeEvent::PassedBy { epoch } => tracing::warn!(
             epoch,
             "the other members went on without this node's data, which is dropped: it copies its partitions from them"
+        ),
+        NodeEvent::Healed { node, name, step } => {
+            let change = match step {
+                HealingStep::Removed => format!("remove {name}"),
+                HealingStep::Replaced(heir) => format!("replace {name} with {heir}"),
+                HealingStep::Skipped => format!("change the layout without {name}"),
+            };
+            tracing::warn!(target: "meshwork::audit", %node, change, "self-healing has taken a step");
+        }
+        NodeEvent::HealingWaits { reason } => tracing::warn!("{reason}"),
+        NodeEvent::HandedBack { refused: 0, waits: _ } => {
+            tracing::info!("this node has handed back its writes from the time of its absence")
+        }
+        NodeEvent::HandedBack { refused, waits: false } => tracing::warn!(
+            refused,
+            "this node drops old values that the owners have refused, because they may have been deleted since"
+        ),
+        NodeEvent::HandedBack { refused, waits: true } => tracing::error!(
+            refused,
+            "this node waits for an operator: the owners have refused values that may be the only copies of \
+             acknowledged writes; to drop them and join, restart it with an empty data_dir"
+        ),
+        NodeEvent::Copied { node, name } => tracing::error!(
+            %node,
+            name,
+            "two processes run from copies of one data_dir: stop the copy, and empty its data_dir"
         ),
         NodeEvent::RestoredTooOld { reason } => tracing::warn!(reason, "data restored from the disk is dropped"),
         NodeEvent::Refused { reason } => tracing::warn!(reason, "a peer was refused"),

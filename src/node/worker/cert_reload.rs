@@ -20,7 +20,7 @@ pub(crate) async fn watch(shared: Arc<Shared>, mut watch: IdentityWatch) {
     let mut logged = Validity::Long;
     loop {
         if let Some(identity) = watch.look() {
-            let (own, name) = (identity.own(), &shared.hello.name);
+            let (own, name) = (identity.own(), &shared.own_hello().name);
             if own.role != Role::Node || !own.covers(name) {
                 tracing::warn!(
                     "the new certificate is for the {} {:?}, and the old one stays in use: peers would refuse this node; issue one \

@@ -18,7 +18,7 @@ use meshwork_core::{
     id::{NamespaceId, NodeId},
     input::{Caller, NodeInput, PeerShard},
     namespace::Namespace,
-    node::Node,
+    node::{Departure, Node},
     outbox::{NodeEvent, NodeOutbox, ShardReport},
     region::{RegionId, RegionReport},
     ring::role::WEIGHT_DEFAULT,
@@ -53,6 +53,7 @@ enum Effect {
     Publish(Arc<View>),
     StoreClock(Hlc),
     StoreMeta(u64, Vec<u8>),
+    Resume(NodeHello),
 }
 
 /// A completed write of the control plane's state.
@@ -127,6 +128,10 @@ impl NodeOutbox for Effects {
         self.list.push(Effect::StoreMeta(number, bytes.to_vec()));
     }
 
+    fn resume(&mut self, hello: NodeHello) {
+        self.list.push(Effect::Resume(hello));
+    }
+
     fn event(&mut self, event: NodeEvent) {
         if let NodeEvent::MustStop { reason } = &event {
             self.stop = Some(reason.clone());
@@ -185,6 +190,9 @@ impl ControlPlane {
         self.predicting.tick(now.mono, &self.node.view(), shared);
         self.node.handle(now, NodeInput::Stats(shared.stats()), &mut self.effects);
         self.news = true;
+        if *shared.departure.borrow() == Some(Departure::Leaving) {
+            shared.departure.send_replace(Some(self.node.leave(now, &mut self.effects)));
+        }
         if let Some(store) = shared.store.as_ref().filter(|_| self.node.has_resynced()) {
             store.on_resynced();
         }
@@ -238,7 +246,7 @@ impl ControlPlane {
                 let caller = Caller { link: LinkId::INTERNAL.0, id: 0 };
                 let default = view.namespaces.get(NamespaceId::of(DEFAULT)).filter(|_| namespace.name == DEFAULT);
                 let request = match default {
-                    Some(default) => configure_default(default, namespace, may_found && is_founder(&view)),
+                    Some(default) => configure_default(default, namespace, may_found && self.node.is_founder()),
                     None => ClientControl::NamespaceCreate(Box::new(namespace)),
                 };
                 self.node.handle(now, NodeInput::Client { caller, admin: true, request }, &mut self.effects);
@@ -375,7 +383,7 @@ impl Worker {
     /// Handles a peer that closed its link because it knows a newer process of this node. The control plane gets a
     /// made-up `Hello` of that process, because the real one may never arrive here.
     pub(crate) fn on_superseded(&mut self, now: Now) {
-        let me = self.shared().hello.clone();
+        let me = self.shared().own_hello();
         self.on_peer_hello(now, NodeHello { incarnation: me.incarnation.next(), ..me }, now.wall);
     }
 
@@ -465,7 +473,16 @@ impl Worker {
             Effect::Publish(view) => self.publish(now, view),
             Effect::StoreClock(bound) => self.store_clock(now, bound),
             Effect::StoreMeta(number, bytes) => self.store_meta(number, bytes),
+            Effect::Resume(hello) => self.resume(now, hello),
         }
+    }
+
+    fn resume(&mut self, now: Now, hello: NodeHello) {
+        tracing::info!(node = %hello.node, "this node continues as the member of its name, and resyncs its copies");
+        let shared = self.out.shared.clone();
+        shared.hello.store(Arc::new(hello));
+        (1..shared.addresses.shards).for_each(|shard| shared.send_to(shard, WorkerMessage::Resumed));
+        self.close_links_of_earlier_id(now);
     }
 
     fn publish(&mut self, now: Now, view: Arc<View>) {
@@ -539,11 +556,6 @@ pub(crate) async fn run_stored(worker_ref: crate::worker::WorkerRef) {
         worker.on_control_stored(now, &stored);
         worker.finish(now, &worker_ref);
     }
-}
-
-/// Whether this node is a member of the mesh's first layout. A node that restarts without a disk has a new id.
-fn is_founder(view: &View) -> bool {
-    view.ring.as_ref().is_some_and(|ring| ring.name().epoch == 1 && ring.index_of(view.me).is_some())
 }
 
 /// The request for the table of the namespace `default`. In a mesh that is not new it changes nothing, and a difference

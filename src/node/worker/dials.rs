@@ -210,7 +210,7 @@ impl Dials {
         // once.
         let most = Duration::from_millis(50 << failures.min(6));
         let until = now + most / 2 + most / 2 * u32::try_from(jitter % 100).expect("below 100") / 100;
-        // A node without a disk gets a new id at each start, and its old one is never dialled again.
+        // A removed node is never dialled again.
         self.failed.retain(|_, other| other.is_queued || now.since(other.until) < FAILURE_KEPT);
         self.failed.insert(target, Backoff { failures, until, is_queued: false });
     }

@@ -24,6 +24,10 @@ use std::{net::SocketAddr, time::Duration};
 const DIAL_WITHIN: Duration = Duration::from_secs(2);
 /// A stopping node's answer to new links. Both sides recognize this text, and log no warning for it.
 const STOPPING: &str = "this node is stopping: use another";
+/// The close reason of the links that a process has made before it resumed an earlier id.
+const RESUMED: &str = "this node continues under its earlier id";
+/// The close reason of a link to this node's own address, which an earlier id may have had.
+const ITSELF: &str = "that is this node itself";
 /// The logged reason when all connection slots for clients are taken.
 const CLIENTS_FULL: &str =
     "as many clients are connected as this shard serves; let programs share connections, or add nodes";
@@ -37,22 +41,28 @@ pub(crate) fn spawn_dial(worker: &Worker, worker_ref: &WorkerRef, target: DialTa
 }
 
 async fn dial(worker_ref: WorkerRef, target: DialTarget, address: SocketAddr) {
-    let (endpoint, hello) = {
+    let (endpoint, hello, own_id) = {
         let worker = worker_ref.borrow();
         let shared = worker.shared();
+        let own = shared.own_hello();
+        let own_id = own.node;
         let hello = Hello {
             protocol: PROTOCOL,
             cluster: shared.cluster,
             wall: crate::clock::wall(),
-            node: Some(shared.hello.clone()),
+            node: Some(own),
             shard: worker.out.shard,
         };
-        (worker.endpoint.clone(), hello.to_bytes())
+        (worker.endpoint.clone(), hello.to_bytes(), own_id)
     };
     let outcome = endpoint.dial(address, &hello, DIAL_WITHIN).await;
     let worker = &mut *worker_ref.borrow_mut();
     let now = worker.begin();
     let linked = match outcome {
+        Ok(established) if own_id != worker.shared().node() => {
+            established.link.close(STOP_CODE, RESUMED);
+            Err(RESUMED.to_owned())
+        }
         Ok(established) => worker.on_answer(now, &worker_ref, established),
         Err(error) => Err(error.to_string()),
     };
@@ -76,8 +86,9 @@ async fn dial(worker_ref: WorkerRef, target: DialTarget, address: SocketAddr) {
         Err(reason) => {
             worker.out.dials.on_failed(target, now.mono, jitter);
             worker.give_up(now, target);
-            if worker.stopping || reason.ends_with(STOPPING) || worker.out.stopped.is(target, address) {
-                tracing::debug!(%address, %reason, "no link, because one of the two nodes was stopped");
+            let is_expected = [STOPPING, RESUMED, ITSELF].iter().any(|it| reason.ends_with(it));
+            if worker.stopping || is_expected || worker.out.stopped.is(target, address) {
+                tracing::debug!(%address, %reason, "no link, because a node has stopped or changed its id");
             } else {
                 worker.refusal_log.log(now.mono, (address, &reason), |suppressed| {
                     tracing::warn!(%address, %reason, suppressed, "cannot reach a node");
@@ -89,6 +100,14 @@ async fn dial(worker_ref: WorkerRef, target: DialTarget, address: SocketAddr) {
 }
 
 impl Worker {
+    /// Closes all links, because their other sides know this process by the id with which it started.
+    pub(crate) fn close_links_of_earlier_id(&mut self, now: Now) {
+        self.out.links.iter().for_each(|entry| entry.link.close(STOP_CODE, RESUMED));
+        for name in self.out.links.iter().map(|entry| entry.name).collect::<Vec<LinkId>>() {
+            self.on_link_lost(now, name, false);
+        }
+    }
+
     /// Reports the peer as lost if no link to it is left, because the requests queued for the dial will get no reply.
     fn give_up(&mut self, now: Now, target: DialTarget) {
         if let DialTarget::Peer(peer) = target
@@ -167,11 +186,11 @@ impl Worker {
         shard: u16,
         wall: Wall,
     ) -> Result<(LinkId, PeerShard), String> {
-        let (me, node, incarnation) = (self.shared().hello.clone(), hello.node, hello.incarnation);
+        let (me, node, incarnation) = (self.shared().own_hello(), hello.node, hello.incarnation);
         let knows_batches = hello.features.known().has(Feature::Batches);
         self.on_peer_hello(now, hello, wall);
         if node == me.node {
-            established.link.close(STOP_CODE, "that is this node itself");
+            established.link.close(STOP_CODE, ITSELF);
             if incarnation == me.incarnation {
                 // The node's own address may be among its seeds, which is not an error.
                 return Ok((LinkId::INTERNAL, PeerShard { node, shard }));
@@ -256,7 +275,7 @@ impl Worker {
         let routing = shared.routing.load_full().filter(|_| hello.node.is_none()).map(|routing| (*routing).clone());
         let welcome = Welcome {
             protocol: PROTOCOL,
-            node: shared.hello.clone(),
+            node: shared.own_hello(),
             shard: self.out.shard,
             wall: self.shard.wall(now),
             value_max: VALUE_BYTES_MAX,

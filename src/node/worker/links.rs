@@ -292,7 +292,7 @@ impl Links {
 pub(crate) struct StoppedNodes(BTreeMap<NodeId, SocketAddr>);
 
 impl StoppedNodes {
-    /// The set is cleared at this size. Nodes without a disk return with a new id, so their old ids are never removed.
+    /// The set is cleared at this size. The ids of nodes that never return would stay otherwise.
     const MOST: usize = 1024;
 
     pub(crate) fn remember(&mut self, node: NodeId, address: SocketAddr) {

@@ -319,6 +319,7 @@ impl Worker {
                 self.out.addresses = addresses;
                 self.on_view(now, view);
             }
+            WorkerMessage::Resumed => self.close_links_of_earlier_id(now),
             WorkerMessage::Report(report) => self.on_report(now, report),
             WorkerMessage::RegionReport(report) => self.on_region_report(now, report),
             WorkerMessage::Message { to, frame } => {

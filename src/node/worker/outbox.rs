@@ -80,7 +80,7 @@ pub(crate) struct Outbox {
 impl Outbox {
     pub(crate) fn new(shared: Arc<Shared>, shard: u16, memory: u64) -> Self {
         let shards = usize::from(shared.addresses.shards);
-        let traces = Traces::new(&shared.hello.name);
+        let traces = Traces::new(&shared.hello.load().name);
         Self {
             shared,
             shard,
@@ -245,7 +245,7 @@ impl Outbox {
             self.frame(name, 1, encode);
             return;
         }
-        if to.node == self.shared.hello.node {
+        if to.node == self.shared.node() {
             return self.send_to_own_shard(to.shard, encode);
         }
         let Some(waiting) = self.dial(DialTarget::Peer(to), address) else { return };
@@ -310,7 +310,7 @@ impl Outbox {
     /// Passes a message to a shard of this node, as the replay of a batch log does. A full mailbox drops it.
     #[cold]
     fn send_to_own_shard(&mut self, shard: u16, encode: impl FnOnce(&mut BytesMut)) {
-        let (from, mut frame) = (PeerShard { node: self.shared.hello.node, shard: self.shard }, BytesMut::new());
+        let (from, mut frame) = (PeerShard { node: self.shared.node(), shard: self.shard }, BytesMut::new());
         encode(&mut frame);
         if let Some(mailbox) = self.shared.mailboxes.get(usize::from(shard)) {
             let _ = mailbox.send(WorkerMessage::Peer { from, frame: frame.freeze() });

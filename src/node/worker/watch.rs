@@ -159,7 +159,7 @@ impl Worker {
         if let Some(reason) = holder.and_then(|name| self.access.refusal(&name, namespace, false)) {
             return refused(reason, true);
         }
-        let life = self.out.shared.hello.incarnation.0;
+        let life = self.out.shared.hello.load().incarnation.0;
         if is_here {
             // Set before the answer is built, so that every later change triggers a notification.
             self.out.shared.change_log.log().awaited.insert(namespace);
@@ -193,7 +193,7 @@ impl Worker {
         let shared = self.out.shared.clone();
         // Later changes must wake this thread again.
         shared.change_log.log().awaited.insert(namespace);
-        let (life, before) = (shared.hello.incarnation.0, watchers.positions.len());
+        let (life, before) = (shared.hello.load().incarnation.0, watchers.positions.len());
         watchers.scanned_at = now;
         watchers.positions.retain(|(link, prefix), after| {
             let answer = shared.change_log.since(life, namespace, prefix, Some(*after));

@@ -78,7 +78,6 @@ fn check_and_metrics_follow_a_mesh_that_restarts_and_shrinks() {
     let mut mesh = Mesh::start(Plan { sets: vec!["cluster.replace_by_name=true"], ..Plan::default() });
     checks(&mesh, 0, "OK: 3 members, all alive");
 
-    // Without a disk it comes back as another identity of the same name.
     mesh.kill(2);
     checks(&mesh, 1, "1 of 3 members are not alive: node-2");
     assert!(samples(&mesh.nodes[0], "meshwork_peer_up{peer=\"node-2\"} 0").len() == 1);
@@ -104,7 +103,7 @@ fn check_and_metrics_follow_a_mesh_that_restarts_and_shrinks() {
             if gone { Ok(()) } else { Err(format!("{left:?} {down:?}")) }
         });
     }
-    checks(&mesh, 0, "2 members");
+    checks(&mesh, 1, "has only 2 of its 3 copies");
 }
 
 #[test]

@@ -189,8 +189,7 @@ fn a_diskless_node_takes_the_place_of_its_dead_namesake() {
     mesh.kill(2);
     mesh.revive(2);
     let after = members(&mesh.nodes[0].status().unwrap());
-    assert_eq!(after.len(), 3, "the old one is out, the new one is in: {after:?}");
-    assert_eq!(before.intersection(&after).count(), 2, "two stayed: {before:?} {after:?}");
+    assert_eq!(after, before, "it has its earlier id");
     for node in 0..3 {
         let read = raw::get(mesh.nodes[node].address, &mesh.client, "k", quorum());
         assert_eq!(read.value.as_deref(), Some(&b"v"[..]), "through node {node}: {read:?}");

@@ -247,8 +247,7 @@ fn what_was_flushed_or_deleted_while_a_node_was_down_stays_gone_wherever_it_was_
 /// Damages what lies on the disk of a node that is down.
 type Harm = fn(&Path);
 
-/// The bit is in a value. fjall's checksum leaves out a length that it never uses, and the sequence number of a batch
-/// (known issues: "A flipped bit brings back an older value").
+/// The bit is in a value. fjall's checksum leaves out a length that it never uses.
 fn flip_a_bit_of_every_journal(dir: &Path) {
     for path in journals(dir) {
         let file = fs::File::options().read(true).write(true).open(path).expect("a journal");

@@ -1,8 +1,7 @@
 //! A rolling restart as Redis clients see it, for each row of the table in `docs/design/guarantees.md`.
 //!
-//! Each node in turn gets SIGTERM as soon as `check rollout` allows it, which is right after a layout change for nodes
-//! without a disk. No command fails at the nodes that stay up, and none runs twice. With `n = 1` or `w = 1` only the
-//! rollout must continue by itself.
+//! Each node in turn gets SIGTERM as soon as `check rollout` allows it. No command fails at the nodes that stay up, and
+//! none runs twice. With `n = 1` or `w = 1` only the rollout must continue by itself.
 
 use crate::support::{
     mesh::{Mesh, Plan},

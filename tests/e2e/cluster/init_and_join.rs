@@ -236,6 +236,33 @@ fn three_commands_make_a_mesh_that_renews_its_certificates_and_serves_without_th
 
 #[test]
 #[ignore = "slow: bash .ci/run slow-tests"]
+fn the_first_machine_founds_no_second_mesh_after_its_data_is_emptied_and_check_misses_its_issuer() {
+    let [first, second] = [(); 2].map(|()| Machine::new(None));
+    let small = "--set node.shards=1 --set memory.limit=64MiB --set http.listen=off --set cluster.n=2";
+    let mut node = first.start(&format!("init --nodes 1 --name one {small} {}", on_loopback()));
+    first.until("upgrade status", |said| said.contains("all features are on"));
+    let config = fs::read_to_string(first.file("meshwork.toml")).unwrap();
+    assert!(config.contains("remove_after = \"15m\""), "{config}");
+    let line = first.run("token join -o json").done().json();
+    let other = second.start(&format!("{} {}", line["command"].as_str().unwrap(), on_loopback()));
+    first.until("check rollout", |said| said.contains("all 2 members"));
+    wait_until("the list of members", || fs::read_to_string(first.file("members")).unwrap().contains("127.0.0.1"));
+
+    other.signal(libc::SIGSTOP);
+    node.kill();
+    fs::remove_dir_all(first.file("data")).unwrap();
+    let _node = first.start(&format!("serve --config {} --set issuer.dir=", first.file("meshwork.toml").display()));
+    first.until("status -o json", |said| said.contains("waiting for 1 more"));
+    other.signal(libc::SIGCONT);
+    first.until("status -o json", |said| said.contains("joining"));
+    second.until("check", |said| said.contains("members are not alive"));
+    second.until("node remove one", |said| said.contains("done"));
+    second.run("layout skip-dead --accept-data-loss");
+    second.until("check", |said| said.contains("no member is the issuer"));
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn late_nodes_wait_for_their_mesh_and_bootstrap_no_second_one() {
     let first = Machine::new(None);
     let small = "--set node.shards=1 --set memory.limit=64MiB --set http.listen=off";
@@ -261,7 +288,7 @@ fn late_nodes_wait_for_their_mesh_and_bootstrap_no_second_one() {
 fn a_reload_moves_the_issuer_and_import_names_a_durable_first_database() {
     let (first, second) = (Machine::new(None), Machine::new(None));
     let sets = "--set node.shards=1 --set memory.limit=64MiB --set http.listen=off --set resp.databases=main";
-    let mut lost = first.start(&format!("init --nodes 2 {sets} {}", on_loopback()));
+    let mut lost = first.start(&format!("init --nodes 2 --set cluster.n=2 {sets} {}", on_loopback()));
     let node = second.start(&format!("{} {}", printed(&lost, "meshwork join"), on_loopback()));
     first.until("check", |said| said.contains("2 members, all alive"));
     first.run("namespace create main --ack log --eviction none").done();

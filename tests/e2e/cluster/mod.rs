@@ -17,6 +17,7 @@ mod metrics;
 mod network;
 mod predictions;
 mod rolling_restart;
+mod self_healing;
 mod slow_clients;
 mod tier;
 mod transfer_rate;

@@ -12,6 +12,7 @@
 //! No test asserts how long something took. Timeouts only make sure that a broken build ends.
 
 pub(crate) mod browser;
+pub(crate) mod checked_load;
 pub(crate) mod command;
 pub(crate) mod forged;
 pub(crate) mod history;

@@ -53,6 +53,12 @@ fn a_healthy_link_has_no_findings_also_during_a_burst_or_a_redial() {
 }
 
 #[test]
+fn a_link_is_not_in_sync_while_a_flush_has_yet_to_cross() {
+    let mesh_status = linked(|link| link.namespaces[0].is_flush_pending = true);
+    assert_eq!((all(&mesh_status), links(&[us()], &mesh_status.asked)[0].state), (vec![], State::Resyncing));
+}
+
+#[test]
 fn each_fault_of_a_link_is_one_warning_with_its_fix() {
     let faults: [Fault; 11] = [
         (|link| (link.lag_ms, link.packet_loss_ppm) = (60_000, 52_000), "region_lag", State::Behind, &["loses 5.2 %"]),

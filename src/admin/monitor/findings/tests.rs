@@ -128,6 +128,43 @@ fn a_node_that_is_passed_over_is_named_with_the_reason_whatever_the_round_trips_
 }
 
 #[test]
+fn a_step_that_waits_a_clone_and_a_cut_between_two_nodes_are_named() {
+    let words =
+        |change: fn(&mut NodeStatus)| found(|it| change(second(it))).into_iter().map(|it| it.1).collect::<String>();
+    let waits = words(|it| it.transition = "mesh-4 joins; self-healing waits, because of that: start it".to_owned());
+    assert_eq!(waits, "self-healing waits, because of that. Start it");
+    assert!(words(|it| it.stats.nodes_copied = 1).contains("the log of mesh-2 names them"));
+    assert!(words(|it| it.stats.peers_cut_off = 1).contains("mesh-2 cannot reach 1 of the live nodes. Look"));
+}
+
+#[test]
+fn a_missing_issuer_is_reported_only_if_no_older_node_may_be_it() {
+    let findings = |older: usize, is_issuer| {
+        found(|mesh_status| {
+            for status in mesh_status.asked.iter_mut().skip(older).map(|asked| asked.reported.as_mut().unwrap()) {
+                status.stats.renewal_enabled = 1;
+                status.upgrade.get_or_insert_default().on.push("self-healing".to_owned());
+            }
+            second(mesh_status).stats.is_issuer = is_issuer;
+        })
+        .len()
+    };
+    assert_eq!([findings(0, 0), findings(0, 1), findings(1, 0)], [1, 0, 0]);
+}
+
+#[test]
+fn features_that_stay_off_in_a_new_mesh_are_reported_and_those_of_an_upgrade_are_not() {
+    let findings = |features_stay_off| {
+        found(|MeshStatus { first, .. }| {
+            first.stats.features_stay_off = features_stay_off;
+            first.upgrade.get_or_insert_default().off.push(Default::default());
+        })
+        .len()
+    };
+    assert_eq!([findings(0), findings(1)], [0, 1]);
+}
+
+#[test]
 fn a_removal_that_waits_for_syncing_owners_names_the_way_out() {
     let remove = |mesh_status: &mut MeshStatus| mesh_status.first.members[2].role = "removed".to_owned();
     let restart = |mesh_status: &mut MeshStatus| second(mesh_status).members[1].replica = "warming".to_owned();

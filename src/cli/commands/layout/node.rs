@@ -26,6 +26,8 @@ const DOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A drained node is idle after this many polls without a request. They take longer than the 10 s in which clients
 /// learn of a drain.
 const IDLE_POLLS: u32 = 24;
+/// The same for a node that has left. Clients that follow the layout have had the time of its transfers.
+const LEFT_IDLE_POLLS: u32 = 3;
 /// After this time, clients that follow the layout have moved to other nodes.
 const CLIENTS_MOVED_AFTER: Duration = Duration::from_secs(15);
 
@@ -99,7 +101,7 @@ pub(crate) async fn run(command: NodeCommand, output: Output) -> Result<(), Fail
             if wait {
                 wait_until_gone(&mesh, node, "it owns no partitions any more", output).await?;
                 wait_for_hints(&mesh, &status, node, output).await?;
-                output.say("you can stop it now".to_owned());
+                output.say(stop_advice(&mesh, &status, node).await?);
             }
             Ok(())
         }
@@ -179,7 +181,7 @@ fn report_removal(changed: bool, at_risk: u32, then: &str, output: Output) -> Re
 }
 
 /// Finds the node to remove; `None` if it was removed already. If several nodes share the name, it picks the one that
-/// is down. After a restart without a disk, the mesh may know both the old and the new identity.
+/// is down. After the loss of a disk, the mesh may know both the old and the new identity.
 async fn find_lost(mesh: &Mesh, wanted: &str, force: bool, output: Output) -> Result<Option<NodeId>, Failure> {
     let end = Instant::now() + DOWN_TIMEOUT;
     let mut reported = false;
@@ -295,10 +297,43 @@ async fn wait_for_hints(mesh: &Mesh, status: &NodeStatus, node: NodeId, output: 
     Ok(())
 }
 
+/// The client requests that a node has served so far. Those from other nodes do not count, because it still coordinates
+/// for its own keys. Older nodes report only the total.
+fn client_requests(NodeStatus { stats, namespaces, .. }: &NodeStatus) -> u64 {
+    let of_clients = namespaces.as_ref().map(|all| all.iter().map(|figures| figures.requests).sum());
+    of_clients.unwrap_or(stats.gets + stats.puts + stats.deletes + stats.touches)
+}
+
+/// Whether stopping a node that has left fails calls, in words. Clients get `CLIENTS_MOVED_AFTER` to leave it.
+async fn stop_advice(mesh: &Mesh, status: &NodeStatus, node: NodeId) -> Result<String, Failure> {
+    let member = status.members.iter().find(|member| member.node == node).ok_or_else(connect::unexpected_reply)?;
+    let (mut before, mut idle_polls, begun) = (None, 0, Instant::now());
+    // A node that does not answer has already been stopped.
+    while let Ok(reply) = mesh.control_at(member.address, ClientControl::Status).await {
+        let status = status::status_of(reply)?;
+        let (asked, connections) = (Some(client_requests(&status)), status.stats.resp_connections);
+        idle_polls =
+            if std::mem::replace(&mut before, asked) == asked && connections == 0 { idle_polls + 1 } else { 0 };
+        if idle_polls >= LEFT_IDLE_POLLS {
+            break;
+        }
+        if idle_polls == 0 && begun.elapsed() > CLIENTS_MOVED_AFTER {
+            return Ok(format!(
+                "its data is safe, but clients still use {} ({connections} Redis connections), and a stop can fail their \
+                 calls: point them to other nodes first",
+                member.name
+            ));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok("you can stop it now".to_owned())
+}
+
 /// Waits until `node` has had no client request for `IDLE_POLLS` polls.
 async fn wait_until_quiet(mesh: &Mesh, status: &NodeStatus, node: NodeId, output: Output) -> Result<(), Failure> {
     let member = status.members.iter().find(|member| member.node == node).ok_or_else(connect::unexpected_reply)?;
     let (mut before, mut idle_polls, begun, mut reported) = (None, 0, Instant::now(), false);
+    let mut connections = 0;
     while idle_polls < IDLE_POLLS {
         if idle_polls == 0 && !reported && begun.elapsed() > CLIENTS_MOVED_AFTER {
             reported = true;
@@ -309,11 +344,9 @@ async fn wait_until_quiet(mesh: &Mesh, status: &NodeStatus, node: NodeId, output
         }
         match mesh.control_at(member.address, ClientControl::Status).await {
             Ok(reply) => {
-                let NodeStatus { stats, namespaces, .. } = status::status_of(reply)?;
-                // Requests from other nodes do not count, because it still coordinates for its own keys. Older nodes
-                // report only the total.
-                let of_clients = namespaces.map(|all| all.iter().map(|figures| figures.requests).sum());
-                let asked = Some(of_clients.unwrap_or(stats.gets + stats.puts + stats.deletes + stats.touches));
+                let status = status::status_of(reply)?;
+                let asked = Some(client_requests(&status));
+                connections = status.stats.resp_connections;
                 idle_polls = if before == asked { idle_polls + 1 } else { 0 };
                 before = asked;
             }
@@ -332,5 +365,8 @@ async fn wait_until_quiet(mesh: &Mesh, status: &NodeStatus, node: NodeId, output
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     output.say(format!("no client asks {} any more", member.name));
+    if connections > 0 {
+        output.say(format!("{connections} idle Redis connections remain there, and a stop can fail their next calls"));
+    }
     Ok(())
 }

@@ -1,11 +1,12 @@
 //! `meshwork serve`: runs a node as a process, with its Redis port and its HTTP API.
 //!
 //! The node itself is `meshwork_node`; this file handles logging, signals, process limits and the exit code. The first
-//! SIGINT or SIGTERM stops gracefully, and a second one exits at once. After SIGTERM the Redis port first serves for
-//! `resp.stop_delay`. SIGHUP reloads the configuration and the certificates.
+//! SIGINT or SIGTERM stops gracefully, and a second one exits at once. `sigterm` has the steps that come before
+//! that stop. SIGHUP reloads the configuration and the certificates.
 
 pub(super) mod http;
 pub(super) mod resp;
+mod sigterm;
 mod systemd;
 
 use crate::args::NodeArgs;
@@ -26,8 +27,9 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     // Install the handlers first: for process 1 of a container, the kernel drops signals that have no handler.
     let mut signals = Signals::new()?;
     let mut hangup = listen(SignalKind::hangup())?;
-    let config = load(&args)?;
+    let mut config = load(&args)?;
     let set_level = log::start(&config.log.level, config.log.format)?;
+    issuer::member_list::apply(&mut config);
     if !config.huge_pages {
         refuse_huge_pages();
     }
@@ -44,7 +46,6 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     options.lists_mesh_clients = config.resp_lists_mesh_clients;
     options.orders_all_commands = config.resp_orders_all_commands;
     options.hostname.clone_from(&config.resp_hostname);
-    let stop_delay = config.resp_stop_delay;
     options.access = Some(Access { certificates: files.clone(), tokens: config.resp_tokens.clone() });
     for (number, name) in config.resp_databases.iter().enumerate() {
         match options.databases.get_mut(number) {
@@ -66,6 +67,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     tokio::spawn(issuer::server::run(node.clone()));
     tokio::spawn(issuer::new_mesh::finalize(node.clone()));
     tokio::spawn(issuer::renewal::run(node.clone()));
+    tokio::spawn(issuer::member_list::keep(node.clone()));
     let addresses = node.addresses();
     let http = addresses.http.map_or_else(String::new, |http| {
         let scheme = if http.ip().is_loopback() { "http" } else { "https" };
@@ -86,12 +88,9 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
             signal = signals.next() => {
                 output.say(format!("{signal}: stopping"));
                 systemd::notify("STOPPING=1");
-                // Load balancers and Kubernetes send new clients here for a moment after SIGTERM.
-                if signal == "SIGTERM" && gateway.is_some() && !stop_delay.is_zero() {
-                    node.announce_stop();
-                    output.say(format!("the Redis port serves for another {stop_delay:?} (resp.stop_delay)"));
+                if signal == "SIGTERM" {
                     tokio::select! {
-                        () = tokio::time::sleep(stop_delay) => {}
+                        () = sigterm::prepare_stop(&node, output) => {}
                         why = node.stopped() => break why,
                         signal = signals.next() => return Err(ended_at_once(signal)),
                     }
@@ -113,7 +112,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
 
 /// Reloads the configuration on SIGHUP. An invalid file changes nothing.
 fn reload(args: &NodeArgs, node: &NodeHandle, set_level: &SetLevel) {
-    let config = match load(args) {
+    let mut config = match load(args) {
         Ok(config) => config,
         Err(failure) => {
             tracing::error!(
@@ -123,6 +122,7 @@ fn reload(args: &NodeArgs, node: &NodeHandle, set_level: &SetLevel) {
             return;
         }
     };
+    issuer::member_list::apply(&mut config);
     let level = config.log.level.clone();
     let Reloaded { applied, restart, .. } = node.reload(config);
     // Log this before the new level can hide it.

@@ -92,6 +92,8 @@ fn first_settings(args: &InitArgs, address: &OwnAddress, directory: &NodeDirecto
         None => settings.set_default("cluster.name", quoted("mesh")),
     }
     settings.set_default("cluster.bootstrap_expect", args.nodes.to_string());
+    settings.set_default("cluster.replace_after", quoted("2m"));
+    settings.set_default("cluster.remove_after", quoted("15m"));
     let listen = |port| quoted(SocketAddr::new(address.listen_ip(), port));
     settings.set_default("transport.listen", listen(7400));
     settings.set_default("resp.listen", listen(6379));

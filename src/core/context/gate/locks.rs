@@ -51,6 +51,8 @@ struct Lock {
     /// The node that placed the lock, or writes its effect. Its plain messages pass, because it obeys the lock itself.
     decider: NodeId,
     ends: Mono,
+    /// `ends` before the last renewal.
+    earlier_end: Option<Mono>,
     /// This shard has granted the lock, so the entry must not change.
     is_granted: bool,
     /// The key, if the grant has reserved a version in a run of this process.
@@ -105,15 +107,27 @@ impl Locks {
 
     /// Locks a key until `ends`, or renews the lock. The caller has checked that it may replace the holder.
     pub(crate) fn lock(&mut self, hash: KeyHash, id: TransactionId, decider: NodeId, ends: Mono) {
+        let mut is_new = false;
         let lock = self.locks.get_or_insert_with(hash, || {
             self.in_use.enter(hash);
-            Lock { id, decider, ends, is_granted: false, reserved_in_run: None, ends_with: None, is_awaited: false }
+            is_new = true;
+            let (earlier_end, reserved_in_run, ends_with) = (None, None, None);
+            Lock { id, decider, ends, earlier_end, is_granted: false, reserved_in_run, ends_with, is_awaited: false }
         });
         lock.is_granted &= lock.id == id;
+        lock.earlier_end = (!is_new && lock.id == id).then_some(lock.ends);
         // The sender relies on the lease of its grant.
         let ends = if lock.id == id { ends.max(lock.ends) } else { ends };
         (lock.id, lock.decider, lock.ends, lock.ends_with) = (id, decider, ends, None);
         self.due = Some(self.due.map_or(ends, |due| due.min(ends)));
+    }
+
+    /// Gives the lock of this transaction the lease that it had before its last renewal. Returns whether there was one.
+    pub(crate) fn undo_renewal(&mut self, hash: KeyHash, id: TransactionId) -> bool {
+        let Some(lock) = self.locks.get_mut(hash).filter(|lock| lock.id == id) else { return false };
+        let Some(ends) = lock.earlier_end else { return false };
+        (lock.ends, self.due) = (ends, Some(self.due.map_or(ends, |due| due.min(ends))));
+        true
     }
 
     /// Records the grant of a lock. `key` is given if the reserved version continues a run of this process.

@@ -13,7 +13,7 @@ pub(crate) mod progress;
 use super::readiness::Readiness;
 use crate::config::ShardConfig;
 use crate::id::{NamespaceId, NodeId, PartitionId};
-use crate::outbox::ShardReport;
+use crate::outbox::{HandedBack, ShardReport};
 use crate::owners;
 use crate::ring::{LayoutName, Ring};
 use crate::storage::{ALL_COPIES, LowTrees};
@@ -66,6 +66,14 @@ pub(crate) struct Ownership {
     /// The last complete layout after which this shard dropped data that the layout does not assign here.
     cleaned: Option<LayoutName>,
     resets: u64,
+    /// The shard serves no peer, because its data is about to be reset.
+    is_withdrawn: bool,
+    /// The last handback that has ended.
+    handed_back: HandedBack,
+    /// `resets` and `handed_back`, as far as the disk has synced the data that they have dropped.
+    synced: (u64, HandedBack),
+    /// The ticket of the barrier that syncs the rest.
+    barrier: Option<u64>,
 }
 
 /// The trees of a partition that `ring` does not assign to `me`; `None`: it assigns all.
@@ -83,6 +91,12 @@ pub(crate) fn copies_from(view: &View, node: NodeId, partition: PartitionId) -> 
         .min()
         .unwrap_or(ALL_COPIES)
         .saturating_add(1)
+}
+
+/// The trees of a partition that no active layout assigns to this node; `None`: they assign all.
+pub(crate) fn unowned(view: &View, partition: PartitionId) -> Option<LowTrees> {
+    let rings = view.ring.iter().chain(&view.other_layout);
+    rings.map(|ring| unassigned(ring, partition, view.me)).min().flatten()
 }
 
 /// Whether an active layout assigns one of these trees to this node.
@@ -154,7 +168,27 @@ impl Ownership {
     /// Coordinators of an epoch below this one are refused, whatever is active.
     #[inline]
     pub(crate) fn floor(&self) -> u64 {
-        self.floor
+        if self.is_withdrawn { u64::MAX } else { self.floor }
+    }
+
+    /// A handback has ended, and its entries are dropped.
+    pub(crate) fn on_handed_back(&mut self, result: HandedBack) {
+        (self.handed_back, self.barrier) = (result, None);
+    }
+
+    /// Counts the last reset and handback as complete if `is_synced` says that the disk has all changes up to a
+    /// barrier. It sets the barrier's ticket at its first call.
+    pub(crate) fn sync_drops(&mut self, now: Mono, is_synced: impl FnOnce(&mut Option<u64>) -> bool) {
+        if self.has_unsynced_drops() {
+            self.drain_at = now + DRAIN_EVERY;
+            if is_synced(&mut self.barrier) {
+                self.synced = (self.resets, self.handed_back);
+            }
+        }
+    }
+
+    fn has_unsynced_drops(&self) -> bool {
+        self.synced != (self.resets, self.handed_back)
     }
 
     /// This node served a request for the layout of `epoch`.
@@ -191,8 +225,9 @@ impl Ownership {
         self.next_at = view.moving.then_some(now);
         self.quorums = view.namespaces.iter().map(|(_, namespace)| (namespace.n, namespace.w)).collect();
         let was_reset = view.resets > self.resets;
-        self.resets = view.resets;
+        (self.resets, self.is_withdrawn) = (view.resets, view.absence.is_withdrawn);
         if was_reset {
+            self.barrier = None;
             self.began = stamp;
             // The reset dropped the received data, and the parts in flight omit the data that was here before.
             self.unsure.clear();
@@ -241,6 +276,9 @@ impl Ownership {
     fn alone<'a>(&mut self, view: &'a View) -> Option<&'a Ring> {
         let (oldest, newest) = (view.oldest()?, view.newest()?);
         let known = self.known.replace((oldest.name(), newest.name()));
+        if view.absence.keeps_unowned {
+            return None;
+        }
         let read = view.ring.as_ref().filter(|_| view.complete);
         // A transition ended between the last view and this one. It led to the layout that was the newest, or to an
         // earlier one that this node had reached before it resolved a conflict. The age of data on a disk is unknown,
@@ -300,7 +338,7 @@ impl Ownership {
             let done = |owner: &u16| transfer.done.get(&oldest.node(*owner)).copied();
             let ready = others.iter().filter(|owner| done(owner) == Some(true)).count();
             let left: Vec<u16> = others.into_iter().filter(|owner| done(owner).is_none()).collect();
-            let given_up = left.iter().all(|owner| view.skipped.contains(&oldest.node(*owner)));
+            let given_up = left.iter().all(|owner| view.absence.abandoned.contains(&oldest.node(*owner)));
             // An operator accepted the loss of abandoned data.
             sure &= ready >= need || (given_up && !left.is_empty());
             if ready < need && !given_up {
@@ -499,7 +537,7 @@ impl Ownership {
 
     /// When the next step is due.
     pub(crate) fn poll_timeout(&self) -> Option<Mono> {
-        let drains = (self.pair.is_some() && !self.drained).then_some(self.drain_at);
+        let drains = (self.pair.is_some() && (!self.drained || self.has_unsynced_drops())).then_some(self.drain_at);
         self.next_at.into_iter().chain(drains).min()
     }
 
@@ -522,8 +560,9 @@ impl Ownership {
     pub(crate) fn report(&mut self, shard: u16, moved_bytes: u64, synced: bool) -> Option<ShardReport> {
         let (newest, read) = self.pair?;
         let missing = u32::try_from(self.wanted.len()).expect("at most PARTITIONS_MAX") + u32::from(!synced);
-        let (drained, partitions, resets) = (self.drained, self.owned, self.resets);
-        let report = ShardReport { shard, newest, read, resets, drained, missing, partitions, moved_bytes };
+        let (drained, partitions, (resets, handed_back)) = (self.drained, self.owned, self.synced);
+        let report =
+            ShardReport { shard, newest, read, resets, handed_back, drained, missing, partitions, moved_bytes };
         let is_news = self.reported.is_none_or(|last| ShardReport { moved_bytes, ..last } != report);
         is_news.then(|| {
             self.reported = Some(report);

@@ -2,8 +2,11 @@
 
 mod clocks;
 mod disks;
+mod healing;
 mod membership;
 mod removed_nodes;
+mod restarts;
+mod returns;
 mod skip_dead;
 mod transitions;
 

@@ -217,7 +217,9 @@ fn a_member_that_was_skipped_is_emptied_though_its_conflict_was_settled_beside_t
         let (newest, read) = (view.newest().unwrap().name(), view.ring.as_ref().unwrap().name());
         for shard in 0..rig.config(3).shards {
             let (resets, drained, missing, partitions, moved_bytes) = (0, true, 0, 0, 0);
-            let report = ShardReport { shard, newest, read, resets, drained, missing, partitions, moved_bytes };
+            let handed_back = Default::default();
+            let report =
+                ShardReport { shard, newest, read, resets, handed_back, drained, missing, partitions, moved_bytes };
             rig.input(nodes[2], NodeInput::Report(report));
         }
         rig.heal();

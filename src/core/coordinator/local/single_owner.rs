@@ -60,7 +60,7 @@ impl Coordinator {
             _ => return None,
         };
         let (rules, spec, epoch) = self.own_quorum_spec(cx, request.namespace, hash, request.consistency)?;
-        let degraded = spec.degraded;
+        let (degraded, proof) = (spec.degraded, ReadProof::of_sole_owner(&cx.view, rules));
         let (slot, fits) = (rules.slot, value.is_none_or(|value| value.len() <= rules.value_max as usize));
         let is_disputed = cx.view.other_layout.is_some() || self.is_settling(cx) || rules.is_linked && intent.writes();
         if spec.copies != 1 || rules.ack.is_durable() || !fits || is_disputed || request.deadline_ms == 0 {
@@ -78,7 +78,7 @@ impl Coordinator {
         }
         let (version, answer) = match value.filter(|_| mutates) {
             Some(mutation) => {
-                mutate_alone(cx, slot, &key, mutation, ttl).map(|(version, answer)| (version, Some(answer)))?
+                mutate_alone(cx, slot, &key, mutation, ttl, proof).map(|(version, answer)| (version, Some(answer)))?
             }
             None => (put_alone(cx, slot, &key, value, ttl)?, None),
         };
@@ -130,6 +130,7 @@ fn mutate_alone(
     key: &KeyRef<'_>,
     bytes: &[u8],
     ttl: Ttl,
+    proof: ReadProof,
 ) -> Option<(Version, Scratch)> {
     let feature = feature_of(bytes);
     if !cx.view.is_on(feature) && !cx.view.all_know(feature) || is_delta(bytes) {
@@ -145,11 +146,11 @@ fn mutate_alone(
         count_lookup(cx, key.hash, ReadKind::Query, version != Version::ZERO);
         return Some((version, answer.encode_reused()));
     }
-    let done = match cx.replica.mutate_in_place(cx.now, slot, key, &mutation) {
+    let advance = proof.advance_of_mutation(&mutation.change).ok()?;
+    let done = match cx.replica.mutate_in_place(cx.now, slot, key, &mutation, advance) {
         Some((version, answer)) => (version, answer.encode_reused()),
         None => {
-            let input =
-                MutationInput { bytes, new_ttl: ttl, found: None, known: Version::ZERO, proof: ReadProof::SOLE_OWNER };
+            let input = MutationInput { bytes, new_ttl: ttl, found: None, known: Version::ZERO, proof };
             let (answer, found, new) = apply_mutation(cx, slot, key, 1, input).ok()?;
             let version = match new {
                 Some(Mutated { value, expiry, at, .. }) => {

@@ -403,6 +403,25 @@ pub(in crate::coordinator) fn give_up_lock(
     send_unlock(cx, subject, id, None, out);
 }
 
+/// Ends an attempt to write an effect. All owners keep the lease that they had before, so no other transaction reads
+/// the key before the retry. If the attempt's renewal stayed, the replays of two logs could block each other forever.
+pub(in crate::coordinator) fn undo_renewal(
+    cx: &mut Context,
+    subject: &RequestKey,
+    id: TransactionId,
+    out: &mut dyn ShardOutbox,
+) {
+    if !cx.locks.undo_renewal(subject.hash, id) {
+        cx.abandon_lock(subject.hash, id);
+    }
+    send_to_owners(
+        cx,
+        subject,
+        &PeerMessage::Unlock { hash: subject.hash, holder: id, after: None, is_renewal: true },
+        out,
+    );
+}
+
 /// Tells the other owners to release a lock: at once, or when they have stored the version `after`.
 pub(super) fn send_unlock(
     cx: &Context,
@@ -411,14 +430,15 @@ pub(super) fn send_unlock(
     after: Option<Version>,
     out: &mut dyn ShardOutbox,
 ) {
+    send_to_owners(cx, subject, &PeerMessage::Unlock { hash: subject.hash, holder: id, after, is_renewal: false }, out);
+}
+
+fn send_to_owners(cx: &Context, subject: &RequestKey, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) {
     let view = &cx.view;
     let (owners, other_layout) = view.owners(subject.partition, cx.replica.copies(subject.namespace));
     let others = other_layout.iter().filter(|member| !owners.contains(member));
     for member in owners.iter().chain(others).filter(|member| is_up(view, **member)) {
-        out.send(
-            cx.shard_of(*member, subject.partition),
-            &PeerMessage::Unlock { hash: subject.hash, holder: id, after },
-        );
+        out.send(cx.shard_of(*member, subject.partition), message);
     }
 }
 

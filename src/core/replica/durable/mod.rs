@@ -30,6 +30,7 @@ pub(crate) mod pending_acks;
 pub(crate) mod record;
 mod removals;
 mod restore;
+mod stamps;
 
 pub(crate) use deferred::ColdValue;
 pub(crate) use large_restore::Loaded;
@@ -48,6 +49,7 @@ use crate::{
     stats::ShardStats,
     storage::{Changed, Lookup, LowTrees, Watermarks},
     time::{Mono, Now, Wall},
+    value::Hlc,
     view::View,
     wire::peer::{KeyRef, Refusal},
 };
@@ -85,6 +87,7 @@ pub(crate) struct Durable {
     removals: Removals,
     leftovers: flushed::Leftovers,
     resync_barrier: ResyncBarrier,
+    stamps: stamps::StampCover,
     logs: large_log::Logs,
     restored_logs: large_restore::RestoredLogs,
     /// A stored record could not be used: it may have been an acknowledged write.
@@ -340,7 +343,7 @@ impl Replica {
             }
         }
         let ack_of = |namespace| self.rules.get(&namespace).map_or(Ack::Mem, |rules| rules.ack);
-        let Durable { key, value, log, deferred, logs, .. } = &mut self.durable;
+        let Durable { key, value, log, deferred, logs, stamps, .. } = &mut self.durable;
         let (mut sync, mut held, mut tombstone) = (false, true, None);
         match &record_key {
             RecordKey::Entry(slot, hash, name) => {
@@ -356,6 +359,7 @@ impl Replica {
                     }
                     Lookup::Found(entry) => {
                         record::entry_value(value, deferred.term(hash.partition(self.config.partitions)), &entry);
+                        stamps.on_written(entry.version.hlc);
                         // These entries may be collected while the older record that they replace has not expired.
                         let covers_older = !entry.is_live(Wall(0)) || entry.hold_until.is_some();
                         tombstone = covers_older.then_some(*hash);
@@ -463,18 +467,30 @@ impl Replica {
     }
 
     /// Whether this replica may agree to collect a tombstone, because it is synced. If not, requests a barrier for the
-    /// next attempt.
-    pub(crate) fn may_promise(&mut self, namespace: NamespaceId, hash: KeyHash) -> bool {
+    /// next attempt. An early collection also needs every snapshot without the tombstone to look old (`stamps`).
+    pub(crate) fn may_promise(&mut self, namespace: NamespaceId, hash: KeyHash, is_early: bool) -> bool {
         if !self.config.disk || !self.ack_of(namespace).is_durable() {
             return true;
         }
         let Some(slot) = self.slot(namespace) else { return false };
-        let Some((key, _, _)) = self.table.by_hash(slot, hash) else { return false };
+        let Some((key, entry, _)) = self.table.by_hash(slot, hash) else { return false };
+        let is_stamped = !is_early || self.durable.stamps.covers(entry.version.hlc);
         let synced = self.durable.log.is_tombstone_synced(hash, &RecordKey::Entry(slot, hash, key.into()));
         if !synced {
             self.durable.log.want_barrier();
         }
-        synced
+        synced && is_stamped
+    }
+
+    /// Takes the newest life stamp that all members have stored.
+    pub(crate) fn follow_life_stamp(&mut self, now: Now, life: Hlc) {
+        let (wall, is_incomplete) = (self.wall(now), self.durable.is_incomplete());
+        self.durable.stamps.advance(&mut self.durable.log, is_incomplete, wall, life);
+    }
+
+    /// Whether an early collection waits for a new life stamp.
+    pub(crate) fn awaits_life_stamp(&self) -> bool {
+        self.durable.stamps.is_waiting()
     }
 
     /// Whether all data transferred here for the newest layout is synced. The former owners rely on that when they drop
@@ -490,18 +506,27 @@ impl Replica {
         if !self.durable.stores() || view.other_layout.is_none() {
             return true;
         }
+        let mut barrier = self.durable.transfer_barrier.filter(|(name, _)| *name == newest).map(|(_, ticket)| ticket);
+        let is_synced = self.is_synced_through(&mut barrier, disk);
+        self.durable.transfer_barrier = barrier.map(|ticket| (newest, ticket)).or(self.durable.transfer_barrier);
+        is_synced
+    }
+
+    /// Whether all changes up to a barrier are synced. Without a ticket in `barrier`, it writes one first.
+    pub(crate) fn is_synced_through(&mut self, barrier: &mut Option<u64>, disk: &mut Disk<'_>) -> bool {
+        if !self.durable.stores() {
+            return true;
+        }
         if self.durable.is_incomplete() {
             return false;
         }
-        match self.durable.transfer_barrier {
-            Some((name, barrier)) if name == newest => self.durable.log.is_synced(barrier),
-            Some(_) | None => {
-                self.store_changes(disk);
-                self.store_record(RecordKey::Barrier, disk);
-                self.durable.transfer_barrier = Some((newest, self.durable.log.last()));
-                false
-            }
+        if let Some(ticket) = *barrier {
+            return self.durable.log.is_synced(ticket);
         }
+        self.store_changes(disk);
+        self.store_record(RecordKey::Barrier, disk);
+        *barrier = Some(self.durable.log.last());
+        false
     }
 
     /// Whether the control plane should call `is_moved_synced` again after a `false`. A failed barrier is retried after

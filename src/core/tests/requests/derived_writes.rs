@@ -88,6 +88,39 @@ fn a_write_on_an_outdated_copy_loses_to_a_later_delete_or_overwrite() {
     }
 }
 
+/// The former owner is cut off, and acknowledges the delete alone. The new owner gets it as a hint.
+#[test]
+fn with_one_copy_a_derived_write_at_a_new_owner_loses_to_a_delete_at_the_former_one() {
+    for (first, derived) in [(put("old"), touch()), (add(KEY, 100), add(KEY, 1))] {
+        let mut rig = Rig::new(RigConfig { n: 1, ..RigConfig::default() });
+        rig.run_for(6 * SECOND);
+        let former = rig.owners(&first)[0];
+        assert_written(&rig.call(former, &first));
+        let others: Vec<usize> = (0..3).filter(|node| *node != former).collect();
+        rig.begin_transition(&others);
+        rig.run_for(SECOND);
+        rig.begin_moving();
+        rig.wait_until_moved();
+        rig.flip();
+        rig.run_for(SECOND);
+        for other in others.iter().copied() {
+            rig.cut(former, other);
+            rig.believe_down(former, other, true);
+        }
+        assert_written(&rig.call(former, &Call::delete(KEY)));
+        rig.retire();
+        let owner = rig.owners(&first)[0];
+        for _ in 0..4 {
+            rig.run_for(2 * SECOND);
+            assert_written(&rig.answer_now(owner, &derived, false).unwrap_or_else(|| rig.call(owner, &derived)));
+        }
+        rig.heal();
+        others.iter().for_each(|other| rig.believe_down(former, *other, false));
+        rig.run_for(60 * SECOND);
+        assert_eq!(rig.call(owner, &get()).status, Status::NotFound, "{derived:?}");
+    }
+}
+
 #[test]
 fn touches_on_an_outdated_copy_lose_to_a_conditional_delete() {
     for (nodes, stale_owners) in [(3, 1), (5, 1), (5, 2)] {

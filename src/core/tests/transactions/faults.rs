@@ -2,13 +2,15 @@
 
 use super::sender::{Sender, assert_committed};
 use super::{SETTLED, locks_and_logs, read, read_at, rig, rig_with};
+use crate::id::TransactionId;
 use crate::namespace::{Mode, Namespace};
 use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::requests::mutations::{add, include, members};
-use crate::tests::schedules::{A, B, C, MILLI, assert_written};
+use crate::tests::schedules::{A, B, C, MILLI, assert_written, no_exchange};
 use crate::transaction::{Abort, LEASE};
 use crate::value::{Kind, MutationOp, Pairs, PutCondition};
-use crate::wire::peer::{PeerMessage, ReplicaState};
+use crate::wire::client::Status;
+use crate::wire::peer::{KeyRef, PeerMessage, ReplicaState};
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
 /// A transaction that moves 3 from "a", which has 10, to "b", which has 20.
@@ -153,7 +155,8 @@ fn an_effect_whose_lock_another_owner_has_released_joins_the_later_edits() {
     let (mut sender, seen) = (transfer(&mut rig, A), locks.clone());
     rig.set_fate(move |from, to, message| {
         if let PeerMessage::Lock { key, holder, .. } = message {
-            seen.borrow_mut().push((from, to, PeerMessage::Unlock { hash: key.hash, holder: *holder, after: None }));
+            let unlock = PeerMessage::Unlock { hash: key.hash, holder: *holder, after: None, is_renewal: false };
+            seen.borrow_mut().push((from, to, unlock));
         }
         Fate::Deliver
     });
@@ -170,6 +173,46 @@ fn an_effect_whose_lock_another_owner_has_released_joins_the_later_edits() {
     }
     assert_committed(commit.finish(&mut rig));
     assert_eq!(read(&mut rig, &["a", "b"]), "207 23");
+}
+
+/// The deciding owner restarts within a commit, and another transaction has locked the copy that the commit had left
+/// free.
+#[test]
+fn an_effect_that_meets_another_lock_keeps_its_own() {
+    let mut rig = rig_with(vec![Namespace { r: 3, w: 3, ..Namespace::new("all") }]);
+    let (owners, seen) = (rig.owners(&Call::get("a").within("all")), Rc::new(RefCell::new(None)));
+    let record = seen.clone();
+    assert_written(&rig.call(A, &add("a", 10).within("all")));
+    rig.set_fate(move |from, to, message| {
+        if let PeerMessage::Lock { header, key: KeyRef { namespace, hash, key: b"a" }, .. } = message {
+            *record.borrow_mut() = Some((*header, *namespace, *hash));
+        }
+        no_exchange(from, to, message)
+    });
+    let mut sender = Sender::within(&mut rig, owners[0], "all");
+    ["a", "b"].into_iter().for_each(|key| drop(sender.add(&mut rig, key, 3)));
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "write");
+    let writes: Vec<Call> =
+        commit.next_steps().iter().map(|it| Call::step(&it.key.1, &it.step).within("all")).collect();
+    assert_eq!(rig.call(owners[0], &writes[1]).status, Status::Ok);
+    rig.run_for(MILLI * 5);
+    let is_locked = |rig: &Rig, node: usize| rig.nodes[node].shard.as_ref().unwrap().open_transactions().0 == 1;
+    let (locked, free) = if is_locked(&rig, owners[1]) { (owners[1], owners[2]) } else { (owners[2], owners[1]) };
+    assert!(is_locked(&rig, locked) && !is_locked(&rig, free));
+
+    rig.restart(owners[0], ReplicaState::Syncing);
+    let (header, namespace, hash) = seen.take().unwrap();
+    let (key, holder) =
+        (KeyRef { namespace, hash, key: b"a" }, TransactionId { born: rig.wall(free), nonce: 9, round: 0 });
+    let lock = PeerMessage::Lock { id: 1, header, key, full: false, decides: false, holder, lease_ms: 30_000 };
+    rig.inject(locked, free, &lock);
+    rig.run_for(MILLI * 5);
+    for _ in 0..3 {
+        assert_ne!(rig.call(owners[0], &writes[0]).status, Status::Ok);
+        rig.run_for(MILLI * 5);
+        assert!(is_locked(&rig, locked));
+    }
 }
 
 /// With more nodes than copies, an edit takes a version just above its base, by one of 61 offsets.

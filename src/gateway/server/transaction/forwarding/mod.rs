@@ -40,8 +40,8 @@ const GUESSED_KEYS_MAX: usize = 4;
 /// The state of forwarding that all threads of a gateway share.
 pub(crate) struct Forwarding {
     node: Arc<dyn LocalLink>,
-    /// This gateway.
-    own: Holder,
+    /// See `Holder::process`.
+    process: u64,
     /// A digest of the options that a job depends on. Only gateways with the same one exchange jobs.
     options: u64,
     key_hasher: foldhash::fast::RandomState,
@@ -63,12 +63,17 @@ impl Forwarding {
         let numbers = databases.chain([options.value_max as u64, u64::from(options.may_create)]);
         Self {
             node: node.clone(),
-            own: Holder { node: node.node(), process: RandomState::new().hash_one(()) },
+            process: RandomState::new().hash_one(()),
             options: numbers
                 .fold(0, |digest: u64, it| (digest.rotate_left(23) ^ it).wrapping_mul(0x9E37_79B9_7F4A_7C15)),
             key_hasher,
             state: Mutex::default(),
         }
+    }
+
+    /// This gateway. Its node's id may change before there is a layout.
+    fn own(&self) -> Holder {
+        Holder { node: self.node.node(), process: self.process }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -77,7 +82,7 @@ impl Forwarding {
 
     /// The frame of a message from this gateway.
     fn frame(&self, message: &Message) -> Bytes {
-        let (message, channel) = (message.encode(), self.own.encode());
+        let (message, channel) = (message.encode(), self.own().encode());
         let mut frame = BytesMut::with_capacity(message.len() + 64);
         Published { purpose: Purpose::Jobs, channel: &channel, message: &message }.encode(&mut frame);
         frame.freeze()
@@ -98,10 +103,10 @@ impl Forwarding {
                     state.claims.record(self.key_hasher.hash_one((namespace, key)), from, now);
                 }
             }
-            Message::Jobs { process, id, settled, jobs } if process == self.own.process => {
+            Message::Jobs { process, id, settled, jobs } if process == self.process => {
                 self.on_jobs(&mut state.served, from, (id, settled), jobs);
             }
-            Message::Ask { process, id } if process == self.own.process => self.on_ask(&mut state.served, from, id),
+            Message::Ask { process, id } if process == self.process => self.on_ask(&mut state.served, from, id),
             // The message is for an earlier process of this node, which may have run the jobs.
             Message::Ask { id, .. } => self.send(from.node, &Message::Forgotten { id }),
             Message::Jobs { id, .. } => self.send(from.node, &Message::Outcomes { id, outcomes: Bytes::new() }),
@@ -118,7 +123,7 @@ impl Forwarding {
             }
             Message::Stopped { received } => {
                 state.claims.drop_all_of(from);
-                let own = received.iter().find(|(sender, _)| *sender == self.own);
+                let own = received.iter().find(|(sender, _)| *sender == self.own());
                 state.sent.return_after(from, own.map_or(0, |(_, id)| *id));
             }
         }
@@ -130,7 +135,7 @@ impl Forwarding {
         if state.served.is_closed() {
             return;
         }
-        let is_due = |key: &Key| state.claims.make(self.key_hasher.hash_one(key), self.own, now, only_renews);
+        let is_due = |key: &Key| state.claims.make(self.key_hasher.hash_one(key), self.own(), now, only_renews);
         let keys: Vec<Key> = keys.filter(is_due).collect();
         if !keys.is_empty() {
             self.node.publish(self.frame(&Message::Claim { options: self.options, keys }));

@@ -163,7 +163,7 @@ impl Transactions {
     fn send(&self, jobs: &[Job], keys: &[u64], now: Instant) -> Option<(Holder, u64, oneshot::Receiver<Answer>)> {
         let forwarding = self.shared.transactions.forwarding.as_ref()?;
         let state = &mut *forwarding.state();
-        let holder = state.claims.holder(keys, now).filter(|holder| *holder != forwarding.own && may_travel(jobs))?;
+        let holder = state.claims.holder(keys, now).filter(|holder| *holder != forwarding.own() && may_travel(jobs))?;
         let (mut out, reports) = (Writer(Vec::with_capacity(512)), self.reports());
         out.number(self.host.wall().0).list(jobs, |out, job| out.job(job, reports));
         let ((answer, receiver), sent) = (oneshot::channel(), &mut state.sent);

@@ -208,7 +208,7 @@ impl Transactions {
         let count = usize::try_from(Reader(rest.0.clone()).number()?).ok().filter(|count| *count > 0)?;
         let jobs = rest.list(|rest| rest.job(&self.shared, OUTCOMES_BYTES_MAX / count))?;
         let (forwarding, keys) = (self.shared.transactions.forwarding.as_ref()?, self.key_hashes(&jobs));
-        if forwarding.state().claims.any_due(&keys, forwarding.own, Instant::now()) {
+        if forwarding.state().claims.any_due(&keys, forwarding.own(), Instant::now()) {
             let named = jobs.iter().flat_map(|job| self.named_keys(job));
             forwarding.claim(named.map(|(namespace, key)| (namespace, key.clone())), true);
         }

@@ -1,9 +1,12 @@
-//! Reports the settings of the Redis port that `meshwork check` and `meshwork import` need.
+//! Reports the settings that `meshwork check` and `meshwork import` need.
 
-use crate::config::Config;
+use crate::config::{Config, Origin};
 use meshwork_core::{id::NamespaceId, stats::ShardStats};
 
 pub(super) fn report(config: &Config, stats: &mut ShardStats) {
+    stats.is_issuer = config.issuer_dir.is_some().into();
+    let is_unset = config.healing.remove_after.is_none() && config.origin("cluster.remove_after") == Origin::Default;
+    stats.remove_after_unset = is_unset.into();
     if config.resp.is_some() {
         stats.resp_allows_plaintext = config.resp_allows_plaintext.into();
         let first = config.resp_databases.first().filter(|name| *name != "default");

@@ -21,7 +21,7 @@ struct Loss {
 }
 
 /// The data losses of a history.
-pub(super) struct LossExemptions {
+pub(in crate::checkers) struct LossExemptions {
     losses: Vec<Loss>,
     clones: usize,
     /// The time and size of each layout that was smaller than all before it.
@@ -38,7 +38,7 @@ enum LossSubject<'a> {
 
 impl LossExemptions {
     /// Counts every process start as a loss, and damage to the store of a running process.
-    pub(super) fn of(history: &History) -> Self {
+    pub(in crate::checkers) fn of(history: &History) -> Self {
         Self::collect(history, |words| match words {
             ["start", "of", process, ..] | ["values", "of", process, ..] => Some(LossSubject::Process(process)),
             _ => None,
@@ -47,7 +47,7 @@ impl LossExemptions {
 
     /// Counts every disk that was wiped, damaged or rolled back as a loss, and every power loss if `power` is true. The
     /// loss ends when a process on that machine has resynced.
-    pub(super) fn of_disks(history: &History, power: bool) -> Self {
+    pub(in crate::checkers) fn of_disks(history: &History, power: bool) -> Self {
         Self::collect(history, |words| match words {
             ["power", ..] if !power => None,
             ["values", "of", process, ..] => Some(LossSubject::Process(process)),
@@ -98,7 +98,7 @@ impl LossExemptions {
 
     /// Whether all nodes that acknowledged `write` may have lost it by `to`, or all of them that a quorum of `votes`
     /// out of `copies` owners would ask.
-    pub(super) fn may_have_lost(&self, write: &Op<'_>, votes: u8, copies: u8, to: u64) -> bool {
+    pub(in crate::checkers) fn may_have_lost(&self, write: &Op<'_>, votes: u8, copies: u8, to: u64) -> bool {
         let shared = (write.invoke.w + votes).saturating_sub(copies);
         if self.clones > 0 && shared <= 1 {
             return true;

@@ -12,7 +12,7 @@ use meshwork_core::value::Hlc;
 use std::collections::BTreeMap;
 
 /// The flushes and recreated namespaces of a history.
-pub(super) struct FlushExemptions<'a> {
+pub(in crate::checkers) struct FlushExemptions<'a> {
     /// By namespace: the request time and the timestamp of each flush.
     flushes: BTreeMap<&'a str, Vec<(u64, Hlc)>>,
     /// By namespace: the times at which it was recreated.
@@ -21,7 +21,7 @@ pub(super) struct FlushExemptions<'a> {
 
 impl<'a> FlushExemptions<'a> {
     /// Collects them from a history.
-    pub(super) fn of(history: &'a History) -> Self {
+    pub(in crate::checkers) fn of(history: &'a History) -> Self {
         let mut marks = Self { flushes: BTreeMap::new(), created: BTreeMap::new() };
         for event in &history.events {
             match event {
@@ -35,7 +35,7 @@ impl<'a> FlushExemptions<'a> {
     }
 
     /// Whether an acknowledged write may have been flushed by the time `to`, in microseconds.
-    pub(super) fn may_have_lost(&self, write: &Op<'_>, to: u64) -> bool {
+    pub(in crate::checkers) fn may_have_lost(&self, write: &Op<'_>, to: u64) -> bool {
         let ns = write.invoke.ns.as_str();
         let Some(version) = write.ok().and_then(|end| end.version) else { return false };
         let covered = |(asked, mark): &(u64, Hlc)| *asked <= to && version.hlc <= *mark;

@@ -1,0 +1,117 @@
+//! S39 `healing-keeps` and S40 `healing-safe`, for mix F27.
+//!
+//! - `check` (S39): the last reads find the newest acknowledged write of each key, strict or sloppy, or a later one.
+//!   Restarts, replacements and partitions excuse nothing. Only a step that takes the memory of two nodes at once does
+//!   (guarantees: "lost copies"), and an operator who empties a node that waits (guarantees: "returning node").
+//! - `judge_step` (S40): recomputes the safety rules from the view of the node that takes a step.
+
+use super::{Finding, Invariant, Verdict};
+use crate::record::history::{Event, History, Op};
+use meshwork_core::{
+    id::{NodeId, PartitionId},
+    view::View,
+};
+use std::collections::BTreeMap;
+
+/// The phase of the last reads.
+pub const HEALED: &str = "healed";
+/// Writes from before this phase may be lost.
+pub const AFTER_LOSS: &str = "after a loss of copies";
+/// Values from before this phase may be lost, and deletes may not.
+pub const AFTER_OPERATOR: &str = "after an operator has emptied a node";
+
+/// Judges the reads of the phase `HEALED`.
+pub fn check(history: &History) -> Verdict {
+    let last = |phase: &str| {
+        let begins =
+            |event: &Event| if let Event::Phase { t, name } = event { (name == phase).then_some(*t) } else { None };
+        history.events.iter().filter_map(begins).max()
+    };
+    let Some(healed) = last(HEALED) else { return Verdict::Unknown("the mesh has not healed") };
+    let (deletes_from, puts_from) = (last(AFTER_LOSS), last(AFTER_LOSS).max(last(AFTER_OPERATOR)));
+    let ops = history.ops();
+    let mut writes: BTreeMap<(&str, &str), Vec<&Op<'_>>> = BTreeMap::new();
+    for op in ops.iter().filter(|op| op.writes() && !op.refused()) {
+        writes.entry((&op.invoke.ns, &op.invoke.key)).or_default().push(op);
+    }
+    let mut judged = 0;
+    for read in ops.iter().filter(|op| !op.writes() && op.invoke.t >= healed) {
+        let (ns, key) = (&read.invoke.ns, &read.invoke.key);
+        let writes = writes.get(&(ns, key)).map_or(&[][..], Vec::as_slice);
+        let is_delete = |op: &Op<'_>| op.invoke.f == "delete";
+        let counts = |op: &&&Op<'_>| Some(op.invoke.t) >= if is_delete(op) { deletes_from } else { puts_from };
+        let acked = writes
+            .iter()
+            .filter(counts)
+            .filter_map(|op| Some((op.ok().filter(|end| !end.has("superseded"))?.version?, op)));
+        let Some((version, write)) = acked.max_by_key(|(version, _)| *version) else { continue };
+        judged += 1;
+        // A delete with an unknown outcome has no known version.
+        let may_follow =
+            |op: &&Op<'_>| is_delete(op) && op.ok().and_then(|end| end.version).is_none_or(|it| it >= version);
+        let found = match read.ok() {
+            None => "fails".to_owned(),
+            Some(end) if end.value.is_none() && writes.iter().any(may_follow) => continue,
+            Some(end) if end.value.is_none() => "finds nothing".to_owned(),
+            Some(end) if end.version >= Some(version) => continue,
+            Some(end) => format!("finds {:?}", end.version),
+        };
+        let (kind, at) = (&write.invoke.f, write.invoke.t / 1_000);
+        let what = format!("a {kind} of {ns}/{key} at {at} ms was acknowledged with {version}; the last read {found}");
+        let ops = vec![write.invoke.op, read.invoke.op];
+        return Verdict::Invalid(Finding { invariant: Invariant::S39, t: read.invoke.t, what, ops });
+    }
+    if judged == 0 { Verdict::Unknown("no key with an acknowledged write was read") } else { Verdict::Valid }
+}
+
+/// Judges a step that a node takes under `view`. `shrinks`: it removes a member without a replacement. `may_serve` says
+/// whether a node that is down may still acknowledge writes.
+pub fn judge_step(view: &View, shrinks: bool, may_serve: impl Fn(NodeId) -> bool) -> Option<String> {
+    let ring = view.oldest()?;
+    let is_down = |index: &u16| !view.members[usize::from(*index)].up;
+    let down: Vec<NodeId> = view.members.iter().filter(|member| !member.up).map(|member| member.node).collect();
+    let (all, up) = (view.members.len(), view.members.len() - down.len());
+    if 2 * up <= all {
+        return Some(format!("only {up} of {all} members are up"));
+    }
+    if shrinks && up < usize::from(ring.n()) {
+        return Some(format!("{up} nodes remain for {} copies", ring.n()));
+    }
+    for (_, namespace) in view.namespaces.iter() {
+        let (name, w) = (&namespace.name, usize::from(namespace.w));
+        if down.iter().filter(|node| may_serve(**node)).count() >= w {
+            return Some(format!("{down:?} may acknowledge writes of {name} among themselves"));
+        }
+        let lost = |partition| ring.owners(partition).iter().take(namespace.n.into()).filter(|it| is_down(it)).count();
+        if view.other_layout.is_none() && (0..ring.partitions()).map(PartitionId).any(|partition| lost(partition) >= w)
+        {
+            return Some(format!("{down:?} may have the only copies of a write of {name}"));
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkers::sample::{absent, found, history, invoke, maybe, ok, read, write};
+
+    fn judge(before: Vec<Event>, answer: Event) -> Verdict {
+        let healed = vec![Event::Phase { t: 50_000, name: HEALED.to_owned() }, read(9, 60, "k"), answer];
+        check(&history([vec![write(1, 0, "k"), ok(1, 5, 1)], before, healed].concat()))
+    }
+
+    #[test]
+    fn a_lost_write_and_a_value_that_has_returned_are_refused() {
+        let is_invalid = |verdict| matches!(verdict, Verdict::Invalid(Finding { invariant: Invariant::S39, .. }));
+        let deleted = vec![invoke(2, 6, "delete", "k"), ok(2, 9, 7)];
+        assert!(is_invalid(judge(vec![], absent(9, 61))));
+        assert!(is_invalid(judge(deleted.clone(), found(9, 61, 1, 1))));
+        assert_eq!(judge(vec![], found(9, 61, 1, 1)), Verdict::Valid);
+        assert_eq!(judge(deleted, absent(9, 61)), Verdict::Valid);
+        assert_eq!(judge(vec![invoke(2, 6, "delete", "k"), maybe(2, 9)], absent(9, 61)), Verdict::Valid);
+        let loss = Event::Phase { t: 20_000, name: AFTER_LOSS.to_owned() };
+        assert!(matches!(judge(vec![loss], absent(9, 61)), Verdict::Unknown(_)));
+        assert!(matches!(check(&history(vec![])), Verdict::Unknown(_)));
+    }
+}

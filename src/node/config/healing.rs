@@ -1,0 +1,32 @@
+//! Reads the settings of self-healing.
+
+use super::{ConfigError, HealingConfig, Reader, WhenCutOff, quantity};
+use std::time::Duration;
+
+pub(super) fn read(read: &Reader<'_>) -> Result<HealingConfig, ConfigError> {
+    let mut healing = HealingConfig::default();
+    healing.replace_after = read.parsed("cluster.replace_after", delay)?;
+    healing.remove_after = read.parsed("cluster.remove_after", delay)?;
+    healing.when_cut_off = read.parsed("cluster.when_cut_off", |text| match text {
+        "serve" => Ok(WhenCutOff::Serve),
+        "unready" => Ok(WhenCutOff::Unready),
+        "fence" => Ok(WhenCutOff::Fence),
+        _ => Err("take \"serve\", \"unready\" or \"fence\"".to_owned()),
+    })?;
+    Ok(healing)
+}
+
+/// See `Config::leave_on_sigterm`.
+pub(super) fn read_leave(read: &Reader<'_>) -> Result<Option<Duration>, ConfigError> {
+    let timeout = read.parsed("node.leave_timeout", quantity::parse_duration)?;
+    Ok(read.boolean("node.leave_on_sigterm").then_some(timeout))
+}
+
+/// `None` for `off`. Zero is refused, because other programs take it for "never".
+fn delay(text: &str) -> Result<Option<Duration>, String> {
+    match (text, quantity::parse_duration(text)) {
+        ("off", _) => Ok(None),
+        (_, Ok(delay)) if delay >= Duration::from_secs(1) => Ok(Some(delay)),
+        _ => Err("take \"off\", or a time of \"1s\" or more, like \"15m\"".to_owned()),
+    }
+}

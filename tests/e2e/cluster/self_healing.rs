@@ -1,0 +1,198 @@
+//! Real processes are restarted, replaced, removed and cut off, and no operator gives a command.
+
+use crate::support::{
+    checked_load::{CheckedLoad, KEYS},
+    http,
+    mesh::{Mesh, Plan},
+    resp::{Client, port},
+    wait::{LIMIT, wait_for, wait_until},
+};
+
+const IN_MEMORY: &str = "[[namespace]]\nname = \"kept\"\nmode = \"strict\"\neviction = \"none\"\n";
+const ON_DISK: &str = "[[namespace]]\nname = \"kept\"\nmode = \"strict\"\neviction = \"none\"\nack = \"log\"\n";
+const REDIS: &str = "resp.listen=127.0.0.1:0";
+
+/// A mesh with all features, as `init` makes it.
+fn start(plan: Plan) -> Mesh {
+    let mesh = Mesh::start(Plan { tables: if plan.kept { ON_DISK } else { IN_MEMORY }, ..plan });
+    mesh.relay.iter().for_each(|relay| relay.pass_clients());
+    wait_until("the features", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
+    wait_until("the namespace", || mesh.cli(&["namespace", "list"]).out.contains("kept"));
+    wait_until_healed(&mesh);
+    mesh
+}
+
+/// Starts a node with a new name and address.
+fn add_machine(mesh: &mut Mesh) -> usize {
+    let number = mesh.add(&format!("new-{}", mesh.nodes.len()));
+    let mut serve = mesh.serve(number);
+    serve.args(["--set", "cluster.bootstrap_expect=0"]);
+    mesh.launch_as(number, serve);
+    number
+}
+
+fn wait_for_exit(mesh: &mut Mesh, number: usize) {
+    let mut process = mesh.nodes[number].process.take().unwrap();
+    assert!(process.wait(2 * LIMIT).success() && process.said().contains("left the mesh"), "{}", process.said());
+}
+
+/// Waits until exactly the running nodes own partitions, and have all their copies.
+fn wait_until_healed(mesh: &Mesh) {
+    let running = || mesh.nodes.iter().filter(|node| node.process.is_some());
+    let mut names: Vec<&str> = running().map(|node| node.name.as_str()).collect();
+    names.sort_unstable();
+    wait_for(2 * LIMIT, "the mesh to heal", || {
+        running().try_for_each(|node| {
+            let status = node.status()?;
+            let owners = status["members"].as_array().unwrap().iter().filter(|it| it["partitions"] != 0);
+            let mut owners: Vec<&str> = owners.map(|it| it["name"].as_str().unwrap()).collect();
+            owners.sort_unstable();
+            let is_whole = status["state"] == "ready" && status["stats"]["partitions_warming"] == 0;
+            let words = format!("{}: {}; {}; {owners:?}", node.name, status["state"], status["transition"]);
+            if is_whole && status["transition"] == "" && owners == names { Ok(()) } else { Err(words) }
+        })
+    });
+}
+
+/// Ends the load, checks that each key has three copies, and returns the failed calls.
+fn end(mesh: &Mesh, load: CheckedLoad) -> Vec<String> {
+    let (calls, failures) = load.end();
+    println!("{calls} calls, {} failed: {failures:#?}", failures.len());
+    wait_for(2 * LIMIT, "three copies of each key", || {
+        let running = mesh.nodes.iter().filter(|node| node.process.is_some());
+        let copies = running.map(|node| Ok(node.status()?["stats"]["entries"].as_u64().unwrap()));
+        let copies = copies.sum::<Result<u64, String>>()?;
+        if copies == 3 * KEYS { Ok(()) } else { Err(format!("{copies} copies of {KEYS} keys")) }
+    });
+    failures
+}
+
+#[test]
+fn a_node_without_a_disk_restarts_under_its_id_while_another_is_down() {
+    let mut mesh = Mesh::start(Plan { shards: 2, sets: vec![REDIS], ..Plan::default() });
+    let before = mesh.nodes[1].status().unwrap();
+    assert_eq!(Client::connect(port(&mesh.nodes[0])).ask("SET before 1"), "+OK");
+    mesh.kill(2);
+    mesh.nodes[1].process.take().unwrap().kill();
+    mesh.launch(1);
+    mesh.nodes[1].says(&["continues as the member of its name"]);
+    let mut client = Client::connect(port(&mesh.nodes[1]));
+    client.ask_until("SET after 2", "+OK");
+    client.ask_until("GET before", "1");
+    wait_until("the node to be ready", || mesh.nodes[1].status().is_ok_and(|status| status["ready"] == true));
+    let after = mesh.nodes[1].status().unwrap();
+    assert_eq!((&after["node"], &after["layout"]), (&before["node"], &before["layout"]));
+    assert_eq!(Client::connect(port(&mesh.nodes[0])).ask("INCR after"), ":3");
+}
+
+/// Every other machine is killed, and the rest get SIGTERM.
+fn replace_six_nodes_twice(kept: bool) {
+    let sets = vec!["cluster.replace_after=3s", "node.leave_on_sigterm=true", "cluster.partitions=128"];
+    let mut mesh = start(Plan { nodes: 6, kept, sets, ..Plan::default() });
+    let load = CheckedLoad::start(&mesh, "kept");
+    for old in 0..12 {
+        // The second round kills the replacements of the nodes that have left.
+        if (old + old / 6) % 2 == 0 {
+            mesh.nodes[old].process.take().unwrap().kill();
+            add_machine(&mut mesh);
+        } else {
+            mesh.nodes[old].process().signal(libc::SIGTERM);
+            add_machine(&mut mesh);
+            wait_for_exit(&mut mesh, old);
+        }
+        wait_until_healed(&mesh);
+        load.wait_for_calls(200);
+    }
+    end(&mesh, load);
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run self-healing"]
+fn six_nodes_without_disks_are_replaced_twice() {
+    replace_six_nodes_twice(false);
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run self-healing"]
+fn six_nodes_with_disks_are_replaced_twice() {
+    replace_six_nodes_twice(true);
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run self-healing"]
+fn three_nodes_become_nine_and_then_four_without_a_failed_call() {
+    let mut mesh =
+        start(Plan { sets: vec!["node.leave_on_sigterm=true", "cluster.partitions=128"], ..Plan::default() });
+    let load = CheckedLoad::start(&mesh, "kept");
+    (0..6).for_each(|_| _ = add_machine(&mut mesh));
+    wait_until_healed(&mesh);
+    load.wait_for_calls(200);
+    mesh.nodes[..5].iter().for_each(|node| node.process().signal(libc::SIGTERM));
+    (0..5).for_each(|number| wait_for_exit(&mut mesh, number));
+    wait_until_healed(&mesh);
+    load.wait_for_calls(200);
+    assert_eq!(end(&mesh, load), [""; 0]);
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run self-healing"]
+fn a_node_that_is_cut_off_is_removed_and_returns_with_its_writes_and_without_deleted_keys() {
+    let sets = vec!["cluster.remove_after=3s", "cluster.when_cut_off=unready", REDIS];
+    let mesh = start(Plan { nodes: 4, kept: true, relayed: true, sets, ..Plan::default() });
+    let (relay, [mut first, mut last]) =
+        (mesh.relay.clone().unwrap(), [0, 3].map(|at| Client::connect(port(&mesh.nodes[at]))));
+    (0..50).for_each(|key| assert_eq!(first.ask(&format!("SET old-{key} value")), "+OK"));
+
+    relay.isolate(3);
+    last.ask_until("PING", "-CLUSTERDOWN");
+    assert_eq!(http::get(mesh.nodes[3].http, "/readyz").unwrap().0, 503);
+    assert_eq!(first.ask("PING"), "+PONG");
+    // These writes get one vote of two, so only this node has them.
+    let is_stored = |key: &u32| last.ask(&format!("SET new-{key} value")).starts_with("-UNKNOWN");
+    let stored: Vec<u32> = (0..8).filter(is_stored).collect();
+    wait_until("the audit line", || {
+        let is_it = |line: &str| line.contains("meshwork::audit") && line.contains("remove node-3");
+        mesh.nodes.iter().any(|node| node.said().lines().any(is_it))
+    });
+    (0..50).for_each(|key| assert_eq!(first.ask(&format!("DEL old-{key}")), ":1"));
+
+    relay.heal();
+    mesh.nodes[3].says(&["has handed back its writes"]);
+    wait_until_healed(&mesh);
+    (0..50).for_each(|key| assert_eq!(last.ask(&format!("EXISTS old-{key}")), ":0"));
+    stored.iter().for_each(|key| assert_eq!(first.ask(&format!("GET new-{key}")), "value"));
+    assert_eq!(last.ask("PING"), "+PONG");
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run self-healing"]
+fn check_names_a_one_way_cut_a_step_that_waits_and_missing_copies() {
+    let mut mesh = start(Plan { relayed: true, sets: vec!["cluster.remove_after=1s"], ..Plan::default() });
+    let relay = mesh.relay.clone().unwrap();
+    let check_says = |mesh: &Mesh, words: &str| {
+        wait_for(LIMIT, words, || {
+            let said = mesh.admin(&["check"]).out;
+            if said.contains(words) { Ok(()) } else { Err(said) }
+        })
+    };
+    relay.cut(0, 2);
+    check_says(&mesh, "node-0 cannot reach 1 of the live nodes");
+    relay.heal();
+    check_says(&mesh, "OK");
+    mesh.kill(2);
+    check_says(&mesh, "self-healing waits, because 2 nodes would be left for 3 copies");
+    mesh.admin(&["node", "remove", "node-2", "--wait"]).done();
+    check_says(&mesh, "has only 2 of its 3 copies");
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run self-healing"]
+fn a_leave_does_not_advise_a_stop_while_a_redis_client_is_connected() {
+    let mesh = start(Plan { nodes: 4, sets: vec![REDIS], ..Plan::default() });
+    let mut client = Client::connect(port(&mesh.nodes[3]));
+    assert_eq!(client.ask("SET key value"), "+OK");
+    let leave = ["node", "leave", "node-3", "--wait"];
+    assert!(!mesh.admin(&leave).done().says(&["(1 Redis connections)"]).err.contains("you can stop it"));
+    drop(client);
+    mesh.admin(&leave).done().says(&["you can stop it now"]);
+}
