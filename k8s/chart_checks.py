@@ -58,6 +58,7 @@ CUSTOM: list[tuple[Values, str]] = [
     ({"nodeSelector": {"pool": "cache"}}, '"nodeSelector": {"pool": "cache"}'),
     ({"tolerations": [{"operator": "Exists"}]}, '"tolerations": [{"operator": "Exists"}]'),
     ({"priorityClassName": "high"}, '"priorityClassName": "high"'),
+    ({"whenCutOff": "fence"}, '"MESHWORK_CLUSTER__WHEN_CUT_OFF", "value": "fence"'),
 ]
 
 
