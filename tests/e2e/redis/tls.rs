@@ -112,7 +112,7 @@ fn a_client_with_one_endpoint_for_all_nodes_finds_all_keys_there() {
 /// The sidecar of a service mesh connects from loopback, as these clients do.
 #[test]
 fn a_plaintext_port_needs_a_password_and_takes_operators_only_with_tls() {
-    let mut mesh = planned(vec!["resp.listen=127.0.0.1:0", "resp.tokens=tokens"]);
+    let mut mesh = planned(vec!["resp.listen=127.0.0.1:0", "resp.tokens=tokens", "cluster.n=2"]);
     let (shop, ada) = (mesh.add_token("shop", "data"), mesh.add_token("ada", "admin"));
     let [mut serve, mut without_tokens] = [1, 1].map(|node| mesh.serve(node));
     without_tokens.args(["--set", "resp.allow_plaintext=true", "--set", "resp.tokens="]);
