@@ -1,8 +1,8 @@
 //! S39 `healing-keeps` and S40 `healing-safe`, for mix F27.
 //!
 //! - `check` (S39): the last reads find the newest acknowledged write of each key, strict or sloppy, or a later one.
-//!   Restarts, replacements and partitions excuse nothing. Only a step that takes the memory of two nodes at once does
-//!   (guarantees: "lost copies"), and an operator who empties a node that waits (guarantees: "returning node").
+//!   Restarts, replacements and partitions excuse no loss. There are two excuses: two nodes lose their memory at once
+//!   (guarantees: "lost copies"), or an operator empties a waiting node (guarantees: "returning node").
 //! - `judge_step` (S40): recomputes the safety rules from the view of the node that takes a step.
 
 use super::{Finding, Invariant, Verdict};
