@@ -98,8 +98,7 @@ impl Layouts {
         *known = name.max(*known);
     }
 
-    /// Members of the active layouts of `view` that cannot have acked `newest` yet, except those that it does not wait
-    /// for.
+    /// Members of the active layouts of `view` that cannot have acked `newest` yet. Skipped members do not count.
     pub fn behind(&self, view: &View, newest: LayoutName) -> Vec<NodeId> {
         let adopted = |node: &NodeId| self.adopted.get(node).is_some_and(|name| *name >= newest);
         let members = view.ring.iter().flat_map(|ring| ring.members());

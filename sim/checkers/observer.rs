@@ -641,6 +641,11 @@ impl Observer {
         }
     }
 
+    /// A process has restored its store, whose newest version has this clock reading.
+    pub fn on_restored(&mut self, process: u32, newest: Hlc) {
+        self.replicas.on_restored(process, newest);
+    }
+
     /// A call has ended.
     pub fn after(&mut self, at: Time, site: Site, shard: &Shard, stats: &ShardStats) {
         if let Some(early_reply) = self.early_reply.take() {

@@ -100,6 +100,8 @@ pub struct Replicas {
     /// Namespaces that were linked to other regions.
     linked: BTreeSet<NamespaceId>,
     nodes: Vec<(NodeId, ActorId, Hlc)>,
+    /// The newest version that each process has restored.
+    restored: BTreeMap<u32, Hlc>,
     kept: BTreeMap<(u32, Key), Kept>,
     /// Shards of one node have clocks of their own and share an actor: a version names one write of a key.
     dots: BTreeMap<(Version, Key), Dot>,
@@ -152,6 +154,7 @@ impl Replicas {
             contents: BTreeMap::new(),
             linked: BTreeSet::new(),
             nodes: Vec::new(),
+            restored: BTreeMap::new(),
             kept: BTreeMap::new(),
             dots: BTreeMap::new(),
             elements: BTreeMap::new(),
@@ -385,6 +388,11 @@ impl Replicas {
         }
     }
 
+    /// See `Observer::on_restored`.
+    pub fn on_restored(&mut self, process: u32, newest: Hlc) {
+        self.restored.insert(process, newest);
+    }
+
     /// A call has ended. Copies of a large collection that have seen the same mutations must have the same elements.
     pub fn after(&mut self, site: Site, shard: &Shard) -> Option<String> {
         if let Some((hash, version)) = self.incoming_pull.take()
@@ -442,12 +450,16 @@ impl Replicas {
 
     fn stamp(&mut self, at: Time, site: Site, version: Version) -> Option<(Invariant, String)> {
         let (node, actor, _) = self.nodes[site.process as usize];
+        let stored = self.restored.get(&site.process).filter(|stored| version.hlc.wall() < stored.wall());
+        if let Some(stored) = stored.filter(|_| version.actor == actor) {
+            return Some((Invariant::S13, format!("{node} stamps {version}, and has restored one at {:x}", stored.0)));
+        }
         if version.actor != actor || !self.assumptions.identities || !self.assumptions.rising {
             return None;
         }
         let (last_actor, last) = self.stamps.entry((node, site.shard)).or_insert((actor, Hlc(0)));
         // A wrong clock made a stamp that still lies in the future. Peers would refuse a version above it, so a
-        // restarted node stays below it (known issues: "Versions go backwards across a restart").
+        // restarted node stays below it, unless that write is in its store.
         let is_in_future = !self.assumptions.clocks && last.wall().0 > EPOCH_MS + at / MS;
         if *last_actor != actor && version.hlc <= *last && !is_in_future {
             let what = format!("{node} stamps {version} after a restart; before it, its clock was at {:x}", last.0);

@@ -17,8 +17,7 @@ pub struct Assumptions {
     pub memories: bool,
     /// No node identity runs in two processes at once (guarantees: "copied node").
     pub identities: bool,
-    /// A restarted node creates higher versions than it did before (known issues: "Versions go backwards across a
-    /// restart").
+    /// A restarted node also stamps above its earlier writes that are not in its store (guarantees: "wrong clocks").
     pub rising: bool,
 }
 

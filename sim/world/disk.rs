@@ -13,7 +13,7 @@ use crate::world::process::Process;
 use crate::world::tier::Ring;
 use crate::world::{Cluster, Event};
 use meshwork_core::{
-    durable::stored_shard,
+    durable::{stored_shard, stored_version},
     id::NodeId,
     input::{NodeInput, ShardInput},
     namespace::Ack,
@@ -118,19 +118,22 @@ impl Disk {
         if self.lost_power { Ack::Fsync } else { Ack::Log }
     }
 
-    /// Loads each record into the shard of `process` that owns it now. Returns the number of records skipped.
-    pub fn restore(&mut self, process: &mut Process, partitions: u16, now: Now) -> usize {
+    /// Loads each record into the shard of `process` that owns it now. Returns the number of records skipped, and the
+    /// newest version. `bound` is the clock bound on the disk.
+    pub fn restore(&mut self, process: &mut Process, partitions: u16, bound: Hlc, now: Now) -> (usize, Hlc) {
         let shards = process.shards.len();
         self.pending = vec![VecDeque::new(); shards];
         self.logs.resize_with(shards, Log::default);
-        let mut skipped = 0;
+        let (mut skipped, mut newest) = (0, Hlc(0));
         // The log of a dead process may still be lost with the power: reading it syncs nothing.
         for (key, value) in self.logs.iter().flat_map(|log| log.clone().content().clone()) {
             let shard = stored_shard(&key, shards as u16, partitions).map(usize::from);
             let kept = shard.is_some_and(|shard| process.shards[shard].restore(now, &key, &value).is_ok());
             skipped += usize::from(!kept);
+            newest = newest.max(stored_version(&key, &value, bound).filter(|_| kept).unwrap_or_default());
         }
-        skipped
+        process.node.on_restored(newest);
+        (skipped, newest)
     }
 }
 

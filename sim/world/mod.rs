@@ -625,7 +625,8 @@ impl<'p> Cluster<'p> {
         self.processes.push(started);
         self.open_tier(process);
         let disk = &mut self.machines[usize::from(machine)].disk;
-        let skipped = disk.restore(&mut self.processes[process as usize], config.partitions, now);
+        let (skipped, newest) = disk.restore(&mut self.processes[process as usize], config.partitions, bound, now);
+        self.observer.on_restored(process, newest);
         if skipped > 0 {
             self.observer.probe("a damaged record was skipped");
         }

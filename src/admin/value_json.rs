@@ -155,6 +155,7 @@ mod tests {
             entry: None,
             wall: Wall(1),
             forgotten: Version::ZERO,
+            is_refill: false,
             ours: true,
             resumes: None,
             merge_time: None,

@@ -67,6 +67,7 @@ fn bytes_of(edit: &Mutation<'_>) -> usize {
         entry: None,
         wall: Wall(0),
         forgotten: Version::ZERO,
+        is_refill: false,
         ours: false,
         resumes: None,
         merge_time: None,

@@ -78,11 +78,14 @@ pub enum Feature {
     /// Layout changes go on without a dead member, and a removal may be undone. Other nodes would collect tombstones
     /// that such a member lacks.
     SelfHealing,
+    /// A collection that may replace an evicted one marks its expiry. Other nodes would stamp its next expiry
+    /// differently.
+    Refills,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -104,6 +107,7 @@ impl Feature {
         Self::MergeRules,
         Self::Extensions,
         Self::SelfHealing,
+        Self::Refills,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -130,6 +134,7 @@ impl Feature {
             Self::MergeRules => "merge-rules",
             Self::Extensions => "deadline-extensions",
             Self::SelfHealing => "self-healing",
+            Self::Refills => "refills",
         }
     }
 
@@ -393,6 +398,7 @@ mod tests {
             "namespace-limits",
             "namespace-settings",
             "reclaim",
+            "refills",
             "regions",
             "retired-flushes",
             "self-healing",

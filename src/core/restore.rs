@@ -17,10 +17,11 @@ use crate::context::incomplete::Loss;
 use crate::durable::record::Record;
 use crate::durable::{ColdValue, Loaded, RestoreError, record};
 use crate::hints::{HintStore, is_dead};
-use crate::id::KeyHasher;
+use crate::id::{KeyHasher, NamespaceId};
 use crate::storage::Put;
 use crate::tier::Place;
 use crate::tier::directory::Directory;
+use crate::value::Version;
 use crate::wire::peer::{KeyRef, ReplicaState};
 
 /// Restored bytes that are moved into the memtable before the shard accounts for the rest again.
@@ -93,14 +94,28 @@ pub(crate) fn load(cx: &mut Context, records_max: usize, bytes_max: u64) -> bool
             break;
         }
     }
-    if cx.replica.has_records_to_hold() {
-        return true;
-    }
-    cx.replica.remove_unused_logs();
+    // The list of losses grows when the memory is full, so it must not outlast a step.
     for (tree, namespace, newest) in cx.replica.forget_lost_records() {
         cx.readiness.incomplete_mut().lose_records(tree, namespace, Loss::Memory, newest);
     }
+    if cx.replica.has_records_to_hold() {
+        return true;
+    }
+    for piece in cx.replica.take_unused_pieces() {
+        if cx.make_room_for(cx.replica.removal_bytes(&piece)) {
+            cx.replica.remove_record(&piece);
+        }
+    }
     false
+}
+
+/// Removes an obsolete record from the disk, if there is memory to queue its key.
+fn remove(cx: &mut Context, stored: &[u8], namespace: NamespaceId, version: Version) {
+    if cx.make_room_for(cx.replica.removal_bytes(stored)) {
+        cx.replica.remove_record(stored);
+    } else {
+        cx.replica.leave_record(namespace, version);
+    }
 }
 
 /// Loads the record with the store key `stored`. `false`: its namespace is not known yet, or it is a large
@@ -111,7 +126,7 @@ fn load_record(cx: &mut Context, stored: &[u8], read: &Record<'_>, cold: Option<
         Record::Entry { namespace, hash, key, term, entry } => {
             let Some(rules) = cx.replica.rules(namespace).copied() else { return false };
             if cx.replica.is_void_record(&rules, hash, term, entry.version) {
-                cx.replica.remove_record(stored);
+                remove(cx, stored, namespace, entry.version);
                 return true;
             }
             let place = KeyRef { namespace, hash, key };
@@ -127,7 +142,7 @@ fn load_record(cx: &mut Context, stored: &[u8], read: &Record<'_>, cold: Option<
                         // The root stays, so that the next start finds the loss too.
                         let is_lost = !rules.evictable && entry.is_live(wall);
                         if !(is_lost && cx.note_lost_key(&place, &entry, false)) {
-                            cx.replica.remove_record(stored);
+                            remove(cx, stored, namespace, entry.version);
                         }
                         None
                     }
@@ -156,7 +171,7 @@ fn load_record(cx: &mut Context, stored: &[u8], read: &Record<'_>, cold: Option<
                 cx.replica.lose_record(read);
                 cx.mark_urgent(hash);
             } else if !kept {
-                cx.replica.remove_record(stored);
+                remove(cx, stored, namespace, entry.version);
             }
         }
         Record::Watermarks { namespace, partition, watermarks } => {

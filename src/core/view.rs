@@ -48,7 +48,7 @@ impl MemberView {
 pub enum Fence {
     /// The node does not know the mesh's time yet.
     ClockUnconfirmed,
-    /// The node's time is ahead of the mesh's by this many milliseconds: it ran alone with a wrong clock.
+    /// The node's time or its store is ahead of the mesh's time by this many milliseconds: it ran with a wrong clock.
     ClockOffset(i64),
     /// A newer process of the same identity is alive.
     Superseded,
@@ -71,7 +71,8 @@ impl std::fmt::Display for Fence {
             Self::ClockOffset(millis) => write!(
                 f,
                 "this node ran alone with a wrong clock and its time is {} s ahead of the mesh's: set the clock of its \
-                 machine right and restart the node, or wait for as long",
+                 machine right and restart the node, or wait for as long; if it has stored entries at the wrong time, also \
+                 empty its node.data_dir",
                 millis / 1000
             ),
             Self::Superseded => f.write_str(

@@ -238,7 +238,7 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     drop(fed);
     match restoring {
         Some((store, mut recovery)) => {
-            recovery.restore(feeds, &results, cluster.partitions, &store.disk);
+            recovery.restore(feeds, &results, (cluster.partitions, identity.clock_bound), &store.disk);
             Writer::spawn(&shared, &store, recovery, identity.clone())?;
         }
         // Without a store there is nothing to restore. Closing the channels lets the shards run.
@@ -432,10 +432,11 @@ async fn run(go: ShardStart, endpoint: Endpoint) {
     let ShardStart { shared, shard: config, records: (records, fed), first, drain, tier_guard: _tier_guard } = go;
     let number = config.shard.0;
     let mut end = EndGuard { shared: shared.clone(), shard: number, limit: None };
-    let (control, rest) = first.map_or((None, None), |it| (Some(it.control), Some((it.seeds, it.certificates))));
+    let (mut control, rest) = first.map_or((None, None), |it| (Some(it.control), Some((it.seeds, it.certificates))));
     let alive = |shard: &Shard| shared.tick(number, shared.clocks.mono(), shard.stats());
     let tier = shared.tier.as_ref().map(|tier| tier.config(number));
-    let mut shard = storage::fill(&config, tier, &records, &fed, || shared.clocks.now(), alive);
+    let (mut shard, newest) = storage::fill(&config, tier, &records, &fed, || shared.clocks.now(), alive);
+    control.iter_mut().for_each(|control| control.on_restored(newest));
     shard.set_cache_reserve(shared.config.borrow().cache_reserve);
     shard.set_transfer_rate(shared.config.borrow().transfer_rate);
     shard.start_predictions();

@@ -48,6 +48,7 @@ export function view() {
   const update = ({ mesh }) => {
     const { check: { findings, why }, rollout, at } = mesh;
     const { safe, blocking, warnings } = rollout;
+    const inUse = safe ? Object.entries(rollout.redis_connections ?? {}) : [];
     show(element,
       h("div", { class: "head" }, h("h1", {}, title), h("p", { class: "muted" }, "The same as ", h("code", {}, "meshwork check"))),
       // A screen reader says the number when it changes. The list has times, which change all the time.
@@ -57,7 +58,8 @@ export function view() {
         h("ul", {},
           safe ? plain("good", "Yes, you can stop one node now", "After it is back, wait until this says yes again before you stop the next.")
             : plain("bad", "Not now", "Wait until these lines are gone:"),
-          obstacles(blocking), warnings.map((words) => plain("warn", prose(words))))),
+          obstacles(blocking), warnings.map((words) => plain("warn", prose(words))),
+          inUse.map(([name, count]) => plain("warn", `${name} has ${some(count, "Redis connection")}`, "Stopping it can fail their calls. Point those clients to other nodes first.")))),
       upgrade(mesh));
   };
   return { element, update };

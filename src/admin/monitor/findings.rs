@@ -173,7 +173,7 @@ fn renewal(status: &NodeStatus) -> Option<Finding> {
     (status.stats.renewal_failing > 0).then(|| Finding::warning(what, fix.to_owned()))
 }
 
-/// Reports a mesh whose nodes renew their certificates, while none of them is the issuer.
+/// Warns if nodes renew their certificates and no node is the issuer.
 fn issuer(mesh_status: &MeshStatus) -> Vec<Finding> {
     // An older version does not say whether it is the issuer.
     let is_no_issuer = |asked: &MemberReport| {

@@ -19,7 +19,10 @@ use meshwork_client::{Mesh, NodeId, NodeStatus};
 use meshwork_core::{namespace::Namespace, wire::control::MemberStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// The interval at which `--wait` polls.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,6 +38,8 @@ pub struct Rollout {
     pub warnings: Vec<String>,
     /// Members of the layout.
     pub members: usize,
+    /// The members with Redis connections, and how many each has. Stopping one of them can fail those clients' calls.
+    pub redis_connections: BTreeMap<String, u64>,
 }
 
 /// Queries every member.
@@ -74,7 +79,10 @@ fn judge(first: &NodeStatus, reported: &[(String, Result<NodeStatus, String>)], 
     }
     blocking.extend(unasked(first, reported));
     let warnings = namespaces.iter().filter_map(|namespace| cost(namespace, reported.len())).collect();
-    Rollout { safe: blocking.is_empty(), blocking, warnings, members: reported.len() }
+    let connections =
+        reported.iter().filter_map(|(name, it)| Some((name.clone(), it.as_ref().ok()?.stats.resp_connections)));
+    let redis_connections = connections.filter(|(_, count)| *count > 0).collect();
+    Rollout { safe: blocking.is_empty(), blocking, warnings, members: reported.len(), redis_connections }
 }
 
 /// The reasons to wait for nodes that became members after `first` had listed them. The layout's name does not show
@@ -166,7 +174,16 @@ impl Rollout {
         if !self.safe {
             return self.blocking.join("; ");
         }
-        let all = vec![format!("all {} members are in sync; it is safe to stop one", self.members)];
+        let mut all = vec![format!("all {} members are in sync; it is safe to stop one", self.members)];
+        if !self.redis_connections.is_empty() {
+            let counts: Vec<_> =
+                self.redis_connections.iter().map(|(name, count)| format!("{name} has {count}")).collect();
+            all[0].push_str(" without Redis connections");
+            all.push(format!(
+                "{}: a stop keeps the data, but can fail the calls of those clients, so point them to other nodes first",
+                counts.join(", ")
+            ));
+        }
         [all, self.warnings.clone()].concat().join("; ")
     }
 }
@@ -247,6 +264,14 @@ mod tests {
             let rollout = judged(change);
             assert!(!rollout.safe && rollout.words().contains(words), "{words}: {rollout:?}");
         }
+    }
+
+    #[test]
+    fn the_advice_names_the_members_with_redis_connections() {
+        assert!(!judged(|_| {}).words().contains("Redis"));
+        let rollout = judged(|status| status.stats.resp_connections = 4);
+        assert!(rollout.safe && rollout.warnings.is_empty(), "the exit code stays 0");
+        assert!(rollout.words().contains("one without Redis connections; node-2 has 4: "), "{}", rollout.words());
     }
 
     #[test]

@@ -146,7 +146,7 @@ impl AntiEntropy {
         sessions
             + collections
             + self.backoff.bytes()
-            + QUEUED_BYTES * (self.queue.len() + self.verification.pending()) as u64
+            + QUEUED_BYTES * (self.queue.len() + self.verification.listed()) as u64
     }
 
     /// `stats` with the gauges of partitions.
@@ -340,7 +340,7 @@ impl AntiEntropy {
     }
 
     /// The shards of peers that own trees of this shard and are not being compared with, from a random one on.
-    fn peers_to_compare(&mut self, now: Mono, view: &View) -> VecDeque<PeerShard> {
+    fn peers_to_compare(&mut self, cx: &mut Context, view: &View) -> VecDeque<PeerShard> {
         let mut peers: BTreeSet<PeerShard> = BTreeSet::new();
         let known = owners::rings(view).and_then(|rings| Some((rings, rings.0.index_of(view.me)?)));
         let Some((rings, me)) = known else { return VecDeque::new() };
@@ -351,7 +351,9 @@ impl AntiEntropy {
             }
         }
         let is_up = |peer: &PeerShard| view.members.iter().any(|member| member.node == peer.node && member.up);
-        self.verification.on_round(now, peers.iter().copied().filter(is_up));
+        if !self.verification.is_due(cx.now.mono) || self.make_room(cx, QUEUED_BYTES * peers.len() as u64) {
+            self.verification.on_round(cx.now.mono, peers.iter().copied().filter(is_up));
+        }
         let mut peers: Vec<PeerShard> = peers.into_iter().collect();
         if !peers.is_empty() {
             let first = usize::try_from(self.rng.below(peers.len() as u64)).expect("below a length");
@@ -395,8 +397,21 @@ mod tests {
             warming.len() > 0 && warming.map(|tree| tree.0).all(|copies| copies == 2),
             "an only owner is Ready at once"
         );
-        let peers = copies.peers_to_compare(NOW, &syncing);
+        let peers = copies.peers_to_compare(&mut cx, &syncing);
         assert!(!peers.is_empty() && peers.iter().all(|peer| peer.node != syncing.me));
+    }
+
+    #[test]
+    fn a_verification_waits_for_memory() {
+        let (mut copies, mut cx) = with_view(&View::of_node_4(&[(1, 4)]));
+        copies.on_peer_changed();
+        cx.now.mono = copies.verification.schedule(NOW).unwrap();
+        cx.ledger.post(Account::Handoff, cx.config.memory);
+        copies.begin_round(&mut cx);
+        assert_eq!((copies.bytes(), copies.verification.pending()), (0, 1));
+        cx.ledger.post(Account::Handoff, 0);
+        copies.begin_round(&mut cx);
+        assert!(copies.verification.pending() > 1);
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl AntiEntropy {
         self.begin_sessions(cx, out);
     }
 
-    fn begin_round(&mut self, cx: &mut Context) {
+    pub(super) fn begin_round(&mut self, cx: &mut Context) {
         self.schedule_round(cx);
         let view = Arc::clone(&cx.view);
         let Some(ring) = view.ring.as_deref().filter(|ring| ring.index_of(view.me).is_some()) else { return };
@@ -62,7 +62,7 @@ impl AntiEntropy {
             cx.stats.tree_errors += wrong;
         }
         self.plan_collections(cx, ring);
-        let peers = self.peers_to_compare(cx.now.mono, &view);
+        let peers = self.peers_to_compare(cx, &view);
         self.queue.clear();
         if self.make_room(cx, QUEUED_BYTES * peers.len() as u64) {
             self.queue = peers;

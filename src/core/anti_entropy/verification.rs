@@ -31,6 +31,11 @@ impl Verification {
         if let Self::Waiting(from) = self { Some(*from) } else { None }
     }
 
+    /// Whether a round that begins now lists the peers.
+    pub(super) fn is_due(&self, now: Mono) -> bool {
+        matches!(self, Self::Waiting(from) if *from <= now)
+    }
+
     /// A round begins, and `peers` are the live ones that share trees with this shard. The return of another peer
     /// requests a new verification.
     pub(super) fn on_round(&mut self, now: Mono, peers: impl Iterator<Item = PeerShard>) {
@@ -56,6 +61,11 @@ impl Verification {
         if matches!(self, Self::Running(_, left) if left.is_empty()) {
             *self = Self::Done;
         }
+    }
+
+    /// The number of listed peers.
+    pub(super) fn listed(&self) -> usize {
+        if let Self::Running(_, left) = self { left.len() } else { 0 }
     }
 
     /// The number of comparisons that are still needed; 1 before they are known.

@@ -13,10 +13,13 @@
 //! time. Two things fence a node: it does not know the time yet, or its time is so far ahead that peers refuse its
 //! messages. The second happens to a node that ran alone with a wrong clock. Its time stands still until the mesh's
 //! time has caught up.
+//!
+//! A node never starts at a time before the newest version in its store, or later writes would lose to that entry. It
+//! starts at that version if its peers can follow, and otherwise waits until their time has reached it.
 
 use super::peer_clocks::{ClockReport, OffsetRange, PeerClocks, Trust};
 use crate::{
-    clock::{Clock, MeshTime, offset_of},
+    clock::{ABOVE_EARLIER, Clock, MeshTime, offset_of},
     id::NodeId,
     limits::{CLOCK_FENCE, CLOCK_JUMP, CLOCK_OFFSET_MAX},
     time::{Mono, Now, Wall},
@@ -41,6 +44,8 @@ const URGED_EVERY: Duration = Duration::from_secs(1);
 const BOUND_AHEAD: Duration = Duration::from_secs(10);
 /// The next bound is stored when less than this is left of the current one. The disk may be slow for as long.
 const BOUND_LEFT_MIN: Duration = Duration::from_secs(7);
+/// A clock that is this much further behind a bound than `BOUND_AHEAD` was set back.
+const SET_BACK_MIN: Duration = Duration::from_secs(1);
 /// The logical count of a bound stored at a clean stop. No stamp followed it.
 const CLEAN_STOP: u64 = 0xffff;
 /// In other bounds, the logical count is the lead of mesh time over the machine's clock, in units of this many
@@ -74,9 +79,11 @@ pub struct ClockWatch {
     urged_at: Option<Mono>,
     /// When this machine's clock last jumped. Other machines' clocks may have jumped too, so older samples are void.
     jumped_at: Mono,
-    /// How far mesh time here is ahead of the peers' while the node is fenced, and when that was last reported.
+    /// How far this node's time or its store is ahead of the peers' time, and when that fence was last reported.
     ahead: Option<(i64, Mono)>,
     floor: Hlc,
+    /// The time of the newest version in the store.
+    newest_stored: Wall,
     incarnation: Hlc,
     requested: Hlc,
     stored: Hlc,
@@ -96,10 +103,16 @@ impl ClockWatch {
             jumped_at: Mono::default(),
             ahead: None,
             floor,
+            newest_stored: Wall(0),
             incarnation,
             requested: Hlc::default(),
             stored: Hlc::default(),
         }
+    }
+
+    /// Takes the newest version in the store.
+    pub fn on_restored(&mut self, newest: Hlc) {
+        self.newest_stored = newest.wall();
     }
 
     /// Records a ping to `peer`, and returns its nonce.
@@ -202,7 +215,11 @@ impl ClockWatch {
         let count = self.floor.0 & CLEAN_STOP;
         let (slack, ahead) = if count == CLEAN_STOP { (CLOCK_OFFSET_MAX, 0) } else { (BOUND_AHEAD, count) };
         let ahead = Duration::from_millis(ahead * AHEAD_STEP);
-        (now.wall + ahead).max(self.floor.wall() - slack)
+        let (machine, stored_at) = (now.wall + ahead, self.floor.wall() - slack);
+        // The earlier process may have run until its next bound was due. A clock that was set back cannot tell.
+        let is_set_back = count != CLEAN_STOP && machine + SET_BACK_MIN < stored_at;
+        let least = if is_set_back { self.floor.wall() - BOUND_LEFT_MIN } else { machine.max(stored_at) };
+        least.max(self.newest_stored - ABOVE_EARLIER)
     }
 
     /// Chooses the first mesh time of a starting node.
@@ -233,8 +250,16 @@ impl ClockWatch {
                 return None;
             }
         };
-        self.trust = trust;
-        Some(MeshTime::at(time, now))
+        let stored = offset_of(Now { wall: self.newest_stored - ABOVE_EARLIER, ..at });
+        let lacks = stored.saturating_sub(time);
+        // A node that has begun to wait does so to the end. Otherwise it would take the mesh's time ahead.
+        if lacks > if self.ahead.is_some() { 0 } else { CATCH_UP } {
+            self.ahead = self.ahead.filter(|(_, at)| now.since(*at) < REPEAT_EVERY).or(Some((lacks, now)));
+            return None;
+        }
+        (self.trust, self.ahead) = (trust, None);
+        self.urgent |= lacks > 0;
+        Some(MeshTime::at(time.max(stored), now))
     }
 
     /// The corrected mesh time, or `None` if it needs no correction.
@@ -304,10 +329,9 @@ impl ClockWatch {
     /// Why this node must not stamp now; `None`: it may.
     pub fn fence(&self) -> Option<Fence> {
         // The first stored bound must be above this incarnation, or the next process could get a lower incarnation.
-        if self.time.is_none() || self.stored <= self.incarnation {
-            return Some(Fence::ClockUnconfirmed);
-        }
-        self.ahead.map(|(ahead, _)| Fence::ClockOffset(ahead))
+        let is_unconfirmed = self.time.is_none() || self.stored <= self.incarnation;
+        let ahead = self.ahead.map(|(ahead, _)| Fence::ClockOffset(ahead));
+        ahead.or(is_unconfirmed.then_some(Fence::ClockUnconfirmed))
     }
 
     /// The bound to store now, if one is due.

@@ -109,8 +109,8 @@ impl NodeFacts<'_> {
         }
     }
 
-    /// The members that this node reaches and those that a write needs, if it is unready because they are too few. W
-    /// counts as at most a majority of N, or one failure could take all nodes out of service.
+    /// If too few members make this node unready: how many it reaches, and how many a write needs. W counts as at most
+    /// a majority of N. Otherwise one failure could take all nodes out of service.
     fn lacks_quorum(&self) -> Option<(usize, usize)> {
         if self.config.healing.when_cut_off == WhenCutOff::Serve {
             return None;

@@ -176,8 +176,17 @@ pub(super) fn apply_mutation(
     let reclaims_fields =
         merge_time.is_some() && mutation == Mutation { kind: Kind::Hash, change: MutationOp::Reclaim };
     let expired_by = if reclaims_fields { wall - cx.replica.field_grace(slot) } else { wall };
-    let base =
-        Base { entry, wall: expired_by, forgotten, ours, resumes, merge_time, expires_at: new_key.of(Hlc::at(wall)) };
+    let is_refill = entry.is_none() && is_refill(cx, slot, key, known);
+    let base = Base {
+        entry,
+        wall: expired_by,
+        forgotten,
+        is_refill,
+        ours,
+        resumes,
+        merge_time,
+        expires_at: new_key.of(Hlc::at(wall)),
+    };
     let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
     let is_own = joined.is_empty() && entry.map(|it| it.version) == own.map(|it| it.version);
     if let Some(query) = mutation.snapshot_query() {
@@ -233,6 +242,13 @@ pub(super) fn apply_mutation(
         .and_then(|base| Patch::encode(base.version, ours, mutation_bytes, &typed, &value, short, time));
     patch.iter_mut().filter(|_| merge_time.is_some()).for_each(|patch| Patch::set_merge_rules(patch));
     Ok((answer.encode_reused(), version, Some(Mutated { value: value.into(), patch, expiry, at })))
+}
+
+/// `Base::is_refill` of a key without an entry. `known` is the newest version that the quorum may have forgotten.
+pub(super) fn is_refill(cx: &Context, slot: NamespaceSlot, key: &KeyRef<'_>, known: Version) -> bool {
+    cx.replica.rules(key.namespace).is_some_and(|rules| rules.has_merge_rules && rules.evictable)
+        && cx.view.is_on(Feature::Refills)
+        && cx.replica.forgotten(slot, key).max(known) > cx.replica.flushed(slot)
 }
 
 /// Applies a mutation to a copy of the bytes of `entry`, without decoding them. `None`: the length would change.

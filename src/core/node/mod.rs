@@ -233,6 +233,11 @@ impl Node {
         }
     }
 
+    /// Takes the newest `durable::stored_version` of the restored records. Call it before any input.
+    pub fn on_restored(&mut self, newest: Hlc) {
+        self.clock_watch.on_restored(newest);
+    }
+
     /// Handles one input. Effects go to `out`.
     pub fn handle(&mut self, now: Now, input: NodeInput<'_>, out: &mut dyn NodeOutbox) {
         self.clock.observe(now);

@@ -191,6 +191,13 @@ impl Replica {
         (Version { hlc, actor: self.config.actor }, own, watermarks.tombstone.max(flushed))
     }
 
+    /// The newest version of a key without an entry that this replica may have forgotten.
+    pub(crate) fn forgotten(&self, slot: NamespaceSlot, key: &KeyRef<'_>) -> Version {
+        let watermarks = self.table.watermarks(slot, key.hash.partition(self.config.partitions));
+        let ghost = if let Lookup::Ghost(it) = self.table.peek(slot, key.hash, key.key) { it } else { Version::ZERO };
+        ghost.max(watermarks.evicted).max(watermarks.tombstone)
+    }
+
     /// Applies a mutation in place, and returns the new version and the result. `None` means that nothing changed: the
     /// value's length would change, it is not live, or another process wrote it last.
     pub(crate) fn mutate_in_place(

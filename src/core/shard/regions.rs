@@ -310,4 +310,6 @@ impl Host for ShardHost<'_> {
 }
 
 #[cfg(test)]
+mod refill_tests;
+#[cfg(test)]
 mod tests;

@@ -206,7 +206,7 @@ impl Memtable {
             self.clean_within(slot, Cleaning::Compact, budget);
             return true;
         }
-        if self.evict_large_in_turn() {
+        if self.shed_emptied() || self.evict_large_in_turn() {
             return true;
         }
         if self.has_many_stubs() && self.evict_stubs(budget.as_deref_mut()) {
@@ -474,7 +474,7 @@ impl Memtable {
                 false => return CleanOutcome::Expired,
             }
         }
-        if header.is_tombstone() {
+        if header.is_tombstone() || self.is_linked_and_emptied(header) {
             let dropped = evictable && cleaning == Cleaning::Shed && !header.is_pinned();
             let class = if evictable { Class::Tombstones } else { Class::Held };
             return if dropped { CleanOutcome::Dropped } else { CleanOutcome::Kept(class, 0) };
@@ -694,6 +694,16 @@ impl Memtable {
             let Some(slot) = self.log.oldest(Class::Tombstones) else { return };
             self.clean(slot, Cleaning::Shed);
         }
+    }
+
+    /// Drops the oldest segment of tombstones if they exceed their quota together with the emptied collections that
+    /// cleaning has moved there. Returns whether that made progress.
+    fn shed_emptied(&mut self) -> bool {
+        let quota = self.limit() / TOMBSTONE_SHARE;
+        let emptied = if self.log.class_bytes(Class::Tombstones) > quota { self.linked_emptied_bytes() } else { 0 };
+        emptied > 0
+            && emptied + self.stats.tombstone_bytes > quota
+            && self.log.oldest(Class::Tombstones).is_some_and(|slot| self.clean(slot, Cleaning::Shed))
     }
 
     /// Whether background eviction is due: less than 15 % of the memory available to evictable entries is free.

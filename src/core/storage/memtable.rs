@@ -6,6 +6,7 @@
 
 mod ceiling;
 mod dead_bytes;
+mod emptied;
 mod exporting;
 mod overwrite;
 
@@ -460,6 +461,7 @@ impl Memtable {
             // Evictable tombstones have a queue of their own. Others overwrite the value, so that a delete needs no
             // memory.
             let fits = (old.is_tombstone() == tombstone || !evictable)
+                && !self.is_linked_and_emptied(&old)
                 && needed <= capacity
                 && (capacity - needed <= SLACK_MAX || tombstone || !self.log.stands_alone(handle));
             if fits {

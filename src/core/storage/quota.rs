@@ -361,10 +361,13 @@ impl Memtable {
     fn pass(&mut self, handle: Handle, trim: &mut Trim) -> bool {
         let spares_counters = |it: &Namespace| it.counters <= it.quota - it.quota / BESIDE_COUNTERS_SHARE;
         let spares_counters = self.namespaces[usize::from(trim.namespace)].as_ref().is_some_and(spares_counters);
+        let mut header = Header::read(self.log.record(handle));
+        let is_emptied = self.is_linked_and_emptied(&header);
+        let is_spared = trim.spared == Some(header.hash)
+            || spares_counters && header.is_counter()
+            || self.large.is_spared(&header)
+            || is_emptied && !self.has_many_emptied(trim.namespace);
         let record = self.log.record_mut(handle);
-        let mut header = Header::read(record);
-        let is_spared =
-            trim.spared == Some(header.hash) || spares_counters && header.is_counter() || self.large.is_spared(&header);
         if header.namespace() != trim.namespace || is_spared || header.is_tombstone() || header.is_pinned() {
             return false;
         }
@@ -379,7 +382,7 @@ impl Memtable {
         }
         trim.candidates += 1;
         self.index.remove(self.placement.local(header.hash), header.hash, handle);
-        self.lose(&header, &record, &CleanOutcome::Evicted);
+        self.lose(&header, &record, &if is_emptied { CleanOutcome::Dropped } else { CleanOutcome::Evicted });
         self.log.kill(handle);
         self.detach_large();
         trim.budget = trim.budget.saturating_sub(PASSED_PER_DROP);

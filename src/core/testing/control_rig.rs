@@ -224,6 +224,11 @@ impl ControlRig {
         index
     }
 
+    /// Tells a process that has just started the newest version in its store.
+    pub fn restore(&mut self, index: Index, newest: Hlc) {
+        self.processes[index].node.on_restored(newest);
+    }
+
     /// Kills a process: nothing of it is heard again, and its links are lost after a while.
     pub fn kill(&mut self, index: Index) {
         self.processes[index].alive = false;

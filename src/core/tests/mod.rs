@@ -7,6 +7,7 @@ mod durable_restart;
 mod early_gc;
 mod flushes;
 mod full_memory;
+mod full_restart;
 mod handback;
 mod hints;
 mod incomplete_copies;

@@ -451,6 +451,7 @@ impl Draft {
             entry,
             wall: self.fields_at,
             forgotten: Version::ZERO,
+            is_refill: false,
             ours,
             resumes: None,
             merge_time: None,

@@ -151,6 +151,7 @@ impl<'a> Effect<'a> {
                 entry: held.copied(),
                 wall: Wall(0),
                 forgotten,
+                is_refill: reserved.is_refill,
                 ours,
                 resumes,
                 merge_time: None,

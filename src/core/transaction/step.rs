@@ -32,6 +32,9 @@ pub struct Revision {
     pub is_live: bool,
 }
 
+/// The tag of a refill, in place of the flag of a reservation's run.
+const REFILL: u8 = 2;
+
 /// The version and run that a grant reserves for an effect. With them, every owner makes the same entry of the effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reservation {
@@ -43,6 +46,8 @@ pub struct Reservation {
     pub run: Option<(Version, Version)>,
     /// A value that the effect creates excludes all mutations up to this version.
     pub forgotten: Version,
+    /// As in `Base`. It excludes a `run`.
+    pub is_refill: bool,
 }
 
 /// The answers that the scripts of an attempt got to `TIME`, in microseconds. The deciding owner of a key reports a
@@ -253,8 +258,8 @@ impl Writer {
         }
     }
 
-    fn reservation(&mut self, Reservation { base, at, run, forgotten }: Reservation) -> &mut Self {
-        self.version(base).version(at).version(forgotten).u8(run.is_some());
+    fn reservation(&mut self, Reservation { base, at, run, forgotten, is_refill }: Reservation) -> &mut Self {
+        self.version(base).version(at).version(forgotten).u8(if is_refill { REFILL } else { run.is_some().into() });
         if let Some((first, last)) = run {
             self.version(first).version(last);
         }
@@ -287,8 +292,9 @@ fn times(rest: &mut Reader<'_>) -> Option<Option<ScriptTimes>> {
 
 fn reservation(rest: &mut Reader<'_>) -> Option<Reservation> {
     let (base, at, forgotten) = (rest.version()?, rest.version()?, rest.version()?);
-    let run = if flag(rest)? { Some((rest.version()?, rest.version()?)) } else { None };
-    Some(Reservation { base, at, run, forgotten })
+    let tag = rest.u8()?;
+    let run = if tag == 1 { Some((rest.version()?, rest.version()?)) } else { None };
+    Some(Reservation { base, at, run, forgotten, is_refill: tag == REFILL })
 }
 
 impl<'a> Step<'a> {

@@ -315,6 +315,7 @@ mod tests {
                 entry,
                 wall: Wall(0),
                 forgotten: Version::ZERO,
+                is_refill: false,
                 ours: true,
                 resumes: None,
                 merge_time: None,

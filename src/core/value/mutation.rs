@@ -299,6 +299,8 @@ pub struct Base<'a> {
     pub wall: Wall,
     /// Deletes up to this version may have been forgotten.
     pub forgotten: Version,
+    /// The key may have been evicted here, while another region still holds it.
+    pub is_refill: bool,
     /// This process wrote the copy and has held it since, so its run continues.
     pub ours: bool,
     /// This process's last mutation, if others have changed the copy since. The run of that mutation continues.
@@ -441,6 +443,9 @@ pub(super) fn begin<'a>(
     let time = base.merge_time.map(|time| base.expires_at.map_or(Wall(0), |_| time));
     let fresh = |cleared| {
         let mut typed = Typed::new(kind, cleared);
+        if base.is_refill && time.is_some() {
+            typed.head.mark_refill();
+        }
         typed.head.set_expiry(at, time, base.expires_at);
         typed
     };

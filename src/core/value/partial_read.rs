@@ -115,6 +115,7 @@ mod tests {
                 entry,
                 wall,
                 forgotten: Version::ZERO,
+                is_refill: false,
                 ours: true,
                 resumes: None,
                 merge_time: None,

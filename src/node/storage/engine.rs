@@ -129,7 +129,7 @@ impl Engine {
         guarded(|| Self::open_unguarded(directory, options, owner, cipher.as_ref(), WORKERS))
     }
 
-    /// As `open`, without fjall's threads. Their first merge would fail again. The caller must not commit.
+    /// As `open`, without fjall's threads. Their first merge would fail again. Only `rescue` may commit to it.
     pub(super) fn open_read_only(
         directory: &Path,
         options: &StoreOptions,
@@ -274,6 +274,18 @@ impl Engine {
         // With the sequence number 0 a merge drops no record that a reader may need.
         let merge = |_| self.records.tree.compact(strategy.clone(), 0).map_err(|error| failure(error.into()));
         guarded(|| (0..REPEATED_MERGES).try_for_each(merge))
+    }
+
+    /// Writes the buffers of a store without threads into a table, and merges all tables on this thread. Drops every
+    /// record that is removed or replaced, so no `Scan` may be open.
+    pub(super) fn merge_all(&mut self) -> Result<(), EngineError> {
+        let (tree, newest) = (&self.records.tree, self.database.visible_seqno());
+        let merged = guarded(|| {
+            tree.rotate_memtable();
+            tree.flush(&tree.get_flush_lock(), newest).map_err(|error| failure(error.into()))?;
+            tree.major_compact(TABLE_BYTES.0, newest).map_err(|error| failure(error.into()))
+        });
+        merged.and_then(|()| self.delete_replaced_tables())
     }
 
     /// Bytes of damaged, unsynced writes that were cut off when this was opened.
@@ -479,6 +491,10 @@ impl Engine {
     }
 
     fn wait_for_room(&self) -> Result<(), EngineError> {
+        // No thread would make room.
+        if self.is_read_only {
+            return Ok(());
+        }
         let begun = Instant::now();
         while self.records.sealed_memtable_count() >= WAITING_BUFFERS_MAX
             || self.records.l0_table_count() >= WAITING_TABLES_MAX

@@ -43,6 +43,30 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) {
 }
 
 #[test]
+fn a_rescue_frees_the_space_of_removed_records_and_keeps_the_others() {
+    use crate::storage::{ballast::Ballast, queue::DeferredRemovals, rescue};
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, mut random) = (open(dir.path()).unwrap(), blake3::Hasher::new().finalize_xof());
+    for number in 0..200 {
+        let mut bytes = vec![0; 50_000];
+        random.fill(&mut bytes);
+        put(&mut log, &format!("{number:03}"), &bytes);
+    }
+    log.wait_until_written_out();
+    let expected = all(&log).unwrap().split_off(190);
+    close(log);
+    let mut log = Engine::open_read_only(&dir.path().join("store"), &OPTIONS, OWNER, None).unwrap();
+    let (mut deferred, mut ballast) = (DeferredRemovals::default(), Ballast::open(dir.path()));
+    assert!(!rescue::run(&mut log, &mut deferred, &mut ballast, usize::MAX).unwrap(), "nothing was removed");
+    deferred.keep((0..190).map(|number| (key(format!("{number:03}").as_bytes()), None)).collect(), usize::MAX);
+    assert!(!rescue::is_worthwhile(&log, &deferred, 1_400_000).unwrap(), "the rest does not fit");
+    assert!(rescue::run(&mut log, &mut deferred, &mut ballast, usize::MAX).unwrap());
+    assert!(deferred.is_empty() && log.table_bytes() < 600_000, "{}", log.table_bytes());
+    close(log);
+    assert!(all(&open(dir.path()).unwrap()).unwrap() == expected);
+}
+
+#[test]
 fn batches_are_found_again_with_the_last_word_on_each_key() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path()).unwrap();

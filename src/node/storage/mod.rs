@@ -18,6 +18,7 @@
 //! With the defaults this measured below 110 MiB during minutes of full load. Allow 128 MiB.
 
 mod atomic_file;
+mod ballast;
 mod batch_order;
 mod checkpoint;
 mod coalesce;
@@ -32,6 +33,7 @@ mod permissions;
 mod point_read;
 mod queue;
 mod recovery;
+mod rescue;
 mod salvage;
 mod shutdown;
 mod throttle;

@@ -238,6 +238,14 @@ impl DeferredRemovals {
         self.writes.is_empty()
     }
 
+    pub(super) fn contains(&self, key: &Slice) -> bool {
+        self.writes.contains_key(key)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Slice, &Option<Slice>)> {
+        self.writes.iter()
+    }
+
     /// Keeps the writes of one batch, unless the total would exceed `most` bytes.
     pub(super) fn keep(&mut self, batch: HashMap<Slice, Option<Slice>>, most: usize) {
         let size = |(key, value): (&Slice, &Option<Slice>)| {

@@ -23,10 +23,11 @@ use crate::{
 use fjall::Slice;
 use meshwork_core::{
     config::ShardConfig,
-    durable::{RestoreError, stored_shard},
+    durable::{RestoreError, stored_shard, stored_version},
     namespace::Ack,
     shard::Shard,
     tier::TierConfig,
+    value::Hlc,
 };
 use meshwork_transport::at_rest::KeyId;
 use std::{
@@ -54,6 +55,8 @@ pub(crate) enum RecoveryMessage {
     Abandon,
     /// The node has lost records, and does not know which.
     Lost,
+    /// The newest `stored_version` of all shards.
+    Newest(Hlc),
 }
 
 /// The result of one `RecoveryMessage::Records`.
@@ -73,6 +76,7 @@ pub(crate) struct RecoveryResult {
 }
 
 /// Builds a shard from the records that `feed` delivers. Runs on the shard's thread, and calls `alive` periodically.
+/// Also returns the newest version in the store.
 pub(crate) fn fill(
     config: &ShardConfig,
     tier: Option<TierConfig>,
@@ -80,7 +84,7 @@ pub(crate) fn fill(
     fed: &Sender<RecoveryResult>,
     now: impl Fn() -> meshwork_core::time::Now,
     alive: impl Fn(&Shard),
-) -> Shard {
+) -> (Shard, Hlc) {
     let empty = |config| {
         let mut shard = Shard::new(config);
         if let Some(tier) = tier {
@@ -88,11 +92,11 @@ pub(crate) fn fill(
         }
         shard
     };
-    let (mut shard, mut attempt) = (empty(config.clone()), 0);
+    let (mut shard, mut attempt, mut newest) = (empty(config.clone()), 0, Hlc::default());
     loop {
         let message = match feed.recv_timeout(ALIVE_EVERY) {
             Ok(message) => message,
-            Err(RecvTimeoutError::Disconnected) => return shard,
+            Err(RecvTimeoutError::Disconnected) => return (shard, newest),
             // Recovery is reading other shards' records. The heartbeat shows that this thread does not hang.
             Err(RecvTimeoutError::Timeout) => {
                 alive(&shard);
@@ -125,6 +129,7 @@ pub(crate) fn fill(
                 (shard, attempt) = (empty(ShardConfig { kept: None, ..config.clone() }), attempt + 1)
             }
             RecoveryMessage::Lost => shard.restore_loss(),
+            RecoveryMessage::Newest(version) => newest = version,
         }
         alive(&shard);
     }
@@ -348,11 +353,11 @@ impl Recovery {
         &mut self,
         feeds: Vec<SyncSender<RecoveryMessage>>,
         fed: &Receiver<RecoveryResult>,
-        partitions: u16,
+        (partitions, clock_floor): (u16, Hlc),
         disk: &Disk,
     ) {
         let begun = Instant::now();
-        let mut tally = Tally::default();
+        let mut tally = Tally { clock_floor, ..Tally::default() };
         while let Some(mut log) = self.log.take() {
             let Err(error) = read_all(&self.location, &mut log, &feeds, fed, partitions, &mut tally, disk) else {
                 self.log = Some(log);
@@ -363,7 +368,7 @@ impl Recovery {
                 let _ = feed.send(RecoveryMessage::Abandon);
             }
             engine::close(log);
-            tally = Tally { attempt: tally.attempt + 1, ..Tally::default() };
+            tally = Tally { attempt: tally.attempt + 1, clock_floor, ..Tally::default() };
             if tally.attempt > 1 {
                 self.refuse(&error, disk);
                 break;
@@ -373,7 +378,7 @@ impl Recovery {
         if self.unread || self.location.has_lost() {
             feeds.iter().for_each(|feed| drop(feed.send(RecoveryMessage::Lost)));
         }
-        drop(feeds);
+        feeds.into_iter().for_each(|feed| drop(feed.send(RecoveryMessage::Newest(tally.newest))));
         // This loop ends when every shard is restored.
         fed.iter().for_each(|result| tally.add(result));
         if let Some(log) = &mut self.log
@@ -420,6 +425,9 @@ struct Tally {
     short: u64,
     reason: String,
     refused: Vec<Slice>,
+    clock_floor: Hlc,
+    /// The newest `stored_version`.
+    newest: Hlc,
 }
 
 impl Tally {
@@ -476,6 +484,8 @@ fn read_all(
         }
         let mut sorted: Vec<Vec<(Slice, Slice)>> = feeds.iter().map(|_| Vec::new()).collect();
         for (key, value) in part {
+            let version = stored_version(core_key(&key), &value, tally.clock_floor);
+            tally.newest = tally.newest.max(version.unwrap_or_default());
             match stored_shard(core_key(&key), shards, partitions) {
                 Some(shard) => sorted[usize::from(shard)].push((key, value)),
                 None => tally.add(RecoveryResult {

@@ -63,14 +63,14 @@ fn restore_into(memory: u64, recovery: &mut Recovery, disk: &Disk) -> [u64; 2] {
             let (feed, records) = mpsc::sync_channel(2);
             let fed = fed.clone();
             let filled = std::thread::spawn(move || {
-                let shard = fill(&ShardConfig { memory, ..shard(number) }, None, &records, &fed, || NOW, |_| ());
+                let (shard, _) = fill(&ShardConfig { memory, ..shard(number) }, None, &records, &fed, || NOW, |_| ());
                 shard.stats().restored
             });
             (feed, filled)
         })
         .unzip();
     drop(fed);
-    recovery.restore(feeds, &told, PARTITIONS, disk);
+    recovery.restore(feeds, &told, (PARTITIONS, Hlc(0)), disk);
     let mut counts = threads.into_iter().map(|thread| thread.join().unwrap());
     [counts.next().unwrap(), counts.next().unwrap()]
 }

@@ -7,15 +7,17 @@
 //! The thread rejects values *before* the disk is full, because an I/O error forces a reopen and merges need space.
 //! fjall frees space only by writing: removals go to the journal, then into tables, and a merge writes its output
 //! before it deletes its input. So part of the disk is a reserve (`DiskSpace::reserve`). While only the reserve is
-//! left, the thread stores just removals, tombstones, and the watermarks that removals rely on.
+//! left, the thread stores just removals, tombstones, and the watermarks that removals rely on. If the disk is
+//! full all the same, removals wait until `rescue` can free their space.
 
+use super::ballast::Ballast;
 use super::encryption::StoreEncryption;
 use super::engine::{self, Engine};
 use super::error::{Cause, EngineError};
 use super::health::{DiskSpace, StoreStats, add, get, set};
 use super::queue::{self, DeferredRemovals, ShardBatch};
 use super::recovery::Recovery;
-use super::{Store, checkpoint, compaction};
+use super::{Store, checkpoint, compaction, rescue};
 use crate::config::{SYNC_EVERY_MIN, format_bytes};
 use crate::shared::message::WorkerMessage;
 use crate::shared::{Shared, Stopped};
@@ -43,6 +45,8 @@ const QUIET_BYTES: u64 = 4 << 20;
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
 /// The backoff resets after this long without a failure.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
+/// How often an open store on a full disk checks whether a rescue is worthwhile.
+const RESCUE_EVERY: Duration = Duration::from_secs(5);
 /// The reserve is at most 1/`RESERVE_SHARE` of the disk.
 const RESERVE_SHARE: u64 = 3;
 /// The journal may grow by this much before its space is freed. The reserve covers that, and a major compaction.
@@ -92,6 +96,11 @@ pub(crate) struct Writer {
     /// Bytes of the store's tables.
     tables: u64,
     deferred: DeferredRemovals,
+    ballast: Ballast,
+    /// When the disk last had room for removals, or a rescue was last considered.
+    rescue_checked: Instant,
+    /// The disk was full when the store last failed.
+    was_full: bool,
     /// `None`: the node has no keys.
     encryption: Option<StoreEncryption>,
     /// Holds the lock of the directory. It must drop last, so that the store is closed before another start can open
@@ -128,6 +137,9 @@ impl Writer {
             state: if recovery.log.is_some() { State::Healthy } else { State::Broken { again: Some(now + BACKOFF.0) } },
             tables: recovery.log.as_ref().map_or(0, Engine::table_bytes),
             encryption: StoreEncryption::of(&recovery.location, shared.config.borrow().tier_dir()),
+            ballast: Ballast::open(&recovery.location.data_dir),
+            rescue_checked: now,
+            was_full: false,
             recovery,
             pause: BACKOFF.0,
             failed: None,
@@ -219,7 +231,7 @@ impl Writer {
         }
         let bytes: usize = taken.iter().map(|handover| handover.writes.bytes()).sum();
         let is_low = self.state == State::LowSpace;
-        let space = if is_low { DiskSpace::of(&self.recovery.location.data_dir) } else { None };
+        let space = if is_low { self.ballast.space() } else { None };
         let is_full = space.is_some_and(|space| space.free < FREE_BYTES_MIN);
         match (&self.state, &mut self.recovery.log) {
             (State::Healthy | State::LowSpace, Some(log)) if !is_full => {
@@ -306,13 +318,14 @@ impl Writer {
                 if !self.deferred.is_empty() {
                     self.keep(Vec::new());
                 }
+                self.rescue_if_full();
                 if self.has_lost && self.store.has_resynced() {
                     self.has_lost = self.recovery.location.set_lost(false).is_err();
                 }
             }
         }
         if let Some(encryption) = &mut self.encryption {
-            let space = DiskSpace::of(&self.recovery.location.data_dir);
+            let space = self.ballast.space();
             let room = space.map_or(u64::MAX, |space| space.free.saturating_sub(space.enough(self.tables)));
             encryption.maintain(self.recovery.log.as_ref(), room);
             encryption.report(&self.store.disk);
@@ -323,8 +336,7 @@ impl Writer {
             let written = get(figures.bytes());
             let is_quiet = written - std::mem::replace(&mut self.written, written) < QUIET_BYTES;
             self.tables = self.recovery.log.as_ref().map_or(self.tables, Engine::table_bytes);
-            let space =
-                DiskSpace::of(&self.recovery.location.data_dir).unwrap_or(DiskSpace { free: u64::MAX, all: u64::MAX });
+            let space = self.ballast.space().unwrap_or(DiskSpace { free: u64::MAX, all: u64::MAX });
             let room = space.free.saturating_sub(space.reserve(self.tables));
             self.store.disk.set_room((space.all != u64::MAX).then_some(room));
             // A compaction may use the reserve when space is low.
@@ -376,7 +388,8 @@ impl Writer {
         if let Some(Err(error)) = self.recovery.log.as_ref().map(Engine::delete_replaced_tables) {
             return self.fail(&error);
         }
-        let Some(space) = DiskSpace::of(&self.recovery.location.data_dir) else { return };
+        let Some(space) = self.ballast.space() else { return };
+        self.ballast.hold(space.free);
         let (reserve, enough) = (space.reserve(self.tables), space.enough(self.tables));
         let low = || {
             format!(
@@ -405,6 +418,41 @@ impl Writer {
         }
     }
 
+    /// Closes the store for a rescue, if the disk has been too full for removals for a while.
+    fn rescue_if_full(&mut self) {
+        let free = self.ballast.space().map_or(u64::MAX, |space| space.free);
+        if free < FREE_BYTES_MIN && self.rescue_checked.elapsed() < RESCUE_EVERY {
+            return;
+        }
+        let is_worthwhile = |log: &mut Engine| {
+            !log.is_merging() && matches!(rescue::is_worthwhile(log, &self.deferred, free), Ok(true))
+        };
+        if let Some(log) = self.recovery.log.take_if(|log| free < FREE_BYTES_MIN && is_worthwhile(log)) {
+            self.close(log);
+            self.rescue();
+            self.open_for_writes();
+        }
+        self.rescue_checked = Instant::now();
+    }
+
+    /// Runs `rescue` on the closed store. After a failure the next opening deletes its files.
+    fn rescue(&mut self) {
+        let Ok(mut log) = self.recovery.location.open_read_only() else { return };
+        // `open_for_writes` reports missing batches.
+        if log.number() >= self.number {
+            self.store.reader.store(Arc::new(log.reader()));
+            let bytes_max = self.recovery.location.options.queue;
+            match rescue::run(&mut log, &mut self.deferred, &mut self.ballast, bytes_max) {
+                Ok(true) => tracing::info!("the space of removed records on the full disk is free again"),
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "the space of removed records on the full disk could not be freed")
+                }
+            }
+        }
+        engine::close(log);
+    }
+
     /// Closes the store after an error, and schedules the reopen.
     fn fail(&mut self, error: &EngineError) {
         let now = Instant::now();
@@ -421,7 +469,8 @@ impl Writer {
     /// Finds the cause of the error that has closed the store, and reports it.
     fn on_closed_by(&mut self, error: &EngineError) {
         // The next opening deletes the files of a failed merge, so the free space is measured before it.
-        let is_full = DiskSpace::of(&self.recovery.location.data_dir).is_some_and(|space| space.free < FREE_BYTES_MIN);
+        let is_full = self.ballast.space().is_some_and(|space| space.free < FREE_BYTES_MIN);
+        self.was_full = is_full;
         let is_unexplained = matches!(error, EngineError::Refused(Cause::Background, _));
         if self.shared.tier.is_some() || is_unexplained && !is_full {
             self.open_for_reads();
@@ -467,6 +516,14 @@ impl Writer {
 
     fn reopen(&mut self) {
         self.read_only.take().into_iter().for_each(engine::close);
+        let is_short = self.ballast.space().is_some_and(|space| space.free < space.enough(self.tables));
+        if (is_short || self.was_full) && !self.recovery.unread && matches!(self.state, State::Broken { .. }) {
+            self.rescue();
+        }
+        self.open_for_writes();
+    }
+
+    fn open_for_writes(&mut self) {
         let opened = if self.recovery.unread { self.replace_unread() } else { self.recovery.location.open() };
         let found_less =
             |log: &Engine| EngineError::Damaged(format!("{} batches are missing", self.number - log.number()));

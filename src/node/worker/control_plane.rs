@@ -170,6 +170,11 @@ impl ControlPlane {
         }
     }
 
+    /// See `Node::on_restored`.
+    pub(crate) fn on_restored(&mut self, newest: Hlc) {
+        self.node.on_restored(newest);
+    }
+
     pub(crate) fn poll_timeout(&self) -> Option<Mono> {
         self.node.poll_timeout()
     }

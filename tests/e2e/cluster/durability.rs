@@ -386,6 +386,16 @@ fn letters(seed: u64, count: usize) -> String {
 #[test]
 #[ignore = "slow: bash .ci/run slow-tests"]
 fn a_disk_that_the_store_itself_filled_is_emptied_by_a_flush() {
+    fill_the_disk_and_flush(false);
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
+fn a_disk_without_one_free_byte_is_emptied_by_a_flush() {
+    fill_the_disk_and_flush(true);
+}
+
+fn fill_the_disk_and_flush(to_the_last_byte: bool) {
     let Some(mesh) = start_with_a_small_disk(Plan { memory: "384MiB", ..plan() }) else { return };
     run_steps(async {
         let client = client(&mesh, &[&mesh.nodes[0], &mesh.nodes[1]]);
@@ -402,6 +412,12 @@ fn a_disk_that_the_store_itself_filled_is_emptied_by_a_flush() {
         }
     });
     wait_until("the node to notice", || disk(&mesh.nodes[2])["trouble"].is_string());
+    if to_the_last_byte {
+        // The disk is mounted only in the namespace of its node.
+        let path = format!("/proc/{}/root{}/other", mesh.nodes[2].process.pid(), data_dir(&mesh, 2).display());
+        let mut other = fs::File::create(path).expect("the disk is ours");
+        assert!((0..160 << 8).any(|_| other.write_all(&[7; 4_096]).is_err()), "the disk has an end");
+    }
     mesh.admin(&["namespace", "flush", "log"]).done();
     wait_for(LIMIT, "room on the disk", || {
         let disk = disk(&mesh.nodes[2]);

@@ -39,8 +39,6 @@ const EXPIRED_AFTER: Duration = Duration::from_millis(SHORT_TTL_MS + 500);
 /// The keys with one suffix, their model, and the client that writes them.
 pub(super) struct Workload {
     pub(super) model: Model,
-    /// Whether another region may have copies of the keys.
-    pub(super) has_second_region: bool,
     setup: Setup,
     suffix: String,
     draws: Draws,
@@ -50,8 +48,6 @@ pub(super) struct Workload {
     /// Keys that no client edits, because they or their fields are about to expire.
     expiring: BTreeSet<String>,
     all_expired_at: Instant,
-    /// The keys of emptied collections that had an expiry.
-    emptied: BTreeSet<String>,
 }
 
 impl Workload {
@@ -59,7 +55,6 @@ impl Workload {
     pub(super) fn new(seed: u64, number: u64, setup: &Setup, ports: Ports, inspector: Option<Inspector>) -> Self {
         Self {
             model: Model::default(),
-            has_second_region: false,
             setup: setup.clone(),
             suffix: format!("-{number}"),
             draws: Draws::new(Stream::new(seed, Purpose::Workload, number)),
@@ -67,7 +62,6 @@ impl Workload {
             inspector,
             expiring: BTreeSet::new(),
             all_expired_at: Instant::now(),
-            emptied: BTreeSet::new(),
         }
     }
 
@@ -229,11 +223,6 @@ impl Workload {
 
     /// Creates a small key. `variant` chooses its type.
     fn create(&mut self, key: &str, variant: u64) -> bool {
-        // The manual's workaround (known issues: "A refilled collection gets its old expiry").
-        let needs_delete = self.has_second_region && self.emptied.contains(key) && self.is_evicted(key);
-        if needs_delete && !self.delete_evicted(key.to_owned()) {
-            return false;
-        }
         // A full cache would have to evict a counter or a HyperLogLog, which are too short for the tier.
         let variant = variant % if self.setup.is_full_cache() { 6 } else { 8 };
         let kinds = [&Kind::COLLECTIONS[..], &[Kind::String, Kind::HyperLogLog, Kind::String]].concat();
@@ -286,11 +275,6 @@ impl Workload {
             self.all_expired_at = Instant::now() + EXPIRED_AFTER;
         }
         for (key, entry) in changes {
-            if entry.len() == 0 && entry.expires_at.is_some() {
-                self.emptied.insert(key.clone());
-            } else if outcome.is_ok() {
-                self.emptied.remove(&key);
-            }
             let entry = Some(entry).filter(|entry| entry.len() > 0);
             let time = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis();
             self.model.history.entry(key.clone()).or_default().push(format!("{time} :{port} {:.60}", commands[0].0));

@@ -52,7 +52,7 @@ impl CheckedLoad {
         assert!(!has_ended(), "the load has found a wrong value");
     }
 
-    /// Reads all keys a last time. Returns the number of calls, and the errors of those that failed.
+    /// Reads all keys a last time. Returns the number of calls, and their errors.
     pub(crate) fn end(mut self) -> (u64, Vec<String>) {
         self.shared.stop.store(true, Ordering::Relaxed);
         let failures = self.thread.take().unwrap().join().expect("every read finds an allowed value");

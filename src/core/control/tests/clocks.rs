@@ -3,6 +3,7 @@
 
 use super::cases;
 use crate::{
+    clock::ABOVE_EARLIER,
     config::NodeConfig,
     id::NodeId,
     outbox::NodeEvent,
@@ -244,13 +245,51 @@ fn a_whole_mesh_that_restarts_with_clocks_set_back_does_not_go_back() {
         let walls = if early > 0 { -early } else { -600_000 };
         let nodes: Vec<Index> = configs.into_iter().map(|config| rig.start_off_by(config, walls)).collect();
         assert!(rig.run_until(seconds(60), |rig| all_serve(rig, &nodes)).is_some());
-        // If clocks were set back after a crash, all that is known is a bound up to ten seconds ahead of the last
-        // stamp.
-        let least = if graceful || early > 0 { stopped } else { stopped - seconds(4) };
+        // If clocks were set back after a crash, the end of the earlier process is known only to three seconds.
+        let most = stopped + seconds(if graceful || early > 0 { 2 } else { 4 });
         let now = rig.wall(nodes[0]);
-        assert!(now >= least && now <= stopped + seconds(2), "{count}, {graceful}, {early}: {now:?} after {stopped:?}");
+        assert!(now >= stopped && now <= most, "{count}, {graceful}, {early}: {now:?} after {stopped:?}");
         run_serving(&mut rig, &nodes, seconds(20));
     }
+}
+
+#[test]
+fn a_mesh_starts_above_its_stored_versions_after_any_step_back() {
+    for (count, running) in [(1, 400), (1, 2_700), (3, 1_500), (3, 2_700)] {
+        for step in [900, 2_000, 3_500, 60_000] {
+            let mut rig = ControlRig::new(12);
+            let nodes = mesh(&mut rig, &vec![0; count]);
+            run_serving(&mut rig, &nodes, Duration::from_millis(running));
+            let newest = Hlc::at(rig.wall(nodes[0]));
+            let configs: Vec<_> = nodes.iter().map(|node| rig.config_from_disk(*node)).collect();
+            nodes.iter().for_each(|node| rig.kill(*node));
+            let nodes: Vec<Index> = configs.into_iter().map(|config| rig.start_off_by(config, -step)).collect();
+            rig.restore(nodes[0], newest);
+            assert!(rig.run_until(seconds(60), |rig| all_serve(rig, &nodes)).is_some());
+            let first = rig.wall(nodes[0]) + ABOVE_EARLIER;
+            assert!(first >= newest.wall(), "{count}, {running}, {step}: {first:?} after {newest:?}");
+            rig.run(seconds(2));
+            assert!(all_serve(&rig, &nodes) && spread(&rig, &nodes) <= 40, "{count}, {running}, {step}");
+        }
+    }
+}
+
+#[test]
+fn a_node_whose_store_is_far_ahead_waits_for_the_time_of_the_mesh() {
+    let mut rig = ControlRig::new(13);
+    let nodes = mesh(&mut rig, &[0, 0, 0]);
+    rig.kill(nodes[2]);
+    let mut config = rig.config_from_disk(nodes[2]);
+    let newest = Hlc::at(rig.true_wall() + seconds(60));
+    config.clock_floor = Hlc::at(newest.wall() + seconds(8));
+    let again = rig.start(config);
+    rig.restore(again, newest);
+    run_serving(&mut rig, &nodes[..2], seconds(30));
+    let view = rig.view(again);
+    assert!(matches!(view.fence, Some(Fence::ClockOffset(_))) && view.time.is_none(), "{:?}", view.fence);
+    assert!(off(&rig, nodes[0]).abs() <= 240);
+    assert!(rig.run_until(seconds(40), |rig| all_serve(rig, &[again])).is_some());
+    assert!(rig.wall(again) + ABOVE_EARLIER >= newest.wall() && off(&rig, nodes[0]).abs() <= 240);
 }
 
 #[test]

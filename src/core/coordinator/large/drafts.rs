@@ -127,6 +127,7 @@ fn open_draft(
             entry,
             wall: Wall(0),
             forgotten: Version::ZERO,
+            is_refill: false,
             ours: false,
             resumes: None,
             merge_time: None,

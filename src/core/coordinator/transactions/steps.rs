@@ -14,7 +14,7 @@ use crate::coordinator::admission::{check_key, no_layout, not_loaded, on_begun, 
 use crate::coordinator::conditional::ReadResult;
 use crate::coordinator::derived::ReadProof;
 use crate::coordinator::large::drafts::run_try;
-use crate::coordinator::mutation::{MutationInput, check_owner};
+use crate::coordinator::mutation::{MutationInput, check_owner, is_refill};
 use crate::coordinator::reply::{count_lookup, deliver};
 use crate::coordinator::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, Task, refused};
 use crate::coordinator::write::{Expiry, NewWrite};
@@ -505,7 +505,8 @@ fn reserve_version(
         ));
     }
     let run = latest_run(value, at.actor).filter(|(_, last)| is_own && (has_own_mutations || *last == base));
-    Ok(Reservation { base, at, run, forgotten: if current.is_some() { base } else { forgotten } })
+    let is_refill = current.is_none() && is_refill(cx, slot, &key, known);
+    Ok(Reservation { base, at, run, forgotten: if current.is_some() { base } else { forgotten }, is_refill })
 }
 
 /// The value and the expiry of an effect that is no delta. `current` is its base.

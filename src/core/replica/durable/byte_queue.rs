@@ -67,6 +67,14 @@ impl ByteQueue {
         bytes
     }
 
+    /// The most that the queued bytes can allocate, wherever in a chunk they begin. It does not grow when a record moves
+    /// from the front to the back.
+    pub(super) fn bytes_max(&self) -> u64 {
+        let Some(last) = self.chunks.back() else { return 0 };
+        let queued = (self.chunks.len() - 1) * CHUNK + last.len() - self.taken;
+        ((queued.div_ceil(CHUNK) + 1) * CHUNK) as u64
+    }
+
     /// The allocated bytes after appending `more` bytes.
     pub(super) fn bytes_with(&self, more: usize) -> u64 {
         let room = self.chunks.back().map_or(0, |last| CHUNK - last.len());

@@ -205,7 +205,7 @@ impl DeferredRecords {
     /// Bytes held.
     pub(super) fn bytes(&self) -> u64 {
         let lists = self.terms.len() as u64 * TERM_OVERHEAD + self.lost.len() as u64 * LOST_OVERHEAD;
-        self.records.bytes_with(0) + lists
+        self.records.bytes_max() + lists
     }
 
     /// Takes the oldest record. The caller pushes it back if its namespace is still unknown.

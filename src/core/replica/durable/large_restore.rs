@@ -161,15 +161,17 @@ impl Replica {
         Some(Loaded::Stored(put))
     }
 
-    /// Queues the pieces that no root has named for removal. Call it when no record of a known namespace waits.
-    pub(crate) fn remove_unused_logs(&mut self) {
-        let (durable, rules) = (&mut self.durable, &self.rules);
-        let RestoredLogs { pieces, unloaded, .. } = &mut durable.restored_logs;
+    /// Takes the keys of the pieces that no root has named. Call it when no record of a known namespace waits.
+    pub(crate) fn take_unused_pieces(&mut self) -> Vec<Vec<u8>> {
+        let (RestoredLogs { pieces, unloaded, .. }, rules) = (&mut self.durable.restored_logs, &self.rules);
         let left = pieces.extract_if(.., |id, _| rules.contains_key(&id.namespace));
-        for (id, _) in left.filter(|(id, _)| !unloaded.contains(&(id.hash, id.namespace))) {
-            record::piece_key(&mut durable.key, id);
-            durable.removals.push(&durable.key);
-        }
+        let key_of = |(id, _)| {
+            let mut key = Vec::new();
+            record::piece_key(&mut key, id);
+            key
+        };
+        let unused = left.filter(|(id, _)| !unloaded.contains(&(id.hash, id.namespace))).map(key_of).collect();
         unloaded.retain(|(_, namespace)| !rules.contains_key(namespace));
+        unused
     }
 }

@@ -145,6 +145,13 @@ pub fn is_piece(key: &[u8]) -> bool {
     key.first() == Some(&PIECE)
 }
 
+/// The clock reading of a stored entry or hint, for `Node::on_restored`. `None`: it is another record, or its version
+/// is above the node's `clock_floor`, and so from a wrong clock that this node has not followed.
+pub fn stored_version(key: &[u8], value: &[u8], clock_floor: Hlc) -> Option<Hlc> {
+    named(key)?;
+    entry_of(value).map(|entry| entry.version.hlc).filter(|hlc| *hlc <= clock_floor)
+}
+
 /// Reads the result of `entry_value`.
 pub(super) fn entry_of(value: &[u8]) -> Option<Entry<'_>> {
     read_entry(Fields(value.get(1..)?)).ok().map(|(_, entry)| entry)
@@ -557,5 +564,15 @@ mod tests {
             (stored_shard(b"", 2, 1024), stored_shard(&[7, 1], 2, 1024), stored_shard(&entry, 0, 8)),
             (None, None, None)
         );
+    }
+
+    #[test]
+    fn only_entries_up_to_the_clock_floor_have_a_stored_version() {
+        let (mut key, mut value, version) = (Vec::new(), Vec::new(), Version { hlc: Hlc(9), actor: ActorId(1) });
+        entry_key(&mut key, NamespaceId(3), KeyHash(1), b"k");
+        entry_value(&mut value, 0, &Entry { version, expires_at: None, hold_until: None, body: Body::Tombstone });
+        assert_eq!([8, 9].map(|floor| stored_version(&key, &value, Hlc(floor))), [None, Some(Hlc(9))]);
+        barrier_key(&mut key, 0);
+        assert_eq!(stored_version(&key, &value, Hlc(9)), None);
     }
 }

@@ -6,21 +6,26 @@
 //!
 //! Correctness does not depend on this, because void records are recognized by their generation (`record`). A key with
 //! a new entry is skipped, since its new record replaces the old one. If its namespace is no longer stored, there is no
-//! new record, and each start skips the old one. Removals that the disk rejected are queued again.
+//! new record, and each start skips the old one. A batch that the disk rejected is given again.
+//!
+//! Only `push` takes memory: the bytes of a batch are reserved while any removal waits.
 
-use super::byte_queue::ByteQueue;
-use super::record;
+use super::byte_queue::{ByteQueue, LENGTH_MAX};
+use super::record::{self, STORE_KEY_BYTES_MAX};
 use crate::{id::KeyHasher, time::Mono};
 
-/// Most records that are removed at once.
+/// A batch ends at this many keys, or once they take this many bytes.
 const BATCH: usize = 256;
+const BATCH_BYTES: usize = 12 << 10;
+/// The most bytes of a batch, with its last key.
+const BATCH_BYTES_MAX: u64 = (BATCH_BYTES + size_of::<Vec<u8>>() + STORE_KEY_BYTES_MAX) as u64;
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Removals {
     keys: ByteQueue,
     waiting: usize,
-    /// The keys of the unconfirmed batch. `ticket` is the ticket of its last removal.
+    /// The keys of the unconfirmed batch. `ticket` is that of its last removal; `None` after the disk has rejected it.
     given: Vec<Vec<u8>>,
     ticket: Option<u64>,
     not_before: Mono,
@@ -36,21 +41,29 @@ impl Removals {
         self.waiting += 1;
     }
 
+    /// The most bytes that `push` adds for this key.
+    pub(super) fn growth(&self, key: &[u8]) -> u64 {
+        self.keys.bytes_with(LENGTH_MAX + key.len()) + BATCH_BYTES_MAX - self.bytes()
+    }
+
     /// Whether the next batch may go to the disk now.
     #[inline]
     pub(super) fn is_due(&self, now: Mono) -> bool {
-        self.waiting > 0 && self.ticket.is_none() && now >= self.not_before
+        self.len() > 0 && self.ticket.is_none() && now >= self.not_before
     }
 
-    /// Takes the oldest keys.
+    /// Takes the rejected batch, or else the oldest keys.
     pub(super) fn take(&mut self, hasher: &KeyHasher) -> Vec<Vec<u8>> {
-        let count = self.waiting.min(BATCH);
-        self.waiting -= count;
-        let mut take = || {
+        if !self.given.is_empty() {
+            return std::mem::take(&mut self.given);
+        }
+        let (mut taken, mut bytes) = (Vec::new(), 0);
+        while self.waiting > 0 && taken.len() < BATCH && bytes < BATCH_BYTES {
             let length = self.keys.take_length();
-            record::with_hash(&self.keys.take(length), hasher)
-        };
-        let taken = (0..count).map(|_| take()).collect();
+            let key = record::with_hash(&self.keys.take(length), hasher);
+            (bytes, self.waiting) = (bytes + size_of::<Vec<u8>>() + key.len(), self.waiting - 1);
+            taken.push(key);
+        }
         if self.waiting == 0 {
             self.keys = ByteQueue::default();
         }
@@ -72,15 +85,13 @@ impl Removals {
     /// The writes from the ticket `from` on have failed. Retries the batch at `again_at`.
     pub(super) fn on_failed(&mut self, from: u64, again_at: Mono) {
         if self.ticket.take_if(|ticket| *ticket >= from).is_some() {
-            std::mem::take(&mut self.given).iter().for_each(|key| self.push(key));
             self.not_before = again_at;
         }
     }
 
     /// Bytes held.
     pub(super) fn bytes(&self) -> u64 {
-        self.keys.bytes_with(0)
-            + self.given.iter().map(|key| (size_of::<Vec<u8>>() + key.capacity()) as u64).sum::<u64>()
+        if self.len() == 0 { 0 } else { self.keys.bytes_with(0) + BATCH_BYTES_MAX }
     }
 
     /// How many records are yet to be removed.
@@ -94,22 +105,27 @@ mod tests {
     use super::*;
     use crate::id::{ClusterId, NamespaceId, NodeId};
 
+    /// More than a batch, and less than two.
+    const KEYS: usize = 300;
+
     #[test]
     fn what_a_disk_refused_waits_again_and_one_batch_is_out_at_a_time() {
         let (hasher, space) = (KeyHasher::new(ClusterId(7)), NamespaceId(3));
         let (mut removals, mut key) = (Removals::default(), Vec::new());
-        for number in (0u32..).take(BATCH + 9) {
+        for number in (0u32..).take(KEYS) {
             let (name, target) = (number.to_be_bytes(), NodeId(u128::from(number)));
             let hash = hasher.hash(space, &name);
             match number % 2 {
                 0 => record::entry_key(&mut key, space, hash, &name),
                 _ => record::hint_key(&mut key, target, space, hash, &name),
             }
+            let most = removals.bytes() + removals.growth(&key);
             removals.push(&key);
+            assert!(removals.bytes() <= most);
         }
         assert!(removals.is_due(Mono(0)));
-        let first = removals.take(&hasher);
-        assert_eq!((first.len(), removals.len()), (BATCH, 9));
+        let (reserved, first) = (removals.bytes(), removals.take(&hasher));
+        assert!(first.len() < KEYS && first.len() + removals.len() == KEYS);
         assert_eq!(
             record::named(&first[2]),
             Some((None, space, hasher.hash(space, &2u32.to_be_bytes()), &2u32.to_be_bytes()[..]))
@@ -120,7 +136,8 @@ mod tests {
         removals.on_failed(8, Mono(5));
         assert!(!removals.is_due(Mono(9)), "those are out still");
         removals.on_failed(6, Mono(5));
-        assert!(!removals.is_due(Mono(4)) && removals.is_due(Mono(5)) && removals.len() == BATCH + 9);
+        assert!(!removals.is_due(Mono(4)) && removals.is_due(Mono(5)) && removals.len() == KEYS);
+        assert!(removals.bytes() <= reserved);
         for ticket in [9, 10] {
             let batch = removals.take(&hasher);
             removals.follow(ticket, batch);

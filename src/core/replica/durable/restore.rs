@@ -161,6 +161,16 @@ impl Replica {
             || !rules.ack.is_durable()
     }
 
+    /// The most memory that `remove_record` takes.
+    pub(crate) fn removal_bytes(&self, stored: &[u8]) -> u64 {
+        self.durable.removals.growth(stored)
+    }
+
+    /// An obsolete record stays on the disk until the next start.
+    pub(crate) fn leave_record(&mut self, namespace: NamespaceId, version: Version) {
+        self.durable.leftovers.on_unloaded(namespace, version.hlc);
+    }
+
     /// Queues an obsolete record for removal from the disk.
     pub(crate) fn remove_record(&mut self, stored: &[u8]) {
         self.durable.removals.push(stored);

@@ -452,6 +452,7 @@ fn count(table: &mut Memtable, numbers: std::ops::Range<u64>) {
         entry: None,
         wall: Wall(1),
         forgotten: Version::ZERO,
+        is_refill: false,
         ours: true,
         resumes: None,
         merge_time: None,

@@ -11,8 +11,13 @@ use crate::value::{Delta, Hlc, Kind, Mutation, MutationOp, Start, Version};
 
 const ID: TransactionId = TransactionId { born: Wall(1), nonce: u64::MAX, round: 3 };
 const REVISION: Revision = Revision { version: version(4), is_live: true };
-const RESERVATION: Reservation =
-    Reservation { base: version(5), at: version(6), run: Some((version(7), version(8))), forgotten: version(9) };
+const RESERVATION: Reservation = Reservation {
+    base: version(5),
+    at: version(6),
+    run: Some((version(7), version(8))),
+    forgotten: version(9),
+    is_refill: false,
+};
 
 const fn version(number: u64) -> Version {
     Version { hlc: Hlc(number << 20), actor: ActorId(number) }
@@ -54,7 +59,7 @@ fn steps() -> Vec<(Step<'static>, usize)> {
             Step::Write { id: ID, reservation: RESERVATION, effect, urgency: Urgency::Normal },
             Step::Write {
                 id: ID,
-                reservation: Reservation { run: None, ..RESERVATION },
+                reservation: Reservation { run: None, is_refill: true, ..RESERVATION },
                 effect,
                 urgency: Urgency::LastChance,
             },

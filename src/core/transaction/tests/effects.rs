@@ -81,8 +81,16 @@ fn edited(held: &OwnedEntry, mutation: &Mutation<'_>, actor: ActorId, above: Ver
     let at = Version { hlc: above.hlc.next(), actor };
     let resumes = held.value.as_ref().and_then(|value| latest_run(value, actor)).map(|(_, last)| last);
     let entry = Some(held.as_entry());
-    let base =
-        Base { entry, wall: NOW, forgotten: Version::ZERO, ours: false, resumes, merge_time: None, expires_at: None };
+    let base = Base {
+        entry,
+        wall: NOW,
+        forgotten: Version::ZERO,
+        is_refill: false,
+        ours: false,
+        resumes,
+        merge_time: None,
+        expires_at: None,
+    };
     let typed = run(mutation, &base, at).ok()?.1?;
     let value = Some(typed.encode()?.into());
     Some(OwnedEntry { version: at, expires_at: typed.expires_at(), hold_until: None, value })
@@ -109,7 +117,7 @@ fn for_random_effects(mut check: impl FnMut(&Case<'_>)) {
             let actor = ActorId(pick(&mut rng, &[1, 1, 2]));
             let at = Version { hlc: Hlc(Hlc::at(NOW).0 + 1_000 * round), actor };
             let run = held.as_ref().and_then(|held| latest_run(held.value.as_ref()?, actor));
-            let reservation = Reservation { base, at, run, forgotten: base };
+            let reservation = Reservation { base, at, run, forgotten: base, is_refill: false };
             let name = format!("seed {seed}, round {round}: {edits:?}");
             let written = draft.with_effect(|effect| {
                 let entry = held.as_ref().map(OwnedEntry::as_entry);

@@ -193,6 +193,7 @@ fn compare_forms(kind: Kind, seed: u64, bulk: Option<u64>) {
             entry: Some(entry),
             wall,
             forgotten: Version::ZERO,
+            is_refill: false,
             ours: true,
             resumes: None,
             merge_time: (seed >= 20).then_some(wall),

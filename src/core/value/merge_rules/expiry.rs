@@ -2,6 +2,9 @@
 //!
 //! A head orders expiries by a version. Under the merge rules its clock reading stays at the value's base, and the time
 //! of the change takes the place of its actor. So a renewal does not make the value newer than a delete.
+//!
+//! A *refill* creates a collection that may have been evicted, so the base of the old value is unknown. Its first expiry
+//! takes the creation as its base, which is later. Until then it keeps the low base, and undoes no expiry.
 
 use crate::id::ActorId;
 use crate::time::Wall;
@@ -12,24 +15,39 @@ use std::time::Duration;
 
 /// A stamp that is further ahead has an actor, or the time of a wrong clock.
 const AHEAD_MAX: Duration = Duration::from_secs(60);
+/// The time of change that marks a refill without an expiry. It is before every real time.
+const REFILLED_AT: Wall = Wall(1_000);
 
 impl Head {
+    /// Marks a new value as a refill.
+    pub(in crate::value) fn mark_refill(&mut self) {
+        if !self.kind.is_text() {
+            self.expiry.0 = Version { hlc: self.cleared.hlc.next(), actor: ActorId(Hlc::at(REFILLED_AT).0) };
+        }
+    }
+
     /// Sets the expiry in the mutation `at`. Under the merge rules, `time` orders the change. A string
     /// has its expiry in its merge state (`string::set_expiry`).
     #[inline]
     pub(in crate::value) fn set_expiry(&mut self, at: Version, time: Option<Wall>, expires_at: Option<Wall>) {
         if self.kind != Kind::String {
-            self.expiry = (time.map_or(at, |time| self.expiry_stamp(time)), expires_at);
+            self.expiry = (time.map_or(at, |time| self.expiry_stamp(at, time)), expires_at);
         }
     }
 
-    fn expiry_stamp(&self, time: Wall) -> Version {
+    fn expiry_stamp(&self, at: Version, time: Wall) -> Version {
         let last = self.expiry.0.max(Version { hlc: self.cleared.hlc.next(), actor: ActorId(0) });
         let (changed_at, now) = (Hlc(last.actor.0), Hlc::at(time));
         if changed_at.wall() > time + AHEAD_MAX {
             return Version { hlc: last.hlc.next(), actor: ActorId(now.0) };
         }
-        Version { hlc: last.hlc, actor: ActorId(now.max(changed_at.next()).0) }
+        let base = if changed_at.wall() == REFILLED_AT && time > REFILLED_AT {
+            let created = self.runs.first().map_or(at, |run| run.id);
+            last.hlc.max(Hlc(created.hlc.0.saturating_sub(1)))
+        } else {
+            last.hlc
+        };
+        Version { hlc: base, actor: ActorId(now.max(changed_at.next()).0) }
     }
 }
 

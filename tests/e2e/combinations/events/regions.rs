@@ -24,7 +24,6 @@ pub(super) fn link(run: &mut Run) {
         own_keys(run, &far);
         far.admin(&format!("namespace flush {NAMESPACE}")).done();
         let own = own_keys(run, &far);
-        run.workload.has_second_region = true;
         run.under_traffic(|home, _| {
             for (site, name, other) in [(&*home, "far", &far), (&far, "home", home)] {
                 let (seeds, ca) = (other.seeds(), other.mesh.node.ca.display());
