@@ -149,6 +149,7 @@ pub const ALL: &[Canary] = &[
     bug("K117", "an owner takes every entry of a handback", &[S39, S14, S1], Some(Mix::F27)),
     bug("K118", "a node stops before its partitions have moved", &[S39, L12], Some(Mix::F27)),
     bug("K119", "a restart without a disk is a new node", &[L12], Some(Mix::F27)),
+    bug("K120", "a node starts below the versions in its store", &[S13], Some(Mix::F21)),
 ];
 
 /// The result of the hunt for one bug.

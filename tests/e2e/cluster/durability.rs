@@ -414,7 +414,11 @@ fn fill_the_disk_and_flush(to_the_last_byte: bool) {
     wait_until("the node to notice", || disk(&mesh.nodes[2])["trouble"].is_string());
     if to_the_last_byte {
         // The disk is mounted only in the namespace of its node.
-        let path = format!("/proc/{}/root{}/other", mesh.nodes[2].process.pid(), data_dir(&mesh, 2).display());
+        let path = format!(
+            "/proc/{}/root{}/other",
+            mesh.nodes[2].process.as_ref().expect("it runs").pid(),
+            data_dir(&mesh, 2).display()
+        );
         let mut other = fs::File::create(path).expect("the disk is ours");
         assert!((0..160 << 8).any(|_| other.write_all(&[7; 4_096]).is_err()), "the disk has an end");
     }
