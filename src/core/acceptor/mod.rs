@@ -12,5 +12,5 @@ mod waits;
 mod writes;
 
 pub(crate) use reads::{ReadRequest, on_read};
-pub(crate) use waits::stops;
+pub(crate) use waits::{refuse_waiting_locks, stops};
 pub(crate) use writes::{SentEntry, on_entry, send_stored_vote};

@@ -2,10 +2,13 @@
 
 use crate::context::Context;
 use crate::context::gate::locks::Class;
+use crate::context::gate::queue::{Reason, Waiter};
 use crate::context::gate::{EDIT_WAIT, Need, Passage, READ_WAIT};
+use crate::id::{KeyHash, TransactionId};
 use crate::origin::{PeerShard, Sender};
 use crate::outbox::ShardOutbox;
 use crate::wire::ReadPurpose;
+use crate::wire::frame::Decoder;
 use crate::wire::peer::{Found, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
 use crate::wire::region::ImportForm;
 
@@ -74,8 +77,37 @@ fn stops_at_lock(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, o
     // A node that was paused may not know that another one has taken over its keys, and announces nothing.
     let is_refused = decides || is_for_write;
     if is_refused {
-        let (hlc, found) = (cx.replica.reading_for_peers(cx.now), Found::Refused(Refusal::Locked));
-        out.send(from, &PeerMessage::ReadReply { id, hlc, state: ReplicaState::Fallback, found });
+        refuse_as_locked(cx, from, id, out);
     }
     is_refused
+}
+
+/// Refuses the waiting lock requests of a transaction whose unlock has arrived. Otherwise one would lock the key
+/// afterwards, for a whole lease.
+pub(crate) fn refuse_waiting_locks(
+    cx: &mut Context,
+    hash: KeyHash,
+    unlocked: TransactionId,
+    out: &mut dyn ShardOutbox,
+) {
+    let request_of = |waiter: &Waiter| {
+        let (Sender::Peer(from), Ok((frame_type, id, mut decoder))) = (waiter.sender, Decoder::start(&waiter.frame))
+        else {
+            return None;
+        };
+        let message = PeerMessage::decode(frame_type, id, &mut decoder).ok()??;
+        matches!(message, PeerMessage::Lock { holder, .. } if holder == unlocked).then_some((from, id))
+    };
+    for place in [(hash, Reason::Lock), (hash, Reason::Load)] {
+        if cx.waiters.has_waiters(place) {
+            for (from, id) in cx.waiters.take_if(place, |it| request_of(it).is_some()).iter().filter_map(request_of) {
+                refuse_as_locked(cx, from, id, out);
+            }
+        }
+    }
+}
+
+fn refuse_as_locked(cx: &mut Context, to: PeerShard, id: u64, out: &mut dyn ShardOutbox) {
+    let (hlc, found) = (cx.replica.reading_for_peers(cx.now), Found::Refused(Refusal::Locked));
+    out.send(to, &PeerMessage::ReadReply { id, hlc, state: ReplicaState::Fallback, found });
 }

@@ -253,7 +253,8 @@ impl ClockWatch {
         let stored = offset_of(Now { wall: self.newest_stored - ABOVE_EARLIER, ..at });
         let lacks = stored.saturating_sub(time);
         // A node that has begun to wait does so to the end. Otherwise it would take the mesh's time ahead.
-        if lacks > if self.ahead.is_some() { 0 } else { CATCH_UP } {
+        let step_max = if self.ahead.is_some() { 0 } else { CATCH_UP };
+        if lacks > step_max {
             self.ahead = self.ahead.filter(|(_, at)| now.since(*at) < REPEAT_EVERY).or(Some((lacks, now)));
             return None;
         }

@@ -1,8 +1,8 @@
 //! Finds out that layout changes went on without this node, and runs its return (control/healing/README.md, "A node
 //! returns"). `control::rejoin` has the steps.
 //!
-//! With the feature `self-healing`, the node's `Absence` says what it has missed. Without one, the node compares the
-//! layouts that it knew with the new ones. That covers older meshes, merged meshes, and nodes that were forgotten.
+//! With the feature `self-healing`, the node's `Absence` says what it has missed. A node without an absence compares
+//! the layouts that it knew with the new ones. That covers older meshes, merged meshes, and forgotten nodes.
 
 use super::Node;
 use crate::{

@@ -252,9 +252,12 @@ impl Shard {
             }
             PeerMessage::Extend { id, deadline } => cx.extensions.grant(from, id, deadline),
             PeerMessage::Unlock { hash, holder, is_renewal: true, .. } => _ = cx.locks.undo_renewal(hash, holder),
-            PeerMessage::Unlock { hash, holder, after: None, .. } => cx.abandon_lock(hash, holder),
-            PeerMessage::Unlock { hash, holder, after: Some(version), .. } => {
-                cx.locks.expect_effect(hash, holder, from.node, version);
+            PeerMessage::Unlock { hash, holder, after, .. } => {
+                acceptor::refuse_waiting_locks(cx, hash, holder, out);
+                match after {
+                    None => cx.abandon_lock(hash, holder),
+                    Some(version) => cx.locks.expect_effect(hash, holder, from.node, version),
+                }
             }
             _ => self.on_background_message(from, message, out),
         }

@@ -135,7 +135,7 @@ fn garbage_stays_while_an_owner_is_down_cut_off_or_syncing() {
     }
 }
 
-/// The handback of a removed node would otherwise bring back the values that were deleted meanwhile.
+/// Otherwise the handback of a removed node would bring back deleted values.
 #[test]
 fn garbage_stays_while_a_removed_member_is_awaited() {
     let mut rig = eager(3, Ack::Mem);

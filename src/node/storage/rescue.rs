@@ -17,7 +17,7 @@ const SPARE_BYTES: u64 = 1 << 20;
 /// Whether a merge would fit into `free` bytes, and at least halve the tables. It reads records until it knows.
 pub(super) fn is_worthwhile(log: &Engine, deferred: &DeferredRemovals, free: u64) -> Result<bool, EngineError> {
     let size = |key: &[u8], value: &[u8]| (key.len() + value.len()) as u64 + RECORD_BYTES;
-    // The removals go into the journal, and into a table. So do the records that are still in a write buffer.
+    // The removals go into the journal, and into a table.
     let removals: u64 = deferred.iter().map(|(key, value)| 2 * size(key, value.as_deref().unwrap_or_default())).sum();
     let Some(room) = free.checked_sub(removals + SPARE_BYTES) else { return Ok(false) };
     let (mut scan, mut remaining, most) = (log.scan(), 0, room.min(log.table_bytes() / 2));

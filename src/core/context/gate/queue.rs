@@ -176,7 +176,8 @@ impl WaitQueue {
         self.take_if(place, |waiter| waiter.limit().is_some_and(|limit| limit <= time))
     }
 
-    fn take_if(&mut self, place: Place, is_taken: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
+    /// Takes some waiters of a place.
+    pub(crate) fn take_if(&mut self, place: Place, is_taken: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
         let (taken, left): (Vec<_>, Vec<_>) = self.waiters.remove(&place).into_iter().flatten().partition(is_taken);
         let latest = taken.iter().filter_map(Waiter::limit).max();
         for waiter in &taken {

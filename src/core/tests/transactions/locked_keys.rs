@@ -13,7 +13,7 @@ use crate::transaction::{LEASE, RETRY_WHEN_UNLOCKED};
 use crate::value::{Hlc, Kind, MutationOp, MutationResult, Query};
 use crate::wire::client::{Condition, Status, Ttl};
 use crate::wire::local::InlineMode;
-use crate::wire::peer::PeerMessage;
+use crate::wire::peer::{KeyRef, PeerMessage};
 use std::time::Duration;
 
 const LOCKED: Status = Status::Overloaded { retry_after_ms: RETRY_WHEN_UNLOCKED };
@@ -234,4 +234,27 @@ fn the_only_owner_answers_no_write_alone_at_a_locked_key() {
     assert_eq!(rig.call(A, &add("k", 1)).status, LOCKED);
     rig.call(A, &unlock(HOLDER));
     assert!(calls.iter().all(|call| rig.answer_now(A, call, false).is_some()));
+}
+
+#[test]
+fn a_lock_request_that_still_waits_when_its_unlock_arrives_takes_no_lock() {
+    let (mut rig, seen) = (rig(), std::rc::Rc::new(std::cell::Cell::new(None)));
+    let record = seen.clone();
+    rig.set_fate(move |from, to, message| {
+        if let PeerMessage::Lock { header, key, .. } = message {
+            record.set(Some((from, to, *header, key.namespace, key.hash)));
+        }
+        Fate::Deliver
+    });
+    write_and_lock(&mut rig, &Call::put("k", "1").w(3));
+    let (from, to, header, namespace, hash) = seen.get().unwrap();
+    let (key, holder) = (KeyRef { namespace, hash, key: b"k" }, born(9));
+    rig.inject(
+        from,
+        to,
+        &PeerMessage::Lock { id: 1, header, key, full: false, decides: false, holder, lease_ms: 2_000 },
+    );
+    rig.inject(from, to, &PeerMessage::Unlock { hash, holder, after: None, is_renewal: false });
+    assert_eq!(rig.call(A, &unlock(HOLDER)).status, Status::Ok);
+    assert_eq!(locks_and_logs(&mut rig), (0, 0));
 }
