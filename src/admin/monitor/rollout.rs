@@ -164,6 +164,7 @@ impl Rollout {
         let first = self.blocking.first().cloned().unwrap_or_default();
         match self.blocking.len() {
             0 | 1 => first,
+            2 => format!("{first} (and 1 more reason)"),
             count => format!("{first} (and {} more reasons)", count - 1),
         }
     }
@@ -177,10 +178,10 @@ impl Rollout {
         let mut all = vec![format!("all {} members are in sync; it is safe to stop one", self.members)];
         if !self.redis_connections.is_empty() {
             let counts: Vec<_> =
-                self.redis_connections.iter().map(|(name, count)| format!("{name} has {count}")).collect();
-            all[0].push_str(" without Redis connections");
+                self.redis_connections.iter().map(|(name, count)| format!("{count} at {name}")).collect();
+            all[0].push_str(" that has no Redis clients");
             all.push(format!(
-                "{}: a stop keeps the data, but can fail the calls of those clients, so point them to other nodes first",
+                "stopping another can fail its clients' calls, so point them elsewhere first (Redis connections: {})",
                 counts.join(", ")
             ));
         }
@@ -271,7 +272,7 @@ mod tests {
         assert!(!judged(|_| {}).words().contains("Redis"));
         let rollout = judged(|status| status.stats.resp_connections = 4);
         assert!(rollout.safe && rollout.warnings.is_empty(), "the exit code stays 0");
-        assert!(rollout.words().contains("one without Redis connections; node-2 has 4: "), "{}", rollout.words());
+        assert!(rollout.words().ends_with("(Redis connections: 4 at node-2)"), "{}", rollout.words());
     }
 
     #[test]

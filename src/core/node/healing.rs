@@ -9,7 +9,7 @@ use crate::{
     features::Feature,
     id::NodeId,
     outbox::{HealingStep, NodeEvent, NodeOutbox},
-    ring::{Layout, RoleState, Stage},
+    ring::{Layout, RoleMap, RoleState, Stage},
     time::{Mono, Now},
     value::{Hlc, Version},
     wire::{
@@ -17,7 +17,10 @@ use crate::{
         peer::ReplicaState,
     },
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// An obstacle is reported once it has lasted this long. The votes of all members arrive within that time.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
@@ -39,15 +42,18 @@ pub(super) struct Healer {
     checked: Option<((Digests, usize), Mono)>,
     /// The obstacle in words, once it has lasted.
     waits: Option<String>,
+    /// The members that those words name as down.
+    waits_for: BTreeSet<NodeId>,
     steps: u64,
     /// When this process last found each member down after it had been up.
     went_down: BTreeMap<NodeId, Hlc>,
 }
 
 impl Healer {
-    /// Why self-healing waits.
-    pub(super) fn waits(&self) -> Option<&str> {
-        self.waits.as_deref()
+    /// Why self-healing waits. The words are outdated once an operator has removed one of their members.
+    pub(super) fn waits(&self, roles: &RoleMap) -> Option<&str> {
+        let is_removed = |node: &NodeId| roles.get(*node).is_some_and(|role| role.state == RoleState::Removed);
+        self.waits.as_deref().filter(|_| !self.waits_for.iter().any(is_removed))
     }
 
     /// The steps that this process has taken.
@@ -174,8 +180,8 @@ impl Node {
     fn note_obstacle(&mut self, obstacle: Option<Obstacle>, now: Mono, out: &mut dyn NodeOutbox) {
         let since = self.healer.obstacle.as_ref().map_or(now, |(_, since)| *since);
         let lasting = obstacle.as_ref().filter(|_| now.since(since) >= REPORT_AFTER);
-        let waits =
-            lasting.map(|it| it.describe(&self.with_situation(now, |it| it.down()), |it| self.facts().name_of(it)));
+        self.healer.waits_for = lasting.map(|_| self.with_situation(now, |it| it.down())).unwrap_or_default();
+        let waits = lasting.map(|it| it.describe(&self.healer.waits_for, |it| self.facts().name_of(it)));
         if let Some(reason) = waits.clone().filter(|_| waits != self.healer.waits) {
             out.event(NodeEvent::HealingWaits { reason });
         }

@@ -358,7 +358,7 @@ impl Node {
             fence: self.fence,
             obstacle: self.obstacle.as_deref(),
             held_back: self.disk.obstacle(),
-            healing_waits: self.healer.waits(),
+            healing_waits: self.healer.waits(self.replicated.roles()),
             handback_refused: self.rejoin.refused(),
         }
     }

@@ -74,8 +74,11 @@ pub(super) fn too_few(shards: u16, memory: u64) -> Option<String> {
 impl Config {
     /// Problems that an operator should fix, but that do not keep the node from starting.
     pub fn warnings(&self) -> Vec<ConfigProblem> {
-        let found =
-            [("node.shards", too_few(self.node.shards, self.memory.bytes())), ("tier.dir", self.tier_warning())];
+        let found = [
+            ("node.shards", too_few(self.node.shards, self.memory.bytes())),
+            ("tier.dir", self.tier_warning()),
+            ("cluster.replace_after", super::healing::idle_replacement(&self.healing, self.cluster.manual_layout)),
+        ];
         let warning =
             |(name, what): (_, Option<String>)| Some(ConfigProblem { name, origin: self.origin(name), what: what? });
         found.into_iter().filter_map(warning).chain(self.unit_warnings.iter().cloned()).collect()

@@ -22,6 +22,17 @@ pub(super) fn read_leave(read: &Reader<'_>) -> Result<Option<Duration>, ConfigEr
     Ok(read.boolean("node.leave_on_sigterm").then_some(timeout))
 }
 
+/// Why `cluster.replace_after` has no effect, if it is set.
+pub(super) fn idle_replacement(healing: &HealingConfig, is_manual: bool) -> Option<String> {
+    let replace_after = healing.replace_after?;
+    if is_manual {
+        return Some("it has no effect while cluster.layout is \"manual\"".to_owned());
+    }
+    let is_late = healing.remove_after.is_some_and(|remove_after| remove_after < replace_after);
+    is_late
+        .then(|| "a lost member is removed before it can be replaced: set this below cluster.remove_after".to_owned())
+}
+
 /// `None` for `off`. Zero is refused, because other programs take it for "never".
 fn delay(text: &str) -> Result<Option<Duration>, String> {
     match (text, quantity::parse_duration(text)) {

@@ -263,6 +263,18 @@ fn too_few_shards_for_the_memory_are_a_warning() {
 }
 
 #[test]
+fn a_replacement_that_cannot_happen_causes_a_warning() {
+    let warnings = |other: &str| {
+        let config = Config::load(Some(file(GOOD).path()), [], &strings(&["cluster.replace_after=1h", other])).unwrap();
+        config.warnings().iter().filter(|it| it.name == "cluster.replace_after").count()
+    };
+    assert_eq!(
+        ["cluster.remove_after=2h", "cluster.remove_after=20s", "cluster.layout=manual"].map(warnings),
+        [0, 1, 1]
+    );
+}
+
+#[test]
 fn problems_of_this_host_are_all_told_at_once() {
     let mut config = load(GOOD).unwrap();
     config.http_access.tokens = Some("no tokens".into());

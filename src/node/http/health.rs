@@ -40,7 +40,7 @@ pub(super) async fn ready(State(server): State<HttpServer>) -> Response {
     }
     let words = match shared.stopping() {
         Some(why) => format!("stopping: {why}\n"),
-        None if shared.is_about_to_stop() => "stopping: clients are served for a few more seconds\n".to_owned(),
+        None if shared.is_about_to_stop() => "stopping: clients are served until the node has stopped\n".to_owned(),
         None => format!("{}\n", shared.status().state),
     };
     (StatusCode::SERVICE_UNAVAILABLE, words).into_response()

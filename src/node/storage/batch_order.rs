@@ -1,8 +1,8 @@
 //! Checks the sequence numbers in a journal, which fjall's checksums leave out. With a wrong one, fjall would restore
 //! older values of the batch's keys.
 //!
-//! The numbers must rise from batch to batch. Each batch also has a checksummed record with a lower bound of its number.
-//! That protects the first batch of a journal: the batch before it is in a table.
+//! The numbers must rise from batch to batch. Each batch also has a checksummed record with a lower bound of its
+//! number. That protects the first batch of a journal: the batch before it is in a table.
 //!
 //! This file knows the journal's framing in the pinned version of fjall. It leaves all other damage to fjall.
 

@@ -65,7 +65,7 @@ pub(crate) fn node_event(event: &NodeEvent, was_stopped: impl Fn(NodeId) -> bool
         NodeEvent::PassedOver(None) => tracing::info!("this node decides on its keys again"),
         NodeEvent::PassedBy { epoch } => tracing::warn!(
             epoch,
-            "the other members went on without this node's data, which is dropped: it copies its partitions from them"
+            "the other members went on without this node: it hands back its writes, drops its data, and copies theirs"
         ),
         NodeEvent::Healed { node, name, step } => {
             let change = match step {
@@ -73,7 +73,7 @@ pub(crate) fn node_event(event: &NodeEvent, was_stopped: impl Fn(NodeId) -> bool
                 HealingStep::Replaced(heir) => format!("replace {name} with {heir}"),
                 HealingStep::Skipped => format!("change the layout without {name}"),
             };
-            tracing::warn!(target: "meshwork::audit", %node, change, "self-healing has taken a step");
+            tracing::warn!(target: "meshwork::audit", %node, change, "self-healing has taken a step: {change}");
         }
         NodeEvent::HealingWaits { reason } => tracing::warn!("{reason}"),
         NodeEvent::HandedBack { refused: 0, waits: _ } => {

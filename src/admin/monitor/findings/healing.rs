@@ -39,7 +39,8 @@ pub(super) fn removal_words(status: &NodeStatus) -> Option<String> {
         0 => {
             (status.stats.remove_after_unset > 0).then(|| "cluster.remove_after would let the mesh do that".to_owned())
         }
-        seconds => Some(format!("the mesh does that by itself after {}, if it is safe", units::rough(seconds))),
+        _ if status.transition.contains(WAITS) => None,
+        seconds => Some(format!("after {} the mesh checks whether it can do that safely", units::rough(seconds))),
     }
 }
 
@@ -56,8 +57,13 @@ pub(in crate::monitor) fn too_few_members(first: &NodeStatus, namespaces: &[Name
     let is_single = members == 1 && first.layout?.epoch == 1;
     (members > 0 && members < usize::from(namespace.n) && !is_single).then(|| {
         let (name, n) = (&namespace.name, namespace.n);
-        let what =
-            format!("the namespace {name} has only {members} of its {n} copies, because there are no more members");
+        let is_short = |other: &&Namespace| other.name != *name && members < usize::from(other.n);
+        let others: Vec<&str> = namespaces.iter().filter(is_short).map(|other| other.name.as_str()).collect();
+        let others =
+            if others.is_empty() { String::new() } else { format!("; also short of copies: {}", others.join(", ")) };
+        let what = format!(
+            "the namespace {name} has only {members} of its {n} copies, because there are no more members{others}"
+        );
         Finding { rule: "copies", ..Finding::warning(what, format!("add nodes until the mesh has {n}")) }
     })
 }

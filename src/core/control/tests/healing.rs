@@ -166,6 +166,8 @@ fn members_that_may_have_the_only_copies_of_a_write_stay() {
     let nodes = mesh_of(&mut rig, 5, removes);
     nodes[3..].iter().for_each(|node| rig.stop(*node));
     assert_waits(&mut rig, &nodes[..3], "may exist only on nodes that are down");
+    assert_eq!(change(&mut rig, nodes[0], LayoutChange::Remove(id(4))), ControlReply::Changed(true));
+    assert!(!rig.status(nodes[0]).transition.contains("node remove node-4"), "the advice has been followed");
 }
 
 #[test]

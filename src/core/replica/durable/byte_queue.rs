@@ -67,8 +67,8 @@ impl ByteQueue {
         bytes
     }
 
-    /// The most that the queued bytes can allocate, wherever in a chunk they begin. It does not grow when a record moves
-    /// from the front to the back.
+    /// The most that the queued bytes can allocate, wherever in a chunk they begin. It does not grow when a record
+    /// moves from the front to the back.
     pub(super) fn bytes_max(&self) -> u64 {
         let Some(last) = self.chunks.back() else { return 0 };
         let queued = (self.chunks.len() - 1) * CHUNK + last.len() - self.taken;

@@ -3,8 +3,8 @@
 //! A head orders expiries by a version. Under the merge rules its clock reading stays at the value's base, and the time
 //! of the change takes the place of its actor. So a renewal does not make the value newer than a delete.
 //!
-//! A *refill* creates a collection that may have been evicted, so the base of the old value is unknown. Its first expiry
-//! takes the creation as its base, which is later. Until then it keeps the low base, and undoes no expiry.
+//! A *refill* creates a collection that may have been evicted, so the base of the old value is unknown. Its first
+//! expiry takes the creation as its base, which is later. Until then it keeps the low base, and undoes no expiry.
 
 use crate::id::ActorId;
 use crate::time::Wall;
