@@ -9,6 +9,7 @@ use crate::control::disk::DataFacts;
 use crate::control::mesh_time::{PeerPresence, VOTERS_MAX};
 use crate::control::{dissemination, next_layout};
 use crate::id::NodeId;
+use crate::membership::Health;
 use crate::outbox::{NodeEvent, NodeOutbox, ShardReport};
 use crate::ring::{Layout, LayoutName, Ring, Role, RoleState, Stage};
 use crate::time::{Mono, Now};
@@ -21,6 +22,8 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 /// A role change other than a replacement waits this long, to be batched with others.
 const BATCH_ROLES_FOR: Duration = Duration::from_secs(5);
+/// A join waits at most this long for a suspicion to end, because one can last.
+const JOIN_WAIT_MAX: Duration = Duration::from_secs(20);
 /// A node with `bootstrap_expect = 1` waits this long for its seeds before it bootstraps.
 const BOOTSTRAP_AFTER: Duration = Duration::from_secs(3);
 
@@ -204,6 +207,10 @@ impl Node {
         if !quiet || layouts.in_transition() || !layouts.is_agreed(roles) {
             return;
         }
+        let joins = wanted.iter().any(|(node, role)| layout.member(node).is_none() && role.replaces.is_none());
+        if joins && self.may_need_spare(now.mono) {
+            return;
+        }
         // While a member is down, only self-healing begins a transition.
         if self.facts().missing_member().is_none() {
             self.differs_since = None;
@@ -214,6 +221,14 @@ impl Node {
     /// Whether the staged changes of roles have waited long enough for more.
     pub(super) fn is_batched(&self, now: Mono) -> bool {
         self.differs_since.is_some_and(|since| now.since(since) >= BATCH_ROLES_FOR)
+    }
+
+    /// Whether a new node should wait, because a suspected member may yet need it as its replacement.
+    fn may_need_spare(&self, now: Mono) -> bool {
+        let is_suspect = |node: &NodeId| self.membership.health(*node) == Some(Health::Suspect);
+        self.config.healing.replace_after.is_some()
+            && self.differs_since.is_some_and(|since| now.since(since) < JOIN_WAIT_MAX)
+            && self.replicated.layouts().members().iter().any(is_suspect)
     }
 
     pub(super) fn propose(&mut self, layout: Option<Layout>) {

@@ -100,6 +100,18 @@ fn a_new_node_replaces_the_dead_member_of_its_zone_after_the_delay() {
 }
 
 #[test]
+fn a_new_node_waits_for_the_verdict_on_a_suspected_member() {
+    for (seed, millis) in (1..).zip([2_000, 2_200, 2_400, 2_600]) {
+        let mut rig = ControlRig::new(seed);
+        let nodes = mesh_of(&mut rig, 4, replaces);
+        join(&mut rig, 5, replaces);
+        rig.run(std::time::Duration::from_millis(millis));
+        rig.kill(nodes[3]);
+        assert!(rig.run_until(seconds(60), |rig| members(rig, nodes[0]) == [1, 2, 3, 5]).is_some(), "{millis}");
+    }
+}
+
+#[test]
 fn without_a_setting_a_dead_member_stays_and_stops_no_join_or_leave() {
     let mut rig = ControlRig::new(2);
     let nodes = mesh_of(&mut rig, 3, |_| {});
