@@ -27,10 +27,11 @@ use meshwork_core::value::large::is_large;
 use meshwork_core::value::merge_rules::string;
 use meshwork_core::value::{Body, Entry, Hlc, Kind, Version};
 use meshwork_core::view::View;
-use meshwork_core::wire::anti_entropy::{Exchange, GcItem, Packed};
+use meshwork_core::wire::anti_entropy::{Exchange, GcItem, KeyItem, Packed};
 use meshwork_core::wire::client::{Reply, ReplyBody};
 use meshwork_core::wire::peer::{Found, PeerMessage, Replicated, ReplicationKind};
 use meshwork_core::wire::region::ImportForm;
+use meshwork_core::wire::transfer;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -105,6 +106,7 @@ pub struct Replicas {
     kept: BTreeMap<(u32, Key), Kept>,
     /// Shards of one node have clocks of their own and share an actor: a version names one write of a key.
     dots: BTreeMap<(Version, Key), Dot>,
+    ending_ghosts: BTreeSet<(Key, Version)>,
     /// The digest of a large collection, by its key and the digest of its mutations.
     elements: BTreeMap<(KeyHash, u64), u64>,
     clocks: BTreeMap<Site, Hlc>,
@@ -157,6 +159,7 @@ impl Replicas {
             restored: BTreeMap::new(),
             kept: BTreeMap::new(),
             dots: BTreeMap::new(),
+            ending_ghosts: BTreeSet::new(),
             elements: BTreeMap::new(),
             clocks: BTreeMap::new(),
             stamps: BTreeMap::new(),
@@ -342,6 +345,22 @@ impl Replicas {
             }
             PeerMessage::Replicated { id, outcome, .. } => self.replicated(site, *id, outcome),
             PeerMessage::ReadReply { id, found, .. } => self.read_reply(site, *id, found),
+            PeerMessage::StreamChunk { body, .. } => {
+                let note = |item: transfer::Item<'_>| {
+                    if let transfer::Item::Ghost(namespace, ghost) = item {
+                        self.note_ghost((namespace, ghost.hash), ghost.version, ghost.gone_at);
+                    }
+                };
+                // Only the ghosts of a chunk matter here, and an empty chunk has none.
+                let _ = transfer::decode(body, note);
+                None
+            }
+            PeerMessage::Exchange { exchange: Exchange::Keys { items, .. }, .. } => {
+                for ghost in KeyItem::list(items).filter(|item| item.ghost) {
+                    self.note_ghost((ghost.namespace, ghost.hash), ghost.version, ghost.gone_at);
+                }
+                None
+            }
             PeerMessage::Exchange { exchange: Exchange::Commit { items, horizon: Some(horizon), .. }, .. } => {
                 for item in GcItem::list(items) {
                     let below = self.collected_early.entry((item.namespace, item.hash)).or_default();
@@ -355,7 +374,6 @@ impl Replicas {
             | PeerMessage::ForwardReply(_)
             | PeerMessage::Exchange { .. }
             | PeerMessage::StreamRequest { .. }
-            | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }
             | PeerMessage::Unlock { .. }
             | PeerMessage::Pull { .. }
@@ -386,6 +404,15 @@ impl Replicas {
             let kept = self.kept.entry((site.process, key)).or_default();
             kept.unanswered = kept.unanswered.max(version);
         }
+    }
+
+    /// Whether a replica has sent the ghost of this version with an end.
+    pub fn is_ending_ghost(&self, key: Key, version: Version) -> bool {
+        self.ending_ghosts.contains(&(key, version))
+    }
+
+    fn note_ghost(&mut self, key: Key, version: Version, gone_at: Wall) {
+        self.ending_ghosts.extend((gone_at < Wall(u64::MAX)).then_some((key, version)));
     }
 
     /// See `Observer::on_restored`.

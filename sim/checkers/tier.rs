@@ -247,9 +247,15 @@ pub fn check_reads(history: &History) -> Verdict {
     quorum::judge(&history, Invariant::S31, |_| Some(&losses))
 }
 
-/// Describes the first ghost of one of these keys. An entry with an expiry may leave a ghost when it ends.
-pub fn needless_ghost(held: &[KeyVersion], keys: &BTreeSet<KeyHash>) -> Option<String> {
-    let ghost = held.iter().find(|item| item.ghost && item.gone_at == Wall(u64::MAX) && keys.contains(&item.hash))?;
+/// Describes the first ghost of one of these keys. An entry with an expiry may leave a ghost when it ends. That
+/// ghost has an end too, unless a replica has adopted it in place of an entry without one.
+pub fn needless_ghost(
+    held: &[KeyVersion],
+    keys: &BTreeSet<KeyHash>,
+    had_an_end: impl Fn(&KeyVersion) -> bool,
+) -> Option<String> {
+    let lasts = |item: &&KeyVersion| item.ghost && item.gone_at == Wall(u64::MAX) && keys.contains(&item.hash);
+    let ghost = held.iter().filter(lasts).find(|item| !had_an_end(item))?;
     Some(format!("has only a ghost of {:?}/{:?}, version {}", ghost.namespace, ghost.hash, ghost.version))
 }
 
@@ -364,7 +370,9 @@ mod tests {
         assert_eq!(check(found(3, 12, 1, 1)), Verdict::Valid);
         assert!(matches!(check_reads(&history(vec![])), Verdict::Unknown(_)));
         let (entry, keys) = (held(5), BTreeSet::from([held(5).hash]));
-        assert!(needless_ghost(&[KeyVersion { ghost: true, ..entry }], &keys).is_some());
-        assert_eq!(needless_ghost(&[entry, KeyVersion { ghost: true, gone_at: Wall(9), ..entry }], &keys), None);
+        let ghost = KeyVersion { ghost: true, ..entry };
+        assert!(needless_ghost(&[ghost], &keys, |_| false).is_some());
+        assert_eq!(needless_ghost(&[ghost], &keys, |_| true), None);
+        assert_eq!(needless_ghost(&[entry, KeyVersion { gone_at: Wall(9), ..ghost }], &keys, |_| false), None);
     }
 }

@@ -285,7 +285,10 @@ impl Cluster<'_> {
                     shard.holdings(copies, PartitionId(partition), |item| held.push(item));
                 }
             }
-            if let Some(what) = tier::needless_ghost(&held, &keys) {
+            let replicas = &self.observer.replicas;
+            let found =
+                tier::needless_ghost(&held, &keys, |it| replicas.is_ending_ghost((it.namespace, it.hash), it.version));
+            if let Some(what) = found {
                 return self.fail_run(Invariant::S31, format!("p{process} {what}"));
             }
         }
