@@ -641,7 +641,7 @@ impl Observer {
         }
     }
 
-    /// A process has restored its store, whose newest version has this clock reading.
+    /// A process has restored its store. `newest` is the clock reading of the newest version in it.
     pub fn on_restored(&mut self, process: u32, newest: Hlc) {
         self.replicas.on_restored(process, newest);
     }

@@ -82,8 +82,8 @@ fn stops_at_lock(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, o
     is_refused
 }
 
-/// Refuses the waiting lock requests of a transaction whose unlock has arrived. Otherwise one would lock the key
-/// afterwards, for a whole lease.
+/// Refuses the lock requests that still wait for this key when their transaction unlocks it. A request that is granted
+/// after its unlock would hold the key until its lease ends.
 pub(crate) fn refuse_waiting_locks(
     cx: &mut Context,
     hash: KeyHash,

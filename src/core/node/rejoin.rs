@@ -1,8 +1,9 @@
 //! Finds out that layout changes went on without this node, and runs its return (control/healing/README.md, "A node
 //! returns"). `control::rejoin` has the steps.
 //!
-//! With the feature `self-healing`, the node's `Absence` says what it has missed. A node without an absence compares
-//! the layouts that it knew with the new ones. That covers older meshes, merged meshes, and forgotten nodes.
+//! With the feature `self-healing`, the other members record the layouts that a node misses in its `Absence`. There is
+//! no such record in a mesh without the feature, after two meshes have merged, or for a node that the mesh has
+//! forgotten. The node then compares the layouts that it knew with the new ones.
 
 use super::Node;
 use crate::{

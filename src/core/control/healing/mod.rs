@@ -1,9 +1,9 @@
 //! Decides what the mesh does about members that stay down: replace them, remove them, or go on without them
 //! (control/healing/README.md).
 //!
-//! Each member publishes a `Vote`. A step needs equal votes from all live members, and a majority must have waited
-//! for the delay. `next_step` is a pure function of the replicated state and of which nodes are up. So every node can
-//! say why a step waits, and one node takes it.
+//! Each member publishes a `Vote`, which names the members that it finds down. The mesh acts once all live members name
+//! the same ones, and a majority has found them down for the configured delay. `next_step` is a pure function of the
+//! replicated state and of which nodes are up. So every node can say why a step waits, and one node takes it.
 //!
 //! - this file: the step that is due
 //! - `safety`: the rules that a step must pass
