@@ -50,9 +50,10 @@ fn nodes_join_leave_and_are_given_up_under_traffic_and_nothing_acknowledged_is_l
     traffic.wait_for_ops(300);
 
     traffic.recorder().fault("node-1 leaves");
+    // The sessions of this traffic keep asking the first three nodes.
     mesh.admin(&["node", "leave", "node-1", "--wait"])
         .done()
-        .says(&["it owns no partitions any more", "you can stop it now"]);
+        .says(&["it owns no partitions any more", "its data is safe, but clients still use node-1, and"]);
     wait_until("the first node to know", || partitions(&mesh.nodes[0].status().unwrap(), "node-1") == 0);
     traffic.wait_for_ops(300);
 

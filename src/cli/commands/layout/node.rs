@@ -318,9 +318,10 @@ async fn stop_advice(mesh: &Mesh, status: &NodeStatus, node: NodeId) -> Result<S
             break;
         }
         if idle_polls == 0 && begun.elapsed() > CLIENTS_MOVED_AFTER {
+            let redis = if connections > 0 { format!(" ({connections} Redis connections)") } else { String::new() };
             return Ok(format!(
-                "its data is safe, but clients still use {} ({connections} Redis connections), and a stop can fail their \
-                 calls: point them to other nodes first",
+                "its data is safe, but clients still use {}{redis}, and a stop can fail their calls: point them to other \
+                 nodes first",
                 member.name
             ));
         }
