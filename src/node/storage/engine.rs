@@ -18,6 +18,7 @@ use super::checkpoint::{self, NumberFile};
 use super::compaction::Compaction;
 use super::encryption::{RecordCipher, SEALED};
 use super::error::{Cause, EngineError, failure, system};
+use super::flush_filter::NextFilter;
 use super::health::DiskSpace;
 use super::point_read::RecordReader;
 use super::throttle::WriteThrottle;
@@ -25,6 +26,7 @@ use super::truncate::{self, Cut};
 use super::{StoreOptions, batch_order};
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Slice, compaction::Leveled, config};
 use meshwork_core::id::{ClusterId, NodeId};
+use meshwork_core::namespace::NamespaceTable;
 use meshwork_transport::at_rest::Keys;
 use std::{
     cell::Cell,
@@ -110,6 +112,8 @@ pub(crate) struct Engine {
     /// Bytes that were cut off the newest journal when this was opened.
     cut: u64,
     is_read_only: bool,
+    /// Only a store without threads uses it.
+    next_filter: Arc<NextFilter>,
     reclaim: Compaction,
     throttle: WriteThrottle,
     mark: NumberFile,
@@ -191,7 +195,10 @@ impl Engine {
     ) -> Result<Self, EngineError> {
         let mark = NumberFile::open(&checkpoint::synced(directory)).map_err(|error| system(&error))?;
         journals.paths.iter().try_for_each(|journal| batch_order::check(journal))?;
+        let next_filter = Arc::<NextFilter>::default();
+        let factory = Arc::clone(&next_filter);
         let database = Database::builder(directory)
+            .with_compaction_filter_factories(Arc::new(move |_| (workers == 0).then(|| factory.clone() as _)))
             .cache_size(options.cache)
             .max_journaling_size(JOURNAL_BYTES)
             .worker_threads_unchecked(workers)
@@ -210,6 +217,7 @@ impl Engine {
             filled: 0,
             cut: 0,
             is_read_only: workers == 0,
+            next_filter,
             reclaim: Compaction::default(),
             throttle: WriteThrottle::default(),
             mark,
@@ -276,16 +284,22 @@ impl Engine {
         guarded(|| (0..REPEATED_MERGES).try_for_each(merge))
     }
 
-    /// Writes the buffers of a store without threads into a table, and merges all tables on this thread. Drops every
-    /// record that is removed or replaced, so no `Scan` may be open.
-    pub(super) fn merge_all(&mut self) -> Result<(), EngineError> {
+    /// Writes the buffers of a store without threads into a table.
+    pub(super) fn write_buffers(&mut self) -> Result<(), EngineError> {
         let (tree, newest) = (&self.records.tree, self.database.visible_seqno());
-        let merged = guarded(|| {
+        guarded(|| {
             tree.rotate_memtable();
-            tree.flush(&tree.get_flush_lock(), newest).map_err(|error| failure(error.into()))?;
-            tree.major_compact(TABLE_BYTES.0, newest).map_err(|error| failure(error.into()))
-        });
-        merged.and_then(|()| self.delete_replaced_tables())
+            tree.flush(&tree.get_flush_lock(), newest).map(drop).map_err(|error| failure(error.into()))
+        })
+    }
+
+    /// Merges all tables of a store without threads. Drops every record that is removed, replaced or flushed, so no
+    /// `Scan` may be open.
+    pub(super) fn merge_tables(&mut self, namespaces: &Arc<NamespaceTable>) -> Result<(), EngineError> {
+        let (tree, newest) = (&self.records.tree, self.database.visible_seqno());
+        self.next_filter.set(namespaces, self.cipher.clone());
+        guarded(|| tree.major_compact(TABLE_BYTES.0, newest).map_err(|error| failure(error.into())))?;
+        self.delete_replaced_tables()
     }
 
     /// Bytes of damaged, unsynced writes that were cut off when this was opened.
@@ -539,17 +553,24 @@ impl Scan {
         guarded(|| {
             for record in &mut self.0 {
                 let (stored_key, value) = record.into_inner().map_err(failure)?;
-                // Skips the owner's record, and any metadata that a newer version adds.
-                let record = match &self.1 {
-                    Some(cipher) => cipher.open(&stored_key, &value)?,
-                    None => (stored_key.first() == Some(&RECORD)).then(|| (stored_key.clone(), value)),
-                };
-                if let Some((key, value)) = record {
+                if let Some((key, value)) = plain_record(self.1.as_deref(), &stored_key, value)? {
                     return Ok(Some((stored_key, key, value)));
                 }
             }
             Ok(None)
         })
+    }
+}
+
+/// The plain key and value of a stored record. `None`: it is the owner's record, or other metadata of the engine.
+pub(super) fn plain_record(
+    cipher: Option<&RecordCipher>,
+    stored_key: &Slice,
+    value: Slice,
+) -> Result<Option<(Slice, Slice)>, EngineError> {
+    match cipher {
+        Some(cipher) => cipher.open(stored_key, &value),
+        None => Ok((stored_key.first() == Some(&RECORD)).then(|| (stored_key.clone(), value))),
     }
 }
 

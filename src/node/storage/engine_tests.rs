@@ -57,13 +57,48 @@ fn a_rescue_frees_the_space_of_removed_records_and_keeps_the_others() {
     close(log);
     let mut log = Engine::open_read_only(&dir.path().join("store"), &OPTIONS, OWNER, None).unwrap();
     let (mut deferred, mut ballast) = (DeferredRemovals::default(), Ballast::open(dir.path()));
-    assert!(!rescue::run(&mut log, &mut deferred, &mut ballast, usize::MAX).unwrap(), "nothing was removed");
+    let namespaces = Arc::new(NamespaceTable::with_default(3));
+    assert!(
+        !rescue::run(&mut log, &mut deferred, &namespaces, &mut ballast, usize::MAX).unwrap(),
+        "nothing was removed"
+    );
     deferred.keep((0..190).map(|number| (key(format!("{number:03}").as_bytes()), None)).collect(), usize::MAX);
-    assert!(!rescue::is_worthwhile(&log, &deferred, 1_400_000).unwrap(), "the rest does not fit");
-    assert!(rescue::run(&mut log, &mut deferred, &mut ballast, usize::MAX).unwrap());
+    assert_eq!(rescue::plan(&log, &deferred, &namespaces, 1_400_000).unwrap(), None, "the rest does not fit");
+    assert!(rescue::run(&mut log, &mut deferred, &namespaces, &mut ballast, usize::MAX).unwrap());
     assert!(deferred.is_empty() && log.table_bytes() < 600_000, "{}", log.table_bytes());
     close(log);
     assert!(all(&open(dir.path()).unwrap()).unwrap() == expected);
+}
+
+#[test]
+fn a_rescue_drops_flushed_records_without_their_removals() {
+    use crate::storage::{ballast::Ballast, queue::DeferredRemovals, rescue};
+    use meshwork_core::value::Hlc;
+    let mut namespaces = NamespaceTable::with_default(3);
+    let namespace = namespaces.iter().next().unwrap().0;
+    // An entry of format 1. Every hundredth is newer than the flush.
+    let record = |number: u64| {
+        let hash = blake3::hash(&number.to_be_bytes());
+        let name = [&[1], &hash.as_bytes()[..8], &namespace.0.to_be_bytes(), &number.to_be_bytes()].concat();
+        let hlc = if number.is_multiple_of(100) { 10_u64 } else { 9 };
+        (key(&name), Some(value(&[&[1, 0, 0, 0, 0, 0][..], &hlc.to_be_bytes(), &[0; 8], hash.as_bytes()].concat())))
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = open(dir.path()).unwrap();
+    log.commit((0..40_000).map(record), false).unwrap();
+    log.write_out().unwrap();
+    log.wait_until_written_out();
+    close(log);
+    namespaces.flush("default", Hlc(9)).unwrap();
+    let mut log = Engine::open_read_only(&dir.path().join("store"), &OPTIONS, OWNER, None).unwrap();
+    let (mut deferred, mut ballast) = (DeferredRemovals::default(), Ballast::open(dir.path()));
+    assert_eq!(rescue::plan(&log, &deferred, &namespaces, 1_200_000).unwrap(), Some(rescue::Plan::DropFlushed));
+    assert!(rescue::run(&mut log, &mut deferred, &Arc::new(namespaces), &mut ballast, usize::MAX).unwrap());
+    assert!(log.table_bytes() < 100_000, "{}", log.table_bytes());
+    close(log);
+    let left = open(dir.path()).unwrap().scan().next(usize::MAX).unwrap();
+    let mut newer = (0..40_000).step_by(100).map(record);
+    assert!(newer.all(|(key, value)| left.contains(&(key, value.unwrap()))));
 }
 
 #[test]

@@ -26,6 +26,7 @@ mod compaction;
 mod encryption;
 mod engine;
 mod error;
+mod flush_filter;
 mod health;
 pub(crate) mod identity;
 mod meta;

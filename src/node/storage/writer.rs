@@ -23,7 +23,10 @@ use crate::shared::message::WorkerMessage;
 use crate::shared::{Shared, Stopped};
 use crate::storage::identity::NodeIdentity;
 use fjall::Slice;
-use meshwork_core::{durable::SpaceEffect, namespace::Ack};
+use meshwork_core::{
+    durable::SpaceEffect,
+    namespace::{Ack, NamespaceTable},
+};
 use std::{
     sync::{Arc, atomic::Ordering},
     thread,
@@ -425,7 +428,8 @@ impl Writer {
             return;
         }
         let is_worthwhile = |log: &mut Engine| {
-            !log.is_merging() && matches!(rescue::is_worthwhile(log, &self.deferred, free), Ok(true))
+            let plan = || rescue::plan(log, &self.deferred, &namespaces(&self.shared), free);
+            !log.is_merging() && matches!(plan(), Ok(Some(_)))
         };
         if let Some(log) = self.recovery.log.take_if(|log| free < FREE_BYTES_MIN && is_worthwhile(log)) {
             self.close(log);
@@ -442,7 +446,7 @@ impl Writer {
         if log.number() >= self.number {
             self.store.reader.store(Arc::new(log.reader()));
             let bytes_max = self.recovery.location.options.queue;
-            match rescue::run(&mut log, &mut self.deferred, &mut self.ballast, bytes_max) {
+            match rescue::run(&mut log, &mut self.deferred, &namespaces(&self.shared), &mut self.ballast, bytes_max) {
                 Ok(true) => tracing::info!("the space of removed records on the full disk is free again"),
                 Ok(false) => {}
                 Err(error) => {
@@ -582,6 +586,11 @@ impl Writer {
         add(self.store.disk.figures.set_aside(), 1);
         self.recovery.location.open()
     }
+}
+
+/// The namespaces with their flush timestamps. A starting node knows of no flush.
+fn namespaces(shared: &Shared) -> Arc<NamespaceTable> {
+    shared.access.load().namespaces().unwrap_or_else(|| Arc::new(NamespaceTable::with_default(1)))
 }
 
 fn count(figures: &StoreStats, begun: Instant, synced: bool) {

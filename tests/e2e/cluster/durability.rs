@@ -386,32 +386,39 @@ fn letters(seed: u64, count: usize) -> String {
 #[test]
 #[ignore = "slow: bash .ci/run slow-tests"]
 fn a_disk_that_the_store_itself_filled_is_emptied_by_a_flush() {
-    fill_the_disk_and_flush(false);
+    fill_the_disk_and_flush(1_300, 100_000, false);
 }
 
 #[test]
 #[ignore = "slow: bash .ci/run slow-tests"]
 fn a_disk_without_one_free_byte_is_emptied_by_a_flush() {
-    fill_the_disk_and_flush(true);
+    fill_the_disk_and_flush(1_300, 100_000, true);
 }
 
-fn fill_the_disk_and_flush(to_the_last_byte: bool) {
+/// The removals of so many keys take more space than the ballast gives.
+#[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
+fn a_disk_without_one_free_byte_is_emptied_by_a_flush_of_small_values() {
+    fill_the_disk_and_flush(150_000, 200, true);
+}
+
+fn fill_the_disk_and_flush(keys: u64, value_bytes: u64, to_the_last_byte: bool) {
     let Some(mesh) = start_with_a_small_disk(Plan { memory: "384MiB", ..plan() }) else { return };
     run_steps(async {
         let client = client(&mesh, &[&mesh.nodes[0], &mesh.nodes[1]]);
         let namespace = client.namespace("log");
-        for part in 0..65 {
-            let keys = part * 20..(part + 1) * 20;
+        let per_part = (2_000_000 / value_bytes).min(500);
+        for part in 0..keys / per_part {
+            let keys = part * per_part..(part + 1) * per_part;
             let batch = keys.fold(namespace.batch(), |batch, number| {
                 let key = format!("key-{number}");
-                batch.set(&key, letters(number, 100_000))
+                batch.set(&key, letters(number, value_bytes as usize))
             });
             for answer in soon("a part of more than the disk holds", batch.send()).await {
                 answer.expect("two other owners have room");
             }
         }
     });
-    wait_until("the node to notice", || disk(&mesh.nodes[2])["trouble"].is_string());
     if to_the_last_byte {
         // The disk is mounted only in the namespace of its node.
         let path = format!(
@@ -422,6 +429,7 @@ fn fill_the_disk_and_flush(to_the_last_byte: bool) {
         let mut other = fs::File::create(path).expect("the disk is ours");
         assert!((0..160 << 8).any(|_| other.write_all(&[7; 4_096]).is_err()), "the disk has an end");
     }
+    wait_until("the node to notice", || disk(&mesh.nodes[2])["trouble"].is_string());
     mesh.admin(&["namespace", "flush", "log"]).done();
     wait_for(LIMIT, "room on the disk", || {
         let disk = disk(&mesh.nodes[2]);

@@ -35,8 +35,8 @@ mod stamps;
 pub(crate) use deferred::ColdValue;
 pub(crate) use large_restore::Loaded;
 pub use record::{
-    GapEffect, RestoreError, STORE_KEY_BYTES_MAX, STORE_VALUE_BYTES_MAX, SpaceEffect, gap_effect, is_piece,
-    space_effect, stored_shard, stored_version,
+    GapEffect, RestoreError, STORE_KEY_BYTES_MAX, STORE_VALUE_BYTES_MAX, SpaceEffect, gap_effect, is_flushed_record,
+    is_piece, space_effect, stored_shard, stored_version,
 };
 
 use super::Replica;

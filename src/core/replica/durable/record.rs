@@ -23,6 +23,7 @@
 use crate::{
     id::{ActorId, KeyHash, KeyHasher, NamespaceId, NodeId, PartitionId},
     limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},
+    namespace::NamespaceTable,
     storage::{ALL_COPIES, LowTrees, Watermarks},
     time::Wall,
     value::{Body, Entry, Hlc, Version},
@@ -150,6 +151,12 @@ pub fn is_piece(key: &[u8]) -> bool {
 pub fn stored_version(key: &[u8], value: &[u8], clock_floor: Hlc) -> Option<Hlc> {
     named(key)?;
     entry_of(value).map(|entry| entry.version.hlc).filter(|hlc| *hlc <= clock_floor)
+}
+
+/// Whether a record is an entry or a hint that a flush has voided. The store may drop it at any time.
+pub fn is_flushed_record(key: &[u8], value: &[u8], namespaces: &NamespaceTable) -> bool {
+    let Some((_, namespace, ..)) = named(key) else { return false };
+    read_entry_value(value).is_some_and(|entry| entry.version.hlc <= namespaces.mark(namespace))
 }
 
 /// Reads the result of `entry_value`.
@@ -564,6 +571,23 @@ mod tests {
             (stored_shard(b"", 2, 1024), stored_shard(&[7, 1], 2, 1024), stored_shard(&entry, 0, 8)),
             (None, None, None)
         );
+    }
+
+    #[test]
+    fn a_flush_voids_the_entries_of_its_namespace_up_to_its_timestamp() {
+        let mut namespaces = NamespaceTable::with_default(3);
+        namespaces.flush("default", Hlc(9)).unwrap();
+        let (mut key, mut value) = (Vec::new(), Vec::new());
+        let mut is_flushed = |namespace, hlc| {
+            let version = Version { hlc: Hlc(hlc), actor: ActorId(1) };
+            entry_key(&mut key, namespace, KeyHash(1), b"k");
+            entry_value(&mut value, 0, &Entry { version, expires_at: None, hold_until: None, body: Body::Value(b"v") });
+            is_flushed_record(&key, &value, &namespaces)
+        };
+        let (default, other) = (namespaces.iter().next().unwrap().0, NamespaceId(77));
+        assert_eq!([is_flushed(default, 9), is_flushed(default, 10), is_flushed(other, 9)], [true, false, false]);
+        watermarks_key(&mut key, default, PartitionId(0));
+        assert!(!is_flushed_record(&key, &value, &namespaces));
     }
 
     #[test]
