@@ -172,6 +172,8 @@ pub struct View {
     pub on: FeatureSet,
     /// The mesh's time; `None`: this node does not know it yet, and has no ring either.
     pub time: Option<MeshTime>,
+    /// The time comes only from this machine's clock, because no other member has answered since the start.
+    pub time_is_guess: bool,
 }
 
 impl View {
@@ -241,6 +243,7 @@ impl View {
             fence: None,
             on: FeatureSet::default(),
             time: None,
+            time_is_guess: false,
         }
     }
 }

@@ -71,6 +71,8 @@ pub struct ClockWatch {
     machine: Option<i64>,
     time: Option<MeshTime>,
     trust: Trust,
+    /// The node took its machine's clock because no other member answered, and has met no peer with that time since.
+    is_guess: bool,
     /// While the node waits for mesh time: whether it is alone, and since when that has been so.
     waits: Option<(bool, Mono)>,
     /// All peers are to be pinged now.
@@ -97,6 +99,7 @@ impl ClockWatch {
             machine: None,
             time: None,
             trust: Trust::None,
+            is_guess: false,
             waits: None,
             urgent: false,
             urged_at: None,
@@ -185,6 +188,11 @@ impl ClockWatch {
         self.time
     }
 
+    /// Whether the time comes only from this machine's clock, although the mesh has other members.
+    pub fn is_guess(&self) -> bool {
+        self.is_guess
+    }
+
     /// Updates mesh time from the samples and the machine's clock, and passes it to `clock`.
     pub fn observe(&mut self, clock: &mut Clock, presence: PeerPresence, now: Now) {
         let machine = offset_of(now);
@@ -259,6 +267,7 @@ impl ClockWatch {
             return None;
         }
         (self.trust, self.ahead) = (trust, None);
+        self.is_guess = trust == Trust::Own && presence.alone && presence.members > 1;
         self.urgent |= lacks > 0;
         Some(MeshTime::at(time.max(stored), now))
     }
@@ -266,12 +275,13 @@ impl ClockWatch {
     /// The corrected mesh time, or `None` if it needs no correction.
     fn steer(&mut self, time: MeshTime, machine: i64, members: usize, now: Mono) -> Option<MeshTime> {
         let own = time.offset(now);
-        let near = |sample: &super::peer_clocks::Sample| {
-            let off = own.abs_diff(sample.time.middle());
-            sample.trust >= Some(Trust::Own) && Duration::from_millis(off) <= CLOCK_FENCE
-        };
-        if self.peers.fresh(now).any(near) {
-            self.trust = Trust::Shared;
+        for sample in self.peers.fresh(now) {
+            if Duration::from_millis(own.abs_diff(sample.time.middle())) <= CLOCK_FENCE {
+                self.is_guess = false;
+                if sample.trust >= Some(Trust::Own) {
+                    self.trust = Trust::Shared;
+                }
+            }
         }
         let walls = self.agreed(machine, members.min(VOTERS_MAX) / 2 + 1, now);
         let times = self.trusted(Some(own), now);

@@ -35,6 +35,7 @@ use crate::wire::peer::{Refusal, ReplicaState, Replicated};
 /// The error for a write that too few owners have memory for.
 const OWNERS_FULL: &str = "too few owners of the key have room, and the namespace evicts nothing: raise memory.limit, or its memory_max if it has one, delete, or allow eviction";
 /// The error for a write that this node's disk cannot take.
+const ALONE_SINCE_START: &str = "this node has reached no other member since its start: ask another node";
 const DISK_BEHIND: &str = "this node's disk is full, failing or far behind (its `meshwork status` says which), and the namespace asks for its log";
 
 /// When a write expires, before its version is known.
@@ -133,6 +134,10 @@ impl Coordinator {
         let (subject, NewWrite { value, expiry, stamp, patch, answer, is_edit }) = (&task.subject, new);
         if route.rules.ack.is_durable() && cx.config.disk && cx.replica.is_disk_behind(value.is_none()) {
             return Err(refused(Status::Overloaded { retry_after_ms: 100 }, DISK_BEHIND));
+        }
+        // No peer would vote. The stored copy would have a version from a clock that may be hours ahead.
+        if cx.view.time_is_guess && subject.write > 1 {
+            return Err(refused(Status::Unavailable { need: subject.write, have: 1 }, ALONE_SINCE_START));
         }
         let stamped = cx.replica.stamped(cx.now, subject.slot, &subject.key_ref(), value, stamp, |hlc| expiry.of(hlc));
         let stamped = stamped.ok_or_else(|| refused(Status::ClockSkew, BEYOND_THE_CLOCK))?;

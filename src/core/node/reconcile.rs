@@ -466,6 +466,7 @@ impl Node {
             fence: self.fence,
             on: self.replicated.features().on().known(),
             time: self.clock_watch.time(),
+            time_is_guess: self.clock_watch.is_guess(),
         };
         // The driver looks up addresses when a view arrives. So a changed address publishes even an equal view.
         if !is_same(&view, &self.view) || addresses != self.addresses {
@@ -490,5 +491,5 @@ fn is_same(new: &View, old: &View) -> bool {
         && (new.state, new.kept) == (old.state, old.kept)
         && new.fence == old.fence
         && new.on == old.on
-        && new.time == old.time
+        && (new.time, new.time_is_guess) == (old.time, old.time_is_guess)
 }

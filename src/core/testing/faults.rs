@@ -110,6 +110,12 @@ impl Rig {
         self.publish();
     }
 
+    /// Sets whether `node` has its time only from its own machine.
+    pub fn set_time_is_guess(&mut self, node: usize, is_guess: bool) {
+        self.nodes[node].time_is_guess = is_guess;
+        self.publish();
+    }
+
     /// `node` is stopping: it leaves requests to others.
     ///
     /// # Panics

@@ -109,6 +109,7 @@ pub(crate) struct RigNode {
     pub(crate) shard: Option<Shard>,
     pub(crate) state: ReplicaState,
     pub(crate) fence: Option<Fence>,
+    pub(crate) time_is_guess: bool,
     /// Wall against the rig's time, milliseconds.
     pub(crate) skew: i64,
     pub(crate) started: Mono,
@@ -317,6 +318,7 @@ impl Rig {
                 shard,
                 state,
                 fence: None,
+                time_is_guess: false,
                 skew: 0,
                 started,
                 life: 0,
@@ -466,6 +468,7 @@ impl Rig {
                 old.ring.as_ref().map(|ring| ring.name()) == view.ring.as_ref().map(|ring| ring.name())
                     && old.members == view.members
                     && (old.agreed, old.state, old.fence) == (view.agreed, view.state, view.fence)
+                    && old.time_is_guess == view.time_is_guess
                     && (old.time, old.resets, &old.absence, old.life)
                         == (view.time, view.resets, &view.absence, view.life)
                     && (name(old), old.moving, old.complete) == (name(&view), view.moving, view.complete)
@@ -518,6 +521,7 @@ impl Rig {
             fence: known.fence,
             on: self.config.features,
             time: Some(known.time),
+            time_is_guess: known.time_is_guess,
         }
     }
 

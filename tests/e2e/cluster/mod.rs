@@ -22,3 +22,4 @@ mod slow_clients;
 mod tier;
 mod transfer_rate;
 mod upgrade;
+mod wrong_clock;

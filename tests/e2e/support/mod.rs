@@ -14,6 +14,7 @@
 pub(crate) mod browser;
 pub(crate) mod checked_load;
 pub(crate) mod command;
+pub(crate) mod faketime;
 pub(crate) mod forged;
 pub(crate) mod history;
 pub(crate) mod http;

@@ -175,7 +175,7 @@ fn a_node_that_ran_alone_with_a_wrong_clock_waits_for_the_others_or_is_restarted
         let config = rig.config_from_disk(nodes[2]);
         let apart = rig.start_off_by(config, 2 * MINUTE);
         assert!(rig.run_until(seconds(60), |rig| all_serve(rig, &[apart])).is_some(), "it serves those who reach it");
-        assert!((off(&rig, apart) - 2 * MINUTE).abs() <= 40);
+        assert!((off(&rig, apart) - 2 * MINUTE).abs() <= 40 && rig.view(apart).time_is_guess);
         rig.heal();
         let fenced = |rig: &ControlRig| matches!(rig.view(apart).fence, Some(Fence::ClockOffset(_)));
         assert!(rig.run_until(seconds(60), fenced).is_some());
@@ -184,6 +184,7 @@ fn a_node_that_ran_alone_with_a_wrong_clock_waits_for_the_others_or_is_restarted
         let before = reports(&rig);
         run_serving(&mut rig, &nodes[..2], seconds(30));
         assert!(fenced(&rig) && reports(&rig) == before, "it says so once a minute: {:?}", rig.events(apart));
+        assert!(rig.view(apart).time_is_guess, "the peers have another time");
         let last = if restarts {
             rig.kill(apart);
             let config = rig.config_from_disk(apart);
@@ -196,6 +197,7 @@ fn a_node_that_ran_alone_with_a_wrong_clock_waits_for_the_others_or_is_restarted
         assert!(rig.run_until(seconds(most), |rig| all_serve(rig, &nodes)).is_some(), "{:?}", rig.view(last).fence);
         run_serving(&mut rig, &nodes, seconds(10));
         assert!(off(&rig, last) <= 240, "{}", off(&rig, last));
+        assert!(nodes.iter().all(|node| !rig.view(*node).time_is_guess));
     }
 }
 

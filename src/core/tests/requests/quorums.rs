@@ -446,6 +446,20 @@ fn a_fenced_node_that_can_ask_nobody_refuses_and_says_why() {
 }
 
 #[test]
+fn a_node_that_has_guessed_the_time_stores_only_writes_that_need_no_peer() {
+    let mut rig = Rig::three();
+    rig.set_time_is_guess(A, true);
+    rig.believe_down(A, B, true);
+    rig.believe_down(A, C, true);
+    for call in [put("v"), Call::put("k", "v")] {
+        let answer = rig.call(A, &call);
+        assert_eq!((answer.status, answer.maybe_applied), (Status::Unavailable { need: 2, have: 1 }, false));
+    }
+    assert_eq!(rig.stats(A).entries, 0);
+    assert_written(&rig.call(A, &Call::put("k", "v").w(1)));
+}
+
+#[test]
 fn strict_requests_wait_for_an_agreed_layout_and_sloppy_ones_do_not() {
     let mut rig = Rig::three();
     rig.set_agreed(false);
