@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::{collections::BTreeSet, path::Path};
 
 /// Seeds that found a bug in core, with the bug.
-const FOUND: [(u64, &str); 46] = [
+const FOUND: [(u64, &str); 47] = [
     (0xe002f5, "S1: of three owners one was left, and it was none of the two that had acknowledged"),
     (0xe033c0, "S3: a write that was stamped again and refused had been read under its first stamp"),
     (0xe0068b, "S7: the first mend of that took a vote back that had been given"),
@@ -61,6 +61,7 @@ const FOUND: [(u64, &str); 46] = [
     (0x91_0099, "S28: a paused sender wrote a long effect without a log after its lock had ended"),
     (0x91_01ac, "S30: the sender of a long effect unlocked copies that were still pulling it"),
     (0x91_01b7, "S28: a replayed effect without a quorum held back a long one until its lock had ended"),
+    (0x8_269f, "S14: a short-lived value replaced a ghost, and an older version entered after its end"),
     (0x91_01bb, "L9: a lock failed for lack of the vote of an owner that it had to yield to"),
     (0x8_201b, "L9: a lock request waited at a replica until after its unlock"),
     (0x8_20d9, "S31: the checker took the adopted ghost of an expired value for an eviction"),

@@ -672,6 +672,20 @@ impl Memtable {
         true
     }
 
+    /// Drops the ghost of a key whose new record is at `successor`. Returns whether there was one. If the record ends
+    /// before the ghost would have, the watermark rises. Otherwise older versions could enter after that end.
+    #[inline]
+    pub(super) fn replace_ghost(&mut self, hash: u64, successor: Handle) -> bool {
+        let Some(&ghost) = self.ghosts.lookup(hash) else { return false };
+        let record = self.log.record(successor);
+        if Header::read(record).gone_at(record) >= ghost.gone_at() {
+            return self.drop_ghost(hash);
+        }
+        self.ghosts.remove(hash);
+        self.forget_ghost(&ghost);
+        true
+    }
+
     fn forget_ghost(&mut self, ghost: &Ghost) {
         let version = self.ghost_version(ghost);
         let local = self.placement.local(ghost.hash);

@@ -528,7 +528,7 @@ impl Memtable {
                 self.tree_add(handle);
             }
         }
-        self.stats.ghost_hits += u64::from(self.drop_ghost(hash));
+        self.stats.ghost_hits += u64::from(self.replace_ghost(hash, handle));
         self.count(&header, true);
         self.note(handle);
         if class == Class::Tombstones {

@@ -627,6 +627,21 @@ fn what_others_evicted_takes_the_place_of_what_is_older_and_lasts_as_long() {
     assert!(!table.adopt(EVICTABLE, &evicted(50)), "a write in progress is not taken away");
 }
 
+#[test]
+fn a_ghost_that_outlasts_its_successor_raises_the_watermark() {
+    let hash = hash_of(EVICTABLE, b"k");
+    for (expires_at, watermark) in [(None, Version::ZERO), (Some(Wall(5_000)), version(20))] {
+        let mut table = memtable(1 << 20);
+        assert!(
+            table.adopt(EVICTABLE, &Evicted { hash, version: version(20), entry_hash: 1, gone_at: Wall(u64::MAX) })
+        );
+        let successor = Entry { expires_at, ..value(30, b"new") };
+        assert!(matches!(put(&mut table, 1_000, EVICTABLE, b"k", &successor), Put::Applied { .. }));
+        assert_eq!(table.watermarks(EVICTABLE, hash.partition(16)).evicted, watermark);
+        assert!(table.stats().ghosts == 0 && table.audit(3, hash.partition(16)));
+    }
+}
+
 /// Earlier comparisons are void then, whether the ghost went when it was filled or made room for the entry.
 #[test]
 fn a_ghost_that_its_own_version_fills_is_noted_though_the_room_for_it_took_the_ghost() {
