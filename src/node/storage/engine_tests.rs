@@ -44,7 +44,10 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) {
 
 #[test]
 fn a_rescue_frees_the_space_of_removed_records_and_keeps_the_others() {
-    use crate::storage::{ballast::Ballast, queue::DeferredRemovals, rescue};
+    use crate::storage::{
+        queue::DeferredRemovals,
+        rescue::{self, Ballast},
+    };
     let dir = tempfile::tempdir().unwrap();
     let (mut log, mut random) = (open(dir.path()).unwrap(), blake3::Hasher::new().finalize_xof());
     for number in 0..200 {
@@ -72,7 +75,10 @@ fn a_rescue_frees_the_space_of_removed_records_and_keeps_the_others() {
 
 #[test]
 fn a_rescue_drops_flushed_records_without_their_removals() {
-    use crate::storage::{ballast::Ballast, queue::DeferredRemovals, rescue};
+    use crate::storage::{
+        queue::DeferredRemovals,
+        rescue::{self, Ballast},
+    };
     use meshwork_core::value::Hlc;
     let mut namespaces = NamespaceTable::with_default(3);
     let namespace = namespaces.iter().next().unwrap().0;

@@ -18,7 +18,6 @@
 //! With the defaults this measured below 110 MiB during minutes of full load. Allow 128 MiB.
 
 mod atomic_file;
-mod ballast;
 mod batch_order;
 mod checkpoint;
 mod coalesce;
@@ -26,7 +25,6 @@ mod compaction;
 mod encryption;
 mod engine;
 mod error;
-mod flush_filter;
 mod health;
 pub(crate) mod identity;
 mod meta;

@@ -10,13 +10,13 @@
 //! left, the thread stores just removals, tombstones, and the watermarks that removals rely on. If the disk is
 //! full all the same, removals wait until `rescue` can free their space.
 
-use super::ballast::Ballast;
 use super::encryption::StoreEncryption;
 use super::engine::{self, Engine};
 use super::error::{Cause, EngineError};
 use super::health::{DiskSpace, StoreStats, add, get, set};
 use super::queue::{self, DeferredRemovals, ShardBatch};
 use super::recovery::Recovery;
+use super::rescue::Ballast;
 use super::{Store, checkpoint, compaction, rescue};
 use crate::config::{SYNC_EVERY_MIN, format_bytes};
 use crate::shared::message::WorkerMessage;

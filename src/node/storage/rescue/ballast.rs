@@ -2,7 +2,7 @@
 //!
 //! It exists only on a disk that is getting full. Its bytes count as free, so it takes no room from values.
 
-use super::health::DiskSpace;
+use crate::storage::health::DiskSpace;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -15,7 +15,7 @@ const NEEDED_BELOW: u64 = 1 << 30;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Ballast {
+pub(in crate::storage) struct Ballast {
     data_dir: PathBuf,
     /// The size of the file.
     bytes: u64,
@@ -25,7 +25,7 @@ pub(super) struct Ballast {
 
 impl Ballast {
     /// Takes over the file of an earlier process.
-    pub(super) fn open(data_dir: &Path) -> Self {
+    pub(in crate::storage) fn open(data_dir: &Path) -> Self {
         let mut ballast = Self { data_dir: data_dir.to_owned(), bytes: 0, is_unsupported: false };
         ballast.bytes = fs::metadata(ballast.path()).map_or(0, |file| file.len());
         ballast
@@ -36,12 +36,12 @@ impl Ballast {
     }
 
     /// The space of the disk, with the file's bytes as free ones.
-    pub(super) fn space(&self) -> Option<DiskSpace> {
+    pub(in crate::storage) fn space(&self) -> Option<DiskSpace> {
         DiskSpace::of(&self.data_dir).map(|space| DiskSpace { free: space.free + self.bytes, ..space })
     }
 
     /// Creates the file if the disk is getting full. `free` is that of `space`.
-    pub(super) fn hold(&mut self, free: u64) {
+    pub(in crate::storage) fn hold(&mut self, free: u64) {
         if self.bytes >= BALLAST_BYTES || self.is_unsupported || !(2 * BALLAST_BYTES..NEEDED_BELOW).contains(&free) {
             return;
         }
@@ -56,7 +56,7 @@ impl Ballast {
     }
 
     /// Gives the file's bytes back to the disk.
-    pub(super) fn release(&mut self) {
+    pub(in crate::storage) fn release(&mut self) {
         if fs::remove_file(self.path()).is_ok() || !self.path().exists() {
             self.bytes = 0;
         }

@@ -5,7 +5,12 @@
 //! that remain, and the `ballast` gives some. The merge recognizes flushed records by their versions (`flush_filter`).
 //! Any other record needs its removal stored first.
 
-use super::ballast::Ballast;
+mod ballast;
+mod flush_filter;
+
+pub(super) use ballast::Ballast;
+pub(super) use flush_filter::NextFilter;
+
 use super::compaction::DISK_BYTES_MIN_LOW;
 use super::engine::{Engine, core_key};
 use super::error::EngineError;

@@ -1,18 +1,18 @@
 //! Lets a merge drop the records that a flush has voided. That needs no removals, and so no space for them.
 
-use super::encryption::RecordCipher;
-use super::engine::{core_key, plain_record};
+use crate::storage::encryption::RecordCipher;
+use crate::storage::engine::{core_key, plain_record};
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
 use meshwork_core::{durable::is_flushed_record, namespace::NamespaceTable};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Holds the filter of the next merge. Other merges keep all records.
 #[derive(Default)]
-pub(super) struct NextFilter(Mutex<FlushFilter>);
+pub(in crate::storage) struct NextFilter(Mutex<FlushFilter>);
 
 impl NextFilter {
     /// Makes the next merge drop what is flushed in `namespaces`.
-    pub(super) fn set(&self, namespaces: &Arc<NamespaceTable>, cipher: Option<Arc<RecordCipher>>) {
+    pub(in crate::storage) fn set(&self, namespaces: &Arc<NamespaceTable>, cipher: Option<Arc<RecordCipher>>) {
         let filter = FlushFilter { namespaces: Some(Arc::clone(namespaces)), cipher };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = filter;
     }
