@@ -672,8 +672,8 @@ impl Memtable {
         true
     }
 
-    /// Drops the ghost of a key whose new record is at `successor`. Returns whether there was one. If the record ends
-    /// before the ghost would have, the watermark rises. Otherwise older versions could enter after that end.
+    /// Drops the ghost of a key that was written again, and returns whether it had one. `successor` is the new record.
+    /// If that expires before the ghost, the eviction watermark rises, so that older versions stay out afterwards.
     #[inline]
     pub(super) fn replace_ghost(&mut self, hash: u64, successor: Handle) -> bool {
         let Some(&ghost) = self.ghosts.lookup(hash) else { return false };

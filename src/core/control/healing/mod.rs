@@ -2,8 +2,8 @@
 //! (control/healing/README.md).
 //!
 //! Each member publishes a `Vote`, which names the members that it finds down. The mesh acts once all live members name
-//! the same ones, and a majority has found them down for the configured delay. `next_step` is a pure function of the
-//! replicated state and of which nodes are up. So every node can say why a step waits, and one node takes it.
+//! the same ones, and a majority has found them down for the configured delay. `next_step` reads only the replicated
+//! state and the set of live nodes. So every node can say why a step waits, and one node takes it.
 //!
 //! - this file: the step that is due
 //! - `safety`: the rules that a step must pass

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub(in crate::storage) struct NextFilter(Mutex<FlushFilter>);
 
 impl NextFilter {
-    /// Makes the next merge drop what is flushed in `namespaces`.
+    /// Makes the next merge drop each record that is at or below the flush timestamp of its namespace.
     pub(in crate::storage) fn set(&self, namespaces: &Arc<NamespaceTable>, cipher: Option<Arc<RecordCipher>>) {
         let filter = FlushFilter { namespaces: Some(Arc::clone(namespaces)), cipher };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = filter;
