@@ -14,9 +14,10 @@ use crate::net::pending::{Body, Response};
 use crate::{Bytes, Error, ErrorKind, Key, Namespace, ToKey};
 use meshwork_core::{
     value::{
-        Kind, Mutation, MutationOp, MutationResult, Query, Typed, Version,
+        Kind, Mutation, MutationOp, MutationResult, Query, StreamChange, Typed, Version,
         large::{Page, assemble, is_large},
         mutation::is_query,
+        stream::GroupChange,
     },
     wire::{QuorumInfo, Status, Ttl},
 };
@@ -33,7 +34,7 @@ pub(crate) struct Message {
     bytes: Vec<u8>,
     /// The TTL of a value that the mutation creates.
     new_ttl: Ttl,
-    /// The number of names that it removes. The count in the result tells the caller whether it removed them first.
+    /// See `full_count`. Zero if the caller needs no exact count.
     counted: u64,
     /// Whether it only reads.
     is_query: bool,
@@ -44,7 +45,7 @@ pub(crate) struct Message {
 impl Message {
     fn new(edit: &Mutation<'_>) -> Self {
         let is_query = matches!(edit.change, MutationOp::Query(_));
-        Self { bytes: edit.encode(), new_ttl: Ttl::Default, counted: removed_names(edit), is_query, if_full: None }
+        Self { bytes: edit.encode(), new_ttl: Ttl::Default, counted: full_count(edit), is_query, if_full: None }
     }
 
     pub(crate) fn encoded(bytes: Vec<u8>) -> Self {
@@ -52,8 +53,29 @@ impl Message {
     }
 }
 
-fn removed_names(edit: &Mutation<'_>) -> u64 {
-    if let MutationOp::Remove(names) = &edit.change { names.len() as u64 } else { 0 }
+/// The count with which a repeated removal shows that no earlier attempt has removed anything. No count of a range
+/// shows that. Zero for other mutations.
+fn full_count(edit: &Mutation<'_>) -> u64 {
+    if let MutationOp::Remove(names) = &edit.change {
+        names.len() as u64
+    } else if let MutationOp::Stream(StreamChange::Delete(ids) | StreamChange::Group(_, GroupChange::Confirm(ids))) =
+        &edit.change
+    {
+        ids.len() as u64
+    } else if matches!(edit.change, MutationOp::RemoveScores { .. } | MutationOp::Stream(StreamChange::Trim(_))) {
+        u64::MAX
+    } else {
+        0
+    }
+}
+
+/// Whether the result of a removal counts fewer elements than `full`.
+fn counts_fewer(result: &MutationResult, full: u64) -> bool {
+    if let MutationResult::Partial { done, .. } = result {
+        return counts_fewer(done, full);
+    }
+    matches!(*result, MutationResult::Names { changed, .. } if changed < full)
+        || matches!(*result, MutationResult::Number(count) if count.unsigned_abs() < full)
 }
 
 /// The call of one mutation, and the decoding of its result. The other fields are as in `Message`.
@@ -87,10 +109,8 @@ impl MutationFuture<'_> {
         };
         // An earlier attempt may have removed the names. The count would then wrongly say that another caller removed
         // them.
-        if self.call.maybe_applied
-            && matches!(known, Some(MutationResult::Names { changed, .. }) if changed < self.counted)
-        {
-            let text = "the elements are gone, but their count is unknown: an attempt before got no reply";
+        if self.call.maybe_applied && known.as_ref().is_some_and(|known| counts_fewer(known, self.counted)) {
+            let text = "the count of the removed elements is unknown: an earlier attempt got no reply";
             return Err(self
                 .call
                 .lend()
@@ -119,7 +139,7 @@ impl Namespace {
         let (bytes, is_query) = (edit.encode(), matches!(edit.change, MutationOp::Query(_)));
         let mut call = self.mutation_call(key.as_ref(), &bytes, Ttl::Default, is_query);
         call.may_be_forwarded = true;
-        MutationFuture { call, counted: removed_names(edit), is_query }.await
+        MutationFuture { call, counted: full_count(edit), is_query }.await
     }
 
     /// As `edit`. A value that it creates expires after `ttl`, or never, whatever the namespace says.
@@ -203,8 +223,9 @@ impl Namespace {
             return Box::pin(self.all_turns(key, &message.bytes, options)).await;
         }
         while let Some(bytes) = rest {
+            let turn = Message { counted: message.counted, ..Message::encoded(bytes) };
             let later;
-            (later, rest) = match self.send(key, &Message::encoded(bytes), options).await {
+            (later, rest) = match self.send(key, &turn, options).await {
                 Ok((later, _)) => later.split(),
                 // The elements that earlier turns have popped must reach the caller.
                 Err(_) if matches!(result, MutationResult::Taken(_)) => break,
@@ -334,6 +355,14 @@ impl<'a, T> EditCall<'a, T> {
     pub(crate) fn if_full(mut self, kind: Kind, change: MutationOp<'_>) -> Self {
         if let Stage::New(.., Operation::Edit(message, _)) = &mut self.stage {
             message.if_full = Some(Box::new(Message::new(&Mutation { kind, change })));
+        }
+        self
+    }
+
+    /// The same removal, which succeeds after a retry although its count may then be too low.
+    pub(crate) fn with_inexact_count(mut self) -> Self {
+        if let Stage::New(.., Operation::Edit(message, _)) = &mut self.stage {
+            message.counted = 0;
         }
         self
     }

@@ -355,7 +355,10 @@ impl Worker {
 
     /// Acknowledges entries, and returns how many were pending in this group. It is safe to repeat. Other tasks use
     /// [`Streams::confirm`].
+    ///
+    /// A lost reply does not fail this call, so that the worker goes on. The count then leaves out the entries of that
+    /// attempt; [`Streams::confirm`] fails with `Unknown` instead.
     pub fn confirm(&self, ids: impl IntoIterator<Item = StreamId>) -> EditCall<'static, u64> {
-        self.streams.confirm(self.key.clone(), &self.group, ids)
+        self.streams.confirm(self.key.clone(), &self.group, ids).with_inexact_count()
     }
 }

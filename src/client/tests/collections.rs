@@ -2,6 +2,7 @@
 
 use super::{kind, ms};
 use crate::{Bytes, Consistency, Error, ErrorKind, Mesh};
+use meshwork_core::value::{Kind, Mutation, MutationOp};
 use std::{collections::BTreeSet, time::Duration};
 
 const KEY: (&str, u64) = ("user", 42);
@@ -185,6 +186,16 @@ async fn an_edit_is_repeated_only_where_that_is_harmless() {
     assert_eq!(mesh.counters("c").get("k").await.unwrap(), 1);
     mesh.faults().lose_next_reply();
     assert_eq!(mesh.sets("s").len("k").await.unwrap(), 1, "a question may be asked again");
+}
+
+#[tokio::test]
+async fn a_repeated_removal_of_a_range_reports_no_count() {
+    let mesh = Mesh::fake();
+    mesh.sorted_sets("s").add("k", "a", 1.0).await.unwrap();
+    let removal = Mutation { kind: Kind::SortedSet, change: MutationOp::RemoveScores { least: 0.0, most: 2.0 } };
+    mesh.faults().lose_next_reply();
+    assert_eq!(kind(mesh.namespace("s").edit("k", &removal).await), ErrorKind::Unknown);
+    assert_eq!(mesh.sorted_sets("s").len("k").await.unwrap(), 0);
 }
 
 #[tokio::test]

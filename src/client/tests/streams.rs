@@ -40,6 +40,30 @@ async fn a_stream_keeps_entries_in_their_order() {
 }
 
 #[tokio::test]
+async fn a_repeated_removal_does_not_deny_what_its_first_attempt_removed() {
+    let mesh = Mesh::fake();
+    let streams = mesh.streams("s");
+    let mut ids = Vec::new();
+    for number in 0..4 {
+        ids.push(streams.add(KEY, [("n", number.to_string())]).await.unwrap());
+    }
+    let mut worker = streams.worker(KEY, "mail", "one");
+    assert_eq!(next(&mut worker, 4).await, [0, 1, 2, 3]);
+
+    mesh.faults().lose_next_reply();
+    assert_eq!(kind(streams.confirm(KEY, "mail", [ids[0]]).await), ErrorKind::Unknown);
+    mesh.faults().lose_next_reply();
+    worker.confirm([ids[1]]).await.expect("a worker goes on");
+    assert_eq!(worker.confirm(ids.clone()).await.unwrap(), 2, "both were applied");
+
+    mesh.faults().lose_next_reply();
+    assert_eq!(kind(streams.remove(KEY, [ids[0]]).await), ErrorKind::Unknown);
+    mesh.faults().lose_next_reply();
+    assert_eq!(kind(streams.trim(KEY, 1).await), ErrorKind::Unknown);
+    assert_eq!(streams.len(KEY).await.unwrap(), 1);
+}
+
+#[tokio::test]
 async fn each_group_gets_every_entry_and_each_worker_its_own() {
     let mesh = Mesh::fake();
     let streams = mesh.streams("s");
