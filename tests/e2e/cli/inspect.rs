@@ -102,12 +102,7 @@ fn top_measures_every_node_and_prints_one_object_for_scripts() {
     let mesh = three();
     mesh.cli(&["set", "counted", "1"]).done();
     // The load must be there during the measurement, whatever the machine's speed.
-    let load = mesh.command(
-        &mesh.seeds(),
-        &mesh.client,
-        &["bench", "--seconds", "300", "--warmup", "0", "--keys", "100", "--rate", "200"],
-    );
-    let mut load = crate::support::process::Process::start("bench", load, mesh.home().join("bench.log"));
+    let mut load = mesh.start_traffic(&["--warmup", "0", "--keys", "100", "--rate", "200"]);
     wait_for(LIMIT, "the load to be measured", || {
         let top = mesh.cli(&["top", "--once", "--every", "1s", "-o", "json"]).done().json();
         assert_eq!(top["nodes"].as_array().map(Vec::len), Some(3), "{top}");
@@ -231,9 +226,7 @@ fn keys_that_are_read_most_are_listed_and_slow_requests_have_a_reason() {
     assert!(mesh.cli(&["slow", "-o", "json"]).done().json().is_array());
     mesh.cli(&["namespace", "list"]).done();
     // Workload c reads only, and with this exponent mostly one key.
-    let arguments = ["bench", "--seconds", "300", "--warmup", "0", "--keys", "50", "--zipf", "1.5", "--writes", "0"];
-    let load = mesh.command(&mesh.seeds(), &mesh.client, &arguments);
-    let mut load = crate::support::process::Process::start("bench", load, mesh.home().join("hot.log"));
+    let mut load = mesh.start_traffic(&["--warmup", "0", "--keys", "50", "--zipf", "1.5", "--writes", "0"]);
     wait_for(LIMIT, "hot keys", || {
         let hot = mesh.cli(&["hot", "-o", "json", "--limit", "3"]).done().json();
         let reads: Vec<u64> = hot.as_array().unwrap().iter().filter_map(|key| key["reads"].as_u64()).collect();

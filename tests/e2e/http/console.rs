@@ -7,7 +7,7 @@ use crate::support::{
     command::finish,
     http,
     mesh::{Mesh, Plan},
-    process::{Process, binary},
+    process::binary,
     wait::{LIMIT, wait_for, wait_until},
 };
 use serde_json::Value;
@@ -95,9 +95,7 @@ fn requests_hot_keys_and_the_network_are_drawn_while_clients_work() {
     browser.open(&format!("http://{}/#/traffic", mesh.nodes[0].http));
     browser.until("the charts", "document.querySelectorAll('.plot').length == 6");
     // Reads only, mostly of one key, and slowly enough for a small machine.
-    let arguments = ["bench", "--seconds", "300", "--rate", "3000", "--keys", "50", "--zipf", "1.5", "--writes", "0"];
-    let load = mesh.command(&mesh.seeds(), &mesh.client, &arguments);
-    let mut load = Process::start("bench", load, mesh.home().join("bench.log"));
+    let mut load = mesh.start_traffic(&["--rate", "3000", "--keys", "50", "--zipf", "1.5", "--writes", "0"]);
 
     let said = "[...document.querySelectorAll('.plot .said')].map((it) => it.textContent)";
     browser.until("requests", &format!("parseFloat({said}[0]) > 0"));

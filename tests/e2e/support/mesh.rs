@@ -24,6 +24,9 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+/// The time that a command may need on a busy machine, to connect and for each call.
+const PATIENT: [&str; 2] = ["--deadline", "20s"];
+
 /// The cluster of every mesh here.
 pub(crate) const CLUSTER: &str = "e2e";
 
@@ -352,10 +355,17 @@ impl Mesh {
         let mut command = self.command(seeds, cert_files, arguments);
         let is_call = arguments.first().is_some_and(|name| ["get", "set", "del", "touch"].contains(name));
         if is_call && !arguments.contains(&"--deadline") {
-            command.args(["--deadline", "20s"]);
+            command.args(PATIENT);
         }
         let limit = if arguments.contains(&"--wait") { 4 * LIMIT } else { LIMIT };
         finish(command, limit)
+    }
+
+    /// Starts `meshwork bench` as background traffic, for a test that does not judge its calls.
+    pub(crate) fn start_traffic(&self, arguments: &[&str]) -> Process {
+        let mut command = self.command(&self.seeds(), &self.client, &["bench", "--seconds", "300"]);
+        command.args(PATIENT).args(arguments);
+        Process::start("bench", command, self.home().join("bench.log"))
     }
 }
 
