@@ -191,20 +191,26 @@ fn after_rdb(file: &mut (impl Read + Seek)) -> io::Result<Tail> {
     })
 }
 
-/// The length of the shortest prefix that ends with `RDB_END` and its checksum.
+/// The length of the first prefix that ends with `RDB_END` and its checksum.
+///
+/// The sum is already zero before the zero bytes at the end of a checksum, and the last value may end like `RDB_END`.
+/// So the last match within a run of zero bytes counts.
 fn checksummed_length(file: impl Read) -> io::Result<Option<u64>> {
     // The checksum of bytes that are followed by their checksum is zero.
     let (mut file, mut sum, mut last, mut length) = (BufReader::with_capacity(1 << 20, file), 0, 0u128, 0);
+    let mut end = None;
     loop {
         let chunk = file.fill_buf()?;
         if chunk.is_empty() {
-            return Ok(None);
+            return Ok(end);
         }
         for byte in chunk {
             sum = CRC_TABLE[usize::from(sum as u8 ^ byte)] ^ sum >> 8;
             (last, length) = (last << 8 | u128::from(*byte), length + 1);
             if sum == 0 && (last >> 64) as u8 == RDB_END {
-                return Ok(Some(length));
+                end = Some(length);
+            } else if sum != 0 && end.is_some() {
+                return Ok(end);
             }
         }
         let count = chunk.len();
@@ -218,6 +224,8 @@ mod tests {
 
     /// An empty database, as Redis 3 saves it.
     const EMPTY: &[u8] = b"REDIS0006\xff\xdc\xb3\x43\xf0\x5a\xdc\xf2\x56";
+    /// Its value ends like `RDB_END`, and its checksum ends with a zero byte.
+    const TWO_ENDS: &[u8] = b"REDIS0006\xfe\0\0\x03108\x01\xff\xff\xdf\xf8\x64\x00\x49\xcd\x95\x00";
     const UNCHECKED: &[u8] = b"REDIS0006\xff\0\0\0\0\0\0\0\0";
     const COMMAND: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
@@ -230,6 +238,9 @@ mod tests {
             ([EMPTY, b"#TS:1\r\n"], Tail::Commands),
             ([EMPTY, b"\0\0"], Tail::Garbage(18)),
             ([EMPTY, EMPTY], Tail::Garbage(18)),
+            ([TWO_ENDS, b""], Tail::Nothing),
+            ([TWO_ENDS, COMMAND], Tail::Commands),
+            ([TWO_ENDS, b"\0"], Tail::Garbage(27)),
             ([UNCHECKED, b""], Tail::Nothing),
             ([UNCHECKED, COMMAND], Tail::Commands),
         ] {
