@@ -72,17 +72,19 @@ fn run_seeds(seeds: Vec<u64>, shows_progress: bool) {
         let outcome = std::thread::scope(|scope| thread.spawn_scoped(scope, || run::run(&plan)).unwrap().join());
         *nodes.lock().expect("no run holds it") -= plan.shape.nodes;
         ended.notify_one();
-        if shows_progress {
-            let verdict = if outcome.is_ok() { "passed" } else { "FAILED" };
-            // Passing tests hide the output of `eprintln!`.
-            writeln!(std::io::stderr(), "{verdict} after {:.0?}: {plan}", started.elapsed()).expect("stderr is open");
-        }
-        if let Err(panic) = outcome {
+        let failure = outcome.err().map(|panic| {
             let why = panic.downcast_ref::<String>().map_or("see its output above", String::as_str);
             let repeat =
                 format!("MESHWORK_COMBINATIONS_SEED={seed} cargo test --workspace --test e2e fixed_seeds_pass");
-            failures.lock().expect("no run holds it").push(format!("{plan}\n{why}\nrepeat: {repeat}"));
+            format!("{plan}\n{why}\nrepeat: {repeat}")
+        });
+        if shows_progress {
+            // A long run that is stopped early must have shown why a seed failed.
+            let (verdict, report) = failure.clone().map_or_else(|| ("passed", plan.to_string()), |why| ("FAILED", why));
+            // Passing tests hide the output of `eprintln!`.
+            writeln!(std::io::stderr(), "{verdict} after {:.0?}: {report}", started.elapsed()).expect("stderr is open");
         }
+        failures.lock().expect("no run holds it").extend(failure);
     };
     std::thread::scope(|scope| {
         for _ in 0..RUNS_AT_ONCE {
