@@ -4,6 +4,9 @@
 //! change from a peer is forwarded a moment later, so that a burst of acks becomes one message. Peers with an equal
 //! digest are skipped, which ends the flood. Each second a digest goes to one random peer, so a lost message only
 //! delays agreement.
+//!
+//! A peer gets each state once, unless its digest asks again. On busy nodes every message is outdated when it is read,
+//! and answers to those would cause more answers.
 
 use super::replicated::Digests;
 use crate::{id::NodeId, rng::Rng, time::Mono};
@@ -15,11 +18,15 @@ const FANOUT_ALL: usize = 16;
 const FANOUT_SOME: usize = 3;
 /// How long a received change waits to be batched with others.
 const FORWARD_AFTER: Duration = Duration::from_millis(10);
+/// The same for each peer, if all peers get a change directly. Forwarding then only bridges a broken link.
+const FORWARD_AFTER_PER_PEER: Duration = Duration::from_millis(25);
 
 /// The known states of peers.
 #[derive(Debug, Default)]
 pub struct Dissemination {
     digests: BTreeMap<NodeId, Digests>,
+    /// The last state that was sent to each peer.
+    sent: BTreeMap<NodeId, Digests>,
     forward_at: Option<Mono>,
 }
 
@@ -32,11 +39,13 @@ impl Dissemination {
     /// Forgets the digests of `peer`.
     pub fn forget(&mut self, peer: NodeId) {
         self.digests.remove(&peer);
+        self.sent.remove(&peer);
     }
 
     /// Schedules forwarding, because a peer's message changed the state.
-    pub fn forward(&mut self, now: Mono) {
-        self.forward_at.get_or_insert(now + FORWARD_AFTER);
+    pub fn forward(&mut self, now: Mono, peers: usize) {
+        let direct = u32::try_from(peers).ok().filter(|_| peers <= FANOUT_ALL);
+        self.forward_at.get_or_insert(now + direct.map_or(FORWARD_AFTER, |peers| FORWARD_AFTER_PER_PEER * peers));
     }
 
     /// When a forward is due.
@@ -52,8 +61,22 @@ impl Dissemination {
     /// The peers that need the state with `digests`. Assumes that the caller sends it.
     pub fn targets(&mut self, peers: &[NodeId], digests: Digests, rng: &mut Rng) -> Vec<NodeId> {
         self.forward_at = None;
-        let owed = |peer: &NodeId| !self.digests.get(peer).is_some_and(|theirs| theirs.agree(digests));
-        sample(peers.iter().copied().filter(owed).collect(), rng)
+        let targets = sample(peers.iter().copied().filter(|peer| self.lacks(*peer, digests)).collect(), rng);
+        self.sent.extend(targets.iter().map(|peer| (*peer, digests)));
+        targets
+    }
+
+    /// Whether `peer`, which has sent an older state, needs the one with `digests`. Assumes that the caller sends it.
+    pub fn answers(&mut self, peer: NodeId, digests: Digests) -> bool {
+        let lacks = self.lacks(peer, digests);
+        if lacks {
+            self.sent.insert(peer, digests);
+        }
+        lacks
+    }
+
+    fn lacks(&self, peer: NodeId, digests: Digests) -> bool {
+        self.sent.get(&peer) != Some(&digests) && !self.digests.get(&peer).is_some_and(|theirs| theirs.agree(digests))
     }
 }
 
@@ -97,6 +120,19 @@ mod tests {
         assert_eq!(dissemination.targets(&[NodeId(2)], state(77, Some(2)), &mut rng), [NodeId(2)]);
         dissemination.learn(NodeId(2), state(77, None));
         assert!(dissemination.targets(&[NodeId(2)], state(77, Some(2)), &mut rng).is_empty(), "it has no such part");
+    }
+
+    #[test]
+    fn outdated_messages_get_no_second_copy_of_a_state() {
+        let (mut dissemination, mut rng, peer) = (Dissemination::default(), Rng::new(1), NodeId(2));
+        let state = |base| Digests { base, features: None, healing: None };
+        assert_eq!(dissemination.targets(&[peer], state(78), &mut rng), [peer]);
+        dissemination.learn(peer, state(77));
+        assert!(!dissemination.answers(peer, state(78)));
+        assert!(dissemination.answers(peer, state(79)));
+        assert!(dissemination.targets(&[peer], state(79), &mut rng).is_empty());
+        dissemination.forget(peer);
+        assert!(dissemination.answers(peer, state(79)), "a new link may have lost it");
     }
 
     #[test]

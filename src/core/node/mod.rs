@@ -532,8 +532,8 @@ impl Node {
         let theirs = Replicated::digests_of(meta);
         self.dissemination.learn(from, theirs);
         if changed {
-            self.dissemination.forward(now.mono);
-        } else if !theirs.agree(self.replicated.digests()) {
+            self.dissemination.forward(now.mono, self.peers().len());
+        } else if self.dissemination.answers(from, self.replicated.digests()) {
             self.send(from, &PeerControl::MetaSync(Box::new(self.replicated.meta())), out);
         }
     }
