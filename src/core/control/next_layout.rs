@@ -3,7 +3,8 @@
 //! The role map lists all nodes. A layout lists only the nodes that hold data, each with a ring position (`token_id`).
 //! A member keeps its position while it is active. After its removal, the position goes to a node that declares to
 //! replace it. New nodes join with their own positions (`wanted`), with two exceptions. A node that is down cannot
-//! receive data. A node with the name of a member waits, because it may yet replace that member.
+//! receive data. A node with the name of a member waits, because it may yet replace that member. So do two new nodes of
+//! one name, because one may be the restart of the other.
 //!
 //! The roles that resolve a conflict (`due`) are a pure function of layouts and roles, so nodes with the same knowledge
 //! decide the same:
@@ -25,7 +26,7 @@ use std::{
 
 /// A member must be down for this long before a joiner of the same name replaces it.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(10);
-/// A joiner with the name of a live member waits this long before it joins as an additional member. If that member died
+/// A joiner with the name of a live node waits this long before it joins as an additional member. If that node died
 /// just as the joiner started, it is found down and replaced within this time.
 pub const SECOND_AFTER: Duration = Duration::from_secs(20);
 
@@ -47,7 +48,8 @@ pub fn due(layouts: &[&Layout], roles: &RoleMap) -> RoleMap {
 }
 
 /// The roles for the layout after `layout`: those of `due`, and live active nodes with their own position. A node with
-/// a member's name is included only if `is_second` holds, because until then it may replace that member.
+/// the name of a member or of another joiner is included only if `is_second` holds, because until then it may replace
+/// that one.
 pub fn wanted(
     layout: &Layout,
     roles: &RoleMap,
@@ -56,19 +58,28 @@ pub fn wanted(
 ) -> RoleMap {
     let mut wanted = due(&[layout], roles);
     let taken: BTreeSet<NodeId> = layout.members.iter().map(|member| member.token_id).collect();
-    let names: BTreeSet<String> = wanted.iter().map(|(_, role)| role.name.clone()).collect();
     let joins = |(node, role): &(NodeId, &Role)| {
         role.state == RoleState::Active
             && layout.member(*node).is_none()
             && (role.token_id == *node || role.replaces.is_none())
             && !taken.contains(&role.token_id)
             && is_up(*node)
-            && (!names.contains(role.name.as_str()) || is_second(*node))
     };
-    for (node, role) in roles.iter().filter(joins) {
+    let mut joiners: Vec<(NodeId, &Role)> = roles.iter().filter(joins).collect();
+    if !joiners.is_empty() {
+        let shared = repeated(wanted.iter().chain(joiners.iter().copied()).map(|(_, role)| role.name.clone()));
+        joiners.retain(|(node, role)| !shared.contains(&role.name) || is_second(*node));
+    }
+    for (node, role) in joiners {
         wanted.set(node, role.clone(), roles.version(node).unwrap_or_default());
     }
     wanted
+}
+
+/// The items that occur more than once.
+fn repeated<T: Ord + Clone>(items: impl Iterator<Item = T>) -> BTreeSet<T> {
+    let mut seen = BTreeSet::new();
+    items.filter(|item| !seen.insert(item.clone())).collect()
 }
 
 /// The part of `wanted` that needs no commit with `layout = "manual"`: members that leave, are removed or are replaced.
@@ -92,13 +103,15 @@ pub fn first(roles: &RoleMap, is_live: impl Fn(NodeId) -> bool, expect: u16) -> 
     (live.len() >= usize::from(expect)).then(|| roles.only(live.into_iter()))
 }
 
-/// Live nodes with an active role: the members of a first layout.
+/// Live nodes with an active role: the members of a first layout. Two nodes with one name and address wait, because
+/// one of them has died and is not yet found down.
 pub fn starters(roles: &RoleMap, is_live: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
-    let active = roles.iter().filter(|(_, role)| role.state == RoleState::Active).map(|(node, _)| node);
-    active.filter(|node| is_live(*node)).collect()
+    let live = || roles.iter().filter(|(node, role)| role.state == RoleState::Active && is_live(*node));
+    let restarted = repeated(live().map(|(_, role)| (&role.name, role.address)));
+    live().filter(|(_, role)| !restarted.contains(&(&role.name, role.address))).map(|(node, _)| node).collect()
 }
 
-/// Since when each node has been down, and since when each joiner has shared its name with a live member.
+/// Since when each node has been down, and since when each joiner has shared its name with a live node.
 #[derive(Debug, Default)]
 pub struct Absences {
     /// The members that are down.
@@ -124,7 +137,7 @@ impl Absences {
         }
     }
 
-    /// Looks for joiners that are down, or have the name of a live member; call it every second.
+    /// Looks for joiners that are down, or have the name of another live node; call it every second.
     pub fn observe_names(
         &mut self,
         layout: Option<&Layout>,
@@ -141,8 +154,7 @@ impl Absences {
         let taken: BTreeSet<&str> = if joiners.is_empty() {
             BTreeSet::new()
         } else {
-            let members = roles.iter().filter(|(node, _)| is_member(*node)).filter(live);
-            members.map(|(_, role)| role.name.as_str()).collect()
+            repeated(roles.iter().filter(live).map(|(_, role)| role.name.as_str()))
         };
         let beside = joiners.into_iter().filter(|(_, role)| taken.contains(role.name.as_str()));
         let beside: BTreeSet<NodeId> = beside.map(|(node, _)| node).collect();
@@ -152,7 +164,7 @@ impl Absences {
         }
     }
 
-    /// Whether a joiner has shared its name with a live member for `SECOND_AFTER`.
+    /// Whether a joiner has shared its name with a live node for `SECOND_AFTER`.
     pub fn is_second(&self, node: NodeId, now: Mono) -> bool {
         self.beside.get(&node).is_some_and(|since| now.since(*since) >= SECOND_AFTER)
     }
@@ -329,6 +341,29 @@ mod tests {
         assert_eq!(look(0, 21), [NodeId(4)]);
         assert_eq!(look(3, 22), [], "the member is down: its place can be taken");
         assert_eq!(look(0, 23), [], "the wait starts again");
+    }
+
+    #[test]
+    fn a_restarted_joiner_joins_without_its_earlier_process() {
+        let layout = Layout::derive(1, 3, 64, &map([1, 2, 3])).unwrap();
+        let mut roles = map([1, 2, 3, 4, 6]);
+        roles.set(NodeId(5), Role { name: "n4".to_owned(), ..role(5) }, version(1));
+        assert_eq!(nodes(&wanted(&layout, &roles, |_| true, |_| false)), [1, 2, 3, 6]);
+        assert_eq!(nodes(&wanted(&layout, &roles, |node| node != NodeId(4), |_| false)), [1, 2, 3, 5, 6]);
+        let (mut absences, later) = (Absences::default(), Mono(0) + SECOND_AFTER);
+        absences.observe_names(Some(&layout), &roles, |_| true, Mono(0));
+        let is_second = |node| absences.is_second(node, later);
+        assert_eq!(nodes(&wanted(&layout, &roles, |_| true, is_second)), [1, 2, 3, 4, 5, 6], "both are alive");
+    }
+
+    #[test]
+    fn a_restarted_founder_counts_once() {
+        let mut roles = map([1, 2, 3]);
+        roles.set(NodeId(4), Role { token_id: NodeId(4), ..role(3) }, version(1));
+        assert_eq!(first(&roles, |_| true, 3), None);
+        assert_eq!(nodes(&first(&roles, |node| node != NodeId(3), 3).unwrap()), [1, 2, 4]);
+        roles.set(NodeId(4), Role { name: "n3".to_owned(), ..role(4) }, version(2));
+        assert_eq!(nodes(&first(&roles, |_| true, 3).unwrap()), [1, 2, 3, 4], "two machines may share a name");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::control::{dissemination, next_layout};
 use crate::id::NodeId;
 use crate::membership::Health;
 use crate::outbox::{NodeEvent, NodeOutbox, ShardReport};
-use crate::ring::{Layout, LayoutName, Ring, Role, RoleState, Stage};
+use crate::ring::{Layout, LayoutName, Ring, Role, RoleMap, RoleState, Stage};
 use crate::time::{Mono, Now};
 use crate::value::{Hlc, Version};
 use crate::view::{Fence, MemberView, View};
@@ -208,7 +208,7 @@ impl Node {
             return;
         }
         let joins = wanted.iter().any(|(node, role)| layout.member(node).is_none() && role.replaces.is_none());
-        if joins && self.may_need_spare(now.mono) {
+        if joins && self.may_need_spare(&wanted, now.mono) {
             return;
         }
         // While a member is down, only self-healing begins a transition.
@@ -223,12 +223,18 @@ impl Node {
         self.differs_since.is_some_and(|since| now.since(since) >= BATCH_ROLES_FOR)
     }
 
-    /// Whether a new node should wait, because a suspected member may yet need it as its replacement.
-    fn may_need_spare(&self, now: Mono) -> bool {
-        let is_suspect = |node: &NodeId| self.membership.health(*node) == Some(Health::Suspect);
+    /// Whether a new node should wait, because a suspected member or joiner may yet need it as its replacement.
+    fn may_need_spare(&self, wanted: &RoleMap, now: Mono) -> bool {
+        let is_suspect = |node: NodeId| self.membership.health(node) == Some(Health::Suspect);
         self.config.healing.replace_after.is_some()
             && self.differs_since.is_some_and(|since| now.since(since) < JOIN_WAIT_MAX)
-            && self.replicated.layouts().members().iter().any(is_suspect)
+            && self
+                .replicated
+                .layouts()
+                .members()
+                .into_iter()
+                .chain(wanted.iter().map(|(node, _)| node))
+                .any(is_suspect)
     }
 
     pub(super) fn propose(&mut self, layout: Option<Layout>) {

@@ -112,6 +112,19 @@ fn a_new_node_waits_for_the_verdict_on_a_suspected_member() {
 }
 
 #[test]
+fn a_joiner_that_has_died_does_not_join_with_its_replacement() {
+    for (seed, millis) in (1..).zip([2_000, 2_200, 2_400, 2_600]) {
+        let mut rig = ControlRig::new(seed);
+        let nodes = mesh_of(&mut rig, 3, replaces);
+        let first = join(&mut rig, 4, replaces);
+        rig.run(std::time::Duration::from_millis(millis));
+        rig.kill(first);
+        join(&mut rig, 5, replaces);
+        assert!(rig.run_until(seconds(60), |rig| members(rig, nodes[0]) == [1, 2, 3, 5]).is_some(), "{millis}");
+    }
+}
+
+#[test]
 fn without_a_setting_a_dead_member_stays_and_stops_no_join_or_leave() {
     let mut rig = ControlRig::new(2);
     let nodes = mesh_of(&mut rig, 3, |_| {});
