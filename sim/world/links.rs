@@ -179,8 +179,7 @@ impl Cluster<'_> {
             made.nodes[1] = own_node;
         }
         if !itself && node != own_node {
-            let shard = there.shard;
-            self.processes[acceptor as usize].links.entry((node, dialer.shard, shard)).or_insert(link);
+            self.register_link(Site { process: acceptor, ..there }, PeerShard { node, shard: dialer.shard }, link);
         }
         let (at, _) = self.network.arrival(link, 1, 0, self.at);
         self.push(at, Event::Welcome { link, frame: welcome.to_bytes() });
@@ -208,14 +207,28 @@ impl Cluster<'_> {
         if itself {
             return;
         }
-        let key = (welcome.node.node, there.shard, dialer.shard);
-        self.processes[dialer.process as usize].links.entry(key).or_insert(link);
+        self.register_link(dialer, PeerShard { node: welcome.node.node, shard: there.shard }, link);
         for packet in packets {
             self.datagram(link, 0, packet);
         }
         // Another process may have answered at the address of the intended one.
         for (_, frame) in pending.into_iter().filter(|(meant, _)| *meant == welcome.node.node) {
             self.transmit(link, 0, frame);
+        }
+    }
+
+    /// `site` takes a new link to `peer`. As in the driver, that ends its links to dead processes of that node.
+    fn register_link(&mut self, site: Site, peer: PeerShard, link: u32) {
+        let remote = |link: u32| self.network.links[link as usize].ends[1 - self.end_of(link, site.process)].process;
+        let is_outdated = |old: u32| remote(old) < remote(link) && !self.processes[remote(old) as usize].alive;
+        let links = self.processes[site.process as usize].links.iter();
+        let to_node = links.filter(|((node, _, own), _)| (*node, *own) == (peer.node, site.shard));
+        let outdated: Vec<u32> = to_node.map(|(_, old)| *old).filter(|old| is_outdated(*old)).collect();
+        let links = &mut self.processes[site.process as usize].links;
+        links.retain(|_, old| !outdated.contains(old));
+        links.entry((peer.node, peer.shard, site.shard)).or_insert(link);
+        for old in outdated {
+            self.push(self.at, Event::LinkLost { link: old, end: self.end_of(old, site.process) });
         }
     }
 
