@@ -148,6 +148,8 @@ fn a_change_that_waits_for_the_dead_goes_on_without_them_when_told_to_and_nothin
     for key in 0..30 {
         mesh.cli(&["set", &format!("k{key}"), "old"]).done();
     }
+    // With a single copy at risk, self-healing does not skip the dead member, however long the reads below take.
+    mesh.admin(&["namespace", "create", "single", "-n", "1", "-r", "1", "-w", "1"]).done();
     let skip = ["layout", "skip-dead", "--accept-data-loss"];
     mesh.admin(&skip).ended(2).says(&["there is nothing to skip"]);
 
