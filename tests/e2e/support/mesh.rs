@@ -382,11 +382,19 @@ fn next_block() -> u16 {
     FIRST + NEXT.fetch_add(1, Ordering::Relaxed) % BLOCKS * 10
 }
 
-/// The first of `count` neighbouring free UDP ports.
+/// Sockets on `count` neighbouring UDP ports.
+///
+/// This process must keep a socket that it wants to use. A closed one can stay bound for a moment, because a child that
+/// another thread is starting has a copy of it.
+pub(crate) fn udp_sockets(count: u16) -> Vec<UdpSocket> {
+    assert!((1..=10).contains(&count), "a block has ten ports");
+    let bind = |first| (first..first + count).map(|port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()).collect();
+    (0..1000).map(|_| next_block()).find_map(bind).expect("a machine with free ports")
+}
+
+/// The first of `count` neighbouring free UDP ports, for another process.
 pub(crate) fn udp_block(count: u16) -> u16 {
-    assert!(count <= 10, "a block has ten ports");
-    let free = |first: u16| (first..first + count).all(|port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok());
-    (0..1000).map(|_| next_block()).find(|first| free(*first)).expect("a machine with free ports")
+    udp_sockets(count)[0].local_addr().expect("it is bound").port()
 }
 
 /// A free TCP port.

@@ -8,7 +8,7 @@
 //! Partitions and link quality apply to each datagram when it arrives. Each datagram draws its own delay, which
 //! reorders them. The seed is fixed but the timing is real, so a test may rely only on conditions that it waits for.
 
-use super::mesh::udp_block;
+use super::mesh::udp_sockets;
 use meshwork_core::rng::Rng;
 use std::{
     cmp::Reverse,
@@ -108,9 +108,9 @@ impl Relay {
 
     /// Adds the next node. `back` is the address of its first shard. Returns the address at which the others reach it.
     pub(crate) fn add(&self, back: SocketAddr, shards: u16) -> SocketAddr {
-        let (node, first, _entered) = (self.nodes(), udp_block(shards), self.runtime.enter());
-        for shard in 0..shards {
-            let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, first + shard)).expect("a free port");
+        let (node, sockets, _entered) = (self.nodes(), udp_sockets(shards), self.runtime.enter());
+        let first = sockets[0].local_addr().expect("it is bound");
+        for (shard, socket) in (0..).zip(sockets) {
             socket.set_nonblocking(true).expect("a socket can");
             socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BYTES).expect("the kernel grants what it may");
             let front = Arc::new(UdpSocket::from_std(socket).expect("inside a runtime"));
@@ -118,7 +118,7 @@ impl Relay {
             ports.push(Port { node, back: SocketAddr::new(back.ip(), back.port() + shard), front });
             tokio::spawn(receive(ports.len() - 1, Arc::clone(&self.rules), self.came.clone()));
         }
-        (Ipv4Addr::LOCALHOST, first).into()
+        first
     }
 
     fn nodes(&self) -> usize {
