@@ -25,7 +25,7 @@ const TOO_LARGE: &str = "SETRANGE oversized 2000000 x";
 const WRONGTYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
 /// The same commands as one script, which returns their replies.
-fn as_script(lines: &[&str]) -> String {
+pub(super) fn as_script(lines: &[&str]) -> String {
     let calls: Vec<String> = lines.iter().map(|line| format!("redis.pcall('{}')", line.replace(' ', "', '"))).collect();
     format!("EVAL `return {{{}}}` 0", calls.join(", "))
 }
