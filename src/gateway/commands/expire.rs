@@ -18,34 +18,40 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("EXPIRE", -3, FIRST_KEY, handler!(expire), "Set the expiry in seconds")
+        .uses_metadata()
         .order(WriteOrder::OptionsAt(3))
         .event(EventClass::Generic, "expire", EventOn::NonZero)
         .ttl(|arguments| TimeUnit::Seconds.ttl_change(&arguments[1]))
         .simple_if(|arguments| touch(TimeUnit::Seconds, arguments)),
     Command::write("EXPIREAT", -3, FIRST_KEY, handler!(expireat), "Set the expiry as seconds since 1970")
+        .uses_metadata()
         .order(WriteOrder::OptionsAt(3))
         .event(EventClass::Generic, "expire", EventOn::NonZero)
         .ttl(|arguments| TimeUnit::SecondsAt.ttl_change(&arguments[1]))
         .simple_if(|arguments| touch(TimeUnit::SecondsAt, arguments)),
-    Command::read("EXPIRETIME", 2, FIRST_KEY, handler!(expiretime), "Return the expiry as seconds since 1970"),
-    Command::write("PERSIST", 2, FIRST_KEY, handler!(persist), "Remove the expiry").event(
+    Command::read("EXPIRETIME", 2, FIRST_KEY, handler!(expiretime), "Return the expiry as seconds since 1970")
+        .uses_metadata(),
+    Command::write("PERSIST", 2, FIRST_KEY, handler!(persist), "Remove the expiry").uses_metadata().event(
         EventClass::Generic,
         "persist",
         EventOn::NonZero,
     ),
     Command::write("PEXPIRE", -3, FIRST_KEY, handler!(pexpire), "Set the expiry in milliseconds")
+        .uses_metadata()
         .order(WriteOrder::OptionsAt(3))
         .event(EventClass::Generic, "expire", EventOn::NonZero)
         .ttl(|arguments| TimeUnit::Millis.ttl_change(&arguments[1]))
         .simple_if(|arguments| touch(TimeUnit::Millis, arguments)),
     Command::write("PEXPIREAT", -3, FIRST_KEY, handler!(pexpireat), "Set the expiry as milliseconds since 1970")
+        .uses_metadata()
         .order(WriteOrder::OptionsAt(3))
         .event(EventClass::Generic, "expire", EventOn::NonZero)
         .ttl(|arguments| TimeUnit::MillisAt.ttl_change(&arguments[1]))
         .simple_if(|arguments| touch(TimeUnit::MillisAt, arguments)),
-    Command::read("PEXPIRETIME", 2, FIRST_KEY, handler!(pexpiretime), "Return the expiry as milliseconds since 1970"),
-    Command::read("PTTL", 2, FIRST_KEY, handler!(pttl), "Return the time to live in milliseconds"),
-    Command::read("TTL", 2, FIRST_KEY, handler!(ttl), "Return the time to live in seconds"),
+    Command::read("PEXPIRETIME", 2, FIRST_KEY, handler!(pexpiretime), "Return the expiry as milliseconds since 1970")
+        .uses_metadata(),
+    Command::read("PTTL", 2, FIRST_KEY, handler!(pttl), "Return the time to live in milliseconds").uses_metadata(),
+    Command::read("TTL", 2, FIRST_KEY, handler!(ttl), "Return the time to live in seconds").uses_metadata(),
 ];
 
 /// The margin below the latest possible expiry, because the clocks of the nodes may differ.

@@ -16,16 +16,16 @@ use meshwork_core::wire::ReadPurpose;
 use std::{borrow::Borrow, collections::BTreeSet};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::write("DEL", -2, ALL_KEYS, handler!(del), "Delete keys").event(
+    Command::write("DEL", -2, ALL_KEYS, handler!(del), "Delete keys").uses_metadata().event(
         EventClass::Generic,
         "del",
         EventOn::NonZero,
     ),
-    Command::read("EXISTS", -2, ALL_KEYS, handler!(exists), "Count the keys that are there"),
+    Command::read("EXISTS", -2, ALL_KEYS, handler!(exists), "Count the keys that are there").uses_metadata(),
     Command::read("MEMORY", -2, KEY_AFTER_SUBCOMMAND, handler!(memory), "Return how much memory a value takes"),
-    Command::read("TOUCH", -2, ALL_KEYS, handler!(exists), "Count the keys that are there"),
-    Command::read("TYPE", 2, FIRST_KEY, handler!(r#type), "Return the type of a value"),
-    Command::write("UNLINK", -2, ALL_KEYS, handler!(del), "Delete keys").event(
+    Command::read("TOUCH", -2, ALL_KEYS, handler!(exists), "Count the keys that are there").uses_metadata(),
+    Command::read("TYPE", 2, FIRST_KEY, handler!(r#type), "Return the type of a value").uses_metadata(),
+    Command::write("UNLINK", -2, ALL_KEYS, handler!(del), "Delete keys").uses_metadata().event(
         EventClass::Generic,
         "del",
         EventOn::NonZero,

@@ -6,7 +6,7 @@
 use crate::commands::blocking::BlockingCommand;
 use crate::commands::connection::{ConnectionCommand, ScriptCall};
 use crate::commands::events::{EventClass, EventOn, EventRule, FindEvents, TtlChange};
-use crate::commands::strings::counters;
+use crate::commands::strings::{counters, set};
 use crate::exec::context::Context;
 use crate::exec::read_batches::Footprint;
 use crate::exec::simple::{ParseSimple, Simple};
@@ -17,6 +17,7 @@ use crate::resp::slots::Share;
 use crate::spare::reuse;
 use bytes::Bytes;
 use meshwork_core::pipeline::Access;
+use meshwork_core::transaction::Access as KeyUse;
 use meshwork_core::wire::ReadPurpose;
 use std::pin::Pin;
 
@@ -124,8 +125,8 @@ pub(super) enum WriteOrder {
     Conditional,
 }
 
-/// The options that make a write conditional, or return the value that it replaces.
-const CONDITIONS: [&[u8]; 9] = [b"NX", b"XX", b"GT", b"LT", b"IFEQ", b"GET", b"FNX", b"FXX", b"NOMKSTREAM"];
+/// The options that make a write conditional. `SET` has a parser of its own.
+const CONDITIONS: [&[u8]; 7] = [b"NX", b"XX", b"GT", b"LT", b"FNX", b"FXX", b"NOMKSTREAM"];
 /// No command has more words of options, so a condition is among these.
 const OPTIONS_MAX: usize = 6;
 
@@ -157,6 +158,7 @@ pub(crate) struct Command {
     /// How a successful command changes the TTL of its keys; used for the events `expire` and `expired`.
     pub(crate) ttl: fn(&[Bytes]) -> TtlChange,
     reads: Reads,
+    key_use: fn(&[Bytes]) -> KeyUse,
     simple: Option<ParseSimple>,
     unbounded_if: Option<fn(&[Bytes]) -> bool>,
     /// The row that takes this one's place if the request names a destination key.
@@ -179,6 +181,7 @@ impl Command {
             events: EventRule::None,
             ttl: |_| TtlChange::Clear,
             reads: Reads::Value,
+            key_use: |_| KeyUse::Read,
             simple: None,
             unbounded_if: None,
             storing: None,
@@ -242,6 +245,26 @@ impl Command {
     /// Declares how much the command reads. The default is the whole value.
     pub(super) const fn reads(self, reads: Reads) -> Self {
         Self { reads, ..self }
+    }
+
+    /// Declares how the command uses its keys in a transaction. By default it depends on their values.
+    pub(super) const fn uses_keys(self, key_use: fn(&[Bytes]) -> KeyUse) -> Self {
+        Self { key_use, ..self }
+    }
+
+    /// Declares that the command depends only on the existence, kind or expiry of its keys.
+    pub(super) const fn uses_metadata(self) -> Self {
+        self.uses_keys(|_| KeyUse::Metadata)
+    }
+
+    /// Declares that the command replaces the values of its keys without reading them.
+    pub(super) const fn overwrites(self) -> Self {
+        self.uses_keys(|_| KeyUse::Overwrite)
+    }
+
+    /// How a request most likely uses its keys; `None` for a script, which may do anything.
+    pub(crate) fn key_use(&self, request: &[Bytes]) -> Option<KeyUse> {
+        (!matches!(self.handler, Handler::Key(KeyCommand::Script(_)))).then(|| (self.key_use)(&request[1..]))
     }
 
     /// Declares that the command may read keys that it does not name.
@@ -310,7 +333,7 @@ impl Command {
             WriteOrder::Unconditional => Access::Write(self.name),
             WriteOrder::OptionsAt(first) if !has_condition(request, first) => Access::Write(self.name),
             // `SETEX` and `PSETEX` have a fixed arity, and no options.
-            WriteOrder::Set if request.len() == 3 || self.arity > 0 || !has_condition(request, 3) => Access::Set,
+            WriteOrder::Set if self.arity > 0 || !set::is_conditional(&request[1..]) => Access::Set,
             WriteOrder::OptionsAt(_) | WriteOrder::Set | WriteOrder::Conditional => Access::Conditional,
         }
     }
@@ -369,12 +392,6 @@ impl Command {
     #[inline]
     pub(crate) fn is_transaction(&self, request: &[Bytes]) -> bool {
         self.is_atomic && (self.movable_keys != Some(MovableKeys::AfterStore) || self.keys_of(request).count() > 1)
-    }
-
-    /// Whether this request is a `SET` without options.
-    #[inline]
-    pub(crate) fn is_plain_set(&self, request: &[Bytes]) -> bool {
-        matches!(self.handler, Handler::Key(KeyCommand::Set)) && request.len() == 3
     }
 
     /// The keys of a request. Argument 0 is the command's name.

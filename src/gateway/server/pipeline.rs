@@ -139,7 +139,7 @@ pub(super) fn run_command<'a>(
     (command, arguments): &'a Request,
 ) -> impl Future<Output = Reply> + 'a {
     let Handler::Key(handler) = command.handler else { unreachable!("only commands on keys come here") };
-    run::run_command(ctx, command, handler, arguments)
+    run::run_command(ctx, handler, arguments)
 }
 
 #[cfg(test)]

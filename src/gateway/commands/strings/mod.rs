@@ -1,9 +1,10 @@
-//! String commands: `GET`, `SET`, `MGET`, `APPEND` and others. The submodules treat a string as a number or as bits.
+//! String commands: `GET`, `SET`, `MGET`, `APPEND` and others. Most submodules treat a string as a number or as bits.
 
 pub(super) mod bitfield;
 pub(super) mod bitmaps;
 pub(crate) mod counters;
 pub(super) mod lcs;
+pub(super) mod set;
 
 use crate::commands::events::{EventClass, EventOn, TtlChange};
 use crate::commands::expire::TimeUnit;
@@ -43,12 +44,14 @@ pub(super) const COMMANDS: &[Command] = &[
         .event(EventClass::String, "set", EventOn::Success),
     Command::read("MGET", -2, ALL_KEYS, handler!(mget), "Return several values"),
     Command::write("MSET", -3, KEY_VALUE_PAIRS, handler!(mset), "Set several values, not atomically")
+        .overwrites()
         .reads(Reads::Nothing)
         .event(EventClass::String, "set", EventOn::Success),
     Command::write("MSETNX", -3, KEY_VALUE_PAIRS, handler!(msetnx), "Set several values if none of the keys exists")
         .atomic()
         .event(EventClass::String, "set", EventOn::NonZero),
     Command::write("PSETEX", 4, FIRST_KEY, handler!(psetex), "Set a value with an expiry in milliseconds")
+        .overwrites()
         .order(WriteOrder::Set)
         .reads(Reads::Nothing)
         .event(EventClass::String, "set", EventOn::Success)
@@ -56,11 +59,13 @@ pub(super) const COMMANDS: &[Command] = &[
         .simple_if(|arguments| expiring(&arguments[2], TimeUnit::Millis, &arguments[1])),
     Command::write("SET", -3, FIRST_KEY, KeyCommand::Set, "Set a value")
         .order(WriteOrder::Set)
-        .reads(Reads::ByArguments(set_footprint))
+        .reads(Reads::ByArguments(set::footprint))
+        .uses_keys(set::key_use)
         .event(EventClass::String, "set", EventOn::NonEmpty)
-        .ttl(set_ttl)
-        .simple_if(simple_set),
+        .ttl(set::ttl_change)
+        .simple_if(set::simple),
     Command::write("SETEX", 4, FIRST_KEY, handler!(setex), "Set a value with an expiry in seconds")
+        .overwrites()
         .order(WriteOrder::Set)
         .reads(Reads::Nothing)
         .event(EventClass::String, "set", EventOn::Success)
@@ -157,32 +162,6 @@ async fn msetnx(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> 
     mset(ctx, arguments).await.map(|_| Reply::Integer(1))
 }
 
-/// The condition of a `SET`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum SetCondition {
-    Always,
-    Absent,
-    Present,
-    Equal(Bytes),
-}
-
-/// A `SET` that does not need the old value, as a simple command: without `XX`, `IFEQ` and `GET`.
-#[inline]
-fn simple_set(arguments: &[Bytes]) -> Option<Simple<'_>> {
-    let (value, is_nx) = (&arguments[1], |word: &Bytes| word.eq_ignore_ascii_case(b"NX"));
-    let if_absent = |ttl| Simple::PutIfAbsent { value, ttl, reply: ok_or_nil };
-    match &arguments[2..] {
-        [] => Some(Simple::Put { value, ttl: Ttl::Default }),
-        [option] if is_nx(option) => Some(if_absent(Ttl::Default)),
-        [option] => option.eq_ignore_ascii_case(b"KEEPTTL").then_some(Simple::Put { value, ttl: Ttl::Keep }),
-        [option, time] => expiring(value, TimeUnit::of_option(option)?, time),
-        [nx, option, time] | [option, time, nx] if is_nx(nx) => {
-            TimeUnit::of_option(option)?.future_ttl(time).map(if_absent)
-        }
-        _ => None,
-    }
-}
-
 fn ok_or_nil(is_written: bool) -> Reply {
     if is_written { Reply::OK } else { Reply::Nil }
 }
@@ -194,48 +173,6 @@ fn one_or_zero(is_written: bool) -> Reply {
 /// The write of a value whose expiry lies in the future.
 fn expiring<'a>(value: &'a [u8], unit: TimeUnit, time: &[u8]) -> Option<Simple<'a>> {
     unit.future_ttl(time).map(|ttl| Simple::Put { value, ttl })
-}
-
-/// `SET` with all its options.
-pub(crate) async fn set(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let (key, value) = (&arguments[0], &arguments[1]);
-    let (mut only, mut expiry, mut returns) = (SetCondition::Always, None, false);
-    let mut options = arguments[2..].iter();
-    while let Some(option) = options.next() {
-        let unit = TimeUnit::of_option(option);
-        match option.to_ascii_uppercase().as_slice() {
-            b"NX" if only == SetCondition::Always => only = SetCondition::Absent,
-            b"XX" if only == SetCondition::Always => only = SetCondition::Present,
-            b"IFEQ" if only == SetCondition::Always => {
-                only = SetCondition::Equal(options.next().ok_or_else(errors::syntax)?.clone())
-            }
-            b"GET" => returns = true,
-            b"KEEPTTL" if expiry.is_none() => expiry = Some(Ok(Expiry::Keep)),
-            _ => match unit.filter(|_| expiry.is_none()) {
-                // A syntax error takes precedence over an invalid time, so that error is kept for later.
-                Some(unit) => expiry = Some(unit.expiry(options.next().ok_or_else(errors::syntax)?, "set")),
-                None => return Err(errors::syntax()),
-            },
-        }
-    }
-    let expiry = expiry.unwrap_or(Ok(Expiry::Default))?;
-    if only == SetCondition::Always && !returns {
-        return ctx.write(key, value, expiry).await.map(|()| Reply::OK);
-    }
-    if only == SetCondition::Absent && !returns {
-        return ctx.write_if_absent(key, value, expiry, ok_or_nil).await;
-    }
-    let decide = |entry: Option<&Entry>| {
-        let met = match &only {
-            SetCondition::Always => true,
-            SetCondition::Absent => entry.is_none(),
-            SetCondition::Present => entry.is_some(),
-            SetCondition::Equal(wanted) => entry.is_some_and(|entry| entry.value == *wanted),
-        };
-        let answer = if returns { found(entry)? } else { ok_or_nil(met) };
-        Ok((if met { Change::Write(value.clone(), expiry) } else { Change::Nothing }, answer))
-    };
-    ctx.read_modify_write(key, decide).await
 }
 
 /// `SETEX key seconds value`
@@ -357,20 +294,6 @@ async fn setrange(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply
         Ok((Change::Write(value.into(), Expiry::Keep), length))
     };
     ctx.read_modify_write(&arguments[0], decide).await
-}
-
-/// `SET` reads the old value only for a condition, or for `GET`.
-fn set_footprint(arguments: &[Bytes]) -> Option<Footprint> {
-    let reads =
-        |option: &Bytes| ["NX", "XX", "GET", "IFEQ"].iter().any(|it| option.eq_ignore_ascii_case(it.as_bytes()));
-    arguments[2..].iter().any(reads).then_some(Footprint::Value)
-}
-
-fn set_ttl(arguments: &[Bytes]) -> TtlChange {
-    match ttl_option(&arguments[2..]) {
-        TtlChange::Clear if has_word(&arguments[1..], "KEEPTTL") => TtlChange::Keep,
-        change => change,
-    }
 }
 
 fn getex_ttl(arguments: &[Bytes]) -> TtlChange {

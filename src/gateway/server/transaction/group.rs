@@ -6,7 +6,6 @@
 use super::commit_window::{CommitTimer, CommitWindows};
 use super::session::{Attempt, Interrupt, Notice, Session};
 use super::{Job, JobKind, Outcome, Transactions};
-use crate::commands::row::{Command, Handler, KeyCommand};
 use crate::exec::drafts::{Drafts, Memory, without_effect};
 use crate::exec::reply_budget::Account;
 use crate::pubsub;
@@ -228,11 +227,11 @@ impl Transactions {
             }
             // Later commands may run in another database.
             let requests = job.requests.iter().take_while(|(command, _)| command.name != "SELECT");
-            let reading =
-                requests.filter(|(command, arguments)| !only_overwrites(command.handler, command.name, arguments));
-            let named = reading.flat_map(|(command, arguments)| {
-                let access = access_of(command);
-                command.keys_of(arguments).map(move |key| (key, access))
+            let named = requests.flat_map(|(command, arguments)| {
+                let access = command.key_use(arguments);
+                // A value that is only overwritten need not be fetched.
+                let keys = (access != Some(Access::Overwrite)).then(|| command.keys_of(arguments));
+                keys.into_iter().flatten().map(move |key| (key, access))
             });
             let watched = job.watches.keys_in(job.database).map(|key| (key, Some(Access::Metadata)));
             match drafts.open_all((account, namespace), named.chain(watched)).await {
@@ -367,21 +366,4 @@ async fn run_attempt(
         notices.append(&mut session.into_notices());
     }
     Ok((outcomes, notices))
-}
-
-/// Whether a command most likely does not read its keys, so that their values need not be fetched.
-fn only_overwrites(handler: Handler, name: &str, arguments: &[Bytes]) -> bool {
-    let has_only_expiry =
-        || arguments.len() == 3 || arguments.len() == 5 && !arguments[3].eq_ignore_ascii_case(b"IFEQ");
-    matches!(handler, Handler::Key(KeyCommand::Set)) && has_only_expiry() || matches!(name, "SETEX" | "PSETEX" | "MSET")
-}
-
-/// How a command most likely uses its keys; `None` for a script, which may do anything.
-fn access_of(command: &Command) -> Option<Access> {
-    match command.name {
-        _ if matches!(command.handler, Handler::Key(KeyCommand::Script(_))) => None,
-        "DEL" | "UNLINK" | "EXISTS" | "TOUCH" | "TYPE" | "PERSIST" | "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME"
-        | "EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT" => Some(Access::Metadata),
-        _ => Some(Access::Read),
-    }
 }

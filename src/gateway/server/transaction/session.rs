@@ -290,7 +290,7 @@ impl<'a> Session<'a> {
             false => NewKeys::default(),
         };
         let reply = match command.handler {
-            Handler::Key(handler) => run_command(&ctx, command, handler, arguments).await,
+            Handler::Key(handler) => run_command(&ctx, handler, arguments).await,
             Handler::Connection(ConnectionCommand::Blocking(wait)) => {
                 Box::pin(blocking::run_without_waiting(&ctx, wait, &arguments[1..])).await
             }
