@@ -4,13 +4,14 @@
 //! so no other key is written twice.
 
 use crate::exec::context::{Context, Expiry};
+use crate::exec::port::{Pending, Submitted};
 use crate::exec::simple::{Done, Simple};
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::{Error, FirstAttempt};
 use meshwork_core::wire::{ReadPurpose, Ttl};
-use std::{borrow::Borrow, future::poll_fn, sync::atomic::Ordering};
+use std::{borrow::Borrow, sync::atomic::Ordering};
 
 impl Context<'_> {
     /// As `get`, for several keys.
@@ -59,34 +60,33 @@ impl Context<'_> {
         convert: impl Fn(usize, Done) -> T,
         call: impl AsyncFn(&Context<'_>, usize) -> T,
     ) -> Vec<T> {
-        let (count, mut is_submitted) = (requests.len(), false);
+        let count = requests.len();
         let keys = requests.clone().map(|(key, simple)| (key, !matches!(simple, Simple::Get(_))));
-        let begun = self.port().map(|port| {
-            let group = port.begin(self.namespace.id(), keys, |group, batch| {
+        let pending = self.port().and_then(|port| {
+            port.begin(self.namespace.id(), keys, |group, batch| {
                 requests.clone().for_each(|(key, simple)| _ = simple.submit(group, batch, key));
-                is_submitted = true;
-            });
-            (port, group)
+                Submitted::of(count)
+            })
         });
-        let Some((port, group)) = begun.filter(|_| is_submitted) else {
-            return join_all((0..count).map(|at| call(self, at))).await;
+        match pending {
+            Some(pending) => self.collect(pending, Vec::with_capacity(count), convert, call).await,
+            None => join_all((0..count).map(|at| call(self, at))).await,
+        }
+    }
+
+    /// As `Pending::collect`. After a failure, the first call in the context of `call` takes over that attempt.
+    #[inline]
+    pub(crate) fn collect<T>(
+        &self,
+        pending: Pending<'_>,
+        results: Vec<T>,
+        convert: impl Fn(usize, Done) -> T,
+        call: impl AsyncFn(&Context<'_>, usize) -> T,
+    ) -> impl Future<Output = Vec<T>> {
+        let call = async move |at: usize, first: Option<Box<FirstAttempt>>| {
+            let resumed = first.map(|first| self.namespace.after(*first));
+            call(&Context { namespace: resumed.as_ref().unwrap_or(self.namespace), ..*self }, at).await
         };
-        let mut called = join_all(group.unsent().into_iter().map(|at| call(self, at))).await.into_iter();
-        poll_fn(|context| group.poll_replies(context.waker())).await;
-        port.count_attempts(self.namespace, count - called.len());
-        let (mut results, mut failed) = (Vec::with_capacity(count), Vec::new());
-        group.finish(|outcome| {
-            let at = results.len() + failed.len();
-            match outcome {
-                Some(Ok(done)) => results.push(convert(at, done)),
-                Some(Err(first)) => failed.push((at, first)),
-                None => results.extend(called.next()),
-            }
-        });
-        let resume = async |(at, first): (usize, Box<FirstAttempt>)| {
-            (at, call(&Context { namespace: &self.namespace.after(*first), ..*self }, at).await)
-        };
-        join_all(failed.into_iter().map(resume)).await.into_iter().for_each(|(at, result)| results.insert(at, result));
-        results
+        pending.collect(self.namespace, results, convert, call)
     }
 }

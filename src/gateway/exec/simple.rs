@@ -6,6 +6,7 @@
 //! A result that the function does not cover, such as an error, leaves the command to its handler. The handler's call
 //! takes that result as its first attempt, so the client library alone decides on a retry.
 
+use crate::exec::port::KnowsEpoch;
 use crate::exec::single_op::{SingleOp, ToReply};
 use crate::resp::reply::Reply;
 use bytes::{Bytes, BytesMut};
@@ -73,7 +74,14 @@ pub(crate) type Outcome = Result<Done, Box<FirstAttempt>>;
 pub(crate) struct Converter {
     chunk: BytesMut,
     /// The epoch of the layout that the newest reply named.
-    pub(crate) epoch: u64,
+    epoch: u64,
+}
+
+impl KnowsEpoch for Converter {
+    #[inline]
+    fn epoch(&self) -> u64 {
+        self.epoch
+    }
 }
 
 impl Convert for Converter {

@@ -3,7 +3,7 @@
 //! A step goes to the shard's port first. If it gets no result there, the client library takes it over, and alone
 //! decides on a retry.
 
-use crate::exec::port::ShardPort;
+use crate::exec::port::{KnowsEpoch, ShardPort, Submitted};
 use crate::exec::scheduler;
 use crate::exec::simple::copy_of;
 use bytes::{Bytes, BytesMut};
@@ -14,7 +14,7 @@ use meshwork_core::time::Wall;
 use meshwork_core::transaction::{Call, CallError, Host, Key, Response};
 use meshwork_core::wire::port::WRITE_MS;
 use meshwork_core::wire::{self, Op, ReadPurpose, ReplyBody, Status};
-use std::{cell::RefCell, future::poll_fn, rc::Rc, time::Duration};
+use std::{cell::RefCell, rc::Rc, time::Duration};
 
 /// So many steps enter the port at once. One call of `send` has a few such slices in flight.
 const SLICE_STEPS: usize = 256;
@@ -32,6 +32,12 @@ pub(crate) struct StepConverter {
     chunk: BytesMut,
     /// The epoch of the layout that the newest reply named.
     epoch: u64,
+}
+
+impl KnowsEpoch for StepConverter {
+    fn epoch(&self) -> u64 {
+        self.epoch
+    }
 }
 
 impl Convert for StepConverter {
@@ -101,25 +107,20 @@ impl StepHost {
         // An attempt at the port may outlast the step's deadline only while its bytes move, or its link is congested.
         let earliest = client.millis() + u64::from(WRITE_MS);
         let fits = |call: &Call<LogHolder>| call.node.is_none() && call.deadline >= earliest;
-        let Some(port) = port.as_ref().filter(|_| calls.iter().all(fits) && namespace.may_skip_calls()) else {
+        let port = port.as_ref().filter(|_| calls.iter().all(fits) && namespace.may_skip_calls());
+        let pending = port.and_then(|port| {
+            port.begin(calls[0].key.0, calls.iter().map(|call| (&call.key.1[..], true)), |group, batch| {
+                for Call { key, step, .. } in calls {
+                    group.submit((), |at, id| batch.submit(at, id, &key.1, Op::Transact { step }, ReadPurpose::Exact));
+                }
+                Submitted::of(calls.len())
+            })
+        });
+        let Some(pending) = pending else {
             return Box::pin(join_all(calls.iter().map(|call| client.step(call.clone(), None)))).await;
         };
-        let group = port.begin(calls[0].key.0, calls.iter().map(|call| (&call.key.1[..], true)), |group, batch| {
-            for Call { key, step, .. } in calls {
-                group.submit((), |at, id| batch.submit(at, id, &key.1, Op::Transact { step }, ReadPurpose::Exact));
-            }
-        });
-        poll_fn(|context| group.poll_replies(context.waker())).await;
-        let (mut outcomes, mut failed) = (Vec::with_capacity(calls.len()), Vec::new());
-        group.finish(|outcome| outcomes.push(outcome));
-        namespace.count_attempts(outcomes.iter().flatten().count(), port.converter(|it| it.epoch));
-        outcomes.resize_with(calls.len(), || None);
-        for (call, outcome) in calls.iter().zip(&mut outcomes).filter(|(_, it)| !matches!(it, Some(Ok(_)))) {
-            failed.push(client.step(call.clone(), outcome.take().and_then(Result::err)));
-        }
-        let mut retried = if failed.is_empty() { Vec::new() } else { Box::pin(join_all(failed)).await }.into_iter();
-        let result = |outcome: Option<Result<_, _>>| outcome.and_then(Result::ok).map(Ok).or_else(|| retried.next());
-        outcomes.into_iter().filter_map(result).collect()
+        let call = async |at: usize, first| client.step(calls[at].clone(), first).await;
+        pending.collect(namespace, Vec::with_capacity(calls.len()), |_, response| Ok(response), call).await
     }
 }
 

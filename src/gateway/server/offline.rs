@@ -66,7 +66,7 @@ impl OfflineConnection {
                 return;
             }
             let (group, independent) = (port.0.open(), &self.requests[..independent_prefix(&self.requests)]);
-            let count = submit(&group, batch, independent, false, None).commands;
+            let count = submit(&group, batch, independent, false, None).count;
             self.running = Some((group, count));
         }
     }

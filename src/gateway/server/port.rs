@@ -5,18 +5,17 @@
 
 use crate::commands::row::{Handler, KeyCommand, Request};
 use crate::exec::context::{Context, yield_budget};
-use crate::exec::port::ShardPort;
+use crate::exec::port::{ShardPort, Submitted};
 use crate::exec::reply_budget::SHORT_BYTES as REPLIES_BYTES;
 use crate::exec::scheduler::TIME_SLICE;
-use crate::exec::simple::Converter;
+use crate::exec::simple::{Converter, Done};
 use crate::resp::reply::Reply;
 use crate::server::pipeline::{independent_prefix, is_data, run_command};
 use crate::spare;
 use futures_util::future::join_all;
-use meshwork_client::FirstAttempt;
 use meshwork_core::pipeline::Group;
 use meshwork_core::wire::port::PortBatch;
-use std::{future::poll_fn, time::Instant};
+use std::time::Instant;
 
 /// The most commands of a group whose keys have one owner. Their entries stay in the CPU cache after the prefetch.
 const SOLE_GROUP_MAX: usize = 64;
@@ -36,55 +35,26 @@ pub(super) fn sequential<'a>(ctx: &Context<'_>, port: &ShardPort, requests: &'a 
 /// Runs the first of these commands, one or more, and returns their replies. They are independent of each other,
 /// unless they are `is_sequential`.
 pub(super) async fn run(ctx: &Context<'_>, port: &ShardPort, requests: &[Request], is_sequential: bool) -> Vec<Reply> {
-    let mut submitted = Submitted::default();
     let keys = requests.iter().map(|(command, words)| (words.get(1).map_or(&[][..], |it| it), command.writes));
-    let group = port.begin(ctx.namespace.id(), keys, |group, batch| {
-        submitted = submit(group, batch, requests, is_sequential, (requests.len() > 1).then(Instant::now));
+    let pending = port.begin(ctx.namespace.id(), keys, |group, batch| {
+        submit(group, batch, requests, is_sequential, (requests.len() > 1).then(Instant::now))
     });
-    if submitted.commands == 0 {
+    let Some(pending) = pending else {
         let independent = &requests[..independent_prefix(requests)];
         return Box::pin(join_all(independent.iter().map(|request| run_command(ctx, request)))).await;
-    }
-    let has_waited = group.is_waiting();
-    let unsent = if submitted.are_done { Vec::new() } else { group.unsent() };
-    let mut handled = match unsent.is_empty() {
-        true => Vec::new().into_iter(),
-        false => Box::pin(join_all(unsent.iter().map(|at| run_command(ctx, &requests[*at])))).await.into_iter(),
     };
-    poll_fn(|context| group.poll_replies(context.waker())).await;
-    port.count_attempts(ctx.namespace, submitted.commands - unsent.len());
-    let (mut replies, mut failed, memory) = (spare::take(), Vec::new(), group.memory());
-    group.finish(|result| {
-        let request = &requests[replies.len()];
-        replies.push(match result {
-            Some(Ok(done)) => {
-                ctx.record_done(&request.1[1], &done);
-                done.reply
-            }
-            Some(Err(first)) => {
-                failed.push((replies.len(), request, first));
-                Reply::Nil
-            }
-            None => handled.next().expect("a reply for each unsent command"),
-        });
-    });
-    if !failed.is_empty() {
-        let resumed = failed.into_iter().map(async |(at, request, first)| (at, resume(ctx, request, *first).await));
-        Box::pin(join_all(resumed)).await.into_iter().for_each(|(at, reply)| replies[at] = reply);
-    } else if !has_waited {
+    let memory_without_wait = pending.memory_if_answered();
+    let reply = |at: usize, done: Done| {
+        ctx.record_done(&requests[at].1[1], &done);
+        done.reply
+    };
+    let handle = async |ctx: &Context<'_>, at: usize| run_command(ctx, &requests[at]).await;
+    let replies = ctx.collect(pending, spare::take(), reply, handle).await;
+    if let Some(memory) = memory_without_wait {
         ctx.account.set_unsent(memory);
         yield_budget(replies.len()).await;
     }
     replies
-}
-
-/// The result of `submit`.
-#[derive(Default)]
-pub(super) struct Submitted {
-    /// The commands that have a slot.
-    pub(super) commands: usize,
-    /// All of them have ended.
-    are_done: bool,
 }
 
 /// Gives slots to the first requests, one or more, and submits the simple ones. It stops when the time slice from
@@ -117,7 +87,7 @@ pub(super) fn submit(
             break;
         }
     }
-    Submitted { commands: at, are_done }
+    Submitted { count: at, are_done }
 }
 
 /// Whether a command is so fast that reading the clock after it is not worthwhile.
@@ -128,12 +98,6 @@ fn is_short((command, arguments): &Request) -> bool {
         Handler::Key(KeyCommand::Get | KeyCommand::Counter(_)) => true,
         _ => false,
     }
-}
-
-/// Runs the handler of a simple command whose request has ended with `first`.
-async fn resume(ctx: &Context<'_>, request: &Request, first: FirstAttempt) -> Reply {
-    let namespace = &ctx.namespace.after(first);
-    run_command(&Context { namespace, ..*ctx }, request).await
 }
 
 #[cfg(test)]
@@ -163,7 +127,7 @@ mod tests {
             let slots = Rc::new(ReplySlots::default());
             let requests = [set("a"), set("b"), set("a")];
             let submitted = submit(&slots.open(), &mut Answering(slots.clone(), status), &requests, true, None);
-            assert_eq!(submitted.commands, commands, "{status:?}");
+            assert_eq!(submitted.count, commands, "{status:?}");
         }
     }
 }
