@@ -76,7 +76,7 @@ fn only_item(reply: &str) -> String {
     reply.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(reply).to_owned()
 }
 
-/// The type, the value and the TTL of a key. The TTL is rounded up to 10,000 s, so that the test's own time is left out.
+/// The type, the value and the TTL of a key. The TTL is rounded up to 10,000 s, which hides the time of the test.
 fn content(client: &mut Connection<'_>, key: &str, read: &str) -> (Vec<String>, i64) {
     let reads = ["TYPE", "GET", read, "TTL"].map(|command| format!("{command} {key}"));
     let mut replies = client.pipeline(&reads.each_ref().map(String::as_str));
