@@ -72,7 +72,7 @@ impl<C: Convert + Default + 'static> ShardPort<C> {
     }
 }
 
-/// A group whose requests have been submitted.
+/// A group of submitted requests. `collect` waits for their replies.
 pub(crate) struct Pending<'a, C: Convert = Converter> {
     slots: &'a ReplySlots<C>,
     group: Group<C>,
