@@ -15,7 +15,7 @@
 //! - Links: `endpoint` (sockets), `options`, `link` (connections), `frames` (reading), `outbox` (writing), `activity`
 //!   (idle time), `reset` (after a restart), `trace` (trace context).
 //! - For the HTTP and Redis ports: `tcp` (listeners), `https`, `http3`, `tokens` (rights and tokens).
-//! - For files: `at_rest` (the key file, and encryption at rest).
+//! - For files: `at_rest` (the key file, and encryption at rest), `backup` (the format of backups).
 //!
 //! Payloads are opaque here; `meshwork_core` defines the messages. This crate never retries or reconnects.
 #![forbid(unsafe_code)]
@@ -23,6 +23,9 @@
 
 mod activity;
 pub mod at_rest;
+#[cfg(feature = "backup")]
+#[doc(hidden)]
+pub mod backup;
 #[cfg(feature = "authority")]
 mod certificate;
 mod endpoint;

@@ -9,8 +9,7 @@
 //! Values are read in batches, whose replies queue up on a slow link. So the first batch is small, and the batch size
 //! then adapts to the speed of the links.
 
-pub mod encrypted;
-pub mod format;
+pub use meshwork_transport::backup::{encrypted, format};
 
 use crate::manage::namespaces;
 use crate::value_json::large_kind;

@@ -4,7 +4,7 @@
 //! chunk that was changed, moved, dropped or taken from another file, and a file that was truncated.
 
 use super::format::{FormatError, MAGIC};
-use meshwork_transport::at_rest::{DataKey, KeyId, Keys, TAG_BYTES, WRAPPED_BYTES, WrappedKey};
+use crate::at_rest::{DataKey, KeyId, Keys, TAG_BYTES, WRAPPED_BYTES, WrappedKey};
 use std::io::{self, Read, Write};
 
 /// The format number of an encrypted file.
@@ -27,6 +27,13 @@ fn checksum(wrapped: &WrappedKey) -> [u8; CHECKSUM_BYTES] {
 /// The associated data of a chunk.
 fn associated(is_last: bool) -> [u8; 1] {
     [u8::from(is_last)]
+}
+
+/// Reads the data key from the start of a file; `None` if the file is plain or cannot be read.
+pub fn wrapped_key(mut from: impl Read) -> Option<WrappedKey> {
+    let (mut first, mut wrapped) = (vec![0; start().len()], [0; WRAPPED_BYTES]);
+    from.read_exact(&mut first).and_then(|()| from.read_exact(&mut wrapped)).ok()?;
+    (first == start()).then_some(wrapped)
 }
 
 /// Writes a backup file, encrypted if it has keys. Pass it to [`super::format::Writer`].

@@ -75,7 +75,7 @@ impl From<Field<'_>> for OwnedField {
 
 impl Content {
     /// Converts a page of a collection. For a stream, `cursors` is as in `Stream::page_parts`.
-    pub(super) fn of_page(page: &Typed<'_>, cursors: Option<Stream<'_>>) -> Self {
+    pub fn of_page(page: &Typed<'_>, cursors: Option<Stream<'_>>) -> Self {
         let elements = match (page.kind(), Stream::new(page).zip(cursors)) {
             (_, Some((stream, cursors))) => stream.page_parts(cursors),
             (Kind::List, _) => page.iter().map(|(_, value)| (Vec::new(), value.to_vec())).collect(),
