@@ -3,7 +3,7 @@
 //! - History checkers judge any history, simulated or from real processes: `quorum`, `durability`, `expiry`,
 //!   `deadline`, `resurrection`, `writable`, `overload`, `acks`.
 //! - The `observer` sees every input and output of the simulated shards. It feeds `votes`, `sync_state`, `replicas`,
-//!   `flushes`, `bounds`, `hints`, `layout` and `tier`.
+//!   `flushes`, `bounds`, `hints`, `layout`, `tier` and `set_aside`.
 //! - `convergence` and `tombstone_gc` compare the contents of replicas.
 //! - `transactions` judges the record of a round of transactions.
 //! - `load` judges the failed requests and the bytes of bursts.
@@ -33,6 +33,7 @@ pub mod replicas;
 pub mod resurrection;
 #[cfg(test)]
 pub mod sample;
+pub mod set_aside;
 mod sync_state;
 pub mod tier;
 pub mod tombstone_gc;
@@ -114,6 +115,8 @@ pub enum Invariant {
     S39,
     /// Self-healing takes a step only with a majority, and only if that accepts no loss.
     S40,
+    /// A returning node keeps the values that their owners have refused.
+    S41,
     /// All live owners of a key get the newest version.
     L1,
     /// Repairs and hints stop once the owners agree.
@@ -180,6 +183,7 @@ impl Invariant {
             Self::S38 => "S38 pipeline-ordered",
             Self::S39 => "S39 healing-keeps",
             Self::S40 => "S40 healing-safe",
+            Self::S41 => "S41 sets-aside",
             Self::L1 => "L1 converges",
             Self::L2 => "L2 quiesces",
             Self::L3 => "L3 garbage-goes",
@@ -245,7 +249,8 @@ impl Invariant {
             | Self::S37
             | Self::S38
             | Self::S39
-            | Self::S40 => 11,
+            | Self::S40
+            | Self::S41 => 11,
         }
     }
 }

@@ -12,6 +12,7 @@ use super::flushes::Flushes;
 use super::hints::Hints;
 use super::layout::Layouts;
 use super::replicas::Replicas;
+use super::set_aside::AsideFiles;
 use super::sync_state::{SyncState, Tree};
 use super::tier::Tiers;
 use super::votes::EarlyReply;
@@ -135,6 +136,8 @@ pub struct Observer {
     pub layouts: Layouts,
     /// SSD tiers.
     pub tiers: Tiers,
+    /// The files of refused values.
+    pub aside: AsideFiles,
     /// Members that do not yet coordinate with the layout of the range transfer just requested. Some may be removed
     /// nodes.
     pub behind: Vec<NodeId>,
@@ -159,6 +162,7 @@ impl Observer {
             hints: Hints::default(),
             layouts: Layouts::default(),
             tiers: Tiers::default(),
+            aside: AsideFiles::default(),
             behind: Vec::new(),
             nodes: Vec::new(),
             observed: BTreeMap::new(),

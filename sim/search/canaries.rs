@@ -8,7 +8,7 @@
 
 use crate::checkers::Invariant::{
     self, L2, L3, L4, L5, L6, L8, L9, L10, L12, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21,
-    S22, S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38, S39, S40,
+    S22, S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38, S39, S40, S41,
 };
 use crate::scenario::{Mix, Plan};
 use crate::search::runner;
@@ -150,6 +150,7 @@ pub const ALL: &[Canary] = &[
     bug("K118", "a node stops before its partitions have moved", &[S39, L12], Some(Mix::F27)),
     bug("K119", "a restart without a disk is a new node", &[L12], Some(Mix::F27)),
     bug("K120", "a node starts below the versions in its store", &[S13], Some(Mix::F21)),
+    bug("K121", "a handback ends before its refused values are synced", &[S41], Some(Mix::F27)),
 ];
 
 /// The result of the hunt for one bug.

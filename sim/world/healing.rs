@@ -4,13 +4,15 @@
 use crate::checkers::Invariant;
 use crate::checkers::healing::{self, AFTER_LOSS, AFTER_OPERATOR, HEALED};
 use crate::rng::{Purpose, Stream};
+use crate::scenario::Site;
 use crate::scenario::healing::{Ending, Healing, Loss};
 use crate::scenario::workload::{Action, Op};
 use crate::time::{MS, Time};
 use crate::world::clients::ATTEMPTS;
 use crate::world::process::Process;
 use crate::world::{Cluster, Event};
-use meshwork_core::{id::NodeId, node::Departure, outbox::HealingStep, shard::Shard, wire::peer::ReplicaState};
+use meshwork_core::outbox::{HealingStep, ShardReport};
+use meshwork_core::{id::NodeId, node::Departure, shard::Shard, wire::peer::ReplicaState};
 
 /// The interval of checks, and the time between two requests.
 const POLL_EVERY: Time = 500 * MS;
@@ -39,6 +41,7 @@ impl Cluster<'_> {
     pub(super) fn run_healing(&mut self, healing: &Healing) {
         self.fleet.running = (0..healing.members).collect();
         self.chaos_from = self.at;
+        self.observer.aside.allow_failures();
         self.run_until(self.at + 3_000 * MS);
         self.finalize();
         self.serve_for(4_000 * MS);
@@ -58,6 +61,8 @@ impl Cluster<'_> {
         if let Some(what) = self.lasting_difference().filter(|_| !self.has_failed()) {
             return self.fail_run(Invariant::L1, what);
         }
+        // A hint reaches one owner, so a strict read can miss a sloppy write until anti-entropy has spread it.
+        self.await_missing_copies();
         self.phase(HEALED);
         for (nth, (space, key)) in
             (0..).zip((0..2).flat_map(|space| (0..self.plan.config.keys).map(move |key| (space, key))))
@@ -264,6 +269,15 @@ impl Cluster<'_> {
             )
         };
         self.live().iter().map(describe).collect()
+    }
+
+    /// S41: a shard reports its last handback.
+    pub(super) fn judge_handback(&mut self, process: u32, report: &ShardReport) {
+        let can_keep_all = self.plan.config.durable && self.processes[process as usize].tiers.is_empty();
+        let site = Site { process, shard: report.shard };
+        if let Some(what) = self.observer.aside.judge(self.at, site, report.handed_back, can_keep_all) {
+            self.observer.report_violation(Invariant::S41, self.at, what);
+        }
     }
 
     /// S40: a process takes a step of self-healing. It has not published the result yet.

@@ -528,6 +528,7 @@ impl<'p> Cluster<'p> {
                     self.replies.push(control::decode(id, &mut decoder).expect("a reply of the control plane decodes"));
                 }
                 Effect::Report(report) => {
+                    self.judge_handback(process, &report);
                     let most = self.plan.config.view_delay_us * 1_000;
                     let key = [u64::from(process), u64::from(report.shard), u64::MAX];
                     let delay = below(draw(self.plan.seed, Purpose::Process, &key), most + 1);

@@ -22,7 +22,7 @@ use meshwork_core::{
     input::{Caller, PeerShard},
     namespace::Ack,
     node::Node,
-    outbox::{NodeEvent, NodeOutbox, ShardOutbox, ShardReport, StoreWrite},
+    outbox::{AsideCommand, AsideState, NodeEvent, NodeOutbox, ShardOutbox, ShardReport, StoreWrite},
     region::RegionCommand,
     shard::Shard,
     tier::TierCommand,
@@ -236,6 +236,15 @@ impl ShardOutbox for ShardOut<'_> {
             TierCommand::Load { id, .. } => self.trace.add(*id),
         }
         self.effects.push(Effect::Tier { shard: self.site.shard, command: command.into() });
+    }
+
+    fn set_aside(&mut self, command: &AsideCommand<'_>) {
+        self.observer.probe("a refused value was set aside");
+        self.observer.aside.on_command(self.at, self.site, command);
+    }
+
+    fn poll_set_aside(&mut self) -> AsideState {
+        self.observer.aside.state(self.at, self.site)
     }
 
     fn region(&mut self, command: &RegionCommand<'_>) {

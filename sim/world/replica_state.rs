@@ -21,6 +21,21 @@ impl Cluster<'_> {
         self.difference()
     }
 
+    /// L1 lets an owner lack a cache entry. In a run without eviction, this gives such an entry the same three rounds.
+    pub(crate) fn await_missing_copies(&mut self) {
+        let live = self.live();
+        let Some(ring) = live.first().and_then(|first| self.processes[*first as usize].view.ring.clone()) else {
+            return;
+        };
+        let lacks_one = |partition| {
+            let copies = self.copies_of(&ring, &live, (ring.n(), PartitionId(partition)));
+            copies.windows(2).any(|pair| pair[0].held.len() != pair[1].held.len())
+        };
+        if (0..ring.partitions()).any(lacks_one) {
+            self.run_until(self.at + THREE_ROUNDS);
+        }
+    }
+
     /// The live processes, if their replicas can be compared: clocks within bounds, one layout, no node fenced.
     pub(crate) fn comparable(&self) -> Option<Vec<u32>> {
         let assumptions = Assumptions::of(&self.plan.config, &self.plan.faults);

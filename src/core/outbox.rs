@@ -5,10 +5,12 @@
 //! the core's timeouts handle that.
 
 use crate::id::NodeId;
+use crate::namespace::Namespace;
 use crate::origin::{Caller, PeerShard};
 use crate::region::RegionCommand;
 use crate::ring::LayoutName;
 use crate::tier::TierCommand;
+use crate::time::Wall;
 use crate::value::Hlc;
 use crate::view::View;
 use crate::wire::client::Reply;
@@ -50,6 +52,59 @@ pub struct HandedBack {
     pub number: u64,
     /// Values of namespaces without eviction that no owner has taken.
     pub refused: u64,
+    /// Those of them that are in complete, synced files.
+    pub set_aside: u64,
+}
+
+/// A step of writing the refused values of a shard's handback to files. The driver takes the steps in order.
+#[derive(Clone, Copy, Debug)]
+pub enum AsideCommand<'a> {
+    /// Drops incomplete files, and forgets a failure. The time names the new files, which replace those of that name.
+    Begin(Wall),
+    /// Adds a value, or a part of it.
+    Add(RefusedValue<'a>),
+    /// Completes the files, and syncs them.
+    Complete,
+}
+
+/// A value that the owners have refused, or a part of it.
+#[derive(Clone, Copy, Debug)]
+pub struct RefusedValue<'a> {
+    /// Its namespace.
+    pub namespace: &'a Namespace,
+    /// Its key.
+    pub key: &'a [u8],
+    /// The expiry of the key.
+    pub expires_at: Option<Wall>,
+    /// Its bytes.
+    pub part: RefusedPart<'a>,
+}
+
+/// The bytes of a `RefusedValue`.
+#[derive(Clone, Copy, Debug)]
+pub enum RefusedPart<'a> {
+    /// A string, a counter's number as text, or a flat typed value without expiring fields.
+    Whole(&'a [u8]),
+    /// Elements of a collection, with the expiries of fields.
+    Page {
+        /// As `Page::value`.
+        page: &'a [u8],
+        /// For a stream, the page with the cursors of its groups.
+        cursors: Option<&'a [u8]>,
+        /// The next command has more elements of this collection.
+        continues: bool,
+    },
+}
+
+/// How far the driver is with a shard's `AsideCommand`s.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AsideState {
+    /// Some are under way.
+    Writing,
+    /// All are done.
+    Written,
+    /// A command since the last `Begin` has failed, so the files may lack any value.
+    Failed,
 }
 
 /// A change of the ordered map from bytes to bytes that a driver keeps for a shard. The core decides on its content
@@ -117,6 +172,15 @@ pub trait ShardOutbox {
     /// Appends or loads a cold value. The driver answers with `ShardInput::Tier`. Never called before
     /// `Shard::open_tier`.
     fn tier(&mut self, _command: &TierCommand<'_>) {}
+
+    /// Queues a step of setting refused values aside. Called only by `Shard::handle_timeout`, and never without
+    /// `ShardConfig.disk`.
+    fn set_aside(&mut self, _command: &AsideCommand<'_>) {}
+
+    /// Starts the queued steps of `set_aside` without waiting for them, and returns their state.
+    fn poll_set_aside(&mut self) -> AsideState {
+        AsideState::Failed
+    }
 
     /// Works with the links to other regions. Called only by `Shard::handle` and `Shard::handle_timeout`, and never
     /// for a client's request.
@@ -201,7 +265,9 @@ pub enum NodeEvent {
     HandedBack {
         /// Values of namespaces without eviction that no owner has taken.
         refused: u64,
-        /// The node keeps those values, and waits for an operator. Otherwise it drops them.
+        /// Those of them that are in files.
+        set_aside: u64,
+        /// The node keeps its data, and waits for an operator.
         waits: bool,
     },
     /// Two processes run from copies of one data directory.

@@ -31,7 +31,7 @@ pub(crate) enum StoreState {
     RewrapFailing,
 }
 
-/// Stores and rings that are on the disk, but not in use. The node neither encrypts nor rewraps them.
+/// Stores, rings and refused values that are on the disk, but not in use. The node neither encrypts nor rewraps them.
 #[derive(Debug, Default)]
 pub(crate) struct OldCopies {
     /// How many may hold plain text.

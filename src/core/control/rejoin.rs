@@ -13,7 +13,7 @@ use crate::{time::Mono, value::Hlc, view::Handback};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A node that waits for an operator repeats its handback after this, because an owner may have been down or full.
+/// A node that waits for an operator repeats its handback after this, because an owner or its disk may have been full.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// A data reset, as the disk keeps it.
@@ -35,7 +35,7 @@ enum Phase {
     /// The number is the epoch that the node has caught up with afterwards.
     CatchingUp(Handback, u64),
     HandingBack(Handback, PendingReset),
-    /// The owners have refused values that the node must keep.
+    /// The owners have refused values that the node must keep, or could not set aside.
     Waiting {
         reset: PendingReset,
         retry_at: Mono,
@@ -53,6 +53,8 @@ enum Phase {
 pub struct Progress {
     /// `Some`: all shards have completed the handback, and the owners have refused this many values.
     pub refused: Option<u64>,
+    /// Some refused values are in no file, although the node has a disk and may wait for it.
+    pub lacks_files: bool,
     /// All shards have synced the last reset.
     pub is_dropped: bool,
     /// The disk has the newest layout.
@@ -124,7 +126,7 @@ impl Rejoin {
                 (Phase::Idle, Some(RejoinStep::CaughtUp { epoch, refused }))
             }
             (Phase::HandingBack(_, reset), Some(refused)) => {
-                let waits = reset.must_keep && refused > 0 && !progress.is_member;
+                let waits = (reset.must_keep || progress.lacks_files) && refused > 0 && !progress.is_member;
                 let is_news = !waits || refused != self.refused;
                 self.refused = if waits { refused } else { 0 };
                 let waiting = Phase::Waiting { reset, retry_at: now + RETRY_AFTER };

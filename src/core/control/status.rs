@@ -138,8 +138,8 @@ impl NodeFacts<'_> {
                 obstacle(format!("waiting for {missing} more (bootstrap_expect = {expect})"))
             }
             (Some(_), Some(Fence::Resetting)) if self.handback_refused > 0 => format!(
-                "waiting for an operator: the mesh went on without this node, and {} of its values may be the only copies of \
-                 acknowledged writes, but may also have been deleted since: to drop them and join, restart it with an empty data_dir",
+                "waiting for an operator: the mesh went on without this node, and {} of its values may have been deleted since, \
+                 but may be the only copies of acknowledged writes, or cannot be set aside: see its log",
                 self.handback_refused
             ),
             (Some(_), Some(fence)) => format!("fenced: {fence}"),

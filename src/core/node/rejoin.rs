@@ -144,10 +144,12 @@ impl Node {
                 RejoinStep::CaughtUp { epoch, refused } => {
                     self.update_absence(me, |absence| absence.returned = absence.returned.max(epoch));
                     if epoch > 0 || refused > 0 {
-                        out.event(NodeEvent::HandedBack { refused, waits: false });
+                        out.event(NodeEvent::HandedBack { refused, set_aside: self.set_aside(), waits: false });
                     }
                 }
-                RejoinStep::HandedBack { refused, waits } => out.event(NodeEvent::HandedBack { refused, waits }),
+                RejoinStep::HandedBack { refused, waits } => {
+                    out.event(NodeEvent::HandedBack { refused, set_aside: self.set_aside(), waits });
+                }
                 // The operator may still want the data of a node that is about to stop.
                 RejoinStep::Reset if self.is_banned() => {
                     self.rejoin = Default::default();
@@ -168,13 +170,22 @@ impl Node {
         let layouts = self.replicated.layouts();
         let number = self.rejoin.handback().map(|handback| handback.number);
         let is_handed_back = self.all_shards(|report| Some(report.handed_back.number) == number);
+        let refused = self.reports.values().map(|report| report.handed_back.refused).sum();
+        // Only with the feature do layouts go on without a node that waits.
+        let may_wait = self.config.disk && self.is_on(Feature::SelfHealing) && !self.is_banned();
         Progress {
-            refused: is_handed_back.then(|| self.reports.values().map(|report| report.handed_back.refused).sum()),
+            refused: is_handed_back.then_some(refused),
+            lacks_files: may_wait && self.set_aside() < refused,
             is_dropped: self.all_shards(|report| report.resets == self.resets),
             has_layout: layouts.current_name().is_some_and(|newest| self.disk.may_advance(newest, Stage::Acked)),
             is_stored: self.disk.has_reset(self.resets),
             is_member: layouts.has_member(self.config.node),
         }
+    }
+
+    /// The refused values of the last handback that are in files.
+    fn set_aside(&self) -> u64 {
+        self.reports.values().map(|report| report.handed_back.set_aside).sum()
     }
 
     /// After a data reset, only a transition that is still running can have gone on without this node.

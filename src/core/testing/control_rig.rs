@@ -57,7 +57,7 @@ struct Process {
     /// The statistics of its imagined shards. `None`: it gets none.
     stats: Option<ShardStats>,
     /// The values that the owners refuse in its handbacks.
-    refused: u64,
+    handed_back: HandedBack,
     /// Whether its imagined shards report.
     reports: bool,
 }
@@ -214,7 +214,7 @@ impl ControlRig {
             moves: true,
             older: false,
             stats: None,
-            refused: 0,
+            handed_back: HandedBack::default(),
             reports: true,
             keeps: true,
             config,
@@ -321,9 +321,9 @@ impl ControlRig {
         self.processes[index].stats = Some(stats);
     }
 
-    /// Sets how many values the owners refuse in the handbacks of a process.
-    pub fn set_refused(&mut self, index: Index, refused: u64) {
-        self.processes[index].refused = refused;
+    /// Sets how many values the owners refuse in the handbacks of a process's shard, and how many it sets aside.
+    pub fn set_refused(&mut self, index: Index, refused: u64, set_aside: u64) {
+        self.processes[index].handed_back = HandedBack { number: 0, refused, set_aside };
     }
 
     /// Whether the shards of a process report. They do not while its disk stalls.
@@ -349,13 +349,14 @@ impl ControlRig {
         let (Some(newest), Some(read)) = (view.newest(), view.ring.as_ref()) else { return };
         let owned = newest.shares().iter().find(|(node, _)| *node == view.me).map_or(0, |(_, share)| *share);
         let has = view.other_layout.is_none() || (view.moving && self.processes[index].moves);
-        let (number, refused) = (view.absence.handback.map_or(0, |it| it.number), self.processes[index].refused);
+        let number = view.absence.handback.map_or(0, |it| it.number);
+        let handed_back = HandedBack { number, ..self.processes[index].handed_back };
         let report = |shard| ShardReport {
             shard,
             newest: newest.name(),
             read: read.name(),
             resets: view.resets,
-            handed_back: HandedBack { number, refused },
+            handed_back,
             drained: true,
             missing: if has || shard > 0 { 0 } else { owned },
             partitions: if shard > 0 { 0 } else { owned },

@@ -4,11 +4,13 @@
 //! - `call`: client requests for that rig, and their replies.
 //! - `faults`: the faults and layout changes that a test can cause in that rig.
 //! - `disk`: a simulated disk, which can lose power.
+//! - `aside`: the files of refused values.
 //! - `tier`: a simulated SSD tier.
 //! - `control_rig`: a few control planes, without shards.
 //!
 //! Nothing here is part of a node. It is behind the feature `testing`, which only tests turn on.
 
+mod aside;
 pub(crate) mod call;
 pub mod control_rig;
 pub mod disk;

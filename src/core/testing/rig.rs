@@ -8,6 +8,7 @@
 //! The rig knows no membership. The test says which nodes are up, which are Ready and which layout holds, and `publish`
 //! tells the nodes. Links are faithful with a fixed latency, and reorder with a drawn one.
 
+use super::aside::AsideFiles;
 use super::call::{Call, CallResult};
 use super::disk::{Content, NodeDisk};
 use super::tier::{Command, NodeTier};
@@ -19,7 +20,7 @@ use crate::input::ShardInput;
 use crate::limits;
 use crate::namespace::{Ack, Namespace, NamespaceTable};
 use crate::origin::{Caller, PeerShard};
-use crate::outbox::{LinkActivity, ShardOutbox, ShardReport, StoreWrite};
+use crate::outbox::{AsideCommand, AsideState, LinkActivity, ShardOutbox, ShardReport, StoreWrite};
 use crate::ring::{Layout, LayoutMember, LayoutName, Ring};
 use crate::rng::Rng;
 use crate::shard::Shard;
@@ -141,6 +142,7 @@ pub(crate) struct Effects {
     report: Option<ShardReport>,
     stores: Vec<Stored>,
     tier: Vec<Command>,
+    aside: AsideFiles,
     is_congested: bool,
     /// The links that work, if the rig limits their bandwidth.
     links: BTreeMap<NodeId, LinkActivity>,
@@ -186,6 +188,14 @@ impl ShardOutbox for Effects {
 
     fn tier(&mut self, command: &TierCommand<'_>) {
         self.tier.push(Command::from(command));
+    }
+
+    fn set_aside(&mut self, command: &AsideCommand<'_>) {
+        self.aside.take(command);
+    }
+
+    fn poll_set_aside(&mut self) -> AsideState {
+        self.aside.state()
     }
 }
 
@@ -233,6 +243,7 @@ pub struct Rig {
     /// Parallel to the nodes.
     pub(crate) disks: Vec<NodeDisk>,
     pub(crate) tiers: Vec<NodeTier>,
+    pub(crate) aside: Vec<AsideFiles>,
     /// The number of data resets of each node.
     pub(crate) resets: Vec<u64>,
     /// The absences in the view of each node.
@@ -298,6 +309,7 @@ impl Rig {
             held: Vec::new(),
             disks: (0..config.nodes).map(|_| NodeDisk::default()).collect(),
             tiers: (0..config.nodes).map(|_| NodeTier::default()).collect(),
+            aside: vec![AsideFiles::default(); config.nodes],
             resets: vec![0; config.nodes],
             absences: vec![Default::default(); config.nodes],
             life: Hlc(u64::MAX),
@@ -595,8 +607,10 @@ impl Rig {
     pub(crate) fn input(&mut self, node: usize, bytes: &[u8], act: impl FnOnce(&mut Shard, Now, &mut Effects)) {
         let (now, links) = (self.now_at(node), self.links_of(node));
         let Some(shard) = self.nodes[node].shard.as_mut() else { return };
-        let mut effects = Effects { is_congested: self.is_congested, links, ..Effects::default() };
+        let aside = std::mem::take(&mut self.aside[node]);
+        let mut effects = Effects { is_congested: self.is_congested, links, aside, ..Effects::default() };
         act(shard, now, &mut effects);
+        self.aside[node] = effects.aside;
         self.inputs += 1;
         let stats = shard.stats();
         assert!(

@@ -5,9 +5,14 @@
 //! owner decides whether an entry is safe to store (`acceptor::writes`).
 //!
 //! An entry is done once an owner holds it, or all have refused it as unsafe. Otherwise it is sent again, until the
-//! owners have decided on no entry for `GIVE_UP_AFTER`.
+//! owners have decided on no entry for `GIVE_UP_AFTER`. Values without eviction that no owner has taken go to files
+//! (`set_aside`). No partition with such a value is dropped before the driver has answered for those files.
+//!
+//! One copy is not enough for a later range transfer, which reads only some owners. So an entry is also sent again
+//! while a live owner may yet take it, for at most `SPREAD_RETRIES` windows of a handback.
 
 use super::cleanup;
+use super::set_aside::SetAside;
 use crate::context::Context;
 use crate::context::ledger::Account;
 use crate::context::ownership::unowned;
@@ -18,9 +23,9 @@ use crate::limits::{self, WRITE_TIMEOUT};
 use crate::origin::PeerShard;
 use crate::outbox::{HandedBack, ShardOutbox};
 use crate::owners;
-use crate::storage::{ALL_COPIES, NamespaceSlot};
+use crate::storage::{ALL_COPIES, LowTrees, NamespaceSlot};
 use crate::tier::loads::Staged;
-use crate::time::Mono;
+use crate::time::{Mono, Wall};
 use crate::value::Body;
 use crate::view::Handback;
 use crate::wire::peer::{KeyRef, PeerMessage, Refusal, Replicated, ReplicationKind};
@@ -42,6 +47,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 const VOTES_WITHIN: Duration = Duration::from_secs(1);
 /// See the module.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(20);
+/// See the module. The limit keeps a full owner from slowing down every window.
+const SPREAD_RETRIES: u8 = 100;
 /// The longest wait for the replay of this shard's hints.
 const HINTS_WITHIN: Duration = Duration::from_secs(45);
 
@@ -57,6 +64,8 @@ struct Sent {
     is_taken: bool,
     /// An owner may take it later.
     is_postponed: bool,
+    /// That owner is up.
+    is_postponed_by_live: bool,
     /// It is a value of a namespace without eviction.
     is_precious: bool,
 }
@@ -76,7 +85,13 @@ struct Run {
     free_at: Mono,
     /// When an owner last took an entry, or refused it as unsafe.
     decided_at: Mono,
-    refused: u64,
+    /// The rest of `SPREAD_RETRIES`.
+    spread_retries: u8,
+    /// When the last step began.
+    stepped_at: Mono,
+    aside: SetAside,
+    /// Trees that were handed back, and wait for the files of `aside`.
+    undropped: Vec<LowTrees>,
 }
 
 /// See the module.
@@ -87,6 +102,9 @@ pub(crate) struct HandbackSender {
     number: u64,
     /// Bytes a second.
     rate: u64,
+    /// `View::resets` at the last handback before a data reset, and the name of its files. A repetition has the same
+    /// data, and replaces those files.
+    repeated: Option<(u64, Wall)>,
 }
 
 impl HandbackSender {
@@ -96,7 +114,10 @@ impl HandbackSender {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        let bytes = |run: &Run| run.keys.capacity() * size_of::<Key>() + run.window.capacity() * size_of::<Sent>();
+        let bytes = |run: &Run| {
+            let refused = run.aside.bytes() + size_of_val(&run.undropped[..]);
+            run.keys.capacity() * size_of::<Key>() + run.window.capacity() * size_of::<Sent>() + refused
+        };
         self.run.as_ref().map_or(0, bytes) as u64
     }
 
@@ -111,9 +132,23 @@ impl HandbackSender {
         match order {
             Some(order) if order.number == self.number => {}
             Some(order) => {
-                let (partition, keys, window) = (cx.config.shard.0, Vec::new(), Vec::new());
-                let (due, free_at, decided_at) = (now, now, now);
-                let run = Run { order, partition, after: None, keys, window, due, free_at, decided_at, refused: 0 };
+                let resets = cx.view.absence.is_withdrawn.then_some(cx.view.resets);
+                let name = self.repeated.filter(|last| Some(last.0) == resets).map_or(cx.wall(), |last| last.1);
+                self.repeated = resets.zip(Some(name));
+                let run = Run {
+                    order,
+                    partition: cx.config.shard.0,
+                    after: None,
+                    keys: Vec::new(),
+                    window: Vec::new(),
+                    due: now,
+                    free_at: now,
+                    decided_at: now,
+                    spread_retries: SPREAD_RETRIES,
+                    stepped_at: now,
+                    aside: SetAside::new(name, now),
+                    undropped: Vec::new(),
+                };
                 (self.run, self.number) = (Some(run), order.number);
             }
             None => self.run = None,
@@ -131,7 +166,7 @@ impl HandbackSender {
                 sent.is_taken = true;
             }
             Replicated::Refused(Refusal::Outlived | Refusal::TooLarge) => {}
-            Replicated::Refused(_) => sent.is_postponed = true,
+            Replicated::Refused(_) => (sent.is_postponed, sent.is_postponed_by_live) = (true, true),
         }
         if run.window.iter().all(|sent| sent.open.iter().all(Option::is_none)) {
             run.due = run.free_at;
@@ -144,8 +179,17 @@ impl HandbackSender {
         let Some(run) = self.run.as_mut().filter(|run| run.due <= cx.now.mono) else { return false };
         let now = cx.now.mono;
         run.due = now + STEP_EVERY;
+        let stepped_at = std::mem::replace(&mut run.stepped_at, now);
+        if run.aside.has_backlog() {
+            // The wait for the disk does not count against the owners.
+            run.decided_at = run.decided_at + now.since(stepped_at);
+        }
         if run.end_window(cx) {
             run.due = now + RETRY_AFTER;
+            return false;
+        }
+        if run.aside.has_backlog() {
+            run.aside.write(cx, out);
             return false;
         }
         for _ in 0..STEP_PARTITIONS {
@@ -159,7 +203,16 @@ impl HandbackSender {
                     run.due = now + RETRY_AFTER;
                     return false;
                 }
-                cx.ownership.on_handed_back(HandedBack { number: run.order.number, refused: run.refused });
+                let Some(set_aside) = run.aside.complete(out) else { return false };
+                if let Some(trees) = run.undropped.pop() {
+                    // A new layout may have assigned them here since.
+                    if let Some((partition, copies)) = unowned(&cx.view, trees.0) {
+                        cleanup::drop_handed_back(cx, (partition, copies.min(trees.1)), out);
+                    }
+                    continue;
+                }
+                let (number, refused) = (run.order.number, run.aside.refused());
+                cx.ownership.on_handed_back(HandedBack { number, refused, set_aside });
                 self.run = None;
                 return true;
             }
@@ -171,7 +224,10 @@ impl HandbackSender {
                 if let Some(trees) =
                     unowned(&cx.view, PartitionId(run.partition)).filter(|_| !cx.view.absence.is_withdrawn)
                 {
-                    cleanup::drop_handed_back(cx, trees, out);
+                    match cx.config.disk && run.aside.refused() > 0 {
+                        true => run.undropped.push(trees),
+                        false => cleanup::drop_handed_back(cx, trees, out),
+                    }
                 }
                 (run.partition, run.after) = (run.partition.saturating_add(cx.config.shards), None);
             }
@@ -185,18 +241,25 @@ impl Run {
     /// any.
     fn end_window(&mut self, cx: &mut Context) -> bool {
         let (before, gives_up) = (self.keys.len(), cx.now.mono.since(self.decided_at) >= GIVE_UP_AFTER);
+        let mut has_spread = false;
         for sent in self.window.drain(..).rev() {
-            let is_decided = sent.is_taken || !sent.is_postponed && sent.open.iter().all(Option::is_none);
+            let is_open = sent.open.iter().any(Option::is_some);
+            let is_decided = sent.is_taken || !sent.is_postponed && !is_open;
             if is_decided {
                 self.decided_at = cx.now.mono;
             }
-            if !is_decided && !gives_up {
+            let spreads = sent.is_taken && (sent.is_postponed_by_live || is_open) && self.spread_retries > 0;
+            has_spread |= spreads;
+            if spreads || !is_decided && !gives_up {
                 self.keys.push(sent.key);
             } else {
                 cx.stats.handed_back += u64::from(sent.is_taken);
-                self.refused += u64::from(!sent.is_taken && sent.is_precious);
+                if !sent.is_taken && sent.is_precious {
+                    self.aside.add(cx, sent.key);
+                }
             }
         }
+        self.spread_retries -= u8::from(has_spread);
         self.keys.len() > before
     }
 
@@ -255,7 +318,14 @@ impl Run {
         let Some(held) = cx.replica.scan_hash(hash).find(|held| held.slot == slot) else { return 0 };
         let is_precious = !rules.evictable && held.entry.body != Body::Tombstone && held.entry.is_live(cx.wall());
         let is_postponed = matches!(staged, Some(Staged::Loading | Staged::Busy));
-        let mut sent = Sent { key: (hash, slot), open: Default::default(), is_taken: false, is_postponed, is_precious };
+        let mut sent = Sent {
+            key: (hash, slot),
+            open: Default::default(),
+            is_taken: false,
+            is_postponed,
+            is_postponed_by_live: false,
+            is_precious,
+        };
         let (key, mut bytes) = (KeyRef { namespace, hash, key: held.key }, 0);
         let owners = owners::owners_of(rings, (rules.n, partition));
         let others = owners.iter().map(|owner| &view.members[usize::from(owner)]).filter(|it| it.node != view.me);

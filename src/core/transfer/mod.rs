@@ -13,6 +13,7 @@
 //! - `receiver`: the new owner's side. `context::ownership` tracks its partitions.
 //! - `sender`, `source`, `hash_lists`, `cold_requests`: the former owner's side
 //! - `handback`: sends the entries of a node that layout changes went on without
+//! - `set_aside`: keeps the values of a handback that the owners have refused
 //! - `cleanup`: drops the partitions that have moved away
 //!
 //! Invariants:
@@ -35,6 +36,7 @@ mod handback;
 mod hash_lists;
 mod receiver;
 mod sender;
+mod set_aside;
 mod source;
 #[cfg(test)]
 mod tests;

@@ -32,6 +32,7 @@ mod permissions;
 mod point_read;
 mod queue;
 mod recovery;
+mod refused;
 mod rescue;
 mod salvage;
 mod shutdown;
@@ -47,6 +48,7 @@ pub(crate) use meta::{MetaFile, MetaState};
 pub(crate) use point_read::RecordUnavailable;
 pub(crate) use queue::Writes;
 pub(crate) use recovery::{Recovery, RecoveryMessage, RecoveryResult, fill};
+pub(crate) use refused::{RefusedFiles, RefusedTarget};
 pub(crate) use writer::Writer;
 
 use crate::keyring::Keyring;

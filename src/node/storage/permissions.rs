@@ -35,8 +35,8 @@ pub(crate) fn prepare(directory: &Path) -> io::Result<()> {
 
 /// Whether a node keeps a file of this name, or a copy of it with a suffix.
 fn is_own(name: &str) -> bool {
-    let mut suffixes =
-        ["store", "tier", "node.json", "node.lock", "mesh.meta"].into_iter().filter_map(|own| name.strip_prefix(own));
+    let own = ["store", "tier", super::refused::FOLDER, "node.json", "node.lock", "mesh.meta"];
+    let mut suffixes = own.into_iter().filter_map(|own| name.strip_prefix(own));
     suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with('.'))
 }
 

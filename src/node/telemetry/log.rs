@@ -76,17 +76,24 @@ pub(crate) fn node_event(event: &NodeEvent, was_stopped: impl Fn(NodeId) -> bool
             tracing::warn!(target: "meshwork::audit", %node, change, "self-healing has taken a step: {change}");
         }
         NodeEvent::HealingWaits { reason } => tracing::warn!("{reason}"),
-        NodeEvent::HandedBack { refused: 0, waits: _ } => {
+        NodeEvent::HandedBack { refused: 0, .. } => {
             tracing::info!("this node has handed back its writes from the time of its absence")
         }
-        NodeEvent::HandedBack { refused, waits: false } => tracing::warn!(
+        NodeEvent::HandedBack { refused, set_aside, waits: false } if set_aside == refused => tracing::warn!(
             refused,
+            "this node has handed back its writes, and has set aside old values that may have been deleted since"
+        ),
+        NodeEvent::HandedBack { refused, set_aside, waits: false } => tracing::warn!(
+            refused,
+            set_aside,
             "this node drops old values that the owners have refused, because they may have been deleted since"
         ),
-        NodeEvent::HandedBack { refused, waits: true } => tracing::error!(
+        NodeEvent::HandedBack { refused, set_aside, waits: true } => tracing::error!(
             refused,
+            set_aside,
             "this node waits for an operator: the owners have refused values that may be the only copies of \
-             acknowledged writes; to drop them and join, restart it with an empty data_dir"
+             acknowledged writes, or that cannot be set aside; to join, save the folder refused of its data_dir if \
+             there is one, and restart it with an empty data_dir"
         ),
         NodeEvent::Copied { node, name } => tracing::error!(
             %node,

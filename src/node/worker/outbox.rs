@@ -10,7 +10,7 @@
 use crate::shared::Shared;
 use crate::shared::mailbox::SendError;
 use crate::shared::message::{AddressBook, CrossShardRequests, LinkFrames, WorkerMessage};
-use crate::storage::{self, Writes};
+use crate::storage::{self, RefusedFiles, RefusedTarget, Writes};
 use crate::telemetry::request_stats::RequestStats;
 use crate::telemetry::traces::Traces;
 use crate::tier::TierOutbox;
@@ -27,7 +27,7 @@ use meshwork_core::{
     id::{KeyHash, NodeId},
     input::{Caller, PeerShard},
     limits::BULK_BYTES_MIN,
-    outbox::{LinkActivity, ShardOutbox, ShardReport, StoreWrite},
+    outbox::{AsideCommand, AsideState, LinkActivity, ShardOutbox, ShardReport, StoreWrite},
     region::RegionCommand,
     tier::TierCommand,
     time::Mono,
@@ -75,12 +75,18 @@ pub(crate) struct Outbox {
     /// For the disk.
     writes: Writes,
     tier: TierOutbox,
+    /// `None`: the node has no disk.
+    refused: Option<RefusedFiles>,
 }
 
 impl Outbox {
     pub(crate) fn new(shared: Arc<Shared>, shard: u16, memory: u64) -> Self {
         let shards = usize::from(shared.addresses.shards);
         let traces = Traces::new(&shared.hello.load().name);
+        let refused = shared.config.borrow().node.data_dir.clone().map(|data_dir| {
+            let (cluster, keyring) = (shared.cluster_name.clone(), shared.keyring.clone());
+            RefusedFiles::new(RefusedTarget { data_dir, cluster, shard, keyring })
+        });
         Self {
             shared,
             shard,
@@ -105,6 +111,7 @@ impl Outbox {
             touched_workers: Vec::new(),
             writes: Writes::default(),
             tier: TierOutbox::default(),
+            refused,
         }
     }
 
@@ -595,6 +602,14 @@ impl ShardOutbox for Outbox {
 
     fn tier(&mut self, command: &TierCommand<'_>) {
         self.tier.push(&self.shared, self.shard, command);
+    }
+
+    fn set_aside(&mut self, command: &AsideCommand<'_>) {
+        self.refused.iter_mut().for_each(|files| files.push(command));
+    }
+
+    fn poll_set_aside(&mut self) -> AsideState {
+        self.refused.as_mut().map_or(AsideState::Failed, RefusedFiles::poll)
     }
 
     fn region(&mut self, command: &RegionCommand<'_>) {

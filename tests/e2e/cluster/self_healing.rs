@@ -150,6 +150,7 @@ fn a_node_that_is_cut_off_is_removed_and_returns_with_its_writes_and_without_del
     // These writes get one vote of two, so only this node has them.
     let is_stored = |key: &u32| last.ask(&format!("SET new-{key} value")).starts_with("-UNKNOWN");
     let stored: Vec<u32> = (0..8).filter(is_stored).collect();
+    assert!(!stored.is_empty());
     wait_until("the audit line", || {
         let is_it = |line: &str| line.contains("meshwork::audit") && line.contains("remove node-3");
         mesh.nodes.iter().any(|node| node.said().lines().any(is_it))
@@ -162,6 +163,95 @@ fn a_node_that_is_cut_off_is_removed_and_returns_with_its_writes_and_without_del
     (0..50).for_each(|key| assert_eq!(last.ask(&format!("EXISTS old-{key}")), ":0"));
     stored.iter().for_each(|key| assert_eq!(first.ask(&format!("GET new-{key}")), "value"));
     assert_eq!(last.ask("PING"), "+PONG");
+}
+
+/// For each type: a key, the commands that write it, and those that read it. `K` stands for the key.
+fn typed_values() -> Vec<(&'static str, Vec<String>, &'static [&'static str])> {
+    let few = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect::<Vec<_>>();
+    let elements = |command: &str| {
+        let part = |part: u32| (0..100).map(|at| format!(" element-{part:04}-{at:04}")).collect::<String>();
+        (0..12).map(|number| format!("{command} K{}", part(number))).collect::<Vec<_>>()
+    };
+    let group = few(&["XGROUP CREATE K readers 0", "XREADGROUP GROUP readers ada COUNT 1 STREAMS K >"]);
+    let entries = |count: u32| (1..=count).map(|id| format!("XADD K {id}-0 field {id:040}")).collect::<Vec<_>>();
+    let of_stream: &[&str] = &["XRANGE K - +", "XPENDING K readers"];
+    vec![
+        ("counter", few(&["INCRBY K 7"]), &["GET K"]),
+        ("hash", few(&["HSET K a 1 b 2"]), &["HMGET K a b"]),
+        ("fields", few(&["HSET K a 1 b 2", "HEXPIRE K 9000 FIELDS 1 a"]), &["HMGET K a b", "HPERSIST K FIELDS 2 a b"]),
+        ("board", few(&["ZADD K 1.5 a 2 b", "EXPIRE K 9000"]), &["ZRANGE K 0 -1 WITHSCORES", "PERSIST K"]),
+        ("seen", few(&["PFADD K a b c"]), &["PFCOUNT K"]),
+        ("log", [entries(2), group.clone()].concat(), of_stream),
+        ("large-log", [entries(600), group].concat(), of_stream),
+        ("large-set", elements("SADD"), &["SCARD K", "SISMEMBER K element-0011-0099"]),
+        ("large-list", elements("RPUSH"), &["LRANGE K 0 -1"]),
+    ]
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run self-healing"]
+fn a_returning_node_sets_refused_values_aside_and_waits_while_its_disk_cannot_keep_them() {
+    let sets = vec!["cluster.remove_after=3s", "resp.databases=kept", REDIS];
+    let mesh = start(Plan { nodes: 4, shards: 2, memory: "64MiB", kept: true, relayed: true, sets, ..Plan::default() });
+    let (relay, [mut first, mut last]) =
+        (mesh.relay.clone().unwrap(), [0, 3].map(|at| Client::connect(port(&mesh.nodes[at]))));
+    mesh.admin(&["namespace", "set", "kept", "--mode", "sloppy"]).done();
+    let mut ask = |key: &str, lines: &[&str]| {
+        let lines: Vec<String> = lines.iter().map(|line| line.replace(" K", &format!(" {key}"))).collect();
+        first.try_pipeline(&lines.iter().map(String::as_str).collect::<Vec<_>>()).unwrap()
+    };
+    let is_on_last = |key: &String| {
+        let said = mesh.cli(&["ring", "owners", "-n", "kept", key, "-o", "json"]).done().json();
+        said["owners"].as_array().unwrap().iter().any(|name| name == "node-3")
+    };
+    let mut expected = Vec::new();
+    for (name, writes, reads) in typed_values() {
+        let key = (0..40).map(|number| format!("{name}-{number}")).find(is_on_last).unwrap();
+        let writes: Vec<&str> = writes.iter().map(String::as_str).collect();
+        // Some reads change the value, so they run on a second key.
+        for key in [&key, "twin"] {
+            assert!(ask(key, &writes).iter().all(|answer| !answer.starts_with('-')), "{key}");
+        }
+        expected.push((key, reads, ask("twin", reads)));
+        ask("twin", &["DEL K"]);
+    }
+    wait_until("all copies", || mesh.nodes.iter().all(|node| node.status().is_ok_and(|it| it["stats"]["hints"] == 0)));
+
+    relay.isolate(3);
+    // This write gets one vote of two, so only this node has it.
+    let text = (0..40).map(|number| format!("text-{number}"));
+    let text = text.into_iter().find(|key| last.ask(&format!("SET {key} value")).starts_with("-UNKNOWN")).unwrap();
+    wait_until("the removal", || mesh.nodes.iter().any(|node| node.said().contains("remove node-3")));
+    expected.iter().for_each(|(key, ..)| assert_eq!(ask(key, &["DEL K"]), [":1"]));
+    expected.push((text, &["GET K"], vec!["value".to_owned()]));
+    // So many tombstones are collected early. The owners then cannot tell which older values were deleted.
+    for round in 0..200 {
+        let lines: Vec<String> = (0..100).map(|at| format!("SET {round}-{at:0400} 1 PX 1")).collect();
+        ask("", &lines.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+    wait_until("an early collection", || {
+        mesh.nodes[0].status().is_ok_and(|status| status["stats"]["collected_early"].as_u64() > Some(0))
+    });
+
+    let folder = mesh.home().join("data-node-3/refused");
+    std::fs::write(&folder, "a file is in the way").unwrap();
+    relay.heal();
+    mesh.nodes[3].says(&["refused values cannot be set aside", "this node waits for an operator"]);
+    wait_until("a warning", || mesh.admin(&["check"]).out.contains("node-3 has returned, and waits"));
+    std::fs::remove_file(&folder).unwrap();
+    wait_for(2 * LIMIT, "the next handback", || {
+        let said = mesh.nodes[3].said();
+        if said.contains("has set aside old values") { Ok(()) } else { Err(said) }
+    });
+    wait_until_healed(&mesh);
+    expected.iter().for_each(|(key, ..)| assert_eq!(ask(key, &["EXISTS K"]), [":0"], "{key}"));
+
+    for file in std::fs::read_dir(&folder).unwrap() {
+        let file = file.unwrap().path().display().to_string();
+        assert!(mesh.nodes[3].said().contains(&file), "the log names {file}");
+        mesh.admin(&["restore", &file]).done();
+    }
+    expected.iter().for_each(|(key, reads, answers)| assert_eq!(ask(key, reads), *answers, "{key}"));
 }
 
 #[test]

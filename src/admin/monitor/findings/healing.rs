@@ -74,10 +74,13 @@ pub(in crate::monitor) fn refused_values(removed: &[MemberReport]) -> impl Itera
     reported.filter(|status| status.stats.handback_refused > 0).map(|status| {
         let (name, values) = (status.name.as_str(), status.stats.handback_refused);
         let what = format!(
-            "{name} has returned, and waits: {values} of its values may be the only copies of acknowledged writes, but \
-             may also have been deleted since"
+            "{name} has returned, and waits: {values} of its values may have been deleted since, but may be the only \
+             copies of acknowledged writes, or cannot be set aside"
         );
-        let fix = format!("to drop them and let {name} join, restart it with an empty data_dir");
+        let fix = format!(
+            "see its log; to let {name} join, save the folder refused of its data_dir if there is one, and restart it \
+             with an empty data_dir"
+        );
         Finding { rule: "healing", ..Finding::warning(what, fix).at([name]) }
     })
 }

@@ -68,13 +68,34 @@ fn a_node_whose_acknowledged_writes_are_refused_waits_for_an_operator() {
     let nodes = mesh_of(&mut rig, 7, settings);
     cut_off(&mut rig, &nodes[5..], &nodes);
     assert!(rig.run_until(seconds(60), |rig| on(rig, &nodes[..5], 2)).is_some(), "{:#?}", rig.status(nodes[0]));
-    rig.set_refused(nodes[6], 3);
+    rig.set_refused(nodes[6], 3, 3);
     rig.heal();
     rig.run(seconds(90));
     let status = rig.status(nodes[6]);
     assert!(status.state.starts_with("waiting for an operator"), "{}", status.state);
     assert_eq!((status.stats.handback_refused, rig.view(nodes[6]).resets), (3, 0));
     assert_eq!(members(&rig, nodes[0]), [1, 2, 3, 4, 5, 6]);
+}
+
+#[test]
+fn a_node_with_a_disk_drops_refused_values_only_after_it_has_set_them_aside() {
+    for disk in [true, false] {
+        let mut rig = ControlRig::new(1);
+        let settings = |config: &mut NodeConfig| {
+            removes(config);
+            config.disk = disk;
+        };
+        let nodes = mesh_of(&mut rig, 4, settings);
+        cut_off(&mut rig, &nodes[3..], &nodes);
+        assert!(rig.run_until(seconds(60), |rig| on(rig, &nodes[..3], 2)).is_some());
+        rig.set_refused(nodes[3], 3, 0);
+        rig.heal();
+        rig.run(seconds(90));
+        assert_eq!(rig.status(nodes[3]).state.starts_with("waiting for an operator"), disk);
+        assert_eq!(rig.view(nodes[3]).resets, u64::from(!disk));
+        rig.set_refused(nodes[3], 3, 3);
+        assert!(rig.run_until(seconds(120), |rig| on(rig, &nodes, 3)).is_some(), "{:#?}", rig.status(nodes[3]));
+    }
 }
 
 #[test]

@@ -58,7 +58,7 @@ pub(in crate::value) struct Turn {
 impl Turn {
     /// For a collection that fits its `value_max`.
     pub(in crate::value) const WHOLE: Self = Self { names: usize::MAX, bytes: usize::MAX, bounds_pops: false };
-    const SHORT: Self = Self { names: 500, bytes: 256 << 10, bounds_pops: false };
+    pub(super) const SHORT: Self = Self { names: 500, bytes: 256 << 10, bounds_pops: false };
     const OF_DRAFT: Self = Self { bounds_pops: true, ..Self::SHORT };
 
     /// For a pop. Its caller has chosen the count, so only the size of a reply limits it.

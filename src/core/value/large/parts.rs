@@ -213,6 +213,11 @@ impl Large {
         }
     }
 
+    /// The page of one turn that begins at `from`, as `PartQuery::Page` returns it.
+    pub(crate) fn page_at(&self, from: &[u8], wall: Wall) -> Page {
+        Page::of(self.page(from, u32::MAX, wall, Turn::SHORT)).expect("a page has two parts")
+    }
+
     fn page(&self, from: &[u8], most: u32, wall: Wall, turn: Turn) -> MutationResult {
         let first = self.names.rank(from);
         let mut items = turn.take(self.names.range(first..first.saturating_add(most.max(1) as usize)));

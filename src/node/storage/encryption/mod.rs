@@ -13,7 +13,7 @@ pub(super) use rewrite::{remove_staging, roll_back};
 
 use super::engine::Engine;
 use super::error::{Cause, EngineError};
-use super::{Disk, StoreLocation, salvage};
+use super::{Disk, StoreLocation, refused, salvage};
 use crate::config::format_bytes;
 use crate::keyring::{Keyring, OldCopies, STORE, StoreState};
 use crate::{store_key, tier_header::ring_files};
@@ -261,6 +261,7 @@ impl StoreEncryption {
                 Err(_) => copies.add(None),
             }
         }
+        refused::count(data_dir, &mut copies);
         // The tier reports the files in its own folder.
         let default_tier = data_dir.join("tier");
         if self.tier_dir.as_ref().is_none_or(|dir| dir.canonicalize().ok() != default_tier.canonicalize().ok()) {
