@@ -21,6 +21,8 @@ const TOTALS: usize = 24;
 pub(in crate::value) const DELTA_FIXED_BYTES: usize = 24;
 /// An estimate of the memory of a name beside its bytes in a flat value.
 const NAME_BYTES: u64 = 28;
+/// A header that claims more is damaged. No shard holds that much, and sums of weights stay far from an overflow.
+const BYTES_MAX: u64 = 1 << 44;
 
 /// Whether a value is the header of a large collection. Its elements are read with `PartQuery::Page`.
 #[inline]
@@ -68,7 +70,7 @@ impl Header {
         (head, *rest) = Head::decode(Some(rest.0).filter(|value| is_large(value))?)?;
         Some(Self {
             head,
-            bytes: rest.u64()?,
+            bytes: rest.u64().filter(|bytes| *bytes <= BYTES_MAX)?,
             first_field_expiry: Wall(rest.u64()?),
             last_field_expiry: Wall(rest.u64()?),
         })
@@ -177,4 +179,17 @@ pub(in crate::value) fn change_head(value: &[u8], change: impl FnOnce(&mut Head)
     let before = header.head.clone();
     change(&mut header.head);
     header.delta(&before, &[])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_whose_weight_would_overflow_is_damaged() {
+        let head = Typed::new(Kind::SortedSet, Version::ZERO).head;
+        let header = |bytes| Header { head: head.clone(), bytes, first_field_expiry: NEVER, last_field_expiry: NEVER };
+        assert_eq!(Header::decode(&header(BYTES_MAX).encode().unwrap()), Some(header(BYTES_MAX)));
+        assert_eq!(Header::decode(&header(u64::MAX).encode().unwrap()), None);
+    }
 }

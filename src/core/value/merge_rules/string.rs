@@ -87,7 +87,8 @@ fn of_counter<'a>(counter: &Typed<'_>) -> Typed<'a> {
         None => Typed::new(Kind::String, cleared),
     };
     for run in counter.head.runs.iter().filter(|run| run.id != cleared) {
-        let at = if run.id > cleared { run.id.hlc } else { cleared.hlc.next().min(run.last) };
+        // No element may be newer than its run, also if a damaged run ends before it begins.
+        let at = if run.id > cleared { run.id.hlc } else { cleared.hlc.next() }.min(run.last);
         typed.head.runs.push(Run { sum: 0, ..*run });
         typed.elements.push(state::of_counter_run(run, at));
     }
@@ -171,5 +172,17 @@ impl KeyWrite<'_> {
             derived: Some(Box::new(DerivedWrites { time: self.time, by_name })),
         };
         Mutation { kind: self.kind, change: MutationOp::Delta(delta) }.encode()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_counter_with_a_run_that_ends_before_it_begins_converts_to_a_valid_value() {
+        let mut counter = Typed::new(Kind::Counter, Version::ZERO);
+        counter.head.runs.push(Run { id: Version { hlc: Hlc(9), actor: ActorId(1) }, last: Hlc(3), sum: 1 });
+        assert!(Typed::decode(&of_counter(&counter).encode().unwrap()).is_some());
     }
 }
