@@ -4,6 +4,7 @@ use crate::support::{
     checked_load::{CheckedLoad, KEYS},
     http,
     mesh::{Mesh, Plan},
+    relay::Relay,
     resp::{Client, port},
     wait::{LIMIT, wait_for, wait_until},
 };
@@ -134,6 +135,25 @@ fn three_nodes_become_nine_and_then_four_without_a_failed_call() {
     assert_eq!(end(&mesh, load), [""; 0]);
 }
 
+/// A key that node-3 owns.
+fn key_of_last(mesh: &Mesh, namespace: &str, prefix: &str) -> String {
+    let is_owned = |key: &String| {
+        let said = mesh.cli(&["ring", "owners", "-n", namespace, key, "-o", "json"]).done().json();
+        said["owners"].as_array().unwrap().iter().any(|name| name == "node-3")
+    };
+    (0..40).map(|number| format!("{prefix}-{number}")).find(is_owned).unwrap()
+}
+
+/// Cuts off node-3, and writes one of its keys there before it notices. Only that node has the write.
+fn isolate_and_write(relay: &Relay, last: &mut Client, key: &str) {
+    relay.isolate(3);
+    // The Redis port would retry at another node, as a client.
+    relay.block_clients();
+    let answer = last.ask(&format!("SET {key} value"));
+    assert!(answer.starts_with("-UNKNOWN"), "{answer}");
+    relay.pass_clients();
+}
+
 #[test]
 #[ignore = "slow: bash .ci/run self-healing"]
 fn a_node_that_is_cut_off_is_removed_and_returns_with_its_writes_and_without_deleted_keys() {
@@ -143,14 +163,11 @@ fn a_node_that_is_cut_off_is_removed_and_returns_with_its_writes_and_without_del
         (mesh.relay.clone().unwrap(), [0, 3].map(|at| Client::connect(port(&mesh.nodes[at]))));
     (0..50).for_each(|key| assert_eq!(first.ask(&format!("SET old-{key} value")), "+OK"));
 
-    relay.isolate(3);
+    let lone = key_of_last(&mesh, "default", "new");
+    isolate_and_write(&relay, &mut last, &lone);
     last.ask_until("PING", "-CLUSTERDOWN");
     assert_eq!(http::get(mesh.nodes[3].http, "/readyz").unwrap().0, 503);
     assert_eq!(first.ask("PING"), "+PONG");
-    // These writes get one vote of two, so only this node has them.
-    let is_stored = |key: &u32| last.ask(&format!("SET new-{key} value")).starts_with("-UNKNOWN");
-    let stored: Vec<u32> = (0..8).filter(is_stored).collect();
-    assert!(!stored.is_empty());
     wait_until("the audit line", || {
         let is_it = |line: &str| line.contains("meshwork::audit") && line.contains("remove node-3");
         mesh.nodes.iter().any(|node| node.said().lines().any(is_it))
@@ -161,7 +178,7 @@ fn a_node_that_is_cut_off_is_removed_and_returns_with_its_writes_and_without_del
     mesh.nodes[3].says(&["has handed back its writes"]);
     wait_until_healed(&mesh);
     (0..50).for_each(|key| assert_eq!(last.ask(&format!("EXISTS old-{key}")), ":0"));
-    stored.iter().for_each(|key| assert_eq!(first.ask(&format!("GET new-{key}")), "value"));
+    assert_eq!(first.ask(&format!("GET {lone}")), "value");
     assert_eq!(last.ask("PING"), "+PONG");
 }
 
@@ -195,18 +212,13 @@ fn a_returning_node_sets_refused_values_aside_and_waits_while_its_disk_cannot_ke
     let mesh = start(Plan { nodes: 4, shards: 2, memory: "64MiB", kept: true, relayed: true, sets, ..Plan::default() });
     let (relay, [mut first, mut last]) =
         (mesh.relay.clone().unwrap(), [0, 3].map(|at| Client::connect(port(&mesh.nodes[at]))));
-    mesh.admin(&["namespace", "set", "kept", "--mode", "sloppy"]).done();
     let mut ask = |key: &str, lines: &[&str]| {
         let lines: Vec<String> = lines.iter().map(|line| line.replace(" K", &format!(" {key}"))).collect();
         first.try_pipeline(&lines.iter().map(String::as_str).collect::<Vec<_>>()).unwrap()
     };
-    let is_on_last = |key: &String| {
-        let said = mesh.cli(&["ring", "owners", "-n", "kept", key, "-o", "json"]).done().json();
-        said["owners"].as_array().unwrap().iter().any(|name| name == "node-3")
-    };
     let mut expected = Vec::new();
     for (name, writes, reads) in typed_values() {
-        let key = (0..40).map(|number| format!("{name}-{number}")).find(is_on_last).unwrap();
+        let key = key_of_last(&mesh, "kept", name);
         let writes: Vec<&str> = writes.iter().map(String::as_str).collect();
         // Some reads change the value, so they run on a second key.
         for key in [&key, "twin"] {
@@ -217,26 +229,27 @@ fn a_returning_node_sets_refused_values_aside_and_waits_while_its_disk_cannot_ke
     }
     wait_until("all copies", || mesh.nodes.iter().all(|node| node.status().is_ok_and(|it| it["stats"]["hints"] == 0)));
 
-    relay.isolate(3);
-    // This write gets one vote of two, so only this node has it.
-    let text = (0..40).map(|number| format!("text-{number}"));
-    let text = text.into_iter().find(|key| last.ask(&format!("SET {key} value")).starts_with("-UNKNOWN")).unwrap();
+    let text = key_of_last(&mesh, "kept", "text");
+    isolate_and_write(&relay, &mut last, &text);
     wait_until("the removal", || mesh.nodes.iter().any(|node| node.said().contains("remove node-3")));
     expected.iter().for_each(|(key, ..)| assert_eq!(ask(key, &["DEL K"]), [":1"]));
     expected.push((text, &["GET K"], vec!["value".to_owned()]));
     // So many tombstones are collected early. The owners then cannot tell which older values were deleted.
-    for round in 0..200 {
-        let lines: Vec<String> = (0..100).map(|at| format!("SET {round}-{at:0400} 1 PX 1")).collect();
+    for round in 0..100 {
+        let keys = (0..100).map(|at| format!("{round}-{at:0500}"));
+        let lines: Vec<String> = keys.flat_map(|key| [format!("SET {key} 1"), format!("DEL {key}")]).collect();
         ask("", &lines.iter().map(String::as_str).collect::<Vec<_>>());
     }
-    wait_until("an early collection", || {
-        mesh.nodes[0].status().is_ok_and(|status| status["stats"]["collected_early"].as_u64() > Some(0))
+    wait_for(LIMIT, "an early collection", || {
+        let stats = &mesh.nodes[0].status()?["stats"];
+        if stats["collected_early"].as_u64() > Some(0) { Ok(()) } else { Err(stats["garbage_bytes"].to_string()) }
     });
 
     let folder = mesh.home().join("data-node-3/refused");
     std::fs::write(&folder, "a file is in the way").unwrap();
     relay.heal();
-    mesh.nodes[3].says(&["refused values cannot be set aside", "this node waits for an operator"]);
+    mesh.nodes[3].says(&["refused values cannot be set aside"]);
+    mesh.nodes[3].says(&["this node waits for an operator"]);
     wait_until("a warning", || mesh.admin(&["check"]).out.contains("node-3 has returned, and waits"));
     std::fs::remove_file(&folder).unwrap();
     wait_for(2 * LIMIT, "the next handback", || {

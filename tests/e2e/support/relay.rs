@@ -130,6 +130,11 @@ impl Relay {
         locked(&self.rules).passes_clients = true;
     }
 
+    /// Ends `pass_clients`.
+    pub(crate) fn block_clients(&self) {
+        locked(&self.rules).passes_clients = false;
+    }
+
     /// Sets how bad all ways are.
     pub(crate) fn quality(&self, quality: LinkQuality) {
         locked(&self.rules).quality = quality;
