@@ -46,8 +46,8 @@ impl AsideFiles {
             AsideCommand::Add(value) => {
                 files.values += u64::from(!matches!(value.part, RefusedPart::Page { continues: true, .. }));
             }
-            AsideCommand::Complete if files.is_failed => {}
-            AsideCommand::Complete => files.completed.push((files.values, files.busy_until)),
+            AsideCommand::Complete { .. } if files.is_failed => {}
+            AsideCommand::Complete { .. } => files.completed.push((files.values, files.busy_until)),
         }
     }
 

@@ -64,7 +64,10 @@ pub enum AsideCommand<'a> {
     /// Adds a value, or a part of it.
     Add(RefusedValue<'a>),
     /// Completes the files, and syncs them.
-    Complete,
+    Complete {
+        /// A cold value could not be loaded. Such files must not replace those that lack none.
+        lacks_values: bool,
+    },
 }
 
 /// A value that the owners have refused, or a part of it.

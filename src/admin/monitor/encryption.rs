@@ -6,7 +6,8 @@ use meshwork_client::NodeStatus;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-const DELETE_OLD_COPIES: &str = "delete store.damaged-*, store.encrypting or refused in node.data_dir, and the files shard-*.ring that no open tier uses";
+const DELETE_OLD_COPIES: &str = "delete store.damaged-* or store.encrypting in node.data_dir, and the files shard-*.ring that no open tier uses; \
+     restore or save the files in its folder refused, and then delete them too";
 
 /// The field `encryption` of a member in `meshwork status -o json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -27,7 +27,7 @@ impl AsideFiles {
                 let (_, file) = self.open.as_mut().expect("`Begin` comes first");
                 file.entry(key.to_vec()).or_default().push(bytes.to_vec());
             }
-            AsideCommand::Complete => self.is_completing = true,
+            AsideCommand::Complete { .. } => self.is_completing = true,
         }
     }
 

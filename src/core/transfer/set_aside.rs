@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// A batch ends at this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
-/// Cold values that cannot be loaded are left out once no value was given for this long.
+/// Cold values that cannot be loaded are left out once the backlog has not changed for this long.
 const LOAD_WITHIN: Duration = Duration::from_secs(20);
 
 /// A large collection whose pages are being given.
@@ -55,13 +55,13 @@ pub(super) struct SetAside {
     pages: Option<Pages>,
     refused: u64,
     given: u64,
-    /// When the driver last got a value.
-    given_at: Mono,
+    /// When a value was last refused or given.
+    progress_at: Mono,
 }
 
 impl SetAside {
     pub(super) fn new(name: Wall, now: Mono) -> Self {
-        Self { name, phase: Phase::Unused, keys: Vec::new(), pages: None, refused: 0, given: 0, given_at: now }
+        Self { name, phase: Phase::Unused, keys: Vec::new(), pages: None, refused: 0, given: 0, progress_at: now }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -82,6 +82,7 @@ impl SetAside {
     pub(super) fn add(&mut self, cx: &Context, key: (KeyHash, NamespaceSlot)) {
         self.refused += 1;
         if cx.config.disk {
+            self.progress_at = cx.now.mono;
             self.keys.push(key);
         }
     }
@@ -90,7 +91,7 @@ impl SetAside {
     pub(super) fn write(&mut self, cx: &mut Context, out: &mut dyn ShardOutbox) {
         if self.phase == Phase::Unused {
             out.set_aside(&AsideCommand::Begin(self.name));
-            (self.phase, self.given_at) = (Phase::Writing, cx.now.mono);
+            self.phase = Phase::Writing;
         }
         match out.poll_set_aside() {
             AsideState::Written => {}
@@ -118,7 +119,7 @@ impl SetAside {
         debug_assert!(!self.has_backlog());
         match self.phase {
             Phase::Unused => return Some(0),
-            Phase::Writing => out.set_aside(&AsideCommand::Complete),
+            Phase::Writing => out.set_aside(&AsideCommand::Complete { lacks_values: self.given < self.refused }),
             Phase::Completing => {}
         }
         self.phase = Phase::Completing;
@@ -141,7 +142,7 @@ impl SetAside {
         match cold.as_ref().map(|(key, stub)| cx.replica.stage_key(now, slot, hash, key, stub)) {
             None | Some(Staged::Ready) => {}
             Some(Staged::Loading) => return None,
-            Some(Staged::Busy) => return (now.since(self.given_at) >= LOAD_WITHIN).then_some(0),
+            Some(Staged::Busy) => return (now.since(self.progress_at) >= LOAD_WITHIN).then_some(0),
             Some(Staged::Lost) => return Some(0),
         }
         let held = cx.replica.scan_hash(hash).find(|held| held.slot == slot && held.entry.is_live(wall));
@@ -161,7 +162,7 @@ impl SetAside {
                     None => RefusedPart::Whole(string::text(value)),
                 };
                 out.set_aside(&AsideCommand::Add(RefusedValue { namespace, key, expires_at, part }));
-                (self.given, self.given_at, bytes) = (self.given + 1, now, key.len() + value.len());
+                (self.given, self.progress_at, bytes) = (self.given + 1, now, key.len() + value.len());
             }
         } else {
             // It has expired or was flushed since its refusal.
@@ -182,7 +183,7 @@ impl SetAside {
         let (cursors, continues) = (cursors.as_ref().map(|it| &it.value[..]), !page.next.is_empty());
         let part = RefusedPart::Page { page: &page.value, cursors, continues };
         out.set_aside(&AsideCommand::Add(RefusedValue { namespace, key, expires_at, part }));
-        (self.given, self.given_at) = (self.given + u64::from(!continues), cx.now.mono);
+        (self.given, self.progress_at) = (self.given + u64::from(!continues), cx.now.mono);
         self.pages = continues.then_some(Pages { from: page.next, ..pages });
         page.value.len()
     }

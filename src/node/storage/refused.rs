@@ -45,7 +45,9 @@ enum Step {
     Add(Box<Namespace>, Entry),
     /// A page that cannot be decoded.
     Malformed,
-    Complete,
+    Complete {
+        lacks_values: bool,
+    },
 }
 
 /// A shard's side of its files.
@@ -69,7 +71,7 @@ impl RefusedFiles {
             AsideCommand::Add(value) => {
                 entry_of(value).map_or(Step::Malformed, |entry| Step::Add(value.namespace.clone().into(), entry))
             }
-            AsideCommand::Complete => Step::Complete,
+            AsideCommand::Complete { lacks_values } => Step::Complete { lacks_values },
         });
     }
 
@@ -117,7 +119,7 @@ fn write(target: &RefusedTarget, mut files: Option<OpenFiles>, steps: Vec<Step>)
             (_, None) => Ok(()),
             (Step::Add(namespace, entry), Some(files)) => files.add(*namespace, &entry, at == last),
             (Step::Malformed, Some(_)) => Err(io::Error::other("a page of a collection is malformed")),
-            (Step::Complete, Some(files)) => files.complete(),
+            (Step::Complete { lacks_values }, Some(files)) => files.complete(lacks_values),
         };
         if let Err(error) = result {
             log_failure(target, &error);
@@ -132,7 +134,7 @@ fn log_failure(target: &RefusedTarget, error: &io::Error) {
     tracing::error!(folder, %error, "refused values cannot be set aside; make room on the disk, or repair it");
 }
 
-/// The incomplete files of a handback, by the names of their namespaces.
+/// The incomplete files of a handback, by the `stem` of their namespaces.
 struct OpenFiles {
     target: RefusedTarget,
     name: Wall,
@@ -141,14 +143,15 @@ struct OpenFiles {
 
 impl OpenFiles {
     /// The path of an incomplete file. It has no time in its name, so the next handback overwrites what a crash left.
-    fn partial(&self, namespace: &str) -> PathBuf {
-        self.target.data_dir.join(FOLDER).join(format!("{namespace}-{}.partial", self.target.shard))
+    fn partial(&self, stem: &str) -> PathBuf {
+        self.target.data_dir.join(FOLDER).join(format!("{stem}-{}.partial", self.target.shard))
     }
 
     /// `ends_batch`: all buffered entries are written, which bounds the memory.
     fn add(&mut self, namespace: Namespace, entry: &Entry, ends_batch: bool) -> io::Result<()> {
-        let path = self.partial(&namespace.name);
-        let writer = match self.writers.entry(namespace.name.clone()) {
+        let stem = stem(&namespace);
+        let path = self.partial(&stem);
+        let writer = match self.writers.entry(stem) {
             btree_map::Entry::Occupied(open) => open.into_mut(),
             btree_map::Entry::Vacant(vacant) => {
                 let created = create(&self.target, &path, namespace, self.name);
@@ -159,16 +162,19 @@ impl OpenFiles {
         if ends_batch { self.writers.values_mut().try_for_each(Writer::flush) } else { Ok(()) }
     }
 
-    fn complete(&mut self) -> io::Result<()> {
-        while let Some((namespace, writer)) = self.writers.pop_first() {
-            let (partial, values) = (self.partial(&namespace), writer.entries);
-            let path = partial.with_file_name(format!("{namespace}-{}-{}.backup", self.name.0, self.target.shard));
+    fn complete(&mut self, lacks_values: bool) -> io::Result<()> {
+        let (time, shard, suffix) = (self.name.0, self.target.shard, if lacks_values { "-incomplete" } else { "" });
+        if lacks_values {
+            tracing::error!(shard, "some refused values cannot be set aside, because the disk does not return them");
+        }
+        while let Some((stem, writer)) = self.writers.pop_first() {
+            let (partial, values) = (self.partial(&stem), writer.entries);
+            let path = partial.with_file_name(format!("{stem}-{time}-{shard}{suffix}.backup"));
             let synced = writer.end().and_then(FileWriter::end).and_then(|file| file.sync_all());
             let renamed = synced.and_then(|()| atomic_file::rename(&partial, &path));
             renamed.inspect_err(|_| drop(fs::remove_file(&partial)))?;
             tracing::warn!(
                 target: "meshwork::audit",
-                namespace,
                 values,
                 file = %path.display(),
                 "refused values are set aside; to see them, run `meshwork restore FILE --namespace NEW`"
@@ -180,11 +186,18 @@ impl OpenFiles {
 
 impl Drop for OpenFiles {
     fn drop(&mut self) {
-        for namespace in self.writers.keys() {
+        for stem in self.writers.keys() {
             // A file that stays is overwritten by the next handback.
-            let _ = fs::remove_file(self.partial(namespace));
+            let _ = fs::remove_file(self.partial(stem));
         }
     }
+}
+
+/// The start of the file names of a namespace. Its name may have any characters, and the id keeps two stems apart.
+fn stem(namespace: &Namespace) -> String {
+    let is_plain = |character: char| matches!(character, 'a'..='z' | '0'..='9' | '-' | '_');
+    let plain = namespace.name.to_ascii_lowercase().replace(|character| !is_plain(character), "_");
+    if plain == namespace.name { plain } else { format!("{plain}~{:08x}", namespace.id().0) }
 }
 
 fn create(
@@ -217,6 +230,8 @@ mod tests {
     use meshwork_transport::at_rest::Keys;
     use meshwork_transport::backup::{encrypted::FileReader, format::Reader};
 
+    const COMPLETE: AsideCommand<'_> = AsideCommand::Complete { lacks_values: false };
+
     fn run(files: &mut RefusedFiles, commands: &[AsideCommand<'_>]) -> AsideState {
         commands.iter().for_each(|command| files.push(command));
         assert_eq!(files.poll(), AsideState::Writing);
@@ -247,7 +262,7 @@ mod tests {
             RefusedFiles::new(RefusedTarget { data_dir, cluster, shard: 1, keyring: Some(keyring.clone()) });
         assert_eq!(run(&mut files, &[AsideCommand::Begin(Wall(7_000)), add(&users, "a")]), AsideState::Written);
         assert_eq!(names(dir.path()), ["users-1.partial"]);
-        assert_eq!(run(&mut files, &[add(&users, "b"), AsideCommand::Complete]), AsideState::Written);
+        assert_eq!(run(&mut files, &[add(&users, "b"), COMPLETE]), AsideState::Written);
         assert_eq!(names(dir.path()), ["users-7000-1.backup"]);
 
         let bytes = fs::read(dir.path().join("refused/users-7000-1.backup")).unwrap();
@@ -269,13 +284,29 @@ mod tests {
     }
 
     #[test]
+    fn any_namespace_gets_a_file_in_the_folder_and_an_incomplete_file_replaces_no_whole_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data_dir, cluster) = (dir.path().to_owned(), "c".to_owned());
+        let mut files = RefusedFiles::new(RefusedTarget { data_dir, cluster, shard: 0, keyring: None });
+        let namespaces = ["a/b", "a_b", "A/b", "../c", &"é".repeat(64)].map(Namespace::new);
+        for lacks_values in [false, true] {
+            let mut commands = vec![AsideCommand::Begin(Wall(1))];
+            commands.extend(namespaces.iter().map(|namespace| add(namespace, "key")));
+            commands.push(AsideCommand::Complete { lacks_values });
+            assert_eq!(run(&mut files, &commands), AsideState::Written);
+        }
+        assert_eq!((names(dir.path()).len(), fs::read_dir(dir.path()).unwrap().count()), (10, 1));
+        assert!(names(dir.path()).contains(&"a_b-1-0-incomplete.backup".to_owned()));
+    }
+
+    #[test]
     fn a_failure_lasts_until_the_next_handback_and_leaves_no_incomplete_file() {
         let (dir, [users, carts]) = (tempfile::tempdir().unwrap(), ["users", "carts"].map(Namespace::new));
         let (data_dir, cluster) = (dir.path().to_owned(), "c".to_owned());
         let mut files = RefusedFiles::new(RefusedTarget { data_dir, cluster, shard: 0, keyring: None });
         let obstacle = dir.path().join("refused/carts-0.partial");
         fs::create_dir_all(&obstacle).unwrap();
-        let commands = [AsideCommand::Begin(Wall(1)), add(&users, "a"), add(&carts, "b"), AsideCommand::Complete];
+        let commands = [AsideCommand::Begin(Wall(1)), add(&users, "a"), add(&carts, "b"), COMPLETE];
         assert_eq!(run(&mut files, &commands[..3]), AsideState::Failed);
         fs::remove_dir(&obstacle).unwrap();
         assert_eq!(run(&mut files, &commands[2..]), AsideState::Failed);

@@ -88,12 +88,16 @@ pub(crate) fn node_event(event: &NodeEvent, was_stopped: impl Fn(NodeId) -> bool
             set_aside,
             "this node drops old values that the owners have refused, because they may have been deleted since"
         ),
+        NodeEvent::HandedBack { refused, set_aside, waits: true } if set_aside == refused => tracing::error!(
+            refused,
+            "this node waits for an operator: it has set aside refused values that may be the only copies of \
+             acknowledged writes; to join, save the folder refused of its data_dir, and restart it with an empty data_dir"
+        ),
         NodeEvent::HandedBack { refused, set_aside, waits: true } => tracing::error!(
             refused,
             set_aside,
-            "this node waits for an operator: the owners have refused values that may be the only copies of \
-             acknowledged writes, or that cannot be set aside; to join, save the folder refused of its data_dir if \
-             there is one, and restart it with an empty data_dir"
+            "this node waits for an operator: it cannot set aside the values that the owners have refused; make room \
+             on its disk, or repair it; to give up those values and join, restart it without its data"
         ),
         NodeEvent::Copied { node, name } => tracing::error!(
             %node,

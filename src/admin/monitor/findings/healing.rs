@@ -78,8 +78,8 @@ pub(in crate::monitor) fn refused_values(removed: &[MemberReport]) -> impl Itera
              copies of acknowledged writes, or cannot be set aside"
         );
         let fix = format!(
-            "see its log; to let {name} join, save the folder refused of its data_dir if there is one, and restart it \
-             with an empty data_dir"
+            "read the log of {name}: it says whether to make room on its disk, or to save its refused values and restart \
+             it with an empty data_dir"
         );
         Finding { rule: "healing", ..Finding::warning(what, fix).at([name]) }
     })
