@@ -84,6 +84,10 @@ pub(crate) fn configure(seed: u64, mix: Option<Mix>, config: &mut Config) {
     for space in config.spaces.iter_mut().filter(|space| !space.ack.is_durable()) {
         space.eviction |= stream.chance(800);
     }
+    // S31 needs memory for all stubs, and values without eviction take most of a smaller shard.
+    if is_healthy(seed) && config.spaces.iter().any(|space| !space.eviction) {
+        config.memory = 768 << 10;
+    }
     if keeps_memory(seed) {
         config.core = (0..config.nodes).collect();
         for machine in config.clocks_beyond().collect::<Vec<_>>() {

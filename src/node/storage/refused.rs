@@ -177,7 +177,8 @@ impl OpenFiles {
                 target: "meshwork::audit",
                 values,
                 file = %path.display(),
-                "refused values are set aside; to see them, run `meshwork restore FILE --namespace NEW`"
+                "refused values are set aside; to see them, run `meshwork restore FILE --namespace NEW`, with \
+                 `--keys` if the node encrypts"
             );
         }
         Ok(())

@@ -97,7 +97,8 @@ pub(crate) fn node_event(event: &NodeEvent, was_stopped: impl Fn(NodeId) -> bool
             refused,
             set_aside,
             "this node waits for an operator: it cannot set aside the values that the owners have refused; make room \
-             on its disk, or repair it; to give up those values and join, restart it without its data"
+             on its disk, or repair it, and it tries again within a minute; a restart without its data gives up those \
+             values"
         ),
         NodeEvent::Copied { node, name } => tracing::error!(
             %node,
