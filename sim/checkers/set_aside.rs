@@ -17,7 +17,7 @@ struct Files {
     is_failed: bool,
     /// Whether any handback has failed.
     has_failed: bool,
-    /// The values of each handback whose files were completed, and when they are synced.
+    /// The value count and the sync time of each completed handback.
     completed: Vec<(u64, Time)>,
 }
 

@@ -65,7 +65,7 @@ pub enum AsideCommand<'a> {
     Add(RefusedValue<'a>),
     /// Completes the files, and syncs them.
     Complete {
-        /// A cold value could not be loaded. Such files must not replace those that lack none.
+        /// A cold value could not be loaded. These files must not replace files with all values.
         lacks_values: bool,
     },
 }

@@ -25,7 +25,7 @@ const BATCH_BYTES: usize = 256 << 10;
 /// Cold values that cannot be loaded are left out once the backlog has not changed for this long.
 const LOAD_WITHIN: Duration = Duration::from_secs(20);
 
-/// A large collection whose pages are being given.
+/// The paged read of one large collection.
 #[derive(Debug)]
 struct Pages {
     namespace: Namespace,

@@ -142,7 +142,7 @@ struct OpenFiles {
 }
 
 impl OpenFiles {
-    /// The path of an incomplete file. It has no time in its name, so the next handback overwrites what a crash left.
+    /// The path of an incomplete file. Its name has no time, so the next handback overwrites it after a crash.
     fn partial(&self, stem: &str) -> PathBuf {
         self.target.data_dir.join(FOLDER).join(format!("{stem}-{}.partial", self.target.shard))
     }

@@ -182,7 +182,7 @@ fn a_node_that_is_cut_off_is_removed_and_returns_with_its_writes_and_without_del
     assert_eq!(last.ask("PING"), "+PONG");
 }
 
-/// For each type: a key, the commands that write it, and those that read it. `K` stands for the key.
+/// The name, write commands and read commands of each type. `K` stands for the key.
 fn typed_values() -> Vec<(&'static str, Vec<String>, &'static [&'static str])> {
     let few = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect::<Vec<_>>();
     let elements = |command: &str| {
