@@ -1,6 +1,6 @@
 //! Direct reads: the client asks two owners at once, and falls back to a coordinator if their replies differ.
 //!
-//! This mirrors the client crate's direct reads. The checkers judge them like any other read.
+//! The votes count by the same rule as in the client crate. The checkers judge them like any other read.
 
 use crate::rng::{Purpose, draw};
 use crate::scenario::workload::{Action, Op};
@@ -10,9 +10,9 @@ use crate::world::{Cluster, Event};
 use meshwork_core::{
     id::{KeyHash, NamespaceId},
     ring::LayoutName,
-    value::Version,
     wire::{
-        client::{Op as WireOp, Reply, ReplyBody, Request, Status},
+        client::{Op as WireOp, Reply, Request},
+        direct_vote::DirectVote,
         frame::Decoder,
     },
 };
@@ -82,8 +82,7 @@ impl Cluster<'_> {
         let Some(Attempt { votes: Some(votes), .. }) = self.clients.open.get_mut(&op) else { return };
         votes[usize::from(id & DIGEST != 0)] = Some(frame);
         let [Some(full), Some(digest)] = votes else { return };
-        let (said, also) = (vote(full), vote(digest));
-        if said.is_none() || said != also {
+        if !vote(full).zip(vote(digest)).is_some_and(|(one, other)| one.agrees_with(other)) {
             self.observer.probe("votes that do not agree");
             return self.ask_coordinator(op);
         }
@@ -102,16 +101,8 @@ impl Cluster<'_> {
     }
 }
 
-/// Whether an owner has a value, and the version of its entry. `None`: it does not vote, or the read needs more than
-/// two votes.
-fn vote(frame: &[u8]) -> Option<(bool, Option<Version>)> {
+/// `None`: the reply is no vote.
+fn vote(frame: &[u8]) -> Option<DirectVote> {
     let (_, id, mut decoder) = Decoder::start(frame).expect("nodes send whole replies");
-    let reply = Reply::decode(id, &mut decoder).expect("nodes send whole replies");
-    match (reply.status, reply.body) {
-        _ if reply.worth.acks > 2 => None,
-        (Status::NotFound, ReplyBody::Written { version }) => Some((false, Some(version))),
-        (Status::NotFound, _) => Some((false, None)),
-        (Status::Ok, ReplyBody::Value { version, .. } | ReplyBody::Written { version }) => Some((true, Some(version))),
-        _ => None,
-    }
+    DirectVote::of(&Reply::decode(id, &mut decoder).expect("nodes send whole replies")).ok()
 }

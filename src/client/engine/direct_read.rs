@@ -2,7 +2,7 @@
 //! (`coordinator::local::votes` in the core).
 //!
 //! With R = 2 the client sends a full read to one owner and a digest read, for the version alone, to another. Each
-//! response is a vote. If both owners have the same version, or both have none, that is the result. Otherwise the call
+//! response is a vote. If the votes agree (`wire::direct_vote` in the core), that is the result. Otherwise the call
 //! falls back to a coordinator, which finds the newest version and does the read repair.
 //!
 //! An embedded node votes on the caller's thread, so only the other owner gets a request. A client with an embedded
@@ -22,8 +22,8 @@ use crate::net::pending::{Body, Failure, Outcome, RequestId, Response};
 use bytes::BytesMut;
 use meshwork_core::id::{KeyHash, NamespaceId};
 use meshwork_core::transaction::step;
-use meshwork_core::value::Version;
 use meshwork_core::value::mutation::is_query;
+use meshwork_core::wire::direct_vote::{DirectVote, NoVote, QUORUM};
 use meshwork_core::wire::local::InlineMode;
 use meshwork_core::wire::{CarriedVote, Consistency, Op, QuorumInfo, ReplyBody, Request, Status, carried_vote};
 use std::{
@@ -34,8 +34,6 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
-/// The only read quorum that direct reads serve.
-const QUORUM: u8 = 2;
 /// Timeout of a direct read. It is longer in tests, which may run on a busy machine.
 const TIMEOUT_MS: u64 = if cfg!(test) { 1_000 } else { 50 };
 /// How long direct reads pause after a missing vote.
@@ -146,7 +144,7 @@ impl DirectRead {
         let outcome: Outcome = ready!(self.links[at].poll(request_id, context));
         self.request_ids[at] = None;
         Poll::Ready(match outcome {
-            Ok(answer) if is_vote(&answer) => Ok(answer),
+            Ok(answer) if vote_of(&answer) != Err(NoVote::Refused) => Ok(answer),
             Err(Failure::Unsupported) => Err(Undecided::Unknown),
             // The first request on a link waited for it.
             Err(Failure::LinkUp) => Err(Undecided::Mismatch),
@@ -161,33 +159,29 @@ impl DirectRead {
         }
         let digest = ready!(self.take(1, context))?;
         let mut full = self.full.take().expect("it is there");
-        Poll::Ready(if full.worth.acks != QUORUM {
-            Err(Undecided::OtherQuorum)
-        } else if (full.status, version(&full)) == (digest.status, version(&digest)) {
-            if self.is_query {
-                full.status = Status::Ok;
-            } else if full.status == Status::NotFound {
-                // Drops the version of the tombstone or expired value.
-                full.body = Body::Empty;
-            }
-            Ok(full)
-        } else {
-            Err(Undecided::Mismatch)
-        })
+        let (Ok(one), Ok(other)) = (vote_of(&full), vote_of(&digest)) else {
+            return Poll::Ready(Err(Undecided::OtherQuorum));
+        };
+        if !one.agrees_with(other) {
+            return Poll::Ready(Err(Undecided::Mismatch));
+        }
+        if self.is_query {
+            full.status = Status::Ok;
+        } else if full.status == Status::NotFound {
+            // Drops the version of the tombstone or expired value.
+            full.body = Body::Empty;
+        }
+        Poll::Ready(Ok(full))
     }
 }
 
 #[inline]
-fn is_vote(answer: &Response) -> bool {
-    matches!(answer.status, Status::Ok | Status::NotFound)
-}
-
-#[inline]
-fn version(answer: &Response) -> Option<Version> {
-    match answer.body {
-        Body::Value { version, .. } | Body::Written { version } => Some(version).filter(|it| *it != Version::ZERO),
+fn vote_of(answer: &Response) -> Result<DirectVote, NoVote> {
+    let version = match answer.body {
+        Body::Value { version, .. } | Body::Written { version } => Some(version),
         Body::Empty | Body::Text(_) | Body::Control(_) => None,
-    }
+    };
+    DirectVote::new(answer.status, version, answer.worth.acks)
 }
 
 impl LentCall<'_, '_> {
@@ -320,14 +314,14 @@ impl Shared {
             }
             node.answer(shard, hash, &own, what, &mut |reply| direct.full = Some(answer(reply)));
         }
-        match &direct.full {
-            Some(own) if !is_vote(own) => return None,
-            Some(own) if own.worth.acks != QUORUM => {
+        match direct.full.as_ref().map(vote_of) {
+            Some(Err(NoVote::Refused)) => return None,
+            Some(Err(NoVote::OtherQuorum)) => {
                 self.quorums.forget(namespace);
                 return None;
             }
             None if is_query => return None,
-            Some(_) | None => {}
+            Some(Ok(_)) | None => {}
         }
         // The first response wakes the call, which then polls for the second.
         for (at, waker) in (direct.given()..2).zip([waker, Waker::noop()]) {

@@ -4,7 +4,7 @@
 //! Two owners vote (`local::votes`). One sends the value, and the other its version. A get of a key that this node does
 //! not own asks both. For a query that another owner would decide, the local copy has the result.
 //!
-//! Invariant: the reply counts only if both votes have the same version. Otherwise the request is forwarded.
+//! Invariant: the reply counts only if both votes agree (`wire::direct_vote`). Otherwise the request is forwarded.
 
 use super::Coordinator;
 use super::admission::{rules_of, validate};
@@ -19,12 +19,9 @@ use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::scratch::Scratch;
 use crate::time::{Mono, Wall};
-use crate::value::Version;
 use crate::wire::client::{Op, QuorumInfo, Reply, ReplyBody, Request, Status};
+use crate::wire::direct_vote::{DirectVote, QUORUM};
 use crate::wire::peer::PeerMessage;
-
-/// The only read quorum that direct reads serve.
-const QUORUM: u8 = 2;
 
 /// A direct read that waits for its votes.
 #[derive(Debug)]
@@ -48,9 +45,7 @@ pub(super) struct DirectRead {
 /// One owner's vote.
 #[derive(Debug)]
 pub(super) struct Vote {
-    pub(super) is_live: bool,
-    /// The version of its entry, also of a tombstone; `ZERO` without one.
-    pub(super) version: Version,
+    pub(super) state: DirectVote,
     pub(super) expires_at: Option<Wall>,
     pub(super) quorum_info: QuorumInfo,
     /// The value, or the result of the query; `None` if the vote has only a version.
@@ -61,22 +56,19 @@ impl Vote {
     /// The vote in a reply, without its value, and that value. `None`: the owner has refused.
     #[inline]
     fn of<'a>(reply: &Reply<'a>) -> Option<(Self, Option<&'a [u8]>)> {
-        let (version, expires_at, value) = match reply.body {
-            ReplyBody::Value { version, expires_at, value } => (version, expires_at, Some(value)),
-            ReplyBody::Written { version } => (version, None, None),
-            ReplyBody::Empty | ReplyBody::Text(_) => (Version::ZERO, None, None),
+        let (expires_at, value) = match reply.body {
+            ReplyBody::Value { expires_at, value, .. } => (expires_at, Some(value)),
+            ReplyBody::Written { .. } | ReplyBody::Empty | ReplyBody::Text(_) => (None, None),
         };
-        let (is_live, quorum_info) = (reply.status == Status::Ok, reply.worth);
-        let is_vote = (is_live || reply.status == Status::NotFound) && quorum_info.acks == QUORUM;
-        is_vote.then_some((Self { is_live, version, expires_at, quorum_info, value: None }, value))
+        Some((Self { state: DirectVote::of(reply).ok()?, expires_at, quorum_info: reply.worth, value: None }, value))
     }
 
     /// The reply of a read on which both votes agree.
     #[inline]
     pub(super) fn reply<'a>(&self, value: Option<&'a [u8]>) -> Reply<'a> {
-        let Self { version, expires_at, quorum_info, .. } = *self;
+        let Self { state, expires_at, quorum_info, .. } = *self;
         let (status, body) = match value {
-            Some(value) => (Status::Ok, ReplyBody::Value { version, expires_at, value }),
+            Some(value) => (Status::Ok, ReplyBody::Value { version: state.version(), expires_at, value }),
             None => (Status::NotFound, ReplyBody::Empty),
         };
         Reply { worth: quorum_info, body, ..Reply::status(0, status) }
@@ -208,7 +200,7 @@ impl Coordinator {
             return self.forward_direct_read(cx, id, out);
         };
         match &direct.first {
-            Some(first) if (first.is_live, first.version) == (vote.is_live, vote.version) => {
+            Some(first) if first.state.agrees_with(vote.state) => {
                 let reply = if place == 0 { vote.reply(value) } else { first.reply(first.value.as_deref()) };
                 deliver(direct.task.origin, reply, out);
                 self.requests.remove(cx, id);
@@ -218,7 +210,7 @@ impl Coordinator {
                 direct.first = Some(Vote { value: value.map(Scratch::from), ..vote });
             }
             // The voter with the older version may be cut off from the other owners, and would then answer alone.
-            Some(first) if first.version > vote.version => {
+            Some(first) if first.state.version() > vote.state.version() => {
                 let newer = direct.voters[1 - place];
                 self.forward_to_voter(cx, id, newer, out);
             }

@@ -2,6 +2,7 @@
 //!
 //! - `frame`: encodes and decodes a frame, one MessagePack array `[type, id, …]`
 //! - `client`: requests and replies; `consistency`, `carried_vote` and `request_options` are fields of a request
+//! - `direct_vote`: the replies that decide a direct read
 //! - `inspect`, `scan`: the replies to `Op::Inspect` and `Op::List`
 //! - `peer`: data plane messages between nodes; `anti_entropy` and `transfer` are their larger payloads
 //! - `batch`: many of those messages in one frame
@@ -21,7 +22,6 @@
 
 pub mod anti_entropy;
 pub mod batch;
-pub mod carried_vote;
 pub mod client;
 pub mod consistency;
 pub mod control;
@@ -43,6 +43,7 @@ pub mod stop;
 mod tests;
 pub mod traffic;
 pub mod transfer;
+mod votes;
 pub mod watch;
 
 pub use carried_vote::CarriedVote;
@@ -52,3 +53,4 @@ pub use hello::{Hello, HelloReply, NodeHello};
 pub use local::LocalLink;
 pub use peer::{Found, PeerMessage, ReplicaState, Replicated};
 pub use request_options::{ReadPurpose, RequestOptions};
+pub use votes::{carried_vote, direct_vote};

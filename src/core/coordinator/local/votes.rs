@@ -27,6 +27,7 @@ use crate::value::join::covers;
 use crate::value::{Mutation, Version};
 use crate::wire::carried_vote::CarriedVote;
 use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Request, Status};
+use crate::wire::direct_vote::DirectVote;
 use crate::wire::peer::{KeyRef, ReplicaState};
 
 /// The fields of `Op::Vote`.
@@ -99,7 +100,7 @@ impl Coordinator {
         out: &mut dyn ShardOutbox,
     ) -> bool {
         let Some(vote) = self.vote_on_query(cx, classified, layout) else { return false };
-        let status = if vote.is_live { Status::Ok } else { Status::NotFound };
+        let status = if vote.state.is_live() { Status::Ok } else { Status::NotFound };
         deliver(Origin::Caller(caller), Reply { status, ..vote.reply(vote.value.as_deref()) }, out);
         true
     }
@@ -131,7 +132,8 @@ impl Coordinator {
         let is_live = found != Version::ZERO;
         cx.stats.gets += 1;
         count_lookup(cx, hash, ReadKind::Query, is_live);
-        Some(Vote { is_live, version, expires_at: None, quorum_info, value: Some(answer.encode_reused()) })
+        let state = DirectVote::own(is_live, version);
+        Some(Vote { state, expires_at: None, quorum_info, value: Some(answer.encode_reused()) })
     }
 
     /// The namespace's slot, the quorum, and the `QuorumInfo` of this replica's vote, with R as `acks`. `None`: this

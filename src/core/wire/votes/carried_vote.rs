@@ -4,7 +4,7 @@
 //! the request carries that owner's version of the key, or "absent". The deciding node counts it as a vote
 //! (`coordinator::local::votes`), and asks one owner fewer. Older nodes ignore the field, and ask as usual.
 
-use super::frame::{DecodeError, Decoder};
+use crate::wire::frame::{DecodeError, Decoder};
 use crate::{
     id::ActorId,
     ring::LayoutName,
@@ -50,7 +50,7 @@ impl<'a> CarriedVote<'a> {
     }
 
     /// Reads the next field of a request if it is a vote. A trace context may be there instead.
-    pub(super) fn decode(decoder: &mut Decoder<'a>) -> Result<Option<Self>, DecodeError> {
+    pub(in crate::wire) fn decode(decoder: &mut Decoder<'a>) -> Result<Option<Self>, DecodeError> {
         Ok(decoder.bytes_of()?.map(Self))
     }
 }
