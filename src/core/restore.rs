@@ -18,7 +18,7 @@ use crate::durable::record::Record;
 use crate::durable::{ColdValue, Loaded, RestoreError, record};
 use crate::hints::{HintStore, is_dead};
 use crate::id::{KeyHasher, NamespaceId};
-use crate::storage::Put;
+use crate::storage::{Put, Reserve};
 use crate::tier::Place;
 use crate::tier::directory::Directory;
 use crate::value::Version;
@@ -136,7 +136,9 @@ fn load_record(cx: &mut Context, stored: &[u8], read: &Record<'_>, cold: Option<
                 match cx.replica.load_large(cx.now, rules.slot, &place, &entry, budget) {
                     Loaded::Partly => return false,
                     Loaded::Stored(put) => Some(put),
-                    Loaded::ToJoin(entry, large) => cx.merge_large(rules.slot, &place, &entry.as_entry(), Some(*large)),
+                    Loaded::ToJoin(entry, large) => {
+                        cx.merge_large(rules.slot, &place, &entry.as_entry(), Some(*large), Reserve::Keep)
+                    }
                     Loaded::Damaged => {
                         cx.stats.restore_errors += 1;
                         // The root stays, so that the next start finds the loss too.
@@ -148,11 +150,11 @@ fn load_record(cx: &mut Context, stored: &[u8], read: &Record<'_>, cold: Option<
                     }
                 }
             } else if cx.replica.lacks_mutations_of(rules.slot, &place, &entry) {
-                cx.merge_entry(rules.slot, &place, &entry)
+                cx.merge_entry(rules.slot, &place, &entry, Reserve::Keep)
             } else {
                 Some(cx.replica.restore(cx.now, rules.slot, &place, &entry))
             };
-            if matches!(held, Some(Put::OutOfMemory | Put::TooLarge)) {
+            if matches!(held, Some(Put::OutOfMemory(_) | Put::TooLarge)) {
                 cx.stats.restore_errors += 1;
                 cx.replica.lose_record(read);
             }

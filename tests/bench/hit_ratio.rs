@@ -72,7 +72,7 @@ fn newcomer(trace: &[u32], share: u64, credit: bool) -> f64 {
         from.table.scan_partition(partition, |scanned| held.push(scanned));
         held.sort_unstable_by_key(|scanned| scanned.hash);
         for Scanned { slot, hash, key, entry, popular, .. } in held {
-            let _ = to.table.put(Wall(1_000_000 + to.time), slot, hash, key, &entry, false);
+            let _ = to.table.put(Wall(1_000_000 + to.time), slot, hash, key, &entry, Default::default());
             if credit && popular {
                 to.table.credit(slot, hash, key);
             }
@@ -167,7 +167,7 @@ impl Policy for Real {
         }
         let version = Version { hlc: Hlc::at(now), actor: ActorId(1) };
         let entry = Entry { version, expires_at: None, hold_until: None, body: Body::Value(&[7; 100]) };
-        let _ = self.table.put(now, NamespaceSlot(0), hash, &bytes, &entry, false);
+        let _ = self.table.put(now, NamespaceSlot(0), hash, &bytes, &entry, Default::default());
         false
     }
 }

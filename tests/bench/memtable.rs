@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark measures")]
 
+use meshwork_core::storage::PutOptions;
 use meshwork_core::{
     id::{ActorId, KeyHash, ShardId},
     rng::Rng,
@@ -57,10 +58,10 @@ fn measure(count: u64) {
         let version = Version { hlc: Hlc::at(now), actor: ActorId(time & 3) };
         let expires_at = Some(Wall(now.0 + 3_600_000));
         let entry = Entry { version, expires_at, hold_until: None, body: Body::Value(&[7; 100]) };
-        match table.put(now, SLOT, hash, &key, &entry, pin) {
+        match table.put(now, SLOT, hash, &key, &entry, PutOptions::pinned(pin)) {
             Put::Applied { pin: Some(pin) } => table.unpin(pin, SLOT, hash, &key),
             Put::Applied { pin: None } => {}
-            other @ (Put::Superseded { .. } | Put::OutOfMemory | Put::TooLarge) => panic!("{other:?}"),
+            other @ (Put::Superseded { .. } | Put::OutOfMemory(_) | Put::TooLarge) => panic!("{other:?}"),
         }
     };
     let per = |started: Instant, rounds: u64| started.elapsed().as_nanos() as f64 / rounds as f64;

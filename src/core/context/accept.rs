@@ -23,7 +23,7 @@ use super::ledger::Account;
 use super::open_writes;
 use crate::id::ActorId;
 use crate::replica::{Merged, NamespaceRules, Replica};
-use crate::storage::{NamespaceSlot, Put};
+use crate::storage::{NamespaceSlot, Put, Reserve};
 use crate::time::Now;
 use crate::value::large::Large;
 use crate::value::{Entry, Hlc, Kind, OwnedEntry, Version};
@@ -36,6 +36,8 @@ pub(crate) enum Source {
     Current(Hlc),
     /// It may be older than its message.
     Delayed,
+    /// As `Delayed`, for the effect of a committed transaction. It may use the cache reserve.
+    Effect,
 }
 
 impl Context {
@@ -92,7 +94,8 @@ impl Context {
         if let Some(version) = self.replica.may_have_forgotten(slot, key, entry.version, watermark) {
             return Replicated::Superseded { version, hold_until: None };
         }
-        let Some(put) = self.merge_entry(slot, key, entry) else {
+        let reserve = if source == Source::Effect { Reserve::Use } else { Reserve::Keep };
+        let Some(put) = self.merge_entry(slot, key, entry, reserve) else {
             // The held copy has a later mutation than this string or tombstone. With a new version it needs no join.
             let held = self.replica.held(slot, key).filter(|_| Kind::of_value(entry.value()).is_none());
             return held.map_or(Replicated::Refused(Refusal::Pulling), |held| Replicated::Superseded {
@@ -108,20 +111,26 @@ impl Context {
             Put::TooLarge if self.replica.evict_on_arrival(slot, key.hash, entry) => {
                 Replicated::Refused(Refusal::TooLarge)
             }
-            Put::OutOfMemory | Put::TooLarge => Replicated::Refused(Refusal::OutOfMemory),
+            Put::OutOfMemory(_) | Put::TooLarge => Replicated::Refused(Refusal::OutOfMemory),
         }
     }
 
     /// Merges an entry from another node with the local one, and stores the result. `None`: that takes a pull, which
     /// has been started if possible.
     #[inline]
-    pub(crate) fn merge_entry(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>) -> Option<Put> {
+    pub(crate) fn merge_entry(
+        &mut self,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        entry: &Entry<'_>,
+        reserve: Reserve,
+    ) -> Option<Put> {
         let unmarked = self.replica.without_retired_marks(slot, entry.value());
         let entry = &entry.with_value(unmarked.as_deref());
         if entry.is_large() || self.replica.large(slot, key).is_some() {
-            return self.merge_large(slot, key, entry, None);
+            return self.merge_large(slot, key, entry, None, reserve);
         }
-        Some(self.merge_by_value(slot, key, entry))
+        Some(self.merge_by_value(slot, key, entry, reserve))
     }
 
     /// As `merge_entry`, if either copy is large. `elements` is the arriving copy, if it is here.
@@ -131,8 +140,9 @@ impl Context {
         key: &KeyRef<'_>,
         entry: &Entry<'_>,
         elements: Option<Large>,
+        reserve: Reserve,
     ) -> Option<Put> {
-        let join = match self.merge_now(slot, key, entry, elements) {
+        let join = match self.merge_now(slot, key, entry, elements, reserve) {
             Merged::Done { put, .. } => return Some(put),
             Merged::Running(join) => Some(join),
             Merged::ByHeaders | Merged::NeedsPull => None,
@@ -148,10 +158,12 @@ impl Context {
         key: &KeyRef<'_>,
         entry: &Entry<'_>,
         elements: Option<Large>,
+        reserve: Reserve,
     ) -> Merged {
-        match self.merging(slot, key, |replica, now| replica.merge_large(now, slot, key, entry, elements)) {
+        let reserve = self.reserve_for_merge(reserve);
+        match self.merging(slot, key, |replica, now| replica.merge_large(now, slot, key, entry, elements, reserve)) {
             Merged::ByHeaders => {
-                Merged::Done { put: self.merge_by_value(slot, key, &entry.without_deltas()), is_new: false }
+                Merged::Done { put: self.merge_by_value(slot, key, &entry.without_deltas(), reserve), is_new: false }
             }
             merged => merged,
         }
@@ -165,11 +177,7 @@ impl Context {
         merge: impl FnOnce(&mut Replica, Now) -> Merged,
     ) -> Merged {
         self.keep_displaced(slot, key, Version { hlc: Hlc(u64::MAX), actor: ActorId(u64::MAX) });
-        // The caller may have lent the reserve for an effect of a transaction.
-        let was_lent = self.replica.lend_cache_reserve(true);
-        self.replica.lend_cache_reserve(was_lent || self.readiness.len() > 0);
         let merged = merge(&mut self.replica, self.now);
-        self.replica.lend_cache_reserve(was_lent);
         if let Merged::Done { is_new: true, .. } = merged {
             self.on_merged(key);
         }
@@ -177,18 +185,21 @@ impl Context {
     }
 
     /// As `merge_entry`, if the two values are enough for it.
-    fn merge_by_value(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>) -> Put {
+    fn merge_by_value(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>, reserve: Reserve) -> Put {
         let joining = self.replica.join(self.now, slot, key, entry);
         // A write in flight here may yet get a version above the entry that replaces it.
         self.keep_displaced(slot, key, joining.as_entry().version);
         if joining.is_merged {
             self.on_merged(key);
         }
-        // A copy that resyncs must get all that its peers hold, or it never becomes ready.
-        self.replica.lend_cache_reserve(self.readiness.len() > 0);
-        let put = self.replica.take(self.now, slot, key, &joining);
-        self.replica.lend_cache_reserve(false);
-        put
+        let reserve = self.reserve_for_merge(reserve);
+        self.replica.take(self.now, slot, key, &joining, reserve)
+    }
+
+    /// A copy that resyncs must get all that its peers hold, or it never becomes ready. So it may use the reserve.
+    #[inline]
+    pub(crate) fn reserve_for_merge(&self, asked: Reserve) -> Reserve {
+        if self.readiness.len() > 0 { Reserve::Use } else { asked }
     }
 
     /// Concurrent values of `key` were merged. Within one region that follows a fault, in which an owner may have

@@ -17,7 +17,7 @@ use crate::limits::VALUE_BYTES_MAX;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
-use crate::storage::{NamespaceSlot, is_flushed};
+use crate::storage::{NamespaceSlot, Reserve, is_flushed};
 use crate::transaction::step::Step;
 use crate::value::field_expiry::visible_fields;
 use crate::value::large::Rejection;
@@ -76,7 +76,7 @@ pub(super) fn catch_up(cx: &mut Context, subject: &RequestKey, found: &Entry<'_>
     let (slot, key) = (subject.slot, subject.key_ref());
     cx.replica.includes(slot, &key, found)
         && cx.replica.held(slot, &key).is_some_and(|held| held.version >= found.version)
-        || cx.merge_entry(slot, &key, found).is_some() && cx.replica.includes(slot, &key, found)
+        || cx.merge_entry(slot, &key, found, Reserve::Keep).is_some() && cx.replica.includes(slot, &key, found)
 }
 
 /// Prepares the local copy for a conditional write that works on a B-tree.

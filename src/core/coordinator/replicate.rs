@@ -18,7 +18,7 @@ use crate::limits::{METERED_BYTES_MIN, WRITE_TIMEOUT};
 use crate::origin::OperationId;
 use crate::outbox::ShardOutbox;
 use crate::retry;
-use crate::storage::Put;
+use crate::storage::{Put, PutOptions};
 use crate::value::patch::Patch;
 use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
 use crate::version::FLUSHED;
@@ -265,7 +265,7 @@ impl Write {
         let (key, ack, mut ticket) = (subject.key_ref(), cx.replica.ack_of(subject.namespace), None);
         let answer = if votes.targets.is_owner(at) {
             let state = cx.state_of(subject.namespace, subject.partition);
-            match cx.replica.hold(cx.now, subject.slot, &key, entry, true) {
+            match cx.replica.hold(cx.now, subject.slot, &key, entry, PutOptions::pinned(true)) {
                 Put::Applied { pin } => {
                     self.pin = pin;
                     own_answer(cx.entry_durability(ack, &key, out), state, &mut ticket)
@@ -274,7 +274,7 @@ impl Write {
                     votes.report(version, hold_until);
                     WriteResponse::Superseded(state)
                 }
-                Put::OutOfMemory | Put::TooLarge => WriteResponse::Lost,
+                Put::OutOfMemory(_) | Put::TooLarge => WriteResponse::Lost,
             }
         } else {
             let owner = votes.targets.covers(at).and_then(|owner| cx.view.members.get(usize::from(owner)));

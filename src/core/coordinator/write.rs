@@ -25,7 +25,7 @@ use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::replica::Stamp;
 use crate::scratch::Scratch;
-use crate::storage::{LocalCopy, Pin, Put};
+use crate::storage::{LocalCopy, Pin, Put, PutOptions, Reserve};
 use crate::time::{Mono, Wall};
 use crate::value::join::wins;
 use crate::value::{Entry, Hlc, OwnedEntry, Version};
@@ -142,7 +142,9 @@ impl Coordinator {
         let stamped = cx.replica.stamped(cx.now, subject.slot, &subject.key_ref(), value, stamp, |hlc| expiry.of(hlc));
         let stamped = stamped.ok_or_else(|| refused(Status::ClockSkew, BEYOND_THE_CLOCK))?;
         let (version, entry, started) = (stamped.version, stamped.as_entry(), cx.now.mono);
-        let own = store_own(cx, route, subject, &entry, out)?;
+        // The other effects of a transaction may be written already, so this one must not be refused.
+        let reserve = if matches!(stamp, Stamp::Reserved(_)) { Reserve::Use } else { Reserve::Keep };
+        let own = store_own(cx, route, subject, &entry, reserve, out)?;
         let (pin, patch) = (own.pin, patch.filter(|_| !stamped.is_joined));
         let is_derived = subject.conditional && !matches!(stamp, Stamp::Newest);
         let is_ready = own.answer == WriteResponse::Applied(ReplicaState::Ready);
@@ -298,6 +300,7 @@ fn store_own(
     route: &Route,
     subject: &RequestKey,
     entry: &Entry<'_>,
+    reserve: Reserve,
     out: &mut dyn ShardOutbox,
 ) -> Result<OwnCopy, Refused> {
     let (key, ack, mut ticket) = (subject.key_ref(), route.rules.ack, None);
@@ -315,7 +318,7 @@ fn store_own(
     }
     let state = cx.state_of(subject.namespace, subject.partition);
     let has_other_owners = route.owners.iter().chain(&*route.other_layout).any(|owner| *owner != route.me);
-    match cx.replica.hold(cx.now, subject.slot, &key, entry, has_other_owners) {
+    match cx.replica.hold(cx.now, subject.slot, &key, entry, PutOptions { pin: has_other_owners, ..reserve.into() }) {
         Put::Applied { pin } => {
             let answer = own_answer(cx.entry_durability(ack, &key, out), state, &mut ticket);
             Ok(OwnCopy { answer, pin, ticket, covers: None, newer: None })
@@ -325,8 +328,8 @@ fn store_own(
             let (answer, newer) = (WriteResponse::Superseded(state), Some((version, hold_until)));
             Ok(OwnCopy { answer, pin: None, ticket, covers: None, newer })
         }
-        Put::OutOfMemory => {
-            Err(Refused(Status::OutOfMemory, cx.replica.out_of_memory(subject.slot, cx.replica.full().message())))
+        Put::OutOfMemory(full) => {
+            Err(Refused(Status::OutOfMemory, cx.replica.out_of_memory(subject.slot, full.message())))
         }
         Put::TooLarge => Err(refused(Status::TooLarge, "key and value are too large for this node's memory limit")),
     }

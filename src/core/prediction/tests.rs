@@ -39,7 +39,7 @@ impl Cache {
         }
         let version = Version { hlc: Hlc::at(self.now), actor: ActorId(1) };
         let entry = Entry { version, expires_at: None, hold_until: None, body };
-        self.table.put(self.now, slot, hash(key), &key.to_be_bytes(), &entry, false)
+        self.table.put(self.now, slot, hash(key), &key.to_be_bytes(), &entry, Default::default())
     }
 
     /// Reads a key, and fills a miss.

@@ -9,7 +9,7 @@ use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::owners::is_up;
 use crate::replica::Merged;
-use crate::storage::{NamespaceSlot, Put};
+use crate::storage::{NamespaceSlot, Put, Reserve};
 use crate::time::Mono;
 use crate::value::join::covers;
 use crate::value::large::Reconciliation;
@@ -253,7 +253,7 @@ fn open_join(
 ) -> bool {
     let key = KeyRef { namespace: place.1, hash: place.0, key: &pull.key };
     let is_void = may_be_deleted(cx, slot, &key, pull, entry, Some(sent_at));
-    match (!is_void).then(|| cx.merge_now(slot, &key, entry, None)) {
+    match (!is_void).then(|| cx.merge_now(slot, &key, entry, None, Reserve::Keep)) {
         Some(Merged::NeedsPull) => {
             pull.ahead = pull.source.filter(|_| pull.importer.is_none() && cx.replica.is_behind(slot, &key, entry));
             let Some(join) = cx.replica.begin_join(slot, &key, entry) else { return true };
@@ -307,9 +307,10 @@ fn after_step(
         return false;
     }
     pull.due = cx.now.mono;
-    match cx.merging(slot, &key, |replica, now| replica.end_join(now, slot, &key, *join)) {
+    let reserve = cx.reserve_for_merge(Reserve::Keep);
+    match cx.merging(slot, &key, |replica, now| replica.end_join(now, slot, &key, *join, reserve)) {
         Merged::Running(join) => pull.stage = Stage::Joining { join, snapshot_at, is_asked: false },
-        Merged::Done { put: Put::OutOfMemory | Put::TooLarge, .. } => return false,
+        Merged::Done { put: Put::OutOfMemory(_) | Put::TooLarge, .. } => return false,
         Merged::Done { .. } | Merged::ByHeaders | Merged::NeedsPull => {}
     }
     true

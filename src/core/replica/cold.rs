@@ -4,7 +4,7 @@ use super::{Replica, durable::record};
 use crate::{
     id::{KeyHash, NamespaceId},
     outbox::ShardOutbox,
-    storage::{NamespaceSlot, Put},
+    storage::{NamespaceSlot, Put, Reserve},
     tier::{
         Place, Source, Stub, TierCommand, TierConfig, TierStats,
         directory::Item,
@@ -55,6 +55,7 @@ impl Replica {
     /// Adds the stub of a value that an earlier process left in the ring file. Returns whether it did.
     pub(crate) fn restore_stub(&mut self, now: Now, slot: NamespaceSlot, hash: KeyHash, item: &Item<'_>) -> bool {
         let (wall, stub) = (self.clock.wall(now), Stub::in_ring(item.place, item.kind));
+        let stub = (stub, Reserve::Keep);
         let is_added = self.is_in_ring(item.place)
             && matches!(self.table.put_stub(wall, slot, hash, item.key, &item.entry(), stub), Put::Applied { .. });
         self.loads_mut().into_iter().for_each(|loads| loads.stats.restored += u64::from(is_added));

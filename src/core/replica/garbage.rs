@@ -50,12 +50,6 @@ impl Replica {
         self.table.set_garbage_max(bytes);
     }
 
-    /// Sets whether the next entries may use the cache reserve. Returns the earlier setting.
-    #[inline]
-    pub(crate) fn lend_cache_reserve(&mut self, is_lent: bool) -> bool {
-        self.table.lend_cache_reserve(is_lent)
-    }
-
     /// Checks that an entry may grow by `growth` to `bytes`.
     pub(crate) fn room_to_grow(&mut self, slot: NamespaceSlot, bytes: u64, growth: u64) -> Result<(), Full> {
         self.table.room_to_grow(slot, bytes, growth)

@@ -9,7 +9,7 @@
 
 use super::Replica;
 use crate::id::KeyHash;
-use crate::storage::{Full, LargeChange, Lookup, NamespaceSlot, Put};
+use crate::storage::{Full, LargeChange, Lookup, NamespaceSlot, Put, PutOptions, Reserve};
 use crate::time::{Now, Wall};
 use crate::value::join::{covers, includes, wins};
 use crate::value::large::may_outgrow;
@@ -139,14 +139,14 @@ impl Replica {
     pub(crate) fn may_grow(&self, slot: NamespaceSlot, hash: KeyHash, bytes: u64) -> Result<(), Full> {
         match self.table.large_weight(slot, hash) {
             0 => Ok(()),
-            weight => self.table.may_weigh(slot, hash, weight + 2 * bytes),
+            weight => self.table.may_weigh(slot, hash, weight + 2 * bytes, Reserve::Keep),
         }
     }
 
     /// Checks that the collection under a key hash may get this weight, and its namespace may grow by `growth`.
     pub(crate) fn may_weigh(&self, slot: NamespaceSlot, hash: KeyHash, weight: u64, growth: u64) -> Result<(), Full> {
-        self.table.may_weigh(slot, hash, weight)?;
-        self.table.may_grow_collections(slot, growth)
+        self.table.may_weigh(slot, hash, weight, Reserve::Keep)?;
+        self.table.may_grow_collections(slot, growth, Reserve::Keep)
     }
 
     /// The most bytes that one reply has of a large collection.
@@ -192,7 +192,7 @@ impl Replica {
         slot: NamespaceSlot,
         key: &KeyRef<'_>,
         entry: &Entry<'_>,
-        pin: bool,
+        options: PutOptions,
     ) -> Put {
         let (held, header) = (self.held(slot, key), entry.without_deltas());
         let is_newer = large::has_deltas(entry.value()) && held.is_none_or(|held| wins(entry.version, held.version));
@@ -201,11 +201,12 @@ impl Replica {
             Some(change) => {
                 // The result may have seen more than the delta, so its own header counts.
                 let value = header_of(&change).encode().unwrap_or_default();
-                let put = self.put_large(wall, slot, key, &Entry { body: Body::Value(&value), ..header }, change, pin);
+                let put =
+                    self.put_large(wall, slot, key, &Entry { body: Body::Value(&value), ..header }, change, options);
                 self.table.note_deltas(key.hash, entry);
                 put
             }
-            None => self.table.put(wall, slot, key.hash, key.key, &header, pin),
+            None => self.table.put(wall, slot, key.hash, key.key, &header, options),
         }
     }
 
@@ -216,9 +217,9 @@ impl Replica {
         key: &KeyRef<'_>,
         entry: &Entry<'_>,
         change: LargeChange,
-        pin: bool,
+        options: PutOptions,
     ) -> Put {
-        let put = self.table.put_large(wall, slot, key.hash, key.key, entry, change, pin);
+        let put = self.table.put_large(wall, slot, key.hash, key.key, entry, change, options);
         self.note_reply_bytes(slot, key);
         put
     }
@@ -238,6 +239,7 @@ impl Replica {
         key: &KeyRef<'_>,
         arriving: &Entry<'_>,
         elements: Option<Large>,
+        reserve: Reserve,
     ) -> Merged {
         let (flushed, known) = (self.table.flushed(slot), self.table.peek(slot, key.hash, key.key));
         let held = match known {
@@ -259,7 +261,7 @@ impl Replica {
                 return Merged::ByHeaders;
             }
             if let Some(change) = self.follow_deltas(slot, key, &ours, arriving.value()) {
-                let merged = self.store_joined(now, slot, key, arriving, change, is_behind);
+                let merged = self.store_joined(now, slot, key, arriving, (change, is_behind), reserve);
                 self.table.note_deltas(key.hash, arriving);
                 return merged;
             }
@@ -272,19 +274,28 @@ impl Replica {
         };
         let source = theirs.collection(Some(arriving), key.key, heap).or(elements).or_else(from_deltas);
         match source {
-            Some(large) if is_behind => {
-                self.store_joined(now, slot, key, arriving, LargeChange::Replace { large, is_awaited: false }, true)
-            }
+            Some(large) if is_behind => self.store_joined(
+                now,
+                slot,
+                key,
+                arriving,
+                (LargeChange::Replace { large, is_awaited: false }, true),
+                reserve,
+            ),
             Some(source) => {
                 let Some(mut join) = self.begin_join(slot, key, arriving) else { return Merged::ByHeaders };
                 join.source = Some(source);
                 (0..STEPS_AT_ONCE).for_each(|_| join.step(&self.large_limits));
-                if join.ranges.is_done() { self.end_join(now, slot, key, *join) } else { Merged::Running(join) }
+                if join.ranges.is_done() {
+                    self.end_join(now, slot, key, *join, reserve)
+                } else {
+                    Merged::Running(join)
+                }
             }
-            None => match self.table.may_weigh(slot, key.hash, header.map_or(0, |header| header.weight())) {
+            None => match self.table.may_weigh(slot, key.hash, header.map_or(0, |header| header.weight()), reserve) {
                 Ok(()) => Merged::NeedsPull,
                 Err(Full::Collection) => Merged::Done { put: Put::TooLarge, is_new: false },
-                Err(_) => Merged::Done { put: Put::OutOfMemory, is_new: false },
+                Err(full) => Merged::Done { put: Put::OutOfMemory(full), is_new: false },
             },
         }
     }
@@ -316,7 +327,14 @@ impl Replica {
     }
 
     /// Stores the result of a join that has compared all ranges.
-    pub(crate) fn end_join(&mut self, now: Now, slot: NamespaceSlot, key: &KeyRef<'_>, join: Join) -> Merged {
+    pub(crate) fn end_join(
+        &mut self,
+        now: Now,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        join: Join,
+        reserve: Reserve,
+    ) -> Merged {
         let Join { theirs, ranges, began: (began, was_behind), tracked, .. } = join;
         let (theirs, edited) = (theirs.as_entry(), tracked.and_then(|id| self.table.take_tracked(slot, key.hash, id)));
         let edited = self.large(slot, key).zip(edited.as_ref());
@@ -329,7 +347,7 @@ impl Replica {
             };
             let is_behind = Plan::new(self.held(slot, key).as_ref(), &theirs, self.table.flushed(slot)).stays
                 == Some(Stays::Theirs);
-            return self.store_joined(now, slot, key, &theirs, change, is_behind);
+            return self.store_joined(now, slot, key, &theirs, (change, is_behind), reserve);
         }
         // The held copy was replaced during the join. So the result arrives like a copy from elsewhere.
         let is_theirs = was_behind && began.is_none_or(|began| wins(theirs.version, began));
@@ -338,10 +356,10 @@ impl Replica {
             return superseded(theirs.version);
         };
         let entry = Entry { version, expires_at, hold_until: theirs.hold_until, body: Body::Value(&value) };
-        match self.merge_large(now, slot, key, &entry, Some(large)) {
+        match self.merge_large(now, slot, key, &entry, Some(large), reserve) {
             Merged::ByHeaders => {
                 let joining = self.join(now, slot, key, &entry);
-                Merged::Done { put: self.take(now, slot, key, &joining), is_new: joining.is_merged }
+                Merged::Done { put: self.take(now, slot, key, &joining, reserve), is_new: joining.is_merged }
             }
             merged => merged,
         }
@@ -360,8 +378,8 @@ impl Replica {
         slot: NamespaceSlot,
         key: &KeyRef<'_>,
         theirs: &Entry<'_>,
-        change: LargeChange,
-        is_behind: bool,
+        (change, is_behind): (LargeChange, bool),
+        reserve: Reserve,
     ) -> Merged {
         let (wall, held) = (self.clock.wall(now), self.held(slot, key).map(|held| held.version));
         let is_new = !is_behind || held.is_some_and(|held| covers(held, theirs.version));
@@ -379,8 +397,8 @@ impl Replica {
             entry = Entry { version, expires_at, hold_until, ..entry };
         }
         let put = match is_flat {
-            true => self.table.put(wall, slot, key.hash, key.key, &entry, false),
-            false => self.put_large(wall, slot, key, &entry, change, false),
+            true => self.table.put(wall, slot, key.hash, key.key, &entry, reserve.into()),
+            false => self.put_large(wall, slot, key, &entry, change, reserve.into()),
         };
         match put {
             Put::Applied { .. } if is_new && !is_behind && !includes(&entry, theirs) => {

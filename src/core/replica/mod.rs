@@ -39,9 +39,7 @@ use crate::id::{KeyHash, NamespaceId};
 use crate::prediction::{ReadKind, ShardPrediction};
 use crate::rng::SeededMap;
 use crate::stats::ShardStats;
-use crate::storage::{
-    Full, LocalCopy, Lookup, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Pin, Prefetched,
-};
+use crate::storage::{LocalCopy, Lookup, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Pin, Prefetched};
 use crate::tier::loads::Loads;
 use crate::time::{Mono, Now, Wall};
 use crate::value::field_expiry::has_expiries;
@@ -373,20 +371,10 @@ impl Replica {
         self.table.free(bytes)
     }
 
-    /// Removes the last `OutOfMemory` from the statistics, because that write is about to be retried.
-    pub(crate) fn uncount_refusal(&mut self) {
-        self.table.uncount_refusal();
-    }
-
     /// Whether changes wait to be written to disk.
     #[inline]
     pub(crate) fn has_changes(&self) -> bool {
         self.config.disk && !self.table.is_unchanged() || self.has_tier_work()
-    }
-
-    /// The limit that the last entry reached, if it was refused as `OutOfMemory`.
-    pub(crate) fn full(&self) -> Full {
-        self.table.full()
     }
 
     /// Bytes of the disk's queues.
@@ -480,12 +468,12 @@ mod tests {
         };
         assert_eq!(show(&mut replica), Ok(at(10)));
         // It is not read while it is here, because used entries stay.
-        let put = replica.table.put(Wall(20), slot, hash, b"k", &entry(20, b"new"), false);
+        let put = replica.table.put(Wall(20), slot, hash, b"k", &entry(20, b"new"), Default::default());
         assert!(matches!(put, Put::Applied { .. }));
         for other in 0..10_000u64 {
             let key = other.to_be_bytes();
             let spread = KeyHash(other.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1 << 40);
-            let put = replica.table.put(Wall(21), slot, spread, &key, &entry(15, &[0; 64]), false);
+            let put = replica.table.put(Wall(21), slot, spread, &key, &entry(15, &[0; 64]), Default::default());
             assert!(matches!(put, Put::Applied { .. }));
         }
         assert!(show(&mut replica).is_err_and(|forgotten| forgotten >= at(20)), "it was evicted and is not denied");

@@ -10,7 +10,7 @@
 use super::Replica;
 use crate::clock::Clock;
 use crate::id::{KeyHash, NamespaceId, PartitionId};
-use crate::storage::{Evicted, Lookup, LowTrees, NamespaceSlot, Pin, Put, Watermarks, is_flushed};
+use crate::storage::{Evicted, Lookup, LowTrees, NamespaceSlot, Pin, Put, PutOptions, Reserve, Watermarks, is_flushed};
 use crate::time::{Mono, Now, Wall};
 use crate::value::crdt::latest_run;
 use crate::value::field_expiry::entry_expiry;
@@ -252,7 +252,7 @@ impl Replica {
         self.stamp_just_above(now, rest)
     }
 
-    /// Stores a write of this node. With `pin` it cannot be evicted until `unpin`.
+    /// Stores a write of this node.
     #[inline]
     pub(crate) fn hold(
         &mut self,
@@ -260,13 +260,13 @@ impl Replica {
         slot: NamespaceSlot,
         key: &KeyRef<'_>,
         entry: &Entry<'_>,
-        pin: bool,
+        options: PutOptions,
     ) -> Put {
         let wall = self.clock.wall(now);
         let put = if entry.is_large() {
-            self.hold_large(wall, slot, key, entry, pin)
+            self.hold_large(wall, slot, key, entry, options)
         } else {
-            self.table.put(wall, slot, key.hash, key.key, entry, pin)
+            self.table.put(wall, slot, key.hash, key.key, entry, options)
         };
         if let (Put::Applied { .. }, Body::Value(value)) = (put, entry.body)
             && Kind::of_value(value).is_some()
@@ -368,9 +368,16 @@ impl Replica {
 
     /// Stores the result of `join`. `Applied`: the held entry now includes the arriving one.
     #[inline]
-    pub(crate) fn take(&mut self, now: Now, slot: NamespaceSlot, key: &KeyRef<'_>, joining: &Joining<'_>) -> Put {
+    pub(crate) fn take(
+        &mut self,
+        now: Now,
+        slot: NamespaceSlot,
+        key: &KeyRef<'_>,
+        joining: &Joining<'_>,
+        reserve: Reserve,
+    ) -> Put {
         let entry = joining.as_entry();
-        let put = self.table.put(self.clock.wall(now), slot, key.hash, key.key, &entry, false);
+        let put = self.table.put(self.clock.wall(now), slot, key.hash, key.key, &entry, reserve.into());
         match (put, joining.is_merged, joining.is_included) {
             (Put::Superseded { .. }, false, true) => Put::Applied { pin: None },
             (Put::Applied { .. }, true, false) => {

@@ -372,7 +372,8 @@ impl Memtable {
         let is_due = |table: &Self| {
             let used = table.log.class_bytes(Class::Held) - table.log.class_waste(Class::Held);
             table.cold.as_ref().is_some_and(|cold| cold.demotes_stored && cold.next_round_at <= table.wall)
-                && used + table.large_bytes(false) > table.unevictable_limit() / 100 * DEMOTE_PERCENT
+                && used + table.large_bytes(false)
+                    > table.unevictable_limit(super::Reserve::Keep) / 100 * DEMOTE_PERCENT
         };
         while *budget > 0 && is_due(self) {
             let slot = self.advance_hand();

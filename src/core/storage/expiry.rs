@@ -148,7 +148,8 @@ impl Memtable {
     /// memory for that.
     fn hold_for_renewal(&mut self, header: &Header, handle: Handle) -> bool {
         let slot = NamespaceSlot(header.namespace());
-        let is_held = matches!(self.hold(slot, handle, Some(Wall(u64::MAX)), header.is_pinned()), Put::Applied { .. });
+        let put = self.hold(slot, handle, Some(Wall(u64::MAX)), header.is_pinned(), super::Reserve::Keep);
+        let is_held = matches!(put, Put::Applied { .. });
         if !is_held {
             // The sweep must get past this record.
             self.set_lagging(Vec::new());

@@ -206,7 +206,7 @@ mod tests {
     fn put(table: &mut Memtable, slot: NamespaceSlot, key: u64, at: u64) -> Put {
         let version = Version { hlc: Hlc(at), actor: ActorId(1) };
         let entry = Entry { version, expires_at: None, hold_until: None, body: Body::Value(b"value") };
-        table.put(Wall(1), slot, hash(key), &key.to_be_bytes(), &entry, false)
+        table.put(Wall(1), slot, hash(key), &key.to_be_bytes(), &entry, Default::default())
     }
 
     fn found(table: &Memtable, slot: NamespaceSlot, key: u64) -> Option<u64> {

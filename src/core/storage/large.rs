@@ -11,7 +11,7 @@
 
 use super::eviction::CleanOutcome;
 use super::segments::Class;
-use super::{Changed, Full, Memtable, NamespaceSlot, Put, RetiredFlushes, record};
+use super::{Changed, Full, Memtable, NamespaceSlot, Put, PutOptions, Reserve, RetiredFlushes, record};
 use crate::id::KeyHash;
 use crate::time::Wall;
 use crate::value::Entry;
@@ -194,17 +194,23 @@ impl Memtable {
     }
 
     /// Checks that the collection under a key hash may get this weight. Shrinking is always allowed.
-    pub(crate) fn may_weigh(&self, slot: NamespaceSlot, hash: KeyHash, weight: u64) -> Result<(), Full> {
+    pub(crate) fn may_weigh(
+        &self,
+        slot: NamespaceSlot,
+        hash: KeyHash,
+        weight: u64,
+        reserve: Reserve,
+    ) -> Result<(), Full> {
         let growth = weight.saturating_sub(self.large_weight(slot, hash));
         let Some(namespace) = self.namespaces[usize::from(slot.0)].filter(|_| growth > 0) else { return Ok(()) };
         if weight > self.limit() / 100 * SHARE_PERCENT || namespace.evictable && weight > namespace.quota {
             return Err(Full::Collection);
         }
-        self.may_grow_collections(slot, growth)
+        self.may_grow_collections(slot, growth, reserve)
     }
 
     /// Checks that the large collections of a namespace may together grow by so many bytes.
-    pub(crate) fn may_grow_collections(&self, slot: NamespaceSlot, growth: u64) -> Result<(), Full> {
+    pub(crate) fn may_grow_collections(&self, slot: NamespaceSlot, growth: u64, reserve: Reserve) -> Result<(), Full> {
         if growth == 0 || self.namespaces[usize::from(slot.0)].is_none_or(|namespace| namespace.evictable) {
             return Ok(());
         }
@@ -212,7 +218,7 @@ impl Memtable {
             return Err(Full::Namespace);
         }
         let held = self.log.class_bytes(Class::Held) - self.log.class_waste(Class::Held) + self.large_bytes(false);
-        if held + growth > self.unevictable_limit() { Err(Full::Memory) } else { Ok(()) }
+        if held + growth > self.unevictable_limit(reserve) { Err(Full::Memory) } else { Ok(()) }
     }
 
     /// As `put`, for an entry with a header, which `change` leads to. The change happens only if the entry is stored.
@@ -225,18 +231,15 @@ impl Memtable {
         key: &[u8],
         entry: &Entry<'_>,
         change: LargeChange,
-        pin: bool,
+        options: PutOptions,
     ) -> Put {
         self.detach_large();
         let place = (hash.0, slot.0);
         let weight = Header::decode(entry.value()).map_or(0, |header| header.weight());
         self.large.writing = Some(place);
-        let put = match self.room_for_large(place, key, weight, &change) {
-            Ok(()) => self.put(now, slot, hash, key, entry, pin),
-            Err(full) => {
-                self.stats.out_of_memory += 1;
-                self.refuse(full)
-            }
+        let put = match self.room_for_large(place, key, weight, &change, options.reserve) {
+            Ok(()) => self.put(now, slot, hash, key, entry, options),
+            Err(full) => self.refuse(full, options),
         };
         if let Put::Applied { .. } = put {
             self.change_large(place, key, weight, change);
@@ -245,7 +248,7 @@ impl Memtable {
             }
         }
         if self.large.get(slot, hash).is_some_and(Large::is_stream)
-            && (put == Put::OutOfMemory || self.is_nearly_too_heavy(slot, weight))
+            && (matches!(put, Put::OutOfMemory(_)) || self.is_nearly_too_heavy(slot, weight))
         {
             self.trim_stream(slot, hash);
         }
@@ -262,13 +265,20 @@ impl Memtable {
             || !namespace.evictable && namespace.trims_streams && self.is_nearly_refusing(slot)
     }
 
-    fn room_for_large(&mut self, place: Place, key: &[u8], weight: u64, change: &LargeChange) -> Result<(), Full> {
+    fn room_for_large(
+        &mut self,
+        place: Place,
+        key: &[u8],
+        weight: u64,
+        change: &LargeChange,
+        reserve: Reserve,
+    ) -> Result<(), Full> {
         // Another key with the same hash has a B-tree.
         if self.large.held.get(&place).is_some_and(|held| *held.key != *key) {
             return Err(Full::Memory);
         }
         let (slot, hash) = (NamespaceSlot(place.1), KeyHash(place.0));
-        self.may_weigh(slot, hash, weight)?;
+        self.may_weigh(slot, hash, weight, reserve)?;
         let growth = weight.saturating_sub(self.large_weight(slot, hash));
         self.keep_ceiling(growth);
         let fits = match change {

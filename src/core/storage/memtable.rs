@@ -28,8 +28,8 @@ use super::segments::{Class, Handle, Log, namespace_bit, slot_of};
 use super::unevictable::Unevictable;
 use super::watermarks::WatermarkTable;
 use super::{
-    Full, KEY_BYTES_MAX, LocalCopy, Lookup, MemtableConfig, MemtableStats, NamespaceSlot, Put, RECORD_SHARE,
-    VALUE_BYTES_MAX,
+    Full, KEY_BYTES_MAX, LocalCopy, Lookup, MemtableConfig, MemtableStats, NamespaceSlot, Put, PutOptions,
+    RECORD_SHARE, Reserve, VALUE_BYTES_MAX,
 };
 use crate::id::{KeyHash, PartitionId};
 use crate::merkle::{STEP_MS, Trees};
@@ -71,10 +71,6 @@ pub struct Memtable {
     limit: u64,
     ceiling: Ceiling,
     reserved: u64,
-    /// The limit that the last put reached, if it was `OutOfMemory`.
-    full: Full,
-    /// The current put stores this stub instead of a value.
-    restoring: Option<Stub>,
     /// Flushed entries may still be in memory (`flush`).
     flushing: bool,
     sweep: Sweep,
@@ -84,13 +80,17 @@ pub struct Memtable {
     exports: Exports,
 }
 
-/// An entry that won the join, and must be stored.
-struct WinningPut<'a> {
+/// An entry on its way into the memtable.
+#[derive(Clone, Copy)]
+struct Incoming<'a> {
     slot: NamespaceSlot,
     hash: u64,
     key: &'a [u8],
     entry: &'a Entry<'a>,
     pin: bool,
+    reserve: Reserve,
+    /// The record gets this stub instead of a value.
+    stub: Option<Stub>,
 }
 
 impl Memtable {
@@ -124,9 +124,7 @@ impl Memtable {
             large: Collections::default(),
             reclaim: Reclaim::default(),
             sampling: Sampling::default(),
-            full: Full::Memory,
             cold: None,
-            restoring: None,
         };
         made.settle();
         made
@@ -249,8 +247,7 @@ impl Memtable {
         }
     }
 
-    /// Joins `entry` with the held entry of `key`. `hash` is the key's hash in its namespace. With `pin` the entry
-    /// cannot be evicted until [`Memtable::unpin`], or until it is replaced.
+    /// Joins `entry` with the held entry of `key`. `hash` is the key's hash in its namespace.
     ///
     /// An absent key with a newer ghost is `Superseded` too. The caller checks the watermarks. Expired entries are
     /// joined like others. A put into a namespace that is not evictable may evict entries of evictable ones.
@@ -264,30 +261,43 @@ impl Memtable {
         hash: KeyHash,
         key: &[u8],
         entry: &Entry<'_>,
-        pin: bool,
+        options: PutOptions,
     ) -> Put {
-        (self.wall, self.full) = (now, Full::Memory);
+        let PutOptions { pin, reserve, .. } = options;
+        let put = self.put_incoming(now, &Incoming { slot, hash: hash.0, key, entry, pin, reserve, stub: None });
+        if let Put::OutOfMemory(full) = put { self.refuse(full, options) } else { put }
+    }
+
+    /// Counts a refused put, and names the limit that it has reached.
+    #[cold]
+    pub(super) fn refuse(&mut self, full: Full, options: PutOptions) -> Put {
+        self.stats.out_of_memory += u64::from(full != Full::Cold && !options.is_first_try);
+        let has_many_tombstones = self.stats.held_tombstone_bytes > self.limit / TOMBSTONE_SHARE;
+        Put::OutOfMemory(if full == Full::Memory && has_many_tombstones { Full::Tombstones } else { full })
+    }
+
+    #[inline]
+    fn put_incoming(&mut self, now: Wall, incoming: &Incoming<'_>) -> Put {
+        let Incoming { slot, hash, key, entry, stub, .. } = *incoming;
+        self.wall = now;
         if key.len() > KEY_BYTES_MAX || entry.body.len() > VALUE_BYTES_MAX {
             return Put::TooLarge;
         }
         let unmarked = self.without_retired_marks(slot, entry.value());
         let entry = &entry.with_value(unmarked.as_deref());
-        if has_expiring_field(entry.value()) || self.restoring.is_some_and(|stub| stub.is_typed) {
-            self.reclaim.mark(self.placement.local(hash.0));
+        if has_expiring_field(entry.value()) || stub.is_some_and(|stub| stub.is_typed) {
+            self.reclaim.mark(self.placement.local(hash));
         }
-        let answer = self.join(slot, hash.0, key, entry, pin);
-        match answer {
-            Put::OutOfMemory => self.stats.out_of_memory += u64::from(self.full != Full::Cold),
-            Put::Applied { .. } if self.exceeds_quota(slot.0, 0) && self.is_evictable(slot.0) => {
-                self.keep_quota_after_write(slot.0, hash.0, (key.len() + entry.body.len()) as u64);
-            }
-            Put::Applied { .. } | Put::Superseded { .. } | Put::TooLarge => {}
+        let answer = self.join(&Incoming { entry, ..*incoming });
+        if matches!(answer, Put::Applied { .. }) && self.exceeds_quota(slot.0, 0) && self.is_evictable(slot.0) {
+            self.keep_quota_after_write(slot.0, hash, (key.len() + entry.body.len()) as u64);
         }
         self.settle();
         answer
     }
 
-    fn join(&mut self, slot: NamespaceSlot, hash: u64, key: &[u8], entry: &Entry<'_>, pin: bool) -> Put {
+    fn join(&mut self, incoming: &Incoming<'_>) -> Put {
+        let Incoming { slot, hash, key, entry, pin, reserve, stub } = *incoming;
         if self.is_void(slot.0, entry.version.hlc.0) {
             return Put::Superseded { version: self.flushed(slot), hold_until: None };
         }
@@ -304,16 +314,18 @@ impl Memtable {
                 return Put::Superseded { version, hold_until: None };
             }
             let class = if age.is_some_and(|age| age < self.stats.entries) { Class::Main } else { Class::Small };
-            let stored = self.store(&WinningPut { slot, hash, key, entry, pin }, None, class);
+            let stored = self.store(incoming, None, class);
             if ghost == Some(entry.version) && matches!(stored, Put::Applied { .. }) {
                 self.note_filled(slot, hash);
                 return stored;
             }
-            return self.exported(stored, slot, hash, key, entry);
+            // A stub is no change: an earlier process had its value.
+            return if stub.is_some() { stored } else { self.exported(stored, slot, hash, key, entry) };
         };
+        debug_assert!(stub.is_none(), "a stub never replaces a record");
         let is_stub = Header::read(self.log.record(handle)).is_stub();
         if is_stub && self.want_for_put(slot, handle, entry) {
-            return self.refuse(Full::Cold);
+            return Put::OutOfMemory(Full::Cold);
         }
         let old = self.entry(handle);
         match order(entry.version, old.version) {
@@ -322,13 +334,13 @@ impl Memtable {
                 if is_stub && entry.body != Body::Tombstone && (pin || entry.hold_until > old.hold_until) =>
             {
                 let entry = &Entry { hold_until: entry.hold_until.max(old.hold_until), ..*entry };
-                self.store(&WinningPut { slot, hash, key, entry, pin }, Some(handle), Class::Small)
+                self.store(&Incoming { entry, ..*incoming }, Some(handle), Class::Small)
             }
             Ordering::Equal if is_stub => Put::Applied { pin: None },
             Ordering::Greater => {
                 let hold_until = entry.hold_until.max(old.hold_for_successor(entry.expires_at));
                 let entry = &Entry { hold_until, ..*entry };
-                let winner = WinningPut { slot, hash, key, entry, pin };
+                let winner = Incoming { entry, ..*incoming };
                 let alike = self.overwrite_alike(handle, entry, pin);
                 let stored = alike.unwrap_or_else(|| self.store(&winner, Some(handle), Class::Small));
                 self.exported(stored, slot, hash, key, entry)
@@ -337,7 +349,7 @@ impl Memtable {
                 let hold_until = entry.hold_until.max(old.hold_until);
                 let pinned = Header::read(self.log.record(handle)).is_pinned();
                 if hold_until != old.hold_until {
-                    return self.hold(slot, handle, hold_until, pin || pinned);
+                    return self.hold(slot, handle, hold_until, pin || pinned, reserve);
                 }
                 if pin && !pinned {
                     self.set_pinned(handle, true);
@@ -349,9 +361,9 @@ impl Memtable {
                 let version = old.version;
                 if hold_until != old.hold_until {
                     let pinned = Header::read(self.log.record(handle)).is_pinned();
-                    match self.hold(slot, handle, hold_until, pinned) {
+                    match self.hold(slot, handle, hold_until, pinned, reserve) {
                         Put::Applied { .. } => {}
-                        refused @ (Put::Superseded { .. } | Put::OutOfMemory | Put::TooLarge) => return refused,
+                        refused @ (Put::Superseded { .. } | Put::OutOfMemory(_) | Put::TooLarge) => return refused,
                     }
                 }
                 Put::Superseded { version, hold_until }
@@ -368,62 +380,71 @@ impl Memtable {
         hash: KeyHash,
         key: &[u8],
         entry: &Entry<'_>,
-        stub: Stub,
+        (stub, reserve): (Stub, Reserve),
     ) -> Put {
         if let Some(handle) = self.find_valid(slot, hash.0, key) {
             let held = self.entry(handle);
             return Put::Superseded { version: held.version, hold_until: held.hold_until };
         }
-        self.restoring = Some(stub);
-        let put = self.put(now, slot, hash, key, &Entry { body: Body::Value(&[]), ..*entry }, false);
-        self.restoring = None;
-        put
+        let (entry, stub) = (&Entry { body: Body::Value(&[]), ..*entry }, Some(stub));
+        let put = self.put_incoming(now, &Incoming { slot, hash: hash.0, key, entry, pin: false, reserve, stub });
+        if let Put::OutOfMemory(full) = put { self.refuse(full, reserve.into()) } else { put }
     }
 
     /// Rewrites the entry at `handle` with another `hold_until`. This is rare, so it may copy the entry.
-    pub(super) fn hold(&mut self, slot: NamespaceSlot, handle: Handle, hold_until: Option<Wall>, pin: bool) -> Put {
+    pub(super) fn hold(
+        &mut self,
+        slot: NamespaceSlot,
+        handle: Handle,
+        hold_until: Option<Wall>,
+        pin: bool,
+        reserve: Reserve,
+    ) -> Put {
         let record = self.log.record(handle);
         let header = Header::read(record);
         let (key, value) = (header.key(record).to_vec(), header.value(record).to_vec());
         let old = self.entry(handle);
         let body = if header.is_tombstone() { Body::Tombstone } else { Body::Value(&value) };
         let entry = &Entry { version: old.version, expires_at: old.expires_at, hold_until, body };
-        let stored =
-            self.store(&WinningPut { slot, hash: header.hash, key: &key, entry, pin }, Some(handle), Class::Small);
+        let stored = self.store(
+            &Incoming { slot, hash: header.hash, key: &key, entry, pin, reserve, stub: None },
+            Some(handle),
+            Class::Small,
+        );
         self.exported(stored, slot, header.hash, &key, entry)
     }
 
     /// Stores the entry in place of the record `found`. A new evictable record enters the queue `admitted`.
-    fn store(&mut self, winner: &WinningPut<'_>, found: Option<Handle>, admitted: Class) -> Put {
+    fn store(&mut self, winner: &Incoming<'_>, found: Option<Handle>, admitted: Class) -> Put {
         if winner.entry.is_large() && !self.has_elements_of(winner.slot, winner.hash, winner.entry.value()) {
-            return Put::OutOfMemory;
+            return Put::OutOfMemory(Full::Memory);
         }
         let writer = winner.entry.version.actor;
         let cleaned = self.stats.segments_cleaned;
         let growth = self.actors.growth(writer);
         if growth > 0 && !self.make_room(growth) {
-            return Put::OutOfMemory;
+            return Put::OutOfMemory(Full::Memory);
         }
         // Cleaning may have moved or evicted the found record.
         let found = self.found_since(cleaned, winner, found);
-        let Some(actor) = self.actors.acquire(writer) else { return Put::OutOfMemory };
+        let Some(actor) = self.actors.acquire(writer) else { return Put::OutOfMemory(Full::Memory) };
         let answer = self.store_stamped(winner, actor, found, admitted);
         match answer {
             Put::Applied { .. } if self.is_sampled(KeyHash(winner.hash)) => self.sample_write(winner.hash),
             Put::Applied { .. } => {}
-            Put::Superseded { .. } | Put::OutOfMemory | Put::TooLarge => self.actors.release(actor),
+            Put::Superseded { .. } | Put::OutOfMemory(_) | Put::TooLarge => self.actors.release(actor),
         }
         answer
     }
 
     /// The current handle of the old record. It is looked up again if `segments_cleaned` has moved past `cleaned`.
-    fn found_since(&self, cleaned: u64, winner: &WinningPut<'_>, found: Option<Handle>) -> Option<Handle> {
+    fn found_since(&self, cleaned: u64, winner: &Incoming<'_>, found: Option<Handle>) -> Option<Handle> {
         if self.stats.segments_cleaned == cleaned { found } else { self.find(winner.slot, winner.hash, winner.key) }
     }
 
     /// The second half of `store`, which releases the actor if this fails.
-    fn store_stamped(&mut self, winner: &WinningPut<'_>, actor: u16, found: Option<Handle>, admitted: Class) -> Put {
-        let WinningPut { slot, hash, key, entry, pin } = *winner;
+    fn store_stamped(&mut self, winner: &Incoming<'_>, actor: u16, found: Option<Handle>, admitted: Class) -> Put {
+        let Incoming { slot, hash, key, entry, pin, stub, .. } = *winner;
         let evictable = self.is_evictable(slot.0);
         let (value, tombstone) = match entry.body {
             Body::Value(value) => (value, false),
@@ -442,7 +463,7 @@ impl Memtable {
             frequency: 0,
             key,
             value,
-            stub: self.restoring,
+            stub,
         };
         let needed = draft.needed();
         if u64::from(needed) > self.limit / RECORD_SHARE {
@@ -451,7 +472,7 @@ impl Memtable {
         if !tombstone && !evictable && self.outgrows_quota(slot, found, needed) {
             self.release_expired_for_write(Some(slot.0));
             if self.outgrows_quota(slot, found, needed) {
-                return self.refuse(Full::Namespace);
+                return Put::OutOfMemory(Full::Namespace);
             }
         }
         if let Some(handle) = found {
@@ -470,7 +491,7 @@ impl Memtable {
             }
         }
         if tombstone && !evictable && self.exceeds_tombstone_quota(slot.0, u64::from(needed)) {
-            return self.refuse(Full::Tombstones);
+            return Put::OutOfMemory(Full::Tombstones);
         }
         let class = match (evictable, tombstone) {
             (false, _) => Class::Held,
@@ -503,14 +524,14 @@ impl Memtable {
     }
 
     /// Writes a new record, and drops the old one.
-    fn append(&mut self, winner: &WinningPut<'_>, draft: &RecordDraft<'_>, found: Option<Handle>, class: Class) -> Put {
-        let WinningPut { slot, hash, key, pin, .. } = *winner;
+    fn append(&mut self, winner: &Incoming<'_>, draft: &RecordDraft<'_>, found: Option<Handle>, class: Class) -> Put {
+        let Incoming { slot, hash, key, pin, reserve, .. } = *winner;
         let (local, needed) = (self.placement.local(hash), draft.needed());
         let cleaned = self.stats.segments_cleaned;
         self.keep_ceiling(u64::from(needed));
-        let is_refused = class == Class::Held && !self.fits_beside_cache(needed);
+        let is_refused = class == Class::Held && !self.fits_beside_cache(needed, reserve);
         if is_refused || !self.room_to_append(class, needed, hash) {
-            return Put::OutOfMemory;
+            return Put::OutOfMemory(Full::Memory);
         }
         let found = self.found_since(cleaned, winner, found);
         let handle = self.log.append(class, needed);
@@ -535,12 +556,6 @@ impl Memtable {
             self.shed_tombstones();
         }
         Put::Applied { pin: pin.then(|| self.pin_of_key(slot, hash, key)).flatten() }
-    }
-
-    /// Rejects a put, and remembers the limit that it reached.
-    pub(super) fn refuse(&mut self, full: Full) -> Put {
-        self.full = full;
-        Put::OutOfMemory
     }
 
     /// Updates the value of `key` in place. `stamp` derives the new clock reading from the entry. `change` gets the
@@ -615,17 +630,6 @@ impl Memtable {
     fn flag_own_mutations(&mut self, handle: Handle) {
         let record = self.log.record_mut(handle);
         Header::read(record).set_own_mutations(record);
-    }
-
-    /// The limit that the last put reached, if it was `OutOfMemory`.
-    pub(crate) fn full(&self) -> Full {
-        let many_tombstones = self.stats.held_tombstone_bytes > self.limit / TOMBSTONE_SHARE;
-        if self.full == Full::Memory && many_tombstones { Full::Tombstones } else { self.full }
-    }
-
-    /// See `Replica::uncount_refusal`.
-    pub(crate) fn uncount_refusal(&mut self) {
-        self.stats.out_of_memory -= u64::from(self.full != Full::Cold);
     }
 
     /// Updates a segment's summary for a new record: its namespace, its expiry and sweep times, and its pin.
@@ -780,16 +784,10 @@ impl Memtable {
         self.unevictable.set_reserve(is_on);
     }
 
-    /// Sets whether the next puts may use the cache reserve. Returns the earlier setting.
+    /// Whether the cache reserve is on.
     #[inline]
-    pub(crate) fn lend_cache_reserve(&mut self, is_lent: bool) -> bool {
-        self.unevictable.lend_reserve(is_lent)
-    }
-
-    /// Whether the current put must leave the cache reserve free.
-    #[inline]
-    pub(super) fn keeps_cache_reserve(&self) -> bool {
-        self.unevictable.keeps_reserve() && !self.is_quiet()
+    pub(super) fn has_cache_reserve(&self) -> bool {
+        self.unevictable.has_reserve()
     }
 
     /// Sets a fixed threshold for early collection, in bytes of garbage.

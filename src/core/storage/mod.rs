@@ -124,6 +124,42 @@ impl LocalCopy<'_> {
     }
 }
 
+/// Whether an entry of a namespace without eviction may use the cache reserve (`unevictable`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Reserve {
+    /// It must leave the reserve free.
+    #[default]
+    Keep,
+    /// It may use the reserve, because a refusal would lose data that the mesh has accepted.
+    Use,
+}
+
+/// How a put stores its entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PutOptions {
+    /// The entry cannot be evicted until [`Memtable::unpin`], or until it is replaced.
+    pub pin: bool,
+    /// Whether it may use the cache reserve.
+    pub reserve: Reserve,
+    /// The caller repeats a refused put, so the statistics do not count this refusal.
+    pub is_first_try: bool,
+}
+
+impl PutOptions {
+    /// The default options, with or without a pin.
+    #[inline]
+    pub fn pinned(pin: bool) -> Self {
+        Self { pin, ..Self::default() }
+    }
+}
+
+impl From<Reserve> for PutOptions {
+    #[inline]
+    fn from(reserve: Reserve) -> Self {
+        Self { reserve, ..Self::default() }
+    }
+}
+
 /// The result of a put. Only `Applied` leaves the entry in the memtable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
@@ -141,14 +177,14 @@ pub enum Put {
         hold_until: Option<Wall>,
     },
     /// Eviction cannot free enough memory. Nothing changed, except that other entries may have been evicted.
-    OutOfMemory,
+    OutOfMemory(Full),
     /// The key or value exceeds its maximum, or the record exceeds a quarter of the limit. Nothing changed.
     TooLarge,
 }
 
 /// The limit that a put reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Full {
+pub enum Full {
     /// The shard's limit.
     Memory,
     /// The namespace's quota.

@@ -421,7 +421,7 @@ mod tests {
         let hash = KeyHash(number.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ u64::from(slot.0));
         let version = Version { hlc: Hlc::at(Wall(1_000 + number)), actor: ActorId(1) };
         let entry = Entry { version, expires_at: None, hold_until: None, body: Body::Value(&vec![7; size]) };
-        table.put(Wall(1_000 + number), slot, hash, &number.to_be_bytes(), &entry, false)
+        table.put(Wall(1_000 + number), slot, hash, &number.to_be_bytes(), &entry, Default::default())
     }
 
     fn holds(table: &mut Memtable, slot: NamespaceSlot, number: u64) -> bool {
@@ -495,7 +495,7 @@ mod tests {
         let kept =
             (0..20_000).take_while(|number| matches!(put(&mut table, SMALL, *number), Put::Applied { .. })).count();
         assert!((1_000..2_500).contains(&kept), "{kept} entries of about 140 bytes");
-        assert_eq!(put(&mut table, SMALL, 30_000), Put::OutOfMemory);
+        assert!(matches!(put(&mut table, SMALL, 30_000), Put::OutOfMemory(_)));
         assert!(matches!(put(&mut table, OTHER, 1), Put::Applied { .. }), "others have room");
         table.set_quota(SMALL, None);
         assert!(matches!(put(&mut table, SMALL, 30_000), Put::Applied { .. }));

@@ -113,7 +113,7 @@ mod tests {
     fn put(table: &mut Memtable, key: u64) {
         let version = Version { hlc: Hlc::at(NOW), actor: ActorId(1) };
         let entry = Entry { version, expires_at: None, hold_until: None, body: Body::Value(&[7; 200]) };
-        let _ = table.put(NOW, SLOT, hash(key), &key.to_be_bytes(), &entry, false);
+        let _ = table.put(NOW, SLOT, hash(key), &key.to_be_bytes(), &entry, Default::default());
     }
 
     fn holds(table: &Memtable, key: u64) -> bool {
@@ -125,7 +125,7 @@ mod tests {
         let mut to = table(from.limit() / 8);
         for partition in (0..4).map(PartitionId) {
             from.scan_partition(partition, |held| {
-                let _ = to.put(NOW, held.slot, held.hash, held.key, &held.entry, false);
+                let _ = to.put(NOW, held.slot, held.hash, held.key, &held.entry, Default::default());
                 if credited && held.popular {
                     to.credit(held.slot, held.hash, held.key);
                 }

@@ -97,7 +97,7 @@ impl Memtable {
         let class = if self.is_evictable(slot.0) { Class::Small } else { Class::Held };
         if class == Class::Held {
             // A full namespace must stay readable, so the value may take the cache reserve.
-            self.fits_beside_cache(needed);
+            self.fits_beside_cache(needed, super::Reserve::Keep);
         }
         let has_room = self.room_to_append(class, needed, hash.0);
         let found = self.find_stub(slot, hash, key, stub).filter(|_| has_room);

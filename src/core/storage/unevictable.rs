@@ -1,14 +1,14 @@
 //! The memory of namespaces without eviction (storage/README.md, "Eviction").
 //!
 //! Their entries may not use the *cache reserve*, a tenth of the limit that is kept for namespaces that evict. Restored
-//! records and resync may use it, so that data which fitted before still fits.
+//! records and resync may use it, so that data which fitted before still fits. So may the effects of a transaction.
 //!
 //! When memory is tight, expired values are released before the sweep. An expired string becomes a tombstone with the
 //! same hash in the tree, so the replicas still agree. An expired typed value is only marked as garbage. Another owner
 //! may have extended its expiry, and a tombstone would clear that copy's elements.
 
 use super::{
-    Full, NamespaceSlot,
+    Full, NamespaceSlot, Reserve,
     eviction::TOMBSTONE_SHARE,
     expiry::PASSED_PER_DROP,
     memtable::Memtable,
@@ -40,7 +40,6 @@ const PAUSE_MS_MIN: u64 = 200;
 #[derive(Debug, Default)]
 pub(super) struct Unevictable {
     is_reserve_off: bool,
-    is_reserve_lent: bool,
     /// A fixed threshold for early collection, which replaces the shares of the limit.
     garbage_max: Option<u64>,
     pass: Option<ReleasePass>,
@@ -61,14 +60,8 @@ impl Unevictable {
     }
 
     #[inline]
-    pub(super) fn lend_reserve(&mut self, is_lent: bool) -> bool {
-        std::mem::replace(&mut self.is_reserve_lent, is_lent)
-    }
-
-    /// Whether puts must leave the cache reserve free.
-    #[inline]
-    pub(super) fn keeps_reserve(&self) -> bool {
-        !self.is_reserve_off && !self.is_reserve_lent
+    pub(super) fn has_reserve(&self) -> bool {
+        !self.is_reserve_off
     }
 
     pub(super) fn set_garbage_max(&mut self, bytes: u64) {
@@ -138,17 +131,22 @@ fn reaches(bytes: u64, percent: u64, limit: u64) -> bool {
 }
 
 impl Memtable {
-    fn cache_reserve(&self) -> u64 {
+    /// The bytes that an entry must leave free.
+    fn cache_reserve(&self, reserve: Reserve) -> u64 {
         let has_cache = self.namespaces.iter().flatten().any(|namespace| namespace.evictable);
-        if has_cache && self.keeps_cache_reserve() { self.limit() / CACHE_RESERVE_SHARE } else { 0 }
+        if has_cache && self.has_cache_reserve() && reserve == Reserve::Keep {
+            self.limit() / CACHE_RESERVE_SHARE
+        } else {
+            0
+        }
     }
 
     /// Bytes that the segments and trees of namespaces without eviction may take.
-    pub(super) fn unevictable_limit(&self) -> u64 {
+    pub(super) fn unevictable_limit(&self, reserve: Reserve) -> u64 {
         let droppable = self.ghosts.bytes() + self.sampling.bytes();
         let tables = self.accounted() - self.log.segments_bytes() - droppable - self.large.bytes();
         let spare = u64::from(self.log.segment_bytes());
-        self.limit().saturating_sub(tables + spare + self.cache_reserve())
+        self.limit().saturating_sub(tables + spare + self.cache_reserve(reserve))
     }
 
     fn unevictable_namespaces(&self) -> impl Iterator<Item = &Namespace> {
@@ -157,7 +155,8 @@ impl Memtable {
 
     /// How full the namespaces without eviction are now.
     pub(crate) fn unevictable_usage(&self) -> UnevictableUsage {
-        let mut usage = UnevictableUsage { limit: self.unevictable_limit(), ..UnevictableUsage::default() };
+        let mut usage =
+            UnevictableUsage { limit: self.unevictable_limit(Reserve::Keep), ..UnevictableUsage::default() };
         for namespace in self.unevictable_namespaces() {
             usage.bytes += namespace.bytes + namespace.deleted + namespace.buried;
             usage.garbage += namespace.garbage();
@@ -190,17 +189,19 @@ impl Memtable {
             }
         }
         let needed = u32::try_from(bytes + RECORD_OVERHEAD).unwrap_or(u32::MAX);
-        let fits = self.fits_beside_cache(needed) && self.free(self.log.growth(Class::Held, needed).unwrap_or(0));
+        let fits = self.fits_beside_cache(needed, Reserve::Keep)
+            && self.free(self.log.growth(Class::Held, needed).unwrap_or(0));
         if fits { Ok(()) } else { Err(Full::Memory) }
     }
 
     /// Whether a record of `needed` bytes that is never evicted leaves the cache reserve free. Reclaims dead records
     /// and expired values first. May move any record.
-    pub(super) fn fits_beside_cache(&mut self, needed: u32) -> bool {
+    pub(super) fn fits_beside_cache(&mut self, needed: u32, reserve: Reserve) -> bool {
         let fits = |table: &Self| match table.log.growth(Class::Held, needed) {
             Some(0) | None => true,
             Some(growth) => {
-                table.log.class_bytes(Class::Held) + table.large_bytes(false) + growth <= table.unevictable_limit()
+                table.log.class_bytes(Class::Held) + table.large_bytes(false) + growth
+                    <= table.unevictable_limit(reserve)
             }
         };
         let compact = |table: &mut Self| {
@@ -220,7 +221,7 @@ impl Memtable {
         while !fits(self) && self.demote_for_write() {
             compact(self);
         }
-        self.cache_reserve() == 0 || fits(self)
+        self.cache_reserve(reserve) == 0 || fits(self)
     }
 
     /// Releases expired values for a write that lacks memory, in one namespace or in all. Moves no record.

@@ -18,7 +18,7 @@ use crate::id::{KeyHash, NamespaceId, NodeId, PartitionId};
 use crate::limits::WRITE_TIMEOUT;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
-use crate::storage::{Evicted, Full, Lookup, Put, Watermarks};
+use crate::storage::{Evicted, Full, Lookup, Put, Reserve, Watermarks};
 use crate::time::Mono;
 use crate::value::{Entry, Hlc, Version};
 use crate::wire::peer::{Header, KeyRef, PeerMessage, ReplicaState};
@@ -284,7 +284,7 @@ fn apply_entry(
     {
         return Some(true);
     }
-    Some(match cx.merge_entry(slot, key, entry)? {
+    Some(match cx.merge_entry(slot, key, entry, Reserve::Keep)? {
         Put::Applied { .. } => {
             cx.stats.entries_moved += 1;
             if popular {
@@ -293,12 +293,12 @@ fn apply_entry(
             true
         }
         Put::Superseded { .. } => true,
-        Put::OutOfMemory if cx.replica.full() == Full::Cold => return None,
+        Put::OutOfMemory(Full::Cold) => return None,
         Put::TooLarge if cx.replica.evict_on_arrival(slot, key.hash, entry) => true,
-        refused @ (Put::OutOfMemory | Put::TooLarge) => {
+        refused @ (Put::OutOfMemory(_) | Put::TooLarge) => {
             cx.stats.entries_too_large += u64::from(refused == Put::TooLarge);
             cx.stats.entries_without_room += 1;
-            if refused == Put::OutOfMemory {
+            if refused != Put::TooLarge {
                 cx.ownership.on_full(cx.now.mono);
             }
             false

@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::id::{KeyHash, NodeId, TransactionId};
 use crate::intent::{Classified, Intent};
 use crate::origin::{Origin, Sender};
-use crate::storage::Lookup;
+use crate::storage::{Lookup, PutOptions};
 use crate::transaction::LEASE_MAX;
 use crate::transaction::effect::{Effect, with_new_run};
 use crate::transaction::step::Step;
@@ -165,9 +165,9 @@ impl Context {
             let Lookup::Found(held) = self.replica.peek(slot, hash, &key) else { continue };
             if let Some(entry) = with_new_run(&held, self.config.actor) {
                 self.replica.raise_clock(entry.version.hlc, self.now);
+                let key = KeyRef { namespace, hash, key: &key };
                 // Without memory for the run, a late effect may be dropped.
-                let _ =
-                    self.replica.hold(self.now, slot, &KeyRef { namespace, hash, key: &key }, &entry.as_entry(), false);
+                let _ = self.replica.hold(self.now, slot, &key, &entry.as_entry(), PutOptions::default());
                 self.mark_urgent(hash);
             }
         }

@@ -19,7 +19,7 @@ use crate::prediction::ReadKind;
 use crate::replica::Stamp;
 use crate::retry;
 use crate::scratch::Scratch;
-use crate::storage::{NamespaceSlot, Put};
+use crate::storage::{NamespaceSlot, Put, PutOptions};
 use crate::value::mutation::{feature_of, is_delta, is_query};
 use crate::value::{Mutation, Version};
 use crate::wire::client::{QuorumInfo, Ttl};
@@ -113,15 +113,10 @@ fn hold_alone(
     stamp: Stamp,
 ) -> Option<Version> {
     let stamped = cx.replica.stamped(cx.now, slot, key, value, stamp, |hlc| expiry.of(hlc))?;
-    match cx.replica.hold(cx.now, slot, key, &stamped.as_entry(), false) {
-        Put::Applied { .. } => Some(stamped.version),
-        Put::OutOfMemory => {
-            // The normal path retries the write, and counts the rejection.
-            cx.replica.uncount_refusal();
-            None
-        }
-        Put::Superseded { .. } | Put::TooLarge => None,
-    }
+    // The normal path repeats a refused write.
+    let options = PutOptions { is_first_try: true, ..PutOptions::default() };
+    matches!(cx.replica.hold(cx.now, slot, key, &stamped.as_entry(), options), Put::Applied { .. })
+        .then_some(stamped.version)
 }
 
 fn mutate_alone(

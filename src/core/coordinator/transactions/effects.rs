@@ -69,16 +69,13 @@ impl Coordinator {
             },
         };
         let Some(resolution) = resolution else { return on_begun(cx, origin, Err(malformed()), out) };
-        // The other effects of the transaction may be written already, so this one may use the reserve.
-        cx.replica.lend_cache_reserve(true);
         let written = match resolution {
             Resolution::Write { entry, patch } => Some((entry, patch)),
             Resolution::Rebased(entry) => cx.replica.stamp_join(cx.now, entry).map(|entry| (entry, None)),
             Resolution::Join(entry) if staged.is_some() && entry.as_entry().is_large() => Some((entry, None)),
             Resolution::Join(entry) => {
-                cx.accept(slot, &key, &entry.as_entry(), Source::Delayed);
+                cx.accept(slot, &key, &entry.as_entry(), Source::Effect);
                 if cx.replica.large(slot, &key).is_some() && !cx.replica.includes(slot, &key, &entry.as_entry()) {
-                    cx.replica.lend_cache_reserve(false);
                     return on_begun(cx, origin, Err(is_being_joined()), out);
                 }
                 replicable_entry(cx, &subject).map(|entry| (entry, None))
@@ -88,9 +85,7 @@ impl Coordinator {
         };
         let written = match (written, staged) {
             (Some((entry, _)), Some(large)) if entry.as_entry().is_large() => {
-                let stored = parts::store(cx, &subject, &entry, *large);
-                cx.replica.lend_cache_reserve(stored.is_ok());
-                if let Err(refused) = stored {
+                if let Err(refused) = parts::store(cx, &subject, &entry, *large) {
                     return on_begun(cx, origin, Err(refused), out);
                 }
                 replicable_entry(cx, &subject).map(|entry| (entry, None))
@@ -126,7 +121,6 @@ impl Coordinator {
                 deliver(origin, Reply { worth, ..Reply::status(0, Status::Ok) }, out);
             }
         }
-        cx.replica.lend_cache_reserve(false);
     }
 }
 

@@ -6,7 +6,7 @@ use crate::context::snapshots::{Holder, StagedEffect};
 use crate::coordinator::large::is_being_joined;
 use crate::coordinator::request::{Refused, RequestKey, refused};
 use crate::id::TransactionId;
-use crate::storage::{Full, Put};
+use crate::storage::{Full, Put, Reserve};
 use crate::transaction::effect::{Effect, Resolution};
 use crate::transaction::step::Reservation;
 use crate::transaction::{LEASE, LEASE_MAX};
@@ -104,9 +104,9 @@ pub(super) fn stage(
 
 /// Joins the result of a long effect into the local copy. `entry` has its header.
 pub(super) fn store(cx: &mut Context, subject: &RequestKey, entry: &OwnedEntry, large: Large) -> Result<(), Refused> {
-    match cx.merge_large(subject.slot, &subject.key_ref(), &entry.as_entry(), Some(large)) {
+    match cx.merge_large(subject.slot, &subject.key_ref(), &entry.as_entry(), Some(large), Reserve::Use) {
         Some(Put::Applied { .. } | Put::Superseded { .. }) => Ok(()),
-        Some(Put::OutOfMemory | Put::TooLarge) => {
+        Some(Put::OutOfMemory(_) | Put::TooLarge) => {
             Err(Refused(Status::OutOfMemory, cx.replica.out_of_memory(subject.slot, Full::Memory.message())))
         }
         None => Err(is_being_joined()),

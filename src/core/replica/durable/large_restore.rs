@@ -8,7 +8,7 @@ use super::Replica;
 use super::large_log::Series;
 use super::record::{self, PieceId};
 use crate::id::{KeyHash, NamespaceId};
-use crate::storage::{LargeChange, Lookup, NamespaceSlot, Put};
+use crate::storage::{LargeChange, Lookup, NamespaceSlot, Put, Reserve};
 use crate::time::Now;
 use crate::value::crdt::Reader;
 use crate::value::large::{Header, Large, without_deltas};
@@ -147,9 +147,9 @@ impl Replica {
             return Some(Loaded::ToJoin(entry, Box::new(large)));
         }
         let (wall, change) = (self.clock.wall(now), LargeChange::Replace { large, is_awaited: false });
-        let put = self
-            .table
-            .quietly(|table| table.put_large(wall, slot, key.hash, key.key, &entry.as_entry(), change, false));
+        let put = self.table.quietly(|table| {
+            table.put_large(wall, slot, key.hash, key.key, &entry.as_entry(), change, Reserve::Use.into())
+        });
         if let Put::Applied { .. } = put {
             self.note_reply_bytes(slot, key);
             self.durable.logs.resume(slot, key, series, changes_bytes);

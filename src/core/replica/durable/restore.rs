@@ -9,7 +9,7 @@ use super::{Replica, stored_shard};
 use crate::id::{KeyHash, KeyHasher, NamespaceId, PartitionId};
 use crate::merkle::TreeName;
 use crate::replica::NamespaceRules;
-use crate::storage::{Lookup, NamespaceSlot, Put, RECORD_SHARE, Watermarks};
+use crate::storage::{Full, Lookup, NamespaceSlot, Put, RECORD_SHARE, Reserve, Watermarks};
 use crate::tier::Stub;
 use crate::time::Now;
 use crate::value::join;
@@ -192,7 +192,7 @@ impl Replica {
             return self.restore_cold(now, slot, key, entry, cold);
         }
         let wall = self.clock.wall(now);
-        self.table.quietly(|table| table.put(wall, slot, key.hash, key.key, entry, false))
+        self.table.quietly(|table| table.put(wall, slot, key.hash, key.key, entry, Reserve::Use.into()))
     }
 
     /// As `restore`, but leaves the value in the store. The value of `entry` is ignored.
@@ -209,10 +209,10 @@ impl Replica {
             return Put::TooLarge;
         }
         let (wall, stub) = (self.clock.wall(now), Stub::in_store(cold.length, cold.kind));
-        match self.table.quietly(|table| table.put_stub(wall, slot, key.hash, key.key, entry, stub)) {
+        match self.table.quietly(|table| table.put_stub(wall, slot, key.hash, key.key, entry, (stub, Reserve::Use))) {
             // A write since the start has replaced the record, so no join is possible. The record counts as lost.
             Put::Superseded { version, .. } if cold.kind.is_some() || !covers(version, entry.version) => {
-                Put::OutOfMemory
+                Put::OutOfMemory(Full::Memory)
             }
             put => put,
         }

@@ -24,7 +24,7 @@ impl Memtable {
     #[inline]
     pub(super) fn exported(&mut self, put: Put, slot: NamespaceSlot, hash: u64, key: &[u8], entry: &Entry<'_>) -> Put {
         let is_linked = self.exports.is_linked(slot);
-        if is_linked && matches!(put, Put::Applied { .. }) && !self.is_quiet() && self.restoring.is_none() {
+        if is_linked && matches!(put, Put::Applied { .. }) && !self.is_quiet() {
             let kind = if entry.body == Body::Tombstone { ExportKind::Tombstone } else { ExportKind::Value };
             self.note_export(slot, KeyHash(hash), key, entry, kind);
         }

@@ -1,5 +1,6 @@
 //! Recomputes the memtable's counters from its records. They must agree after any history.
 
+use crate::storage::PutOptions;
 use crate::storage::{
     Evicted, Memtable, MemtableConfig, NamespaceSlot, Pin, Put,
     record::Header,
@@ -171,7 +172,14 @@ fn counters_agree_with_the_records_after_any_history() {
                     let entry = Entry { version, expires_at, hold_until, body };
                     // Declaring a namespace may exceed the limit if nothing can be evicted. No put adds to that.
                     let most = table.limit().max(table.accounted());
-                    let pin = table.put(Wall(wall), slot, hash_of(number), &key, &entry, rng.below(4) == 0);
+                    let pin = table.put(
+                        Wall(wall),
+                        slot,
+                        hash_of(number),
+                        &key,
+                        &entry,
+                        PutOptions::pinned(rng.below(4) == 0),
+                    );
                     if let Put::Applied { pin: Some(pin) } = pin {
                         pins.push((pin, slot, number));
                     }

@@ -1,6 +1,7 @@
 //! Tests that expired, overwritten, deleted and flushed bytes are reclaimed before a live entry is evicted.
 
 use super::{audit::audit, *};
+use crate::storage::PutOptions;
 
 const APPLIED: Put = Put::Applied { pin: None };
 const OTHER: NamespaceSlot = NamespaceSlot(2);
@@ -121,7 +122,8 @@ fn a_released_value_keeps_its_place_in_the_tree_and_older_versions_out() {
         set(&mut table, 10, EVICTABLE, key, 1_000, Some(1_000));
     }
     let in_flight = Entry { expires_at: Some(Wall(1_010)), ..value(10, b"v") };
-    let pinned = table.put(Wall(10), EVICTABLE, hash_of(EVICTABLE, b"pinned"), b"pinned", &in_flight, true);
+    let pinned =
+        table.put(Wall(10), EVICTABLE, hash_of(EVICTABLE, b"pinned"), b"pinned", &in_flight, PutOptions::pinned(true));
     assert!(matches!(pinned, Put::Applied { pin: Some(_) }));
     let roots = |table: &Memtable| (0..16).step_by(2).map(|it| table.root(3, PartitionId(it))).collect::<Vec<_>>();
     let before = roots(&table);

@@ -20,7 +20,14 @@ fn memtable(limit: u64) -> Memtable {
 
 fn write(table: &mut Memtable, slot: NamespaceSlot, key: u64, entry: &Entry<'_>) -> Put {
     let now = entry.version.hlc.wall();
-    table.put(now, slot, KeyHash(Rng::new(key << 8 | u64::from(slot.0)).next()), &key.to_be_bytes(), entry, false)
+    table.put(
+        now,
+        slot,
+        KeyHash(Rng::new(key << 8 | u64::from(slot.0)).next()),
+        &key.to_be_bytes(),
+        entry,
+        Default::default(),
+    )
 }
 
 fn entry(at: u64, body: Body<'_>) -> Entry<'_> {
@@ -116,8 +123,12 @@ fn namespaces_that_evict_keep_a_tenth_unless_that_is_off_and_stored_records_take
         assert_eq!(set(&mut table, CACHE, key, 1_000, 1_000), APPLIED);
     }
     assert!(table.bytes_of(CACHE) > table.limit() / 16, "{} bytes beside the ghosts", table.bytes_of(CACHE));
-    assert_eq!(set(&mut table, KEPT, keys, 1_000, 1_000), Put::OutOfMemory);
-    assert_eq!(table.quietly(|table| set(table, KEPT, keys, 1_000, 1_000)), APPLIED);
+    assert!(matches!(set(&mut table, KEPT, keys, 1_000, 1_000), Put::OutOfMemory(_)));
+    let restored = entry(1_000, Body::Value(&[7; 1_000]));
+    assert_eq!(
+        table.put(Wall(1_000), KEPT, KeyHash(1), b"restored", &restored, crate::storage::Reserve::Use.into()),
+        APPLIED
+    );
     table.set_cache_reserve(false);
     assert!(fill(&mut table, KEPT, 1_000) > keys + keys / 12);
     audit(&table);
@@ -144,7 +155,7 @@ fn expired_values_give_their_bytes_to_the_next_write_and_stay_in_the_tree() {
         let value = vec![1; size];
         let expiry_margin = Entry { expires_at: Some(Wall(3_000)), ..entry(1_000, Body::Value(&value)) };
         let keys = (0..).find(|key| write(&mut table, KEPT, *key, &expiry_margin) != APPLIED).unwrap();
-        assert_eq!(set(&mut table, KEPT, keys, 2_999, size), Put::OutOfMemory);
+        assert!(matches!(set(&mut table, KEPT, keys, 2_999, size), Put::OutOfMemory(_)));
         for key in keys..keys + keys * 8 / 10 {
             assert_eq!(set(&mut table, KEPT, key, 3_000, size), APPLIED, "{size} bytes: {key} of {keys}");
         }

@@ -12,6 +12,7 @@ mod stubs;
 use super::*;
 use crate::id::{ActorId, KeyHash, PartitionId};
 use crate::rng::Rng;
+use crate::storage::PutOptions;
 use crate::value::mutation::{Base, run};
 use crate::value::{Body, Hlc, Kind, Mutation, MutationOp};
 use std::collections::BTreeMap;
@@ -48,7 +49,7 @@ fn tombstone(millis: u64) -> Entry<'static> {
 }
 
 pub(super) fn put(table: &mut Memtable, now: u64, slot: NamespaceSlot, key: &[u8], entry: &Entry<'_>) -> Put {
-    let answer = table.put(Wall(now), slot, hash_of(slot, key), key, entry, false);
+    let answer = table.put(Wall(now), slot, hash_of(slot, key), key, entry, Default::default());
     assert!(table.accounted() <= table.limit(), "{} > {}", table.accounted(), table.limit());
     answer
 }
@@ -110,7 +111,7 @@ fn accounted_bytes_stay_within_the_limit_after_every_call() {
                 }
                 2 => drop(table.get(slot, hash, &key)),
                 _ => {
-                    if let Put::Applied { .. } = table.put(Wall(wall), slot, hash, &key, &entry, false) {
+                    if let Put::Applied { .. } = table.put(Wall(wall), slot, hash, &key, &entry, Default::default()) {
                         let known = newest.entry((slot, number)).or_default();
                         *known = (*known).max(entry.version);
                         let Lookup::Found(held) = table.peek(slot, hash, &key) else { panic!("step {step}") };
@@ -252,7 +253,11 @@ fn tombstones_and_pinned_entries_outlast_any_pressure_and_an_unpinned_one_does_n
     assert_eq!(put(&mut table, 1, EVICTABLE, b"gone", &tombstone(5)), Put::Applied { pin: None });
     let hash = hash_of(EVICTABLE, b"young");
     let young = value(9, b"young value");
-    let Put::Applied { pin: Some(pin) } = table.put(Wall(1), EVICTABLE, hash, b"young", &young, true) else { panic!() };
+    let Put::Applied { pin: Some(pin) } =
+        table.put(Wall(1), EVICTABLE, hash, b"young", &young, PutOptions::pinned(true))
+    else {
+        panic!()
+    };
     fill(&mut table, 0, 60_000, 100);
     assert_eq!(peek(&table, EVICTABLE, b"gone"), Lookup::Found(tombstone(5)));
     assert_eq!(peek(&table, EVICTABLE, b"young"), Lookup::Found(young));
@@ -268,11 +273,16 @@ fn tombstones_and_pinned_entries_outlast_any_pressure_and_an_unpinned_one_does_n
 fn the_pin_of_a_replaced_write_does_not_unpin_its_successor() {
     let mut table = memtable(2 << 20);
     let hash = hash_of(EVICTABLE, b"k");
-    let Put::Applied { pin: Some(first) } = table.put(Wall(1), EVICTABLE, hash, b"k", &value(1, b"1"), true) else {
+    let Put::Applied { pin: Some(first) } =
+        table.put(Wall(1), EVICTABLE, hash, b"k", &value(1, b"1"), PutOptions::pinned(true))
+    else {
         panic!()
     };
     let second = value(2, b"2");
-    let Put::Applied { pin: Some(pin) } = table.put(Wall(1), EVICTABLE, hash, b"k", &second, true) else { panic!() };
+    let Put::Applied { pin: Some(pin) } = table.put(Wall(1), EVICTABLE, hash, b"k", &second, PutOptions::pinned(true))
+    else {
+        panic!()
+    };
     table.unpin(first, EVICTABLE, hash, b"k");
     fill(&mut table, 0, 60_000, 100);
     assert_eq!(peek(&table, EVICTABLE, b"k"), Lookup::Found(second));
@@ -289,9 +299,9 @@ fn memory_full_of_pinned_entries_refuses_and_recovers_after_unpinning() {
     let refused = (0..20_000u64).find(|number| {
         let key = number.to_be_bytes();
         let hash = hash_of(EVICTABLE, &key);
-        match table.put(Wall(1), EVICTABLE, hash, &key, &value(1, &[0; 100]), true) {
+        match table.put(Wall(1), EVICTABLE, hash, &key, &value(1, &[0; 100]), PutOptions::pinned(true)) {
             Put::Applied { pin } => pins.push((key, hash, pin.unwrap())),
-            Put::OutOfMemory => return true,
+            Put::OutOfMemory(_) => return true,
             other @ (Put::Superseded { .. } | Put::TooLarge) => panic!("{other:?}"),
         }
         false
@@ -330,7 +340,7 @@ fn a_full_tombstone_quota_refuses_deletes_where_nothing_is_evicted_and_raises_th
     // Without a quota they could take all free memory.
     table.set_quota(KEPT, Some(quota));
     let refused = (0..10_000u64)
-        .find(|number| put(&mut table, 1, KEPT, &number.to_be_bytes(), &tombstone(1)) == Put::OutOfMemory)
+        .find(|number| matches!(put(&mut table, 1, KEPT, &number.to_be_bytes(), &tombstone(1)), Put::OutOfMemory(_)))
         .unwrap();
     assert!(table.stats().held_tombstone_bytes <= quota && refused > 1_000);
     assert!((0..refused).all(|number| matches!(peek(&table, KEPT, &number.to_be_bytes()), Lookup::Found(_))));
@@ -622,7 +632,7 @@ fn what_others_evicted_takes_the_place_of_what_is_older_and_lasts_as_long() {
     assert_eq!((table.stats().ghosts, table.stats().entries), (1, 0), "and what replaced nothing has ended");
     assert!(table.audit(3, hash.partition(16)));
 
-    let pinned = table.put(Wall(1_000), EVICTABLE, hash, b"k", &value(40, b"mine"), true);
+    let pinned = table.put(Wall(1_000), EVICTABLE, hash, b"k", &value(40, b"mine"), PutOptions::pinned(true));
     assert!(matches!(pinned, Put::Applied { pin: Some(_) }));
     assert!(!table.adopt(EVICTABLE, &evicted(50)), "a write in progress is not taken away");
 }

@@ -1,6 +1,7 @@
 //! Checks the fast path of a put (`Memtable::overwrite_alike`) against a record that is written from the start.
 
 use super::{audit::audit, *};
+use crate::storage::PutOptions;
 use crate::storage::record::{Header, RecordDraft};
 
 #[test]
@@ -15,12 +16,12 @@ fn a_copy_takes_the_short_way_only_if_a_put_would_give_the_same_entry() {
             let up_to = Hlc::at(Wall(now - 20));
             assert_eq!(fast.flush(slot, up_to), plain.flush(slot, up_to));
         }
-        let expected = plain.put(Wall(now), slot, hash, &key, &entry, false);
+        let expected = plain.put(Wall(now), slot, hash, &key, &entry, PutOptions::default());
         if fast.replace_older(Wall(now), slot, (hash, &key), &entry) {
             assert_eq!(expected, Put::Applied { pin: None });
             replaced += 1;
         } else {
-            assert_eq!(fast.put(Wall(now), slot, hash, &key, &entry, false), expected);
+            assert_eq!(fast.put(Wall(now), slot, hash, &key, &entry, PutOptions::default()), expected);
         }
         assert_eq!(peek(&fast, slot, &key), peek(&plain, slot, &key));
     }
@@ -41,7 +42,10 @@ fn an_overwritten_record_has_the_bytes_of_a_new_one_and_all_gauges_hold() {
         let held = table.find(slot, hash.0, &key).map(|handle| (handle, Header::read(table.log.record(handle))));
         let Some((handle, old)) = held.filter(|(handle, _)| table.overwrite_alike(*handle, &entry, pin).is_some())
         else {
-            assert!(matches!(table.put(Wall(now), slot, hash, &key, &entry, pin), Put::Applied { .. }));
+            assert!(matches!(
+                table.put(Wall(now), slot, hash, &key, &entry, PutOptions::pinned(pin)),
+                Put::Applied { .. }
+            ));
             continue;
         };
         let record = table.log.record(handle);

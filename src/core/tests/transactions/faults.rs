@@ -3,7 +3,7 @@
 use super::sender::{Sender, assert_committed};
 use super::{SETTLED, locks_and_logs, read, read_at, rig, rig_with};
 use crate::id::TransactionId;
-use crate::namespace::{Mode, Namespace};
+use crate::namespace::{Eviction, Mode, Namespace};
 use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::requests::mutations::{add, include, members};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written, no_exchange};
@@ -146,6 +146,32 @@ fn an_effect_after_its_lease_joins_the_later_edits() {
         assert_eq!(read(&mut rig, &["a", "b"]), "307 23", "the replay changes nothing");
         assert_eq!(members(&rig.call(C, &Call::get("set"))), ["between", "first", "late"].map(String::from).into());
     }
+}
+
+#[test]
+fn an_effect_that_joins_a_later_edit_may_use_the_cache_reserve() {
+    let namespaces = vec![Namespace { eviction: Eviction::None, ..Namespace::new("kept") }];
+    let mut rig = Rig::new(RigConfig { memory: 2 << 20, namespaces, ..RigConfig::default() });
+    rig.run_for(SETTLED);
+    assert_written(&rig.call(A, &include("set", "first").within("kept").w(3)));
+    let (mut sender, long) = (Sender::within(&mut rig, A, "kept"), "x".repeat(10_000));
+    sender.add(&mut rig, "counter", 1);
+    sender.delete(&mut rig, "set");
+    let insert = MutationOp::Put { pairs: Pairs::one(long.as_bytes(), b""), only: PutCondition::default() };
+    sender.mutate(&mut rig, "set", Kind::Set, insert);
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "log");
+    rig.run_for(LEASE + MILLI * 10);
+    assert_written(&rig.call(A, &include("set", "between").within("kept").w(3)));
+    // Only the deciding owner has the loan, so the others keep no reserve.
+    let decider = rig.owners(&Call::get("set").within("kept"))[0];
+    for other in (0..3).filter(|node| *node != decider) {
+        rig.nodes[other].shard.as_mut().unwrap().set_cache_reserve(false);
+    }
+    let fill = |key: u32| Call::put(key.to_be_bytes(), [7; 4_000]).within("kept");
+    assert!((0..1_000).any(|key| rig.call(decider, &fill(key)).status == Status::OutOfMemory));
+    commit.run_until(&mut rig, "forget");
+    assert!(members(&rig.call(decider, &Call::get("set").within("kept"))).contains(&long));
 }
 
 /// Another owner releases the locks when it cannot write the effect, for example because it lacks the base.

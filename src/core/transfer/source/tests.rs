@@ -55,7 +55,7 @@ impl Source {
         let body = Body::Value(&[0; 1024]);
         let entry = Entry { version: version(millis), expires_at: None, hold_until: None, body };
         let key = KeyRef { namespace: NamespaceId::of("n"), hash, key };
-        assert!(matches!(self.replica.hold(NOW, SLOT, &key, &entry, false), Put::Applied { .. }));
+        assert!(matches!(self.replica.hold(NOW, SLOT, &key, &entry, Default::default()), Put::Applied { .. }));
     }
 
     fn request(&mut self, after: Option<u64>, leaves: &[u8]) -> Received {
