@@ -6,7 +6,7 @@
 //! all, so that a row compares policies and not record formats. The models count entries and know no bytes.
 //!
 //! A second table is of a new node that takes over a full node's data and may have room for a part of it: hit ratio of
-//! the first requests after that, with popular entries counted as used (`storage::scan`) and without.
+//! the first requests after that, with popular entries counted as used (`storage::entries::scan`) and without.
 
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "a benchmark may panic, on 64 bits")]
 
@@ -69,7 +69,7 @@ fn newcomer(trace: &[u32], share: u64, credit: bool) -> f64 {
     let mut to = Real { time: from.time, ..Real::new(MEMORY / share) };
     for partition in (0..PARTITIONS).map(PartitionId) {
         let mut held = Vec::new();
-        from.table.scan_partition(partition, |scanned| held.push(scanned));
+        from.table.entries().scan_partition(partition, |scanned| held.push(scanned));
         held.sort_unstable_by_key(|scanned| scanned.hash);
         for Scanned { slot, hash, key, entry, popular, .. } in held {
             let _ = to.table.put(Wall(1_000_000 + to.time), slot, hash, key, &entry, Default::default());

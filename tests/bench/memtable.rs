@@ -83,7 +83,7 @@ fn measure(count: u64) {
     let get = per(started, rounds);
     let started = Instant::now();
     for batch in numbers.chunks(32) {
-        table.prefetch(batch.iter().map(|number| key(*number).1));
+        table.entries().prefetch(batch.iter().map(|number| key(*number).1));
         for number in batch {
             let (key, hash) = key(*number);
             assert!(matches!(black_box(table.get(SLOT, hash, &key)), Lookup::Found(_)));
@@ -101,7 +101,7 @@ fn measure(count: u64) {
     let update = per(started, rounds);
     let started = Instant::now();
     for (at, batch) in (0..).zip(numbers.chunks(32)) {
-        table.prefetch(batch.iter().map(|number| key(*number).1));
+        table.entries().prefetch(batch.iter().map(|number| key(*number).1));
         batch.iter().zip(rounds + 2 + at * 32..).for_each(|(number, time)| put(&mut table, *number, time, false));
     }
     let batch_update = per(started, rounds);

@@ -132,12 +132,12 @@ impl Replica {
 
     /// Calls `visit` with all entries of a partition, in no meaningful order.
     pub(crate) fn scan<'a>(&'a self, partition: PartitionId, visit: impl FnMut(Scanned<'a>)) {
-        self.table.scan_partition(partition, visit);
+        self.table.entries().scan_partition(partition, visit);
     }
 
     /// The entries of all keys with this hash, in any namespace.
     pub(crate) fn scan_hash(&self, hash: KeyHash) -> impl Iterator<Item = Scanned<'_>> {
-        self.table.scan_hash(hash)
+        self.table.entries().scan_hash(hash)
     }
 
     /// A scanned entry with its value; `None` if the value is cold and not staged.
@@ -161,12 +161,12 @@ impl Replica {
 
     /// The ghost of a key hash, with its namespace.
     pub(crate) fn ghost_of(&self, hash: KeyHash) -> Option<(NamespaceSlot, Evicted)> {
-        self.table.ghost_of(hash)
+        self.table.entries().ghost_of(hash)
     }
 
     /// Calls `visit` with all ghosts of a partition, in no meaningful order.
     pub(crate) fn scan_ghosts(&self, partition: PartitionId, visit: impl FnMut(NamespaceSlot, Evicted)) {
-        self.table.scan_ghosts(partition, visit);
+        self.table.entries().scan_ghosts(partition, visit);
     }
 
     /// Whether the entry under a key hash is a tombstone.

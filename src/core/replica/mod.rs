@@ -230,7 +230,7 @@ impl Replica {
     /// Prefetches the records of the first `PREFETCH_BATCH` hashes for `get_shared`.
     #[inline]
     pub(crate) fn prefetch_batch(&self, hashes: impl Iterator<Item = KeyHash>) -> [Prefetched<'_>; PREFETCH_BATCH] {
-        self.table.prefetch_batch(hashes)
+        self.table.entries().prefetch_batch(hashes)
     }
 
     /// Counts a use of each entry of these hashes.
@@ -335,19 +335,19 @@ impl Replica {
     /// Prefetches the memory that lookups of these keys need.
     #[inline]
     pub(crate) fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) {
-        self.table.prefetch(hashes);
+        self.table.entries().prefetch(hashes);
     }
 
     /// Prefetches the memory that `unpin` needs.
     #[inline]
     pub(crate) fn prefetch_pinned(&self, pin: Pin) {
-        self.table.prefetch_pinned(pin);
+        self.table.entries().prefetch_pinned(pin);
     }
 
     /// Prefetches the Merkle leaves that writes of these keys change.
     #[inline]
     pub(crate) fn prefetch_trees(&self, hashes: impl IntoIterator<Item = KeyHash>) {
-        self.table.prefetch_trees(hashes);
+        self.table.entries().prefetch_trees(hashes);
     }
 
     /// The bytes of other data that count against the limit.

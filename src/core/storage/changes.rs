@@ -7,14 +7,11 @@
 //!
 //! This file also tracks the largest value of any namespace, because every new record passes through it.
 
-use super::{NamespaceSlot, memtable::Memtable, record::Header};
+use super::{NamespaceSlot, record::Header};
 use crate::id::{KeyHash, PartitionId};
 use std::{
     collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::{Arc, atomic::AtomicU32},
 };
 
 /// A key with a new, changed or dropped entry.
@@ -96,51 +93,5 @@ impl Changes {
             taken.push((NamespaceSlot(slot), partition));
         }
         taken
-    }
-}
-
-impl Memtable {
-    /// Sets whether the entries of a declared namespace are stored on disk.
-    pub(crate) fn set_stored(&mut self, slot: NamespaceSlot, stored: bool) {
-        let namespace = self.namespaces[usize::from(slot.0)].as_mut();
-        namespace.expect("a namespace is declared before its first use").stored = stored;
-    }
-
-    pub(super) fn is_stored(&self, slot: u16) -> bool {
-        self.namespaces[usize::from(slot)].is_some_and(|namespace| namespace.stored)
-    }
-
-    /// Notes a new record.
-    #[inline]
-    pub(super) fn note_held(&mut self, header: &Header, handle: super::segments::Handle) {
-        if header.cold_len() > self.largest_value().load(Ordering::Relaxed) {
-            self.largest_value().store(header.cold_len(), Ordering::Relaxed);
-        }
-        let is_stored = self.is_stored(header.namespace());
-        if self.has_tier() {
-            Header::set_in_store(self.log.record_mut(handle), is_stored);
-        }
-        if is_stored && !self.is_quiet() {
-            let key = header.key(self.log.record(handle)).into();
-            self.note_change(header, key);
-        }
-    }
-
-    /// Notes a dropped record.
-    #[inline]
-    pub(super) fn note_gone(&mut self, header: &Header, record: &[u8]) {
-        if self.is_stored(header.namespace()) {
-            self.note_change(header, header.key(record).into());
-        }
-    }
-
-    /// As `note_gone`, for a record that is still in its segment.
-    #[inline]
-    pub(super) fn note_gone_at(&mut self, handle: super::segments::Handle) {
-        let header = Header::read(self.log.record(handle));
-        if self.is_stored(header.namespace()) {
-            let key = header.key(self.log.record(handle)).into();
-            self.note_change(&header, key);
-        }
     }
 }

@@ -87,10 +87,17 @@ pub(super) enum Demotable {
     Never,
 }
 
+impl Cold {
+    /// Whether the tier takes values of this size and kind.
+    pub(super) fn suits(&self, header: &Header) -> bool {
+        header.value_len() >= self.ring.value_min() && !header.is_garbage() && !header.is_large()
+    }
+}
+
 impl Memtable {
     /// Turns the tier on, before the first put.
     pub(crate) fn open_tier(&mut self, config: TierConfig, in_use: InUse, seed: u64) {
-        self.log.add_stub_queue();
+        self.entries.log.add_stub_queue();
         self.cold = Some(Box::new(Cold {
             ring: RingFile::new(config, self.limit()),
             in_use,
@@ -141,9 +148,9 @@ impl Memtable {
     pub(crate) fn tier_counted(&self, stats: TierStats) -> TierStats {
         let Some(cold) = &self.cold else { return stats };
         cold.ring.counted(TierStats {
-            cold_entries: self.stats.stubs,
-            cold_bytes: self.stats.stub_value_bytes,
-            cold_store_bytes: self.stats.stub_store_bytes,
+            cold_entries: self.entries.stats.stubs,
+            cold_bytes: self.entries.stats.stub_value_bytes,
+            cold_store_bytes: self.entries.stats.stub_store_bytes,
             demotions: cold.demotions,
             demotions_skipped: cold.demotions_skipped,
             skipped: cold.skipped,
@@ -216,15 +223,13 @@ impl Memtable {
     /// Whether a record is a value that is large enough for the tier.
     #[inline]
     pub(super) fn suits_tier(&self, header: &Header) -> bool {
-        self.cold.as_ref().is_some_and(|cold| header.value_len() >= cold.ring.value_min())
-            && !header.is_garbage()
-            && !header.is_large()
+        self.cold.as_ref().is_some_and(|cold| cold.suits(header))
     }
 
     /// Whether the value of a record can be demoted. `was_read`: it has left its probation.
     pub(super) fn demotable(&self, header: &Header, record: &[u8], was_read: bool) -> Demotable {
         let Some(cold) = self.cold.as_ref().filter(|_| self.suits_tier(header)) else { return Demotable::Never };
-        if self.is_stored(header.namespace()) {
+        if self.entries.is_stored(header.namespace()) {
             let is_unconfirmed = cold.changed.contains_key(&header.hash) || cold.storing.contains_key(&header.hash);
             return match (cold.demotes_stored && header.is_in_store(), is_unconfirmed) {
                 (false, _) => Demotable::Never,
@@ -232,7 +237,7 @@ impl Memtable {
                 (true, false) => Demotable::Now(Target::Store),
             };
         }
-        if !self.is_evictable(header.namespace()) {
+        if !self.entries.is_evictable(header.namespace()) {
             return Demotable::Never;
         }
         let position = header.position(record).filter(|position| cold.ring.is_readable(*position));
@@ -253,7 +258,7 @@ impl Memtable {
 
     /// Counts a value that is evicted instead of demoted: see `CleanOutcome::Skipped`.
     pub(super) fn count_skipped(&mut self, header: &Header) {
-        let (is_too_small, is_stored) = (self.is_too_small(header), self.is_stored(header.namespace()));
+        let (is_too_small, is_stored) = (self.is_too_small(header), self.entries.is_stored(header.namespace()));
         let Some(cold) = &mut self.cold else { return };
         if is_too_small {
             cold.skipped.too_small += 1;
@@ -271,7 +276,7 @@ impl Memtable {
     /// Sends the value of a record to `target`, and returns the record of its stub. The caller puts the stub in its
     /// place.
     pub(super) fn demote(&mut self, header: &Header, record: &[u8], target: Target) -> Vec<u8> {
-        let entry = header.entry(record, self.actors.resolve(header.actor()));
+        let entry = header.entry(record, self.entries.actors.resolve(header.actor()));
         let cold = self.cold.as_mut().expect("only a tier has targets");
         let position = match target {
             Target::Ring => {
@@ -293,14 +298,17 @@ impl Memtable {
     /// Appends the stub of a record whose own segment was just freed. That has left a slot and the memory for it.
     pub(super) fn append_lone_stub(&mut self, stub: &[u8], old: Handle) {
         let header = Header::read(stub);
-        let new = self.log.append(self.class_of_stubs(header.namespace()), header.needed());
+        let new = self.entries.log.append(self.class_of_stubs(header.namespace()), header.needed());
         self.move_record(&header, stub, old, new, 0);
     }
 
     /// Whether the queue of stubs should give up memory before the values do.
     pub(super) fn has_many_stubs(&self) -> bool {
-        let values = self.log.class_bytes(Class::Small) + self.log.class_bytes(Class::Main) + self.large_bytes(true);
-        self.log.class_bytes(Class::Stubs) > STUBS_PER_VALUE_BYTE * values.max(u64::from(self.log.segment_bytes()))
+        let values = self.entries.log.class_bytes(Class::Small)
+            + self.entries.log.class_bytes(Class::Main)
+            + self.large_bytes(true);
+        self.entries.log.class_bytes(Class::Stubs)
+            > STUBS_PER_VALUE_BYTE * values.max(u64::from(self.entries.log.segment_bytes()))
     }
 
     /// Whether the ring file has overwritten the value of this stub.
@@ -322,19 +330,20 @@ impl Memtable {
         }
         let mut next = cold.tail_check;
         while let Some(slot) = next.filter(|_| *budget > 0) {
-            let is_done = slot >= self.log.slots()
-                || self.log.segment(slot).class != Class::Stubs
+            let is_done = slot >= self.entries.log.slots()
+                || self.entries.log.segment(slot).class != Class::Stubs
                 || self.visit_segment(slot, budget, |table, handle| {
-                    let record = table.log.record(handle);
+                    let record = table.entries.log.record(handle);
                     let header = Header::read(record);
-                    let is_lost = table.is_overwritten(&header, record) && table.is_evictable(header.namespace());
+                    let is_lost =
+                        table.is_overwritten(&header, record) && table.entries.is_evictable(header.namespace());
                     if is_lost {
                         table.evict_stub(handle);
                     }
                     is_lost
                 });
             if is_done {
-                next = (slot + 1 < self.log.slots()).then_some(slot + 1);
+                next = (slot + 1 < self.entries.log.slots()).then_some(slot + 1);
             }
         }
         self.cold.iter_mut().for_each(|cold| cold.tail_check = next);
@@ -349,14 +358,14 @@ impl Memtable {
         budget: &mut usize,
         mut visit: impl FnMut(&mut Self, Handle) -> bool,
     ) -> bool {
-        let generation = self.log.segment(slot).generation;
+        let generation = self.entries.log.segment(slot).generation;
         let (mut at, mut passed) = (0, 0);
-        while self.log.segment(slot).generation == generation && at < self.log.segment(slot).used {
+        while self.entries.log.segment(slot).generation == generation && at < self.entries.log.segment(slot).used {
             if *budget == 0 {
                 return false;
             }
             let handle = handle(slot, at);
-            let header = Header::read(self.log.record(handle));
+            let header = Header::read(self.entries.log.record(handle));
             at += header.capacity();
             passed += 1;
             if !header.is_dead() && visit(self, handle) {
@@ -370,8 +379,8 @@ impl Memtable {
     /// Moves the hand while namespaces without eviction are above their threshold.
     fn demote_unevictable(&mut self, budget: &mut usize) -> bool {
         let is_due = |table: &Self| {
-            let used = table.log.class_bytes(Class::Held) - table.log.class_waste(Class::Held);
-            table.cold.as_ref().is_some_and(|cold| cold.demotes_stored && cold.next_round_at <= table.wall)
+            let used = table.entries.log.class_bytes(Class::Held) - table.entries.log.class_waste(Class::Held);
+            table.cold.as_ref().is_some_and(|cold| cold.demotes_stored && cold.next_round_at <= table.entries.wall)
                 && used + table.large_bytes(false)
                     > table.unevictable_limit(super::Reserve::Keep) / 100 * DEMOTE_PERCENT
         };
@@ -380,7 +389,7 @@ impl Memtable {
             let (demoted, passed) = self.demote_segment(slot, false);
             *budget = budget.saturating_sub(demoted + passed / PASSED_PER_DROP);
             if let Some(cold) = self.cold.as_mut().filter(|cold| cold.hand == 0) {
-                cold.next_round_at = Wall(self.wall.0 + ROUND_PAUSE_MS);
+                cold.next_round_at = Wall(self.entries.wall.0 + ROUND_PAUSE_MS);
             }
         }
         is_due(self)
@@ -394,7 +403,7 @@ impl Memtable {
             return false;
         }
         let (mut freeing, mut visited) = (0, 0);
-        for _ in 0..self.log.slots() {
+        for _ in 0..self.entries.log.slots() {
             let slot = self.advance_hand();
             let (demoted, passed) = self.demote_segment(slot, true);
             (freeing, visited) = (freeing + usize::from(demoted > 0), visited + usize::from(passed > 0));
@@ -407,7 +416,7 @@ impl Memtable {
 
     /// Returns the hand's segment, and moves it to the next.
     fn advance_hand(&mut self) -> u16 {
-        let slots = self.log.slots().max(1);
+        let slots = self.entries.log.slots().max(1);
         let Some(cold) = &mut self.cold else { return 0 };
         let slot = cold.hand % slots;
         cold.hand = (slot + 1) % slots;
@@ -417,12 +426,13 @@ impl Memtable {
     /// Demotes the unused values of a segment without eviction, or all with `is_forced`. Returns how many records it
     /// demoted, and how many it passed.
     fn demote_segment(&mut self, slot: u16, is_forced: bool) -> (usize, usize) {
-        let has_values =
-            |table: &Self| table.log.segment(slot).class == Class::Held && table.log.segment(slot).has_values;
-        if slot >= self.log.slots() || !has_values(self) {
+        let has_values = |table: &Self| {
+            table.entries.log.segment(slot).class == Class::Held && table.entries.log.segment(slot).has_values
+        };
+        if slot >= self.entries.log.slots() || !has_values(self) {
             return (0, 0);
         }
-        self.log.segment_mut(slot).has_values = false;
+        self.entries.log.segment_mut(slot).has_values = false;
         let (mut demoted, mut passed, mut unlimited) = (0, 0, usize::MAX);
         self.visit_segment(slot, &mut unlimited, |table, handle| {
             passed += 1;
@@ -434,27 +444,27 @@ impl Memtable {
 
     /// Visits one record with the hand. Returns whether it was demoted.
     fn demote_in_place(&mut self, handle: Handle, is_forced: bool) -> bool {
-        let mut header = Header::read(self.log.record(handle));
-        let demotable = self.demotable(&header, self.log.record(handle), true);
-        if demotable == Demotable::Never || self.is_evictable(header.namespace()) {
+        let mut header = Header::read(self.entries.log.record(handle));
+        let demotable = self.demotable(&header, self.entries.log.record(handle), true);
+        if demotable == Demotable::Never || self.entries.is_evictable(header.namespace()) {
             return false;
         }
         let is_used = header.frequency() > 0 && !is_forced;
         if is_used || demotable == Demotable::Soon || header.is_pinned() || self.is_in_use(header.hash) {
-            header.set_frequency(self.log.record_mut(handle), header.frequency().saturating_sub(1));
+            header.set_frequency(self.entries.log.record_mut(handle), header.frequency().saturating_sub(1));
             self.note_suited(&header, handle);
             return false;
         }
-        let record = self.log.record(handle)[..header.needed() as usize].to_vec();
+        let record = self.entries.log.record(handle)[..header.needed() as usize].to_vec();
         let stub = self.demote(&header, &record, Target::Store);
-        if self.log.stands_alone(handle) {
-            self.log.kill(handle);
+        if self.entries.log.stands_alone(handle) {
+            self.entries.log.kill(handle);
             self.append_lone_stub(&stub, handle);
             // Callers that hold handles look them up again.
-            self.stats.segments_cleaned += 1;
+            self.entries.stats.segments_cleaned += 1;
         } else {
-            self.log.record_mut(handle)[..stub.len()].copy_from_slice(&stub);
-            self.log.trim(handle, &header);
+            self.entries.log.record_mut(handle)[..stub.len()].copy_from_slice(&stub);
+            self.entries.log.trim(handle, &header);
         }
         true
     }
@@ -463,7 +473,7 @@ impl Memtable {
     #[inline]
     pub(super) fn note_suited(&mut self, header: &Header, handle: Handle) {
         if self.suits_tier(header) {
-            self.log.segment_mut(super::segments::slot_of(handle)).has_values = true;
+            self.entries.log.segment_mut(super::segments::slot_of(handle)).has_values = true;
         }
     }
 }

@@ -118,7 +118,7 @@ impl Memtable {
     /// Evicts entries until `bytes` more fit. Returns whether they do.
     pub fn room_for(&mut self, bytes: u64) -> bool {
         let made = self.free(bytes);
-        self.stats.out_of_memory += u64::from(!made);
+        self.entries.stats.out_of_memory += u64::from(!made);
         made
     }
 
@@ -133,9 +133,11 @@ impl Memtable {
     /// eviction may take the partition's last entry.
     pub(super) fn room_to_append(&mut self, class: Class, needed: u32, hash: u64) -> bool {
         loop {
-            let need = match self.log.growth(class, needed) {
+            let need = match self.entries.log.growth(class, needed) {
                 Some(growth) => {
-                    growth + self.index.growth(self.placement.local(hash), hash) + self.trees.leaves_bytes()
+                    growth
+                        + self.entries.index.growth(self.entries.placement.local(hash), hash)
+                        + self.entries.trees.leaves_bytes()
                 }
                 None => match self.clean_one(Cleaning::All, None) {
                     true => continue,
@@ -173,7 +175,7 @@ impl Memtable {
                 _ => Cleaning::All,
             };
             if futile == FUTILE_MAX || !self.clean_one(cleaning, None) {
-                return self.make_room_of_ghosts(need) || self.sampling.release() && self.make_room_of_ghosts(need);
+                return self.make_room_of_ghosts(need) || self.release_models() && self.make_room_of_ghosts(need);
             }
             cleaned += 1;
             futile = if self.accounted() < before { 0 } else { futile + 1 };
@@ -184,13 +186,13 @@ impl Memtable {
     /// The last resort when no entry can be evicted: drops the oldest ghosts, as far as that helps. The ghosts created
     /// for this request may be larger than their entries were, and must not exceed the limit.
     fn make_room_of_ghosts(&mut self, need: u64) -> bool {
-        let others = self.accounted() - self.ghosts.bytes();
+        let others = self.accounted() - self.entries.ghosts.bytes();
         let target = if others + need < self.limit() { self.limit() - need } else { self.limit() };
         while self.accounted() > target {
-            match self.ghosts.pop() {
+            match self.entries.ghosts.pop() {
                 Some(ghost) => self.forget_ghost(&ghost),
                 None => {
-                    self.ghosts.release();
+                    self.entries.ghosts.release();
                     break;
                 }
             }
@@ -213,10 +215,10 @@ impl Memtable {
             return true;
         }
         // Fully pinned segments are skipped, so one round over both queues finds any other segment.
-        let (small, main) = (self.log.count(Class::Small), self.log.count(Class::Main));
+        let (small, main) = (self.entries.log.count(Class::Small), self.entries.log.count(Class::Main));
         let (mut small_left, mut main_left) = (small, main);
         while small_left + main_left > 0 {
-            let (small, main) = (self.log.class_bytes(Class::Small), self.log.class_bytes(Class::Main));
+            let (small, main) = (self.entries.log.class_bytes(Class::Small), self.entries.log.class_bytes(Class::Main));
             let class = if small_left > 0 && (main_left == 0 || small * SMALL_SHARE > small + main) {
                 small_left -= 1;
                 Class::Small
@@ -224,10 +226,10 @@ impl Memtable {
                 main_left -= 1;
                 Class::Main
             };
-            let Some(slot) = self.log.oldest(class) else { continue };
-            let segment = *self.log.segment(slot);
+            let Some(slot) = self.entries.log.oldest(class) else { continue };
+            let segment = *self.entries.log.segment(slot);
             if segment.pinned == segment.used {
-                self.log.requeue(slot, class);
+                self.entries.log.requeue(slot, class);
                 continue;
             }
             if self.clean_within(slot, cleaning, budget.as_deref_mut()) {
@@ -235,7 +237,7 @@ impl Memtable {
             }
         }
         for class in CLASSES {
-            if let Some(slot) = self.log.most_fragmented(class) {
+            if let Some(slot) = self.entries.log.most_fragmented(class) {
                 self.clean_within(slot, Cleaning::Compact, budget);
                 return true;
             }
@@ -246,7 +248,7 @@ impl Memtable {
         }
         // The values that are left wait for the store or for a request. A segment of stubs has far more entries than
         // one of values, so background eviction waits too, and a write evicts the values first.
-        if small + main > 0 && cleaning != Cleaning::All && self.log.count(Class::Stubs) > 0 {
+        if small + main > 0 && cleaning != Cleaning::All && self.entries.log.count(Class::Stubs) > 0 {
             return !can_wait && self.clean_one(Cleaning::All, None);
         }
         self.evict_stubs(budget) || self.evict_large(can_wait)
@@ -254,33 +256,35 @@ impl Memtable {
 
     /// The most fragmented segment of a class, if a large share of the class is dead.
     pub(super) fn most_wasteful(&self, class: Class) -> Option<u16> {
-        let waste = self.log.class_waste(class);
+        let waste = self.entries.log.class_waste(class);
         // Most of the memory may be stubs, and each promotion leaves a dead one.
         let share = if class == Class::Stubs { 16 } else { 4 };
-        let is_wasteful = waste * share >= self.log.class_bytes(class) && waste >= u64::from(self.log.segment_bytes());
-        if is_wasteful { self.log.most_fragmented(class) } else { None }
+        let is_wasteful = waste * share >= self.entries.log.class_bytes(class)
+            && waste >= u64::from(self.entries.log.segment_bytes());
+        if is_wasteful { self.entries.log.most_fragmented(class) } else { None }
     }
 
     /// Evicts the oldest segment of stubs. Returns whether that made progress.
     fn evict_stubs(&mut self, budget: Option<&mut usize>) -> bool {
-        self.log.oldest(Class::Stubs).is_some_and(|slot| self.clean_within(slot, Cleaning::Stubs, budget))
+        self.entries.log.oldest(Class::Stubs).is_some_and(|slot| self.clean_within(slot, Cleaning::Stubs, budget))
     }
 
     /// As `clean`, but stops when it has used up a `budget`. The records that it has handled are dead, so the next call
     /// continues after them, and the last one frees the segment.
     pub(super) fn clean_within(&mut self, slot: u16, cleaning: Cleaning, budget: Option<&mut usize>) -> bool {
-        let Some(budget) = budget.filter(|_| self.log.is_closed(slot) && !self.log.stands_alone(handle(slot, 0)))
+        let Some(budget) =
+            budget.filter(|_| self.entries.log.is_closed(slot) && !self.entries.log.stands_alone(handle(slot, 0)))
         else {
             return self.clean(slot, cleaning);
         };
-        let segment = *self.log.segment(slot);
+        let segment = *self.entries.log.segment(slot);
         let (mut at, mut progress, mut record) = (0, segment.dead > 0, Vec::new());
-        while self.log.segment(slot).generation == segment.generation {
+        while self.entries.log.segment(slot).generation == segment.generation {
             if at == segment.used {
                 return self.clean(slot, cleaning);
             }
             let old = handle(slot, at);
-            let header = Header::read(self.log.record(old));
+            let header = Header::read(self.entries.log.record(old));
             at += header.capacity();
             if header.is_dead() {
                 continue;
@@ -290,7 +294,7 @@ impl Memtable {
             }
             *budget = budget.saturating_sub(1 + header.needed() as usize / COPIED_PER_RECORD);
             record.clear();
-            record.extend_from_slice(&self.log.record(old)[..header.needed() as usize]);
+            record.extend_from_slice(&self.entries.log.record(old)[..header.needed() as usize]);
             let outcome = self.clean_outcome(&header, &record, segment.class, cleaning);
             let class = match outcome {
                 CleanOutcome::Kept(class, _) => class,
@@ -300,13 +304,13 @@ impl Memtable {
             let survives =
                 matches!(outcome, CleanOutcome::Kept(..) | CleanOutcome::Tombstoned | CleanOutcome::Demoted(_));
             let fits = |growth| self.accounted() + growth <= self.limit();
-            if survives && !self.log.growth(class, header.needed()).is_some_and(fits) {
+            if survives && !self.entries.log.growth(class, header.needed()).is_some_and(fits) {
                 return self.clean(slot, cleaning) || progress;
             }
             progress |= self.clean_record(&header, &record, old, outcome, Log::append);
-            self.log.kill(old);
+            self.entries.log.kill(old);
         }
-        self.stats.segments_cleaned += 1;
+        self.entries.stats.segments_cleaned += 1;
         progress
     }
 
@@ -318,10 +322,10 @@ impl Memtable {
     /// Moves the survivors of a segment to the end of their queues, and frees the segment. Returns whether it made
     /// progress: freed memory, or at least lowered a use count.
     fn clean(&mut self, slot: u16, cleaning: Cleaning) -> bool {
-        self.stats.segments_cleaned += 1;
-        let segment = *self.log.segment(slot);
-        let data = self.log.take(slot);
-        if data.len() != self.log.segment_bytes() as usize {
+        self.entries.stats.segments_cleaned += 1;
+        let segment = *self.entries.log.segment(slot);
+        let data = self.entries.log.take(slot);
+        if data.len() != self.entries.log.segment_bytes() as usize {
             return self.clean_lone(slot, data, cleaning);
         }
         let mut progress = segment.dead > 0;
@@ -337,7 +341,7 @@ impl Memtable {
             let outcome = self.clean_outcome(&header, record, segment.class, cleaning);
             progress |= self.clean_record(&header, record, old, outcome, Log::append_survivor);
         }
-        self.log.release(slot, data);
+        self.entries.log.release(slot, data);
         progress
     }
 
@@ -353,27 +357,27 @@ impl Memtable {
     ) -> bool {
         match outcome {
             CleanOutcome::Kept(class, frequency) => {
-                let new = append(&mut self.log, class, header.needed());
+                let new = append(&mut self.entries.log, class, header.needed());
                 self.move_record(header, record, old, new, frequency);
-                frequency != header.frequency() || class != self.log.segment(slot_of(old)).class
+                frequency != header.frequency() || class != self.entries.log.segment(slot_of(old)).class
             }
             CleanOutcome::Tombstoned => {
                 let mut copy = record[..header.needed() as usize].to_vec();
                 self.make_tombstone(header, &mut copy);
                 let header = Header::read(&copy);
-                let new = append(&mut self.log, Class::Tombstones, header.needed());
+                let new = append(&mut self.entries.log, Class::Tombstones, header.needed());
                 self.move_record(&header, &copy, old, new, 0);
                 true
             }
             CleanOutcome::Demoted(target) => {
                 let stub = self.demote(header, record, target);
                 let header = Header::read(&stub);
-                let new = append(&mut self.log, Class::Stubs, header.needed());
+                let new = append(&mut self.entries.log, Class::Stubs, header.needed());
                 self.move_record(&header, &stub, old, new, 0);
                 true
             }
             gone @ (CleanOutcome::Expired | CleanOutcome::Evicted | CleanOutcome::Skipped | CleanOutcome::Dropped) => {
-                self.index.remove(self.placement.local(header.hash), header.hash, old);
+                self.entries.index.remove(self.entries.placement.local(header.hash), header.hash, old);
                 self.lose(header, record, &gone);
                 true
             }
@@ -383,41 +387,41 @@ impl Memtable {
     /// Cleans a segment that holds one large record. The record is never copied; the segment is requeued instead.
     fn clean_lone(&mut self, slot: u16, mut data: Box<[u8]>, cleaning: Cleaning) -> bool {
         let header = Header::read(&data);
-        let class = self.log.segment(slot).class;
+        let class = self.entries.log.segment(slot).class;
         let handle = handle(slot, 0);
         if header.is_dead() {
-            self.log.release(slot, data);
+            self.entries.log.release(slot, data);
             return true;
         }
         let clean_outcome = self.clean_outcome(&header, &data, class, cleaning);
         match clean_outcome {
             CleanOutcome::Kept(to, frequency) => {
                 Header::read(&data).set_frequency(&mut data, frequency);
-                self.log.put_back(slot, data);
-                self.log.requeue(slot, to);
+                self.entries.log.put_back(slot, data);
+                self.entries.log.requeue(slot, to);
                 frequency != header.frequency() || to != class
             }
             CleanOutcome::Tombstoned => {
                 if header.is_pinned() {
-                    self.log.note_unpinned(handle, header.capacity());
+                    self.entries.log.note_unpinned(handle, header.capacity());
                 }
                 self.make_tombstone(&header, &mut data);
-                self.log.put_back(slot, data);
-                self.log.cut(handle);
+                self.entries.log.put_back(slot, data);
+                self.entries.log.cut(handle);
                 self.note(handle);
-                self.log.requeue(slot, Class::Tombstones);
+                self.entries.log.requeue(slot, Class::Tombstones);
                 true
             }
             CleanOutcome::Demoted(target) => {
                 let stub = self.demote(&header, &data, target);
-                self.log.release(slot, data);
+                self.entries.log.release(slot, data);
                 self.append_lone_stub(&stub, handle);
                 true
             }
             CleanOutcome::Expired | CleanOutcome::Evicted | CleanOutcome::Skipped | CleanOutcome::Dropped => {
-                self.index.remove(self.placement.local(header.hash), header.hash, handle);
+                self.entries.index.remove(self.entries.placement.local(header.hash), header.hash, handle);
                 self.lose(&header, &data, &clean_outcome);
-                self.log.release(slot, data);
+                self.entries.log.release(slot, data);
                 true
             }
         }
@@ -425,14 +429,14 @@ impl Memtable {
 
     pub(super) fn move_record(&mut self, header: &Header, record: &[u8], old: Handle, new: Handle, frequency: u8) {
         let needed = header.needed();
-        let into = self.log.record_mut(new);
+        let into = self.entries.log.record_mut(new);
         into[..needed as usize].copy_from_slice(&record[..needed as usize]);
         let mut header = *header;
         header.set_slack(into, 0);
         header.set_frequency(into, frequency);
         self.note(new);
-        self.index.replace(self.placement.local(header.hash), header.hash, old, new);
-        self.stats.moved_bytes += u64::from(needed);
+        self.entries.index.replace(self.entries.placement.local(header.hash), header.hash, old, new);
+        self.entries.stats.moved_bytes += u64::from(needed);
     }
 
     /// Turns an expired value into a tombstone that lasts until the expiry of the value that it replaced
@@ -441,14 +445,17 @@ impl Memtable {
         self.count(header, false);
         Header::read(record).make_tombstone(record);
         self.count(&Header::read(record), true);
-        self.stats.expired += 1;
+        self.entries.stats.expired += 1;
     }
 
     /// The outcome for one record. With a tier, a live value is demoted instead of evicted.
     #[inline]
     fn clean_outcome(&self, header: &Header, record: &[u8], class: Class, cleaning: Cleaning) -> CleanOutcome {
         let outcome = self.policy_outcome(header, record, class, cleaning);
-        if !self.has_tier() || !matches!(outcome, CleanOutcome::Evicted) || header.live_until(record) <= self.wall.0 {
+        if !self.has_tier()
+            || !matches!(outcome, CleanOutcome::Evicted)
+            || header.live_until(record) <= self.entries.wall.0
+        {
             return outcome;
         }
         let can_wait = cleaning != Cleaning::All;
@@ -464,11 +471,11 @@ impl Memtable {
     }
 
     fn policy_outcome(&self, header: &Header, record: &[u8], class: Class, cleaning: Cleaning) -> CleanOutcome {
-        let evictable = self.is_evictable(header.namespace());
-        if self.is_unswept(header.namespace(), header.hlc) {
+        let evictable = self.entries.is_evictable(header.namespace());
+        if self.entries.is_unswept(header.namespace(), header.hlc) {
             return CleanOutcome::Expired;
         }
-        if header.due(record) <= self.wall.0 && !self.may_be_renewed(header, record) {
+        if header.due(record) <= self.entries.wall.0 && !self.may_be_renewed(header, record) {
             match self.needs_tombstone(header, record) {
                 true => return CleanOutcome::Tombstoned,
                 false => return CleanOutcome::Expired,
@@ -484,7 +491,7 @@ impl Memtable {
         }
         if header.is_stub() {
             let is_evicted = cleaning == Cleaning::Stubs || self.is_overwritten(header, record);
-            return match (is_evicted, header.live_until(record) <= self.wall.0) {
+            return match (is_evicted, header.live_until(record) <= self.entries.wall.0) {
                 (true, true) if self.needs_tombstone(header, record) => CleanOutcome::Tombstoned,
                 (true, _) => CleanOutcome::Evicted,
                 (false, _) => CleanOutcome::Kept(Class::Stubs, header.frequency()),
@@ -498,7 +505,7 @@ impl Memtable {
         if header.is_pinned() || header.is_large() {
             return CleanOutcome::Kept(stay, header.frequency());
         }
-        let over = header.expires_at(record).is_some_and(|at| at <= self.wall);
+        let over = header.expires_at(record).is_some_and(|at| at <= self.entries.wall);
         match cleaning {
             Cleaning::Compact | Cleaning::Shed | Cleaning::Stubs => CleanOutcome::Kept(stay, header.frequency()),
             Cleaning::Evict | Cleaning::Force | Cleaning::All if over && self.needs_tombstone(header, record) => {
@@ -523,7 +530,7 @@ impl Memtable {
     /// Whether an expired value must stay as a tombstone, because the value that it replaced has not expired.
     pub(super) fn needs_tombstone(&self, header: &Header, record: &[u8]) -> bool {
         let hold = gone_at(header.hold_until(record).unwrap_or(Wall(0)), crate::merkle::GRACE_MS);
-        !header.is_tombstone() && hold > self.wall && header.hold_until(record) > header.expires_at(record)
+        !header.is_tombstone() && hold > self.entries.wall && header.hold_until(record) > header.expires_at(record)
     }
 
     /// Accounts for a record that leaves the index. If it becomes a ghost, the ghost inherits its actor reference.
@@ -531,11 +538,11 @@ impl Memtable {
         self.count(header, false);
         self.note_gone(header, record);
         let gone = self.entry_hash(header, record);
-        let version = Version { hlc: Hlc(header.hlc), actor: self.actors.resolve(header.actor()) };
+        let version = Version { hlc: Hlc(header.hlc), actor: self.entries.actors.resolve(header.actor()) };
         match clean_outcome {
             // No client misses an expired value, so it does not count as an eviction.
-            CleanOutcome::Evicted if header.live_until(record) <= self.wall.0 => {
-                self.stats.expired += 1;
+            CleanOutcome::Evicted if header.live_until(record) <= self.entries.wall.0 => {
+                self.entries.stats.expired += 1;
                 self.make_ghost(header, record, gone);
                 return;
             }
@@ -544,33 +551,33 @@ impl Memtable {
                     self.count_skipped(header);
                 }
                 self.count_eviction(header.namespace());
-                self.stats.counters_evicted += u64::from(header.is_counter());
+                self.entries.stats.counters_evicted += u64::from(header.is_counter());
                 self.make_ghost(header, record, gone);
                 return;
             }
             CleanOutcome::Dropped => {
-                self.stats.tombstones_dropped += 1;
-                let local = self.placement.local(header.hash);
-                let rises = self.watermarks.raise_tombstone(header.namespace(), local, version);
-                self.stats.tombstone_watermark_raised += u64::from(rises);
+                self.entries.stats.tombstones_dropped += 1;
+                let local = self.entries.placement.local(header.hash);
+                let rises = self.entries.watermarks.raise_tombstone(header.namespace(), local, version);
+                self.entries.stats.tombstone_watermark_raised += u64::from(rises);
                 if rises {
                     self.note_watermark(header.namespace(), local);
                 }
             }
-            CleanOutcome::Expired => self.stats.expired += 1,
+            CleanOutcome::Expired => self.entries.stats.expired += 1,
             CleanOutcome::Tombstoned | CleanOutcome::Demoted(_) | CleanOutcome::Kept(..) => unreachable!("those stay"),
         }
         self.tree_remove(header.namespace(), header.hash, gone);
-        self.actors.release(header.actor());
+        self.entries.actors.release(header.actor());
     }
 
     /// Makes a ghost of the record at `handle`. The caller frees memory for the ghost afterwards.
     pub(super) fn evict_record(&mut self, handle: Handle) {
-        let header = Header::read(self.log.record(handle));
-        let without_value = self.log.record(handle)[..(header.needed() - header.value_len()) as usize].to_vec();
-        self.index.remove(self.placement.local(header.hash), header.hash, handle);
+        let header = Header::read(self.entries.log.record(handle));
+        let without_value = self.entries.log.record(handle)[..(header.needed() - header.value_len()) as usize].to_vec();
+        self.entries.index.remove(self.entries.placement.local(header.hash), header.hash, handle);
         self.lose(&header, &without_value, &CleanOutcome::Evicted);
-        self.log.kill(handle);
+        self.entries.log.kill(handle);
     }
 
     /// Turns an evicted record into a ghost, and drops older ghosts to stay within their share.
@@ -581,15 +588,15 @@ impl Memtable {
 
     /// Stores a ghost that its tree and actor already count. If it does not fit, the watermark rises instead.
     fn remember(&mut self, ghost: Ghost) {
-        let growth = self.ghosts.growth(ghost.hash);
+        let growth = self.entries.ghosts.growth(ghost.hash);
         if self.trim_ghosts(growth) {
-            if self.is_stored(ghost.namespace) {
-                let (version, local) = (self.ghost_version(&ghost), self.placement.local(ghost.hash));
-                if self.watermarks.raise_ghosted(ghost.namespace, local, version) {
+            if self.entries.is_stored(ghost.namespace) {
+                let (version, local) = (self.entries.ghost_version(&ghost), self.entries.placement.local(ghost.hash));
+                if self.entries.watermarks.raise_ghosted(ghost.namespace, local, version) {
                     self.note_watermark(ghost.namespace, local);
                 }
             }
-            self.ghosts.push(ghost);
+            self.entries.ghosts.push(ghost);
         } else {
             self.forget_ghost(&ghost);
         }
@@ -606,7 +613,7 @@ impl Memtable {
     /// Records an entry that is too large for this shard as evicted. Returns `false` if the namespace does not evict,
     /// or `adopt` fails.
     pub(crate) fn evict_on_arrival(&mut self, slot: NamespaceSlot, hash: KeyHash, entry: &Entry<'_>) -> bool {
-        let is_evicted = self.is_evictable(slot.0) && self.adopt(slot, &Evicted::of(hash, entry));
+        let is_evicted = self.entries.is_evictable(slot.0) && self.adopt(slot, &Evicted::of(hash, entry));
         if is_evicted {
             self.count_eviction(slot.0);
         }
@@ -616,11 +623,13 @@ impl Memtable {
     fn try_adopt(&mut self, slot: NamespaceSlot, evicted: &Evicted) -> bool {
         let Evicted { hash, version, entry_hash, mut gone_at } = *evicted;
         // A namespace that does not evict here must not forget an entry because another replica did.
-        if !self.is_evictable(slot.0) || self.is_void_ghost(slot, evicted) {
+        if !self.entries.is_evictable(slot.0) || self.is_void_ghost(slot, evicted) {
             return true;
         }
         let growth = |table: &Self| {
-            table.actors.growth(version.actor) + table.ghosts.growth(hash.0) + table.trees.leaves_bytes()
+            table.entries.actors.growth(version.actor)
+                + table.entries.ghosts.growth(hash.0)
+                + table.entries.trees.leaves_bytes()
         };
         let mut need = 0;
         // Eviction may free ghost memory that this ghost would have used, so check again.
@@ -630,10 +639,10 @@ impl Memtable {
                 return false;
             }
         }
-        let held = self.find_by_hash(slot, hash);
+        let held = self.entries.find_by_hash(slot, hash);
         if let Some(handle) = held {
-            let header = Header::read(self.log.record(handle));
-            if covers(Version { hlc: Hlc(header.hlc), actor: self.actors.resolve(header.actor()) }, version) {
+            let header = Header::read(self.entries.log.record(handle));
+            if covers(Version { hlc: Hlc(header.hlc), actor: self.entries.actors.resolve(header.actor()) }, version) {
                 return true;
             }
             if header.is_pinned() {
@@ -643,19 +652,24 @@ impl Memtable {
         if self.ghost_by_hash(hash).is_some_and(|known| covers(known, version)) {
             return true;
         }
-        let Some(actor) = self.actors.acquire(version.actor) else { return false };
+        let Some(actor) = self.entries.actors.acquire(version.actor) else { return false };
         // The other replica may not have known which value its entry replaced, and how long that one would have lasted.
         if let Some(handle) = held {
-            let record = self.log.record(handle);
+            let record = self.entries.log.record(handle);
             gone_at = gone_at.max(Wall(Header::read(record).gone_at(record)));
             self.drop_record(handle);
         }
-        if let Some(older) = self.ghosts.remove(hash.0) {
+        if let Some(older) = self.entries.ghosts.remove(hash.0) {
             gone_at = gone_at.max(Wall(older.gone_at()));
             self.tree_remove(older.namespace, older.hash, older.entry_hash);
-            self.actors.release(older.actor);
+            self.entries.actors.release(older.actor);
         }
-        self.trees.add(self.copies_of(slot.0), self.placement.local(hash.0), hash.0, entry_hash);
+        self.entries.trees.add(
+            self.entries.copies_of(slot.0),
+            self.entries.placement.local(hash.0),
+            hash.0,
+            entry_hash,
+        );
         let ghost = Ghost::new(hash.0, version.hlc.0, entry_hash, actor, slot.0, gone_at.0);
         self.remember(ghost);
         true
@@ -663,8 +677,8 @@ impl Memtable {
 
     /// Drops the oldest ghosts until `growth` more bytes fit in their share. Returns `false` if that is impossible.
     pub(super) fn trim_ghosts(&mut self, growth: u64) -> bool {
-        while self.ghosts.bytes() + growth > self.limit() / GHOST_SHARE {
-            match self.ghosts.pop() {
+        while self.entries.ghosts.bytes() + growth > self.limit() / GHOST_SHARE {
+            match self.entries.ghosts.pop() {
                 Some(ghost) => self.forget_ghost(&ghost),
                 None => return false,
             }
@@ -676,36 +690,38 @@ impl Memtable {
     /// If that expires before the ghost, the eviction watermark rises, so that older versions stay out afterwards.
     #[inline]
     pub(super) fn replace_ghost(&mut self, hash: u64, successor: Handle) -> bool {
-        let Some(&ghost) = self.ghosts.lookup(hash) else { return false };
-        let record = self.log.record(successor);
+        let Some(&ghost) = self.entries.ghosts.lookup(hash) else { return false };
+        let record = self.entries.log.record(successor);
         if Header::read(record).gone_at(record) >= ghost.gone_at() {
             return self.drop_ghost(hash);
         }
-        self.ghosts.remove(hash);
+        self.entries.ghosts.remove(hash);
         self.forget_ghost(&ghost);
         true
     }
 
     fn forget_ghost(&mut self, ghost: &Ghost) {
-        let version = self.ghost_version(ghost);
-        let local = self.placement.local(ghost.hash);
-        let rises = self.watermarks.raise_evicted(ghost.namespace, local, version);
-        self.stats.evicted_watermark_raised += u64::from(rises);
+        let version = self.entries.ghost_version(ghost);
+        let local = self.entries.placement.local(ghost.hash);
+        let rises = self.entries.watermarks.raise_evicted(ghost.namespace, local, version);
+        self.entries.stats.evicted_watermark_raised += u64::from(rises);
         if rises {
             self.note_watermark(ghost.namespace, local);
         }
         self.tree_remove(ghost.namespace, ghost.hash, ghost.entry_hash);
-        self.actors.release(ghost.actor);
+        self.entries.actors.release(ghost.actor);
     }
 
     /// Drops the oldest tombstones, a segment at a time, until evictable namespaces are within their tombstone quota.
     pub(super) fn shed_tombstones(&mut self) {
-        let mut left = self.log.count(Class::Tombstones);
+        let mut left = self.entries.log.count(Class::Tombstones);
         let quota = self.limit() / TOMBSTONE_SHARE;
         // The tombstones of a namespace that recently became evictable are in other queues.
-        while self.stats.tombstone_bytes.min(self.log.class_bytes(Class::Tombstones)) > quota && left > 0 {
+        while self.entries.stats.tombstone_bytes.min(self.entries.log.class_bytes(Class::Tombstones)) > quota
+            && left > 0
+        {
             left -= 1;
-            let Some(slot) = self.log.oldest(Class::Tombstones) else { return };
+            let Some(slot) = self.entries.log.oldest(Class::Tombstones) else { return };
             self.clean(slot, Cleaning::Shed);
         }
     }
@@ -714,10 +730,11 @@ impl Memtable {
     /// cleaning has moved there. Returns whether that made progress.
     fn shed_emptied(&mut self) -> bool {
         let quota = self.limit() / TOMBSTONE_SHARE;
-        let emptied = if self.log.class_bytes(Class::Tombstones) > quota { self.linked_emptied_bytes() } else { 0 };
+        let emptied =
+            if self.entries.log.class_bytes(Class::Tombstones) > quota { self.linked_emptied_bytes() } else { 0 };
         emptied > 0
-            && emptied + self.stats.tombstone_bytes > quota
-            && self.log.oldest(Class::Tombstones).is_some_and(|slot| self.clean(slot, Cleaning::Shed))
+            && emptied + self.entries.stats.tombstone_bytes > quota
+            && self.entries.log.oldest(Class::Tombstones).is_some_and(|slot| self.clean(slot, Cleaning::Shed))
     }
 
     /// Whether background eviction is due: less than 15 % of the memory available to evictable entries is free.
@@ -731,8 +748,8 @@ impl Memtable {
             return true;
         }
         let (evictable, unevictable) = (self.large_bytes(true), self.large_bytes(false));
-        let all = self.log.segments_bytes() + evictable + unevictable;
-        let held = self.log.class_bytes(Class::Held) + self.log.class_bytes(Class::Stubs) + unevictable;
+        let all = self.entries.log.segments_bytes() + evictable + unevictable;
+        let held = self.entries.log.class_bytes(Class::Held) + self.entries.log.class_bytes(Class::Stubs) + unevictable;
         let free = u128::from(self.limit().saturating_sub(self.accounted()));
         let rest = u128::from(self.limit().saturating_sub(self.reserved())) * u128::from(all - held);
         free * 100 * u128::from(all) < rest * (100 - HIGH_WATER)
@@ -744,38 +761,38 @@ impl Memtable {
     }
 
     pub(super) fn pin_of(&self, handle: Handle) -> Pin {
-        let hlc = Header::read(self.log.record(handle)).hlc;
-        Pin { handle, generation: self.log.generation(handle).expect("the handle is live"), hlc }
+        let hlc = Header::read(self.entries.log.record(handle)).hlc;
+        Pin { handle, generation: self.entries.log.generation(handle).expect("the handle is live"), hlc }
     }
 
     pub(super) fn pin_of_key(&self, slot: NamespaceSlot, hash: u64, key: &[u8]) -> Option<Pin> {
-        self.find(slot, hash, key).map(|handle| self.pin_of(handle))
+        self.entries.find(slot, hash, key).map(|handle| self.pin_of(handle))
     }
 
     pub(super) fn set_pinned(&mut self, handle: Handle, pinned: bool) {
-        let record = self.log.record_mut(handle);
+        let record = self.entries.log.record_mut(handle);
         let mut header = Header::read(record);
         header.set_pinned(record, pinned);
         if pinned {
-            self.log.note(handle, u64::MAX, header.capacity());
+            self.entries.log.note(handle, u64::MAX, header.capacity());
         } else {
-            self.log.note_unpinned(handle, header.capacity());
+            self.entries.log.note_unpinned(handle, header.capacity());
         }
     }
 
     /// Makes a pinned write evictable again. Does nothing if the write was replaced or dropped.
     pub fn unpin(&mut self, pin: Pin, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) {
         let is_match = |handle| {
-            let record = self.log.record(handle);
+            let record = self.entries.log.record(handle);
             let header = Header::read(record);
             let same = header.hash == hash.0 && header.namespace() == slot.0 && header.hlc == pin.hlc;
             (same && !header.is_dead() && header.key(record) == key).then_some(header.is_pinned())
         };
         // A slot keeps its generation while its records stay where they are, so the handle still starts a record.
-        let there = self.log.generation(pin.handle) == Some(pin.generation);
+        let there = self.entries.log.generation(pin.handle) == Some(pin.generation);
         let found = match there.then(|| is_match(pin.handle)).flatten() {
             Some(pinned) => Some((pin.handle, pinned)),
-            None => self.find(slot, hash.0, key).and_then(|handle| Some((handle, is_match(handle)?))),
+            None => self.entries.find(slot, hash.0, key).and_then(|handle| Some((handle, is_match(handle)?))),
         };
         if let Some((handle, true)) = found {
             self.set_pinned(handle, false);

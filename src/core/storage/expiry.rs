@@ -9,6 +9,7 @@
 
 use super::{
     NamespaceSlot, Put,
+    entries::Entries,
     memtable::Memtable,
     record::Header,
     segments::{Class, Handle, handle, slot_of},
@@ -39,7 +40,7 @@ pub(super) struct Sweep {
 
 /// The position of a pass of the sweep.
 #[derive(Clone, Copy)]
-pub(super) struct SweepPass {
+struct SweepPass {
     /// The next segment.
     slot: u16,
     /// The earliest due time seen so far.
@@ -66,20 +67,39 @@ impl Sweep {
         self.due <= wall
     }
 
-    /// The pass under way, or a new one if it is due.
+    /// Whether a pass is under way.
     #[inline]
-    pub(super) fn due_pass(&self, now: Wall) -> Option<SweepPass> {
-        let is_due = self.due <= now.0 && self.not_before <= now.0;
-        self.pass.or(is_due.then_some(SweepPass { slot: 0, earliest: u64::MAX }))
+    pub(super) fn has_pass(&self) -> bool {
+        self.pass.is_some()
     }
 
-    /// Keeps the position that a pass has reached. A pass that `has_more` continues there; any other ends.
-    pub(super) fn advance(&mut self, pass: SweepPass, has_more: bool, now: Wall) {
-        if has_more {
-            self.pass = Some(pass);
-        } else {
-            *self = Self { due: pass.earliest, not_before: now.0.saturating_add(PASS_MS), pass: None };
+    /// The next segment with due records. It begins a pass if one is due. `None`: the pass or `budget` has ended.
+    #[inline]
+    pub(super) fn next_segment(&mut self, entries: &Entries, budget: &mut usize) -> Option<u16> {
+        let now = entries.wall.0;
+        if self.pass.is_none() && self.due <= now && self.not_before <= now {
+            self.pass = Some(SweepPass { slot: 0, earliest: u64::MAX });
         }
+        while let Some(SweepPass { slot, earliest }) = self.pass {
+            if slot >= entries.log.slots() {
+                *self = Self { due: earliest, not_before: now.saturating_add(PASS_MS), pass: None };
+            } else if *budget == 0 {
+                break;
+            } else if entries.log.segment(slot).due <= now {
+                return Some(slot);
+            } else {
+                self.pass_segment(entries, budget);
+            }
+        }
+        None
+    }
+
+    /// Moves the pass beyond its segment, which has no due record.
+    pub(super) fn pass_segment(&mut self, entries: &Entries, budget: &mut usize) {
+        let pass = self.pass.as_mut().expect("a segment is swept within a pass");
+        *budget = budget.saturating_sub(1);
+        pass.earliest = pass.earliest.min(entries.log.segment(pass.slot).due);
+        pass.slot += 1;
     }
 }
 
@@ -87,7 +107,7 @@ impl Memtable {
     /// Does background work: drops expired entries, evicts above a quota or 85 % of the limit, and shrinks empty
     /// tables. It drops about `records_max` records. Returns whether more work is due now.
     pub fn work(&mut self, now: Wall, records_max: usize) -> bool {
-        self.wall = now;
+        self.entries.wall = now;
         let mut budget = records_max;
         let swept = self.sweep_flushed(&mut budget) | self.sweep_step(&mut budget);
         self.forget_ended_ghosts(&mut budget);
@@ -110,7 +130,7 @@ impl Memtable {
         self.shed_tombstones();
         // The ghosts of small values may temporarily take more memory than their eviction freed.
         self.make_room(0);
-        self.shrink_one();
+        self.entries.shrink_one();
         self.maintain_models();
         self.settle();
         swept
@@ -120,7 +140,7 @@ impl Memtable {
             || demoted
             || self.large.has_garbage()
             || trimmed
-            || self.ghosts.is_due(self.wall.0)
+            || self.entries.ghosts.is_due(self.entries.wall.0)
             || (!stuck && self.is_high())
     }
 
@@ -131,7 +151,8 @@ impl Memtable {
 
     /// Whether expired values and fields may stay in a namespace. They must not make a write fail.
     pub(crate) fn has_memory_for_expired(&self, slot: NamespaceSlot) -> bool {
-        self.is_evictable(slot.0) || self.unevictable_usage().bytes < self.limit() / 2 && !self.is_nearly_refusing(slot)
+        self.entries.is_evictable(slot.0)
+            || self.unevictable_usage().bytes < self.limit() / 2 && !self.is_nearly_refusing(slot)
     }
 
     /// Whether another region may have renewed this record after its expiry.
@@ -157,39 +178,23 @@ impl Memtable {
         is_held
     }
 
-    /// Moves `pass` through the segments. Returns whether `budget` has ended first.
-    pub(super) fn sweep_segments(&mut self, pass: &mut SweepPass, budget: &mut usize) -> bool {
-        while pass.slot < self.log.slots() {
-            if *budget == 0 {
-                return true;
-            }
-            if self.log.segment(pass.slot).due <= self.wall.0 && !self.sweep_segment(pass.slot, budget) {
-                continue;
-            }
-            *budget = budget.saturating_sub(1);
-            pass.earliest = pass.earliest.min(self.log.segment(pass.slot).due);
-            pass.slot += 1;
-        }
-        false
-    }
-
     /// Drops the ghosts of expired entries. They protect nothing, so no watermark rises.
     fn forget_ended_ghosts(&mut self, budget: &mut usize) {
-        if self.ghosts.is_due(self.wall.0) {
-            for ghost in self.ghosts.take_ended(self.wall.0, budget) {
+        if self.entries.ghosts.is_due(self.entries.wall.0) {
+            for ghost in self.entries.ghosts.take_ended(self.entries.wall.0, budget) {
                 self.tree_remove(ghost.namespace, ghost.hash, ghost.entry_hash);
-                self.actors.release(ghost.actor);
+                self.entries.actors.release(ghost.actor);
             }
         }
     }
 
     /// Drops the expired records of a segment. Returns `false` if it must run again.
-    fn sweep_segment(&mut self, slot: u16, budget: &mut usize) -> bool {
-        let generation = self.log.segment(slot).generation;
+    pub(super) fn sweep_segment(&mut self, slot: u16, budget: &mut usize) -> bool {
+        let generation = self.entries.log.segment(slot).generation;
         let (mut at, mut passed, mut earliest) = (0, 0, u64::MAX);
-        while self.log.segment(slot).generation == generation && at < self.log.segment(slot).used {
+        while self.entries.log.segment(slot).generation == generation && at < self.entries.log.segment(slot).used {
             let handle = handle(slot, at);
-            let record = self.log.record(handle);
+            let record = self.entries.log.record(handle);
             let header = Header::read(record);
             let due = header.due(record);
             at += header.capacity();
@@ -197,12 +202,12 @@ impl Memtable {
             if header.is_dead() {
                 continue;
             }
-            if due > self.wall.0 {
+            if due > self.entries.wall.0 {
                 earliest = earliest.min(due);
                 continue;
             }
             if self.awaits_renewal(&header, record) {
-                earliest = earliest.min(self.wall.0 + RENEWAL_CHECK_MS);
+                earliest = earliest.min(self.entries.wall.0 + RENEWAL_CHECK_MS);
                 continue;
             }
             if *budget == 0 {
@@ -213,18 +218,18 @@ impl Memtable {
                 if !self.hold_for_renewal(&header, handle) {
                     return false;
                 }
-                earliest = earliest.min(self.wall.0 + RENEWAL_CHECK_MS);
+                earliest = earliest.min(self.entries.wall.0 + RENEWAL_CHECK_MS);
             } else if self.needs_tombstone(&header, record) {
                 self.make_tombstone_in_place(&header, handle);
-                let record = self.log.record(handle);
+                let record = self.entries.log.record(handle);
                 earliest = earliest.min(Header::read(record).due(record));
             } else {
-                self.stats.expired += 1;
+                self.entries.stats.expired += 1;
                 self.drop_record(handle);
             }
         }
-        if self.log.segment(slot).generation == generation {
-            self.log.segment_mut(slot).due = earliest;
+        if self.entries.log.segment(slot).generation == generation {
+            self.entries.log.segment_mut(slot).due = earliest;
         }
         *budget = budget.saturating_sub(passed / PASSED_PER_DROP);
         true
@@ -232,29 +237,20 @@ impl Memtable {
 
     pub(super) fn make_tombstone_in_place(&mut self, header: &Header, handle: Handle) {
         if header.is_pinned() {
-            self.log.note_unpinned(handle, header.capacity());
+            self.entries.log.note_unpinned(handle, header.capacity());
         }
         self.count(header, false);
-        let record = self.log.record_mut(handle);
+        let record = self.entries.log.record_mut(handle);
         Header::read(record).make_tombstone(record);
-        self.count(&Header::read(self.log.record(handle)), true);
-        self.stats.expired += 1;
-        if self.log.stands_alone(handle) {
-            self.log.cut(handle);
-            let class = if self.is_evictable(header.namespace()) { Class::Tombstones } else { Class::Held };
-            self.log.requeue(slot_of(handle), class);
+        self.count(&Header::read(self.entries.log.record(handle)), true);
+        self.entries.stats.expired += 1;
+        if self.entries.log.stands_alone(handle) {
+            self.entries.log.cut(handle);
+            let class = if self.entries.is_evictable(header.namespace()) { Class::Tombstones } else { Class::Held };
+            self.entries.log.requeue(slot_of(handle), class);
         } else {
-            self.log.trim(handle, header);
+            self.entries.log.trim(handle, header);
         }
         self.note(handle);
-    }
-
-    /// Shrinks the nearly empty tables of one partition, chosen by the clock.
-    fn shrink_one(&mut self) {
-        let partitions = self.index.partitions() as u64;
-        let local = usize::try_from(self.wall.0 % partitions).expect("below the number of partitions");
-        let log = &self.log;
-        self.index.shrink(local, |handle| Header::read(log.record(handle)).hash);
-        self.ghosts.shrink(local);
     }
 }

@@ -53,7 +53,7 @@ impl Memtable {
     /// Voids the entries of a declared namespace with a version up to `flush_timestamp`. Returns whether the timestamp
     /// rose.
     pub fn flush(&mut self, slot: NamespaceSlot, flush_timestamp: Hlc) -> bool {
-        let namespace = self.namespaces[usize::from(slot.0)].as_mut();
+        let namespace = self.entries.namespaces[usize::from(slot.0)].as_mut();
         let namespace = namespace.expect("a namespace is declared before its first use");
         if flush_timestamp <= namespace.flush_timestamp {
             return false;
@@ -67,7 +67,7 @@ impl Memtable {
 
     /// Retires the flush timestamps up to `retired`, except `active`. `work` then removes their flush marks.
     pub(crate) fn retire_flushes(&mut self, slot: NamespaceSlot, retired: Hlc, active: Hlc) {
-        let Some(before) = self.namespaces[usize::from(slot.0)] else { return };
+        let Some(before) = self.entries.namespaces[usize::from(slot.0)] else { return };
         let falls = before.flush_timestamp <= retired && active < before.flush_timestamp;
         if retired <= before.retired && !falls {
             return;
@@ -75,7 +75,7 @@ impl Memtable {
         // Void records must not become visible. A member has swept them before its ack, so this is no work there.
         let mut budget = usize::MAX;
         self.sweep_flushed_of(usize::from(slot.0), &mut budget);
-        let namespace = self.namespaces[usize::from(slot.0)].as_mut().expect("it was read above");
+        let namespace = self.entries.namespaces[usize::from(slot.0)].as_mut().expect("it was read above");
         (namespace.retired, namespace.swept) = (retired, Some(0));
         namespace.flush_timestamp = if falls { Hlc::default() } else { before.flush_timestamp };
         self.begin_flush_sweep();
@@ -84,7 +84,8 @@ impl Memtable {
     /// The retired flush timestamps of a namespace, if it has any.
     #[inline]
     pub(crate) fn retired_flushes(&self, slot: NamespaceSlot) -> Option<RetiredFlushes> {
-        let known = self.namespaces.get(usize::from(slot.0))?.as_ref().filter(|it| it.retired > Hlc::default())?;
+        let known =
+            self.entries.namespaces.get(usize::from(slot.0))?.as_ref().filter(|it| it.retired > Hlc::default())?;
         Some(RetiredFlushes { newest: known.retired, active: known.flush_timestamp })
     }
 
@@ -97,14 +98,16 @@ impl Memtable {
 
     /// Whether all void records, flushed elements and retired flush marks of a namespace are dropped.
     pub(crate) fn is_swept(&self, slot: NamespaceSlot) -> bool {
-        self.namespaces[usize::from(slot.0)].is_none_or(|known| known.swept.is_none() && known.repaired_by <= self.wall)
+        self.entries.namespaces[usize::from(slot.0)]
+            .is_none_or(|known| known.swept.is_none() && known.repaired_by <= self.entries.wall)
     }
 
     /// The version up to which a namespace was flushed.
     #[inline]
     pub(crate) fn flushed(&self, slot: NamespaceSlot) -> Version {
         covers(
-            self.namespaces
+            self.entries
+                .namespaces
                 .get(usize::from(slot.0))
                 .copied()
                 .flatten()
@@ -112,47 +115,42 @@ impl Memtable {
         )
     }
 
-    /// Whether the namespace's flush timestamp covers this version.
-    #[inline]
-    pub(super) fn is_void(&self, namespace: u16, hlc: u64) -> bool {
-        self.namespaces[usize::from(namespace)]
-            .is_some_and(|known| hlc <= known.flush_timestamp.0 && known.flush_timestamp > Hlc::default())
-    }
-
     /// The watermarks of a namespace in a partition. The flush timestamp counts as a tombstone watermark.
     pub fn watermarks(&self, slot: NamespaceSlot, partition: PartitionId) -> Watermarks {
-        let row = self.watermarks.row(slot, self.placement.local_partition(partition));
+        let row = self.entries.watermarks.row(slot, self.entries.placement.local_partition(partition));
         Watermarks { tombstone: row.tombstone.max(self.flushed(slot)), ..row }
     }
 
     /// As `sweep_flushed`, for one namespace.
     pub(super) fn sweep_flushed_of(&mut self, slot: usize, budget: &mut usize) -> bool {
-        while let Some(local) = self.namespaces[slot].and_then(|known| known.swept) {
+        while let Some(local) = self.entries.namespaces[slot].and_then(|known| known.swept) {
             if *budget == 0 {
                 return true;
             }
             let walked = self.sweep_flushed_in(u16::try_from(slot).expect("slots have 13 bits"), local);
             *budget = budget.saturating_sub(walked + 1);
-            let next = Some(local + 1).filter(|next| *next < self.index.partitions());
-            self.namespaces[slot].as_mut().expect("it was read above").swept = next;
+            let next = Some(local + 1).filter(|next| *next < self.entries.index.partitions());
+            self.entries.namespaces[slot].as_mut().expect("it was read above").swept = next;
         }
         false
     }
 
     fn sweep_flushed_in(&mut self, slot: u16, local: usize) -> usize {
-        let is_void = |memtable: &Self, namespace: u16, hlc: u64| namespace == slot && memtable.is_void(namespace, hlc);
+        let is_void =
+            |memtable: &Self, namespace: u16, hlc: u64| namespace == slot && memtable.entries.is_void(namespace, hlc);
         let (mut walked, mut void) = (0, Vec::new());
         let (retired, flushed) = (self.retired_flushes(NamespaceSlot(slot)), self.flushed(NamespaceSlot(slot)).hlc);
-        for handle in self.index.values(local) {
-            let header = Header::read(self.log.record(handle));
+        for handle in self.entries.index.values(local) {
+            let header = Header::read(self.entries.log.record(handle));
             walked += 1;
             if is_void(self, header.namespace(), header.hlc) {
                 void.push(handle);
             } else if header.namespace() == slot && !header.is_stub() {
-                let value = header.value_mut(self.log.record_mut(handle));
-                let known =
-                    self.namespaces[usize::from(slot)].as_mut().filter(|_| flush_marks::predates(value, flushed));
-                known.into_iter().for_each(|known| known.repaired_by = self.wall + REPAIRED_WITHIN);
+                let value = header.value_mut(self.entries.log.record_mut(handle));
+                let known = self.entries.namespaces[usize::from(slot)]
+                    .as_mut()
+                    .filter(|_| flush_marks::predates(value, flushed));
+                known.into_iter().for_each(|known| known.repaired_by = self.entries.wall + REPAIRED_WITHIN);
                 if let Some(retired) = retired {
                     flush_marks::remove(value, |mark| retired.has_made(mark));
                     self.large.remove_flush_mark(&header, retired);
@@ -162,7 +160,7 @@ impl Memtable {
         for handle in void {
             self.drop_record(handle);
         }
-        let ghosts = self.ghosts.of_partition(local).filter(|ghost| is_void(self, ghost.namespace, ghost.hlc));
+        let ghosts = self.entries.ghosts.of_partition(local).filter(|ghost| is_void(self, ghost.namespace, ghost.hlc));
         for hash in ghosts.map(|ghost| ghost.hash).collect::<Vec<u64>>() {
             walked += 1;
             self.drop_ghost(hash);
@@ -172,7 +170,7 @@ impl Memtable {
 
     /// Whether a ghost that another replica remembers is void here.
     pub(super) fn is_void_ghost(&self, slot: NamespaceSlot, ghost: &Evicted) -> bool {
-        self.is_void(slot.0, ghost.version.hlc.0)
+        self.entries.is_void(slot.0, ghost.version.hlc.0)
     }
 }
 
@@ -219,7 +217,7 @@ mod tests {
     fn listed(table: &Memtable) -> usize {
         let mut count = 0;
         for partition in (0..4).map(PartitionId) {
-            table.scan_partition(partition, |_| count += 1);
+            table.entries.scan_partition(partition, |_| count += 1);
             (2..=3).for_each(|copies| table.visit_tree(copies, partition, |_| count += 1));
             assert!((2..=3).all(|copies| table.audit(copies, partition)));
         }

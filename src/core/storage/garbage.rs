@@ -38,7 +38,7 @@ impl Memtable {
     /// The time since which the tombstone of `key` has been held, also one made by expiry. `None`: there is no
     /// tombstone, or it expires by itself.
     pub fn tombstone_since(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Option<Wall> {
-        let record = self.log.record(self.find_valid(slot, hash.0, key)?);
+        let record = self.entries.log.record(self.entries.find_valid(slot, hash.0, key)?);
         Header::read(record).since(record)
     }
 
@@ -51,13 +51,13 @@ impl Memtable {
         mut visit: impl FnMut(NamespaceSlot, KeyHash, u64),
     ) -> usize {
         let mut walked = 0;
-        for handle in self.walk(self.placement.local_partition(partition)) {
-            let record = self.log.record(handle);
+        for handle in self.entries.walk(self.entries.placement.local_partition(partition)) {
+            let record = self.entries.log.record(handle);
             let header = Header::read(record);
             let namespace = header.namespace();
             walked += 1;
             let is_due = header.is_garbage() && Hlc(header.hlc) < horizon;
-            if is_due && !self.is_evictable(namespace) && self.copies_of(namespace) == copies {
+            if is_due && !self.entries.is_evictable(namespace) && self.entries.copies_of(namespace) == copies {
                 visit(NamespaceSlot(namespace), KeyHash(header.hash), self.entry_hash(&header, record));
             }
         }
@@ -73,7 +73,7 @@ impl Memtable {
         horizon: Hlc,
         wall: Wall,
     ) -> bool {
-        !self.is_evictable(slot.0)
+        !self.entries.is_evictable(slot.0)
             && self.by_hash(slot, hash).is_some_and(|(_, entry, held)| {
                 held == entry_hash && entry.version.hlc < horizon && !entry.is_live(wall)
             })
@@ -81,9 +81,9 @@ impl Memtable {
 
     /// Drops an entry that passed `is_garbage`, and raises the watermark of its partition.
     pub(crate) fn collect_early(&mut self, slot: NamespaceSlot, hash: KeyHash, watermark: CollectionWatermark) {
-        let Some(handle) = self.find_by_hash(slot, hash) else { return };
-        let local = self.placement.local(hash.0);
-        self.raise_collection_watermark(self.placement.partition(local), watermark);
+        let Some(handle) = self.entries.find_by_hash(slot, hash) else { return };
+        let local = self.entries.placement.local(hash.0);
+        self.raise_collection_watermark(self.entries.placement.partition(local), watermark);
         self.note_watermark(slot.0, local);
         self.drop_record(handle);
         self.settle();

@@ -4,9 +4,9 @@
 //! Merkle tree, and tells S3-FIFO that a key has returned. Ghosts form a FIFO queue of chunks, and take at most 5 % of
 //! the limit. Dropping a ghost raises the eviction watermark to its version.
 
+use super::entries::Entries;
 use super::expiry::PASSED_PER_DROP;
 use super::index::{Index, Placement};
-use super::memtable::Memtable;
 use super::{Evicted, NamespaceSlot};
 use crate::id::{KeyHash, PartitionId};
 use crate::merkle::STEP_MS;
@@ -70,6 +70,12 @@ pub(super) struct Ghosts {
 }
 
 impl Ghosts {
+    /// Takes the trees that `Entries::note_filled` recorded.
+    #[inline]
+    pub(super) fn take_filled(&mut self) -> Option<BTreeSet<(u8, PartitionId)>> {
+        (!self.filled.is_empty()).then(|| std::mem::take(&mut self.filled))
+    }
+
     pub(super) fn new(placement: Placement) -> Self {
         let index = Index::new(placement.count());
         Self {
@@ -263,7 +269,7 @@ impl Ghosts {
     }
 }
 
-impl Memtable {
+impl Entries {
     pub(super) fn ghost_version(&self, ghost: &Ghost) -> Version {
         Version { hlc: Hlc(ghost.hlc), actor: self.actors.resolve(ghost.actor) }
     }
@@ -294,12 +300,6 @@ impl Memtable {
     pub(super) fn note_filled(&mut self, slot: NamespaceSlot, hash: u64) {
         let partition = self.placement.partition(self.placement.local(hash));
         self.ghosts.filled.insert((self.copies_of(slot.0), partition));
-    }
-
-    /// Takes the trees that `note_filled` recorded.
-    #[inline]
-    pub(crate) fn take_filled(&mut self) -> Option<BTreeSet<(u8, PartitionId)>> {
-        (!self.ghosts.filled.is_empty()).then(|| std::mem::take(&mut self.ghosts.filled))
     }
 }
 

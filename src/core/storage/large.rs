@@ -159,8 +159,8 @@ impl Memtable {
     #[inline]
     pub(crate) fn large(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Option<&Large> {
         let held = self.large.held.get(&(hash.0, slot.0))?;
-        let handle = self.find_valid(slot, hash.0, key)?;
-        record::Header::read(self.log.record(handle)).is_large().then_some(&held.large)
+        let handle = self.entries.find_valid(slot, hash.0, key)?;
+        record::Header::read(self.entries.log.record(handle)).is_large().then_some(&held.large)
     }
 
     /// All B-trees, with the hashes of their keys.
@@ -180,7 +180,7 @@ impl Memtable {
         if self.large.held.is_empty() {
             return 0;
         }
-        self.namespaces.iter().flatten().filter(|it| it.evictable == evictable).map(|it| it.large).sum()
+        self.entries.namespaces.iter().flatten().filter(|it| it.evictable == evictable).map(|it| it.large).sum()
     }
 
     /// The weight of all large collections.
@@ -202,7 +202,9 @@ impl Memtable {
         reserve: Reserve,
     ) -> Result<(), Full> {
         let growth = weight.saturating_sub(self.large_weight(slot, hash));
-        let Some(namespace) = self.namespaces[usize::from(slot.0)].filter(|_| growth > 0) else { return Ok(()) };
+        let Some(namespace) = self.entries.namespaces[usize::from(slot.0)].filter(|_| growth > 0) else {
+            return Ok(());
+        };
         if weight > self.limit() / 100 * SHARE_PERCENT || namespace.evictable && weight > namespace.quota {
             return Err(Full::Collection);
         }
@@ -211,13 +213,14 @@ impl Memtable {
 
     /// Checks that the large collections of a namespace may together grow by so many bytes.
     pub(crate) fn may_grow_collections(&self, slot: NamespaceSlot, growth: u64, reserve: Reserve) -> Result<(), Full> {
-        if growth == 0 || self.namespaces[usize::from(slot.0)].is_none_or(|namespace| namespace.evictable) {
+        if growth == 0 || self.entries.namespaces[usize::from(slot.0)].is_none_or(|namespace| namespace.evictable) {
             return Ok(());
         }
         if self.exceeds_quota(slot.0, growth) {
             return Err(Full::Namespace);
         }
-        let held = self.log.class_bytes(Class::Held) - self.log.class_waste(Class::Held) + self.large_bytes(false);
+        let held = self.entries.log.class_bytes(Class::Held) - self.entries.log.class_waste(Class::Held)
+            + self.large_bytes(false);
         if held + growth > self.unevictable_limit(reserve) { Err(Full::Memory) } else { Ok(()) }
     }
 
@@ -243,7 +246,7 @@ impl Memtable {
         };
         if let Put::Applied { .. } = put {
             self.change_large(place, key, weight, change);
-            if self.exceeds_quota(slot.0, 0) && self.is_evictable(slot.0) {
+            if self.exceeds_quota(slot.0, 0) && self.entries.is_evictable(slot.0) {
                 self.keep_quota_after_write(slot.0, hash.0, weight);
             }
         }
@@ -260,7 +263,7 @@ impl Memtable {
 
     /// Whether `may_weigh` will soon refuse a collection of this weight.
     fn is_nearly_too_heavy(&self, slot: NamespaceSlot, weight: u64) -> bool {
-        let Some(namespace) = self.namespaces[usize::from(slot.0)] else { return false };
+        let Some(namespace) = self.entries.namespaces[usize::from(slot.0)] else { return false };
         weight > (self.limit() / 100 * SHARE_PERCENT).min(namespace.quota) / 8 * 7
             || !namespace.evictable && namespace.trims_streams && self.is_nearly_refusing(slot)
     }
@@ -290,7 +293,7 @@ impl Memtable {
 
     fn change_large(&mut self, place: Place, key: &[u8], weight: u64, change: LargeChange) {
         let (is_stored, before) =
-            (self.is_stored(place.1), self.large_weight(NamespaceSlot(place.1), KeyHash(place.0)));
+            (self.entries.is_stored(place.1), self.large_weight(NamespaceSlot(place.1), KeyHash(place.0)));
         match change {
             LargeChange::Update { update, is_delta } => {
                 self.large.held.entry(place).and_modify(|held| held.update(&update, is_delta, is_stored));
@@ -311,7 +314,7 @@ impl Memtable {
     }
 
     fn reweigh(&mut self, slot: u16, before: u64, after: u64) {
-        if let Some(namespace) = &mut self.namespaces[usize::from(slot)] {
+        if let Some(namespace) = &mut self.entries.namespaces[usize::from(slot)] {
             (namespace.bytes, namespace.large) = (namespace.bytes + after - before, namespace.large + after - before);
         }
     }
@@ -327,13 +330,13 @@ impl Memtable {
     fn detach(&mut self, place: Place) {
         let Some(held) = self.large.held.get(&place).filter(|_| self.large.writing != Some(place)) else { return };
         let (slot, hash) = (NamespaceSlot(place.1), KeyHash(place.0));
-        let is_header = |handle| record::Header::read(self.log.record(handle)).is_large();
-        if self.find(slot, place.0, &held.key).is_some_and(is_header) {
+        let is_header = |handle| record::Header::read(self.entries.log.record(handle)).is_large();
+        if self.entries.find(slot, place.0, &held.key).is_some_and(is_header) {
             return;
         }
         let Some(Held { key, weight, .. }) = self.large.held.remove(&place) else { return };
         self.reweigh(place.1, weight, 0);
-        if self.is_stored(place.1) {
+        if self.entries.is_stored(place.1) {
             self.large.detached.push(Changed { slot, hash, key });
         }
     }
@@ -346,15 +349,16 @@ impl Memtable {
 
     /// Advances the hand by its share of the eviction of one segment. Returns whether it evicted a collection.
     pub(super) fn evict_large_in_turn(&mut self) -> bool {
-        let (large, segment) = (self.large_bytes(true), u64::from(self.log.segment_bytes()));
+        let (large, segment) = (self.large_bytes(true), u64::from(self.entries.log.segment_bytes()));
         if large == 0 {
             return false;
         }
-        let small = (self.log.class_bytes(Class::Small) + self.log.class_bytes(Class::Main)).max(segment);
+        let small =
+            (self.entries.log.class_bytes(Class::Small) + self.entries.log.class_bytes(Class::Main)).max(segment);
         self.large.credit = large.min(self.large.credit + large.div_ceil(small / segment));
         for _ in 0..self.large.held.len() {
             let Some((place, weight)) = self.large.next() else { break };
-            let cost = if self.is_evictable(place.1) { weight } else { 0 };
+            let cost = if self.entries.is_evictable(place.1) { weight } else { 0 };
             let Some(left) = self.large.credit.checked_sub(cost) else { break };
             self.large.credit = left;
             if self.visit_large(place, true) {
@@ -377,9 +381,10 @@ impl Memtable {
     /// Moves the hand to a collection. Returns whether it was evicted.
     fn visit_large(&mut self, place: Place, spares_streams: bool) -> bool {
         self.large.hand = place;
-        let found = self.large.held.get(&place).and_then(|held| self.find(NamespaceSlot(place.1), place.0, &held.key));
-        let Some(handle) = found.filter(|_| self.is_evictable(place.1)) else { return false };
-        let record = self.log.record_mut(handle);
+        let found =
+            self.large.held.get(&place).and_then(|held| self.entries.find(NamespaceSlot(place.1), place.0, &held.key));
+        let Some(handle) = found.filter(|_| self.entries.is_evictable(place.1)) else { return false };
+        let record = self.entries.log.record_mut(handle);
         let mut header = record::Header::read(record);
         if !header.is_large() || header.is_pinned() || self.large.is_spared(&header) {
             return false;
@@ -392,11 +397,11 @@ impl Memtable {
         if spares_streams && self.trim_stream(NamespaceSlot(place.1), KeyHash(place.0)) {
             return false;
         }
-        self.index.remove(self.placement.local(header.hash), header.hash, handle);
+        self.entries.index.remove(self.entries.placement.local(header.hash), header.hash, handle);
         self.lose(&header, &record, &CleanOutcome::Evicted);
-        self.log.kill(handle);
+        self.entries.log.kill(handle);
         // Handles that a put has found may be gone now, as after the cleaning of a segment.
-        self.stats.segments_cleaned += 1;
+        self.entries.stats.segments_cleaned += 1;
         self.detach_large();
         true
     }

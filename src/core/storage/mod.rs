@@ -1,9 +1,10 @@
 //! The memtable of one shard: all of its entries in memory, under a hard byte limit (storage/README.md, "Eviction").
 //!
 //! Start at [`Memtable`]. Its parts:
-//! - `memtable`: lookups, puts, updates in place, and the entry points of its private parts
-//! - `record`: the format of an entry; `segments`: the log of records; `index`: finds a record by its hash; `prefetch`:
-//!   overlaps the cache misses of a batch
+//! - `memtable`: reads, puts and updates in place; `memtable::parts`: the entry points of its private parts
+//! - `entries`: the records and their tables, which all parts borrow
+//! - `record`: the format of an entry; `segments`: the log of records; `index`: finds a record by its hash
+//! - `entries::prefetch`: overlaps the cache misses of a batch; `entries::scan`: entries for range transfer
 //! - `memtable::overwrite`: the fast path of a put that keeps the form of its record
 //! - `eviction`: frees memory, and pins writes against that; `quota`: namespaces and their memory limits
 //! - `memtable::dead_bytes`: frees expired, overwritten and deleted bytes before an eviction
@@ -13,7 +14,7 @@
 //! - `large`: the trees of large collections, beside their records; `reclaim`: finds their dead elements
 //! - `demotion`: moves cold values to the SSD tier; `stubs`: the records that they leave
 //! - `ghosts` and `watermarks`: remember the versions of dropped entries; `actors`: process ids in 16 bits
-//! - `changes`: records to store on disk; `tree`: Merkle trees for anti-entropy; `scan`: entries for range transfer
+//! - `changes`: records to store on disk; `tree`: Merkle trees for anti-entropy
 //! - `exports`: changes to send to other regions; `sampling`: feeds the models that predict hit ratios
 //!
 //! Invariant: after every call the accounted bytes are within the limit. The exception is a new limit or reservation
@@ -23,6 +24,7 @@
 mod actors;
 mod changes;
 mod demotion;
+mod entries;
 mod eviction;
 mod expiry;
 mod exports;
@@ -32,12 +34,10 @@ mod ghosts;
 mod index;
 mod large;
 mod memtable;
-mod prefetch;
 mod quota;
 mod reclaim;
 mod record;
 mod sampling;
-mod scan;
 mod segments;
 mod stubs;
 #[cfg(test)]
@@ -48,15 +48,16 @@ mod watermarks;
 
 pub use crate::{id::NamespaceSlot, merkle::Evicted, version::Watermarks};
 pub(crate) use changes::Changed;
+pub use entries::Entries;
+pub(crate) use entries::prefetch::{PREFETCH_BATCH, Prefetched};
+pub use entries::scan::Scanned;
 pub(crate) use exports::{Export, ExportKind, ExportList};
 pub(crate) use flush::{RetiredFlushes, is_flushed};
 pub(crate) use garbage::CollectionWatermark;
 pub(crate) use large::{LargeChange, Unstored};
 pub use memtable::Memtable;
-pub(crate) use prefetch::{PREFETCH_BATCH, Prefetched};
 pub(crate) use reclaim::ReclaimRequest;
 pub use record::NAMESPACE_SLOTS_MAX;
-pub use scan::Scanned;
 pub use segments::SHARD_BYTES_MAX;
 pub(crate) use tree::{ALL_COPIES, Holding, LowTrees, TreeItem};
 

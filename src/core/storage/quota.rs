@@ -133,24 +133,24 @@ impl Memtable {
         let at = usize::from(slot.0);
         // If nothing can be evicted, the new tables exceed the limit. Puts are then rejected until memory is free
         // again.
-        let growth =
-            self.watermarks.growth(slot, evictable, self.placement.count()) + self.trees.declare_growth(copies);
+        let growth = self.entries.watermarks.growth(slot, evictable, self.entries.placement.count())
+            + self.entries.trees.declare_growth(copies);
         self.make_room(growth + NAMESPACE_BYTES * (at as u64 + 1));
-        self.trees.declare(copies);
-        if self.namespaces.len() <= at {
-            self.namespaces.reserve_exact(at + 1 - self.namespaces.len());
-            self.namespaces.resize(at + 1, None);
+        self.entries.trees.declare(copies);
+        if self.entries.namespaces.len() <= at {
+            self.entries.namespaces.reserve_exact(at + 1 - self.entries.namespaces.len());
+            self.entries.namespaces.resize(at + 1, None);
         }
-        let before = self.namespaces[at];
+        let before = self.entries.namespaces[at];
         let fresh = Namespace::new(evictable, copies);
-        self.namespaces[at] = Some(before.map_or(fresh, |before| Namespace { evictable, copies, ..before }));
+        self.entries.namespaces[at] = Some(before.map_or(fresh, |before| Namespace { evictable, copies, ..before }));
         if let Some(before) = before.filter(|before| before.copies != copies) {
             self.move_between_trees(slot.0, before.copies, copies);
         }
         if let Some(before) = before.filter(|before| before.evictable != evictable) {
             self.change_kind(&before, evictable);
         }
-        self.watermarks.declare(slot, evictable, self.placement.count());
+        self.entries.watermarks.declare(slot, evictable, self.entries.placement.count());
         self.settle();
     }
 
@@ -159,14 +159,14 @@ impl Memtable {
     /// of other namespaces back.
     fn change_kind(&mut self, namespace: &Namespace, evictable: bool) {
         let Namespace { bytes, deleted, buried, .. } = *namespace;
-        let stats = &mut self.stats;
+        let stats = &mut self.entries.stats;
         if evictable {
             stats.tombstone_bytes += deleted + buried;
             stats.held_tombstone_bytes -= deleted;
             while bytes > 0
-                && let Some(slot) = self.log.oldest(Class::Held)
+                && let Some(slot) = self.entries.log.oldest(Class::Held)
             {
-                self.log.requeue(slot, Class::Main);
+                self.entries.log.requeue(slot, Class::Main);
             }
         } else {
             stats.tombstone_bytes -= deleted + buried;
@@ -176,9 +176,9 @@ impl Memtable {
 
     /// Adds a record to the statistics, or subtracts it.
     pub(super) fn count(&mut self, header: &Header, added: bool) {
-        let namespace = self.namespaces[usize::from(header.namespace())].as_mut();
+        let namespace = self.entries.namespaces[usize::from(header.namespace())].as_mut();
         let namespace = namespace.expect("a namespace is declared before its first use");
-        let (stats, size) = (&mut self.stats, u64::from(header.needed()));
+        let (stats, size) = (&mut self.entries.stats, u64::from(header.needed()));
         let step = |gauge: &mut u64, by: u64| *gauge = if added { *gauge + by } else { *gauge - by };
         if !header.is_tombstone() {
             step(&mut stats.entries, 1);
@@ -209,40 +209,40 @@ impl Memtable {
 
     /// Limits the memory for entries of a declared namespace, in bytes of this shard; `None`: there is no limit.
     pub(crate) fn set_quota(&mut self, slot: NamespaceSlot, quota: Option<u64>) {
-        let namespace = self.namespaces[usize::from(slot.0)].as_mut();
+        let namespace = self.entries.namespaces[usize::from(slot.0)].as_mut();
         namespace.expect("a namespace is declared before its first use").quota = quota.unwrap_or(u64::MAX);
     }
 
     /// Bytes of all entries of a namespace.
     pub fn bytes_of(&self, slot: NamespaceSlot) -> u64 {
-        self.namespaces.get(usize::from(slot.0)).copied().flatten().map_or(0, |namespace| namespace.bytes)
+        self.entries.namespaces.get(usize::from(slot.0)).copied().flatten().map_or(0, |namespace| namespace.bytes)
     }
 
     /// Entries of a namespace that were evicted since it was declared.
     pub fn evictions_of(&self, slot: NamespaceSlot) -> u64 {
-        self.namespaces.get(usize::from(slot.0)).copied().flatten().map_or(0, |namespace| namespace.evictions)
+        self.entries.namespaces.get(usize::from(slot.0)).copied().flatten().map_or(0, |namespace| namespace.evictions)
     }
 
     pub(super) fn count_eviction(&mut self, namespace: u16) {
-        self.stats.evictions += 1;
-        if let Some(Some(namespace)) = self.namespaces.get_mut(usize::from(namespace)) {
+        self.entries.stats.evictions += 1;
+        if let Some(Some(namespace)) = self.entries.namespaces.get_mut(usize::from(namespace)) {
             namespace.evictions += 1;
         }
     }
 
     /// Whether a namespace has a quota.
     pub(crate) fn has_quota(&self, slot: NamespaceSlot) -> bool {
-        self.namespaces[usize::from(slot.0)].is_some_and(|space| space.quota < u64::MAX)
+        self.entries.namespaces[usize::from(slot.0)].is_some_and(|space| space.quota < u64::MAX)
     }
 
     /// Whether `more` bytes would exceed the namespace's quota.
     pub(super) fn exceeds_quota(&self, namespace: u16, more: u64) -> bool {
-        self.namespaces[usize::from(namespace)].is_some_and(|space| space.bytes + more > space.quota)
+        self.entries.namespaces[usize::from(namespace)].is_some_and(|space| space.bytes + more > space.quota)
     }
 
     /// Whether replacing `found` with a value of `needed` bytes grows its namespace beyond the quota.
     pub(super) fn outgrows_quota(&self, slot: NamespaceSlot, found: Option<Handle>, needed: u32) -> bool {
-        let old = found.map(|handle| Header::read(self.log.record(handle))).filter(|old| !old.is_tombstone());
+        let old = found.map(|handle| Header::read(self.entries.log.record(handle))).filter(|old| !old.is_tombstone());
         let before = old.map_or(0, |old| old.needed());
         needed > before && self.exceeds_quota(slot.0, u64::from(needed - before))
     }
@@ -251,13 +251,14 @@ impl Memtable {
     /// tombstones may take all free memory.
     pub(super) fn exceeds_tombstone_quota(&self, namespace: u16, more: u64) -> bool {
         let share = self.limit() / TOMBSTONE_SHARE;
-        self.namespaces[usize::from(namespace)].is_some_and(|space| space.deleted + more > space.quota.max(share))
+        self.entries.namespaces[usize::from(namespace)]
+            .is_some_and(|space| space.deleted + more > space.quota.max(share))
     }
 
     /// Evicts entries after a write of `size` bytes exceeded the namespace's quota. Spares the key hash `written`.
     #[cold]
     pub(super) fn keep_quota_after_write(&mut self, namespace: u16, written: u64, size: u64) {
-        let Some(Namespace { bytes, quota, .. }) = self.namespaces[usize::from(namespace)] else { return };
+        let Some(Namespace { bytes, quota, .. }) = self.entries.namespaces[usize::from(namespace)] else { return };
         let target = (quota - quota / BELOW_SHARE).max(bytes.saturating_sub(size + WRITE_BATCH_BYTES));
         self.trim(&mut Trim { namespace, target, spared: Some(written), budget: WRITE_WORK_MAX, candidates: 0 });
         // Ghosts take memory at once, but evicted entries free theirs only with their segment.
@@ -267,8 +268,8 @@ impl Memtable {
     /// Evicts entries of all namespaces that are above their limits. Returns whether more work is due now.
     pub(super) fn keep_quotas(&mut self, records_max: usize) -> bool {
         let mut budget = records_max.saturating_mul(PASSED_PER_DROP * BACKGROUND_FACTOR);
-        for namespace in (0..NAMESPACE_SLOTS_MAX).take(self.namespaces.len()) {
-            let over = self.namespaces[usize::from(namespace)].filter(|it| it.evictable && it.bytes > it.quota);
+        for namespace in (0..NAMESPACE_SLOTS_MAX).take(self.entries.namespaces.len()) {
+            let over = self.entries.namespaces[usize::from(namespace)].filter(|it| it.evictable && it.bytes > it.quota);
             let Some(Namespace { quota, .. }) = over else { continue };
             let mut trim = Trim { namespace, target: quota - quota / BELOW_SHARE, spared: None, budget, candidates: 0 };
             self.trim(&mut trim);
@@ -284,12 +285,14 @@ impl Memtable {
     /// Releases the namespace's expired values until the target is reached, or the budget is spent.
     fn trim_expired(&mut self, trim: &mut Trim) {
         let at = usize::from(trim.namespace);
-        if self.namespaces[at].is_some_and(|it| self.wall.0.abs_diff(it.searched_at.0) < SEARCH_PAUSE_MS) {
+        if self.entries.namespaces[at]
+            .is_some_and(|it| self.entries.wall.0.abs_diff(it.searched_at.0) < SEARCH_PAUSE_MS)
+        {
             return;
         }
-        for slot in 0..self.log.slots() {
-            let segment = self.log.segment(slot);
-            if segment.release_at <= self.wall.0 && segment.namespaces & namespace_bit(trim.namespace) != 0 {
+        for slot in 0..self.entries.log.slots() {
+            let segment = self.entries.log.segment(slot);
+            if segment.release_at <= self.entries.wall.0 && segment.namespaces & namespace_bit(trim.namespace) != 0 {
                 let mut records = trim.budget / PASSED_PER_DROP;
                 self.release_segment(slot, trim.spared, &mut records);
                 trim.budget = records * PASSED_PER_DROP;
@@ -298,32 +301,32 @@ impl Memtable {
                 }
             }
         }
-        if let Some(namespace) = &mut self.namespaces[at] {
-            namespace.searched_at = self.wall;
+        if let Some(namespace) = &mut self.entries.namespaces[at] {
+            namespace.searched_at = self.entries.wall;
         }
     }
 
     /// Moves the namespace's hand until the target is reached, the budget is spent, or a round finds no candidate.
     fn trim(&mut self, trim: &mut Trim) {
         self.trim_expired(trim);
-        let Some(Namespace { mut hand, .. }) = self.namespaces[usize::from(trim.namespace)] else { return };
+        let Some(Namespace { mut hand, .. }) = self.entries.namespaces[usize::from(trim.namespace)] else { return };
         let mut futile = 0;
-        while !self.is_trimmed(trim) && futile <= u32::from(self.log.slots()) {
+        while !self.is_trimmed(trim) && futile <= u32::from(self.entries.log.slots()) {
             let candidates = trim.candidates;
             trim.budget -= 1;
             if self.trim_segment(&mut hand, trim) {
-                hand = ClockHand { slot: (hand.slot + 1) % self.log.slots(), generation: 0, offset: 0 };
+                hand = ClockHand { slot: (hand.slot + 1) % self.entries.log.slots(), generation: 0, offset: 0 };
             }
             futile = if trim.candidates == candidates { futile + 1 } else { 0 };
         }
-        if let Some(namespace) = &mut self.namespaces[usize::from(trim.namespace)] {
+        if let Some(namespace) = &mut self.entries.namespaces[usize::from(trim.namespace)] {
             namespace.hand = hand;
         }
     }
 
     /// Moves the hand through its segment. Returns whether it reached the end.
     fn trim_segment(&mut self, hand: &mut ClockHand, trim: &mut Trim) -> bool {
-        let (slot, segment) = (hand.slot, *self.log.segment(hand.slot));
+        let (slot, segment) = (hand.slot, *self.entries.log.segment(hand.slot));
         if segment.namespaces & namespace_bit(trim.namespace) == 0 {
             return true;
         }
@@ -336,7 +339,7 @@ impl Memtable {
                 return false;
             }
             let handle = handle(slot, hand.offset);
-            let header = Header::read(self.log.record(handle));
+            let header = Header::read(self.entries.log.record(handle));
             hand.offset += header.capacity();
             trim.budget -= 1;
             if header.is_dead() {
@@ -344,14 +347,14 @@ impl Memtable {
             }
             if !self.pass(handle, trim) {
                 remaining |= namespace_bit(header.namespace());
-            } else if self.log.segment(slot).generation != segment.generation {
+            } else if self.entries.log.segment(slot).generation != segment.generation {
                 // That was the last record, and the segment was freed.
                 return true;
             }
         }
-        self.log.segment_mut(slot).namespaces = remaining;
+        self.entries.log.segment_mut(slot).namespaces = remaining;
         // Compact now, or the dead bytes would cause evictions in other namespaces.
-        if self.log.segment(slot).dead > self.log.segment_bytes() / 2 {
+        if self.entries.log.segment(slot).dead > self.entries.log.segment_bytes() / 2 {
             self.compact(slot);
         }
         true
@@ -360,14 +363,15 @@ impl Memtable {
     /// Visits one record with the hand. Returns whether it was evicted.
     fn pass(&mut self, handle: Handle, trim: &mut Trim) -> bool {
         let spares_counters = |it: &Namespace| it.counters <= it.quota - it.quota / BESIDE_COUNTERS_SHARE;
-        let spares_counters = self.namespaces[usize::from(trim.namespace)].as_ref().is_some_and(spares_counters);
-        let mut header = Header::read(self.log.record(handle));
+        let spares_counters =
+            self.entries.namespaces[usize::from(trim.namespace)].as_ref().is_some_and(spares_counters);
+        let mut header = Header::read(self.entries.log.record(handle));
         let is_emptied = self.is_linked_and_emptied(&header);
         let is_spared = trim.spared == Some(header.hash)
             || spares_counters && header.is_counter()
             || self.large.is_spared(&header)
             || is_emptied && !self.has_many_emptied(trim.namespace);
-        let record = self.log.record_mut(handle);
+        let record = self.entries.log.record_mut(handle);
         if header.namespace() != trim.namespace || is_spared || header.is_tombstone() || header.is_pinned() {
             return false;
         }
@@ -381,9 +385,9 @@ impl Memtable {
             return false;
         }
         trim.candidates += 1;
-        self.index.remove(self.placement.local(header.hash), header.hash, handle);
+        self.entries.index.remove(self.entries.placement.local(header.hash), header.hash, handle);
         self.lose(&header, &record, &if is_emptied { CleanOutcome::Dropped } else { CleanOutcome::Evicted });
-        self.log.kill(handle);
+        self.entries.log.kill(handle);
         self.detach_large();
         trim.budget = trim.budget.saturating_sub(PASSED_PER_DROP);
         true

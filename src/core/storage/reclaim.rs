@@ -7,7 +7,7 @@
 //! - Hashes are found by a background pass over the partitions that have got a field with an expiry.
 //! - A stream is listed only if it would otherwise be evicted or refused.
 
-use super::{Memtable, NamespaceSlot, quota::Namespace};
+use super::{NamespaceSlot, entries::Entries, large::Collections, quota::Namespace};
 use crate::id::KeyHash;
 use crate::time::Wall;
 use crate::value::field_expiry::{expires_within, has_expiring_field};
@@ -83,102 +83,102 @@ impl Reclaim {
             length if length < LISTED_MAX / 2 => self.listed.push_back(listed),
             _ => return false,
         }
+        debug_assert!(self.listed.len() <= LISTED_MAX);
         true
     }
-}
 
-impl Memtable {
     /// Sets whether the mesh can run the mutation.
-    pub(crate) fn set_reclaims(&mut self, is_on: bool) {
-        self.reclaim.is_on = is_on;
+    pub(super) fn set_on(&mut self, is_on: bool) {
+        self.is_on = is_on;
     }
 
-    /// Sets whether the streams of a namespace drop acknowledged entries when memory is short.
-    pub(crate) fn set_trims_streams(&mut self, slot: NamespaceSlot, trims: bool) {
-        self.namespaces[usize::from(slot.0)].iter_mut().for_each(|namespace| namespace.trims_streams = trims);
-    }
-
-    /// Whether `next_reclaim` has work.
+    /// Whether `next_request` has work.
     #[inline]
-    pub(crate) fn has_reclaims(&self) -> bool {
-        !self.reclaim.listed.is_empty()
+    pub(super) fn has_listed(&self) -> bool {
+        !self.listed.is_empty()
     }
 
-    /// Whether a stream waits to be trimmed. Its producer may fill the memory within milliseconds.
+    /// Whether a stream is listed.
     #[inline]
-    pub(crate) fn has_stream_to_trim(&self) -> bool {
-        self.has_reclaims() && self.reclaim.listed.iter().any(|listed| listed.is_stream)
+    pub(super) fn has_listed_stream(&self) -> bool {
+        self.has_listed() && self.listed.iter().any(|listed| listed.is_stream)
     }
 
     /// Lists the key of this hash if it is a large stream that may drop entries. Returns whether it is listed.
-    pub(super) fn trim_stream(&mut self, slot: NamespaceSlot, hash: KeyHash) -> bool {
-        let trims = self.reclaim.is_on && self.namespaces[usize::from(slot.0)].is_some_and(|it| it.trims_streams);
-        let Some(stream) = self.large.get(slot, hash).filter(|large| trims && large.is_stream()) else { return false };
-        self.reclaim.is_listed(slot, hash)
-            || !stream.reclaimable(self.wall, 1).is_empty() && self.reclaim.list(slot, hash, true)
+    pub(super) fn list_stream(
+        &mut self,
+        entries: &Entries,
+        large: &Collections,
+        slot: NamespaceSlot,
+        hash: KeyHash,
+    ) -> bool {
+        let trims = self.is_on && entries.namespaces[usize::from(slot.0)].is_some_and(|it| it.trims_streams);
+        let Some(stream) = large.get(slot, hash).filter(|large| trims && large.is_stream()) else { return false };
+        self.is_listed(slot, hash) || !stream.reclaimable(entries.wall, 1).is_empty() && self.list(slot, hash, true)
     }
 
-    /// Whether a namespace has a large stream with acknowledged entries that its settings keep.
-    pub(crate) fn keeps_acknowledged(&self, slot: NamespaceSlot) -> bool {
-        let streams = self.large.streams().filter(|(of, _, _)| *of == slot).take(LISTED_MAX);
-        self.namespaces[usize::from(slot.0)].is_some_and(|it| !it.trims_streams)
-            && streams.into_iter().any(|(_, _, stream)| !stream.reclaimable(self.wall, 1).is_empty())
+    /// Whether a pass is under way.
+    #[inline]
+    pub(super) fn has_pass(&self) -> bool {
+        self.pass.is_some()
     }
 
-    /// Continues the background pass. Returns whether it has more to do now.
-    pub(super) fn search_reclaimable(&mut self, budget: &mut usize) -> bool {
-        let Some(mut local) = self.reclaim.pass.or_else(|| self.begin_reclaim_pass()) else { return false };
-        while local < self.placement.count() {
-            if self.reclaim.is_passing(local) && (*budget == 0 || !self.search_partition(local, budget)) {
-                self.reclaim.pass = Some(local);
+    /// Whether a new pass should begin now.
+    #[inline]
+    pub(super) fn is_pass_due(&self, entries: &Entries, is_memory_half_full: bool) -> bool {
+        let is_half_full = |namespace: &Namespace| namespace.bytes > namespace.quota / 2;
+        let is_tight = is_memory_half_full || entries.namespaces.iter().flatten().any(is_half_full);
+        let pause = if is_tight { TIGHT_PASS_EVERY } else { PASS_EVERY };
+        self.is_on && !self.has_pass() && entries.wall >= self.passed_at + pause
+    }
+
+    /// Begins a pass, and lists the streams of the namespaces that are `full` and have no eviction.
+    pub(super) fn begin_pass(&mut self, entries: &Entries, large: &Collections, full: &[NamespaceSlot]) {
+        debug_assert!(!self.has_pass(), "a new pass would drop the marks of the running one");
+        for slot in full {
+            for (_, hash, _) in large.streams().filter(|(of, _, _)| of == slot) {
+                self.list_stream(entries, large, *slot, hash);
+            }
+        }
+        (self.pass, self.passing) = (Some(0), std::mem::take(&mut self.marked));
+    }
+
+    /// Continues the pass. It skips the `renewable` namespaces, in which another region may have renewed a field.
+    /// Returns whether it has more to do now.
+    pub(super) fn search(&mut self, entries: &Entries, renewable: &[NamespaceSlot], budget: &mut usize) -> bool {
+        let Some(first) = self.pass else { return false };
+        for local in first..entries.placement.count() {
+            if self.is_passing(local) && (*budget == 0 || !self.search_partition(entries, renewable, local, budget)) {
+                self.pass = Some(local);
                 return true;
             }
-            local += 1;
         }
-        (self.reclaim.pass, self.reclaim.passed_at) = (None, self.wall);
+        (self.pass, self.passed_at) = (None, entries.wall);
         false
     }
 
-    /// Begins a pass if one is due, and lists the streams of full namespaces without eviction.
-    fn begin_reclaim_pass(&mut self) -> Option<usize> {
-        let is_half_full = |namespace: &Namespace| namespace.bytes > namespace.quota / 2;
-        let is_tight = self.accounted() > self.limit() / 2 || self.namespaces.iter().flatten().any(is_half_full);
-        let pause = if is_tight { TIGHT_PASS_EVERY } else { PASS_EVERY };
-        if !self.reclaim.is_on || self.wall < self.reclaim.passed_at + pause {
-            return None;
-        }
-        let is_full = |slot: &NamespaceSlot| {
-            self.namespaces[usize::from(slot.0)].is_some_and(|it| it.trims_streams && !it.evictable)
-                && self.is_nearly_refusing(*slot)
-        };
-        let full: Vec<_> = (0..u16::MAX).take(self.namespaces.len()).map(NamespaceSlot).filter(is_full).collect();
-        for slot in full {
-            let streams: Vec<_> =
-                self.large.streams().filter(|(of, _, _)| *of == slot).map(|(_, hash, _)| hash).collect();
-            for hash in streams {
-                self.trim_stream(slot, hash);
-            }
-        }
-        self.reclaim.passing = std::mem::take(&mut self.reclaim.marked);
-        Some(0)
-    }
-
     /// Lists the hashes of a partition that have expired fields. Returns `false` if the list has no room for any.
-    fn search_partition(&mut self, local: usize, budget: &mut usize) -> bool {
-        if self.reclaim.listed.len() > LISTED_MAX / 4 {
+    fn search_partition(
+        &mut self,
+        entries: &Entries,
+        renewable: &[NamespaceSlot],
+        local: usize,
+        budget: &mut usize,
+    ) -> bool {
+        if self.listed.len() > LISTED_MAX / 4 {
             return false;
         }
         let (mut visited, mut has_expiring, mut due) = (0, false, Vec::new());
-        self.scan_partition(self.placement.partition(local), |held| {
+        entries.scan_partition(entries.placement.partition(local), |held| {
             let value = held.entry.value();
             visited += 1;
             // A cold hash takes no memory, but may be loaded before its next write.
             has_expiring |= held.stub.is_some_and(|stub| stub.is_typed);
-            if has_expiring_field(value) && held.entry.is_live(self.wall) {
+            if has_expiring_field(value) && held.entry.is_live(entries.wall) {
                 (has_expiring, visited) = (true, visited + VISITS_PER_RECORD);
                 if due.len() < LISTED_MAX
-                    && !self.awaits_renewals(held.slot)
-                    && expires_within(value, Wall(0)..=self.wall)
+                    && !renewable.contains(&held.slot)
+                    && expires_within(value, Wall(0)..=entries.wall)
                 {
                     due.push((held.slot, held.hash));
                 }
@@ -186,36 +186,43 @@ impl Memtable {
         });
         *budget = budget.saturating_sub(1 + visited / VISITS_PER_RECORD);
         for (slot, hash) in due {
-            self.reclaim.list(slot, hash, false);
+            self.list(slot, hash, false);
         }
         if has_expiring {
-            self.reclaim.mark(local);
+            self.mark(local);
         }
         true
     }
 
     /// Takes the next listed key, and returns its mutation if one is due. The key stays listed until it has no dead
     /// elements, or its mutation has no effect.
-    pub(crate) fn next_reclaim(&mut self, now: Wall) -> Option<ReclaimRequest> {
-        let listed @ Listed { slot, hash, .. } = self.reclaim.listed.pop_front()?;
-        let held = self.scan_hash(hash).find(|held| held.slot == slot && held.entry.is_live(now))?;
+    pub(super) fn next_request(&mut self, entries: &Entries, large: &Collections, now: Wall) -> Option<ReclaimRequest> {
+        let listed @ Listed { slot, hash, .. } = self.listed.pop_front()?;
+        let held = entries.scan_hash(hash).find(|held| held.slot == slot && held.entry.is_live(now))?;
         let (version, key) = (held.entry.version, held.key.to_vec());
         let (kind, has_dead) = match listed.is_stream {
             // A stream stays listed for its older entries, and not for those that its consumers acknowledge just now.
             true => {
                 let least = if listed.requested.is_some() { LISTED_MAX } else { 1 };
-                (Kind::Stream, self.large.get(slot, hash)?.reclaimable(now, least).len() == least)
+                (Kind::Stream, large.get(slot, hash)?.reclaimable(now, least).len() == least)
             }
             false => (Kind::Hash, expires_within(held.entry.value(), Wall(0)..=now)),
         };
-        if !has_dead || !self.reclaim.is_on {
+        if !has_dead || !self.is_on {
             return None;
         }
         if let Some((_, at)) = listed.requested.filter(|(requested, _)| *requested == version) {
-            self.reclaim.listed.extend(Some(listed).filter(|_| now < at + STALLED_AFTER));
+            self.listed.extend(Some(listed).filter(|_| now < at + STALLED_AFTER));
             return None;
         }
-        self.reclaim.listed.push_back(Listed { requested: Some((version, now)), ..listed });
+        self.listed.push_back(Listed { requested: Some((version, now)), ..listed });
         Some(ReclaimRequest { slot, hash, key, kind })
     }
+}
+
+/// Whether a namespace has a large stream with acknowledged entries that its settings keep.
+pub(super) fn keeps_acknowledged(entries: &Entries, large: &Collections, slot: NamespaceSlot) -> bool {
+    let streams = large.streams().filter(|(of, _, _)| *of == slot).take(LISTED_MAX);
+    entries.namespaces[usize::from(slot.0)].is_some_and(|it| !it.trims_streams)
+        && streams.into_iter().any(|(_, _, stream)| !stream.reclaimable(entries.wall, 1).is_empty())
 }

@@ -13,40 +13,27 @@ use super::{
 };
 use crate::{
     id::KeyHash,
-    tier::{Stub, fingerprint},
+    tier::Stub,
     value::{Body, Entry, Kind, join::order},
 };
 use std::cmp::Ordering;
 
 impl Memtable {
-    /// The stub at `handle`; `None` for any other record.
-    pub(super) fn stub_at(&self, handle: Handle) -> Option<Stub> {
-        let record = self.log.record(handle);
-        let header = Header::read(record);
-        header.is_stub().then(|| Stub {
-            position: header.position(record),
-            value_len: header.cold_len(),
-            is_typed: header.is_typed_stub(),
-            is_counter: header.is_counter(),
-            fingerprint: fingerprint(KeyHash(header.hash), self.entry(handle).version),
-        })
-    }
-
     /// The entry of a key with an empty value, and its stub, if the value is cold.
     #[inline]
     pub fn stub(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) -> Option<(Entry<'_>, Stub)> {
-        if self.stats.stubs == 0 {
+        if self.entries.stats.stubs == 0 {
             return None;
         }
-        let handle = self.find_valid(slot, hash.0, key)?;
-        self.stub_at(handle).map(|stub| (self.entry(handle), stub))
+        let handle = self.entries.find_valid(slot, hash.0, key)?;
+        self.entries.stub_at(handle).map(|stub| (self.entries.entry(handle), stub))
     }
 
     /// As `stub`, by the key's hash alone, and with the key.
     pub(crate) fn stub_by_hash(&self, slot: NamespaceSlot, hash: KeyHash) -> Option<(&[u8], Entry<'_>, Stub)> {
-        let handle = self.find_by_hash(slot, hash).filter(|handle| self.is_valid(slot, *handle))?;
-        let record = self.log.record(handle);
-        self.stub_at(handle).map(|stub| (Header::read(record).key(record), self.entry(handle), stub))
+        let handle = self.entries.find_by_hash(slot, hash).filter(|handle| self.entries.is_valid(slot, *handle))?;
+        let record = self.entries.log.record(handle);
+        self.entries.stub_at(handle).map(|stub| (Header::read(record).key(record), self.entries.entry(handle), stub))
     }
 
     /// Whether a put of `entry` needs the cold value of its key.
@@ -57,9 +44,12 @@ impl Memtable {
     /// Whether a put of `entry` needs the cold value at `handle`. If so, the value is wanted.
     #[cold]
     pub(super) fn want_for_put(&mut self, slot: NamespaceSlot, handle: Handle, entry: &Entry<'_>) -> bool {
-        let is_needed = self.stub_at(handle).is_some_and(|stub| join_needs_value(&self.entry(handle), &stub, entry));
+        let is_needed = self
+            .entries
+            .stub_at(handle)
+            .is_some_and(|stub| join_needs_value(&self.entries.entry(handle), &stub, entry));
         if is_needed {
-            self.want(slot, KeyHash(Header::read(self.log.record(handle)).hash));
+            self.want(slot, KeyHash(Header::read(self.entries.log.record(handle)).hash));
         }
         is_needed
     }
@@ -67,8 +57,8 @@ impl Memtable {
     /// Counts a read of a stub's version. From the second one on the value is wanted. Otherwise only the owner that
     /// sends the value of a hot key would keep it.
     pub(crate) fn count_version_read(&mut self, slot: NamespaceSlot, hash: KeyHash) {
-        let Some(handle) = self.find_by_hash(slot, hash) else { return };
-        let record = self.log.record_mut(handle);
+        let Some(handle) = self.entries.find_by_hash(slot, hash) else { return };
+        let record = self.entries.log.record_mut(handle);
         let header = Header::read(record);
         header.touch(record);
         if header.frequency() > 0 {
@@ -79,7 +69,7 @@ impl Memtable {
     /// The record of a key, if it is still this stub. A write may have overtaken the load.
     fn find_stub(&self, slot: NamespaceSlot, hash: KeyHash, key: &[u8], stub: &Stub) -> Option<Handle> {
         let is_same = |held: Stub| (held.fingerprint, held.position) == (stub.fingerprint, stub.position);
-        self.find_valid(slot, hash.0, key).filter(|handle| self.stub_at(*handle).is_some_and(is_same))
+        self.entries.find_valid(slot, hash.0, key).filter(|handle| self.entries.stub_at(*handle).is_some_and(is_same))
     }
 
     /// Gives a stub its value back. The value is on probation, and keeps its place on the disk. Returns `false` if the
@@ -93,8 +83,8 @@ impl Memtable {
         value: &[u8],
     ) -> bool {
         let Some(handle) = self.find_stub(slot, hash, key, stub) else { return false };
-        let needed = Header::read(self.log.record(handle)).needed_with_value();
-        let class = if self.is_evictable(slot.0) { Class::Small } else { Class::Held };
+        let needed = Header::read(self.entries.log.record(handle)).needed_with_value();
+        let class = if self.entries.is_evictable(slot.0) { Class::Small } else { Class::Held };
         if class == Class::Held {
             // A full namespace must stay readable, so the value may take the cache reserve.
             self.fits_beside_cache(needed, super::Reserve::Keep);
@@ -102,14 +92,14 @@ impl Memtable {
         let has_room = self.room_to_append(class, needed, hash.0);
         let found = self.find_stub(slot, hash, key, stub).filter(|_| has_room);
         if let Some(old) = found {
-            let header = Header::read(self.log.record(old));
-            let bytes = self.log.record(old)[..header.needed() as usize].to_vec();
-            let new = self.log.append(class, needed);
-            let promoted = header.write_promoted(&bytes, value, self.log.record_mut(new));
-            self.index.replace(self.placement.local(hash.0), hash.0, old, new);
+            let header = Header::read(self.entries.log.record(old));
+            let bytes = self.entries.log.record(old)[..header.needed() as usize].to_vec();
+            let new = self.entries.log.append(class, needed);
+            let promoted = header.write_promoted(&bytes, value, self.entries.log.record_mut(new));
+            self.entries.index.replace(self.entries.placement.local(hash.0), hash.0, old, new);
             self.count(&header, false);
             self.count(&promoted, true);
-            self.log.kill(old);
+            self.entries.log.kill(old);
             self.note(new);
         }
         self.settle();
@@ -118,8 +108,8 @@ impl Memtable {
 
     /// Forgets the uses of a value, so that the read that loaded it does not end its probation.
     pub(crate) fn forget_uses(&mut self, slot: NamespaceSlot, hash: KeyHash) {
-        if let Some(handle) = self.find_by_hash(slot, hash) {
-            let record = self.log.record_mut(handle);
+        if let Some(handle) = self.entries.find_by_hash(slot, hash) {
+            let record = self.entries.log.record_mut(handle);
             Header::read(record).set_frequency(record, 0);
         }
     }
@@ -127,7 +117,7 @@ impl Memtable {
     /// Drops a stub whose value is lost. With eviction it becomes a ghost. Returns `false` if the stub is gone.
     pub(crate) fn lose_stub(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8], stub: &Stub) -> bool {
         let Some(handle) = self.find_stub(slot, hash, key, stub) else { return false };
-        if self.is_evictable(slot.0) {
+        if self.entries.is_evictable(slot.0) {
             self.evict_stub(handle);
             self.make_room(0);
         } else {
@@ -144,7 +134,7 @@ impl Memtable {
 
     /// The queue for the stubs of a namespace.
     pub(super) fn class_of_stubs(&self, namespace: u16) -> Class {
-        if self.is_evictable(namespace) { Class::Stubs } else { Class::Held }
+        if self.entries.is_evictable(namespace) { Class::Stubs } else { Class::Held }
     }
 }
 

@@ -84,8 +84,8 @@ impl Unevictable {
     /// The pass under way, or a new one if the pause has ended and the memory of `table` is tight.
     #[inline]
     pub(super) fn due_pass(&self, table: &Memtable) -> Option<ReleasePass> {
-        let is_due = || self.next_pass_at <= table.wall && self.is_memory_tight(table);
-        self.pass.or_else(|| is_due().then_some(ReleasePass { began: table.wall, slot: 0 }))
+        let is_due = || self.next_pass_at <= table.entries.wall && self.is_memory_tight(table);
+        self.pass.or_else(|| is_due().then_some(ReleasePass { began: table.entries.wall, slot: 0 }))
     }
 
     fn is_memory_tight(&self, table: &Memtable) -> bool {
@@ -133,7 +133,7 @@ fn reaches(bytes: u64, percent: u64, limit: u64) -> bool {
 impl Memtable {
     /// The bytes that an entry must leave free.
     fn cache_reserve(&self, reserve: Reserve) -> u64 {
-        let has_cache = self.namespaces.iter().flatten().any(|namespace| namespace.evictable);
+        let has_cache = self.entries.namespaces.iter().flatten().any(|namespace| namespace.evictable);
         if has_cache && self.has_cache_reserve() && reserve == Reserve::Keep {
             self.limit() / CACHE_RESERVE_SHARE
         } else {
@@ -143,14 +143,14 @@ impl Memtable {
 
     /// Bytes that the segments and trees of namespaces without eviction may take.
     pub(super) fn unevictable_limit(&self, reserve: Reserve) -> u64 {
-        let droppable = self.ghosts.bytes() + self.sampling.bytes();
-        let tables = self.accounted() - self.log.segments_bytes() - droppable - self.large.bytes();
-        let spare = u64::from(self.log.segment_bytes());
+        let droppable = self.entries.ghosts.bytes() + self.models_bytes();
+        let tables = self.accounted() - self.entries.log.segments_bytes() - droppable - self.large.bytes();
+        let spare = u64::from(self.entries.log.segment_bytes());
         self.limit().saturating_sub(tables + spare + self.cache_reserve(reserve))
     }
 
     fn unevictable_namespaces(&self) -> impl Iterator<Item = &Namespace> {
-        self.namespaces.iter().flatten().filter(|namespace| !namespace.evictable)
+        self.entries.namespaces.iter().flatten().filter(|namespace| !namespace.evictable)
     }
 
     /// How full the namespaces without eviction are now.
@@ -164,22 +164,23 @@ impl Memtable {
             usage.quotas_nearly_full += u64::from(reaches(most, NEARLY_FULL_PERCENT, namespace.quota));
         }
         // Large values leave the ends of their segments unused.
-        usage.bytes = usage
-            .bytes
-            .max(self.log.class_bytes(Class::Held) - self.log.class_waste(Class::Held) + self.large_bytes(false));
+        usage.bytes = usage.bytes.max(
+            self.entries.log.class_bytes(Class::Held) - self.entries.log.class_waste(Class::Held)
+                + self.large_bytes(false),
+        );
         usage
     }
 
     /// Whether a namespace without eviction has nearly reached its quota, or the limit of all such namespaces.
     pub(super) fn is_nearly_refusing(&self, slot: NamespaceSlot) -> bool {
-        self.namespaces[usize::from(slot.0)].is_some_and(|it| reaches(it.bytes, NEARLY_FULL_PERCENT, it.quota))
+        self.entries.namespaces[usize::from(slot.0)].is_some_and(|it| reaches(it.bytes, NEARLY_FULL_PERCENT, it.quota))
             || self.unevictable_usage().is_nearly_full()
     }
 
     /// Checks that an entry may grow by `growth` to `bytes`. May evict entries of other namespaces, and move any
     /// record.
     pub(crate) fn room_to_grow(&mut self, slot: NamespaceSlot, bytes: u64, growth: u64) -> Result<(), Full> {
-        if self.is_evictable(slot.0) {
+        if self.entries.is_evictable(slot.0) {
             return Ok(());
         }
         if self.exceeds_quota(slot.0, growth + RECORD_OVERHEAD) {
@@ -190,23 +191,25 @@ impl Memtable {
         }
         let needed = u32::try_from(bytes + RECORD_OVERHEAD).unwrap_or(u32::MAX);
         let fits = self.fits_beside_cache(needed, Reserve::Keep)
-            && self.free(self.log.growth(Class::Held, needed).unwrap_or(0));
+            && self.free(self.entries.log.growth(Class::Held, needed).unwrap_or(0));
         if fits { Ok(()) } else { Err(Full::Memory) }
     }
 
     /// Whether a record of `needed` bytes that is never evicted leaves the cache reserve free. Reclaims dead records
     /// and expired values first. May move any record.
     pub(super) fn fits_beside_cache(&mut self, needed: u32, reserve: Reserve) -> bool {
-        let fits = |table: &Self| match table.log.growth(Class::Held, needed) {
+        let fits = |table: &Self| match table.entries.log.growth(Class::Held, needed) {
             Some(0) | None => true,
             Some(growth) => {
-                table.log.class_bytes(Class::Held) + table.large_bytes(false) + growth
+                table.entries.log.class_bytes(Class::Held) + table.large_bytes(false) + growth
                     <= table.unevictable_limit(reserve)
             }
         };
         let compact = |table: &mut Self| {
-            for _ in 0..table.log.count(Class::Held) {
-                let Some(slot) = table.log.most_fragmented(Class::Held).filter(|_| !fits(table)) else { return };
+            for _ in 0..table.entries.log.count(Class::Held) {
+                let Some(slot) = table.entries.log.most_fragmented(Class::Held).filter(|_| !fits(table)) else {
+                    return;
+                };
                 table.compact(slot);
             }
         };
@@ -228,8 +231,9 @@ impl Memtable {
     #[cold]
     pub(super) fn release_expired_for_write(&mut self, namespace: Option<u16>) {
         let namespaces = namespace.map_or(u64::MAX, namespace_bit);
-        let is_due = |slot: &u16| self.has_expired(*slot) && self.log.segment(*slot).namespaces & namespaces != 0;
-        let due: Vec<u16> = (0..self.log.slots()).filter(is_due).take(WRITE_SEGMENTS_MAX).collect();
+        let is_due =
+            |slot: &u16| self.has_expired(*slot) && self.entries.log.segment(*slot).namespaces & namespaces != 0;
+        let due: Vec<u16> = (0..self.entries.log.slots()).filter(is_due).take(WRITE_SEGMENTS_MAX).collect();
         for slot in due {
             self.release_expired(slot);
         }
@@ -237,7 +241,7 @@ impl Memtable {
 
     /// Moves `pass` through the segments. Returns whether `budget` has ended first.
     pub(super) fn release_segments(&mut self, pass: &mut ReleasePass, budget: &mut usize) -> bool {
-        for slot in pass.slot..self.log.slots() {
+        for slot in pass.slot..self.entries.log.slots() {
             if *budget == 0 {
                 pass.slot = slot;
                 return true;
@@ -250,16 +254,16 @@ impl Memtable {
     }
 
     fn has_expired(&self, slot: u16) -> bool {
-        let segment = self.log.segment(slot);
-        segment.class == Class::Held && segment.live_until <= self.wall.0
+        let segment = self.entries.log.segment(slot);
+        segment.class == Class::Held && segment.live_until <= self.entries.wall.0
     }
 
     /// Turns the expired values of a segment into garbage. Returns the work done, in units of dropped records.
     fn release_expired(&mut self, slot: u16) -> usize {
         let (mut offset, mut passed, mut released, mut earliest) = (0, 0, 0, u64::MAX);
-        while offset < self.log.segment(slot).used {
+        while offset < self.entries.log.segment(slot).used {
             let handle = handle(slot, offset);
-            let record = self.log.record(handle);
+            let record = self.entries.log.record(handle);
             let header = Header::read(record);
             offset += header.capacity();
             passed += 1;
@@ -267,22 +271,22 @@ impl Memtable {
                 continue;
             }
             // A write in flight may still be sent from this record.
-            if header.live_until(record) > self.wall.0 || header.is_pinned() {
+            if header.live_until(record) > self.entries.wall.0 || header.is_pinned() {
                 earliest = earliest.min(header.live_until(record));
                 continue;
             }
             released += 1;
             self.release_unevictable(&header, handle);
         }
-        self.log.segment_mut(slot).live_until = earliest;
+        self.entries.log.segment_mut(slot).live_until = earliest;
         released + passed / PASSED_PER_DROP
     }
 
     /// Turns an expired value of a namespace without eviction into garbage.
     pub(super) fn release_unevictable(&mut self, header: &Header, handle: Handle) {
-        if header.is_typed(self.log.record(handle)) {
+        if header.is_typed(self.entries.log.record(handle)) {
             let mut marked = *header;
-            marked.set_garbage(self.log.record_mut(handle));
+            marked.set_garbage(self.entries.log.record_mut(handle));
             self.count(header, false);
             self.count(&marked, true);
         } else {

@@ -130,13 +130,18 @@ impl WatermarkTable {
 
 impl Memtable {
     fn collection_watermark(&self, partition: PartitionId) -> CollectionWatermark {
-        self.watermarks.collected.get(self.placement.local_partition(partition)).copied().unwrap_or_default()
+        self.entries
+            .watermarks
+            .collected
+            .get(self.entries.placement.local_partition(partition))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Raises the watermark of a partition. A namespace without eviction must be declared.
     pub(crate) fn raise_collection_watermark(&mut self, partition: PartitionId, watermark: CollectionWatermark) {
-        self.watermarks.collected[self.placement.local_partition(partition)].raise(watermark);
-        self.watermarks.highest_collected = self.watermarks.highest_collected.max(watermark.below);
+        self.entries.watermarks.collected[self.entries.placement.local_partition(partition)].raise(watermark);
+        self.entries.watermarks.highest_collected = self.entries.watermarks.highest_collected.max(watermark.below);
     }
 
     /// Whether an arriving write may have been superseded by garbage that was collected. See
@@ -149,36 +154,36 @@ impl Memtable {
         version: Hlc,
         sent_at: Option<Hlc>,
     ) -> bool {
-        if version >= self.watermarks.highest_collected || self.is_evictable(slot.0) {
+        if version >= self.entries.watermarks.highest_collected || self.entries.is_evictable(slot.0) {
             return false;
         }
-        let watermark = self.watermarks.collected[self.placement.local(hash.0)];
+        let watermark = self.entries.watermarks.collected[self.entries.placement.local(hash.0)];
         // A held entry below the watermark proves that the key was not collected. A newer entry proves nothing, and
         // would merge with the elements of a deleted collection.
-        let is_uncollected = |handle| Hlc(Header::read(self.log.record(handle)).hlc) < watermark.below;
-        watermark.covers(version, sent_at) && !self.find_by_hash(slot, hash).is_some_and(is_uncollected)
+        let is_uncollected = |handle| Hlc(Header::read(self.entries.log.record(handle)).hlc) < watermark.below;
+        watermark.covers(version, sent_at) && !self.entries.find_by_hash(slot, hash).is_some_and(is_uncollected)
     }
 
     /// Whether the tombstone watermark of a namespace is above zero in a partition.
     pub(crate) fn has_dropped_tombstones(&self, slot: NamespaceSlot, partition: PartitionId) -> bool {
-        self.watermarks.row(slot, self.placement.local_partition(partition)).tombstone > Version::ZERO
+        self.entries.watermarks.row(slot, self.entries.placement.local_partition(partition)).tombstone > Version::ZERO
     }
 
     /// The watermarks for the next process, which has no ghosts. A namespace without eviction stores its collection
     /// watermark as the tombstone watermark.
     pub(crate) fn watermarks_to_store(&self, slot: NamespaceSlot, partition: PartitionId) -> Watermarks {
-        if !self.is_evictable(slot.0) {
+        if !self.entries.is_evictable(slot.0) {
             let tombstone = Version { hlc: self.collection_watermark(partition).below, ..Version::ZERO };
             return Watermarks { evicted: Version::ZERO, tombstone };
         }
         let WatermarkCell { watermarks, ghosted } =
-            self.watermarks.cell(slot, self.placement.local_partition(partition));
+            self.entries.watermarks.cell(slot, self.entries.placement.local_partition(partition));
         Watermarks { evicted: watermarks.evicted.max(ghosted), ..watermarks }
     }
 
     /// A dropped partition has no watermarks. If it returns, it comes from other owners with their watermarks.
     pub(super) fn reset_watermarks(&mut self, slot: u16, local: usize) {
-        if self.watermarks.reset(slot, local) {
+        if self.entries.watermarks.reset(slot, local) {
             self.note_watermark(slot, local);
         }
     }
@@ -186,8 +191,8 @@ impl Memtable {
     /// Resets the watermarks that the flush timestamp covers. They would reject older versions after its retirement.
     pub(crate) fn reset_flushed_watermarks(&mut self, slot: NamespaceSlot) {
         let flushed = self.flushed(slot);
-        for local in 0..self.index.partitions() {
-            if self.watermarks.reset_below(slot.0, local, flushed) {
+        for local in 0..self.entries.index.partitions() {
+            if self.entries.watermarks.reset_below(slot.0, local, flushed) {
                 self.note_watermark(slot.0, local);
             }
         }
@@ -195,12 +200,14 @@ impl Memtable {
 
     /// Adopts the watermarks of another replica of the partition. Namespaces without eviction have no watermarks.
     pub fn raise_watermarks(&mut self, slot: NamespaceSlot, partition: PartitionId, watermarks: Watermarks) {
-        if self.is_evictable(slot.0) {
-            let local = self.placement.local_partition(partition);
-            let evicted = self.watermarks.raise_evicted(slot.0, local, self.unflushed(slot, watermarks.evicted));
-            let tombstone = self.watermarks.raise_tombstone(slot.0, local, self.unflushed(slot, watermarks.tombstone));
-            self.stats.evicted_watermark_raised += u64::from(evicted);
-            self.stats.tombstone_watermark_raised += u64::from(tombstone);
+        if self.entries.is_evictable(slot.0) {
+            let local = self.entries.placement.local_partition(partition);
+            let evicted =
+                self.entries.watermarks.raise_evicted(slot.0, local, self.unflushed(slot, watermarks.evicted));
+            let tombstone =
+                self.entries.watermarks.raise_tombstone(slot.0, local, self.unflushed(slot, watermarks.tombstone));
+            self.entries.stats.evicted_watermark_raised += u64::from(evicted);
+            self.entries.stats.tombstone_watermark_raised += u64::from(tombstone);
             if (evicted || tombstone) && !self.is_quiet() {
                 self.note_watermark(slot.0, local);
             }

@@ -3,7 +3,7 @@
 //! - Only trees that an active layout assigns to the asker are sent. It may own none of a namespace with fewer copies.
 //! - Ghosts travel with the entries. The new owner remembers an evicted version in place of any older entry, whatever
 //!   source that came from.
-//! - Each entry says whether it is popular, so that it stays if not all entries fit (`storage::scan`).
+//! - Each entry says whether it is popular, so that it stays if not all entries fit (`storage::entries::scan`).
 //! - A part ends before a cold value that is not staged. It never skips one (`cold_requests`).
 //!
 //! This file keeps no state. Each request carries the cursor and the leaves of the new owner's tree, and `hash_lists`

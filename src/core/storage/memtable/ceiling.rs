@@ -33,7 +33,7 @@ impl Memtable {
 
     /// Whether entries must be evicted for the ceiling.
     pub(in crate::storage) fn is_above_ceiling(&self) -> bool {
-        let segments = || [Class::Small, Class::Main, Class::Stubs].map(|class| self.log.class_bytes(class));
+        let segments = || [Class::Small, Class::Main, Class::Stubs].map(|class| self.entries.log.class_bytes(class));
         self.ceiling.0.is_some_and(|ceiling| self.accounted() > ceiling)
             && segments().iter().sum::<u64>() + self.large_bytes(true) > self.limit / FLOOR_SHARE
     }

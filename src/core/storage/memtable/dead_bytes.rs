@@ -43,8 +43,8 @@ impl Memtable {
     /// `false` if no segment has enough dead bytes. May move any record.
     pub(in crate::storage) fn reclaim_dead(&mut self, budget: Option<&mut usize>) -> bool {
         let Some(slot) = self.next_with_dead_bytes() else { return false };
-        let segment = self.log.segment(slot);
-        if segment.release_at <= self.wall.0 {
+        let segment = self.entries.log.segment(slot);
+        if segment.release_at <= self.entries.wall.0 {
             let mut unlimited = usize::MAX;
             self.release_segment(slot, None, budget.unwrap_or(&mut unlimited));
         } else {
@@ -56,34 +56,34 @@ impl Memtable {
 
     /// Moves the hand to the next segment that is worth a release or a compaction.
     fn next_with_dead_bytes(&mut self) -> Option<u16> {
-        let (cleaned, slots) = (self.stats.segments_cleaned, self.log.slots());
-        let holds = |(then, at): (u64, Wall)| then == cleaned && self.wall.0.abs_diff(at.0) < FUTILE_MS;
+        let (cleaned, slots) = (self.entries.stats.segments_cleaned, self.entries.log.slots());
+        let holds = |(then, at): (u64, Wall)| then == cleaned && self.entries.wall.0.abs_diff(at.0) < FUTILE_MS;
         if self.dead_bytes.futile.is_some_and(holds) {
             return None;
         }
         for _ in 0..slots.min(SEARCHED_MAX) {
             let slot = self.dead_bytes.hand;
-            if self.log.segment(slot).release_at <= self.wall.0 || self.is_worth_compacting(slot) {
+            if self.entries.log.segment(slot).release_at <= self.entries.wall.0 || self.is_worth_compacting(slot) {
                 return Some(slot);
             }
             self.dead_bytes.hand = if slot + 1 < slots { slot + 1 } else { 0 };
         }
-        self.dead_bytes.futile = Some((cleaned, self.wall));
+        self.dead_bytes.futile = Some((cleaned, self.entries.wall));
         None
     }
 
     /// Eviction works on the oldest segment of a queue in slices, and leaves holes there. A compaction would save the
     /// remaining entries of that segment from their eviction.
     fn is_worth_compacting(&self, slot: u16) -> bool {
-        let class = self.log.segment(slot).class;
-        self.log.is_fragmented(slot)
-            && (matches!(class, Class::Held | Class::Tombstones) || self.log.oldest(class) != Some(slot))
+        let class = self.entries.log.segment(slot).class;
+        self.entries.log.is_fragmented(slot)
+            && (matches!(class, Class::Held | Class::Tombstones) || self.entries.log.oldest(class) != Some(slot))
     }
 
     /// Makes the segments of a namespace due, because a flush has voided its records.
     pub(in crate::storage) fn release_flushed_first(&mut self, namespace: NamespaceSlot) {
-        for slot in 0..self.log.slots() {
-            let segment = self.log.segment_mut(slot);
+        for slot in 0..self.entries.log.slots() {
+            let segment = self.entries.log.segment_mut(slot);
             if segment.namespaces & namespace_bit(namespace.0) != 0 {
                 segment.release_at = 0;
             }
@@ -94,15 +94,15 @@ impl Memtable {
     /// due if `budget` ends first. Moves no record.
     pub(in crate::storage) fn release_segment(&mut self, slot: u16, spared: Option<u64>, budget: &mut usize) {
         // Callers that hold handles look them up again.
-        self.stats.segments_cleaned += 1;
-        let generation = self.log.segment(slot).generation;
+        self.entries.stats.segments_cleaned += 1;
+        let generation = self.entries.log.segment(slot).generation;
         let (mut at, mut passed, mut expiring) = (0, 0, Vec::new());
-        while self.log.segment(slot).generation == generation && at < self.log.segment(slot).used {
+        while self.entries.log.segment(slot).generation == generation && at < self.entries.log.segment(slot).used {
             if *budget == 0 {
                 return;
             }
             let handle = handle(slot, at);
-            let record = self.log.record(handle);
+            let record = self.entries.log.record(handle);
             let header = Header::read(record);
             at += header.capacity();
             passed += 1;
@@ -111,22 +111,23 @@ impl Memtable {
             }
             let release_at = self.release_time(&header, record);
             // The record of a large collection is only its header.
-            let bytes = if header.is_large() { self.log.segment_bytes() } else { header.capacity() };
-            if self.is_unswept(header.namespace(), header.hlc) {
+            let bytes = if header.is_large() { self.entries.log.segment_bytes() } else { header.capacity() };
+            if self.entries.is_unswept(header.namespace(), header.hlc) {
                 *budget -= 1;
                 self.drop_record(handle);
-            } else if release_at > self.wall.0 {
+            } else if release_at > self.entries.wall.0 {
                 expiring.extend((release_at < u64::MAX).then_some((release_at, bytes)));
             } else if spared == Some(header.hash) || self.must_stay_whole(&header, record) {
-                expiring.push((self.wall.0.saturating_add(RETRY_MS), bytes));
+                expiring.push((self.entries.wall.0.saturating_add(RETRY_MS), bytes));
             } else {
                 *budget -= 1;
                 self.release_value(&header, handle);
             }
             self.detach_large();
         }
-        if self.log.segment(slot).generation == generation {
-            self.log.segment_mut(slot).release_at = next_release(expiring, self.log.segment_bytes() / EXPIRED_SHARE);
+        if self.entries.log.segment(slot).generation == generation {
+            self.entries.log.segment_mut(slot).release_at =
+                next_release(expiring, self.entries.log.segment_bytes() / EXPIRED_SHARE);
         }
         *budget = budget.saturating_sub(1 + passed / PASSED_PER_DROP);
     }
@@ -144,9 +145,9 @@ impl Memtable {
 
     /// Frees an expired value, and keeps what stops an older version from returning.
     fn release_value(&mut self, header: &Header, handle: Handle) {
-        if !self.is_evictable(header.namespace()) {
+        if !self.entries.is_evictable(header.namespace()) {
             self.release_unevictable(header, handle);
-        } else if self.needs_tombstone(header, self.log.record(handle)) {
+        } else if self.needs_tombstone(header, self.entries.log.record(handle)) {
             self.make_tombstone_in_place(header, handle);
         } else {
             self.evict_record(handle);

@@ -18,19 +18,19 @@ impl Memtable {
             && !header.is_tombstone()
             && !header.is_large()
             && self.exports.is_linked(NamespaceSlot(header.namespace()))
-            && self.is_evictable(header.namespace())
+            && self.entries.is_evictable(header.namespace())
     }
 
     /// The bytes of all such collections.
     pub(in crate::storage) fn linked_emptied_bytes(&self) -> u64 {
         let is_linked = |slot: u16| self.exports.is_linked(NamespaceSlot(slot));
-        let linked = (0..).zip(&self.namespaces).filter(|(slot, _)| is_linked(*slot)).filter_map(|(_, it)| *it);
+        let linked = (0..).zip(&self.entries.namespaces).filter(|(slot, _)| is_linked(*slot)).filter_map(|(_, it)| *it);
         linked.filter(|it| it.evictable).map(|it| it.absent).sum()
     }
 
     /// Whether they exceed their share of the namespace's `memory_max`.
     pub(in crate::storage) fn has_many_emptied(&self, namespace: u16) -> bool {
         let exceeds = |it: Namespace| it.absent > it.quota / TOMBSTONE_SHARE;
-        self.namespaces[usize::from(namespace)].is_some_and(exceeds)
+        self.entries.namespaces[usize::from(namespace)].is_some_and(exceeds)
     }
 }

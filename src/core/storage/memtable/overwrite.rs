@@ -31,15 +31,15 @@ impl Memtable {
             None => entry.version > flushed,
             Some(_) => flushed == Version::ZERO && self.retired_flushes(slot).is_none() && !has_expiring_field(value),
         };
-        let Some(handle) = self.find_valid(slot, hash.0, key).filter(|_| is_unflushed) else { return false };
-        let held = self.entry(handle);
+        let Some(handle) = self.entries.find_valid(slot, hash.0, key).filter(|_| is_unflushed) else { return false };
+        let held = self.entries.entry(handle);
         let replaces = wins(entry.version, held.version)
             && held.hold_for_successor(entry.expires_at).is_none()
             && join(&held, entry) == Joined::Newer;
         if !replaces || self.exceeds_quota(slot.0, 0) {
             return false;
         }
-        self.wall = now;
+        self.entries.wall = now;
         self.overwrite_alike(handle, entry, false).map(|put| self.exported(put, slot, hash.0, key, entry)).is_some()
     }
 
@@ -47,34 +47,39 @@ impl Memtable {
     #[inline(always)] // Its callers have read the same header.
     pub(in crate::storage) fn overwrite_alike(&mut self, handle: Handle, entry: &Entry<'_>, pin: bool) -> Option<Put> {
         let Body::Value(value) = entry.body else { return None };
-        let record = self.log.record(handle);
+        let record = self.entries.log.record(handle);
         let old = Header::read(record);
         let (mut new, writer) = (old.alike(entry, pin)?, entry.version.actor);
         if u64::from(old.needed()) > self.limit() / RECORD_SHARE {
             return None;
         }
         let gone = self.entry_hash(&old, record);
-        if self.actors.resolve(old.actor()) != writer {
-            if self.actors.growth(writer) > 0 {
+        if self.entries.actors.resolve(old.actor()) != writer {
+            if self.entries.actors.growth(writer) > 0 {
                 return None;
             }
-            new.set_actor(self.actors.acquire(writer)?);
-            self.actors.release(old.actor());
+            new.set_actor(self.entries.actors.acquire(writer)?);
+            self.entries.actors.release(old.actor());
         }
-        new.write_with(value, self.log.record_mut(handle));
+        new.write_with(value, self.entries.log.record_mut(handle));
         let came = entry_hash(KeyHash(old.hash), entry.version, entry.expires_at, None);
-        self.trees.replace(self.copies_of(old.namespace()), self.placement.local(old.hash), old.hash, [gone, came]);
+        self.entries.trees.replace(
+            self.entries.copies_of(old.namespace()),
+            self.entries.placement.local(old.hash),
+            old.hash,
+            [gone, came],
+        );
         self.note_held(&new, handle);
         if old.is_pinned() {
-            self.log.note_unpinned(handle, old.capacity());
+            self.entries.log.note_unpinned(handle, old.capacity());
         }
         if entry.expires_at.is_some() {
             self.note(handle);
         } else {
-            self.log.note(handle, u64::MAX, if pin { old.capacity() } else { 0 });
+            self.entries.log.note(handle, u64::MAX, if pin { old.capacity() } else { 0 });
             self.note_suited(&new, handle);
         }
-        self.stats.in_place += 1;
+        self.entries.stats.in_place += 1;
         if self.is_sampled(KeyHash(old.hash)) {
             self.sample_write(old.hash);
         }

@@ -15,7 +15,7 @@ use crate::{
 use std::collections::BTreeMap;
 
 pub(in crate::storage) fn audit(table: &Memtable) {
-    let log = &table.log;
+    let log = &table.entries.log;
     let mut uses: BTreeMap<u16, u64> = BTreeMap::new();
     let (mut live, mut entries, mut tombstone_bytes) = (0, 0, [0, 0]);
     let mut by_namespace: BTreeMap<u16, u64> = BTreeMap::new();
@@ -42,7 +42,7 @@ pub(in crate::storage) fn audit(table: &Memtable) {
                     if header.is_garbage() {
                         *garbage.entry(header.namespace()).or_default() += u64::from(header.needed());
                     }
-                    let kept = usize::from(!table.is_evictable(header.namespace()));
+                    let kept = usize::from(!table.entries.is_evictable(header.namespace()));
                     if header.is_tombstone() && kept == 1 && header.has_expiry() {
                         // The tombstone of an expired value does not count against the quota for deletes.
                     } else if header.is_tombstone() {
@@ -52,7 +52,13 @@ pub(in crate::storage) fn audit(table: &Memtable) {
                         *by_namespace.entry(header.namespace()).or_default() += u64::from(header.needed());
                     }
                     let is_match = |other| other == handle(slot, at);
-                    assert!(table.index.find(table.placement.local(header.hash), header.hash, is_match).is_some());
+                    assert!(
+                        table
+                            .entries
+                            .index
+                            .find(table.entries.placement.local(header.hash), header.hash, is_match)
+                            .is_some()
+                    );
                 }
                 at += header.capacity();
             }
@@ -64,9 +70,9 @@ pub(in crate::storage) fn audit(table: &Memtable) {
             slack[class as usize] += u64::from(slack_here);
         }
     }
-    for slot in (0..).map(NamespaceSlot).take(table.namespaces.len()) {
+    for slot in (0..).map(NamespaceSlot).take(table.entries.namespaces.len()) {
         assert_eq!(table.bytes_of(slot), by_namespace.get(&slot.0).copied().unwrap_or(0), "{slot:?}");
-        let counted = table.namespaces[usize::from(slot.0)].map_or(0, |namespace| namespace.garbage());
+        let counted = table.entries.namespaces[usize::from(slot.0)].map_or(0, |namespace| namespace.garbage());
         assert_eq!(counted, garbage.get(&slot.0).copied().unwrap_or(0), "{slot:?}");
     }
     for class in CLASSES {
@@ -76,26 +82,27 @@ pub(in crate::storage) fn audit(table: &Memtable) {
     }
     let spare = if log.segments_bytes() == 0 { 0 } else { u64::from(log.segment_bytes()) };
     assert_eq!(log.segments_bytes(), bytes.iter().sum::<u64>() + spare);
-    let indexed: usize = (0..table.index.partitions()).map(|local| table.index.values(local).count()).sum();
+    let indexed: usize =
+        (0..table.entries.index.partitions()).map(|local| table.entries.index.values(local).count()).sum();
     assert_eq!(indexed, live);
     let stats = table.stats();
     assert_eq!((stats.entries, stats.entries + stats.tombstones), (entries, live as u64));
     assert_eq!([stats.tombstone_bytes, stats.held_tombstone_bytes], tombstone_bytes);
-    for local in 0..table.index.partitions() {
-        let partition = table.placement.partition(local);
+    for local in 0..table.entries.index.partitions() {
+        let partition = table.entries.placement.partition(local);
         for copies in 1..=table.copies_max() {
             assert!(table.audit(copies, partition), "the tree kept in place is that of the data");
             let leaves = table.leaves(copies, partition, 8).into_iter();
             assert_eq!(table.root(copies, partition), leaves.fold(0, u64::wrapping_add));
         }
     }
-    for actor in table.ghosts.actors() {
+    for actor in table.entries.ghosts.actors() {
         *uses.entry(actor).or_default() += 1;
     }
     let counted: u64 = uses.values().sum();
     assert_eq!(counted, live as u64 + stats.ghosts);
     for (actor, uses) in uses {
-        assert_eq!(table.actors.references(actor), uses);
+        assert_eq!(table.entries.actors.references(actor), uses);
     }
 }
 

@@ -204,7 +204,7 @@ fn every_join_agrees_with_a_plain_map_while_there_is_room() {
         }
         let mut found = BTreeMap::new();
         for partition in (0..16).step_by(2) {
-            table.scan_partition(PartitionId(partition), |held| {
+            table.entries.scan_partition(PartitionId(partition), |held| {
                 let home = (held.hash, held.hash.partition(16));
                 assert_eq!(home, (hash_of(held.slot, held.key), PartitionId(partition)));
                 let number = u64::from_be_bytes(held.key.try_into().unwrap());
@@ -688,6 +688,6 @@ fn a_value_that_is_evicted_before_the_store_has_it_counts_as_a_skipped_demotion(
         assert_eq!(stored, Put::Applied { pin: None });
     }
     assert!(table.clean_one(eviction::Cleaning::All, None));
-    assert!(table.stats.evictions > 0);
-    assert_eq!(table.tier_counted(TierStats::default()).demotions_skipped, table.stats.evictions);
+    assert!(table.entries.stats.evictions > 0);
+    assert_eq!(table.tier_counted(TierStats::default()).demotions_skipped, table.entries.stats.evictions);
 }

@@ -39,7 +39,10 @@ fn an_overwritten_record_has_the_bytes_of_a_new_one_and_all_gauges_hold() {
         let version = Version { actor: ActorId(rng.below(3)), ..version(now) };
         let expires_at = (key[7] % 2 == 0).then_some(Wall(now + 5_000_000));
         let entry = Entry { version, expires_at, ..value(now, &bytes) };
-        let held = table.find(slot, hash.0, &key).map(|handle| (handle, Header::read(table.log.record(handle))));
+        let held = table
+            .entries
+            .find(slot, hash.0, &key)
+            .map(|handle| (handle, Header::read(table.entries.log.record(handle))));
         let Some((handle, old)) = held.filter(|(handle, _)| table.overwrite_alike(*handle, &entry, pin).is_some())
         else {
             assert!(matches!(
@@ -48,7 +51,7 @@ fn an_overwritten_record_has_the_bytes_of_a_new_one_and_all_gauges_hold() {
             ));
             continue;
         };
-        let record = table.log.record(handle);
+        let record = table.entries.log.record(handle);
         let draft = RecordDraft {
             hash: hash.0,
             hlc: version.hlc,

@@ -4,9 +4,10 @@
 //! file overlaps the misses with each other and with the work on earlier keys, and changes nothing.
 //! `tests/bench/memtable.rs` measures the gain (get, and get in batches).
 
-use super::{Pin, memtable::Memtable, segments::Handle};
+use super::Entries;
 use crate::cache_line;
 use crate::id::KeyHash;
+use crate::storage::{Pin, segments::Handle};
 use std::marker::PhantomData;
 
 /// The number of lookups that are prefetched together.
@@ -14,21 +15,21 @@ pub(crate) const PREFETCH_BATCH: usize = 64;
 /// The offsets of a record's cache lines that are fetched. The hardware prefetcher loads the rest.
 const LINES: [usize; 4] = [0, 64, 128, 192];
 
-/// The record that most likely belongs to a key. It borrows the memtable, because any change may move or drop the
+/// The record that most likely belongs to a key. It borrows the entries, because any change may move or drop the
 /// record.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Prefetched<'a>(Option<Handle>, PhantomData<&'a Memtable>);
+pub(crate) struct Prefetched<'a>(Option<Handle>, PhantomData<&'a Entries>);
 
 impl Prefetched<'_> {
     #[inline]
-    pub(super) fn handle(self) -> Option<Handle> {
+    pub(in crate::storage) fn handle(self) -> Option<Handle> {
         self.0
     }
 }
 
-impl Memtable {
+impl Entries {
     /// Iterates over the records of a partition, and prefetches their first cache lines in batches.
-    pub(super) fn walk(&self, local: usize) -> impl Iterator<Item = Handle> + '_ {
+    pub(in crate::storage) fn walk(&self, local: usize) -> impl Iterator<Item = Handle> + '_ {
         let mut ahead = self.index.values(local);
         self.index.values(local).enumerate().map(move |(at, handle)| {
             if at.is_multiple_of(PREFETCH_BATCH) {
@@ -104,7 +105,7 @@ mod tests {
         table.flush(KEPT, Hlc::at(Wall(2)));
         let places = [(EVICTABLE, b"a"), (EVICTABLE, b"b"), (KEPT, b"a"), (EVICTABLE, b"c")];
         let answers = [Some(value(1, b"of a")), Some(value(1, b"of b")), None, None];
-        let records = table.prefetch_batch(places.map(|(slot, key)| hash_of(slot, key)));
+        let records = table.entries.prefetch_batch(places.map(|(slot, key)| hash_of(slot, key)));
         assert_eq!(records.iter().take_while(|prefetched| prefetched.0.is_some()).count(), 3);
         for ((slot, key), answer) in places.into_iter().zip(answers) {
             for prefetched in &records[..places.len()] {

@@ -19,7 +19,8 @@
 //! zipf 1.2, eighth          72.37       74.93   78.48         81.03
 //! ```
 
-use super::{NamespaceSlot, memtable::Memtable, record::Header, segments::Handle};
+use super::Entries;
+use crate::storage::{NamespaceSlot, record::Header, segments::Handle};
 use crate::{
     id::{KeyHash, PartitionId},
     tier::Stub,
@@ -46,7 +47,7 @@ pub struct Scanned<'a> {
     pub popular: bool,
 }
 
-impl Memtable {
+impl Entries {
     /// Calls `visit` with every entry of a partition, in an arbitrary but deterministic order.
     pub fn scan_partition<'a>(&'a self, partition: PartitionId, mut visit: impl FnMut(Scanned<'a>)) {
         for held in self.walk(self.placement.local_partition(partition)).filter_map(|handle| self.scanned(handle)) {
@@ -75,8 +76,8 @@ impl Memtable {
         })
     }
 
-    /// Marks an entry as popular, because it was popular at its sender. Popularity thus survives a rolling restart.
-    pub fn credit(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) {
+    /// Raises the use count of an entry to that of a popular one.
+    pub(in crate::storage) fn mark_popular(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8]) {
         let Some(handle) = self.find(slot, hash.0, key) else { return };
         let record = self.log.record_mut(handle);
         let mut header = Header::read(record);
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
     use crate::{
         id::{ActorId, ShardId},
-        storage::{Lookup, MemtableConfig},
+        storage::{Lookup, Memtable, MemtableConfig},
         time::Wall,
         value::{Body, Hlc, Version},
     };
@@ -124,7 +125,7 @@ mod tests {
     fn kept(from: &Memtable, credited: bool) -> usize {
         let mut to = table(from.limit() / 8);
         for partition in (0..4).map(PartitionId) {
-            from.scan_partition(partition, |held| {
+            from.entries.scan_partition(partition, |held| {
                 let _ = to.put(NOW, held.slot, held.hash, held.key, &held.entry, Default::default());
                 if credited && held.popular {
                     to.credit(held.slot, held.hash, held.key);
@@ -152,8 +153,8 @@ mod tests {
         put(&mut table, 1);
         let popular = |table: &Memtable| {
             let mut found = Vec::new();
-            (0..4).for_each(|at| table.scan_partition(PartitionId(at), |held| found.push(held.popular)));
-            assert!(table.scan_hash(hash(1)).map(|held| held.popular).eq(found.iter().copied()));
+            (0..4).for_each(|at| table.entries.scan_partition(PartitionId(at), |held| found.push(held.popular)));
+            assert!(table.entries.scan_hash(hash(1)).map(|held| held.popular).eq(found.iter().copied()));
             found[0]
         };
         table.credit(SLOT, hash(2), &2u64.to_be_bytes());
