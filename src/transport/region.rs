@@ -7,6 +7,7 @@
 mod congestion;
 pub mod invitation;
 
+use crate::tls::signatures::verify_handshake_signatures;
 use crate::{
     error::LinkError,
     identity::{Identity, PeerIdentity},
@@ -17,8 +18,8 @@ use crate::{
 use quinn::{ConnectionId, ConnectionIdGenerator, TransportConfig};
 use quinn_proto::RandomConnectionIdGenerator;
 use rustls::{
-    DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    DistinguishedName, RootCertStore,
+    client::danger::{ServerCertVerified, ServerCertVerifier},
     crypto::CryptoProvider,
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
@@ -170,27 +171,7 @@ impl ServerCertVerifier for RegionVerifier {
         self.verify(end_entity, intermediates, now, |_| true).map(|()| ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.own.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.own.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.own.supported_verify_schemes()
-    }
+    verify_handshake_signatures!();
 }
 
 impl ClientCertVerifier for RegionVerifier {
@@ -210,27 +191,7 @@ impl ClientCertVerifier for RegionVerifier {
         self.verify(end_entity, intermediates, now, is_named).map(|()| ClientCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        ServerCertVerifier::verify_tls12_signature(self, message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        ServerCertVerifier::verify_tls13_signature(self, message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ServerCertVerifier::supported_verify_schemes(self)
-    }
+    verify_handshake_signatures!();
 }
 
 /// The dialling side, which expects a node of `region`.

@@ -5,6 +5,7 @@
 //! by its hash, and sends nothing before the pin has matched. A joining node has no certificate. A member presents one
 //! that this authority has signed: a certificate of a replaced authority must never get one of the new authority.
 
+use crate::tls::signatures::verify_handshake_signatures;
 use crate::{
     certificate::{Authority, SignedCertificate},
     identity::{Identity, IdentityError, TlsFiles},
@@ -13,9 +14,8 @@ use crate::{
     tokens::JOIN_PREFIX,
 };
 use rustls::{
-    CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::WebPkiSupportedAlgorithms,
+    CertificateError, RootCertStore,
+    client::danger::{ServerCertVerified, ServerCertVerifier},
     server::WebPkiClientVerifier,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -106,7 +106,7 @@ impl IssuerConnector {
 
     fn config(&self) -> Result<rustls::ClientConfig, rustls::Error> {
         let provider = tls::provider(PostQuantum::Required.groups());
-        let verifier = PinVerifier { pins: self.pins.clone(), algorithms: provider.signature_verification_algorithms };
+        let verifier = PinVerifier { pins: self.pins.clone() };
         tls::client_config_with(self.identity.as_ref().map(Identity::chain_and_key), provider, Arc::new(verifier), ALPN)
     }
 }
@@ -144,7 +144,6 @@ fn server_config(authority: &Authority) -> Result<rustls::ServerConfig, rustls::
 #[derive(Debug)]
 struct PinVerifier {
     pins: Vec<String>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerCertVerifier for PinVerifier {
@@ -160,25 +159,5 @@ impl ServerCertVerifier for PinVerifier {
         is_pinned.then(ServerCertVerified::assertion).ok_or_else(|| CertificateError::UnknownIssuer.into())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::PeerIncompatible::Tls12NotOffered.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+    verify_handshake_signatures!();
 }

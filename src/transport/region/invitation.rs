@@ -6,6 +6,7 @@
 //! invitation never opens a stream. The link carries one `Acceptance` and one `Answer`.
 
 use super::{RegionTrust, RegionVerifier};
+use crate::tls::signatures::verify_handshake_signatures;
 use crate::{
     identity::{Identity, PeerIdentity, Role},
     options::TransportOptions,
@@ -14,8 +15,7 @@ use crate::{
 };
 use meshwork_core::{namespace::Namespace, region::Region, time::Wall};
 use rustls::{
-    DigitallySignedStruct, DistinguishedName, SignatureScheme,
-    client::danger::HandshakeSignatureValid,
+    DistinguishedName,
     crypto::{WebPkiSupportedAlgorithms, aws_lc_rs},
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
@@ -216,27 +216,7 @@ impl ClientCertVerifier for InvitationVerifier {
         Ok(ClientCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signers.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signers.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signers.supported_verify_schemes()
-    }
+    verify_handshake_signatures!();
 }
 
 /// The dialling side, which expects a node of the authority that the invitation pins.
