@@ -2,7 +2,7 @@
 
 use crate::Namespace;
 use crate::engine::first_attempt::FirstAttempt;
-use meshwork_core::wire::local::ValueSize;
+use meshwork_core::{time::Wall, wire::local::ValueSize};
 use std::sync::{Arc, Mutex, atomic::Ordering};
 
 impl Namespace {
@@ -10,6 +10,21 @@ impl Namespace {
     #[doc(hidden)]
     pub fn largest_value_here(&self) -> usize {
         self.shared.dialer.local.as_ref().map_or(0, |node| node.largest_value())
+    }
+
+    /// The time that decides on expiry in the embedded node. Without a node it is the estimate of the mesh's time.
+    #[doc(hidden)]
+    pub fn node_clock(&self) -> Wall {
+        let exact = self.shared.dialer.local.as_ref().and_then(|node| node.clock());
+        exact.unwrap_or_else(|| Wall(0) + self.now())
+    }
+
+    /// Whether the embedded node owns a key.
+    #[doc(hidden)]
+    pub fn is_owned_here(&self, key: &[u8]) -> bool {
+        let copies = || Some(self.shared.dialer.local.as_ref()?.namespaces()?.get(self.id)?.n);
+        let table = self.shared.table.load();
+        table.as_ref().as_ref().zip(copies()).is_some_and(|(table, copies)| table.has_copy_here(self.id, key, copies))
     }
 
     /// The size of a key's value in the embedded node, or `None` if that node does not own the key.

@@ -13,7 +13,6 @@ use crate::net::pending::Body;
 use crate::profile::Deadline;
 use crate::{Error, ErrorKind, Mesh};
 use bytes::Bytes;
-use meshwork_core::time::Wall;
 use meshwork_core::transaction::{self, CallError, Key, Response};
 use meshwork_core::wire::{Consistency, Op, ReplyBody, Status, local::InlineMode};
 use std::{sync::Arc, time::Duration};
@@ -37,11 +36,6 @@ impl Mesh {
 }
 
 impl TransactionHost {
-    /// The estimate of the mesh's time.
-    pub fn wall(&self) -> Wall {
-        Wall(u64::try_from(self.0.dialer.time.read().now().as_millis()).unwrap_or(u64::MAX))
-    }
-
     /// A monotonic clock, in milliseconds.
     pub fn millis(&self) -> u64 {
         self.0.dialer.clock.now()

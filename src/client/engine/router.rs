@@ -147,6 +147,12 @@ impl RoutingTable {
         self.ring.is_among_first(partition, u8::MAX, index).then_some((member, partition))
     }
 
+    /// Whether the embedded node is among the first `copies` owners of a key.
+    pub(crate) fn has_copy_here(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> bool {
+        let partition = self.hasher.hash(namespace, key).partition(self.ring.partitions());
+        self.here.is_some_and(|index| self.ring.is_among_first(partition, copies, index))
+    }
+
     /// The index of the embedded node among the members.
     pub(crate) fn own_member_index(&self) -> Option<u16> {
         self.here

@@ -132,6 +132,12 @@ impl Replica {
         self.clock.wall(now)
     }
 
+    /// The latest reading of the clock.
+    #[inline]
+    pub(crate) fn latest_reading(&self) -> Hlc {
+        self.clock.last()
+    }
+
     /// The time that decides on expiry for clients. It is never behind a version that this clock has seen.
     #[inline]
     pub(crate) fn served_until(&mut self, now: Now) -> Wall {

@@ -257,6 +257,12 @@ impl Shard {
         self.cx.replica.wall(now)
     }
 
+    /// The highest clock that the shard has sent or received.
+    #[inline]
+    pub fn latest_clock(&self) -> Wall {
+        self.cx.replica.latest_reading().wall()
+    }
+
     /// The current counters and gauges.
     pub fn stats(&self) -> ShardStats {
         let cx = &self.cx;

@@ -14,6 +14,7 @@ use crate::{
     limits::FRAME_BYTES_MAX,
     namespace::NamespaceTable,
     ring::{LayoutName, hot_keys::HotKeys},
+    time::Wall,
     value::Entry,
     wire::client::{Consistency, QuorumInfo, Reply, Request},
 };
@@ -164,6 +165,12 @@ pub trait LocalLink: Send + Sync {
     /// An upper bound of the size of all values in the node. It never blocks.
     fn largest_value(&self) -> usize {
         0
+    }
+
+    /// The time that decides on expiry in the node's shards. It is never behind a clock that they have received.
+    /// `None`: the node does not know it.
+    fn clock(&self) -> Option<Wall> {
+        None
     }
 
     /// The size of the value in the node's own copy. It counts as no read.

@@ -3,7 +3,7 @@
 use crate::commands::events::{EventClass, EventOn, TtlChange};
 use crate::commands::row::{Command, FIRST_KEY, WriteOrder, handler};
 use crate::exec::COMMAND_TIMEOUT;
-use crate::exec::context::{CLOCK_LAG, Context, Expiry};
+use crate::exec::context::{Context, Expiry};
 use crate::exec::simple::Simple;
 use crate::resp::errors;
 use crate::resp::parser::number;
@@ -15,6 +15,9 @@ use meshwork_core::time::Wall;
 use meshwork_core::value::field_expiry::ExpireCondition;
 use meshwork_core::wire::Ttl;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// `LT` ignores a TTL that ends less than this much earlier.
+const SHORTER_BY_MIN: Duration = Duration::from_millis(200);
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("EXPIRE", -3, FIRST_KEY, handler!(expire), "Set the expiry in seconds")
@@ -210,7 +213,7 @@ async fn set_expiry(ctx: &Context<'_>, name: &str, unit: TimeUnit, arguments: &[
         let at = match expiry {
             Expiry::At(at) => at,
             // The owner's clock may be ahead. Without the margin, `LT` would take the same TTL for a shorter one.
-            Expiry::After(ttl) if only.earlier && ctx.drafts.is_none() => Wall(0) + ctx.now() + ttl + CLOCK_LAG,
+            Expiry::After(ttl) if only.earlier && ctx.drafts.is_none() => Wall(0) + ctx.now() + ttl + SHORTER_BY_MIN,
             Expiry::After(ttl) => Wall(0) + ctx.now() + ttl,
             Expiry::Past | Expiry::Default | Expiry::Never | Expiry::Keep => Wall(0),
         };
@@ -248,7 +251,7 @@ async fn pexpiretime(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Re
 async fn get_expiry(ctx: &Context<'_>, unit: TimeUnit, key: &Bytes) -> Result<Reply, Reply> {
     let entry = ctx.metadata(key).await?;
     let Some(entry) = entry else { return Ok(Reply::Integer(-2)) };
-    let (Some(left), Some(at)) = (ctx.ttl_left(&entry), entry.expires_at) else { return Ok(Reply::Integer(-1)) };
+    let (Some(left), Some(at)) = (ctx.ttl_left(key, &entry), entry.expires_at) else { return Ok(Reply::Integer(-1)) };
     let left = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
     let answer = match unit {
         TimeUnit::Millis => left,

@@ -26,7 +26,7 @@ use meshwork_core::wire::Ttl;
 use std::{
     hash::{BuildHasher, RandomState},
     sync::atomic::{AtomicU8, Ordering},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 use tokio::{
     sync::{Mutex, MutexGuard},
@@ -38,8 +38,6 @@ use tokio::{
 const STRIPES: usize = 1024;
 /// A read-modify-write fails after it has lost to other writers for this long.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The estimate of the mesh time lags by the delay of one message, which is less than this.
-pub(crate) const CLOCK_LAG: Duration = Duration::from_millis(200);
 /// Healthy nodes usually agree on the mesh time within this much, rounding included.
 const CLOCK_SPREAD: Duration = Duration::from_millis(3);
 /// The longest backoff after a lost attempt.
@@ -222,25 +220,21 @@ impl Context<'_> {
         Ok(Reply::Integer(is_allowed.into()))
     }
 
-    /// The mesh's time since 1970. It stands still inside a transaction.
+    /// The shards' time since 1970. It stands still inside a transaction.
     pub(crate) fn now(&self) -> Duration {
-        if let Some(drafts) = self.drafts {
-            return Duration::from_millis(drafts.now().0);
-        }
-        let estimate = self.namespace.now();
-        // The node's own clock is exact, unless it is wrong.
-        let own = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let own = Duration::new(own.as_secs(), own.subsec_millis() * 1_000_000);
-        if own.abs_diff(estimate) < CLOCK_LAG { own } else { estimate }
+        Duration::from_millis(self.drafts.map_or_else(|| self.namespace.node_clock(), Drafts::now).0)
     }
 
-    /// The time until a value expires; `None` if it never does.
-    pub(crate) fn ttl_left(&self, entry: &Entry) -> Option<Duration> {
-        // The writer has used its own mesh time, which may be ahead. A larger difference still shows in the result.
-        let mesh_time = || self.now().max(self.namespace.now()) + CLOCK_SPREAD;
-        let latest = || mesh_time().max(Duration::from_millis(entry.version.hlc.wall().0));
-        let now = if self.drafts.is_some() { self.now() } else { latest() };
-        entry.expires_at.map(|at| Duration::from_millis(at.0).saturating_sub(now))
+    /// The time until the value of `key` expires; `None` if it never does. An owner has received the writer's clock, so
+    /// its result is at most the TTL that was set.
+    pub(crate) fn ttl_left(&self, key: &[u8], entry: &Entry) -> Option<Duration> {
+        let expires_at = Duration::from_millis(entry.expires_at?.0);
+        if self.drafts.is_some() || self.namespace.is_owned_here(key) {
+            return Some(expires_at.saturating_sub(self.now()));
+        }
+        // The replies of other nodes carry no clock, but the version has one.
+        let written_at = Duration::from_millis(entry.version.hlc.wall().0);
+        Some(expires_at.saturating_sub(written_at.max(self.now() + CLOCK_SPREAD)))
     }
 
     /// Wakes the clients that are blocked on a key. A transaction does so after its commit.

@@ -91,9 +91,9 @@ impl StepHost {
         self.0.port.iter().for_each(ShardPort::end_turn);
     }
 
-    /// The estimate of the mesh's time.
+    /// The time that decides on expiry in this node.
     pub(crate) fn wall(&self) -> Wall {
-        self.0.client.wall()
+        self.0.namespace.node_clock()
     }
 
     /// See `TransactionHost::peek_here`.

@@ -24,6 +24,7 @@ use meshwork_core::{
     limits::FRAME_BYTES_MAX,
     namespace::NamespaceTable,
     shard::Shard,
+    time::Wall,
     value::Entry,
     wire::{
         client::{Consistency, QuorumInfo, Reply, Request},
@@ -179,6 +180,11 @@ impl LocalLink for NodeLink {
 
     fn largest_value(&self) -> usize {
         self.shared.shards.iter().map(ShardLock::largest_value).max().unwrap_or(0)
+    }
+
+    fn clock(&self) -> Option<Wall> {
+        let mono = self.shared.clocks.mono();
+        self.shared.shards.iter().filter_map(|lock| lock.clock(mono)).max()
     }
 
     fn value_size(&self, shard: u16, place: (NamespaceId, KeyHash), key: &[u8]) -> ValueSize {

@@ -11,6 +11,7 @@ pub(crate) mod message;
 pub(crate) mod pubsub;
 pub(crate) mod renewal;
 mod reported_settings;
+mod shard_clock;
 pub(crate) mod shard_lock;
 pub(crate) mod tokens;
 

@@ -10,9 +10,10 @@
 //! So a local cache hit involves no other thread, and neither does a write that this node decides alone.
 //! `tests::local_reads` tests this.
 
-use crate::shared::{Shared, Stopped};
+use crate::shared::{Shared, Stopped, shard_clock::ShardClock};
 use crate::telemetry::request_stats::RequestStats;
 use meshwork_core::shard::Shard;
+use meshwork_core::time::{Mono, Now, Wall};
 use parking_lot::{ArcRwLockWriteGuard, RawRwLock, RwLock};
 use std::{
     fmt,
@@ -51,6 +52,7 @@ pub(crate) struct ShardLock {
     skip_wait_until: Arc<AtomicU64>,
     /// See `Shard::largest_value`.
     largest_value: Arc<OnceLock<Arc<AtomicU32>>>,
+    clock: Arc<ShardClock>,
 }
 
 impl fmt::Debug for ShardLock {
@@ -64,6 +66,11 @@ impl ShardLock {
     #[inline]
     pub(crate) fn largest_value(&self) -> usize {
         self.largest_value.get().map_or(0, |bytes| bytes.load(Ordering::Relaxed) as usize)
+    }
+
+    /// The time that decides on expiry in the shard. This does not take the lock.
+    pub(crate) fn clock(&self, mono: Mono) -> Option<Wall> {
+        self.clock.at(mono)
     }
 
     /// Runs `work` on this thread with exclusive access; `None` if the shard is busy.
@@ -204,9 +211,18 @@ impl ShardGuard {
         &mut self.guard.as_mut().and_then(|guard| guard.as_mut()).expect(HELD).request_stats
     }
 
+    /// Shows the shard's mesh time to other threads.
+    #[inline]
+    pub(crate) fn publish_mesh_time(&self, now: Now) {
+        self.lock.clock.set_mesh_time(self.wall(now), now.mono);
+    }
+
     /// Releases the lock after a batch.
     #[inline]
     pub(crate) fn release(&mut self) {
+        if self.is_taken() {
+            self.lock.clock.set_latest(self.latest_clock());
+        }
         self.guard = None;
     }
 }

@@ -224,6 +224,7 @@ impl Worker {
         }
         let control = self.control.as_ref().and_then(ControlPlane::poll_timeout);
         let due = [self.shard.poll_timeout(), control].into_iter().flatten().min();
+        self.shard.publish_mesh_time(now);
         self.shard.release();
         self.out.flush();
         for (target, address) in self.out.dials.take_due() {

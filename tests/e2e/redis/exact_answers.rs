@@ -5,6 +5,7 @@
 use super::{Client, lists::connect};
 use crate::support::{
     mesh::{Mesh, Plan},
+    resp,
     wait::{LIMIT, wait_for, wait_until},
 };
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -28,8 +29,7 @@ fn expiries_are_exact(client: &mut Client) {
         for line in [format!("SET {key} v PX 90000"), format!("PEXPIRE {key} 90000")] {
             client.ask(&line);
             let left = number(&client.ask(&format!("PTTL {key}")));
-            // The clocks of two nodes differ a little (docs/reference/redis.md).
-            assert!((60_000..=90_100).contains(&left), "{line}: {left}");
+            assert!((60_000..=90_000).contains(&left), "{line}: {left}");
         }
         let writes = [
             format!("SET {key} v PXAT {at}"),
@@ -47,6 +47,21 @@ fn expiries_are_exact(client: &mut Client) {
         assert_eq!(number(&client.ask("PEXPIRETIME renamed")), at + 3);
     }
     expect(client, &[("PEXPIREAT renamed -9223372036854770000", ":1"), ("EXISTS renamed", ":0")]);
+}
+
+/// Every node owns the keys of database 0. Only one node owns a key of database 1.
+fn no_node_reports_more_than_the_ttl(mesh: &Mesh) {
+    let mut clients = [0, 1, 2].map(|node| resp::Client::connect(resp::port(&mesh.nodes[node])));
+    for (database, writes) in [(0, &["SET ttl v PX 90000", "PEXPIRE ttl 90000"][..]), (1, &["SET ttl v PX 90000"])] {
+        for client in &mut clients {
+            client.ask_until(&format!("SELECT {database}"), "+OK");
+        }
+        for (round, write) in (0..27).flat_map(|round| writes.iter().map(move |write| (round, write))) {
+            clients[round % 3].ask_until(write, if write.starts_with("SET") { "+OK" } else { ":1" });
+            let left = number(&clients[round / 3 % 3].ask_until("PTTL ttl", ":"));
+            assert!((60_000..=90_000).contains(&left), "{write} in database {database}: {left}");
+        }
+    }
 }
 
 /// `filler` makes the stream a large one.
@@ -163,11 +178,13 @@ fn waitaof_counts_only_copies_that_are_synced() {
 
 #[test]
 fn times_counters_and_options_are_those_of_redis() {
-    let mesh = Mesh::start(Plan { sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
+    let tables = "[[namespace]]\nname = \"db1\"\nn = 1\nr = 1\nw = 1\n";
+    let mesh = Mesh::start(Plan { sets: vec!["resp.listen=127.0.0.1:0"], tables, ..Plan::default() });
     wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     let (mut client, mut other) = (connect(&mesh, 0), connect(&mesh, 1));
     wait_until("the node to serve", || client.ask("SADD probe a").starts_with(':'));
     expiries_are_exact(&mut client);
+    no_node_reports_more_than_the_ttl(&mesh);
     groups_count_as_in_redis(&mut client, "v");
     groups_count_as_in_redis(&mut client, &"v".repeat(10_000));
     an_entry_is_claimed_after_its_idle_time(&mut client);
