@@ -109,7 +109,8 @@ async fn declare(mesh: &Mesh, others: &[&Region], links_default: bool) -> Result
         connect::control(mesh, ClientControl::RegionChange(Box::new(change))).await?;
     }
     if links_default {
-        let names: Vec<String> = regions::all(mesh).await?.into_iter().map(|region| region.name).collect();
+        // Not the mesh's own list: another node may answer, and may not have heard of the regions yet.
+        let names: Vec<&str> = others.iter().map(|region| region.name.as_str()).collect();
         let wanted = Map::from_iter([("regions".to_owned(), json!(names))]);
         settings::prepare(mesh, "default", wanted).await?.apply(mesh, false).await?;
     }
