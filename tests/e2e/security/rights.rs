@@ -13,6 +13,16 @@ use std::sync::Barrier;
 /// while it is down, so its disk, if it has one, says that they are open.
 fn restart_under_requests(kept: bool) {
     let mut guarded = Guarded::start(Plan { kept, shards: 2, ..Plan::default() });
+    // A sloppy read may miss while the other owners are paused. A strict one must wait for them.
+    for namespace in ["default", "db1"] {
+        guarded.admin(&["namespace", "set", namespace, "--mode", "strict"]);
+        for node in 0..3 {
+            wait_until("the node to know the mode", || {
+                let (status, body) = guarded.http(node, "ada", "GET", &format!("/v1/ns/{namespace}"));
+                status == 200 && body.contains("\"strict\"")
+            });
+        }
+    }
     guarded.mesh.kill(2);
     for (database, namespace) in ["default", "db1"].into_iter().enumerate() {
         guarded.limit(namespace, "shop,app", "shop");

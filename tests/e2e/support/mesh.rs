@@ -332,6 +332,10 @@ impl Mesh {
         let mut command = clean(&self.plan.binary, self.home());
         command.args(arguments).env("MESHWORK_SEEDS", seeds).env("MESHWORK_CA", &cert_files.ca);
         command.env("MESHWORK_CERT", &cert_files.cert).env("MESHWORK_KEY", &cert_files.key);
+        // Without it they wait only a second for their handshake.
+        if matches!(arguments.first(), Some(&"import" | &"watch")) && !arguments.contains(&"--deadline") {
+            command.args(PATIENT);
+        }
         command
     }
 
