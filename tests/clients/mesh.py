@@ -35,9 +35,6 @@ FAILOVER = 10
 LATE, LATE_IN = ("TIMEOUT", "UNKNOWN", "OVERLOADED"), 20
 # A scheduler of rq that died keeps its lock for 61 s, and scheduled jobs wait for that.
 SLOWER = {"rq": 90}
-# These queues pop a job before it runs, and the reply to that pop dies with the worker's node or with the node that decides
-# on the queue. So a death may lose the one job that was added at most HAND_OUT seconds before it.
-AT_MOST_ONCE, HAND_OUT = ("Sidekiq",), 2
 BEGUN = time.monotonic()
 HIREDIS_VERSION = '/define HIREDIS_(MAJOR|MINOR|PATCH)/ { v = v dot $3; dot = "." } END { print v }'
 
@@ -143,7 +140,6 @@ class Script(threading.Thread):
         super().__init__(daemon=True)
         self.name, self.version = name, version
         self.ok, self.failed, self.wrong, self.over = [], {}, None, threading.Event()
-        self.lost_jobs = []
         environment = {**os.environ, "NAME": name, "TOKEN": token, "REDISCLI_AUTH": token, "LIBRARY": name.split("-")[0]}
         self.log = folder / f"{name}.log"
         with open(self.log, "w") as log:
@@ -164,8 +160,6 @@ class Script(threading.Thread):
             answer = self.process.stdout.readline().strip()
             if answer == "ok":
                 self.ok.append(number)
-            elif answer == "lost" and self.name in AT_MOST_ONCE:
-                self.lost_jobs.append(begun)
             elif answer.startswith("failed: "):
                 self.failed[number] = (begun, now(), answer[8:300])
             else:
@@ -267,7 +261,6 @@ def kill_in_turn(mesh, scripts):
         late = [why for why in strange if any(code in why for code in LATE)]
         if len(late) <= 1 + len(script.ok) // LATE_IN:
             strange = [why for why in strange if why not in late]
-        strange += ["a job was lost" for added in script.lost_jobs if not mesh.explains(added, added + HAND_OUT, 0)]
         script.wrong = script.wrong or (f"{len(strange)} failed without a death: {strange[0]}" if strange else lost(mesh, script))
 
 
@@ -290,8 +283,6 @@ def main():
             run(["umount", "/etc/hosts"], 10)
     for script in scripts:
         print(f"{script.name} {script.version}: {script.wrong or 'works'}; {len(script.ok)} done, {len(script.failed)} failed")
-        for added in script.lost_jobs:
-            print(f"    a job of {added} s was lost")
         for number, (begun, ended, why) in [*script.failed.items()][:SOME]:
             print(f"    {number}, {begun} to {ended} s: {why}")
     wrong = sum(bool(script.wrong) for script in scripts)

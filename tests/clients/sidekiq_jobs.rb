@@ -30,7 +30,6 @@ $stdout.sync = true
 worker = spawn("sidekiq", "--require", File.expand_path(__FILE__), "--concurrency", "2", in: File::NULL, out: :err)
 at_exit { Process.kill("TERM", worker) }
 
-# Returns nil if the job is lost.
 def squared?(number)
   Square.perform_async(number)
   # Due jobs are looked for 10 s after the start.
@@ -40,11 +39,11 @@ def squared?(number)
 
     sleep 0.1
   end
-  nil
+  false
 end
 
 $stdin.each_line(chomp: true) do |number|
-  puts({ true => "ok", false => "wrong answers", nil => "lost" }[squared?(number.to_i)])
+  puts squared?(number.to_i) ? "ok" : "wrong answers"
 rescue Redis::BaseError, Errno::ECONNRESET, OpenSSL::SSL::SSLError => error
   puts "failed: #{error.message}"
 end
