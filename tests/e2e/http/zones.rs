@@ -25,25 +25,17 @@ fn reads_stay_in_the_zone_of_the_node_that_was_asked() {
     }
     let mut redis = Client::connect(resp::port(&mesh.nodes[0]));
     assert_eq!(redis.ask("SELECT 1"), "+OK");
-    // A port avoids a near node that answers slowly, which happens on a busy machine. So one round must be good.
-    let mut before = vec![0; 4];
-    wait_for(2 * LIMIT, "a round of reads that stays in the zone", || {
-        // Each key has an owner in each zone, and node 0 owns half of them.
-        for key in 0..KEYS {
-            wait_until("a read by Redis", || redis.ask(&format!("GET {key}")) == "nil");
-            let path = format!("/v1/ns/db1/keys/{key}");
-            let is_missing = || http::get(mesh.nodes[0].http, &path).is_ok_and(|(status, _)| status == 404);
-            wait_until("a read by HTTP", is_missing);
-        }
-        let gets = wait_for(LIMIT, "the nodes to count the reads", || {
-            let gets = mesh.nodes.iter().map(|node| Ok(node.status()?["stats"]["gets"].as_u64().unwrap_or(0)));
-            let gets = gets.collect::<Result<Vec<u64>, String>>()?;
-            let is_counted = gets.iter().sum::<u64>() >= before.iter().sum::<u64>() + 2 * KEYS;
-            if is_counted { Ok(gets) } else { Err(format!("{gets:?}")) }
-        });
-        let far = gets[2] + gets[3] - before[2] - before[3];
-        before = gets;
-        // Without zones each port sends a quarter of its reads there, in every round.
-        if far < KEYS / 8 { Ok(()) } else { Err(format!("{far} reads in the far zone")) }
+    // Each key has an owner in each zone, and node 0 owns half of them.
+    for key in 0..KEYS {
+        wait_until("a read by Redis", || redis.ask(&format!("GET {key}")) == "nil");
+        let path = format!("/v1/ns/db1/keys/{key}");
+        wait_until("a read by HTTP", || http::get(mesh.nodes[0].http, &path).is_ok_and(|(status, _)| status == 404));
+    }
+    let gets = wait_for(LIMIT, "the nodes to count the reads", || {
+        let gets = mesh.nodes.iter().map(|node| Ok(node.status()?["stats"]["gets"].as_u64().unwrap_or(0)));
+        let gets = gets.collect::<Result<Vec<u64>, String>>()?;
+        if gets.iter().sum::<u64>() >= 2 * KEYS { Ok(gets) } else { Err(format!("{gets:?}")) }
     });
+    // Without zones each port sends a quarter of its reads there. On a busy machine a few retries go there.
+    assert!(gets[2] + gets[3] < KEYS / 8, "{gets:?}");
 }
