@@ -150,7 +150,7 @@ pub struct FeatureSet(u64);
 impl FeatureSet {
     /// All features of this version.
     pub fn all() -> Self {
-        Feature::ALL.into_iter().collect()
+        Self(u64::MAX >> (u64::BITS as usize - Feature::ALL.len()))
     }
 
     /// Whether `feature` is one of them.
@@ -200,9 +200,9 @@ impl FeatureNames {
         self.known
     }
 
-    /// The names in `self` that `other` lacks.
-    pub fn missing_in(&self, other: &Self) -> Vec<String> {
-        self.names.difference(&other.names).cloned().collect()
+    /// Whether it names a feature that this version does not know.
+    pub fn has_unknown(&self) -> bool {
+        self.names.len() > self.known.0.count_ones() as usize
     }
 
     fn join(&mut self, other: &Self) -> bool {
@@ -409,7 +409,8 @@ mod tests {
         let again: FeatureNames = rmp_serde::from_slice(&rmp_serde::to_vec_named(&newer).unwrap()).unwrap();
         assert_eq!(again, newer);
         assert_eq!(again.known(), FeatureSet::all());
-        assert_eq!(newer.missing_in(&FeatureNames::own()), ["from-the-future"]);
+        assert!(newer.has_unknown() && names(&["from-the-future"]).has_unknown());
+        assert!(!FeatureNames::own().has_unknown() && !names(&["streams"]).has_unknown() && !names(&[]).has_unknown());
     }
 
     #[test]

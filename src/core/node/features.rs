@@ -4,7 +4,7 @@ use super::Node;
 #[cfg(test)]
 use crate::wire::control::Meta;
 use crate::{
-    features::{Announcement, Feature, FeatureNames},
+    features::{Announcement, Feature},
     limits::{REMOVED_FOR, REMOVED_FOR_IF_MANY},
     ring::ROLES_MAX,
     time::{Now, Wall},
@@ -33,7 +33,7 @@ impl Node {
 
     /// Whether the mesh uses features that this version does not know. It would then misread messages of its peers.
     pub(super) fn is_outdated(&self) -> bool {
-        !self.replicated.features().on().missing_in(&FeatureNames::own()).is_empty()
+        self.replicated.features().on().has_unknown()
     }
 
     /// Adds this process's announcement to the replicated state.
