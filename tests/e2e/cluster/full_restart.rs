@@ -3,7 +3,7 @@
 use crate::support::{
     http,
     mesh::{Mesh, Plan},
-    wait::wait_until,
+    wait::{wait_until, watch_until},
 };
 
 #[test]
@@ -19,7 +19,7 @@ fn two_of_three_nodes_become_ready_and_stay_so_when_the_third_returns() {
     wait_until("a scan of the two nodes", || mesh.cli_at(0, &["scan", "-n", "log"]).out.contains("greeting"));
     assert_ne!(mesh.admin(&["check", "rollout"]).code(), 0, "it is not safe to stop another node");
     mesh.launch(2);
-    wait_until("the third node to be ready", || {
+    watch_until("the third node to be ready", || {
         assert!(is_ready(&mesh, 0) && is_ready(&mesh, 1));
         is_ready(&mesh, 2)
     });

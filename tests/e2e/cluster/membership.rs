@@ -77,7 +77,7 @@ fn clients_leave_a_drained_node_and_come_back() {
     let mesh = Mesh::start(plan());
     let load = ["bench", "--clients", "1", "--in-flight", "4", "--keys", "200", "--seconds", "600", "-o", "json"];
     let mut bench = mesh.command(&mesh.seeds(), &mesh.client, &load);
-    let mut bench = bench.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut bench = bench.args(["--rate", "500"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     wait_until("the load to reach every node", || (0..3).all(|number| asked(&mesh, number) > 100));
 
     mesh.admin(&["node", "drain", "node-1", "--wait"]).done().says(&["no client asks node-1 any more"]);

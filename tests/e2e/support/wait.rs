@@ -10,22 +10,35 @@ use std::{
 
 /// For everything that a healthy build does within seconds, on a machine that is busy with other things.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+const PAUSE_MAX: Duration = Duration::from_millis(150);
 
 /// Asks `condition` until it is `Ok`, at most for `limit`; returns its value. Panics with its last words.
-pub(crate) fn wait_for<T>(limit: Duration, what: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
+pub(crate) fn wait_for<T>(limit: Duration, what: &str, condition: impl FnMut() -> Result<T, String>) -> T {
+    poll(limit, PAUSE_MAX, what, condition)
+}
+
+fn poll<T>(limit: Duration, pause_max: Duration, what: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
     let end = Instant::now() + limit;
     loop {
+        let asked = Instant::now();
         match condition() {
             Ok(value) => return value,
             Err(why) => assert!(Instant::now() < end, "{what}: not within {limit:?}; last: {why}"),
         }
-        std::thread::sleep(Duration::from_millis(25));
+        // A condition that starts a process or asks all nodes must leave the processor to those that it waits for.
+        std::thread::sleep((3 * asked.elapsed()).clamp(PAUSE_MIN, pause_max));
     }
 }
 
 /// Waits until `condition` is true.
 pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     wait_for(LIMIT, what, || if condition() { Ok(()) } else { Err("not so".to_owned()) });
+}
+
+/// As `wait_until`, with the shortest pause: for a condition that checks an invariant, or must be seen at once.
+pub(crate) fn watch_until(what: &str, mut condition: impl FnMut() -> bool) {
+    poll(LIMIT, PAUSE_MIN, what, || if condition() { Ok(()) } else { Err("not so".to_owned()) });
 }
 
 /// Runs a future on a runtime of its own, at most for `LIMIT`.

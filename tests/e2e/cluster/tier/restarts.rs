@@ -4,7 +4,7 @@ use super::{MEMORY_VALUES, VALUE_BYTES, connect, fill, holds, key, plan, reaches
 use crate::support::{
     command::{alone, finish},
     mesh::{Mesh, Plan},
-    wait::{LIMIT, wait_for, wait_until},
+    wait::{LIMIT, wait_for, wait_until, watch_until},
 };
 use std::{fs, process::Command};
 
@@ -18,7 +18,7 @@ fn a_node_that_is_killed_during_writes_restarts_warm_and_returns_no_old_value() 
     let before = stat(&mesh.nodes[2], "tier_written_bytes");
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| write(&mut client, COUNT..COUNT + MEMORY_VALUES / 2));
-        wait_until("more writes", || writer.is_finished() || stat(&mesh.nodes[2], "tier_written_bytes") > before);
+        watch_until("more writes", || writer.is_finished() || stat(&mesh.nodes[2], "tier_written_bytes") > before);
         mesh.nodes[2].process = None;
     });
     mesh.see_down(2);
