@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, io, process::Command};
 
 /// The functions that ran within `mesh::measured`, the largest first. `variable` is set for the new process.
-pub(crate) fn profile(load: &str, variable: &str) -> io::Result<Vec<(String, u64)>> {
-    let path = format!("{}/callgrind-{load}.out", env!("CARGO_TARGET_TMPDIR"));
+pub(crate) fn profile(load: &str, shape: &str, variable: &str) -> io::Result<Vec<(String, u64)>> {
+    let path = format!("{}/callgrind-{load}-{shape}.out", env!("CARGO_TARGET_TMPDIR"));
     let status = Command::new("valgrind")
         .args(["--quiet", "--tool=callgrind", "--compress-strings=no", "--toggle-collect=*mesh::measured*"])
         .arg(format!("--callgrind-out-file={path}"))
         .arg(std::env::current_exe()?)
-        .arg(load)
+        .args([load, shape])
         .env(variable, "1")
         .status()?;
     let functions = if status.success() { own_costs(&std::fs::read_to_string(path)?) } else { Vec::new() };

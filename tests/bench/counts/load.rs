@@ -1,11 +1,15 @@
-//! The loads: 50 connections, spread over the nodes, send one kind of Redis command for keys that exist.
+//! The loads: connections, spread over the nodes, send Redis commands for keys that exist.
 
-use crate::mesh::{Counts, Mesh};
+use crate::{
+    mesh::{Counts, Mesh},
+    shape::Shape,
+};
 use meshwork_core::rng::Rng;
 
+/// These three are for the smallest shape. A larger one gets as many for each shard.
 const CONNECTIONS: usize = 50;
-const KEYS: u64 = 4_000;
-const REQUESTS: u64 = 16_000;
+const KEYS: usize = 4_000;
+const REQUESTS: usize = 16_000;
 const VALUE: &[u8] = &[b'v'; 100];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,15 +18,18 @@ enum Command {
     Set,
     Incr,
     Hset,
+    /// A mix of 95 % `GET` and 5 % `SET`.
+    Cache,
 }
 
 impl Command {
-    /// The command for one key, in RESP.
-    fn encode(self, key: u64) -> Vec<u8> {
+    /// The request of this number, for one key, in RESP.
+    fn encode(self, number: usize, key: u64) -> Vec<u8> {
         let key = format!("key:{key:012}").into_bytes();
         let words: &[&[u8]] = match self {
             Self::Get => &[b"GET", &key],
-            Self::Set => &[b"SET", &key, VALUE],
+            Self::Cache if !number.is_multiple_of(20) => &[b"GET", &key],
+            Self::Set | Self::Cache => &[b"SET", &key, VALUE],
             Self::Incr => &[b"INCR", &key],
             Self::Hset => &[b"HSET", &key, b"field", VALUE],
         };
@@ -40,7 +47,7 @@ pub(crate) struct Load {
 
 impl Load {
     pub(crate) fn all() -> impl Iterator<Item = Self> {
-        let commands = [Command::Get, Command::Set, Command::Incr, Command::Hset];
+        let commands = [Command::Get, Command::Set, Command::Incr, Command::Hset, Command::Cache];
         [1, 16].into_iter().flat_map(move |pipeline| commands.map(|command| Self { command, pipeline }))
     }
 
@@ -48,25 +55,26 @@ impl Load {
         format!("{:?}-{}", self.command, self.pipeline).to_uppercase()
     }
 
-    /// Creates the keys, warms up, and returns the counts of `REQUESTS` more requests.
-    pub(crate) fn run(self) -> Counts {
-        let (mut mesh, mut rng) = (Mesh::new(CONNECTIONS), Rng::new(1));
-        let creates = if self.command == Command::Get { Command::Set } else { self.command };
-        Self { command: creates, ..self }.send(&mut mesh, 0..KEYS);
-        self.send(&mut mesh, (0..KEYS).map(|_| rng.below(KEYS)));
+    /// Creates the keys, warms up, and returns the counts of the requests after that.
+    pub(crate) fn run(self, shape: Shape) -> Counts {
+        let (keys, requests) = (shape.scale(KEYS) as u64, shape.scale(REQUESTS) as u64);
+        let (mut mesh, mut rng) = (Mesh::new(shape, shape.scale(CONNECTIONS)), Rng::new(1));
+        let creates = if matches!(self.command, Command::Get | Command::Cache) { Command::Set } else { self.command };
+        Self { command: creates, ..self }.send(&mut mesh, 0..keys);
+        self.send(&mut mesh, (0..keys).map(|_| rng.below(keys)));
         mesh.start_counting();
-        self.send(&mut mesh, (0..REQUESTS).map(|_| rng.below(KEYS)));
-        assert_eq!(mesh.counts().requests, REQUESTS, "each request has one reply");
+        self.send(&mut mesh, (0..requests).map(|_| rng.below(keys)));
+        assert_eq!(mesh.counts().requests, requests, "each request has one reply");
         mesh.counts()
     }
 
     /// Sends a request for each key. A connection sends again when it has all its replies.
     fn send(self, mesh: &mut Mesh, keys: impl Iterator<Item = u64>) {
-        let mut keys = keys.peekable();
-        while keys.peek().is_some() || mesh.is_busy() {
-            for connection in 0..CONNECTIONS {
+        let mut commands = keys.enumerate().map(|(number, key)| self.command.encode(number, key)).peekable();
+        while commands.peek().is_some() || mesh.is_busy() {
+            for connection in 0..mesh.connections() {
                 let count = if mesh.is_waiting(connection) { 0 } else { self.pipeline };
-                keys.by_ref().take(count).for_each(|key| mesh.send(connection, &self.command.encode(key)));
+                commands.by_ref().take(count).for_each(|command| mesh.send(connection, &command));
             }
             mesh.step();
         }
