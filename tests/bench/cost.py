@@ -138,7 +138,7 @@ def costs(servers: dict[str, Server], name: str, depth: int, rounds: int) -> dic
         for server_name, server in able.items():
             requests = itertools.islice(loads[server.commands[name]], REQUESTS[depth] // depth)
             before = server.thread_times()
-            line_client.closed_loop(server.port, requests)
+            line_client.closed_loop({server.port: requests})
             used = [nanos - before.get(thread, 0) for thread, nanos in server.thread_times().items()]
             samples[server_name].append((sum(used) / REQUESTS[depth] / 1e3, max(used) / sum(used)))
     medians = {server_name: map(statistics.median, zip(*found, strict=True)) for server_name, found in samples.items()}
@@ -170,8 +170,8 @@ def highest_rates(servers: dict[str, Server], binary: str, rates: Sequence[int])
         return json.loads(run([*bench, *load], 60, env=mesh.environment))["p99_us"]
 
     sides = {
-        REPLICATED: lambda rate: line_client.open_loop(redis.port, waiting, rate, 1),
-        "Redis client": lambda rate: line_client.open_loop(mesh.port, plain, rate, 1),
+        REPLICATED: lambda rate: line_client.open_loop({redis.port: waiting}, rate, 1).p99,
+        "Redis client": lambda rate: line_client.open_loop({mesh.port: plain}, rate, 1).p99,
         "Rust client": rust_client,
     }
     found, misses = {}, dict.fromkeys(sides, 0)

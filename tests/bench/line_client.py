@@ -4,14 +4,14 @@ All bytes are prepared before the clock starts. No key or value has a line break
 number of lines. A missing key makes it shorter, and the load fails.
 """
 
-import collections
 import itertools
 import random
 import select
 import socket
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from typing import NamedTuple
 
 from sides import KEYS, VALUE_BYTES, Failed
 
@@ -25,6 +25,8 @@ PREPARED = 200_000
 # The bytes to send, and the number of lines in the reply.
 Request = tuple[bytes, int]
 Command = Callable[[int], Request]
+# The requests for each port.
+Routes = dict[int, Iterator[Request]]
 
 
 def resp(*words: bytes) -> bytes:
@@ -63,8 +65,8 @@ def pipelines(command: Command, depth: int) -> Iterator[Request]:
 class Connection:
     """A connection with one request or pipeline in flight."""
 
-    def __init__(self, link: socket.socket) -> None:
-        self.link, self.lines, self.due = link, 0, 0.0
+    def __init__(self, link: socket.socket, port: int) -> None:
+        self.link, self.port, self.lines, self.due = link, port, 0, 0.0
         link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def fileno(self) -> int:
@@ -84,57 +86,70 @@ class Connection:
 
 
 @contextmanager
-def connected(port: int) -> Iterator[tuple[select.epoll, dict[int, Connection]]]:
+def connected(routes: Routes, each: int) -> Iterator[tuple[select.epoll, dict[int, Connection]]]:
     with ExitStack() as stack:
         poller, connections = stack.enter_context(select.epoll()), {}
-        for _ in range(CONNECTIONS):
+        for port in [*routes] * each:
             link = stack.enter_context(socket.create_connection(("127.0.0.1", port)))
             poller.register(link, select.EPOLLIN)
-            connections[link.fileno()] = Connection(link)
+            connections[link.fileno()] = Connection(link, port)
         yield poller, connections
 
 
-def closed_loop(port: int, requests: Iterator[Request]) -> None:
-    """Sends all requests. Each connection sends its next one after the reply."""
-    with connected(port) as (poller, connections):
-        waiting = 0
-        for connection, request in zip(connections.values(), requests, strict=False):
+def closed_loop(routes: Routes, each: int = CONNECTIONS, meter: AbstractContextManager[None] | None = None) -> None:
+    """Sends all requests, over `each` connections to a port. A connection sends its next one after the reply.
+
+    `meter` encloses the requests, without the opening and closing of the connections.
+    """
+
+    def send_next(connection: Connection) -> bool:
+        if request := next(routes[connection.port], None):
             connection.send(request)
-            waiting += 1
+        return request is not None
+
+    with connected(routes, each) as (poller, connections), meter or nullcontext():
+        waiting = sum(map(send_next, connections.values()))
         while waiting:
             events = poller.poll(SILENCE_MAX)
             if not events:
                 raise Failed(f"{waiting} requests had no full reply within {SILENCE_MAX} s")
             for descriptor, _ in events:
-                if connections[descriptor].receive():
-                    if following := next(requests, None):
-                        connections[descriptor].send(following)
-                    else:
-                        waiting -= 1
+                if connections[descriptor].receive() and not send_next(connections[descriptor]):
+                    waiting -= 1
 
 
 def fill(port: int, command: Command) -> None:
     """Runs a command once for each key."""
-    closed_loop(port, (joined([command(key) for key in range(first, first + 20)]) for first in range(0, KEYS, 20)))
+    firsts = range(0, KEYS, 20)
+    closed_loop({port: (joined([command(key) for key in range(first, first + 20)]) for first in firsts)})
 
 
-def open_loop(port: int, requests: Iterator[Request], rate: int, seconds: float) -> float:
-    """Sends requests at a fixed rate, and returns the p99 in µs. A latency counts from the planned time of sending."""
-    total, sent, took = int(rate * seconds), 0, []
-    with connected(port) as (poller, connections):
-        idle, begun = collections.deque(connections.values()), time.perf_counter()
+class Latency(NamedTuple):
+    """In µs."""
+
+    p50: float
+    p99: float
+
+
+def open_loop(routes: Routes, rate: int, seconds: float) -> Latency:
+    """Sends requests at a fixed rate, to the ports in turn. A latency counts from the planned time of sending."""
+    total, sent, took, ports = int(rate * seconds), 0, [], [*routes]
+    with connected(routes, CONNECTIONS) as (poller, connections):
+        idle = {port: [it for it in connections.values() if it.port == port] for port in ports}
+        begun = time.perf_counter()
         while len(took) < total:
-            due = begun + sent / rate
-            wait = due - time.perf_counter() if idle and sent < total else SILENCE_MAX
+            due, port = begun + sent / rate, ports[sent % len(ports)]
+            wait = due - time.perf_counter() if idle[port] and sent < total else SILENCE_MAX
             if wait <= 0:
-                connection = idle.pop()
+                connection = idle[port].pop()
                 connection.due, sent = due, sent + 1
-                connection.send(next(requests))
+                connection.send(next(routes[port]))
             # epoll rounds a timeout up to a millisecond, and select does not.
             elif not select.select([poller], [], [], wait)[0] and wait == SILENCE_MAX:
                 raise Failed(f"a request had no full reply within {SILENCE_MAX} s")
             for descriptor, _ in poller.poll(0):
-                if connections[descriptor].receive():
-                    took.append(time.perf_counter() - connections[descriptor].due)
-                    idle.append(connections[descriptor])
-    return sorted(took)[total * 99 // 100] * 1e6
+                if (connection := connections[descriptor]).receive():
+                    took.append(time.perf_counter() - connection.due)
+                    idle[connection.port].append(connection)
+    took.sort()
+    return Latency(took[total // 2] * 1e6, took[total * 99 // 100] * 1e6)

@@ -99,7 +99,7 @@ class Bench:
         for region in (self.origin, self.twin):
             with self.network.entered(region.name):
                 writes = ((resp(b"SET", b"read:%d" % key, b"v" * SMALL_BYTES), 1) for key in range(READ_KEYS))
-                closed_loop(REDIS_PORT, writes)
+                closed_loop({REDIS_PORT: writes})
         self.drain()
 
     def compare(self, what: str, measure: Callable[[Region], float], rounds: int) -> Pair:
@@ -113,7 +113,7 @@ class Bench:
         mixed = itertools.chain.from_iterable(zip(self.writes(SMALL_BYTES), reads, strict=False))
         requests = list(itertools.islice(mixed, int(self.scale.rate * self.scale.seconds)))
         with self.network.entered(region.name):
-            return open_loop(REDIS_PORT, iter(requests), self.scale.rate, self.scale.seconds)
+            return open_loop({REDIS_PORT: iter(requests)}, self.scale.rate, self.scale.seconds).p99
 
     def p99_linked(self, region: Region) -> float:
         """The origin's late work must not fall into the twin's round."""
@@ -127,7 +127,7 @@ class Bench:
         requests = list(itertools.islice(self.writes(SMALL_BYTES), self.scale.burst_writes))
         before = processor_seconds(region)
         with self.network.entered(region.name):
-            closed_loop(REDIS_PORT, iter(requests))
+            closed_loop({REDIS_PORT: iter(requests)})
         if region is self.origin:
             started = time.monotonic()
             self.drain()
@@ -168,7 +168,7 @@ class Bench:
         rate, seconds = self.scale.rate // 2, 2 * self.scale.seconds
         carried = collections.Counter({pair: -self.network.carried_bytes(*pair) for pair in ROUND_TRIPS})
         with self.network.entered(self.origin.name):
-            open_loop(REDIS_PORT, self.writes(LARGE_BYTES), rate, seconds)
+            open_loop({REDIS_PORT: self.writes(LARGE_BYTES)}, rate, seconds)
         self.drain()
         carried.update({pair: self.network.carried_bytes(*pair) for pair in ROUND_TRIPS})
         say(", ".join(f"{count >> 10} KiB between {one} and {other}" for (one, other), count in carried.items()))

@@ -17,8 +17,9 @@ import tempfile
 import time
 from contextlib import closing
 
+from redis_mesh import RedisMesh, enter_own_network
 from sides import Failed
-from under_load import Client, RedisMesh, enter_own_network
+from under_load import Client
 
 NODES = 3
 MEMORY_LIMIT = "128MiB"

@@ -23,11 +23,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 from line_client import resp
-from processes import Mesh
-from sides import Failed, run
+from redis_mesh import FIRST_REDIS_PORT, RedisMesh, enter_own_network
+from sides import Failed
 
 NODES = 6
-FIRST_REDIS_PORT = 7000
 # The bars: bytes of a burst against the same writes in turn, and completed writes under overload against the peak.
 BYTES_MAX = 1.15
 GOODPUT_MIN = 0.8
@@ -60,22 +59,8 @@ class Client:
         self.link.close()
 
 
-class RedisMesh(Mesh):
-    """A mesh with a Redis port at each node. Each node has its own address, so its shards find free ports."""
-
-    def host(self, number: int) -> str:
-        return f"127.0.0.{10 + number}"
-
-    def more_settings(self, number: int) -> str:
-        return f'[resp]\nlisten = "127.0.0.1:{FIRST_REDIS_PORT + number}"\n'
-
-    def as_admin(self, *words: str) -> list[str]:
-        files = {"CA": "ca.pem", "CERT": "root.pem", "KEY": "root.key"}
-        access = [f"MESHWORK_{name}={self.pki / file}" for name, file in files.items()]
-        return ["env", f"MESHWORK_SEEDS={','.join(self.seeds())}", *access, self.binary, *words]
-
-    def admin(self, *words: str) -> None:
-        run(self.as_admin(*words), 60)
+class LoadedMesh(RedisMesh):
+    """A mesh that also reports its nodes' statistics and slow nodes."""
 
     def names_slow_node(self) -> bool:
         """Whether `meshwork check` reports a node that is passed over."""
@@ -87,19 +72,8 @@ class RedisMesh(Mesh):
         with urllib.request.urlopen(f"http://127.0.0.1:{self.ports[number][1]}/metrics", timeout=5) as response:
             return b"\nmeshwork_passed_over 1" in response.read()
 
-    def start_finalized(self) -> None:
-        run([self.binary, "cert", "admin", "root", "--dir", str(self.pki)], 30)
-        self.start().admin("upgrade", "finalize")
-
     def stat(self, name: str) -> int:
         return sum(status["stats"].get(name, 0) for status in map(self.status, self.running()) if status)
-
-
-def enter_own_network() -> None:
-    """Starts this program again in a new network namespace, unless it is there."""
-    if not os.environ.get("IN_OWN_NETWORK"):
-        os.execvp("unshare", ["unshare", "--net", "env", "IN_OWN_NETWORK=1", sys.executable, "-B", "-u", *sys.argv])
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
 
 def tc(command: str) -> None:
@@ -183,12 +157,12 @@ def bursts(name: str, mbit: int, total: int, command: Callable[[bytes, bytes], t
     return holds
 
 
-def burst(_mesh: RedisMesh, mbit: int) -> bool:
+def burst(_mesh: LoadedMesh, mbit: int) -> bool:
     # With their copies the values take 1.5 s on the link.
     return bursts("values", mbit, mbit * 60_000, lambda key, value: (b"SET", key, value))
 
 
-def transactions(_mesh: RedisMesh, mbit: int) -> bool:
+def transactions(_mesh: LoadedMesh, mbit: int) -> bool:
     script = b"redis.call('SET', KEYS[1], ARGV[1]) return redis.call('INCR', KEYS[2])"
     # With their copies and logs the values take 3.5 s on a fifth of the link.
     return bursts(
@@ -224,7 +198,7 @@ def at_rate(rate: float, seconds: float, value: bytes) -> tuple[float, collectio
     return done / (seconds - 1), collections.Counter(error for error, _ in ends if error)
 
 
-def overload(_mesh: RedisMesh, mbit: int) -> bool:
+def overload(_mesh: LoadedMesh, mbit: int) -> bool:
     # A tenth of the link, so that the link is the bottleneck and not the processors.
     mbit, value = mbit // 10, os.urandom(100_000)
     with limited(mbit):
@@ -237,7 +211,7 @@ def overload(_mesh: RedisMesh, mbit: int) -> bool:
 
 
 @contextmanager
-def slowed(mesh: RedisMesh, node: int) -> Iterator[None]:
+def slowed(mesh: LoadedMesh, node: int) -> Iterator[None]:
     """Delays the packets of a node. A filter drops them, and a thread sends copies with a TTL that passes."""
     ports = range(mesh.ports[node][0], mesh.ports[node][0] + mesh.shards)
     wanted, held = {port.to_bytes(2, "big") for port in ports}, queue.SimpleQueue[tuple[float, bytes] | None]()
@@ -275,14 +249,14 @@ def slowed(mesh: RedisMesh, node: int) -> Iterator[None]:
 
 
 @contextmanager
-def killed(mesh: RedisMesh, node: int) -> Iterator[None]:
+def killed(mesh: LoadedMesh, node: int) -> Iterator[None]:
     mesh.kill(node)
     yield
     mesh.launch(node)
 
 
 @contextmanager
-def paused(mesh: RedisMesh, node: int) -> Iterator[None]:
+def paused(mesh: LoadedMesh, node: int) -> Iterator[None]:
     mesh.processes[node].send_signal(signal.SIGSTOP)
     try:
         yield
@@ -290,7 +264,7 @@ def paused(mesh: RedisMesh, node: int) -> Iterator[None]:
         mesh.processes[node].send_signal(signal.SIGCONT)
 
 
-def through_fault(mesh: RedisMesh, name: str) -> bool:
+def through_fault(mesh: LoadedMesh, name: str) -> bool:
     """Calls the five healthy nodes for 12 s of a fault, and for 15 s after it."""
     begun, ends = time.monotonic(), threading.Event()
 
@@ -344,7 +318,7 @@ def main() -> int:
     enter_own_network()
     with tempfile.TemporaryDirectory() as folder:
         hosts = [f"127.0.0.{10 + number}" for number in range(NODES)]
-        with closing(RedisMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, "512MiB", hosts, 2)) as mesh:
+        with closing(LoadedMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, "512MiB", hosts, 2)) as mesh:
             mesh.start_finalized()
             mesh.admin("namespace", "set", "default", "--value-max", "8MiB")
             measures = {"burst": burst, "transactions": transactions, "overload": overload}
