@@ -26,7 +26,7 @@ fn poll<T>(limit: Duration, pause_max: Duration, what: &str, mut condition: impl
             Ok(value) => return value,
             Err(why) => assert!(Instant::now() < end, "{what}: not within {limit:?}; last: {why}"),
         }
-        // A condition that starts a process or asks all nodes must leave the processor to those that it waits for.
+        // An expensive condition gets a longer pause, so that polling does not starve the nodes.
         std::thread::sleep((3 * asked.elapsed()).clamp(PAUSE_MIN, pause_max));
     }
 }
