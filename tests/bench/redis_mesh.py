@@ -13,6 +13,9 @@ FIRST_REDIS_PORT = 7000
 class RedisMesh(Mesh):
     """A mesh with a Redis port at each node. Each node has its own address, so its shards find free ports."""
 
+    def __init__(self, binary: str, folder: str, nodes: int, memory: str, shards: int = 1) -> None:
+        super().__init__(binary, folder, nodes, memory, [self.host(number) for number in range(nodes)], shards)
+
     def host(self, number: int) -> str:
         return f"127.0.0.{10 + number}"
 

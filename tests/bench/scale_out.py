@@ -104,8 +104,7 @@ def draw(load: str, count: int) -> list[Request]:
 def start_sides(stack: ExitStack, binary: str, nodes: int, shards: int) -> dict[str, Side]:
     servers = Servers(stack)
     primaries = [servers.redis(REDIS_SERVER, replicas=2) for _ in range(nodes * shards)]
-    hosts = [f"127.0.0.{10 + number}" for number in range(nodes)]
-    mesh = stack.enter_context(closing(ClusterMesh(binary, f"{servers.folder}/mesh", nodes, "512MiB", hosts, shards)))
+    mesh = stack.enter_context(closing(ClusterMesh(binary, f"{servers.folder}/mesh", nodes, "512MiB", shards)))
     mesh.start_finalized()
     time.sleep(SETTLED)
     members = [Server(FIRST_REDIS_PORT + number, [it.pid], REDIS) for number, it in enumerate(mesh.processes)]

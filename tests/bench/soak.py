@@ -75,15 +75,16 @@ def main() -> int:
         parser.error("a run has three parts: give --minutes 3 or more")
     enter_own_network()
     draw, largest = random.Random(1), []
-    with tempfile.TemporaryDirectory() as folder:
-        hosts = [f"127.0.0.{10 + number}" for number in range(NODES)]
-        with closing(RedisMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, MEMORY_LIMIT, hosts)) as mesh:
-            mesh.start_finalized()
-            for minute in range(1, options.minutes + 1):
-                errors = load_for_a_minute(draw)
-                sizes = [resident_megabytes(process.pid) for process in mesh.processes]
-                largest.append(max(sizes))
-                print(f"minute {minute}: resident MB", *(f"{size:.1f}" for size in sizes), *errors.most_common())
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        closing(RedisMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, MEMORY_LIMIT)) as mesh,
+    ):
+        mesh.start_finalized()
+        for minute in range(1, options.minutes + 1):
+            errors = load_for_a_minute(draw)
+            sizes = [resident_megabytes(process.pid) for process in mesh.processes]
+            largest.append(max(sizes))
+            print(f"minute {minute}: resident MB", *(f"{size:.1f}" for size in sizes), *errors.most_common())
     third = len(largest) // 3
     middle, last = max(largest[-2 * third : -third]), max(largest[-third:])
     print(f"the largest node: {middle:.1f} MB in the middle third, {last:.1f} MB in the last")

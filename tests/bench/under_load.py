@@ -316,17 +316,18 @@ def main() -> int:
     if unknown := set(options.scenarios) - set(scenarios):
         parser.error(f"there is no scenario {unknown.pop()}: choose among {', '.join(scenarios)}")
     enter_own_network()
-    with tempfile.TemporaryDirectory() as folder:
-        hosts = [f"127.0.0.{10 + number}" for number in range(NODES)]
-        with closing(LoadedMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, "512MiB", hosts, 2)) as mesh:
-            mesh.start_finalized()
-            mesh.admin("namespace", "set", "default", "--value-max", "8MiB")
-            measures = {"burst": burst, "transactions": transactions, "overload": overload}
-            results = [
-                measures[name](mesh, options.mbit) if name in measures else through_fault(mesh, name)
-                for name in scenarios
-                if name in options.scenarios
-            ]
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        closing(LoadedMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, "512MiB", 2)) as mesh,
+    ):
+        mesh.start_finalized()
+        mesh.admin("namespace", "set", "default", "--value-max", "8MiB")
+        measures = {"burst": burst, "transactions": transactions, "overload": overload}
+        results = [
+            measures[name](mesh, options.mbit) if name in measures else through_fault(mesh, name)
+            for name in scenarios
+            if name in options.scenarios
+        ]
     return 0 if all(results) else 1
 
 
