@@ -26,7 +26,6 @@ pub(super) struct Acks {
     len: u8,
     /// A bit for each position in `owners`.
     pending: u8,
-    is_derived: bool,
 }
 
 const _: () = assert!(COPIES_MAX <= u8::BITS as usize);
@@ -34,8 +33,8 @@ const _: () = assert!(COPIES_MAX <= u8::BITS as usize);
 impl Acks {
     /// The acknowledgements of a write that the own copy has applied; `None` unless all other owners can be asked.
     #[inline]
-    pub(super) fn new(cx: &Context, route: &Route, is_derived: bool) -> Option<Self> {
-        let mut acks = Self { owners: [u16::MAX; COPIES_MAX], len: 0, pending: 0, is_derived };
+    pub(super) fn new(cx: &Context, route: &Route) -> Option<Self> {
+        let mut acks = Self { owners: [u16::MAX; COPIES_MAX], len: 0, pending: 0 };
         for (at, member) in route.owners.iter().copied().enumerate() {
             if member != route.me {
                 acks.pending |= cx.reachable(member).then_some(1 << at)?;
@@ -65,7 +64,6 @@ impl Acks {
 
     fn widen(&self, subject: &RequestKey) -> WriteQuorum {
         let mut votes = WriteQuorum::new(self.owners(), subject.write, subject.strict);
-        votes.set_derived(self.is_derived);
         for at in 0..self.owners().len() {
             let is_pending = self.pending >> at & 1 == 1;
             let answer = if is_pending { WriteResponse::Pending } else { WriteResponse::Applied(ReplicaState::Ready) };

@@ -85,6 +85,8 @@ fn judge_write(
             assert!(restamps_left && superseded > 0, "{said}");
             let answered = if strict { acknowledged + refuted } else { applied + superseded };
             assert!(answered >= need, "stamped again before W answered: {said}");
+            assert!(acknowledged < need, "stamped again although W owners hold it: {said}");
+            assert!(soft_timed_out || owners_pending == 0, "stamped again while an owner may apply it: {said}");
         }
         Verdict::Done(outcome) => {
             assert!(!outcome.superseded || superseded > 0, "{said}");
@@ -97,7 +99,8 @@ fn judge_write(
             } else if !soft_timed_out && outcome.fallbacks > 0 {
                 assert_eq!(owners_pending, 0, "an owner that may say Superseded is still out: {said}");
             }
-            assert!(refuted == 0 || outcome.superseded || acknowledged + refuted < need, "{said}");
+            assert!(acknowledged >= need || outcome.superseded || acknowledged + refuted < need, "{said}");
+            assert!(acknowledged < need || !outcome.superseded, "W owners hold it: {said}");
             assert!(!outcome.superseded || !restamps_left, "stamps are left: {said}");
         }
         Verdict::Short { have } => {

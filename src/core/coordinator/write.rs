@@ -146,13 +146,12 @@ impl Coordinator {
         let reserve = if matches!(stamp, Stamp::Reserved(_)) { Reserve::Use } else { Reserve::Keep };
         let own = store_own(cx, route, subject, &entry, reserve, out)?;
         let (pin, patch) = (own.pin, patch.filter(|_| !stamped.is_joined));
-        let is_derived = subject.conditional && !matches!(stamp, Stamp::Newest);
         let is_ready = own.answer == WriteResponse::Applied(ReplicaState::Ready);
         let sends_decision = is_edit && is_ready && is_completed_by_forwarder(cx, route, &task);
         if is_ready
             && !entry.is_large()
             && patch.map_or(entry.body.len(), <[u8]>::len) < METERED_BYTES_MIN
-            && let Some(votes) = Acks::new(cx, route, is_derived)
+            && let Some(votes) = Acks::new(cx, route)
         {
             let write = Write { task, started, votes, version, expiry, pin, answer, sends_decision };
             let (id, Operation::SmallWrite(write)) = self.requests.park(cx, Operation::SmallWrite(write), None) else {
@@ -161,7 +160,7 @@ impl Coordinator {
             write.begin(cx, id, (&entry, patch), out);
             return Ok(());
         }
-        let votes = quorum_of(cx, route, subject, &own, is_derived);
+        let votes = quorum_of(cx, route, subject, &own);
         if votes.targets.owners() == 1
             && route.owners[0] == route.me
             && let Verdict::Done(outcome) = votes.verdict()
@@ -280,13 +279,12 @@ struct OwnCopy {
 }
 
 /// The votes of a new write, before any other node has it.
-fn quorum_of(cx: &Context, route: &Route, subject: &RequestKey, own: &OwnCopy, is_derived: bool) -> WriteQuorum {
+fn quorum_of(cx: &Context, route: &Route, subject: &RequestKey, own: &OwnCopy) -> WriteQuorum {
     let mut votes = WriteQuorum::new(&route.owners, subject.write, subject.strict);
     if let Some((other, read)) = cx.view.other_layout.as_ref().zip(cx.view.ring.as_ref()) {
         let need = subject.votes_among(u8::try_from(route.other_layout.len()).expect("at most COPIES_MAX"));
         votes = votes.other_layout(&route.owners, &route.other_layout, need, other.name() > read.name());
     }
-    votes.set_derived(is_derived);
     own.newer.into_iter().for_each(|(version, hold_until)| votes.report(version, hold_until));
     let at = votes.targets.position(route.me).or_else(|| votes.targets.add_fallback(route.me, own.covers, own.answer));
     votes.targets.set(at.expect("there is room for one beside the owners"), own.answer);

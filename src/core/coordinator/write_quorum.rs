@@ -2,8 +2,10 @@
 //! "Writes").
 //!
 //! Invariants:
-//! - `Superseded` is not an acknowledgement. If it is among the first W eligible responses, the write gets a version
-//!   above the reported one. After `RESTAMPS_MAX` attempts the reply is `Ok`, flagged as superseded.
+//! - `Superseded` is not an acknowledgement. If fewer than W eligible owners apply the write, it gets a version above
+//!   the reported one. After `RESTAMPS_MAX` attempts the reply is `Ok`, flagged as superseded.
+//! - No write gets a new version while an owner is pending, until the soft timeout. The newer version may be of a write
+//!   that has read this one at that owner, and a new version would undo it.
 //! - Strict: only `Applied` of Ready owners counts. Sloppy: SloppyOnly owners count too. The votes of Syncing owners
 //!   and fallbacks are *provisional*. They count only when no eligible owner is pending, because that owner might
 //!   answer `Superseded`. If Syncing owners never counted, two restarts would stop sloppy writes although W nodes are
@@ -83,8 +85,6 @@ pub(crate) struct WriteQuorum {
     /// The other active layout is the newer one.
     other_is_newest: bool,
     strict: bool,
-    /// The write has an old version on purpose, so `Superseded` may report a watermark instead of a newer write.
-    derived: bool,
     restamps_left: u8,
     /// The soft timeout has fired, so the write no longer waits for silent owners.
     soft_timed_out: bool,
@@ -114,7 +114,6 @@ impl WriteQuorum {
             need_in_other: 0,
             other_is_newest: false,
             strict,
-            derived: false,
             restamps_left: crate::limits::RESTAMPS_MAX,
             soft_timed_out: false,
             silent: 0,
@@ -124,12 +123,6 @@ impl WriteQuorum {
             reported: Version::ZERO,
             hold_until: None,
         }
-    }
-
-    /// Marks the write as derived from an old value: W owners that applied it are enough, even if another reports
-    /// `Superseded`.
-    pub(crate) fn set_derived(&mut self, derived: bool) {
-        self.derived = derived;
     }
 
     /// Adds the owners of the other active layout. `need` is W there, and `newest` says whether that layout is the
@@ -399,15 +392,15 @@ impl WriteQuorum {
                 WriteResponse::Superseded(_) => newer_there += 1,
             }
         }
-        if self.derived && votes >= self.need {
-            newer = 0;
-        } else if self.derived && owners_out > 0 && !self.soft_timed_out {
-            return Verdict::Wait;
-        }
         if votes + newer >= self.need {
-            // An eligible owner reported a newer version: in this layout, or in the other one once that has enough
+            // Newer versions keep the write from its W votes: in this layout, or in the other one once that has enough
             // responses.
-            let newer = newer > 0 || (enough_in_other && self.need_in_other > 0 && newer_in_other > 0);
+            let (newer_here, newer_in_other) =
+                (votes < self.need, enough_in_other && votes_in_other < self.need_in_other);
+            if !self.soft_timed_out && (newer_here && owners_out > 0 || newer_in_other && out_in_other > 0) {
+                return Verdict::Wait;
+            }
+            let newer = newer_here || newer_in_other;
             if newer && self.restamps_left > 0 {
                 return Verdict::Restamp;
             }

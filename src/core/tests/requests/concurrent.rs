@@ -1,5 +1,5 @@
 //! Writes that are made from the current value, while other nodes write or delete it: those win, as if they had come
-//! later.
+//! later. A plain write that such a change has read takes effect once.
 
 use super::mutations::{add, include, push};
 use crate::testing::{Call, Fate, Rig, RigConfig};
@@ -8,10 +8,10 @@ use crate::{
     namespace::Namespace,
     wire::{
         client::{Condition, Status, Ttl},
-        peer::PeerMessage,
+        peer::{PeerMessage, ReplicaState, Replicated},
     },
 };
-use std::time::Duration;
+use std::{cell::Cell, rc::Rc, time::Duration};
 
 /// The first owner decides on `change` with a clock that is ahead, and its write reaches the others only after the
 /// second owner has acknowledged `other`.
@@ -65,6 +65,52 @@ fn an_acknowledged_delete_or_write_is_not_undone_by_a_change_of_the_value_before
             race(&mut rig, change, &other);
             let read = [0, 1, 2].map(|node| rig.call(node, &Call::get("k")));
             assert!(read.iter().all(|read| value(read) == expected), "{change:?}, {other:?}: {read:#?}");
+        }
+    }
+}
+
+/// The second owner coordinates `plain`, and the first one reads it elsewhere and decides on `change`. Only then does
+/// the first owner get its copy, and its `Superseded` arrives before the third owner's `Applied`.
+fn overtake(rig: &mut Rig, plain: &Call, change: &Call) {
+    let &[decider, coordinator, third] = &rig.owners(plain)[..] else { panic!("three owners") };
+    let vote = Rc::new(Cell::new(None));
+    let taken = Rc::clone(&vote);
+    rig.set_fate(move |from, to, message| match message {
+        PeerMessage::Replicate { .. } if (from, to) == (coordinator, decider) => Fate::Hold,
+        PeerMessage::Replicated { id, hlc, outcome, .. } if (from, to) == (third, coordinator) => {
+            assert_eq!(*outcome, Replicated::Applied);
+            taken.set(Some((*id, *hlc)));
+            Fate::Drop
+        }
+        _ => Fate::Deliver,
+    });
+    let written = rig.ask(coordinator, plain);
+    rig.run_for(MILLI * 5);
+    assert_eq!(rig.call(decider, change).status, Status::Ok);
+    rig.clear_fate();
+    rig.release();
+    rig.run_for(MILLI * 5);
+    let (id, hlc) = vote.get().expect("the third owner has voted");
+    let (state, outcome) = (ReplicaState::Ready, Replicated::Applied);
+    rig.inject(third, coordinator, &PeerMessage::Replicated { id, hlc, state, outcome });
+    let written = rig.wait(written);
+    assert_eq!((written.status, written.worth.superseded), (Status::Ok, false), "{written:?}");
+    rig.run_for(Duration::from_secs(1));
+}
+
+#[test]
+fn a_plain_write_does_not_undo_the_change_that_has_read_it() {
+    let cases = [
+        (Call::delete("k"), put("next").when(Condition::IfAbsent), "next"),
+        (Call::delete("k").strict(), put("next").when(Condition::IfAbsent).strict(), "next"),
+        (Call::delete("k"), add("k", 1), "1"),
+        (put("41"), add("k", 1), "42"),
+    ];
+    for (plain, change, expected) in cases {
+        let mut rig = after(&put("7"));
+        overtake(&mut rig, &plain, &change);
+        for node in 0..3 {
+            assert_eq!(value(&rig.call(node, &Call::get("k"))), Some(expected), "{plain:?}, {change:?}");
         }
     }
 }
