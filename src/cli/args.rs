@@ -51,7 +51,8 @@ pub(crate) struct ClientArgs {
     #[arg(long, env = "MESHWORK_ZONE", value_name = "ZONE", help_heading = CONNECTION)]
     pub(crate) zone: Option<String>,
     /// Time limit of each read or write, including retries [default: 1s, with 2 retries]. A longer limit also extends
-    /// the 2.5s wait for a connection. With `check --local`, it limits the whole check
+    /// the 2.5s wait for a connection, and the 1.5s for other requests that any node can answer. With `check --local`,
+    /// it limits the whole check
     #[arg(long, value_parser = units::span, value_name = "DURATION", help_heading = CONNECTION)]
     pub(crate) deadline: Option<Duration>,
 }

@@ -7,6 +7,9 @@ use std::net::SocketAddr;
 impl Mesh {
     /// Sends a control message to any node: for status, routing, the owners of a key, or namespaces.
     ///
+    /// The call may last as long as a handshake and one attempt of a write, or until the profile's deadline if that is
+    /// later.
+    ///
     /// If the node rejects a request to create, flush or delete a namespace, the other members are asked. The node's
     /// clock may be fenced, or it may have no disk.
     ///
@@ -65,7 +68,8 @@ impl Mesh {
         Ok(settings)
     }
 
-    /// Asks the node whose shard 0 listens at `address`.
+    /// Asks the node whose shard 0 listens at `address`. It waits for a handshake and one attempt of a write, whatever
+    /// the profile's deadline is.
     ///
     /// # Errors
     /// As `control`.

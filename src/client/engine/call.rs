@@ -697,6 +697,9 @@ impl LentCall<'_, '_> {
 
 impl Shared {
     /// Sends a control message over `link`, or to any node. A refusal becomes an error.
+    ///
+    /// A longer deadline of the profile extends only a call to any node. Callers ask single members that may be dead,
+    /// and must not wait that long for each.
     pub(crate) async fn control_call(
         self: &Arc<Self>,
         message: ClientControl,
@@ -707,7 +710,10 @@ impl Shared {
             Some(link) => Call::to(self, link, Payload::Control(message), limit),
             None => {
                 let mut call = Call::new(self, NamespaceId(0), [], Payload::Control(message));
-                call.deadline = Some(Deadline::After(limit));
+                call.deadline = Some(Deadline::After(match self.profile.deadline {
+                    Deadline::After(deadline) => limit.max(deadline),
+                    Deadline::None => limit,
+                }));
                 call
             }
         };

@@ -391,6 +391,27 @@ async fn control_questions_are_answered_by_any_node_and_refusals_are_typed() {
 }
 
 #[tokio::test]
+async fn a_long_deadline_extends_a_control_call_to_any_node_but_not_to_a_named_one() {
+    let fake = FakeMesh::start(1).await;
+    fake.set_all(&Fault::Mute);
+    let profile = Profile::default().deadline(ms(60_000)).retries(u32::MAX);
+    let mesh = fake.builder().profile(profile).connect_lazy().unwrap();
+    let mut to_any = std::pin::pin!(mesh.control(ClientControl::Routing));
+    let to_named = async {
+        for _ in 0..2 {
+            assert!(mesh.control_at(fake.nodes[0].address, ClientControl::Routing).await.is_err());
+        }
+    };
+    tokio::select! {
+        biased;
+        early = &mut to_any => panic!("it ended while the node was silent: {early:?}"),
+        () = to_named => {}
+    }
+    fake.set_all(&Fault::None);
+    to_any.await.unwrap();
+}
+
+#[tokio::test]
 async fn a_namespace_is_created_by_another_node_when_one_refuses() {
     let fake = FakeMesh::start(3).await;
     let mesh = fake.connect(patient()).await;
