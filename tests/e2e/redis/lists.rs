@@ -151,7 +151,9 @@ pub(crate) fn connect(mesh: &Mesh, number: usize) -> Client {
     let said = mesh.nodes[number].says(&["redis://"]);
     let rest = said.split_once("redis://").expect("it says so").1;
     let address: String = rest.chars().take_while(|it| it.is_ascii_digit() || ".:".contains(*it)).collect();
-    Client::connect(address.trim_end_matches(':')).expect("the node listens")
+    let mut client = Client::connect(address.trim_end_matches(':')).expect("the node listens");
+    client.wait_until_writable();
+    client
 }
 
 #[test]

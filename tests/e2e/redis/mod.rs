@@ -105,6 +105,15 @@ impl Client {
         self.send(&[line.split(' ').map(str::to_owned).collect()]);
         self.read()
     }
+
+    /// Repeats a write that changes nothing until it is answered in time. Right after a start the nodes still dial each
+    /// other, and on a busy machine the first write can time out behind those handshakes.
+    fn wait_until_writable(&mut self) {
+        wait_for(LIMIT, "a first write", || match self.ask("LPOP no-such-list") {
+            reply if is_late(&reply) => Err(reply),
+            _ => Ok(()),
+        });
+    }
 }
 
 /// A mesh with the protocol open, and its address.
@@ -123,6 +132,7 @@ fn mesh_of(home: &Path, nodes: u8) -> (Process, String) {
         let address = rest.and_then(|rest| rest.split_whitespace().next().map(str::to_owned));
         address.ok_or_else(|| "it starts".to_owned())
     });
+    Client::connect(&address).expect("the mesh listens").wait_until_writable();
     (dev, address)
 }
 

@@ -361,7 +361,8 @@ impl Mesh {
         if is_call && !arguments.contains(&"--deadline") {
             command.args(PATIENT);
         }
-        let limit = if arguments.contains(&"--wait") { 4 * LIMIT } else { LIMIT };
+        let is_long = arguments.contains(&"--wait") || arguments.first() == Some(&"import");
+        let limit = if is_long { 4 * LIMIT } else { LIMIT };
         finish(command, limit)
     }
 

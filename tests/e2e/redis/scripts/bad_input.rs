@@ -7,10 +7,14 @@ use crate::support::{
     wait::{LIMIT, wait_for},
 };
 
-/// Scripts that exceed a limit of the node, with their errors. `pcall` catches no end of time or memory.
-const ABORTED: [(&str, &str); 9] = [
-    ("while true do pcall(function() while true do end end) end", "-TIMEOUT the script ran for more than 0.3 s"),
-    ("string.find(string.rep('a', 300), string.rep('a*', 40) .. 'b')", "-TIMEOUT the script ran for more than 0.3 s"),
+/// Scripts that only the time limit ends. `pcall` does not catch that.
+const ENDLESS: [&str; 2] = [
+    "while true do pcall(function() while true do end end) end",
+    "string.find(string.rep('a', 300), string.rep('a*', 40) .. 'b')",
+];
+
+/// Scripts that exceed another limit of the node, with their errors. `pcall` does not catch the end of memory.
+const ABORTED: [(&str, &str); 7] = [
     ("local s = 'x' while true do pcall(function() s = s .. s end) end", "-OOM the script needs more than"),
     ("local s, t = string.rep('x', 1e6), {} for i = 1, 1000 do t[i] = s end return t", "-TOOLARGE the script's reply"),
     ("for i = 1, 1000 do redis.pcall('SET', 'big:' .. i, string.rep('x', 5e5)) end", "-TOOLARGE"),
@@ -38,17 +42,38 @@ fn expect(client: &mut Client, line: &str, expected: &str) {
     });
 }
 
+/// A command that runs the script after two writes.
+fn after_writes(script: &str) -> String {
+    format!("EVAL `redis.call('SET', KEYS[1], 'new') redis.call('SADD', 'added', 1) {script}` 1 stable")
+}
+
+fn expect_no_writes(client: &mut Client, remote: &mut Client) {
+    expect(remote, "GET stable", "old");
+    expect(remote, "EXISTS added big:1", ":0");
+    expect(client, "EVAL `return redis.call('GET', KEYS[1])` 1 stable", "old");
+}
+
 #[test]
-fn a_bad_script_gets_an_error_writes_nothing_and_delays_no_read() {
-    let mesh = Cluster::start(Plan { sets: vec!["resp.transaction_timeout=300ms"], ..Plan::default() }).mesh;
-    let [mut client, mut reader, mut remote] = [0, 0, 1].map(|node| Client::connect(port(&mesh.nodes[node])));
+fn a_bad_script_gets_an_error_and_writes_nothing() {
+    let mesh = Cluster::start(Plan::default()).mesh;
+    let [mut client, mut remote] = [0, 1].map(|node| Client::connect(port(&mesh.nodes[node])));
     expect(&mut client, "SET stable old", "+OK");
     for (script, error) in ABORTED {
-        let line = format!("EVAL `redis.call('SET', KEYS[1], 'new') redis.call('SADD', 'added', 1) {script}` 1 stable");
-        expect(&mut client, &line, error);
+        expect(&mut client, &after_writes(script), error);
     }
     for (script, error) in FAILED {
         expect(&mut client, &format!("EVAL `{script} redis.call('SET', KEYS[1], 'new')` 1 stable"), error);
+    }
+    expect_no_writes(&mut client, &mut remote);
+}
+
+#[test]
+fn an_endless_script_times_out_writes_nothing_and_delays_no_read() {
+    let mesh = Cluster::start(Plan { sets: vec!["resp.transaction_timeout=300ms"], ..Plan::default() }).mesh;
+    let [mut client, mut reader, mut remote] = [0, 0, 1].map(|node| Client::connect(port(&mesh.nodes[node])));
+    expect(&mut client, "SET stable old", "+OK");
+    for script in ENDLESS {
+        expect(&mut client, &after_writes(script), "-TIMEOUT the script ran for more than 0.3 s");
     }
     // A blocked gateway would serve only the few reads before and after the script.
     wait_for(LIMIT, "reads during an endless script", || {
@@ -62,7 +87,5 @@ fn a_bad_script_gets_an_error_writes_nothing_and_delays_no_read() {
         assert!(is_late(&reply), "{reply}");
         if reads >= 20 { Ok(()) } else { Err(format!("{reads} reads")) }
     });
-    expect(&mut remote, "GET stable", "old");
-    expect(&mut remote, "EXISTS added big:1", ":0");
-    expect(&mut client, "EVAL `return redis.call('GET', KEYS[1])` 1 stable", "old");
+    expect_no_writes(&mut client, &mut remote);
 }
