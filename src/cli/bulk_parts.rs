@@ -53,7 +53,7 @@ fn mutation<'a>(kind: Kind, part: &[Field<'a>]) -> Mutation<'a> {
     Mutation { kind, change }
 }
 
-/// The length of a list, from the result of a push or a count.
+/// The length of a collection, from the result of a push or a count.
 fn length_of(result: &MutationResult) -> u64 {
     match result {
         MutationResult::Number(length) => length.cast_unsigned(),
@@ -158,7 +158,7 @@ impl<'t> Filling<'t> {
             if !self.create(edit, ttl).await? {
                 return Ok(Some(Outcome::Kept));
             }
-        } else if !self.all_expire && target.namespace.get_entry(&self.key).await?.is_none() {
+        } else if !self.all_expire && self.count(kind).await? == 0 {
             // The key was deleted or evicted. The remaining parts would create an incomplete collection.
             self.is_ours = false;
             self.has_vanished = target.ttl(self.expires) != Some(Duration::ZERO);
@@ -172,6 +172,13 @@ impl<'t> Filling<'t> {
         self.length = length;
         self.all_expire &= part.iter().all(|it| it.expires_at.is_some());
         Ok(None)
+    }
+
+    /// The number of elements in the mesh, with the metadata of a stream. A read of the value would make the node
+    /// encode the whole collection for each part.
+    async fn count(&self, kind: Kind) -> Result<u64, Error> {
+        let count = Mutation { kind, change: MutationOp::Query(Query::Count) };
+        Ok(length_of(&self.target.namespace.edit(&self.key, &count).await?.0))
     }
 
     /// Whether the key has a value that must stay.
@@ -213,8 +220,7 @@ impl<'t> Filling<'t> {
     ) -> Result<u64, Error> {
         let (namespace, mut length) = (&self.target.namespace, self.length);
         if is_repeated {
-            let count = Mutation { kind: Kind::List, change: MutationOp::Query(Query::Count) };
-            length = length_of(&namespace.edit(&self.key, &count).await?.0);
+            length = self.count(Kind::List).await?;
         }
         if length == self.length {
             length = length_of(&namespace.edit_new(&self.key, edit, ttl).await?.0);
@@ -231,11 +237,34 @@ impl<'t> Filling<'t> {
 mod tests {
     use super::*;
     use meshwork_client::{Mesh, NamespaceSettings};
+    use meshwork_core::value::stream::{Parts, Summary};
 
     const KEY: &str = "jobs";
 
     async fn push(filling: &mut Filling<'_>, value: &str) {
         filling.add(Kind::List, vec![Field { name: b"", value: value.as_bytes(), expires_at: None }]).await;
+    }
+
+    #[tokio::test]
+    async fn a_collection_that_vanishes_between_two_parts_is_not_continued() {
+        let summary = Parts::new(Summary::default()).0;
+        let (name, value) = &summary[0];
+        for kind in [Kind::Hash, Kind::List, Kind::Stream] {
+            let mesh = Mesh::fake();
+            let mut target = Target::new(&mesh, &NamespaceSettings::new("copy"), false, false);
+            target.takes_large = true;
+            let mut filling = Filling::new(&target, KEY.as_bytes(), None);
+            let part = || vec![Field { name, value, expires_at: None }];
+            for _ in 0..2 {
+                filling.add(kind, part()).await;
+                assert!(!filling.is_over(), "{kind:?}");
+            }
+            target.namespace.delete(KEY).await.unwrap();
+            filling.add(kind, part()).await;
+            assert!(filling.has_vanished(), "{kind:?}");
+            assert_eq!(filling.finish().await.unwrap(), Outcome::Gone);
+            assert!(target.namespace.get_entry(KEY).await.unwrap().is_none(), "{kind:?}");
+        }
     }
 
     #[tokio::test]
