@@ -68,8 +68,9 @@ impl Mesh {
         Ok(settings)
     }
 
-    /// Asks the node whose shard 0 listens at `address`. It waits for a handshake and one attempt of a write, whatever
-    /// the profile's deadline is.
+    /// Sends a control message to one node. `address` is the node's address, which is that of its first shard.
+    ///
+    /// The call may last as long as a handshake and one attempt of a write. The profile's deadline does not extend it.
     ///
     /// # Errors
     /// As `control`.
