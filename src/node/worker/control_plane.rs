@@ -17,7 +17,7 @@ use meshwork_core::{
     features::Feature,
     id::{NamespaceId, NodeId},
     input::{Caller, NodeInput, PeerShard},
-    namespace::Namespace,
+    namespace::{Namespace, NamespaceTable},
     node::{Departure, Node},
     outbox::{NodeEvent, NodeOutbox, ShardReport},
     region::{RegionId, RegionReport},
@@ -563,8 +563,8 @@ pub(crate) async fn run_stored(worker_ref: crate::worker::WorkerRef) {
     }
 }
 
-/// The request for the table of the namespace `default`. In a mesh that is not new it changes nothing, and a difference
-/// is refused with a warning.
+/// The request for the table of the namespace `default`. It replaces only the built-in settings of a new mesh: every
+/// founder makes it, and a late one must not undo an operator's change. Any other difference is refused with a warning.
 fn configure_default(default: &Namespace, table: Namespace, is_new_mesh: bool) -> ClientControl {
     if (table.n, table.ack) != (default.n, default.ack) {
         tracing::warn!(
@@ -573,9 +573,35 @@ fn configure_default(default: &Namespace, table: Namespace, is_new_mesh: bool) -
     }
     let mut after = Box::new(table.with_keyspace_events(default.keyspace_events()));
     (after.n, after.ack) = (default.n, default.ack);
-    if is_new_mesh {
+    let built_in = NamespaceTable::with_default(default.n);
+    if is_new_mesh && built_in.get(default.id()) == Some(&default.clone().with_keyspace_events("")) {
         ClientControl::NamespaceChange { before: Box::new(default.clone()), after }
     } else {
         ClientControl::NamespaceCreate(after)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_default_replaces_the_built_in_settings_of_a_new_mesh_and_no_others() {
+        let built_in = NamespaceTable::with_default(3).get(NamespaceId::of(DEFAULT)).unwrap().clone();
+        let with_value_max = |bytes| {
+            let mut namespace = built_in.clone();
+            namespace.value_max = bytes;
+            namespace
+        };
+        let replaces = |default: &Namespace, is_new_mesh| {
+            matches!(
+                configure_default(default, with_value_max(2_000), is_new_mesh),
+                ClientControl::NamespaceChange { .. }
+            )
+        };
+        assert!(replaces(&built_in, true));
+        assert!(replaces(&built_in.clone().with_keyspace_events("KEA"), true));
+        assert!(!replaces(&built_in, false));
+        assert!(!replaces(&with_value_max(3_000), true), "an operator has changed it");
     }
 }
