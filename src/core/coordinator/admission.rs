@@ -391,6 +391,7 @@ pub(super) fn validate(
         write_asked: write,
         write_least: if strict { rules.w } else { 0 },
         conditional: false,
+        condition_read_ms: None,
         options: request.options,
         limit: Mono(cx.now.mono.0 + u64::from(request.deadline_ms.min(DEADLINE_MS_MAX)) * 1_000_000),
         strict,

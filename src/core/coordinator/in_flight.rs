@@ -254,6 +254,11 @@ impl InFlight {
         self.due.next()
     }
 
+    /// See `RequestTimers::was_late_since`.
+    pub(super) fn was_late_since(&self, since: Mono, now: Mono) -> bool {
+        self.due.was_late_since(since, now)
+    }
+
     /// The request; `None`: it has ended.
     #[inline]
     pub(super) fn get(&self, id: OperationId) -> Option<&Operation> {
@@ -364,6 +369,7 @@ mod tests {
             write_asked: 1,
             write_least: 0,
             conditional: false,
+            condition_read_ms: None,
             options: Default::default(),
             limit: Mono(u64::MAX),
             strict: false,

@@ -9,7 +9,7 @@
 //! - `small_write`: counts the acknowledgements of a write while nothing is unusual
 //! - `early_reply`, `direct_read`: answer an edit or a read for other owners in one round trip
 //! - `read_repair`: updates stale replicas after a read
-//! - `primary`, `conditional`, `mutation`, `derived`: writes that depend on the current value
+//! - `primary`, `takeover`, `conditional`, `mutation`, `derived`: writes that depend on the current value
 //! - `reclaim`: mutations that remove dead elements
 //! - `transactions`: the steps of transactions, and their batch logs
 //! - `large`: requests for a large collection that the local copy may lack
@@ -41,6 +41,7 @@ mod replicate;
 mod reply;
 mod request;
 mod small_write;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod timeouts;

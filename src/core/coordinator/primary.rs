@@ -12,14 +12,15 @@
 //! owner is about to decide on the same key, the node with the lower id proceeds. The owner either yields or answers
 //! `Undecided`. So one of two coordinators always sees the other's write.
 //!
-//! This is not consensus. A coordinator stops waiting at the soft timeout, so each side of a network partition may have
-//! a winner. See `tests::requests::conditional_writes`.
+//! This is not consensus. A coordinator stops waiting at the soft timeout (`takeover`), so each side of a network
+//! partition may have a winner. See `tests::requests::conditional_writes`.
 
 use super::Coordinator;
 use super::in_flight::Operation;
 use super::read::Read;
 use super::read_quorum::{ReadQuorum, ReadResponse};
 use super::request::{Refused, RequestKey};
+use super::takeover::may_stand;
 use crate::context::Context;
 use crate::context::routes::Route;
 use crate::features::Feature;
@@ -168,6 +169,11 @@ impl Coordinator {
         cx.now.mono < self.precedence.careful_until
     }
 
+    /// Whether this node has just started.
+    pub(super) fn is_new(&self, cx: &Context) -> bool {
+        cx.now.mono < self.precedence.new_until
+    }
+
     /// Whether another node may coordinate the same key.
     pub(super) fn must_be_careful(&self, cx: &Context, route: &Route) -> bool {
         self.is_settling(cx) || first_up(&cx.view, &route.owners, Some(route.me)) != Some(route.me)
@@ -194,9 +200,7 @@ impl Coordinator {
     /// Whether a careful coordinator asks `member`, because it may be alive.
     fn may_decide(&self, cx: &Context, member: u16) -> bool {
         let Some(known) = cx.view.members.get(usize::from(member)) else { return false };
-        let precedence = &self.precedence;
-        known.node != cx.view.me
-            && (known.up || cx.now.mono < precedence.new_until || precedence.decides(known.node, cx.now.mono))
+        known.node != cx.view.me && (known.up || self.is_new(cx) || self.precedence.decides(known.node, cx.now.mono))
     }
 
     /// `node` is about to decide on this key. If its id is lower, this node yields its own pending decisions to it.
@@ -212,12 +216,13 @@ impl Coordinator {
         let stands_before = cx.view.me < node && self.is_fit(cx);
         let mut gives_way = true;
         for index in cx.open_writes.of(key.hash) {
-            if let Some(Operation::Read(Read { task, conditional: Some(conditional), .. })) =
+            if let Some(Operation::Read(Read { task, started, conditional: Some(conditional), .. })) =
                 self.requests.at_mut(index)
                 && task.subject.key_ref() == *key
             {
-                gives_way = !stands_before;
-                if gives_way {
+                if stands_before && may_stand(conditional, *started, cx.now.mono) {
+                    gives_way = false;
+                } else {
                     conditional.left_to = Some(node);
                 }
             }

@@ -40,6 +40,8 @@ pub(super) struct RequestKey {
     pub(super) write_least: u8,
     /// The new value depends on the previous one, so it must not replace a newer write.
     pub(super) conditional: bool,
+    /// For a write with a condition: the milliseconds that its read took, at most 255 (`takeover`).
+    pub(super) condition_read_ms: Option<u8>,
     /// The options that the client sent.
     pub(super) options: RequestOptions,
     /// When the client gives up. `Task::deadline` is earlier, and moves up to this time while a value moves.
@@ -90,6 +92,11 @@ pub(super) struct ConditionalWrite {
 impl ConditionalWrite {
     pub(super) fn new(change: ConditionalOp, condition: Condition) -> Self {
         Self { change, condition, careful: false, left_to: None, met_lock: false, is_provisional: false }
+    }
+
+    /// Whether it is an `if_absent` or `if_version` write, of which only one may win.
+    pub(super) fn has_condition(&self) -> bool {
+        self.condition != Condition::Always
     }
 }
 

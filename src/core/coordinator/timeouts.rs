@@ -21,6 +21,9 @@ pub(super) const WRITE_BYTES: u64 = BYTES + QUEUED_BYTES;
 /// Bytes of the timers of any admitted request: a read, and the write that may follow it.
 pub(super) const REQUEST_BYTES: u64 = 2 * WRITE_BYTES;
 
+/// A timer that fires this late shows that the process was paused.
+const LATE: Duration = Duration::from_millis(30);
+
 /// The kind of a timer that fired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TimerKind {
@@ -50,6 +53,8 @@ pub(super) struct RequestTimers {
     others: OddQueue<Timer>,
     /// The number of requests in flight that have a timer in a FIFO queue.
     queued: usize,
+    /// When a timer last fired `LATE`.
+    late_at: Mono,
 }
 
 impl RequestTimers {
@@ -59,6 +64,7 @@ impl RequestTimers {
             write_soft_timeouts: DelayQueue::new(limits::WRITE_SOFT_TIMEOUT),
             others: OddQueue::default(),
             queued: 0,
+            late_at: Mono::default(),
         }
     }
 
@@ -113,6 +119,9 @@ impl RequestTimers {
 
     /// Takes the next timer that is due. Sets the hedge delay of later reads to `hedge_after`.
     pub(super) fn pop(&mut self, now: Mono, hedge_after: Duration) -> Option<Timer> {
+        if self.is_late(now) {
+            self.late_at = now;
+        }
         if let Some((id, added)) = self.hedges.pop(now) {
             return Some(Timer { kind: TimerKind::Hedge, id, is_read: true, added });
         }
@@ -121,6 +130,15 @@ impl RequestTimers {
             Some((id, added)) => Some(Timer { kind: TimerKind::SoftTimeout, id, is_read: false, added }),
             None => self.others.pop(now),
         }
+    }
+
+    fn is_late(&self, now: Mono) -> bool {
+        self.next().is_some_and(|due| due + LATE <= now)
+    }
+
+    /// Whether a timer has fired late after `since`, or is about to.
+    pub(super) fn was_late_since(&self, since: Mono, now: Mono) -> bool {
+        self.late_at > since || self.is_late(now)
     }
 
     /// When the next timer is due.

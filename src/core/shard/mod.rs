@@ -268,6 +268,9 @@ impl Shard {
 
     #[inline]
     fn on_read(&mut self, read: &ReadRequest<'_>, out: &mut dyn ShardOutbox) {
+        if read.decides {
+            self.coordinator.on_takeover(&mut self.cx, &read.key, out);
+        }
         let gives_way = |cx: &Context| self.coordinator.yield_decision(cx, read.from.node, &read.key);
         acceptor::on_read(&mut self.cx, read, gives_way, out);
     }

@@ -87,11 +87,14 @@ impl Coordinator {
         &mut self,
         cx: &mut Context,
         route: &Route,
-        task: Task,
+        mut task: Task,
         (need, vote): (u8, Option<CarriedVote<'_>>),
         mut conditional: Option<ConditionalWrite>,
         out: &mut dyn ShardOutbox,
     ) -> Result<(), Refused> {
+        if conditional.as_ref().is_some_and(ConditionalWrite::has_condition) {
+            task.subject.condition_read_ms = Some(0);
+        }
         let (Route { owners, me, .. }, subject) = (route, &task.subject);
         cx.peers.earn_hedges(1);
         let mut votes = ReadQuorum::new(owners, need, subject.strict);
@@ -238,7 +241,7 @@ impl Coordinator {
         quorum_info: QuorumInfo,
         out: &mut dyn ShardOutbox,
     ) {
-        let Read { task, votes, conditional, .. } = read;
+        let Read { mut task, started, votes, conditional, .. } = read;
         let (origin, subject) = (task.origin, &task.subject);
         let is_divergent = matches!(votes.verdict(), Verdict::Decided(Outcome { divergent: true, .. }));
         cx.stats.divergent_reads += u64::from(is_divergent);
@@ -278,7 +281,15 @@ impl Coordinator {
         if let Some(decider) = conditional.left_to {
             return self.leave_to_holder(cx, &task, &conditional, decider, votes.need(), out);
         }
-        let (known, entry) = (votes.highest(), entry.as_ref());
+        if conditional.has_condition() {
+            // In a new mesh no owner is better linked, so the last hop decides.
+            let decider = self.better_linked(cx, &votes).filter(|_| origin.may_be_forwarded());
+            if decider.is_some() || self.was_paused_since(started, cx.now.mono) {
+                return self.begin_again(cx, &task, &conditional, decider, votes.need(), out);
+            }
+            task.subject.condition_read_ms = Some(cx.now.mono.since(started).as_millis().try_into().unwrap_or(u8::MAX));
+        }
+        let (subject, known, entry) = (&task.subject, votes.highest(), entry.as_ref());
         let since = written_since(cx, subject, votes.version_known_to(cx.routes.me()), entry, known);
         // A crash could take the only copy of that write, and with it the base of the effect. The next read follows it.
         if since.is_some() && conditional.is_lock() && !conditional.met_lock {

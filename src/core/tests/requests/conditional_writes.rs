@@ -7,7 +7,9 @@
 use crate::testing::{Call, CallResult, Fate, Rig, RigConfig, Ticket};
 use crate::tests::schedules::{A, B, C, MILLI, value};
 use crate::{
+    limits::READ_SOFT_TIMEOUT,
     rng::Rng,
+    value::Version,
     view::Fence,
     wire::{
         client::{Condition, Status, Ttl},
@@ -136,6 +138,111 @@ fn the_next_owner_decides_soon_after_the_first_one_fell_silent() {
         condition = Condition::IfVersion(written.version.unwrap());
     }
     assert_eq!(rig.wait(under_way).status, Status::Unknown);
+}
+
+/// A settled mesh of three in which the first owner of the key has the lowest id. Returns the key and its owners.
+fn ordered() -> (Rig, String, Vec<usize>) {
+    let mut rig = Rig::three();
+    rig.run_for(SETTLED);
+    let key = (0..100).map(|number| format!("k{number}")).find(|key| rig.owners(&Call::get(key))[0] == A).unwrap();
+    let owners = rig.owners(&Call::get(&key));
+    (rig, key, owners)
+}
+
+/// Makes `node` consider the first owner of `key` silent. Its messages to that owner must be held.
+fn find_silent(rig: &mut Rig, node: usize, key: &str) {
+    rig.ask(node, &Call::put(key, "never").when(Condition::IfVersion(Version::ZERO)));
+    rig.run_for(MILLI * 125);
+}
+
+#[test]
+fn a_write_that_was_taken_over_before_its_copies_arrived_does_not_claim_to_have_won() {
+    let (mut rig, key, owners) = ordered();
+    rig.set_fate(|from, _, message| match message {
+        PeerMessage::Replicate { .. } if from == A => Fate::Hold,
+        _ => Fate::Deliver,
+    });
+    let slow = rig.ask(A, &Call::put(&key, "slow").when(Condition::IfAbsent));
+    rig.run_for(MILLI);
+    rig.set_fate(|from, to, _| if from == A || to == A { Fate::Hold } else { Fate::Deliver });
+    find_silent(&mut rig, owners[1], &key);
+    assert_eq!(rig.call(owners[1], &Call::put(&key, "next").when(Condition::IfAbsent)).status, Status::Ok);
+    rig.clear_fate();
+    rig.release();
+    let slow = rig.wait(slow);
+    assert_eq!((slow.status, slow.maybe_applied), (Status::Unknown, true), "{slow:?}");
+    assert_eq!(value(&rig.call(A, &Call::get(&key))), Some("next"));
+}
+
+#[test]
+fn a_decider_that_was_paused_during_its_read_reads_again() {
+    let (mut rig, key, owners) = ordered();
+    rig.set_fate(|_, to, _| if to == A { Fate::Hold } else { Fate::Deliver });
+    let slow = rig.ask(A, &Call::put(&key, "slow").when(Condition::IfAbsent));
+    find_silent(&mut rig, owners[1], &key);
+    assert_eq!(rig.call(owners[1], &Call::put(&key, "next").when(Condition::IfAbsent)).status, Status::Ok);
+    rig.clear_fate();
+    rig.release();
+    rig.pause(MILLI * 100);
+    assert_eq!(rig.wait(slow).status, Status::Conflict);
+    assert_eq!(value(&rig.call(A, &Call::get(&key))), Some("next"));
+}
+
+#[test]
+fn a_decider_yields_to_a_node_that_has_just_stopped_waiting_for_it() {
+    // Reads rotate among the owners, so in one of these runs the first owner gets its vote from the third.
+    for earlier_reads in 0..3 {
+        let (mut rig, key, owners) = ordered();
+        let next = owners[1];
+        (0..earlier_reads).for_each(|_| drop(rig.call(A, &Call::get(&key))));
+        rig.set_fate(move |from, to, _| if from == next && to == A { Fate::Hold } else { Fate::Deliver });
+        find_silent(&mut rig, next, &key);
+        let takeover = rig.ask(next, &Call::put(&key, "next").when(Condition::IfAbsent));
+        rig.run_for(READ_SOFT_TIMEOUT - MILLI / 10);
+        rig.release();
+        rig.set_fate(move |from, _, message| match message {
+            PeerMessage::Replicate { .. } if from == next => Fate::Hold,
+            _ => Fate::Deliver,
+        });
+        let first = rig.ask(A, &Call::put(&key, "first").when(Condition::IfAbsent));
+        rig.run_for(MILLI * 10);
+        rig.clear_fate();
+        rig.release();
+        let answers = [rig.wait(takeover).status, rig.wait(first).status];
+        assert_eq!(answers, [Status::Ok, Status::Conflict], "after {earlier_reads} reads");
+    }
+}
+
+#[test]
+fn one_wins_while_a_node_that_is_back_has_no_link_to_the_one_that_decided_for_it() {
+    let (mut rig, key, owners) = ordered();
+    let next = owners[1];
+    rig.kill(A);
+    rig.all_believe_down(A, true);
+    rig.run_for(SETTLED);
+    rig.restart(A, ReplicaState::Ready);
+    rig.believe_down(owners[2], A, false);
+    rig.set_fate(
+        move |from, to, _| if [from, to] == [A, next] || [from, to] == [next, A] { Fate::Hold } else { Fate::Deliver },
+    );
+    let back = rig.ask(A, &Call::put(&key, "back").when(Condition::IfAbsent));
+    rig.run_for(MILLI * 10);
+    assert_eq!(rig.call(next, &Call::put(&key, "next").when(Condition::IfAbsent)).status, Status::Ok);
+    assert_eq!(rig.wait(back).status, Status::Conflict);
+    // Without a rival the write succeeds, although the link is still missing.
+    let version = rig.call(A, &Call::get(&key)).version.unwrap();
+    assert_eq!(rig.call(A, &Call::put(&key, "later").when(Condition::IfVersion(version))).status, Status::Ok);
+}
+
+#[test]
+fn a_new_mesh_decides_although_one_owner_has_never_answered() {
+    for (silent, asked) in [(A, B), (B, A), (B, C), (C, A), (C, B)] {
+        let mut rig = Rig::three();
+        let key = (0..100).map(|number| format!("k{number}")).find(|key| rig.owners(&Call::get(key))[0] != silent);
+        [A, B, C].into_iter().filter(|node| *node != silent).for_each(|node| rig.cut(node, silent));
+        let written = rig.call(asked, &Call::put(key.unwrap(), "v").when(Condition::IfAbsent));
+        assert_eq!(written.status, Status::Ok, "{silent} is silent, {asked} is asked: {written:?}");
+    }
 }
 
 #[test]
