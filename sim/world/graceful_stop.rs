@@ -119,7 +119,7 @@ impl Cluster<'_> {
                 self.network.links[*dial as usize].pending.retain(|(meant, _)| *meant != node);
             }
             self.observer.probe("the last link to a drained peer ended");
-            self.shard_call(site, &ObservedInput::Other, |shard, _, out| shard.on_peer_drained(node, out));
+            self.shard_call(site, &ObservedInput::Other, |shard, now, out| shard.on_peer_drained(now, node, out));
         }
     }
 }

@@ -57,6 +57,7 @@ pub(crate) use write::WriteVote;
 
 use crate::context::Context;
 use crate::id::{KeyHash, NodeId, PartitionId};
+use crate::limits::WRITE_TIMEOUT;
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::ring::hot_keys::HotKeys;
@@ -289,9 +290,12 @@ impl Coordinator {
     }
 
     /// See `Shard::on_peer_drained`.
-    pub(crate) fn on_member_drained(&mut self, cx: &mut Context, member: u16, out: &mut dyn ShardOutbox) {
+    pub(crate) fn on_member_drained(&mut self, cx: &mut Context, now: Mono, member: u16, out: &mut dyn ShardOutbox) {
         for id in self.requests.ids() {
-            if self.is_forwarded_to(id, member) {
+            if let Some(Operation::Forwarded(forwarded)) = self.requests.get(id)
+                && forwarded.to == member
+                && (!forwarded.writes || now < forwarded.started + WRITE_TIMEOUT)
+            {
                 let message = "the node that owns the key stopped before it ran the request: retry";
                 self.fail(cx, id, Status::NotOwner, Some(message), false, out);
             }

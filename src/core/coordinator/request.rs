@@ -94,7 +94,7 @@ impl ConditionalWrite {
         Self { change, condition, careful: false, left_to: None, met_lock: false, is_provisional: false }
     }
 
-    /// Whether it is an `if_absent` or `if_version` write, of which only one may win.
+    /// Whether it is an `if_absent` or `if_version` write. Only one of those may win.
     pub(super) fn has_condition(&self) -> bool {
         self.condition != Condition::Always
     }

@@ -33,8 +33,8 @@ const _: () = assert!(HEARD_WITHIN.as_millis() < READ_SOFT_TIMEOUT.as_millis());
 
 const TAKEN_OVER: &str = "another owner took over the key while this one was slow: read the key to see which write won";
 
-/// Whether a pending decision, whose read began at `started`, may stand against one that another node announces. A
-/// node that was not careful has not asked that node, which may have decided already.
+/// Whether a pending decision may stand against another node's announcement. Its read began at `started`. A read that
+/// is not careful has not asked the other node, which may have decided already.
 pub(super) fn may_stand(conditional: &ConditionalWrite, started: Mono, now: Mono) -> bool {
     !conditional.has_condition() || conditional.careful && now.since(started) < HEARD_WITHIN
 }

@@ -198,9 +198,12 @@ impl Shard {
 
     /// All links to `node` ended after `StopNotice::Drained`. Requests that were forwarded to it and have no answer
     /// did not run, so their callers may retry them. Call this before `ShardInput::PeerLost`.
-    pub fn on_peer_drained(&mut self, node: NodeId, out: &mut dyn ShardOutbox) {
+    ///
+    /// The notice proves that only for the last `WRITE_TIMEOUT`. An older write, such as one with extensions, may have
+    /// lost its reply before, so its outcome stays open.
+    pub fn on_peer_drained(&mut self, now: Now, node: NodeId, out: &mut dyn ShardOutbox) {
         if let Some(member) = self.cx.member_of(node) {
-            self.coordinator.on_member_drained(&mut self.cx, member, out);
+            self.coordinator.on_member_drained(&mut self.cx, now.mono, member, out);
         }
     }
 

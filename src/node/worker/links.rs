@@ -134,7 +134,7 @@ impl LinkEntry {
         self.link.flush();
     }
 
-    /// A reply between the two nodes may have been lost. Its request times out within `WRITE_TIMEOUT`.
+    /// A reply between the two nodes may have been lost. See `Shard::on_peer_drained` for the period.
     pub(crate) fn on_reply_lost(&mut self, now: Mono) {
         self.replies_lost_until = now + WRITE_TIMEOUT;
     }

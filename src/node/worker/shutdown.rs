@@ -266,7 +266,7 @@ impl Worker {
         } else if !self.out.links.reaches(node) {
             // The node's next process must not get requests whose callers are about to retry them.
             self.out.dials.drop_frames(node);
-            self.shard.on_peer_drained(node, &mut self.out);
+            self.shard.on_peer_drained(now, node, &mut self.out);
         }
     }
 }

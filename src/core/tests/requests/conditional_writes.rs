@@ -4,10 +4,11 @@
 //! Joins, leaves and planned restarts are no faults: nodes hear of them at different moments, and two may coordinate
 //! one key.
 
+use crate::testing::rig::node_id;
 use crate::testing::{Call, CallResult, Fate, Rig, RigConfig, Ticket};
 use crate::tests::schedules::{A, B, C, MILLI, value};
 use crate::{
-    limits::READ_SOFT_TIMEOUT,
+    limits::{READ_SOFT_TIMEOUT, WRITE_TIMEOUT},
     rng::Rng,
     value::Version,
     view::Fence,
@@ -120,6 +121,21 @@ fn a_forwarded_write_is_answered_although_its_node_announces_a_stop_in_between()
     rig.all_believe_down(owners[0], true);
     rig.release();
     assert_eq!(rig.wait(forwarded).status, Status::Ok);
+}
+
+#[test]
+fn a_drained_node_proves_only_of_recent_writes_that_they_did_not_run() {
+    for (age, may_have_run) in [(MILLI * 10, false), (WRITE_TIMEOUT, true)] {
+        let mut rig = spread(3, 1);
+        rig.run_for(SETTLED);
+        let owners = rig.owners(&Call::get(KEY));
+        rig.set_fate(|_, _, _| Fate::Drop);
+        let forwarded = rig.ask(owners[1], &Call::put(KEY, "v").when(Condition::IfAbsent));
+        rig.pause(age);
+        rig.input(owners[1], b"drained", |shard, now, out| shard.on_peer_drained(now, node_id(owners[0]), out));
+        let answer = rig.wait(forwarded);
+        assert_eq!((answer.status == Status::NotOwner, answer.maybe_applied), (!may_have_run, may_have_run));
+    }
 }
 
 #[test]
