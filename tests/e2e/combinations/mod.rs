@@ -39,13 +39,13 @@ use std::{
 };
 
 /// Together these cover every pair of rows. After a new row, the test of that in `plan` prints new seeds.
-const FIXED_SEEDS: &[u64] = &[9532, 3616, 9651, 1880, 3310, 9928, 6037, 4389, 9782, 1576, 7844];
+const FIXED_SEEDS: &[u64] = &[3616, 9651, 9532, 1880, 3310, 9928, 6037, 4389, 9782, 1576, 7844];
 /// Runs mostly wait for the timers of nodes, so several fit on two cores.
 const RUNS_AT_ONCE: usize = 3;
 /// The most nodes of all runs at once. More would starve each other, and be taken for dead.
 const NODES_AT_ONCE: usize = 9;
 /// So many fixed seeds run by default. The long step of CI runs all.
-const DEFAULT_SEEDS: usize = 3;
+const DEFAULT_SEEDS: usize = 2;
 
 fn number_in(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
