@@ -445,6 +445,8 @@ async fn run(go: ShardStart, endpoint: Endpoint) {
     if let Some(tier) = &shared.tier {
         tier.restore(&shared, number, &mut shard, alive);
     }
+    // The first tick is half a second away, and the status needs the shard's limits before it.
+    alive(&shard);
     let worker = Worker::new(shared.clone(), shard, number, partitions, memory, endpoint.clone(), control);
     let worker_ref = Rc::new(RefCell::new(worker));
     crate::local::port::offer(&worker_ref);

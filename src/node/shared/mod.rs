@@ -287,6 +287,10 @@ impl Shared {
         if let Some(keyring) = &self.keyring {
             keyring.report(&mut status.stats);
         }
+        // The control plane learns the limits at a tick. Until the first one the node would seem to have no memory.
+        let current = self.stats();
+        status.stats.memory_limit_bytes = current.memory_limit_bytes;
+        status.stats.unevictable_limit_bytes = current.unevictable_limit_bytes;
         let namespace_stats = self.namespace_stats();
         NodeStatus {
             disk: self.store.as_ref().map(|store| store.status()),

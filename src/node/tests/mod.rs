@@ -349,6 +349,17 @@ async fn http(node: &NodeHandle, path: &str, host: &str) -> (u16, String) {
 }
 
 #[tokio::test]
+async fn a_node_reports_its_memory_limits_as_soon_as_it_is_ready() {
+    let mint = Mint::new();
+    let node = mint.start("a", 1, &[], &[]).await;
+    within("ready", node.ready()).await.unwrap();
+    let stats = node.status().stats;
+    assert_eq!(stats.memory_limit_bytes, 64 << 20);
+    assert!((32 << 20..=64 << 20).contains(&stats.unevictable_limit_bytes), "{stats:?}");
+    within("stop", node.stop()).await.unwrap();
+}
+
+#[tokio::test]
 async fn the_admin_endpoint_answers_loopback_names_only() {
     let mint = Mint::new();
     let node = mint.start("a", 1, &[], &[]).await;
