@@ -270,12 +270,10 @@ impl Shared {
     }
 
     pub(crate) fn set_status(&self, status: NodeStatus) {
-        self.ready.send_if_modified(|ready| {
-            let changed = *ready != status.ready;
-            *ready = status.ready;
-            changed
-        });
+        let is_ready = status.ready;
+        // The status comes first, because a caller that waits for `ready` may read it at once.
         self.status.store(Arc::new(status));
+        self.ready.send_if_modified(|ready| std::mem::replace(ready, is_ready) != is_ready);
     }
 
     pub(crate) fn status(&self) -> Arc<NodeStatus> {
