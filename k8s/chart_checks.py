@@ -59,6 +59,10 @@ CUSTOM: list[tuple[Values, str]] = [
     ({"tolerations": [{"operator": "Exists"}]}, '"tolerations": [{"operator": "Exists"}]'),
     ({"priorityClassName": "high"}, '"priorityClassName": "high"'),
     ({"whenCutOff": "fence"}, '"MESHWORK_CLUSTER__WHEN_CUT_OFF", "value": "fence"'),
+    ({"placement": "slots"}, '"MESHWORK_CLUSTER__PLACEMENT", "value": "slots"'),
+    ({"placement": "slots"}, '"value": "$(MESHWORK_NODE__NAME).meshwork.'),
+    ({"placement": "slots", "legacyDefaults": False}, "meshwork-http,*.meshwork."),
+    ({"placement": "slots", "certManager": ON}, '"meshwork-http", "*.meshwork.'),
 ]
 
 

@@ -73,6 +73,10 @@ guardedRollout: false
 # unready: it leaves the Services, and fails PING. fence: it also refuses requests. See docs/operate/self-healing.md.
 whenCutOff: serve
 
+# hash: keys spread evenly. slots: Redis Cluster clients reach each key's owner in one hop, and plain clients get MOVED.
+# It cannot change after the installation. See docs/start/redis-clients.md.
+placement: hash
+
 # Only pods with the label meshwork-client: "true", and Prometheus, reach the nodes.
 networkPolicy:
   enabled: true

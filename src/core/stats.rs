@@ -297,6 +297,10 @@ stats! {
     shards_nearly_full,
     /// Gauge: namespaces without eviction above 80 % of their `memory_max`, counted once for each shard.
     quotas_nearly_full,
+    /// Gauge: partitions with at least 100,000 entries, and with ten times the average of their shard.
+    partitions_skewed,
+    /// Gauge of the node: 1 with `cluster.placement = "slots"`.
+    slot_placement,
     /// Gauge: bytes of the SSD tier; 0 without one.
     tier_size_bytes,
     /// Gauge: entries whose value is only on the disk.

@@ -131,8 +131,13 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     let keyring = keyring.map_err(|error| key_problem(&config, error.to_string()))?.map(Arc::new);
     // A data directory keeps its cluster id, even if the order of the CAs in the file has changed.
     let known = config.node.data_dir.as_deref().and_then(identity::cluster_of);
-    let cluster_id = known.filter(|known| certificate.is_of(*known)).unwrap_or_else(|| certificate.cluster_id());
+    let wanted = config.placed(certificate.cluster_id());
+    let cluster_id = known.filter(|known| certificate.is_of(*known)).unwrap_or(wanted);
     let identity = Arc::new(NodeIdentity::open(config.node.data_dir.as_deref(), cluster_id)?);
+    if identity.known {
+        // The oldest directories name no cluster, and have hash placement.
+        config.check_placement(known.unwrap_or_else(|| certificate.cluster_id()))?;
+    }
     let (actor, seed) = (identity::draw_actor()?, identity::draw_seed()?);
     let http = match config.http {
         None => None,

@@ -342,7 +342,7 @@ impl Identity {
     /// Whether one of this identity's CAs carries the id `cluster`, or founded that cluster. A node that knows its
     /// cluster uses this instead of `cluster_id`, because the order of the CAs in a file may change.
     pub fn is_of(&self, cluster: ClusterId) -> bool {
-        self.0.clusters.contains(&cluster)
+        self.0.clusters.iter().any(|own| own.is_of_same_authority(cluster))
     }
 
     /// The earliest expiry among the certificate, its intermediates and the CA that signed them.

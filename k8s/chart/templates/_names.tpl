@@ -47,3 +47,10 @@ app.kubernetes.io/name: {{ include "meshwork.name" . | quote }}
 {{- $name := include "meshwork.name" . }}
 {{- range until (int (min 3 .Values.replicas)) }}{{ if . }},{{ end }}{{ $name }}-{{ . }}.{{ $name }}:7400{{ end }}
 {{- end }}
+
+{{/* The domain in which Redis Cluster clients find each pod; empty without slot placement. */}}
+{{- define "meshwork.podDomain" -}}
+{{- if eq (.Values.placement | default "hash") "slots" -}}
+{{ include "meshwork.name" . }}.{{ .Release.Namespace }}.svc
+{{- end -}}
+{{- end -}}

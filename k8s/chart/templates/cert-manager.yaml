@@ -61,7 +61,9 @@ spec:
     rotationPolicy: Always
   usages: [digital signature, server auth, client auth]
   uris: ["meshwork://{{ $cluster }}/node/*"]
-  dnsNames: {{ concat (list (print $name "-redis") (print $name "-http")) .Values.certManager.dnsNames | toJson }}
+  {{- $hosts := list (print $name "-redis") (print $name "-http") }}
+  {{- with include "meshwork.podDomain" . }}{{ $hosts = append $hosts (print "*." .) }}{{ end }}
+  dnsNames: {{ concat $hosts .Values.certManager.dnsNames | toJson }}
   issuerRef:
     name: {{ $name }}-authority
     kind: Issuer

@@ -7,6 +7,7 @@
 {{- if and (include "meshwork.makesCertificates" .) (or (include "meshwork.lacksSecret" (list . "tls")) (include "meshwork.lacksSecret" (list . "admin"))) }}
 {{- $service := printf "%s-redis.%s" $name .Release.Namespace }}
 {{- $hosts := list (print $name "-redis") $service (print $service ".svc") (print $service ".svc.cluster.local") (print $name "-http") }}
+{{- with include "meshwork.podDomain" . }}{{ $hosts = append $hosts (print "*." .) }}{{ end }}
 {{- $hosts = concat $hosts (.Values.secrets.hosts | default list) }}
 {{- $arguments = list (print "--cluster=" (include "meshwork.cluster" .)) (print "--host=" (join "," $hosts)) }}
 {{- $readable = list "ca" "tls" "admin" }}

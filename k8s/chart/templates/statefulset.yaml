@@ -126,6 +126,12 @@ spec:
             - name: MESHWORK_CLUSTER__WHEN_CUT_OFF
               value: {{ .Values.whenCutOff }}
             {{- end }}
+            {{- with include "meshwork.podDomain" . }}
+            - name: MESHWORK_CLUSTER__PLACEMENT
+              value: slots
+            - name: MESHWORK_RESP__ANNOUNCE_HOSTNAME
+              value: $(MESHWORK_NODE__NAME).{{ . }}
+            {{- end }}
             {{- if .Values.persistence.enabled }}
             - name: MESHWORK_NODE__DATA_DIR
               value: /var/lib/meshwork/node

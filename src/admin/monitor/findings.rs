@@ -96,13 +96,14 @@ type NodeRule = fn(&NodeStatus, SystemTime) -> Vec<Finding>;
 type MeshRule = fn(&MeshStatus) -> Vec<Finding>;
 
 /// Rules for one node's own status.
-const NODE_RULES: [(&str, NodeRule); 9] = [
+const NODE_RULES: [(&str, NodeRule); 10] = [
     ("half_reachable", |status, _| half_reachable(status).into_iter().collect()),
     ("certificate", |status, now| certificate(status, now).into_iter().chain(renewal(status)).collect()),
     ("disk", disk),
     ("tier", tier),
     ("memory", |status, _| memory(status).into_iter().collect()),
     ("memory", |status, _| nearly_full(status).into_iter().collect()),
+    ("skew", |status, _| skew(status).into_iter().collect()),
     ("tokens", |status, _| tokens(status).into_iter().collect()),
     ("encryption", encryption),
     ("clients", |status, _| old_clients(status).into_iter().collect()),
@@ -258,6 +259,18 @@ fn memory(status: &NodeStatus) -> Option<Finding> {
         );
         let tier = if status.stats.tier_size_bytes == 0 { ", or set tier.size if it had a tier" } else { "" };
         Finding::warning(what, format!("raise its memory.limit or the namespace's memory_max{tier}, and restart it"))
+    })
+}
+
+/// With hash placement no choice of keys causes this.
+fn skew(status: &NodeStatus) -> Option<Finding> {
+    let count = status.stats.partitions_skewed;
+    (count > 0 && status.stats.slot_placement > 0).then(|| {
+        let what = format!(
+            "{} has {count} partitions with over ten times the average number of keys, and each must fit into one shard",
+            status.name
+        );
+        Finding::warning(what, "spread the keys of the largest hash tags over more tags".to_owned())
     })
 }
 

@@ -75,6 +75,9 @@ fn text_of(status: &NodeStatus, figures: &[NodeStats], reports: &[MemberReport],
         ("state", status.state.clone()),
         ("layout", format!("{layout}{agreed}")),
     ];
+    if status.stats.slot_placement > 0 {
+        rows.push(("placement", "slots".to_owned()));
+    }
     if !status.transition.is_empty() {
         rows.push(("change", status.transition.clone()));
     }

@@ -403,8 +403,12 @@ impl Replica {
     /// `stats` with the counters and gauges of entries.
     pub(crate) fn counted(&self, stats: ShardStats) -> ShardStats {
         let (table, unevictable) = (self.table.stats(), self.table.unevictable_usage());
+        let entries = table.entries + table.tombstones;
+        let average = entries / (stats.partitions_ready + stats.partitions_warming).max(1);
+        let skewed = SKEWED_ENTRIES_MIN.max(SKEWED_FACTOR * average);
         ShardStats {
-            entries: table.entries + table.tombstones,
+            entries,
+            partitions_skewed: if entries < skewed { 0 } else { self.table.entries().partitions_from(skewed) },
             tombstones: table.tombstones,
             ghosts: table.ghosts,
             evictions: table.evictions,
@@ -424,6 +428,10 @@ impl Replica {
         }
     }
 }
+
+/// A partition is skewed from this many entries on, if it also has this multiple of the average.
+const SKEWED_ENTRIES_MIN: u64 = 100_000;
+const SKEWED_FACTOR: u64 = 10;
 
 /// Whether an entry is live at `wall`, and can be sent as it is stored. A counter must first be converted to text,
 /// a hash must lose its expiries and merge states, and a large collection needs its elements.

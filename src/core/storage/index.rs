@@ -155,6 +155,11 @@ impl<const EACH: usize> Index<EACH> {
         self.tables[Self::parts(local)].iter().flat_map(|table| table.iter().copied())
     }
 
+    /// The number of values of a partition.
+    pub(super) fn count(&self, local: usize) -> usize {
+        self.tables[Self::parts(local)].iter().map(HashTable::len).sum()
+    }
+
     /// Removes all values of a partition, and frees its tables.
     pub(super) fn take(&mut self, local: usize) -> Vec<u32> {
         let mut values = Vec::new();

@@ -18,11 +18,12 @@ use crate::exec::reply_builder::ReplyBuilder;
 use crate::resp::cursor::Cursor;
 use crate::resp::parser::number;
 use crate::resp::reply::{Reply, Shape};
-use crate::resp::slots::{Share, Slots};
+use crate::resp::slots::{RoutedSlots, Share, Slots, range_from};
 use crate::resp::{errors, glob};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::{Error, Namespace};
+use meshwork_core::id::{hash_of_slot, redis_slot};
 use std::{
     hash::{BuildHasher, RandomState},
     time::{Duration, Instant},
@@ -208,19 +209,28 @@ async fn dbsize(ctx: &Context<'_>, share: Share, _arguments: &[Bytes]) -> Result
 /// `RANDOMKEY`
 async fn randomkey(ctx: &Context<'_>, share: Share, _arguments: &[Bytes]) -> Result<Reply, Reply> {
     let slots = share.routed;
-    if slots == Slots::NONE {
+    if slots.is_empty() {
         return Ok(Reply::Nil);
     }
-    let (namespace, written) = (ctx.namespace, written_keys(ctx, slots));
+    let (namespace, mut written) = (ctx.namespace, ctx.written_keys());
+    written.retain(|(key, _)| slots.contains(key));
     let first = async |position: u64| -> Result<Option<Bytes>, Error> {
-        let page = if slots == Slots::ALL { 1 + written.len() } else { PAGE };
-        let mut keys = namespace.scan("").from_position(position).page_size(page);
-        loop {
-            match keys.next().await? {
-                Some(key) if !slots.contains(&key) || written.binary_search(&(key.clone(), false)).is_ok() => {}
-                found => return Ok(found),
+        let is_sparse = matches!(slots, RoutedSlots::Part(part) if part != Slots::ALL);
+        let page = if is_sparse { PAGE } else { 1 + written.len() };
+        let from = |position| namespace.scan("").from_position(position).page_size(page);
+        let mut keys = from(position);
+        while let Some(key) = keys.next().await? {
+            if slots.contains(&key) {
+                if written.binary_search(&(key.clone(), false)).is_err() {
+                    return Ok(Some(key));
+                }
+            } else if let RoutedSlots::Owned(ranges) = &slots {
+                // Keys come in the order of their partitions, and one of another master may have millions.
+                let Some(next) = range_from(ranges, redis_slot(&key)) else { break };
+                keys = from(hash_of_slot(next.start).0);
             }
         }
+        Ok(None)
     };
     // Start at a random position, and wrap around at the end.
     let found = match first(RandomState::new().hash_one(0)).await {

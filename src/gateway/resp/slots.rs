@@ -1,9 +1,7 @@
-//! The hash slots of Redis Cluster: the slot of a key, and ranges of slots.
+//! The hash slots of Redis Cluster: the slots that a master lists, and those that clients send to it.
 
-use std::ops::Range;
-
-/// The number of slots.
-pub(crate) const SLOTS: usize = 16_384;
+use meshwork_core::id::{SLOTS, hash_tag, redis_slot};
+use std::{ops::Range, sync::Arc};
 
 /// One of some equal parts of all slots, or no slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -38,7 +36,7 @@ impl Slots {
     }
 
     pub(crate) fn contains(self, key: &[u8]) -> bool {
-        self == Self::ALL || self.range().contains(&slot(key))
+        self == Self::ALL || self.range().contains(&redis_slot(key))
     }
 
     /// The part of `total` that is proportional to this range. The parts of all ranges add up to `total`.
@@ -48,52 +46,79 @@ impl Slots {
     }
 }
 
+/// The slots of one master in the table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RoutedSlots {
+    /// An equal part.
+    Part(Slots),
+    /// With slot placement: the slots of the partitions that it decides on, in ascending order.
+    Owned(Arc<[Range<usize>]>),
+}
+
+impl RoutedSlots {
+    pub(crate) const ALL: Self = Self::Part(Slots::ALL);
+    pub(crate) const NONE: Self = Self::Part(Slots::NONE);
+
+    /// Its ranges. None is empty.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = Range<usize>> {
+        let (part, owned) = match self {
+            Self::Part(part) => (Some(part.range()), &[][..]),
+            Self::Owned(ranges) => (None, &ranges[..]),
+        };
+        part.into_iter().chain(owned.iter().cloned()).filter(|range| !range.is_empty())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ranges().next().is_none()
+    }
+
+    #[inline]
+    pub(crate) fn has_slot(&self, slot: usize) -> bool {
+        match self {
+            Self::Part(part) => part.range().contains(&slot),
+            Self::Owned(ranges) => range_from(ranges, slot).is_some_and(|range| range.start <= slot),
+        }
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        *self == Self::ALL || self.has_slot(redis_slot(key))
+    }
+}
+
+/// The first of `ranges` that ends after `slot`.
+pub(crate) fn range_from(ranges: &[Range<usize>], slot: usize) -> Option<&Range<usize>> {
+    ranges.get(ranges.partition_point(|range| range.end <= slot))
+}
+
 /// The keys that one master answers for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     /// It lists and counts the keys of these slots.
     pub(crate) listed: Slots,
     /// Its slots in the table.
-    pub(crate) routed: Slots,
+    pub(crate) routed: RoutedSlots,
+    /// Every client knows the master of each hash tag, so no other master lists the keys of a tag.
+    pub(crate) are_tags_routed: bool,
 }
 
 impl Share {
-    pub(crate) const ALL: Self = Self { listed: Slots::ALL, routed: Slots::ALL };
+    pub(crate) const ALL: Self = Self { listed: Slots::ALL, routed: RoutedSlots::ALL, are_tags_routed: false };
 
     /// The slots to search for a pattern. Clients send a pattern with a hash tag only to the master of that tag.
-    pub(crate) fn listed_for(self, pattern: &[u8]) -> Slots {
+    pub(crate) fn listed_for(&self, pattern: &[u8]) -> Slots {
         let has_tag = hash_tag(pattern).is_some_and(|tag| !tag.iter().any(|byte| b"*?[\\".contains(byte)));
-        if has_tag && self.routed.contains(pattern) && !self.listed.contains(pattern) {
-            Slots::ALL
-        } else {
-            self.listed
+        match (has_tag && self.routed.contains(pattern), has_tag && self.are_tags_routed) {
+            (true, true) => Slots::ALL,
+            (false, true) => Slots::NONE,
+            (true, false) if !self.listed.contains(pattern) => Slots::ALL,
+            (_, false) => self.listed,
         }
     }
-}
-
-fn hash_tag(key: &[u8]) -> Option<&[u8]> {
-    let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
-    rest.iter().position(|byte| *byte == b'}').filter(|length| *length > 0).map(|length| &rest[..length])
-}
-
-/// The hash slot of a key, by CRC-16/XMODEM. If the key has a non-empty hash tag in `{}`, only the tag counts.
-pub(crate) fn slot(key: &[u8]) -> usize {
-    let sum = hash_tag(key).unwrap_or(key).iter().fold(0u16, |sum, byte| {
-        (0..8).fold(sum ^ u16::from(*byte) << 8, |sum, _| if sum & 0x8000 == 0 { sum << 1 } else { sum << 1 ^ 0x1021 })
-    });
-    usize::from(sum) % SLOTS
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn keys_have_the_slots_of_redis() {
-        for (key, expected) in [("123456789", 12_739), ("foo", 12_182), ("{foo}.bar", 12_182)] {
-            assert_eq!(slot(key.as_bytes()), expected, "{key}");
-        }
-    }
 
     #[test]
     fn the_shares_of_all_parts_add_up() {

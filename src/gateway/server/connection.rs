@@ -615,16 +615,17 @@ impl Connection {
             }
             ConnectionCommand::Keyspace(handler) => {
                 let share = self.shared.share(self.server_name.as_deref()).await;
+                let listed = share.listed;
                 let cluster =
                     self.shared.cluster.as_ref().filter(|_| self.shared.options.redirects && name != "RANDOMKEY");
                 let library = cluster.map(|_| self.client.state().library_name.clone()).unwrap_or_default();
-                if let Some(refusal) = cluster.and_then(|it| self.redirects.check_listing(it, share, &library)) {
+                if let Some(refusal) = cluster.and_then(|it| self.redirects.check_listing(it, listed, &library)) {
                     self.over = true;
                     return refusal;
                 }
                 let reply = handler(&self.ctx(), share, arguments).await.unwrap_or_else(|refused| refused);
                 if let (Some(cluster), "SCAN" | "KEYS") = (&self.shared.cluster, name) {
-                    cluster.note_listed(share.listed);
+                    cluster.note_listed(listed);
                 }
                 reply
             }

@@ -84,7 +84,8 @@ pub(crate) async fn count(namespace: &Namespace, slots: Slots) -> Result<KeyCoun
     if keys == 0 {
         return Ok(KeyCount::default());
     }
-    // Keys come in hash order, so any run of them is a random sample.
+    // Keys come in hash order, so any run of them is a random sample of all slots. With slot placement a run may have
+    // no key of `slots`, so only a small database is filtered.
     let start = if keys > 2 * SAMPLE_KEYS { RandomState::new().hash_one(0) / 2 } else { 0 };
     let mut scan = namespace.scan("").from_position(start);
     let (mut sampled, mut expiring, mut ttl_ms, mut bytes, mut elsewhere) = (0u64, 0u64, 0, 0, 0);
@@ -93,7 +94,7 @@ pub(crate) async fn count(namespace: &Namespace, slots: Slots) -> Result<KeyCoun
         && elsewhere < SKIPPED_MAX
         && let Some(key) = scan.next().await?
     {
-        if !slots.contains(&key) {
+        if start == 0 && !slots.contains(&key) {
             continue;
         }
         yield_now().await;

@@ -16,6 +16,7 @@ mod layers;
 mod level;
 mod live;
 mod namespace_table;
+mod placement;
 mod quantity;
 mod region_table;
 mod schema;
@@ -29,6 +30,7 @@ pub use layers::Origin;
 pub use level::parse as parse_level;
 pub use live::Reloaded;
 pub use meshwork_core::config::{HealingConfig, WhenCutOff};
+pub(crate) use placement::placement_text;
 pub use quantity::MemoryLimit;
 #[doc(hidden)]
 pub use quantity::host_memory;
@@ -167,6 +169,8 @@ pub struct Config {
     pub leave_on_sigterm: Option<Duration>,
     /// Bytes a second for range transfer to this node, and as many for its repair.
     pub transfer_rate: u64,
+    /// `cluster.placement = "slots"`: a key's Redis slot selects its partition.
+    pub slot_placement: bool,
     /// Sockets.
     pub transport: TransportSection,
     /// Certificates.
@@ -305,6 +309,7 @@ impl Config {
                     Some(_) => return Err(read.bad("cluster.layout", "take \"auto\" or \"manual\"".to_owned())),
                 },
             },
+            slot_placement: placement::read(&read)?,
             healing: healing::read(&read)?,
             leave_on_sigterm: healing::read_leave(&read)?,
             node: NodeSection {
@@ -616,6 +621,7 @@ fn fill_from_host(layers: &mut Layers, zone: Option<String>) {
     let cores =
         std::thread::available_parallelism().map_or(1, |cores| cores.get().min(usize::from(limits::SHARDS_MAX)));
     fill("node.shards", i64::try_from(cores).ok().map(Value::Integer), "the cores");
+    placement::fill_cluster_mode(layers);
 }
 
 /// Converts values to their types. Each error names the value's origin.

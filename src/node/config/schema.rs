@@ -85,6 +85,15 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "Parts that the keys are divided into: a power of two, 1 to 16384; the same on every node, and fixed once the mesh exists.",
     ),
     setting(
+        "cluster.placement",
+        Kind::Text,
+        Some("\"hash\""),
+        "",
+        "\"hash\": keys spread evenly over the partitions. \"slots\": a key's Redis slot selects its partition, so Redis \
+         Cluster clients send each command to its owner; resp.cluster_mode then defaults to \"redirect\". The same on every \
+         node, and fixed once the mesh exists.",
+    ),
+    setting(
         "cluster.bootstrap_expect",
         Kind::Integer,
         Some("3"),

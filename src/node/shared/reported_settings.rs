@@ -1,9 +1,10 @@
-//! Reports the settings that `meshwork check` and `meshwork import` need.
+//! Reports the settings that `meshwork status`, `check` and `import` need.
 
 use crate::config::{Config, Origin};
 use meshwork_core::{id::NamespaceId, stats::ShardStats};
 
 pub(super) fn report(config: &Config, stats: &mut ShardStats) {
+    stats.slot_placement = config.slot_placement.into();
     stats.is_issuer = config.issuer_dir.is_some().into();
     let is_unset = config.healing.remove_after.is_none() && config.origin("cluster.remove_after") == Origin::Default;
     stats.remove_after_unset = is_unset.into();

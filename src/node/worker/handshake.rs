@@ -5,6 +5,7 @@
 //! process of its identity. A rejected peer gets the reason in its `HelloReply`. The node logs each reason at most once
 //! in ten seconds.
 
+use crate::config::placement_text;
 use crate::worker::dials::{DialTarget, Waiting};
 use crate::worker::links::{LinkId, LinkKind};
 use crate::worker::{
@@ -259,11 +260,17 @@ impl Worker {
             let reason = format!("protocol {} is not spoken here, {PROTOCOL} is: use the same version", hello.protocol);
             return refuse(established, reason);
         }
-        if hello.cluster != shared.cluster {
+        if !hello.cluster.is_of_same_authority(shared.cluster) {
             let reason = format!(
                 "another cluster: this one is {:?} with the authority of its own certificate; compare name and CA file",
                 shared.cluster_name
             );
+            return refuse(established, reason);
+        }
+        // Nodes trust each other's key hashes. A client learns the placement from the routing table.
+        if hello.node.is_some() && hello.cluster != shared.cluster {
+            let (ours, theirs) = (placement_text(shared.cluster), placement_text(hello.cluster));
+            let reason = format!("one node has {ours}, and another has {theirs}: set the same on every node");
             return refuse(established, reason);
         }
         if let Some(node) = &hello.node

@@ -113,6 +113,21 @@ fn on_loopback() -> String {
 }
 
 #[test]
+fn a_joining_node_gets_the_placement_of_init() {
+    let (first, other) = (Machine::new(None), Machine::new(None));
+    let small = "--set node.shards=1 --set memory.limit=64MiB --set http.listen=off";
+    let node = first.start(&format!("init --nodes 2 --placement slots {small} {}", on_loopback()));
+    let line = printed(&node, "meshwork join");
+    printed(&node, "listening on");
+    assert!(node.said().contains("redis-cli -c "), "{}", node.said());
+    let _second = other.start(&format!("{line} {}", on_loopback()));
+    other.until("status -o json", |out| {
+        serde_json::from_str::<serde_json::Value>(out)
+            .is_ok_and(|it| it["ready"] == true && it["stats"]["slot_placement"] == 1)
+    });
+}
+
+#[test]
 fn a_refused_join_changes_nothing_and_a_token_admits_only_its_nodes() {
     let (first, other) = (Machine::new(None), Machine::new(None));
     let small = "--set node.shards=1 --set memory.limit=64MiB --set http.listen=off --set node.zone=east";
@@ -139,6 +154,7 @@ fn a_refused_join_changes_nothing_and_a_token_admits_only_its_nodes() {
         (format!("{} {free}", brief["command"].as_str().unwrap()), 5, "the token expired"),
         (format!("{line} {free} --name one"), 5, "is taken"),
         (format!("{line} {free} --set cluster.n=2"), 2, "cluster.n must be 3"),
+        (format!("{line} {free} --set cluster.placement=slots"), 2, "cluster.placement must be \"hash\""),
         (format!("{line} --no-start"), 1, "cannot listen"),
     ] {
         let refused = other.run(&attempt).ended(code).says(&[words, "next:"]);

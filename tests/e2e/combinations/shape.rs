@@ -1,4 +1,4 @@
-//! The shape of a mesh: its nodes, their zones and their shards.
+//! The shape of a mesh: its nodes, their zones and shards, and the placement of keys.
 
 use super::conditions::Setup;
 use meshwork_sim::rng::{Purpose, Stream};
@@ -18,12 +18,14 @@ pub(super) struct Shape {
     zones: usize,
     /// Each second node has one shard, whatever the setup says.
     has_unequal_shards: bool,
+    /// A key's Redis slot selects its partition.
+    pub(super) has_slot_placement: bool,
 }
 
 impl Shape {
     /// Equal nodes in one zone.
     pub(super) const fn plain(nodes: usize) -> Self {
-        Self { nodes, is_drawn: false, zones: 1, has_unequal_shards: false }
+        Self { nodes, is_drawn: false, zones: 1, has_unequal_shards: false, has_slot_placement: false }
     }
 
     pub(super) fn draw(seed: u64, setup: &Setup) -> Self {
@@ -34,7 +36,8 @@ impl Shape {
         // With a tier the data must exceed the memory of each node. More nodes would need too much data.
         let nodes = if setup.has_tier { COPIES } else { random.between(3, 9) as usize };
         let zones = random.pick(&[1, 3, 3]);
-        Self { nodes, is_drawn: true, zones, has_unequal_shards: setup.shards > 1 && random.chance(700) }
+        let has_unequal_shards = setup.shards > 1 && random.chance(700);
+        Self { nodes, is_drawn: true, zones, has_unequal_shards, has_slot_placement: random.chance(500) }
     }
 
     pub(super) fn zone_of(self, node: usize) -> String {
@@ -49,6 +52,8 @@ impl Shape {
 impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let zones = if self.zones == 1 { String::new() } else { format!(" in {} zones", self.zones) };
-        write!(f, "{} nodes{zones}{}", self.nodes, if self.has_unequal_shards { ", unequal shards" } else { "" })
+        let shards = if self.has_unequal_shards { ", unequal shards" } else { "" };
+        let placement = if self.has_slot_placement { ", slot placement" } else { "" };
+        write!(f, "{} nodes{zones}{shards}{placement}", self.nodes)
     }
 }

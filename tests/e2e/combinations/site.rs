@@ -52,6 +52,7 @@ impl Site {
         let mut sets = vec!["cluster.partitions=32", "resp.stop_delay=0s", "node.transfer_rate=1GiB"];
         sets.push(format!("resp.databases={NAMESPACE}").leak());
         sets.push(if setup.divides_slots { "resp.cluster_mode=redirect" } else { "resp.cluster_mode=emulated" });
+        sets.extend(shape.has_slot_placement.then_some("cluster.placement=slots"));
         sets.extend(setup.is_encrypted.then(|| &*format!("encryption.keys={KEY_FILE}").leak()));
         let named = std::env::var_os("MESHWORK_COMBINATIONS_SERVER").unwrap_or_else(|| BINARY.into());
         let binary = std::fs::canonicalize(&named).unwrap_or_else(|error| panic!("the server {named:?}: {error}"));

@@ -180,7 +180,7 @@ fn a_removal_that_waits_for_syncing_owners_names_the_way_out() {
 #[test]
 fn each_fault_is_found_once_with_the_node_and_the_fix() {
     type Change = fn(&mut MeshStatus);
-    let faults: [(Change, Severity, &[&str]); 17] = [
+    let faults: [(Change, Severity, &[&str]); 18] = [
         (
             |mesh_status| second(mesh_status).certificate_expires = Some(NOW + DAY),
             Severity::Warning,
@@ -229,6 +229,14 @@ fn each_fault_is_found_once_with_the_node_and_the_fix() {
             },
             Severity::Warning,
             &["mesh-2 has lost records of 7 partitions", "Wait for the other owners", "delete store.lost"],
+        ),
+        (
+            |mesh_status| {
+                let stats = &mut second(mesh_status).stats;
+                (stats.partitions_skewed, stats.slot_placement) = (2, 1);
+            },
+            Severity::Warning,
+            &["mesh-2 has 2 partitions with over ten times", "more tags"],
         ),
         (
             |mesh_status| second(mesh_status).stats.quotas_nearly_full = 1,

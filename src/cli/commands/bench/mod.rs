@@ -50,7 +50,8 @@ pub(crate) fn run(args: &BenchArgs, output: Output) -> Result<(), Failure> {
         return runtime.block_on(measure(plan, connector, false, output));
     }
     runtime.block_on(async {
-        let shape = dev::nodes::MeshSize { nodes: 1, shards: args.shards, memory: args.memory, tier: None };
+        let shape =
+            dev::nodes::MeshSize { nodes: 1, shards: args.shards, memory: args.memory, tier: None, has_slots: false };
         let mut node = dev::nodes::Nodes::start(shape, None).await?;
         let result = measure(plan, Connector::embedded(node.link()), true, output).await;
         node.stop().await;
@@ -274,7 +275,7 @@ mod tests {
     fn embedded(line: &str) -> Report {
         let plan = Line::try_parse_from(std::iter::once("bench").chain(line.split(' '))).unwrap().bench.plan().unwrap();
         crate::runtime::block_on(async {
-            let shape = dev::nodes::MeshSize { nodes: 1, shards: 1, memory: 64 << 20, tier: None };
+            let shape = dev::nodes::MeshSize { nodes: 1, shards: 1, memory: 64 << 20, tier: None, has_slots: false };
             let mut node = dev::nodes::Nodes::start(shape, None).await?;
             let output = Output::new(Format::Json, true);
             let (report, end) = find(plan, Connector::embedded(node.link()), true, output).await?;

@@ -38,6 +38,9 @@ pub(crate) struct DevArgs {
     /// Give each node an SSD tier of this size for its cold values
     #[arg(long, value_parser = crate::args::size, value_name = "SIZE")]
     tier: Option<u64>,
+    /// How keys find their owners. With slots, each node has a Redis port, and they form a Redis Cluster
+    #[arg(long, default_value = "hash", value_parser = ["hash", "slots"], value_name = "KIND")]
+    placement: String,
     /// Start 2 or 3 linked meshes, the regions eu, us and ap; each has --nodes nodes
     #[arg(long, value_parser = clap::value_parser!(u16).range(2..=3), value_name = "K")]
     regions: Option<u16>,
@@ -63,7 +66,8 @@ pub(crate) async fn run(args: DevArgs, output: Output) -> Result<u8, Failure> {
     serve::refuse_huge_pages();
     open_files::raise_to_portable_limit();
     let mut signals = Signals::new()?.and_hangup()?;
-    let shape = MeshSize { nodes: args.nodes, shards: args.shards, memory: args.memory, tier: args.tier };
+    let has_slots = args.placement == "slots";
+    let shape = MeshSize { nodes: args.nodes, shards: args.shards, memory: args.memory, tier: args.tier, has_slots };
     let started = tokio::select! {
         started = start(&args, shape) => started,
         signal = signals.next() => {
@@ -75,10 +79,12 @@ pub(crate) async fn run(args: DevArgs, output: Output) -> Result<u8, Failure> {
     let (mut meshes, _relays) = started?;
     let (mut gateways, mut accesses) = (Vec::new(), Vec::new());
     for nodes in &meshes {
-        let gateway = resp::serve_for_dev(&nodes.link(), &nodes.context(), args.memory)?;
-        let redis = format!("redis://{}", gateway.address());
-        accesses.push(Access { name: nodes.cluster(), context: nodes.context(), http: nodes.http(), redis });
-        gateways.push(gateway);
+        let first = gateways.len();
+        for link in nodes.links().take(if has_slots { usize::MAX } else { 1 }) {
+            gateways.push(resp::serve_for_dev(&link, &nodes.context(), args.memory, has_slots)?);
+        }
+        let redis = format!("redis://{}", gateways[first].address());
+        accesses.push(Access { name: nodes.cluster(), context: nodes.context(), http: nodes.http(), redis, has_slots });
     }
     let contexts =
         if args.no_context { Vec::new() } else { write_contexts(&accesses, !args.command.is_empty(), output) };
@@ -118,6 +124,8 @@ struct Access {
     context: Context,
     http: Vec<String>,
     redis: String,
+    #[serde(skip)]
+    has_slots: bool,
 }
 
 impl Access {
@@ -135,6 +143,10 @@ impl Access {
             key.display(),
             self.redis
         )
+    }
+
+    fn redis_cli(&self) -> String {
+        format!("redis-cli{} -u {}", if self.has_slots { " -c" } else { "" }, self.redis)
     }
 
     fn console(&self) -> &str {
@@ -190,11 +202,11 @@ fn text(mesh: &Access, dev_context: Option<&DevContext>) -> String {
         nodes => format!("{nodes} nodes are ready"),
     };
     format!(
-        "{ready}. {how}\n\n    {}\n    {}\n    {}\n    redis-cli -u {}\n\n  console: {}",
+        "{ready}. {how}\n\n    {}\n    {}\n    {}\n    {}\n\n  console: {}",
         command(name, "set greeting hello"),
         command(name, "get greeting"),
         command(name, "status"),
-        mesh.redis,
+        mesh.redis_cli(),
         mesh.console(),
     )
 }
@@ -202,7 +214,7 @@ fn text(mesh: &Access, dev_context: Option<&DevContext>) -> String {
 fn regions_text(meshes: &[Access], has_contexts: bool) -> String {
     let mut lines = vec![format!("{} regions are ready, and share the namespace default.\n", meshes.len())];
     for mesh in meshes {
-        lines.push(format!("    {}: redis-cli -u {}   console: {}", mesh.name, mesh.redis, mesh.console()));
+        lines.push(format!("    {}: {}   console: {}", mesh.name, mesh.redis_cli(), mesh.console()));
         lines.extend((!has_contexts).then(|| format!("        {}", mesh.export())));
     }
     if has_contexts {

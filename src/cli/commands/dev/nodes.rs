@@ -47,6 +47,8 @@ pub(crate) struct MeshSize {
     pub(crate) memory: u64,
     /// Size of each node's SSD tier, in bytes.
     pub(crate) tier: Option<u64>,
+    /// Whether a key's Redis slot selects its partition.
+    pub(crate) has_slots: bool,
 }
 
 /// One of the meshes that start together.
@@ -209,6 +211,7 @@ impl Nodes {
             format!("http.listen={}", http(block, node)),
         ];
         sets.extend(shape.tier.map(|bytes| format!("tier.size={bytes}")));
+        sets.extend(shape.has_slots.then(|| "cluster.placement=slots".to_owned()));
         // No environment: a dev mesh is the same in every shell.
         let mut config = Config::load(None, [], &sets).map_err(|error| Failure::new(Exit::Failed, error))?;
         config.tls.files = files;
@@ -269,7 +272,12 @@ impl Nodes {
 
     /// The link of the first node.
     pub(crate) fn link(&self) -> std::sync::Arc<dyn meshwork_client::LocalLink> {
-        self.handles.first().expect("a mesh has a node").link()
+        self.links().next().expect("a mesh has a node")
+    }
+
+    /// The links of all nodes.
+    pub(super) fn links(&self) -> impl Iterator<Item = std::sync::Arc<dyn meshwork_client::LocalLink>> {
+        self.handles.iter().map(NodeHandle::link)
     }
 
     /// Waits until any node stops unexpectedly, and returns the reason.
@@ -330,7 +338,7 @@ const _: () = assert!(16 * UDP_PER_NODE <= BLOCK && UDP + BLOCKS * BLOCK < 32_76
 mod tests {
     use super::*;
 
-    const SHAPE: MeshSize = MeshSize { nodes: 2, shards: 2, memory: 64 << 20, tier: None };
+    const SHAPE: MeshSize = MeshSize { nodes: 2, shards: 2, memory: 64 << 20, tier: None, has_slots: false };
 
     #[test]
     fn a_block_with_a_taken_port_is_not_free() {

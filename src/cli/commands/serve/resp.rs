@@ -40,12 +40,19 @@ pub(crate) fn options(memory: u64) -> Options {
 }
 
 /// As `serve`, at port 6379 or the next free one. In a development mesh, clients may flush and create databases.
-pub(crate) fn serve_for_dev(link: &Arc<dyn LocalLink>, context: &Context, memory: u64) -> Result<Gateway, Failure> {
+pub(crate) fn serve_for_dev(
+    link: &Arc<dyn LocalLink>,
+    context: &Context,
+    memory: u64,
+    is_cluster: bool,
+) -> Result<Gateway, Failure> {
     // With certificates, the gateway reaches a key's owners directly, and all members for a flush.
     let tls = Tls::files(&context.ca, &context.cert, &context.key);
     let builder = || Mesh::builder().local(link.clone()).seeds(context.seeds.clone()).tls(tls.clone());
     let mut options = options(memory);
     (options.may_flush, options.may_create) = (true, true);
+    options.cluster = is_cluster.then_some(Ipv4Addr::LOCALHOST.into());
+    (options.splits_keys, options.redirects) = (is_cluster, is_cluster);
     for port in PORT..PORT + PORTS {
         let address = (Ipv4Addr::LOCALHOST, port).into();
         match Gateway::start(address, builder(), options.clone()) {

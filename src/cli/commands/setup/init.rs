@@ -21,6 +21,9 @@ pub(crate) struct InitArgs {
     /// The number of machines, with this one. The mesh serves once all have joined
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1024), value_name = "COUNT")]
     nodes: u16,
+    /// How keys find their owners. With slots, Redis Cluster clients reach them in one hop [default: hash]
+    #[arg(long, value_parser = ["hash", "slots"], value_name = "KIND")]
+    placement: Option<String>,
     #[command(flatten)]
     ttl: TtlArgs,
     #[command(flatten)]
@@ -75,7 +78,8 @@ pub(crate) fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
     let redis_cli = config.resp.map(|listen| {
         let host = if listen.ip().is_unspecified() { address.host.clone() } else { listen.ip().to_string() };
         let (password, ca, port) = (shell_word(&password_file), shell_word(&ca), listen.port());
-        format!("REDISCLI_AUTH=$(cat {password}) redis-cli --tls --cacert {ca} -h {host} -p {port}")
+        let follows = if config.resp_redirects { " -c" } else { "" };
+        format!("REDISCLI_AUTH=$(cat {password}) redis-cli{follows} --tls --cacert {ca} -h {host} -p {port}")
     });
     let path = directory.complete(&settings::render(&config))?;
     let context = add_context(&config, vec![advertise], output);
@@ -90,6 +94,9 @@ fn first_settings(args: &InitArgs, address: &OwnAddress, directory: &NodeDirecto
     match &args.cluster {
         Some(name) => settings.fix("cluster.name", quoted(name)),
         None => settings.set_default("cluster.name", quoted("mesh")),
+    }
+    if let Some(placement) = &args.placement {
+        settings.fix("cluster.placement", quoted(placement));
     }
     settings.set_default("cluster.bootstrap_expect", args.nodes.to_string());
     settings.set_default("cluster.replace_after", quoted("2m"));

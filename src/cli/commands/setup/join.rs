@@ -158,6 +158,10 @@ fn inherit(
         let missing = || Failure::new(Exit::Failed, format!("the first node did not send {name}"));
         settings.fix(name, offer.settings.get(name).ok_or_else(missing)?.clone());
     }
+    match offer.settings.get("cluster.placement") {
+        Some(placement) => settings.fix("cluster.placement", placement.clone()),
+        None => settings.fix_default("cluster.placement", quoted("hash")),
+    }
     for (setting, file) in TOKEN_FILES {
         if offer.settings.get(setting).is_some_and(|path| *path != quoted("")) {
             settings.fix_path(setting, &directory.join(file));

@@ -49,6 +49,11 @@ impl Settings {
         self.fixed.insert(name, value);
     }
 
+    /// Fixes a setting at its default, and leaves it out of the file.
+    pub(super) fn fix_default(&mut self, name: &'static str, value: String) {
+        self.fixed.insert(name, value);
+    }
+
     pub(super) fn fix_path(&mut self, name: &'static str, path: &Path) {
         self.fix(name, quoted(path.display()));
     }

@@ -55,6 +55,11 @@ impl Entries {
         }
     }
 
+    /// The number of partitions with at least this many records.
+    pub(crate) fn partitions_from(&self, records: u64) -> u64 {
+        (0..self.index.partitions()).filter(|local| self.index.count(*local) as u64 >= records).count() as u64
+    }
+
     /// The entries of all keys with this hash, in any namespace.
     pub(crate) fn scan_hash(&self, hash: KeyHash) -> impl Iterator<Item = Scanned<'_>> {
         let candidates = self.index.candidates(self.placement.local(hash.0), hash.0);

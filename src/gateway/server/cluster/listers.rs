@@ -117,6 +117,11 @@ impl History {
         self.endpoints.least()
     }
 
+    /// Whether a client was given any table.
+    pub(super) fn has_any(&self) -> bool {
+        self.endpoints.latest > 0
+    }
+
     /// Whether a client was given another table than this one.
     pub(super) fn has_other_than(&self, table: &[Identity]) -> bool {
         let Omissions { latest, of } = &self.endpoints;

@@ -3,6 +3,7 @@
 //! Any node can serve any key. The slots are divided evenly among the gateways that have announced themselves recently
 //! and are not drained. The order is by node ID, so all gateways report the same table.
 //!
+//! - `ring_slots`: with slot placement, the slots follow the ring instead
 //! - `listers`: with `Options::splits_keys`, which masters list which keys
 //! - `redirects`: with `Options::redirects`, which commands get `MOVED`
 //! - `replies`: the forms of the table
@@ -10,6 +11,7 @@
 mod listers;
 pub(crate) mod redirects;
 mod replies;
+mod ring_slots;
 
 use crate::Options;
 use crate::pubsub::Broker;
@@ -17,12 +19,14 @@ use crate::pubsub::commands::{send_from_node, sender_of};
 use crate::resp::cursor::PARTS_MAX;
 use crate::resp::errors;
 use crate::resp::reply::Reply;
-use crate::resp::slots::{Share, Slots, slot};
+use crate::resp::slots::{RoutedSlots, Share, Slots};
 use bytes::Bytes;
 use listers::{History, Identity, digest};
 use meshwork_client::NodeId;
+use meshwork_core::id::redis_slot;
 use meshwork_core::wire::local::LocalLink;
 use meshwork_core::wire::pubsub::{Published, Purpose};
+use ring_slots::RingSlots;
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{BuildHasher, RandomState},
@@ -65,6 +69,7 @@ pub(crate) struct Cluster {
     process: u64,
     started: Instant,
     state: Mutex<State>,
+    ring_slots: RingSlots,
     /// Wakes `announce` when other gateways lack something that this one knows.
     has_news: Notify,
 }
@@ -101,7 +106,7 @@ struct Master {
     /// `None`: it is of a version that announces none.
     view: Option<View>,
     is_healthy: bool,
-    slots: Slots,
+    slots: RoutedSlots,
 }
 
 impl Master {
@@ -120,10 +125,18 @@ impl Master {
         self.hostname(server_name).map_or_else(|| self.ip(), str::to_owned)
     }
 
-    /// Its first and last slot; `None` if it is drained.
-    fn bounds(&self) -> Option<[usize; 2]> {
-        let range = self.slots.range();
-        (!range.is_empty()).then(|| [range.start, range.end - 1])
+    /// The first and last slot of each of its ranges.
+    fn bounds(&self) -> impl Iterator<Item = [usize; 2]> {
+        self.slots.ranges().map(|range| [range.start, range.end - 1])
+    }
+
+    /// Its part of the table's digest. For an equal part these are the same words in every version.
+    fn words(&self) -> [u64; 3] {
+        let slots = match self.slots {
+            RoutedSlots::Part(part) => part.number() as u64,
+            RoutedSlots::Owned(_) => digest(self.bounds().flatten().map(|slot| slot as u64)),
+        };
+        [self.node.0 as u64, self.address.port().into(), slots]
     }
 
     fn identity(&self) -> Identity {
@@ -140,7 +153,11 @@ fn has_distinct_endpoints(masters: &[Master], server_name: Option<&str>) -> bool
 
 /// The masters with slots.
 fn serving(masters: &[Master]) -> impl Iterator<Item = &Master> {
-    masters.iter().filter(|master| master.slots != Slots::NONE)
+    masters.iter().filter(|master| !master.slots.is_empty())
+}
+
+fn follows_ring(masters: &[Master]) -> bool {
+    masters.iter().any(|master| matches!(master.slots, RoutedSlots::Owned(_)))
 }
 
 fn identities(masters: &[Master]) -> Vec<Identity> {
@@ -158,6 +175,7 @@ impl Cluster {
             process: RandomState::new().hash_one(()),
             started: Instant::now(),
             state: Mutex::default(),
+            ring_slots: RingSlots::default(),
             has_news: Notify::new(),
         }
     }
@@ -172,8 +190,7 @@ impl Cluster {
         let (mut table, mut changed, mut announced, mut has_news) = (0, Instant::now(), Instant::now(), true);
         loop {
             let masters = self.masters();
-            let words =
-                masters.iter().flat_map(|it| [it.node.0 as u64, it.address.port().into(), it.slots.number() as u64]);
+            let words = masters.iter().flat_map(Master::words);
             let current = if *stopping.borrow() { 0 } else { digest(words.chain([serving(&masters).count() as u64])) };
             if current != table {
                 (table, changed, has_news) = (current, Instant::now(), true);
@@ -189,7 +206,8 @@ impl Cluster {
             let is_agreed = table != 0 && changed.elapsed() >= STABLE_AFTER && masters.iter().all(agrees);
             {
                 let State { agreed, history, .. } = &mut *self.lock();
-                let is_needed = history.has_other_than(&identities(&masters));
+                let is_needed =
+                    history.has_other_than(&identities(&masters)) || follows_ring(&masters) && history.has_any();
                 *agreed = (is_agreed && is_needed).then(|| agreed.take().unwrap_or_else(|| masters.into()));
             }
             has_news = tokio::select! {
@@ -249,7 +267,7 @@ impl Cluster {
 
     /// The gateways that are up, in the order of their slots.
     fn masters(&self) -> Vec<Master> {
-        let (mut all, status) = (vec![self.alone()], self.node.status());
+        let (mut all, status) = (vec![Master { slots: RoutedSlots::NONE, ..self.alone() }], self.node.status());
         let member = |node: NodeId| status.iter().flat_map(|status| &status.members).find(|it| it.node == node);
         let state = self.lock();
         for (&node, &(address, at)) in &state.addresses {
@@ -259,17 +277,19 @@ impl Cluster {
             if at.elapsed() < SILENCE_MAX && is_up {
                 let announced_name = state.hostnames.get(&node).map(|(name, _)| name.clone());
                 let is_healthy = member(node).is_some_and(|it| it.health == "alive");
-                all.push(Master { node, address, announced_name, view, is_healthy, slots: Slots::NONE });
+                all.push(Master { node, address, announced_name, view, is_healthy, slots: RoutedSlots::NONE });
             }
         }
         all.sort_by_key(|master| master.node);
         let is_drained = |master: &Master| member(master.node).is_some_and(|it| it.drained);
         let are_all_drained = all.iter().all(is_drained);
-        let count = all.iter().filter(|master| are_all_drained || !is_drained(master)).count();
-        let mut parts = (0..count).map(|index| Slots::part(index, count));
-        for master in &mut all {
-            master.slots =
-                if are_all_drained || !is_drained(master) { parts.next() } else { None }.unwrap_or(Slots::NONE);
+        drop(state);
+        let open: Vec<_> = all.iter_mut().filter(|master| are_all_drained || !is_drained(master)).collect();
+        let nodes: Vec<_> = open.iter().map(|master| master.node).collect();
+        let even = || (0..nodes.len()).map(|index| RoutedSlots::Part(Slots::part(index, nodes.len()))).collect();
+        let table = self.node.routing().and_then(|routing| self.ring_slots.assign(&routing, &nodes));
+        for (master, slots) in open.into_iter().zip(table.unwrap_or_else(even)) {
+            master.slots = slots;
         }
         all
     }
@@ -284,7 +304,7 @@ impl Cluster {
             announced_name,
             view,
             is_healthy: true,
-            slots: Slots::ALL,
+            slots: RoutedSlots::ALL,
         }
     }
 
@@ -322,12 +342,14 @@ impl Cluster {
     pub(crate) fn share(&self, server_name: Option<&str>) -> Share {
         let Some(masters) = self.splits_keys.then(|| self.table(server_name)).flatten() else { return Share::ALL };
         let mut listers = self.lock().history.listers(&identities(&masters));
+        let are_tags_routed = follows_ring(&masters) && listers.len() == serving(&masters).count();
         listers.truncate(PARTS_MAX);
         let own = serving(&masters).enumerate().find(|(_, master)| master.node == self.node.node());
         let place = own.and_then(|(index, _)| listers.iter().position(|lister| *lister == index));
         Share {
             listed: place.map_or(Slots::NONE, |place| Slots::part(place, listers.len())),
-            routed: own.map_or(Slots::NONE, |(_, master)| master.slots),
+            routed: own.map_or(RoutedSlots::NONE, |(_, master)| master.slots.clone()),
+            are_tags_routed,
         }
     }
 
@@ -378,10 +400,8 @@ impl Cluster {
         let masters = || self.table_to_give(server_name);
         match (subcommand.to_ascii_uppercase().as_slice(), rest) {
             (b"MYID", []) => Reply::bulk(replies::id(self.node.node())),
-            (b"KEYSLOT", [key]) => Reply::count(slot(key)),
-            (b"SLOTS", []) => {
-                Reply::Array(masters().await.iter().filter_map(|it| replies::slots(it, server_name)).collect())
-            }
+            (b"KEYSLOT", [key]) => Reply::count(redis_slot(key)),
+            (b"SLOTS", []) => replies::slots(&masters().await, server_name),
             (b"SHARDS", []) => Reply::Array(masters().await.iter().map(|it| replies::shard(it, server_name)).collect()),
             (b"NODES", []) => Reply::Text(replies::nodes(&masters().await, self.node.node(), server_name)),
             (b"INFO", []) => {

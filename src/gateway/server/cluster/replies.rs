@@ -1,9 +1,9 @@
 //! The replies of `CLUSTER SLOTS`, `SHARDS`, `NODES` and `INFO`, for a client that asked for `server_name` with TLS.
 
-use super::Master;
+use super::{Master, serving};
 use crate::resp::reply::Reply;
-use crate::resp::slots::SLOTS;
 use meshwork_client::NodeId;
+use meshwork_core::id::SLOTS;
 use std::fmt::Write;
 
 /// A node's id in the form that clients expect.
@@ -12,7 +12,7 @@ pub(super) fn id(node: NodeId) -> String {
 }
 
 pub(super) fn info(masters: &[Master], has_layout: bool) -> String {
-    let (known, size) = (masters.len(), masters.iter().filter_map(Master::bounds).count());
+    let (known, size) = (masters.len(), serving(masters).count());
     let (state, ok, failed) = if has_layout { ("ok", SLOTS, 0) } else { ("fail", 0, SLOTS) };
     format!(
         "cluster_enabled:1\r\ncluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\n\
@@ -27,14 +27,21 @@ pub(super) fn nodes(masters: &[Master], me: NodeId, server_name: Option<&str>) -
         let (id, ip, port) = (id(master.node), master.ip(), master.address.port());
         let hostname = master.hostname(server_name).map_or_else(String::new, |name| format!(",{name}"));
         let myself = if master.node == me { "myself," } else { "" };
-        let slots = master.bounds().map_or_else(String::new, |[first, last]| format!(" {first}-{last}"));
+        let slots = master.bounds().map(|[first, last]| format!(" {first}-{last}")).collect::<String>();
         let _ = writeln!(text, "{id} {ip}:{port}@{port}{hostname} {myself}master - 0 0 1 connected{slots}");
     }
     text
 }
 
-pub(super) fn slots(master: &Master, server_name: Option<&str>) -> Option<Reply> {
-    let [first, last] = master.bounds()?.map(Reply::count);
+/// The ranges of all masters, in ascending order.
+pub(super) fn slots(masters: &[Master], server_name: Option<&str>) -> Reply {
+    let mut ranges: Vec<_> = masters.iter().flat_map(|it| it.bounds().map(move |bounds| (bounds, it))).collect();
+    ranges.sort_unstable_by_key(|(bounds, _)| *bounds);
+    Reply::Array(ranges.into_iter().map(|(bounds, master)| range(bounds, master, server_name)).collect())
+}
+
+fn range(bounds: [usize; 2], master: &Master, server_name: Option<&str>) -> Reply {
+    let [first, last] = bounds.map(Reply::count);
     let ip = master.hostname(server_name).map(|_| (Reply::bulk("ip"), Reply::bulk(master.ip())));
     let node = vec![
         Reply::bulk(master.endpoint(server_name)),
@@ -42,7 +49,7 @@ pub(super) fn slots(master: &Master, server_name: Option<&str>) -> Option<Reply>
         Reply::bulk(id(master.node)),
         Reply::Map(ip.into_iter().collect()),
     ];
-    Some(Reply::Array(vec![first, last, Reply::Array(node)]))
+    Reply::Array(vec![first, last, Reply::Array(node)])
 }
 
 pub(super) fn shard(master: &Master, server_name: Option<&str>) -> Reply {
@@ -59,7 +66,7 @@ pub(super) fn shard(master: &Master, server_name: Option<&str>) -> Reply {
         (Reply::bulk("health"), Reply::bulk("online")),
     ]);
     Reply::Map(vec![
-        (Reply::bulk("slots"), Reply::Array(master.bounds().into_iter().flatten().map(Reply::count).collect())),
+        (Reply::bulk("slots"), Reply::Array(master.bounds().flatten().map(Reply::count).collect())),
         (Reply::bulk("nodes"), Reply::Array(vec![Reply::Map(node)])),
     ])
 }

@@ -1,5 +1,7 @@
 //! `resp.cluster_mode`: the masters of any slot table list each key once, and replies name reachable endpoints.
 
+mod slot_placement;
+
 use crate::support::{
     mesh::{Mesh, Plan, tcp_port},
     resp::{Client, port},
