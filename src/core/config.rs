@@ -62,6 +62,8 @@ pub struct HealingConfig {
 pub struct NodeConfig {
     /// The settings that all nodes must share.
     pub cluster: ClusterConfig,
+    /// The cluster's id without its placement, as certificates give it.
+    pub plain_cluster: ClusterId,
     /// Its identity: from its data directory, or drawn at start.
     pub node: NodeId,
     /// Whether the identity was there before: a known node that returns to its role.
@@ -164,6 +166,7 @@ impl NodeConfig {
                 replace_by_name: false,
                 manual_layout: false,
             },
+            plain_cluster: cluster,
             node,
             known: false,
             may_resume: false,

@@ -76,6 +76,13 @@ impl ClusterId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PartitionId(pub u16);
 
+impl PartitionId {
+    /// Its lowest hash, as one of `partitions`.
+    pub fn first_hash(self, partitions: u16) -> KeyHash {
+        KeyHash(u64::from(self.0).unbounded_shl(u64::BITS - partitions.trailing_zeros()))
+    }
+}
+
 /// A shard of a node. Shard `partition % shards` holds a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShardId(pub u16);

@@ -131,8 +131,8 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     let keyring = keyring.map_err(|error| key_problem(&config, error.to_string()))?.map(Arc::new);
     // A data directory keeps its cluster id, even if the order of the CAs in the file has changed.
     let known = config.node.data_dir.as_deref().and_then(identity::cluster_of);
-    let wanted = config.placed(certificate.cluster_id());
-    let cluster_id = known.filter(|known| certificate.is_of(*known)).unwrap_or(wanted);
+    let new_ids = (config.placed(certificate.cluster_id()), certificate.cluster_id());
+    let (cluster_id, plain_cluster) = known.zip(known.and_then(|known| certificate.plain_id(known))).unwrap_or(new_ids);
     let identity = Arc::new(NodeIdentity::open(config.node.data_dir.as_deref(), cluster_id)?);
     if identity.known {
         // The oldest directories name no cluster, and have hash placement.
@@ -165,6 +165,7 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     };
     let node_config = NodeConfig {
         cluster: cluster.clone(),
+        plain_cluster,
         node: identity.node,
         known: identity.known,
         may_resume: config.node.data_dir.is_none() && config.replaces_by_name(),

@@ -342,7 +342,13 @@ impl Identity {
     /// Whether one of this identity's CAs carries the id `cluster`, or founded that cluster. A node that knows its
     /// cluster uses this instead of `cluster_id`, because the order of the CAs in a file may change.
     pub fn is_of(&self, cluster: ClusterId) -> bool {
-        self.0.clusters.iter().any(|own| own.is_of_same_authority(cluster))
+        self.plain_id(cluster).is_some()
+    }
+
+    /// The id `cluster` without its placement, if this identity is of that cluster.
+    #[doc(hidden)]
+    pub fn plain_id(&self, cluster: ClusterId) -> Option<ClusterId> {
+        self.0.clusters.iter().copied().find(|own| own.is_of_same_authority(cluster))
     }
 
     /// The earliest expiry among the certificate, its intermediates and the CA that signed them.

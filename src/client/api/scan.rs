@@ -17,7 +17,7 @@ use crate::profile::Deadline;
 use crate::{BatchAnswer, Entry, Error, ErrorKind, Namespace};
 use bytes::Bytes;
 use futures_core::Stream;
-use meshwork_core::id::KeyHash;
+use meshwork_core::id::{KeyHash, hash_of_slot, redis_slot};
 use meshwork_core::value::Version;
 use meshwork_core::wire::scan::Listing;
 use std::{
@@ -275,6 +275,15 @@ impl Namespace {
     /// ```
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan {
         Scan::new(self.clone(), prefix.as_ref())
+    }
+
+    /// With slot placement, the scan position that `random` selects in the partition of `key`.
+    #[doc(hidden)]
+    pub fn position_beside(&self, key: &[u8], random: u64) -> Option<u64> {
+        let table = self.shared.table.load();
+        let routing = &(**table).as_ref()?.routing;
+        let within = u64::MAX >> routing.layout.partitions.ilog2();
+        routing.has_slots.then(|| hash_of_slot(redis_slot(key)).0 & !within | random & within)
     }
 
     /// Counts the values. Each partition is counted by one of its owners, so writes of this moment may be missed. The

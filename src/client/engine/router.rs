@@ -116,7 +116,7 @@ impl RoutingTable {
         let members: Box<[Member]> = ring.members().iter().map(member).collect();
         let nearest = members.iter().map(Member::distance).min().unwrap_or(0);
         let here = local.and_then(|(node, _)| ring.index_of(node));
-        Self { hasher: KeyHasher::new(routing.cluster), ring, members, here, nearest, routing }
+        Self { hasher: routing.key_hasher(), ring, members, here, nearest, routing }
     }
 
     /// The layout it follows.
@@ -380,8 +380,13 @@ mod tests {
                 (node, NodeLocation { address, shards: 1, zone: "z".to_owned(), up: node > NodeId(down) })
             };
             let layout = Layout { epoch: 1, n: 3, partitions: 64, members: nodes().map(member).collect() };
-            let routing =
-                Routing { cluster: ClusterId(7), layout, members: nodes().map(location).collect(), wall: None };
+            let routing = Routing {
+                cluster: ClusterId(7),
+                has_slots: false,
+                layout,
+                members: nodes().map(location).collect(),
+                wall: None,
+            };
             let table = RoutingTable::new(routing, None, None, None);
             assert_eq!(table.owners(KeyHash(0), &Unlinked).len(), asked, "{down} of 3 are down");
         }
@@ -396,7 +401,13 @@ mod tests {
             (node, NodeLocation { address, shards: 1, zone: "z".to_owned(), up: node != NodeId(1) })
         };
         let layout = Layout { epoch: 1, n: 3, partitions: 64, members: nodes().map(member).collect() };
-        let routing = Routing { cluster: ClusterId(7), layout, members: nodes().map(location).collect(), wall: None };
+        let routing = Routing {
+            cluster: ClusterId(7),
+            has_slots: false,
+            layout,
+            members: nodes().map(location).collect(),
+            wall: None,
+        };
         let table = RoutingTable::new(routing, None, None, None);
         let asked = |turn| table.choose(KeyHash(0), Order::Turn(turn), &Tried::default(), &Unlinked).unwrap().0;
         let asked: std::collections::BTreeSet<u16> = (0..3).map(asked).collect();
@@ -412,7 +423,13 @@ mod tests {
             (node, NodeLocation { address, shards: 1, zone, up: true })
         };
         let layout = Layout { epoch: 1, n: 3, partitions: 64, members: nodes().map(member).collect() };
-        let routing = Routing { cluster: ClusterId(7), layout, members: nodes().map(location).collect(), wall: None };
+        let routing = Routing {
+            cluster: ClusterId(7),
+            has_slots: false,
+            layout,
+            members: nodes().map(location).collect(),
+            wall: None,
+        };
         let table = RoutingTable::new(routing, None, Some("zone-2"), None);
         let chosen = |hash, order| table.choose(hash, order, &Tried::default(), &Unlinked).unwrap().0;
         for key in 0..100u8 {

@@ -386,7 +386,13 @@ impl State {
 /// The routes for clients: they send every request to the first node, which forwards it to the owners.
 fn routing(wall: Wall) -> Routing {
     let place = NodeLocation { address: ([127, 0, 0, 1], 0).into(), shards: 1, zone: "memory".to_owned(), up: true };
-    Routing { cluster: CLUSTER, layout: layout(1), members: [(node(0), place)].into(), wall: Some(wall) }
+    Routing {
+        cluster: CLUSTER,
+        has_slots: false,
+        layout: layout(1),
+        members: [(node(0), place)].into(),
+        wall: Some(wall),
+    }
 }
 
 impl LocalLink for Nodes {

@@ -186,6 +186,7 @@ fn routing(cluster: meshwork_core::id::ClusterId, addresses: &[SocketAddr]) -> R
     };
     Routing {
         cluster,
+        has_slots: false,
         layout,
         members: addresses.iter().enumerate().map(place).collect::<BTreeMap<_, _>>(),
         wall: None,

@@ -59,6 +59,14 @@ impl AntiEntropy {
         let listed: Vec<usize> = differing.by_ref().take(limits::EXCHANGE_LEAVES_MAX).collect();
         let mut until =
             if differing.next().is_some() { listed.last().map_or(u64::MAX, |leaf| end(*leaf)) } else { u64::MAX };
+        if let Some(&leaf) = listed.first() {
+            let leaf_start = end(leaf) & !(u64::MAX >> (partition_bits + bits));
+            let list_end = |from| cx.replica.hash_after(KeyHash(from), 2 * ITEMS_MAX).0;
+            // One leaf has more entries than a list takes, so most of them need not be collected.
+            if list_end(leaf_start) < end(leaf) {
+                until = until.min(list_end(leaf_start.max(first)));
+            }
+        }
         let mut leaves = vec![0u8; mine.len()];
         listed.iter().for_each(|leaf| leaves[*leaf] = 1);
         let mut items =

@@ -32,6 +32,7 @@ use crate::view::View;
 use crate::wire::anti_entropy::{Exchange, GcItem, Packed, pack};
 use crate::wire::peer::ReplicaState;
 use crate::{limits, owners};
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,8 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 const ROUNDS: usize = 6;
 /// Between two trees.
 const STEP: Duration = Duration::from_millis(2);
+/// Between two collections of trees that have more tombstones than one collection takes.
+const BACKLOG_STEP: Duration = Duration::from_millis(500);
 /// Most tombstones of one collection.
 pub(super) const ITEMS_MAX: usize = 1_024;
 /// Memory of a collection, and of each of its items.
@@ -68,6 +71,9 @@ pub(super) struct Collections {
     /// The trees of this round. Scanning a tree walks its whole partition, so the shard serves requests in between.
     next: VecDeque<TreeName>,
     next_at: Mono,
+    /// The trees whose last collection was full. They do not wait for their turn.
+    backlog: VecDeque<TreeName>,
+    backlog_at: Mono,
 }
 
 fn bytes_for(items: usize) -> u64 {
@@ -78,11 +84,12 @@ impl Collections {
     pub(super) fn clear(&mut self) {
         self.running.clear();
         self.next.clear();
+        self.backlog.clear();
     }
 
     pub(super) fn bytes(&self) -> u64 {
         let running: u64 = self.running.values().map(|collection| bytes_for(collection.items.len())).sum();
-        running + (self.next.capacity() * size_of::<TreeName>()) as u64
+        running + ((self.next.capacity() + self.backlog.capacity()) * size_of::<TreeName>()) as u64
     }
 
     /// Ends the collections that an owner did not answer in time. Returns how many are still running.
@@ -93,7 +100,19 @@ impl Collections {
 
     /// When the next tree is due.
     pub(super) fn next_due(&self) -> Option<Mono> {
-        (!self.next.is_empty()).then_some(self.next_at)
+        let backlog = (!self.backlog.is_empty()).then_some(self.backlog_at);
+        (!self.next.is_empty()).then_some(self.next_at).into_iter().chain(backlog).min()
+    }
+
+    /// Takes the next tree, if it is due.
+    fn pop_due(&mut self, now: Mono) -> Option<TreeName> {
+        if let Some(tree) = self.backlog.pop_front_if(|_| self.backlog_at <= now) {
+            self.backlog_at = now + BACKLOG_STEP;
+            return Some(tree);
+        }
+        let tree = self.next.pop_front_if(|_| self.next_at <= now)?;
+        self.next_at = now + STEP;
+        Some(tree)
     }
 }
 
@@ -133,12 +152,7 @@ impl AntiEntropy {
         is_held: HeldByRegions<'_>,
         out: &mut dyn ShardOutbox,
     ) {
-        let collections = &mut self.collections;
-        if collections.next_at > cx.now.mono {
-            return;
-        }
-        let Some(tree) = collections.next.pop_front() else { return };
-        collections.next_at = cx.now.mono + STEP;
+        let Some(tree) = self.collections.pop_due(cx.now.mono) else { return };
         let view = Arc::clone(&cx.view);
         if view.ring.is_some() && view.other_layout.is_none() && view.fence.is_none() {
             let items = |cx: &Context| collectable(cx, tree, cx.wall());
@@ -270,21 +284,30 @@ impl AntiEntropy {
             send_exchange(cx, peer, id, Exchange::Commit { partition, items: &packed, horizon }, out);
         }
         collect(cx, &items, horizon);
+        let is_full = horizon.is_none() && items.len() == ITEMS_MAX;
+        if is_full && !self.collections.backlog.contains(&collection.tree) && self.make_room(cx, COLLECTION_BYTES) {
+            self.collections.backlog.push_back(collection.tree);
+        }
     }
 }
 
 /// Tombstones of a tree that have been here, unchanged, for long enough.
 fn collectable(cx: &Context, tree: TreeName, wall: Wall) -> Vec<GcItem> {
-    let mut items = Vec::new();
-    cx.replica.visit_tree(tree, |namespace, item| {
-        if item.holding != Holding::Tombstone || items.len() >= ITEMS_MAX {
-            return;
-        }
-        let gc = GcItem { namespace, hash: item.hash, entry_hash: item.entry_hash };
-        if is_collectable(cx, &gc, tree.1, None, wall, limits::TOMBSTONE_AGE_MIN) {
-            items.push(gc);
-        }
-    });
+    let (mut items, has_room) = (Vec::new(), Cell::new(true));
+    cx.replica.visit_tree_where(
+        tree,
+        |_| has_room.get(),
+        |namespace, item| {
+            if item.holding != Holding::Tombstone {
+                return;
+            }
+            let gc = GcItem { namespace, hash: item.hash, entry_hash: item.entry_hash };
+            if is_collectable(cx, &gc, tree.1, None, wall, limits::TOMBSTONE_AGE_MIN) {
+                items.push(gc);
+                has_room.set(items.len() < ITEMS_MAX);
+            }
+        },
+    );
     items
 }
 

@@ -375,7 +375,8 @@ impl NodeFacts<'_> {
             Some((member.node, NodeLocation { address, shards, zone: member.zone.clone(), up }))
         };
         Some(Routing {
-            cluster: self.config.cluster.id,
+            cluster: self.config.plain_cluster,
+            has_slots: self.config.cluster.id.slot_partitions().is_some(),
             layout: layout.clone(),
             members: layout.members.iter().filter_map(place).collect(),
             wall: None,

@@ -276,15 +276,16 @@ impl Lane {
         self.is_overflowed = false;
         let (step, since) = (scan.step, scan.since);
         let fits = host.make_room(room.max(Item::bytes_for(&[0; crate::limits::KEY_BYTES_MAX])));
+        let turn = Turn { is_standby: false, due: now };
         match if fits { scan.next_part(host, self.namespace, room) } else { Part::Waits } {
             Part::Items(items) => {
                 self.scanned_since = self.scanned_since.max(Some(since));
-                for (hash, item) in items {
-                    // Another key with this hash is being sent. Both cannot be tracked, so the next full sync has it.
-                    self.backlog.add(hash, item, Turn { is_standby: false, due: now });
-                }
+                scan.fill(&mut self.backlog, items, turn);
             }
-            Part::Waits => self.scan_from = now + SCAN_PAUSE,
+            Part::Waits => {
+                scan.fill(&mut self.backlog, Vec::new(), turn);
+                self.scan_from = now + SCAN_PAUSE;
+            }
             Part::Done => {
                 self.scan = None;
                 if step == Step::Offer && std::mem::take(&mut self.has_lost_items) && host.has_forgotten(self.namespace)

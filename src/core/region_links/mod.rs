@@ -106,13 +106,15 @@ pub(crate) trait Host {
     /// Frees the cold value that `held` has loaded.
     fn release(&mut self, key: &KeyRef<'_>);
 
-    /// Calls `visit` with the hash, key and entry of all keys of a namespace in a partition.
+    /// Calls `visit` with the hash, key and entry of a namespace's keys among about `records` entries from a hash on,
+    /// within its partition. Returns the last hash of that range.
     fn scan<'a>(
         &'a self,
         namespace: NamespaceId,
-        partition: PartitionId,
+        from: KeyHash,
+        records: usize,
         visit: &mut dyn FnMut(KeyHash, &'a [u8], Entry<'a>),
-    );
+    ) -> KeyHash;
 
     /// Evicts this version and older ones, so that repair does not bring them back.
     fn purge(&mut self, namespace: NamespaceId, hash: KeyHash, version: Version);

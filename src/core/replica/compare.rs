@@ -11,8 +11,8 @@ use crate::time::{Mono, Now, Wall};
 use crate::value::{Body, Entry};
 use crate::wire::anti_entropy::KeyItem;
 use crate::wire::peer::KeyRef;
-use std::collections::BTreeSet;
 use std::time::Duration;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 impl Replica {
     /// The time step that the trees reflect; `None` while they contain entries that expired before it. Only trees of
@@ -71,12 +71,9 @@ impl Replica {
     /// The items of a tree, between two hashes and in the marked leaves, by hash.
     pub(crate) fn listed(&self, tree: TreeName, bits: u32, leaves: &[u8], first: u64, until: u64) -> Vec<KeyItem> {
         let mut items = Vec::new();
-        self.visit_tree(tree, |namespace, item| {
-            let inside = item.hash.0 >= first && item.hash.0 <= until;
-            let marked = leaves.get(self.leaf_of(item.hash, bits)).is_some_and(|leaf| *leaf != 0);
-            if !inside || !marked {
-                return;
-            }
+        let is_marked = |hash| leaves.get(self.leaf_of(hash, bits)).is_some_and(|leaf| *leaf != 0);
+        let is_wanted = |hash: KeyHash| (first..=until).contains(&hash.0) && is_marked(hash);
+        self.visit_tree_where(tree, is_wanted, |namespace, item| {
             items.push(KeyItem {
                 namespace,
                 hash: item.hash,
@@ -117,8 +114,18 @@ impl Replica {
     }
 
     /// Calls `visit` with all entries and ghosts of a tree, in no meaningful order.
-    pub(crate) fn visit_tree(&self, (copies, partition): TreeName, mut visit: impl FnMut(NamespaceId, TreeItem)) {
-        self.table.visit_tree(copies, partition, |item| {
+    pub(crate) fn visit_tree(&self, tree: TreeName, visit: impl FnMut(NamespaceId, TreeItem)) {
+        self.visit_tree_where(tree, |_| true, visit);
+    }
+
+    /// As `visit_tree`, for the hashes that `is_wanted` accepts. The others cost little.
+    pub(crate) fn visit_tree_where(
+        &self,
+        (copies, partition): TreeName,
+        is_wanted: impl Fn(KeyHash) -> bool,
+        mut visit: impl FnMut(NamespaceId, TreeItem),
+    ) {
+        self.table.visit_tree(copies, partition, is_wanted, |item| {
             if let Some(namespace) = self.namespace_in(item.slot) {
                 visit(namespace, item);
             }
@@ -133,6 +140,16 @@ impl Replica {
     /// Calls `visit` with all entries of a partition, in no meaningful order.
     pub(crate) fn scan<'a>(&'a self, partition: PartitionId, visit: impl FnMut(Scanned<'a>)) {
         self.table.entries().scan_partition(partition, visit);
+    }
+
+    /// As `scan`, for a range within one partition. The other entries cost little.
+    pub(crate) fn scan_range<'a>(&'a self, hashes: RangeInclusive<KeyHash>, visit: impl FnMut(Scanned<'a>)) {
+        self.table.entries().scan_range(hashes, visit);
+    }
+
+    /// The hash up to which about `records` entries follow `from`, at most the last one of its partition.
+    pub(crate) fn hash_after(&self, from: KeyHash, records: usize) -> KeyHash {
+        self.table.entries().hash_after(from, records)
     }
 
     /// The entries of all keys with this hash, in any namespace.

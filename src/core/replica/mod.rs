@@ -404,8 +404,7 @@ impl Replica {
     pub(crate) fn counted(&self, stats: ShardStats) -> ShardStats {
         let (table, unevictable) = (self.table.stats(), self.table.unevictable_usage());
         let entries = table.entries + table.tombstones;
-        let average = entries / (stats.partitions_ready + stats.partitions_warming).max(1);
-        let skewed = SKEWED_ENTRIES_MIN.max(SKEWED_FACTOR * average);
+        let skewed = skewed_from(entries, stats.partitions_ready + stats.partitions_warming);
         ShardStats {
             entries,
             partitions_skewed: if entries < skewed { 0 } else { self.table.entries().partitions_from(skewed) },
@@ -429,9 +428,11 @@ impl Replica {
     }
 }
 
-/// A partition is skewed from this many entries on, if it also has this multiple of the average.
-const SKEWED_ENTRIES_MIN: u64 = 100_000;
-const SKEWED_FACTOR: u64 = 10;
+/// The size from which one of `partitions` is skewed: 100,000 entries, and ten times the average of the others.
+fn skewed_from(entries: u64, partitions: u64) -> u64 {
+    const FACTOR: u64 = 10;
+    if partitions < 2 { u64::MAX } else { (FACTOR * entries / (FACTOR + partitions - 1)).max(100_000) }
+}
 
 /// Whether an entry is live at `wall`, and can be sent as it is stored. A counter must first be converted to text,
 /// a hash must lose its expiries and merge states, and a large collection needs its elements.
@@ -452,6 +453,13 @@ mod tests {
         id::{ActorId, ClusterId, NodeId, ShardId},
         storage::Put,
     };
+
+    #[test]
+    fn a_large_partition_does_not_count_for_the_average_that_it_is_compared_with() {
+        assert!(skewed_from(1_000_000, 4) <= 1_000_000 && skewed_from(1_000_000, 1_024) == 100_000);
+        assert_eq!(skewed_from(1_300_000, 4), 1_000_000, "the others have 100,000 each");
+        assert!(skewed_from(1_000_000, 1) > 1_000_000);
+    }
 
     /// An owner can keep a hint for another owner and evict its own newer copy: the hint is then no answer.
     #[test]

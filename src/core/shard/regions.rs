@@ -256,15 +256,17 @@ impl Host for ShardHost<'_> {
     fn scan<'a>(
         &'a self,
         namespace: NamespaceId,
-        partition: PartitionId,
+        from: KeyHash,
+        records: usize,
         visit: &mut dyn FnMut(KeyHash, &'a [u8], Entry<'a>),
-    ) {
-        let slot = self.cx.replica.slot(namespace);
-        self.cx.replica.scan(partition, |held| {
+    ) -> KeyHash {
+        let (slot, until) = (self.cx.replica.slot(namespace), self.cx.replica.hash_after(from, records));
+        self.cx.replica.scan_range(from..=until, |held| {
             if Some(held.slot) == slot {
                 visit(held.hash, held.key, held.entry);
             }
         });
+        until
     }
 
     fn purge(&mut self, namespace: NamespaceId, hash: KeyHash, version: Version) {

@@ -218,7 +218,7 @@ mod tests {
         let mut count = 0;
         for partition in (0..4).map(PartitionId) {
             table.entries.scan_partition(partition, |_| count += 1);
-            (2..=3).for_each(|copies| table.visit_tree(copies, partition, |_| count += 1));
+            (2..=3).for_each(|copies| table.visit_tree(copies, partition, |_| true, |_| count += 1));
             assert!((2..=3).all(|copies| table.audit(copies, partition)));
         }
         count

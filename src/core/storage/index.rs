@@ -44,6 +44,11 @@ impl Placement {
         usize::from(partition.0 / self.shards)
     }
 
+    /// The number of hashes in a partition.
+    pub(super) fn width(self) -> u128 {
+        (1 << u64::BITS) / u128::from(self.partitions)
+    }
+
     /// The partition with this local number.
     pub(super) fn partition(self, local: usize) -> PartitionId {
         PartitionId(u16::try_from(local).expect("no more than there are in all") * self.shards + self.shard)

@@ -147,9 +147,15 @@ impl Memtable {
     }
 
     /// Calls `visit` with every entry and ghost of a tree that is not flushed. The order is arbitrary but
-    /// deterministic. Walks the whole partition.
-    pub(crate) fn visit_tree(&self, copies: u8, partition: PartitionId, mut visit: impl FnMut(TreeItem)) {
-        self.visit_summands(copies, partition, |item| {
+    /// deterministic. Walks the whole partition, but reads only the hash of a record that `is_wanted` rejects.
+    pub(crate) fn visit_tree(
+        &self,
+        copies: u8,
+        partition: PartitionId,
+        is_wanted: impl Fn(KeyHash) -> bool,
+        mut visit: impl FnMut(TreeItem),
+    ) {
+        self.visit_summands(copies, partition, is_wanted, |item| {
             if !self.entries.is_unswept(item.slot.0, item.version.hlc.0) {
                 visit(item);
             }
@@ -157,12 +163,18 @@ impl Memtable {
     }
 
     /// As `visit_tree`, including flushed items.
-    fn visit_summands(&self, copies: u8, partition: PartitionId, mut visit: impl FnMut(TreeItem)) {
+    fn visit_summands(
+        &self,
+        copies: u8,
+        partition: PartitionId,
+        is_wanted: impl Fn(KeyHash) -> bool,
+        mut visit: impl FnMut(TreeItem),
+    ) {
         let local = self.entries.placement.local_partition(partition);
         for handle in self.entries.walk(local) {
             let record = self.entries.log.record(handle);
             let header = Header::read(record);
-            if self.entries.copies_of(header.namespace()) != copies {
+            if !is_wanted(KeyHash(header.hash)) || self.entries.copies_of(header.namespace()) != copies {
                 continue;
             }
             visit(TreeItem {
@@ -176,7 +188,7 @@ impl Memtable {
             });
         }
         for ghost in self.entries.ghosts.of_partition(local) {
-            if self.entries.copies_of(ghost.namespace) != copies {
+            if !is_wanted(KeyHash(ghost.hash)) || self.entries.copies_of(ghost.namespace) != copies {
                 continue;
             }
             visit(TreeItem {
@@ -316,10 +328,15 @@ impl Memtable {
     pub(crate) fn audit(&self, copies: u8, partition: PartitionId) -> bool {
         let bits = self.entries.trees.leaf_bits();
         let mut leaves = vec![0u64; 1 << bits];
-        self.visit_summands(copies, partition, |item| {
-            let leaf = &mut leaves[self.leaf_of(item.hash, bits)];
-            *leaf = leaf.wrapping_add(item.entry_hash);
-        });
+        self.visit_summands(
+            copies,
+            partition,
+            |_| true,
+            |item| {
+                let leaf = &mut leaves[self.leaf_of(item.hash, bits)];
+                *leaf = leaf.wrapping_add(item.entry_hash);
+            },
+        );
         self.leaves(copies, partition, bits) == leaves
     }
 }

@@ -67,6 +67,14 @@ pub struct RigConfig {
     pub known: FeatureSet,
     /// All nodes are near each other.
     pub is_one_zone: bool,
+    /// A key's Redis slot selects its partition.
+    pub has_slots: bool,
+}
+
+impl RigConfig {
+    fn cluster(&self) -> ClusterId {
+        if self.has_slots { ClusterId(7).with_slot_placement(self.partitions) } else { ClusterId(7) }
+    }
 }
 
 impl Default for RigConfig {
@@ -86,6 +94,7 @@ impl Default for RigConfig {
             features: FeatureSet::all(),
             known: FeatureSet::all(),
             is_one_zone: false,
+            has_slots: false,
         }
     }
 }
@@ -296,7 +305,7 @@ impl Rig {
             deaf: BTreeSet::new(),
             agreed: true,
             namespaces: Arc::new(namespaces),
-            hasher: KeyHasher::new(ClusterId(7)),
+            hasher: KeyHasher::new(config.cluster()),
             now: Mono(0),
             flights: BTreeMap::new(),
             sequence: 0,
@@ -373,7 +382,7 @@ impl Rig {
             node: node_id(node),
             shard: ShardId(0),
             shards: 1,
-            cluster: ClusterId(7),
+            cluster: self.config.cluster(),
             partitions: self.config.partitions,
             actor: ActorId(100 * (node as u64 + 1) + u64::from(life)),
             memory: self.config.memory,

@@ -71,6 +71,21 @@ fn what_a_replica_missed_reaches_it_by_comparison() {
 }
 
 #[test]
+fn leaves_with_more_entries_than_a_list_are_compared_whole() {
+    // A tree has eight leaves.
+    let mut rig = Rig::new(RigConfig { partitions: 4_096, has_slots: true, ..RigConfig::default() });
+    let keys = || (0..40_000).map(|key| format!("{{tag}}{key}"));
+    keys().for_each(|key| assert_written(&rig.call(A, &Call::put(key, "old").w(3))));
+    isolate(&mut rig, C);
+    let changed = || keys().step_by(211);
+    changed().for_each(|key| assert_written(&rig.call(A, &Call::put(key, "new").strict())));
+    rig.run_for(Duration::from_secs(2));
+    rejoin(&mut rig, C);
+    rig.run_for(ROUNDS);
+    changed().for_each(|key| assert_eq!(own(&mut rig, C, &key).as_deref(), Some("new"), "{key}"));
+}
+
+#[test]
 fn many_differences_of_large_values_are_repaired_in_bounded_steps() {
     let mut rig = Rig::new(RigConfig { memory: 64 << 20, partitions: 4, ..RigConfig::default() });
     isolate(&mut rig, C);
@@ -422,6 +437,24 @@ fn a_tombstone_goes_once_all_owners_held_it_long_enough_and_nothing_is_sent_afte
     assert_eq!([A, B, C].map(|node| rig.stats(node).tombstones), [0, 0, 0]);
     rig.run_for(ROUNDS);
     assert_eq!((repairs(&rig), own(&mut rig, A, "k")), (0, None));
+}
+
+/// With slot placement, all keys of a hash tag are in one partition.
+#[test]
+fn a_partition_with_many_tombstones_does_not_wait_for_its_turn() {
+    let mut rig = Rig::new(RigConfig { memory: 256 << 20, partitions: 1, ..RigConfig::default() });
+    for key in 0..12_000 {
+        assert_written(&rig.call(A, &Call::delete(format!("key {key}")).strict().w(3)));
+    }
+    let tombstones = |rig: &Rig| [A, B, C].map(|node| rig.stats(node).tombstones);
+    assert_eq!(tombstones(&rig), [12_000; 3]);
+    for _ in 0..20 * 60 {
+        if tombstones(&rig) == [12_000; 3] {
+            rig.run_for(Duration::from_secs(1));
+        }
+    }
+    rig.run_for(Duration::from_secs(60));
+    assert_eq!(tombstones(&rig), [0; 3]);
 }
 
 /// Without an age it would stay forever.

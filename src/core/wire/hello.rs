@@ -5,7 +5,7 @@
 
 use crate::{
     features::FeatureNames,
-    id::{ClusterId, NodeId},
+    id::{ClusterId, KeyHasher, NodeId},
     ring::Layout,
     time::Wall,
     value::Hlc,
@@ -87,8 +87,11 @@ pub struct Welcome {
 /// as every node does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routing {
-    /// The cluster.
+    /// The cluster, without its placement. Clients of older versions compare it with the id of their certificate.
     pub cluster: ClusterId,
+    /// Whether the cluster has slot placement. A client that ignores this asks other nodes than the owners.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_slots: bool,
     /// The newest layout.
     pub layout: Layout,
     /// Its members: address of shard 0, number of shards, zone, and whether the answering node can reach it.
@@ -96,6 +99,14 @@ pub struct Routing {
     /// The mesh's time when this was sent; `None` in a `Welcome`, which has its own, and from older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wall: Option<Wall>,
+}
+
+impl Routing {
+    /// Hashes keys as the nodes do.
+    pub fn key_hasher(&self) -> KeyHasher {
+        let Self { cluster, has_slots, layout, .. } = self;
+        KeyHasher::new(if *has_slots { cluster.with_slot_placement(layout.partitions) } else { *cluster })
+    }
 }
 
 /// Where a member is.

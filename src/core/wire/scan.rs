@@ -33,7 +33,7 @@ pub struct Listing<'a> {
     pub owner: bool,
     /// Everything up to this hash is listed.
     pub through: KeyHash,
-    /// How many values there are from where the listing began to the end of its partition.
+    /// If no keys were asked for: the number of values from where the listing began to the end of its partition.
     pub values: u64,
     /// The keys, by their hashes.
     pub keys: Vec<ListedKey<'a>>,

@@ -233,10 +233,18 @@ async fn randomkey(ctx: &Context<'_>, share: Share, _arguments: &[Bytes]) -> Res
         Ok(None)
     };
     // Start at a random position, and wrap around at the end.
-    let found = match first(RandomState::new().hash_one(0)).await {
+    let random = RandomState::new();
+    let mut found = match first(random.hash_one(0)).await {
         Ok(None) => first(0).await,
         found => found,
     };
+    // The partitions before a large hash tag may be empty, and all their positions lead to its first key.
+    if let Ok(Some(key)) = &found
+        && let Some(position) = namespace.position_beside(key, random.hash_one(1))
+        && let Ok(Some(other)) = first(position).await
+    {
+        found = Ok(Some(other));
+    }
     found
         .map(|key| key.or_else(|| live_matches(&written, b"*").next()).map_or(Reply::Nil, Reply::Bulk))
         .map_err(|error| errors::from_mesh(&error))

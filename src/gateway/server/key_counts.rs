@@ -89,11 +89,16 @@ pub(crate) async fn count(namespace: &Namespace, slots: Slots) -> Result<KeyCoun
     let start = if keys > 2 * SAMPLE_KEYS { RandomState::new().hash_one(0) / 2 } else { 0 };
     let mut scan = namespace.scan("").from_position(start);
     let (mut sampled, mut expiring, mut ttl_ms, mut bytes, mut elsewhere) = (0u64, 0u64, 0, 0, 0);
-    while sampled < SAMPLE_KEYS.min(keys)
-        && bytes < SAMPLE_BYTES
-        && elsewhere < SKIPPED_MAX
-        && let Some(key) = scan.next().await?
-    {
+    let mut may_wrap = start > 0;
+    while sampled < SAMPLE_KEYS.min(keys) && bytes < SAMPLE_BYTES && elsewhere < SKIPPED_MAX {
+        let Some(key) = scan.next().await? else {
+            // All keys may have one hash tag, before the start.
+            if !std::mem::take(&mut may_wrap) {
+                break;
+            }
+            scan = scan.from_position(0);
+            continue;
+        };
         if start == 0 && !slots.contains(&key) {
             continue;
         }

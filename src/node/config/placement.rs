@@ -43,9 +43,12 @@ impl Config {
         if stored.slot_partitions() == self.slot_placement.then_some(self.cluster.partitions) {
             return Ok(());
         }
+        let directory = self.node.data_dir.clone().unwrap_or_default();
         let what = format!(
-            "node.data_dir is of a mesh with {}, and that cannot change: set it again, or move the data to a new mesh \
-             with `meshwork backup` and `meshwork restore`",
+            "{} is of a mesh with {}, and that cannot change. Set that placement again (for `meshwork dev`: \
+             --placement), or move the data to a new mesh with `meshwork backup` and `meshwork restore`. If this node \
+             never joined a mesh, empty the directory instead",
+            directory.display(),
             placement_text(stored)
         );
         Err(StartError::Config(vec![ConfigProblem { name: NAME, origin: self.origin(NAME), what }]))

@@ -268,9 +268,13 @@ impl Worker {
             return refuse(established, reason);
         }
         // Nodes trust each other's key hashes. A client learns the placement from the routing table.
-        if hello.node.is_some() && hello.cluster != shared.cluster {
+        if let Some(node) = hello.node.as_ref().filter(|_| hello.cluster != shared.cluster) {
             let (ours, theirs) = (placement_text(shared.cluster), placement_text(hello.cluster));
-            let reason = format!("one node has {ours}, and another has {theirs}: set the same on every node");
+            let reason = format!(
+                "{:?} has {theirs}, but the node that it dials has {ours}: set the same on every node, and empty the \
+                 node.data_dir of a node that has never joined",
+                node.name
+            );
             return refuse(established, reason);
         }
         if let Some(node) = &hello.node

@@ -373,9 +373,9 @@ fn a_mesh_without_transactions_is_upgraded_through_direct_mode() {
 }
 
 /// The command line of an older version uses its own client library against today's nodes, with all features on.
-fn serves_the_client_of(release: Release) {
+fn serves_the_client_of(release: Release, plan: Plan) {
     let Some(version) = &release.binary("upgrade") else { return };
-    let mut mesh = Mesh::start(Plan::default());
+    let mut mesh = Mesh::start(plan);
     finalize(&mesh);
     let old = |mesh: &Mesh, line: &str| {
         let arguments: Vec<&str> = line.split(' ').chain(["--deadline", "20s"]).collect();
@@ -395,6 +395,9 @@ fn serves_the_client_of(release: Release) {
         assert!(report["errors"] == 0 && report["lost"] == 0 && report["verified"] == 500, "{report}");
     };
     check(old(&mesh, bench).done().json());
+    if release != V0_1_0 {
+        assert_eq!(old(&mesh, "scan from-").done().out.trim_end(), "from-old");
+    }
     mesh.kill(2);
     check(old(&mesh, bench).done().json());
 }
@@ -402,7 +405,17 @@ fn serves_the_client_of(release: Release) {
 #[test]
 #[ignore = "needs the released binaries: bash .ci/run upgrades"]
 fn the_clients_of_all_released_versions_are_served() {
-    [V0_1_0, V0_1_1, V0_1_2, V0_1_3].into_iter().for_each(serves_the_client_of);
+    [V0_1_0, V0_1_1, V0_1_2, V0_1_3].into_iter().for_each(|release| serves_the_client_of(release, Plan::default()));
+}
+
+/// They compute other owners, so on five nodes they ask nodes that have no copy.
+#[test]
+#[ignore = "needs the released binaries: bash .ci/run upgrades"]
+fn the_clients_of_all_released_versions_are_served_with_slot_placement() {
+    for release in [V0_1_0, V0_1_1, V0_1_2, V0_1_3] {
+        let sets = vec!["cluster.placement=slots"];
+        serves_the_client_of(release, Plan { nodes: 5, shards: 2, sets, ..Plan::default() });
+    }
 }
 
 #[test]

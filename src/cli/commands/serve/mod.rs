@@ -165,6 +165,8 @@ pub(crate) fn start_failure(error: StartError) -> Failure {
     };
     let failure = Failure::new(exit, format!("the node did not start: {error}"));
     match error {
+        // `config check` does not open the data directory, which has the placement.
+        StartError::Config(problems) if problems.iter().all(|it| it.name == "cluster.placement") => failure,
         StartError::Config(_) => failure.next("`meshwork config check` lists every problem"),
         StartError::Identity(_)
         | StartError::Certificate(_)

@@ -14,13 +14,15 @@ use crate::value::Version;
 use crate::wire::client::{Reply, ReplyBody, Request, Status};
 use crate::wire::peer::ReplicaState;
 use crate::wire::scan::{ListedKey, Listing};
-use std::collections::BinaryHeap;
 
 /// The maximum number of keys per reply. Even with the longest keys the reply stays far below the frame limit.
 const KEYS_MAX: u32 = 1_000;
+/// The first range of a listing has at least about so many records, and each further one this multiple of the last.
+const RECORDS_MIN: usize = 64;
+const WIDENING: usize = 16;
 
-/// Scans from the hash `from` to the end of its partition, with the request's key as prefix, and counts the live
-/// values. Lists the first `most` matching keys, including tombstones and expired values.
+/// Scans from the hash `from` to the end of its partition, with the request's key as prefix. Lists the first `most`
+/// matching keys, including tombstones and expired values. If `most` is 0, it counts the live values.
 pub(in crate::coordinator) fn list(
     cx: &mut Context,
     origin: Origin,
@@ -36,32 +38,30 @@ pub(in crate::coordinator) fn list(
         return Err(refused(Status::Unavailable { need: 0, have: 0 }, loss.message()));
     }
     let wall = cx.wall();
-    let is_asked_for = |held: &Scanned<'_>| held.slot == slot && held.hash >= from && held.key.starts_with(request.key);
-    let is_live = |held: &Scanned<'_>| held.entry.is_live(wall);
-    // Two passes, because a partition may hold far more than one reply: the first finds the last hash, the second
-    // collects the keys.
-    let most = most.min(KEYS_MAX) as usize;
-    let mut first = BinaryHeap::with_capacity(most + 1);
-    let mut values = 0;
-    cx.replica.scan(partition, |held| {
-        if is_asked_for(&held) {
-            values += u64::from(is_live(&held));
-            first.push(held.hash);
-            if first.len() > most {
-                first.pop();
-            }
+    let is_asked_for = |held: &Scanned<'_>| held.slot == slot && held.key.starts_with(request.key);
+    let (most, end) = (most.min(KEYS_MAX) as usize, from.last_beside(cx.config.partitions));
+    let (mut keys, mut values, mut through) = (Vec::new(), 0, end);
+    if most == 0 {
+        cx.replica.scan_range(from..=end, |held| values += u64::from(is_asked_for(&held) && held.entry.is_live(wall)));
+    } else {
+        // A partition may hold far more than one reply. So the range widens until it has enough keys.
+        let cursor_end = |hash: KeyHash| KeyHash(hash.0 | u64::MAX >> CURSOR_BITS);
+        let (mut next, mut records) = (Some(from), 2 * most + RECORDS_MIN);
+        while let Some(start) = next {
+            let until = cursor_end(cx.replica.hash_after(start, records));
+            cx.replica.scan_range(start..=until, |held| {
+                if is_asked_for(&held) {
+                    let Scanned { hash, key, entry, .. } = held;
+                    keys.push(ListedKey { hash, key, version: entry.version, live: entry.is_live(wall) });
+                }
+            });
+            next = (keys.len() < most && until < end).then(|| KeyHash(until.0 + 1));
+            records = records.saturating_mul(WIDENING);
         }
-    });
-    let end = from.last_beside(cx.config.partitions);
-    let last = first.peek().filter(|_| first.len() == most);
-    let through = last.map_or(end, |last| KeyHash(last.0 | u64::MAX >> CURSOR_BITS));
-    let mut keys = Vec::with_capacity(first.len());
-    cx.replica.scan(partition, |held| {
-        if !first.is_empty() && is_asked_for(&held) && held.hash <= through {
-            keys.push(ListedKey { hash: held.hash, key: held.key, version: held.entry.version, live: is_live(&held) });
-        }
-    });
-    keys.sort_unstable_by_key(|key| (key.hash, key.key));
+        keys.sort_unstable_by_key(|key| (key.hash, key.key));
+        through = keys.get(most - 1).map_or(end, |last| cursor_end(last.hash));
+        keys.retain(|key| key.hash <= through);
+    }
     let owner = matches!(cx.state_in(request.namespace, partition), ReplicaState::Ready | ReplicaState::SloppyOnly);
     let listing = Listing { copies, owner, through, values, keys }.encode();
     let body = ReplyBody::Value { version: Version::ZERO, expires_at: None, value: &listing };
@@ -72,7 +72,7 @@ pub(in crate::coordinator) fn list(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Call, Rig};
+    use crate::testing::{Call, Rig, RigConfig};
     use crate::wire::client::Ttl;
     use std::{collections::BTreeSet, time::Duration};
 
@@ -110,6 +110,19 @@ mod tests {
             let expected: BTreeSet<String> = keys[1..].iter().filter(|key| key.starts_with(prefix)).cloned().collect();
             assert_eq!(found.len(), expected.len(), "{prefix} {most}");
             assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), expected, "{prefix} {most}");
+        }
+    }
+
+    #[test]
+    fn a_large_partition_fills_each_page_also_for_a_rare_prefix() {
+        let mut rig = Rig::new(RigConfig { memory: 64 << 20, partitions: 1, ..RigConfig::default() });
+        let key = |number: usize| format!("{}-{number}", if number.is_multiple_of(500) { "rare" } else { "usual" });
+        (0..6_000).for_each(|number| assert_eq!(rig.call(0, &Call::put(key(number), "x").w(3)).status, Status::Ok));
+        for (prefix, most, count) in [("", 100, 6_000), ("rare", 5, 12), ("none", 1, 0)] {
+            let bytes = rig.call(1, &Call::list(prefix, 0, most)).value.unwrap();
+            assert_eq!(Listing::decode(&bytes).unwrap().keys.len(), count.min(most as usize), "{prefix}");
+            let found = listed(&mut rig, 1, prefix, most);
+            assert_eq!((found.len(), found.iter().collect::<BTreeSet<_>>().len()), (count, count), "{prefix}");
         }
     }
 

@@ -26,6 +26,7 @@ use crate::{
     tier::Stub,
     value::Entry,
 };
+use std::ops::RangeInclusive;
 
 /// Uses that make an entry popular.
 const POPULAR_USES: u8 = 2;
@@ -53,6 +54,22 @@ impl Entries {
         for held in self.walk(self.placement.local_partition(partition)).filter_map(|handle| self.scanned(handle)) {
             visit(held);
         }
+    }
+
+    /// As `scan_partition`, for a range within one partition. Of the other records it reads only the hash.
+    pub(crate) fn scan_range<'a>(&'a self, hashes: RangeInclusive<KeyHash>, visit: impl FnMut(Scanned<'a>)) {
+        let is_inside = |handle: &Handle| hashes.contains(&KeyHash(Header::read(self.log.record(*handle)).hash));
+        let inside = self.walk(self.placement.local(hashes.start().0)).filter(is_inside);
+        inside.filter_map(|handle| self.scanned(handle)).for_each(visit);
+    }
+
+    /// The hash up to which about `records` records follow `from`, at most the last one of its partition. It is an
+    /// estimate, which holds because hashes are uniform within a partition.
+    pub(crate) fn hash_after(&self, from: KeyHash, records: usize) -> KeyHash {
+        let (width, count) = (self.placement.width(), self.index.count(self.placement.local(from.0)));
+        let span = if count <= records { width } else { width * records as u128 / count as u128 };
+        let last = u128::from(from.0) | (width - 1);
+        KeyHash(u64::try_from(last.min(u128::from(from.0) + span)).expect("a partition ends at a hash"))
     }
 
     /// The number of partitions with at least this many records.

@@ -19,7 +19,7 @@ pub(super) struct RingSlots(Mutex<Option<Arc<Ring>>>);
 impl RingSlots {
     /// The slots of each of `gateways`, which are sorted and not empty. `None`: the mesh has hash placement.
     pub(super) fn assign(&self, routing: &Routing, gateways: &[NodeId]) -> Option<Vec<RoutedSlots>> {
-        let partitions = routing.cluster.slot_partitions()?;
+        let partitions = routing.has_slots.then_some(routing.layout.partitions)?;
         let ring = self.ring_of(routing);
         let width = SLOTS / usize::from(partitions);
         let mut ranges: Vec<Vec<Range<usize>>> = vec![Vec::new(); gateways.len()];

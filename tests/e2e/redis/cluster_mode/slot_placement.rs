@@ -8,6 +8,7 @@ use crate::support::{
     wait::{LIMIT, wait_for},
 };
 use meshwork_core::id::{SLOTS, redis_slot};
+use std::collections::BTreeSet;
 
 const SETS: [&str; 3] = ["resp.listen=127.0.0.1:0", "cluster.placement=slots", "cluster.partitions=64"];
 
@@ -101,6 +102,18 @@ fn slots_follow_the_owners_through_a_join_a_crash_and_a_leave() {
 }
 
 #[test]
+fn samples_cover_a_hash_tag_that_has_all_keys() {
+    let sets = [&SETS[..], &["cluster.n=1"]].concat();
+    let mesh = Mesh::start(Plan { nodes: 1, sets, ..Plan::default() });
+    let mut client = Client::connect(port(&mesh.nodes[0]));
+    assert_eq!(redis_slot(b"06S"), 0);
+    (0..3_000).for_each(|number| drop(client.ask_until(&format!("SET {{06S}}{number} x EX 3600"), "+OK")));
+    let random: BTreeSet<_> = (0..30).map(|_| client.ask("RANDOMKEY")).collect();
+    assert!(random.len() > 15, "{random:?}");
+    client.ask_until("INFO keyspace", "keys=3000,expires=3000");
+}
+
+#[test]
 fn a_node_or_a_data_directory_with_another_placement_is_refused() {
     for (own, other) in [("slots", "hash"), ("hash", "slots")] {
         let sets = vec![&*format!("cluster.placement={own}").leak(), "cluster.n=1"];
@@ -112,13 +125,15 @@ fn a_node_or_a_data_directory_with_another_placement_is_refused() {
         };
         let (new, changed) = (mesh.add("new"), format!("cluster.placement={other}"));
         mesh.launch_as(new, with(&mesh, new, &changed));
-        mesh.nodes[new].says(&["one node has cluster.placement", "set the same on every node"]);
+        mesh.nodes[new].says(&[&format!("\"new\" has cluster.placement = \"{other}\""), "set the same on every node"]);
         assert_eq!(mesh.nodes[0].status().unwrap()["members"].as_array().unwrap().len(), 1);
 
         mesh.nodes[new].process = None;
         mesh.kill(0);
         let words = format!("is of a mesh with cluster.placement = \"{own}\"");
-        finish(with(&mesh, 0, &changed), LIMIT).ended(2).says(&[&words, "meshwork backup"]);
+        let refused = finish(with(&mesh, 0, &changed), LIMIT).ended(2);
+        assert!(!refused.err.contains("config check"), "{}", refused.err);
+        refused.says(&[&words, "meshwork backup"]);
         if own == "slots" {
             finish(with(&mesh, 0, "cluster.partitions=64"), LIMIT).ended(2).says(&["cluster.partitions = 1024"]);
         }
