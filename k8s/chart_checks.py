@@ -59,6 +59,9 @@ CUSTOM: list[tuple[Values, str]] = [
     ({"tolerations": [{"operator": "Exists"}]}, '"tolerations": [{"operator": "Exists"}]'),
     ({"priorityClassName": "high"}, '"priorityClassName": "high"'),
     ({"whenCutOff": "fence"}, '"MESHWORK_CLUSTER__WHEN_CUT_OFF", "value": "fence"'),
+]
+# As CUSTOM, but each is rendered alone, because it changes what the others expect.
+ALONE: list[tuple[Values, str]] = [
     ({"placement": "slots"}, '"MESHWORK_CLUSTER__PLACEMENT", "value": "slots"'),
     ({"placement": "slots"}, '"value": "$(MESHWORK_NODE__NAME).meshwork.'),
     ({"placement": "slots", "legacyDefaults": False}, "meshwork-http,*.meshwork."),
@@ -120,12 +123,16 @@ def overlay_faults(folder: pathlib.Path) -> Iterator[str]:
 def value_faults(folder: pathlib.Path) -> Iterator[str]:
     everything = COMPONENTS | {key: value for values, _ in CUSTOM for key, value in values.items()}
     others = BASE | CASES["second"]["values"] | CASES["overrides"]["values"] | CASES["new"]["values"]
+    others |= {key: value for values, _ in ALONE for key, value in values.items()}
     for key in yaml.safe_load((CHART / "values.yaml").read_text()).keys() - everything.keys() - others.keys():
         yield f"no check sets the value {key}: add it to CUSTOM"
     text = render(everything)
     (folder / "chart.yaml").write_text(text)
     output = json.dumps(documents(text))
     yield from (f"{values} has no effect" for values, expected in CUSTOM if expected not in output)
+    for values, expected in ALONE:
+        if expected not in json.dumps(documents(render(values))):
+            yield f"{values} has no effect"
     if re.findall("checksum/config.*", text) == re.findall("checksum/config.*", render({})):
         yield "a changed configuration replaces no pod"
     bad: list[Values] = [{"replica": 3}, {"shards": 65}, {"memory": "4GB"}]

@@ -1,7 +1,10 @@
 """Scenarios that install today's chart on one machine without zones."""
 import dataclasses
+import functools
+import json
 import secrets
 
+from api import wait_for
 from clients import Redis
 from mesh import Mesh, expect, must_fail
 from programs import K8S
@@ -22,7 +25,7 @@ def _follow_notes(mesh: Mesh, notes: str, redis: Redis) -> None:
 
 def _refuses(redis: Redis, error: str) -> None:
     with must_fail(error), redis.connect() as connection:
-        connection.call("GET", "greeting")
+        connection.call("GET", "notes")
 
 
 def defaults(mesh: Mesh) -> None:
@@ -96,6 +99,28 @@ def releases(mesh: Mesh) -> None:
         expect(redis.call("GET", "host"), redis.host, f"the key of {other.name}")
         expect([it["name"] for it in other.members()], [f"{other.name}-0"], "the members")
         other.helm("test")
+
+
+def slots(mesh: Mesh) -> None:
+    """`placement: slots`: a TLS client reaches each master by its name, and the line of the notes follows redirects."""
+    notes = mesh.deploy("install", {"placement": "slots"})
+    service = Redis.of(mesh)
+    names = {f"{pod}.{mesh.name}.{mesh.namespace}.svc" for pod in mesh.pods()}
+    wait_for(lambda: expect({it[2][0] for it in service.call("CLUSTER", "SLOTS")}, names, "the masters"))
+    slot = int(service.call("CLUSTER", "KEYSLOT", "notes"))
+    master = next(it[2][0] for it in service.call("CLUSTER", "SLOTS") if int(it[0]) <= slot <= int(it[1]))
+    owners = json.loads(mesh.admin("ring", "owners", "notes", "--output", "json"))["owners"]
+    expect(master.split(".")[0], owners[0], "the master of a key")
+    for name in names - {master}:
+        other = dataclasses.replace(service, host=name)
+        wait_for(functools.partial(_refuses, other, f"MOVED {slot} {master}:6379"), 60)
+
+    line = next(line for line in notes.splitlines() if line.startswith("  kubectl run "))
+    keys = [f"key-{number}" for number in range(8)] + ["notes"]
+    writes = [step for key in keys for step in (("6379> ", f"SET {key} typed\r"), ("OK", ""))]
+    converse(line, [("try pressing enter", "\r"), *writes, ("6379> ", "quit\r")])
+    expect(dataclasses.replace(service, host=master).call("GET", "notes"), "typed", "the key that redis-cli wrote")
+    mesh.helm("test")
 
 
 def plaintext(mesh: Mesh) -> None:

@@ -14,7 +14,7 @@ DOMAIN = "svc.cluster.local"
 
 
 def resolver(namespace: str) -> str:
-    return f"nameserver {HOST}\nsearch {namespace}.{DOMAIN} {DOMAIN}\noptions ndots:5\n"
+    return f"nameserver {HOST}\nsearch {namespace}.{DOMAIN} {DOMAIN} cluster.local\noptions ndots:5\n"
 
 
 def create() -> None:

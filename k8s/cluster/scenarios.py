@@ -28,6 +28,7 @@ SCENARIOS = {
     "backup": Scenario(1, operate.backup),
     "move": Scenario(1, move.move),
     "rendered": Scenario(1, install.rendered),
+    "slots": Scenario(1, install.slots),
     "plaintext": Scenario(1, install.plaintext),
     "development": Scenario(1, overlays.development),
 }

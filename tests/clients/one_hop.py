@@ -19,9 +19,9 @@ from contextlib import ExitStack, closing
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "bench"))
-from processes import Mesh  # noqa: E402
-from redis_mesh import enter_own_network  # noqa: E402
-from sides import Failed, end, run  # noqa: E402
+from processes import Mesh
+from redis_mesh import enter_own_network
+from sides import Failed, end, run
 
 FIRST_PORT = 7000
 # Increments of a round, each on its own key.
