@@ -125,7 +125,7 @@ fn a_node_or_a_data_directory_with_another_placement_is_refused() {
         };
         let (new, changed) = (mesh.add("new"), format!("cluster.placement={other}"));
         mesh.launch_as(new, with(&mesh, new, &changed));
-        mesh.nodes[new].says(&[&format!("\"new\" has cluster.placement = \"{other}\""), "set the same on every node"]);
+        mesh.nodes[new].says(&["but the node that it dials has cluster.placement", "set the same on every node"]);
         assert_eq!(mesh.nodes[0].status().unwrap()["members"].as_array().unwrap().len(), 1);
 
         mesh.nodes[new].process = None;
