@@ -297,7 +297,7 @@ stats! {
     shards_nearly_full,
     /// Gauge: namespaces without eviction above 80 % of their `memory_max`, counted once for each shard.
     quotas_nearly_full,
-    /// Gauge: partitions with at least 100,000 entries, and with ten times the average of their shard.
+    /// Gauge: partitions with at least 100,000 entries, and ten times the average of their shard's others.
     partitions_skewed,
     /// Gauge of the node: 1 with `cluster.placement = "slots"`.
     slot_placement,

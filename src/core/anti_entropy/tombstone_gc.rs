@@ -71,7 +71,7 @@ pub(super) struct Collections {
     /// The trees of this round. Scanning a tree walks its whole partition, so the shard serves requests in between.
     next: VecDeque<TreeName>,
     next_at: Mono,
-    /// The trees whose last collection was full. They do not wait for their turn.
+    /// Trees that had more tombstones than one collection takes. They do not wait for their turn.
     backlog: VecDeque<TreeName>,
     backlog_at: Mono,
 }

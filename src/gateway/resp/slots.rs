@@ -1,4 +1,4 @@
-//! The hash slots of Redis Cluster: the slots that a master lists, and those that clients send to it.
+//! The hash slots of Redis Cluster. A master has a share for listing keys, and ranges in the slot table.
 
 use meshwork_core::id::{SLOTS, hash_tag, redis_slot};
 use std::{ops::Range, sync::Arc};

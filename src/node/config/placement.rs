@@ -33,7 +33,7 @@ pub(crate) fn placement_text(cluster: ClusterId) -> String {
 }
 
 impl Config {
-    /// The id of a new cluster whose authority has the id `plain`.
+    /// The id of a new cluster: its certificate's id `plain`, with the configured placement.
     pub(crate) fn placed(&self, plain: ClusterId) -> ClusterId {
         if self.slot_placement { plain.with_slot_placement(self.cluster.partitions) } else { plain }
     }

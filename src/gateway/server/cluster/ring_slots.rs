@@ -27,7 +27,7 @@ impl RingSlots {
             let owners = ring.owners(PartitionId(partition)).iter().map(|owner| ring.node(*owner));
             let mut present = owners.filter_map(|node| gateways.binary_search(&node).ok());
             let is_up = |at: &usize| routing.members.get(&gateways[*at]).is_some_and(|location| location.up);
-            // Any gateway can forward the commands of a partition whose owners have no Redis port.
+            // If no owner has a Redis port, another gateway forwards the commands.
             let master = present.clone().find(is_up).or_else(|| present.next());
             let own = &mut ranges[master.unwrap_or(usize::from(partition) % gateways.len())];
             let first = usize::from(partition) * width;
