@@ -370,6 +370,11 @@ mod tests {
         }
     }
 
+    fn routing_of(owners: Vec<LayoutMember>, members: std::collections::BTreeMap<NodeId, NodeLocation>) -> Routing {
+        let layout = Layout { epoch: 1, n: 3, partitions: 64, members: owners };
+        Routing { cluster: ClusterId(7), has_slots: false, layout, members, wall: None }
+    }
+
     #[test]
     fn a_listing_asks_no_owner_that_is_down_while_a_majority_is_up() {
         for (down, asked) in [(0, 3), (1, 2), (2, 3)] {
@@ -379,14 +384,7 @@ mod tests {
                 let address = ([127, 0, 0, 1], 7000 + node.0 as u16).into();
                 (node, NodeLocation { address, shards: 1, zone: "z".to_owned(), up: node > NodeId(down) })
             };
-            let layout = Layout { epoch: 1, n: 3, partitions: 64, members: nodes().map(member).collect() };
-            let routing = Routing {
-                cluster: ClusterId(7),
-                has_slots: false,
-                layout,
-                members: nodes().map(location).collect(),
-                wall: None,
-            };
+            let routing = routing_of(nodes().map(member).collect(), nodes().map(location).collect());
             let table = RoutingTable::new(routing, None, None, None);
             assert_eq!(table.owners(KeyHash(0), &Unlinked).len(), asked, "{down} of 3 are down");
         }
@@ -400,14 +398,7 @@ mod tests {
             let address = ([127, 0, 0, 1], 7000 + node.0 as u16).into();
             (node, NodeLocation { address, shards: 1, zone: "z".to_owned(), up: node != NodeId(1) })
         };
-        let layout = Layout { epoch: 1, n: 3, partitions: 64, members: nodes().map(member).collect() };
-        let routing = Routing {
-            cluster: ClusterId(7),
-            has_slots: false,
-            layout,
-            members: nodes().map(location).collect(),
-            wall: None,
-        };
+        let routing = routing_of(nodes().map(member).collect(), nodes().map(location).collect());
         let table = RoutingTable::new(routing, None, None, None);
         let asked = |turn| table.choose(KeyHash(0), Order::Turn(turn), &Tried::default(), &Unlinked).unwrap().0;
         let asked: std::collections::BTreeSet<u16> = (0..3).map(asked).collect();
@@ -422,14 +413,7 @@ mod tests {
             let address = ([127, 0, 0, 1], 7000 + node.0 as u16).into();
             (node, NodeLocation { address, shards: 1, zone, up: true })
         };
-        let layout = Layout { epoch: 1, n: 3, partitions: 64, members: nodes().map(member).collect() };
-        let routing = Routing {
-            cluster: ClusterId(7),
-            has_slots: false,
-            layout,
-            members: nodes().map(location).collect(),
-            wall: None,
-        };
+        let routing = routing_of(nodes().map(member).collect(), nodes().map(location).collect());
         let table = RoutingTable::new(routing, None, Some("zone-2"), None);
         let chosen = |hash, order| table.choose(hash, order, &Tried::default(), &Unlinked).unwrap().0;
         for key in 0..100u8 {
