@@ -75,7 +75,8 @@ impl TransportOptions {
     pub(crate) fn quinn_settings(&self, incoming_streams: u8) -> TransportConfig {
         let mut ack = AckFrequencyConfig::default();
         // By default two packets in one poll cost a datagram of acknowledgement, and a lost tail waits for 25 ms.
-        ack.ack_eliciting_threshold(VarInt::from_u32(16)).max_ack_delay(Some(Duration::from_millis(2)));
+        // Within 10 ms most acknowledgements ride on the next message. With 2 ms nine nodes send a tenth more packets.
+        ack.ack_eliciting_threshold(VarInt::from_u32(16)).max_ack_delay(Some(Duration::from_millis(10)));
         let mut cubic = CubicConfig::default();
         cubic.initial_window(self.initial_window);
         let mut discovery = MtuDiscoveryConfig::default();
