@@ -60,6 +60,8 @@ pub enum Purpose {
     Load = 32,
     /// The steps and the requests of mix F27.
     Healing = 33,
+    /// Leased reads, and the faults and requests of mix F28.
+    Leases = 34,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

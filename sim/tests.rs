@@ -108,6 +108,13 @@ fn short_seeds_judge_transactions_with_each_kind_of_fault() {
 }
 
 #[test]
+fn seeds_with_leases_have_no_stale_read() {
+    let totals = runner::run(Seeds { from: 0, count: 3, jobs: 1, mix: Some(Mix::F28), failures_max: 1 }, |_, _| {});
+    assert_eq!(totals.failures, []);
+    assert!(totals.probes.contains_key("a leased read"));
+}
+
+#[test]
 fn seeds_of_regions_are_clean_and_repeat_themselves() {
     for seed in 0..2 {
         let plan = Plan::of_seed(seed, Some(Mix::F25));

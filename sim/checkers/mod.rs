@@ -3,15 +3,15 @@
 //! - History checkers judge any history, simulated or from real processes: `quorum`, `durability`, `expiry`,
 //!   `deadline`, `resurrection`, `writable`, `overload`, `acks`.
 //! - The `observer` sees every input and output of the simulated shards. It feeds `votes`, `sync_state`, `replicas`,
-//!   `flushes`, `bounds`, `hints`, `layout`, `tier` and `set_aside`.
+//!   `flushes`, `bounds`, `hints`, `layout`, `leases`, `tier` and `set_aside`.
 //! - `convergence` and `tombstone_gc` compare the contents of replicas.
 //! - `transactions` judges the record of a round of transactions.
 //! - `load` judges the failed requests and the bytes of bursts.
 //! - `regions` judges the clients and links of several meshes.
 //!
 //! Checkers share only message types with the core, because shared logic would share its bugs. A verdict is valid,
-//! invalid with a short explanation, or unknown if there was nothing to judge. Causal value kinds and leases are not
-//! checked, because the core makes no guarantee for them.
+//! invalid with a short explanation, or unknown if there was nothing to judge. Causal value kinds are not checked,
+//! because the core makes no guarantee for them.
 
 pub mod acks;
 pub mod bounds;
@@ -24,6 +24,7 @@ pub mod flushes;
 pub mod healing;
 pub mod hints;
 pub mod layout;
+pub mod leases;
 pub mod load;
 pub mod observer;
 pub mod overload;
@@ -117,6 +118,8 @@ pub enum Invariant {
     S40,
     /// A returning node keeps the values that their owners have refused.
     S41,
+    /// A leased read misses no acknowledged write that a quorum read must see.
+    S42,
     /// All live owners of a key get the newest version.
     L1,
     /// Repairs and hints stop once the owners agree.
@@ -184,6 +187,7 @@ impl Invariant {
             Self::S39 => "S39 healing-keeps",
             Self::S40 => "S40 healing-safe",
             Self::S41 => "S41 sets-aside",
+            Self::S42 => "S42 leased-visible",
             Self::L1 => "L1 converges",
             Self::L2 => "L2 quiesces",
             Self::L3 => "L3 garbage-goes",
@@ -250,7 +254,8 @@ impl Invariant {
             | Self::S38
             | Self::S39
             | Self::S40
-            | Self::S41 => 11,
+            | Self::S41
+            | Self::S42 => 11,
         }
     }
 }

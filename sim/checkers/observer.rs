@@ -1,16 +1,20 @@
 //! The observer sees every message, view and reply of every shard, and passes them to the checkers.
 //!
 //! The run reports each input of a shard, the shard's outputs, and the end of the call. The observer feeds `votes` (S6,
-//! S7), `replicas`, `flushes`, `bounds`, `hints`, `layout` and `tier`, and checks L5. It never acts on the cluster.
+//! S7), `replicas`, `flushes`, `bounds`, `hints`, `layout`, `leases` and `tier`, and checks L5. It never acts on the
+//! cluster.
 //!
 //! For `votes`, it tracks each request at its coordinator from arrival to reply, with one response per node. A reply
 //! may claim only those responses and the coordinator's own replica. Ambiguous cases are not judged, such as a timer
 //! that wakes two requests for one key (known issues: "The faults and invariants").
 
+mod leased;
+
 use super::bounds::Bounds;
 use super::flushes::Flushes;
 use super::hints::Hints;
 use super::layout::Layouts;
+use super::leases::Leases;
 use super::replicas::Replicas;
 use super::set_aside::AsideFiles;
 use super::sync_state::{SyncState, Tree};
@@ -23,6 +27,7 @@ use crate::scenario::Site;
 use crate::scenario::assumptions::Assumptions;
 use crate::scenario::mutations;
 use crate::time::{MS, Time};
+use leased::LeasedRequest;
 use meshwork_core::{
     id::{ActorId, KeyHash, NamespaceId, NodeId, PartitionId},
     input::{Caller, PeerShard},
@@ -90,6 +95,7 @@ pub(super) struct TrackedRequest {
     /// The state of the coordinator's own replica when the request arrived. Like the vote of any other owner, its vote
     /// stays valid if the replica starts syncing afterwards.
     pub(super) own_state: ReplicaState,
+    leased: Option<LeasedRequest>,
 }
 
 #[derive(Debug)]
@@ -134,6 +140,8 @@ pub struct Observer {
     pub hints: Hints,
     /// Layouts and fences.
     pub layouts: Layouts,
+    /// Read leases.
+    pub leases: Leases,
     /// SSD tiers.
     pub tiers: Tiers,
     /// The files of refused values.
@@ -161,6 +169,7 @@ impl Observer {
             flushes: Flushes::default(),
             hints: Hints::default(),
             layouts: Layouts::default(),
+            leases: Leases::default(),
             tiers: Tiers::default(),
             aside: AsideFiles::default(),
             behind: Vec::new(),
@@ -286,6 +295,9 @@ impl Observer {
         self.peer = None;
         if let ObservedInput::Peer(from, message) = input {
             self.peer = Some(*from);
+            if let PeerMessage::Lease { scope, message } = message {
+                self.leases.on_message(at, (site, *from, *scope), false, message);
+            }
             self.hints.before(at, site, *from, message);
             self.replicas.before(wall, *from, message);
         } else {
@@ -294,7 +306,7 @@ impl Observer {
     }
 
     fn on_request(&mut self, at: Time, site: Site, origin: Origin, hash: KeyHash, request: &Request<'_>) -> Cause {
-        let Some(observed) = self.observed.get_mut(&site) else { return Cause::Other };
+        let Some(observed) = self.observed.get(&site) else { return Cause::Other };
         let mut tracked = TrackedRequest {
             key: (request.namespace, hash),
             kind: match request.op {
@@ -329,6 +341,7 @@ impl Observer {
             tree: (0, PartitionId(0)),
             is_counter: mutations::is_counter_key(request.key),
             own_state: ReplicaState::Syncing,
+            leased: None,
         };
         if let Some(view) = &observed.view
             && let (Some(ring), Some(rules)) = (view.ring.as_ref(), view.namespaces.get(request.namespace))
@@ -360,8 +373,9 @@ impl Observer {
             if let Some((member, _)) = request.vote.and_then(|vote| vote.under(ring.name())) {
                 tracked.reads.insert(ring.node(member), ReplicaState::Ready);
             }
+            tracked.leased = self.leased_request(site, view, &tracked, request);
         }
-        observed.requests.insert(origin, tracked);
+        self.observed.entry(site).and_modify(|observed| drop(observed.requests.insert(origin, tracked)));
         Cause::Request(origin)
     }
 
@@ -369,7 +383,7 @@ impl Observer {
         let Some(observed) = self.observed.get_mut(&site) else { return Cause::Other };
         match message {
             PeerMessage::Replicated { id, state, outcome, .. } => {
-                let Some(tally) = observed.tallies.get_mut(id) else { return Cause::Other };
+                let Some(tally) = observed.tallies.get_mut(id) else { return Cause::Answer(*id) };
                 if *outcome == Replicated::Applied {
                     let again = tally.applied.insert(from.node, *state).is_some();
                     if again {
@@ -403,6 +417,7 @@ impl Observer {
             | PeerMessage::StreamRefused { .. }
             | PeerMessage::Lock { .. }
             | PeerMessage::Extend { .. }
+            | PeerMessage::Lease { .. }
             | PeerMessage::Unlock { .. }
             | PeerMessage::Pull { .. }
             | PeerMessage::Pulled { .. }
@@ -463,6 +478,7 @@ impl Observer {
                     }
                 }
             }
+            PeerMessage::Lease { scope, message } => self.leases.on_message(at, (site, to, *scope), true, message),
             PeerMessage::ForwardReply(reply) => self.finish(at, site, Origin::Peer(to, reply.id), reply),
             PeerMessage::StreamRequest { header, .. } => {
                 self.probe("part of a partition asked for");
@@ -492,7 +508,8 @@ impl Observer {
     /// Links the outgoing message `id` to the tracked request that caused it.
     fn follow(&mut self, site: Site, id: u64, key: (NamespaceId, KeyHash), version: Option<Version>) {
         let Some(observed) = self.observed.get_mut(&site) else { return };
-        if observed.tallies.contains_key(&id) {
+        // A write that has been answered may send its entry again. That belongs to no later request for its key.
+        if observed.tallies.contains_key(&id) || matches!(self.cause, Cause::Answer(answered) if answered == id) {
             return;
         }
         let origin = match self.cause {
@@ -526,7 +543,7 @@ impl Observer {
 
     fn finish(&mut self, at: Time, site: Site, origin: Origin, reply: &Reply<'_>) {
         let Some(observed) = self.observed.get_mut(&site) else { return };
-        let Some(tracked) = observed.requests.remove(&origin) else {
+        let Some(mut tracked) = observed.requests.remove(&origin) else {
             let lost = matches!(origin, Origin::Peer(..));
             if !lost {
                 self.report_violation(
@@ -564,7 +581,8 @@ impl Observer {
             self.early_reply = Some(EarlyReply::new(&tracked, version, view, observed));
         }
         // A mutation that changes nothing is answered like a read.
-        let idle = edits && !observed.tallies.values().any(|tally| tally.origin == origin && tally.version == written);
+        let has_written = observed.tallies.values().any(|tally| tally.origin == origin && tally.version == written);
+        let idle = edits && !has_written;
         let mine: Vec<u64> =
             observed.tallies.iter().filter(|(_, tally)| tally.origin == origin).map(|(id, _)| *id).collect();
         for id in mine {
@@ -573,6 +591,7 @@ impl Observer {
                 applied.extend(tally.applied);
             }
         }
+        self.report_to_leases((at, site), &mut tracked, reply, has_written);
         // Other shards coordinate the requests that it only forwards.
         let coordinated = reply.status == Status::Ok && !tracked.forwarded && tracked.kind != "local step";
         if let Some(what) = self.layouts.on_served(at, site, coordinated) {

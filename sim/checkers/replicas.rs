@@ -275,6 +275,7 @@ impl Replicas {
             | PeerMessage::Backlog(_)
             | PeerMessage::Decided { .. }
             | PeerMessage::Extend { .. }
+            | PeerMessage::Lease { .. }
             | PeerMessage::Unsupported { .. } => None,
         };
     }
@@ -322,7 +323,7 @@ impl Replicas {
             PeerMessage::StreamRefused { .. } | PeerMessage::Unlock { .. } => return None,
             PeerMessage::Forward { .. } | PeerMessage::Extend { .. } => return None,
             PeerMessage::ForwardReply(_) | PeerMessage::Decided { .. } => return None,
-            PeerMessage::Backlog(_) | PeerMessage::Unsupported { .. } => return None,
+            PeerMessage::Lease { .. } | PeerMessage::Backlog(_) | PeerMessage::Unsupported { .. } => return None,
         };
         if let Some(broken) = self.clock(at, site, hlc) {
             return Some(broken);
@@ -381,6 +382,7 @@ impl Replicas {
             | PeerMessage::Backlog(_)
             | PeerMessage::Decided { .. }
             | PeerMessage::Extend { .. }
+            | PeerMessage::Lease { .. }
             | PeerMessage::Unsupported { .. } => None,
         }
     }

@@ -77,6 +77,12 @@ pub struct Config {
     /// Mutations of sets and counters during the chaos.
     #[serde(default)]
     pub edits: u32,
+    /// Queries of those sets and counters during the chaos.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub queries: u32,
+    /// All namespaces ask for leased reads, and shards want leases after any read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_leases: bool,
     /// Sessions that write a key step by step during the chaos.
     #[serde(default)]
     pub sessions: u32,
@@ -94,6 +100,10 @@ pub struct Config {
     pub weights: Vec<u32>,
     /// The fault mix of this seed.
     pub mix: Option<Mix>,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 /// A namespace of the run.
@@ -270,6 +280,8 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         tier: None,
         healing: None,
         edits: 0,
+        queries: 0,
+        has_leases: false,
         sessions: 0,
         pipelines: 0,
         transactions: Transactions::default(),
@@ -356,7 +368,7 @@ fn clock(stream: &mut Stream, perfect: bool, beyond: bool) -> ClockOptions {
 fn weights(stream: &mut Stream, mix: Option<Mix>) -> Vec<u32> {
     use crate::scenario::nemesis::FaultClass;
     let lean: &[FaultClass] = match mix {
-        None | Some(Mix::F22 | Mix::F24 | Mix::F25 | Mix::F26 | Mix::F27) => &[],
+        None | Some(Mix::F22 | Mix::F24 | Mix::F25 | Mix::F26 | Mix::F27 | Mix::F28) => &[],
         Some(Mix::F2) => &[FaultClass::Crash],
         Some(Mix::F3) => &[FaultClass::Clone, FaultClass::CrashOld],
         Some(Mix::F4) => &[FaultClass::Cut, FaultClass::Isolate],

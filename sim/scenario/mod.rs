@@ -3,7 +3,7 @@
 //! A seed expands to a `config`, faults (`nemesis`) and operations (`workload`). `late_hints`, `mutations`, `tier`,
 //! `tombstone_gc` and `transactions` add special scenarios, and `assumptions` derives the guarantees that apply.
 //! `driver` chooses the optional calls of the core, `regions` draws plans of several meshes, `load` those of
-//! bursts, and `healing` those of lost and replaced machines.
+//! bursts, `healing` those of lost and replaced machines, and `leases` those of leased reads.
 //!
 //! A plan is plain data, saved as JSON, so it outlives changes to the generator. A run is a function of its plan and of
 //! the code. Draws during a run, such as message delays, are keyed by the plan's seed (see `rng`).
@@ -13,6 +13,7 @@ pub mod config;
 pub mod driver;
 pub mod healing;
 mod late_hints;
+mod leases;
 pub(crate) mod load;
 pub(crate) mod mutations;
 pub mod nemesis;
@@ -105,10 +106,12 @@ pub enum Mix {
     F26,
     /// F27: machines are replaced, restarted and cut off, and the mesh heals itself.
     F27,
+    /// F28: leased reads, under faults that last about as long as a lease. Such a seed is short.
+    F28,
 }
 
 impl Mix {
-    /// The mixes that seeds choose by themselves. F17 and F21 to F27 have separate draws.
+    /// The mixes that seeds choose by themselves. F17 and F21 to F28 have separate draws.
     pub const ALL: [Self; 12] = [
         Self::F2,
         Self::F3,
@@ -139,6 +142,7 @@ impl Mix {
                 Self::F25,
                 Self::F26,
                 Self::F27,
+                Self::F28,
             ])
         };
         let all: Vec<String> = mixes().map(|mix| format!("{mix:?}")).collect();
@@ -154,9 +158,13 @@ impl Plan {
         if mix == Some(Mix::F25) {
             return regions::draw(seed, config);
         }
+        if mix == Some(Mix::F28) {
+            return leases::draw(seed, config);
+        }
         if matches!(mix, Some(Mix::F26 | Mix::F27)) {
             let configure = if mix == Some(Mix::F26) { load::configure } else { healing::configure };
-            let (config, note) = (configure(seed, config), String::new());
+            let (mut config, note) = (configure(seed, config), String::new());
+            config.has_leases = leases::are_drawn(seed, &config);
             return Self { version: PLAN_VERSION, note, seed, config, faults: vec![], ops: vec![], regions: None };
         }
         tier::configure(seed, mix, &mut config);
@@ -171,6 +179,7 @@ impl Plan {
     }
 
     fn of_config(seed: u64, mix: Option<Mix>, mut config: Config) -> Self {
+        config.has_leases = leases::are_drawn(seed, &config);
         if mix == Some(Mix::F22) {
             transactions::without_chaos(&mut config);
             config.transactions = transactions::draw(seed, &config, &[]);
@@ -193,6 +202,7 @@ impl Plan {
         late_hints::append(seed, &mut config, &mut faults, &mut ops);
         config.silence_ms = tombstone_gc::draw(seed, &config);
         config.edits = mutations::draw(seed, &config, &faults);
+        config.queries = if config.has_leases { 2 * config.edits } else { 0 };
         config.sessions = if mix == Some(Mix::F23) { 0 } else { config.edits / 2 };
         config.pipelines = config.sessions / 4;
         config.transactions = transactions::draw(seed, &config, &faults);

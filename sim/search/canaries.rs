@@ -8,7 +8,7 @@
 
 use crate::checkers::Invariant::{
     self, L2, L3, L4, L5, L6, L8, L9, L10, L12, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21,
-    S22, S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38, S39, S40, S41,
+    S22, S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38, S39, S40, S41, S42,
 };
 use crate::scenario::{Mix, Plan};
 use crate::search::runner;
@@ -151,6 +151,16 @@ pub const ALL: &[Canary] = &[
     bug("K119", "a restart without a disk is a new node", &[L12], Some(Mix::F27)),
     bug("K120", "a node starts below the versions in its store", &[S13], Some(Mix::F21)),
     bug("K121", "a handback ends before its refused values are synced", &[S41], Some(Mix::F27)),
+    bug("K122", "a write does not wait for the holder of a lease", &[S42], Some(Mix::F28)),
+    bug("K123", "a lease is counted from its grant", &[S42, S6], Some(Mix::F28)),
+    bug("K124", "a grantor does not wait out a revoked lease", &[S42], Some(Mix::F28)),
+    bug("K125", "a new lease continues the old term", &[S42], Some(Mix::F28)),
+    bug("K126", "a restarted grantor acknowledges at once", &[S42], Some(Mix::F28)),
+    bug("K127", "a leased read needs no confirmation", &[S42], Some(Mix::F28)),
+    bug("K129", "an early reply passes a third holder", &[S42], Some(Mix::F28)),
+    bug("K131", "a failed condition does not wait for holders", &[S42], Some(Mix::F28)),
+    bug("K133", "a grantor forgets its promises at a new layout or flush", &[S42], Some(Mix::F28)),
+    bug("K136", "votes that differ confirm an entry", &[S42], Some(Mix::F28)),
 ];
 
 /// The result of the hunt for one bug.

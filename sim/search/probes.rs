@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub const SEEDS_FOR_PROBES: u64 = 10_000;
 
 /// Events that must happen at least once.
-pub const MUST_HIT: [&str; 105] = [
+pub const MUST_HIT: [&str; 112] = [
     // Machines and faults.
     "a burst at the end",
     "a disk image runs twice",
@@ -80,6 +80,14 @@ pub const MUST_HIT: [&str; 105] = [
     "transactions with one isolated machine were judged",
     "transactions with one pause were judged",
     "transactions without a fault were judged",
+    // Leases.
+    "a leased query",
+    "a leased read",
+    "an edit without its read",
+    "leases_changed",
+    "leases_missed_vote",
+    "leases_repaired",
+    "leases_slow",
     // The SSD tier.
     "a demotion was skipped",
     "a directory of the tier was restored",

@@ -23,7 +23,7 @@ pub(super) fn answer(
     out: &mut dyn ShardOutbox,
 ) -> bool {
     let hit = (request.op == Op::Get && request.deadline_ms > 0)
-        .then(|| shard.hit(now.mono, (request.namespace, hash), request.key, request.consistency));
+        .then(|| shard.hit((now.mono, || now.wall), (request.namespace, hash), request.key, request.consistency));
     let Some((entry, worth, has_many_uses)) = hit.flatten() else {
         let mode = if caller.id.is_multiple_of(2) { InlineMode::All } else { InlineMode::Quick };
         return shard.answer_now(now, caller, hash, request, mode, out);

@@ -613,6 +613,9 @@ impl<'p> Cluster<'p> {
         if config.collects_early {
             started.shards.iter_mut().for_each(|shard| shard.set_garbage_max(0));
         }
+        if config.has_leases {
+            started.shards.iter_mut().for_each(Shard::lease_eagerly);
+        }
         if config.driver.predicts {
             started.shards.iter_mut().for_each(Shard::start_predictions);
         }
@@ -682,6 +685,7 @@ impl<'p> Cluster<'p> {
             | FrameType::Batch
             | FrameType::Decided
             | FrameType::Extend
+            | FrameType::Lease
             | FrameType::Unsupported => {
                 let Some(message) = PeerMessage::decode(frame_type, id, &mut decoder)? else {
                     return Err(DecodeError::Malformed("a client's frame on a node's link"));

@@ -20,7 +20,7 @@ use meshwork_core::{
     id::NamespaceId,
     input::{Caller, PeerShard},
     outbox::{ShardOutbox, ShardReport, StoreWrite},
-    value::{Kind, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Typed, Version},
+    value::{Kind, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Query, Typed, Version},
     wire::{
         carried_vote::{BYTES, CarriedVote},
         client::{Consistency, Op as WireOp, Quorum, Reply, ReplyBody, Request, Status, Ttl},
@@ -48,6 +48,8 @@ enum Step {
     Include(u64),
     Exclude(u64),
     Read(u16),
+    /// Asks for the length of a set. Only the observer judges the reply.
+    Query,
 }
 
 /// Namespace and number of a key.
@@ -99,7 +101,11 @@ impl ShardOutbox for Vote {
 impl Cluster<'_> {
     /// Schedules the plan's mutations within the chaos.
     pub(crate) fn schedule_mutations(&mut self) {
-        for nth in 0..u64::from(self.plan.config.edits) {
+        // A shrunk plan may have lost the namespace of its edits.
+        if lossless_spaces(&self.plan.config).is_empty() {
+            return;
+        }
+        for nth in 0..u64::from(self.plan.config.edits + self.plan.config.queries) {
             let at = Stream::new(self.plan.seed, Purpose::Edits, nth + 1).below(self.plan.config.chaos_ms * MS);
             self.push(self.chaos_from + at, Event::Invoke { op: FIRST + nth });
         }
@@ -116,10 +122,11 @@ impl Cluster<'_> {
         let key = format!("{}{}", if is_count { "count" } else { "set" }, key_id.1 % KEYS);
         let member = match what {
             Step::Include(member) | Step::Exclude(member) => member.to_be_bytes(),
-            Step::Add | Step::Read(_) => [0; 8],
+            Step::Add | Step::Read(_) | Step::Query => [0; 8],
         };
         let change = match what {
             Step::Add => MutationOp::Add(1),
+            Step::Query => MutationOp::Query(Query::Count),
             Step::Exclude(_) => MutationOp::Remove(vec![&member]),
             Step::Include(_) | Step::Read(_) => {
                 MutationOp::Put { pairs: Pairs::one(&member, &[]), only: PutCondition::default() }
@@ -128,7 +135,7 @@ impl Cluster<'_> {
         let edit = Mutation { kind: if is_count { Kind::Counter } else { Kind::Set }, change }.encode();
         let (reads, deadline_ms) = (matches!(what, Step::Read(_)), 2_000);
         let namespace = NamespaceId::of(&self.plan.config.spaces[usize::from(key_id.0)].name);
-        let vote = if reads { None } else { self.carried_vote(op, namespace, key.as_bytes()) };
+        let vote = if reads || what == Step::Query { None } else { self.carried_vote(op, namespace, key.as_bytes()) };
         let request = Request {
             id: op,
             deadline_ms,
@@ -185,6 +192,9 @@ impl Cluster<'_> {
         let spaces = lossless_spaces(config);
         let key_id = (stream.pick(&spaces), stream.below(KEYS));
         let machine = stream.below(u64::from(config.nodes)) as u16;
+        if op - FIRST >= u64::from(config.edits) {
+            return (key_id, Step::Query, machine);
+        }
         let expected = self.mutations.expected.entry(key_id).or_default();
         let what = match stream.below(8) {
             0..4 => Step::Add,
@@ -219,6 +229,9 @@ impl Cluster<'_> {
             if matches!(reply.status, Status::Ok | Status::NotFound) {
                 self.check_mutated_key(key_id.0, key_id.1, machine, value);
             }
+            return;
+        }
+        if what == Step::Query {
             return;
         }
         let expected = self.mutations.expected.entry(key_id).or_default();

@@ -17,7 +17,7 @@ use crate::world::inject::Step;
 use crate::world::{Cluster, Event};
 use meshwork_core::{
     input::{Caller, NodeInput},
-    namespace::{Eviction, Mode, Namespace},
+    namespace::{Eviction, Mode, Namespace, Reads},
     stats::ShardStats,
     wire::control::{ClientControl, ControlReply},
 };
@@ -29,6 +29,8 @@ const STARTS_WITHIN: Time = 3_000 * MS;
 const BOOT_MAX: Time = 90_000 * MS;
 /// The nodes of a new mesh have exchanged their layouts and features within this.
 const JOINED: Time = 3_000 * MS;
+/// The owners of a new mesh have stopped announcing their decisions within this.
+const SETTLED: Time = 6_000 * MS;
 /// Membership converges within this. A down member is probed every 20 s, and an isolated node redials its seeds after
 /// 30 s.
 const CONVERGE: Time = 90_000 * MS;
@@ -100,6 +102,11 @@ pub fn run(plan: &Plan, recording: &Recording) -> RunOutcome {
         return cluster.outcome();
     }
     cluster.chaos();
+    if plan.config.mix == Some(Mix::F28) {
+        cluster.heal();
+        cluster.run_until(cluster.at + JOINED);
+        return cluster.outcome();
+    }
     cluster.converge();
     cluster.read_everything();
     if !cluster.has_failed() && cluster.thaw() {
@@ -217,7 +224,7 @@ impl Cluster<'_> {
         namespace.eviction = if space.eviction { Eviction::On } else { Eviction::None };
         namespace.ttl_default = space.ttl_default_ms;
         namespace.ack = space.ack;
-        namespace
+        namespace.with_reads(if self.plan.config.has_leases { Reads::Leased } else { Reads::Quorum })
     }
 
     fn create(&mut self, process: u32, at: usize) -> bool {
@@ -236,6 +243,9 @@ impl Cluster<'_> {
         }
         if self.plan.config.large_from.is_some() || self.plan.config.tier.is_some() {
             self.finalize();
+        }
+        if self.plan.config.mix == Some(Mix::F28) {
+            self.run_until(self.at + SETTLED);
         }
         self.schedule_chaos();
         self.run_until(self.chaos_from + self.plan.config.chaos_ms * MS);
@@ -541,6 +551,7 @@ impl Cluster<'_> {
         };
         let history = History { header, events: self.recorded };
         let mut findings = self.observer.findings;
+        findings.extend(self.observer.leases.judge(&history));
         let mut unknown = Vec::new();
         let under_load = (config.mix == Some(Mix::F26)).then_some(("load", load::check as _));
         let healed = config.healing.is_some().then_some(("healing", healing::check as _));

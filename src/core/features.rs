@@ -81,11 +81,13 @@ pub enum Feature {
     /// A collection that may replace an evicted one marks its expiry. Other nodes would stamp its next expiry
     /// differently.
     Refills,
+    /// Owners grant read leases. Other nodes would acknowledge writes that a holder lacks.
+    ReadLeases,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -108,6 +110,7 @@ impl Feature {
         Self::Extensions,
         Self::SelfHealing,
         Self::Refills,
+        Self::ReadLeases,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -135,6 +138,7 @@ impl Feature {
             Self::Extensions => "deadline-extensions",
             Self::SelfHealing => "self-healing",
             Self::Refills => "refills",
+            Self::ReadLeases => "read-leases",
         }
     }
 
@@ -397,6 +401,7 @@ mod tests {
             "merge-rules",
             "namespace-limits",
             "namespace-settings",
+            "read-leases",
             "reclaim",
             "refills",
             "regions",

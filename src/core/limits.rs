@@ -55,6 +55,10 @@ pub const DEADLINE_MAX: Duration = Duration::from_secs(30);
 pub const READ_SOFT_TIMEOUT: Duration = Duration::from_millis(60);
 /// Soft timeout of a sloppy write: the coordinator then asks fallbacks.
 pub const WRITE_SOFT_TIMEOUT: Duration = Duration::from_millis(120);
+/// A grantor's promise to the holder of a read lease lasts this long. A write waits that long for a dead holder.
+pub const LEASE: Duration = Duration::from_millis(100);
+/// A holder renews its leases this often.
+pub const LEASE_RENEWAL: Duration = Duration::from_millis(40);
 /// Earliest hedge of a read.
 pub const HEDGE_AFTER_MIN: Duration = Duration::from_millis(1);
 /// Hedges per hundred reads.
@@ -147,4 +151,5 @@ const _: () = assert!(HINT_WAIT_MAX.as_secs() < HINT_AGE_MAX.as_secs());
 const _: () = assert!(REPAIR_END_MARGIN.as_secs() < EXPIRY_GRACE.as_secs());
 // After a late answer there must be time to ask another node.
 const _: () = assert!(READ_SOFT_TIMEOUT.as_millis() * 2 < READ_TIMEOUT.as_millis());
+const _: () = assert!(WRITE_SOFT_TIMEOUT.as_millis() + LEASE.as_millis() < WRITE_TIMEOUT.as_millis());
 const _: () = assert!(WRITE_SOFT_TIMEOUT.as_millis() * 2 < WRITE_TIMEOUT.as_millis());

@@ -76,6 +76,20 @@ stats! {
     unknown,
     /// Requests sent on to an owner.
     forwarded,
+    /// Gets and queries that the local copy answered under a lease.
+    leased_reads,
+    /// Edits that needed no read, because of a lease.
+    leased_edits,
+    /// Gauge: partitions that may be read under leases now.
+    partitions_leased,
+    /// Lease terms that this node ended, because the holder did not vote in time.
+    leases_missed_vote,
+    /// Lease terms that this node ended, because a hint or a repair changed its copy.
+    leases_repaired,
+    /// Lease terms that this node ended for a change of the layout, a flush or new settings.
+    leases_changed,
+    /// Leases that this node gave back, because their renewals were slow.
+    leases_slow,
     /// Reads that asked one more replica before the first answered.
     hedges,
     /// Reads that met two versions.

@@ -60,6 +60,16 @@ impl Clocks {
     }
 }
 
+/// As `wall`, at the kernel's last tick: cheaper to read.
+#[cfg(target_os = "linux")]
+#[inline]
+pub(crate) fn rough_wall() -> Wall {
+    Wall(u64::try_from(kernel(ClockId::RealtimeCoarse).as_millis()).unwrap_or(u64::MAX))
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) use wall as rough_wall;
+
 /// One of the kernel's clocks.
 #[cfg(target_os = "linux")]
 #[inline]

@@ -3,7 +3,7 @@
 
 Redis gets a primary with two replicas for each shard of the mesh, and its client knows the primaries. The mesh is
 measured with two clients: `plain` sends a request to any node, as behind a load balancer, and `cluster` follows
-CLUSTER SLOTS. With hash placement both cost about the same. The load `cache` has 95 % GET and 5 % SET.
+CLUSTER SLOTS. The mesh has leased reads and slot placement. The load `cache` has 95 % GET and 5 % SET.
 
 A cell has the servers' processor time for a request in µs, and in brackets the UDP sends between the nodes. Many
 processes on few cores inflate the times of both sides, so trust the sends most. It needs root and redis-server.
@@ -44,6 +44,9 @@ LOADS = {"cache": ["SET"] + 19 * ["GET"], "SET": ["SET"], "INCR": ["INCR"]}
 
 
 class ClusterMesh(RedisMesh):
+    def inside(self, _number: int) -> list[str]:
+        return ["env", "MESHWORK_CLUSTER__PLACEMENT=slots", "MESHWORK_CLUSTER__DEFAULT_READS=leased"]
+
     def more_settings(self, number: int) -> str:
         return super().more_settings(number) + 'cluster_mode = "cluster"\nstop_delay = "0s"\n'
 

@@ -8,7 +8,7 @@
 //! (guarantees: "deleted namespace").
 
 use crate::record::history::{Event, History, Op};
-use meshwork_core::value::Hlc;
+use meshwork_core::value::{Hlc, Version};
 use std::collections::BTreeMap;
 
 /// The flushes and recreated namespaces of a history.
@@ -36,10 +36,14 @@ impl<'a> FlushExemptions<'a> {
 
     /// Whether an acknowledged write may have been flushed by the time `to`, in microseconds.
     pub(in crate::checkers) fn may_have_lost(&self, write: &Op<'_>, to: u64) -> bool {
-        let ns = write.invoke.ns.as_str();
-        let Some(version) = write.ok().and_then(|end| end.version) else { return false };
+        let version = write.ok().and_then(|end| end.version);
+        version.is_some_and(|version| self.may_have_flushed(&write.invoke.ns, version, (write.invoke.t, to)))
+    }
+
+    /// As `may_have_lost`, for a write that began at `from`.
+    pub(in crate::checkers) fn may_have_flushed(&self, ns: &str, version: Version, (from, to): (u64, u64)) -> bool {
         let covered = |(asked, mark): &(u64, Hlc)| *asked <= to && version.hlc <= *mark;
-        let earlier = |created: &u64| *created <= to && write.invoke.t <= *created;
+        let earlier = |created: &u64| *created <= to && from <= *created;
         self.flushes.get(ns).is_some_and(|flushes| flushes.iter().any(covered))
             || self.created.get(ns).is_some_and(|created| created.iter().any(earlier))
     }

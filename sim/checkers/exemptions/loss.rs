@@ -99,14 +99,19 @@ impl LossExemptions {
     /// Whether all nodes that acknowledged `write` may have lost it by `to`, or all of them that a quorum of `votes`
     /// out of `copies` owners would ask.
     pub(in crate::checkers) fn may_have_lost(&self, write: &Op<'_>, votes: u8, copies: u8, to: u64) -> bool {
+        let acks = write.ok().map_or(1, |end| end.acks.max(1));
         let shared = (write.invoke.w + votes).saturating_sub(copies);
+        self.may_have_lost_copies((write.invoke.t, to), write.invoke.w.min(acks), shared)
+    }
+
+    /// As `may_have_lost`, for a write that began at `from`. It has `held` copies, and a read asks `shared` of them.
+    pub(in crate::checkers) fn may_have_lost_copies(&self, (from, to): (u64, u64), held: u8, shared: u8) -> bool {
         if self.clones > 0 && shared <= 1 {
             return true;
         }
-        let acks = write.ok().map_or(1, |end| end.acks.max(1));
         let narrowed = self.narrowed.iter().filter(|(at, _)| *at <= to).map(|(_, members)| *members).min();
-        let held = usize::from(write.invoke.w.min(acks)).min(narrowed.unwrap_or(usize::MAX));
-        self.at_once(write.invoke.t, to) + self.clones >= held
+        let held = usize::from(held).min(narrowed.unwrap_or(usize::MAX));
+        self.at_once(from, to) + self.clones >= held
     }
 }
 

@@ -17,6 +17,7 @@ function limits(it) {
   return [
     it.memory_max && `At most ${bytes(it.memory_max)} a node`,
     it.hit_target && `Hit target: ${it.hit_target} %`,
+    it.reads === "leased" && "Leased reads",
     it.trim_acked && "Trims acknowledged stream entries when full",
     it.regions?.length > 0 && `Sends ${it.send} to ${list(it.regions)}`,
     it.readers.length > 0 && `Readers: ${list(names(it.readers))}`,

@@ -3,6 +3,7 @@
 //! A flush or deletion is complete when every live member has applied it, in memory and on disk. A member that is down
 //! applies it before it serves again.
 
+use crate::manage::settings::lease_warning;
 use crate::{Error, manage::relink, rpc};
 use meshwork_client::{ClientControl, ControlReply, Mesh};
 use meshwork_core::{namespace::Namespace, value::Hlc};
@@ -58,6 +59,7 @@ pub fn object(namespace: &Namespace) -> Value {
     fields["ack"] = namespace.ack.name().into();
     fields["memory_max"] = json!(namespace.memory_max);
     fields["hit_target"] = json!(namespace.hit_target());
+    fields["reads"] = namespace.reads().name().into();
     fields["trim_acked"] = namespace.trim_acked().into();
     fields["regions"] = json!(namespace.regions());
     fields["send"] = namespace.send().name().into();
@@ -143,7 +145,8 @@ pub async fn create(mesh: &Mesh, namespace: &Namespace) -> Result<(bool, Vec<Str
         Ok(lacking) => Some(format!("{} will refuse requests for {name} until they hear of it.", lacking.join(", "))),
         Err(error) => Some(format!("Some nodes may refuse requests for {name} for a moment: {error}")),
     };
-    Ok((created, warning.into_iter().chain(relinked.filter(|_| created)).collect()))
+    let of_settings = relinked.into_iter().chain(lease_warning(namespace)).filter(|_| created);
+    Ok((created, warning.into_iter().chain(of_settings).collect()))
 }
 
 /// Waits until all live members know the namespace, with these settings if `exactly` is set. Returns the members that

@@ -6,14 +6,16 @@ use crate::manage::changes::Changed;
 use crate::manage::namespaces::{self, object};
 use crate::{Error, rpc, units};
 use meshwork_client::{ClientControl, ControlReply, ErrorKind, Mesh};
-use meshwork_core::{features::Feature, namespace::Namespace};
+use meshwork_core::features::Feature;
+use meshwork_core::namespace::{Namespace, Reads};
 use serde_json::{Map, Value};
 
 /// The settings that can change, in display order.
-const SETTINGS: [&str; 14] = [
+const SETTINGS: [&str; 15] = [
     "r",
     "w",
     "mode",
+    "reads",
     "ttl_default",
     "ttl_max",
     "value_max",
@@ -109,6 +111,12 @@ fn words(setting: &str, value: &Value) -> String {
     }
 }
 
+/// Warns if the setting `reads = leased` has no effect.
+pub(crate) fn lease_warning(namespace: &Namespace) -> Option<String> {
+    let obstacle = namespace.lease_obstacle().filter(|_| namespace.reads() == Reads::Leased)?;
+    Some(format!("Leases do not serve the reads of {}, because {obstacle}.", namespace.name))
+}
+
 fn warnings(before: &Namespace, after: &Namespace) -> Vec<String> {
     let mut warnings = Vec::new();
     let sees_all = |namespace: &Namespace| namespace.r + namespace.w > namespace.n;
@@ -118,6 +126,9 @@ fn warnings(before: &Namespace, after: &Namespace) -> Vec<String> {
     // Earlier writes are on as many owners as the old w asked for.
     if sees_all(after) && after.r + before.w <= after.n {
         warnings.push("For some seconds a read can miss a write from before this change, until the owners have compared their copies.".to_owned());
+    }
+    if (before.reads(), before.lease_obstacle()) != (after.reads(), after.lease_obstacle()) {
+        warnings.extend(lease_warning(after));
     }
     if (before.ttl_default, before.ttl_max) != (after.ttl_default, after.ttl_max) {
         warnings.push("Entries that are there keep their expiry.".to_owned());

@@ -4,7 +4,8 @@
 //! - [`top`] and [`rates`] compute request rates and latency; [`hot_and_slow`] lists hot keys and slow requests.
 //! - [`predictions`] combines the hit ratios that the members predict, and the nodes that they want.
 //! - [`node_stats`], [`disk`], [`encryption`], [`hints`], [`network`] and [`ring`] describe the members.
-//! - [`tier`] describes their SSD tiers, [`regions`] the links to other regions, and [`explain`] one key.
+//! - [`tier`] describes their SSD tiers, [`leases`] their read leases, and [`regions`] the links to other regions.
+//! - [`explain`] describes one key.
 
 pub mod check;
 pub mod disk;
@@ -13,6 +14,7 @@ pub mod explain;
 pub mod findings;
 pub mod hints;
 pub mod hot_and_slow;
+pub mod leases;
 pub mod network;
 pub mod node_stats;
 pub mod predictions;

@@ -12,7 +12,7 @@ use meshwork_admin::manage::{
     namespaces::{self, APPLY_TIMEOUT, Emptied, Emptying, object},
     regions, relink,
 };
-use meshwork_core::namespace::{Ack, Eviction, Mode, Namespace, SendMode};
+use meshwork_core::namespace::{Ack, Eviction, Mode, Namespace, Reads, SendMode};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -65,6 +65,9 @@ pub(crate) struct CreateArgs {
     /// strict: only owners count for a quorum; sloppy: fallback nodes may replace unreachable owners
     #[arg(long, value_parser = ["sloppy", "strict"], default_value = "sloppy")]
     mode: String,
+    /// quorum: each read collects r votes; leased: an owner with many reads answers them alone, and writes wait for it
+    #[arg(long, value_parser = Reads::ALL.map(Reads::name), default_value = "quorum")]
+    reads: String,
     /// Time to live of writes that set none
     #[arg(long, value_parser = units::ttl, value_name = "DURATION")]
     ttl_default: Option<Duration>,
@@ -119,6 +122,9 @@ pub(crate) struct SetArgs {
     /// strict: only owners count for a quorum; sloppy: fallback nodes may replace unreachable owners
     #[arg(long, value_parser = ["sloppy", "strict"])]
     mode: Option<String>,
+    /// quorum: each read collects r votes; leased: an owner with many reads answers them alone, and writes wait for it
+    #[arg(long, value_parser = Reads::ALL.map(Reads::name))]
+    reads: Option<String>,
     /// Time to live of writes that set none; never: they do not expire
     #[arg(long, value_parser = ttl_or_never, value_name = "DURATION")]
     ttl_default: Option<Expiry>,
@@ -259,6 +265,7 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
         ("r", args.r.map(|r| json!(r))),
         ("w", args.w.map(|w| json!(w))),
         ("mode", args.mode.as_ref().map(|mode| json!(mode))),
+        ("reads", args.reads.as_ref().map(|reads| json!(reads))),
         ("ttl_default", expiry(args.ttl_default)),
         ("ttl_max", expiry(args.ttl_max)),
         ("value_max", args.value_max.map(|bytes| json!(bytes))),
@@ -288,8 +295,9 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
 
 async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
     let send = SendMode::ALL.into_iter().find(|mode| mode.name() == args.send).unwrap_or_default();
+    let reads = Reads::ALL.into_iter().find(|reads| reads.name() == args.reads).unwrap_or_default();
     let namespace = Namespace::new(&args.name).with_hit_target(args.hit_target).with_trim_acked(args.trim_acked);
-    let mut namespace = namespace.with_regions(region_names(&args.regions)).with_send(send);
+    let mut namespace = namespace.with_regions(region_names(&args.regions)).with_send(send).with_reads(reads);
     namespace.n = args.n.unwrap_or(namespace.n);
     namespace.r = args.r.unwrap_or(namespace.r.min(namespace.n));
     namespace.w = args.w.unwrap_or(namespace.w.min(namespace.n));
@@ -351,6 +359,7 @@ fn table_of(all: &[Namespace]) -> String {
         "regions",
         "send",
         "trim acked",
+        "reads",
     ]);
     let list = |names: &[String]| if names.is_empty() { "*".to_owned() } else { names.join(",") };
     let millis = |ttl: Option<u64>| ttl.map_or_else(|| "never".to_owned(), |ms| format!("{} s", ms as f64 / 1000.0));
@@ -375,6 +384,7 @@ fn table_of(all: &[Namespace]) -> String {
             if regions.is_empty() { "none".to_owned() } else { regions.join(",") },
             namespace.send().name().to_owned(),
             namespace.trim_acked().to_string(),
+            namespace.reads().name().to_owned(),
         ]);
     }
     output::text(&table)

@@ -7,9 +7,11 @@ use crate::error::Failure;
 use crate::output::{self, Output};
 use crate::{connect, units};
 use clap::Subcommand;
+use meshwork_admin::manage::namespaces;
 use meshwork_admin::members::MemberReport;
 use meshwork_admin::monitor::disk;
 use meshwork_admin::monitor::encryption;
+use meshwork_admin::monitor::leases::Leases;
 use meshwork_admin::monitor::node_stats::{self, NodeStats};
 use meshwork_admin::monitor::predictions;
 use meshwork_admin::monitor::regions::{self, Link};
@@ -39,7 +41,10 @@ pub(crate) async fn status(args: ClientArgs, output: Output) -> Result<(), Failu
     object["tier"] = tier::object(&reports);
     let links = regions::of_reports(&mesh, &reports).await?;
     object["regions"] = serde_json::json!(links);
-    output.data(&object, |_| text_of(&status, &figures, &reports, &links, output.is_wide()))
+    // A node without a layout lists no namespaces, and its status still counts.
+    let leases = Leases::of(&reports, &namespaces::all(&mesh).await.unwrap_or_default());
+    object["leases"] = serde_json::json!(leases);
+    output.data(&object, |_| text_of(&status, &figures, &reports, (&links, &leases), output.is_wide()))
 }
 
 async fn fetch(args: &ClientArgs) -> Result<NodeStatus, Failure> {
@@ -66,7 +71,13 @@ pub(crate) fn status_of(reply: ControlReply) -> Result<NodeStatus, Failure> {
     }
 }
 
-fn text_of(status: &NodeStatus, figures: &[NodeStats], reports: &[MemberReport], links: &[Link], wide: bool) -> String {
+fn text_of(
+    status: &NodeStatus,
+    figures: &[NodeStats],
+    reports: &[MemberReport],
+    (links, leases): (&[Link], &Leases),
+    wide: bool,
+) -> String {
     let layout = status.layout.as_ref().map_or_else(|| "none yet".to_owned(), ToString::to_string);
     let agreed = if status.layout_agreed || status.layout.is_none() { "" } else { " (not yet agreed by all)" };
     let mut rows = vec![
@@ -97,6 +108,7 @@ fn text_of(status: &NodeStatus, figures: &[NodeStats], reports: &[MemberReport],
     rows.extend(disk::lines(reports).into_iter().map(|line| ("disk", line)));
     rows.extend(links.iter().map(|link| ("region", link.line())));
     rows.extend(tier::lines(reports).into_iter().map(|line| ("tier", line)));
+    rows.extend(leases.lines().into_iter().map(|line| ("leases", line)));
     rows.extend(predictions::of(reports).lines());
     rows.extend(encryption::lines(status, reports).into_iter().map(|line| ("encryption", line)));
     format!("{}\n\n{}", output::pairs(&rows), table_of(status, figures, wide))

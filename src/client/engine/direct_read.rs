@@ -10,6 +10,7 @@
 //!
 //! The client learns from coordinators' responses which namespaces have R = 2. After a rejected or missing vote, reads
 //! of the namespace go to coordinators for a second. The owner may be down, overloaded, or on another layout.
+//! Namespaces with leased reads have no direct reads, because one owner answers those.
 
 use crate::engine::call::LentCall;
 use crate::engine::inline::local_request;
@@ -74,9 +75,9 @@ impl QuorumCache {
         }
     }
 
-    /// The namespace's read quorum is not 2.
-    fn forget(&self, namespace: NamespaceId) {
-        self.slot(namespace).id.store(0, Ordering::Relaxed);
+    /// The namespace's read quorum is not 2, or it has leased reads.
+    pub(crate) fn forget(&self, namespace: NamespaceId) {
+        _ = self.slot(namespace).id.compare_exchange(namespace.0, 0, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// Whether reads of the namespace are known to need two votes, so that no node answers them alone.
@@ -205,7 +206,8 @@ impl LentCall<'_, '_> {
 
     /// Learns the namespace's quorum from a coordinator's response.
     pub(crate) fn learn_quorum(&self, worth: QuorumInfo) {
-        if self.is_quorum_read() {
+        let is_leased = || self.mesh.table.load().iter().any(|table| table.routing.leased.contains(&self.namespace));
+        if self.is_quorum_read() && !is_leased() {
             self.mesh.quorums.learn(self.namespace, worth);
         }
     }

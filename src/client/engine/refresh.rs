@@ -148,6 +148,7 @@ impl Shared {
             return;
         }
         self.cut_off.store(false, Ordering::Relaxed);
+        routing.leased.iter().for_each(|namespace| self.quorums.forget(*namespace));
         if (**self.table.load()).as_ref().is_some_and(|table| table.routing == routing) {
             return;
         }

@@ -651,6 +651,7 @@ impl State {
             | FrameType::Region
             | FrameType::Decided
             | FrameType::Extend
+            | FrameType::Lease
             | FrameType::Publish => {
                 return Err(DecodeError::Malformed("a node sends replies to its clients, nothing else"));
             }

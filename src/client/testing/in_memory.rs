@@ -389,6 +389,7 @@ fn routing(wall: Wall) -> Routing {
     Routing {
         cluster: CLUSTER,
         has_slots: false,
+        leased: Vec::new(),
         layout: layout(1),
         members: [(node(0), place)].into(),
         wall: Some(wall),

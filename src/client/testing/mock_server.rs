@@ -187,6 +187,7 @@ fn routing(cluster: meshwork_core::id::ClusterId, addresses: &[SocketAddr]) -> R
     Routing {
         cluster,
         has_slots: false,
+        leased: Vec::new(),
         layout,
         members: addresses.iter().enumerate().map(place).collect::<BTreeMap<_, _>>(),
         wall: None,

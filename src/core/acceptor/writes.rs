@@ -3,6 +3,7 @@
 //! Invariant: in a namespace with a log, a replica votes once the disk has the write, and refuses it if the store
 //! fails.
 
+use crate::context::leases::{HeldVote, TermEnd};
 use crate::context::{Context, Event, Source};
 use crate::durable::Durability;
 use crate::durable::pending_acks::{PendingAck, Vote};
@@ -40,6 +41,7 @@ pub(crate) fn on_entry(cx: &mut Context, sent: &SentEntry<'_>, out: &mut dyn Sha
     let SentEntry { from, id, key, .. } = *sent;
     let admitted = cx.admit_peer(sent.header, key);
     let (mut state, mut outcome) = match &admitted {
+        Ok(rules) if rules.has_leased_reads && sent.fallback_for.is_none() => store_under_leases(cx, rules, sent),
         Ok(rules) => store(cx, rules, sent),
         Err(refusal) => (ReplicaState::Fallback, Replicated::Refused(*refusal)),
     };
@@ -100,8 +102,33 @@ fn send_vote(
     out: &mut dyn ShardOutbox,
 ) {
     cx.stats.replica_writes += u64::from(outcome == Replicated::Applied);
+    if cx.promises.has_barrier() {
+        return cx.hold_vote(HeldVote { to, id, state, outcome });
+    }
     let hlc = cx.replica.reading_for_peers(cx.now);
     out.send(to, &PeerMessage::Replicated { id, hlc, state, outcome });
+}
+
+/// As `store`. It ends this shard's lease terms if no grantor waits for the holders of the entry.
+fn store_under_leases(cx: &mut Context, rules: &NamespaceRules, sent: &SentEntry<'_>) -> (ReplicaState, Replicated) {
+    let (key, partition) = (sent.key, sent.key.hash.partition(cx.config.partitions));
+    let sender = if cx.promises.is_idle() { None } else { cx.member_of(sent.from.node) };
+    if matches!(sent.kind, ReplicationKind::Client | ReplicationKind::Patch) {
+        cx.lease_scope(partition, rules.n).into_iter().for_each(|scope| cx.leases.count_foreign_write(scope));
+        // A fallback has promised nothing. Nor has the owner in a layout that this shard does not know yet.
+        if !cx.promises.is_idle() && !sender.is_some_and(|it| cx.view.owners(partition, rules.n).0.contains(&it)) {
+            cx.promises.revoke_all(cx.now.mono);
+        }
+        return store(cx, rules, sent);
+    }
+    let before = cx.replica.version_of(rules.slot, key);
+    let (state, outcome) = store(cx, rules, sent);
+    if outcome == Replicated::Refused(Refusal::Pulling) || cx.replica.version_of(rules.slot, key) != before {
+        let is_repair = matches!(sent.kind, ReplicationKind::Repair { .. });
+        let may_lack = |member| !is_repair || Some(member) != sender;
+        cx.promises.revoke(cx.view.owners(partition, rules.n).0, TermEnd::Repair, may_lack);
+    }
+    (state, outcome)
 }
 
 /// Stores an admitted entry in memory. Returns the state of this copy, and its response.

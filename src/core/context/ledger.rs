@@ -14,6 +14,7 @@ pub(crate) enum Account {
     SendQueue,
     BatchLog,
     Regions,
+    Leases,
     /// The driver's queues, windows and connections.
     Links,
     /// The hints in flight. This account and the following ones are the *background*, which has its own reserve.

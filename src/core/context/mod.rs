@@ -11,6 +11,7 @@
 //! | `ownership` | which partitions the shard has, waits for and drops |
 //! | `accept`, `imports` | whether an entry from elsewhere is stored |
 //! | `gate` | which requests wait at a locked or cold key |
+//! | `leases` | which partitions the shard reads alone, and which holders its writes wait for |
 //! | `hints` | whether a write is kept for another node |
 //! | `pulls`, `snapshots` | which large collections are behind, and which old states others still read |
 //! | `open_writes` | which keys have a write in flight |
@@ -27,6 +28,7 @@ pub(crate) mod gate;
 mod hints;
 mod imports;
 pub(crate) mod incomplete;
+pub(crate) mod leases;
 pub(crate) mod ledger;
 mod losses;
 mod memory;
@@ -61,6 +63,7 @@ use crate::wire::peer::{Replicated, ReplicationKind};
 use extensions::Extensions;
 use gate::locks::Locks;
 use gate::queue::WaitQueue;
+use leases::{Leases, Promises};
 use ledger::Ledger;
 use open_writes::OpenWrites;
 use ownership::Ownership;
@@ -90,6 +93,8 @@ pub(crate) struct Context {
     /// Partitions that may have lost a write. Anti-entropy fills it, and compares them first.
     pub(crate) urgent: BTreeSet<PartitionId>,
     pub(crate) ownership: Ownership,
+    pub(crate) leases: Leases,
+    pub(crate) promises: Promises,
     pub(crate) locks: Locks,
     pub(crate) waiters: WaitQueue,
     pub(crate) hints: HintStore,
@@ -140,6 +145,8 @@ impl Context {
             readiness: Readiness::default(),
             urgent: BTreeSet::new(),
             ownership: Ownership::default(),
+            leases: Leases::new(&config),
+            promises: Promises::new(Rng::fork(config.seed, &format!("lease terms of {}", config.actor.0)).next()),
             locks: Locks::default(),
             waiters: WaitQueue::default(),
             hints: hints::new_store(&config),

@@ -379,6 +379,13 @@ impl NodeFacts<'_> {
             has_slots: self.config.cluster.id.slot_partitions().is_some(),
             layout: layout.clone(),
             members: layout.members.iter().filter_map(place).collect(),
+            leased: self
+                .replicated
+                .namespaces()
+                .iter()
+                .filter(|(_, it)| it.has_leased_reads())
+                .map(|it| it.0)
+                .collect(),
             wall: None,
         })
     }

@@ -3,6 +3,7 @@
 use super::Coordinator;
 use super::conditional::check_plain;
 use super::large::node_ahead;
+use super::leased::reads::count_demand;
 use super::local::inspect::inspect;
 use super::local::scan::list;
 use super::local::votes::VoteRequest;
@@ -210,7 +211,10 @@ impl Coordinator {
     ) -> Result<(), Refused> {
         let (rules, quorum) = (&route.rules, (read, classified.request.vote));
         let conditional = match classified.intent {
-            Intent::Read => return self.start_read(cx, route, task, (read, None), None, out),
+            Intent::Read => {
+                count_demand(cx, rules, classified);
+                return self.start_read(cx, route, task, (read, None), None, out);
+            }
             Intent::Write { value, ttl } => {
                 let new = NewWrite::plain(value, expiry_of_plain(cx, rules, value, ttl)?);
                 return self.start_write(cx, route, task, new, out);
@@ -227,6 +231,9 @@ impl Coordinator {
                 unreachable!("it is answered before anything is coordinated")
             }
         };
+        if rules.has_leased_reads {
+            return self.start_leased(cx, route, task, (classified, read), conditional, out);
+        }
         self.start_read(cx, route, task, quorum, Some(conditional), out)
     }
 

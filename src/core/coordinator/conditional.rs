@@ -71,6 +71,8 @@ pub(super) struct ReadResult<'a> {
     pub(super) quorum_info: QuorumInfo,
     /// The members that answered hold different versions.
     pub(super) is_divergent: bool,
+    /// No other owner was asked, because of a lease.
+    pub(super) is_leased: bool,
 }
 
 impl ConditionalWrite {
@@ -202,7 +204,7 @@ impl Coordinator {
                 },
                 None => Reply { worth: quorum_info, ..Reply::status(0, Status::Conflict) },
             };
-            return deliver(origin, reply, out);
+            return self.reply_after_holders(cx, task, current, reply, out);
         }
         // The new version must exceed every version that the quorum holds, evicted or deleted, even if this node never
         // held it.
@@ -210,6 +212,7 @@ impl Coordinator {
         cx.replica.raise_clock(known.hlc, cx.now);
         let rules = cx.replica.rules(subject.namespace).expect("a request has a known namespace");
         let proof = ReadProof::new(&cx.view, rules, subject, quorum_info, conditional.careful);
+        let proof = if result.is_leased { proof.of_lease() } else { proof };
         let expiry = |ttl| {
             expiry_in(cx, subject.namespace, ttl).map(|expiry| if live.is_some() { expiry.from(wall) } else { expiry })
         };
@@ -236,7 +239,8 @@ impl Coordinator {
                 Some(Entry { body: Body::Value(value), .. }) => (Some(*value), expiry(*ttl)),
                 Some(_) | None => {
                     cx.stats.misses += 1;
-                    return deliver(origin, Reply { worth: quorum_info, ..Reply::status(0, Status::NotFound) }, out);
+                    let reply = Reply { worth: quorum_info, ..Reply::status(0, Status::NotFound) };
+                    return self.reply_after_holders(cx, task, current, reply, out);
                 }
             },
         };

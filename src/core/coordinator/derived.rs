@@ -79,6 +79,11 @@ impl ReadProof {
         }
     }
 
+    /// The proof of a lease, which shows no write that is still in flight.
+    pub(super) fn of_lease(self) -> Self {
+        Self { is_current: false, ..self }
+    }
+
     /// The advance for a touch, and for mutations that depend on the value.
     pub(super) fn advance(self) -> Advance {
         if self.is_current { Advance::ToClock } else { Advance::Ticks(0) }

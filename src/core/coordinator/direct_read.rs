@@ -4,11 +4,15 @@
 //! Two owners vote (`local::votes`). One sends the value, and the other its version. A get of a key that this node does
 //! not own asks both. For a query that another owner would decide, the local copy has the result.
 //!
-//! Invariant: the reply counts only if both votes agree (`wire::direct_vote`). Otherwise the request is forwarded.
+//! With leased reads a get asks one owner, which probably holds a lease. It keeps the timers of a direct read, so that
+//! a silent owner costs as little.
+//!
+//! Invariant: two votes count only if they agree (`wire::direct_vote`). Otherwise the request is forwarded.
 
 use super::Coordinator;
 use super::admission::{rules_of, validate};
 use super::in_flight::Operation;
+use super::leased::reads::{confirm, count_demand, may_use_lease};
 use super::reply::deliver;
 use super::request::{RequestKey, Task};
 use crate::context::Context;
@@ -19,7 +23,7 @@ use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::scratch::Scratch;
 use crate::time::{Mono, Wall};
-use crate::wire::client::{Op, QuorumInfo, Reply, ReplyBody, Request, Status};
+use crate::wire::client::{Consistency, Op, QuorumInfo, Reply, ReplyBody, Request, Status};
 use crate::wire::direct_vote::{DirectVote, QUORUM};
 use crate::wire::peer::PeerMessage;
 
@@ -40,6 +44,8 @@ pub(super) struct DirectRead {
     first: Option<Vote>,
     /// It has asked another owner in place of a silent one.
     has_replaced: bool,
+    /// It asks one owner for the result, and no votes.
+    asks_holder: bool,
 }
 
 /// One owner's vote.
@@ -99,7 +105,10 @@ impl DirectRead {
         let (Some(member), Some(ring)) = (self.pending[place], &cx.view.ring) else { return };
         let (subject, op) = (&self.task.subject, Op::Vote { layout: ring.name(), digest: place == 1 });
         let (deadline_ms, sent) = (cx.millis_until(self.task.deadline), cx.now.mono.millis());
-        let request = Request { deadline_ms, sent, ..subject.request(op, QUORUM) };
+        let mut request = Request { deadline_ms, sent, ..subject.request(op, QUORUM) };
+        if self.asks_holder {
+            (request.op, request.consistency) = (Op::Get, Consistency::default());
+        }
         cx.peers.on_ask(member, cx.now.mono);
         let message = PeerMessage::Forward { id: id.0, hash: subject.hash, hops: 1, request };
         out.send(cx.shard_of(member, subject.partition), &message);
@@ -112,9 +121,22 @@ fn voter(cx: &Context, subject: &RequestKey, turn: usize, taken: [Option<u16>; 2
     let owners = cx.view.owners(subject.partition, subject.copies).0;
     let (before, after) = owners.split_at(turn % owners.len().max(1));
     let free = after.iter().chain(before).copied().filter(|it| !taken.contains(&Some(*it)) && cx.reachable(*it));
-    free.min_by_key(|it| {
-        (cx.peers.withholds_votes(*it, cx.now.mono), cx.peers.is_slow(*it), !cx.view.members[usize::from(*it)].near)
-    })
+    free.min_by_key(|it| drawbacks(cx, *it))
+}
+
+/// The owner to ask for a leased read. Each node prefers the members that follow it in the ring's list. So a few links
+/// carry most of its reads, in larger batches, and all members get the same load.
+#[inline]
+fn holder(cx: &Context, subject: &RequestKey) -> Option<u16> {
+    let (owners, me) = (cx.view.owners(subject.partition, subject.copies).0, cx.routes.me().unwrap_or(0));
+    owners.iter().copied().filter(|it| cx.reachable(*it)).min_by_key(|it| (drawbacks(cx, *it), it.wrapping_sub(me)))
+}
+
+/// The reasons against asking `member`, the strongest first.
+#[inline]
+fn drawbacks(cx: &Context, member: u16) -> (bool, bool, bool) {
+    let is_far = !cx.view.members[usize::from(member)].near;
+    (cx.peers.withholds_votes(member, cx.now.mono), cx.peers.is_slow(member), is_far)
 }
 
 impl Coordinator {
@@ -149,7 +171,9 @@ impl Coordinator {
         out: &mut dyn ShardOutbox,
     ) -> Option<()> {
         let (request, now) = (classified.request, cx.now.mono);
-        let (subject, read) = validate(cx, rules_of(cx, request).ok()?, classified).ok()?;
+        let rules = *rules_of(cx, request).ok()?;
+        let (subject, read) = validate(cx, &rules, classified).ok()?;
+        let asks_holder = matches!(classified.intent, Intent::Read) && may_use_lease(&rules, request.consistency);
         if read != QUORUM || !self.is_fit(cx) {
             return None;
         }
@@ -157,8 +181,10 @@ impl Coordinator {
             Intent::Query(query) => {
                 let other = voter(cx, &subject, 0, [None; 2])?;
                 let own = self.vote_on_query(cx, classified, cx.view.ring.as_ref()?.name())?;
+                count_demand(cx, &rules, classified);
                 ([None, Some(other)], Some(query.into()), Some(own), limits::WRITE_TIMEOUT)
             }
+            _ if asks_holder => ([Some(holder(cx, &subject)?), None], None, None, limits::READ_TIMEOUT),
             _ => {
                 let turn = self.turn_of_read(subject.hash);
                 let one = voter(cx, &subject, turn, [None; 2])?;
@@ -167,7 +193,8 @@ impl Coordinator {
         };
         let deadline = subject.limit.min(now + limit);
         let task = Task { origin, subject, deadline };
-        let direct = DirectRead { task, asked_at: now, query, voters, pending: voters, first, has_replaced: false };
+        let direct =
+            DirectRead { task, asked_at: now, query, voters, pending: voters, first, has_replaced: false, asks_holder };
         self.admit(cx, request.key.len() as u64, direct.heap_bytes()).ok()?;
         let (id, Operation::DirectRead(direct)) = self.requests.park(cx, Operation::DirectRead(direct), None) else {
             unreachable!()
@@ -190,9 +217,12 @@ impl Coordinator {
         let Some(place) = direct.pending.iter().position(|it| *it == Some(member)) else { return };
         direct.pending[place] = None;
         cx.peers.on_answer(member, direct.asked_at, cx.now.mono);
-        let Some((vote, value)) = Vote::of(reply) else {
-            if matches!(reply.status, Status::Overloaded { .. }) {
-                // The link is congested. The client has links of its own.
+        let Some((vote, value)) = Vote::of(reply).filter(|_| !direct.asks_holder) else {
+            // An owner that is cut off from the others answers without their votes.
+            let is_result =
+                direct.asks_holder && matches!(reply.status, Status::Ok | Status::NotFound) && !reply.worth.sloppy;
+            // `Overloaded`: the link is congested, and the client has links of its own.
+            if is_result || matches!(reply.status, Status::Overloaded { .. }) {
                 deliver(direct.task.origin, *reply, out);
                 return self.requests.remove(cx, id);
             }
@@ -203,6 +233,9 @@ impl Coordinator {
             Some(first) if first.state.agrees_with(vote.state) => {
                 let reply = if place == 0 { vote.reply(value) } else { first.reply(first.value.as_deref()) };
                 deliver(direct.task.origin, reply, out);
+                if direct.query.is_some() && !direct.has_replaced && cx.leases.is_held(cx.now.mono) {
+                    confirm(cx, &direct.task.subject, direct.asked_at, (vote.state.version(), QUORUM.into()));
+                }
                 self.requests.remove(cx, id);
             }
             None if value.is_none_or(|value| cx.may_buffer(value.len() as u64)) => {

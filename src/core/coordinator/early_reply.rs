@@ -11,6 +11,7 @@ use super::Coordinator;
 use super::flow::ends_flight;
 use super::forward::Forwarded;
 use super::in_flight::Operation;
+use super::leased::holders::has_holder;
 use super::reply::deliver_written;
 use super::request::{RequestKey, Task};
 use super::write::Write;
@@ -46,6 +47,7 @@ pub(super) fn is_completed_by_forwarder(cx: &Context, route: &Route, Task { orig
         && cx.view.other_layout.is_none()
         && cx.member_of(from.node).is_some_and(|member| cx.reachable(member) && route.owners.contains(&member))
         && !route.rules.ack.is_durable()
+        && !has_holder(cx, subject, Some(from.node))
 }
 
 impl<Votes> Write<Votes> {
@@ -126,8 +128,11 @@ impl Coordinator {
 /// Whether the local copy has stored the decided version, and would be counted by the deciding owner.
 #[inline]
 fn votes_for(cx: &Context, subject: &RequestKey, decision: &Decision<'_>) -> bool {
-    let is_same_layout =
-        cx.view.other_layout.is_none() && decision.epoch == cx.routes.epoch() && decision.epoch >= cx.ownership.floor();
+    // The deciding owner has looked for holders. Behind a barrier, a holder may be unknown to it.
+    let is_same_layout = !cx.promises.has_barrier()
+        && cx.view.other_layout.is_none()
+        && decision.epoch == cx.routes.epoch()
+        && decision.epoch >= cx.ownership.floor();
     let rules = cx.replica.live_rules(subject.namespace).filter(|rules| is_same_layout && !rules.ack.is_durable());
     let Some(rules) = rules else { return false };
     let is_ready = cx.state_under(rules, subject.partition) == ReplicaState::Ready;

@@ -8,6 +8,7 @@
 use super::Coordinator;
 use super::flow::{ends_flight, meter};
 use super::in_flight::Operation;
+use super::leased::holders::has_holder;
 use super::reply::deliver;
 use super::request::{Refused, RequestKey, Task, refused};
 use super::transactions::batch_log::BatchLog;
@@ -159,10 +160,13 @@ impl Coordinator {
         // Only the client's own node has a vote that is as fresh as the request.
         let takes_vote = matches!(classified.intent, Intent::Step(bytes, _) if step::takes_vote(bytes));
         let wants_vote = is_embedded && (reads_first || takes_vote) && request.vote.is_none();
-        let lock = if is_embedded { self.lock_to_forward(cx, classified) } else { None };
+        let is_lock = matches!(classified.intent, Intent::Step(bytes, _) if step::is_lock(bytes));
+        // A lock must also cover the holders of leases, which only the deciding owner asks.
+        let locks_here =
+            is_embedded && is_lock && !has_holder(cx, &subject, Some(cx.view.members[usize::from(to)].node));
+        let lock = if locks_here { self.lock_to_forward(cx, classified) } else { None };
         let own_vote = if wants_vote { self.vote_to_carry(cx, classified) } else { lock.map(|lock| lock.vote) };
         // This node must lock the copy that has voted for a lock, so it drops a client's vote.
-        let is_lock = matches!(classified.intent, Intent::Step(bytes, _) if step::is_lock(bytes));
         let vote = own_vote.as_ref().map(CarriedVote).or(request.vote.filter(|_| !is_lock));
         let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);
         let task = Task { origin, subject, deadline };

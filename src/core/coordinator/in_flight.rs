@@ -6,6 +6,7 @@
 
 use super::direct_read::DirectRead;
 use super::forward::Forwarded;
+use super::leased::held_reply::HeldReply;
 use super::read::Read;
 use super::request::Task;
 use super::small_write::Acks;
@@ -45,6 +46,7 @@ pub(super) enum Operation {
     SmallWrite(Write<Acks>),
     Forwarded(Forwarded),
     DirectRead(DirectRead),
+    HeldReply(HeldReply),
 }
 
 impl Operation {
@@ -54,7 +56,8 @@ impl Operation {
         | Self::Write(Write { task, .. })
         | Self::SmallWrite(Write { task, .. })
         | Self::Forwarded(Forwarded { task, .. })
-        | Self::DirectRead(DirectRead { task, .. })) = self;
+        | Self::DirectRead(DirectRead { task, .. })
+        | Self::HeldReply(HeldReply { task, .. })) = self;
         task
     }
 
@@ -63,7 +66,8 @@ impl Operation {
         | Self::Write(Write { task, .. })
         | Self::SmallWrite(Write { task, .. })
         | Self::Forwarded(Forwarded { task, .. })
-        | Self::DirectRead(DirectRead { task, .. })) = self;
+        | Self::DirectRead(DirectRead { task, .. })
+        | Self::HeldReply(HeldReply { task, .. })) = self;
         task
     }
 
@@ -82,6 +86,7 @@ impl Operation {
                 answer.as_ref().map_or(0, |answer| answer.len() as u64)
             }
             Self::DirectRead(direct) => direct.heap_bytes(),
+            Self::HeldReply(held) => held.frame.len() as u64,
             Self::Forwarded(_) => 0,
         };
         self.task().subject.key.len() as u64 + buffered
@@ -206,7 +211,7 @@ impl InFlight {
             };
             cx.open_writes.open(id.index(), subject.hash, version.filter(|_| *origin != Origin::Nobody), kept);
         }
-        let is_read = matches!(operation, Operation::Read(_) | Operation::DirectRead(_));
+        let is_read = matches!(operation, Operation::Read(_) | Operation::DirectRead(_) | Operation::HeldReply(_));
         let is_queued = self.due.add(cx.now.mono, id, is_read, *deadline, |id| find(slots, id).is_none());
         self.slots[usize::from(id.index())].is_queued = is_queued;
         self.post(cx);
@@ -223,7 +228,7 @@ impl InFlight {
         if let Some(operation) = find(&self.slots, fired.id) {
             let repeats = match operation {
                 // The next soft timeout asks owners that have come back.
-                Operation::Read(_) | Operation::DirectRead(_) => true,
+                Operation::Read(_) | Operation::DirectRead(_) | Operation::HeldReply(_) => true,
                 Operation::Write(_) | Operation::SmallWrite(_) => operation.task().origin != Origin::Nobody,
                 Operation::Forwarded(_) => false,
             };
@@ -332,7 +337,7 @@ impl InFlight {
             Operation::Read(Read { task, started, .. })
             | Operation::Write(Write { task, started, .. })
             | Operation::SmallWrite(Write { task, started, .. }) => Some((task, *started)),
-            Operation::Forwarded(_) | Operation::DirectRead(_) => None,
+            Operation::Forwarded(_) | Operation::DirectRead(_) | Operation::HeldReply(_) => None,
         })
     }
 }

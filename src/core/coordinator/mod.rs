@@ -13,6 +13,7 @@
 //! - `reclaim`: mutations that remove dead elements
 //! - `transactions`: the steps of transactions, and their batch logs
 //! - `large`: requests for a large collection that the local copy may lack
+//! - `leased`: reads under leases, and the requests that wait for their holders
 //! - `local`: requests that the local copy answers alone
 //! - `request`, `in_flight`, `timeouts`: the waiting requests and their timers
 //! - `reply`: answers the caller
@@ -29,6 +30,7 @@ mod flow;
 mod forward;
 mod in_flight;
 mod large;
+mod leased;
 mod local;
 mod mutation;
 mod primary;
@@ -138,7 +140,7 @@ impl Coordinator {
                 pin.iter().for_each(|pin| cx.replica.prefetch_pinned(*pin));
             }
             Operation::Read(read) => return Some(read.task.subject.hash),
-            Operation::Forwarded(_) | Operation::DirectRead(_) => {}
+            Operation::Forwarded(_) | Operation::DirectRead(_) | Operation::HeldReply(_) => {}
         }
         None
     }
@@ -182,6 +184,9 @@ impl Coordinator {
     pub(crate) fn on_timeout(&mut self, cx: &mut Context, out: &mut dyn ShardOutbox) {
         self.on_flow_timeout(cx, out);
         while let Some(timer @ Timer { id, kind, .. }) = self.requests.due(cx) {
+            if kind != TimerKind::Hedge && !cx.promises.is_idle() {
+                self.revoke_silent_holders(cx, id);
+            }
             if kind != TimerKind::Hedge && self.extend(cx, id, out) {
                 self.requests.restart_timer(cx, timer);
                 continue;
@@ -210,6 +215,10 @@ impl Coordinator {
                 (Some(Operation::DirectRead(_)), TimerKind::SoftTimeout) => self.on_silent_voter(cx, id, out),
                 (Some(Operation::DirectRead(_)), TimerKind::Timeout) => {
                     self.fail(cx, id, Status::Unavailable { need: 2, have: 0 }, None, false, out);
+                }
+                (Some(Operation::HeldReply(_)), TimerKind::Hedge | TimerKind::SoftTimeout) => {}
+                (Some(Operation::HeldReply(_)), TimerKind::Timeout) => {
+                    self.fail(cx, id, Status::Unavailable { need: 1, have: 0 }, None, false, out);
                 }
                 (Some(Operation::SmallWrite(_)), _) => unreachable!("it was widened"),
                 (Some(Operation::Write(_) | Operation::Forwarded(_)), TimerKind::Hedge) => {
@@ -259,7 +268,7 @@ impl Coordinator {
                 cx.peers.on_vote_missing(member, cx.now.mono);
                 self.forward_direct_read(cx, id, out);
             }
-            Some(Operation::Forwarded(_) | Operation::DirectRead(_)) => {}
+            Some(Operation::Forwarded(_) | Operation::DirectRead(_) | Operation::HeldReply(_)) => {}
             Some(Operation::SmallWrite(_)) => unreachable!("it was widened"),
         }
     }
@@ -338,6 +347,7 @@ impl Coordinator {
                 }
                 Some(Operation::Forwarded(forwarded)) => forwarded.to = new_index(forwarded.to).unwrap_or(u16::MAX),
                 Some(Operation::DirectRead(_)) => self.forward_direct_read(cx, id, out),
+                Some(Operation::HeldReply(held)) => held.forget_votes(),
                 Some(Operation::SmallWrite(_)) => unreachable!("it was widened"),
             }
         }

@@ -4,13 +4,13 @@
 //! A mutation runs as a conditional write (`conditional`). So clients of different nodes meet at one node, and each
 //! sees the mutations of the others. The owner replicates the resulting value, or a patch. A replica with mutations
 //! that this node has not seen merges both copies (`replica`). Its response counts as a vote, because it holds this
-//! mutation too. A mutation that changes nothing is answered at once.
+//! mutation too. A mutation that changes nothing writes nothing.
 
 use super::Coordinator;
 use super::admission::{expiry_in, on_begun};
 use super::derived::ReadProof;
 use super::large::{needs_btree, rejected};
-use super::reply::{count_lookup, deliver, deliver_found};
+use super::reply::{count_lookup, deliver_found};
 use super::request::{Refused, RequestKey, Task, refused};
 use super::write::{Expiry, NewWrite};
 use crate::context::Context;
@@ -112,7 +112,8 @@ impl Coordinator {
                     count_lookup(cx, task.subject.hash, ReadKind::Query, version != Version::ZERO);
                     return deliver_found(origin, body, quorum_info, out);
                 }
-                deliver(origin, Reply { worth: quorum_info, body, ..Reply::status(0, Status::Ok) }, out);
+                let reply = Reply { worth: quorum_info, body, ..Reply::status(0, Status::Ok) };
+                self.reply_after_holders(cx, task, input.found, reply, out);
             }
         }
     }

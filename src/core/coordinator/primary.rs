@@ -113,7 +113,7 @@ impl Coordinator {
 
     /// Whether this node may coordinate now.
     #[inline]
-    pub(super) fn is_fit(&self, cx: &Context) -> bool {
+    pub(crate) fn is_fit(&self, cx: &Context) -> bool {
         cx.view.fence.is_none() && !self.precedence.resigned
     }
 

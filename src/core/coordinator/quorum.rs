@@ -104,6 +104,11 @@ impl<A: Copy, const MOST: usize> Targets<A, MOST> {
         self.members[position]
     }
 
+    /// The members at the positions of owners.
+    pub(crate) fn owning_members(&self) -> &[u16] {
+        &self.members[..self.owners()]
+    }
+
     /// The position of `member`.
     #[inline]
     pub(crate) fn position(&self, member: u16) -> Option<usize> {

@@ -84,6 +84,10 @@ pub(crate) struct ReadQuorum {
     soft_timed_out: bool,
     /// A member has refused, because it may have lost the key for this reason.
     pub(crate) loss: Option<Loss>,
+    /// The request has carried a vote, which is older than the read.
+    pub(crate) has_carried_vote: bool,
+    /// The decision after the read has waited for the holder of a lease.
+    pub(crate) has_awaited_holders: bool,
     /// So many votes include an owner of every acknowledged write: N − W + 1.
     overlap: u8,
 }
@@ -99,6 +103,8 @@ impl ReadQuorum {
             waits_for_all: false,
             soft_timed_out: false,
             loss: None,
+            has_carried_vote: false,
+            has_awaited_holders: false,
             overlap: u8::MAX,
         }
     }

@@ -7,6 +7,7 @@
 use super::Coordinator;
 use super::flow::{meter, skipped_owners};
 use super::in_flight::Operation;
+use super::leased::holders::has_holder;
 use super::reply::answer_failure;
 use super::request::RequestKey;
 use super::write::{Write, WriteStep, own_answer};
@@ -46,11 +47,18 @@ impl<Votes> Write<Votes> {
         PeerMessage::Replicate { id: id.0, header, key, entry, fallback_for: None, kind }
     }
 
-    /// All copies for owners are sent. The reply waits for `needed` of them.
+    /// All copies for owners are sent. The reply waits for `needed` of them, and for the holders of leases.
     #[inline]
     pub(super) fn end_copies(&self, cx: &Context, needed: u8, out: &mut dyn ShardOutbox) {
         // The decision hurries the forwarder's copy, and the reply waits for no other.
-        out.end_copies(if self.sends_decision { 0 } else { needed });
+        let has_holder = || has_holder(cx, &self.task.subject, None);
+        out.end_copies(if self.sends_decision {
+            0
+        } else if has_holder() {
+            u8::MAX
+        } else {
+            needed
+        });
         if self.sends_decision {
             self.send_decision(cx, out);
         }
@@ -300,6 +308,7 @@ impl Coordinator {
         let Some(Operation::Write(mut write)) = self.requests.take(cx, id) else { return };
         let Some(held) = held else {
             write.unpin(cx);
+            write.revoke_lacking(cx);
             return answer_failure(cx, write.task.origin, Status::OutOfMemory, None, true, out);
         };
         // Owners that hold a long string get only its new version.

@@ -8,11 +8,13 @@
 
 use super::Coordinator;
 use super::in_flight::Operation;
+use super::leased::holders::must_wait;
 use super::replicate::Content;
 use super::request::RequestKey;
 use super::write::{Write, answer_written};
 use super::write_quorum::{Outcome, WriteQuorum, WriteResponse};
 use crate::context::Context;
+use crate::context::leases::HolderVote;
 use crate::context::routes::Route;
 use crate::limits::COPIES_MAX;
 use crate::origin::{OperationId, Origin};
@@ -99,7 +101,11 @@ impl Write<Acks> {
     #[inline]
     fn answer_at_quorum(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
         let acks = self.votes.applied();
-        if acks < self.task.subject.write || self.task.origin == Origin::Nobody {
+        let vote_of = |member| self.votes.pending_bit(member).map_or(HolderVote::Given, |_| HolderVote::PendingCopy);
+        if acks < self.task.subject.write
+            || self.task.origin == Origin::Nobody
+            || must_wait(cx, &self.task.subject, vote_of)
+        {
             return;
         }
         let outcome = Outcome { acks, fallbacks: 0, warming: false, superseded: false, partial: false };
@@ -120,11 +126,18 @@ impl Coordinator {
         write.votes.pending &= !bit;
         cx.peers.on_answer(member, write.started, cx.now.mono);
         cx.stats.late_votes += u64::from(write.task.origin == Origin::Nobody);
+        self.advance_small_write(cx, id, out);
+        true
+    }
+
+    /// Answers the small write `id` if it may, and ends it after the last acknowledgement.
+    #[inline(always)] // `on_ack` has just found the write.
+    pub(super) fn advance_small_write(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
+        let Some(Operation::SmallWrite(write)) = self.requests.get_mut(id) else { return };
         write.answer_at_quorum(cx, id, out);
-        if write.votes.pending == 0 {
+        if write.votes.pending == 0 && write.task.origin == Origin::Nobody {
             write.unpin(cx);
             self.requests.remove(cx, id);
         }
-        true
     }
 }

@@ -164,6 +164,7 @@ impl Coordinator {
         if votes.targets.owners() == 1
             && route.owners[0] == route.me
             && let Verdict::Done(outcome) = votes.verdict()
+            && !cx.promises.has_barrier()
         {
             answer_written(cx, &task, version, answer.as_deref(), &outcome, out);
             cx.locks.on_acknowledged(subject.hash, version);
@@ -246,6 +247,7 @@ impl Coordinator {
     /// Ends a write: unpins the entry, and keeps hints for the owners that missed it.
     fn end_write(&mut self, cx: &mut Context, id: OperationId) {
         let Some(Operation::Write(write)) = self.requests.get_mut(id) else { return };
+        write.revoke_lacking(cx);
         let is_missed = needs_hints(&write.votes, !cx.hints.is_empty());
         let held = if is_missed { write.held_entry(cx, id) } else { None };
         // A newer write that replaced this one updates the owners itself. After an eviction, no write does.
@@ -436,6 +438,7 @@ impl Write {
                 Verdict::Restamp => return self.next_version(cx, id),
                 Verdict::Done(_) if self.is_outdated(cx) && !self.votes.has_lost() => return self.next_version(cx, id),
                 Verdict::Short { have } => return self.on_short(cx, id, have, out),
+                Verdict::Done(_) if self.waits_for_holders(cx) => return WriteStep::Wait,
                 Verdict::Done(outcome) => {
                     answer_written(cx, &self.task, self.version, self.answer.as_deref(), &outcome, out);
                     let (targets, ack) = (&self.votes.targets, WriteResponse::Applied(ReplicaState::Ready));
@@ -524,7 +527,11 @@ impl Write {
             self.votes.record(at, WriteResponse::Lost);
         }
         if self.task.origin != Origin::Nobody && matches!(self.votes.verdict(), Verdict::Done(_)) {
-            return self.advance(cx, id, out);
+            let next = self.advance(cx, id, out);
+            // No timer is left to wait for a lease.
+            if next != WriteStep::Wait || !self.waits_for_holders(cx) {
+                return next;
+            }
         }
         // The replicas that were silent may still apply it.
         self.fail(cx, Status::Unknown, None, true, out)

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const HIT_TARGET: &str = "hit_target";
 const KEYSPACE_EVENTS: &str = "keyspace_events";
+const READS: &str = "reads";
 const REGIONS: &str = "regions";
 const SEND: &str = "send";
 const TRIM_ACKED: &str = "trim_acked";
@@ -43,6 +44,31 @@ impl SendMode {
             Self::Values => "values",
             Self::Invalidations => "invalidations",
             Self::Deletes => "deletes",
+        }
+    }
+}
+
+/// How a namespace serves the reads that name no quorum of their own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Reads {
+    /// Each read collects R votes.
+    #[default]
+    Quorum,
+    /// An owner with many reads answers them alone, under leases from the other owners. Writes wait for it.
+    Leased,
+}
+
+impl Reads {
+    /// All choices.
+    pub const ALL: [Self; 2] = [Self::Quorum, Self::Leased];
+
+    /// As the command line and the configuration write it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Quorum => "quorum",
+            Self::Leased => "leased",
         }
     }
 }
@@ -196,6 +222,48 @@ impl Namespace {
         if is_flag { Ok(()) } else { Err(NamespaceError::TrimAcked) }
     }
 
+    /// The setting `reads`. `has_leased_reads` says whether it has an effect.
+    pub fn reads(&self) -> Reads {
+        self.named_reads().unwrap_or_default()
+    }
+
+    fn named_reads(&self) -> Option<Reads> {
+        let name = self.later.get(READS)?.text()?;
+        Reads::ALL.into_iter().find(|reads| reads.name() == name)
+    }
+
+    /// The same settings with another `reads`.
+    #[must_use]
+    pub fn with_reads(mut self, reads: Reads) -> Self {
+        self.later.remove(READS);
+        self.later.extend((reads != Reads::Quorum).then(|| (READS.to_owned(), Setting::Text(reads.name().to_owned()))));
+        self
+    }
+
+    /// Why leases cannot serve the reads of this namespace, whatever `reads` says; `None` if they can.
+    #[doc(hidden)]
+    pub fn lease_obstacle(&self) -> Option<&'static str> {
+        let obstacles = [
+            (self.mode == Mode::Strict, "it is strict"),
+            (!self.ack.is_mem(), "it is durable"),
+            (matches!(self.later.get(REGIONS), Some(Setting::List(_))), "it is linked to other regions"),
+            (self.r == 1, "one owner answers its reads already (R = 1)"),
+            (self.r.saturating_add(self.w) <= self.n, "its quorums do not overlap (R + W is at most N)"),
+        ];
+        obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+    }
+
+    /// Whether leases serve its reads. That takes `Reads::Leased` in a sloppy namespace in memory, with R above 1,
+    /// R + W > N, and no regions.
+    pub fn has_leased_reads(&self) -> bool {
+        self.reads() == Reads::Leased && self.lease_obstacle().is_none()
+    }
+
+    pub(super) fn check_reads(&self) -> Result<(), NamespaceError> {
+        let is_unset = matches!(self.later.get(READS), None | Some(Setting::None(())));
+        if is_unset || self.named_reads().is_some() { Ok(()) } else { Err(NamespaceError::Reads) }
+    }
+
     /// The same settings in their one encoding. JSON and TOML may give `hit_target` as an integer, or as null.
     #[doc(hidden)]
     #[must_use]
@@ -204,6 +272,8 @@ impl Namespace {
         let namespace = if self.check_hit_target().is_ok() { self.with_hit_target(percent) } else { self };
         let trims = namespace.trim_acked();
         let namespace = if namespace.check_trim_acked().is_ok() { namespace.with_trim_acked(trims) } else { namespace };
+        let reads = namespace.reads();
+        let namespace = if namespace.check_reads().is_ok() { namespace.with_reads(reads) } else { namespace };
         let (regions, send) = (namespace.regions(), namespace.send());
         if namespace.check_regions().is_ok() { namespace.with_regions(regions).with_send(send) } else { namespace }
     }
@@ -265,9 +335,9 @@ impl Namespace {
     /// The settings that only a newer version knows.
     #[doc(hidden)]
     pub fn unknown_settings(&self) -> impl Iterator<Item = (&String, &Setting)> {
-        self.later
-            .iter()
-            .filter(|(name, _)| ![HIT_TARGET, KEYSPACE_EVENTS, REGIONS, SEND, TRIM_ACKED].contains(&name.as_str()))
+        self.later.iter().filter(|(name, _)| {
+            ![HIT_TARGET, KEYSPACE_EVENTS, READS, REGIONS, SEND, TRIM_ACKED].contains(&name.as_str())
+        })
     }
 
     /// The feature that has to be on before a namespace may have these settings; `None`: every version acts on them.

@@ -14,7 +14,7 @@ use crate::{
     limits::{COPIES_MAX, NAME_BYTES_MAX, NAMESPACES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX},
 };
 use access::NAMES_MAX;
-pub use extensions::{ExtraSettings, Real, SendMode, Setting};
+pub use extensions::{ExtraSettings, Reads, Real, SendMode, Setting};
 use serde::{Deserialize, Serialize};
 pub use table::{Known, NamespaceTable};
 
@@ -217,6 +217,9 @@ pub enum NamespaceError {
     /// `send` is unknown, or does not fit the eviction.
     #[error("send must be values, invalidations or deletes, and the last two need eviction: choose one that fits")]
     Send,
+    /// `reads` is unknown.
+    #[error("reads must be leased or quorum: choose one, or leave it out")]
+    Reads,
 }
 
 impl Namespace {
@@ -301,6 +304,7 @@ impl Namespace {
         }
         self.check_hit_target()?;
         self.check_trim_acked()?;
+        self.check_reads()?;
         self.check_regions()?;
         self.check_access()
     }

@@ -10,7 +10,7 @@ use crate::{
     clock::ABOVE_EARLIER,
     features::Feature,
     id::NamespaceId,
-    namespace::{Namespace, NamespaceError, NamespaceTable},
+    namespace::{Namespace, NamespaceError, NamespaceTable, Reads},
     time::Now,
     value::{Hlc, Version},
 };
@@ -82,10 +82,11 @@ impl Node {
 
     /// Checks that the feature which these settings need is on.
     fn may_have(&self, namespace: &Namespace) -> Result<(), String> {
-        // No node has to act on `keyspace_events`, so it is enough that all members keep it.
+        // No node has to act on `keyspace_events` or `reads`, so it is enough that all members keep them.
         let keeping = Feature::NamespaceSettings;
-        let for_events = (!namespace.keyspace_events().is_empty() && !self.view.all_know(keeping)).then_some(keeping);
-        match namespace.feature().into_iter().chain(for_events).find(|feature| !self.is_on(*feature)) {
+        let is_optional = !namespace.keyspace_events().is_empty() || namespace.reads() != Reads::Quorum;
+        let for_optional = (is_optional && !self.view.all_know(keeping)).then_some(keeping);
+        match namespace.feature().into_iter().chain(for_optional).find(|feature| !self.is_on(*feature)) {
             None => Ok(()),
             Some(feature) => Err(format!(
                 "the mesh does not use {} yet, which this setting needs: run `meshwork upgrade finalize`",

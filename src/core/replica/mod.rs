@@ -5,6 +5,7 @@
 //! - this file: the clock, memory accounting, and lookups
 //! - `write`: new writes, joins with writes from elsewhere, and dropping entries
 //! - `large`: the same for large collections
+//! - `marks`: the entries that leases may serve
 //! - `namespaces`: the rules
 //! - `compare`: Merkle trees, watermarks and scans, for anti-entropy and range transfer
 //! - `garbage`: early collection, and the memory of namespaces without eviction
@@ -24,6 +25,7 @@ pub mod durable;
 mod exports;
 mod garbage;
 mod large;
+mod marks;
 mod namespaces;
 mod write;
 
@@ -39,7 +41,9 @@ use crate::id::{KeyHash, NamespaceId};
 use crate::prediction::{ReadKind, ShardPrediction};
 use crate::rng::SeededMap;
 use crate::stats::ShardStats;
-use crate::storage::{LocalCopy, Lookup, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Pin, Prefetched};
+use crate::storage::{
+    LocalCopy, Lookup, Mark, Memtable, MemtableConfig, NamespaceSlot, PREFETCH_BATCH, Pin, Prefetched,
+};
 use crate::tier::loads::Loads;
 use crate::time::{Mono, Now, Wall};
 use crate::value::field_expiry::has_expiries;
@@ -225,10 +229,10 @@ impl Replica {
         slot: NamespaceSlot,
         hash: KeyHash,
         key: &[u8],
-        prefetched: Prefetched<'_>,
+        lookup: (Prefetched<'_>, Option<Mark>),
         expiry_margin: Duration,
     ) -> Option<(Entry<'_>, bool)> {
-        let (entry, is_popular) = self.table.get_shared(slot, hash, key, prefetched)?;
+        let (entry, is_popular) = self.table.get_shared(slot, hash, key, lookup)?;
         let is_popular = is_popular && !(self.table.is_sampled(hash) && self.table.models_need_hit(slot, hash));
         is_served(&entry, self.clock.shown_at(mono).wall() + expiry_margin).then_some((entry, is_popular))
     }

@@ -26,6 +26,8 @@ pub(crate) struct NamespaceRules {
     pub(crate) value_max: u32,
     pub(crate) evictable: bool,
     pub(crate) ack: Ack,
+    /// See `Namespace::has_leased_reads`.
+    pub(crate) has_leased_reads: bool,
     /// The namespace is linked to other regions.
     pub(crate) is_linked: bool,
     /// Derived writes follow `value::merge_rules`.
@@ -79,6 +81,12 @@ impl Replica {
         self.rules.get(&namespace).map_or(Ack::Mem, |rules| rules.ack)
     }
 
+    /// Whether leases serve the reads of a namespace.
+    #[inline]
+    pub(crate) fn has_leased_reads(&self, namespace: NamespaceId) -> bool {
+        self.rules.get(&namespace).is_some_and(|rules| rules.has_leased_reads)
+    }
+
     /// The namespace of a slot.
     #[inline]
     pub(crate) fn namespace_in(&self, slot: NamespaceSlot) -> Option<NamespaceId> {
@@ -126,6 +134,7 @@ impl Replica {
             value_max: namespace.value_max,
             evictable,
             ack: namespace.ack,
+            has_leased_reads: live && namespace.has_leased_reads(),
             is_linked,
             has_merge_rules,
             gone: !live,

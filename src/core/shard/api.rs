@@ -59,20 +59,20 @@ impl Shard {
         true
     }
 
-    /// The entry of a key, if the local replica may answer alone; otherwise the caller sends a request. `mono` may lag
-    /// earlier inputs by up to 20 ms.
+    /// The entry of a key, if the local replica may answer alone; otherwise the caller sends a request. Both clocks may
+    /// lag by up to 20 ms, but must be read after the request has arrived. Only a leased read calls `wall`.
     ///
     /// Several threads may call this at once. They report their hits with `count_hits`, and call `take_uses` when the
     /// returned flag is set.
     #[inline]
     pub fn hit(
         &self,
-        mono: Mono,
+        (mono, wall): (Mono, impl Fn() -> Wall),
         (namespace, hash): (NamespaceId, KeyHash),
         key: &[u8],
         consistency: Consistency,
     ) -> Option<(Entry<'_>, QuorumInfo, bool)> {
-        self.coordinator.hit(&self.cx, mono, (namespace, hash), key, consistency)
+        self.coordinator.hit(&self.cx, (mono, wall), (namespace, hash), key, consistency)
     }
 
     /// As `hit` for several keys of this shard, with the namespace's default quorum. It prefetches their records
@@ -80,12 +80,12 @@ impl Shard {
     /// then repeats the call with the remaining keys.
     pub fn hits(
         &self,
-        mono: Mono,
+        (mono, wall): (Mono, impl Fn() -> Wall),
         namespace: NamespaceId,
         wanted: &[Wanted<'_>],
         found: impl FnMut(usize, &Entry<'_>, QuorumInfo),
     ) -> BatchHits {
-        self.coordinator.hits(&self.cx, mono, namespace, wanted, found)
+        self.coordinator.hits(&self.cx, (mono, wall), namespace, wanted, found)
     }
 
     /// The requests of a namespace that one owner can answer alone; `None` if this node must not coordinate there now.
@@ -245,6 +245,12 @@ impl Shard {
         self.cx.replica.set_garbage_max(bytes);
     }
 
+    /// Asks for read leases after any read, and soon after a revocation. Tests and the simulator use this to get leases
+    /// with few requests.
+    pub fn lease_eagerly(&mut self) {
+        self.cx.leases.set_eager();
+    }
+
     /// Sets the sizes that govern large collections. Tests and the simulator lower them.
     pub fn set_large_limits(&mut self, limits: Limits) {
         self.cx.replica.set_large_limits(limits);
@@ -273,6 +279,7 @@ impl Shard {
             partitions_missing: cx.ownership.missing() as u64,
             in_flight: (self.coordinator.open().0 + cx.waiters.for_loads().count) as u64,
             send_waiting: self.coordinator.waiting_writes() as u64,
+            partitions_leased: cx.leases.covered(cx.now.mono),
             pulls_running: cx.pulls.len() as u64,
             hints: cx.hints.len() as u64,
             hint_bytes: cx.hints.bytes(),

@@ -250,6 +250,9 @@ impl Shard {
             PeerMessage::Decided { id, epoch, version, answer } => {
                 self.coordinator.on_decided(cx, OperationId(id), &Decision { from, epoch, version, answer }, out);
             }
+            PeerMessage::Lease { scope, message } => {
+                cx.on_lease_message(from, (scope, message), |since| self.coordinator.has_request_since(since), out);
+            }
             PeerMessage::Extend { id, deadline } => cx.extensions.grant(from, id, deadline),
             PeerMessage::Unlock { hash, holder, is_renewal: true, .. } => _ = cx.locks.undo_renewal(hash, holder),
             PeerMessage::Unlock { hash, holder, after, .. } => {
@@ -330,6 +333,7 @@ impl Shard {
             | PeerMessage::ForwardReply(_)
             | PeerMessage::Decided { .. }
             | PeerMessage::Extend { .. }
+            | PeerMessage::Lease { .. }
             | PeerMessage::Unlock { .. } => unreachable!("`on_peer_message` has taken it"),
         }
         self.after_background(out);
@@ -423,10 +427,22 @@ impl Shard {
         if self.coordinator.waiting_writes() > 0 {
             self.resume_writes(out);
         }
+        if self.cx.promises.has_news() {
+            self.end_lease_terms(out);
+        }
         self.export(Cause::Write, out);
         if let Some(trees) = self.cx.replica.take_filled() {
             trees.into_iter().for_each(|tree| self.anti_entropy.on_filled(tree));
             self.after_background(out);
+        }
+    }
+
+    /// Revokes and drops promises, and continues the requests that have waited for them. Those may revoke others.
+    #[cold]
+    fn end_lease_terms(&mut self, out: &mut dyn ShardOutbox) {
+        while self.cx.end_terms(out) {
+            self.coordinator.on_promises_ended(&mut self.cx, out);
+            self.resume_unlocked(out);
         }
     }
 
@@ -453,6 +469,9 @@ impl Shard {
         self.cx.observe(now);
         self.take_uses();
         self.continue_restore(out);
+        if is_due(self.cx.promises.next_due()) {
+            self.end_lease_terms(out);
+        }
         self.coordinator.on_timeout(&mut self.cx, out);
         self.deliver_events(out);
         self.on_loads_due(out);
@@ -490,6 +509,10 @@ impl Shard {
             self.maintain_at = now.mono + MAINTENANCE_EVERY;
             self.maintain(out);
         }
+        if is_due(self.cx.leases.next_due()) {
+            let is_fit = self.coordinator.is_fit(&self.cx);
+            self.cx.renew_leases(is_fit, out);
+        }
         self.finish_input(out);
         self.settle(out);
     }
@@ -500,6 +523,7 @@ impl Shard {
         cx.snapshots.expire(now.mono);
         cx.snapshots.hinted.retain_for(&cx.hints);
         cx.windows.expire(now.mono);
+        cx.leases.end_period(now.mono, cx.view.members.len().saturating_sub(1));
         cx.extensions.expire(cx.wall());
         self.part_sender.expire(now.mono);
         cx.replica.maintain_tier(now.mono);
@@ -522,6 +546,8 @@ impl Shard {
             self.coordinator.next_due(),
             self.cx.windows.next_due(),
             self.cx.locks.next_due(),
+            self.cx.leases.next_due(),
+            self.cx.promises.next_due(),
             self.cx.pulls.next_due(),
             self.handoff.next_due(),
             Some(self.maintain_at.min(self.slice_at)),

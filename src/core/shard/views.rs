@@ -65,6 +65,7 @@ impl Shard {
         let old = cx.set_view(view);
         self.coordinator.remember_features(now.mono, &old);
         self.learn_namespaces(view, out);
+        self.cx.on_view_for_leases(&old, out);
         if view.resets > old.resets {
             self.cx.replica.forget_records();
             self.cx.hidden.shrink_to(0);

@@ -3,6 +3,7 @@
 //! `Entries` answers lookups, and knows no policy. The memtable and its parts borrow it. Other modules get a shared
 //! reference, for scans and prefetches.
 
+pub(super) mod marks;
 pub(super) mod prefetch;
 pub(super) mod scan;
 
@@ -35,6 +36,8 @@ pub struct Entries {
     pub(super) wall: Wall,
     /// Flushed entries may still be in memory (`flush`).
     pub(super) flushing: bool,
+    /// The newest lease mark of each partition. It is empty until the first one.
+    last_marks: Vec<u8>,
 }
 
 impl Entries {
@@ -52,6 +55,7 @@ impl Entries {
             stats: MemtableStats::default(),
             wall: Wall(0),
             flushing: false,
+            last_marks: Vec::new(),
         }
     }
 
@@ -122,9 +126,10 @@ impl Entries {
 
     /// The record at `new` replaces `old`.
     #[inline]
-    pub(super) fn inherit_own_mutations(&mut self, old: &Header, new: Handle) {
-        if old.has_own_mutations() {
-            self.flag_own_mutations(new);
+    pub(super) fn inherit(&mut self, old: &Header, new: Handle) {
+        if old.has_inheritance() {
+            let record = self.log.record_mut(new);
+            Header::read(record).inherit(record, old);
         }
     }
 

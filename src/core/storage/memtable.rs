@@ -11,7 +11,6 @@ mod exporting;
 mod overwrite;
 mod parts;
 
-use super::Prefetched;
 use super::changes::Changes;
 use super::demotion::Cold;
 use super::entries::Entries;
@@ -25,10 +24,10 @@ use super::sampling::Sampling;
 use super::segments::{Class, Handle, namespace_bit, slot_of};
 use super::unevictable::Unevictable;
 use super::{
-    Full, KEY_BYTES_MAX, LocalCopy, Lookup, MemtableConfig, MemtableStats, NamespaceSlot, Put, PutOptions,
-    RECORD_SHARE, Reserve, VALUE_BYTES_MAX,
+    Full, KEY_BYTES_MAX, LocalCopy, Lookup, Mark, MemtableConfig, MemtableStats, NamespaceSlot, Prefetched, Put,
+    PutOptions, RECORD_SHARE, Reserve, VALUE_BYTES_MAX,
 };
-use crate::id::KeyHash;
+use crate::id::{KeyHash, PartitionId};
 use crate::tier::Stub;
 use crate::time::Wall;
 use crate::value::field_expiry::has_expiring_field;
@@ -115,15 +114,15 @@ impl Memtable {
         self.entries.used(handle).map_or_else(Lookup::Cold, Lookup::Found)
     }
 
-    /// The entry of a key, and whether its use count is at its maximum. Several threads may call this at once. A
-    /// matching `prefetched` record saves the index lookup.
+    /// The entry of a key, and whether its use count is at its maximum. With a `mark` the entry must have it. Several
+    /// threads may call this at once. A matching `prefetched` record saves the index lookup.
     #[inline]
     pub(crate) fn get_shared(
         &self,
         slot: NamespaceSlot,
         hash: KeyHash,
         key: &[u8],
-        prefetched: Prefetched<'_>,
+        (prefetched, mark): (Prefetched<'_>, Option<Mark>),
     ) -> Option<(Entry<'_>, bool)> {
         let from_prefetch = prefetched.handle().filter(|handle| self.entries.is_at(*handle, slot, hash.0, key));
         let handle = from_prefetch
@@ -131,7 +130,7 @@ impl Memtable {
             .filter(|handle| self.entries.is_valid(slot, *handle))?;
         let record = self.entries.log.record(handle);
         let header = Header::read(record);
-        (!header.is_stub())
+        (!header.is_stub() && (mark.is_none() || mark == header.mark()))
             .then(|| (header.entry(record, self.entries.actors.resolve(header.actor())), header.is_popular()))
     }
 
@@ -143,6 +142,21 @@ impl Memtable {
             let record = self.entries.log.record_mut(handle);
             Header::read(record).touch(record);
         }
+    }
+
+    /// See `Entries::new_mark`.
+    pub(crate) fn new_mark(&mut self, partition: PartitionId) -> Mark {
+        self.entries.new_mark(partition)
+    }
+
+    /// See `Entries::set_mark`.
+    pub(crate) fn set_mark(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8], mark: Mark) {
+        self.entries.set_mark(slot, hash, key, mark);
+    }
+
+    /// No watermark of any namespace and partition is above this reading.
+    pub(crate) fn highest_watermark(&self) -> Hlc {
+        self.entries.watermarks.highest()
     }
 
     /// Marks an entry as popular, because it was popular at its sender. Popularity thus survives a rolling restart.
@@ -458,7 +472,7 @@ impl Memtable {
             true => self.entries.log.cut(handle),
             false => self.entries.log.trim(handle, old),
         }
-        self.entries.inherit_own_mutations(old, handle);
+        self.entries.inherit(old, handle);
         self.count(&header, true);
         self.note(handle);
         self.entries.stats.in_place += 1;
@@ -482,7 +496,7 @@ impl Memtable {
                 debug_assert!(self.entries.is_at(old, slot, hash, key), "the handle is fresh after memory was freed");
                 self.entries.index.replace(local, hash, old, handle);
                 self.tree_add(handle);
-                self.entries.inherit_own_mutations(&Header::read(self.entries.log.record(old)), handle);
+                self.entries.inherit(&Header::read(self.entries.log.record(old)), handle);
                 self.forget_record(old);
             }
             None => {

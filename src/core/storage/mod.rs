@@ -49,6 +49,7 @@ mod watermarks;
 pub use crate::{id::NamespaceSlot, merkle::Evicted, version::Watermarks};
 pub(crate) use changes::Changed;
 pub use entries::Entries;
+pub(crate) use entries::marks::Mark;
 pub(crate) use entries::prefetch::{PREFETCH_BATCH, Prefetched};
 pub use entries::scan::Scanned;
 pub(crate) use exports::{Export, ExportKind, ExportList};

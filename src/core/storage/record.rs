@@ -3,11 +3,11 @@
 //! ```text
 //! hash 8 | hlc 8 | shape 8 | rest 8 | [hold 8] [wide expiry 8] [since 8] [position 8] | key | value | pad to 4 | slack
 //! shape: value length 24, key length 11, slack units 8, frequency 2, flags 6, namespace slot 13
-//! rest:  expiry offset 40, interned actor 16, flags 8
+//! rest:  expiry offset 36, lease mark 4, interned actor 16, flags 8
 //! ```
 //!
-//! A record keeps the whole key hash, so neither a rehash nor a new ghost hashes the key again. The expiry is a 40-bit
-//! offset from the version in milliseconds (34 years). Any other expiry takes a wide field, so every `Wall`
+//! A record keeps the whole key hash, so neither a rehash nor a new ghost hashes the key again. The expiry is a 36-bit
+//! offset from the version in milliseconds (two years). Any other expiry takes a wide field, so every `Wall`
 //! round-trips. The tombstone of a delete keeps its arrival time in the expiry field, so it is never longer than the
 //! value that it replaces.
 //!
@@ -16,6 +16,7 @@
 //!
 //! Invariant: the header's `capacity` is the distance to the next record, even after an overwrite in place.
 
+use super::Mark;
 use crate::id::ActorId;
 use crate::merkle::gone_at;
 use crate::tier::Stub;
@@ -23,6 +24,7 @@ use crate::time::Wall;
 use crate::value::large::is_large;
 use crate::value::merge_rules::string;
 use crate::value::{Body, Entry, Hlc, Kind, Version};
+use std::num::NonZeroU8;
 
 /// Bytes of the fixed part.
 pub(super) const HEADER: u32 = 32;
@@ -33,7 +35,11 @@ pub(super) const SLACK_MAX: u32 = 255 * UNIT;
 /// Namespace slots are below this.
 pub const NAMESPACE_SLOTS_MAX: u16 = 1 << 13;
 
-const EXPIRY_NONE: u64 = (1 << 40) - 1;
+const EXPIRY_NONE: u64 = (1 << 36) - 1;
+/// The lease mark in `rest`; zero without one.
+const MARK: u64 = 0xf << 36;
+/// The highest lease mark.
+pub(super) const MARK_MAX: u8 = 15;
 /// The interned actor in `rest`.
 const ACTOR: u64 = 0xffff << 40;
 const TOMBSTONE: u64 = 1 << 45;
@@ -374,7 +380,7 @@ impl Header {
         };
         let frequency = if self.is_popular() { 0 } else { 1 << FREQUENCY_SHIFT };
         let shape = (self.shape & !PINNED) + frequency + if pinned { PINNED } else { 0 };
-        let rest = self.rest & (ACTOR | COUNTER | OWN_MUTATIONS) | offset;
+        let rest = self.rest & (ACTOR | COUNTER | OWN_MUTATIONS | MARK) | offset;
         Some(Self { hash: self.hash, hlc: hlc.0, shape, rest })
     }
 
@@ -433,6 +439,28 @@ impl Header {
 
     pub(super) fn set_own_mutations(mut self, record: &mut [u8]) {
         self.rest |= OWN_MUTATIONS;
+        self.write_stamp(record);
+    }
+
+    #[inline]
+    pub(super) fn mark(&self) -> Option<Mark> {
+        NonZeroU8::new(((self.rest & MARK) >> MARK.trailing_zeros()).to_le_bytes()[0]).map(Mark)
+    }
+
+    pub(super) fn set_mark(mut self, record: &mut [u8], mark: Option<Mark>) {
+        self.rest = self.rest & !MARK | mark.map_or(0, |mark| u64::from(mark.0.get()) << MARK.trailing_zeros());
+        self.write_stamp(record);
+    }
+
+    /// Whether `inherit` has anything to pass on.
+    #[inline]
+    pub(super) fn has_inheritance(&self) -> bool {
+        self.rest & (OWN_MUTATIONS | MARK) != 0
+    }
+
+    /// Takes the lease mark and `has_own_mutations` from the record that this new one replaces.
+    pub(super) fn inherit(mut self, record: &mut [u8], old: &Self) {
+        self.rest |= old.rest & (OWN_MUTATIONS | MARK);
         self.write_stamp(record);
     }
 

@@ -30,6 +30,8 @@ pub(super) struct WatermarkTable {
     /// Whether any watermark was ever raised. Until then lookups skip the rows, which are seldom in the processor's
     /// cache.
     is_used: bool,
+    /// The highest reading that an eviction or tombstone watermark was raised to.
+    highest: Hlc,
     /// Bytes of `rows`.
     bytes: u64,
     /// The collection watermark of each partition. Empty until a namespace without eviction exists.
@@ -69,6 +71,10 @@ impl WatermarkTable {
         self.cell(slot, local).watermarks
     }
 
+    pub(super) fn highest(&self) -> Hlc {
+        self.highest
+    }
+
     fn cell(&self, slot: NamespaceSlot, local: usize) -> WatermarkCell {
         if !self.is_used {
             return WatermarkCell::default();
@@ -92,6 +98,7 @@ impl WatermarkTable {
 
     /// Raises the eviction watermark. Returns whether it rose.
     pub(super) fn raise_evicted(&mut self, slot: u16, local: usize, version: Version) -> bool {
+        self.highest = self.highest.max(version.hlc);
         let watermark = &mut self.raised(slot, local, version).watermarks.evicted;
         let rises = version > *watermark;
         *watermark = (*watermark).max(version);
@@ -100,6 +107,7 @@ impl WatermarkTable {
 
     /// Raises the tombstone watermark. Returns whether it rose.
     pub(super) fn raise_tombstone(&mut self, slot: u16, local: usize, version: Version) -> bool {
+        self.highest = self.highest.max(version.hlc);
         let watermark = &mut self.raised(slot, local, version).watermarks.tombstone;
         let rises = version > *watermark;
         *watermark = (*watermark).max(version);

@@ -333,7 +333,7 @@ impl Rig {
         self.input(node, &frame, |shard, now, _| {
             let behind = u64::try_from(behind.as_nanos()).expect("it is some milliseconds");
             let mono = Mono(now.mono.0.saturating_sub(behind));
-            let hit = shard.hit(mono, place, request.key, request.consistency);
+            let hit = shard.hit((mono, || now.wall), place, request.key, request.consistency);
             found = hit.map(|(entry, worth, _)| match entry.body {
                 Body::Value(value) => (value.to_vec(), worth),
                 Body::Tombstone => panic!("a tombstone is no value"),

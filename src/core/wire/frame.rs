@@ -60,6 +60,8 @@ pub enum FrameType {
     Decided = 35,
     /// `PeerMessage::Extend`.
     Extend = 36,
+    /// `PeerMessage::Lease`.
+    Lease = 37,
     /// The receiver does not know the message with this id.
     Unsupported = 63,
 }
@@ -67,7 +69,7 @@ pub enum FrameType {
 impl FrameType {
     #[inline]
     fn of(byte: u8) -> Option<Self> {
-        const ALL: [FrameType; 23] = [
+        const ALL: [FrameType; 24] = [
             FrameType::Request,
             FrameType::Reply,
             FrameType::Replicate,
@@ -90,6 +92,7 @@ impl FrameType {
             FrameType::Batch,
             FrameType::Decided,
             FrameType::Extend,
+            FrameType::Lease,
             FrameType::Unsupported,
         ];
         ALL.into_iter().find(|frame_type| *frame_type as u8 == byte)

@@ -5,7 +5,7 @@
 
 use crate::{
     features::FeatureNames,
-    id::{ClusterId, KeyHasher, NodeId},
+    id::{ClusterId, KeyHasher, NamespaceId, NodeId},
     ring::Layout,
     time::Wall,
     value::Hlc,
@@ -96,6 +96,9 @@ pub struct Routing {
     pub layout: Layout,
     /// Its members: address of shard 0, number of shards, zone, and whether the answering node can reach it.
     pub members: BTreeMap<NodeId, NodeLocation>,
+    /// The namespaces with leased reads. One owner answers those, so a client gains nothing by asking two.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leased: Vec<NamespaceId>,
     /// The mesh's time when this was sent; `None` in a `Welcome`, which has its own, and from older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wall: Option<Wall>,

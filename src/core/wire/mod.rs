@@ -29,6 +29,7 @@ pub mod frame;
 pub mod healing;
 pub mod hello;
 pub mod inspect;
+pub mod lease;
 pub mod local;
 pub mod peek;
 pub mod peer;

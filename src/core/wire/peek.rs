@@ -50,6 +50,7 @@ impl<'a> PeerMessage<'a> {
             | FrameType::Batch
             | FrameType::Decided
             | FrameType::Extend
+            | FrameType::Lease
             | FrameType::Control => None,
         }
     }

@@ -7,6 +7,7 @@
 use super::anti_entropy::{self, Exchange};
 use super::client::{Reply, Request};
 use super::frame::{DecodeError, Decoder, ENTRY_FIELDS, Encoder, FrameType};
+use super::lease::{LeaseMessage, LeaseScope};
 use super::region::{BacklogMessage, ImportForm};
 use crate::id::{KeyHash, NamespaceId, NodeId, PartitionId, TransactionId};
 use crate::region::RegionId;
@@ -503,6 +504,13 @@ pub enum PeerMessage<'a> {
         /// The new `RequestOptions::deadline`.
         deadline: Wall,
     },
+    /// A message about a read lease.
+    Lease {
+        /// The partitions of the lease.
+        scope: LeaseScope,
+        /// The message.
+        message: LeaseMessage<'a>,
+    },
     /// An anti-entropy message.
     Exchange {
         /// The id that the initiator chose for the comparison.
@@ -678,6 +686,7 @@ impl<'a> PeerMessage<'a> {
                 Encoder::start(out, FrameType::Extend, *id, 1).uint(deadline.0);
             }
             Self::Exchange { id, header, exchange } => anti_entropy::encode(out, *id, header, exchange),
+            Self::Lease { scope, message } => message.encode(*scope, out),
             Self::Backlog(message) => message.encode(out),
             Self::Unsupported { id } => super::frame::encode_unsupported(out, *id),
         }
@@ -757,6 +766,7 @@ impl<'a> PeerMessage<'a> {
                 Self::Decided { id, epoch: decoder.uint()?, version: decoder.version()?, answer: decoder.bytes()? }
             }
             FrameType::Extend => Self::Extend { id, deadline: Wall(decoder.uint()?) },
+            FrameType::Lease => LeaseMessage::decode(decoder).map(|(scope, message)| Self::Lease { scope, message })?,
             FrameType::Exchange => {
                 let (header, exchange) = anti_entropy::decode(id, decoder)?;
                 Self::Exchange { id, header, exchange }

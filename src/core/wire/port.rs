@@ -50,7 +50,7 @@ pub trait PortBatch {
 /// The requests of a namespace that one owner can answer alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AnswersAlone {
-    /// R is 1.
+    /// R is 1, or the shard holds read leases.
     pub reads: bool,
     /// N is 1, and no write waits for a disk.
     pub writes: bool,

@@ -7,6 +7,7 @@ use super::client::{Condition, Consistency, Op, Quorum, QuorumInfo, Reply, Reply
 use super::control;
 use super::frame::{DecodeError, Decoder, Encoder, FrameType};
 use super::hello::{Hello, HelloReply, PROTOCOL};
+use super::lease::{LeaseGrant, LeaseMessage, LeaseRequest, LeaseScope, LeaseSequence};
 use super::peek::Ahead;
 use super::peer::{Found, Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
 use super::pubsub::Published;
@@ -209,6 +210,8 @@ impl<'a> Draw<'a> {
         let (after, last, epoch) = (self.time().map(|it| it.0), self.time().map(|it| it.0), self.number());
         let body = self.key;
         let holder = crate::transaction::TransactionId { born: Wall(self.number()), nonce: self.number(), round: 3 };
+        let (sequence, scope) = (LeaseSequence { process: self.number(), number: id }, self.pick(&LeaseScope::ALL));
+        let lease = |message| PeerMessage::Lease { scope, message };
         let messages = [
             PeerMessage::Replicate { id, header, key, entry, fallback_for, kind },
             PeerMessage::Replicated { id, hlc, state, outcome },
@@ -240,6 +243,11 @@ impl<'a> Draw<'a> {
             PeerMessage::ForwardReply(self.reply()),
             PeerMessage::Decided { id, epoch, version, answer: body },
             PeerMessage::Extend { id, deadline: crate::time::Wall(epoch) },
+            lease(LeaseMessage::Request(LeaseRequest { sequence, basis: epoch, shards: 3, used: b"12345678" })),
+            lease(LeaseMessage::Grant(LeaseGrant { sequence, term: Some(epoch), watermark: Hlc(id) })),
+            lease(LeaseMessage::Grant(LeaseGrant { sequence, term: None, watermark: Hlc(0) })),
+            lease(LeaseMessage::Revoke),
+            lease(LeaseMessage::Release(sequence)),
             PeerMessage::Exchange { id, header: Header { deadline_ms: 0, ..header }, exchange: self.exchange(state) },
             PeerMessage::StreamRequest { id, header, partition, after, leaves: body },
             PeerMessage::StreamChunk { id, hlc, state, epoch, partition, after, last, body },
@@ -295,6 +303,7 @@ fn decode(frame: &[u8]) -> Result<(), DecodeError> {
         | FrameType::Region
         | FrameType::Decided
         | FrameType::Extend
+        | FrameType::Lease
         | FrameType::Unsupported => PeerMessage::decode(frame_type, id, &mut decoder).map(|_| ()),
         FrameType::Batch => messages_of(frame).map(|_| ()),
         FrameType::Publish => Published::decode(frame).map(|_| ()),
@@ -309,7 +318,7 @@ fn messages_of(frame: &[u8]) -> Result<Vec<PeerMessage<'_>>, DecodeError> {
 #[test]
 fn a_batch_has_its_messages_in_order_and_damage_does_not_panic() {
     let (mut rng, mut writer, mut packed) = (Rng::new(3), super::batch::BatchWriter::default(), 0);
-    for round in 0..600usize {
+    for round in 0..800usize {
         let (key, value) = (vec![1; round % 300], vec![2; if round % 50 == 0 { 70_000 } else { round }]);
         let mut draw = Draw { rng: &mut rng, key: &key, value: &value };
         let mut messages: Vec<_> = (0..round % 20).map(|_| draw.peer()).collect();
@@ -429,6 +438,7 @@ fn what_a_frame_is_about_is_known_before_it_is_decoded() {
             PeerMessage::ForwardReply(_)
             | PeerMessage::Decided { .. }
             | PeerMessage::Extend { .. }
+            | PeerMessage::Lease { .. }
             | PeerMessage::Exchange { .. }
             | PeerMessage::StreamRequest { .. }
             | PeerMessage::StreamChunk { .. }

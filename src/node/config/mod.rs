@@ -42,7 +42,7 @@ use layers::{Layers, Value};
 use meshwork_core::{
     config::NEVER_BOOTSTRAP,
     limits,
-    namespace::Namespace,
+    namespace::{Namespace, Reads},
     region::Region,
     ring::role::{WEIGHT_MAX, ZONE_BYTES_MAX},
 };
@@ -171,6 +171,8 @@ pub struct Config {
     pub transfer_rate: u64,
     /// `cluster.placement = "slots"`: a key's Redis slot selects its partition.
     pub slot_placement: bool,
+    /// `cluster.default_reads`: how the namespace `default` of a new mesh reads.
+    pub default_reads: Reads,
     /// Sockets.
     pub transport: TransportSection,
     /// Certificates.
@@ -310,6 +312,10 @@ impl Config {
                 },
             },
             slot_placement: placement::read(&read)?,
+            default_reads: read.parsed("cluster.default_reads", |text| {
+                let named = Reads::ALL.into_iter().find(|reads| reads.name() == text);
+                named.ok_or_else(|| "take \"quorum\" or \"leased\"".to_owned())
+            })?,
             healing: healing::read(&read)?,
             leave_on_sigterm: healing::read_leave(&read)?,
             node: NodeSection {
@@ -518,6 +524,7 @@ impl Config {
         text.push_str(
             "\n# Namespaces to create where they are missing; a table named \"default\" applies to a new mesh.\n# [[namespace]]\n\
              # name = \"users\"\n# n = 3\n# r = 2\n# w = 2\n# mode = \"sloppy\"       # strict\n\
+             # reads = \"quorum\"      # leased: an owner with many reads answers them alone\n\
              # ttl_default = \"1h\"    # absent: never\n# value_max = \"1MiB\"\n\
              # eviction = \"on\"       # none: reject writes when memory is full\n\
              # memory_max = \"64MiB\"  # on each node; absent: memory.limit\n\

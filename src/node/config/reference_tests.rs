@@ -201,6 +201,11 @@ fn render_namespace_key(key: &str) -> String {
         "memory_max" => {
             ("size", "no limit".into(), "Most bytes that the namespace uses on each node, at least 1 MiB.".into())
         }
+        "reads" => (
+            "string",
+            word(&defaults.reads()),
+            "With `leased`, an owner with many reads [answers them alone](../operate/namespaces.md#leased-reads). With `quorum`, each read collects `r` votes.".into(),
+        ),
         "trim_acked" => (
             "boolean",
             "`false`".into(),

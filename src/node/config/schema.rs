@@ -85,6 +85,14 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "Parts that the keys are divided into: a power of two, 1 to 16384; the same on every node, and fixed once the mesh exists.",
     ),
     setting(
+        "cluster.default_reads",
+        Kind::Text,
+        Some("\"quorum\""),
+        "",
+        "The setting reads that a new mesh gives its namespace \"default\": \"quorum\" or \"leased\". A [[namespace]] table of \
+         that name takes precedence. For an existing mesh, run `meshwork namespace set default --reads leased`.",
+    ),
+    setting(
         "cluster.placement",
         Kind::Text,
         Some("\"hash\""),
@@ -479,6 +487,7 @@ pub(crate) const NAMESPACE_KEYS: &[&str] = &[
     "r",
     "w",
     "mode",
+    "reads",
     "ttl_default",
     "ttl_max",
     "value_max",

@@ -123,6 +123,13 @@ table! {
         /// Too few replicas acknowledged the write before its deadline.
         UNKNOWN: Counter "meshwork_unknown_total" [] "Writes that may or may not have been applied.";
         FORWARDED: Counter "meshwork_forwarded_total" [] "Requests sent on to an owner.";
+        /// They are a part of the `get` requests.
+        LEASED_READS: Counter "meshwork_leased_reads_total" [] "Reads that this node's copy answered alone, under leases.";
+        LEASED_EDITS: Counter "meshwork_leased_edits_total" [] "Edits that needed no read first, because of leases.";
+        LEASED_PARTITIONS: Gauge "meshwork_leased_partitions" [] "Partitions that this node may read under leases now.";
+        /// `missed_vote`: a holder did not vote in time. `repair`: a hint or a repair changed a copy. `change`: the
+        /// layout or the settings changed, or a namespace was flushed. `slow`: this node's own renewals took too long.
+        LEASE_TERMS_ENDED: Counter "meshwork_lease_terms_ended_total" ["reason"] "Terms of read leases that this node ended.";
         /// These are hedged reads.
         HEDGES: Counter "meshwork_hedges_total" [] "Reads that asked one more replica early.";
         /// A replica already held a newer version.

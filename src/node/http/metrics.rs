@@ -75,6 +75,13 @@ fn feed_stats(stats: &ShardStats) {
     table::UNAVAILABLE.counter(&[]).absolute(stats.unavailable);
     table::UNKNOWN.counter(&[]).absolute(stats.unknown);
     table::FORWARDED.counter(&[]).absolute(stats.forwarded);
+    table::LEASED_READS.counter(&[]).absolute(stats.leased_reads);
+    table::LEASED_EDITS.counter(&[]).absolute(stats.leased_edits);
+    table::LEASED_PARTITIONS.gauge(&[]).set(stats.partitions_leased as f64);
+    table::LEASE_TERMS_ENDED.counter(&["missed_vote"]).absolute(stats.leases_missed_vote);
+    table::LEASE_TERMS_ENDED.counter(&["repair"]).absolute(stats.leases_repaired);
+    table::LEASE_TERMS_ENDED.counter(&["change"]).absolute(stats.leases_changed);
+    table::LEASE_TERMS_ENDED.counter(&["slow"]).absolute(stats.leases_slow);
     table::HEDGES.counter(&[]).absolute(stats.hedges);
     table::SUPERSEDED.counter(&[]).absolute(stats.superseded);
     table::REPLICA_WRITES.counter(&[]).absolute(stats.replica_writes);

@@ -12,6 +12,7 @@
 mod inline;
 pub(crate) mod port;
 
+use crate::clock::rough_wall;
 use crate::shared::Shared;
 use crate::shared::mailbox::SendError;
 use crate::shared::message::WorkerMessage;
@@ -126,7 +127,7 @@ impl LocalLink for NodeLink {
         };
         let mono = self.shared.clocks.roughly();
         let read = |its: &LockedShard| {
-            let (entry, worth, has_many_uses) = its.shard.hit(mono, place, key, consistency)?;
+            let (entry, worth, has_many_uses) = its.shard.hit((mono, rough_wall), place, key, consistency)?;
             found(&entry, worth);
             self.shared.local_hits[number].count(place.0, 1);
             Some(has_many_uses)
@@ -150,7 +151,7 @@ impl LocalLink for NodeLink {
             let Some(lock) = self.shared.shards.get(number) else { continue };
             while !left.is_empty() && !self.shared.is_closed() {
                 let mono = self.shared.clocks.roughly();
-                let read = |its: &LockedShard| Some(its.shard.hits(mono, namespace, left, &mut *found));
+                let read = |its: &LockedShard| Some(its.shard.hits((mono, rough_wall), namespace, left, &mut *found));
                 let Some(looked) = lock.try_share(&self.shared, read) else { break };
                 if looked.hits > 0 {
                     self.shared.local_hits[number].count(namespace, looked.hits);

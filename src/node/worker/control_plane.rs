@@ -17,7 +17,7 @@ use meshwork_core::{
     features::Feature,
     id::{NamespaceId, NodeId},
     input::{Caller, NodeInput, PeerShard},
-    namespace::{Namespace, NamespaceTable},
+    namespace::{Namespace, NamespaceTable, Reads},
     node::{Departure, Node},
     outbox::{NodeEvent, NodeOutbox, ShardReport},
     region::{RegionId, RegionReport},
@@ -87,6 +87,8 @@ pub(crate) struct ControlPlane {
     compared: bool,
     /// The node started without stored state, so it may be a founder that must apply the table `default`.
     may_found: bool,
+    /// As `may_found`, for `cluster.default_reads`.
+    may_set_default_reads: bool,
     /// Completions from the threads that write to disk.
     stored: (UnboundedSender<Stored>, Option<UnboundedReceiver<Stored>>),
 }
@@ -153,6 +155,9 @@ impl ControlPlane {
         let meta = meta.map(Arc::new);
         Self {
             may_found: is_new,
+            may_set_default_reads: is_new
+                && config.default_reads != Reads::default()
+                && config.namespaces.iter().all(|namespace| namespace.name != DEFAULT),
             node,
             effects: Effects::default(),
             predicting: Default::default(),
@@ -217,6 +222,7 @@ impl ControlPlane {
         self.compare_zone_and_weight(shared);
         if shared.is_ready() {
             self.declare_regions(now, endpoint);
+            self.set_default_reads(now);
         }
         let may_found = self.may_found;
         // The table may have to wait for a feature.
@@ -255,6 +261,20 @@ impl ControlPlane {
                     None => ClientControl::NamespaceCreate(Box::new(namespace)),
                 };
                 self.node.handle(now, NodeInput::Client { caller, admin: true, request }, &mut self.effects);
+            }
+        }
+    }
+
+    /// Applies `cluster.default_reads`, if this node has founded the mesh. All members must keep the setting.
+    fn set_default_reads(&mut self, now: Now) {
+        self.may_set_default_reads &= self.node.is_founder();
+        let view = self.node.view();
+        if self.may_set_default_reads && view.all_know(Feature::NamespaceSettings) {
+            self.may_set_default_reads = false;
+            let Some(default) = view.namespaces.get(NamespaceId::of(DEFAULT)) else { return };
+            let change = configure_default(default, default.clone().with_reads(self.config.default_reads), true);
+            if matches!(change, ClientControl::NamespaceChange { .. }) {
+                self.request(now, change);
             }
         }
     }

@@ -187,6 +187,7 @@ impl Worker {
             | FrameType::Region
             | FrameType::Decided
             | FrameType::Extend
+            | FrameType::Lease
             | FrameType::Publish => {
                 Err("a client may send requests only: nodes need a certificate with the role node".to_owned())
             }
@@ -367,6 +368,7 @@ impl Worker {
             | FrameType::Region
             | FrameType::Decided
             | FrameType::Extend
+            | FrameType::Lease
             | FrameType::Unsupported => match PeerMessage::decode(frame_type, id, &mut decoder) {
                 Ok(Some(PeerMessage::ForwardReply(_))) if StopNotice::of(id).is_some() => {
                     self.on_stop_notice(now, name, from.node, id);
@@ -437,6 +439,7 @@ impl Worker {
             | PeerMessage::ForwardReply(_)
             | PeerMessage::Decided { .. }
             | PeerMessage::Extend { .. }
+            | PeerMessage::Lease { .. }
             | PeerMessage::Exchange { .. }
             | PeerMessage::StreamChunk { .. }
             | PeerMessage::StreamRefused { .. }

@@ -474,7 +474,8 @@ fn awaited_bytes(message: &PeerMessage<'_>) -> Option<usize> {
         | PeerMessage::ReadReply { .. }
         | PeerMessage::Lock { .. }
         | PeerMessage::Unlock { .. }
-        | PeerMessage::Extend { .. } => Some(0),
+        | PeerMessage::Extend { .. }
+        | PeerMessage::Lease { .. } => Some(0),
         _ => None,
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! `tests/data/format-1.tar.gz` is a small `data_dir` that 0.1.0 wrote, with the CA of its mesh.
 
+use crate::redis::leases;
 use crate::support::{
     command::{alone, finish},
     mesh::{Mesh, Node, Plan, tcp_port, udp_block},
@@ -370,6 +371,39 @@ fn an_upgrade_may_skip_a_version() {
 #[ignore = "runs for minutes and needs the binary of 0.1.1: bash .ci/run upgrades"]
 fn a_mesh_without_transactions_is_upgraded_through_direct_mode() {
     upgrade(V0_1_1, [0, 1, 2]);
+}
+
+#[test]
+#[ignore = "needs the released binary: bash .ci/run upgrades"]
+fn leases_start_with_the_last_upgraded_node_and_end_at_a_rollback() {
+    let Some(old) = V0_1_3.binary("upgrade") else { return };
+    let (new, mut number) = (Path::new(BINARY), 0);
+    let mut mesh = Mesh::planned(Plan { kept: true, ..Plan::default() });
+    let endpoints = [(); 3].map(|()| Endpoint { port: tcp_port(), space: None });
+    let run_as = |mesh: &mut Mesh, versions: &[(usize, &Path)]| {
+        for (node, version) in versions.iter().copied() {
+            if let Some(mut process) = mesh.nodes[node].process.take() {
+                process.signal(libc::SIGTERM);
+                process.wait(LIMIT);
+            }
+            launch(mesh, node, version, &endpoints[node]);
+        }
+        mesh.settle();
+        endpoints.iter().for_each(Endpoint::wait_until_serving);
+        endpoints.each_ref().map(|endpoint| Client::connect(endpoint.port))
+    };
+    let assert_quorum_reads = |mesh: &Mesh, clients: &mut [Client], number: &mut usize| {
+        let before = leases::stat(mesh, 0, "leased_reads");
+        (0..200).for_each(|_| leases::write_and_read(clients, number));
+        assert_eq!(leases::stat(mesh, 0, "leased_reads"), before);
+    };
+    let mut clients = run_as(&mut mesh, &[(0, new), (1, new), (2, &old)]);
+    wait_until("the setting", || mesh.admin(&["namespace", "set", "default", "--reads", "leased"]).code() == 0);
+    assert_quorum_reads(&mesh, &mut clients, &mut number);
+    let mut clients = run_as(&mut mesh, &[(2, new)]);
+    leases::until_leased(&mesh, &mut clients, &mut number);
+    let mut clients = run_as(&mut mesh, &[(2, &old)]);
+    assert_quorum_reads(&mesh, &mut clients, &mut number);
 }
 
 /// The command line of an older version uses its own client library against today's nodes, with all features on.

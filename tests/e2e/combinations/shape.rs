@@ -1,4 +1,4 @@
-//! The shape of a mesh: its nodes, their zones and shards, and the placement of keys.
+//! The shape of a mesh: its nodes, their zones and shards, the placement of keys, and read leases.
 
 use super::conditions::Setup;
 use meshwork_sim::rng::{Purpose, Stream};
@@ -20,12 +20,21 @@ pub(super) struct Shape {
     has_unequal_shards: bool,
     /// A key's Redis slot selects its partition.
     pub(super) has_slot_placement: bool,
+    /// The namespace has `reads = leased`, which has no effect if it is strict, durable or linked.
+    pub(super) has_leased_reads: bool,
 }
 
 impl Shape {
     /// Equal nodes in one zone.
     pub(super) const fn plain(nodes: usize) -> Self {
-        Self { nodes, is_drawn: false, zones: 1, has_unequal_shards: false, has_slot_placement: false }
+        Self {
+            nodes,
+            is_drawn: false,
+            zones: 1,
+            has_unequal_shards: false,
+            has_slot_placement: false,
+            has_leased_reads: false,
+        }
     }
 
     pub(super) fn draw(seed: u64, setup: &Setup) -> Self {
@@ -37,7 +46,8 @@ impl Shape {
         let nodes = if setup.has_tier { COPIES } else { random.between(3, 9) as usize };
         let zones = random.pick(&[1, 3, 3]);
         let has_unequal_shards = setup.shards > 1 && random.chance(700);
-        Self { nodes, is_drawn: true, zones, has_unequal_shards, has_slot_placement: random.chance(500) }
+        let (has_slot_placement, has_leased_reads) = (random.chance(500), random.chance(800));
+        Self { nodes, is_drawn: true, zones, has_unequal_shards, has_slot_placement, has_leased_reads }
     }
 
     pub(super) fn zone_of(self, node: usize) -> String {
@@ -54,6 +64,7 @@ impl fmt::Display for Shape {
         let zones = if self.zones == 1 { String::new() } else { format!(" in {} zones", self.zones) };
         let shards = if self.has_unequal_shards { ", unequal shards" } else { "" };
         let placement = if self.has_slot_placement { ", slot placement" } else { "" };
-        write!(f, "{} nodes{zones}{shards}{placement}", self.nodes)
+        let leases = if self.has_leased_reads { ", leased reads" } else { "" };
+        write!(f, "{} nodes{zones}{shards}{placement}{leases}", self.nodes)
     }
 }

@@ -45,9 +45,10 @@ impl Site {
         let (ack, quorum) = (if setup.is_durable { "log" } else { "mem" }, copies / 2 + 1);
         let eviction = if setup.evicts { "on" } else { "none" };
         let mode = if setup.is_strict { "strict" } else { "sloppy" };
+        let reads = if shape.has_leased_reads { "reads = \"leased\"\n" } else { "" };
         let tables = format!(
             "[[namespace]]\nname = {NAMESPACE:?}\nn = {copies}\nr = {quorum}\nw = {quorum}\nmode = {mode:?}\n\
-             ack = {ack:?}\neviction = {eviction:?}\nvalue_max = {VALUE_MAX}\n"
+             ack = {ack:?}\neviction = {eviction:?}\nvalue_max = {VALUE_MAX}\n{reads}"
         );
         let mut sets = vec!["cluster.partitions=32", "resp.stop_delay=0s", "node.transfer_rate=1GiB"];
         sets.push(format!("resp.databases={NAMESPACE}").leak());

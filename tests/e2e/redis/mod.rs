@@ -16,6 +16,7 @@ mod histories;
 mod import;
 mod info;
 mod large_collections;
+pub(crate) mod leases;
 mod lifecycle;
 mod lists;
 mod multi_key;

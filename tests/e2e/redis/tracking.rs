@@ -1,9 +1,9 @@
 //! Client-side caching (`CLIENT TRACKING`): clients get the same invalidations as from Redis.
 
-use super::pubsub::mesh;
+use super::{leases, pubsub::mesh};
 use crate::support::{
     resp::{Client, Redis, port},
-    wait::{LIMIT, wait_for},
+    wait::{LIMIT, wait_for, wait_until},
 };
 use std::{collections::BTreeMap, panic::catch_unwind};
 
@@ -161,6 +161,26 @@ fn a_client_hears_of_what_it_keeps_as_from_redis() {
     // On a busy machine the node may miss changes for a moment, and then invalidates all keys.
     let is_alike = || catch_unwind(|| assert_eq!(talk(ours, 2), theirs)).is_ok();
     assert!((0..3).any(|_| is_alike()), "it differs each time");
+}
+
+#[test]
+fn an_invalidation_does_not_overtake_its_write_at_the_holder_of_a_lease() {
+    let (mesh, mut number) = (leases::mesh(), 0);
+    let mut writers: Vec<_> = mesh.nodes.iter().map(|node| Client::connect(port(node))).collect();
+    let mut keepers: Vec<_> = mesh.nodes.iter().map(|node| Keeper::connect(port(node), "")).collect();
+    keepers.iter_mut().for_each(Keeper::settle);
+    wait_until("leased reads at all nodes", || {
+        for _ in 0..30 {
+            number += 1;
+            writers[number % 3].ask_until(&format!("SET key {number}"), "+OK");
+            for (keeper, reader) in keepers.iter_mut().zip(&mut writers) {
+                // A keeper that read the old value after its invalidation would keep it permanently.
+                wait_until("the new value", || keeper.get("key") == number.to_string());
+                reader.try_pipeline(&["GET key"; 20]).expect("the node runs");
+            }
+        }
+        (0..3).all(|node| leases::stat(&mesh, node, "leased_reads") > 500)
+    });
 }
 
 #[test]

@@ -211,6 +211,8 @@ impl Nodes {
             format!("http.listen={}", http(block, node)),
         ];
         sets.extend(shape.tier.map(|bytes| format!("tier.size={bytes}")));
+        // A second founder could undo the first change that a script makes.
+        sets.extend((node == 0).then(|| "cluster.default_reads=leased".to_owned()));
         sets.extend(shape.has_slots.then(|| "cluster.placement=slots".to_owned()));
         // No environment: a dev mesh is the same in every shell.
         let mut config = Config::load(None, [], &sets).map_err(|error| Failure::new(Exit::Failed, error))?;

@@ -99,6 +99,7 @@ fn first_settings(args: &InitArgs, address: &OwnAddress, directory: &NodeDirecto
         settings.fix("cluster.placement", quoted(placement));
     }
     settings.set_default("cluster.bootstrap_expect", args.nodes.to_string());
+    settings.set_default("cluster.default_reads", quoted("leased"));
     settings.set_default("cluster.replace_after", quoted("2m"));
     settings.set_default("cluster.remove_after", quoted("15m"));
     let listen = |port| quoted(SocketAddr::new(address.listen_ip(), port));

@@ -23,7 +23,7 @@ use bytes::BytesMut;
 use std::time::Duration;
 
 /// A plain request passes a lock after this time. It is below the soft timeout of a read, so no breaker opens.
-const PLAIN_WAIT: Duration = Duration::from_millis(40);
+pub(crate) const PLAIN_WAIT: Duration = Duration::from_millis(40);
 /// An edit or a lock request is refused after this time. It is below the soft timeout of a forwarded write.
 const EDIT_WAIT: Duration = Duration::from_millis(100);
 /// Waits end up to this much early, so that one timeout serves many of them.

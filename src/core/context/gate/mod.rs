@@ -14,7 +14,7 @@ pub(crate) mod locks;
 pub(crate) mod queue;
 
 pub(crate) use cold::{EDIT_WAIT, Need, READ_WAIT};
-pub(crate) use locked::LockPassage;
+pub(crate) use locked::{LockPassage, PLAIN_WAIT};
 
 use super::Context;
 use crate::origin::{Origin, Sender};

@@ -141,7 +141,7 @@ impl Coordinator {
                     it.extend(cx, id, out) || it.is_held_up(cx, out) || is_arriving(cx, &it.task, it.to, out);
                 (is_moving, if it.writes { WRITE_TIMEOUT } else { READ_TIMEOUT })
             }
-            Operation::Read(_) | Operation::SmallWrite(_) => return false,
+            Operation::Read(_) | Operation::SmallWrite(_) | Operation::HeldReply(_) => return false,
         };
         if is_moving {
             let task = operation.task_mut();

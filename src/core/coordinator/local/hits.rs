@@ -1,4 +1,5 @@
-//! Fast path for reads that the local replica answers alone: R = 1, the replica may vote, and it holds a live entry.
+//! Fast path for reads that the local replica answers alone: R = 1 or a lease (`leased::reads`), the replica may vote,
+//! and it holds a live entry.
 //!
 //! Invariant: the answer equals the one that `read` would give, without counting votes or allocating. Only the
 //! statistics and the entry's use count change. All other cases return `None` and become a request: a miss, a newer
@@ -12,14 +13,16 @@
 
 use crate::context::Context;
 use crate::coordinator::Coordinator;
+use crate::coordinator::leased::reads::may_use_lease;
 use crate::coordinator::request::QuorumSpec;
 use crate::id::{KeyHash, NamespaceId};
 use crate::replica::NamespaceRules;
 use crate::ring::Ring;
 use crate::storage::{Lookup, Prefetched};
-use crate::time::Mono;
+use crate::time::{Mono, Wall};
 use crate::value::Entry;
 use crate::wire::client::{Consistency, QuorumInfo};
+use crate::wire::lease::LeaseScope;
 use crate::wire::local::Wanted;
 use crate::wire::peer::KeyRef;
 use crate::wire::port::AnswersAlone;
@@ -57,10 +60,15 @@ struct LocalRead<'a> {
 }
 
 impl LocalRead<'_> {
-    /// The `QuorumInfo` of an answer from one replica.
+    /// The `QuorumInfo` of an answer from one replica. A lease stands for the votes of the others.
     #[inline]
     fn quorum_info(&self) -> QuorumInfo {
-        QuorumInfo { acks: 1, epoch: self.ring.name().epoch, degraded: self.spec.degraded, ..QuorumInfo::default() }
+        QuorumInfo {
+            acks: self.spec.read,
+            epoch: self.ring.name().epoch,
+            degraded: self.spec.degraded,
+            ..QuorumInfo::default()
+        }
     }
 }
 
@@ -69,11 +77,17 @@ impl LocalRead<'_> {
 pub(crate) struct Uses {
     noted: AtomicUsize,
     hashes: [AtomicU64; USES_NOTED],
+    /// The number of leased reads in each scope.
+    leased: [AtomicU64; LeaseScope::ALL.len()],
 }
 
 impl Default for Uses {
     fn default() -> Self {
-        Self { noted: AtomicUsize::new(0), hashes: std::array::from_fn(|_| AtomicU64::new(0)) }
+        Self {
+            noted: AtomicUsize::new(0),
+            hashes: std::array::from_fn(|_| AtomicU64::new(0)),
+            leased: Default::default(),
+        }
     }
 }
 
@@ -95,13 +109,13 @@ impl Coordinator {
     pub(crate) fn hit<'a>(
         &self,
         cx: &'a Context,
-        mono: Mono,
+        (mono, wall): (Mono, impl Fn() -> Wall),
         (namespace, hash): (NamespaceId, KeyHash),
         key: &[u8],
         consistency: Consistency,
     ) -> Option<(Entry<'a>, QuorumInfo, bool)> {
-        let read = self.single_vote_read(cx, namespace, consistency)?;
-        let (entry, has_many_uses) = self.get_shared(cx, mono, &read, hash, key, Prefetched::default())?;
+        let read = self.shared_read(cx, mono, namespace, consistency)?;
+        let (entry, has_many_uses) = self.get_shared(cx, (mono, wall), &read, hash, key, Prefetched::default())?;
         Some((entry, read.quorum_info(), has_many_uses))
     }
 
@@ -109,19 +123,21 @@ impl Coordinator {
     pub(crate) fn hits(
         &self,
         cx: &Context,
-        mono: Mono,
+        (mono, wall): (Mono, impl Fn() -> Wall),
         namespace: NamespaceId,
         wanted: &[Wanted<'_>],
         mut found: impl FnMut(usize, &Entry<'_>, QuorumInfo),
     ) -> BatchHits {
-        let Some(read) = self.single_vote_read(cx, namespace, Consistency::default()) else {
+        let Some(read) = self.shared_read(cx, mono, namespace, Consistency::default()) else {
             return BatchHits { keys: wanted.len(), ..BatchHits::default() };
         };
         let (mut batch, mut bytes, quorum_info) = (BatchHits::default(), 0, read.quorum_info());
+        let wall = if read.spec.read == 1 { Wall(0) } else { wall() };
         let records = cx.replica.prefetch_batch(wanted.iter().map(|wanted| wanted.hash));
         for (wanted, prefetched) in wanted.iter().zip(&records) {
             batch.keys += 1;
-            if let Some((entry, has_many_uses)) = self.get_shared(cx, mono, &read, wanted.hash, wanted.key, *prefetched)
+            if let Some((entry, has_many_uses)) =
+                self.get_shared(cx, (mono, || wall), &read, wanted.hash, wanted.key, *prefetched)
             {
                 found(wanted.place, &entry, quorum_info);
                 batch.hits += 1;
@@ -140,7 +156,7 @@ impl Coordinator {
     fn get_shared<'a>(
         &self,
         cx: &'a Context,
-        mono: Mono,
+        (mono, wall): (Mono, impl Fn() -> Wall),
         read: &LocalRead<'_>,
         hash: KeyHash,
         key: &[u8],
@@ -149,9 +165,18 @@ impl Coordinator {
         if !votes_on(cx, read, hash) || cx.locks.contains(hash) || cx.waits_for_load(hash) {
             return None;
         }
-        let (entry, is_popular) = cx.replica.get_shared(mono, read.rules.slot, hash, key, prefetched, EXPIRY_MARGIN)?;
+        let (mut mark, mut scope) = (None, None);
+        if read.spec.read > 1 {
+            let cover = cx.leases.cover(hash.partition(cx.config.partitions), mono, wall)?;
+            (mark, scope) = (Some(cover.mark?), Some(cover.scope));
+        }
+        let lookup = (prefetched, mark);
+        let (entry, is_popular) = cx.replica.get_shared(mono, read.rules.slot, hash, key, lookup, EXPIRY_MARGIN)?;
         if cx.hints.find_newer(&KeyRef { namespace: read.namespace, hash, key }, entry.version).is_some() {
             return None;
+        }
+        if let Some(scope) = scope {
+            self.uses.own().leased[scope as usize].fetch_add(1, Ordering::Relaxed);
         }
         Some((entry, !is_popular && self.uses.own().note(hash)))
     }
@@ -161,7 +186,17 @@ impl Coordinator {
         for lane in self.uses.iter_mut() {
             let noted = std::mem::take(lane.noted.get_mut()).min(USES_NOTED);
             let hashes = lane.hashes[..noted].iter_mut().map(|hash| KeyHash(*hash.get_mut()));
-            cx.replica.touch(hashes);
+            let is_leased = cx.leases.is_held(cx.now.mono);
+            cx.replica.touch(hashes.inspect(|hash| {
+                if is_leased {
+                    cx.leases.note_use(hash.partition(cx.config.partitions), *hash);
+                }
+            }));
+            for (reads, scope) in lane.leased.iter_mut().zip(LeaseScope::ALL) {
+                let reads = std::mem::take(reads.get_mut());
+                cx.leases.count_reads(scope, reads);
+                cx.stats.leased_reads += reads;
+            }
         }
     }
 
@@ -209,7 +244,21 @@ impl Coordinator {
     #[inline]
     pub(crate) fn answers_alone(&self, cx: &Context, namespace: NamespaceId) -> Option<AnswersAlone> {
         let LocalRead { rules, spec, .. } = self.local_read(cx, namespace, Consistency::default())?;
-        Some(AnswersAlone { reads: spec.read == 1, writes: spec.copies == 1 && !rules.ack.is_durable() })
+        let reads = spec.read == 1 || rules.has_leased_reads && cx.leases.is_held(cx.now.mono);
+        Some(AnswersAlone { reads, writes: spec.copies == 1 && !rules.ack.is_durable() })
+    }
+
+    /// As `local_read`, if R = 1 or a lease may serve the read.
+    #[inline]
+    fn shared_read<'a>(
+        &self,
+        cx: &'a Context,
+        mono: Mono,
+        namespace: NamespaceId,
+        consistency: Consistency,
+    ) -> Option<LocalRead<'a>> {
+        let may_be_leased = |rules| may_use_lease(rules, consistency) && cx.leases.is_held(mono);
+        self.local_read(cx, namespace, consistency).filter(|read| read.spec.read == 1 || may_be_leased(read.rules))
     }
 
     /// As `local_read`, if R = 1.

@@ -1,6 +1,6 @@
 //! Requests that the local copy answers alone. They take no slot among the requests in flight.
 //!
-//! - `hits`: reads with R = 1
+//! - `hits`: reads with R = 1, and leased reads on the caller's thread
 //! - `single_owner`: writes of a key with one owner
 //! - `votes`: votes for a client that counts them itself
 //! - `inspect`, `scan`: describe one copy, and list keys
@@ -46,6 +46,11 @@ impl Coordinator {
         let Classified { request, hash, ref intent } = *classified;
         let is_free = |cx: &Context| cx.runs_without_load(classified) && !cx.locks.contains(hash);
         let is_answered = match intent {
+            Intent::Read | Intent::Query(_)
+                if cx.leases.is_held(cx.now.mono) && self.read_leased(cx, origin, classified, out).is_some() =>
+            {
+                true
+            }
             // A hit needs no second lookup: a cold value is no hit.
             Intent::Read if request.deadline_ms > 0 && !cx.waits_for_load(hash) && !cx.locks.contains(hash) => {
                 let hit = self.hit_alone(cx, request.namespace, hash, request.key, request.consistency);

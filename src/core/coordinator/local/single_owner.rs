@@ -46,6 +46,7 @@ impl Coordinator {
         let spec = self.own_quorum_spec(cx, request.namespace, *hash, request.consistency);
         spec.is_some_and(|(rules, spec, _)| spec.copies == 1 && !rules.ack.is_durable())
             && cx.view.other_layout.is_none()
+            && !cx.promises.has_barrier()
     }
 
     /// Runs a plain write, a mutation or a query at the key's only owner. It counts no votes, and applies many
@@ -62,7 +63,10 @@ impl Coordinator {
         let (rules, spec, epoch) = self.own_quorum_spec(cx, request.namespace, hash, request.consistency)?;
         let (degraded, proof) = (spec.degraded, ReadProof::of_sole_owner(&cx.view, rules));
         let (slot, fits) = (rules.slot, value.is_none_or(|value| value.len() <= rules.value_max as usize));
-        let is_disputed = cx.view.other_layout.is_some() || self.is_settling(cx) || rules.is_linked && intent.writes();
+        let is_disputed = cx.promises.has_barrier()
+            || cx.view.other_layout.is_some()
+            || self.is_settling(cx)
+            || rules.is_linked && intent.writes();
         if spec.copies != 1 || rules.ack.is_durable() || !fits || is_disputed || request.deadline_ms == 0 {
             return None;
         }

@@ -166,7 +166,14 @@ impl Read {
     }
 
     /// Sends the read to the target at this position.
-    pub(super) fn send(&self, cx: &mut Context, id: OperationId, at: usize, full: bool, out: &mut dyn ShardOutbox) {
+    pub(in crate::coordinator) fn send(
+        &self,
+        cx: &mut Context,
+        id: OperationId,
+        at: usize,
+        full: bool,
+        out: &mut dyn ShardOutbox,
+    ) {
         let (subject, member, conditional) =
             (&self.task.subject, self.votes.targets.member(at), self.conditional.as_ref());
         let (header, key) = (cx.header(self.task.deadline), subject.key_ref());

@@ -18,6 +18,7 @@ use super::conditional::{ReadResult, is_overtaken, reject_locked, written_since}
 use super::flow::reserve_windows;
 use super::in_flight::Operation;
 use super::large::{answer_large, catch_up, holder_ahead, is_being_joined};
+use super::leased::holders::delays_decision;
 use super::local::votes::count_carried;
 use super::read_quorum::{Outcome, ReadQuorum, ReadResponse, Verdict};
 use super::reply::{CowEntry, answer_failure, answer_read, count_lookup, deliver_read};
@@ -99,6 +100,7 @@ impl Coordinator {
         cx.peers.earn_hedges(1);
         let mut votes = ReadQuorum::new(owners, need, subject.strict);
         votes.set_write_quorum(subject.write);
+        votes.has_carried_vote = vote.is_some();
         let locks = conditional.as_ref().is_some_and(|conditional| conditional.change.lock().is_some());
         // A lock covers the owners of both active layouts, which only a careful read asks.
         let careful =
@@ -132,10 +134,14 @@ impl Coordinator {
         }
         // Without a local copy a mutation would start from an empty value, so it asks all other owners.
         let begins = full && conditional.as_ref().is_some_and(|conditional| conditional.change.mutates());
+        let promises = (&mut cx.promises, cx.now.mono);
+        let needs_holders =
+            conditional.as_ref().is_some_and(|it| delays_decision(promises, route.rules.has_leased_reads, it, &votes));
         // The local vote may be enough, with the carried one.
         if (need == 1 || vote.is_some())
             && !is_cold
             && !careful
+            && !needs_holders
             && (!begins || owners.len() == 1)
             && let Verdict::Decided(outcome) = votes.verdict()
             && !outcome.sloppy
@@ -146,7 +152,14 @@ impl Coordinator {
                 let found = in_memory.as_ref().map(CowEntry::copy_of);
                 let found = found.as_ref().map(CowEntry::as_entry);
                 let (known, is_divergent) = (votes.highest(), outcome.divergent);
-                let result = ReadResult { found: found.as_ref(), since: None, known, quorum_info, is_divergent };
+                let result = ReadResult {
+                    found: found.as_ref(),
+                    since: None,
+                    known,
+                    quorum_info,
+                    is_divergent,
+                    is_leased: false,
+                };
                 self.conditional_write(cx, task, conditional, result, out);
             } else if in_memory.is_some_and(|entry| entry.is_large()) {
                 answer_large(cx, task.origin, (subject.slot, &subject.key_ref()), subject.options, quorum_info, out);
@@ -179,7 +192,8 @@ impl Coordinator {
         {
             reserve_windows(cx, id, &read.task.subject, bytes);
         }
-        let has_asked = read.ask_first(cx, id, wanted, full, out);
+        let holders = if needs_holders && !careful { read.ask_holders(cx, id, out) } else { 0 };
+        let has_asked = read.ask_first(cx, id, wanted.saturating_sub(holders), full, out);
         if has_asked && missing > 0 && vote.is_none() {
             // A vote is missing and on its way, so the verdict is to wait.
             return Ok(());
@@ -241,6 +255,7 @@ impl Coordinator {
         quorum_info: QuorumInfo,
         out: &mut dyn ShardOutbox,
     ) {
+        let has_old_votes = read.has_outwaited_decider();
         let Read { mut task, started, votes, conditional, .. } = read;
         let (origin, subject) = (task.origin, &task.subject);
         let is_divergent = matches!(votes.verdict(), Verdict::Decided(Outcome { divergent: true, .. }));
@@ -281,6 +296,9 @@ impl Coordinator {
         if let Some(decider) = conditional.left_to {
             return self.leave_to_holder(cx, &task, &conditional, decider, votes.need(), out);
         }
+        if has_old_votes {
+            return self.restart(cx, &task, conditional.op(), None, votes.need(), out);
+        }
         if conditional.has_condition() {
             // In a new mesh no owner is better linked, so the last hop decides.
             let decider = self.better_linked(cx, &votes).filter(|_| origin.may_be_forwarded());
@@ -296,7 +314,8 @@ impl Coordinator {
             return self.restart(cx, &task, conditional.op(), None, votes.need(), out);
         }
         let since = since.as_ref().map(OwnedEntry::as_entry);
-        let result = ReadResult { found: entry, since: since.as_ref(), known, quorum_info, is_divergent };
+        let result =
+            ReadResult { found: entry, since: since.as_ref(), known, quorum_info, is_divergent, is_leased: false };
         self.conditional_write(cx, task, &conditional, result, out);
     }
 

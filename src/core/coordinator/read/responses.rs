@@ -7,6 +7,7 @@ use crate::context::ledger::Account;
 use crate::context::{Context, Source, open_writes};
 use crate::coordinator::Coordinator;
 use crate::coordinator::in_flight::Operation;
+use crate::coordinator::leased::reads::confirm_by_votes;
 use crate::coordinator::read_quorum::{Outcome, ReadQuorum, ReadResponse, Verdict};
 use crate::coordinator::read_repair::stale;
 use crate::coordinator::reply::{CowEntry, count_lookup, deliver_read};
@@ -49,6 +50,7 @@ impl Coordinator {
                 let next = read.on_vote(cx, id, member, vote, is_skewed, out);
                 self.continue_read(cx, id, next, out);
             }
+            Some(Operation::HeldReply(_)) => self.on_holders_vote(cx, id, member, vote.found, out),
             Some(_) => {}
             None => cx.stats.late_votes += 1,
         }
@@ -239,6 +241,7 @@ impl Read {
                     }
                     return ReadStep::Fail { have: outcome.acks.min(self.votes.need() - 1) };
                 }
+                Verdict::Decided(_) if self.waits_for_holders(cx, id, out) => break,
                 Verdict::Decided(outcome) => return self.conclude(cx, id, &outcome, None, out),
                 Verdict::Unavailable { .. } if self.ask_unreached(cx, id, true, out) => break,
                 Verdict::Unavailable { have } => return ReadStep::Fail { have },
@@ -292,6 +295,9 @@ impl Read {
     ) -> ReadStep<'a> {
         let subject = &self.task.subject;
         let quorum_info = quorum_info_of(outcome, subject, cx.routes.epoch());
+        if !self.votes.has_carried_vote && cx.leases.is_held(cx.now.mono) {
+            confirm_by_votes(cx, subject, self.started, &self.votes);
+        }
         let Some(version) = outcome.version else { return ReadStep::End(None, quorum_info) };
         if let Some(entry) = arrived.filter(|entry| covers(entry.version, version)) {
             return ReadStep::End(Some(CowEntry::Borrowed(*entry)), quorum_info);

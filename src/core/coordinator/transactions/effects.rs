@@ -118,7 +118,7 @@ impl Coordinator {
             None => {
                 give_up_lock(cx, &subject, id, out);
                 let worth = QuorumInfo { acks: 1, epoch: cx.routes.epoch(), superseded: true, ..QuorumInfo::default() };
-                deliver(origin, Reply { worth, ..Reply::status(0, Status::Ok) }, out);
+                self.reply_after_holders(cx, task, found, Reply { worth, ..Reply::status(0, Status::Ok) }, out);
             }
         }
     }

@@ -5,12 +5,14 @@
 //! locks the second copy.
 //!
 //! Invariant: a provisional grant reaches the transaction only if the forwarding owner would still cast the same vote.
-//! Its copy then has no other lock, and has the granted version.
+//! Its copy then has no other lock, and has the granted version. No third owner holds a lease from it.
 
 use crate::context::Context;
+use crate::context::leases::HolderVote;
 use crate::coordinator::Coordinator;
 use crate::coordinator::early_reply::BOTH;
 use crate::coordinator::in_flight::Operation;
+use crate::coordinator::leased::holders::must_wait;
 use crate::coordinator::reply::locked_reply;
 use crate::coordinator::request::{RequestKey, Task};
 use crate::id::{NodeId, TransactionId};
@@ -78,7 +80,10 @@ impl Coordinator {
         }
         let key = subject.key_ref();
         let is_unchanged = self.vote_on(cx, &key, lock.consistency).is_some_and(|(vote, _)| vote == lock.vote);
+        let decider_index = cx.member_of(decider);
+        let vote_of = |member| if Some(member) == decider_index { HolderVote::Given } else { HolderVote::Pending };
         if is_unchanged
+            && !must_wait(cx, subject, vote_of)
             && accepts_effect(cx, subject, reply)
             && cx.lock_for_peer(decider, &key, (lock.id, lock.lease_ms))
         {

@@ -264,10 +264,12 @@ impl Coordinator {
         match step {
             Step::Read { known, .. } => {
                 count_lookup(cx, subject.hash, ReadKind::Query, revision.is_live);
-                answer_state(origin, Status::Ok, &with_entry(state, current, Some(known)), quorum_info, out);
+                let state = with_entry(state, current, Some(known)).encode();
+                self.reply_after_holders(cx, task, current, reply_with(Status::Ok, &state, quorum_info), out);
             }
             Step::Apply { .. } if is_conflict => {
-                answer_state(origin, Status::Conflict, &with_entry(state, current, None), quorum_info, out);
+                let state = with_entry(state, current, None).encode();
+                self.reply_after_holders(cx, task, current, reply_with(Status::Conflict, &state, quorum_info), out);
             }
             Step::Apply { floor, effect: Effect::Delta(bytes), .. } => {
                 cx.replica.raise_clock(floor, cx.now);
@@ -521,6 +523,11 @@ fn plain_write<'a>(effect: Effect<'a>, current: Option<&Entry<'a>>) -> (Option<&
 }
 
 fn answer_state(origin: Origin, status: Status, state: &KeyState<'_>, worth: QuorumInfo, out: &mut dyn ShardOutbox) {
-    let body = ReplyBody::Value { version: Version::ZERO, expires_at: None, value: &state.encode() };
-    deliver(origin, Reply { worth, body, ..Reply::status(0, status) }, out);
+    deliver(origin, reply_with(status, &state.encode(), worth), out);
+}
+
+/// The reply with an encoded `KeyState`.
+fn reply_with(status: Status, state: &[u8], worth: QuorumInfo) -> Reply<'_> {
+    let body = ReplyBody::Value { version: Version::ZERO, expires_at: None, value: state };
+    Reply { worth, body, ..Reply::status(0, status) }
 }

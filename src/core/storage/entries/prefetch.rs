@@ -109,7 +109,7 @@ mod tests {
         assert_eq!(records.iter().take_while(|prefetched| prefetched.0.is_some()).count(), 3);
         for ((slot, key), answer) in places.into_iter().zip(answers) {
             for prefetched in &records[..places.len()] {
-                let found = table.get_shared(slot, hash_of(slot, key), key, *prefetched);
+                let found = table.get_shared(slot, hash_of(slot, key), key, (*prefetched, None));
                 assert_eq!(found.map(|(entry, _)| entry), answer, "{prefetched:?}");
             }
         }

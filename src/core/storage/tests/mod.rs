@@ -59,16 +59,38 @@ pub(super) fn peek<'a>(table: &'a Memtable, slot: NamespaceSlot, key: &[u8]) -> 
 }
 
 #[test]
+fn a_write_keeps_a_lease_mark_and_no_later_mark_matches_it() {
+    let (mut table, hash) = (memtable(1 << 20), hash_of(EVICTABLE, b"k"));
+    let has =
+        |table: &Memtable, mark| table.get_shared(EVICTABLE, hash, b"k", (Prefetched::default(), Some(mark))).is_some();
+    assert_eq!(put(&mut table, 1, EVICTABLE, b"k", &value(1, b"v")), Put::Applied { pin: None });
+    let mark = table.new_mark(hash.partition(16));
+    assert!(!has(&table, mark));
+    table.set_mark(EVICTABLE, hash, b"k", mark);
+    for (millis, bytes) in [(2, &b"w"[..]), (3, &[0; 500])] {
+        assert_eq!(put(&mut table, millis, EVICTABLE, b"k", &value(millis, bytes)), Put::Applied { pin: None });
+        assert!(has(&table, mark));
+    }
+    for _ in 0..40 {
+        let later = table.new_mark(hash.partition(16));
+        assert!(!has(&table, later));
+    }
+}
+
+#[test]
 fn uses_that_were_noted_elsewhere_count_like_those_of_get() {
     let mut table = memtable(1 << 20);
     assert_eq!(put(&mut table, 1, EVICTABLE, b"k", &value(1, b"v")), Put::Applied { pin: None });
     let hash = hash_of(EVICTABLE, b"k");
     for is_popular in [false, false, false, true, true] {
-        assert_eq!(table.get_shared(EVICTABLE, hash, b"k", Prefetched::default()), Some((value(1, b"v"), is_popular)));
+        assert_eq!(
+            table.get_shared(EVICTABLE, hash, b"k", (Prefetched::default(), None)),
+            Some((value(1, b"v"), is_popular))
+        );
         table.touch(hash);
         table.touch(hash_of(EVICTABLE, b"gone"));
     }
-    assert!(table.get_shared(EVICTABLE, hash_of(EVICTABLE, b"gone"), b"gone", Prefetched::default()).is_none());
+    assert!(table.get_shared(EVICTABLE, hash_of(EVICTABLE, b"gone"), b"gone", (Prefetched::default(), None)).is_none());
     table.touch(hash);
     assert_eq!(table.get(EVICTABLE, hash, b"k"), Lookup::Found(value(1, b"v")), "nothing else has changed");
 }

@@ -151,7 +151,7 @@ fn together(rig: &mut Rig, namespace: &str, keys: &[String]) -> (Vec<Found>, Vec
     rig.input(A, &[], |shard, now, _| {
         let mut left = &wanted[..];
         while !left.is_empty() {
-            let looked = shard.hits(now.mono, namespace, left, |place, entry, worth| {
+            let looked = shard.hits((now.mono, || now.wall), namespace, left, |place, entry, worth| {
                 let Body::Value(value) = entry.body else { panic!("a tombstone is no value") };
                 values[place] = Some((value.to_vec(), worth));
             });

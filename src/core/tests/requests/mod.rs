@@ -13,6 +13,7 @@ mod flow_control;
 mod forwarding;
 mod large_collections;
 mod late_attempts;
+mod leases;
 mod local_reads;
 pub(crate) mod mutations;
 mod namespace_limits;
