@@ -59,6 +59,7 @@ CUSTOM: list[tuple[Values, str]] = [
     ({"tolerations": [{"operator": "Exists"}]}, '"tolerations": [{"operator": "Exists"}]'),
     ({"priorityClassName": "high"}, '"priorityClassName": "high"'),
     ({"whenCutOff": "fence"}, '"MESHWORK_CLUSTER__WHEN_CUT_OFF", "value": "fence"'),
+    ({"defaultReads": "leased"}, '"MESHWORK_CLUSTER__DEFAULT_READS", "value": "leased"'),
 ]
 # As CUSTOM, but each is rendered alone, because it changes what the others expect.
 ALONE: list[tuple[Values, str]] = [
@@ -266,13 +267,15 @@ def job_faults() -> Iterator[str]:
 
 
 def default_faults() -> Iterator[str]:
-    new, legacy = (documents(render({"legacyDefaults": it})) for it in (False, True))
+    quorum, legacy = (documents(render({"legacyDefaults": it})) for it in (False, True))
+    new = documents(render({"legacyDefaults": False, "defaultReads": "leased"}))
     secrets = [{"kind": "Secret", "metadata": {"name": f"meshwork-{it}"}} for it in ("ca", "tls", "admin", "tokens")]
     without_job = [it for it in new if it["metadata"]["name"] != "meshwork-secrets"]
     cases: dict[str, tuple[list[Values], list[Values]]] = {
         "an empty namespace": ([], new),
         "a new release": (new + secrets, without_job),
         "a new release without its secrets": (new, new),
+        "a release of 0.1.3": (quorum, quorum),
         "a release of 0.1.2": (legacy, legacy),
         "a release of 0.1.2 without its StatefulSet": ([it for it in legacy if it["kind"] != "StatefulSet"], legacy),
     }

@@ -77,6 +77,10 @@ whenCutOff: serve
 # It cannot change after the installation. See docs/start/redis-clients.md.
 placement: hash
 
+# The setting `reads` of database 0 in a new mesh: quorum or leased. See docs/operate/namespaces.md.
+# null: leased for a new release, and an installed release keeps its choice. With Argo CD and `helm template` it is quorum.
+defaultReads: null
+
 # Only pods with the label meshwork-client: "true", and Prometheus, reach the nodes.
 networkPolicy:
   enabled: true

@@ -39,6 +39,7 @@ def defaults(mesh: Mesh) -> None:
     expect(list(mesh.objects("serviceaccounts")), ["default"], "the accounts after the Job")
     mesh.say("the line of the notes connects, and helm test passes")
 
+    expect(json.loads(mesh.admin("namespace", "show", "default", "-o", "json"))["reads"], "leased", "the reads")
     mesh.admin("namespace", "create", "kept", "--ack", "fsync")
     mesh.admin("set", "--namespace", "kept", "greeting", "hello")
     for flags in ((), ("--reuse-values",)):

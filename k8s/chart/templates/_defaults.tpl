@@ -14,6 +14,14 @@ Helm gives an installed release the defaults of the new chart, so a changed defa
 {{- $_ := set $values "legacyDefaults" $isLegacy }}
 {{- end }}
 {{- $isLegacy := $values.legacyDefaults }}
+{{- if not $values.defaultReads }}
+{{- /* An older release may still run an image that rejects this setting. */}}
+{{- $isNew := not (or $isLegacy (empty (lookup "apps/v1" "StatefulSet" .Release.Namespace ""))) }}
+{{- $_ := set $values "defaultReads" (ternary "leased" "quorum" $isNew) }}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace (print (include "meshwork.name" .) "-config") }}
+{{- $_ := set $values "defaultReads" (dig "metadata" "annotations" "meshwork/default-reads" "quorum" .) }}
+{{- end }}
+{{- end }}
 {{- if not (or $isLegacy $values.shards) }}
 {{- $_ := set $values "resources" (merge ($values.resources | default dict) (dict "requests" (dict "cpu" "100m"))) }}
 {{- end }}

@@ -13,6 +13,9 @@ metadata:
   {{- if not .Values.legacyDefaults }}
   annotations:
     meshwork/legacy-defaults: "false"
+    {{- if eq .Values.defaultReads "leased" }}
+    meshwork/default-reads: leased
+    {{- end }}
   {{- end }}
 data:
   meshwork.toml: |

@@ -126,6 +126,10 @@ spec:
             - name: MESHWORK_CLUSTER__WHEN_CUT_OFF
               value: {{ .Values.whenCutOff }}
             {{- end }}
+            {{- if eq .Values.defaultReads "leased" }}
+            - name: MESHWORK_CLUSTER__DEFAULT_READS
+              value: leased
+            {{- end }}
             {{- with include "meshwork.podDomain" . }}
             - name: MESHWORK_CLUSTER__PLACEMENT
               value: slots
