@@ -125,6 +125,14 @@ def fill(side: Side, command: Command) -> None:
     side.send(side.routes([command(key) for key in range(KEYS)], 20))
 
 
+def warm_up(mesh: Side) -> None:
+    """Reads every key at every node, because an owner's first read of a key collects votes."""
+    requests = [REDIS["GET"](key) for key in range(KEYS)]
+    pipelines = [joined(requests[first : first + 20]) for first in range(0, KEYS, 20)]
+    # The first pass also takes the leases.
+    mesh.send({server.port: iter(2 * pipelines) for server in mesh.servers})
+
+
 def sample(side: Side, requests: list[Request], depth: int) -> Cost:
     cost = Cost(0, 0)
 
@@ -169,6 +177,7 @@ def measure(binary: str, nodes: int, shards: int, rounds: int) -> None:
         sides, costs = start_sides(stack, binary, nodes, shards), {}
         for name, command in itertools.product(("Redis", "plain"), ("SET", "INCR")):
             fill(sides[name], REDIS[command])
+        warm_up(sides["plain"])
         print()
         print_row(f"{nodes} × {shards}", *sides)
         print("|---|" + "--:|" * len(sides))
