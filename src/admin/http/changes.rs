@@ -175,7 +175,7 @@ pub(super) async fn create(
     let (created, warnings) = if is_there {
         (false, Vec::new())
     } else if dry_run {
-        (false, relink::warning(&mesh, &[], &namespace).await?.into_iter().collect())
+        (false, namespaces::warnings_of_creating(&mesh, &namespace).await?)
     } else {
         namespaces::create(&mesh, &namespace).await.map_err(refused)?
     };

@@ -130,13 +130,21 @@ pub async fn effect_of_creating(mesh: &Mesh, namespace: &Namespace) -> Result<(b
     }
 }
 
+/// The warnings about the settings of a new namespace.
+///
+/// # Errors
+/// No node answered.
+pub async fn warnings_of_creating(mesh: &Mesh, namespace: &Namespace) -> Result<Vec<String>, Error> {
+    Ok(relink::warning(mesh, &[], namespace).await?.into_iter().chain(lease_warning(namespace)).collect())
+}
+
 /// Creates a namespace, and waits until all members that are up know of it, because the next request may reach any of
 /// them. Returns whether it is new, and warnings if some members do not know of it in time.
 ///
 /// # Errors
 /// No node answered, or the node refused.
 pub async fn create(mesh: &Mesh, namespace: &Namespace) -> Result<(bool, Vec<String>), Error> {
-    let relinked = relink::warning(mesh, &[], namespace).await?;
+    let of_settings = warnings_of_creating(mesh, namespace).await?;
     let request = ClientControl::NamespaceCreate(Box::new(namespace.clone()));
     let ControlReply::Created(created) = mesh.control(request).await? else { return Err(Error::UnexpectedReply) };
     let name = &namespace.name;
@@ -145,8 +153,7 @@ pub async fn create(mesh: &Mesh, namespace: &Namespace) -> Result<(bool, Vec<Str
         Ok(lacking) => Some(format!("{} will refuse requests for {name} until they hear of it.", lacking.join(", "))),
         Err(error) => Some(format!("Some nodes may refuse requests for {name} for a moment: {error}")),
     };
-    let of_settings = relinked.into_iter().chain(lease_warning(namespace)).filter(|_| created);
-    Ok((created, warning.into_iter().chain(of_settings).collect()))
+    Ok((created, warning.into_iter().chain(of_settings.into_iter().filter(|_| created)).collect()))
 }
 
 /// Waits until all live members know the namespace, with these settings if `exactly` is set. Returns the members that

@@ -114,7 +114,10 @@ fn words(setting: &str, value: &Value) -> String {
 /// Warns if the setting `reads = leased` has no effect.
 pub(crate) fn lease_warning(namespace: &Namespace) -> Option<String> {
     let obstacle = namespace.lease_obstacle().filter(|_| namespace.reads() == Reads::Leased)?;
-    Some(format!("Leases do not serve the reads of {}, because {obstacle}.", namespace.name))
+    Some(format!(
+        "Leases do not serve the reads of {}, because {obstacle}. Change that, or set reads to quorum.",
+        namespace.name
+    ))
 }
 
 fn warnings(before: &Namespace, after: &Namespace) -> Vec<String> {

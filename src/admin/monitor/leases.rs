@@ -64,8 +64,8 @@ impl Leases {
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        if !self.namespaces.is_empty() && self.reads > 0 {
-            let percent = (u128::from(self.leased_reads) * 100 / u128::from(self.reads)).min(100);
+        if !self.namespaces.is_empty() {
+            let percent = (u128::from(self.leased_reads) * 100 / u128::from(self.reads.max(1))).min(100);
             lines
                 .push(format!("{percent} % of reads since the start were local; on in {}", self.namespaces.join(", ")));
         }
@@ -79,8 +79,8 @@ impl Leases {
         let ended =
             reasons.iter().filter(|(terms, _)| *terms > 0).map(|(terms, reason)| format!("{terms} by {reason}"));
         let ended = ended.collect::<Vec<_>>();
-        if !ended.is_empty() {
-            lines.push(format!("terms ended: {}", ended.join("; ")));
+        if !ended.is_empty() && !self.namespaces.is_empty() {
+            lines.push(format!("ended early: {}", ended.join("; ")));
         }
         for name in &self.suggested {
             lines.push(format!(
@@ -119,7 +119,7 @@ mod tests {
         let leases = Leases { namespaces, reads: 200, leased_reads: 195, terms_ended, ..Leases::default() };
         let expected = [
             "97 % of reads since the start were local; on in default",
-            "terms ended: 2 by a missed vote; 1 by slow renewals",
+            "ended early: 2 by a missed vote; 1 by slow renewals",
         ];
         assert_eq!(leases.lines(), expected);
     }

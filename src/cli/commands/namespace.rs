@@ -323,7 +323,7 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
     }
     if args.client.dry_run {
         let (exists, effect) = namespaces::effect_of_creating(&mesh, &namespace).await?;
-        let warnings = relink::warning(&mesh, &[], &namespace).await?.filter(|_| !exists).into_iter().collect();
+        let warnings = if exists { Vec::new() } else { namespaces::warnings_of_creating(&mesh, &namespace).await? };
         return dry_run::show(&Changed { warnings, ..Changed::planned(effect) }, output);
     }
     let (created, warnings) = namespaces::create(&mesh, &namespace).await?;

@@ -82,6 +82,8 @@ impl fmt::Display for Value {
 pub(crate) struct Layers {
     pub(crate) values: BTreeMap<&'static str, (Value, Origin)>,
     pub(crate) namespaces: Vec<(Namespace, Origin)>,
+    /// The table of the namespace `default` has the key `reads`.
+    pub(crate) names_default_reads: bool,
     pub(crate) namespace_warnings: Vec<(Origin, String)>,
     pub(crate) regions: Vec<(Region, Origin)>,
 }
@@ -189,7 +191,9 @@ impl Layers {
                     });
                 }
             }
+            let names_reads = table.keys().any(|key| key.get_ref() == "reads");
             let (namespace, warnings) = namespace_table::convert(Spanned::new(entry.span(), table), at)?;
+            self.names_default_reads |= names_reads && namespace.name == "default";
             self.namespaces.push((namespace, at(entry.span().start)));
             self.namespace_warnings.extend(warnings);
         }

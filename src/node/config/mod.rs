@@ -314,7 +314,7 @@ impl Config {
             slot_placement: placement::read(&read)?,
             default_reads: read.parsed("cluster.default_reads", |text| {
                 let named = Reads::ALL.into_iter().find(|reads| reads.name() == text);
-                named.ok_or_else(|| "take \"quorum\" or \"leased\"".to_owned())
+                named.ok_or_else(|| "must be \"quorum\" or \"leased\": choose one, or leave it out".to_owned())
             })?,
             healing: healing::read(&read)?,
             leave_on_sigterm: healing::read_leave(&read)?,
@@ -451,7 +451,9 @@ impl Config {
             if config.namespaces.iter().any(|other| other.name == namespace.name) {
                 return Err(refuse(format!("{:?} stands here twice; remove one", namespace.name)));
             }
-            config.namespaces.push(namespace.clone());
+            let takes_default = namespace.name == "default" && !layers.names_default_reads;
+            let reads = if takes_default { config.default_reads } else { namespace.reads() };
+            config.namespaces.push(namespace.clone().with_reads(reads));
         }
         config.sources = (layers.values.iter())
             .map(|(name, (value, origin))| (*name, Source { value: value.to_string(), origin: origin.clone() }))

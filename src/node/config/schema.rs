@@ -89,8 +89,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Kind::Text,
         Some("\"quorum\""),
         "",
-        "The setting reads that a new mesh gives its namespace \"default\": \"quorum\" or \"leased\". A [[namespace]] table of \
-         that name takes precedence. For an existing mesh, run `meshwork namespace set default --reads leased`.",
+        "How the namespace \"default\" of a new mesh serves reads: \"quorum\" or \"leased\". The key `reads` in its \
+         [[namespace]] table takes precedence. For an existing mesh, run `meshwork namespace set default --reads leased`.",
     ),
     setting(
         "cluster.placement",

@@ -289,3 +289,14 @@ fn problems_of_this_host_are_all_told_at_once() {
     assert!(of("node.data_dir").unwrap().contains("is not a directory"), "{problems:?}");
     assert!(of("transport.advertise").unwrap().contains("0.0.0.0:7400"), "{problems:?}");
 }
+
+#[test]
+fn the_table_of_default_takes_default_reads_unless_it_names_its_own() {
+    let reads = |table: &str| {
+        let file = file(&format!("{GOOD}[[namespace]]\n{table}"));
+        Config::load(Some(file.path()), [], &strings(&["cluster.default_reads=leased"])).unwrap().namespaces[0].reads()
+    };
+    assert_eq!(reads("name = \"default\"\nttl_default = \"1h\""), Reads::Leased);
+    assert_eq!(reads("name = \"default\"\nreads = \"quorum\""), Reads::Quorum);
+    assert_eq!(reads("name = \"other\""), Reads::Quorum);
+}

@@ -229,7 +229,10 @@ impl ControlPlane {
         self.may_found &= !shared.is_ready() || self.namespaces.iter().any(|namespace| namespace.name == DEFAULT);
         if shared.is_ready() && !self.namespaces.is_empty() {
             let view = self.node.view();
-            let lacks_feature = |namespace: &Namespace| namespace.feature().is_some_and(|feature| !view.is_on(feature));
+            let lacks_feature = |namespace: &Namespace| {
+                namespace.feature().is_some_and(|feature| !view.is_on(feature))
+                    || namespace.reads() != Reads::Quorum && !view.all_know(Feature::NamespaceSettings)
+            };
             let unknown_region = |namespace: &Namespace| {
                 namespace.regions().into_iter().find(|name| view.regions.get(RegionId::of(name)).is_none())
             };

@@ -389,7 +389,6 @@ fn leases_start_with_the_last_upgraded_node_and_end_at_a_rollback() {
             launch(mesh, node, version, &endpoints[node]);
         }
         mesh.settle();
-        endpoints.iter().for_each(Endpoint::wait_until_serving);
         endpoints.each_ref().map(|endpoint| Client::connect(endpoint.port))
     };
     let assert_quorum_reads = |mesh: &Mesh, clients: &mut [Client], number: &mut usize| {

@@ -69,8 +69,10 @@ fn every_node_reads_the_last_write_through_a_pause_and_a_crash() {
 
     mesh.kill(2);
     (0..24).for_each(|_| write_and_read(&mut clients[..2], &mut number));
-    let ended = &mesh.admin(&["status", "-o", "json"]).done().json()["leases"]["terms_ended"];
-    assert!(ended["missed_vote"].as_u64() > Some(0), "{ended}");
+    wait_until("an ended term in the status", || {
+        let status = mesh.admin(&["status", "-o", "json"]).done().json();
+        status["leases"]["terms_ended"]["missed_vote"].as_u64() > Some(0)
+    });
 }
 
 #[test]
@@ -92,6 +94,8 @@ fn the_rust_client_gets_leased_reads_until_the_setting_ends_them() {
         round();
         sum("leased_reads") > 500
     });
+    let planned = mesh.admin(&["namespace", "create", "one", "-r", "1", "--reads", "leased", "--dry-run"]).done().out;
+    assert!(planned.contains("(R = 1)"), "{planned}");
     mesh.admin(&["namespace", "set", "default", "--mode", "strict"]).done().says(&["because it is strict"]);
     wait_until("the leases to end", || sum("partitions_leased") == 0);
     let before = sum("leased_reads");
