@@ -77,9 +77,12 @@ fn a_node_without_a_disk_restarts_under_its_id_while_another_is_down() {
     mesh.nodes[1].process.take().unwrap().kill();
     mesh.launch(1);
     mesh.nodes[1].says(&["continues as the member of its name"]);
-    let mut client = Client::connect(port(&mesh.nodes[1]));
-    client.ask_until("SET after 2", "+OK");
-    client.ask_until("GET before", "1");
+    // The new process may log its Redis port after that line.
+    wait_until("a write at the resumed node", || {
+        let reply = Client::try_connect(port(&mesh.nodes[1])).and_then(|mut client| client.try_ask("SET after 2"));
+        reply.is_ok_and(|reply| reply == "+OK")
+    });
+    Client::connect(port(&mesh.nodes[1])).ask_until("GET before", "1");
     wait_until("the node to be ready", || mesh.nodes[1].status().is_ok_and(|status| status["ready"] == true));
     let after = mesh.nodes[1].status().unwrap();
     assert_eq!((&after["node"], &after["layout"]), (&before["node"], &before["layout"]));
