@@ -361,8 +361,8 @@ fn open(config: &Config, certificate: &Identity, number: u16, address: SocketAdd
     let subscriber = tracing::dispatcher::get_default(Clone::clone);
     thread::Builder::new().name(format!("meshwork-{number}")).stack_size(SHARD_STACK_BYTES).spawn(move || {
         let _subscriber = tracing::dispatcher::set_default(&subscriber);
-        // One queue holds all tasks. With a `LocalSet`, each switch between quinn's tasks and ours would poll the
-        // sockets.
+        // One queue holds all tasks. With a `LocalSet`, each switch between the transport's task and ours would
+        // poll the sockets.
         let runtime = match Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
             Ok(runtime) => runtime,
             Err(error) => {

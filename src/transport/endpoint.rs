@@ -5,6 +5,7 @@
 //! rejected. A reload affects only *new* handshakes.
 
 use crate::{
+    driver::{Attempt, QuicEndpoint},
     error::{EndpointError, LinkError},
     identity::{Identity, Role},
     link::{Established, Link, canonical},
@@ -72,7 +73,7 @@ impl SocketReport {
 pub struct Endpoint(Arc<Inner>);
 
 struct Inner {
-    quinn: quinn::Endpoint,
+    quic: QuicEndpoint,
     dialling: Mutex<quinn::ClientConfig>,
     /// For links between regions. Their settings are made for each handshake.
     identity: Mutex<Identity>,
@@ -130,11 +131,11 @@ impl Endpoint {
             let port = socket.local_addr().map_err(failed)?.port();
             reset::survive_restarts(&mut config, identity, name, port);
         }
-        let quinn = quinn::Endpoint::new(config, accepting, socket, Arc::new(quinn::TokioRuntime)).map_err(failed)?;
+        let quic = QuicEndpoint::start(socket, config, accepting, options.keep_alive).map_err(failed)?;
         let handshakes = Arc::new(Semaphore::new(options.handshakes_max));
         let clients = Arc::new(Semaphore::new(options.connections_max));
         let (dialling, identity) = (Mutex::new(dialling), Mutex::new(identity.clone()));
-        Ok(Self(Arc::new(Inner { quinn, dialling, identity, serves, options, handshakes, clients, sockets })))
+        Ok(Self(Arc::new(Inner { quic, dialling, identity, serves, options, handshakes, clients, sockets })))
     }
 
     /// Uses `identity` for every handshake from now on. Links that exist are not touched.
@@ -142,7 +143,7 @@ impl Endpoint {
         // Both configurations are built first, so that a failure changes nothing.
         let dialling = dialling_config(identity, &self.0.options)?;
         if self.0.serves {
-            self.0.quinn.set_server_config(Some(accepting_config(identity, &self.0.options)?));
+            self.0.quic.set_accepting(accepting_config(identity, &self.0.options)?);
         }
         *self.0.dialling.lock().unwrap_or_else(PoisonError::into_inner) = dialling;
         *self.0.identity.lock().unwrap_or_else(PoisonError::into_inner) = identity.clone();
@@ -214,13 +215,13 @@ impl Endpoint {
         within: Duration,
     ) -> Result<Established, LinkError> {
         // The name is not checked and not sent: certificates are checked by cluster and role.
-        let connecting = self
+        let connection = self
             .0
-            .quinn
-            .connect_with(config, address, "meshwork")
+            .quic
+            .dial(config, address, "meshwork")
             .map_err(|error| LinkError::Dial { address, reason: error.to_string() })?;
         let opening = async {
-            let connection = connecting.await.map_err(|lost| LinkError::of(lost, self.0.options.idle_timeout))?;
+            connection.connected().await.map_err(|lost| LinkError::of(lost, self.0.options.idle_timeout))?;
             Link::open(connection, hello, &self.0.options).await
         };
         tokio::time::timeout(within, opening).await.unwrap_or(Err(LinkError::TimedOut(within)))
@@ -230,22 +231,20 @@ impl Endpoint {
     /// task, so that accepting can continue. Safe to cancel.
     pub async fn accept(&self) -> Option<Incoming> {
         loop {
-            let incoming = self.0.quinn.accept().await?;
+            let attempt = self.0.quic.accept().await?;
             let options = &self.0.options;
             let free = self.0.handshakes.available_permits();
-            let full = self.0.quinn.open_connections() >= options.connections_max.saturating_add(RESERVED);
+            let full = self.0.quic.open_connections() >= options.connections_max.saturating_add(RESERVED);
             let permit = self.0.handshakes.clone().try_acquire_owned().ok().filter(|_| !full);
             let Some(permit) = permit else {
-                tracing::debug!(from = %incoming.remote_address(), "connection refused: too many are open or half open");
-                incoming.refuse();
+                tracing::debug!(from = %attempt.remote_address(), "connection refused: too many are open or half open");
                 continue;
             };
-            if free <= options.handshakes_max / 2 && incoming.may_retry() {
-                // Fails only where `may_retry` is false.
-                let _ = incoming.retry();
+            if free <= options.handshakes_max / 2 && attempt.may_retry() {
+                attempt.retry();
                 continue;
             }
-            return Some(Incoming { incoming, permit, endpoint: self.clone() });
+            return Some(Incoming { attempt, permit, endpoint: self.clone() });
         }
     }
 
@@ -265,7 +264,7 @@ impl Endpoint {
 
     /// The address that was opened, with its real port.
     pub fn local_address(&self) -> SocketAddr {
-        self.0.quinn.local_addr().expect("the socket was bound when the endpoint was made")
+        self.0.quic.local_address()
     }
 
     /// The granted buffer sizes.
@@ -275,24 +274,24 @@ impl Endpoint {
 
     /// Connections that are open or half open.
     pub fn open_connections(&self) -> usize {
-        self.0.quinn.open_connections()
+        self.0.quic.open_connections()
     }
 
     /// Closes all links at once and accepts no more.
     pub fn close(&self, code: u32, reason: &str) {
-        self.0.quinn.close(VarInt::from_u32(code), reason.as_bytes());
+        self.0.quic.close(VarInt::from_u32(code), reason.as_bytes());
     }
 
     /// Waits until the peers have been notified, up to three round trips each. Call it after `close`, before the
     /// process exits.
     pub async fn wait_idle(&self) {
-        self.0.quinn.wait_idle().await;
+        self.0.quic.wait_idle().await;
     }
 }
 
 /// An incoming connection before its handshake. Dropping it rejects the connection.
 pub struct Incoming {
-    incoming: quinn::Incoming,
+    attempt: Attempt,
     permit: OwnedSemaphorePermit,
     endpoint: Endpoint,
 }
@@ -300,7 +299,7 @@ pub struct Incoming {
 impl Incoming {
     /// The source address of the packets, which is not validated yet.
     pub fn remote_address(&self) -> SocketAddr {
-        canonical(self.incoming.remote_address())
+        canonical(self.attempt.remote_address())
     }
 
     /// Completes the handshake and waits for the first frame, within `handshake_timeout`. Reply with `Link::answer`.
@@ -312,7 +311,7 @@ impl Incoming {
     /// Whether the dialer claims to be a node of another region. `establish` refuses such a dialer.
     #[doc(hidden)]
     pub fn is_region(&self) -> bool {
-        self.incoming.orig_dst_cid().ends_with(REGION_MARK)
+        self.attempt.first_id().ends_with(REGION_MARK)
     }
 
     /// As `establish`, for a node of one of `regions`. Also returns the index of its region.
@@ -335,7 +334,7 @@ impl Incoming {
     /// Whether the dialer claims to have an invitation. `establish` refuses such a dialer.
     #[doc(hidden)]
     pub fn is_invited(&self) -> bool {
-        self.incoming.orig_dst_cid().ends_with(invitation::MARK)
+        self.attempt.first_id().ends_with(invitation::MARK)
     }
 
     /// As `establish`, for a dialer with an invitation that is valid at `mesh_time`. `Link::peer` is not verified.
@@ -351,19 +350,16 @@ impl Incoming {
     }
 
     async fn establish_with(self, config: Option<quinn::ServerConfig>) -> Result<Established, LinkError> {
-        let Self { incoming, permit, endpoint } = self;
+        let Self { attempt, permit, endpoint } = self;
         let options = &endpoint.0.options;
         let opening = async {
-            let connecting = match config {
-                Some(config) => incoming.accept_with(Arc::new(config)),
-                None => incoming.accept(),
-            };
             let lost = |lost| LinkError::of(lost, options.idle_timeout);
-            let connection = connecting.map_err(lost)?.await.map_err(lost)?;
+            let connection = attempt.accept(config).map_err(lost)?;
+            connection.connected().await.map_err(lost)?;
             match Link::take(connection.clone(), options).await {
                 Ok(opened) => endpoint.admit(opened),
                 Err(error) => {
-                    connection.close(VarInt::from_u32(OPENING_CODE), error.to_string().as_bytes());
+                    connection.close(OPENING_CODE, error.to_string().as_bytes());
                     Err(error)
                 }
             }

@@ -7,6 +7,7 @@
 //! writes frames.
 
 use crate::activity::{Activity, TransferWatch};
+use crate::driver::{ReadError, RecvStream};
 use crate::error::LinkError;
 use bytes::{Bytes, BytesMut};
 use std::{
@@ -69,7 +70,7 @@ pub enum FrameError {
 
 /// Reads the frames of one stream.
 pub struct FrameReader {
-    stream: quinn::RecvStream,
+    stream: RecvStream,
     decoder: Decoder,
     chunks: Box<[Bytes; CHUNKS]>,
     /// That of its link.
@@ -80,7 +81,7 @@ pub struct FrameReader {
 
 impl FrameReader {
     pub(crate) fn new(
-        stream: quinn::RecvStream,
+        stream: RecvStream,
         limit: usize,
         activity: Arc<Activity>,
         transfers: TransferWatch,
@@ -98,12 +99,10 @@ impl FrameReader {
             return Err(error.clone());
         }
         if self.decoder.drained() {
-            let taken = self.stream.read_chunks(&mut self.chunks[..]).await.map_err(|error| match error {
-                quinn::ReadError::Reset(code) => FrameError::StreamClosed(code.into_inner()),
-                quinn::ReadError::ConnectionLost(lost) => FrameError::Link(Box::new(LinkError::of(lost, self.idle))),
-                quinn::ReadError::ClosedStream
-                | quinn::ReadError::IllegalOrderedRead
-                | quinn::ReadError::ZeroRttRejected => FrameError::LinkClosed,
+            let taken = self.stream.read(&mut self.chunks[..]).await.map_err(|error| match error {
+                ReadError::Reset(code) => FrameError::StreamClosed(code),
+                ReadError::Lost(lost) => FrameError::Link(Box::new(LinkError::of(lost, self.idle))),
+                ReadError::Closed => FrameError::LinkClosed,
             })?;
             let Some(filled) = taken else {
                 return if self.decoder.within_frame() { Err(FrameError::Truncated) } else { Ok(None) };

@@ -12,8 +12,8 @@
 //!   (watching files).
 //! - Verification: `tls` (verifiers, key exchange), `refusal` (why a handshake failed), `region` (nodes of other
 //!   meshes), `issuer` (joins and renewals).
-//! - Links: `endpoint` (sockets), `options`, `link` (connections), `frames` (reading), `outbox` (writing), `activity`
-//!   (idle time), `reset` (after a restart), `trace` (trace context).
+//! - Links: `endpoint` (handshakes), `driver` (the task that runs QUIC), `options`, `link` (connections), `frames`
+//!   (reading), `outbox` (writing), `activity` (idle time), `reset` (after a restart), `trace` (trace context).
 //! - For the HTTP and Redis ports: `tcp` (listeners), `https`, `http3`, `tokens` (rights and tokens).
 //! - For files: `at_rest` (the key file, and encryption at rest), `backup` (the format of backups).
 //!
@@ -28,6 +28,7 @@ pub mod at_rest;
 pub mod backup;
 #[cfg(feature = "authority")]
 mod certificate;
+mod driver;
 mod endpoint;
 mod error;
 mod frames;

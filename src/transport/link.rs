@@ -10,6 +10,7 @@
 
 use crate::{
     activity::{Activity, TransferWatch},
+    driver::Connection,
     error::LinkError,
     frames::{FrameError, FrameLimits, FrameReader},
     identity::PeerIdentity,
@@ -17,7 +18,7 @@ use crate::{
     outbox::Outbox,
 };
 use bytes::{Bytes, BytesMut};
-use quinn::VarInt;
+use quinn_proto::{SendDatagramError, StreamId};
 use rustls_pki_types::CertificateDer;
 use std::{
     fmt,
@@ -50,7 +51,7 @@ pub struct Established {
 pub struct Link(Arc<Inner>);
 
 struct Inner {
-    connection: quinn::Connection,
+    connection: Connection,
     peer: PeerIdentity,
     limits: FrameLimits,
     small: Arc<Outbox>,
@@ -65,7 +66,7 @@ struct Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.connection.close(VarInt::from_u32(0), b"");
+        self.connection.close(0, b"");
         self.small.abandon();
         self.bulk.abandon();
     }
@@ -107,31 +108,29 @@ pub enum DatagramError {
 impl Link {
     /// Opens the streams of a connection we dialled, says `hello`, waits for the answer.
     pub(crate) async fn open(
-        connection: quinn::Connection,
+        connection: Connection,
         hello: &[u8],
         options: &TransportOptions,
     ) -> Result<Established, LinkError> {
         let idle = options.idle_timeout;
         let lost = |error| LinkError::of(error, idle);
-        let small = connection.open_bi().await.map_err(lost)?;
-        let bulk = connection.open_bi().await.map_err(lost)?;
+        let small = connection.open_stream().await.map_err(lost)?;
+        let bulk = connection.open_stream().await.map_err(lost)?;
         let mut parts = Self::assemble(connection, small, bulk, options)?;
-        parts.link.frame(|buffer| buffer.extend_from_slice(hello))?;
-        parts.link.bulk_frame(|buffer| buffer.extend_from_slice(BULK_OPENING))?;
+        let unsent = |error: FrameError| parts.link.close_reason().unwrap_or_else(|| error.into());
+        parts.link.frame(|buffer| buffer.extend_from_slice(hello)).map_err(unsent)?;
+        parts.link.bulk_frame(|buffer| buffer.extend_from_slice(BULK_OPENING)).map_err(unsent)?;
         parts.link.flush();
         parts.hello = parts.small.one().await?.ok_or(LinkError::Opening("it ended the stream instead of answering"))?;
         Ok(parts)
     }
 
     /// Accepts the streams of an incoming connection, and reads its hello.
-    pub(crate) async fn take(
-        connection: quinn::Connection,
-        options: &TransportOptions,
-    ) -> Result<Established, LinkError> {
+    pub(crate) async fn take(connection: Connection, options: &TransportOptions) -> Result<Established, LinkError> {
         let idle = options.idle_timeout;
         let lost = |error| LinkError::of(error, idle);
-        let small = connection.accept_bi().await.map_err(lost)?;
-        let bulk = connection.accept_bi().await.map_err(lost)?;
+        let small = connection.accept_stream().await.map_err(lost)?;
+        let bulk = connection.accept_stream().await.map_err(lost)?;
         let mut parts = Self::assemble(connection, small, bulk, options)?;
         parts.hello = parts.small.one().await?.ok_or(LinkError::Opening("it ended the stream without a hello"))?;
         match parts.bulk.one().await? {
@@ -141,29 +140,29 @@ impl Link {
     }
 
     fn assemble(
-        connection: quinn::Connection,
-        small: (quinn::SendStream, quinn::RecvStream),
-        bulk: (quinn::SendStream, quinn::RecvStream),
+        connection: Connection,
+        small: StreamId,
+        bulk: StreamId,
         options: &TransportOptions,
     ) -> Result<Established, LinkError> {
         let peer = connection
-            .peer_identity()
+            .inspect(|it| it.crypto_session().peer_identity())
             .and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok())
             .and_then(|chain| PeerIdentity::of(chain.first()?))
             .ok_or(LinkError::Opening("it showed no certificate"))?;
-        // Fails only on a closed stream, which the first write reports.
-        let _ = bulk.0.set_priority(-1);
         let (activity, limits, idle) = (Arc::new(Activity::new()), options.frames, options.idle_timeout);
         let transfers = Arc::new(Activity::new());
         let watch = || TransferWatch::new(Arc::clone(&transfers), limits.small);
-        let small_reader = FrameReader::new(small.1, limits.small, activity.clone(), watch(), idle);
-        let bulk_reader = FrameReader::new(bulk.1, limits.bulk, activity.clone(), watch(), idle);
+        let (small_outbox, bulk_outbox) = (Outbox::new(activity.clone()), Outbox::new(activity.clone()));
+        let (small, bulk) = (connection.attach(small, &small_outbox, 0), connection.attach(bulk, &bulk_outbox, -1));
+        let small_reader = FrameReader::new(small, limits.small, activity.clone(), watch(), idle);
+        let bulk_reader = FrameReader::new(bulk, limits.bulk, activity.clone(), watch(), idle);
         let inner = Inner {
             connection,
             peer,
             limits,
-            small: Outbox::start(small.0, activity.clone()),
-            bulk: Outbox::start(bulk.0, activity.clone()),
+            small: small_outbox,
+            bulk: bulk_outbox,
             activity,
             transfers,
             idle,
@@ -180,7 +179,7 @@ impl Link {
 
     /// Queues one frame, whose payload `encode` must append to the buffer. The frame goes to `small`, or to `bulk` if
     /// it exceeds 64 KiB. Order is kept only within a stream. Nothing is sent before `flush`. An empty payload or an
-    /// error queues nothing.
+    /// error queues nothing. `encode` runs under a lock, and must not call the link's `Endpoint`.
     #[inline]
     pub fn frame(&self, encode: impl FnOnce(&mut BytesMut)) -> Result<(), FrameError> {
         let overflow = Some((&*self.0.bulk, self.0.limits.bulk));
@@ -195,8 +194,9 @@ impl Link {
     /// Sends the queued frames of both streams. Call it once per batch of frames: each call costs a task wake-up.
     #[inline]
     pub fn flush(&self) {
-        self.0.small.flush();
-        self.0.bulk.flush();
+        if self.0.small.flush() | self.0.bulk.flush() {
+            self.0.connection.wake();
+        }
     }
 
     /// Queues and sends one frame: the answer to a hello.
@@ -225,13 +225,12 @@ impl Link {
 
     /// Bytes that have arrived since the start.
     pub fn received_bytes(&self) -> u64 {
-        self.0.connection.stats().udp_rx.bytes
+        self.0.connection.inspect(|it| it.stats()).udp_rx.bytes
     }
 
     /// Sets the receive window and the send window, in bytes. Credit that was already granted stays valid.
     pub fn set_windows(&self, bytes: u32) {
-        self.0.connection.set_receive_window(VarInt::from_u32(bytes));
-        self.0.connection.set_send_window(bytes.into());
+        self.0.connection.set_windows(bytes);
     }
 
     /// Waits until at most `bytes` are queued on `bulk`, or the link has ended: paces senders of streams.
@@ -244,13 +243,12 @@ impl Link {
         if payload.len() > DATAGRAM_BYTES_MAX {
             return Err(DatagramError::TooLarge(payload.len()));
         }
-        self.0.connection.send_datagram(Bytes::copy_from_slice(payload)).map_err(|error| match error {
-            quinn::SendDatagramError::UnsupportedByPeer | quinn::SendDatagramError::Disabled => {
-                DatagramError::Unsupported
-            }
-            quinn::SendDatagramError::TooLarge => DatagramError::TooLarge(payload.len()),
-            quinn::SendDatagramError::ConnectionLost(lost) => LinkError::of(lost, self.0.idle).into(),
-        })
+        let queued = self.0.connection.send_datagram(Bytes::copy_from_slice(payload));
+        match queued.map_err(|lost| LinkError::of(lost, self.0.idle))? {
+            Ok(()) | Err(SendDatagramError::Blocked(_)) => Ok(()),
+            Err(SendDatagramError::UnsupportedByPeer | SendDatagramError::Disabled) => Err(DatagramError::Unsupported),
+            Err(SendDatagramError::TooLarge) => Err(DatagramError::TooLarge(payload.len())),
+        }
     }
 
     /// Waits for the next datagram. Safe to cancel.
@@ -261,7 +259,7 @@ impl Link {
     /// Closes the link at once, and drops queued frames. The peer gets `code` and the first 200 bytes of `reason`.
     pub fn close(&self, code: u32, reason: &str) {
         let shown = reason.as_bytes();
-        self.0.connection.close(VarInt::from_u32(code.min(MAX_CODE)), &shown[..shown.len().min(200)]);
+        self.0.connection.close(code.min(MAX_CODE), &shown[..shown.len().min(200)]);
         self.0.small.abandon();
         self.0.bulk.abandon();
     }
@@ -275,8 +273,8 @@ impl Link {
             self.flush();
             self.0.small.drained(0).await;
             tokio::time::sleep(2 * self.rtt()).await;
-            self.0.bulk.finish().await;
-            self.0.small.finish().await;
+            self.0.bulk.finish(&self.0.connection).await;
+            self.0.small.finish(&self.0.connection).await;
         };
         // The link is closed after a timeout too.
         let _ = tokio::time::timeout(within, in_order).await;
@@ -305,7 +303,7 @@ impl Link {
 
     /// Smoothed round-trip time.
     pub fn rtt(&self) -> Duration {
-        self.0.connection.rtt()
+        self.0.connection.inspect(|it| it.rtt())
     }
 
     /// The other side, by its verified certificate.
@@ -315,12 +313,12 @@ impl Link {
 
     /// The peer's address. An IPv4 peer has an IPv4 address, even on a dual-stack socket.
     pub fn remote_address(&self) -> SocketAddr {
-        canonical(self.0.connection.remote_address())
+        canonical(self.0.connection.inspect(|it| it.remote_address()))
     }
 
     /// Counters. Locks the connection: for scrapes, not for each request.
     pub fn stats(&self) -> LinkStats {
-        let stats = self.0.connection.stats();
+        let stats = self.0.connection.inspect(|it| it.stats());
         LinkStats {
             rtt: stats.path.rtt,
             sent_packets: stats.path.sent_packets,

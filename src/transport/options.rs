@@ -88,7 +88,6 @@ impl TransportOptions {
             .max_concurrent_bidi_streams(incoming_streams.into())
             .max_concurrent_uni_streams(0u8.into())
             .max_idle_timeout(Some(idle))
-            .keep_alive_interval(Some(self.keep_alive))
             .stream_receive_window(self.stream_window.into())
             .receive_window(self.receive_window.into())
             .send_window(self.send_window)

@@ -1,25 +1,29 @@
-//! The send side of a stream: frames collect in one buffer, and a writer task sends it after each flush.
+//! The send side of a stream: frames collect in one buffer, and the endpoint's task sends it after each flush.
 //!
 //! `frame` encodes in place under a mutex. On a node only one thread takes the mutex, and a client holds it only while
-//! encoding; its cost is not measured. `flush` wakes the writer once per batch, and the writer takes the whole buffer
-//! as one `Bytes`. The queue has no limit and drops nothing, so callers must check `queued` against their own limit.
+//! encoding; its cost is not measured. The task takes the whole buffer as one `Bytes`. The queue has no limit and drops
+//! nothing, so callers must check `queued` against their own limit.
 
 use crate::{
     activity::Activity,
+    driver::Connection,
     frames::{FrameError, HEADER},
 };
 use bytes::{Bytes, BytesMut};
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 use tokio::sync::Notify;
 
 /// Frames waiting to be written to one stream.
 pub(crate) struct Outbox {
     queue: Mutex<Queue>,
-    /// Wakes the writer.
-    wake: Notify,
+    /// The writer has frames or a new state to take. Without that it takes no lock, which an encoder may hold for long.
+    is_flushed: AtomicBool,
     /// Signals the writer's progress.
     wrote: Notify,
     activity: Arc<Activity>,
@@ -30,15 +34,16 @@ struct Queue {
     /// Complete frames, older than those in `buffer`.
     chunks: VecDeque<Bytes>,
     buffer: BytesMut,
-    /// Bytes in `chunks`, in `buffer` and in the chunk that is being written.
+    /// Bytes in `chunks`, in `buffer` and with the writer.
     queued: usize,
     /// Bytes that the connection took since the start.
     taken: u64,
-    state: State,
+    state: OutboxState,
 }
 
+/// Whether more frames may follow.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum State {
+pub(crate) enum OutboxState {
     #[default]
     Open,
     /// Takes no more frames; the writer finishes the stream when all are written.
@@ -48,12 +53,8 @@ enum State {
 }
 
 impl Outbox {
-    /// Makes the queue of `stream` and starts its writer on the current runtime.
-    pub(crate) fn start(stream: quinn::SendStream, activity: Arc<Activity>) -> Arc<Self> {
-        let outbox =
-            Arc::new(Self { queue: Mutex::new(Queue::default()), wake: Notify::new(), wrote: Notify::new(), activity });
-        tokio::spawn(write_out(outbox.clone(), stream));
-        outbox
+    pub(crate) fn new(activity: Arc<Activity>) -> Arc<Self> {
+        Arc::new(Self { queue: Mutex::default(), is_flushed: AtomicBool::new(false), wrote: Notify::new(), activity })
     }
 
     /// Appends the frame that `encode` writes. A frame above `limit` goes to `overflow`, when that is given and takes
@@ -66,7 +67,7 @@ impl Outbox {
         encode: impl FnOnce(&mut BytesMut),
     ) -> Result<(), FrameError> {
         let mut queue = self.lock();
-        if queue.state != State::Open {
+        if queue.state != OutboxState::Open {
             return Err(FrameError::LinkClosed);
         }
         let start = queue.buffer.len();
@@ -97,7 +98,7 @@ impl Outbox {
 
     fn push(&self, frame: Bytes) -> Result<(), FrameError> {
         let mut queue = self.lock();
-        if queue.state != State::Open {
+        if queue.state != OutboxState::Open {
             return Err(FrameError::LinkClosed);
         }
         if !queue.buffer.is_empty() {
@@ -109,16 +110,36 @@ impl Outbox {
         Ok(())
     }
 
-    /// Wakes the writer, if there is anything to write.
+    /// Releases the queued frames to the writer. Returns whether there are any: the caller then wakes the connection.
     #[inline]
-    pub(crate) fn flush(&self) {
+    pub(crate) fn flush(&self) -> bool {
         let queue = self.lock();
-        let empty = queue.buffer.is_empty() && queue.chunks.is_empty();
+        let has_frames = !queue.buffer.is_empty() || !queue.chunks.is_empty();
         drop(queue);
-        if !empty {
+        if has_frames {
+            self.is_flushed.store(true, Ordering::Release);
             self.activity.touch();
-            self.wake.notify_one();
         }
+        has_frames
+    }
+
+    /// Moves the queued frames to `unwritten`; `None`: there was no flush since the last call.
+    pub(crate) fn take_flushed(&self, unwritten: &mut VecDeque<Bytes>) -> Option<OutboxState> {
+        let mut queue = self.is_flushed.swap(false, Ordering::AcqRel).then(|| self.lock())?;
+        unwritten.append(&mut queue.chunks);
+        if !queue.buffer.is_empty() {
+            unwritten.push_back(queue.buffer.split().freeze());
+        }
+        Some(queue.state)
+    }
+
+    /// Records that the connection took `bytes`.
+    pub(crate) fn on_written(&self, bytes: usize) {
+        let mut queue = self.lock();
+        queue.queued = queue.queued.saturating_sub(bytes);
+        queue.taken += bytes as u64;
+        drop(queue);
+        self.wrote.notify_waiters();
     }
 
     /// Bytes the connection has not taken yet.
@@ -133,27 +154,27 @@ impl Outbox {
 
     /// Waits until at most `bytes` are queued, or the stream has ended.
     pub(crate) async fn drained(&self, bytes: usize) {
-        self.until(|queue| queue.queued <= bytes || queue.state == State::Over).await;
+        self.until(|queue| queue.queued <= bytes || queue.state == OutboxState::Over).await;
     }
 
     /// Takes no more frames, writes all that are queued, and waits until the peer acknowledged them or is gone.
-    pub(crate) async fn finish(&self) {
+    pub(crate) async fn finish(&self, connection: &Connection) {
         {
             let mut queue = self.lock();
-            if queue.state == State::Open {
-                queue.state = State::Finishing;
+            if queue.state == OutboxState::Open {
+                queue.state = OutboxState::Finishing;
             }
         }
-        self.wake.notify_one();
-        self.until(|queue| queue.state == State::Over).await;
+        self.is_flushed.store(true, Ordering::Release);
+        connection.wake();
+        self.until(|queue| queue.state == OutboxState::Over).await;
     }
 
     /// Drops everything and ends the writer.
     pub(crate) fn abandon(&self) {
         let mut queue = self.lock();
-        *queue = Queue { state: State::Over, ..Queue::default() };
+        *queue = Queue { state: OutboxState::Over, ..Queue::default() };
         drop(queue);
-        self.wake.notify_one();
         self.wrote.notify_waiters();
     }
 
@@ -171,58 +192,12 @@ impl Outbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().expect("encoders do not panic: a panic here left half a frame, the link must not go on")
-    }
-
-    fn take(&self) -> Taken {
-        let mut queue = self.lock();
-        match (queue.state, queue.chunks.pop_front()) {
-            (State::Over, _) => Taken::Over,
-            (State::Open | State::Finishing, Some(chunk)) => Taken::Batch(chunk),
-            (State::Open | State::Finishing, None) if !queue.buffer.is_empty() => {
-                Taken::Batch(queue.buffer.split().freeze())
-            }
-            (State::Open, None) => Taken::Nothing,
-            (State::Finishing, None) => Taken::Finish,
-        }
-    }
-}
-
-enum Taken {
-    Batch(Bytes),
-    Nothing,
-    Finish,
-    Over,
-}
-
-/// The writer's task: lives as long as the stream.
-async fn write_out(outbox: Arc<Outbox>, mut stream: quinn::SendStream) {
-    loop {
-        match outbox.take() {
-            Taken::Batch(batch) => {
-                let length = batch.len();
-                if stream.write_chunk(batch).await.is_err() {
-                    // The link's owner gets the error from the connection.
-                    outbox.abandon();
-                    return;
-                }
-                {
-                    let mut queue = outbox.lock();
-                    queue.queued = queue.queued.saturating_sub(length);
-                    queue.taken += length as u64;
-                }
-                outbox.wrote.notify_waiters();
-            }
-            Taken::Nothing => outbox.wake.notified().await,
-            Taken::Finish => {
-                if stream.finish().is_ok() {
-                    // The result only says whether the peer stopped the stream. The stream has ended either way.
-                    let _ = stream.stopped().await;
-                }
-                outbox.abandon();
-                return;
-            }
-            Taken::Over => return,
-        }
+        self.queue.lock().unwrap_or_else(|poisoned| {
+            // An encoder has panicked and left half a frame. The writer ends this stream, and other links go on.
+            let mut queue = poisoned.into_inner();
+            *queue = Queue { state: OutboxState::Over, ..Queue::default() };
+            self.is_flushed.store(true, Ordering::Release);
+            queue
+        })
     }
 }

@@ -3,6 +3,7 @@
 //! Everything waits for conditions under one limit (`soon`); no test depends on how long something takes.
 
 mod authority;
+mod driver;
 #[cfg(feature = "web")]
 mod old_names;
 mod regions;
