@@ -41,8 +41,14 @@ pub(crate) async fn status(args: ClientArgs, output: Output) -> Result<(), Failu
     object["tier"] = tier::object(&reports);
     let links = regions::of_reports(&mesh, &reports).await?;
     object["regions"] = serde_json::json!(links);
-    // A node without a layout lists no namespaces, and its status still counts.
-    let leases = Leases::of(&reports, &namespaces::all(&mesh).await.unwrap_or_default());
+    let namespaces = namespaces::all(&mesh).await.unwrap_or_else(|error| {
+        // The rest of the status still counts. A mesh without a layout has no namespaces to list.
+        if status.layout.is_some() {
+            output.say(format_args!("cannot list the namespaces, so none is shown with leased reads: {error}"));
+        }
+        Vec::new()
+    });
+    let leases = Leases::of(&reports, &namespaces);
     object["leases"] = serde_json::json!(leases);
     output.data(&object, |_| text_of(&status, &figures, &reports, (&links, &leases), output.is_wide()))
 }

@@ -206,3 +206,32 @@ async fn what_other_nodes_have_a_say_in_is_written_by_a_request() {
         within("stop", node.stop()).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn a_leased_read_on_the_callers_thread_shows_the_last_write_of_another_node() {
+    let mint = Mint::new();
+    let nodes = three(&mint, &["cluster.default_reads=leased"]).await;
+    let holder = &nodes[0];
+    let (link, namespace) = (holder.link(), NamespaceId::of("default"));
+    let place = (namespace, KeyHasher::new(holder.shared.cluster).hash(namespace, b"k"));
+    let (mut reader, mut writer) = (Caller::open(holder, 0), Caller::open(&nodes[1], 0));
+    let (begun, mut local_reads) = (Instant::now(), 0);
+    for number in (0u64..).map(u64::to_be_bytes) {
+        assert_eq!(parse(&writer.answer(b"k", put(&number)).await).status, Status::Ok);
+        for _ in 0..50 {
+            // With R = 2 only a lease lets the node answer alone. A client sends a request otherwise.
+            let is_local = link.hit(0, place, b"k", Consistency::default(), &mut |entry, _| {
+                assert_eq!(entry.body, meshwork_core::value::Body::Value(&number));
+            });
+            if is_local {
+                local_reads += 1;
+            } else {
+                reader.answer(b"k", Op::Get).await;
+            }
+        }
+        if local_reads > 2_000 {
+            break;
+        }
+        assert!(begun.elapsed() < LIMIT, "only {local_reads} reads were local");
+    }
+}
