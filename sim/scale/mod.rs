@@ -2,7 +2,7 @@
 //! of its ring.
 //!
 //! - `mesh` runs n real `Membership`s over a network with delay and loss, and `swim` measures joins and crashes in it.
-//! - `plane` does the same with complete `Node`s, at the sizes that their cost allows.
+//! - `nodes` and `plane` do the same with complete `Node`s, at the sizes that their cost allows.
 //! - `balance` measures the ring.
 //! - `report` formats the results as tables and JSON; `plots` and `chart` draw them.
 //!
@@ -12,6 +12,7 @@
 pub mod balance;
 mod chart;
 mod mesh;
+mod nodes;
 pub mod plane;
 pub mod plots;
 pub mod report;
@@ -25,9 +26,10 @@ pub use report::Report;
 const SIZE_MIN: usize = 2;
 /// The largest mesh: n tables of n members need n² memory.
 const SIZE_MAX: usize = 10_000;
-/// The largest mesh of complete nodes. A bootstrap costs about n³, because n acknowledgements each travel in a state of
-/// n roles.
-const PLANE_MAX: usize = 200;
+/// The largest mesh of complete nodes. Each of n nodes links to all others, and holds the state of all.
+const PLANE_MAX: usize = 1_000;
+/// Bytes that a complete node keeps of another, as measured.
+const PLANE_MEMBER_BYTES: u64 = 2_000;
 /// Bytes that one node keeps of another, as measured (6.4 GiB at 5,000): SWIM's table, the map of live nodes, the
 /// allocator's slack.
 const MEMBER_BYTES: u64 = 280;
@@ -65,7 +67,8 @@ impl Settings {
     /// Bytes of memory that the largest size takes, about.
     pub fn memory(&self) -> u64 {
         let largest = self.sizes.last().copied().unwrap_or(0) as u64;
-        largest * largest * MEMBER_BYTES
+        let plane = self.sizes.iter().rfind(|size| **size <= PLANE_MAX).copied().unwrap_or(0) as u64;
+        (largest * largest * MEMBER_BYTES).max(plane * plane * PLANE_MEMBER_BYTES)
     }
 }
 

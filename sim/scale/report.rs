@@ -97,7 +97,7 @@ pub struct PlaneRow {
     pub rounds: u32,
     /// From the last start until all acknowledged one layout, ms; `None`: they did not in time.
     pub founded_ms: Option<u64>,
-    /// Bytes of state that a node sent until then, mean.
+    /// Bytes of control messages that a node sent until then, mean.
     pub founding_bytes: u64,
     /// From a join until another node took the newcomer for up, over all nodes and rounds.
     pub join: Option<Quantiles>,
@@ -118,13 +118,37 @@ pub struct PlaneRow {
     /// Bytes of gossip that a node sends a second while nothing happens.
     pub idle_gossip_bytes: u64,
     /// Bytes of pings, their answers and digests.
-    pub idle_small_bytes: u64,
-    /// Of whole states.
-    pub idle_state_bytes: u64,
-    /// Bytes of whole states that a node sends because of one join, mean.
-    pub join_bytes: u64,
-    /// Links that are made in the ten seconds after a join.
+    pub idle_control_bytes: u64,
+    /// From a join until the old layout had retired on all nodes, over rounds.
+    pub transition: Option<Quantiles>,
+    /// Rounds in which it had not within a minute.
+    pub transition_missing: u32,
+    /// Bytes that a node sends in that time, beyond its idle traffic.
+    pub join_sent: JoinBytes,
+    /// Bytes that it receives.
+    pub join_received: JoinBytes,
+    /// Links that are made for a join.
     pub join_links: u64,
+}
+
+/// Bytes of gossip and control messages for one join, over all nodes and rounds.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct JoinBytes {
+    /// The mean.
+    pub mean: u64,
+    /// The p90.
+    pub p90: u64,
+    /// The most.
+    pub max: u64,
+}
+
+impl JoinBytes {
+    /// Sorts the samples.
+    pub(super) fn of(bytes: &mut [u64]) -> Self {
+        bytes.sort_unstable();
+        let Some(last) = bytes.len().checked_sub(1) else { return Self::default() };
+        Self { mean: bytes.iter().sum::<u64>() / bytes.len() as u64, p90: bytes[last * 9 / 10], max: bytes[last] }
+    }
 }
 
 /// The ring at one size and number of partitions; loads are the worst over draws, movement the mean.
@@ -253,10 +277,8 @@ impl Report {
                 seconds(row.crash_all, |times| times.max),
                 row.crash_missing.to_string(),
                 row.idle_gossip_bytes.to_string(),
-                (row.idle_small_bytes + row.idle_state_bytes).to_string(),
+                row.idle_control_bytes.to_string(),
                 row.founding_bytes.to_string(),
-                row.join_bytes.to_string(),
-                row.join_links.to_string(),
             ]
         };
         let heads = [
@@ -271,11 +293,29 @@ impl Report {
             "never in 120 s",
             "idle gossip, B/s a node",
             "idle control, B/s a node",
-            "state sent to found, B a node",
-            "for a join, B a node",
-            "links after a join",
+            "sent to found, B a node",
         ];
         table(&mut text, "Whole control planes", &heads, self.plane.iter().map(plane));
+        let join = |row: &PlaneRow| {
+            let bytes = [row.join_sent, row.join_received].into_iter().flat_map(|it| [it.mean, it.p90, it.max]);
+            let times = [seconds(row.transition, |times| times.max), row.transition_missing.to_string()];
+            let counts = bytes.chain([row.join_links]).map(|count| count.to_string());
+            [row.nodes.to_string(), row.rounds.to_string()].into_iter().chain(times).chain(counts).collect()
+        };
+        let heads = [
+            "nodes",
+            "joins",
+            "old layout retired, worst, s",
+            "never in 60 s",
+            "sent, B a node: mean",
+            "p90",
+            "most",
+            "received: mean",
+            "p90",
+            "most",
+            "links",
+        ];
+        table(&mut text, "The cost of a join", &heads, self.plane.iter().map(join));
         let balance = |row: &BalanceRow| {
             vec![
                 if row.members == row.nodes {

@@ -48,8 +48,16 @@ fn whole_nodes_found_a_mesh_and_greet_newcomers() {
     assert!(row.founded_ms.is_some() && row.founding_bytes > 0);
     assert_eq!((row.join_missing, row.newcomer_missing, row.crash_missing), (0, 0, 0));
     assert!(row.newcomer.is_some() && row.crash_all.is_some());
-    assert!(row.idle_gossip_bytes > 0 && row.idle_small_bytes > 0 && row.join_bytes > 0);
-    assert_eq!(row.join_links, 6, "the newcomer has a link with each");
+    assert!(row.idle_gossip_bytes > 0 && row.idle_control_bytes > 0 && row.join_sent.mean > 0);
+    assert_eq!(row.join_links, (6 + 7) / 2, "the newcomer has a link with each");
+}
+
+#[test]
+fn a_join_costs_a_node_of_eighty_at_most_three_times_the_bytes_of_a_node_of_ten() {
+    let [small, large] = [10, 80].map(|size| plane::measure(size, &settings(&[size], 7, 10_000), &mut quiet));
+    assert_eq!((small.transition_missing, large.transition_missing), (0, 0));
+    assert!(large.join_sent.mean <= 3 * small.join_sent.mean, "{small:?} {large:?}");
+    assert!(large.join_sent.p90 <= 3 * small.join_sent.p90, "{small:?} {large:?}");
 }
 
 #[test]

@@ -14,8 +14,8 @@
 //! different moments.
 //!
 //! To add a feature, add a variant of [`Feature`] with its name, and a check where the message or the state is made.
-//! New fields of replicated state go into a part of `Meta` with its own digest (`control::replicated`). An older node
-//! would leave them out of the digest that it compares.
+//! New replicated state needs a new kind of item (`control::replicated::items`), which exists only while its feature
+//! is on. An older node would leave it out of the digest that it compares.
 
 use crate::id::NodeId;
 use crate::version::Hlc;
@@ -83,11 +83,13 @@ pub enum Feature {
     Refills,
     /// Owners grant read leases. Other nodes would acknowledge writes that a holder lacks.
     ReadLeases,
+    /// Control state travels as changes. Other nodes get the whole state.
+    StateChanges,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -111,6 +113,7 @@ impl Feature {
         Self::SelfHealing,
         Self::Refills,
         Self::ReadLeases,
+        Self::StateChanges,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -139,7 +142,12 @@ impl Feature {
             Self::SelfHealing => "self-healing",
             Self::Refills => "refills",
             Self::ReadLeases => "read-leases",
+            Self::StateChanges => "state-changes",
         }
+    }
+
+    fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|feature| feature.name() == name)
     }
 
     fn bit(self) -> u64 {
@@ -174,29 +182,30 @@ impl FromIterator<Feature> for FeatureSet {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<String>", into = "Vec<String>")]
 pub struct FeatureNames {
-    names: BTreeSet<String>,
     known: FeatureSet,
+    unknown: BTreeSet<String>,
 }
 
 impl FeatureNames {
     /// The features that this build announces.
     pub fn own() -> Self {
-        Feature::ALL.map(|feature| feature.name().to_owned()).to_vec().into()
+        Self { known: FeatureSet::all(), unknown: BTreeSet::new() }
     }
 
     /// In alphabetical order.
     pub fn iter(&self) -> impl Iterator<Item = &str> {
-        self.names.iter().map(String::as_str)
+        let known = Feature::ALL.into_iter().filter(|feature| self.known.has(*feature)).map(|feature| feature.name());
+        self.unknown.iter().map(String::as_str).chain(known).collect::<BTreeSet<&str>>().into_iter()
     }
 
     /// Whether a feature of this name is among them.
     pub fn contains(&self, name: &str) -> bool {
-        self.names.contains(name)
+        Feature::named(name).map_or_else(|| self.unknown.contains(name), |feature| self.known.has(feature))
     }
 
     /// Whether there is none.
     pub fn is_empty(&self) -> bool {
-        self.names.is_empty()
+        *self == Self::default()
     }
 
     /// The features that this version knows.
@@ -206,30 +215,35 @@ impl FeatureNames {
 
     /// Whether it names a feature that this version does not know.
     pub fn has_unknown(&self) -> bool {
-        self.names.len() > self.known.0.count_ones() as usize
+        !self.unknown.is_empty()
     }
 
     fn join(&mut self, other: &Self) -> bool {
-        if other.names.is_subset(&self.names) {
+        if other.known.0 & !self.known.0 == 0 && other.unknown.is_subset(&self.unknown) {
             return false;
         }
-        *self = self.names.union(&other.names).cloned().collect::<Vec<String>>().into();
+        *self = Vec::from_iter(self.iter().chain(other.iter()).collect::<BTreeSet<_>>().into_iter().map(str::to_owned))
+            .into();
         true
     }
 }
 
 impl From<Vec<String>> for FeatureNames {
     fn from(names: Vec<String>) -> Self {
-        let names: BTreeSet<String> =
-            names.into_iter().filter(|name| name.len() <= NAME_BYTES_MAX).take(NAMES_MAX).collect();
-        let known = Feature::ALL.into_iter().filter(|feature| names.contains(feature.name())).collect();
-        Self { names, known }
+        let mut all = Self::default();
+        for name in names.into_iter().filter(|name| name.len() <= NAME_BYTES_MAX).take(NAMES_MAX) {
+            match Feature::named(&name) {
+                Some(feature) => all.known.0 |= feature.bit(),
+                None => drop(all.unknown.insert(name)),
+            }
+        }
+        all
     }
 }
 
 impl From<FeatureNames> for Vec<String> {
     fn from(features: FeatureNames) -> Self {
-        features.names.into_iter().collect()
+        features.iter().map(str::to_owned).collect()
     }
 }
 
@@ -311,6 +325,11 @@ impl Features {
         self.announced.get(&node)
     }
 
+    /// All announcements, in the order of their nodes.
+    pub fn announcements(&self) -> impl Iterator<Item = (NodeId, &Announcement)> {
+        self.announced.iter().map(|(node, said)| (*node, said))
+    }
+
     /// Features that are on.
     pub fn on(&self) -> &FeatureNames {
         &self.on
@@ -337,10 +356,9 @@ impl Features {
         self.announced.len() != before
     }
 
-    /// Merges `other`, and keeps only the nodes that `keep` accepts. Returns whether the state changed.
+    /// Merges `other`, except its announcements of nodes that `keep` rejects. Returns whether the state changed.
     pub fn join(&mut self, other: &Self, keep: impl Fn(NodeId) -> bool) -> bool {
-        let mut changed = self.keep(&keep);
-        changed |= self.on.join(&other.on);
+        let mut changed = self.on.join(&other.on);
         changed |= self.forget(other.forgotten);
         for (node, said) in other.announced.iter().filter(|(node, _)| keep(**node)) {
             changed |= self.announce(*node, said.clone());
@@ -407,6 +425,7 @@ mod tests {
             "regions",
             "retired-flushes",
             "self-healing",
+            "state-changes",
             "streams",
             "transactions",
             "typed-values",

@@ -17,7 +17,7 @@
 //! Not here: entries, which shards store, and the bound of the clock (`mesh_time`).
 
 use super::rejoin::PendingReset;
-use super::replicated::Digests;
+use super::replicated::Digest;
 use crate::{
     id::{NamespaceId, NodeId},
     limits::LIFE_STAMP_EVERY,
@@ -114,7 +114,7 @@ struct StoredFacts {
 }
 
 /// The stored state, for comparison.
-type State = (Digests, DataFacts);
+type State = (Digest, DataFacts);
 
 /// The control plane's disk.
 #[derive(Debug)]
@@ -182,6 +182,11 @@ impl Disk {
     /// Whether the restored data is to be dropped from the start.
     pub fn is_unreadable(&self) -> bool {
         self.trust == DiskTrust::Dropped
+    }
+
+    /// Whether the restored data waits for a peer that remembers this node.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.trust == DiskTrust::Unconfirmed
     }
 
     /// The restored data does not fit the configuration: it counts as unreadable.
@@ -283,12 +288,12 @@ impl Disk {
         !self.exists || self.confirmed.as_ref().is_some_and(|stored| stored.retiring.get(&id) == Some(&step))
     }
 
-    /// The number and bytes of the state to store now, if any. `stamp` takes a new clock reading. The digests are
-    /// those of `meta`.
+    /// The number and bytes of the state to store now, if any. `stamp` takes a new clock reading. The digest is
+    /// that of `meta`.
     pub fn due(
         &mut self,
         node: NodeId,
-        (digests, data): State,
+        (digest, data): State,
         meta: impl FnOnce() -> Meta,
         stamp: impl FnOnce() -> Hlc,
         now: Mono,
@@ -303,7 +308,7 @@ impl Disk {
                 let every = if is_urgent { URGENT_STAMP_EVERY } else { LIFE_STAMP_EVERY };
                 let old = self.trust != DiskTrust::Assumed && (self.first.is_none() || now.since(stamped) >= every);
                 let again = !self.given.is_empty() && now.since(at) >= STORE_AGAIN_AFTER;
-                if now.since(at) < STORE_EVERY || given == (digests, data) && !old && !again {
+                if now.since(at) < STORE_EVERY || given == (digest, data) && !old && !again {
                     return None;
                 }
                 (!old).then_some((life, stamped))
@@ -316,7 +321,7 @@ impl Disk {
             self.first.get_or_insert(life);
             (life, now)
         });
-        self.last = Some((now, (digests, data), life, stamped));
+        self.last = Some((now, (digest, data), life, stamped));
         self.number += 1;
         let meta = meta();
         let durable = meta.namespaces.all().filter(|it| it.namespace.ack.is_durable()).map(|it| it.id).collect();
@@ -381,7 +386,7 @@ mod tests {
     }
 
     fn store(disk: &mut Disk, state: &Replicated, stamp: u64, now: u64) -> Option<(u64, Vec<u8>)> {
-        disk.due(ME, (state.digests(), DataFacts::default()), || state.meta(), || Hlc(stamp), at(now))
+        disk.due(ME, (state.digest(), DataFacts::default()), || state.meta(), || Hlc(stamp), at(now))
     }
 
     #[test]
@@ -474,7 +479,7 @@ mod tests {
         let (mut first, _) = Disk::new(true, None, ME, 7, at(0));
         let given = first.due(
             ME,
-            (state.digests(), DataFacts { complete: Some(layout), ..DataFacts::default() }),
+            (state.digest(), DataFacts { complete: Some(layout), ..DataFacts::default() }),
             || state.meta(),
             || Hlc(10),
             at(0),
@@ -489,7 +494,7 @@ mod tests {
             );
         }
         assert!(
-            first.due(ME, (state.digests(), DataFacts::default()), || state.meta(), || Hlc(10), at(1)).is_some(),
+            first.due(ME, (state.digest(), DataFacts::default()), || state.meta(), || Hlc(10), at(1)).is_some(),
             "it is taken back"
         );
     }

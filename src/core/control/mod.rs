@@ -18,7 +18,6 @@
 //! - `status`: status for operators, and routing for clients
 
 pub mod disk;
-pub mod dissemination;
 pub mod healing;
 pub mod mesh_time;
 pub mod next_layout;
@@ -28,6 +27,7 @@ pub mod rejoin;
 pub mod replicated;
 pub mod seeds;
 pub mod slow_nodes;
+pub mod state_sync;
 pub mod status;
 pub mod upgrade;
 pub mod vote_state;

@@ -122,7 +122,7 @@ pub struct Absences {
 }
 
 impl Absences {
-    /// Updates which members are down. Call it after every change, and periodically.
+    /// Updates which members are down. Call it after every change.
     pub fn observe<'a>(
         &mut self,
         layouts: impl IntoIterator<Item = &'a Layout>,

@@ -16,6 +16,8 @@ use std::{
 
 /// Older samples are ignored.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(10);
+/// The most samples that count. Every input reads them all, and a new node of a large mesh has one of each peer.
+const RECENT_MAX: usize = 32;
 /// A slower round trip could hide as much as the fence allows.
 const ROUND_TRIP_MAX: Duration = CLOCK_FENCE.saturating_mul(2);
 /// A peer counts as silent after this time without a pong. It is just below the period of pings.
@@ -97,6 +99,8 @@ pub(super) struct Sample {
 #[derive(Debug, Default)]
 pub(super) struct PeerClocks {
     samples: BTreeMap<NodeId, Sample>,
+    /// The samples of the peers that answered last, oldest first.
+    recent: Vec<(NodeId, Sample)>,
     /// When the newest ping went to each peer, under which number.
     pings: BTreeMap<NodeId, (u64, Mono)>,
     nonce: u64,
@@ -135,12 +139,17 @@ impl PeerClocks {
         };
         let time = reading(report.wall);
         let machine = report.machine.map_or(time, reading);
-        self.samples.insert(peer, Sample { time, machine, trust: report.trust.map(Trust::of_wire), at: now.mono });
+        let sample = Sample { time, machine, trust: report.trust.map(Trust::of_wire), at: now.mono };
+        self.samples.insert(peer, sample);
+        self.recent.retain(|(other, _)| *other != peer);
+        self.recent.drain(..(self.recent.len() + 1).saturating_sub(RECENT_MAX));
+        self.recent.push((peer, sample));
     }
 
     /// Forgets a peer that is down.
     pub(super) fn forget(&mut self, peer: NodeId) {
         self.samples.remove(&peer);
+        self.recent.retain(|(other, _)| *other != peer);
         self.pings.remove(&peer);
         self.silent.remove(&peer);
     }
@@ -150,7 +159,7 @@ impl PeerClocks {
     }
 
     pub(super) fn fresh(&self, now: Mono) -> impl Iterator<Item = &Sample> {
-        self.samples.values().filter(move |sample| now.since(sample.at) <= SAMPLE_AGE_MAX)
+        self.recent.iter().map(|(_, sample)| sample).filter(move |sample| now.since(sample.at) <= SAMPLE_AGE_MAX)
     }
 }
 

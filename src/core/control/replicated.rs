@@ -1,7 +1,7 @@
 //! The state that the control plane replicates: roles, layouts with their acks, namespaces, life stamps.
 //!
-//! Features and the state of self-healing each have a digest of their own. Older nodes do not know them, and must get
-//! equal digests for the rest. Every later part needs its own digest for the same reason.
+//! - `items`: the state as a set of hashed items, and the changes that a peer lacks
+//! - `whole`: the digests of older versions
 //!
 //! The state is merged part by part, roles first. A conflict of two layouts is resolved from the merged roles
 //! (`ring::transition`). Only the roles of `next_layout::due` count there, because a new node has a role long before it
@@ -13,6 +13,11 @@
 //! peer with an older time may still have roles of forgotten nodes. So a role that only this peer knows is kept only
 //! for a member of an active layout. A live node that loses its role this way declares it again.
 
+mod items;
+mod whole;
+
+pub use whole::WholeDigests;
+
 use super::next_layout;
 use crate::{
     config::ClusterConfig,
@@ -21,36 +26,22 @@ use crate::{
     limits::NAMESPACES_JOINED_MAX,
     namespace::{Known, NamespaceTable},
     region::RegionTable,
-    ring::{Layout, LayoutHistory, RoleMap, RoleState, layout::EPOCH_MAX},
+    ring::{Layout, LayoutHistory, PackedStages, RoleMap, RoleState, layout::EPOCH_MAX},
     value::Hlc,
     wire::{
         control::Meta,
         healing::{HealingState, NodeReport},
     },
 };
-use std::{
-    cmp::Ordering,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{cell::OnceCell, cmp::Ordering, collections::BTreeMap, sync::Arc};
 
-/// The hashes of a state, part by part.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Digests {
-    /// The digest of roles, layouts, namespaces and life stamps.
-    pub base: u64,
-    /// The digest of the features. `None`: the node's version has no features.
-    pub features: Option<u64>,
-    /// The same for the state of self-healing.
-    pub healing: Option<u64>,
-}
-
-impl Digests {
-    /// Whether two nodes have the same state, in all parts that both know.
-    pub fn agree(self, other: Self) -> bool {
-        let agree = |here: Option<u64>, there| here.zip(there).is_none_or(|(here, there)| here == there);
-        self.base == other.base && agree(self.features, other.features) && agree(self.healing, other.healing)
-    }
+/// Equal states have equal digests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Digest {
+    /// The sum of the items' hashes.
+    pub items: u64,
+    /// The hash of the members' stages.
+    pub stages: u64,
 }
 
 /// The state, with its digests.
@@ -65,7 +56,11 @@ pub struct Replicated {
     lives: BTreeMap<NodeId, Hlc>,
     features: Features,
     healing: HealingState,
-    digests: Digests,
+    /// The hash of each item.
+    hashes: Arc<[u64]>,
+    stages: PackedStages,
+    digest: Digest,
+    whole_digests: OnceCell<WholeDigests>,
 }
 
 impl Replicated {
@@ -81,9 +76,12 @@ impl Replicated {
             lives: BTreeMap::new(),
             features: Features::default(),
             healing: HealingState::default(),
-            digests: Digests { base: 0, features: None, healing: None },
+            hashes: Arc::default(),
+            stages: LayoutHistory::new().packed_stages(),
+            digest: Digest::default(),
+            whole_digests: OnceCell::new(),
         };
-        state.redigest();
+        state.reindex();
         state
     }
 
@@ -130,16 +128,14 @@ impl Replicated {
 
     /// Applies `change` to the state of self-healing. Returns whether that has changed.
     pub fn update_healing(&mut self, change: impl FnOnce(&mut HealingState)) -> bool {
-        let before = self.digests.healing;
         change(&mut self.healing);
         self.healing.retain(|node| self.roles.get(node).is_some());
-        self.digests.healing = Some(self.healing.digest());
-        self.digests.healing != before
+        self.reindex()
     }
 
     /// Equal states have equal digests.
-    pub fn digests(&self) -> Digests {
-        self.digests
+    pub fn digest(&self) -> Digest {
+        self.digest
     }
 
     /// The state in its wire format.
@@ -161,7 +157,7 @@ impl Replicated {
     pub fn announce(&mut self, node: NodeId, said: Announcement) -> bool {
         let news = self.roles.get(node).is_some() && self.features.announce(node, said);
         if news {
-            self.redigest();
+            self.reindex();
         }
         news
     }
@@ -170,7 +166,7 @@ impl Replicated {
     pub fn turn_on(&mut self, features: &FeatureNames) -> bool {
         let news = self.features.turn_on(features);
         if news {
-            self.redigest();
+            self.reindex();
         }
         news
     }
@@ -186,7 +182,7 @@ impl Replicated {
         let news = life > *known;
         if news {
             *known = life;
-            self.redigest();
+            self.reindex();
         }
         news
     }
@@ -196,8 +192,10 @@ impl Replicated {
         let changed = change(&mut self.roles, &mut self.layouts);
         if changed {
             // A layout that retired may have held a removed member.
-            self.forget_removed();
-            self.redigest();
+            if self.forget_removed() {
+                self.drop_items_without_role();
+            }
+            self.reindex();
         }
         changed
     }
@@ -211,7 +209,7 @@ impl Replicated {
         let changed = change(&mut table)?;
         if changed {
             self.namespaces = Arc::new(table);
-            self.redigest();
+            self.reindex();
         }
         Ok(changed)
     }
@@ -222,7 +220,7 @@ impl Replicated {
         let changed = change(&mut table)?;
         if changed {
             self.regions = Arc::new(table);
-            self.redigest();
+            self.reindex();
         }
         Ok(changed)
     }
@@ -232,60 +230,67 @@ impl Replicated {
     /// # Errors
     /// A message for the operator: a cluster setting differs, or the state is invalid. Nothing was changed.
     pub fn join(&mut self, theirs: &Meta) -> Result<bool, String> {
-        self.agrees_with(theirs)?;
-        let mut changed = self.join_roles(theirs);
-        let layouts: Vec<&Layout> = self.layouts.current().into_iter().chain(theirs.layouts.current()).collect();
-        let due = next_layout::due(&layouts, &self.roles);
-        changed |= self.layouts.join(&theirs.layouts, &due);
+        self.join_parts(theirs, &theirs.layouts, |node| theirs.roles.get(node).is_some())
+    }
+
+    /// Merges `layouts` and the other parts of `theirs`, which may lack items that this state has. `has_role` tells
+    /// whether the peer knows a role of a node that is in no active layout.
+    fn join_parts(
+        &mut self,
+        theirs: &Meta,
+        layouts: &LayoutHistory,
+        has_role: impl Fn(NodeId) -> bool,
+    ) -> Result<bool, String> {
+        self.agrees_with(theirs, layouts)?;
+        let (before, forgotten) = (self.digest, self.features.forgotten());
+        let mut may_forget = self.join_roles(theirs, layouts, has_role);
+        let newest: Vec<&Layout> = self.layouts.current().into_iter().chain(layouts.current()).collect();
+        let is_conflict = matches!(newest[..], [own, other] if own.epoch == other.epoch && own != other);
+        let due = if is_conflict { next_layout::due(&newest, &self.roles) } else { RoleMap::new() };
+        may_forget |= self.layouts.join(layouts, &due);
         let mut namespaces = (*self.namespaces).clone();
         if namespaces.join(&theirs.namespaces) {
             self.namespaces = Arc::new(namespaces);
-            changed = true;
         }
-        changed |= self.update_regions(|regions| Ok::<_, String>(regions.join(&theirs.regions)))?;
+        let mut regions = (*self.regions).clone();
+        if regions.join(&theirs.regions) {
+            self.regions = Arc::new(regions);
+        }
+        may_forget |= self.features.forget(theirs.features.as_ref().map_or(forgotten, Features::forgotten));
+        if may_forget && (self.forget_removed() || self.features.forgotten() > forgotten) {
+            self.drop_items_without_role();
+        }
+        // Keep nothing for nodes without a role, so that these maps are bounded like the role map.
+        let has_role = |node| self.roles.get(node).is_some();
+        for (node, life) in theirs.lives.iter().filter(|(node, _)| has_role(**node)) {
+            let known = self.lives.entry(*node).or_default();
+            *known = (*known).max(*life);
+        }
         if let Some(features) = &theirs.features {
-            changed |= self.features.forget(features.forgotten());
+            self.features.join(features, has_role);
         }
-        changed |= self.forget_removed();
-        let roles = &self.roles;
-        for (node, life) in &theirs.lives {
-            // Keep nothing for nodes without a role, so that this map is bounded like the role map.
-            if self.roles.get(*node).is_some() && self.lives.get(node) < Some(life) {
-                self.lives.insert(*node, *life);
-                changed = true;
-            }
+        if let Some(healing) = &theirs.healing {
+            self.healing.join(healing, has_role);
         }
-        if let Some(features) = &theirs.features {
-            changed |= self.features.join(features, |node| roles.get(node).is_some());
-        }
-        if let Some(healing) = theirs.healing.as_ref().filter(|healing| **healing != self.healing) {
-            let before = self.healing.clone();
-            self.healing.join(healing, |node| roles.get(node).is_some());
-            changed |= self.healing != before;
-        }
-        if changed {
-            self.redigest();
-        }
-        Ok(changed)
+        self.reindex();
+        Ok(self.digest != before)
     }
 
     /// Merges a peer's roles, except roles that one side has forgotten.
-    fn join_roles(&mut self, theirs: &Meta) -> bool {
+    fn join_roles(&mut self, theirs: &Meta, layouts: &LayoutHistory, has_role: impl Fn(NodeId) -> bool) -> bool {
         let forgotten = self.features.forgotten();
         // A node without features forgets nothing. It is new to this mesh, or no node of the mesh has features.
         let their_forgotten = theirs.features.as_ref().map_or(forgotten, Features::forgotten);
-        let layouts = self.layouts.active().iter().chain(theirs.layouts.active());
-        let members: BTreeSet<NodeId> = layouts.flat_map(|layout| &layout.members).map(|member| member.node).collect();
+        let is_member = |node| self.layouts.has_member(node) || layouts.has_member(node);
         match forgotten.cmp(&their_forgotten) {
             Ordering::Equal => self.roles.join(&theirs.roles),
             Ordering::Less => {
-                let dropped =
-                    self.roles.retain(|node, _, _| theirs.roles.get(node).is_some() || members.contains(&node));
+                let dropped = self.roles.retain(|node, _, _| has_role(node) || is_member(node));
                 self.roles.join(&theirs.roles) || dropped
             }
             Ordering::Greater => {
                 let mut known = theirs.roles.clone();
-                known.retain(|node, _, _| self.roles.get(node).is_some() || members.contains(&node));
+                known.retain(|node, _, _| self.roles.get(node).is_some() || is_member(node));
                 self.roles.join(&known)
             }
         }
@@ -296,7 +301,8 @@ impl Replicated {
         let news = self.features.forget(until);
         if news {
             self.forget_removed();
-            self.redigest();
+            self.drop_items_without_role();
+            self.reindex();
         }
         news
     }
@@ -313,23 +319,24 @@ impl Replicated {
             .max()
     }
 
-    /// Drops the roles of forgotten nodes, and all other state of nodes without a role. Returns whether anything was
-    /// dropped.
+    /// Drops the roles of forgotten nodes. Returns whether there were any.
     fn forget_removed(&mut self) -> bool {
-        let (until, members) = (self.features.forgotten(), self.layouts.members());
-        let mut changed = self.roles.retain(|node, role, version| {
-            role.state != RoleState::Removed || version.hlc > until || members.binary_search(&node).is_ok()
-        });
-        let (roles, before) = (&self.roles, self.lives.len());
-        self.lives.retain(|node, _| roles.get(*node).is_some());
-        changed |= self.lives.len() != before;
-        changed |= self.healing.retain(|node| roles.get(node).is_some());
-        changed | self.features.keep(|node| roles.get(node).is_some())
+        let (until, layouts) = (self.features.forgotten(), &self.layouts);
+        self.roles.retain(|node, role, version| {
+            role.state != RoleState::Removed || version.hlc > until || layouts.has_member(node)
+        })
     }
 
-    fn agrees_with(&self, theirs: &Meta) -> Result<(), String> {
-        let layouts = theirs.layouts.active().iter().map(|layout| (layout.n, layout.partitions));
-        if theirs.layouts.current().is_some_and(|layout| layout.epoch > EPOCH_MAX / 2) {
+    fn drop_items_without_role(&mut self) {
+        let has_role = |node| self.roles.get(node).is_some();
+        self.lives.retain(|node, _| has_role(*node));
+        self.healing.retain(has_role);
+        self.features.keep(has_role);
+    }
+
+    fn agrees_with(&self, theirs: &Meta, history: &LayoutHistory) -> Result<(), String> {
+        let layouts = history.active().iter().map(|layout| (layout.n, layout.partitions));
+        if history.current().is_some_and(|layout| layout.epoch > EPOCH_MAX / 2) {
             return Err("its layout's epoch is beyond what any mesh reaches: it is refused".to_owned());
         }
         for (n, partitions) in layouts.chain([(theirs.n, theirs.partitions)]) {
@@ -352,38 +359,20 @@ impl Replicated {
         theirs.regions.check()
     }
 
-    /// The digests of a peer's state.
-    pub fn digests_of(meta: &Meta) -> Digests {
-        let base = digest(&meta.roles, &meta.layouts, &meta.namespaces, &meta.lives, &meta.regions);
-        let healing = meta.healing.as_ref().map(HealingState::digest);
-        Digests { base, features: meta.features.as_ref().map(Features::digest), healing }
+    /// Call it after each change. Returns whether an item has changed.
+    fn reindex(&mut self) -> bool {
+        let before = self.digest.items;
+        self.hashes = self.item_hashes();
+        self.digest.items = self.hashes.iter().fold(0, |sum, hash| sum.wrapping_add(*hash));
+        self.repack_stages();
+        self.digest.items != before
     }
 
-    fn redigest(&mut self) {
-        let base = digest(&self.roles, &self.layouts, &self.namespaces, &self.lives, &self.regions);
-        self.digests = Digests { base, features: Some(self.features.digest()), healing: Some(self.healing.digest()) };
+    fn repack_stages(&mut self) {
+        self.stages = self.layouts.packed_stages();
+        self.digest.stages = self.stages.digest();
+        self.whole_digests.take();
     }
-}
-
-fn digest(
-    roles: &RoleMap,
-    layouts: &LayoutHistory,
-    namespaces: &NamespaceTable,
-    lives: &BTreeMap<NodeId, Hlc>,
-    regions: &RegionTable,
-) -> u64 {
-    let namespaces = rmp_serde::to_vec(namespaces).expect("a namespace has no type that MessagePack lacks");
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&roles.digest().to_be_bytes()).update(&layouts.digest().to_be_bytes()).update(&namespaces);
-    for (node, life) in lives {
-        hasher.update(&node.0.to_be_bytes()).update(&life.0.to_be_bytes());
-    }
-    if !regions.is_empty() {
-        hasher.update(&rmp_serde::to_vec(regions).expect("a region has no type that MessagePack lacks"));
-    }
-    let mut first = [0; 8];
-    first.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
-    u64::from_be_bytes(first)
 }
 
 fn differs(key: &str, here: u16, there: u16) -> String {
@@ -412,9 +401,9 @@ mod tests {
         let mut theirs = Replicated::new(&ClusterConfig { partitions: 64, ..cluster() });
         let version = Version { hlc: Hlc(1), actor: ActorId(1) };
         theirs.update_namespaces(|table| table.create(Namespace::new("x"), 3, version)).unwrap();
-        let (before, error) = (mine.digests(), mine.join(&theirs.meta()).unwrap_err());
+        let (before, error) = (mine.digest(), mine.join(&theirs.meta()).unwrap_err());
         assert!(error.starts_with("cluster.partitions is 1024 here and 64 there"), "{error}");
-        assert_eq!(mine.digests(), before);
+        assert_eq!(mine.digest(), before);
     }
 
     #[test]
@@ -444,7 +433,7 @@ mod tests {
         create(&mut a, "last of a".to_owned()).unwrap();
         create(&mut b, "last of b".to_owned()).unwrap();
         assert_eq!((a.join(&b.meta()), b.join(&a.meta())), (Ok(true), Ok(true)));
-        assert_eq!((a.namespaces().len(), a.digests()), (NAMESPACES_MAX + 1, b.digests()));
+        assert_eq!((a.namespaces().len(), a.digest()), (NAMESPACES_MAX + 1, b.digest()));
         create(&mut a, "one more".to_owned()).unwrap_err();
     }
 
@@ -455,9 +444,9 @@ mod tests {
         a.update_namespaces(|table| table.create(Namespace::new("x"), 3, version(1))).unwrap();
         b.update_namespaces(|table| table.create(Namespace::new("y"), 3, version(2))).unwrap();
         let (before_a, before_b) = (a.meta(), b.meta());
-        assert_ne!(a.digests(), b.digests());
+        assert_ne!(a.digest(), b.digest());
         assert_eq!((a.join(&before_b), b.join(&before_a)), (Ok(true), Ok(true)));
-        assert_eq!((a.digests(), Replicated::digests_of(&a.meta())), (b.digests(), a.digests()));
+        assert_eq!((a.digest(), WholeDigests::of(&a.meta())), (b.digest(), b.whole_digests()));
         assert_eq!(a.join(&before_b), Ok(false));
     }
 }

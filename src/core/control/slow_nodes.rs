@@ -13,7 +13,7 @@ use crate::id::NodeId;
 use crate::outbox::Impairment;
 use crate::time::{Mono, Wall};
 use crate::wire::control::HealthReport;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A round trip is slow from this time on, if it is also `SLOW_FACTOR` times that of the fastest other peer. An edit
@@ -75,6 +75,8 @@ impl Probes {
 pub struct SlowNodes {
     me: NodeId,
     probes: BTreeMap<NodeId, Probes>,
+    /// The peers whose probes wait for a pong. Each ping looks at them, and a large mesh has few.
+    unanswered: BTreeSet<NodeId>,
     /// When each peer last complained about this node.
     complaints: BTreeMap<NodeId, Mono>,
     /// The newest report of each other node, and when it arrived.
@@ -88,8 +90,8 @@ pub struct SlowNodes {
 impl SlowNodes {
     /// The state of a node that has sent no ping.
     pub fn new(me: NodeId) -> Self {
-        let (probes, complaints, reports) = Default::default();
-        Self { me, probes, complaints, reports, impairment: None, reports_until: Mono::default() }
+        let (probes, unanswered, complaints, reports) = Default::default();
+        Self { me, probes, unanswered, complaints, reports, impairment: None, reports_until: Mono::default() }
     }
 
     /// Why this node is passed over; `None` if it is not.
@@ -110,9 +112,15 @@ impl SlowNodes {
         self.reports.get(&node).is_some_and(|(report, _)| report.passed_over)
     }
 
+    /// All nodes for which `is_passed_over` holds.
+    pub fn passed_over(&self) -> impl Iterator<Item = NodeId> {
+        std::iter::once(&self.me).chain(self.reports.keys()).copied().filter(|node| self.is_passed_over(*node))
+    }
+
     /// Records a ping. Returns whether it complains about `peer`, and the reports that it carries.
     pub fn on_ping(&mut self, peer: NodeId, nonce: u64, now: Mono, wall: Wall) -> (bool, Vec<HealthReport>) {
         self.probes.entry(peer).or_default().waiting.get_or_insert((nonce, now));
+        self.unanswered.insert(peer);
         let complains = self.complains_about(peer, now);
         let own = (now < self.reports_until).then(|| HealthReport {
             node: self.me,
@@ -141,14 +149,17 @@ impl SlowNodes {
     /// `peer` has answered the ping with this nonce. Returns whether it needs another ping at once, because it may have
     /// turned slow.
     pub fn on_pong(&mut self, peer: NodeId, nonce: u64, now: Mono) -> bool {
-        let others = self.probes.iter().filter(|(other, _)| **other != peer);
-        let fastest = others.filter_map(|(_, probes)| probes.round_trip).min();
         let Some(probes) = self.probes.get_mut(&peer) else { return false };
         // The pong of a later ping shows only that the oldest one was lost.
         let answered = probes.waiting.take_if(|(oldest, _)| nonce >= *oldest).filter(|(oldest, _)| nonce == *oldest);
+        if probes.waiting.is_none() {
+            self.unanswered.remove(&peer);
+        }
         let Some((_, sent)) = answered else { return false };
         let (took, was_slow) = (now.since(sent), probes.is_slow());
-        let is_slow = took >= SLOW_FROM && fastest.is_some_and(|fastest| took >= fastest * SLOW_FACTOR);
+        let mut others = self.probes.iter().filter(|(other, _)| **other != peer).filter_map(|(_, it)| it.round_trip);
+        let is_slow = took >= SLOW_FROM && others.any(|other| took >= other * SLOW_FACTOR);
+        let probes = self.probes.entry(peer).or_default();
         (probes.round_trip, probes.measured_at) = (Some(took), sent);
         probes.slow_pings = if is_slow { probes.slow_pings.saturating_add(1) } else { 0 };
         probes.slow_during = is_slow.then(|| (probes.slow_during.map_or(sent, |(from, _)| from), now));
@@ -178,21 +189,27 @@ impl SlowNodes {
     /// `peer` went down or came up, so its earlier pings say nothing.
     pub fn forget(&mut self, peer: NodeId) {
         self.probes.remove(&peer);
+        self.unanswered.remove(&peer);
         self.complaints.remove(&peer);
     }
 
     /// Forgets the pings to all nodes but `peers`, which are sorted.
     pub fn retain(&mut self, peers: &[NodeId]) {
         self.probes.retain(|peer, _| peers.binary_search(peer).is_ok());
+        self.unanswered.retain(|peer| self.probes.contains_key(peer));
     }
 
     /// This process was paused, so its pings in flight measure nothing.
     pub fn on_paused(&mut self) {
         self.probes.values_mut().for_each(|probes| probes.waiting = None);
+        self.unanswered.clear();
     }
 
     fn unreachable(&self, now: Mono) -> impl Iterator<Item = NodeId> + '_ {
-        self.probes.iter().filter(move |(_, probes)| probes.is_unreachable(now)).map(|(peer, _)| *peer)
+        self.unanswered
+            .iter()
+            .copied()
+            .filter(move |peer| self.probes.get(peer).is_some_and(|it| it.is_unreachable(now)))
     }
 
     /// The reports of the unreachable peers that cannot reach this node either. A report proves that its node is alive.

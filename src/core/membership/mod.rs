@@ -62,15 +62,15 @@ pub struct Effects {
     /// Members that this process began to suspect. Suspicions from gossip are not listed. Neither changes routing.
     pub suspected: Vec<NodeId>,
     timers: Vec<(Timer<Identity>, Duration)>,
-    /// Whether a member may have come up, gone down or restarted.
-    touched: bool,
+    /// The number of foca's notifications. With each a member may have come up, gone down or restarted.
+    notifications: usize,
     /// The token that valid timers carry now.
     token: Option<TimerToken>,
 }
 
 impl Runtime<Identity> for Effects {
     fn notify(&mut self, notification: Notification<'_, Identity>) {
-        self.touched = true;
+        self.notifications += 1;
         match notification {
             Notification::MemberUp(identity) => self.changes.push(Change::Up(*identity)),
             Notification::MemberDown(identity) => self.changes.push(Change::Down(*identity)),
@@ -112,6 +112,11 @@ pub struct Membership {
     token: TimerToken,
     /// All members that are up, without this node. It is cached, because every input needs it.
     up: BTreeMap<NodeId, Identity>,
+    /// The members that are suspected, and those that are down. Both are cached like `up`.
+    suspects: BTreeSet<NodeId>,
+    down: BTreeMap<NodeId, Identity>,
+    /// See `version`.
+    changes: u64,
     /// The member count for which SWIM was last configured.
     scaled_to: usize,
     refused: u64,
@@ -129,6 +134,9 @@ impl Membership {
             timers_made: 0,
             token: TimerToken::default(),
             up: BTreeMap::new(),
+            suspects: BTreeSet::new(),
+            down: BTreeMap::new(),
+            changes: 0,
             scaled_to: 1,
             refused: 0,
             superseded: false,
@@ -237,12 +245,10 @@ impl Membership {
             return effects;
         }
         let renewal = self.foca.identity().renewal;
-        let suspects = self.foca.iter_membership_state().filter(|member| member.state() == State::Suspect);
-        let suspects: BTreeSet<NodeId> = suspects.map(|member| member.id().node).collect();
         let outcome = call(&mut self.foca, &mut effects);
         for change in &mut effects.changes {
             if let Change::Down(member) = *change
-                && !suspects.contains(&member.node)
+                && !self.suspects.contains(&member.node)
             {
                 *change = Change::Stopped(member);
             }
@@ -253,9 +259,7 @@ impl Membership {
             self.refused += u64::from(self.foca.apply_many(std::iter::empty(), false, &mut effects).is_err());
         }
         self.token = effects.token.unwrap_or(self.token);
-        if effects.touched {
-            self.up = self.foca.iter_members().map(|member| (member.id().node, *member.id())).collect();
-        }
+        self.update_tables(&effects);
         // SWIM only tells a superseded process that it is down. That process would renew its identity without end.
         for at in 0..effects.packets.len() {
             let to = effects.packets[at].0;
@@ -282,6 +286,34 @@ impl Membership {
         effects
     }
 
+    /// Copies foca's table after a call, because its lookups pass over all members.
+    fn update_tables(&mut self, effects: &Effects) {
+        let (mut down, mut suspects) = (BTreeMap::new(), BTreeSet::new());
+        for member in self.foca.iter_membership_state() {
+            match member.state() {
+                State::Alive => {}
+                State::Suspect => drop(suspects.insert(member.id().node)),
+                State::Down => drop(down.insert(member.id().node, *member.id())),
+            }
+        }
+        self.changes += u64::from(effects.notifications > 0 || down != self.down);
+        (self.down, self.suspects) = (down, suspects);
+        let came_up = effects.changes.iter().filter_map(|change| match change {
+            Change::Up(member) => Some((member.node, *member)),
+            Change::Down(_) | Change::Stopped(_) | Change::Renewed(_) => None,
+        });
+        if came_up.clone().count() == effects.notifications {
+            self.up.extend(came_up);
+        } else {
+            self.up = self.foca.iter_members().map(|member| (member.id().node, *member.id())).collect();
+        }
+    }
+
+    /// Increases when `up` or an identity changes.
+    pub fn version(&self) -> u64 {
+        self.changes
+    }
+
     /// This process; its renewal rises when it was falsely declared down.
     pub fn me(&self) -> &Identity {
         self.foca.identity()
@@ -289,16 +321,28 @@ impl Membership {
 
     /// The believed health of `node`; `None`: never heard of, or forgotten.
     pub fn health(&self, node: NodeId) -> Option<Health> {
-        self.find(node).map(|member| match member.state() {
-            State::Alive => Health::Alive,
-            State::Suspect => Health::Suspect,
-            State::Down => Health::Down,
-        })
+        if self.suspects.contains(&node) {
+            Some(Health::Suspect)
+        } else if self.is_up(node) {
+            Some(Health::Alive)
+        } else {
+            self.down.contains_key(&node).then_some(Health::Down)
+        }
     }
 
-    /// The process of `node` that is known here. O(log members) for one that is up, else O(members).
+    /// The members that are suspected.
+    pub fn suspects(&self) -> impl Iterator<Item = NodeId> {
+        self.suspects.iter().copied()
+    }
+
+    /// The members that are down, in `NodeId` order.
+    pub fn down(&self) -> impl Iterator<Item = NodeId> {
+        self.down.keys().copied()
+    }
+
+    /// The process of `node` that is known here.
     pub fn identity(&self, node: NodeId) -> Option<&Identity> {
-        self.up.get(&node).or_else(|| self.find(node).map(foca::Member::id))
+        self.up.get(&node).or_else(|| self.down.get(&node))
     }
 
     fn find(&self, node: NodeId) -> Option<&foca::Member<Identity>> {

@@ -5,7 +5,7 @@ use super::Node;
 use crate::{
     config::WhenCutOff,
     control::healing::{self, Obstacle, Situation, Step},
-    control::replicated::Digests,
+    control::replicated::Digest,
     features::Feature,
     id::NodeId,
     outbox::{HealingStep, NodeEvent, NodeOutbox},
@@ -38,8 +38,8 @@ const COLLECTED_AHEAD: Duration = Duration::from_secs(300);
 pub(super) struct Healer {
     /// The last obstacle, and since when there has been one.
     obstacle: Option<(Obstacle, Mono)>,
-    /// The digests and the number of live peers at the last search for a step, and its time.
-    checked: Option<((Digests, usize), Mono)>,
+    /// The digest and the number of live peers at the last search for a step, and its time.
+    checked: Option<((Digest, usize), Mono)>,
     /// The obstacle in words, once it has lasted.
     waits: Option<String>,
     /// The members that those words name as down.
@@ -112,7 +112,7 @@ impl Node {
 
     /// The step that is due. The safety rules derive rings, so a lasting obstacle is not checked at each tick.
     fn next_step(&mut self, version: Version, now: Mono) -> Result<Option<Step>, Obstacle> {
-        let inputs = (self.replicated.digests(), self.membership.up().len());
+        let inputs = (self.replicated.digest(), self.membership.up().len());
         if let Some(((obstacle, _), (checked, at))) = self.healer.obstacle.as_ref().zip(self.healer.checked)
             && checked == inputs
             && now.since(at) < RECHECK_EVERY

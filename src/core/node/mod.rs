@@ -16,6 +16,7 @@ mod departure;
 mod features;
 mod healing;
 mod lives;
+mod member_views;
 mod namespaces;
 mod peers;
 mod reconcile;
@@ -23,20 +24,21 @@ mod regions;
 mod rejoin;
 mod resume;
 mod roles;
+mod state_sync;
 
 pub use departure::Departure;
 
 use crate::clock::Clock;
 use crate::config::NodeConfig;
 use crate::control::disk::Disk;
-use crate::control::dissemination::{self, Dissemination};
 use crate::control::mesh_time::ClockWatch;
 use crate::control::next_layout::Absences;
 use crate::control::peer_clocks::ClockReport;
 use crate::control::rejoin::{PendingReset, Rejoin};
-use crate::control::replicated::{Digests, Replicated};
+use crate::control::replicated::{Replicated, WholeDigests};
 use crate::control::seeds::Seeds;
 use crate::control::slow_nodes::SlowNodes;
+use crate::control::state_sync::dissemination;
 use crate::control::status::NodeFacts;
 use crate::control::vote_state::VoteState;
 use crate::features::{Build, Feature, FeatureNames, VERSION};
@@ -52,7 +54,7 @@ use crate::stats::ShardStats;
 use crate::time::{Mono, Now};
 use crate::value::Hlc;
 use crate::view::{Fence, View};
-use crate::wire::control::{ClientControl, ControlReply, Meta, NodeStatus, PeerControl};
+use crate::wire::control::{ClientControl, ControlReply, NodeStatus, PeerControl};
 use crate::wire::hello::{NodeHello, Routing};
 use features::announced_in;
 use roles::{own_role, role_of};
@@ -87,7 +89,7 @@ pub struct Node {
     replicated: Replicated,
     /// The local state changed and was not sent yet.
     unsent: bool,
-    dissemination: Dissemination,
+    state_sync: state_sync::StateSync,
     clock_watch: ClockWatch,
     slow_nodes: SlowNodes,
     seeds: Seeds,
@@ -111,7 +113,6 @@ pub struct Node {
     permanent_fence: Option<Fence>,
     fence: Option<Fence>,
     obstacle: Option<String>,
-    refused: BTreeSet<NodeId>,
     stats: ShardStats,
     /// The latest statistics show that all copies of this node vote and are synced to disk.
     all_synced: bool,
@@ -127,8 +128,10 @@ pub struct Node {
     reset_for: Option<LayoutName>,
     /// The last layout that this process settled, or that an earlier process had synced according to the disk.
     settled: Option<LayoutName>,
-    /// The inputs of the last check for a new layout: state digest, live peers, and joiners with a duplicate name.
-    last_checked: Option<(u64, Vec<NodeId>, Vec<NodeId>)>,
+    /// The inputs of the last check for a new layout.
+    last_checked: Option<reconcile::LayoutInputs>,
+    /// The items and the membership at the last search for members that are down.
+    absences_checked: Option<(u64, u64)>,
     /// Number of times that all copies had to resync after an absence.
     resyncs: u64,
     /// The layout for which this process last began a catch-up.
@@ -136,8 +139,7 @@ pub struct Node {
     /// The last stage that this process reached, and for which layout.
     stage_reached: Option<(LayoutName, Stage)>,
     view: Arc<View>,
-    /// Addresses and shard counts of the view's members when it was published.
-    addresses: Vec<Option<(SocketAddr, u16)>>,
+    member_views: member_views::MemberViews,
     tick_at: Mono,
 }
 
@@ -194,7 +196,7 @@ impl Node {
             announced_to_down_at: now.mono,
             replicated,
             unsent: false,
-            dissemination: Dissemination::default(),
+            state_sync: state_sync::StateSync::default(),
             clock_watch: ClockWatch::new(config.clock_floor, incarnation),
             slow_nodes: SlowNodes::new(config.node),
             seeds: Seeds::new(config.address, config.seeds.clone()),
@@ -213,7 +215,6 @@ impl Node {
             permanent_fence: None,
             fence: view.fence,
             obstacle,
-            refused: BTreeSet::new(),
             stats: ShardStats::default(),
             all_synced: false,
             ring: None,
@@ -223,11 +224,12 @@ impl Node {
             resets: 0,
             settled,
             last_checked: None,
+            absences_checked: None,
             resyncs: 0,
             caught_up_with: None,
             stage_reached: None,
             view: Arc::new(view),
-            addresses: Vec::new(),
+            member_views: member_views::MemberViews::default(),
             tick_at: now.mono,
             config,
         }
@@ -257,7 +259,7 @@ impl Node {
             NodeInput::Peer { from, message } => self.on_peer(now, from, message, out),
             NodeInput::PeerLost(peer) => {
                 self.linked.remove(&peer);
-                self.dissemination.forget(peer);
+                self.state_sync.forget(peer);
                 self.clock_watch.forget(peer);
             }
             NodeInput::Client { caller, admin, request } => self.on_client(now, caller, admin, request, out),
@@ -319,10 +321,7 @@ impl Node {
         if self.permanent_fence.is_some() {
             return None;
         }
-        [Some(self.tick_at), self.membership.poll_timeout(), self.dissemination.poll_timeout()]
-            .into_iter()
-            .flatten()
-            .min()
+        [Some(self.tick_at), self.membership.poll_timeout(), self.state_sync.poll_timeout()].into_iter().flatten().min()
     }
 
     /// Whether all shards have reported, and `holds` is true of each report.
@@ -464,7 +463,11 @@ impl Node {
         }
         self.unsent |= self.replicated.announce(node, announced_in(&hello));
         if known.is_some() || self.hellos.len() < HELLOS_MAX {
+            let address = self.address_of(node);
             self.hellos.insert(node, hello);
+            if address != self.address_of(node) {
+                self.member_views.invalidate();
+            }
         }
         self.linked.insert(node);
         if !self.membership.is_up(node) {
@@ -491,50 +494,13 @@ impl Node {
                 }
             }
             PeerControl::MetaDigest { digest, features, healing } => {
-                let theirs = Digests { base: digest, features, healing };
-                self.dissemination.learn(from, theirs);
-                if theirs.agree(self.replicated.digests()) {
-                    // Equal digests mean that the peer has the same life stamp of this node.
-                    let known = self.replicated.life(self.config.node);
-                    self.check_life_stamp(known, out);
-                }
-                if !theirs.agree(self.replicated.digests()) {
-                    self.send(from, &PeerControl::MetaSync(Box::new(self.replicated.meta())), out);
-                }
+                self.on_whole_digests(from, WholeDigests { base: digest, features, healing }, out);
             }
-            PeerControl::MetaSync(meta) => self.on_meta(now, from, &meta, out),
-        }
-    }
-
-    fn on_meta(&mut self, now: Now, from: NodeId, meta: &Meta, out: &mut dyn NodeOutbox) {
-        // If the mesh has a layout, a role with this node's id and another actor comes from an earlier process.
-        let mine = meta.roles.version(self.config.node);
-        if meta.layouts.current().is_some() && mine.is_some_and(|version| version.actor != self.config.actor) {
-            self.vote_state.on_return();
-        }
-        let changed = match self.replicated.join(meta) {
-            Ok(changed) => changed,
-            Err(reason) => {
-                let reason = format!("node {} ({from}): {reason}", self.facts().name_of(from));
-                if self.refused.insert(from) {
-                    out.event(NodeEvent::Refused { reason: reason.clone() });
-                }
-                self.obstacle = Some(reason);
-                return;
-            }
-        };
-        self.refused.remove(&from);
-        // Peers without a layout do not help a node with an unreadable state.
-        if !self.disk.is_unreadable() || self.replicated.layout().is_some() {
-            self.obstacle = None;
-        }
-        self.check_life_stamp(meta.lives.get(&self.config.node).copied(), out);
-        let theirs = Replicated::digests_of(meta);
-        self.dissemination.learn(from, theirs);
-        if changed {
-            self.dissemination.forward(now.mono, self.peers().len());
-        } else if self.dissemination.answers(from, self.replicated.digests()) {
-            self.send(from, &PeerControl::MetaSync(Box::new(self.replicated.meta())), out);
+            PeerControl::MetaSync(meta) => self.on_whole_state(from, &meta, now.mono, out),
+            PeerControl::StateDigest(digest) => self.on_digest(from, digest, now.mono, out),
+            PeerControl::StatePull(pull) => self.on_pull(from, &pull, out),
+            PeerControl::StateRetry(differences) => self.on_retry(from, differences, out),
+            PeerControl::StateChanges(changes) => self.on_changes(from, *changes, now.mono, out),
         }
     }
 
@@ -671,7 +637,7 @@ impl Node {
             match change {
                 Change::Up(peer) | Change::Renewed(peer) => {
                     out.event(NodeEvent::MemberUp { node: peer.node, name: self.facts().name_of(peer.node) });
-                    self.dissemination.forget(peer.node);
+                    self.state_sync.forget(peer.node);
                     self.slow_nodes.forget(peer.node);
                     self.send_digest(peer.node, out);
                     self.ping(peer.node, now, out);
@@ -684,7 +650,7 @@ impl Node {
                         name: self.facts().name_of(peer.node),
                         announced,
                     });
-                    self.dissemination.forget(peer.node);
+                    self.state_sync.forget(peer.node);
                     self.slow_nodes.forget(peer.node);
                     self.clock_watch.forget(peer.node);
                 }

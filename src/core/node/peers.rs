@@ -6,15 +6,13 @@
 //! stay silent, and no third node can change that. So this file announces more often to down nodes that have a role.
 
 use super::Node;
-use crate::control::dissemination;
-use crate::control::replicated::Digests;
 use crate::control::seeds::PeerCount;
+use crate::control::state_sync::dissemination;
 use crate::id::NodeId;
 use crate::membership::{Effects, Identity};
 use crate::outbox::NodeOutbox;
 use crate::ring::RoleState;
 use crate::time::Now;
-use crate::wire::control::PeerControl;
 use crate::wire::hello::NodeHello;
 use std::{collections::BTreeSet, time::Duration};
 
@@ -24,12 +22,6 @@ pub(super) const DIALS_MAX: usize = 16;
 const ANNOUNCE_TO_DOWN_EVERY: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// Sends the digest of the replicated state. A peer with another digest answers with its state.
-    pub(super) fn send_digest(&self, peer: NodeId, out: &mut dyn NodeOutbox) {
-        let Digests { base: digest, features, healing } = self.replicated.digests();
-        self.send(peer, &PeerControl::MetaDigest { digest, features, healing }, out);
-    }
-
     /// Drops gossip to removed nodes, to which SWIM would announce itself for a day. A removed node that returns dials
     /// the mesh itself, and then learns of its removal.
     pub(super) fn drop_gossip_to_removed(&self, effects: &mut Effects) {
@@ -42,17 +34,32 @@ impl Node {
 
     /// The peers that are up, or linked and not known to be down.
     pub(super) fn peers(&self) -> Vec<NodeId> {
-        let up = self.membership.up().keys().copied();
-        let linked = self.linked.iter().copied().filter(|node| self.membership.health(*node).is_none());
-        up.chain(linked).collect::<BTreeSet<NodeId>>().into_iter().collect()
+        let mut peers: Vec<NodeId> = self.membership.up().keys().copied().chain(self.unknown_to_swim()).collect();
+        peers.sort();
+        peers
+    }
+
+    /// The approximate number of `peers`, without a pass over them.
+    pub(super) fn peer_count(&self) -> usize {
+        self.membership.up().len().max(self.linked.len())
+    }
+
+    /// The linked peers that are neither up nor down.
+    fn unknown_to_swim(&self) -> impl Iterator<Item = NodeId> {
+        let mut up = self.membership.up().keys().peekable();
+        // Both are sorted.
+        let is_not_up = move |node: &NodeId| {
+            while up.next_if(|up| *up < node).is_some() {}
+            up.peek() != Some(&node)
+        };
+        self.linked.iter().copied().filter(is_not_up).filter(|node| self.membership.health(*node).is_none())
     }
 
     /// Announces this node again to linked peers that SWIM has not known for two ticks. The datagram that followed
     /// their `Hello` was lost. Otherwise a new node would consider them down until they probe it, which takes about n
     /// seconds in a mesh of n nodes.
     pub(super) fn announce_to_unknown(&mut self, now: Now, out: &mut dyn NodeOutbox) {
-        let is_unknown = |node: &&NodeId| !self.membership.is_up(**node) && self.membership.health(**node).is_none();
-        let unknown_peers: BTreeSet<NodeId> = self.linked.iter().filter(is_unknown).copied().collect();
+        let unknown_peers: BTreeSet<NodeId> = self.unknown_to_swim().collect();
         let lasting = unknown_peers.intersection(&self.unknown_peers).filter_map(|node| self.hellos.get(node));
         let lasting: Vec<Identity> = lasting.map(identity_of).take(DIALS_MAX).collect();
         self.unknown_peers = unknown_peers;
@@ -71,9 +78,7 @@ impl Node {
         self.announced_to_down_at = now.mono;
         let roles = self.replicated.roles();
         let has_role = |node: &NodeId| roles.get(*node).is_some_and(|role| role.state != RoleState::Removed);
-        let down: Vec<NodeId> = self.membership.known();
-        let down: Vec<NodeId> =
-            down.into_iter().filter(|node| !self.membership.is_up(*node) && has_role(node)).collect();
+        let down: Vec<NodeId> = self.membership.down().filter(has_role).collect();
         let chosen = dissemination::pick(&down, &mut self.rng);
         if let Some(peer) = chosen.and_then(|node| self.membership.identity(node)).copied() {
             let effects = self.membership.announce(peer, now.mono);

@@ -7,18 +7,16 @@
 use super::{Node, roles::own_role};
 use crate::control::disk::DataFacts;
 use crate::control::mesh_time::{PeerPresence, VOTERS_MAX};
-use crate::control::{dissemination, next_layout};
+use crate::control::{next_layout, state_sync::dissemination};
 use crate::id::NodeId;
-use crate::membership::Health;
 use crate::outbox::{NodeEvent, NodeOutbox, ShardReport};
 use crate::ring::{Layout, LayoutName, Ring, Role, RoleMap, RoleState, Stage};
 use crate::time::{Mono, Now};
 use crate::value::{Hlc, Version};
-use crate::view::{Fence, MemberView, View};
-use crate::wire::control::PeerControl;
+use crate::view::{Fence, View};
 use crate::wire::healing::FirstFinalize;
 use crate::wire::peer::ReplicaState;
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 /// A role change other than a replacement waits this long, to be batched with others.
 const BATCH_ROLES_FOR: Duration = Duration::from_secs(5);
@@ -27,12 +25,23 @@ const JOIN_WAIT_MAX: Duration = Duration::from_secs(20);
 /// A node with `bootstrap_expect = 1` waits this long for its seeds before it bootstraps.
 const BOOTSTRAP_AFTER: Duration = Duration::from_secs(3);
 
+/// The facts on which a new layout depends. The check runs after every input, and is skipped while they are unchanged.
+#[derive(Debug, PartialEq)]
+pub(super) struct LayoutInputs {
+    items: u64,
+    is_agreed: bool,
+    /// See `Membership::version`.
+    membership: u64,
+    /// The joiners with a duplicate name.
+    seconds: Vec<NodeId>,
+    is_batched: bool,
+}
+
 impl Node {
     pub(super) fn reconcile(&mut self, now: Now, out: &mut dyn NodeOutbox) {
         if self.permanent_fence.is_none() {
-            let (me, membership) = (self.config.node, &self.membership);
-            let is_up = |node| node == me || membership.is_up(node);
-            self.absences.observe(self.replicated.layouts().active(), is_up, now.mono);
+            self.cover_waiting_digests(now.mono, out);
+            self.observe_absences(now.mono);
             self.update_mesh_time(now, out);
             self.resume(now, out);
             self.declare_own_role();
@@ -40,7 +49,7 @@ impl Node {
             self.bootstrap(now);
             self.replace_dead_member(now);
             self.adopt_layouts(now, out);
-            self.disseminate(now, out);
+            self.disseminate(now.mono, out);
             self.persist(now, out);
         }
         if self.is_banned() && self.rejoin.handback().is_none() {
@@ -56,7 +65,17 @@ impl Node {
             self.fence = fence;
             out.event(NodeEvent::Fenced(fence));
         }
+        self.observe_own_state(now.mono);
         self.publish(now, out);
+    }
+
+    fn observe_absences(&mut self, now: Mono) {
+        let (me, membership) = (self.config.node, &self.membership);
+        let inputs = (self.replicated.digest().items, membership.version());
+        if self.absences_checked.replace(inputs) != Some(inputs) {
+            let is_up = |node| node == me || membership.is_up(node);
+            self.absences.observe(self.replicated.layouts().active(), is_up, now);
+        }
     }
 
     pub(super) fn own_state(&self) -> Option<RoleState> {
@@ -116,7 +135,7 @@ impl Node {
 
     fn update_mesh_time(&mut self, now: Now, out: &mut dyn NodeOutbox) {
         let members = match self.replicated.layout() {
-            Some(layout) => layout.members.iter().filter(|member| member.node != self.config.node).count() + 1,
+            Some(layout) => layout.members.len() + usize::from(layout.member(self.config.node).is_none()),
             // A node with seeds may find a mesh.
             None => usize::from(self.config.cluster.bootstrap_expect).max(1 + usize::from(!self.seeds.is_empty())),
         };
@@ -137,8 +156,10 @@ impl Node {
         let cluster = &self.config.cluster;
         let hasty =
             cluster.bootstrap_expect <= 1 && !self.seeds.is_empty() && now.mono.since(self.started) < BOOTSTRAP_AFTER;
+        let known = self.replicated.roles().len().min(self.membership.up().len() + 1);
+        let are_few = known < usize::from(cluster.bootstrap_expect);
         // An unreadable disk may belong to an existing mesh, so the node only joins and never bootstraps.
-        if self.replicated.layout().is_some() || hasty || self.disk.is_unreadable() {
+        if self.replicated.layout().is_some() || hasty || are_few || self.disk.is_unreadable() {
             return;
         }
         let is_live = |node| node == self.config.node || self.membership.is_up(node);
@@ -184,13 +205,17 @@ impl Node {
 
     /// Proposes a new layout if the roles have changed and a transition can complete.
     fn follow_roles(&mut self, now: Now, epoch: u64, n: u8, partitions: u16) {
-        // This runs after every input, so skip the comparison while its inputs are unchanged.
-        let up: Vec<NodeId> = self.membership.up().keys().copied().collect();
-        let last_checked = (self.replicated.digests().base, up, self.absences.seconds(now.mono));
-        if self.differs_since.is_none() && self.last_checked.as_ref() == Some(&last_checked) {
+        let inputs = LayoutInputs {
+            items: self.replicated.digest().items,
+            is_agreed: self.replicated.layouts().is_agreed(self.replicated.roles()),
+            membership: self.membership.version(),
+            seconds: self.absences.seconds(now.mono),
+            is_batched: self.is_batched(now.mono),
+        };
+        if self.last_checked.as_ref() == Some(&inputs) {
             return;
         }
-        self.last_checked = Some(last_checked);
+        self.last_checked = Some(inputs);
         let Some(layout) = self.replicated.layout() else { return };
         let (roles, layouts) = (self.replicated.roles(), self.replicated.layouts());
         let mut wanted = self.facts().wanted(now.mono);
@@ -209,6 +234,8 @@ impl Node {
         }
         let joins = wanted.iter().any(|(node, role)| layout.member(node).is_none() && role.replaces.is_none());
         if joins && self.may_need_spare(&wanted, now.mono) {
+            // The inputs do not show the end of a suspicion.
+            self.last_checked = None;
             return;
         }
         // While a member is down, only self-healing begins a transition.
@@ -225,16 +252,10 @@ impl Node {
 
     /// Whether a new node should wait, because a suspected member or joiner may yet need it as its replacement.
     fn may_need_spare(&self, wanted: &RoleMap, now: Mono) -> bool {
-        let is_suspect = |node: NodeId| self.membership.health(node) == Some(Health::Suspect);
+        let is_needed = |node: NodeId| self.replicated.layouts().has_member(node) || wanted.get(node).is_some();
         self.config.healing.replace_after.is_some()
             && self.differs_since.is_some_and(|since| now.since(since) < JOIN_WAIT_MAX)
-            && self
-                .replicated
-                .layouts()
-                .members()
-                .into_iter()
-                .chain(wanted.iter().map(|(node, _)| node))
-                .any(is_suspect)
+            && self.membership.suspects().any(is_needed)
     }
 
     pub(super) fn propose(&mut self, layout: Option<Layout>) {
@@ -354,23 +375,6 @@ impl Node {
         (self.ring, self.other_layout) = (Some(ring), other_layout);
     }
 
-    /// Sends the state to peers that lack it.
-    fn disseminate(&mut self, now: Now, out: &mut dyn NodeOutbox) {
-        if !self.unsent && !self.dissemination.is_due(now.mono) {
-            return;
-        }
-        self.unsent = false;
-        let peers = self.peers();
-        let targets = self.dissemination.targets(&peers, self.replicated.digests(), &mut self.rng);
-        if targets.is_empty() {
-            return;
-        }
-        let message = PeerControl::MetaSync(Box::new(self.replicated.meta()));
-        for peer in targets {
-            self.send(peer, &message, out);
-        }
-    }
-
     /// Stores the state that the node needs after a restart.
     fn persist(&mut self, now: Now, out: &mut dyn NodeOutbox) {
         // Do not overwrite an unreadable state before joining a mesh. The next start would trust the old records.
@@ -389,7 +393,7 @@ impl Node {
             resets: self.resets,
         };
         let (replicated, clock) = (&self.replicated, &mut self.clock);
-        let state = (replicated.digests(), data);
+        let state = (replicated.digest(), data);
         let due = self.disk.due(me, state, || replicated.meta(), || clock.stamp(now), now.mono);
         if let Some((number, bytes)) = due {
             out.store_meta(number, &bytes);
@@ -423,44 +427,29 @@ impl Node {
         let serves = self.clock_watch.time().is_some() && self.disk.may_serve() && !self.awaits_identity(now.mono);
         self.config.may_resume &= !serves || self.ring.is_none();
         let namespaces = self.disk.usable(self.replicated.namespaces());
+        let (ring, other_layout) = if serves { (self.ring.clone(), self.other_layout.clone()) } else { (None, None) };
+        // The driver looks up addresses when a view arrives. So a changed address publishes even an equal view.
+        let have_members_changed = self.update_member_views(ring.as_ref());
         let layouts = self.replicated.layouts();
         let roles = self.replicated.roles();
-        let zone = roles.get(me).map_or(self.config.zone.as_str(), |role| role.zone.as_str());
-        let facts = self.facts();
-        let near = |node: NodeId| {
-            let known = layouts.active().iter().rev().find_map(|layout| layout.member(node));
-            known.is_some_and(|member| member.zone == zone)
-        };
         // An earlier process may have announced its stage and died before storing it. So this uses the merged state at
         // the moment when the shards start.
         let told = layouts.held_by(me).filter(|_| self.resets == 0);
         let held = if self.view.ring.is_some() { self.view.held } else { told };
-        let (ring, other_layout) = if serves { (self.ring.clone(), self.other_layout.clone()) } else { (None, None) };
-        let listed = ring.as_ref().map_or(&[][..], |ring| ring.members());
-        let addresses: Vec<_> = listed.iter().map(|node| facts.address_of(*node)).collect();
-        let view = |(node, place): (&NodeId, &Option<(SocketAddr, u16)>)| MemberView {
-            node: *node,
-            shards: place.map_or(1, |(_, shards)| shards),
-            up: facts.may_be_asked(*node),
-            passed_over: self.slow_nodes.is_passed_over(*node),
-            near: near(*node),
-            features: facts.features_of(*node),
-        };
-        let members: Vec<MemberView> = listed.iter().zip(&addresses).map(view).collect();
         let view = View {
             me,
-            ring: ring.clone(),
+            ring,
             other_layout,
             moving: layouts.in_transition() && layouts.all_at(Stage::Acked, roles),
             complete: layouts.is_complete(roles),
             held,
             settled: self.settled,
             skipped: layouts.skipped().iter().copied().collect(),
-            replaced: if layouts.in_transition() { facts.replaced() } else { Vec::new() },
+            replaced: self.member_views.replaced().to_vec(),
             resets: self.resets,
             absence: self.absence_view(),
             life: self.life_known_to_all(),
-            members,
+            members: Vec::new(),
             agreed: layouts.is_agreed(roles),
             namespaces,
             regions: Arc::clone(self.replicated.regions()),
@@ -474,15 +463,14 @@ impl Node {
             time: self.clock_watch.time(),
             time_is_guess: self.clock_watch.is_guess(),
         };
-        // The driver looks up addresses when a view arrives. So a changed address publishes even an equal view.
-        if !is_same(&view, &self.view) || addresses != self.addresses {
-            self.addresses = addresses;
-            self.view = Arc::new(view);
+        if have_members_changed || !is_same(&view, &self.view) {
+            self.view = Arc::new(View { members: self.member_views.members().to_vec(), ..view });
             out.publish(Arc::clone(&self.view));
         }
     }
 }
 
+/// Compares all but the members.
 fn is_same(new: &View, old: &View) -> bool {
     let name = |ring: &Option<Arc<Ring>>| ring.as_ref().map(|ring| ring.name());
     let names = |view: &View| (name(&view.ring), name(&view.other_layout));
@@ -490,7 +478,6 @@ fn is_same(new: &View, old: &View) -> bool {
         && (new.moving, new.complete, new.resets) == (old.moving, old.complete, old.resets)
         && (&new.skipped, &new.replaced) == (&old.skipped, &old.replaced)
         && (new.me, &new.absence, new.life) == (old.me, &old.absence, old.life)
-        && new.members == old.members
         && new.agreed == old.agreed
         && Arc::ptr_eq(&new.namespaces, &old.namespaces)
         && Arc::ptr_eq(&new.regions, &old.regions)

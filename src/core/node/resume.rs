@@ -7,7 +7,7 @@
 
 use super::{Node, peers::DIALS_MAX};
 use crate::{
-    control::{dissemination::Dissemination, slow_nodes::SlowNodes},
+    control::slow_nodes::SlowNodes,
     id::NodeId,
     membership::{Identity, Membership},
     outbox::NodeOutbox,
@@ -85,7 +85,10 @@ impl Node {
         let (address, shards) = (self.config.address, self.config.shards);
         let identity = Identity { node, incarnation: self.incarnation, renewal: 0, address, shards };
         self.membership = Membership::new(identity, Rng::fork(self.config.seed, "resumed membership"));
-        (self.slow_nodes, self.dissemination) = (SlowNodes::new(node), Dissemination::default());
+        self.slow_nodes = SlowNodes::new(node);
+        self.state_sync.forget_all();
+        self.member_views.invalidate();
+        (self.last_checked, self.absences_checked) = (None, None);
         self.linked.clear();
         self.clock_watch.forget(node);
         self.vote_state.on_return();

@@ -209,7 +209,7 @@ impl Node {
             return Err("no change of layouts is under way: there is nothing to skip".to_owned());
         }
         let dead: Vec<NodeId> = layouts.members().into_iter().filter(|node| !self.facts().is_up(*node)).collect();
-        let (epoch, before) = (layouts.current().map_or(0, |layout| layout.epoch), self.replicated.digests());
+        let (epoch, before) = (layouts.current().map_or(0, |layout| layout.epoch), self.replicated.digest());
         self.replicated.update(|_, layouts| dead.iter().filter(|node| layouts.skip(**node)).count() > 0);
         for node in dead {
             let is_news = self.replicated.healing().absence(node).abandoned < epoch;
@@ -217,7 +217,7 @@ impl Node {
                 self.note_command(node, epoch, true, now);
             }
         }
-        let changed = self.replicated.digests() != before;
+        let changed = self.replicated.digest() != before;
         self.unsent |= changed;
         Ok(changed)
     }

@@ -19,7 +19,7 @@ pub mod transition;
 
 pub use layout::{Layout, LayoutMember, LayoutName};
 pub use role::{ROLES_MAX, Role, RoleMap, RoleState};
-pub use transition::{LayoutHistory, Stage};
+pub use transition::{LayoutChanges, LayoutHistory, PackedStages, Stage};
 
 use crate::id::{NodeId, PartitionId};
 use claim::Walk;

@@ -181,6 +181,11 @@ impl RoleMap {
         self.roles.iter().map(|(node, register)| (*node, &register.val))
     }
 
+    /// Each node with the version of its role and a hash of that role's content.
+    pub fn stamps(&self) -> impl Iterator<Item = (NodeId, Version, u64)> {
+        self.roles.iter().map(|(node, register)| (*node, register.marker.version, register.marker.content))
+    }
+
     /// How many roles, removed ones counted.
     pub fn len(&self) -> usize {
         self.roles.len()

@@ -14,12 +14,19 @@
 //! first. A node that saw only one side agrees after one more exchange. Until then, a join of three histories may end
 //! one epoch apart, depending on the order.
 
+mod changes;
+mod stages;
+
+pub use changes::LayoutChanges;
+pub use stages::PackedStages;
+
 use super::{
     layout::{Layout, LayoutName},
     role::{RoleMap, RoleState},
 };
 use crate::id::NodeId;
 use serde::{Deserialize, Serialize};
+use stages::Stages;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How far a member got towards the newest layout. Later stages imply the earlier ones.
@@ -40,7 +47,7 @@ pub struct LayoutHistory {
     /// Oldest first, at most two.
     layouts: Vec<Layout>,
     /// Stages of the active layouts' members, towards the newest layout.
-    stages: BTreeMap<NodeId, Stage>,
+    stages: Stages,
     /// Members that the transition does not wait for.
     skipped: BTreeSet<NodeId>,
     /// Members that were skipped when the oldest active layout took over.
@@ -69,8 +76,11 @@ impl From<WireHistory> for LayoutHistory {
         layouts.dedup_by_key(|layout| layout.epoch);
         layouts.drain(..layouts.len().saturating_sub(2));
         let names = layouts.iter().map(Layout::name).collect();
-        let mut history = Self { names, layouts, stages, skipped, given_up };
+        let mut history = Self { names, layouts, stages: Stages::default(), skipped, given_up };
         history.forget_non_members();
+        for (node, stage) in stages {
+            history.stages.raise(node, stage);
+        }
         history
     }
 }
@@ -108,19 +118,32 @@ impl LayoutHistory {
 
     /// All members of the active layouts, sorted.
     pub fn members(&self) -> Vec<NodeId> {
-        let all: BTreeSet<NodeId> =
-            self.layouts.iter().flat_map(|layout| &layout.members).map(|member| member.node).collect();
-        all.into_iter().collect()
+        self.stages.members().to_vec()
     }
 
     /// Whether `node` is a member of an active layout.
     pub fn has_member(&self, node: NodeId) -> bool {
-        self.layouts.iter().any(|layout| layout.member(node).is_some())
+        self.stages.members().binary_search(&node).is_ok()
     }
 
     /// How far `node` got towards the newest layout.
     pub fn stage(&self, node: NodeId) -> Option<Stage> {
-        self.stages.get(&node).copied()
+        self.stages.of(node)
+    }
+
+    /// The stages of all members in a few bytes.
+    pub fn packed_stages(&self) -> PackedStages {
+        self.stages.pack(super::digest_of(&self.names))
+    }
+
+    /// Merges the stages of a peer, if it has the same active layouts. Returns whether anything changed.
+    pub fn join_stages(&mut self, theirs: &PackedStages) -> bool {
+        theirs.is_for(super::digest_of(&self.names)) && self.stages.join_packed(theirs)
+    }
+
+    /// A hash of all but the stages. Its cost does not grow with the members.
+    pub fn digest_without_stages(&self) -> u64 {
+        super::digest_of(&(&self.names, &self.skipped, &self.given_up))
     }
 
     /// The newest layout, if `node` has announced that it holds all its partitions of that layout.
@@ -138,22 +161,20 @@ impl LayoutHistory {
         self.given_up.contains(&node)
     }
 
-    /// The members of the active layouts, some of them twice. It runs after every input, so it does not allocate.
-    fn tracked<'a>(&'a self, roles: &'a RoleMap) -> impl Iterator<Item = NodeId> + 'a {
-        let counts = |node: &NodeId| roles.get(*node).is_none_or(|role| role.state != RoleState::Removed);
-        self.layouts.iter().flat_map(|layout| &layout.members).map(|member| member.node).filter(counts)
-    }
-
     /// The members that have not come to `stage` yet, removed ones left out.
     pub fn behind(&self, stage: Stage, roles: &RoleMap) -> Vec<NodeId> {
-        let behind: BTreeSet<NodeId> = self.tracked(roles).filter(|node| self.stage(*node) < Some(stage)).collect();
-        behind.into_iter().collect()
+        self.stages.below(stage).filter(|node| is_tracked(*node, roles)).collect()
     }
 
     /// Whether every member that is not removed came to `stage`; `false` without a layout or without such a member.
     pub fn all_at(&self, stage: Stage, roles: &RoleMap) -> bool {
-        let mut tracked = self.tracked(roles).peekable();
-        tracked.peek().is_some() && tracked.all(|node| self.stage(node) >= Some(stage))
+        !self.stages.below(stage).any(|node| is_tracked(node, roles))
+            && self.stages.members().iter().any(|node| is_tracked(*node, roles))
+    }
+
+    /// The last stage for which `all_at` holds.
+    pub fn common_stage(&self, roles: &RoleMap) -> Option<Stage> {
+        [Stage::Acked, Stage::Synced, Stage::Settled].into_iter().take_while(|it| self.all_at(*it, roles)).last()
     }
 
     /// Whether strict requests may be served: the layout that is read was acked by all its members. In a transition it
@@ -183,19 +204,16 @@ impl LayoutHistory {
         self.names.truncate(1);
         self.names.push(layout.name());
         self.layouts.push(layout);
-        self.stages.clear();
+        self.stages = Stages::default();
         self.skipped.clear();
+        self.forget_non_members();
         true
     }
 
     /// Records that member `me` reached `stage` for the layout `name`. Returns whether that is new. Only the newest
     /// layout is accepted, and epochs only grow, so a node acks one hash per epoch.
     pub fn advance(&mut self, me: NodeId, name: LayoutName, stage: Stage) -> bool {
-        if !self.has_member(me) || self.current_name() != Some(name) || self.stage(me) >= Some(stage) {
-            return false;
-        }
-        self.stages.insert(me, stage);
-        true
+        self.current_name() == Some(name) && self.stages.raise(me, stage)
     }
 
     /// Lets the transition go on without a dead member, unless that has reached the newest layout. Returns whether that
@@ -205,7 +223,7 @@ impl LayoutHistory {
         if !waits || !self.skipped.insert(node) {
             return false;
         }
-        self.stages.insert(node, Stage::Settled);
+        self.stages.raise(node, Stage::Settled);
         true
     }
 
@@ -242,10 +260,6 @@ impl LayoutHistory {
         let merges = their_name != my_name && their_name.epoch == my_name.epoch;
         let merges = merges && !self.in_transition() && !other.in_transition();
         if their_name == my_name {
-            for (node, stage) in &other.stages {
-                let known = self.stages.entry(*node).or_insert(*stage);
-                *known = (*known).max(*stage);
-            }
             self.skipped.extend(other.skipped.iter().copied());
         } else if their_name.epoch == my_name.epoch {
             self.settle_conflict(other, roles);
@@ -259,6 +273,9 @@ impl LayoutHistory {
         let given_up = [&before, other].into_iter().filter(of_base).flat_map(|side| side.given_up.iter().copied());
         self.given_up = given_up.collect();
         self.forget_non_members();
+        if their_name == my_name {
+            self.stages.join(&other.stages);
+        }
         *self != before
     }
 
@@ -299,14 +316,19 @@ impl LayoutHistory {
         }
     }
 
+    /// Call it after each change of `layouts`.
     fn forget_non_members(&mut self) {
-        let members = self.members();
-        self.stages.retain(|node, _| members.binary_search(node).is_ok());
-        self.skipped.retain(|node| members.binary_search(node).is_ok());
+        self.stages.set_members(self.layouts.iter().flat_map(|layout| &layout.members).map(|member| member.node));
+        self.skipped.retain(|node| self.stages.members().binary_search(node).is_ok());
         if !self.in_transition() {
             self.skipped.clear();
         }
     }
+}
+
+/// Whether a transition waits for this member.
+fn is_tracked(node: NodeId, roles: &RoleMap) -> bool {
+    roles.get(node).is_none_or(|role| role.state != RoleState::Removed)
 }
 
 #[cfg(test)]

@@ -123,13 +123,18 @@ impl NodeOutbox for Collected {
     }
 }
 
-/// Leaves out the fields that a node without features neither sends nor reads.
-fn leave_out_features(message: &mut PeerControl) {
+/// Leaves out the fields that a node without features neither sends nor reads. Returns whether it knows the message.
+fn leave_out_features(message: &mut PeerControl) -> bool {
     match message {
         PeerControl::MetaDigest { features, healing, .. } => (*features, *healing) = (None, None),
         PeerControl::MetaSync(meta) => (meta.features, meta.healing) = (None, None),
         PeerControl::Ping { .. } | PeerControl::Pong { .. } => {}
+        PeerControl::StateDigest(_)
+        | PeerControl::StatePull(_)
+        | PeerControl::StateRetry(_)
+        | PeerControl::StateChanges(_) => return false,
     }
+    true
 }
 
 fn decoded<T: control::Message>(frame: &[u8]) -> T {
@@ -332,7 +337,7 @@ impl ControlRig {
         self.report(index);
     }
 
-    /// How often a node received another one's whole state.
+    /// How often a node received another one's state or changes.
     pub fn syncs(&self) -> u64 {
         self.syncs
     }
@@ -526,15 +531,17 @@ impl ControlRig {
             Event::Control { from, frame, .. } => {
                 let mut message = decoded(&frame);
                 let is_older = |it: &Process| it.alive && it.older && it.config.node == from;
-                if self.processes[to].older || self.processes.iter().any(is_older) {
-                    leave_out_features(&mut message);
+                if (self.processes[to].older || self.processes.iter().any(is_older))
+                    && !leave_out_features(&mut message)
+                {
+                    return;
                 }
-                self.syncs += u64::from(matches!(message, PeerControl::MetaSync(_)));
+                self.syncs += u64::from(matches!(message, PeerControl::MetaSync(_) | PeerControl::StateChanges(_)));
                 self.input(to, NodeInput::Peer { from, message });
             }
             Event::Hello { from, .. } => {
                 let (mut hello, wall) = (self.processes[from].node.hello(), self.now_of(from).wall);
-                if self.processes[from].older {
+                if self.processes[from].older || self.processes[to].older {
                     (hello.version, hello.features) = Default::default();
                 }
                 self.input(to, NodeInput::PeerHello { hello, wall });

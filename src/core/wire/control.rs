@@ -9,6 +9,7 @@ use super::{
     healing::HealingState,
     hello::Routing,
     prediction::{FullIn, PredictedHits},
+    state_sync::{StateChanges, StateDigest, StatePull},
     traffic::Traffic,
     watch::{Changes, Watch},
 };
@@ -58,7 +59,8 @@ pub enum PeerControl {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         life: Option<Hlc>,
     },
-    /// A digest of the sender's replicated state. If the receiver's differs, it responds with its own state.
+    /// A digest of the sender's replicated state, to or from a node without the feature `state-changes`. If the
+    /// receiver's differs, it responds with its own state.
     MetaDigest {
         /// The digest of roles, layouts, namespaces and life stamps.
         digest: u64,
@@ -70,8 +72,16 @@ pub enum PeerControl {
         #[serde(default)]
         healing: Option<u64>,
     },
-    /// All replicated state; the receiver joins it.
+    /// All replicated state, to or from such a node. The receiver joins it.
     MetaSync(Box<Meta>),
+    /// Describes the sender's replicated state.
+    StateDigest(StateDigest),
+    /// Asks for the items that the sender lacks.
+    StatePull(StatePull),
+    /// The IBLT of a `StatePull` was too small. It was made for this many differences.
+    StateRetry(u32),
+    /// The response to `StatePull`, or a local change of the sender.
+    StateChanges(Box<StateChanges>),
 }
 
 /// A node's statement about its links to other nodes (`control::slow_nodes`).

@@ -3,12 +3,15 @@
 
 use crate::{
     config::NodeConfig,
+    id::NodeId,
+    input::NodeInput,
     namespace::{Ack, Namespace},
     outbox::NodeEvent,
     testing::control_rig::{ControlRig, Index},
     wire::{
-        control::{ClientControl, ControlReply},
+        control::{ClientControl, ControlReply, PeerControl},
         peer::ReplicaState,
+        state_sync::StateDigest,
     },
 };
 use std::time::Duration;
@@ -129,6 +132,20 @@ fn an_older_copy_of_a_disk_is_dropped_and_the_newest_is_not() {
     assert!(rig.run_until(seconds(30), |rig| agree(rig, &all)).is_some(), "{:#?}", rig.status(copy));
     assert!(dropped(&rig, copy));
     assert_eq!((rig.view(copy).resets, rig.view(copy).state), (1, ReplicaState::Syncing));
+}
+
+#[test]
+fn a_newer_life_stamp_counts_although_its_peer_never_sends_its_state() {
+    let mut rig = ControlRig::new(1);
+    let nodes = mesh(&mut rig);
+    rig.run(seconds(10));
+    let (config, state) = (rig.config_from_disk(nodes[2]), rig.node(nodes[2]).meta());
+    let (life, stages) = (Some(state.lives[&config.node].next()), state.layouts.packed_stages());
+    rig.kill(nodes[2]);
+    let copy = rig.start(config);
+    let message = PeerControl::StateDigest(StateDigest { items: 7, count: 20, stages, life, asks: false });
+    rig.input(copy, NodeInput::Peer { from: NodeId(99), message });
+    assert!(rig.run_until(seconds(30), |rig| dropped(rig, copy)).is_some(), "{:#?}", rig.status(copy));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod removed_nodes;
 mod restarts;
 mod returns;
 mod skip_dead;
+mod state_sync;
 mod transitions;
 
 /// The cases of a slow test: `few` by default, and `all` with `MESHWORK_LONG=1`.
