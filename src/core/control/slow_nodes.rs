@@ -75,7 +75,7 @@ impl Probes {
 pub struct SlowNodes {
     me: NodeId,
     probes: BTreeMap<NodeId, Probes>,
-    /// The peers whose probes wait for a pong. Each ping looks at them, and a large mesh has few.
+    /// The peers with an unanswered ping. Each ping looks at them, and a large mesh has few.
     unanswered: BTreeSet<NodeId>,
     /// When each peer last complained about this node.
     complaints: BTreeMap<NodeId, Mono>,

@@ -112,7 +112,7 @@ pub struct Membership {
     token: TimerToken,
     /// All members that are up, without this node. It is cached, because every input needs it.
     up: BTreeMap<NodeId, Identity>,
-    /// The members that are suspected, and those that are down. Both are cached like `up`.
+    /// The suspected members and the down members. Both are cached like `up`.
     suspects: BTreeSet<NodeId>,
     down: BTreeMap<NodeId, Identity>,
     /// See `version`.

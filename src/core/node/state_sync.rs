@@ -15,10 +15,7 @@ use crate::{
     ring::LayoutName,
     time::Mono,
     value::{Hlc, Version},
-    wire::{
-        control::{Meta, PeerControl},
-        state_sync::{ItemSet, StateChanges, StateDigest, StatePull},
-    },
+    wire::control::{ItemSet, Meta, PeerControl, StateChanges, StateDigest, StatePull},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -36,7 +33,7 @@ pub(super) struct StateSync {
     pulls: Pulls,
     /// The state that this node last spread. Its peers probably have it.
     spread: Spread,
-    /// The peers whose state is invalid or has other cluster settings.
+    /// The peers that sent an invalid state, or other cluster settings.
     refused: BTreeSet<NodeId>,
     /// The newest life stamp of this node in the digests that arrived before any peer confirmed its disk.
     remembered: Option<Hlc>,
@@ -77,7 +74,7 @@ impl Node {
         Some(features.has(Feature::StateChanges))
     }
 
-    /// Sends the digest of the replicated state. If the peer's state differs, the two exchange what they lack.
+    /// Sends the digest of the replicated state. If the peer's state differs, the two exchange the missing items.
     pub(super) fn send_digest(&self, peer: NodeId, out: &mut dyn NodeOutbox) {
         match self.takes_changes(peer) {
             Some(true) => self.send(peer, &PeerControl::StateDigest(self.replicated.digest_for(peer, true)), out),
@@ -181,8 +178,8 @@ impl Node {
         }
     }
 
-    /// Checks the life stamp and merges the stages of a covered digest. Only such a digest may confirm the disk, because
-    /// the node then serves by the state that it has.
+    /// Checks the life stamp and merges the stages of a covered digest. Only such a digest may confirm the disk,
+    /// because the node then serves by the state that it has.
     fn on_covered(&mut self, theirs: &StateDigest, now: Mono, out: &mut dyn NodeOutbox) {
         let remembered = self.state_sync.remembered.take();
         self.check_life_stamp(remembered, out);

@@ -4,12 +4,15 @@
 //! Nodes send `PeerControl`. Clients send `ClientControl`, and get a `ControlReply` under the same id. The link's role
 //! and direction tell the receiver which type to decode.
 
+mod state_sync;
+
+pub use state_sync::{ItemSet, StateChanges, StateDigest, StatePull};
+
 use super::{
     frame::{DecodeError, Decoder, Encoder, FrameType},
     healing::HealingState,
     hello::Routing,
     prediction::{FullIn, PredictedHits},
-    state_sync::{StateChanges, StateDigest, StatePull},
     traffic::Traffic,
     watch::{Changes, Watch},
 };

@@ -12,7 +12,6 @@
 //! - `watch`: change notifications for clients
 //! - `stop`: the notices of a stopping node
 //! - `control`: rare messages (metadata sync, namespaces, status) as serde structs; `traffic` is one of the replies
-//! - `state_sync`: the control messages that carry changes of the replicated state
 //! - `prediction`: the predictions in a node's status
 //! - `local`: the link between a client and a node in the same process
 //! - `port`: the interface of a shard for tasks on its own thread
@@ -40,7 +39,6 @@ pub mod pubsub;
 pub mod region;
 pub mod request_options;
 pub mod scan;
-pub mod state_sync;
 pub mod stop;
 #[cfg(test)]
 mod tests;

@@ -118,7 +118,7 @@ async fn until<T>(changed: &Notify, mut check: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// The error of a connection whose task has ended.
+/// The error of all connections after the endpoint's task has ended.
 fn stopped() -> ConnectionError {
     let reason = "the socket has failed, or its runtime has stopped".to_owned();
     quinn_proto::TransportError { code: TransportErrorCode::INTERNAL_ERROR, frame: None, reason }.into()

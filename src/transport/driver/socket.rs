@@ -114,8 +114,8 @@ impl Socket {
         true
     }
 
-    /// Sends the packets that wait for the kernel's buffer. Returns whether none is left; otherwise free space wakes the
-    /// task.
+    /// Sends the packets that wait for the kernel's buffer. Returns whether none is left; otherwise free space wakes
+    /// the task.
     pub(super) fn poll_unblocked(&mut self, context: &mut Context<'_>) -> bool {
         while let Some(transmit) = &self.blocked {
             match self.sender.io.poll_send_ready(context) {

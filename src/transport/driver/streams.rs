@@ -36,8 +36,8 @@ impl RecvStream {
         Self { connection, id, end: None }
     }
 
-    /// Waits for bytes, and returns the number of `chunks` that they fill; `None` once the peer has finished the stream.
-    /// Bytes that arrived before the end of the connection come first. Safe to cancel.
+    /// Waits for bytes, and returns the number of `chunks` that they fill; `None` once the peer has finished the
+    /// stream. Bytes that arrived before the end of the connection come first. Safe to cancel.
     pub(crate) async fn read(&mut self, chunks: &mut [Bytes]) -> Result<Option<usize>, ReadError> {
         poll_fn(|context| self.poll_read(context, chunks)).await
     }

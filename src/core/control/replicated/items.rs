@@ -15,9 +15,8 @@ use crate::{
     rng::Rng,
     value::{Hlc, Version},
     wire::{
-        control::Meta,
+        control::{Meta, StateChanges, StateDigest},
         healing::{Absence, HealingState, NodeReport},
-        state_sync::{StateChanges, StateDigest},
     },
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -168,7 +167,7 @@ impl Replicated {
         Ok(Some(self.join_parts(items, &layouts, has_role)? | self.join_stages(&digest.stages)))
     }
 
-    /// Merges the stages of a state whose items this one has merged. Returns whether anything changed.
+    /// Merges the stages of a covered digest. Returns whether anything changed.
     pub fn join_stages(&mut self, theirs: &PackedStages) -> bool {
         let changed = *theirs != self.stages && self.layouts.join_stages(theirs);
         if changed {

@@ -4,7 +4,7 @@
 //! into one cell in each of three rows, with a checksum. The peer XORs its own hashes into the same cells, so common
 //! ones cancel. It then removes hashes from cells that hold only one, until all cells are empty.
 
-use crate::{rng::Rng, wire::state_sync::ItemSet};
+use crate::{rng::Rng, wire::control::ItemSet};
 use std::collections::BTreeSet;
 
 const ROWS: usize = 3;
@@ -15,7 +15,8 @@ const DIFFERENCES_MIN: usize = 8;
 /// Bytes of a hash in a list.
 const LISTED_BYTES: usize = 9;
 
-/// Describes `hashes` to a peer whose set has about this many `differences`. A list takes the place of a longer IBLT.
+/// Describes `hashes` to a peer. `differences` estimates how many hashes only one side has.
+/// A list takes the place of a longer IBLT.
 pub fn describe(hashes: &[u64], differences: usize) -> ItemSet {
     // Two cells and a quarter for each difference.
     let width = differences.clamp(DIFFERENCES_MIN, hashes.len().max(DIFFERENCES_MIN)) * 3 / 4;

@@ -4,7 +4,7 @@
 //! time. The answer usually covers the digests of the others.
 
 use super::dissemination::FANOUT_ALL;
-use crate::{id::NodeId, time::Mono, value::Hlc, wire::state_sync::StateDigest};
+use crate::{id::NodeId, time::Mono, value::Hlc, wire::control::StateDigest};
 use std::{
     collections::{BTreeMap, VecDeque},
     time::Duration,
@@ -18,7 +18,7 @@ const MERGED_FOR: Duration = Duration::from_secs(3);
 const ANSWER_WITHIN: Duration = Duration::from_millis(100);
 /// The least time between two pulls in a mesh of many nodes, where peers are seldom equal during a burst of changes.
 const PULL_EVERY: Duration = Duration::from_millis(50);
-/// A digest waits this long for its pull. The periodic digests then repair what is left.
+/// A digest waits this long for its pull. The periodic digests then repair the remaining differences.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Names a state.

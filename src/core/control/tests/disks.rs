@@ -9,9 +9,8 @@ use crate::{
     outbox::NodeEvent,
     testing::control_rig::{ControlRig, Index},
     wire::{
-        control::{ClientControl, ControlReply, PeerControl},
+        control::{ClientControl, ControlReply, PeerControl, StateDigest},
         peer::ReplicaState,
-        state_sync::StateDigest,
     },
 };
 use std::time::Duration;

@@ -15,9 +15,8 @@ use crate::{
     testing::control_rig::{ControlRig, Index},
     value::{Hlc, Version},
     wire::{
-        control::{Message, PeerControl},
+        control::{Message, PeerControl, StateChanges},
         healing::{Absence, NodeReport},
-        state_sync::StateChanges,
     },
 };
 

@@ -57,7 +57,7 @@ impl Patch {
 }
 
 impl LayoutHistory {
-    /// This history for a peer whose active layouts are `known`.
+    /// Encodes this history for a peer. `known` names the peer's active layouts.
     pub fn changes_for(&self, known: &[LayoutName]) -> LayoutChanges {
         let from = self.names.iter().copied().find(|name| known.contains(name));
         let before = [from.and_then(|name| self.named(name)), self.layouts.first()];

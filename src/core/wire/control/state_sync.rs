@@ -2,7 +2,7 @@
 //!
 //! The state is a set of *items*, such as one node's role, and the members' stages. Each item has a 64-bit hash.
 
-use super::control::Meta;
+use super::Meta;
 use crate::{
     id::NodeId,
     ring::{LayoutChanges, LayoutName, PackedStages},
