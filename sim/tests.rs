@@ -108,6 +108,13 @@ fn short_seeds_judge_transactions_with_each_kind_of_fault() {
 }
 
 #[test]
+fn links_to_a_dead_process_break_no_assumption_of_the_checkers() {
+    for (seed, what) in [(0x2c9, "the time of a restarted node"), (0x55c, "the notice of a drained node")] {
+        assert_eq!(run(&Plan::of_seed(seed, None), &Recording::default()).findings, [], "{seed:x}: {what}");
+    }
+}
+
+#[test]
 fn seeds_with_leases_have_no_stale_read() {
     let totals = runner::run(Seeds { from: 0, count: 3, jobs: 1, mix: Some(Mix::F28), failures_max: 1 }, |_, _| {});
     assert_eq!(totals.failures, []);

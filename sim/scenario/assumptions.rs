@@ -44,14 +44,24 @@ fn forgets_the_time(faults: &[Fault]) -> bool {
 /// Whether all nodes agree on the time, right or wrong. Fewer than half of the machines may have a wrong clock. None of
 /// those may restart while it cannot learn the time from another node.
 pub fn clocks_agree(config: &Config, faults: &[Fault]) -> bool {
+    let wrong = wrong_clocks(config, faults);
+    let starts_alone = faults.iter().any(|fault| loses_memory(&fault.kind) || is_clone(&fault.kind))
+        && faults.iter().any(|fault| delays_messages(&fault.kind));
+    wrong.is_empty() || wrong.len() * 2 < usize::from(config.nodes) && !starts_alone
+}
+
+/// Whether the nodes agree on the time only because a node that restarts hears from its peers.
+pub fn needs_time_from_peers(config: &Config, faults: &[Fault]) -> bool {
+    !wrong_clocks(config, faults).is_empty() && clocks_agree(config, faults)
+}
+
+/// The machines with a wrong clock at some time.
+fn wrong_clocks(config: &Config, faults: &[Fault]) -> BTreeSet<u16> {
     let jumps = faults.iter().filter_map(|fault| match fault.kind {
         FaultKind::ClockJump { machine, .. } | FaultKind::ClockFreeze { machine } => Some(machine),
         _ => None,
     });
-    let wrong: BTreeSet<u16> = config.clocks_beyond().chain(jumps).collect();
-    let starts_alone = faults.iter().any(|fault| loses_memory(&fault.kind) || is_clone(&fault.kind))
-        && faults.iter().any(|fault| delays_messages(&fault.kind));
-    wrong.is_empty() || wrong.len() * 2 < usize::from(config.nodes) && !starts_alone
+    config.clocks_beyond().chain(jumps).collect()
 }
 
 fn is_clone(kind: &FaultKind) -> bool {

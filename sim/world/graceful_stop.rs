@@ -6,6 +6,7 @@ use crate::checkers::observer::ObservedInput;
 use crate::scenario::Site;
 use crate::time::{MS, Time};
 use crate::world::Cluster;
+use crate::world::Process;
 use crate::world::network::LinkState;
 use bytes::BytesMut;
 use meshwork_core::{
@@ -110,8 +111,14 @@ impl Cluster<'_> {
 
     /// A shard has lost a link to `node`. After the last one it may know that its unanswered requests did not run.
     pub(super) fn on_link_end(&mut self, site: Site, node: NodeId, link: u32, is_last: bool) {
+        // A drained link to an earlier process may have taken replies for the next one (`register_link`).
+        let ends = self.network.links[link as usize].ends;
+        let is_successor = |(running, number): (&Process, u32)| {
+            running.alive && running.node_id == node && ends.iter().all(|end| end.process != number)
+        };
+        let has_successor = self.processes.iter().zip(0..).any(is_successor);
         let process = &mut self.processes[site.process as usize];
-        if !self.network.links[link as usize].is_drained {
+        if !self.network.links[link as usize].is_drained || has_successor {
             process.replies_lost_until = self.at + REPLIES_LOST_FOR;
         } else if is_last && process.replies_lost_until <= self.at {
             // The node's next process must not get requests whose callers are about to retry them.

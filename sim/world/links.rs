@@ -6,7 +6,7 @@
 
 use crate::checkers::observer::ObservedInput;
 use crate::rng::below;
-use crate::scenario::Site;
+use crate::scenario::{Site, assumptions::needs_time_from_peers};
 use crate::time::{MS, Time};
 use crate::world::network::LinkState;
 use crate::world::process::machine_at;
@@ -218,14 +218,16 @@ impl Cluster<'_> {
     }
 
     /// `site` takes a new link to `peer`. In the driver that ends its links to dead processes of that node, and so it
-    /// does in mix F27, which judges how fast a mesh heals. Other mixes keep those links until the idle timeout. That
-    /// loses messages in one direction after a restart, which finds bugs such as K68.
+    /// does in mix F27, which judges how fast a mesh heals. It also does in plans that assume that a restarted node
+    /// learns the time from its peers. Other plans keep those links until the idle timeout. That loses messages in one
+    /// direction after a restart, which finds bugs such as K68.
     fn register_link(&mut self, site: Site, peer: PeerShard, link: u32) {
         let remote = |link: u32| self.network.links[link as usize].ends[1 - self.end_of(link, site.process)].process;
         let is_outdated = |old: u32| remote(old) < remote(link) && !self.processes[remote(old) as usize].alive;
         let links = self.processes[site.process as usize].links.iter();
         let to_node = links.filter(|((node, _, own), _)| (*node, *own) == (peer.node, site.shard));
-        let ends_at_once = self.plan.config.healing.is_some();
+        let ends_at_once =
+            self.plan.config.healing.is_some() || needs_time_from_peers(&self.plan.config, &self.plan.faults);
         let outdated: Vec<u32> = to_node.map(|(_, old)| *old).filter(|old| ends_at_once && is_outdated(*old)).collect();
         let links = &mut self.processes[site.process as usize].links;
         links.retain(|_, old| !outdated.contains(old));
