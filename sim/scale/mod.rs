@@ -29,7 +29,7 @@ const SIZE_MAX: usize = 10_000;
 /// The largest mesh of complete nodes. Each of n nodes links to all others, and holds the state of all.
 const PLANE_MAX: usize = 1_000;
 /// Bytes that a complete node keeps of another, as measured.
-const PLANE_MEMBER_BYTES: u64 = 2_000;
+const PLANE_MEMBER_BYTES: u64 = 2_400;
 /// Bytes that one node keeps of another, as measured (6.4 GiB at 5,000): SWIM's table, the map of live nodes, the
 /// allocator's slack.
 const MEMBER_BYTES: u64 = 280;
