@@ -20,6 +20,7 @@ use crate::origin::OperationId;
 use crate::outbox::ShardOutbox;
 use crate::retry;
 use crate::storage::{Put, PutOptions};
+use crate::time::Wall;
 use crate::value::patch::Patch;
 use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
 use crate::version::FLUSHED;
@@ -63,6 +64,13 @@ impl<Votes> Write<Votes> {
             self.send_decision(cx, out);
         }
     }
+}
+
+/// A long string that has expired travels as the tombstone that a replica would make of it. Owners reclaim expired
+/// values early, so a slow write with a short TTL would otherwise send its value again with each new version.
+fn without_expired_value<'a>(entry: &Entry<'a>, wall: Wall) -> Entry<'a> {
+    let is_long_string = entry.body.len() >= METERED_BYTES_MIN && Kind::of_value(entry.value()).is_none();
+    if is_long_string && !entry.is_live(wall) { Entry { body: Body::Tombstone, ..*entry } } else { *entry }
 }
 
 impl Write {
@@ -111,7 +119,7 @@ impl Write {
         let (targets, subject) = (&self.votes.targets, &self.task.subject);
         let fallback_for =
             targets.covers(at).and_then(|owner| cx.view.members.get(usize::from(owner))).map(|it| it.node);
-        let (key, entry, kind) = (subject.key_ref(), *entry, ReplicationKind::Client);
+        let (key, entry, kind) = (subject.key_ref(), without_expired_value(entry, cx.wall()), ReplicationKind::Client);
         let message = PeerMessage::Replicate { id: id.0, header, key, entry, fallback_for, kind };
         out.send(cx.shard_of(targets.member(at), subject.partition), &message);
         meter(cx, (id, subject), targets.member(at), WindowKind::copy, entry.body.len());

@@ -5,7 +5,7 @@
 use super::{run::Run, shape::COPIES};
 use crate::support::{
     relay::LinkQuality,
-    wait::{LIMIT, wait_for},
+    wait::{LIMIT, wait_for, wait_until},
 };
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,9 @@ const EDITS_BESIDE_SLOW_NODE: usize = 40;
 const BYTES_PERCENT_MAX: u64 = 130;
 /// The gossip, pings and anti-entropy of one node.
 const IDLE_BYTES_PER_MILLISECOND: u64 = 50;
+/// The statistics that count values which cross beside the copies of a write.
+const EXTRA_COPIES: [&str; 7] =
+    ["hints_stored", "hints_replayed", "restamps", "read_repairs", "repair_bytes", "pulled_bytes", "moved_bytes"];
 
 /// Runs a burst, and restores the network.
 pub(super) fn apply(run: &mut Run) {
@@ -40,6 +43,7 @@ pub(super) fn apply(run: &mut Run) {
 
 fn burst(run: &mut Run, quality: LinkQuality) {
     let (relay, nodes) = (run.home.relay(), run.home.running().len());
+    let counts = run.home.totals(EXTRA_COPIES);
     relay.quality(quality);
     let (before, begun) = (relay.stats().passed_bytes, Instant::now());
     let bytes = run.workload.burst();
@@ -49,7 +53,11 @@ fn burst(run: &mut Run, quality: LinkQuality) {
     let idle = IDLE_BYTES_PER_MILLISECOND * nodes as u64 * u64::try_from(begun.elapsed().as_millis()).expect("seconds");
     let bound = bytes * crossings * BYTES_PERCENT_MAX / 100 + idle;
     println!("seed {}: a burst of {bytes} bytes sent {sent} of at most {bound} with {quality:?}", run.plan.seed);
-    assert!((bytes / 2..=bound).contains(&sent), "a burst of {bytes} bytes sent {sent}, not up to {bound}");
+    assert!(
+        (bytes / 2..=bound).contains(&sent),
+        "a burst of {bytes} bytes sent {sent}, not up to {bound}; {EXTRA_COPIES:?} went from {counts:?} to {:?}",
+        run.home.totals(EXTRA_COPIES)
+    );
 }
 
 /// No call at another node may fail once the slow node is passed over.
@@ -63,6 +71,11 @@ fn beside_slow_node(run: &mut Run) {
     let port = run.home.redis_port(node);
     run.home.ports.set(port, false);
     run.workload.burst();
+    // With less memory than data, a node rejects writes until its disk has the burst. No slow node causes that.
+    if run.plan.setup.has_tier {
+        run.workload.settle();
+        wait_until("the disks to catch up", || run.home.totals(["stores_waiting", "tier_waiting_bytes"]) == [0, 0]);
+    }
     for _ in 0..EDITS_BESIDE_SLOW_NODE {
         assert!(run.workload.edit(), "an edit has failed beside the slow node-{node}");
     }

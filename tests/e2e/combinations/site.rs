@@ -164,8 +164,14 @@ impl Site {
 
     /// The values that the running nodes have evicted because their disk was behind. No other cause fits the setup.
     pub(super) fn skipped_demotions(&self) -> usize {
-        let of = |node: usize| self.mesh.nodes[node].status().ok()?["stats"]["tier_demotions_skipped"].as_u64();
-        usize::try_from(self.running().into_iter().filter_map(of).sum::<u64>()).expect("a small count")
+        let [skipped] = self.totals(["tier_demotions_skipped"]);
+        usize::try_from(skipped).expect("a small count")
+    }
+
+    /// The sums of these statistics over the nodes that answer.
+    pub(super) fn totals<const N: usize>(&self, names: [&str; N]) -> [u64; N] {
+        let all: Vec<_> = self.running().into_iter().filter_map(|node| self.mesh.nodes[node].status().ok()).collect();
+        names.map(|name| all.iter().filter_map(|status| status["stats"][name].as_u64()).sum())
     }
 
     /// The network between the nodes of a drawn shape.

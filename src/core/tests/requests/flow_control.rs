@@ -3,8 +3,10 @@
 use crate::testing::{Call, CallResult, Fate, Rig, RigConfig, Ticket};
 use crate::tests::schedules::{A, MILLI, assert_written};
 use crate::wire::client::{Condition, Status, Ttl};
-use crate::wire::peer::{PeerMessage, ReplicationKind};
+use crate::wire::peer::{PeerMessage, Refusal, Replicated, ReplicationKind};
 use crate::wire::port::{METERED_WRITE_MS, WRITE_REPLY_MS};
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The largest value of the namespace `default`.
@@ -134,10 +136,36 @@ fn a_slow_write_gets_new_versions_until_one_is_acknowledged_in_time() {
 }
 
 #[test]
+fn a_slow_write_does_not_send_a_value_again_that_has_expired() {
+    let mut rig = mesh(3, 1_000_000);
+    assert_written(&rig.call(A, &put(&rig, 0, 10).w(3)));
+    let is_patch = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Replicate { kind: ReplicationKind::Patch, .. });
+    rig.set_fate(move |_, _, message| if is_patch(message) { Fate::Hold } else { Fate::Deliver });
+    let ticket = rig.ask(A, &put(&rig, 0, LARGE).ttl(Ttl::Millis(30)));
+    rig.run_for(1_200 * MILLI);
+    // Memory runs short, so the owners reclaim the value.
+    rig.bandwidth = None;
+    (1..200).for_each(|key| assert_written(&rig.call(A, &put(&rig, key, LARGE).w(3))));
+    let (before, refusals) = (rig.sent_bytes, Rc::new(Cell::new(0)));
+    let seen = refusals.clone();
+    rig.set_fate(move |_, _, it| {
+        let lacks_base = matches!(it, PeerMessage::Replicated { outcome: Replicated::Refused(Refusal::NoBase), .. });
+        seen.set(seen.get() + u32::from(lacks_base));
+        Fate::Deliver
+    });
+    rig.release();
+    assert_written(&rig.wait(ticket).clone());
+    assert!(refusals.get() >= 2, "the owners have reclaimed the base of the patch");
+    assert!(rig.sent_bytes - before < 10_000);
+    rig.run_for(100 * MILLI);
+    assert!((0..3).all(|node| rig.call(node, &Call::get("k0").r(1)).status == Status::NotFound));
+}
+
+#[test]
 fn a_forwarded_value_outlasts_extensions_that_are_held_up() {
     // The value needs longer than `WRITE_TIMEOUT`, and arrives after no extension, or after only the first.
     for (bandwidth, extensions) in [(1_600_000, 0), (1_350_000, 1)] {
-        let (mut rig, passed) = (mesh(6, bandwidth), std::cell::Cell::new(0));
+        let (mut rig, passed) = (mesh(6, bandwidth), Cell::new(0));
         rig.set_fate(move |_, _, message| match message {
             PeerMessage::Extend { .. } if passed.replace(passed.get() + 1) >= extensions => Fate::Hold,
             _ => Fate::Deliver,
