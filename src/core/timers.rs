@@ -79,6 +79,12 @@ impl<T: Copy> DelayQueue<T> {
         self.items.pop_front().map(|item| (item, added))
     }
 
+    /// The items that have waited for `age` or longer.
+    pub fn older_than(&self, now: Mono, age: Duration) -> impl Iterator<Item = T> {
+        let old = self.batches.iter().take_while(|batch| batch.added + age <= now).map(|batch| batch.len);
+        self.items.iter().copied().take(old.sum())
+    }
+
     /// When the next item is due.
     pub fn next_due(&self) -> Option<Mono> {
         self.batches.front().map(|first| first.due)

@@ -21,6 +21,7 @@ use crate::origin::{OperationId, Origin};
 use crate::rng::Rng;
 use crate::time::Mono;
 use crate::value::OwnedEntry;
+use std::time::Duration;
 
 const SLOT_BITS: u32 = 16;
 const _: () = assert!(IN_FLIGHT_PER_SHARD <= 1 << SLOT_BITS);
@@ -257,6 +258,11 @@ impl InFlight {
     /// When the next timer is due.
     pub(super) fn next_due(&self) -> Option<Mono> {
         self.due.next()
+    }
+
+    /// See `RequestTimers::writes_older_than`.
+    pub(super) fn writes_older_than(&self, now: Mono, age: Duration) -> Vec<OperationId> {
+        self.due.writes_older_than(now, age)
     }
 
     /// See `RequestTimers::was_late_since`.

@@ -132,6 +132,11 @@ impl RequestTimers {
         }
     }
 
+    /// The writes before their first soft timeout that began `age` ago or earlier. Some may have ended.
+    pub(super) fn writes_older_than(&self, now: Mono, age: Duration) -> Vec<OperationId> {
+        self.write_soft_timeouts.older_than(now, age).collect()
+    }
+
     fn is_late(&self, now: Mono) -> bool {
         self.next().is_some_and(|due| due + LATE <= now)
     }

@@ -42,6 +42,7 @@ use crate::region_links::{Host, Links, is_import};
 use crate::time::{Mono, Now};
 use crate::transfer::{ArrivedRequest, HandbackSender, PartSender, ReceivedPart};
 use crate::wire::Request;
+use crate::wire::lease::LeaseMessage;
 use crate::wire::peer::{PeerMessage, ReplicaState};
 use crate::wire::region::RegionFrame;
 use crate::{acceptor, limits, pull, restore, transfer};
@@ -251,6 +252,9 @@ impl Shard {
                 self.coordinator.on_decided(cx, OperationId(id), &Decision { from, epoch, version, answer }, out);
             }
             PeerMessage::Lease { scope, message } => {
+                if matches!(message, LeaseMessage::Request(_)) {
+                    self.coordinator.revoke_overdue_holders(cx);
+                }
                 cx.on_lease_message(from, (scope, message), |since| self.coordinator.has_request_since(since), out);
             }
             PeerMessage::Extend { id, deadline } => cx.extensions.grant(from, id, deadline),

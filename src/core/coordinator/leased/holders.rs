@@ -13,6 +13,7 @@ use crate::coordinator::request::{ConditionalWrite, RequestKey};
 use crate::coordinator::write::Write;
 use crate::coordinator::write_quorum::{WriteQuorum, WriteResponse};
 use crate::id::NodeId;
+use crate::limits::LEASE;
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::time::Mono;
@@ -164,6 +165,14 @@ impl Coordinator {
             }
             Some(Operation::HeldReply(held)) => held.revoke_lacking(cx),
             _ => {}
+        }
+    }
+
+    /// Ends the terms of the holders that a write has awaited for a whole lease. It runs before each renewal, so a
+    /// holder that renews without voting delays a write by less than two leases.
+    pub(crate) fn revoke_overdue_holders(&mut self, cx: &mut Context) {
+        for id in self.requests.writes_older_than(cx.now.mono, LEASE) {
+            self.revoke_silent_holders(cx, id);
         }
     }
 

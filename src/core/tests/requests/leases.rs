@@ -221,6 +221,17 @@ fn a_holder_that_renews_but_does_not_vote_loses_its_lease() {
 }
 
 #[test]
+fn a_holder_that_hears_only_grants_delays_a_write_by_less_than_two_leases() {
+    for phase in (0..40).step_by(5) {
+        let mut rig = held_by(&[C]);
+        repeat(&mut rig, &[C], &get("k"), phase);
+        let is_grant = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Lease { message: LeaseMessage::Grant(_), .. });
+        rig.set_fate(move |_, to, it| if to != C || is_grant(it) { Fate::Deliver } else { Fate::Drop });
+        assert_write_outwaits_lease(&mut rig, A);
+    }
+}
+
+#[test]
 fn a_restarted_grantor_waits_out_its_promises() {
     let mut rig = held_by(&[C]);
     isolate(&mut rig, C);
