@@ -115,6 +115,11 @@ fn links_to_a_dead_process_break_no_assumption_of_the_checkers() {
 }
 
 #[test]
+fn a_loaded_value_keeps_its_place_in_the_ring_when_its_hold_changes() {
+    assert_eq!(run(&Plan::of_seed(0x84034, None), &Recording::default()).findings, []);
+}
+
+#[test]
 fn seeds_with_leases_have_no_stale_read() {
     let totals = runner::run(Seeds { from: 0, count: 3, jobs: 1, mix: Some(Mix::F28), failures_max: 1 }, |_, _| {});
     assert_eq!(totals.failures, []);

@@ -24,6 +24,7 @@ use crate::{
         ring::{Demoted, RingFile},
     },
     time::Wall,
+    value::{Entry, Hlc, Version},
 };
 use foldhash::fast::FixedState;
 
@@ -247,6 +248,16 @@ impl Memtable {
             _ if is_taken => Demotable::Now(Target::Ring),
             _ => Demotable::NoRoom,
         }
+    }
+
+    /// Where the ring file has the value of `entry`, if it replaces a record of the same write. Only its `hold_until`
+    /// or its pin changes then, so the value need not be appended again.
+    #[inline]
+    pub(super) fn unchanged_position(&self, old: Handle, entry: &Entry<'_>) -> Option<u64> {
+        let record = self.cold.as_ref().map(|_| self.entries.log.record(old))?;
+        let header = Header::read(record);
+        let version = Version { hlc: Hlc(header.hlc), actor: self.entries.actors.resolve(header.actor()) };
+        header.position(record).filter(|_| version == entry.version && header.cold_len() as usize == entry.body.len())
     }
 
     /// Whether a record is a value that only its small size keeps out of the tier.

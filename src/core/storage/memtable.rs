@@ -417,6 +417,7 @@ impl Memtable {
             key,
             value,
             stub,
+            position: stub.map_or_else(|| self.unchanged_position(found?, entry), |stub| stub.position),
         };
         let needed = draft.needed();
         if u64::from(needed) > self.limit / RECORD_SHARE {

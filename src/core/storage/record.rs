@@ -525,6 +525,8 @@ pub(super) struct RecordDraft<'a> {
     pub(super) value: &'a [u8],
     /// The value is on the disk, and `value` is empty.
     pub(super) stub: Option<Stub>,
+    /// Where the ring file has the value.
+    pub(super) position: Option<u64>,
 }
 
 impl RecordDraft<'_> {
@@ -554,7 +556,7 @@ impl RecordDraft<'_> {
         let extras = [self.hold_until.is_some(), self.offset().is_none(), self.long_since().is_some()];
         let extras = extras.into_iter().map(u32::from).sum::<u32>();
         let lengths = u32::try_from(self.key.len() + self.value.len()).expect("lengths were checked");
-        let position = self.stub.and_then(|stub| stub.position).map_or(0, |_| 8);
+        let position = self.position.map_or(0, |_| 8);
         (HEADER + extras * 8 + position + lengths).next_multiple_of(UNIT)
     }
 
@@ -572,9 +574,8 @@ impl RecordDraft<'_> {
             | flag(self.long_since().is_some(), SINCE)
             | u64::from(self.namespace) << 51;
         let kind = kind_flags(self.value);
-        let cold = self.stub.map_or(0, |stub| {
-            STUB | flag(stub.is_typed, TYPED) | flag(stub.is_counter, COUNTER) | flag(stub.position.is_some(), POSITION)
-        });
+        let cold = self.stub.map_or(0, |stub| STUB | flag(stub.is_typed, TYPED) | flag(stub.is_counter, COUNTER))
+            | flag(self.position.is_some(), POSITION);
         let rest = offset.unwrap_or(0) | u64::from(self.actor) << 40 | kind | cold;
         let header = Header { hash: self.hash, hlc: self.hlc.0, shape, rest };
         let (fixed, mut tail) = into.split_at_mut(HEADER as usize);
@@ -582,8 +583,7 @@ impl RecordDraft<'_> {
             fixed[at * 8..at * 8 + 8].copy_from_slice(&word.to_le_bytes());
         }
         let wide = if offset.is_none() { self.expires_at } else { None };
-        let position = self.stub.and_then(|stub| stub.position).map(Wall);
-        for extra in [self.hold_until, wide, self.long_since(), position].into_iter().flatten() {
+        for extra in [self.hold_until, wide, self.long_since(), self.position.map(Wall)].into_iter().flatten() {
             let (field, rest) = tail.split_at_mut(8);
             field.copy_from_slice(&extra.0.to_le_bytes());
             tail = rest;
@@ -617,6 +617,7 @@ mod tests {
                 key: b"key",
                 value: b"value",
                 stub: None,
+                position: None,
             };
             let mut bytes = vec![0; draft.needed() as usize];
             let mut header = draft.write(&mut bytes);
@@ -645,6 +646,7 @@ mod tests {
                 key: b"key",
                 value: b"",
                 stub: None,
+                position: None,
             };
             let mut bytes = vec![0; draft.needed() as usize];
             let header = draft.write(&mut bytes);
@@ -672,6 +674,7 @@ mod tests {
                     key: b"key",
                     value: b"value",
                     stub: None,
+                    position: None,
                 };
                 let mut bytes = vec![0xff; draft.needed() as usize + 8];
                 draft.write(&mut bytes);

@@ -66,6 +66,7 @@ fn an_overwritten_record_has_the_bytes_of_a_new_one_and_all_gauges_hold() {
             key: &key,
             value: &bytes,
             stub: None,
+            position: None,
         };
         let mut expected = vec![0; old.capacity() as usize];
         draft.write(&mut expected).set_slack(&mut expected, old.slack());
