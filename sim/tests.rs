@@ -120,6 +120,11 @@ fn a_loaded_value_keeps_its_place_in_the_ring_when_its_hold_changes() {
 }
 
 #[test]
+fn a_starting_node_waits_for_the_time_of_a_peer_whose_pong_was_overtaken() {
+    assert_eq!(run(&Plan::of_seed(0x84722, None), &Recording::default()).findings, []);
+}
+
+#[test]
 fn seeds_with_leases_have_no_stale_read() {
     let totals = runner::run(Seeds { from: 0, count: 3, jobs: 1, mix: Some(Mix::F28), failures_max: 1 }, |_, _| {});
     assert_eq!(totals.failures, []);

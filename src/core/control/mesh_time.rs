@@ -31,6 +31,9 @@ use std::time::Duration;
 
 /// A starting node waits this long for a peer, or for matching clocks. It then uses the best time that it has.
 const WAIT: Duration = Duration::from_secs(10);
+/// A pong that a newer ping has overtaken gives no sample. If its sender has a time, a starting node waits this long for
+/// the next one. The machines' clocks may be far behind that time.
+const OFFER_WAIT: Duration = Duration::from_secs(1);
 /// Differences up to this many milliseconds are ignored, because the clocks of machines drift by as much.
 const TOLERANCE: i64 = 20;
 /// The node follows a peer that is up to this many milliseconds ahead. That peer keeps serving, and little expires
@@ -71,6 +74,8 @@ pub struct ClockWatch {
     machine: Option<i64>,
     time: Option<MeshTime>,
     trust: Trust,
+    /// When a peer last said that it has the mesh's time, also in a pong that gave no sample.
+    offered_at: Option<Mono>,
     /// The node took its machine's clock because no other member answered, and has met no peer with that time since.
     is_guess: bool,
     /// While the node waits for mesh time: whether it is alone, and since when that has been so.
@@ -99,6 +104,7 @@ impl ClockWatch {
             machine: None,
             time: None,
             trust: Trust::None,
+            offered_at: None,
             is_guess: false,
             waits: None,
             urgent: false,
@@ -131,6 +137,9 @@ impl ClockWatch {
     /// The answer of `peer` to the ping `nonce`.
     pub fn on_pong(&mut self, peer: NodeId, nonce: u64, report: ClockReport, now: Now) {
         self.peers.on_pong(peer, nonce, report, now);
+        if report.trust >= Some(Trust::Shared.to_wire()) {
+            self.offered_at = Some(now.mono);
+        }
     }
 
     /// Forgets the samples of a peer that is down.
@@ -240,6 +249,8 @@ impl ClockWatch {
         let waited = alone == presence.alone && now.since(since) >= WAIT;
         let (time, trust) = if let Some(median) = upper(self.trusted(None, now)) {
             (median.middle(), Trust::Shared)
+        } else if !waited && self.offered_at.is_some_and(|at| now.since(at) < OFFER_WAIT) {
+            return None;
         } else {
             let own = OffsetRange::exactly(offset_of(Now { wall: self.least(at), ..at }));
             // Each node's lower bound of mesh time. An older version reports its time instead.
