@@ -31,8 +31,8 @@ use std::time::Duration;
 
 /// A starting node waits this long for a peer, or for matching clocks. It then uses the best time that it has.
 const WAIT: Duration = Duration::from_secs(10);
-/// A pong that a newer ping has overtaken gives no sample. If its sender has a time, a starting node waits this long for
-/// the next one. The machines' clocks may be far behind that time.
+/// A pong that a newer ping has overtaken gives no sample. If its sender has a time, a starting node waits this long
+/// for the next one. The machines' clocks may be far behind that time.
 const OFFER_WAIT: Duration = Duration::from_secs(1);
 /// Differences up to this many milliseconds are ignored, because the clocks of machines drift by as much.
 const TOLERANCE: i64 = 20;
