@@ -2,6 +2,7 @@
 
 use crate::exec::COMMAND_TIMEOUT;
 use meshwork_client::{ClientControl, ControlReply, Error, ErrorKind, Mesh, Namespace, NamespaceSettings};
+use meshwork_core::id::NamespaceId;
 use meshwork_core::namespace::{Eviction, Mode};
 use std::time::{Duration, Instant};
 
@@ -50,17 +51,23 @@ impl Store {
                 tokio::time::sleep(NAMESPACE_POLL).await;
             } else if let Err(error) = self.create(mesh).await {
                 // Another gateway may have been first.
-                settings_of(mesh, self.name()).await?.ok_or(error)?;
+                namespaces(mesh).await?.iter().find(|it| it.name == self.name()).ok_or(error)?;
             }
             is_created = true;
         }
     }
 
-    /// Creates the namespace with the replicas and the durability of `default`.
+    /// Creates the namespace with the replicas and the durability of database 0.
     async fn create(self, mesh: &Mesh) -> Result<(), Error> {
         let mut plain = mesh.fitting(NamespaceSettings::new(self.name())).await?;
-        if let Some(default) = settings_of(mesh, "default").await? {
-            plain.ack = default.ack;
+        let ControlReply::Status(status) = mesh.control(ClientControl::Status).await? else {
+            return Err(Error::new(ErrorKind::Unsupported, "the node has answered a request for its status otherwise"));
+        };
+        let is_first =
+            |it: &NamespaceSettings| u64::from(NamespaceId::of(&it.name).0) == status.stats.resp_first_database;
+        // Without such a namespace database 0 is `default`, which is never durable.
+        if let Some(first) = namespaces(mesh).await?.into_iter().find(is_first) {
+            plain.ack = first.ack;
         }
         let mut settings = plain.clone();
         if self != Self::Scripts {
@@ -82,7 +89,10 @@ impl Store {
     }
 }
 
-async fn settings_of(mesh: &Mesh, name: &str) -> Result<Option<NamespaceSettings>, Error> {
-    let ControlReply::Namespaces(all) = mesh.control(ClientControl::NamespaceList).await? else { return Ok(None) };
-    Ok(all.into_iter().find(|settings| settings.name == name))
+async fn namespaces(mesh: &Mesh) -> Result<Vec<NamespaceSettings>, Error> {
+    Ok(if let ControlReply::Namespaces(all) = mesh.control(ClientControl::NamespaceList).await? {
+        all
+    } else {
+        Vec::new()
+    })
 }
