@@ -221,6 +221,12 @@ stats! {
     resp_tokens_broken,
     /// Gauge of the node: the line of that error; 0 if the file cannot be read.
     resp_tokens_bad_line,
+    /// Gauge of the node: a digest of the valid tokens of `http.tokens`; 0 without that setting.
+    http_tokens_digest,
+    /// Gauge of the node: the same for `resp.tokens`.
+    resp_tokens_digest,
+    /// Gauge of the node: a digest of `resp.databases`; 0 without a Redis port.
+    resp_databases_digest,
     /// Gauge of the node: 1 if its Redis port serves other machines without TLS.
     resp_allows_plaintext,
     /// Gauge of the node: the id of the namespace that Redis clients find as database 0; 0 if that is `default`.

@@ -243,6 +243,12 @@ impl Tokens {
         Self::from_lines(&text).map_err(|error| TokenFileError { text: format!("{name}: {error}"), ..error })
     }
 
+    /// The lines of its file, without comments and in one spelling.
+    #[doc(hidden)]
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        self.0.iter().map(|(hash, caller)| format!("{} {} {}", caller.name, caller.rights, hash.0))
+    }
+
     /// The owner of a token; `None`: the token is unknown.
     #[must_use]
     pub fn find(&self, token: &str) -> Option<&Caller> {

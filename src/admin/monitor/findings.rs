@@ -7,6 +7,7 @@
 
 pub(super) mod healing;
 pub(super) mod regions;
+mod settings;
 
 use super::disk::Problem;
 use crate::members::MemberReport;
@@ -110,7 +111,7 @@ const NODE_RULES: [(&str, NodeRule); 10] = [
 ];
 
 /// Rules that compare what several nodes say.
-const MESH_RULES: [(&str, MeshRule); 13] = [
+const MESH_RULES: [(&str, MeshRule); 14] = [
     ("serving", serving),
     ("reachable", reachable),
     ("connected", connected),
@@ -124,6 +125,7 @@ const MESH_RULES: [(&str, MeshRule); 13] = [
     ("cloned", cloned),
     ("issuer", issuer),
     ("features", features),
+    ("settings", settings::differences),
 ];
 
 /// Applies all rules, and returns the findings with the worst first.

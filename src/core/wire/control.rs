@@ -399,6 +399,9 @@ pub struct NamespaceFigures {
     pub predicted: Option<PredictedHits>,
     /// When it will reject writes on this node; `None`: not within 30 days, or not known yet.
     pub full_in: Option<FullIn>,
+    /// The Redis databases that the node's `resp.databases` maps to it. Such a namespace need not exist.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub databases: Vec<u32>,
 }
 
 /// The round trip time to another node.

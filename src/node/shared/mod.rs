@@ -290,12 +290,13 @@ impl Shared {
         status.stats.memory_limit_bytes = current.memory_limit_bytes;
         status.stats.unevictable_limit_bytes = current.unevictable_limit_bytes;
         let namespace_stats = self.namespace_stats();
+        let figures = request_stats::figures(&namespace_stats, &self.predictions.load());
         NodeStatus {
             disk: self.store.as_ref().map(|store| store.status()),
             certificate_expires: Some(self.certificate_expires.load(Ordering::Relaxed)),
             durations: Some(request_stats::durations(&namespace_stats)),
             hints_for: Some(self.hints_for()),
-            namespaces: Some(request_stats::figures(&namespace_stats, &self.predictions.load())),
+            namespaces: Some(reported_settings::with_databases(&self.config.borrow(), figures)),
             round_trips: Some(self.round_trips()),
             regions: self.regions(),
             ..status

@@ -4,12 +4,18 @@
 //! line number into the statistics, where `meshwork check` finds it. The Redis port keeps its own copy of its tokens
 //! (`meshwork-gateway`).
 
-use crate::{config::Config, shared::Shared};
+use crate::{
+    config::Config,
+    shared::{Shared, reported_settings},
+};
 use meshwork_core::stats::ShardStats;
 use meshwork_transport::{TokenFile, TokenFileError};
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 /// Both files.
@@ -25,11 +31,18 @@ struct Watched {
     file: Arc<TokenFile>,
     /// The error of the last reload.
     error: Mutex<Option<TokenFileError>>,
+    /// Of the last good tokens.
+    digest: AtomicU64,
 }
 
 impl Watched {
     fn open(setting: &'static str, path: Option<&PathBuf>) -> Option<Self> {
-        let watched = Self { setting, file: Arc::new(TokenFile::new(path?.clone())), error: Mutex::default() };
+        let watched = Self {
+            setting,
+            file: Arc::new(TokenFile::new(path?.clone())),
+            error: Mutex::default(),
+            digest: AtomicU64::new(0),
+        };
         watched.reload();
         Some(watched)
     }
@@ -40,6 +53,7 @@ impl Watched {
 
     fn reload(&self) {
         let (setting, error) = (self.setting, self.file.reload().err());
+        self.digest.store(reported_settings::digest(self.file.tokens().lines()), Ordering::Relaxed);
         if std::mem::replace(&mut *self.error(), error.clone()) == error {
             return;
         }
@@ -69,10 +83,12 @@ impl TokenFiles {
         self.http.as_ref().map(|watched| watched.file.clone())
     }
 
-    /// Adds the errors of the files to the node's statistics.
+    /// Adds the errors and the digests of the files to the node's statistics.
     pub(crate) fn report(&self, stats: &mut ShardStats) {
         (stats.http_tokens_broken, stats.http_tokens_bad_line) = self.http.as_ref().map_or((0, 0), Watched::gauges);
         (stats.resp_tokens_broken, stats.resp_tokens_bad_line) = self.resp.as_ref().map_or((0, 0), Watched::gauges);
+        let digest = |file: &Option<Watched>| file.as_ref().map_or(0, |it| it.digest.load(Ordering::Relaxed));
+        (stats.http_tokens_digest, stats.resp_tokens_digest) = (digest(&self.http), digest(&self.resp));
     }
 
     fn all(&self) -> impl Iterator<Item = &Watched> {

@@ -424,6 +424,7 @@ pub(crate) fn figures(namespace_stats: &[NamespaceStats], predictions: &Predicti
             writes,
             predicted: predicted.hits,
             full_in: predicted.full_in,
+            databases: Vec::new(),
         }
     };
     namespace_stats.iter().map(figures).filter(|figures| figures.requests + figures.memory_bytes > 0).collect()
